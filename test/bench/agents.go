@@ -18,9 +18,9 @@ import (
 
 // Defaults of the agent that the benchmarks depend on.
 const (
-	activeAgents = 5
-	agentWorkers = 4
-	settleTime   = 3 * time.Second
+	activeAgents = 5               // the number of elected agents that watch Nodes and clean up
+	agentWorkers = 4               // concurrent reconciles per agent
+	settleTime   = 3 * time.Second // how long an agent must be elected before it becomes active
 	gossipPort   = 7947
 )
 
@@ -47,6 +47,7 @@ func (o agentOptions) config(i int, keyFile string) map[string]any {
 		}
 		gossipConfig["peers"] = peers
 	}
+
 	config := map[string]any{
 		"gossip": gossipConfig,
 		"http":   map[string]any{"debugAddress": "", "metricsAddress": ""},
@@ -56,9 +57,11 @@ func (o agentOptions) config(i int, keyFile string) map[string]any {
 	return config
 }
 
-// gossipIP returns the loopback IP of agent i. It includes the PID, so that benchmarks can run concurrently.
+// gossipIP returns the loopback IP of agent i. Its middle bytes are the low 16 bits of this process's PID, so that
+// concurrent invocations of the command do not bind the same addresses.
 func gossipIP(i int) string {
-	return fmt.Sprintf("127.%d.%d.%d", byte(os.Getpid()>>8), byte(os.Getpid()), i+1)
+	pid := os.Getpid()
+	return fmt.Sprintf("127.%d.%d.%d", byte(pid>>8), byte(pid), i+1)
 }
 
 // writeConfig writes an AgentConfiguration with the given top-level fields, as JSON.
@@ -79,9 +82,11 @@ func (r *runner) startAgents(ctx context.Context, kubeconfig string, nodes []str
 		return nil, err
 	}
 	keyFile := filepath.Join(dir, "gossip-key")
-	if err := os.WriteFile(keyFile, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
+	key := gossip.GenerateKey() + "\n"
+	if err := os.WriteFile(keyFile, []byte(key), 0o600); err != nil {
 		return nil, err
 	}
+
 	return startForEachNode(nodes, func(i int, node string) (*daemon, error) {
 		configFile := filepath.Join(dir, node+".yaml")
 		if err := writeConfig(configFile, opts.config(i, keyFile)); err != nil {
@@ -91,15 +96,27 @@ func (r *runner) startAgents(ctx context.Context, kubeconfig string, nodes []str
 	})
 }
 
-// startCandidates starts a Lease candidate process for each node. The leader cleans up the named policy, if any.
-func (r *runner) startCandidates(ctx context.Context, kubeconfig string, nodes []string, lease, policy string, gracePeriod time.Duration) (daemonGroup, error) {
+// candidateOptions configures the baseline that uses Lease-based leader election. See baselines/candidate.
+type candidateOptions struct {
+	lease       string // name of the Lease
+	policy      string // name of the policy that the leader cleans up; empty for none
+	gracePeriod time.Duration
+}
+
+// startCandidates starts a process for each node that competes for a Lease. It does not wait for a leader.
+func (r *runner) startCandidates(ctx context.Context, kubeconfig string, nodes []string, opts candidateOptions) (daemonGroup, error) {
 	binary, err := r.buildBinary(ctx, candidatePackage)
 	if err != nil {
 		return nil, err
 	}
 	return startForEachNode(nodes, func(_ int, node string) (*daemon, error) {
-		return r.startDaemon(ctx, node, binary, "-kubeconfig", kubeconfig, "-identity", node, "-namespace", namespace,
-			"-lease", lease, "-policy", policy, "-grace-period", gracePeriod.String())
+		return r.startDaemon(ctx, node, binary,
+			"-kubeconfig", kubeconfig,
+			"-identity", node,
+			"-namespace", namespace,
+			"-lease", opts.lease,
+			"-policy", opts.policy,
+			"-grace-period", opts.gracePeriod.String())
 	})
 }
 
@@ -126,17 +143,24 @@ type entriesOptions struct {
 	report        string        // name of the SweepReport, if any
 }
 
+// agentOptions applies the defaults and converts the options to fields of the agent configuration.
 func (o entriesOptions) agentOptions() agentOptions {
-	return agentOptions{seeds: gossipSeeds, fields: map[string]any{
-		"mode":          "Enforce",
-		"gracePeriod":   o.gracePeriod.String(),
-		"sweepInterval": cmp.Or(o.sweepInterval, 5*time.Minute).String(),
-		"report":        map[string]any{"name": o.report},
-		"entries":       []any{newEntriesTarget(cmp.Or(o.resource, apiserver.TopologyAwarePolicies), o.names)},
-	}}
+	resource := cmp.Or(o.resource, apiserver.TopologyAwarePolicies)
+	sweepInterval := cmp.Or(o.sweepInterval, 5*time.Minute)
+	return agentOptions{
+		seeds: gossipSeeds,
+		fields: map[string]any{
+			"mode":          "Enforce",
+			"gracePeriod":   o.gracePeriod.String(),
+			"sweepInterval": sweepInterval.String(),
+			"report":        map[string]any{"name": o.report},
+			"entries":       []any{newEntriesTarget(resource, o.names)},
+		},
+	}
 }
 
-// newEntriesTarget returns the configuration of a target for the named objects in the namespace, or for all of them.
+// newEntriesTarget returns the configuration of a target that removes stale keys from status.nodes of the named objects
+// in the benchmark namespace. Without names, it covers all objects of the resource in that namespace.
 func newEntriesTarget(resource schema.GroupVersionResource, names []string) map[string]any {
 	target := map[string]any{
 		"name":      policyTarget,

@@ -30,12 +30,13 @@ func (r *runner) startAuditedCluster(ctx context.Context) (*cluster, auditLog, e
 	if err != nil {
 		return nil, "", err
 	}
-	policy, log := filepath.Join(dir, "policy.yaml"), filepath.Join(dir, "audit.log")
-	if err := os.WriteFile(policy, []byte(auditPolicy), 0o600); err != nil {
+	policyFile := filepath.Join(dir, "policy.yaml")
+	logFile := filepath.Join(dir, "audit.log")
+	if err := os.WriteFile(policyFile, []byte(auditPolicy), 0o600); err != nil {
 		return nil, "", err
 	}
-	c, err := r.startCluster(ctx, "--audit-policy-file="+policy, "--audit-log-path="+log, "--audit-log-mode=blocking")
-	return c, auditLog(log), err
+	c, err := r.startCluster(ctx, "--audit-policy-file="+policyFile, "--audit-log-path="+logFile, "--audit-log-mode=blocking")
+	return c, auditLog(logFile), err
 }
 
 // auditEvent holds the fields of an audit.k8s.io/v1 Event that the benchmarks use.
@@ -50,7 +51,8 @@ type auditEvent struct {
 	ResponseStatus           *struct{ Code int }
 }
 
-// class returns the class of the request, in the format of apiserver.Class.
+// class returns the verb and resource of the request in the format of apiserver.Class, such as "PATCH nodes/status" or
+// "GET leases.coordination.k8s.io". A request that is not for a resource has its path instead, as in "GET /version".
 func (e *auditEvent) class() string {
 	verb := strings.ToUpper(e.Verb)
 	if e.ObjectRef == nil {
@@ -67,6 +69,7 @@ func (e *auditEvent) class() string {
 	return class
 }
 
+// failed reports whether the request got no response, or one with a status other than success.
 func (e *auditEvent) failed() bool { return e.ResponseStatus == nil || e.ResponseStatus.Code >= 300 }
 
 // countRequests counts the requests that the server received in the interval [start, end) from one client. The client

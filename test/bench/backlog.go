@@ -18,9 +18,10 @@ const (
 )
 
 var backlogBenchmark = benchmark{
-	name:        "backlog",
-	description: fmt.Sprintf("unstale sweep of %d stale and %d live keys; baseline: one patch that verifies nothing", backlogStaleKeys, backlogLiveKeys),
-	run:         measureBacklog,
+	name: "backlog",
+	description: fmt.Sprintf("unstale sweep of %d stale and %d live keys; baseline: one patch that verifies nothing",
+		backlogStaleKeys, backlogLiveKeys),
+	run: measureBacklog,
 }
 
 // measureBacklog measures the time and the requests that "unstale sweep" needs to remove thousands of stale keys from
@@ -36,6 +37,8 @@ func measureBacklog(ctx context.Context, r *runner) (err error) {
 	if err := c.createNodes(ctx, live...); err != nil {
 		return err
 	}
+
+	// withNewPolicy creates the policy, calls removeStaleKeys, and checks that exactly the live keys remain.
 	withNewPolicy := func(removeStaleKeys func() error) error {
 		if err := c.createPolicy(ctx, unstalePolicy, keys); err != nil {
 			return err
@@ -49,39 +52,51 @@ func measureBacklog(ctx context.Context, r *runner) (err error) {
 	sweeps, baseline := make([]measurement, r.runs), make(samples, r.runs)
 	for run := range r.runs {
 		r.logf("run %d of %d", run+1, r.runs)
-		if err := withNewPolicy(func() (err error) {
+		err := withNewPolicy(func() (err error) {
 			sweeps[run], err = r.measureSweep(ctx, c)
 			return err
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
-		if err := withNewPolicy(func() error {
+
+		err = withNewPolicy(func() error {
 			start := time.Now()
 			err := c.removePolicyKeys(ctx, unstalePolicy, stale...)
 			baseline[run] = time.Since(start).Seconds()
 			return err
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
+
 	r.addMetric("backlog/time", "s", collectSamples(sweeps, wallSeconds)...).
 		withBaseline("one patch that verifies nothing", baseline...).wantAtMost(backlogGoal.Seconds())
 	r.addMetric("backlog/requests", "requests", collectSamples(sweeps, totalRequests)...)
-	r.addMetric("backlog/batches", "batches", collectSamples(sweeps, func(m measurement) float64 { return float64(m.patches) })...)
+	r.addMetric("backlog/batches", "batches", collectSamples(sweeps, successfulPatches)...)
 	return nil
 }
 
-// measureSweep runs unstale sweep on all policies. The wall time excludes the grace period.
+// measureSweep runs unstale sweep on the policies of all namespaces, and returns its resource usage and API traffic.
+// The wall time excludes the grace period.
 func (r *runner) measureSweep(ctx context.Context, c *cluster) (measurement, error) {
 	target := newEntriesTarget(apiserver.TopologyAwarePolicies, nil)
 	delete(target, "namespace")
+	config := map[string]any{"gracePeriod": backlogGracePeriod.String(), "entries": []any{target}}
 	configFile := filepath.Join(r.tempDir, "config.yaml")
-	if err := writeConfig(configFile, map[string]any{"gracePeriod": backlogGracePeriod.String(), "entries": []any{target}}); err != nil {
+	if err := writeConfig(configFile, config); err != nil {
 		return measurement{}, err
 	}
+
 	c.unstaleProxy.Reset()
-	u, _, err := r.runUnstale(ctx, "sweep", "--yes", "--kubeconfig", c.unstaleProxy.kubeconfig, "--config", configFile, "--max-stale=100%",
-		fmt.Sprint("--batch-size=", sweep.DefaultBatchSize), "--undo-file", filepath.Join(r.tempDir, apiserver.Unique("undo")))
-	u.wall -= backlogGracePeriod
-	return measurement{usage: u, traffic: c.unstaleProxy.readTraffic()}, err
+	undoFile := filepath.Join(r.tempDir, apiserver.Unique("undo"))
+	used, _, err := r.runUnstale(ctx, "sweep", "--yes",
+		"--kubeconfig", c.unstaleProxy.kubeconfig,
+		"--config", configFile,
+		"--max-stale=100%",
+		fmt.Sprint("--batch-size=", sweep.DefaultBatchSize),
+		"--undo-file", undoFile)
+	used.wall -= backlogGracePeriod
+	return measurement{usage: used, traffic: c.unstaleProxy.readTraffic()}, err
 }

@@ -52,6 +52,7 @@ func selectBenchmarks(all []benchmark, names []string) ([]benchmark, error) {
 	return selected, nil
 }
 
+// printBenchmarks writes the output of the -list flag: the name and description of each benchmark.
 func printBenchmarks(w io.Writer) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, b := range benchmarks {

@@ -29,9 +29,10 @@ const (
 )
 
 var bpfBenchmark = benchmark{
-	name:        "bpf",
-	description: fmt.Sprintf("find and delete the entries of %d IPs in a hash map of %d entries and an LPM trie of %d; baselines: batch system calls and bpftool; requires root", bpfStaleIPs, bpfHashEntries, bpfTrieEntries),
-	run:         measureBPF,
+	name: "bpf",
+	description: fmt.Sprintf("find and delete the entries of %d IPs in a hash map of %d entries and an LPM trie of %d; baselines: batch system calls and bpftool; requires root",
+		bpfStaleIPs, bpfHashEntries, bpfTrieEntries),
+	run: measureBPF,
 }
 
 // bpfScenario describes a map, which is filled to its MaxEntries.
@@ -70,13 +71,14 @@ var bpfScenarios = []bpfScenario{
 		},
 		entriesPerIP: 10,
 		encodeKey: func(key []byte, ipIndex, n int) {
-			binary.NativeEndian.PutUint32(key, 96)
-			key[4] = byte(n)
+			binary.NativeEndian.PutUint32(key, 96) // the prefix covers the 64-bit set ID and the 32-bit IP
+			key[4] = byte(n)                       // the set ID
 			copy(key[12:], nthIP(ipIndex).AsSlice())
 		},
 	},
 }
 
+// measureBPF measures each of bpfScenarios, with its map pinned in a temporary BPF file system.
 func measureBPF(ctx context.Context, r *runner) error {
 	dir, unmount, err := r.mountBPFFS()
 	if err != nil {
@@ -100,55 +102,80 @@ func (s bpfScenario) measure(ctx context.Context, r *runner, pinPath string) err
 	}
 	defer m.Close()
 	allKeys, staleKeys, staleIPs := s.generateKeys()
-	if err := errors.Join(m.Pin(pinPath), putKeys(m, allKeys)); err != nil {
+	if err := pinAndFillMap(m, pinPath, allKeys); err != nil {
 		return err
 	}
+
 	table := &bpfmap.Table{PinPath: pinPath, Layout: s.layout}
 	filter := dataplane.NewIPFilter(staleIPs...)
+	deleteStaleEntries := func() error { return findAndRemoveEntries(ctx, table, filter, bpfStaleIPs*s.entriesPerIP) }
 
 	var times, batchTimes samples
 	var bpftoolTime float64
 	for run := range r.runs + 1 { // run 0 is a warm-up
 		r.logf("%s: run %d of %d", s.name, run, r.runs)
-		millis, err := timeMillis(func() error { return findAndRemoveEntries(ctx, table, filter, bpfStaleIPs*s.entriesPerIP) })
-		if err := errors.Join(err, putKeys(m, staleKeys)); err != nil {
+		millis, err := timeMillis(deleteStaleEntries)
+		refillErr := putKeys(m, staleKeys)
+		if err := errors.Join(err, refillErr); err != nil {
 			return err
 		}
+
 		batchMillis, err := timeBatchCalls(m, staleKeys)
-		if err := errors.Join(err, putKeys(m, staleKeys)); err != nil {
+		refillErr = putKeys(m, staleKeys)
+		if err := errors.Join(err, refillErr); err != nil {
 			return err
 		}
 		if run > 0 {
 			times = append(times, millis)
 			batchTimes = append(batchTimes, batchMillis)
 		}
+
 		if run == 1 { // bpftool is too slow to repeat
 			bpftoolTime, err = r.timeBPFTool(ctx, pinPath, staleKeys, int(s.spec.KeySize))
-			if err := errors.Join(err, putKeys(m, staleKeys)); err != nil {
+			refillErr = putKeys(m, staleKeys)
+			if err := errors.Join(err, refillErr); err != nil {
 				return err
 			}
 		}
 	}
-	r.addMetric("bpf/"+s.name, "ms", times...).withBaseline("BatchLookup of all entries and BatchDelete of known keys", batchTimes...).wantRatioAtMost(1.2)
-	r.addMetric("bpf/"+s.name+"/bpftool", "ms", times...).withBaseline("bpftool map dump and a batch file of deletes; one run", bpftoolTime)
+
+	r.addMetric("bpf/"+s.name, "ms", times...).
+		withBaseline("BatchLookup of all entries and BatchDelete of known keys", batchTimes...).
+		wantRatioAtMost(1.2)
+	r.addMetric("bpf/"+s.name+"/bpftool", "ms", times...).
+		withBaseline("bpftool map dump and a batch file of deletes; one run", bpftoolTime)
 	return nil
 }
 
 // generateKeys selects evenly spaced IPs as stale. It returns the concatenated keys of all entries, the concatenated
 // keys of the stale IPs' entries, and the stale IPs.
 func (s bpfScenario) generateKeys() (allKeys, staleKeys []byte, staleIPs []netip.Addr) {
-	entries, keySize := int(s.spec.MaxEntries), int(s.spec.KeySize)
+	entries := int(s.spec.MaxEntries)
+	keySize := int(s.spec.KeySize)
 	allKeys = make([]byte, entries*keySize)
 	for i := range entries {
-		s.encodeKey(allKeys[i*keySize:][:keySize], i/s.entriesPerIP, i%s.entriesPerIP)
+		key := allKeys[i*keySize : (i+1)*keySize]
+		s.encodeKey(key, i/s.entriesPerIP, i%s.entriesPerIP)
 	}
+
+	// The keys of one IP are adjacent in allKeys.
 	bytesPerIP := s.entriesPerIP * keySize
+	ipCount := entries / s.entriesPerIP
+	staleStride := ipCount / bpfStaleIPs
 	for i := range bpfStaleIPs {
-		ipIndex := i * (entries / s.entriesPerIP / bpfStaleIPs)
+		ipIndex := i * staleStride
+		keysOfIP := allKeys[ipIndex*bytesPerIP : (ipIndex+1)*bytesPerIP]
 		staleIPs = append(staleIPs, nthIP(ipIndex))
-		staleKeys = append(staleKeys, allKeys[ipIndex*bytesPerIP:][:bytesPerIP]...)
+		staleKeys = append(staleKeys, keysOfIP...)
 	}
 	return allKeys, staleKeys, staleIPs
+}
+
+// pinAndFillMap pins a map at pinPath, and adds an entry for each of the concatenated keys.
+func pinAndFillMap(m *ebpf.Map, pinPath string, keys []byte) error {
+	pinErr := m.Pin(pinPath)
+	putErr := putKeys(m, keys)
+	return errors.Join(pinErr, putErr)
 }
 
 // putKeys adds an entry with a zero value for each of the concatenated keys.
@@ -166,8 +193,10 @@ func putKeys(m *ebpf.Map, keys []byte) error {
 // system calls. This is a lower bound, because it does not examine any entry.
 func timeBatchCalls(m *ebpf.Map, staleKeys []byte) (float64, error) {
 	keySize, valueSize := int(m.KeySize()), int(m.ValueSize())
-	keys, values := asArraySlice(make([]byte, bpfBatchSize*keySize), keySize), asArraySlice(make([]byte, bpfBatchSize*valueSize), valueSize)
+	keys := asArraySlice(make([]byte, bpfBatchSize*keySize), keySize)
+	values := asArraySlice(make([]byte, bpfBatchSize*valueSize), valueSize)
 	toDelete := asArraySlice(staleKeys, keySize)
+
 	return timeMillis(func() (err error) {
 		var cursor ebpf.MapBatchCursor
 		for err == nil {
@@ -181,11 +210,14 @@ func timeBatchCalls(m *ebpf.Map, staleKeys []byte) (float64, error) {
 	})
 }
 
-// asArraySlice reinterprets data as a [][size]byte, which cilium/ebpf passes to the kernel without copying.
+// asArraySlice reinterprets data as a [][size]byte, which cilium/ebpf passes to the kernel without copying. It needs
+// reflection, because size is not a constant. The result shares its memory with data.
 func asArraySlice(data []byte, size int) any {
 	n := len(data) / size
-	array := reflect.ArrayOf(n, reflect.ArrayOf(size, reflect.TypeFor[byte]()))
-	return reflect.NewAt(array, unsafe.Pointer(unsafe.SliceData(data))).Elem().Slice(0, n).Interface()
+	elementType := reflect.ArrayOf(size, reflect.TypeFor[byte]()) // [size]byte
+	arrayType := reflect.ArrayOf(n, elementType)                  // [n][size]byte
+	array := reflect.NewAt(arrayType, unsafe.Pointer(unsafe.SliceData(data))).Elem()
+	return array.Slice(0, n).Interface()
 }
 
 // timeBPFTool returns the milliseconds that bpftool takes to dump the map and delete the given keys.
@@ -202,6 +234,7 @@ func (r *runner) timeBPFTool(ctx context.Context, pinPath string, staleKeys []by
 	if err := os.WriteFile(scriptFile, []byte(script.String()), 0o600); err != nil {
 		return 0, err
 	}
+
 	return timeMillis(func() error {
 		if err := runTool(ctx, "", "bpftool", "map", "dump", "pinned", pinPath); err != nil {
 			return err

@@ -41,60 +41,27 @@ type burstResult struct {
 	keyWrites     int // keys added, changed or removed
 }
 
-// measureBurst triggers the burst and waits until no keys are pending, or until it times out. It then computes the
-// result from the recorded revisions and the audit log. A timeout is not an error; it shows up in keysLeft.
+// measureBurst triggers the burst and waits until all keys have been written, or until it times out. It then computes
+// the result from the recorded revisions and the audit log. A timeout is not an error; it shows up in keysLeft.
 func (c *cluster) measureBurst(ctx context.Context, audit auditLog, b burst) (result burstResult, err error) {
 	start := time.Now()
+	// Poll the API server's current RSS, because the peak that the kernel reports would include the setup.
 	pid := c.server.PID()
-	stopTracking := trackMax(50*time.Millisecond, func() int64 { // readPeakRSS would include the setup
-		u, _ := readUsage(pid)
-		return u.memory
+	stopTracking := trackMax(50*time.Millisecond, func() int64 {
+		current, _ := readUsage(pid)
+		return current.memory
 	})
 	defer func() { result.serverMemory = stopTracking() }()
-	pendingAt := func(t time.Time) (sum int) {
-		for _, history := range b.histories {
-			sum += b.countPending(history.between(start, t))
-		}
-		return sum
-	}
 
 	lastEvent, err := b.trigger()
 	if err != nil {
 		return result, err
 	}
-	checkpoint := lastEvent.Add(burstCheckpoint)
-	if err := sleep(ctx, time.Until(checkpoint)); err != nil {
+	if err := b.waitForWrites(ctx, start, lastEvent); err != nil {
 		return result, err
 	}
-	for pendingAt(time.Now()) > 0 && time.Since(lastEvent) < b.timeout {
-		if err := sleep(ctx, 100*time.Millisecond); err != nil {
-			return result, err
-		}
-	}
 	end := time.Now()
-
-	result.keysLeftAtCheckpoint = pendingAt(checkpoint)
-	result.keysLeft = pendingAt(end)
-	// Both times start at the full duration, and drop to the time of the first revision that meets their threshold.
-	result.timeToAll = end.Sub(lastEvent)
-	result.timeTo99Percent = end.Sub(lastEvent)
-	onePercent := pendingAt(start) / 100
-	for _, history := range b.histories {
-		keyWrites := 0
-		for _, rev := range history.between(start, end) {
-			keyWrites += rev.added + rev.changed + rev.removed
-			result.bytesWritten += rev.size
-			pending := pendingAt(rev.observedAt)
-			elapsed := max(0, rev.observedAt.Sub(lastEvent))
-			if pending == 0 {
-				result.timeToAll = min(result.timeToAll, elapsed)
-			}
-			if pending <= onePercent {
-				result.timeTo99Percent = min(result.timeTo99Percent, elapsed)
-			}
-		}
-		result.keyWrites = max(result.keyWrites, keyWrites)
-	}
+	result = b.summarizeRevisions(start, lastEvent, end)
 
 	if err := sleep(ctx, auditDelay); err != nil {
 		return result, err
@@ -107,6 +74,64 @@ func (c *cluster) measureBurst(ctx context.Context, audit auditLog, b burst) (re
 	result.patches = maxStatusPatches(requests)
 	result.failedPatches = maxStatusPatches(failures)
 	return result, err
+}
+
+// countPendingAt returns how many keys of all objects remained to be written at time t, for a burst that was triggered
+// at start.
+func (b burst) countPendingAt(start, t time.Time) int {
+	pending := 0
+	for _, history := range b.histories {
+		pending += b.countPending(history.between(start, t))
+	}
+	return pending
+}
+
+// waitForWrites waits until burstCheckpoint after the last event, and then for as long as keys remain to be written, up
+// to b.timeout after that event. It fails only if ctx is done.
+func (b burst) waitForWrites(ctx context.Context, start, lastEvent time.Time) error {
+	checkpoint := lastEvent.Add(burstCheckpoint)
+	if err := sleep(ctx, time.Until(checkpoint)); err != nil {
+		return err
+	}
+	for b.countPendingAt(start, time.Now()) > 0 && time.Since(lastEvent) < b.timeout {
+		if err := sleep(ctx, 100*time.Millisecond); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// summarizeRevisions computes a result from the revisions that were observed between start and end. It leaves the
+// patch counts and the server's memory unset.
+func (b burst) summarizeRevisions(start, lastEvent, end time.Time) burstResult {
+	result := burstResult{
+		keysLeftAtCheckpoint: b.countPendingAt(start, lastEvent.Add(burstCheckpoint)),
+		keysLeft:             b.countPendingAt(start, end),
+		// Both times start at the full duration, and drop to the time of the first revision that meets their threshold.
+		timeToAll:       end.Sub(lastEvent),
+		timeTo99Percent: end.Sub(lastEvent),
+	}
+	initiallyPending := b.countPendingAt(start, start)
+	onePercent := initiallyPending / 100
+
+	for _, history := range b.histories {
+		keyWrites := 0
+		for _, rev := range history.between(start, end) {
+			keyWrites += rev.added + rev.changed + rev.removed
+			result.bytesWritten += rev.size
+
+			pending := b.countPendingAt(start, rev.observedAt)
+			elapsed := max(0, rev.observedAt.Sub(lastEvent))
+			if pending == 0 {
+				result.timeToAll = min(result.timeToAll, elapsed)
+			}
+			if pending <= onePercent {
+				result.timeTo99Percent = min(result.timeTo99Percent, elapsed)
+			}
+		}
+		result.keyWrites = max(result.keyWrites, keyWrites)
+	}
+	return result
 }
 
 // maxStatusPatches returns the highest number of status patches for one resource type. A burst writes one object of

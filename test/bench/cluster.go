@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -57,13 +58,18 @@ func (r *runner) startCluster(ctx context.Context, flags ...string) (_ *cluster,
 			c.close(&err)
 		}
 	}()
-	if c.unstaleProxy, err = c.startProxy(filepath.Join(r.tempDir, "kubeconfig-unstale")); err != nil {
+
+	c.unstaleProxy, err = c.startProxy(filepath.Join(r.tempDir, "kubeconfig-unstale"))
+	if err != nil {
 		return nil, err
 	}
-	if c.baselineProxy, err = c.startProxy(filepath.Join(r.tempDir, "kubeconfig-baseline")); err != nil {
+	c.baselineProxy, err = c.startProxy(filepath.Join(r.tempDir, "kubeconfig-baseline"))
+	if err != nil {
 		return nil, err
 	}
-	if err := c.createFromYAML(ctx, apiserver.Namespaces, "{apiVersion: v1, kind: Namespace, metadata: {name: "+namespace+"}}"); err != nil {
+
+	const namespaceManifest = "{apiVersion: v1, kind: Namespace, metadata: {name: " + namespace + "}}"
+	if err := c.createFromYAML(ctx, apiserver.Namespaces, namespaceManifest); err != nil {
 		return nil, err
 	}
 	if err := c.installCRD(ctx, apiserver.TopologyAwarePolicyCRD, apiserver.TopologyAwarePolicies); err != nil {
@@ -118,6 +124,7 @@ func (c *cluster) installCRD(ctx context.Context, manifest string, resource sche
 	if err := c.createFromYAML(ctx, apiserver.CRDs, manifest); err != nil {
 		return err
 	}
+	// A list fails until the CRD is established, so keep polling, and report the last failure only if the wait fails.
 	var listErr error
 	err := pollUntil(ctx, resource.Resource+" are served", setupTimeout, 50*time.Millisecond, func() (bool, error) {
 		_, listErr = c.client.Resource(resource).List(ctx, metav1.ListOptions{Limit: 1})
@@ -138,15 +145,22 @@ func (c *cluster) objectExists(ctx context.Context, resource schema.GroupVersion
 // createNodes creates a realistically sized Node for each name.
 func (c *cluster) createNodes(ctx context.Context, names ...string) error {
 	return parallelize(ctx, setupWorkers, len(names), func(ctx context.Context, i int) error {
-		content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(newNode(i, names[i]))
-		if err == nil {
-			_, err = c.client.Resource(apiserver.Nodes).Create(ctx, &unstructured.Unstructured{Object: content}, metav1.CreateOptions{FieldManager: "kubelet"})
-		}
-		if err != nil {
+		if err := c.createNode(ctx, newNode(i, names[i])); err != nil {
 			return fmt.Errorf("create Node %s: %w", names[i], err)
 		}
 		return nil
 	})
+}
+
+// createNode creates a Node with the kubelet as its field manager.
+func (c *cluster) createNode(ctx context.Context, node *corev1.Node) error {
+	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(node)
+	if err != nil {
+		return err
+	}
+	object := &unstructured.Unstructured{Object: content}
+	_, err = c.client.Resource(apiserver.Nodes).Create(ctx, object, metav1.CreateOptions{FieldManager: "kubelet"})
+	return err
 }
 
 func (c *cluster) deleteNodes(ctx context.Context, names ...string) error {

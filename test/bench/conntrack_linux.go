@@ -21,9 +21,10 @@ const (
 )
 
 var conntrackBenchmark = benchmark{
-	name:        "conntrack",
-	description: fmt.Sprintf("find and delete the flows of %d IPs among %d conntrack entries; baseline: netlink.ConntrackDeleteFilters; requires root", conntrackStaleIPs, conntrackFlows),
-	run:         inNewNetNS(measureConntrack),
+	name: "conntrack",
+	description: fmt.Sprintf("find and delete the flows of %d IPs among %d conntrack entries; baseline: netlink.ConntrackDeleteFilters; requires root",
+		conntrackStaleIPs, conntrackFlows),
+	run: inNewNetNS(measureConntrack),
 }
 
 // sourceIPFilter is a netlink.CustomConntrackFilter for a set of IPs.
@@ -42,50 +43,74 @@ func (f sourceIPFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
 // measureConntrack fills the conntrack table, and compares the time and the allocations that unstale and the baseline
 // need to delete the flows of the same IPs. The flows are created again after every measurement.
 func measureConntrack(ctx context.Context, r *runner) error {
-	const (
-		ipCount        = conntrackFlows / conntrackFlowsPerIP
-		staleFlowCount = conntrackStaleIPs * conntrackFlowsPerIP
-	)
 	r.logf("creating %d flows", conntrackFlows)
-	var staleIPs []netip.Addr
-	baselineFilter := sourceIPFilter{}
-	for i := range ipCount {
-		ip := nthIP(i)
-		if err := createFlows(ip); err != nil {
-			return err
-		}
-		if i%(ipCount/conntrackStaleIPs) == 0 {
-			staleIPs = append(staleIPs, ip)
-			baselineFilter[ip] = true
-		}
+	staleIPs, err := fillConntrackTable()
+	if err != nil {
+		return err
 	}
+
+	const staleFlowCount = conntrackStaleIPs * conntrackFlowsPerIP
 	filter := dataplane.NewIPFilter(staleIPs...)
+	deleteWithUnstale := func() error {
+		return findAndRemoveEntries(ctx, conntrack.Table{}, filter, staleFlowCount)
+	}
+	baselineFilter := sourceIPFilter{}
+	for _, ip := range staleIPs {
+		baselineFilter[ip] = true
+	}
+	deleteWithBaseline := func() error {
+		deleted, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, baselineFilter)
+		if err == nil && deleted != staleFlowCount {
+			return fmt.Errorf("the baseline deleted %d flows, want %d", deleted, staleFlowCount)
+		}
+		return err
+	}
 
 	results := comparison[callCost]{runner: r, prefix: "conntrack", baselineName: "netlink.ConntrackDeleteFilters"}
-	for run := range r.runs + 1 { // run 0 is a warm-up
+	for run := range r.runs + 1 {
 		r.logf("run %d of %d", run, r.runs)
-		cost, err := measureCall(func() error { return findAndRemoveEntries(ctx, conntrack.Table{}, filter, staleFlowCount) })
-		if err := errors.Join(err, createFlows(staleIPs...)); err != nil {
+		cost, err := measureFlowDeletion(deleteWithUnstale, staleIPs)
+		if err != nil {
 			return err
 		}
-		baselineCost, err := measureCall(func() error {
-			deleted, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, baselineFilter)
-			if err == nil && deleted != staleFlowCount {
-				err = fmt.Errorf("the baseline deleted %d flows, want %d", deleted, staleFlowCount)
-			}
-			return err
-		})
-		if err := errors.Join(err, createFlows(staleIPs...)); err != nil {
+		baselineCost, err := measureFlowDeletion(deleteWithBaseline, staleIPs)
+		if err != nil {
 			return err
 		}
-		if run > 0 {
+		if run > 0 { // run 0 is a warm-up
 			results.runs = append(results.runs, cost)
 			results.baseline = append(results.baseline, baselineCost)
 		}
 	}
+
 	results.addMetric("delete", "ms", func(c callCost) float64 { return c.millis }).wantRatioAtMost(1)
 	results.addMetric("allocated", "bytes", func(c callCost) float64 { return c.allocatedBytes }).wantRatioAtMost(0.5)
 	return nil
+}
+
+// fillConntrackTable creates conntrackFlows flows. It returns evenly spaced source IPs, whose flows count as stale.
+func fillConntrackTable() (staleIPs []netip.Addr, err error) {
+	const (
+		ipCount     = conntrackFlows / conntrackFlowsPerIP
+		staleStride = ipCount / conntrackStaleIPs
+	)
+	for i := range ipCount {
+		ip := nthIP(i)
+		if err := createFlows(ip); err != nil {
+			return nil, err
+		}
+		if i%staleStride == 0 {
+			staleIPs = append(staleIPs, ip)
+		}
+	}
+	return staleIPs, nil
+}
+
+// measureFlowDeletion measures deleteFlows, and then creates the flows of staleIPs again for the next measurement.
+func measureFlowDeletion(deleteFlows func() error, staleIPs []netip.Addr) (callCost, error) {
+	cost, deleteErr := measureCall(deleteFlows)
+	createErr := createFlows(staleIPs...)
+	return cost, errors.Join(deleteErr, createErr)
 }
 
 // callCost is the cost of a function call in this process.
@@ -94,7 +119,8 @@ type callCost struct {
 	allocatedBytes float64
 }
 
-// measureCall runs a garbage collection, and then measures fn.
+// measureCall returns the duration of fn, and the bytes that this process allocates while it runs. It collects garbage
+// first, so that earlier allocations do not slow down fn.
 func measureCall(fn func() error) (callCost, error) {
 	var before, after runtime.MemStats
 	runtime.GC()
@@ -104,15 +130,16 @@ func measureCall(fn func() error) (callCost, error) {
 	return callCost{millis: millis, allocatedBytes: float64(after.TotalAlloc - before.TotalAlloc)}, err
 }
 
-// createFlows creates UDP flows from each of the IPs to a DNS server. conntrackFlowsPerIP sets their number.
+// createFlows creates conntrackFlowsPerIP UDP flows from each of the IPs to a DNS server.
 func createFlows(ips ...netip.Addr) error {
 	server := []byte{192, 0, 2, 1}
 	for _, ip := range ips {
 		for i := range conntrackFlowsPerIP {
-			client, port := ip.AsSlice(), uint16(4000+i)
+			client := ip.AsSlice()
+			port := uint16(4000 + i)
 			flow := &netlink.ConntrackFlow{
 				FamilyType: unix.AF_INET,
-				TimeOut:    3600,
+				TimeOut:    3600, // seconds
 				Forward:    netlink.IPTuple{SrcIP: client, SrcPort: port, DstIP: server, DstPort: 53, Protocol: unix.IPPROTO_UDP},
 				Reverse:    netlink.IPTuple{SrcIP: server, SrcPort: 53, DstIP: client, DstPort: port, Protocol: unix.IPPROTO_UDP},
 			}

@@ -38,7 +38,13 @@ func (r *runner) startDaemon(ctx context.Context, name, binary string, args ...s
 		return nil, err
 	}
 	defer log.Close()
-	d := &daemon{name: name, cmd: newIsolatedCommand(ctx, dir, binary, args...), logFile: log.Name(), exited: make(chan struct{})}
+
+	d := &daemon{
+		name:    name,
+		cmd:     newIsolatedCommand(ctx, dir, binary, args...),
+		logFile: log.Name(),
+		exited:  make(chan struct{}),
+	}
 	d.cmd.Stderr = log
 	if err := d.cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", filepath.Base(binary), err)
@@ -68,7 +74,7 @@ func (d *daemon) checkRunning() error {
 	}
 }
 
-// isOwner reports whether the daemon currently owns any resources, according to its log.
+// isOwner reports whether the daemon is currently elected to clean up any resources, according to its log.
 func (d *daemon) isOwner() (bool, error) {
 	log, err := os.Open(d.logFile)
 	if err != nil {
@@ -87,8 +93,10 @@ func parseOwnership(log io.Reader) (isOwner bool, err error) {
 			Msg       string
 			Resources int
 		}
-		// Skip invalid lines, because the last one may be incomplete.
-		if json.Unmarshal(scanner.Bytes(), &line) == nil && line.Msg == "ownership changed" {
+		if err := json.Unmarshal(scanner.Bytes(), &line); err != nil {
+			continue // the daemon may still be writing the last line
+		}
+		if line.Msg == "ownership changed" {
 			isOwner = line.Resources > 0
 		}
 	}
@@ -139,14 +147,17 @@ func (g daemonGroup) findOwner() (*daemon, error) {
 }
 
 // waitForOwner waits until the same daemon has been the only owner for the duration stableFor, and returns it.
-func (g daemonGroup) waitForOwner(ctx context.Context, stableFor time.Duration) (owner *daemon, err error) {
-	since := time.Now()
-	err = pollUntil(ctx, "there is exactly one owner", electionTimeout, statusPollInterval, func() (bool, error) {
+func (g daemonGroup) waitForOwner(ctx context.Context, stableFor time.Duration) (*daemon, error) {
+	var owner *daemon
+	ownerSince := time.Now()
+	err := pollUntil(ctx, "there is exactly one owner", electionTimeout, statusPollInterval, func() (bool, error) {
 		current, err := g.findOwner()
+		// Start over whenever the owner changes, and for as long as there is no single owner.
 		if current == nil || current != owner {
-			owner, since = current, time.Now()
+			owner = current
+			ownerSince = time.Now()
 		}
-		return time.Since(since) > stableFor, err
+		return time.Since(ownerSince) > stableFor, err
 	})
 	return owner, err
 }
@@ -159,7 +170,7 @@ func (g daemonGroup) maxPeakRSS() (peak int64) {
 	return peak
 }
 
-// readUsages calls readUsage for each daemon. A usage that cannot be read is zero.
+// readUsages returns the cumulative CPU time and the current RSS of each daemon. A usage that cannot be read is zero.
 func (g daemonGroup) readUsages() []usage {
 	usages := make([]usage, len(g))
 	for i, d := range g {

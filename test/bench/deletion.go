@@ -35,11 +35,12 @@ func measureDeletion(ctx context.Context, r *runner) (err error) {
 	defer c.close(&err)
 	nodes := nodeNames(deletionNodes + r.runs)
 	live, toDelete := nodes[:deletionNodes], nodes[deletionNodes:]
-	if err := errors.Join(c.installReport(ctx), c.createNodesAndPolicies(ctx, nodes, unstalePolicy, baselinePolicy)); err != nil {
+	if err := c.createReportNodesAndPolicies(ctx, nodes, unstalePolicy, baselinePolicy); err != nil {
 		return err
 	}
-	agents, err := r.startAgents(ctx, c.server.Kubeconfig, live[:activeAgents],
-		entriesOptions{names: []string{unstalePolicy}, gracePeriod: deletionGracePeriod, report: reportName}.agentOptions())
+
+	opts := entriesOptions{names: []string{unstalePolicy}, gracePeriod: deletionGracePeriod, report: reportName}
+	agents, err := r.startAgents(ctx, c.server.Kubeconfig, live[:activeAgents], opts.agentOptions())
 	if err != nil {
 		return err
 	}
@@ -51,34 +52,50 @@ func measureDeletion(ctx context.Context, r *runner) (err error) {
 	times, baseline := make(samples, r.runs), make(samples, r.runs)
 	for run, node := range toDelete {
 		r.logf("run %d of %d", run+1, r.runs)
-		w, err := c.client.Resource(apiserver.Nodes).Watch(ctx, metav1.ListOptions{FieldSelector: "metadata.name=" + node, ResourceVersion: "0"})
+		times[run], baseline[run], err = c.timeNodeDeletion(ctx, node)
 		if err != nil {
-			return fmt.Errorf("watch Node %s: %w", node, err)
-		}
-		graceEnd := time.Now().Add(deletionGracePeriod)
-		group, ctx := errgroup.WithContext(ctx)
-		context.AfterFunc(ctx, w.Stop)
-		group.Go(func() error { return c.deleteNodes(ctx, node) })
-		group.Go(func() error { return c.removeAfterDeletion(ctx, w, node) })
-		for policy, results := range map[string]samples{unstalePolicy: times, baselinePolicy: baseline} {
-			group.Go(func() (err error) {
-				results[run], err = c.timeKeyRemoval(ctx, policy, node, graceEnd)
-				return err
-			})
-		}
-		if err := group.Wait(); err != nil {
 			return err
 		}
 	}
-	r.addMetric("deletion/timeAfterGrace", "s", times...).withBaseline("a Node watch, a timer and one PATCH", baseline...).wantAtMost(deletionGoal.Seconds())
+	r.addMetric("deletion/timeAfterGrace", "s", times...).
+		withBaseline("a Node watch, a timer and one PATCH", baseline...).
+		wantAtMost(deletionGoal.Seconds())
 	return c.verifyAndDeletePolicy(ctx, unstalePolicy, live)
+}
+
+// timeNodeDeletion deletes a Node and runs the baseline for it. It returns the seconds from the end of the grace period
+// until the agents and the baseline have each removed the Node's key from their policy.
+func (c *cluster) timeNodeDeletion(ctx context.Context, node string) (unstaleSeconds, baselineSeconds float64, err error) {
+	watchOptions := metav1.ListOptions{FieldSelector: "metadata.name=" + node, ResourceVersion: "0"}
+	watcher, err := c.client.Resource(apiserver.Nodes).Watch(ctx, watchOptions)
+	if err != nil {
+		return 0, 0, fmt.Errorf("watch Node %s: %w", node, err)
+	}
+
+	graceEnd := time.Now().Add(deletionGracePeriod)
+	group, ctx := errgroup.WithContext(ctx)
+	context.AfterFunc(ctx, watcher.Stop) // ctx is canceled on the first error, or when Wait returns
+	group.Go(func() error { return c.deleteNodes(ctx, node) })
+	group.Go(func() error { return c.removeAfterDeletion(ctx, watcher, node) })
+	group.Go(func() (err error) {
+		unstaleSeconds, err = c.timeKeyRemoval(ctx, unstalePolicy, node, graceEnd)
+		return err
+	})
+	group.Go(func() (err error) {
+		baselineSeconds, err = c.timeKeyRemoval(ctx, baselinePolicy, node, graceEnd)
+		return err
+	})
+	err = group.Wait()
+	return unstaleSeconds, baselineSeconds, err
 }
 
 // removeAfterDeletion is the baseline. It removes the node's key one grace period after w reports a deletion.
 func (c *cluster) removeAfterDeletion(ctx context.Context, w watch.Interface, node string) error {
 	for event := range w.ResultChan() {
 		if event.Type == watch.Deleted {
-			return errors.Join(sleep(ctx, deletionGracePeriod), c.removePolicyKeys(ctx, baselinePolicy, node))
+			sleepErr := sleep(ctx, deletionGracePeriod)
+			removeErr := c.removePolicyKeys(ctx, baselinePolicy, node)
+			return errors.Join(sleepErr, removeErr)
 		}
 	}
 	return errors.New("the baseline's Node watch ended early")

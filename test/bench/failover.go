@@ -18,9 +18,10 @@ const (
 )
 
 var failoverBenchmark = benchmark{
-	name:        "failover",
-	description: fmt.Sprintf("%d agents, from SIGKILL of a resource's owner to a removal by its successor, minus the grace period; baseline: a Lease", failoverAgents),
-	run:         measureFailover,
+	name: "failover",
+	description: fmt.Sprintf("%d agents, from SIGKILL of a resource's owner to a removal by its successor, minus the grace period; baseline: a Lease",
+		failoverAgents),
+	run: measureFailover,
 }
 
 // measureFailover measures how long a stale key remains after the owner of its policy is killed. The baseline uses
@@ -38,34 +39,54 @@ func measureFailover(ctx context.Context, r *runner) (err error) {
 	if err := c.createNodes(ctx, nodes...); err != nil {
 		return err
 	}
+
 	times, baseline := make(samples, r.runs), make(samples, r.runs)
 	for run := range r.runs {
 		r.logf("run %d of %d", run+1, r.runs)
 		group, ctx := errgroup.WithContext(ctx)
 		group.Go(func() (err error) {
-			policy := fmt.Sprint("policy-", run) // the name determines the owner and its successor
-			times[run], err = c.timeFailover(ctx, policy, nodes, func() (daemonGroup, error) {
-				return r.startAgents(ctx, c.server.Kubeconfig, nodes, entriesOptions{names: []string{policy}, gracePeriod: failoverGracePeriod}.agentOptions())
-			})
+			times[run], err = r.timeAgentFailover(ctx, c, nodes, run)
 			return err
 		})
 		group.Go(func() (err error) {
-			baseline[run], err = c.timeFailover(ctx, baselinePolicy, nodes, func() (daemonGroup, error) {
-				return r.startCandidates(ctx, c.server.Kubeconfig, nodes, fmt.Sprint("election-", run), baselinePolicy, failoverGracePeriod)
-			})
+			baseline[run], err = r.timeLeaseFailover(ctx, c, nodes, run)
 			return err
 		})
 		if err := group.Wait(); err != nil {
 			return err
 		}
 	}
-	r.addMetric("failover/time", "s", times...).withBaseline("client-go leader election at its defaults", baseline...).wantRatioAtMost(0.5)
+	r.addMetric("failover/time", "s", times...).
+		withBaseline("client-go leader election at its defaults", baseline...).
+		wantRatioAtMost(0.5)
 	return nil
 }
 
-// timeFailover starts the daemons, adds a stale key and kills the owner. It returns the seconds until the key is
-// removed, minus the grace period.
-func (c *cluster) timeFailover(ctx context.Context, policy string, nodes []string, start func() (daemonGroup, error)) (float64, error) {
+// timeAgentFailover runs timeFailover with an agent on each node. Each run uses a different policy name, because the
+// name determines which agents become the policy's owner and its successor.
+func (r *runner) timeAgentFailover(ctx context.Context, c *cluster, nodes []string, run int) (float64, error) {
+	policy := fmt.Sprint("policy-", run)
+	opts := entriesOptions{names: []string{policy}, gracePeriod: failoverGracePeriod}
+	return c.timeFailover(ctx, policy, nodes, func() (daemonGroup, error) {
+		return r.startAgents(ctx, c.server.Kubeconfig, nodes, opts.agentOptions())
+	})
+}
+
+// timeLeaseFailover runs timeFailover with a Lease candidate on each node. Each run uses a new Lease, because the killed
+// leader of the previous run still holds the old one.
+func (r *runner) timeLeaseFailover(ctx context.Context, c *cluster, nodes []string, run int) (float64, error) {
+	opts := candidateOptions{lease: fmt.Sprint("election-", run), policy: baselinePolicy, gracePeriod: failoverGracePeriod}
+	return c.timeFailover(ctx, baselinePolicy, nodes, func() (daemonGroup, error) {
+		return r.startCandidates(ctx, c.server.Kubeconfig, nodes, opts)
+	})
+}
+
+// timeFailover creates a policy, calls start, and waits until one of the daemons is elected to clean up the policy. It
+// then adds a stale key and kills that daemon. It returns the seconds until another daemon has removed the key, minus
+// the grace period.
+func (c *cluster) timeFailover(
+	ctx context.Context, policy string, nodes []string, start func() (daemonGroup, error),
+) (float64, error) {
 	if err := c.createPolicy(ctx, policy, nodes); err != nil {
 		return 0, err
 	}
@@ -78,7 +99,8 @@ func (c *cluster) timeFailover(ctx context.Context, policy string, nodes []strin
 	if err != nil {
 		return 0, err
 	}
-	stale := nodeName(len(nodes))
+
+	stale := nodeName(len(nodes)) // the first name that has no Node
 	if err := c.patchPolicyKeys(ctx, policy, "bench", []string{stale}, newPolicyEntry()); err != nil {
 		return 0, err
 	}

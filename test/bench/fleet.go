@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"runtime/debug"
@@ -29,7 +28,8 @@ const (
 	maxPacketsInFlight = 32
 )
 
-// defaultProbeSlowdown returns the factor by which probing is slowed down, so that the members fit on two CPUs.
+// defaultProbeSlowdown returns the factor by which gossip probes are slowed down, so that the given number of members
+// fit on two CPUs. It grows by one for every 300 members.
 func defaultProbeSlowdown(members int) int { return 1 + members/300 }
 
 // fleetOptions configures a fleetFixture.
@@ -70,10 +70,13 @@ func (r *runner) startFleet(ctx context.Context, opts fleetOptions) (_ *fleetFix
 		config:      fmt.Sprintf("gracePeriod: %s\nentries: [%s]\n%s", opts.gracePeriod, targetJSON, opts.extraConfig),
 		gracePeriod: opts.gracePeriod,
 	}
+
 	// At the default GOGC, collecting the heap of 1,000 agents starves them of CPU.
 	debug.SetGCPercent(400)
 	debug.SetMemoryLimit(max(int64(opts.agents), 1000) * fleetBytesPerAgent)
-	if f.cluster, f.audit, err = r.startAuditedCluster(ctx); err != nil {
+
+	f.cluster, f.audit, err = r.startAuditedCluster(ctx)
+	if err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -81,13 +84,24 @@ func (r *runner) startFleet(ctx context.Context, opts fleetOptions) (_ *fleetFix
 			f.close(&err)
 		}
 	}()
-	if err := errors.Join(f.installReport(ctx), f.createNodesAndPolicies(ctx, f.nodes, opts.policies...)); err != nil {
+	if err := f.createReportNodesAndPolicies(ctx, f.nodes, opts.policies...); err != nil {
 		return nil, err
 	}
-	if f.reportHistory, err = f.watchHistory(ctx, v1alpha1.SweepReports, "", reportName); err != nil {
+	f.reportHistory, err = f.watchHistory(ctx, v1alpha1.SweepReports, "", reportName)
+	if err != nil {
 		return nil, err
 	}
-	dir, err := os.MkdirTemp(r.tempDir, "fleet-")
+
+	f.fleet, err = f.newFleet(opts)
+	if err != nil {
+		return nil, err
+	}
+	return f, f.startAllAgents(ctx)
+}
+
+// newFleet returns a fleet whose agents gossip over an in-memory network. It does not start any agent.
+func (f *fleetFixture) newFleet(opts fleetOptions) (*agentfleet.Fleet, error) {
+	dir, err := os.MkdirTemp(f.tempDir, "fleet-")
 	if err != nil {
 		return nil, err
 	}
@@ -96,11 +110,13 @@ func (r *runner) startFleet(ctx context.Context, opts fleetOptions) (_ *fleetFix
 		ProbeSlowdown: cmp.Or(opts.probeSlowdown, defaultProbeSlowdown(opts.agents)),
 		MaxInFlight:   maxPacketsInFlight,
 	}
-	f.fleet, err = agentfleet.New(agentfleet.Options{API: f.server.Config(), Network: network, Dir: dir, Config: f.config, Service: opts.service})
-	if err != nil {
-		return nil, err
-	}
-	return f, f.startAllAgents(ctx)
+	return agentfleet.New(agentfleet.Options{
+		API:     f.server.Config(),
+		Network: network,
+		Dir:     dir,
+		Config:  f.config,
+		Service: opts.service,
+	})
 }
 
 // startAllAgents starts the agents and waits until each has published its key in the SweepReport.
@@ -111,7 +127,9 @@ func (f *fleetFixture) startAllAgents(ctx context.Context) error {
 	if err := f.fleet.Play(ctx, agentfleet.Event{Action: agentfleet.Start, Nodes: f.nodes, Spread: spread}); err != nil {
 		return err
 	}
-	published, lastLog := 0, time.Now()
+
+	published := 0
+	lastLog := time.Now()
 	err := pollUntil(ctx, "all agents have published their keys", fleetStartTimeout, 100*time.Millisecond, func() (bool, error) {
 		report, err := f.reportHistory.latest()
 		published = len(report.entries)
@@ -124,6 +142,7 @@ func (f *fleetFixture) startAllAgents(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("%w: %d of %d keys published\n%s", err, published, len(f.nodes), f.fleet.Summary())
 	}
+
 	f.logf("all keys published after %s", time.Since(start).Round(time.Second))
 	if u, ok := readUsage(os.Getpid()); ok {
 		f.logf("RSS with all agents: %d MiB", u.memory>>20)
@@ -131,19 +150,25 @@ func (f *fleetFixture) startAllAgents(ctx context.Context) error {
 	return nil
 }
 
-// waitForStableElection waits until the SweepReport is Ready and the active set has stopped changing: the number of
-// open Node watches equals activeAgents, and no new watch has been opened for longer than settleTime.
+// waitForStableElection waits until the SweepReport is Ready and the set of active agents has stopped changing. Only
+// active agents watch Nodes, so the set is stable once exactly activeAgents watches are open, and no new one has been
+// opened for longer than settleTime.
 func (f *fleetFixture) waitForStableElection(ctx context.Context) error {
 	f.logf("waiting for a stable election")
 	if err := f.waitForReady(ctx, len(f.nodes), f.gracePeriod); err != nil {
 		return err
 	}
-	last, since := f.fleet.Stats(), time.Now()
+
+	last := f.fleet.Stats()
+	stableSince := time.Now()
 	err := pollUntil(ctx, "the active set is stable", readyTimeout, statusPollInterval, func() (bool, error) {
-		if stats := f.fleet.Stats(); stats.OpenWatches != activeAgents || stats.TotalWatches != last.TotalWatches {
-			last, since = stats, time.Now()
+		stats := f.fleet.Stats()
+		watchOpened := stats.TotalWatches != last.TotalWatches
+		if watchOpened || stats.OpenWatches != activeAgents {
+			last = stats
+			stableSince = time.Now()
 		}
-		return time.Since(since) > settleTime+time.Second, nil
+		return time.Since(stableSince) > settleTime+time.Second, nil
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %+v", err, last)

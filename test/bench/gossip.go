@@ -24,21 +24,31 @@ const (
 	gossipTimeout       = 10 * time.Minute
 )
 
-var gossipBenchmarks = []benchmark{newGossipBenchmark(100, 1), newGossipBenchmark(300, 1), newGossipBenchmark(1000, 4)}
+var gossipBenchmarks = []benchmark{
+	gossipScenario{members: 100, probeSlowdown: 1}.toBenchmark(),
+	gossipScenario{members: 300, probeSlowdown: 1}.toBenchmark(),
+	gossipScenario{members: 1000, probeSlowdown: 4}.toBenchmark(),
+}
 
-// newGossipBenchmark returns a benchmark with the given number of members. A probeSlowdown above 1 skips the partition,
-// because detecting it would take many minutes.
-func newGossipBenchmark(members, probeSlowdown int) benchmark {
-	name := fmt.Sprint("gossip-", members)
-	description := fmt.Sprintf("%d gossip members in one process: traffic, memory, failure detection, graceful leave", members)
-	if probeSlowdown > 1 {
-		description += fmt.Sprintf("; probes are slowed down %dx", probeSlowdown)
+// gossipScenario is a gossip cluster of a certain size.
+type gossipScenario struct {
+	members       int
+	probeSlowdown int // factor by which failure detection is slowed down; 1 is normal speed
+}
+
+func (s gossipScenario) name() string { return fmt.Sprint("gossip-", s.members) }
+
+func (s gossipScenario) hasSlowProbes() bool { return s.probeSlowdown > 1 }
+
+// toBenchmark returns the benchmark for the scenario. One with slowed probes is not run by default.
+func (s gossipScenario) toBenchmark() benchmark {
+	description := fmt.Sprintf("%d gossip members in one process: traffic, memory, failure detection, graceful leave", s.members)
+	if s.hasSlowProbes() {
+		description += fmt.Sprintf("; probes are slowed down %dx", s.probeSlowdown)
 	} else {
 		description += ", partition"
 	}
-	return benchmark{name: name, description: description, slow: probeSlowdown > 1, run: func(ctx context.Context, r *runner) error {
-		return measureGossip(ctx, r, name, members, probeSlowdown)
-	}}
+	return benchmark{name: s.name(), description: description, slow: s.hasSlowProbes(), run: s.run}
 }
 
 // gossipFixture runs gossip members, without agents, on an in-memory network.
@@ -50,43 +60,57 @@ type gossipFixture struct {
 	running sync.WaitGroup
 }
 
-// measureGossip starts the members and waits for them to converge. It then measures their idle traffic and memory, how
-// quickly they detect departures and, unless probes are slowed down, how quickly they recover from a partition.
-func measureGossip(ctx context.Context, r *runner, name string, members, probeSlowdown int) error {
+// run starts the members and waits for them to converge. It then measures their idle traffic and memory, how quickly
+// they detect departures and, unless probes are slowed down, how quickly they recover from a partition.
+func (s gossipScenario) run(ctx context.Context, r *runner) error {
 	f := &gossipFixture{
 		runner:  r,
-		prefix:  name,
-		network: &memnet.Network{Delay: time.Millisecond, ProbeSlowdown: probeSlowdown},
+		prefix:  s.name(),
+		network: &memnet.Network{Delay: time.Millisecond, ProbeSlowdown: s.probeSlowdown},
 		members: map[string]*gossip.Cluster{},
 	}
-	if probeSlowdown > 1 {
+	if s.hasSlowProbes() {
 		f.network.MaxInFlight = maxPacketsInFlight // see noFailureSlowdown for the overload that this prevents
 	}
 	defer f.close()
+
 	memoryBefore := readLiveMemory()
-	r.logf("starting %d members", members)
-	if err := f.startMembers(ctx, members); err != nil {
+	r.logf("starting %d members", s.members)
+	if err := f.startMembers(ctx, s.members); err != nil {
 		return err
 	}
 	elapsed, err := f.waitForConvergence(ctx, f.memberNames())
 	if err != nil {
 		return err
 	}
+
 	r.logf("converged after %s; measuring traffic for %s", elapsed.Round(time.Second), gossipTrafficWindow)
+	if err := f.measureIdleCost(ctx, memoryBefore); err != nil {
+		return err
+	}
+	if err := f.measureDepartures(ctx); err != nil {
+		return err
+	}
+	if s.hasSlowProbes() {
+		return nil // detecting a partition would take many minutes
+	}
+	return f.measurePartition(ctx)
+}
+
+// measureIdleCost records the traffic per member over gossipTrafficWindow, and the memory per member at its end.
+// memoryBefore is the result of readLiveMemory from before the members were started.
+func (f *gossipFixture) measureIdleCost(ctx context.Context, memoryBefore int64) error {
+	members := float64(len(f.members))
 	sentBefore := f.network.BytesSent()
 	if err := sleep(ctx, gossipTrafficWindow); err != nil {
 		return err
 	}
-	r.addMetric(name+"/trafficPerMember", "bytes/s", float64(f.network.BytesSent()-sentBefore)/gossipTrafficWindow.Seconds()/float64(members))
-	r.addMetric(name+"/memoryPerMember", "bytes", float64(readLiveMemory()-memoryBefore)/float64(members))
+	bytesPerSecond := float64(f.network.BytesSent()-sentBefore) / gossipTrafficWindow.Seconds()
+	f.addMetric(f.prefix+"/trafficPerMember", "bytes/s", bytesPerSecond/members)
 
-	if err := f.measureDepartures(ctx); err != nil {
-		return err
-	}
-	if probeSlowdown > 1 {
-		return nil // detecting a partition would take many minutes
-	}
-	return f.measurePartition(ctx)
+	memory := float64(readLiveMemory() - memoryBefore)
+	f.addMetric(f.prefix+"/memoryPerMember", "bytes", memory/members)
+	return nil
 }
 
 // measureDepartures measures how quickly the members detect a crash and a graceful leave. Each run removes two members.
@@ -104,6 +128,7 @@ func (f *gossipFixture) measureDepartures(ctx context.Context) error {
 		f.removeMember(crashing)
 
 		leaving := f.memberNames()[run]
+		// Leave blocks, so it runs in the background while the other members are polled.
 		times, err = f.timeDetection(ctx, leaving, func() { go f.members[leaving].Leave(gossip.LeaveTimeout) })
 		if err != nil {
 			return err
@@ -111,6 +136,7 @@ func (f *gossipFixture) measureDepartures(ctx context.Context) error {
 		leaveP99 = append(leaveP99, times.quantile(0.99))
 		f.removeMember(leaving)
 	}
+
 	f.addMetric(f.prefix+"/failureDetectionP50", "s", failureP50...)
 	f.addMetric(f.prefix+"/failureDetectionP99", "s", failureP99...)
 	f.addMetric(f.prefix+"/leaveDetectionP99", "s", leaveP99...)
@@ -131,24 +157,32 @@ func (f *gossipFixture) measurePartition(ctx context.Context) error {
 		}
 		f.logf("the side with %d members converged after another %s", len(side), elapsed.Round(time.Second))
 	}
+
 	f.network.Heal()
 	elapsed, err := f.waitForConvergence(ctx, all)
 	f.addMetric(f.prefix+"/convergenceAfterPartition", "s", elapsed.Seconds())
 	return err
 }
 
-// startMembers starts n members at a limited rate; see startsPerSecond. They run until they are closed.
+// startMembers starts n members at a rate of startsPerSecond. Each joins through the addresses of the first gossipPeers
+// members, and runs until it is closed, even if ctx is canceled.
 func (f *gossipFixture) startMembers(ctx context.Context, n int) error {
 	memberIP := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}) }
 	var peers []string
 	for i := range min(n, gossipPeers) {
 		peers = append(peers, netip.AddrPortFrom(memberIP(i), gossipPort).String())
 	}
+
 	for i, name := range nodeNames(n) {
 		member, err := gossip.New(gossip.Config{
-			Name: name, Label: "bench", Role: gossip.RoleAgent, BindAddress: memberIP(i).String(), Port: gossipPort,
-			Insecure: true, Transport: f.network.Transport,
-			Peers: func(context.Context) ([]string, error) { return peers, nil },
+			Name:        name,
+			Label:       "bench",
+			Role:        gossip.RoleAgent,
+			BindAddress: memberIP(i).String(),
+			Port:        gossipPort,
+			Insecure:    true,
+			Transport:   f.network.Transport,
+			Peers:       func(context.Context) ([]string, error) { return peers, nil },
 		})
 		if err != nil {
 			return err
@@ -162,6 +196,7 @@ func (f *gossipFixture) startMembers(ctx context.Context, n int) error {
 	return nil
 }
 
+// close closes all members concurrently, and waits until they have stopped.
 func (f *gossipFixture) close() {
 	for _, member := range f.members {
 		f.running.Go(member.Close)
@@ -176,11 +211,12 @@ func (f *gossipFixture) removeMember(name string) {
 
 func (f *gossipFixture) memberNames() []string { return slices.Sorted(maps.Keys(f.members)) }
 
-// waitForConvergence waits until the member list of each named member is as long as names, and returns the elapsed
+// waitForConvergence waits until each of the named members knows exactly len(names) members, and returns the elapsed
 // time.
 func (f *gossipFixture) waitForConvergence(ctx context.Context, names []string) (time.Duration, error) {
 	start := time.Now()
-	err := pollUntil(ctx, fmt.Sprintf("%d members converge", len(names)), gossipTimeout, 100*time.Millisecond, func() (bool, error) {
+	condition := fmt.Sprintf("%d members converge", len(names))
+	err := pollUntil(ctx, condition, gossipTimeout, 100*time.Millisecond, func() (bool, error) {
 		for _, name := range names {
 			if f.members[name].Stats().Members != len(names) {
 				return false, nil
@@ -191,7 +227,8 @@ func (f *gossipFixture) waitForConvergence(ctx context.Context, names []string) 
 	return time.Since(start), err
 }
 
-// timeDetection calls depart, and returns for each other member the seconds until it no longer lists the named one.
+// timeDetection calls depart, which must make the named member crash or leave. It returns one sample for every other
+// member: the seconds until that member no longer lists the departed one.
 func (f *gossipFixture) timeDetection(ctx context.Context, name string, depart func()) (samples, error) {
 	pending := sets.KeySet(f.members).Delete(name)
 	var times samples

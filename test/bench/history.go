@@ -40,7 +40,9 @@ type objectHistory struct {
 
 // watchHistory records the revisions of an object until ctx is done or the API server stops. It returns after the first
 // revision. It reads the watch as raw JSON, because decoding large objects would take CPU from the agents.
-func (c *cluster) watchHistory(ctx context.Context, resource schema.GroupVersionResource, namespace, name string) (*objectHistory, error) {
+func (c *cluster) watchHistory(
+	ctx context.Context, resource schema.GroupVersionResource, namespace, name string,
+) (*objectHistory, error) {
 	stream, err := c.openWatch(ctx, resource, namespace, name)
 	if err != nil {
 		return nil, fmt.Errorf("watch %s: %w", name, err)
@@ -53,26 +55,39 @@ func (c *cluster) watchHistory(ctx context.Context, resource schema.GroupVersion
 		defer h.mu.Unlock()
 		h.err = fmt.Errorf("watch %s: %w", name, err)
 	}()
-	return h, pollUntil(ctx, "the first revision of "+name+" is observed", setupTimeout, 10*time.Millisecond, func() (bool, error) {
+
+	err = pollUntil(ctx, "the first revision of "+name+" is observed", setupTimeout, 10*time.Millisecond, func() (bool, error) {
 		rev, err := h.latest()
-		return rev.size > 0, err
+		return rev.size > 0, err // the size is 0 until there is a revision
 	})
+	return h, err
 }
 
-// openWatch starts a watch of one object and returns the stream of JSON events.
-func (c *cluster) openWatch(ctx context.Context, resource schema.GroupVersionResource, namespace, name string) (io.ReadCloser, error) {
+// openWatch starts a watch of one object and returns the stream of JSON events, which the caller must close. namespace
+// is empty for a cluster-scoped object.
+func (c *cluster) openWatch(
+	ctx context.Context, resource schema.GroupVersionResource, namespace, name string,
+) (io.ReadCloser, error) {
 	config := c.server.Config()
 	client, err := rest.HTTPClientFor(config)
 	if err != nil {
 		return nil, err
 	}
+
 	path := "/apis/" + resource.GroupVersion().String()
 	if namespace != "" {
 		path += "/namespaces/" + namespace
 	}
-	query := url.Values{"watch": {"1"}, "fieldSelector": {"metadata.name=" + name}, "timeoutSeconds": {"36000"}}
-	query.Set("resourceVersion", "0") // waiting for the latest one times out while the watch cache of a new CRD lags
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, config.Host+path+"/"+resource.Resource+"?"+query.Encode(), nil)
+	path += "/" + resource.Resource
+	query := url.Values{
+		"watch":          {"1"},
+		"fieldSelector":  {"metadata.name=" + name},
+		"timeoutSeconds": {"36000"}, // 10 hours, because the watch is never restarted
+		// Accept any version. Waiting for the latest one times out while the watch cache of a new CRD lags.
+		"resourceVersion": {"0"},
+	}
+
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, config.Host+path+"?"+query.Encode(), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +102,8 @@ func (c *cluster) openWatch(ctx context.Context, resource schema.GroupVersionRes
 	return resp.Body, nil
 }
 
-// readEvents records a revision for each watch event. It always returns an error.
+// readEvents records a revision for each watch event, until the stream ends or an event is invalid. It always returns
+// an error.
 func (h *objectHistory) readEvents(stream io.Reader) error {
 	decoder := json.NewDecoder(stream)
 	for {
@@ -101,7 +117,8 @@ func (h *objectHistory) readEvents(stream io.Reader) error {
 	}
 }
 
-// addRevision compares the object with the previous revision and records the result.
+// addRevision decodes the object of a watch event, compares its keys with the previous revision, and records the
+// result. It fails if the event reports an error.
 func (h *objectHistory) addRevision(data json.RawMessage, observedAt time.Time) error {
 	var object struct {
 		Kind   string
@@ -113,17 +130,34 @@ func (h *objectHistory) addRevision(data json.RawMessage, observedAt time.Time) 
 	if object.Kind == "Status" { // an ERROR event
 		return errors.New(string(data))
 	}
+
 	rev := revision{observedAt: observedAt, size: len(data), entries: object.Status.Nodes, keysByConfig: map[string]int{}}
+	if err := h.countChanges(&rev); err != nil {
+		return err
+	}
+	h.entries = rev.entries
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.revisions = append(h.revisions, rev)
+	return nil
+}
+
+// countChanges fills in the counts of rev by comparing its entries with h.entries, those of the previous revision. It
+// updates h.configs for the entries that were added or changed.
+func (h *objectHistory) countChanges(rev *revision) error {
 	for key, entry := range rev.entries {
-		switch previous, ok := h.entries[key]; {
-		case !ok:
-			rev.added++
-		case !bytes.Equal(previous, entry):
-			rev.changed++
-		default:
+		previous, existed := h.entries[key]
+		if existed && bytes.Equal(previous, entry) {
 			rev.keysByConfig[h.configs[key]]++
 			continue
 		}
+		if existed {
+			rev.changed++
+		} else {
+			rev.added++
+		}
+
 		var fields struct{ ConfigHash string }
 		if err := json.Unmarshal(entry, &fields); err != nil {
 			return fmt.Errorf("decode entry %s: %w", key, err)
@@ -131,15 +165,12 @@ func (h *objectHistory) addRevision(data json.RawMessage, observedAt time.Time) 
 		h.configs[key] = fields.ConfigHash
 		rev.keysByConfig[fields.ConfigHash]++
 	}
+
 	for key := range h.entries {
 		if _, ok := rev.entries[key]; !ok {
 			rev.removed++
 		}
 	}
-	h.entries = rev.entries
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.revisions = append(h.revisions, rev)
 	return nil
 }
 

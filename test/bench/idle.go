@@ -22,7 +22,12 @@ const (
 
 var (
 	idlePolicies = []string{"policy-a", "policy-b", "policy-c"}
-	idleOptions  = entriesOptions{names: idlePolicies, gracePeriod: idleGracePeriod, sweepInterval: idleSweepInterval, report: reportName}
+	idleOptions  = entriesOptions{
+		names:         idlePolicies,
+		gracePeriod:   idleGracePeriod,
+		sweepInterval: idleSweepInterval,
+		report:        reportName,
+	}
 )
 
 var idleBenchmark = benchmark{
@@ -31,7 +36,8 @@ var idleBenchmark = benchmark{
 	run:         measureIdle,
 }
 
-// idleWindow returns the duration of an idle measurement. At full scale, it covers one heartbeat.
+// idleWindow returns how long idle agents are observed. At full scale, this is one heartbeat interval of the
+// SweepReport. At any scale, it includes at least one resync.
 func (r *runner) idleWindow() time.Duration {
 	return max(v1alpha1.HeartbeatInterval/time.Duration(r.scale), idleSweepInterval)
 }
@@ -45,10 +51,12 @@ func measureIdle(ctx context.Context, r *runner) (err error) {
 	}
 	defer c.close(&err)
 	nodes := nodeNames(r.scaled(idleAgents))
-	if err := errors.Join(c.installReport(ctx), c.createNodesAndPolicies(ctx, nodes, idlePolicies...)); err != nil {
+	if err := c.createReportNodesAndPolicies(ctx, nodes, idlePolicies...); err != nil {
 		return err
 	}
-	candidates, err := r.startCandidates(ctx, c.server.Kubeconfig, nodes, "election", "", idleGracePeriod)
+
+	candidateOpts := candidateOptions{lease: "election", gracePeriod: idleGracePeriod}
+	candidates, err := r.startCandidates(ctx, c.server.Kubeconfig, nodes, candidateOpts)
 	if err != nil {
 		return err
 	}
@@ -72,16 +80,23 @@ func measureIdle(ctx context.Context, r *runner) (err error) {
 			return err
 		})
 		runs[run], err = agents.measureFor(ctx, r.idleWindow(), audit, "unstale")
-		if err := errors.Join(err, group.Wait()); err != nil {
+		baselineErr := group.Wait()
+		if err := errors.Join(err, baselineErr); err != nil {
 			return err
 		}
 	}
 
-	results := comparison[measurement]{runner: r, prefix: "idle", baselineName: "client-go leader election only", runs: runs, baseline: baseline}
+	results := comparison[measurement]{
+		runner:       r,
+		prefix:       "idle",
+		baselineName: "client-go leader election only",
+		runs:         runs,
+		baseline:     baseline,
+	}
 	results.addMetric("requests", "requests", totalRequests).wantRatioAtMost(idleRequestsGoal)
 	addRequestsByClass(results)
-	results.addMetric("writes", "requests", func(m measurement) float64 { return float64(m.requests.sum(isWrite)) })
-	results.addMetric("nodeRequests", "requests", func(m measurement) float64 { return float64(m.requests.sum(isNodeRequest)) })
+	results.addMetric("writes", "requests", writeRequests)
+	results.addMetric("nodeRequests", "requests", nodeRequests)
 	if hasMemory(runs, baseline) {
 		results.addMetric("memoryPerAgent", "bytes", memoryBytes)
 		results.addMetric("cpuPerAgent", "ms", cpuMillis)
@@ -98,7 +113,9 @@ func (g daemonGroup) measureFor(ctx context.Context, window time.Duration, audit
 	if err := sleep(ctx, window); err != nil {
 		return measurement{}, err
 	}
-	end, after := time.Now(), g.readUsages()
+	end := time.Now()
+	after := g.readUsages()
+
 	if err := g.checkRunning(); err != nil {
 		return measurement{}, err
 	}

@@ -36,7 +36,8 @@ func inNewNetNS(run func(context.Context, *runner) error) func(context.Context, 
 
 // mountBPFFS mounts a BPF file system on a new temporary directory.
 func (r *runner) mountBPFFS() (dir string, unmount func() error, err error) {
-	if dir, err = os.MkdirTemp(r.tempDir, "bpffs-"); err != nil {
+	dir, err = os.MkdirTemp(r.tempDir, "bpffs-")
+	if err != nil {
 		return "", nil, err
 	}
 	unmount, err = framework.MountBPFFS(dir)
@@ -46,7 +47,8 @@ func (r *runner) mountBPFFS() (dir string, unmount func() error, err error) {
 // findEntries returns the entries of a table that match the filter. It fails unless there are exactly want of them.
 func findEntries(ctx context.Context, table dataplane.Table, filter *dataplane.IPFilter, want int) ([]dataplane.Entry, error) {
 	var entries []dataplane.Entry
-	if err := table.Read(ctx, filter, func(e dataplane.Entry) { entries = append(entries, e) }); err != nil {
+	collect := func(e dataplane.Entry) { entries = append(entries, e) }
+	if err := table.Read(ctx, filter, collect); err != nil {
 		return nil, err
 	}
 	if len(entries) != want {
@@ -65,7 +67,8 @@ func removeEntries(ctx context.Context, table dataplane.Table, entries []datapla
 	return nil
 }
 
-// findAndRemoveEntries combines findEntries and removeEntries.
+// findAndRemoveEntries removes the entries of a table that match the filter. It fails unless it finds exactly want of
+// them, and removes them all.
 func findAndRemoveEntries(ctx context.Context, table dataplane.Table, filter *dataplane.IPFilter, want int) error {
 	entries, err := findEntries(ctx, table, filter, want)
 	if err != nil {
@@ -74,7 +77,8 @@ func findAndRemoveEntries(ctx context.Context, table dataplane.Table, filter *da
 	return removeEntries(ctx, table, entries)
 }
 
-// runTool runs a command-line tool with the given input. It reads and discards the output.
+// runTool runs a command-line tool with the given standard input. It reads and discards the standard output, and
+// includes the standard error in the error if the tool fails.
 func runTool(ctx context.Context, stdin, name string, args ...string) error {
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, name, args...)

@@ -48,37 +48,43 @@ func main() {
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// run executes the command line and returns the exit status. The arguments after the flags name the benchmarks. Without
-// any, the names come from $B.
+// run executes the command line and returns the exit status. The arguments after the flags name the benchmarks to run.
+// If there are none, the names come from the environment variable B, which `make bench B=idle,size` sets.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	var opts options
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.SetOutput(stderr)
 	list := flags.Bool("list", false, "list the benchmarks and exit")
 	flags.IntVar(&opts.runs, "runs", 3, "number of measurements per metric")
-	flags.IntVar(&opts.scale, "scale", 1, "divide the sizes of resources, watches, idle, scan, objects-idle and objects-memory by `N`")
+	flags.IntVar(&opts.scale, "scale", 1,
+		"divide the sizes of resources, watches, idle, scan, objects-idle and objects-memory by `N`")
 	flags.IntVar(&opts.agents, "agents", 1000, "number of agents in the stop and configure benchmarks")
-	flags.StringVar(&opts.unstale, "unstale", os.Getenv("UNSTALE"), "`path` of the binary to measure; defaults to $UNSTALE, and is built if empty")
+	flags.StringVar(&opts.unstale, "unstale", os.Getenv("UNSTALE"),
+		"`path` of the binary to measure; defaults to $UNSTALE, and is built if empty")
 	flags.StringVar(&opts.output, "o", "", "`path` of the JSON output (default: bench.json in the repository root)")
-	switch err := flags.Parse(args); {
-	case errors.Is(err, flag.ErrHelp):
+
+	err := flags.Parse(args)
+	if errors.Is(err, flag.ErrHelp) {
 		return exitOK
-	case err != nil:
-		return exitUsage
+	}
+	if err != nil {
+		return exitUsage // Parse has already printed the error.
 	}
 	if *list {
 		printBenchmarks(stdout)
 		return exitOK
 	}
+
 	names := flags.Args()
 	if len(names) == 0 {
 		names = strings.Fields(strings.ReplaceAll(os.Getenv("B"), ",", " "))
 	}
-	selected, err := selectBenchmarks(benchmarks, names)
-	if err := errors.Join(err, opts.validate()); err != nil {
+	selected, selectErr := selectBenchmarks(benchmarks, names)
+	if err := errors.Join(selectErr, opts.validate()); err != nil {
 		fmt.Fprintln(stderr, "bench:", err)
 		return exitUsage
 	}
+
 	if err := runBenchmarks(ctx, selected, opts, stdout, stderr); err != nil {
 		fmt.Fprintln(stderr, "bench:", err)
 		return exitFailed

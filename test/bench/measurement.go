@@ -12,10 +12,12 @@ import (
 type requestCounts map[string]int
 
 // sum returns the number of requests for which match returns true.
-func (c requestCounts) sum(match func(verb, resource string) bool) (sum int) {
-	for class, n := range c {
-		if verb, resource, _ := strings.Cut(class, " "); match(verb, resource) {
-			sum += n
+func (c requestCounts) sum(match func(verb, resource string) bool) int {
+	sum := 0
+	for class, count := range c {
+		verb, resource, _ := strings.Cut(class, " ")
+		if match(verb, resource) {
+			sum += count
 		}
 	}
 	return sum
@@ -49,11 +51,16 @@ func (p proxy) readTraffic() traffic {
 	return t
 }
 
-// since subtracts an earlier reading. Unlike a Reset of the proxy, this accounts for watches that were already open.
+// since returns the traffic that was added after an earlier reading of the same proxy. Unlike a Reset of the proxy,
+// this counts the bytes that arrive on watches that were already open.
 func (t traffic) since(earlier traffic) traffic {
-	diff := traffic{requests: requestCounts{}, patches: t.patches - earlier.patches, responseBytes: t.responseBytes - earlier.responseBytes}
-	for class, n := range t.requests {
-		if added := n - earlier.requests[class]; added > 0 {
+	diff := traffic{
+		requests:      requestCounts{},
+		patches:       t.patches - earlier.patches,
+		responseBytes: t.responseBytes - earlier.responseBytes,
+	}
+	for class, count := range t.requests {
+		if added := count - earlier.requests[class]; added > 0 {
 			diff.requests[class] = added
 		}
 	}
@@ -68,16 +75,24 @@ type measurement struct {
 
 // Accessors for collectSamples and comparison.addMetric.
 
-func wallSeconds(m measurement) float64   { return m.wall.Seconds() }
-func cpuSeconds(m measurement) float64    { return m.cpu.Seconds() }
-func cpuMillis(m measurement) float64     { return toMillis(m.cpu) }
-func memoryBytes(m measurement) float64   { return float64(m.memory) }
-func receivedBytes(m measurement) float64 { return float64(m.responseBytes) }
-func totalRequests(m measurement) float64 { return float64(m.requests.total()) }
+func wallSeconds(m measurement) float64       { return m.wall.Seconds() }
+func cpuSeconds(m measurement) float64        { return m.cpu.Seconds() }
+func cpuMillis(m measurement) float64         { return toMillis(m.cpu) }
+func memoryBytes(m measurement) float64       { return float64(m.memory) }
+func receivedBytes(m measurement) float64     { return float64(m.responseBytes) }
+func totalRequests(m measurement) float64     { return float64(m.requests.total()) }
+func writeRequests(m measurement) float64     { return float64(m.requests.sum(isWrite)) }
+func nodeRequests(m measurement) float64      { return float64(m.requests.sum(isNodeRequest)) }
+func successfulPatches(m measurement) float64 { return float64(m.patches) }
 
 // hasMemory reports whether memory was measured in all runs, which requires Linux.
 func hasMemory(runs ...[]measurement) bool {
-	return !slices.ContainsFunc(slices.Concat(runs...), func(m measurement) bool { return m.memory == 0 })
+	for _, m := range slices.Concat(runs...) {
+		if m.memory == 0 {
+			return false
+		}
+	}
+	return true
 }
 
 // comparison derives metrics from the runs of unstale and of a baseline.
@@ -88,10 +103,11 @@ type comparison[T any] struct {
 	runs, baseline []T
 }
 
-// addMetric records the metric that value extracts from each run.
+// addMetric records a metric with one sample per run, for both unstale and the baseline. value extracts the sample.
 func (c comparison[T]) addMetric(name, unit string, value func(T) float64) *metric {
-	return c.runner.addMetric(c.prefix+"/"+name, unit, collectSamples(c.runs, value)...).
-		withBaseline(c.baselineName, collectSamples(c.baseline, value)...)
+	values := collectSamples(c.runs, value)
+	baselineValues := collectSamples(c.baseline, value)
+	return c.runner.addMetric(c.prefix+"/"+name, unit, values...).withBaseline(c.baselineName, baselineValues...)
 }
 
 // addRequestsByClass records one metric for each class of request that occurs in any run.

@@ -30,10 +30,12 @@ func (s samples) median() float64 {
 	return (sorted[middle-1] + sorted[middle]) / 2
 }
 
-// quantile returns the q-quantile by the nearest-rank method. s must not be empty.
+// quantile returns the smallest sample that is at least as large as the fraction q of all samples (the nearest-rank
+// method). s must not be empty.
 func (s samples) quantile(q float64) float64 {
 	sorted := slices.Sorted(slices.Values(s))
-	return sorted[max(0, int(math.Ceil(q*float64(len(sorted))))-1)]
+	rank := int(math.Ceil(q * float64(len(sorted)))) // counts from 1
+	return sorted[max(0, rank-1)]
 }
 
 // collectSamples extracts one value from each run.
@@ -81,7 +83,10 @@ func (m *metric) wantAtMost(limit float64) { m.limit = &limit }
 func (m *metric) wantRatioAtMost(limit float64) { m.ratioLimit = limit }
 
 // requireAtMost sets a correctness goal: the command fails if any run exceeds limit.
-func (m *metric) requireAtMost(limit float64) { m.limit, m.required = &limit, true }
+func (m *metric) requireAtMost(limit float64) {
+	m.limit = &limit
+	m.required = true
+}
 
 // ratio divides the median by the baseline's median. ok is false if the baseline is missing or zero.
 func (m *metric) ratio() (ratio float64, ok bool) {
@@ -92,20 +97,25 @@ func (m *metric) ratio() (ratio float64, ok bool) {
 	return m.values.median() / baseline, true
 }
 
-// checkGoal describes the goal and reports whether it is met. The description is empty if there is no goal.
+// checkGoal describes the metric's goal, such as "<= 5 ms" or "<= 1.2x", and reports whether it is met. A correctness
+// goal is checked against the worst run, and any other against the median. A goal for the ratio is missed if there is
+// no baseline. Without a goal, the description is empty and met is false.
 func (m *metric) checkGoal() (goal string, met bool) {
-	if m.limit != nil {
+	switch {
+	case m.limit != nil:
 		value := m.values.median()
 		if m.required {
 			value = slices.Max(m.values)
 		}
-		return fmt.Sprintf("<= %s %s", formatNumber(*m.limit), m.unit), value <= *m.limit
-	}
-	if m.ratioLimit == 0 {
+		goal = fmt.Sprintf("<= %s %s", formatNumber(*m.limit), m.unit)
+		return goal, value <= *m.limit
+	case m.ratioLimit != 0:
+		ratio, ok := m.ratio()
+		goal = fmt.Sprintf("<= %gx", m.ratioLimit)
+		return goal, ok && ratio <= m.ratioLimit
+	default:
 		return "", false
 	}
-	ratio, ok := m.ratio()
-	return fmt.Sprintf("<= %gx", m.ratioLimit), ok && ratio <= m.ratioLimit
 }
 
 // checkCorrectness returns an error that lists the missed correctness goals, if any.

@@ -11,15 +11,16 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// TestMedian verifies the median of even and odd numbers of samples, and that computing it does not reorder them.
 func TestMedian(t *testing.T) {
 	for _, tc := range []struct {
 		values samples
 		want   float64
 	}{
-		{nil, 0},
-		{samples{7}, 7},
-		{samples{9, 1, 5}, 5},
-		{samples{4, 1, 3, 2}, 2.5},
+		{values: nil, want: 0},
+		{values: samples{7}, want: 7},
+		{values: samples{9, 1, 5}, want: 5},
+		{values: samples{4, 1, 3, 2}, want: 2.5},
 	} {
 		original := slices.Clone(tc.values)
 		if got := tc.values.median(); got != tc.want {
@@ -31,6 +32,7 @@ func TestMedian(t *testing.T) {
 	}
 }
 
+// TestRatioAndGoal verifies a metric's ratio to its baseline, the description of its goal, and whether the goal is met.
 func TestRatioAndGoal(t *testing.T) {
 	for name, tc := range map[string]struct {
 		metric    metric
@@ -38,29 +40,68 @@ func TestRatioAndGoal(t *testing.T) {
 		wantGoal  string
 		wantMet   bool
 	}{
-		"no baseline":                 {metric{values: samples{3}}, 0, "", false},
-		"zero baseline":               {metric{values: samples{3}, baselineValues: samples{0}}, 0, "", false},
-		"ratio of medians":            {metric{values: samples{1, 3, 100}, baselineValues: samples{12, 1, 99}}, 0.25, "", false},
-		"ratio goal met":              {metric{values: samples{6}, baselineValues: samples{5}, ratioLimit: 1.2}, 1.2, "<= 1.2x", true},
-		"ratio goal missed":           {metric{values: samples{7}, baselineValues: samples{5}, ratioLimit: 1.2}, 1.4, "<= 1.2x", false},
-		"ratio goal without baseline": {metric{values: samples{7}, ratioLimit: 2}, 0, "<= 2x", false},
-		"absolute goal met":           {metric{values: samples{6}, unit: "keys", limit: ptr.To(6.0)}, 0, "<= 6 keys", true},
-		"absolute goal missed":        {metric{values: samples{7}, unit: "keys", baselineValues: samples{7}, limit: ptr.To(6.0)}, 1, "<= 6 keys", false},
+		"no baseline": {
+			metric: metric{values: samples{3}},
+		},
+		"zero baseline": {
+			metric: metric{values: samples{3}, baselineValues: samples{0}},
+		},
+		"ratio of medians": {
+			metric:    metric{values: samples{1, 3, 100}, baselineValues: samples{12, 1, 99}},
+			wantRatio: 0.25,
+		},
+		"ratio goal met": {
+			metric:    metric{values: samples{6}, baselineValues: samples{5}, ratioLimit: 1.2},
+			wantRatio: 1.2,
+			wantGoal:  "<= 1.2x",
+			wantMet:   true,
+		},
+		"ratio goal missed": {
+			metric:    metric{values: samples{7}, baselineValues: samples{5}, ratioLimit: 1.2},
+			wantRatio: 1.4,
+			wantGoal:  "<= 1.2x",
+		},
+		"ratio goal without baseline": {
+			metric:   metric{values: samples{7}, ratioLimit: 2},
+			wantGoal: "<= 2x",
+		},
+		"absolute goal met": {
+			metric:   metric{values: samples{6}, unit: "keys", limit: ptr.To(6.0)},
+			wantGoal: "<= 6 keys",
+			wantMet:  true,
+		},
+		"absolute goal missed": {
+			metric:    metric{values: samples{7}, unit: "keys", baselineValues: samples{7}, limit: ptr.To(6.0)},
+			wantRatio: 1,
+			wantGoal:  "<= 6 keys",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if ratio, ok := tc.metric.ratio(); ok != (tc.wantRatio != 0) || math.Abs(ratio-tc.wantRatio) > 1e-9 {
+			ratio, ok := tc.metric.ratio()
+			wantOK := tc.wantRatio != 0
+			if ok != wantOK || math.Abs(ratio-tc.wantRatio) > 1e-9 {
 				t.Errorf("ratio() = %v, %t; want %v", ratio, ok, tc.wantRatio)
 			}
-			if goal, met := tc.metric.checkGoal(); goal != tc.wantGoal || met != tc.wantMet {
+
+			goal, met := tc.metric.checkGoal()
+			if goal != tc.wantGoal || met != tc.wantMet {
 				t.Errorf("checkGoal() = %q, %t; want %q, %t", goal, met, tc.wantGoal, tc.wantMet)
 			}
 		})
 	}
 }
 
+// TestFormatNumber verifies that integers are printed exactly, and other numbers with three significant digits.
 func TestFormatNumber(t *testing.T) {
 	for v, want := range map[float64]string{
-		0: "0", 5000: "5000", 12345: "12345", 1234.5: "1230", 12.345: "12.3", 0.012345: "0.0123", 0.9996: "1", 2.5: "2.5",
+		0:        "0",
+		5000:     "5000",
+		12345:    "12345",
+		1234.5:   "1230",
+		12.345:   "12.3",
+		0.012345: "0.0123",
+		0.9996:   "1",
+		2.5:      "2.5",
 	} {
 		if got := formatNumber(v); got != want {
 			t.Errorf("formatNumber(%v) = %s, want %s", v, got, want)
@@ -68,19 +109,41 @@ func TestFormatNumber(t *testing.T) {
 	}
 }
 
+// testMetrics has a metric without a goal, one that misses an absolute goal, and one that meets a goal for its ratio.
 var testMetrics = []*metric{
-	{name: "a/requests/GET nodes", unit: "requests", values: samples{3006, 3006, 3006}},
-	{name: "a/time", unit: "ms", values: samples{9.5, 9.123456789, 11}, baselineName: "kubectl <patch>", baselineValues: samples{190}, limit: ptr.To(5.0)},
-	{name: "a/memory", unit: "bytes", values: samples{41_234_567}, baselineName: "an informer", baselineValues: samples{40_000_000}, ratioLimit: 1.2},
+	{
+		name:   "a/requests/GET nodes",
+		unit:   "requests",
+		values: samples{3006, 3006, 3006},
+	},
+	{
+		name:           "a/time",
+		unit:           "ms",
+		values:         samples{9.5, 9.123456789, 11},
+		baselineName:   "kubectl <patch>",
+		baselineValues: samples{190},
+		limit:          ptr.To(5.0),
+	},
+	{
+		name:           "a/memory",
+		unit:           "bytes",
+		values:         samples{41_234_567},
+		baselineName:   "an informer",
+		baselineValues: samples{40_000_000},
+		ratioLimit:     1.2,
+	},
 }
 
+// TestEncodeJSON compares the JSON output with a golden file, and verifies that no metrics yield an empty array.
 func TestEncodeJSON(t *testing.T) {
 	got, err := encodeJSON(testMetrics)
 	if err != nil {
 		t.Fatal(err)
 	}
 	framework.AssertGolden(t, "testdata/metrics.json", string(got))
-	if got, err = encodeJSON(nil); err != nil || string(got) != "[]\n" {
+
+	got, err = encodeJSON(nil)
+	if err != nil || string(got) != "[]\n" {
 		t.Errorf("encodeJSON(nil) = %s, %v; want an empty array", got, err)
 	}
 }
@@ -93,6 +156,8 @@ func TestPrintTable(t *testing.T) {
 	framework.AssertGolden(t, "testdata/table.txt", out.String())
 }
 
+// TestRequestCounts verifies which classes count as writes and as Node requests. The counts are powers of two, so that
+// each sum identifies the classes that it includes.
 func TestRequestCounts(t *testing.T) {
 	counts := requestCounts{
 		"GET nodes":                           1,

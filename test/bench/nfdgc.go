@@ -30,14 +30,16 @@ const (
 var nodeFeatureCopies = schema.GroupVersionResource{Group: "copies.example.com", Version: "v1alpha1", Resource: "nodefeatures"}
 
 var nfdGCBenchmark = benchmark{
-	name:        "nfd-gc",
-	description: fmt.Sprintf("deletion of %d of %d Nodes, half of them with an agent; baseline: the nfd-gc binary at $NFD_GC; one run", 2*nfdDeletedNodes, nfdNodes),
-	slow:        true,
-	run:         measureNFDGC,
+	name: "nfd-gc",
+	description: fmt.Sprintf("deletion of %d of %d Nodes, half of them with an agent; baseline: the nfd-gc binary at $NFD_GC; one run",
+		2*nfdDeletedNodes, nfdNodes),
+	slow: true,
+	run:  measureNFDGC,
 }
 
-// measureNFDGC compares unstale with nfd-gc on cleanup time, API traffic, memory and wrongly deleted objects. unstale
-// works on copies of the objects, so that both can handle the same Node deletions.
+// measureNFDGC compares unstale with nfd-gc, the garbage collector of Node Feature Discovery, on cleanup time, API
+// traffic, memory and wrongly deleted objects. unstale works on copies of the objects, so that both can handle the same
+// Node deletions.
 func measureNFDGC(ctx context.Context, r *runner) (err error) {
 	binary := os.Getenv("NFD_GC")
 	if binary == "" {
@@ -50,10 +52,15 @@ func measureNFDGC(ctx context.Context, r *runner) (err error) {
 	}
 	defer c.close(&err)
 	r.logf("copying the objects")
-	if err := errors.Join(c.installCRD(ctx, apiserver.NodeResourceTopologyCRD, apiserver.NodeResourceTopologies), c.copyNodeFeatures(ctx)); err != nil {
+	crdErr := c.installCRD(ctx, apiserver.NodeResourceTopologyCRD, apiserver.NodeResourceTopologies)
+	copyErr := c.copyNodeFeatures(ctx)
+	if err := errors.Join(crdErr, copyErr); err != nil {
 		return err
 	}
-	agents, err := r.startObjectAgents(ctx, c, nodeFeatureCopies.Group, nodes[:nfdAgents], nfdGracePeriod, defaultMaxRemovals)
+
+	// Start both, and wait until the agents have elected an owner for the copies.
+	opts := objectAgentOptions{group: nodeFeatureCopies.Group, gracePeriod: nfdGracePeriod}
+	agents, err := r.startObjectAgents(ctx, c, nodes[:nfdAgents], opts)
 	if err != nil {
 		return err
 	}
@@ -63,7 +70,7 @@ func measureNFDGC(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer nfdGC.kill()
-	if err := sleep(ctx, nfdGracePeriod); err != nil { // the owner can change until all agents have reached the minimum age
+	if err := sleep(ctx, nfdGracePeriod); err != nil { // the owner can change until all agents have run for this long
 		return err
 	}
 	if err := nfdGC.checkRunning(); err != nil {
@@ -74,31 +81,21 @@ func measureNFDGC(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 
+	// Delete Nodes that had an agent, followed by Nodes that did not.
 	c.unstaleProxy.Reset()
 	c.baselineProxy.Reset()
-	var toDelete []string // first the Nodes with an agent, then those without
-	for _, agent := range agents {
-		if agent != owner && len(toDelete) < nfdDeletedNodes {
-			toDelete = append(toDelete, agent.name)
-			agent.kill()
-		}
-	}
-	toDelete = append(toDelete, nodes[nfdNodes-nfdDeletedNodes:]...)
-	times, baselineTimes, err := c.timeCopyAndOriginalDeletions(ctx, toDelete)
+	withAgent := killNonOwners(agents, owner, nfdDeletedNodes)
+	withoutAgent := nodes[nfdNodes-nfdDeletedNodes:]
+	times, baselineTimes, err := c.timeCopyAndOriginalDeletions(ctx, slices.Concat(withAgent, withoutAgent))
 	if err != nil {
 		return err
 	}
-	unstaleTraffic, baselineTraffic := c.unstaleProxy.readTraffic(), c.baselineProxy.readTraffic()
+	unstaleTraffic := c.unstaleProxy.readTraffic()
+	baselineTraffic := c.baselineProxy.readTraffic()
 
-	recreated := nodes[nfdNodes/2:][:nfdRecreatedNodes]
-	if err := errors.Join(c.deleteNodes(ctx, recreated...), c.createNodes(ctx, recreated...), sleep(ctx, 2*nfdGracePeriod)); err != nil {
-		return err
-	}
-	lost, err := c.countMissingObjects(ctx, nodeFeatureCopies, recreated)
-	if err != nil {
-		return err
-	}
-	baselineLost, err := c.countMissingObjects(ctx, apiserver.NodeFeatures, recreated)
+	// Recreate Nodes from the middle of the list, which are in neither of those groups.
+	recreated := nodes[nfdNodes/2 : nfdNodes/2+nfdRecreatedNodes]
+	lost, baselineLost, err := c.countObjectsLostByRecreation(ctx, recreated)
 	if err != nil {
 		return err
 	}
@@ -115,6 +112,36 @@ func measureNFDGC(ctx context.Context, r *runner) (err error) {
 	return errors.Join(owner.checkRunning(), nfdGC.checkRunning())
 }
 
+// killNonOwners kills the first count agents other than owner, and returns the names of their nodes.
+func killNonOwners(agents daemonGroup, owner *daemon, count int) []string {
+	var nodes []string
+	for _, agent := range agents {
+		if agent != owner && len(nodes) < count {
+			nodes = append(nodes, agent.name)
+			agent.kill()
+		}
+	}
+	return nodes
+}
+
+// countObjectsLostByRecreation deletes the Nodes and immediately creates them again. After two grace periods, it returns
+// how many copies and how many originals of their NodeFeatures have been deleted, although they should have been kept.
+func (c *cluster) countObjectsLostByRecreation(ctx context.Context, nodes []string) (copies, originals int, err error) {
+	deleteErr := c.deleteNodes(ctx, nodes...)
+	createErr := c.createNodes(ctx, nodes...)
+	sleepErr := sleep(ctx, 2*nfdGracePeriod)
+	if err := errors.Join(deleteErr, createErr, sleepErr); err != nil {
+		return 0, 0, err
+	}
+
+	copies, err = c.countMissingObjects(ctx, nodeFeatureCopies, nodes)
+	if err != nil {
+		return 0, 0, err
+	}
+	originals, err = c.countMissingObjects(ctx, apiserver.NodeFeatures, nodes)
+	return copies, originals, err
+}
+
 // copyNodeFeatures installs the CRD of nodeFeatureCopies, and creates a copy of each NodeFeature.
 func (c *cluster) copyNodeFeatures(ctx context.Context) error {
 	crd := strings.ReplaceAll(apiserver.NodeFeatureCRD, apiserver.NodeFeatures.Group, nodeFeatureCopies.Group)
@@ -125,12 +152,15 @@ func (c *cluster) copyNodeFeatures(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list NodeFeatures: %w", err)
 	}
+
+	copies := c.client.Resource(nodeFeatureCopies).Namespace(namespace)
 	for _, object := range list.Items {
 		object.SetAPIVersion(nodeFeatureCopies.GroupVersion().String())
+		// Clear the fields that the API server set for the original.
 		object.SetResourceVersion("")
 		object.SetUID("")
 		object.SetManagedFields(nil)
-		if _, err := c.client.Resource(nodeFeatureCopies).Namespace(namespace).Create(ctx, &object, metav1.CreateOptions{}); err != nil {
+		if _, err := copies.Create(ctx, &object, metav1.CreateOptions{}); err != nil {
 			return fmt.Errorf("copy NodeFeature %s: %w", object.GetName(), err)
 		}
 	}
@@ -145,10 +175,14 @@ func (c *cluster) timeCopyAndOriginalDeletions(ctx context.Context, nodes []stri
 			return nil, nil, err
 		}
 	}
+
+	// A time remains 0 until the object is found to be deleted.
 	copies, originals = make(samples, len(nodes)), make(samples, len(nodes))
+	timesByResource := map[schema.GroupVersionResource]samples{nodeFeatureCopies: copies, apiserver.NodeFeatures: originals}
 	start := time.Now()
 	err = pollUntil(ctx, "the objects of the deleted Nodes are deleted", 15*time.Minute, 100*time.Millisecond, func() (bool, error) {
-		for resource, times := range map[schema.GroupVersionResource]samples{nodeFeatureCopies: copies, apiserver.NodeFeatures: originals} {
+		allDeleted := true
+		for resource, times := range timesByResource {
 			for i, node := range nodes {
 				if times[i] > 0 {
 					continue
@@ -157,18 +191,22 @@ func (c *cluster) timeCopyAndOriginalDeletions(ctx context.Context, nodes []stri
 				if err != nil {
 					return false, err
 				}
-				if !exists {
+				if exists {
+					allDeleted = false
+				} else {
 					times[i] = time.Since(start).Seconds()
 				}
 			}
 		}
-		return !slices.Contains(copies, 0) && !slices.Contains(originals, 0), nil
+		return allDeleted, nil
 	})
 	return copies, originals, err
 }
 
 // countMissingObjects returns how many of the named objects do not exist.
-func (c *cluster) countMissingObjects(ctx context.Context, resource schema.GroupVersionResource, names []string) (missing int, err error) {
+func (c *cluster) countMissingObjects(
+	ctx context.Context, resource schema.GroupVersionResource, names []string,
+) (missing int, err error) {
 	for _, name := range names {
 		exists, err := c.objectExists(ctx, resource, name)
 		if err != nil {

@@ -28,24 +28,27 @@ func nodeNames(n int) []string {
 // newNode returns a Node of a realistic size, 5 to 8 KB, with the labels of a cloud provider and of Node Feature
 // Discovery, and a full status. i varies its addresses and IDs.
 func newNode(i int, name string) *corev1.Node {
-	address := fmt.Sprintf("10.%d.%d.%d", i>>16&255, i>>8&255, i&255)
+	const featureLabels = "cpu-cpuid.AVX2,cpu-cpuid.AVX512F,cpu-model.vendor_id,kernel-version.major,pci-10de.present"
+	address := fmt.Sprintf("10.%d.%d.%d", byte(i>>16), byte(i>>8), byte(i))
+	podCIDR := fmt.Sprintf("10.%d.%d.0/24", 128+(i>>8)&127, i&255)
 	id := sha256Hex(i)
 	instance := "i-0" + id[:16]
 	return &corev1.Node{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},
 		ObjectMeta: metav1.ObjectMeta{
-			Name: name, Labels: nodeLabels(i, name),
+			Name:   name,
+			Labels: nodeLabels(i, name),
 			Annotations: map[string]string{
 				"alpha.kubernetes.io/provided-node-ip":                   address,
 				"csi.volume.kubernetes.io/nodeid":                        fmt.Sprintf(`{"ebs.csi.example.com":%q}`, instance),
-				"nfd.node.kubernetes.io/feature-labels":                  "cpu-cpuid.AVX2,cpu-cpuid.AVX512F,cpu-model.vendor_id,kernel-version.major,pci-10de.present",
+				"nfd.node.kubernetes.io/feature-labels":                  featureLabels,
 				"node.alpha.kubernetes.io/ttl":                           "300",
 				"volumes.kubernetes.io/controller-managed-attach-detach": "true",
 			},
 		},
 		Spec: corev1.NodeSpec{
-			PodCIDR:    fmt.Sprintf("10.%d.%d.0/24", 128+i>>8&127, i&255),
-			PodCIDRs:   []string{fmt.Sprintf("10.%d.%d.0/24", 128+i>>8&127, i&255)},
+			PodCIDR:    podCIDR,
+			PodCIDRs:   []string{podCIDR},
 			ProviderID: "aws:///eu-west-1a/" + instance,
 		},
 		Status: corev1.NodeStatus{
@@ -60,15 +63,21 @@ func newNode(i int, name string) *corev1.Node {
 			DaemonEndpoints: corev1.NodeDaemonEndpoints{KubeletEndpoint: corev1.DaemonEndpoint{Port: 10250}},
 			Images:          nodeImages(i),
 			NodeInfo: corev1.NodeSystemInfo{
-				Architecture: "amd64", OperatingSystem: "linux", KernelVersion: "6.12.40-63.114.x86_64",
+				Architecture:            "amd64",
+				OperatingSystem:         "linux",
+				KernelVersion:           "6.12.40-63.114.x86_64",
 				OSImage:                 "Linux 2023.8.20260707",
-				ContainerRuntimeVersion: "containerd://2.1.4", KubeletVersion: "v1.37.2",
-				MachineID: id[:32], SystemUUID: formatUUID(id), BootID: formatUUID(id[28:]),
+				ContainerRuntimeVersion: "containerd://2.1.4",
+				KubeletVersion:          "v1.37.2",
+				MachineID:               id[:32],
+				SystemUUID:              formatUUID(id),
+				BootID:                  formatUUID(id[28:]),
 			},
 		},
 	}
 }
 
+// nodeLabels returns the labels of the Node with index i. The Nodes are spread over 3 zones and 20 node pools.
 func nodeLabels(i int, name string) map[string]string {
 	zone := fmt.Sprintf("eu-west-1%c", 'a'+i%3)
 	labels := map[string]string{
@@ -93,6 +102,7 @@ func nodeLabels(i int, name string) map[string]string {
 	return labels
 }
 
+// nodeResources returns the capacity or the allocatable resources of a Node. The arguments are quantities.
 func nodeResources(cpu, memory, pods string) corev1.ResourceList {
 	return corev1.ResourceList{
 		corev1.ResourceCPU:              resource.MustParse(cpu),
@@ -104,12 +114,16 @@ func nodeResources(cpu, memory, pods string) corev1.ResourceList {
 	}
 }
 
+// nodeConditions returns the conditions of a healthy Node.
 func nodeConditions() []corev1.NodeCondition {
 	since := metav1.NewTime(time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC))
-	condition := func(conditionType corev1.NodeConditionType, status corev1.ConditionStatus, reason,
-		message string) corev1.NodeCondition {
+	condition := func(kind corev1.NodeConditionType, status corev1.ConditionStatus, reason, message string) corev1.NodeCondition {
 		return corev1.NodeCondition{
-			Type: conditionType, Status: status, Reason: reason, Message: message, LastHeartbeatTime: since,
+			Type:               kind,
+			Status:             status,
+			Reason:             reason,
+			Message:            message,
+			LastHeartbeatTime:  since,
 			LastTransitionTime: since,
 		}
 	}
@@ -129,9 +143,14 @@ func nodeConditions() []corev1.NodeCondition {
 // nodeImages returns 20 of the 60 images in the cluster. The digests are as random as real ones, so that responses
 // compress realistically.
 func nodeImages(node int) []corev1.ContainerImage {
+	const (
+		imagesPerNode   = 20
+		imagesInCluster = 60
+	)
+	firstImage := node * 7 // gives neighboring Nodes different but overlapping images
 	var images []corev1.ContainerImage
-	for n := range 20 {
-		i := (node*7 + n) % 60
+	for n := range imagesPerNode {
+		i := (firstImage + n) % imagesInCluster
 		repository := fmt.Sprintf("registry.example.com/team-%d/service", i)
 		images = append(images, corev1.ContainerImage{
 			Names: []string{
@@ -144,9 +163,10 @@ func nodeImages(node int) []corev1.ContainerImage {
 	return images
 }
 
-// sha256Hex returns the SHA-256 hash of i in hexadecimal.
+// sha256Hex returns the SHA-256 hash of the decimal form of i, as 64 hexadecimal digits.
 func sha256Hex(i int) string {
-	return fmt.Sprintf("%x", sha256.Sum256(strconv.AppendInt(nil, int64(i), 10)))
+	hash := sha256.Sum256([]byte(strconv.Itoa(i)))
+	return fmt.Sprintf("%x", hash)
 }
 
 // formatUUID formats the first 32 hexadecimal digits as a UUID.

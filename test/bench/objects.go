@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,15 +44,17 @@ const (
 
 var objectsBenchmarks = []benchmark{
 	{
-		name:        "objects-departure",
-		description: fmt.Sprintf("%d agents, from the deletion of a killed agent's Node to the deletion of its object, minus the grace period; baseline: %s", departureAgents, collectorName),
-		run:         measureObjectsDeparture,
+		name: "objects-departure",
+		description: fmt.Sprintf("%d agents, from the deletion of a killed agent's Node to the deletion of its object, minus the grace period; baseline: %s",
+			departureAgents, collectorName),
+		run: measureObjectsDeparture,
 	},
 	{
-		name:        "objects-idle",
-		description: fmt.Sprintf("%s of one idle agent with %d objects and Nodes that report their status; baseline: %s", objectsIdleWindow, objectsIdleNodes, collectorName),
-		slow:        true,
-		run:         measureObjectsIdle,
+		name: "objects-idle",
+		description: fmt.Sprintf("%s of one idle agent with %d objects and Nodes that report their status; baseline: %s",
+			objectsIdleWindow, objectsIdleNodes, collectorName),
+		slow: true,
+		run:  measureObjectsIdle,
 	},
 	{
 		name:        "objects-memory",
@@ -61,23 +64,30 @@ var objectsBenchmarks = []benchmark{
 	},
 }
 
-// startNodeFeatureCluster starts a control plane with Nodes for the live names, and a NodeFeature for each live and
-// each stale name. The caller must close the cluster.
-func (r *runner) startNodeFeatureCluster(ctx context.Context, live, stale []string, features int) (*cluster, error) {
+// startNodeFeatureCluster starts a control plane with Nodes for the live names, and a NodeFeature with the given number
+// of features for each live and each stale name. The caller must close the cluster.
+func (r *runner) startNodeFeatureCluster(ctx context.Context, live, stale []string, features int) (_ *cluster, err error) {
 	c, err := r.startCluster(ctx)
 	if err != nil {
 		return nil, err
 	}
+	defer func() {
+		if err != nil {
+			c.close(&err)
+		}
+	}()
+
 	all := slices.Concat(live, stale)
 	r.logf("creating %d Nodes and %d objects", len(live), len(all))
-	err = errors.Join(c.installCRD(ctx, apiserver.NodeFeatureCRD, apiserver.NodeFeatures), c.createNodes(ctx, live...))
-	if err == nil {
-		err = parallelize(ctx, setupWorkers, len(all), func(ctx context.Context, i int) error {
-			return c.createNodeFeature(ctx, all[i], features)
-		})
+	crdErr := c.installCRD(ctx, apiserver.NodeFeatureCRD, apiserver.NodeFeatures)
+	nodesErr := c.createNodes(ctx, live...)
+	if err := errors.Join(crdErr, nodesErr); err != nil {
+		return nil, err
 	}
+	err = parallelize(ctx, setupWorkers, len(all), func(ctx context.Context, i int) error {
+		return c.createNodeFeature(ctx, all[i], features)
+	})
 	if err != nil {
-		c.close(&err)
 		return nil, err
 	}
 	return c, nil
@@ -91,66 +101,92 @@ func (c *cluster) nodeFeatures() dynamic.ResourceInterface {
 func (c *cluster) createNodeFeature(ctx context.Context, node string, features int) error {
 	elements := map[string]any{}
 	for i := range features {
-		elements[fmt.Sprintf("feature-%04d.example.com/of-this-node", i)] = strings.Repeat("x", 40)
+		name := fmt.Sprintf("feature-%04d.example.com/of-this-node", i)
+		elements[name] = strings.Repeat("x", 40)
 	}
+	attributes := map[string]any{"all": map[string]any{"elements": elements}}
+	owner := map[string]any{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "nfd-worker", "uid": "1"}
 	object := &unstructured.Unstructured{Object: map[string]any{
 		"apiVersion": "nfd.k8s-sigs.io/v1alpha1",
 		"kind":       "NodeFeature",
 		"metadata": map[string]any{
 			"name":            node,
 			"labels":          map[string]any{nodeFeatureLabel: node},
-			"ownerReferences": []any{map[string]any{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "nfd-worker", "uid": "1"}},
+			"ownerReferences": []any{owner},
 		},
-		"spec": map[string]any{"features": map[string]any{"attributes": map[string]any{"all": map[string]any{"elements": elements}}}},
+		"spec": map[string]any{"features": map[string]any{"attributes": attributes}},
 	}}
+
 	if _, err := c.nodeFeatures().Create(ctx, object, metav1.CreateOptions{FieldManager: "nfd-worker"}); err != nil {
 		return fmt.Errorf("create NodeFeature %s: %w", node, err)
 	}
 	return nil
 }
 
-// verifyNodeFeatures waits until only the NodeFeatures of the live nodes remain. It fails if any of them is missing.
+// verifyNodeFeatures waits until only the NodeFeatures of the live nodes remain. It fails immediately if the NodeFeature
+// of a live node is missing.
 func (c *cluster) verifyNodeFeatures(ctx context.Context, live []string) error {
 	return pollUntil(ctx, "only the objects of live nodes remain", time.Minute, time.Second, func() (bool, error) {
-		remaining := sets.New[string]()
-		for opts := (metav1.ListOptions{Limit: 100}); ; {
-			list, err := c.nodeFeatures().List(ctx, opts)
-			if err != nil {
-				return false, fmt.Errorf("list NodeFeatures: %w", err)
-			}
-			for _, object := range list.Items {
-				remaining.Insert(object.GetName())
-			}
-			opts.Continue = list.GetContinue()
-			if opts.Continue == "" {
-				break
-			}
+		remaining, err := c.listNodeFeatureNames(ctx)
+		if err != nil {
+			return false, err
 		}
-		if missing := sets.New(live...).Difference(remaining); len(missing) > 0 {
+		missing := sets.New(live...).Difference(remaining)
+		if len(missing) > 0 {
 			return false, fmt.Errorf("the objects of live nodes were deleted: %v", sets.List(missing))
 		}
 		return len(remaining) == len(live), nil
 	})
 }
 
-// startObjectAgents starts agents that clean up the NodeFeatures of an API group, through the cluster's unstaleProxy.
-func (r *runner) startObjectAgents(ctx context.Context, c *cluster, group string, nodes []string, gracePeriod time.Duration, maxRemovals int) (daemonGroup, error) {
-	return r.startAgents(ctx, c.unstaleProxy.kubeconfig, nodes, agentOptions{seeds: 1, fields: map[string]any{
-		"mode":        "Enforce",
-		"gracePeriod": gracePeriod.String(),
-		"maxRemovals": maxRemovals,
-		"maxStale":    "100%",
-		"objects": []any{map[string]any{
-			"name":             "nfd-features",
-			"resource":         map[string]any{"group": group, "version": "v1alpha1", "resource": "nodefeatures"},
-			"nodeName":         map[string]any{"label": nodeFeatureLabel},
-			"trusted":          true,
-			"deletesPerSecond": 100, // the QPS limit of the baseline
-		}},
-	}})
+// listNodeFeatureNames returns the names of all NodeFeatures. It lists them in pages, because they can be large.
+func (c *cluster) listNodeFeatureNames(ctx context.Context) (sets.Set[string], error) {
+	names := sets.New[string]()
+	opts := metav1.ListOptions{Limit: 100}
+	for {
+		list, err := c.nodeFeatures().List(ctx, opts)
+		if err != nil {
+			return nil, fmt.Errorf("list NodeFeatures: %w", err)
+		}
+		for _, object := range list.Items {
+			names.Insert(object.GetName())
+		}
+		opts.Continue = list.GetContinue()
+		if opts.Continue == "" {
+			return names, nil
+		}
+	}
 }
 
-// startCollector starts the baseline, which connects through the cluster's baselineProxy.
+// objectAgentOptions configures agents in Enforce mode that delete stale NodeFeatures.
+type objectAgentOptions struct {
+	group       string        // API group of the NodeFeatures; defaults to that of Node Feature Discovery
+	gracePeriod time.Duration // defaults to objectsGracePeriod
+	maxRemovals int           // defaults to defaultMaxRemovals
+}
+
+// startObjectAgents starts an agent for each node that cleans up NodeFeatures, through the cluster's unstaleProxy.
+func (r *runner) startObjectAgents(ctx context.Context, c *cluster, nodes []string, opts objectAgentOptions) (daemonGroup, error) {
+	group := cmp.Or(opts.group, apiserver.NodeFeatures.Group)
+	target := map[string]any{
+		"name":             "nfd-features",
+		"resource":         map[string]any{"group": group, "version": "v1alpha1", "resource": "nodefeatures"},
+		"nodeName":         map[string]any{"label": nodeFeatureLabel},
+		"trusted":          true,
+		"deletesPerSecond": 100, // the QPS limit of the baseline
+	}
+	fields := map[string]any{
+		"mode":        "Enforce",
+		"gracePeriod": cmp.Or(opts.gracePeriod, objectsGracePeriod).String(),
+		"maxRemovals": cmp.Or(opts.maxRemovals, defaultMaxRemovals),
+		"maxStale":    "100%",
+		"objects":     []any{target},
+	}
+	return r.startAgents(ctx, c.unstaleProxy.kubeconfig, nodes, agentOptions{seeds: 1, fields: fields})
+}
+
+// startCollector starts the baseline, a conventional garbage collector for NodeFeatures; see baselines/collector. It
+// connects through the cluster's baselineProxy.
 func (r *runner) startCollector(ctx context.Context, c *cluster) (*daemon, error) {
 	binary, err := r.buildBinary(ctx, collectorPackage)
 	if err != nil {
@@ -159,23 +195,34 @@ func (r *runner) startCollector(ctx context.Context, c *cluster) (*daemon, error
 	return r.startDaemon(ctx, "collector", binary, "-kubeconfig", c.baselineProxy.kubeconfig)
 }
 
-// reportNodeStatuses simulates kubelets until ctx is done. Each Node's status is patched at every nodeStatusInterval,
-// starting at a random offset. It returns the first error.
+// reportNodeStatuses simulates the kubelets of the nodes until ctx is done. It then returns the first error, if any.
 func (c *cluster) reportNodeStatuses(ctx context.Context, nodes []string) error {
 	var group errgroup.Group
 	for _, node := range nodes {
-		group.Go(func() error {
-			for delay := rand.N(nodeStatusInterval); sleep(ctx, delay) == nil; delay = nodeStatusInterval {
-				patch := fmt.Appendf(nil, `{"status": {"conditions": [{"type": "Ready", "lastHeartbeatTime": %q}]}}`, time.Now().UTC().Format(time.RFC3339))
-				_, err := c.client.Resource(apiserver.Nodes).Patch(ctx, node, types.StrategicMergePatchType, patch, metav1.PatchOptions{FieldManager: "kubelet"}, "status")
-				if err != nil && ctx.Err() == nil {
-					return fmt.Errorf("patch the status of Node %s: %w", node, err)
-				}
-			}
-			return nil
-		})
+		group.Go(func() error { return c.reportNodeStatus(ctx, node) })
 	}
 	return group.Wait()
+}
+
+// reportNodeStatus updates the heartbeat time of a Node at every nodeStatusInterval, starting at a random offset. It
+// returns nil when ctx is done, or the error of a failed update.
+func (c *cluster) reportNodeStatus(ctx context.Context, node string) error {
+	nodes := c.client.Resource(apiserver.Nodes)
+	opts := metav1.PatchOptions{FieldManager: "kubelet"}
+	delay := rand.N(nodeStatusInterval)
+	for {
+		if err := sleep(ctx, delay); err != nil {
+			return nil // canceling ctx is the normal way to stop
+		}
+		delay = nodeStatusInterval
+
+		now := time.Now().UTC().Format(time.RFC3339)
+		patch := fmt.Appendf(nil, `{"status": {"conditions": [{"type": "Ready", "lastHeartbeatTime": %q}]}}`, now)
+		_, err := nodes.Patch(ctx, node, types.StrategicMergePatchType, patch, opts, "status")
+		if err != nil && ctx.Err() == nil {
+			return fmt.Errorf("patch the status of Node %s: %w", node, err)
+		}
+	}
 }
 
 // measureObjectsIdle compares the API traffic, CPU time and memory of one agent and of the collector while no object is
@@ -188,7 +235,8 @@ func measureObjectsIdle(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer c.close(&err)
-	agents, err := r.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, nodes[:1], objectsGracePeriod, defaultMaxRemovals)
+
+	agents, err := r.startObjectAgents(ctx, c, nodes[:1], objectAgentOptions{})
 	if err != nil {
 		return err
 	}
@@ -198,6 +246,7 @@ func measureObjectsIdle(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer collector.kill()
+
 	kubeletCtx, stopKubelets := context.WithCancel(ctx)
 	kubeletErr := make(chan error)
 	go func() { kubeletErr <- c.reportNodeStatuses(kubeletCtx, nodes) }()
@@ -205,6 +254,7 @@ func measureObjectsIdle(ctx context.Context, r *runner) (err error) {
 		stopKubelets()
 		err = errors.Join(err, <-kubeletErr)
 	}()
+
 	r.logf("waiting for the agent to become the owner")
 	if _, err := agents.waitForOwner(ctx, 2*settleTime); err != nil {
 		return err
@@ -224,6 +274,7 @@ func measureObjectsIdle(ctx context.Context, r *runner) (err error) {
 			return err
 		}
 	}
+
 	results.addMetric("requests", "requests", totalRequests)
 	results.addMetric("received", "bytes", receivedBytes)
 	results.addMetric("cpu", "ms", cpuMillis)
@@ -239,7 +290,9 @@ func startMeasurement(daemons daemonGroup, p proxy) (finish func() measurement) 
 	trafficBefore := p.readTraffic()
 	usageBefore := daemons.readUsages()
 	return func() measurement {
-		return measurement{usage: medianUsage(usageBefore, daemons.readUsages()), traffic: p.readTraffic().since(trafficBefore)}
+		usageAfter := daemons.readUsages()
+		trafficAfter := p.readTraffic()
+		return measurement{usage: medianUsage(usageBefore, usageAfter), traffic: trafficAfter.since(trafficBefore)}
 	}
 }
 
@@ -250,28 +303,33 @@ func measureObjectsMemory(ctx context.Context, r *runner) error {
 		return err
 	}
 	names := nodeNames(r.scaled(objectsMemoryCount))
-	live, stale := names[:r.scaled(objectsMemoryLive)], names[r.scaled(objectsMemoryLive):]
+	liveCount := r.scaled(objectsMemoryLive)
+	live, stale := names[:liveCount], names[liveCount:]
+	startAgent := func(c *cluster) (daemonGroup, proxy, error) {
+		agents, err := r.startObjectAgents(ctx, c, live[:1], objectAgentOptions{maxRemovals: objectsMemoryMaxRemovals})
+		return agents, c.unstaleProxy, err
+	}
+	startCollector := func(c *cluster) (daemonGroup, proxy, error) {
+		collector, err := r.startCollector(ctx, c)
+		return daemonGroup{collector}, c.baselineProxy, err
+	}
+
 	results := comparison[measurement]{runner: r, prefix: "objects-memory", baselineName: collectorName}
 	for run := range r.runs {
 		r.logf("run %d of %d: agent", run+1, r.runs)
-		agent, err := r.measureLargeDeletion(ctx, live, stale, func(c *cluster) (daemonGroup, proxy, error) {
-			agents, err := r.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, live[:1], objectsGracePeriod, objectsMemoryMaxRemovals)
-			return agents, c.unstaleProxy, err
-		})
+		agent, err := r.measureLargeDeletion(ctx, live, stale, startAgent)
 		if err != nil {
 			return err
 		}
 		r.logf("run %d of %d: collector", run+1, r.runs)
-		collector, err := r.measureLargeDeletion(ctx, live, stale, func(c *cluster) (daemonGroup, proxy, error) {
-			collector, err := r.startCollector(ctx, c)
-			return daemonGroup{collector}, c.baselineProxy, err
-		})
+		collector, err := r.measureLargeDeletion(ctx, live, stale, startCollector)
 		if err != nil {
 			return err
 		}
 		results.runs = append(results.runs, agent)
 		results.baseline = append(results.baseline, collector)
 	}
+
 	results.addMetric("peakMemory", "bytes", memoryBytes).wantAtMost(busyMemoryGoal)
 	results.addMetric("time", "s", wallSeconds)
 	results.addMetric("cpu", "s", cpuSeconds)
@@ -281,32 +339,47 @@ func measureObjectsMemory(ctx context.Context, r *runner) error {
 	return nil
 }
 
-// measureLargeDeletion creates a cluster with large objects, and measures a process from its start until it has deleted
-// the stale ones. start returns that single process, and the proxy that it uses.
-func (r *runner) measureLargeDeletion(ctx context.Context, live, stale []string, start func(*cluster) (daemonGroup, proxy, error)) (m measurement, err error) {
+// startCleanerFunc starts one process that deletes the stale NodeFeatures of a cluster. It returns that process as a
+// group of one, and the proxy through which it connects.
+type startCleanerFunc func(*cluster) (daemonGroup, proxy, error)
+
+// measureLargeDeletion creates a cluster with large objects, and measures a process from its start until it has sent a
+// DELETE for each stale one. It then verifies that exactly the live objects remain.
+func (r *runner) measureLargeDeletion(ctx context.Context, live, stale []string, start startCleanerFunc) (_ measurement, err error) {
 	c, err := r.startNodeFeatureCluster(ctx, live, stale, largeObjectFeatures)
 	if err != nil {
-		return m, err
+		return measurement{}, err
 	}
 	defer c.close(&err)
+
 	startTime := time.Now()
-	process, p, err := start(c)
+	process, processProxy, err := start(c)
 	if err != nil {
-		return m, err
+		return measurement{}, err
 	}
 	defer process.kill()
-	if err := pollUntil(ctx, "the stale objects are deleted", 20*time.Minute, 2*time.Second, func() (bool, error) {
-		return p.Counts()["DELETE nodefeatures.nfd.k8s-sigs.io"] >= len(stale), process.checkRunning()
-	}); err != nil {
-		return m, err
+	err = pollUntil(ctx, "the stale objects are deleted", 20*time.Minute, 2*time.Second, func() (bool, error) {
+		deletes := processProxy.Counts()["DELETE nodefeatures.nfd.k8s-sigs.io"]
+		return deletes >= len(stale), process.checkRunning()
+	})
+	if err != nil {
+		return measurement{}, err
 	}
-	m.usage = usage{wall: time.Since(startTime), cpu: process.readUsages()[0].cpu, memory: process.maxPeakRSS()}
-	m.traffic = p.readTraffic()
-	return m, c.verifyNodeFeatures(ctx, live)
+
+	result := measurement{
+		usage: usage{
+			wall:   time.Since(startTime),
+			cpu:    process.readUsages()[0].cpu,
+			memory: process.maxPeakRSS(),
+		},
+		traffic: processProxy.readTraffic(),
+	}
+	return result, c.verifyNodeFeatures(ctx, live)
 }
 
-// measureObjectsDeparture measures the time from the deletion of a Node to the deletion of its object. All runs share a
-// control plane. Each consumes one Node for unstale and one for the baseline.
+// measureObjectsDeparture measures the time from the deletion of a Node to the deletion of its NodeFeature, first with
+// agents and then with the collector. The agents' time excludes their grace period; the collector has none. All runs
+// share a control plane, and each deletes a different Node.
 func measureObjectsDeparture(ctx context.Context, r *runner) (err error) {
 	nodes := nodeNames(departureAgents + 2*r.runs)
 	c, err := r.startNodeFeatureCluster(ctx, nodes, nil, smallObjectFeatures)
@@ -314,6 +387,7 @@ func measureObjectsDeparture(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer c.close(&err)
+
 	var times, baseline samples
 	for run := range r.runs {
 		r.logf("run %d of %d", run+1, r.runs)
@@ -324,28 +398,34 @@ func measureObjectsDeparture(ctx context.Context, r *runner) (err error) {
 		nodes = slices.DeleteFunc(nodes, func(node string) bool { return node == deleted })
 		times = append(times, (elapsed - objectsGracePeriod).Seconds())
 	}
+
 	collector, err := r.startCollector(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer collector.kill()
-	for i, node := range nodes[:r.runs+1] {
+	// Delete one extra Node. The first deletion does not count, because it includes the collector's startup.
+	toDelete, live := nodes[:r.runs+1], nodes[r.runs+1:]
+	for i, node := range toDelete {
 		elapsed, err := c.timeObjectDeletion(ctx, node)
 		if err != nil {
 			return err
 		}
-		if i > 0 { // the first deletion includes the collector's startup
+		if i > 0 {
 			baseline = append(baseline, elapsed.Seconds())
 		}
 	}
+
 	r.addMetric("objects-departure/time", "s", times...).withBaseline(collectorName+" and no grace period", baseline...)
-	return c.verifyNodeFeatures(ctx, nodes[r.runs+1:])
+	return c.verifyNodeFeatures(ctx, live)
 }
 
-// timeAgentDeparture starts agents on the nodes, kills one that is not the owner, and deletes its Node. It returns the
-// name of that Node and the time until its object was deleted.
-func (r *runner) timeAgentDeparture(ctx context.Context, c *cluster, nodes []string) (deleted string, elapsed time.Duration, err error) {
-	agents, err := r.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, nodes, objectsGracePeriod, defaultMaxRemovals)
+// timeAgentDeparture starts agents on the nodes, kills one other than the agent that is elected to clean up, and deletes
+// the killed agent's Node. It returns the name of that Node and the time until its NodeFeature was deleted.
+func (r *runner) timeAgentDeparture(
+	ctx context.Context, c *cluster, nodes []string,
+) (deleted string, elapsed time.Duration, err error) {
+	agents, err := r.startObjectAgents(ctx, c, nodes, objectAgentOptions{})
 	if err != nil {
 		return "", 0, err
 	}
@@ -354,6 +434,7 @@ func (r *runner) timeAgentDeparture(ctx context.Context, c *cluster, nodes []str
 	if err != nil {
 		return "", 0, err
 	}
+
 	victim := agents[0]
 	if victim == owner {
 		victim = agents[1]

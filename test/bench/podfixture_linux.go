@@ -43,17 +43,35 @@ func (r *runner) startPodFixture(ctx context.Context, labels map[string]string) 
 	if err != nil {
 		return nil, err
 	}
-	f := &podFixture{runner: r, cluster: c, node: nodeName(0), pods: c.client.Resource(apiserver.Pods).Namespace(namespace), labels: labels}
-	r.logf("creating %d pods", podsPerNode)
-	err = c.createNodes(ctx, f.node)
-	for i := 0; err == nil && i < podsPerNode; i++ {
-		err = errors.Join(f.createPod(ctx, i), f.assignIP(ctx, i))
+	f := &podFixture{
+		runner:  r,
+		cluster: c,
+		node:    nodeName(0),
+		pods:    c.client.Resource(apiserver.Pods).Namespace(namespace),
+		labels:  labels,
 	}
-	if err != nil {
+
+	r.logf("creating %d pods", podsPerNode)
+	if err := f.createNodeAndPods(ctx); err != nil {
 		c.close(&err)
 		return nil, err
 	}
 	return f, nil
+}
+
+// createNodeAndPods creates the fixture's Node, and podsPerNode running pods on it.
+func (f *podFixture) createNodeAndPods(ctx context.Context) error {
+	if err := f.createNodes(ctx, f.node); err != nil {
+		return err
+	}
+	for i := range podsPerNode {
+		createErr := f.createPod(ctx, i)
+		assignErr := f.assignIP(ctx, i)
+		if err := errors.Join(createErr, assignErr); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func podName(i int) string { return fmt.Sprintf("pod-%d", i) }
@@ -61,6 +79,7 @@ func podName(i int) string { return fmt.Sprintf("pod-%d", i) }
 // podIP returns the IP of a pod in its 4-byte form.
 func podIP(i int) net.IP { return net.IP{10, 64, byte(i >> 8), byte(i)} }
 
+// createPod creates the pod with index i on the fixture's Node. The pod has no IP until assignIP is called.
 func (f *podFixture) createPod(ctx context.Context, i int) error {
 	pod := &unstructured.Unstructured{Object: map[string]any{
 		"apiVersion": "v1",
@@ -79,7 +98,8 @@ func (f *podFixture) createPod(ctx context.Context, i int) error {
 
 // patchStatus merges fields, a JSON object without its braces, into the status of a pod.
 func (f *podFixture) patchStatus(ctx context.Context, i int, fields string) error {
-	_, err := f.pods.Patch(ctx, podName(i), types.MergePatchType, fmt.Appendf(nil, `{"status": {%s}}`, fields), metav1.PatchOptions{}, "status")
+	patch := fmt.Appendf(nil, `{"status": {%s}}`, fields)
+	_, err := f.pods.Patch(ctx, podName(i), types.MergePatchType, patch, metav1.PatchOptions{}, "status")
 	return err
 }
 
@@ -110,15 +130,19 @@ func (f *podFixture) startAgent(ctx context.Context, kernel map[string]any, pres
 		maps.Copy(section, kernel)
 		fields["kernel"] = section
 	}
+
 	agents, err := f.startAgents(ctx, f.server.Kubeconfig, []string{f.node}, agentOptions{fields: fields})
 	if err != nil {
 		return nil, err
 	}
 	agent := agents[0]
-	if err := pollUntil(ctx, "the agent is ready", time.Minute, statusPollInterval, func() (bool, error) {
+
+	err = pollUntil(ctx, "the agent is ready", time.Minute, statusPollInterval, func() (bool, error) {
 		log, err := os.ReadFile(agent.logFile)
-		return bytes.Contains(log, []byte(agentfleet.AppliedMessage)), errors.Join(err, agent.checkRunning())
-	}); err != nil {
+		applied := bytes.Contains(log, []byte(agentfleet.AppliedMessage))
+		return applied, errors.Join(err, agent.checkRunning())
+	})
+	if err != nil {
 		agent.kill()
 		return nil, err
 	}

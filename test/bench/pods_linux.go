@@ -35,11 +35,14 @@ const (
 )
 
 var podsBenchmark = benchmark{
-	name:        "pods",
-	description: fmt.Sprintf("an agent with a BPF map and %d pods: removal latency, memory with a map of %d entries, and updates from the churn of %d pods; requires root", podsPerNode, largeMapEntries, churnPods),
-	run:         measurePods,
+	name: "pods",
+	description: fmt.Sprintf("an agent with a BPF map and %d pods: removal latency, memory with a map of %d entries, and updates from the churn of %d pods; requires root",
+		podsPerNode, largeMapEntries, churnPods),
+	run: measurePods,
 }
 
+// measurePods measures an agent that removes the BPF map entries of pods that have lost their IP: its latency, its
+// memory with a large map, and how many pod updates it has to act on. Each step starts its own agent and map.
 func measurePods(ctx context.Context, r *runner) (err error) {
 	dir, unmount, err := r.mountBPFFS()
 	if err != nil {
@@ -51,6 +54,7 @@ func measurePods(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer f.close(&err)
+
 	pinPath := filepath.Join(dir, "map")
 	if err := f.measureRemovalLatency(ctx, pinPath); err != nil {
 		return fmt.Errorf("measure the removal latency: %w", err)
@@ -77,20 +81,27 @@ func newPodMap(pinPath string, entries int) (*podMap, error) {
 		return nil, err
 	}
 	m := &podMap{Map: bpfMap, pinPath: pinPath}
+
 	keys := make([]byte, 0, entries*int(m.KeySize()))
 	for i := range entries {
-		keys = append(keys, podMapKey(i/mapEntriesPerPod, i%mapEntriesPerPod)...)
+		pod, n := i/mapEntriesPerPod, i%mapEntriesPerPod
+		keys = append(keys, podMapKey(pod, n)...)
 	}
-	if err := errors.Join(m.Pin(pinPath), putKeys(m.Map, keys)); err != nil {
+	if err := pinAndFillMap(m.Map, pinPath, keys); err != nil {
 		m.remove()
 		return nil, err
 	}
 	return m, nil
 }
 
-// podMapKey returns the key of entry n of a pod. It starts with the pod's IP.
+// podMapKey returns the key of entry n of a pod, in the format of a connection table: the pod's IP, a peer IP, two
+// ports, the protocol and flags. The agent examines only the pod's IP; the rest makes the keys distinct.
 func podMapKey(pod, n int) []byte {
-	return append(podIP(pod), 192, 0, 2, byte(n), 0, 80, byte(n), 7, 6, 0)
+	return append(podIP(pod),
+		192, 0, 2, byte(n), // peer IP
+		0, 80, byte(n), 7, // ports
+		6, 0, // TCP, no flags
+	)
 }
 
 func (m *podMap) remove() {
@@ -121,8 +132,8 @@ func (m *podMap) kernelConfig() map[string]any {
 	}}}
 }
 
-// measureRemovalLatency releases one IP at a time, and measures the time until its last map entry is removed, minus the
-// grace period.
+// measureRemovalLatency takes the IP away from one pod at a time, while the other pods keep receiving status updates.
+// It records the time until the agent has removed the pod's last map entry, minus the grace period.
 func (f *podFixture) measureRemovalLatency(ctx context.Context, pinPath string) error {
 	m, err := newPodMap(pinPath, podsPerNode*mapEntriesPerPod)
 	if err != nil {
@@ -134,34 +145,35 @@ func (f *podFixture) measureRemovalLatency(ctx context.Context, pinPath string) 
 		return err
 	}
 	defer agent.kill()
+
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer cancel()
 	wg.Go(func() { f.updateOtherPods(ctx) })
+	defer func() {
+		cancel()
+		wg.Wait()
+	}()
 	if err := sleep(ctx, podSyncDelay); err != nil {
 		return err
 	}
 
 	var latencies samples
-	for i := range latencySamples {
-		if i%20 == 0 {
-			f.logf("releasing IP %d of %d", i+1, latencySamples)
+	for pod := range latencySamples {
+		if pod%20 == 0 {
+			f.logf("releasing IP %d of %d", pod+1, latencySamples)
 		}
-		if err := f.releaseIP(ctx, i); err != nil {
+		elapsed, err := f.timeEntryRemoval(ctx, m, agent, pod)
+		if err != nil {
 			return err
 		}
-		start := time.Now()
-		if err := pollUntil(ctx, "the entries of "+podName(i)+" are removed", time.Minute, time.Millisecond, func() (bool, error) {
-			return !m.hasEntries(i), nil
-		}); err != nil {
-			return fmt.Errorf("%w; agent log: %s", err, readTail(agent.logFile))
-		}
-		latencies = append(latencies, toMillis(time.Since(start)-kernelGracePeriod))
-		if err := sleep(ctx, time.Duration(rand.N(200))*time.Millisecond); err != nil {
+		latencies = append(latencies, toMillis(elapsed-kernelGracePeriod))
+
+		pause := time.Duration(rand.N(200)) * time.Millisecond
+		if err := sleep(ctx, pause); err != nil {
 			return err
 		}
 	}
+
 	slices.Sort(latencies)
 	f.addMetric("pods/latencyP50", "ms", latencies[latencySamples/2])
 	f.addMetric("pods/latencyP99", "ms", latencies[latencySamples*99/100])
@@ -169,12 +181,33 @@ func (f *podFixture) measureRemovalLatency(ctx context.Context, pinPath string) 
 	return nil
 }
 
+// timeEntryRemoval removes the IP from a pod's status, and returns the time until the map has no entries of that pod.
+func (f *podFixture) timeEntryRemoval(ctx context.Context, m *podMap, agent *daemon, pod int) (time.Duration, error) {
+	if err := f.releaseIP(ctx, pod); err != nil {
+		return 0, err
+	}
+	start := time.Now()
+	err := pollUntil(ctx, "the entries of "+podName(pod)+" are removed", time.Minute, time.Millisecond, func() (bool, error) {
+		return !m.hasEntries(pod), nil
+	})
+	if err != nil {
+		return 0, fmt.Errorf("%w; agent log: %s", err, readTail(agent.logFile))
+	}
+	return time.Since(start), nil
+}
+
 // updateOtherPods generates background load until ctx is done. It patches the status of the pods that keep their IP,
 // and ignores errors.
 func (f *podFixture) updateOtherPods(ctx context.Context) {
+	// The first latencySamples pods lose their IP, so cycle through the remaining ones.
+	const otherPods = podsPerNode - latencySamples
 	limiter := rate.NewLimiter(podUpdatesPerSecond, 1)
-	for n := 0; limiter.Wait(ctx) == nil; n++ {
-		_ = f.patchStatus(ctx, latencySamples+n%(podsPerNode-latencySamples), fmt.Sprintf(`"message": "update %d"`, n))
+	for n := 0; ; n++ {
+		if err := limiter.Wait(ctx); err != nil {
+			return
+		}
+		pod := latencySamples + n%otherPods
+		_ = f.patchStatus(ctx, pod, fmt.Sprintf(`"message": "update %d"`, n))
 	}
 }
 
@@ -184,9 +217,11 @@ func (f *podFixture) measureMemory(ctx context.Context, pinPath string) error {
 	for run := range f.runs {
 		f.logf("memory: run %d of %d", run+1, f.runs)
 		var err error
-		if baseline[run], err = f.measurePeakRSS(ctx, nil); err != nil {
+		baseline[run], err = f.measurePeakRSS(ctx, nil)
+		if err != nil {
 			return err
 		}
+
 		m, err := newPodMap(pinPath, largeMapEntries)
 		if err != nil {
 			return err
@@ -201,29 +236,45 @@ func (f *podFixture) measureMemory(ctx context.Context, pinPath string) error {
 	return nil
 }
 
-// measurePeakRSS starts an agent, triggers a sweep by releasing an IP, and returns the agent's peak RSS in bytes. It
-// then assigns the IP again for the next run.
+// measurePeakRSS starts an agent, takes the IP away from a pod so that the agent scans its kernel tables, and returns
+// the agent's peak RSS in bytes. It then assigns the IP again for the next run. kernel is passed to startAgent, so nil
+// means no kernel tables. The agent must remove an entry if it has tables, and must not otherwise.
 func (f *podFixture) measurePeakRSS(ctx context.Context, kernel map[string]any) (float64, error) {
+	const (
+		pod       = podsPerNode - 1 // still has its IP after measureRemovalLatency
+		sweepTime = 5 * time.Second // allows for the grace period and the scan
+	)
 	agent, err := f.startAgent(ctx, kernel)
 	if err != nil {
 		return 0, err
 	}
 	defer agent.kill()
-	const pod = podsPerNode - 1
-	if err := errors.Join(sleep(ctx, podSyncDelay), f.releaseIP(ctx, pod), sleep(ctx, 5*time.Second)); err != nil {
+
+	syncErr := sleep(ctx, podSyncDelay)
+	releaseErr := f.releaseIP(ctx, pod)
+	sweepErr := sleep(ctx, sweepTime)
+	if err := errors.Join(syncErr, releaseErr, sweepErr); err != nil {
 		return 0, err
 	}
+
 	log, err := os.ReadFile(agent.logFile)
 	if err != nil {
 		return 0, err
 	}
-	if removed, want := bytes.Contains(log, []byte(`"entry removed"`)), kernel != nil; removed != want {
-		return 0, fmt.Errorf("the agent logged a removal: %t, want %t; log: %s", removed, want, readTail(agent.logFile))
+	removed := bytes.Contains(log, []byte(`"entry removed"`))
+	wantRemoved := kernel != nil
+	if removed != wantRemoved {
+		return 0, fmt.Errorf("the agent logged a removal: %t, want %t; log: %s", removed, wantRemoved, readTail(agent.logFile))
 	}
-	return float64(readPeakRSS(agent.pid())), errors.Join(agent.checkRunning(), f.assignIP(ctx, pod))
+
+	peak := readPeakRSS(agent.pid())
+	exitErr := agent.checkRunning()
+	assignErr := f.assignIP(ctx, pod)
+	return float64(peak), errors.Join(exitErr, assignErr)
 }
 
-// measureChurn creates and deletes many pods, and counts how many of their updates the agent passes to the scrubber.
+// measureChurn creates and deletes many pods. It records how many pod updates the agent received, and how many of them
+// were relevant, which means that it passed them on to the code that cleans up kernel tables.
 func (f *podFixture) measureChurn(ctx context.Context, pinPath string) error {
 	m, err := newPodMap(pinPath, mapEntriesPerPod)
 	if err != nil {
@@ -235,20 +286,24 @@ func (f *podFixture) measureChurn(ctx context.Context, pinPath string) error {
 		return err
 	}
 	defer agent.kill()
+
 	f.logf("creating and deleting %d pods", churnPods)
 	const firstPod = 1000 // avoids the names and IPs of the existing pods
-	if err := parallelize(ctx, churnWorkers, churnPods, func(ctx context.Context, i int) error {
+	err = parallelize(ctx, churnWorkers, churnPods, func(ctx context.Context, i int) error {
 		return f.simulatePodLifecycle(ctx, firstPod+i)
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	if err := sleep(ctx, time.Second); err != nil {
+	if err := sleep(ctx, time.Second); err != nil { // lets the agent receive the last updates
 		return err
 	}
+
 	counts, err := scrapePodUpdates(ctx)
 	if err != nil {
 		return err
 	}
+	// Each pod is written at least nine times, so a much lower count means that the measurement is broken.
 	if want := 5.0 * churnPods; counts.total < want {
 		return fmt.Errorf("the agent counted %v pod updates, want at least %v", counts.total, want)
 	}
@@ -260,38 +315,57 @@ func (f *podFixture) measureChurn(ctx context.Context, pinPath string) error {
 
 // simulatePodLifecycle creates and deletes a pod, with the status updates that a kubelet would send. One pod in a
 // hundred loses its IP while it is running.
-func (f *podFixture) simulatePodLifecycle(ctx context.Context, i int) error {
-	patchContainer := func(ready metav1.ConditionStatus, state string) error {
-		return f.patchStatus(ctx, i, fmt.Sprintf(`
-			"conditions": [{"type": "PodReadyToStartContainers", "status": %[1]q}, {"type": "Ready", "status": %[1]q}],
-			"containerStatuses": [{"name": "main", "image": "i", "imageID": "", "ready": %[2]t, "restartCount": 0, "state": %[3]s}]`,
-			ready, ready == metav1.ConditionTrue, state))
+func (f *podFixture) simulatePodLifecycle(ctx context.Context, pod int) error {
+	if err := f.simulatePodStartup(ctx, pod); err != nil {
+		return err
 	}
-	steps := []func() error{
-		func() error { return f.createPod(ctx, i) },
-		func() error {
-			return patchContainer(metav1.ConditionFalse, `{"waiting": {"reason": "ContainerCreating"}}`)
-		},
-		func() error { return f.patchStatus(ctx, i, `"startTime": "2026-01-01T00:00:00Z"`) },
-		func() error { return f.assignIP(ctx, i) },
-		func() error { return patchContainer(metav1.ConditionTrue, `{"running": {}}`) },
-		func() error {
-			if i%100 != 0 {
-				return nil
-			}
-			return f.releaseIP(ctx, i)
-		},
-		func() error { return f.pods.Delete(ctx, podName(i), metav1.DeleteOptions{}) },
-		func() error { return patchContainer(metav1.ConditionFalse, `{"terminated": {"exitCode": 0}}`) },
-		func() error { return f.patchStatus(ctx, i, `"phase": "Succeeded"`) },
-		func() error { return f.pods.Delete(ctx, podName(i), *metav1.NewDeleteOptions(0)) },
-	}
-	for _, step := range steps {
-		if err := step(); err != nil {
+	if pod%100 == 0 {
+		if err := f.releaseIP(ctx, pod); err != nil {
 			return err
 		}
 	}
-	return nil
+	return f.simulatePodShutdown(ctx, pod)
+}
+
+// simulatePodStartup creates a pod, and updates its status step by step until it has an IP and is ready.
+func (f *podFixture) simulatePodStartup(ctx context.Context, pod int) error {
+	if err := f.createPod(ctx, pod); err != nil {
+		return err
+	}
+	if err := f.patchContainerState(ctx, pod, metav1.ConditionFalse, `{"waiting": {"reason": "ContainerCreating"}}`); err != nil {
+		return err
+	}
+	if err := f.patchStatus(ctx, pod, `"startTime": "2026-01-01T00:00:00Z"`); err != nil {
+		return err
+	}
+	if err := f.assignIP(ctx, pod); err != nil {
+		return err
+	}
+	return f.patchContainerState(ctx, pod, metav1.ConditionTrue, `{"running": {}}`)
+}
+
+// simulatePodShutdown deletes a pod gracefully. Like a kubelet, it then reports that the pod has terminated, and removes
+// it with a second deletion that has no grace period.
+func (f *podFixture) simulatePodShutdown(ctx context.Context, pod int) error {
+	if err := f.pods.Delete(ctx, podName(pod), metav1.DeleteOptions{}); err != nil {
+		return err
+	}
+	if err := f.patchContainerState(ctx, pod, metav1.ConditionFalse, `{"terminated": {"exitCode": 0}}`); err != nil {
+		return err
+	}
+	if err := f.patchStatus(ctx, pod, `"phase": "Succeeded"`); err != nil {
+		return err
+	}
+	return f.pods.Delete(ctx, podName(pod), *metav1.NewDeleteOptions(0))
+}
+
+// patchContainerState sets the readiness of a pod and of its container, and the container's state, given as JSON.
+func (f *podFixture) patchContainerState(ctx context.Context, pod int, ready metav1.ConditionStatus, state string) error {
+	const template = `
+			"conditions": [{"type": "PodReadyToStartContainers", "status": %[1]q}, {"type": "Ready", "status": %[1]q}],
+			"containerStatuses": [{"name": "main", "image": "i", "imageID": "", "ready": %[2]t, "restartCount": 0, "state": %[3]s}]`
+	containerReady := ready == metav1.ConditionTrue
+	return f.patchStatus(ctx, pod, fmt.Sprintf(template, ready, containerReady, state))
 }
 
 // podUpdateCounts holds sums of the agent's unstale_kernel_pod_updates_total metric.
@@ -314,11 +388,18 @@ func scrapePodUpdates(ctx context.Context) (counts podUpdateCounts, err error) {
 	if err != nil {
 		return counts, err
 	}
-	for line := range strings.Lines(string(body)) {
+	return parsePodUpdates(string(body)), nil
+}
+
+// parsePodUpdates sums the series of unstale_kernel_pod_updates_total in metrics, which is in the Prometheus text format.
+func parsePodUpdates(metrics string) podUpdateCounts {
+	const seriesFormat = `unstale_kernel_pod_updates_total{has_ip=%q,relevant=%q} %f`
+	var counts podUpdateCounts
+	for line := range strings.Lines(metrics) {
 		var hasIP, relevant string
 		var value float64
-		if _, err := fmt.Sscanf(line, `unstale_kernel_pod_updates_total{has_ip=%q,relevant=%q} %f`, &hasIP, &relevant, &value); err != nil {
-			continue
+		if _, err := fmt.Sscanf(line, seriesFormat, &hasIP, &relevant, &value); err != nil {
+			continue // a comment or another metric
 		}
 		counts.total += value
 		if relevant == "true" {
@@ -328,5 +409,5 @@ func scrapePodUpdates(ctx context.Context) (counts podUpdateCounts, err error) {
 			}
 		}
 	}
-	return counts, nil
+	return counts
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -43,6 +44,13 @@ func (c *cluster) policies() dynamic.ResourceInterface {
 	return c.client.Resource(apiserver.TopologyAwarePolicies).Namespace(namespace)
 }
 
+// createReportNodesAndPolicies creates the SweepReport, the Nodes, and policies that each have a key for every Node.
+func (c *cluster) createReportNodesAndPolicies(ctx context.Context, nodes []string, policies ...string) error {
+	reportErr := c.installReport(ctx)
+	nodesErr := c.createNodesAndPolicies(ctx, nodes, policies...)
+	return errors.Join(reportErr, nodesErr)
+}
+
 // createNodesAndPolicies creates the Nodes, and policies that each have a key for every Node.
 func (c *cluster) createNodesAndPolicies(ctx context.Context, nodes []string, policies ...string) error {
 	if err := c.createNodes(ctx, nodes...); err != nil {
@@ -76,15 +84,17 @@ func (c *cluster) removePolicyKeys(ctx context.Context, name string, keys ...str
 // patchPolicyKeys sets keys of a policy to value. A nil value removes them.
 func (c *cluster) patchPolicyKeys(ctx context.Context, name, fieldManager string, keys []string, value any) error {
 	patch, err := encodeKeysPatch(keys, value)
-	if err == nil {
-		_, err = c.policies().Patch(ctx, name, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: fieldManager}, "status")
-	}
 	if err != nil {
+		return fmt.Errorf("patch policy %s: %w", name, err)
+	}
+	opts := metav1.PatchOptions{FieldManager: fieldManager}
+	if _, err := c.policies().Patch(ctx, name, types.MergePatchType, patch, opts, "status"); err != nil {
 		return fmt.Errorf("patch policy %s: %w", name, err)
 	}
 	return nil
 }
 
+// getPolicyKeys returns the keys in status.nodes of a policy.
 func (c *cluster) getPolicyKeys(ctx context.Context, name string) (sets.Set[string], error) {
 	policy, err := c.policies().Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
@@ -94,7 +104,8 @@ func (c *cluster) getPolicyKeys(ctx context.Context, name string) (sets.Set[stri
 	return sets.KeySet(nodes), err
 }
 
-// timeKeyRemoval returns the seconds from graceEnd until the key is removed. An earlier removal is an error.
+// timeKeyRemoval polls a policy until the key is removed, and returns the seconds since graceEnd, the end of the key's
+// grace period. A removal before graceEnd is an error.
 func (c *cluster) timeKeyRemoval(ctx context.Context, policy, key string, graceEnd time.Time) (float64, error) {
 	err := pollUntil(ctx, "the stale key is removed from "+policy, removalTimeout, removalPollInterval, func() (bool, error) {
 		keys, err := c.getPolicyKeys(ctx, policy)

@@ -22,25 +22,34 @@ func readUsage(pid int) (u usage, ok bool) {
 	return parseStat(stat, int64(os.Getpagesize()))
 }
 
-// parseStat parses the contents of /proc/PID/stat.
+// parseStat returns the CPU time and the RSS in the contents of /proc/PID/stat. ok is false if a field is missing or
+// is not a number.
 func parseStat(stat []byte, pageSize int64) (u usage, ok bool) {
-	// Skip the first two fields. The second is the command name in parentheses, and may contain spaces and parentheses.
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-	if len(fields) < 22 {
+	// Field numbers, as in proc(5).
+	const (
+		stateField = 3
+		utimeField = 14
+		stimeField = 15
+		rssField   = 24
+	)
+	// The command name precedes the state. It is in parentheses, and may itself contain spaces and parentheses.
+	nameEnd := bytes.LastIndexByte(stat, ')')
+	fields := bytes.Fields(stat[nameEnd+1:])
+	if len(fields) <= rssField-stateField {
 		return usage{}, false
 	}
-	parseField := func(number int) int64 { // numbered as in proc(5); -1 if invalid
-		n, err := strconv.ParseInt(string(fields[number-3]), 10, 64)
-		if err != nil {
-			return -1
-		}
-		return n
+	parseField := func(number int) (int64, bool) {
+		value, err := strconv.ParseInt(string(fields[number-stateField]), 10, 64)
+		return value, err == nil && value >= 0
 	}
-	user, system, pages := parseField(14), parseField(15), parseField(24)
-	if min(user, system, pages) < 0 {
+
+	userTicks, userOK := parseField(utimeField)
+	systemTicks, systemOK := parseField(stimeField)
+	pages, pagesOK := parseField(rssField)
+	if !userOK || !systemOK || !pagesOK {
 		return usage{}, false
 	}
-	return usage{cpu: time.Duration(user+system) * clockTick, memory: pages * pageSize}, true
+	return usage{cpu: time.Duration(userTicks+systemTicks) * clockTick, memory: pages * pageSize}, true
 }
 
 // readPeakRSS returns the peak RSS of a running process in bytes, or 0 if it cannot be read.
@@ -49,13 +58,14 @@ func readPeakRSS(pid int) int64 {
 	if err != nil {
 		return 0
 	}
+	// The line looks like "VmHWM:     1234 kB". If it is missing, value is empty and fails to parse.
 	_, rest, _ := bytes.Cut(status, []byte("\nVmHWM:"))
 	value, _, _ := bytes.Cut(rest, []byte(" kB\n"))
 	kib, err := strconv.ParseInt(string(bytes.TrimSpace(value)), 10, 64)
 	if err != nil {
 		return 0
 	}
-	return kib << 10
+	return kib * 1024
 }
 
 // readLoadAverage returns the system's load average over 1, 5 and 15 minutes.

@@ -19,8 +19,8 @@ type usage struct {
 	memory int64         // RSS in bytes; 0 if the platform does not report it
 }
 
-// runUnstale runs an unstale command to completion, and returns its usage, with its peak RSS, and its standard output.
-// The output goes to files, so that a slow reader cannot delay the command.
+// runUnstale runs an unstale command to completion. It returns the command's wall time, CPU time and peak RSS, and its
+// standard output. The output goes to files, so that a slow reader cannot delay the command.
 func (r *runner) runUnstale(ctx context.Context, args ...string) (usage, []byte, error) {
 	stdout, err := os.Create(filepath.Join(r.tempDir, "stdout"))
 	if err != nil {
@@ -36,18 +36,26 @@ func (r *runner) runUnstale(ctx context.Context, args ...string) (usage, []byte,
 	cmd := newIsolatedCommand(ctx, r.tempDir, r.unstale, args...)
 	cmd.Stdout, cmd.Stderr = stdout, stderr
 	interruptOnCancel(cmd)
+
 	start := time.Now()
 	if err := cmd.Start(); err != nil {
 		return usage{}, nil, fmt.Errorf("start unstale: %w", err)
 	}
 	stopTracking := trackPeakRSS(cmd.Process.Pid)
 	err = cmd.Wait()
-	u := usage{wall: time.Since(start), memory: stopTracking(), cpu: cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()}
+	wall := time.Since(start)
+	peakRSS := stopTracking()
+
+	used := usage{
+		wall:   wall,
+		cpu:    cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(),
+		memory: peakRSS,
+	}
 	if err != nil {
-		return u, nil, fmt.Errorf("run unstale %s: %w; stderr: %s", args[0], err, readTail(stderr.Name()))
+		return used, nil, fmt.Errorf("run unstale %s: %w; stderr: %s", args[0], err, readTail(stderr.Name()))
 	}
 	out, err := os.ReadFile(stdout.Name())
-	return u, out, err
+	return used, out, err
 }
 
 // newIsolatedCommand returns a command with dir as its working and home directory, so that it ignores the user's
@@ -78,9 +86,11 @@ func trackPeakRSS(pid int) (stop func() int64) {
 	return trackMax(5*time.Millisecond, func() int64 { return readPeakRSS(pid) })
 }
 
-// trackMax calls read at every interval until stop is called, which returns the highest value.
+// trackMax calls read in the background, immediately and then at every interval. The returned function stops the
+// polling and returns the highest value. It must be called exactly once.
 func trackMax(interval time.Duration, read func() int64) (stop func() int64) {
-	done, result := make(chan struct{}), make(chan int64)
+	done := make(chan struct{})
+	result := make(chan int64)
 	go func() {
 		ticker := time.NewTicker(interval)
 		defer ticker.Stop()
@@ -107,5 +117,7 @@ func readTail(path string) string {
 	if err != nil {
 		return err.Error()
 	}
-	return string(data[max(0, len(data)-1000):])
+	const tailBytes = 1000
+	start := max(0, len(data)-tailBytes)
+	return string(data[start:])
 }

@@ -48,10 +48,12 @@ var resourcesBenchmark = benchmark{
 // starts with 10 extra keys, which the baseline removes before the agents start.
 type resourcesFixture struct {
 	*cluster
-	rest               *rest.RESTClient
-	objects            []string // names
-	live, stale, extra []string // node names
-	livePerObject      int
+	rest          *rest.RESTClient
+	objects       []string // names
+	live          []string // names of the Nodes that are kept
+	stale         []string // names of the Nodes that are deleted; the agents remove their keys
+	extra         []string // keys without a Node, which the baseline removes
+	livePerObject int
 }
 
 // measureResources deletes Nodes that have a key in many resources, and measures how the agents clean up: time, memory
@@ -75,11 +77,12 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 	if err := f.runBaseline(ctx); err != nil {
 		return fmt.Errorf("run the baseline: %w", err)
 	}
-	baseline := time.Since(start)
+	result := resourcesResult{baselineTime: time.Since(start)}
 
 	gracePeriod := max(resourcesGracePeriod/time.Duration(r.scale), 5*time.Second)
 	r.logf("starting the agents, with a grace period of %s", gracePeriod)
-	agents, err := r.startAgents(ctx, c.server.Kubeconfig, f.live[:activeAgents], entriesOptions{gracePeriod: gracePeriod, report: reportName, resource: resourcesCRD.GVR()}.agentOptions())
+	opts := entriesOptions{gracePeriod: gracePeriod, report: reportName, resource: resourcesCRD.GVR()}
+	agents, err := r.startAgents(ctx, c.server.Kubeconfig, f.live[:activeAgents], opts.agentOptions())
 	if err != nil {
 		return err
 	}
@@ -89,99 +92,167 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 	}
 
 	r.logf("deleting %d Nodes", len(f.stale))
-	deleted := time.Now()
+	deletedAt := time.Now()
 	if err := c.deleteNodes(ctx, f.stale...); err != nil {
 		return err
 	}
-	var firstSweep, lastLog time.Duration
+	result.firstSweep, err = r.waitForResourcesCleanup(ctx, f, agents, deletedAt)
+	if err != nil && !errors.Is(err, errTimeout) { // after a timeout, staleKeysLeft fails the run
+		return err
+	}
+	result.peakRSS = agents.maxPeakRSS()
+	agents.kill()
+
+	r.logf("verifying the resources")
+	result.staleKeysLeft, result.liveKeysLost, err = f.countWrongKeys(ctx)
+	if err != nil {
+		return err
+	}
+	result.audit, err = summarizeResourcesAudit(audit, deletedAt, gracePeriod)
+	if err != nil {
+		return err
+	}
+	r.addResourcesMetrics(result, gracePeriod)
+	return nil
+}
+
+// resourcesResult is the outcome of the resources benchmark.
+type resourcesResult struct {
+	baselineTime  time.Duration
+	firstSweep    time.Duration // see waitForResourcesCleanup
+	peakRSS       int64         // of any agent, in bytes; 0 if the platform does not report it
+	staleKeysLeft int64
+	liveKeysLost  int64
+	audit         resourcesAudit
+}
+
+// waitForResourcesCleanup polls the SweepReport until it shows that the agents have removed all stale keys. It returns
+// the time from deletedAt until the report first accounted for all of these keys, as either stale or removed. That
+// time is also valid with an error, and is 0 if the report never got that far.
+func (r *runner) waitForResourcesCleanup(
+	ctx context.Context, f *resourcesFixture, agents daemonGroup, deletedAt time.Time,
+) (firstSweep time.Duration, err error) {
+	staleKeys := len(f.objects) * len(f.stale)
+	var lastLog time.Duration
 	err = pollUntil(ctx, "all stale keys are removed", resourcesTimeout, reportPollInterval, func() (bool, error) {
-		report, err := c.getReport(ctx)
+		report, err := f.getReport(ctx)
 		if err != nil {
 			return false, err
 		}
-		elapsed := time.Since(deleted)
-		if firstSweep == 0 && int(report.Stale+report.Removed) >= len(f.objects)*len(f.stale) {
+		elapsed := time.Since(deletedAt)
+		if firstSweep == 0 && int(report.Stale+report.Removed) >= staleKeys {
 			firstSweep = elapsed
 		}
 		if elapsed-lastLog >= progressInterval {
 			lastLog = elapsed
 			r.logf("%d stale, %d removed, %d problems", report.Stale, report.Removed, report.Problems)
 		}
-		target := report.Target(policyTarget)
+
+		// The report also has no stale keys before the agents have noticed the deletion.
 		allRemoved := firstSweep > 0 && report.Stale == 0
+		target := report.Target(policyTarget)
 		targetOK := target != nil && target.State == v1alpha1.OK
 		return allRemoved && targetOK, agents.checkRunning()
 	})
-	if err != nil && !errors.Is(err, errTimeout) { // after a timeout, staleKeysLeft fails the run
-		return err
-	}
-	peak := agents.maxPeakRSS()
-	agents.kill()
+	return firstSweep, err
+}
 
-	r.logf("verifying the resources")
-	staleLeft, liveLost, err := f.verify(ctx)
-	if err != nil {
-		return err
-	}
-	patches := map[string]int{}
-	maxPatches := 0
-	patchesDuringGrace := 0
-	finished := deleted
-	requests, err := audit.countMatching("unstale", deleted, time.Now(), func(e *auditEvent) bool {
+// resourcesAudit describes the requests that the agents sent after the Nodes were deleted.
+type resourcesAudit struct {
+	requests              requestCounts
+	maxPatchesPerResource int
+	patchesDuringGrace    int
+	timeToLastPatch       time.Duration // from the deletion until the last patch completed; 0 if there was none
+}
+
+// summarizeResourcesAudit reads the agents' requests since deletedAt from the audit log.
+func summarizeResourcesAudit(audit auditLog, deletedAt time.Time, gracePeriod time.Duration) (resourcesAudit, error) {
+	var summary resourcesAudit
+	patchesByResource := map[string]int{}
+	// Count every request, and examine the patches in the same pass over the log.
+	requests, err := audit.countMatching("unstale", deletedAt, time.Now(), func(e *auditEvent) bool {
 		if e.class() == "PATCH widgets.example.com/status" {
-			patches[e.ObjectRef.Name]++
-			maxPatches = max(maxPatches, patches[e.ObjectRef.Name])
-			finished = e.StageTimestamp // events are logged in order of completion
-			if e.RequestReceivedTimestamp.Sub(deleted) < gracePeriod {
-				patchesDuringGrace++
+			patchesByResource[e.ObjectRef.Name]++
+			summary.maxPatchesPerResource = max(summary.maxPatchesPerResource, patchesByResource[e.ObjectRef.Name])
+			summary.timeToLastPatch = e.StageTimestamp.Sub(deletedAt) // events are logged in order of completion
+			if e.RequestReceivedTimestamp.Sub(deletedAt) < gracePeriod {
+				summary.patchesDuringGrace++
 			}
 		}
 		return true
 	})
-	if err != nil {
-		return err
-	}
-
-	r.addMetric("resources/staleKeysLeft", "keys", float64(staleLeft)).requireAtMost(0)
-	r.addMetric("resources/liveKeysLost", "keys", float64(liveLost)).requireAtMost(0)
-	r.addMetric("resources/patchesDuringGrace", "patches", float64(patchesDuringGrace)).requireAtMost(0)
-	r.addMetric("resources/maxPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
-	if peak > 0 {
-		r.addMetric("resources/maxAgentMemory", "bytes", float64(peak)).wantAtMost(busyMemoryGoal)
-	}
-	r.addMetric("resources/firstSweep", "s", cmp.Or(firstSweep, finished.Sub(deleted)).Seconds()).wantAtMost(gracePeriod.Seconds())
-	r.addMetric("resources/timeAfterGrace", "s", (finished.Sub(deleted)-gracePeriod).Seconds()).
-		withBaseline(fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers), baseline.Seconds()).wantRatioAtMost(2)
-	addRequestsByClass(comparison[measurement]{runner: r, prefix: "resources", runs: []measurement{{traffic: traffic{requests: requests}}}})
-	return nil
+	summary.requests = requests
+	return summary, err
 }
 
-// newResourcesFixture creates the Nodes and the objects. The extra keys have no Node.
+// addResourcesMetrics records the metrics of the resources benchmark, starting with the correctness goals.
+func (r *runner) addResourcesMetrics(result resourcesResult, gracePeriod time.Duration) {
+	audit := result.audit
+	r.addMetric("resources/staleKeysLeft", "keys", float64(result.staleKeysLeft)).requireAtMost(0)
+	r.addMetric("resources/liveKeysLost", "keys", float64(result.liveKeysLost)).requireAtMost(0)
+	r.addMetric("resources/patchesDuringGrace", "patches", float64(audit.patchesDuringGrace)).requireAtMost(0)
+	r.addMetric("resources/maxPatchesPerResource", "patches", float64(audit.maxPatchesPerResource)).requireAtMost(1)
+	if result.peakRSS > 0 {
+		r.addMetric("resources/maxAgentMemory", "bytes", float64(result.peakRSS)).wantAtMost(busyMemoryGoal)
+	}
+
+	// If the report never accounted for all stale keys, fall back to the time of the last patch.
+	firstSweep := cmp.Or(result.firstSweep, audit.timeToLastPatch)
+	r.addMetric("resources/firstSweep", "s", firstSweep.Seconds()).wantAtMost(gracePeriod.Seconds())
+
+	timeAfterGrace := audit.timeToLastPatch - gracePeriod
+	baselineName := fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers)
+	r.addMetric("resources/timeAfterGrace", "s", timeAfterGrace.Seconds()).
+		withBaseline(baselineName, result.baselineTime.Seconds()).
+		wantRatioAtMost(2)
+
+	run := measurement{traffic: traffic{requests: audit.requests}}
+	addRequestsByClass(comparison[measurement]{runner: r, prefix: "resources", runs: []measurement{run}})
+}
+
+// newResourcesFixture creates the CRD, the SweepReport, the Nodes and the objects.
 func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resourcesFixture, error) {
 	client, err := rest.UnversionedRESTClientFor(dynamic.ConfigFor(c.server.Config()))
 	if err != nil {
 		return nil, err
 	}
-	keys := max(r.scaled(resourcesKeys), 3*resourcesStale) // stays below maxStale
-	names := nodeNames(max(r.scaled(resourcesNodes), keys) + resourcesStale)
+
+	// At any scale, at most a third of the keys are stale, which stays below the agents' maxStale limit.
+	keysPerObject := max(r.scaled(resourcesKeys), 3*resourcesStale)
+	nodeCount := max(r.scaled(resourcesNodes), keysPerObject)
+	names := nodeNames(resourcesStale + nodeCount)
 	extra, nodes := names[:resourcesStale], names[resourcesStale:]
 	f := &resourcesFixture{
-		cluster: c, rest: client, extra: extra, stale: nodes[:resourcesStale], live: nodes[resourcesStale:], livePerObject: keys - resourcesStale,
+		cluster:       c,
+		rest:          client,
+		extra:         extra,
+		stale:         nodes[:resourcesStale],
+		live:          nodes[resourcesStale:],
+		livePerObject: keysPerObject - resourcesStale,
 	}
 	for i := range r.scaled(resourcesCount) {
 		f.objects = append(f.objects, fmt.Sprintf("policy-%04d", i))
 	}
+
 	r.logf("creating %d Nodes and %d resources", len(nodes), len(f.objects))
-	if err := errors.Join(c.installCRD(ctx, resourcesCRD.YAML(), resourcesCRD.GVR()), c.installReport(ctx), c.createNodes(ctx, nodes...)); err != nil {
+	crdErr := c.installCRD(ctx, resourcesCRD.YAML(), resourcesCRD.GVR())
+	reportErr := c.installReport(ctx)
+	nodesErr := c.createNodes(ctx, nodes...)
+	if err := errors.Join(crdErr, reportErr, nodesErr); err != nil {
 		return nil, err
 	}
-	return f, parallelize(ctx, setupWorkers, len(f.objects), func(ctx context.Context, i int) error {
-		widget := fmt.Appendf(nil, `{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": %q}}`, f.objects[i])
-		if err := f.rest.Post().AbsPath(path.Dir(f.objectPath(i))).Body(widget).Do(ctx).Error(); err != nil {
-			return err
-		}
-		return f.setKeys(ctx, i, slices.Concat(f.liveKeys(i), f.stale, f.extra), resourcesEntry)
-	})
+	return f, parallelize(ctx, setupWorkers, len(f.objects), f.createObject)
+}
+
+// createObject creates object i with its live keys, and with all stale and extra keys.
+func (f *resourcesFixture) createObject(ctx context.Context, i int) error {
+	widget := fmt.Appendf(nil, `{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": %q}}`, f.objects[i])
+	collectionPath := path.Dir(f.objectPath(i))
+	if err := f.rest.Post().AbsPath(collectionPath).Body(widget).Do(ctx).Error(); err != nil {
+		return err
+	}
+	keys := slices.Concat(f.liveKeys(i), f.stale, f.extra)
+	return f.setKeys(ctx, i, keys, resourcesEntry)
 }
 
 // liveKeys returns the live keys of object i. Together, the objects cover all Nodes.
@@ -206,7 +277,8 @@ func (f *resourcesFixture) setKeys(ctx context.Context, i int, keys []string, va
 	return f.rest.Patch(types.MergePatchType).AbsPath(f.objectPath(i), "status").Body(patch).Do(ctx).Error()
 }
 
-// runBaseline removes the extra keys. It decodes no response, checks no Node, and sets no precondition.
+// runBaseline removes the extra keys with one GET and one PATCH per object, using as many workers as all active agents
+// have together. It is a lower bound: it decodes no response, checks no Node, and sets no precondition.
 func (f *resourcesFixture) runBaseline(ctx context.Context) error {
 	return parallelize(ctx, activeAgents*agentWorkers, len(f.objects), func(ctx context.Context, i int) error {
 		if err := f.rest.Get().AbsPath(f.objectPath(i)).Do(ctx).Error(); err != nil {
@@ -216,32 +288,42 @@ func (f *resourcesFixture) runBaseline(ctx context.Context) error {
 	})
 }
 
-// verify counts the keys that should have been removed, and the live keys that are missing or were modified.
-func (f *resourcesFixture) verify(ctx context.Context) (staleLeft, liveLost int64, err error) {
+// countWrongKeys reads all objects. It counts the keys that should have been removed, and the live keys that are
+// missing or were modified.
+func (f *resourcesFixture) countWrongKeys(ctx context.Context) (staleLeft, liveLost int64, err error) {
 	want, err := json.Marshal(resourcesEntry)
 	if err != nil {
 		return 0, 0, err
 	}
 	var left, lost atomic.Int64
 	err = parallelize(ctx, setupWorkers, len(f.objects), func(ctx context.Context, i int) error {
-		body, err := f.rest.Get().AbsPath(f.objectPath(i)).DoRaw(ctx)
+		entries, err := f.getEntries(ctx, i)
 		if err != nil {
 			return err
 		}
-		var object struct {
-			Status struct{ Nodes map[string]json.RawMessage }
-		}
-		if err := json.Unmarshal(body, &object); err != nil {
-			return err
-		}
 		for _, key := range f.liveKeys(i) {
-			if !bytes.Equal(object.Status.Nodes[key], want) {
+			if !bytes.Equal(entries[key], want) {
 				lost.Add(1)
 			}
-			delete(object.Status.Nodes, key)
+			delete(entries, key)
 		}
-		left.Add(int64(len(object.Status.Nodes)))
+		left.Add(int64(len(entries))) // only keys that are not live remain
 		return nil
 	})
 	return left.Load(), lost.Load(), err
+}
+
+// getEntries returns status.nodes of object i.
+func (f *resourcesFixture) getEntries(ctx context.Context, i int) (map[string]json.RawMessage, error) {
+	body, err := f.rest.Get().AbsPath(f.objectPath(i)).DoRaw(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var object struct {
+		Status struct{ Nodes map[string]json.RawMessage }
+	}
+	if err := json.Unmarshal(body, &object); err != nil {
+		return nil, err
+	}
+	return object.Status.Nodes, nil
 }

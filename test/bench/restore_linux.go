@@ -34,15 +34,16 @@ const (
 
 var restoreLabels = map[string]string{"app": "web", "tier": "front", "team": "a", "version": "1", "env": "prod"}
 
-// restoreSets returns the names of the pods' Azure NPM sets, using its FNV-1a hash.
+// restoreSets returns the names of the ipsets that Azure NPM would put the pods in: one for the namespace, one for each
+// label key, and one for each label with its value. NPM names a set after the FNV-1a hash of such a description.
 func restoreSets() []string {
 	sets := []string{"ns-" + namespace}
 	for key, value := range restoreLabels {
 		sets = append(sets, "podlabel-"+key, "podlabel-"+key+":"+value)
 	}
-	for i, name := range sets {
+	for i, description := range sets {
 		hash := fnv.New32a()
-		hash.Write([]byte(name))
+		hash.Write([]byte(description))
 		sets[i] = fmt.Sprint("azure-npm-", hash.Sum32())
 	}
 	return sets
@@ -57,9 +58,10 @@ func baselineSets() (sets []string) {
 }
 
 var restoreBenchmark = benchmark{
-	name:        "restore",
-	description: fmt.Sprintf("latency from a pod status patch to the last restored ipset member, for %d pods; baseline: a watch that only adds the members; requires root", podsPerNode),
-	run:         measureRestore,
+	name: "restore",
+	description: fmt.Sprintf("latency from a pod status patch to the last restored ipset member, for %d pods; baseline: a watch that only adds the members; requires root",
+		podsPerNode),
+	run: measureRestore,
 }
 
 // measureRestore runs an agent in a new network namespace, waits until it has removed the pods' IPs from the ipsets, and
@@ -75,17 +77,25 @@ func measureRestore(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer f.close(&err)
-	if err := errors.Join(ns.Forward(f.server.Config().Host), ns.Do(func() error { return createRestoreSets(ctx) })); err != nil {
+
+	// Make the API server reachable from the namespace, and create the ipsets in it.
+	forwardErr := ns.Forward(f.server.Config().Host)
+	setsErr := ns.Do(func() error { return createRestoreSets(ctx) })
+	if err := errors.Join(forwardErr, setsErr); err != nil {
 		return err
 	}
+
+	// The agent inherits the network namespace of the thread that starts it.
 	var agent *daemon
-	if err := ns.Do(func() (err error) {
+	err = ns.Do(func() (err error) {
 		agent, err = f.startAgent(ctx, map[string]any{"nodeLocalIPs": true}, "azure-npm")
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	defer agent.kill()
+
 	if err := f.scrubAllPods(ctx, ns, agent); err != nil {
 		return fmt.Errorf("%w; agent log: %s", err, readTail(agent.logFile))
 	}
@@ -107,17 +117,20 @@ func createRestoreSets(ctx context.Context) error {
 			fmt.Fprintf(&commands, "add %s %s\n", set, podIP(i))
 		}
 	}
-	return runTool(ctx, commands.String(), "ipset", "restore")
+	return runIPSetScript(ctx, commands.String())
 }
 
-// scrubAllPods releases the IPs of all pods, and waits until the agent has removed them from restoreSets.
+// scrubAllPods takes the IPs away from all pods, and waits until the agent has removed them from restoreSets.
 func (f *podFixture) scrubAllPods(ctx context.Context, ns *framework.NetNS, agent *daemon) error {
-	if err := pollUntil(ctx, "the agent has listed the pods", time.Minute, restoreInterval, func() (bool, error) {
+	// The agent only notices the loss of an IP that it has seen. Its journal file shows that it has listed the pods.
+	err := pollUntil(ctx, "the agent has listed the pods", time.Minute, restoreInterval, func() (bool, error) {
 		_, err := os.Stat(filepath.Join(f.stateDir, "journal"))
 		return err == nil, agent.checkRunning()
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
+
 	f.logf("releasing %d IPs", podsPerNode)
 	for i := range podsPerNode {
 		if err := f.releaseIP(ctx, i); err != nil {
@@ -125,17 +138,22 @@ func (f *podFixture) scrubAllPods(ctx context.Context, ns *framework.NetNS, agen
 		}
 	}
 	return ns.Do(func() error {
-		return pollUntil(ctx, "the pods have left the ipsets", 3*time.Minute, time.Second, func() (bool, error) {
-			for _, set := range restoreSets() {
-				for i := range podsPerNode {
-					if found, err := netlink.IpsetTest(set, &netlink.IPSetEntry{IP: podIP(i)}); err != nil || found {
-						return false, err
-					}
-				}
-			}
-			return true, nil
-		})
+		return pollUntil(ctx, "the pods have left the ipsets", 3*time.Minute, time.Second, allPodIPsRemoved)
 	})
+}
+
+// allPodIPsRemoved reports whether none of restoreSets contains the IP of a local pod. It must be called in the network
+// namespace of the sets.
+func allPodIPsRemoved() (bool, error) {
+	for _, set := range restoreSets() {
+		for i := range podsPerNode {
+			found, err := netlink.IpsetTest(set, &netlink.IPSetEntry{IP: podIP(i)})
+			if err != nil || found {
+				return false, err
+			}
+		}
+	}
+	return true, nil
 }
 
 // sampleRestores reassigns each pod's IP in turn, and records the time until the agent and the baseline have added it
@@ -146,11 +164,13 @@ func (f *podFixture) sampleRestores(ctx context.Context, ns *framework.NetNS) (e
 	if err != nil {
 		return err
 	}
-	watcher, err := client.Resource(apiserver.Pods).Watch(ctx,
-		metav1.ListOptions{FieldSelector: "spec.nodeName=" + f.node, ResourceVersion: "0"})
+	watchOptions := metav1.ListOptions{FieldSelector: "spec.nodeName=" + f.node, ResourceVersion: "0"}
+	watcher, err := client.Resource(apiserver.Pods).Watch(ctx, watchOptions)
 	if err != nil {
 		return fmt.Errorf("watch pods: %w", err)
 	}
+
+	// Run the baseline in the background until this function returns.
 	baselineErr := make(chan error, 1)
 	go func() { baselineErr <- addWatchedIPs(watcher, ns) }()
 	defer func() {
@@ -161,60 +181,89 @@ func (f *podFixture) sampleRestores(ctx context.Context, ns *framework.NetNS) (e
 	f.logf("restoring %d members", podsPerNode)
 	times, baseline := make(samples, podsPerNode), make(samples, podsPerNode)
 	for i := range podsPerNode {
-		start := time.Now()
-		var group errgroup.Group
-		group.Go(func() error { return f.assignIP(ctx, i) })
-		for latency, sets := range map[*float64][]string{&times[i]: restoreSets(), &baseline[i]: baselineSets()} {
-			group.Go(func() error {
-				for _, set := range sets {
-					if err := waitForMember(ctx, ns, set, podIP(i)); err != nil {
-						return err
-					}
-				}
-				*latency = toMillis(time.Since(start))
-				return nil
-			})
-		}
-		if err := errors.Join(group.Wait(), f.releaseIP(ctx, i), sleep(ctx, restoreInterval)); err != nil {
+		var restoreErr error
+		times[i], baseline[i], restoreErr = f.timeRestore(ctx, ns, i)
+		releaseErr := f.releaseIP(ctx, i)
+		sleepErr := sleep(ctx, restoreInterval)
+		if err := errors.Join(restoreErr, releaseErr, sleepErr); err != nil {
 			return err
 		}
 	}
+
 	const baselineName = "a watch that only adds the members"
 	f.addMetric("restore/latency", "ms", times...).withBaseline(baselineName, baseline...)
-	f.addMetric("restore/latencyP99", "ms", times.quantile(0.99)).withBaseline(baselineName, baseline.quantile(0.99)).wantAtMost(restoreGoalMillis)
+	f.addMetric("restore/latencyP99", "ms", times.quantile(0.99)).
+		withBaseline(baselineName, baseline.quantile(0.99)).
+		wantAtMost(restoreGoalMillis)
 	return nil
 }
 
-// addWatchedIPs adds pod IPs to baselineSets until the watch stops.
+// timeRestore assigns a pod its IP again. It returns the milliseconds from the start of that request until the IP is in
+// all of the agent's sets, and until it is in all of the baseline's.
+func (f *podFixture) timeRestore(ctx context.Context, ns *framework.NetNS, pod int) (millis, baselineMillis float64, err error) {
+	start := time.Now()
+	timeUntilInSets := func(sets []string) (float64, error) {
+		for _, set := range sets {
+			if err := waitForMember(ctx, ns, set, podIP(pod)); err != nil {
+				return 0, err
+			}
+		}
+		return toMillis(time.Since(start)), nil
+	}
+
+	var group errgroup.Group
+	group.Go(func() error { return f.assignIP(ctx, pod) })
+	setsOfAgent, setsOfBaseline := restoreSets(), baselineSets()
+	group.Go(func() (err error) {
+		millis, err = timeUntilInSets(setsOfAgent)
+		return err
+	})
+	group.Go(func() (err error) {
+		baselineMillis, err = timeUntilInSets(setsOfBaseline)
+		return err
+	})
+	err = group.Wait()
+	return millis, baselineMillis, err
+}
+
+// addWatchedIPs is the baseline. For each pod event with an IP, it adds that IP to baselineSets, until the watch stops.
 func addWatchedIPs(watcher watch.Interface, ns *framework.NetNS) error {
 	for event := range watcher.ResultChan() {
 		pod, ok := event.Object.(*unstructured.Unstructured)
 		if !ok {
+			continue // an error event
+		}
+		ip, _, _ := unstructured.NestedString(pod.Object, "status", "podIP")
+		if ip == "" {
 			continue
 		}
-		if ip, _, _ := unstructured.NestedString(pod.Object, "status", "podIP"); ip != "" {
-			entry := &netlink.IPSetEntry{IP: net.ParseIP(ip).To4()}
-			if err := ns.Do(func() (err error) {
-				for _, set := range baselineSets() {
-					err = errors.Join(err, netlink.IpsetAdd(set, entry))
+
+		entry := &netlink.IPSetEntry{IP: net.ParseIP(ip).To4()}
+		err := ns.Do(func() error {
+			var errs []error
+			for _, set := range baselineSets() {
+				if err := netlink.IpsetAdd(set, entry); err != nil {
+					errs = append(errs, err)
 				}
-				return err
-			}); err != nil {
-				return fmt.Errorf("add %s to the baseline sets: %w", ip, err)
 			}
+			return errors.Join(errs...)
+		})
+		if err != nil {
+			return fmt.Errorf("add %s to the baseline sets: %w", ip, err)
 		}
 	}
 	return nil
 }
 
-// waitForMember polls an ipset every millisecond until it contains ip.
+// waitForMember polls an ipset in the network namespace every millisecond until it contains ip.
 func waitForMember(ctx context.Context, ns *framework.NetNS, set string, ip net.IP) error {
-	return pollUntil(ctx, fmt.Sprintf("ipset %s contains %s", set, ip), time.Minute, time.Millisecond,
-		func() (found bool, err error) {
-			err = ns.Do(func() (err error) {
-				found, err = netlink.IpsetTest(set, &netlink.IPSetEntry{IP: ip})
-				return err
-			})
-			return found, err
+	condition := fmt.Sprintf("ipset %s contains %s", set, ip)
+	return pollUntil(ctx, condition, time.Minute, time.Millisecond, func() (bool, error) {
+		var found bool
+		err := ns.Do(func() (err error) {
+			found, err = netlink.IpsetTest(set, &netlink.IPSetEntry{IP: ip})
+			return err
 		})
+		return found, err
+	})
 }

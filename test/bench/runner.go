@@ -33,23 +33,29 @@ type runner struct {
 }
 
 // runBenchmarks runs the benchmarks, prints their metrics and writes them as JSON. A failure or a missed correctness
-// goal is an error, but the remaining benchmarks still run and the metrics are still written.
+// goal is an error, but the remaining benchmarks still run and the metrics are still written. If ctx is canceled during
+// a benchmark, it returns without writing the JSON file.
 func runBenchmarks(ctx context.Context, selected []benchmark, opts options, stdout, stderr io.Writer) (err error) {
-	r := &runner{options: opts, log: stderr, binaries: map[string]string{}, stopBaselines: map[selfPatchOptions]burstResult{}}
-	if r.root, err = findRepositoryRoot(); err != nil {
+	root, err := findRepositoryRoot()
+	if err != nil {
 		return err
 	}
-	if r.tempDir, err = os.MkdirTemp("", "unstale-bench-"); err != nil {
+	tempDir, err := os.MkdirTemp("", "unstale-bench-")
+	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(r.tempDir)) }()
-	if r.unstale == "" {
-		if r.unstale, err = r.buildBinary(ctx, unstalePackage); err != nil {
-			return err
-		}
+	defer func() { err = errors.Join(err, os.RemoveAll(tempDir)) }()
+
+	r := &runner{
+		options:       opts,
+		root:          root,
+		tempDir:       tempDir,
+		log:           stderr,
+		binaries:      map[string]string{},
+		stopBaselines: map[selfPatchOptions]burstResult{},
 	}
-	if _, err := os.Stat(r.unstale); err != nil {
-		return fmt.Errorf("find the unstale binary: %w", err)
+	if err := r.ensureUnstaleBinary(ctx); err != nil {
+		return err
 	}
 
 	var errs []error
@@ -67,17 +73,42 @@ func runBenchmarks(ctx context.Context, selected []benchmark, opts options, stdo
 			r.logf("%s failed: %v", b.name, err)
 			errs = append(errs, fmt.Errorf("benchmark %s: %w", b.name, err))
 		}
-		fmt.Fprintf(stdout, "\n%s: %s\n%s/%s, %d CPUs, %s; load average before %s, after %s\n\n", b.name, b.description,
-			runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), runtime.Version(), loadBefore, readLoadAverage())
+
+		printHeading(stdout, b, loadBefore, readLoadAverage())
 		if err := printTable(stdout, r.metrics[firstMetric:]); err != nil {
 			return fmt.Errorf("print the metrics: %w", err)
 		}
 	}
-	output := cmp.Or(r.output, filepath.Join(r.root, "bench.json"))
-	return errors.Join(errors.Join(errs...), writeJSON(output, r.metrics), checkCorrectness(r.metrics))
+
+	jsonPath := cmp.Or(r.output, filepath.Join(r.root, "bench.json"))
+	writeErr := writeJSON(jsonPath, r.metrics)
+	errs = append(errs, writeErr, checkCorrectness(r.metrics))
+	return errors.Join(errs...)
 }
 
-// findRepositoryRoot searches the working directory and its parents.
+// ensureUnstaleBinary makes sure that r.unstale is the path of an existing binary. It builds one if the user named none.
+func (r *runner) ensureUnstaleBinary(ctx context.Context) error {
+	if r.unstale == "" {
+		binary, err := r.buildBinary(ctx, unstalePackage)
+		if err != nil {
+			return err
+		}
+		r.unstale = binary
+	}
+	if _, err := os.Stat(r.unstale); err != nil {
+		return fmt.Errorf("find the unstale binary: %w", err)
+	}
+	return nil
+}
+
+// printHeading writes the lines above a benchmark's table: its description, and the machine and load that it ran with.
+func printHeading(w io.Writer, b benchmark, loadBefore, loadAfter string) {
+	fmt.Fprintf(w, "\n%s: %s\n", b.name, b.description)
+	fmt.Fprintf(w, "%s/%s, %d CPUs, %s; load average before %s, after %s\n\n",
+		runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), runtime.Version(), loadBefore, loadAfter)
+}
+
+// findRepositoryRoot returns the closest directory, from the working directory upward, that contains cmd/unstale/main.go.
 func findRepositoryRoot() (string, error) {
 	start, err := os.Getwd()
 	if err != nil {
@@ -103,11 +134,14 @@ func (r *runner) buildBinary(ctx context.Context, packageDir string) (string, er
 	if runtime.GOOS == "windows" {
 		binary += ".exe"
 	}
-	cmd := exec.CommandContext(ctx, "go", "build", "-tags", "grpcnotrace", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w", "-o", binary, ".")
+
+	cmd := exec.CommandContext(ctx, "go", "build",
+		"-tags", "grpcnotrace", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w", "-o", binary, ".")
 	cmd.Dir = filepath.Join(r.root, packageDir)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	interruptOnCancel(cmd)
-	if out, err := cmd.CombinedOutput(); err != nil {
+	out, err := cmd.CombinedOutput()
+	if err != nil {
 		return "", fmt.Errorf("build %s: %w: %s", packageDir, err, out)
 	}
 	r.binaries[packageDir] = binary

@@ -34,9 +34,10 @@ const (
 )
 
 var scanBenchmark = benchmark{
-	name:        "scan",
-	description: fmt.Sprintf("unstale without arguments, with %d Nodes, %d objects of %d CRDs that have no preset, and %d PersistentVolumes with their claims; baseline: list the same resources", scanNodes, scanObjects, scanCRDs, scanVolumes),
-	run:         measureScan,
+	name: "scan",
+	description: fmt.Sprintf("unstale without arguments, with %d Nodes, %d objects of %d CRDs that have no preset, and %d PersistentVolumes with their claims; baseline: list the same resources",
+		scanNodes, scanObjects, scanCRDs, scanVolumes),
+	run: measureScan,
 }
 
 // measureScan fills a cluster with Nodes, custom resources and volumes, and measures the time, requests and memory of
@@ -47,59 +48,89 @@ func measureScan(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer c.close(&err)
-	nodes := nodeNames(r.scaled(scanNodes))
-	r.logf("creating %d Nodes and %d objects", len(nodes), r.scaled(scanObjects))
-	if err := c.createNodes(ctx, nodes...); err != nil {
-		return err
-	}
-	if err := parallelize(ctx, setupWorkers, scanCRDs, func(ctx context.Context, i int) error {
-		return c.createScanObjects(ctx, i, r.scaled(scanObjects/scanCRDs), nodes)
-	}); err != nil {
+	if err := r.populateScanCluster(ctx, c); err != nil {
 		return err
 	}
 
-	r.logf("creating %d PersistentVolumes and their claims", r.scaled(scanVolumes))
-	if err := parallelize(ctx, setupWorkers, r.scaled(scanVolumes), func(ctx context.Context, i int) error {
-		return c.createBoundVolume(ctx, fmt.Sprint("data-", i), nodes[i%len(nodes)])
-	}); err != nil {
-		return err
-	}
-
-	want := fmt.Sprintf("%d deleted nodes left %d entries behind", scanDeletedNodes, scanDeletedNodes*scanStaleCRDs)
 	var runs []measurement
 	var baseline samples
-	for range r.runs + 1 {
-		c.unstaleProxy.Reset()
-		u, out, err := r.runUnstale(ctx, "--kubeconfig", c.unstaleProxy.kubeconfig)
+	for run := range r.runs + 1 {
+		scan, err := r.measureOneScan(ctx, c)
 		if err != nil {
 			return err
 		}
-		if !strings.Contains(string(out), want) {
-			return fmt.Errorf("the scan's output does not contain %q: %s", want, out)
+		listTime, err := c.timeScanBaseline(ctx)
+		if err != nil {
+			return err
 		}
-		runs = append(runs, measurement{usage: u, traffic: c.unstaleProxy.readTraffic()})
-
-		paths := c.unstaleProxy.listedPaths()
-		if !paths.Has("/api/v1/persistentvolumes") {
-			return errors.New("the scan did not list PersistentVolumes")
+		if run > 0 { // run 0 warms up the API server
+			runs = append(runs, scan)
+			baseline = append(baseline, listTime.Seconds())
 		}
-		start := time.Now()
-		for _, path := range sets.List(paths) {
-			if err := c.baselineProxy.listAndDiscard(ctx, path); err != nil {
-				return fmt.Errorf("run the baseline: list %s: %w", path, err)
-			}
-		}
-		baseline = append(baseline, time.Since(start).Seconds())
 	}
-	runs, baseline = runs[1:], baseline[1:] // the first run warms up the API server
+
 	r.addMetric("scan/time", "s", collectSamples(runs, wallSeconds)...).wantAtMost(scanTimeGoal)
 	r.addMetric("scan/timeVersusList", "s", collectSamples(runs, wallSeconds)...).
-		withBaseline("list each resource once", baseline...).wantRatioAtMost(scanRatioGoal)
+		withBaseline("list each resource once", baseline...).
+		wantRatioAtMost(scanRatioGoal)
 	r.addMetric("scan/requests", "requests", collectSamples(runs, totalRequests)...)
 	if hasMemory(runs) {
 		r.addMetric("scan/peakMemory", "bytes", collectSamples(runs, memoryBytes)...).wantAtMost(scanMemoryGoal)
 	}
 	return nil
+}
+
+// populateScanCluster creates the Nodes, the CRDs with their objects, and the volumes with their claims.
+func (r *runner) populateScanCluster(ctx context.Context, c *cluster) error {
+	nodes := nodeNames(r.scaled(scanNodes))
+	r.logf("creating %d Nodes and %d objects", len(nodes), r.scaled(scanObjects))
+	if err := c.createNodes(ctx, nodes...); err != nil {
+		return err
+	}
+	objectsPerCRD := r.scaled(scanObjects / scanCRDs)
+	err := parallelize(ctx, setupWorkers, scanCRDs, func(ctx context.Context, i int) error {
+		return c.createScanObjects(ctx, i, objectsPerCRD, nodes)
+	})
+	if err != nil {
+		return err
+	}
+
+	volumes := r.scaled(scanVolumes)
+	r.logf("creating %d PersistentVolumes and their claims", volumes)
+	return parallelize(ctx, setupWorkers, volumes, func(ctx context.Context, i int) error {
+		return c.createBoundVolume(ctx, fmt.Sprint("data-", i), nodes[i%len(nodes)])
+	})
+}
+
+// measureOneScan runs unstale without a subcommand, and returns its resource usage and API traffic. It fails unless the
+// scan reports all stale entries.
+func (r *runner) measureOneScan(ctx context.Context, c *cluster) (measurement, error) {
+	c.unstaleProxy.Reset()
+	used, out, err := r.runUnstale(ctx, "--kubeconfig", c.unstaleProxy.kubeconfig)
+	if err != nil {
+		return measurement{}, err
+	}
+	want := fmt.Sprintf("%d deleted nodes left %d entries behind", scanDeletedNodes, scanDeletedNodes*scanStaleCRDs)
+	if !strings.Contains(string(out), want) {
+		return measurement{}, fmt.Errorf("the scan's output does not contain %q: %s", want, out)
+	}
+	return measurement{usage: used, traffic: c.unstaleProxy.readTraffic()}, nil
+}
+
+// timeScanBaseline returns the time that it takes to list, one after another, the collections that the most recent scan
+// listed. It fails if that scan skipped the PersistentVolumes, which the benchmark is meant to include.
+func (c *cluster) timeScanBaseline(ctx context.Context) (time.Duration, error) {
+	paths := c.unstaleProxy.listedPaths()
+	if !paths.Has("/api/v1/persistentvolumes") {
+		return 0, errors.New("the scan did not list PersistentVolumes")
+	}
+	start := time.Now()
+	for _, path := range sets.List(paths) {
+		if err := c.baselineProxy.listAndDiscard(ctx, path); err != nil {
+			return 0, fmt.Errorf("run the baseline: list %s: %w", path, err)
+		}
+	}
+	return time.Since(start), nil
 }
 
 // listedPaths returns the URL paths of the collections that were listed since the proxy's last Reset.
@@ -113,39 +144,47 @@ func (p proxy) listedPaths() sets.Set[string] {
 	return paths
 }
 
-// listAndDiscard reads a collection in pages of kubectl's default size, and decodes only the continue tokens. Like a scan,
-// it requests only the metadata of Nodes.
+// listAndDiscard reads the collection at a URL path in pages of kubectl's default size, and discards the items.
 func (p proxy) listAndDiscard(ctx context.Context, path string) error {
-	for query := (url.Values{"limit": {"500"}}); ; {
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.Config().Host+path+"?"+query.Encode(), nil)
-		if err != nil {
+	query := url.Values{"limit": {"500"}}
+	for {
+		continueToken, err := p.readPage(ctx, path, query)
+		if err != nil || continueToken == "" {
 			return err
 		}
-		if path == "/api/v1/nodes" {
-			req.Header.Set("Accept", "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1")
-		}
-		resp, err := http.DefaultClient.Do(req)
-		if err != nil {
-			return err
-		}
-		var page struct {
-			Metadata metav1.ListMeta `json:"metadata"`
-		}
-		err = errors.Join(json.NewDecoder(resp.Body).Decode(&page), resp.Body.Close())
-		if resp.StatusCode != http.StatusOK {
-			return fmt.Errorf("unexpected status %s", resp.Status)
-		}
-		if err != nil || page.Metadata.Continue == "" {
-			return err
-		}
-		query.Set("continue", page.Metadata.Continue)
+		query.Set("continue", continueToken)
 	}
 }
 
-// createBoundVolume creates a local PersistentVolume on a node, and a claim of the same name that refers to it.
-func (c *cluster) createBoundVolume(ctx context.Context, name, node string) error {
-	replacer := strings.NewReplacer("NAMESPACE", namespace, "NAME", name, "NODE", node)
-	if err := c.createFromYAML(ctx, corev1.SchemeGroupVersion.WithResource("persistentvolumes"), replacer.Replace(`
+// readPage reads one page of a collection and decodes only its continue token, which is empty on the last page. Like a
+// scan, it requests only the metadata of Nodes.
+func (p proxy) readPage(ctx context.Context, path string, query url.Values) (continueToken string, err error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.Config().Host+path+"?"+query.Encode(), nil)
+	if err != nil {
+		return "", err
+	}
+	if path == "/api/v1/nodes" {
+		req.Header.Set("Accept", "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1")
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return "", err
+	}
+
+	var page struct {
+		Metadata metav1.ListMeta `json:"metadata"`
+	}
+	decodeErr := json.NewDecoder(resp.Body).Decode(&page)
+	closeErr := resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("unexpected status %s", resp.Status)
+	}
+	return page.Metadata.Continue, errors.Join(decodeErr, closeErr)
+}
+
+// Manifests for createBoundVolume, which replaces NAMESPACE, NAME and NODE.
+const (
+	volumeTemplate = `
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: NAME}
@@ -159,10 +198,8 @@ spec:
     required:
       nodeSelectorTerms:
       - matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [NODE]}]
-`)); err != nil {
-		return err
-	}
-	return c.createFromYAML(ctx, corev1.SchemeGroupVersion.WithResource("persistentvolumeclaims"), replacer.Replace(`
+`
+	claimTemplate = `
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -174,7 +211,19 @@ spec:
   storageClassName: local
   volumeName: NAME
   resources: {requests: {storage: 10Gi}}
-`))
+`
+)
+
+// createBoundVolume creates a local PersistentVolume on a node, and a PersistentVolumeClaim of the same name that
+// refers to it.
+func (c *cluster) createBoundVolume(ctx context.Context, name, node string) error {
+	volumes := corev1.SchemeGroupVersion.WithResource("persistentvolumes")
+	claims := corev1.SchemeGroupVersion.WithResource("persistentvolumeclaims")
+	replacer := strings.NewReplacer("NAMESPACE", namespace, "NAME", name, "NODE", node)
+	if err := c.createFromYAML(ctx, volumes, replacer.Replace(volumeTemplate)); err != nil {
+		return err
+	}
+	return c.createFromYAML(ctx, claims, replacer.Replace(claimTemplate))
 }
 
 // createScanObjects installs the CRD with the given index and creates the given number of objects, each of which refers
@@ -184,15 +233,20 @@ func (c *cluster) createScanObjects(ctx context.Context, crdIndex, count int, no
 	if err := c.installCRD(ctx, crd.YAML(), crd.GVR()); err != nil {
 		return err
 	}
+
 	client := c.client.Resource(crd.GVR())
 	for i := range count {
 		name := fmt.Sprint("object-", i)
-		object, err := client.Create(ctx, &unstructured.Unstructured{Object: map[string]any{
-			"apiVersion": crd.Group + "/v1", "kind": "Widget", "metadata": map[string]any{"name": name},
-		}}, metav1.CreateOptions{})
+		widget := &unstructured.Unstructured{Object: map[string]any{
+			"apiVersion": crd.Group + "/v1",
+			"kind":       "Widget",
+			"metadata":   map[string]any{"name": name},
+		}}
+		object, err := client.Create(ctx, widget, metav1.CreateOptions{})
 		if err != nil {
 			return fmt.Errorf("create %s: %w", name, err)
 		}
+
 		status := map[string]any{
 			"phase":      "Ready",
 			"node":       nodes[i%len(nodes)],

@@ -11,6 +11,7 @@ var sizeBenchmark = benchmark{
 	run:         measureSize,
 }
 
+// measureSize builds unstale and the leader election baseline with the same flags, and compares their file sizes.
 func measureSize(ctx context.Context, r *runner) error {
 	sizes := map[string]float64{}
 	for _, packageDir := range []string{unstalePackage, candidatePackage} {

@@ -32,24 +32,55 @@ const (
 )
 
 var stopBenchmarks = []benchmark{
-	stopScenario{name: "stop"}.toBenchmark("all agents get SIGTERM within 1 s", false),
-	stopScenario{name: "stop-collected", atGCRate: true}.toBenchmark("20 agents get SIGTERM per second, as when their DaemonSet is deleted", true),
-	stopScenario{name: "stop-server-hangs", atGCRate: true, serverHangs: true}.toBenchmark("like stop-collected, and the API server hangs for 4 s", true),
-	stopScenario{name: "stop-owner-dies", ownerDies: true}.toBenchmark("like stop, and the owner gets SIGKILL", true),
-	stopScenario{name: "configure", configure: true}.toBenchmark("all agents get a new configuration", false),
+	stopScenario{
+		name:        "stop",
+		description: "all agents get SIGTERM within 1 s",
+	}.toBenchmark(),
+	stopScenario{
+		name:        "stop-collected",
+		description: "20 agents get SIGTERM per second, as when their DaemonSet is deleted",
+		slow:        true,
+		atGCRate:    true,
+	}.toBenchmark(),
+	stopScenario{
+		name:        "stop-server-hangs",
+		description: "like stop-collected, and the API server hangs for 4 s",
+		slow:        true,
+		atGCRate:    true,
+		serverHangs: true,
+	}.toBenchmark(),
+	stopScenario{
+		name:        "stop-owner-dies",
+		description: "like stop, and the owner gets SIGKILL",
+		slow:        true,
+		ownerDies:   true,
+	}.toBenchmark(),
+	stopScenario{
+		name:        "configure",
+		description: "all agents get a new configuration",
+		configure:   true,
+	}.toBenchmark(),
 }
 
 // stopScenario is an event that makes all agents write their keys. By default, all get SIGTERM within one second.
 type stopScenario struct {
 	name        string
+	description string
+	slow        bool // see benchmark.slow
+
 	atGCRate    bool // stop the agents at the garbage collector's rate; see gcPodsPerSecond
 	ownerDies   bool // halfway through, kill the owner of the SweepReport and delete its Node
 	serverHangs bool // a fifth of the way through, suspend the API server for serverHangTime
 	configure   bool // change the configuration instead of stopping the agents
 }
 
-func (s stopScenario) toBenchmark(description string, slow bool) benchmark {
-	return benchmark{name: s.name, description: description + "; baseline: agents that each patch their own key", slow: slow, run: s.run}
+func (s stopScenario) toBenchmark() benchmark {
+	return benchmark{
+		name:        s.name,
+		description: s.description + "; baseline: agents that each patch their own key",
+		slow:        s.slow,
+		run:         s.run,
+	}
 }
 
 // spread returns the time between the first and the last agent's SIGTERM.
@@ -60,8 +91,8 @@ func (s stopScenario) spread(agents int) time.Duration {
 	return time.Second
 }
 
-// run measures the agents on a new control plane for each run, and records the metrics. The baseline is measured once,
-// and is reused by later scenarios with the same options.
+// run measures the scenario on a new control plane for each run, and records the metrics together with those of a
+// baseline in which every client patches its own key.
 func (s stopScenario) run(ctx context.Context, r *runner) error {
 	var runs []burstResult
 	for run := range r.runs {
@@ -72,19 +103,30 @@ func (s stopScenario) run(ctx context.Context, r *runner) error {
 		}
 		runs = append(runs, result)
 	}
+
 	clients := min(maxSelfPatchClients, r.agents)
 	opts := selfPatchOptions{clients: clients, spread: s.spread(clients), remove: !s.configure}
-	baseline, ok := r.stopBaselines[opts]
-	if !ok {
-		r.logf("running the baseline: %s", opts)
-		var err error
-		if baseline, err = r.runSelfPatching(ctx, opts); err != nil {
-			return err
-		}
-		r.stopBaselines[opts] = baseline
+	baseline, err := r.getStopBaseline(ctx, opts)
+	if err != nil {
+		return err
 	}
 	r.addBurstMetrics(s.name, runs, opts.String(), baseline)
 	return nil
+}
+
+// getStopBaseline returns the result of the baseline. It is measured once for each set of options, and then cached for
+// later scenarios.
+func (r *runner) getStopBaseline(ctx context.Context, opts selfPatchOptions) (burstResult, error) {
+	if baseline, ok := r.stopBaselines[opts]; ok {
+		return baseline, nil
+	}
+	r.logf("running the baseline: %s", opts)
+	baseline, err := r.runSelfPatching(ctx, opts)
+	if err != nil {
+		return burstResult{}, err
+	}
+	r.stopBaselines[opts] = baseline
+	return baseline, nil
 }
 
 // runOnce starts a fleet, waits until it is stable, and measures the scenario.
@@ -103,6 +145,7 @@ func (s stopScenario) runOnce(ctx context.Context, r *runner) (result burstResul
 	if err := f.waitForStableElection(ctx); err != nil {
 		return result, err
 	}
+
 	newBurst := s.newStopBurst
 	if s.configure {
 		newBurst = newConfigureBurst
@@ -112,20 +155,24 @@ func (s stopScenario) runOnce(ctx context.Context, r *runner) (result burstResul
 		return result, err
 	}
 	r.logf("triggering %s", s.name)
-	if result, err = f.measureBurst(ctx, f.audit, b); err != nil {
+	result, err = f.measureBurst(ctx, f.audit, b)
+	if err != nil {
 		return result, err
 	}
+
 	if !s.configure {
+		// Let the stopping agents exit, so that the summary is complete.
 		f.fleet.Wait()
 	}
 	r.logf("%d keys left, at most %d patches per resource\n%s", result.keysLeft, result.patches, f.fleet.Summary())
 	return result, nil
 }
 
-// newStopBurst returns a burst that stops the agents. Each must clear its key from the SweepReport and from the policy.
-// The key of a killed owner does not count as pending.
+// newStopBurst returns a burst that stops the agents. Each must remove its key from the SweepReport and from the policy.
+// If s.ownerDies is set, the agent that maintains the SweepReport is killed instead, and its key is not waited for.
 func (s stopScenario) newStopBurst(ctx context.Context, f *fleetFixture) (burst, error) {
-	toStop, spread := slices.Clone(f.nodes), s.spread(len(f.nodes))
+	toStop := slices.Clone(f.nodes)
+	spread := s.spread(len(f.nodes))
 	var script []agentfleet.Event
 	if s.ownerDies {
 		report, err := f.getReport(ctx)
@@ -139,6 +186,7 @@ func (s stopScenario) newStopBurst(ctx context.Context, f *fleetFixture) (burst,
 			agentfleet.Event{Action: agentfleet.Delete, At: spread / 2, Nodes: []string{owner}})
 	}
 	script = append(script, agentfleet.Event{Action: agentfleet.Stop, Nodes: toStop, Spread: spread})
+
 	initial, err := f.reportHistory.latest()
 	if err != nil {
 		return burst{}, err
@@ -147,21 +195,28 @@ func (s stopScenario) newStopBurst(ctx context.Context, f *fleetFixture) (burst,
 	if err != nil {
 		return burst{}, err
 	}
+
+	stopAgents := func() (time.Time, error) {
+		var group errgroup.Group
+		if s.serverHangs {
+			group.Go(func() error { return f.suspendServer(ctx, spread/5) })
+		}
+		playErr := f.fleet.Play(ctx, script...)
+		suspendErr := group.Wait()
+		return time.Now(), errors.Join(playErr, suspendErr)
+	}
+	countRemainingKeys := func(revisions []revision) int {
+		// Both objects start with a key for every node, so the initial SweepReport also stands in for the policy.
+		latest := lastOr(revisions, initial)
+		remaining := sets.KeySet(latest.entries).Intersection(sets.New(toStop...))
+		return len(remaining)
+	}
 	return burst{
-		client:    agentfleet.UserAgent,
-		histories: []*objectHistory{f.reportHistory, policyHistory},
-		timeout:   stopTimeout,
-		trigger: func() (time.Time, error) {
-			var group errgroup.Group
-			if s.serverHangs {
-				group.Go(func() error { return f.suspendServer(ctx, spread/5) })
-			}
-			err := errors.Join(f.fleet.Play(ctx, script...), group.Wait())
-			return time.Now(), err
-		},
-		countPending: func(revisions []revision) int {
-			return len(sets.KeySet(lastOr(revisions, initial).entries).Intersection(sets.New(toStop...)))
-		},
+		client:       agentfleet.UserAgent,
+		histories:    []*objectHistory{f.reportHistory, policyHistory},
+		timeout:      stopTimeout,
+		trigger:      stopAgents,
+		countPending: countRemainingKeys,
 	}, nil
 }
 
@@ -176,25 +231,31 @@ func newConfigureBurst(ctx context.Context, f *fleetFixture) (burst, error) {
 		client:    agentfleet.UserAgent,
 		histories: []*objectHistory{f.reportHistory},
 		timeout:   configureTimeout,
-		trigger: func() (time.Time, error) {
-			wantApplied := f.fleet.LogCount(agentfleet.AppliedMessage) + len(f.nodes)
-			if err := f.fleet.Play(ctx, agentfleet.Event{Action: agentfleet.Configure, Config: f.config + "\nsweepInterval: 6m"}); err != nil {
-				return time.Time{}, err
-			}
-			err := pollUntil(ctx, "all agents have reloaded the configuration", time.Minute, 10*time.Millisecond, func() (bool, error) {
-				return f.fleet.LogCount(agentfleet.AppliedMessage) >= wantApplied, nil
-			})
-			return time.Now(), err
-		},
+		trigger:   func() (time.Time, error) { return f.reconfigureAgents(ctx) },
 		countPending: func(revisions []revision) int {
 			latest := lastOr(revisions, initial)
-			pending := max(0, len(f.nodes)-len(latest.entries))
+			missing := max(0, len(f.nodes)-len(latest.entries))
+			outdated := 0
 			for oldConfig := range initial.keysByConfig {
-				pending += latest.keysByConfig[oldConfig]
+				outdated += latest.keysByConfig[oldConfig]
 			}
-			return pending
+			return missing + outdated
 		},
 	}, nil
+}
+
+// reconfigureAgents changes the sweep interval of all agents. It returns the time at which all of them had logged that
+// they applied the new configuration.
+func (f *fleetFixture) reconfigureAgents(ctx context.Context) (time.Time, error) {
+	wantApplied := f.fleet.LogCount(agentfleet.AppliedMessage) + len(f.nodes)
+	event := agentfleet.Event{Action: agentfleet.Configure, Config: f.config + "\nsweepInterval: 6m"}
+	if err := f.fleet.Play(ctx, event); err != nil {
+		return time.Time{}, err
+	}
+	err := pollUntil(ctx, "all agents have reloaded the configuration", time.Minute, 10*time.Millisecond, func() (bool, error) {
+		return f.fleet.LogCount(agentfleet.AppliedMessage) >= wantApplied, nil
+	})
+	return time.Now(), err
 }
 
 // lastOr returns the last revision, or fallback if there is none.
@@ -214,21 +275,33 @@ func (c *cluster) suspendServer(ctx context.Context, delay time.Duration) error 
 	if err := exec.Command("kill", "-STOP", pid).Run(); err != nil {
 		return fmt.Errorf("suspend the API server (PID %s): %w", pid, err)
 	}
-	err := sleep(ctx, serverHangTime)
-	return errors.Join(err, exec.Command("kill", "-CONT", pid).Run())
+	// Resume the server even if ctx is canceled.
+	sleepErr := sleep(ctx, serverHangTime)
+	resumeErr := exec.Command("kill", "-CONT", pid).Run()
+	return errors.Join(sleepErr, resumeErr)
 }
 
 // addBurstMetrics records the results of a scenario. The only correctness goal is that no keys are left.
 func (r *runner) addBurstMetrics(prefix string, runs []burstResult, baselineName string, baseline burstResult) {
-	results := comparison[burstResult]{runner: r, prefix: prefix, baselineName: baselineName, runs: runs, baseline: []burstResult{baseline}}
+	results := comparison[burstResult]{
+		runner:       r,
+		prefix:       prefix,
+		baselineName: baselineName,
+		runs:         runs,
+		baseline:     []burstResult{baseline},
+	}
 	r.addMetric(prefix+"/agents", "agents", float64(r.agents))
 	results.addMetric("keysLeftAfter10s", "keys", func(b burstResult) float64 { return float64(b.keysLeftAtCheckpoint) })
 	results.addMetric("keysLeft", "keys", func(b burstResult) float64 { return float64(b.keysLeft) }).requireAtMost(0)
+
+	// One write per agent is necessary. Any further write means that a key was written more than once.
 	extraKeyWrites := collectSamples(runs, func(b burstResult) float64 { return float64(max(0, b.keyWrites-r.agents)) })
 	r.addMetric(prefix+"/extraKeyWrites", "keys", extraKeyWrites...).wantAtMost(0)
+
 	results.addMetric("timeTo99Percent", "s", func(b burstResult) float64 { return b.timeTo99Percent.Seconds() })
 	results.addMetric("timeToAll", "s", func(b burstResult) float64 { return b.timeToAll.Seconds() })
-	results.addMetric("patchesPerResource", "patches", func(b burstResult) float64 { return float64(b.patches) }).wantAtMost(burstPatchesGoal)
+	results.addMetric("patchesPerResource", "patches", func(b burstResult) float64 { return float64(b.patches) }).
+		wantAtMost(burstPatchesGoal)
 	results.addMetric("failedPatches", "patches", func(b burstResult) float64 { return float64(b.failedPatches) })
 	results.addMetric("bytesWritten", "bytes", func(b burstResult) float64 { return float64(b.bytesWritten) })
 	if baseline.serverMemory > 0 {

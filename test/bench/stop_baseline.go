@@ -33,7 +33,8 @@ func (o selfPatchOptions) String() string {
 	return fmt.Sprintf("%d agents that each patch their own key once, with a timeout of %s", o.clients, selfPatchTimeout)
 }
 
-// runSelfPatching measures the baseline on its own control plane, because it overloads the API server.
+// runSelfPatching measures the baseline, in which each client patches its own key in one shared policy. It starts a
+// control plane of its own, because the patches overload the API server.
 func (r *runner) runSelfPatching(ctx context.Context, opts selfPatchOptions) (result burstResult, err error) {
 	c, audit, err := r.startAuditedCluster(ctx)
 	if err != nil {
@@ -42,6 +43,7 @@ func (r *runner) runSelfPatching(ctx context.Context, opts selfPatchOptions) (re
 	defer c.close(&err)
 	ctx, cancel := context.WithCancel(ctx) // stops the watch
 	defer cancel()
+
 	keys := nodeNames(opts.clients)
 	if err := c.createPolicy(ctx, baselinePolicy, keys); err != nil {
 		return result, err
@@ -52,15 +54,18 @@ func (r *runner) runSelfPatching(ctx context.Context, opts selfPatchOptions) (re
 	}
 	clients := make([]dynamic.ResourceInterface, len(keys))
 	for i := range clients {
-		if clients[i], err = c.connectPolicyClient(ctx); err != nil {
+		clients[i], err = c.connectPolicyClient(ctx)
+		if err != nil {
 			return result, err
 		}
 	}
+
 	return c.measureBurst(ctx, audit, burst{
 		client:    selfPatchUserAgent,
 		histories: []*objectHistory{history},
 		trigger:   func() (time.Time, error) { return opts.sendPatches(ctx, clients, keys) },
 		countPending: func(revisions []revision) int {
+			// Each key is patched only once, so every removal or change completes another key.
 			pending := len(keys)
 			for _, rev := range revisions {
 				pending -= rev.removed + rev.changed
@@ -71,17 +76,20 @@ func (r *runner) runSelfPatching(ctx context.Context, opts selfPatchOptions) (re
 }
 
 // sendPatches patches keys[i] with clients[i], evenly spaced over o.spread. It waits for all requests to complete or
-// time out, and returns the time at which the last one was due.
+// time out, and returns the time at which the last one was scheduled to be sent.
 func (o selfPatchOptions) sendPatches(ctx context.Context, clients []dynamic.ResourceInterface, keys []string) (time.Time, error) {
 	value := `{"generation": 4}`
 	if o.remove {
 		value = "null"
 	}
+	gaps := max(len(keys)-1, 1)
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for i, key := range keys {
 		wg.Go(func() {
-			if sleep(ctx, o.spread*time.Duration(i)/time.Duration(max(len(keys)-1, 1))) != nil {
+			delay := o.spread * time.Duration(i) / time.Duration(gaps)
+			if err := sleep(ctx, delay); err != nil {
 				return
 			}
 			ctx, cancel := context.WithTimeout(ctx, selfPatchTimeout)
@@ -91,6 +99,8 @@ func (o selfPatchOptions) sendPatches(ctx context.Context, clients []dynamic.Res
 			_, _ = clients[i].Patch(ctx, baselinePolicy, types.MergePatchType, patch, metav1.PatchOptions{}, "status")
 		})
 	}
+
+	// The result is taken before the deferred Wait, so it excludes the time that the responses take.
 	err := sleep(ctx, o.spread)
 	return time.Now(), err
 }
@@ -104,6 +114,8 @@ func (c *cluster) connectPolicyClient(ctx context.Context) (dynamic.ResourceInte
 	if err != nil {
 		return nil, fmt.Errorf("create a client: %w", err)
 	}
+
+	// Open the connection with a cheap request that matches no objects.
 	policies := client.Resource(apiserver.TopologyAwarePolicies).Namespace(namespace)
 	if _, err := policies.List(ctx, metav1.ListOptions{Limit: 1, LabelSelector: "none=none"}); err != nil {
 		return nil, fmt.Errorf("open a connection: %w", err)

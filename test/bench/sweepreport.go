@@ -28,28 +28,32 @@ func (c *cluster) installReport(ctx context.Context) error {
 	return c.createFromYAML(ctx, v1alpha1.SweepReports, deploy.SweepReport)
 }
 
+// getReport returns the status of the SweepReport.
 func (c *cluster) getReport(ctx context.Context) (*v1alpha1.SweepReportStatus, error) {
 	object, err := c.client.Resource(v1alpha1.SweepReports).Get(ctx, reportName, metav1.GetOptions{})
 	if err != nil {
 		return nil, fmt.Errorf("get the SweepReport: %w", err)
 	}
 	report := &v1alpha1.SweepReport{}
-	return &report.Status, runtime.DefaultUnstructuredConverter.FromUnstructured(object.Object, report)
+	err = runtime.DefaultUnstructuredConverter.FromUnstructured(object.Object, report)
+	return &report.Status, err
 }
 
-// waitForReady waits until the SweepReport is Ready and lists the given number of agents. It first sleeps for the grace
-// period, because owners can change until newly started agents have reached that age.
+// waitForReady waits until the SweepReport is Ready and lists the given number of agents. It first sleeps for the
+// agents' grace period and settleTime, because the election can change until every agent has run for that long.
 func (c *cluster) waitForReady(ctx context.Context, agents int, gracePeriod time.Duration) error {
 	if err := sleep(ctx, gracePeriod+settleTime); err != nil {
 		return err
 	}
+
 	var status *v1alpha1.SweepReportStatus
 	err := pollUntil(ctx, "the SweepReport is Ready", readyTimeout, reportPollInterval, func() (done bool, err error) {
 		status, err = c.getReport(ctx)
 		if err != nil {
 			return false, err
 		}
-		return len(status.Nodes) == agents && meta.IsStatusConditionTrue(status.Conditions, v1alpha1.ConditionReady), nil
+		ready := meta.IsStatusConditionTrue(status.Conditions, v1alpha1.ConditionReady)
+		return ready && len(status.Nodes) == agents, nil
 	})
 	if err != nil && status != nil {
 		return fmt.Errorf("%w; it lists %d of %d agents, with conditions %+v", err, len(status.Nodes), agents, status.Conditions)

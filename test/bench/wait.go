@@ -22,7 +22,8 @@ func pollUntil(ctx context.Context, condition string, timeout, interval time.Dur
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for {
-		if done, err := check(); done || err != nil {
+		done, err := check()
+		if done || err != nil {
 			return err
 		}
 		select {
@@ -45,7 +46,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// parallelize calls fn for each index below n, with the given number of workers. It stops at the first error.
+// parallelize calls fn for each index below n, with the given number of workers. The first error cancels the context of
+// the other calls and is returned.
 func parallelize(ctx context.Context, workers, n int, fn func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

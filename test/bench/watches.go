@@ -37,9 +37,13 @@ func measureWatches(ctx context.Context, r *runner) (err error) {
 	if _, err := r.buildBinary(ctx, candidatePackage); err != nil { // must not overlap a measurement
 		return err
 	}
+
 	opts := fleetOptions{
-		agents: max(r.scaled(idleAgents), activeAgents), service: "unstale", gracePeriod: watchesGracePeriod,
-		policies: idlePolicies, extraConfig: "sweepInterval: " + idleSweepInterval.String(),
+		agents:      max(r.scaled(idleAgents), activeAgents),
+		service:     "unstale",
+		gracePeriod: watchesGracePeriod,
+		policies:    idlePolicies,
+		extraConfig: "sweepInterval: " + idleSweepInterval.String(),
 	}
 	small, err := r.startFleet(ctx, opts)
 	if err != nil {
@@ -59,7 +63,8 @@ func measureWatches(ctx context.Context, r *runner) (err error) {
 	if err := r.compareIdleRequests(ctx, small, large); err != nil {
 		return err
 	}
-	small.fleet.Close()
+
+	small.fleet.Close() // the rolling update needs only the large fleet
 	large.fleet.ResetStats()
 	if err := large.rollingUpdate(ctx); err != nil {
 		return err
@@ -78,49 +83,55 @@ func (f *fleetFixture) addWatchMetrics(ctx context.Context, name string) error {
 	return nil
 }
 
-// rollingUpdate restarts all agents in random order. Each wave starts once the previous one is ready.
+// rollingUpdate restarts all agents in random order, in waves. Each wave starts once the previous one is ready.
 func (f *fleetFixture) rollingUpdate(ctx context.Context) error {
 	nodes := slices.Clone(f.nodes)
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	f.logf("restarting the agents in %d waves", rolloutWaves)
 	for wave := range slices.Chunk(nodes, len(nodes)/rolloutWaves) {
-		wantReady := f.fleet.LogCount(agentfleet.AppliedMessage) + len(wave)
-		if err := f.fleet.Play(ctx, agentfleet.Event{Action: agentfleet.Stop, Nodes: wave}); err != nil {
-			return err
-		}
-		if err := pollUntil(ctx, "the old agents exit", readyTimeout, statusPollInterval, func() (bool, error) {
-			return len(f.fleet.Running()) <= len(nodes)-len(wave), nil
-		}); err != nil {
-			return err
-		}
-		if err := f.fleet.Play(ctx, agentfleet.Event{At: podStartTime, Action: agentfleet.Start, Nodes: wave}); err != nil {
-			return err
-		}
-		if err := pollUntil(ctx, "the new agents are ready", readyTimeout, statusPollInterval, func() (bool, error) {
-			return f.fleet.LogCount(agentfleet.AppliedMessage) >= wantReady, nil
-		}); err != nil {
+		if err := f.restartAgents(ctx, wave); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// compareIdleRequests counts the requests of both fleets and of Lease candidates over the same period.
-//
-// Each of N agents lists the EndpointSlices once within N seconds of its start. recurringRequests excludes these lists,
-// which avoids waiting five minutes for them. The comparison with the candidates includes them.
-func (r *runner) compareIdleRequests(ctx context.Context, small, large *fleetFixture) error {
-	binary, err := r.buildBinary(ctx, candidatePackage)
+// restartAgents stops the agents of the given nodes, starts new ones podStartTime after they have exited, and waits
+// until those are ready.
+func (f *fleetFixture) restartAgents(ctx context.Context, nodes []string) error {
+	// Each new agent logs AppliedMessage when it has applied its configuration.
+	wantReady := f.fleet.LogCount(agentfleet.AppliedMessage) + len(nodes)
+
+	if err := f.fleet.Play(ctx, agentfleet.Event{Action: agentfleet.Stop, Nodes: nodes}); err != nil {
+		return err
+	}
+	err := pollUntil(ctx, "the old agents exit", readyTimeout, statusPollInterval, func() (bool, error) {
+		return len(f.fleet.Running()) <= len(f.nodes)-len(nodes), nil
+	})
 	if err != nil {
 		return err
 	}
-	candidates, err := r.startDaemon(ctx, "candidates", binary, "-kubeconfig", small.server.Kubeconfig,
-		"-identity", "candidate", "-namespace", namespace, "-lease", "election", "-count", strconv.Itoa(idleAgents))
+
+	if err := f.fleet.Play(ctx, agentfleet.Event{At: podStartTime, Action: agentfleet.Start, Nodes: nodes}); err != nil {
+		return err
+	}
+	return pollUntil(ctx, "the new agents are ready", readyTimeout, statusPollInterval, func() (bool, error) {
+		return f.fleet.LogCount(agentfleet.AppliedMessage) >= wantReady, nil
+	})
+}
+
+// compareIdleRequests counts the requests of both fleets and of Lease candidates over the same period. It compares each
+// fleet with the candidates, and the large fleet with the small one.
+//
+// Each of N agents lists the EndpointSlices once within N seconds of its start. The recurringRequests metric excludes
+// these lists, which avoids waiting five minutes for them. The comparison with the candidates includes them.
+func (r *runner) compareIdleRequests(ctx context.Context, small, large *fleetFixture) error {
+	candidates, err := r.startCandidatesInOneProcess(ctx, small.server.Kubeconfig, idleAgents)
 	if err != nil {
 		return err
 	}
 	defer candidates.kill()
-	if _, err := (daemonGroup{candidates}).waitForOwner(ctx, settleTime); err != nil {
+	if _, err := candidates.waitForOwner(ctx, settleTime); err != nil {
 		return err
 	}
 
@@ -132,26 +143,66 @@ func (r *runner) compareIdleRequests(ctx context.Context, small, large *fleetFix
 		return err
 	}
 	end := time.Now()
-	stats := []agentfleet.Stats{small.fleet.Stats(), large.fleet.Stats()}
-	baseline, err := small.audit.countRequests("candidate", start, end)
+	smallSliceLists := small.fleet.Stats().FirstRosterLoads
+	largeSliceLists := large.fleet.Stats().FirstRosterLoads
+
+	candidateRequests, err := small.audit.countRequests("candidate", start, end)
 	if err != nil {
 		return err
 	}
-	var runs []measurement
-	var recurring samples
-	for i, f := range []*fleetFixture{small, large} {
-		requests, err := f.audit.countRequests(agentfleet.UserAgent, start, end)
-		if err != nil {
-			return err
-		}
-		runs = append(runs, measurement{traffic: traffic{requests: requests}})
-		recurring = append(recurring, float64(requests.total()-stats[i].FirstRosterLoads))
-		r.addMetric(fmt.Sprintf("watches/idle%d/requests", len(f.nodes)), "requests", float64(requests.total())).
-			withBaseline(fmt.Sprintf("%d Lease candidates", idleAgents), float64(baseline.total())).wantRatioAtMost(idleRequestsGoal)
+	smallRequests, err := small.addIdleRequestsMetric(start, end, candidateRequests)
+	if err != nil {
+		return err
 	}
+	largeRequests, err := large.addIdleRequestsMetric(start, end, candidateRequests)
+	if err != nil {
+		return err
+	}
+
 	prefix := fmt.Sprint("watches/idle", len(large.nodes))
 	smallName := fmt.Sprintf("%d agents", len(small.nodes))
-	r.addMetric(prefix+"/recurringRequests", "requests", recurring[1]).withBaseline(smallName, recurring[0]).wantRatioAtMost(idleTolerance)
-	addRequestsByClass(comparison[measurement]{runner: r, prefix: prefix, baselineName: smallName, runs: runs[1:], baseline: runs[:1]})
+	r.addMetric(prefix+"/recurringRequests", "requests", float64(largeRequests.total()-largeSliceLists)).
+		withBaseline(smallName, float64(smallRequests.total()-smallSliceLists)).
+		wantRatioAtMost(idleTolerance)
+	addRequestsByClass(comparison[measurement]{
+		runner:       r,
+		prefix:       prefix,
+		baselineName: smallName,
+		runs:         []measurement{{traffic: traffic{requests: largeRequests}}},
+		baseline:     []measurement{{traffic: traffic{requests: smallRequests}}},
+	})
 	return candidates.checkRunning()
+}
+
+// startCandidatesInOneProcess starts a single process that runs count candidates for the same Lease.
+func (r *runner) startCandidatesInOneProcess(ctx context.Context, kubeconfig string, count int) (daemonGroup, error) {
+	binary, err := r.buildBinary(ctx, candidatePackage)
+	if err != nil {
+		return nil, err
+	}
+	process, err := r.startDaemon(ctx, "candidates", binary,
+		"-kubeconfig", kubeconfig,
+		"-identity", "candidate",
+		"-namespace", namespace,
+		"-lease", "election",
+		"-count", strconv.Itoa(count))
+	if err != nil {
+		return nil, err
+	}
+	return daemonGroup{process}, nil
+}
+
+// addIdleRequestsMetric counts the fleet's requests between start and end, and records their total with that of the
+// Lease candidates as the baseline. It returns the fleet's requests.
+func (f *fleetFixture) addIdleRequestsMetric(start, end time.Time, candidateRequests requestCounts) (requestCounts, error) {
+	requests, err := f.audit.countRequests(agentfleet.UserAgent, start, end)
+	if err != nil {
+		return nil, err
+	}
+	name := fmt.Sprintf("watches/idle%d/requests", len(f.nodes))
+	baselineName := fmt.Sprintf("%d Lease candidates", idleAgents)
+	f.addMetric(name, "requests", float64(requests.total())).
+		withBaseline(baselineName, float64(candidateRequests.total())).
+		wantRatioAtMost(idleRequestsGoal)
+	return requests, nil
 }

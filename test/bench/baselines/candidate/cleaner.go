@@ -36,7 +36,7 @@ func (c *cleaner) run(ctx context.Context) {
 			return
 		case err != nil:
 			c.log.Error("reconcile failed", "error", err)
-			delay = time.Second
+			delay = time.Second // retry soon
 		case requeueAfter > 0:
 			delay = min(delay, requeueAfter)
 		}
@@ -60,24 +60,28 @@ func (c *cleaner) reconcile(ctx context.Context, now time.Time) (requeueAfter ti
 	if err != nil {
 		return 0, fmt.Errorf("read policy %s: %w", c.policy, err)
 	}
+
 	for key := range entries {
 		_, err := c.client.CoreV1().Nodes().Get(ctx, key, metav1.GetOptions{})
 		if err == nil {
-			delete(c.missingSince, key)
+			delete(c.missingSince, key) // the Node exists, which cancels any grace period
 			continue
 		}
 		if !apierrors.IsNotFound(err) {
 			return 0, fmt.Errorf("get Node %s: %w", key, err)
 		}
+
 		if _, ok := c.missingSince[key]; !ok {
 			c.missingSince[key] = now
 		}
-		if remaining := c.gracePeriod - now.Sub(c.missingSince[key]); remaining > 0 {
+		remaining := c.gracePeriod - now.Sub(c.missingSince[key])
+		if remaining > 0 {
 			if requeueAfter == 0 || remaining < requeueAfter {
 				requeueAfter = remaining
 			}
 			continue
 		}
+
 		patch := fmt.Appendf(nil, `{"status":{"nodes":{%q:null}}}`, key)
 		if _, err := policies.Patch(ctx, c.policy, types.MergePatchType, patch, metav1.PatchOptions{}, "status"); err != nil {
 			return 0, fmt.Errorf("remove %s from policy %s: %w", key, c.policy, err)

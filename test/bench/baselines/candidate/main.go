@@ -17,6 +17,7 @@ import (
 
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 	"k8s.io/client-go/tools/leaderelection"
 	"k8s.io/client-go/tools/leaderelection/resourcelock"
@@ -29,10 +30,16 @@ const (
 	retryPeriod   = 2 * time.Second
 )
 
+// options holds the command-line flags.
 type options struct {
-	kubeconfig, identity, namespace, lease, policy string
-	gracePeriod, interval                          time.Duration
-	count                                          int
+	kubeconfig  string
+	identity    string
+	namespace   string
+	lease       string
+	policy      string
+	gracePeriod time.Duration
+	interval    time.Duration
+	count       int
 }
 
 func main() {
@@ -50,6 +57,8 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	log := slog.New(slog.NewJSONHandler(os.Stderr, nil))
+
+	// Run all candidates concurrently, and exit as soon as one of them fails.
 	results := make(chan error)
 	for i := range o.count {
 		candidate := o
@@ -66,7 +75,7 @@ func main() {
 	}
 }
 
-// run takes part in the election until ctx is done or leadership is lost.
+// run takes part in the election until ctx is done or leadership is lost. While it leads, it cleans up the policy, if any.
 func run(ctx context.Context, o options, log *slog.Logger) error {
 	config, err := clientcmd.BuildConfigFromFlags("", o.kubeconfig)
 	if err != nil {
@@ -75,6 +84,7 @@ func run(ctx context.Context, o options, log *slog.Logger) error {
 	config.UserAgent = "candidate/" + o.identity
 	// Match unstale's rate limit. client-go's default of 5 QPS would delay the removal.
 	config.QPS, config.Burst = 100, 200
+
 	client, err := kubernetes.NewForConfig(config)
 	if err != nil {
 		return fmt.Errorf("create a client: %w", err)
@@ -83,20 +93,16 @@ func run(ctx context.Context, o options, log *slog.Logger) error {
 	if err != nil {
 		return fmt.Errorf("create a dynamic client: %w", err)
 	}
-	lockConfig := *config
-	lockConfig.Timeout = renewDeadline / 2 // as in resourcelock.NewFromKubeconfig, which would also change the user agent
-	lockClient, err := kubernetes.NewForConfig(&lockConfig)
+	lock, err := newLeaseLock(config, o)
 	if err != nil {
-		return fmt.Errorf("create a client for the Lease: %w", err)
-	}
-	lock, err := resourcelock.New(resourcelock.LeasesResourceLock, o.namespace, o.lease, lockClient.CoreV1(),
-		lockClient.CoordinationV1(), resourcelock.ResourceLockConfig{Identity: o.identity})
-	if err != nil {
-		return fmt.Errorf("create the lock: %w", err)
+		return err
 	}
 
 	elector, err := leaderelection.NewLeaderElector(leaderelection.LeaderElectionConfig{
-		Lock: lock, LeaseDuration: leaseDuration, RenewDeadline: renewDeadline, RetryPeriod: retryPeriod,
+		Lock:          lock,
+		LeaseDuration: leaseDuration,
+		RenewDeadline: renewDeadline,
+		RetryPeriod:   retryPeriod,
 		Callbacks: leaderelection.LeaderCallbacks{
 			OnStartedLeading: func(ctx context.Context) {
 				log.Info("ownership changed", "resources", 1)
@@ -113,4 +119,21 @@ func run(ctx context.Context, o options, log *slog.Logger) error {
 	}
 	elector.Run(ctx)
 	return nil
+}
+
+// newLeaseLock returns the lock for the election. It has a client of its own, whose requests time out early enough to
+// be retried before renewDeadline.
+func newLeaseLock(config *rest.Config, o options) (resourcelock.Interface, error) {
+	lockConfig := *config
+	lockConfig.Timeout = renewDeadline / 2 // as in resourcelock.NewFromKubeconfig, which would also change the user agent
+	client, err := kubernetes.NewForConfig(&lockConfig)
+	if err != nil {
+		return nil, fmt.Errorf("create a client for the Lease: %w", err)
+	}
+	lock, err := resourcelock.New(resourcelock.LeasesResourceLock, o.namespace, o.lease,
+		client.CoreV1(), client.CoordinationV1(), resourcelock.ResourceLockConfig{Identity: o.identity})
+	if err != nil {
+		return nil, fmt.Errorf("create the lock: %w", err)
+	}
+	return lock, nil
 }

@@ -43,7 +43,7 @@ func main() {
 	}
 }
 
-// run collects garbage until ctx is done.
+// run deletes stale objects at startup, after each Node deletion and at every resyncInterval, until ctx is done.
 func run(ctx context.Context, kubeconfig string, log *slog.Logger) error {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
@@ -54,23 +54,27 @@ func run(ctx context.Context, kubeconfig string, log *slog.Logger) error {
 	if err != nil {
 		return fmt.Errorf("create a client: %w", err)
 	}
+
 	factory := metadatainformer.NewSharedInformerFactory(client, 0)
 	nodes := factory.ForResource(nodesResource)
 	deleted := make(chan struct{}, 1)
-	if _, err := nodes.Informer().AddEventHandler(cache.ResourceEventHandlerFuncs{DeleteFunc: func(any) {
+	onDelete := func(any) {
 		select {
 		case deleted <- struct{}{}:
-		default:
+		default: // a collection is already pending
 		}
-	}}); err != nil {
+	}
+	if _, err := nodes.Informer().AddEventHandler(cache.ResourceEventHandlerFuncs{DeleteFunc: onDelete}); err != nil {
 		return fmt.Errorf("watch the Nodes: %w", err)
 	}
 	factory.Start(ctx.Done())
 	factory.WaitForCacheSync(ctx.Done())
+
 	resync := time.NewTicker(resyncInterval)
 	defer resync.Stop()
 	for ctx.Err() == nil {
-		if err := deleteStaleObjects(ctx, client.Resource(featuresResource), nodes.Lister()); err != nil && ctx.Err() == nil {
+		err := deleteStaleObjects(ctx, client.Resource(featuresResource), nodes.Lister())
+		if err != nil && ctx.Err() == nil { // requests are expected to fail during shutdown
 			return err
 		}
 		log.Info("collection finished")
@@ -90,12 +94,12 @@ func deleteStaleObjects(ctx context.Context, objects metadata.Getter, nodes cach
 		return fmt.Errorf("list the objects: %w", err)
 	}
 	for i := range list.Items {
-		o := &list.Items[i]
-		if _, err := nodes.Get(o.Labels[nodeLabel]); err == nil {
+		object := &list.Items[i]
+		if _, err := nodes.Get(object.Labels[nodeLabel]); err == nil {
 			continue
 		}
-		if err := objects.Namespace(o.Namespace).Delete(ctx, o.Name, metav1.DeleteOptions{}); err != nil {
-			return fmt.Errorf("delete %s: %w", o.Name, err)
+		if err := objects.Namespace(object.Namespace).Delete(ctx, object.Name, metav1.DeleteOptions{}); err != nil {
+			return fmt.Errorf("delete %s: %w", object.Name, err)
 		}
 	}
 	return nil
