@@ -35,18 +35,32 @@ func SplitMarkdown(markdown string) (prose string, blocks []CodeBlock) {
 // blocks, and the lines of console blocks that start with a prompt. It strips prompts and trailing comments.
 func FindCommands(markdown string) []string {
 	prose, blocks := SplitMarkdown(markdown)
+
 	var commands []string
 	for _, match := range inlineCode.FindAllStringSubmatch(prose, -1) {
-		commands = append(commands, strings.ReplaceAll(match[1], "\n", " "))
+		code := match[1] // may be wrapped over several lines
+		commands = append(commands, strings.ReplaceAll(code, "\n", " "))
 	}
 	for _, block := range blocks {
-		for line := range strings.Lines(strings.ReplaceAll(block.Text, "\\\n", " ")) {
-			line, hasPrompt := strings.CutPrefix(line, "$ ")
-			if block.Language == "shell" || block.Language == "console" && hasPrompt {
-				command, _, _ := strings.Cut(line, " #")
-				commands = append(commands, strings.TrimSpace(command))
-			}
+		commands = append(commands, findBlockCommands(block)...)
+	}
+	return commands
+}
+
+// findBlockCommands returns every line of a shell block, or the lines of a console block that start with a prompt; its
+// other lines are output. A line that ends in a backslash is joined with the next one. Other languages have no commands.
+func findBlockCommands(block CodeBlock) []string {
+	joined := strings.ReplaceAll(block.Text, "\\\n", " ")
+
+	var commands []string
+	for line := range strings.Lines(joined) {
+		line, hasPrompt := strings.CutPrefix(line, "$ ")
+		isCommand := block.Language == "shell" || (block.Language == "console" && hasPrompt)
+		if !isCommand {
+			continue
 		}
+		command, _, _ := strings.Cut(line, " #")
+		commands = append(commands, strings.TrimSpace(command))
 	}
 	return commands
 }

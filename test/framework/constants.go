@@ -9,34 +9,41 @@ import (
 	"testing"
 )
 
-// StringConstants returns the sorted values of the string constants that a Go file declares with the given type. It
-// fails the test if there are none.
+// StringConstants returns the sorted values of the string constants that a Go file declares with the given type.
+// typeName has no package qualifier, and the values must be string literals. It fails the test if there are none.
 func StringConstants(t testing.TB, file, typeName string) []string {
 	t.Helper()
 	parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var values []string
-	ast.Inspect(parsed, func(n ast.Node) bool {
-		spec, ok := n.(*ast.ValueSpec)
-		if !ok {
-			return true
+	for node := range ast.Preorder(parsed) {
+		spec, ok := node.(*ast.ValueSpec)
+		if !ok || !isTypeNamed(spec.Type, typeName) {
+			continue
 		}
-		name := spec.Type
-		if qualified, ok := name.(*ast.SelectorExpr); ok {
-			name = qualified.Sel
+		for _, value := range spec.Values {
+			quoted := value.(*ast.BasicLit).Value
+			values = append(values, strings.Trim(quoted, `"`))
 		}
-		if name, ok := name.(*ast.Ident); ok && name.Name == typeName {
-			for _, value := range spec.Values {
-				values = append(values, strings.Trim(value.(*ast.BasicLit).Value, `"`))
-			}
-		}
-		return true
-	})
-	slices.Sort(values)
+	}
 	if len(values) == 0 {
 		t.Fatalf("no constants of type %s in %s", typeName, file)
 	}
+	slices.Sort(values)
 	return values
+}
+
+// isTypeNamed reports whether a type expression is name, with or without a package qualifier.
+func isTypeNamed(expr ast.Expr, name string) bool {
+	switch expr := expr.(type) {
+	case *ast.Ident:
+		return expr.Name == name
+	case *ast.SelectorExpr:
+		return expr.Sel.Name == name
+	default:
+		return false
+	}
 }

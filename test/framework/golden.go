@@ -18,9 +18,9 @@ func Equal[T any](t testing.TB, got, want T) {
 	if reflect.DeepEqual(got, want) {
 		return
 	}
-	g, _ := json.MarshalIndent(got, "", " ")
-	w, _ := json.MarshalIndent(want, "", " ")
-	t.Errorf("got\n%s\nwant\n%s", g, w)
+	gotJSON, _ := json.MarshalIndent(got, "", " ")
+	wantJSON, _ := json.MarshalIndent(want, "", " ")
+	t.Errorf("got\n%s\nwant\n%s", gotJSON, wantJSON)
 }
 
 // AssertGolden reports a test error unless got equals the contents of a golden file. With the -update flag, it rewrites
@@ -38,23 +38,27 @@ func AssertGolden(t testing.TB, file, got string) {
 }
 
 // ReadMarkdownFiles returns the contents of the documentation files, keyed by their paths relative to root, which is
-// the root of the repository.
+// the root of the repository. It fails the test if it finds implausibly few, so that a wrong root cannot make a check
+// of the documentation pass.
 func ReadMarkdownFiles(t testing.TB, root string) map[string]string {
 	t.Helper()
-	all := map[string]string{}
+	const minFiles = 25
+
+	contents := map[string]string{}
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "examples/*.md", "examples/*/*.md"} {
 		files, err := filepath.Glob(filepath.Join(root, pattern))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, file := range files {
-			all[strings.TrimPrefix(file, root+"/")] = ReadFile(t, file)
+			relativePath := strings.TrimPrefix(file, root+"/")
+			contents[relativePath] = ReadFile(t, file)
 		}
 	}
-	if len(all) < 25 {
-		t.Fatalf("found only %d Markdown files; is %s the root of the repository?", len(all), root)
+	if len(contents) < minFiles {
+		t.Fatalf("found only %d Markdown files; is %s the root of the repository?", len(contents), root)
 	}
-	return all
+	return contents
 }
 
 // ReadFile returns the contents of a file, or fails the test.

@@ -21,17 +21,9 @@ type NetNS struct {
 // NewNetNS creates a namespace and brings up its loopback interface. It requires CAP_SYS_ADMIN and CAP_NET_ADMIN.
 func NewNetNS() (*NetNS, error) {
 	ns := &NetNS{calls: make(chan func()), closed: make(chan struct{})}
-	go func() {
-		runtime.LockOSThread() // Never unlocked, so that the runtime does not reuse the thread.
-		for {
-			select {
-			case call := <-ns.calls:
-				call()
-			case <-ns.closed:
-				return
-			}
-		}
-	}()
+	go ns.serveCalls()
+
+	// A network namespace is a property of a thread, so move the dedicated thread into a new one.
 	err := ns.Do(func() error {
 		ns.threadID = unix.Gettid()
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
@@ -44,6 +36,20 @@ func NewNetNS() (*NetNS, error) {
 		return nil, fmt.Errorf("create network namespace: %w", err)
 	}
 	return ns, nil
+}
+
+// serveCalls runs the functions that are passed to Do on a single thread, until Close.
+func (ns *NetNS) serveCalls() {
+	// The thread is never unlocked, so that the runtime does not reuse it for other goroutines.
+	runtime.LockOSThread()
+	for {
+		select {
+		case call := <-ns.calls:
+			call()
+		case <-ns.closed:
+			return
+		}
+	}
 }
 
 // Do calls fn in the namespace. Sockets and processes that fn creates belong to the namespace, but goroutines do not.
@@ -76,17 +82,21 @@ func (ns *NetNS) Forward(serverURL string) error {
 			<-ns.closed
 			listener.Close()
 		}()
-		go func() {
-			for {
-				conn, err := listener.Accept()
-				if err != nil {
-					return
-				}
-				go proxyConn(conn, server.Host)
-			}
-		}()
+		// The listener is in the namespace, but new goroutines are not, so they dial the same address on the host.
+		go proxyConns(listener, server.Host)
 		return nil
 	})
+}
+
+// proxyConns forwards each connection that listener accepts to address, until the listener is closed.
+func proxyConns(listener net.Listener, address string) {
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		go proxyConn(conn, address)
+	}
 }
 
 // proxyConn copies data between conn and address until either side closes its connection.

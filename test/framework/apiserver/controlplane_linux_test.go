@@ -27,6 +27,8 @@ import (
 
 // These tests cover the binary from test/tools/controlplane and its lifecycle.
 
+// requireBinary returns the path of the control plane binary. It skips the test in short mode, and otherwise fails it if
+// the binary is missing.
 func requireBinary(t *testing.T) string {
 	t.Helper()
 	framework.SkipIfShort(t, "requires an API server")
@@ -37,6 +39,8 @@ func requireBinary(t *testing.T) string {
 	return path
 }
 
+// TestControlPlaneReportsStartupErrors verifies that a control plane that cannot start exits with code 1, explains why in
+// its last line of output, and writes no kubeconfig.
 func TestControlPlaneReportsStartupErrors(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp4", "127.0.0.1:0")
@@ -45,22 +49,37 @@ func TestControlPlaneReportsStartupErrors(t *testing.T) {
 	}
 	t.Cleanup(func() { listener.Close() }) // not deferred, because the parallel subtests run after this function returns
 	_, port, _ := net.SplitHostPort(listener.Addr().String())
-	shared := Shared(t)
+	dirInUse := filepath.Join(Shared(t).dir, "data")
 
-	for name, tc := range map[string]struct {
-		args []string
-		log  string // substring of the output
-		want string // substring of its last line
+	tests := map[string]struct {
+		args           []string
+		wantInOutput   string // optional
+		wantInLastLine string
 	}{
-		"port in use": {[]string{"--port", port}, "", "127.0.0.1:" + port + ": bind: address already in use"},
-		"unknown flag": {[]string{"--", "--no-such-flag"}, "unknown flag: --no-such-flag",
-			"kube-apiserver exited unexpectedly"},
-		"bad value": {[]string{"--", "--authorization-mode=Nobody"}, `is not a valid mode`,
-			"kube-apiserver exited unexpectedly"},
-		"directory in use": {[]string{"--dir", filepath.Join(shared.dir, "data")}, "",
-			"which another control plane may be using"},
-		"directory missing": {[]string{"--dir", ""}, "", "--dir and --kubeconfig are required"},
-	} {
+		"port in use": {
+			args:           []string{"--port", port},
+			wantInLastLine: "127.0.0.1:" + port + ": bind: address already in use",
+		},
+		"unknown flag": {
+			args:           []string{"--", "--no-such-flag"},
+			wantInOutput:   "unknown flag: --no-such-flag",
+			wantInLastLine: "kube-apiserver exited unexpectedly",
+		},
+		"bad value": {
+			args:           []string{"--", "--authorization-mode=Nobody"},
+			wantInOutput:   "is not a valid mode",
+			wantInLastLine: "kube-apiserver exited unexpectedly",
+		},
+		"directory in use": {
+			args:           []string{"--dir", dirInUse},
+			wantInLastLine: "which another control plane may be using",
+		},
+		"directory missing": {
+			args:           []string{"--dir", ""},
+			wantInLastLine: "--dir and --kubeconfig are required",
+		},
+	}
+	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
@@ -69,16 +88,17 @@ func TestControlPlaneReportsStartupErrors(t *testing.T) {
 			defer cancel()
 			args := append([]string{"--dir", filepath.Join(dir, "data"), "--kubeconfig", kubeconfig}, tc.args...)
 			out, err := exec.CommandContext(ctx, requireBinary(t), args...).CombinedOutput()
+
 			lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 			last := lines[len(lines)-1]
 			if err == nil || err.Error() != "exit status 1" {
 				t.Errorf("got error %v, want exit status 1", err)
 			}
-			if !strings.HasPrefix(last, "controlplane: ") || !strings.Contains(last, tc.want) {
-				t.Errorf("got last line %q, want a controlplane error that contains %q", last, tc.want)
+			if !strings.HasPrefix(last, "controlplane: ") || !strings.Contains(last, tc.wantInLastLine) {
+				t.Errorf("got last line %q, want a controlplane error that contains %q", last, tc.wantInLastLine)
 			}
-			if !strings.Contains(string(out), tc.log) {
-				t.Errorf("got log %q, want %q in it", out, tc.log)
+			if !strings.Contains(string(out), tc.wantInOutput) {
+				t.Errorf("got log %q, want %q in it", out, tc.wantInOutput)
 			}
 			if _, err := os.Stat(kubeconfig); err == nil {
 				t.Error("a kubeconfig was written despite the error")
@@ -87,14 +107,19 @@ func TestControlPlaneReportsStartupErrors(t *testing.T) {
 	}
 }
 
-// TestControlPlaneRunsUnprivileged covers startup, readiness and shutdown. If the test runs as root, the control plane
-// runs as the user "nobody".
+// TestControlPlaneRunsUnprivileged verifies that the control plane needs no privileges, writes its kubeconfig only once it
+// is ready, and shuts down promptly despite an open watch. If the test runs as root, the control plane runs as "nobody".
 func TestControlPlaneRunsUnprivileged(t *testing.T) {
 	t.Parallel()
 	dir := newUnprivilegedDir(t)
-	for _, name := range []string{"controlplane", "etcd", "kube-apiserver"} { // other users may not be able to read the cache
-		copyFile(t, filepath.Join(filepath.Dir(requireBinary(t)), name), filepath.Join(dir, name))
+
+	// Copy the binaries, because other users may not be able to read the cache.
+	cacheDir := filepath.Dir(requireBinary(t))
+	for _, name := range []string{"controlplane", "etcd", "kube-apiserver"} {
+		copyFile(t, filepath.Join(cacheDir, name), filepath.Join(dir, name))
 	}
+
+	// Start the control plane over a kubeconfig from a previous run.
 	binary := filepath.Join(dir, "controlplane")
 	kubeconfig := filepath.Join(dir, "kubeconfig")
 	if err := os.WriteFile(kubeconfig, []byte("stale"), 0o666); err != nil {
@@ -134,7 +159,8 @@ func TestControlPlaneRunsUnprivileged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A watch must not delay the shutdown.
+
+	// The server must be ready now. The watch stays open during the shutdown.
 	watch, err := client.Resource(Nodes).Watch(t.Context(), metav1.ListOptions{})
 	if err != nil {
 		t.Fatalf("the kubeconfig was written before the server was ready: %v", err)
@@ -145,6 +171,7 @@ func TestControlPlaneRunsUnprivileged(t *testing.T) {
 		t.Errorf("got stdout %q, error %v; want %q", line, err, want)
 	}
 
+	// SIGTERM must cause a clean exit that does not wait for the watch.
 	start := time.Now()
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
@@ -162,7 +189,8 @@ func TestControlPlaneRunsUnprivileged(t *testing.T) {
 // startCommand starts cmd as startProcess does, and returns a channel with the result of Wait.
 func startCommand(t *testing.T, cmd *exec.Cmd) <-chan error {
 	t.Helper()
-	started, exited := make(chan error), make(chan error, 1)
+	started := make(chan error)
+	exited := make(chan error, 1)
 	go runOnLockedThread(cmd, started, exited)
 	if err := <-started; err != nil {
 		t.Fatal(err)
@@ -179,15 +207,17 @@ func copyFile(t *testing.T, from, to string) {
 	writeExecutable(t, to, data)
 }
 
+// TestControlPlaneStopsCleanlyDuringStartup verifies that the control plane exits with code 0 if it receives SIGTERM while
+// kube-apiserver is still starting.
 func TestControlPlaneStopsCleanlyDuringStartup(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	cmd := exec.Command(requireBinary(t), "--dir", filepath.Join(dir, "data"), "--kubeconfig",
-		filepath.Join(dir, "kubeconfig"))
+	cmd := exec.Command(requireBinary(t), "--dir", filepath.Join(dir, "data"), "--kubeconfig", filepath.Join(dir, "kubeconfig"))
 	cmd.SysProcAttr = childSysProcAttr()
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	exited := startCommand(t, cmd)
+
 	// kube-apiserver generates its certificate early during startup.
 	Eventually(t, "startup to begin", func() error {
 		_, err := os.Stat(filepath.Join(dir, "data", "certs", "apiserver.key"))
@@ -201,6 +231,8 @@ func TestControlPlaneStopsCleanlyDuringStartup(t *testing.T) {
 	}
 }
 
+// TestStopAndRestart verifies that a stopped server refuses connections, and that a restart preserves its address,
+// credentials, data and flags.
 func TestStopAndRestart(t *testing.T) {
 	t.Parallel()
 	s := Start(t, "--event-ttl=2h")
@@ -209,15 +241,19 @@ func TestStopAndRestart(t *testing.T) {
 	before := s.Config()
 
 	s.Stop(t)
-	if _, err := s.Dynamic().Resource(Nodes).Get(t.Context(), "n", metav1.GetOptions{}); !errors.Is(err,
-		syscall.ECONNREFUSED) {
+	_, err := s.Dynamic().Resource(Nodes).Get(t.Context(), "n", metav1.GetOptions{})
+	if !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("while stopped: got error %v, want connection refused", err)
 	}
+
 	s.Restart(t)
-	if after := s.Config(); after.Host != before.Host || after.BearerToken != before.BearerToken ||
-		string(after.CAData) != string(before.CAData) {
+	after := s.Config()
+	sameCredentials := after.BearerToken == before.BearerToken && bytes.Equal(after.CAData, before.CAData)
+	if after.Host != before.Host || !sameCredentials {
 		t.Error("address or credentials changed")
 	}
+
+	// A client with the old configuration can read the same Node.
 	client, err := dynamic.NewForConfig(before)
 	if err != nil {
 		t.Fatal(err)
@@ -255,35 +291,16 @@ func TestCrashHelper(t *testing.T) {
 	}
 }
 
+// TestServerExitsWithTestProcess verifies that neither the API server nor its data directory is leaked when a test process
+// panics, is killed or fails. A crashed process cannot remove its directory, so the next one must do that.
 func TestServerExitsWithTestProcess(t *testing.T) {
 	framework.SkipIfShort(t, "requires an API server")
 	t.Parallel()
+	tempDir := t.TempDir() // otherwise concurrent tests would remove the leaked directories
+
 	var previousDir string
-	temp := t.TempDir() // otherwise concurrent tests would remove the leaked directories
 	for _, mode := range []string{"panic", "hang", "fail"} {
-		cmd := exec.Command(os.Args[0], "-test.run=^TestCrashHelper$")
-		cmd.Env = append(os.Environ(), crashEnv+"="+mode, "TMPDIR="+temp)
-		stdout, err := cmd.StdoutPipe()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		var pid int
-		var dir string
-		lines := bufio.NewReader(stdout)
-		line, err := lines.ReadString('\n')
-		if _, scanErr := fmt.Sscanf(line, "control plane %d in %s\n", &pid, &dir); scanErr != nil {
-			t.Fatalf("%s: got line %q, error %v", mode, line, err)
-		}
-		if mode == "hang" {
-			cmd.Process.Kill()
-		}
-		io.Copy(io.Discard, lines)
-		if err := cmd.Wait(); err == nil {
-			t.Errorf("%s: the child test unexpectedly passed", mode)
-		}
+		pid, dir := runCrashHelper(t, mode, tempDir)
 		Eventually(t, mode+": the control plane to exit", func() error {
 			if isRunning(pid) {
 				return errors.New("still running")
@@ -297,9 +314,41 @@ func TestServerExitsWithTestProcess(t *testing.T) {
 		}
 		previousDir = dir
 	}
+
+	// The last process failed without crashing, so it must have removed its own directory.
 	if _, err := os.Stat(previousDir); err == nil {
 		t.Errorf("the directory %s of a failed test was not removed", previousDir)
 	}
+}
+
+// runCrashHelper runs TestCrashHelper in a child process with tempDir as its TMPDIR, and waits for it to fail. In the mode
+// "hang", it kills the child. It returns the PID and the data directory of the API server that the child started.
+func runCrashHelper(t *testing.T, mode, tempDir string) (serverPID int, dataDir string) {
+	t.Helper()
+	cmd := exec.Command(os.Args[0], "-test.run=^TestCrashHelper$")
+	cmd.Env = append(os.Environ(), crashEnv+"="+mode, "TMPDIR="+tempDir)
+	stdout, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	output := bufio.NewReader(stdout)
+	line, readErr := output.ReadString('\n')
+	if _, err := fmt.Sscanf(line, "control plane %d in %s\n", &serverPID, &dataDir); err != nil {
+		t.Fatalf("%s: got line %q, error %v", mode, line, readErr)
+	}
+
+	if mode == "hang" {
+		cmd.Process.Kill()
+	}
+	io.Copy(io.Discard, output)
+	if err := cmd.Wait(); err == nil {
+		t.Errorf("%s: the child test unexpectedly passed", mode)
+	}
+	return serverPID, dataDir
 }
 
 func isRunning(pid int) bool {
@@ -308,6 +357,7 @@ func isRunning(pid int) bool {
 	return err == nil && len(line) > 0
 }
 
+// readCommandLine returns the arguments of a process, separated by spaces instead of the NUL bytes that /proc uses.
 func readCommandLine(t *testing.T, pid int) string {
 	t.Helper()
 	line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
@@ -354,30 +404,44 @@ func (r *fatalRecorder) Fatal(args ...any) {
 	runtime.Goexit()
 }
 
+// captureFatal calls fn and returns the message that it passes to Fatal, or "" if it does not call Fatal. fn runs in its
+// own goroutine, because Fatal exits it.
+func captureFatal(t *testing.T, fn func(testing.TB)) string {
+	recorder := &fatalRecorder{TB: t}
+	exited := make(chan struct{})
+	go func() {
+		defer close(exited)
+		fn(recorder)
+	}()
+	<-exited
+	return recorder.message
+}
+
+// TestSharedServerCannotBeStopped verifies that Stop and Restart fail a test that calls them on the shared server.
 func TestSharedServerCannotBeStopped(t *testing.T) {
 	t.Parallel()
 	s := Shared(t)
-	for name, f := range map[string]func(testing.TB){"Stop": s.Stop, "Restart": s.Restart} {
-		r := &fatalRecorder{TB: t}
-		exited := make(chan struct{})
-		go func() {
-			defer close(exited)
-			f(r)
-		}()
-		<-exited
-		if !strings.Contains(r.message, "the shared server") {
-			t.Errorf("%s: got message %q, want one about the shared server", name, r.message)
+	methods := map[string]func(testing.TB){"Stop": s.Stop, "Restart": s.Restart}
+	for name, method := range methods {
+		message := captureFatal(t, method)
+		if !strings.Contains(message, "the shared server") {
+			t.Errorf("%s: got message %q, want one about the shared server", name, message)
 		}
 	}
 }
 
+// TestMissingBinary verifies that the error from Launch tells the user how to fix a missing control plane binary.
 func TestMissingBinary(t *testing.T) {
 	framework.SkipIfShort(t, "runs a shell script")
+
+	// No binary is configured, and the cache is empty.
 	t.Setenv(binaryEnv, "")
 	t.Setenv("UNSTALE_CACHE", t.TempDir())
 	if _, err := Launch(); err == nil || !strings.Contains(err.Error(), "build it first with `make controlplane`") {
 		t.Errorf("got error %v, want one with build instructions", err)
 	}
+
+	// The configured binary does not exist.
 	t.Setenv(binaryEnv, "/no/such/binary")
 	if _, err := Launch(); err == nil || !strings.Contains(err.Error(), binaryEnv) {
 		t.Errorf("got error %v, want one that names %s", err, binaryEnv)

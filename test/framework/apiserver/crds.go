@@ -3,6 +3,7 @@ package apiserver
 import (
 	_ "embed"
 	"fmt"
+	"slices"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -75,26 +76,30 @@ func (c CRD) YAML() string {
 	if c.NoStatus {
 		subresources = "{}"
 	}
+
 	var b strings.Builder
 	fmt.Fprintf(&b, `apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
-  name: %s.%s
+  name: %s
   annotations: {api-approved.kubernetes.io: "unapproved, for tests only"}
 spec:
   group: %s
   names: {plural: %s, singular: %s, kind: %s, listKind: %sList}
   scope: %s
   versions:
-`, c.Plural, c.Group, c.Group, c.Plural, strings.ToLower(c.Kind), c.Kind, c.Kind, scope)
-	for i, version := range append(append([]string{}, c.Versions...), c.Unserved...) {
+`, c.Name(), c.Group, c.Plural, strings.ToLower(c.Kind), c.Kind, c.Kind, scope)
+
+	for i, version := range slices.Concat(c.Versions, c.Unserved) {
+		isServed := i < len(c.Versions)
+		isStorage := i == 0
 		fmt.Fprintf(&b, `  - name: %s
     served: %t
     storage: %t
     subresources: %s
     schema:
       openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}
-`, version, i < len(c.Versions), i == 0, subresources)
+`, version, isServed, isStorage, subresources)
 	}
 	return b.String()
 }

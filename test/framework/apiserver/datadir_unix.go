@@ -19,24 +19,17 @@ func newDataDir() (string, func() error, error) {
 	if err := os.MkdirAll(base, 0o700); err != nil {
 		return "", nil, err
 	}
+
 	// The base lock keeps other processes from removing a new directory before it is locked.
 	baseLock, err := lockFile(filepath.Join(base, "lock"), syscall.LOCK_EX)
 	if err != nil {
 		return "", nil, err
 	}
 	defer baseLock.Close()
-	existing, err := filepath.Glob(filepath.Join(base, "server-*"))
-	if err != nil {
+	if err := removeAbandonedDirs(base); err != nil {
 		return "", nil, err
 	}
-	for _, dir := range existing {
-		if held, err := lockFile(filepath.Join(dir, "lock"), syscall.LOCK_EX|syscall.LOCK_NB); err == nil {
-			err = os.RemoveAll(dir)
-			if err := errors.Join(err, held.Close()); err != nil {
-				return "", nil, err
-			}
-		}
-	}
+
 	dir, err := os.MkdirTemp(base, "server-")
 	if err != nil {
 		return "", nil, err
@@ -45,7 +38,33 @@ func newDataDir() (string, func() error, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	return dir, func() error { return errors.Join(os.RemoveAll(dir), dirLock.Close()) }, nil
+	remove := func() error { return removeLockedDir(dir, dirLock) }
+	return dir, remove, nil
+}
+
+// removeAbandonedDirs removes the data directories in base that no process has locked. The caller must hold the lock of
+// base.
+func removeAbandonedDirs(base string) error {
+	dirs, err := filepath.Glob(filepath.Join(base, "server-*"))
+	if err != nil {
+		return err
+	}
+	for _, dir := range dirs {
+		lock, err := lockFile(filepath.Join(dir, "lock"), syscall.LOCK_EX|syscall.LOCK_NB)
+		if err != nil {
+			continue // the directory is in use, or its owner has just removed it
+		}
+		if err := removeLockedDir(dir, lock); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeLockedDir removes a data directory, and then releases its lock.
+func removeLockedDir(dir string, lock *os.File) error {
+	removeErr := os.RemoveAll(dir)
+	return errors.Join(removeErr, lock.Close())
 }
 
 // lockFile creates a file and calls flock on it. Closing the file releases the lock.

@@ -51,15 +51,20 @@ func On(class string, f *Fault) FaultFunc {
 // OnEach applies f to every request.
 func OnEach(f *Fault) FaultFunc { return func(*http.Request) *Fault { return f } }
 
-// Times limits fn to its first n faults.
+// Times returns a FaultFunc that injects only the first n faults that fn selects. Requests for which fn returns nil do
+// not count.
 func (fn FaultFunc) Times(n int) FaultFunc {
-	var used atomic.Int64
+	var selected atomic.Int64
 	return func(r *http.Request) *Fault {
-		f := fn(r)
-		if f == nil || used.Add(1) > int64(n) {
+		fault := fn(r)
+		if fault == nil {
 			return nil
 		}
-		return f
+		count := selected.Add(1)
+		if count > int64(n) {
+			return nil
+		}
+		return fault
 	}
 }
 
@@ -68,10 +73,15 @@ func StatusFault(code int, reason metav1.StatusReason, message string) *Fault {
 	return newStatusFault(code, reason, message, nil)
 }
 
+// newStatusFault returns a fault that responds with a failure Status as JSON. details may be nil.
 func newStatusFault(code int, reason metav1.StatusReason, message string, details *metav1.StatusDetails) *Fault {
 	body, err := json.Marshal(metav1.Status{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Status"},
-		Status:   metav1.StatusFailure, Code: int32(code), Reason: reason, Message: message, Details: details,
+		Status:   metav1.StatusFailure,
+		Code:     int32(code),
+		Reason:   reason,
+		Message:  message,
+		Details:  details,
 	})
 	if err != nil {
 		panic(err) // a Status can always be encoded
@@ -105,40 +115,76 @@ var (
 // "LIST nodes" or "PATCH topologyawarepolicies.config.nri/status". For a non-resource request, it returns the HTTP
 // method and the path, as in "GET /version".
 func Class(r *http.Request) string {
-	parts := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
-	var group string
-	switch {
-	case len(parts) > 2 && parts[0] == "api": // /api/VERSION/...
-		parts = parts[2:]
-	case len(parts) > 3 && parts[0] == "apis": // /apis/GROUP/VERSION/...
-		group = "." + parts[1]
-		parts = parts[3:]
-	default:
+	path, ok := parseResourcePath(r.URL.Path)
+	if !ok {
 		return r.Method + " " + r.URL.Path
 	}
-	// Strip the prefix of namespaced resources, but not the subresources of the Namespace itself.
-	if parts[0] == "namespaces" && len(parts) > 2 && parts[2] != "status" && parts[2] != "finalize" {
-		parts = parts[2:]
+
+	class := kubernetesVerb(r, path) + " " + path.resource
+	if path.group != "" {
+		class += "." + path.group
 	}
-	// The remaining parts are RESOURCE[/NAME[/SUBRESOURCE]].
-	class := parts[0] + group
-	if len(parts) > 2 {
-		class += "/" + parts[2]
+	if path.subresource != "" {
+		class += "/" + path.subresource
 	}
-	named := len(parts) > 1
-	watch := r.URL.Query().Get("watch")
-	verb := r.Method
+	return class
+}
+
+// resourcePath holds the parts of a URL path that determine the class of a resource request.
+type resourcePath struct {
+	group        string // empty for the core group
+	resource     string
+	subresource  string
+	isCollection bool // the path does not name an object
+}
+
+// parseResourcePath parses the URL path of a resource request. It returns false for any other path, such as /version or
+// a discovery endpoint.
+func parseResourcePath(urlPath string) (resourcePath, bool) {
+	var path resourcePath
+	segments := strings.Split(strings.Trim(urlPath, "/"), "/")
 	switch {
-	case r.Method == http.MethodGet && !named && (watch == "true" || watch == "1"):
-		verb = "WATCH"
-	case r.Method == http.MethodGet && !named:
-		verb = "LIST"
-	case r.Method == http.MethodPost:
-		verb = "CREATE"
-	case r.Method == http.MethodPut:
-		verb = "UPDATE"
-	case r.Method == http.MethodDelete && !named:
-		verb = "DELETECOLLECTION"
+	case len(segments) > 2 && segments[0] == "api": // /api/VERSION/...
+		segments = segments[2:]
+	case len(segments) > 3 && segments[0] == "apis": // /apis/GROUP/VERSION/...
+		path.group = segments[1]
+		segments = segments[3:]
+	default:
+		return resourcePath{}, false
 	}
-	return verb + " " + class
+
+	// Strip namespaces/NAME from the path of a namespaced resource, but not from a subresource of the Namespace itself.
+	if len(segments) > 2 && segments[0] == "namespaces" {
+		isNamespaceSubresource := segments[2] == "status" || segments[2] == "finalize"
+		if !isNamespaceSubresource {
+			segments = segments[2:]
+		}
+	}
+
+	// The remaining segments are RESOURCE[/NAME[/SUBRESOURCE]].
+	path.resource = segments[0]
+	path.isCollection = len(segments) == 1
+	if len(segments) > 2 {
+		path.subresource = segments[2]
+	}
+	return path, true
+}
+
+// kubernetesVerb returns the uppercase API verb of a resource request, such as LIST for a GET of a collection.
+func kubernetesVerb(r *http.Request, path resourcePath) string {
+	switch {
+	case r.Method == http.MethodGet && path.isCollection:
+		if watch := r.URL.Query().Get("watch"); watch == "true" || watch == "1" {
+			return "WATCH"
+		}
+		return "LIST"
+	case r.Method == http.MethodPost:
+		return "CREATE"
+	case r.Method == http.MethodPut:
+		return "UPDATE"
+	case r.Method == http.MethodDelete && path.isCollection:
+		return "DELETECOLLECTION"
+	default:
+		return r.Method
+	}
 }

@@ -17,12 +17,16 @@ type subnetReservation struct {
 	listener net.Listener // kept reachable, so that the garbage collector does not close it
 }
 
+// allocatedIPs counts the calls of LoopbackIP.
 var allocatedIPs atomic.Int32
 
+// reserveSubnet returns the subnet of this process, and reserves it on the first call. The search starts at a subnet
+// that depends on the PID, so that processes rarely compete for the same one.
 var reserveSubnet = sync.OnceValue(func() subnetReservation {
 	for i := range loopbackSubnets {
 		number := 1 + (os.Getpid()+i)%loopbackSubnets
-		if listener, err := net.Listen("tcp", fmt.Sprintf("127.%d.0.1:7947", number)); err == nil {
+		listener, err := net.Listen("tcp", fmt.Sprintf("127.%d.0.1:7947", number))
+		if err == nil {
 			return subnetReservation{number: number, listener: listener}
 		}
 	}
@@ -31,6 +35,10 @@ var reserveSubnet = sync.OnceValue(func() subnetReservation {
 
 // LoopbackIP returns an IP in 127.0.0.0/8 that is unique across all calls in all running test processes.
 func LoopbackIP() string {
+	// Both octets start at 1, which skips network addresses and the IP that holds the reservation.
+	const ipsPerBlock = 250
 	n := allocatedIPs.Add(1)
-	return fmt.Sprintf("127.%d.%d.%d", reserveSubnet().number, 1+n/250, 1+n%250)
+	thirdOctet := 1 + n/ipsPerBlock
+	fourthOctet := 1 + n%ipsPerBlock
+	return fmt.Sprintf("127.%d.%d.%d", reserveSubnet().number, thirdOctet, fourthOctet)
 }

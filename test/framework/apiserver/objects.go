@@ -1,7 +1,6 @@
 package apiserver
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,6 +17,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
+	utiljson "k8s.io/apimachinery/pkg/util/json"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/util/workqueue"
@@ -28,14 +28,25 @@ var uniqueCounter atomic.Int64
 // Unique returns an object name that is unique within this process. It converts base to a DNS label and appends a
 // number.
 func Unique(base string) string {
-	clean := strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
-			return r
-		}
-		return '-'
-	}, strings.ToLower(base))
-	clean = strings.Trim(clean[:min(len(clean), 50)], "-")
-	return fmt.Sprintf("%s-%d", cmp.Or(clean, "x"), uniqueCounter.Add(1))
+	const maxPrefixLength = 50 // leaves room for the number within the 63 characters of a DNS label
+
+	prefix := strings.Map(replaceInvalidRune, strings.ToLower(base))
+	if len(prefix) > maxPrefixLength {
+		prefix = prefix[:maxPrefixLength]
+	}
+	prefix = strings.Trim(prefix, "-")
+	if prefix == "" {
+		prefix = "x" // a DNS label cannot start with the hyphen
+	}
+	return fmt.Sprintf("%s-%d", prefix, uniqueCounter.Add(1))
+}
+
+// replaceInvalidRune returns r if it is a lowercase ASCII letter or a digit, and a hyphen otherwise.
+func replaceInvalidRune(r rune) rune {
+	if (r >= 'a' && r <= 'z') || (r >= '0' && r <= '9') {
+		return r
+	}
+	return '-'
 }
 
 // Namespace creates a unique namespace with a default ServiceAccount, which pods require, and returns its name. The
@@ -81,10 +92,14 @@ func (s *Server) DryRun(t testing.TB, namespace, manifest string) error {
 	return nil
 }
 
+// decodeYAML returns the objects in a manifest of one or more YAML documents. It skips empty documents.
 func decodeYAML(t testing.TB, manifest string) []*unstructured.Unstructured {
 	t.Helper()
+	const lookaheadBytes = 4096 // how far the decoder reads to tell JSON from YAML
+	decoder := utilyaml.NewYAMLOrJSONDecoder(strings.NewReader(manifest), lookaheadBytes)
+
 	var objs []*unstructured.Unstructured
-	for decoder := utilyaml.NewYAMLOrJSONDecoder(strings.NewReader(manifest), 4096); ; {
+	for {
 		obj := &unstructured.Unstructured{}
 		err := decoder.Decode(&obj.Object)
 		if err == io.EOF {
@@ -99,7 +114,8 @@ func decodeYAML(t testing.TB, manifest string) []*unstructured.Unstructured {
 	}
 }
 
-// apply applies one object, and then its status if that is a subresource.
+// apply sends one object with server-side apply, and returns the result. namespace is the default for a namespaced
+// object. dryRun is empty, or metav1.DryRunAll to persist nothing.
 func (s *Server) apply(namespace string, obj *unstructured.Unstructured, dryRun ...string) (*unstructured.Unstructured, error) {
 	gv, err := schema.ParseGroupVersion(obj.GetAPIVersion())
 	if err != nil {
@@ -109,29 +125,43 @@ func (s *Server) apply(namespace string, obj *unstructured.Unstructured, dryRun 
 	if err != nil {
 		return nil, err
 	}
-	i := slices.IndexFunc(resources, func(r metav1.APIResource) bool {
-		return r.Kind == obj.GetKind() && !strings.Contains(r.Name, "/")
-	})
-	if i < 0 {
+	resource, ok := findResourceByKind(resources, obj.GetKind())
+	if !ok {
 		return nil, fmt.Errorf("%s does not serve kind %s", gv, obj.GetKind())
 	}
-	resource := resources[i]
+
 	if resource.Namespaced && obj.GetNamespace() == "" {
 		obj.SetNamespace(namespace)
 	}
 	client := s.resource(gv.WithResource(resource.Name), obj.GetNamespace())
-	out, err := client.Apply(context.Background(), obj.GetName(), obj,
-		metav1.ApplyOptions{FieldManager: "test", Force: true, DryRun: dryRun})
+	options := metav1.ApplyOptions{FieldManager: "test", Force: true, DryRun: dryRun}
+	applied, err := client.Apply(context.Background(), obj.GetName(), obj, options)
 	if err != nil || len(dryRun) > 0 {
-		return out, err
+		return applied, err
 	}
-	hasStatus := slices.ContainsFunc(resources, func(r metav1.APIResource) bool {
-		return r.Name == resource.Name+"/status"
-	})
-	if status, ok := obj.Object["status"]; ok && hasStatus {
+
+	// If the status is a subresource, the server has ignored it, so it takes a second request.
+	status, hasStatus := obj.Object["status"]
+	if hasStatus && containsResource(resources, resource.Name+"/status") {
 		return replaceStatus(client, obj.GetName(), status)
 	}
-	return out, nil
+	return applied, nil
+}
+
+// findResourceByKind returns the resource that serves a kind. It ignores subresources, which can have the same kind.
+func findResourceByKind(resources []metav1.APIResource, kind string) (metav1.APIResource, bool) {
+	for _, resource := range resources {
+		isSubresource := strings.Contains(resource.Name, "/")
+		if resource.Kind == kind && !isSubresource {
+			return resource, true
+		}
+	}
+	return metav1.APIResource{}, false
+}
+
+// containsResource reports whether resources includes a name such as "nodes" or "nodes/status".
+func containsResource(resources []metav1.APIResource, name string) bool {
+	return slices.ContainsFunc(resources, func(r metav1.APIResource) bool { return r.Name == name })
 }
 
 // discoverResources returns the resources that the server serves in a group version.
@@ -240,27 +270,28 @@ func (s *Server) SetStatus(t testing.TB, gvr schema.GroupVersionResource, namesp
 	return out
 }
 
-// replaceStatus updates the status subresource, and retries on conflicts.
+// replaceStatus overwrites the status subresource of an object and returns the result. It retries until there is no
+// conflict.
 func replaceStatus(client dynamic.ResourceInterface, name string, status any) (*unstructured.Unstructured, error) {
 	// Round-trip through JSON, because unstructured objects allow only int64 and float64 as numbers.
 	statusJSON, err := json.Marshal(status)
 	if err != nil {
 		return nil, err
 	}
+	var normalized any
+	if err := utiljson.Unmarshal(statusJSON, &normalized); err != nil {
+		return nil, err
+	}
+
 	for {
 		obj, err := client.Get(context.Background(), name, metav1.GetOptions{})
 		if err != nil {
 			return nil, err
 		}
-		holder := &unstructured.Unstructured{}
-		object := fmt.Sprintf(`{"apiVersion":%q,"kind":%q,"status":%s}`, obj.GetAPIVersion(), obj.GetKind(), statusJSON)
-		if err := holder.UnmarshalJSON([]byte(object)); err != nil {
-			return nil, err
-		}
-		obj.Object["status"] = holder.Object["status"]
-		out, err := client.UpdateStatus(context.Background(), obj, metav1.UpdateOptions{FieldManager: "test"})
+		obj.Object["status"] = normalized
+		updated, err := client.UpdateStatus(context.Background(), obj, metav1.UpdateOptions{FieldManager: "test"})
 		if !apierrors.IsConflict(err) {
-			return out, err
+			return updated, err
 		}
 	}
 }
@@ -312,6 +343,7 @@ func (s *Server) createNode(name string, labels map[string]string) (*unstructure
 	return out, nil
 }
 
+// deleteNodesOnCleanup deletes the Nodes when the test ends. It ignores Nodes that no longer exist.
 func (s *Server) deleteNodesOnCleanup(t testing.TB, names ...string) {
 	t.Cleanup(func() {
 		err := forEachParallel(names, func(name string) error {
@@ -326,10 +358,13 @@ func (s *Server) deleteNodesOnCleanup(t testing.TB, names ...string) {
 	})
 }
 
-// forEachParallel calls f for each name with 16 workers, and returns the joined errors.
-func forEachParallel(names []string, f func(string) error) error {
+// forEachParallel calls fn for each name from a pool of workers, and returns the joined errors.
+func forEachParallel(names []string, fn func(name string) error) error {
+	const workers = 16
 	errs := make([]error, len(names))
-	workqueue.ParallelizeUntil(context.Background(), 16, len(names), func(i int) { errs[i] = f(names[i]) })
+	workqueue.ParallelizeUntil(context.Background(), workers, len(names), func(i int) {
+		errs[i] = fn(names[i])
+	})
 	return errors.Join(errs...)
 }
 
@@ -365,28 +400,42 @@ func (s *Server) CreatePod(t testing.TB, namespace, name, node string,
 func (s *Server) Install(t testing.TB, manifest string) {
 	t.Helper()
 	for _, crd := range s.Apply(t, "", manifest) {
-		name := crd.GetName()
-		group, _, _ := unstructured.NestedString(crd.Object, "spec", "group")
-		plural, _, _ := unstructured.NestedString(crd.Object, "spec", "names", "plural")
-		versions, _, _ := unstructured.NestedSlice(crd.Object, "spec", "versions")
-		Eventually(t, name+" to be established", func() error {
-			conditions, _, _ := unstructured.NestedSlice(s.Get(t, CRDs, "", name).Object, "status", "conditions")
-			for _, c := range conditions {
-				if c := c.(map[string]any); c["type"] == "Established" && c["status"] == "True" {
-					return nil
-				}
+		s.waitForEstablished(t, crd.GetName())
+		s.waitForVersions(t, crd)
+	}
+}
+
+// waitForEstablished waits until the Established condition of a CRD is True.
+func (s *Server) waitForEstablished(t testing.TB, name string) {
+	t.Helper()
+	Eventually(t, name+" to be established", func() error {
+		crd := s.Get(t, CRDs, "", name)
+		conditions, _, _ := unstructured.NestedSlice(crd.Object, "status", "conditions")
+		for _, item := range conditions {
+			condition := item.(map[string]any)
+			if condition["type"] == "Established" && condition["status"] == "True" {
+				return nil
 			}
-			return fmt.Errorf("conditions: %v", conditions)
-		})
-		for _, v := range versions {
-			v := v.(map[string]any)
-			gvr := schema.GroupVersionResource{Group: group, Version: v["name"].(string), Resource: plural}
-			want := http.StatusOK
-			if v["served"] != true {
-				want = http.StatusNotFound
-			}
-			s.waitForListStatus(t, gvr, want)
 		}
+		return fmt.Errorf("conditions: %v", conditions)
+	})
+}
+
+// waitForVersions waits until each served version of a CRD can be listed, and each of its other versions returns 404.
+func (s *Server) waitForVersions(t testing.TB, crd *unstructured.Unstructured) {
+	t.Helper()
+	group, _, _ := unstructured.NestedString(crd.Object, "spec", "group")
+	plural, _, _ := unstructured.NestedString(crd.Object, "spec", "names", "plural")
+	versions, _, _ := unstructured.NestedSlice(crd.Object, "spec", "versions")
+
+	for _, item := range versions {
+		version := item.(map[string]any)
+		gvr := schema.GroupVersionResource{Group: group, Version: version["name"].(string), Resource: plural}
+		wantStatus := http.StatusNotFound
+		if served, _ := version["served"].(bool); served {
+			wantStatus = http.StatusOK
+		}
+		s.waitForListStatus(t, gvr, wantStatus)
 	}
 }
 
@@ -401,6 +450,7 @@ func (s *Server) Uninstall(t testing.TB, gvr schema.GroupVersionResource) {
 func (s *Server) waitForListStatus(t testing.TB, gvr schema.GroupVersionResource, want int) {
 	t.Helper()
 	path := "/apis/" + gvr.GroupVersion().String() + "/" + gvr.Resource + "?limit=1"
+	wantServed := want == http.StatusOK
 	Eventually(t, fmt.Sprintf("%s to return status %d", path, want), func() error {
 		status, body, err := s.get(path)
 		if err != nil {
@@ -409,23 +459,32 @@ func (s *Server) waitForListStatus(t testing.TB, gvr schema.GroupVersionResource
 		if status != want {
 			return fmt.Errorf("status %d: %s", status, body)
 		}
-		resources, err := s.discoverResources(gvr.GroupVersion())
-		listed := slices.ContainsFunc(resources, func(r metav1.APIResource) bool { return r.Name == gvr.Resource })
-		if want == http.StatusOK && !listed {
-			return fmt.Errorf("not in discovery: %w", err)
-		}
-		if want != http.StatusOK && listed {
-			return errors.New("still in discovery")
-		}
-		// The aggregator updates /apis asynchronously when a group version is added or removed.
-		versionServed := err == nil
-		_, groups, err := s.get("/apis")
-		if err != nil {
-			return err
-		}
-		if found := strings.Contains(string(groups), `"`+gvr.GroupVersion().String()+`"`); found != versionServed {
-			return fmt.Errorf("listed in /apis: %t, want %t", found, versionServed)
-		}
-		return nil
+		return s.checkDiscovery(gvr, wantServed)
 	})
+}
+
+// checkDiscovery returns an error unless discovery has caught up with a CRD change: the group version must list the
+// resource if and only if wantServed is true, and /apis must list the group version if and only if that is served.
+func (s *Server) checkDiscovery(gvr schema.GroupVersionResource, wantServed bool) error {
+	// An error is expected here once the last resource of the group version is gone.
+	resources, discoveryErr := s.discoverResources(gvr.GroupVersion())
+	resourceListed := containsResource(resources, gvr.Resource)
+	if wantServed && !resourceListed {
+		return fmt.Errorf("not in discovery: %w", discoveryErr)
+	}
+	if !wantServed && resourceListed {
+		return errors.New("still in discovery")
+	}
+
+	// The aggregator updates /apis asynchronously when a group version is added or removed.
+	_, groups, err := s.get("/apis")
+	if err != nil {
+		return err
+	}
+	versionServed := discoveryErr == nil
+	versionListed := strings.Contains(string(groups), `"`+gvr.GroupVersion().String()+`"`)
+	if versionListed != versionServed {
+		return fmt.Errorf("listed in /apis: %t, want %t", versionListed, versionServed)
+	}
+	return nil
 }

@@ -23,6 +23,8 @@ func findBinary() (string, error) {
 		}
 		return path, nil
 	}
+
+	// With --path, the build script prints the location of the cached binary without building it.
 	script, err := findInParents(filepath.Join("test", "tools", "controlplane", "build.sh"))
 	if err != nil {
 		return "", fmt.Errorf("find the test control plane: %w; set %s to its path", err, binaryEnv)
@@ -34,6 +36,7 @@ func findBinary() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("run %s --path: %w: %s", script, err, stderr.Bytes())
 	}
+
 	path := strings.TrimSpace(string(out))
 	if _, err := os.Stat(path); err != nil {
 		return "", fmt.Errorf("no test control plane at %s: build it first with `make controlplane`", path)
@@ -61,8 +64,8 @@ func findInParents(name string) (string, error) {
 
 // process is a running control plane binary.
 type process struct {
-	os  *os.Process
-	log string // path of the file with its output
+	handle  *os.Process
+	logFile string // holds its stdout and stderr
 
 	exited chan struct{} // closed when the process has exited
 	err    error         // from Wait; valid once exited is closed
@@ -78,15 +81,17 @@ func startProcess(binary string, args []string, logFile string) (*process, error
 	cmd := exec.Command(binary, args...)
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = childSysProcAttr()
-	p := &process{log: logFile, exited: make(chan struct{})}
-	started, result := make(chan error), make(chan error, 1)
+
+	started := make(chan error)
+	result := make(chan error, 1)
 	go runOnLockedThread(cmd, started, result)
 	err = <-started
-	log.Close()
+	log.Close() // the child has its own descriptor
 	if err != nil {
 		return nil, fmt.Errorf("start the test control plane: %w", err)
 	}
-	p.os = cmd.Process
+
+	p := &process{handle: cmd.Process, logFile: logFile, exited: make(chan struct{})}
 	go func() {
 		p.err = <-result
 		close(p.exited)
@@ -119,8 +124,7 @@ func (p *process) waitForFile(path string, timeout time.Duration) error {
 		select {
 		case <-ticker.C:
 		case <-p.exited:
-			return fmt.Errorf("the test control plane exited before it was ready (%v); log:\n%s", p.err,
-				p.logTail())
+			return fmt.Errorf("the test control plane exited before it was ready (%v); log:\n%s", p.err, p.logTail())
 		case <-deadline.C:
 			return fmt.Errorf("the test control plane was not ready after %s; log:\n%s", timeout, p.logTail())
 		}
@@ -139,36 +143,37 @@ func (p *process) stop() error {
 		return fmt.Errorf("the test control plane exited unexpectedly (%v); log:\n%s", p.err, p.logTail())
 	default:
 	}
-	signalErr := interrupt(p.os)
+
+	signalErr := interrupt(p.handle)
 	timeout := time.NewTimer(stopTimeout)
 	defer timeout.Stop()
 	select {
 	case <-p.exited:
 		if p.err != nil {
-			return fmt.Errorf("stop the test control plane: %w; log:\n%s", errors.Join(signalErr, p.err),
-				p.logTail())
+			return fmt.Errorf("stop the test control plane: %w; log:\n%s", errors.Join(signalErr, p.err), p.logTail())
 		}
 		return nil
 	case <-timeout.C:
 		p.kill()
-		fmt.Fprintf(os.Stderr, "killed the test control plane, which did not stop within %s\n",
-			stopTimeout)
+		fmt.Fprintf(os.Stderr, "killed the test control plane, which did not stop within %s\n", stopTimeout)
 		return nil
 	}
 }
 
 // kill sends SIGKILL and waits for the process to exit.
 func (p *process) kill() {
-	p.os.Kill()
+	p.handle.Kill()
 	<-p.exited
 }
 
-// logTail returns the last 30 lines of the log.
+// logTail returns the last lines of the log, or the text of the read error.
 func (p *process) logTail() string {
-	text, err := os.ReadFile(p.log)
+	const tailLines = 30
+	text, err := os.ReadFile(p.logFile)
 	if err != nil {
 		return err.Error()
 	}
 	lines := strings.SplitAfter(string(text), "\n")
-	return strings.Join(lines[max(0, len(lines)-30):], "")
+	start := max(0, len(lines)-tailLines)
+	return strings.Join(lines[start:], "")
 }

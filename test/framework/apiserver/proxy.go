@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -74,12 +75,24 @@ func NewProxy(upstream *rest.Config) (*Proxy, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listen for the proxy: %w", err)
 	}
+
 	p := &Proxy{
-		url:    "http://" + listener.Addr().String(),
-		active: map[*Request]context.CancelFunc{},
+		url:     "http://" + listener.Addr().String(),
+		forward: newReverseProxy(target, transport),
+		active:  map[*Request]context.CancelFunc{},
 	}
-	discardLog := log.New(io.Discard, "", 0) // otherwise every aborted connection is logged
-	p.forward = &httputil.ReverseProxy{
+	p.server = &http.Server{Handler: p, ErrorLog: discardLog}
+	p.serving.Go(func() { p.server.Serve(listener) })
+	return p, nil
+}
+
+// discardLog silences net/http, which would otherwise log every aborted connection.
+var discardLog = log.New(io.Discard, "", 0)
+
+// newReverseProxy returns a handler that forwards requests to target with the credentials of transport, and applies the
+// Fault in each request's context to the response.
+func newReverseProxy(target *url.URL, transport http.RoundTripper) *httputil.ReverseProxy {
+	return &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.SetURL(target)
 			r.Out.Header.Del("Authorization") // the transport does not replace an existing header
@@ -91,9 +104,6 @@ func NewProxy(upstream *rest.Config) (*Proxy, error) {
 		// Abort the connection. The default 502 would be a response that the server never sent.
 		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
 	}
-	p.server = &http.Server{Handler: p, ErrorLog: discardLog}
-	p.serving.Go(func() { p.server.Serve(listener) })
-	return p, nil
 }
 
 // Close stops the proxy, aborts the requests in flight, and waits for their handlers.
@@ -182,80 +192,108 @@ func (p *Proxy) Reset() {
 	p.requests = nil
 }
 
-// ServeHTTP records a request, applies its fault, and forwards it.
+// ServeHTTP records a request and applies its fault. Unless the fault prevents it, the request is then forwarded to the
+// API server. Panicking with http.ErrAbortHandler makes net/http close the connection without a response.
 func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
+	r = r.WithContext(ctx)
 
 	// net/http only detects a disconnected client after the body has been read. Test bodies are small.
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
-	rec := &Request{
-		Class: Class(r), Method: r.Method, Path: r.URL.Path, Query: r.URL.Query(),
-		UserAgent: r.UserAgent(), User: r.Header.Get("Impersonate-User"),
-		Body: string(body), RequestBytes: int64(len(body)),
-	}
-	p.mu.Lock()
-	if p.closed {
-		p.mu.Unlock()
+
+	record := newRequestRecord(r, body)
+	faultFunc, ok := p.startRequest(record, cancel)
+	if !ok {
 		panic(http.ErrAbortHandler)
 	}
-	p.serving.Add(1)
-	defer p.serving.Done()
-	p.requests = append(p.requests, rec)
-	p.active[rec] = cancel
-	fn := p.fault
-	p.mu.Unlock()
-	defer func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		rec.Done = true
-		delete(p.active, rec)
-	}()
+	defer p.finishRequest(record)
 
-	fault := &Fault{}
-	r = r.WithContext(ctx)
-	if fn != nil {
-		if f := p.selectFault(fn, r); f != nil {
-			fault = f
-		}
-	}
+	fault := p.selectFault(faultFunc, r)
+	writer := &countingWriter{ResponseWriter: w, proxy: p, request: record}
 	if fault.Before != nil {
 		fault.Before(r)
 	}
-	if fault.Hang {
+	switch {
+	case fault.Hang:
 		<-ctx.Done()
 		panic(http.ErrAbortHandler)
-	}
-	if fault.Drop {
+	case fault.Drop:
 		panic(http.ErrAbortHandler)
+	case fault.Status != 0:
+		maps.Copy(writer.Header(), fault.Header)
+		writer.WriteHeader(fault.Status)
+		io.WriteString(writer, fault.Body)
+	default:
+		// Restore the consumed body, and pass the fault on to applyResponseFault.
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		r.ContentLength = int64(len(body))
+		faultCtx := context.WithValue(ctx, faultKey{}, fault)
+		p.forward.ServeHTTP(writer, r.WithContext(faultCtx))
 	}
-	counted := &countingWriter{ResponseWriter: w, proxy: p, request: rec}
-	if fault.Status != 0 {
-		for name, values := range fault.Header {
-			counted.Header()[name] = values
-		}
-		counted.WriteHeader(fault.Status)
-		io.WriteString(counted, fault.Body)
-		return
-	}
-	r.Body = io.NopCloser(bytes.NewReader(body))
-	r.ContentLength = int64(len(body))
-	p.forward.ServeHTTP(counted, r.WithContext(context.WithValue(ctx, faultKey{}, fault)))
 }
 
+// newRequestRecord returns the record of a request that has no response yet.
+func newRequestRecord(r *http.Request, body []byte) *Request {
+	return &Request{
+		Class:        Class(r),
+		Method:       r.Method,
+		Path:         r.URL.Path,
+		Query:        r.URL.Query(),
+		UserAgent:    r.UserAgent(),
+		User:         r.Header.Get("Impersonate-User"),
+		Body:         string(body),
+		RequestBytes: int64(len(body)),
+	}
+}
+
+// startRequest records a request as in flight, so that CutConnections can cancel it and Close waits for it. It returns
+// the current FaultFunc, which may be nil. If the proxy is closed, it records nothing and returns false. Otherwise, the
+// caller must call finishRequest.
+func (p *Proxy) startRequest(record *Request, cancel context.CancelFunc) (FaultFunc, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.closed {
+		return nil, false
+	}
+	p.serving.Add(1)
+	p.requests = append(p.requests, record)
+	p.active[record] = cancel
+	return p.fault, true
+}
+
+// finishRequest marks a request as no longer in flight.
+func (p *Proxy) finishRequest(record *Request) {
+	p.mu.Lock()
+	record.Done = true
+	delete(p.active, record)
+	p.mu.Unlock()
+
+	p.serving.Done()
+}
+
+// selectFault returns the fault that fn selects for a request. If fn is nil or selects none, it returns an empty Fault,
+// which has no effect. The calls of fn are serialized, as FaultFunc promises.
 func (p *Proxy) selectFault(fn FaultFunc, r *http.Request) *Fault {
+	if fn == nil {
+		return &Fault{}
+	}
 	p.faultMu.Lock()
 	defer p.faultMu.Unlock()
-	return fn(r)
+	if fault := fn(r); fault != nil {
+		return fault
+	}
+	return &Fault{}
 }
 
 // faultKey is the context key of a request's Fault.
 type faultKey struct{}
 
-// applyResponseFault applies the parts of a Fault that follow the response of the server.
+// applyResponseFault applies the parts of a Fault that follow the response of the server: After, DropResponse and
+// Truncate. If it returns an error, the reverse proxy closes the client's connection.
 func applyResponseFault(resp *http.Response) error {
 	fault := resp.Request.Context().Value(faultKey{}).(*Fault)
 	if fault.After != nil {
@@ -283,7 +321,10 @@ func (b *truncatedBody) Read(buf []byte) (int, error) {
 	if b.remaining <= 0 {
 		return 0, errors.New("injected fault: response truncated")
 	}
-	n, err := b.ReadCloser.Read(buf[:min(int64(len(buf)), b.remaining)])
+	if int64(len(buf)) > b.remaining {
+		buf = buf[:b.remaining]
+	}
+	n, err := b.ReadCloser.Read(buf)
 	b.remaining -= int64(n)
 	return n, err
 }

@@ -38,21 +38,31 @@ func impersonate(c *rest.Config, user string) *rest.Config {
 // like the one that a kubelet mounts.
 func (s *Server) Token(t testing.TB, namespace, serviceAccount string, pod *unstructured.Unstructured) *rest.Config {
 	t.Helper()
-	request := &unstructured.Unstructured{Object: map[string]any{"apiVersion": "authentication.k8s.io/v1",
-		"kind": "TokenRequest", "spec": map[string]any{}}}
-	request.SetName(serviceAccount)
+	spec := map[string]any{}
 	if pod != nil {
-		request.Object["spec"] = map[string]any{"boundObjectRef": map[string]any{"kind": "Pod", "apiVersion": "v1",
-			"name": pod.GetName(), "uid": string(pod.GetUID())}}
+		spec["boundObjectRef"] = map[string]any{
+			"apiVersion": "v1",
+			"kind":       "Pod",
+			"name":       pod.GetName(),
+			"uid":        string(pod.GetUID()),
+		}
 	}
-	out, err := s.resource(serviceAccounts, namespace).Create(context.Background(), request, metav1.CreateOptions{},
-		"token")
+	request := &unstructured.Unstructured{Object: map[string]any{
+		"apiVersion": "authentication.k8s.io/v1",
+		"kind":       "TokenRequest",
+		"spec":       spec,
+	}}
+	request.SetName(serviceAccount)
+
+	client := s.resource(serviceAccounts, namespace)
+	response, err := client.Create(context.Background(), request, metav1.CreateOptions{}, "token")
 	if err != nil {
 		t.Fatalf("create a token for %s: %v", serviceAccount, err)
 	}
+
 	config := rest.AnonymousClientConfig(s.Config())
-	config.QPS = -1
-	config.BearerToken, _, _ = unstructured.NestedString(out.Object, "status", "token")
+	config.QPS = -1 // no client-side rate limit
+	config.BearerToken, _, _ = unstructured.NestedString(response.Object, "status", "token")
 	return config
 }
 
@@ -63,10 +73,12 @@ func (s *Server) Grant(t testing.TB, user string, rules ...rbacv1.PolicyRule) (r
 	if len(rules) == 0 {
 		return func() {}
 	}
+
 	name := Unique("test-" + user)
 	s.createTyped(t, clusterRoles, &rbacv1.ClusterRole{
 		TypeMeta:   metav1.TypeMeta{APIVersion: rbacv1.SchemeGroupVersion.String(), Kind: "ClusterRole"},
-		ObjectMeta: metav1.ObjectMeta{Name: name}, Rules: rules,
+		ObjectMeta: metav1.ObjectMeta{Name: name},
+		Rules:      rules,
 	})
 	s.createTyped(t, clusterRoleBindings, &rbacv1.ClusterRoleBinding{
 		TypeMeta:   metav1.TypeMeta{APIVersion: rbacv1.SchemeGroupVersion.String(), Kind: "ClusterRoleBinding"},
@@ -74,12 +86,14 @@ func (s *Server) Grant(t testing.TB, user string, rules ...rbacv1.PolicyRule) (r
 		RoleRef:    rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "ClusterRole", Name: name},
 		Subjects:   []rbacv1.Subject{{APIGroup: rbacv1.GroupName, Kind: rbacv1.UserKind, Name: user}},
 	})
+
 	// The authorizer observes both objects asynchronously. It sees all rules of a role at once, so checking one suffices.
-	s.waitForAccess(t, user, rules[0], true)
+	sampleRule := rules[0]
+	s.waitForAccess(t, user, sampleRule, accessAllowed)
 	return func() {
 		t.Helper()
 		s.Delete(t, clusterRoleBindings, "", name)
-		s.waitForAccess(t, user, rules[0], false)
+		s.waitForAccess(t, user, sampleRule, accessDenied)
 	}
 }
 
@@ -88,18 +102,27 @@ func (s *Server) Grant(t testing.TB, user string, rules ...rbacv1.PolicyRule) (r
 func (s *Server) WaitForNodeAccess(t testing.TB, user, verb string) {
 	t.Helper()
 	rule := rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{verb}}
-	s.waitForAccess(t, user, rule, true)
+	s.waitForAccess(t, user, rule, accessAllowed)
 }
 
-// waitForAccess blocks until the authorizer's decision for user and rule equals want.
-func (s *Server) waitForAccess(t testing.TB, user string, rule rbacv1.PolicyRule, want bool) {
+// The decisions that waitForAccess can wait for.
+const (
+	accessAllowed = true
+	accessDenied  = false
+)
+
+// waitForAccess blocks until the authorizer's decision for user and rule equals wantAllowed.
+func (s *Server) waitForAccess(t testing.TB, user string, rule rbacv1.PolicyRule, wantAllowed bool) {
 	t.Helper()
-	Eventually(t, fmt.Sprintf("the authorization of %s to be %t", user, want), func() error {
+	Eventually(t, fmt.Sprintf("the authorization of %s to be %t", user, wantAllowed), func() error {
 		allowed, err := s.isAllowed(user, rule)
-		if err == nil && allowed != want {
-			err = fmt.Errorf("allowed: %t", allowed)
+		if err != nil {
+			return err
 		}
-		return err
+		if allowed != wantAllowed {
+			return fmt.Errorf("allowed: %t", allowed)
+		}
+		return nil
 	})
 }
 
@@ -110,39 +133,53 @@ func (s *Server) createTyped(t testing.TB, gvr schema.GroupVersionResource, obj 
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.resource(gvr, "").Create(context.Background(), &unstructured.Unstructured{Object: content},
-		metav1.CreateOptions{}); err != nil {
+	_, err = s.resource(gvr, "").Create(context.Background(), &unstructured.Unstructured{Object: content}, metav1.CreateOptions{})
+	if err != nil {
 		t.Fatalf("create %s: %v", gvr.Resource, err)
 	}
 }
 
-// isAllowed sends a SubjectAccessReview for the first verb and the first resource or URL of the rule.
+// isAllowed uses a SubjectAccessReview to check whether user may send a request that the rule covers.
 func (s *Server) isAllowed(user string, rule rbacv1.PolicyRule) (bool, error) {
-	spec := map[string]any{"user": user}
-	switch {
-	case len(rule.NonResourceURLs) > 0 && len(rule.Verbs) > 0:
-		spec["nonResourceAttributes"] = map[string]any{"path": rule.NonResourceURLs[0], "verb": rule.Verbs[0]}
-	case len(rule.Resources) > 0 && len(rule.APIGroups) > 0 && len(rule.Verbs) > 0:
-		resource, subresource, _ := strings.Cut(rule.Resources[0], "/")
-		attributes := map[string]any{
-			"group": rule.APIGroups[0], "resource": resource, "subresource": subresource, "verb": rule.Verbs[0],
-		}
-		if len(rule.ResourceNames) > 0 {
-			attributes["name"] = rule.ResourceNames[0]
-		}
-		spec["resourceAttributes"] = attributes
-	default:
-		return false, errors.New("the rule has no resources or no verbs")
-	}
-	review := &unstructured.Unstructured{Object: map[string]any{
-		"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec,
-	}}
-	out, err := s.resource(subjectAccessReviews, "").Create(context.Background(), review, metav1.CreateOptions{})
+	spec, err := newAccessReviewSpec(user, rule)
 	if err != nil {
 		return false, err
 	}
-	allowed, _, err := unstructured.NestedBool(out.Object, "status", "allowed")
+	review := &unstructured.Unstructured{Object: map[string]any{
+		"apiVersion": "authorization.k8s.io/v1",
+		"kind":       "SubjectAccessReview",
+		"spec":       spec,
+	}}
+
+	response, err := s.resource(subjectAccessReviews, "").Create(context.Background(), review, metav1.CreateOptions{})
+	if err != nil {
+		return false, err
+	}
+	allowed, _, err := unstructured.NestedBool(response.Object, "status", "allowed")
 	return allowed, err
+}
+
+// newAccessReviewSpec returns the spec of a SubjectAccessReview for one request that the rule covers. A rule can cover
+// many requests, so it takes the first item of each of the rule's lists.
+func newAccessReviewSpec(user string, rule rbacv1.PolicyRule) (map[string]any, error) {
+	hasURLs := len(rule.NonResourceURLs) > 0
+	hasResources := len(rule.Resources) > 0 && len(rule.APIGroups) > 0
+	if len(rule.Verbs) == 0 || (!hasURLs && !hasResources) {
+		return nil, errors.New("the rule has no resources or no verbs")
+	}
+	verb := rule.Verbs[0]
+
+	if hasURLs {
+		attributes := map[string]any{"path": rule.NonResourceURLs[0], "verb": verb}
+		return map[string]any{"user": user, "nonResourceAttributes": attributes}, nil
+	}
+
+	resource, subresource, _ := strings.Cut(rule.Resources[0], "/")
+	attributes := map[string]any{"group": rule.APIGroups[0], "resource": resource, "subresource": subresource, "verb": verb}
+	if len(rule.ResourceNames) > 0 {
+		attributes["name"] = rule.ResourceNames[0]
+	}
+	return map[string]any{"user": user, "resourceAttributes": attributes}, nil
 }
 
 // WriteKubeconfig writes the address, token and impersonation settings of c to a temporary kubeconfig, and returns its
@@ -153,9 +190,10 @@ func WriteKubeconfig(t testing.TB, c *rest.Config) string {
 	config := clientcmdapi.NewConfig()
 	config.Clusters["test"] = &clientcmdapi.Cluster{Server: c.Host, CertificateAuthorityData: c.CAData}
 	config.AuthInfos["test"] = &clientcmdapi.AuthInfo{
-		Token:             c.BearerToken,
-		Impersonate:       c.Impersonate.UserName,
-		ImpersonateGroups: c.Impersonate.Groups, ImpersonateUserExtra: c.Impersonate.Extra,
+		Token:                c.BearerToken,
+		Impersonate:          c.Impersonate.UserName,
+		ImpersonateGroups:    c.Impersonate.Groups,
+		ImpersonateUserExtra: c.Impersonate.Extra,
 	}
 	config.Contexts["test"] = &clientcmdapi.Context{Cluster: "test", AuthInfo: "test"}
 	config.CurrentContext = "test"

@@ -47,7 +47,7 @@ const startTimeout = 3 * time.Minute
 // Launch starts a control plane outside of a test; tests use Shared or Start. The flags are passed to kube-apiserver
 // and override the defaults. The caller must call Close.
 func Launch(flags ...string) (*Server, error) {
-	path, err := findBinary()
+	binary, err := findBinary()
 	if err != nil {
 		return nil, err
 	}
@@ -55,50 +55,81 @@ func Launch(flags ...string) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create a directory for the test control plane: %w", err)
 	}
+
 	s := &Server{
 		Kubeconfig: filepath.Join(dir, "kubeconfig"),
-		binary:     path, dir: dir, flags: flags, removeDir: removeDir,
+		binary:     binary,
+		dir:        dir,
+		flags:      flags,
+		removeDir:  removeDir,
 	}
-	if err := s.startAndConnect(0); err != nil {
+	if err := s.startAndConnect(anyFreePort); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
 }
 
-// startAndConnect starts the control plane, waits until it is ready, and creates the clients. Port 0 selects a free
-// port.
+// anyFreePort lets the control plane choose the port of the API server.
+const anyFreePort = 0
+
+// startAndConnect starts the control plane on the given port, waits until it is ready, and creates the clients.
 func (s *Server) startAndConnect(port int) error {
-	args := []string{
-		"--dir", filepath.Join(s.dir, "data"), "--kubeconfig", s.Kubeconfig, "--port", fmt.Sprint(port), "--",
+	if err := s.startControlPlane(port); err != nil {
+		return err
 	}
-	// The kubeconfig signals readiness. The binary also removes a stale one, but possibly after waitForFile has seen it.
+	pid, err := readPIDFile(filepath.Join(s.dir, "data", "kube-apiserver.pid"))
+	if err != nil {
+		return fmt.Errorf("read the API server's PID: %w", err)
+	}
+	s.pid = pid
+	return s.createClients()
+}
+
+// startControlPlane starts the binary and waits until it is ready. If it does not become ready, it is killed.
+func (s *Server) startControlPlane(port int) error {
+	// The binary signals readiness by writing the kubeconfig. It also removes the one from a previous run, but possibly
+	// after waitForFile has seen it.
 	if err := os.Remove(s.Kubeconfig); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	p, err := startProcess(s.binary, append(args, s.flags...), filepath.Join(s.dir, "log"))
+
+	args := []string{"--dir", filepath.Join(s.dir, "data"), "--kubeconfig", s.Kubeconfig, "--port", strconv.Itoa(port), "--"}
+	args = append(args, s.flags...)
+	p, err := startProcess(s.binary, args, filepath.Join(s.dir, "log"))
 	if err != nil {
 		return err
 	}
+
 	s.process = p
 	if err := p.waitForFile(s.Kubeconfig, startTimeout); err != nil {
 		p.kill()
 		s.process = nil
 		return err
 	}
-	pid, err := os.ReadFile(filepath.Join(s.dir, "data", "kube-apiserver.pid"))
+	return nil
+}
+
+func readPIDFile(path string) (int, error) {
+	data, err := os.ReadFile(path)
 	if err != nil {
-		return fmt.Errorf("read the API server's PID: %w", err)
+		return 0, err
 	}
-	if s.pid, err = strconv.Atoi(string(bytes.TrimSpace(pid))); err != nil {
-		return fmt.Errorf("read the API server's PID: %w", err)
-	}
-	if s.config, err = clientcmd.BuildConfigFromFlags("", s.Kubeconfig); err != nil {
+	return strconv.Atoi(string(bytes.TrimSpace(data)))
+}
+
+// createClients loads the kubeconfig, and creates the clients that the methods of Server use.
+func (s *Server) createClients() error {
+	var err error
+	s.config, err = clientcmd.BuildConfigFromFlags("", s.Kubeconfig)
+	if err != nil {
 		return err
 	}
 	s.config.QPS = -1 // no client-side rate limit
+
 	withTimeout := s.Config()
 	withTimeout.Timeout = time.Minute // if the server hangs, fail with an error that names the request
-	if s.http, err = rest.HTTPClientFor(withTimeout); err != nil {
+	s.http, err = rest.HTTPClientFor(withTimeout)
+	if err != nil {
 		return err
 	}
 	s.dynamic, err = dynamic.NewForConfigAndClient(withTimeout, s.http)
@@ -151,8 +182,8 @@ func (s *Server) Restart(t testing.TB) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var port int
-	if _, err := fmt.Sscan(u.Port(), &port); err != nil {
+	port, err := strconv.Atoi(u.Port())
+	if err != nil {
 		t.Fatalf("parse the port of %s: %v", u, err)
 	}
 	if err := s.startAndConnect(port); err != nil {
@@ -239,12 +270,15 @@ func Shared(t testing.TB) *Server {
 	if !shared.inRun {
 		t.Fatal("Shared requires func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }")
 	}
+
+	// Only the first call launches the server. If that fails, all later calls report the same error.
 	if shared.server == nil && shared.err == nil {
 		shared.server, shared.err = Launch()
 	}
 	if shared.err != nil {
 		t.Fatal(shared.err)
 	}
+
 	select {
 	case <-shared.server.process.exited:
 		t.Fatalf("the shared control plane has exited; log:\n%s", shared.server.process.logTail())

@@ -22,7 +22,9 @@ import (
 func TestControlPlaneSources(t *testing.T) {
 	framework.SkipIfShort(t, "builds the envtest downloader")
 	t.Parallel()
-	const version = "v1.34.3"
+	const version = "v1.34.3" // offered by every source
+
+	// First source: a local directory. Its path is relative, to verify that build.sh resolves it.
 	workDir, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
@@ -31,59 +33,112 @@ func TestControlPlaneSources(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	index := httptest.NewServer(envtestIndex(t, writeStubBinaries(t, "envtest", version)))
+
+	// Second source: the envtest release index.
+	index := httptest.NewServer(newEnvtestIndex(t, writeStubBinaries(t, "envtest", version), version))
 	t.Cleanup(index.Close)
 	noIndex := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(noIndex.Close)
-	conda := `until [ "$1" = --prefix ]; do shift; done; mkdir -p "$2"; cp -R '` + writeStubBinaries(t, "conda", version) + `' "$2/bin"`
+
+	// Third source: conda-forge. The stub of micromamba copies the binaries into the directory that follows --prefix.
+	condaBinaries := writeStubBinaries(t, "conda", version)
+	conda := `until [ "$1" = --prefix ]; do shift; done; mkdir -p "$2"; cp -R '` + condaBinaries + `' "$2/bin"`
 	const noConda = "exit 1"
+
+	// Last source: a build from source.
 	compiled := writeStubBinaries(t, "source", version)
 
-	for name, tc := range map[string]struct {
-		k8s, assets, index, micromamba string
-		want                           string // empty if build.sh must fail
+	tests := map[string]struct {
+		requested  string // K8S
+		assets     string // KUBEBUILDER_ASSETS
+		index      string // ENVTEST_INDEX
+		micromamba string // body of the stub script
+		wantSource string
+		wantErr    bool
 	}{
-		"assets first":                {"", assets, index.URL, conda, "assets"},
-		"envtest before conda":        {"v1.34", "", index.URL, conda, "envtest"},
-		"empty assets":                {version, t.TempDir(), index.URL, conda, "envtest"},
-		"conda before source":         {"", "", noIndex.URL, conda, "conda"},
-		"source last":                 {"", "", noIndex.URL, noConda, "source"},
-		"other patch release":         {"v1.34.30", assets, index.URL, conda, "source"},
-		"minor version is not built":  {"v1.3", assets, index.URL, conda, ""},
-		"invalid version is rejected": {"1.34", assets, index.URL, conda, ""},
-	} {
+		"assets first": {
+			assets: assets, index: index.URL, micromamba: conda,
+			wantSource: "assets",
+		},
+		"envtest before conda": {
+			requested: "v1.34", index: index.URL, micromamba: conda,
+			wantSource: "envtest",
+		},
+		"empty assets": {
+			requested: version, assets: t.TempDir(), index: index.URL, micromamba: conda,
+			wantSource: "envtest",
+		},
+		"conda before source": {
+			index: noIndex.URL, micromamba: conda,
+			wantSource: "conda",
+		},
+		"source last": {
+			index: noIndex.URL, micromamba: noConda,
+			wantSource: "source",
+		},
+		"other patch release": {
+			requested: "v1.34.30", assets: assets, index: index.URL, micromamba: conda,
+			wantSource: "source",
+		},
+		"minor version is not built": {
+			requested: "v1.3", assets: assets, index: index.URL, micromamba: conda,
+			wantErr: true,
+		},
+		"invalid version is rejected": {
+			requested: "1.34", assets: assets, index: index.URL, micromamba: conda,
+			wantErr: true,
+		},
+	}
+	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
-			bin := t.TempDir()
-			writeScript(t, filepath.Join(bin, "micromamba"), tc.micromamba)
-			env := append(os.Environ(), "UNSTALE_CACHE="+t.TempDir(), "KUBEBUILDER_ASSETS="+tc.assets,
-				"ENVTEST_INDEX="+tc.index, "K8S="+tc.k8s, "PATH="+bin+":"+os.Getenv("PATH"))
-			run := func(name string, args ...string) (string, error) {
-				cmd := exec.CommandContext(t.Context(), name, args...)
-				cmd.Env, cmd.Stderr = env, t.Output()
-				out, err := cmd.Output()
-				return strings.TrimSpace(string(out)), err
-			}
-			for _, binary := range []string{"etcd", "kube-apiserver"} { // seed the cache, so that nothing is compiled
-				cached, err := run("../../tools/controlplane/program.sh", "--path", binary)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if err := os.Symlink(filepath.Join(compiled, binary), cached); err != nil {
-					t.Fatal(err)
-				}
-			}
+			binDir := t.TempDir()
+			writeScript(t, filepath.Join(binDir, "micromamba"), tc.micromamba)
+			env := append(os.Environ(),
+				"UNSTALE_CACHE="+t.TempDir(),
+				"KUBEBUILDER_ASSETS="+tc.assets,
+				"ENVTEST_INDEX="+tc.index,
+				"K8S="+tc.requested,
+				"PATH="+binDir+":"+os.Getenv("PATH"),
+			)
+			seedBuildCache(t, env, compiled)
 
-			path, err := run("../../tools/controlplane/build.sh")
-			if wantErr := tc.want == ""; (err != nil) != wantErr {
-				t.Fatalf("build.sh: got error %v, want error: %t", err, wantErr)
+			controlPlane, err := runWithEnv(t, env, "../../tools/controlplane/build.sh")
+			if (err != nil) != tc.wantErr {
+				t.Fatalf("build.sh: got error %v, want error: %t", err, tc.wantErr)
 			}
-			if err != nil {
+			if tc.wantErr {
 				return
 			}
-			if got, err := run(filepath.Join(filepath.Dir(path), "etcd")); err != nil || got != tc.want {
-				t.Errorf("got binaries from %q (error %v), want %q", got, err, tc.want)
+
+			etcd := filepath.Join(filepath.Dir(controlPlane), "etcd")
+			source, err := runWithEnv(t, env, etcd)
+			if err != nil || source != tc.wantSource {
+				t.Errorf("got binaries from %q (error %v), want %q", source, err, tc.wantSource)
 			}
 		})
+	}
+}
+
+// runWithEnv runs a command in the given environment, and returns its trimmed stdout. Its stderr goes to the test log.
+func runWithEnv(t *testing.T, env []string, name string, args ...string) (string, error) {
+	cmd := exec.CommandContext(t.Context(), name, args...)
+	cmd.Env = env
+	cmd.Stderr = t.Output()
+	out, err := cmd.Output()
+	return strings.TrimSpace(string(out)), err
+}
+
+// seedBuildCache links the binaries in dir into the cache that env selects, so that a build from source compiles nothing.
+func seedBuildCache(t *testing.T, env []string, dir string) {
+	t.Helper()
+	for _, binary := range []string{"etcd", "kube-apiserver"} {
+		cached, err := runWithEnv(t, env, "../../tools/controlplane/program.sh", "--path", binary)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Symlink(filepath.Join(dir, binary), cached); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 
@@ -101,8 +156,8 @@ func writeScript(t *testing.T, path, body string) {
 	writeExecutable(t, path, []byte("#!/bin/sh\n"+body+"\n"))
 }
 
-// writeExecutable blocks forks while the file is open. A child of a parallel test would inherit the descriptor, and
-// executing the file would then fail with ETXTBSY (golang/go#22315).
+// writeExecutable writes an executable file, and blocks forks while it is open. Otherwise, a child of a parallel test
+// could inherit the descriptor, and executing the file would fail with ETXTBSY (golang/go#22315).
 func writeExecutable(t *testing.T, path string, data []byte) {
 	t.Helper()
 	syscall.ForkLock.RLock()
@@ -116,26 +171,24 @@ func writeExecutable(t *testing.T, path string, data []byte) {
 func TestEnvtestDownloadTimesOut(t *testing.T) {
 	framework.SkipIfShort(t, "builds the envtest downloader")
 	t.Parallel()
-	tool, err := exec.CommandContext(t.Context(), "../../tools/tool.sh", "envtest").Output()
+	toolPath, err := exec.CommandContext(t.Context(), "../../tools/tool.sh", "envtest").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, chunk := range map[string]string{"silent": "", "slow": "r"} {
+	downloader := strings.TrimSpace(string(toolPath))
+
+	handlers := map[string]http.Handler{
+		"silent": newEndlessHandler(""),
+		"slow":   newEndlessHandler("r"),
+	}
+	for name, handler := range handlers {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				for r.Context().Err() == nil {
-					fmt.Fprint(w, chunk)
-					http.NewResponseController(w).Flush()
-					select {
-					case <-r.Context().Done():
-					case <-time.After(time.Second):
-					}
-				}
-			}))
+			server := httptest.NewServer(handler)
 			t.Cleanup(server.Close)
-			out, err := exec.CommandContext(t.Context(), strings.TrimSpace(string(tool)), "--dir", t.TempDir(),
-				"--version", "1.37", "--index", server.URL).CombinedOutput()
+
+			cmd := exec.CommandContext(t.Context(), downloader, "--dir", t.TempDir(), "--version", "1.37", "--index", server.URL)
+			out, err := cmd.CombinedOutput()
 			if err == nil || !strings.Contains(string(out), "unable to") {
 				t.Errorf("got error %v and %q, want a failure with an explanation", err, out)
 			}
@@ -143,32 +196,50 @@ func TestEnvtestDownloadTimesOut(t *testing.T) {
 	}
 }
 
-// envtestIndex serves an envtest release index with one release: an archive of the binaries in assets.
-func envtestIndex(t *testing.T, assets string) http.Handler {
-	t.Helper()
-	version, err := exec.CommandContext(t.Context(), filepath.Join(assets, "kube-apiserver"), "--version").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	number := strings.TrimSpace(strings.TrimPrefix(string(version), "Kubernetes v"))
-	name := fmt.Sprintf("envtest-v%s-%s-%s.tar.gz", number, runtime.GOOS, runtime.GOARCH)
-	archive := filepath.Join(t.TempDir(), name)
-	pack := exec.CommandContext(t.Context(), "tar", "--create", "--dereference", "--use-compress-program=gzip -1",
-		"--file", archive,
-		"--directory", assets, "--transform=s,^,controller-tools/envtest/,", "etcd", "kube-apiserver")
-	if out, err := pack.CombinedOutput(); err != nil {
-		t.Fatalf("pack %s: %v\n%s", archive, err, out)
-	}
-	packed, err := os.ReadFile(archive)
-	if err != nil {
-		t.Fatal(err)
-	}
+// newEndlessHandler returns a handler that sends chunk once a second, until the client disconnects.
+func newEndlessHandler(chunk string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/"+name {
-			_, _ = w.Write(packed) // a short write fails the checksum
+		for r.Context().Err() == nil {
+			fmt.Fprint(w, chunk)
+			http.NewResponseController(w).Flush()
+			select {
+			case <-r.Context().Done():
+			case <-time.After(time.Second):
+			}
+		}
+	})
+}
+
+// newEnvtestIndex returns a handler that offers the binaries in dir as the only envtest release. It serves their archive
+// at /ARCHIVE_NAME, and the release index at every other path.
+func newEnvtestIndex(t *testing.T, dir, version string) http.Handler {
+	t.Helper()
+	const indexFormat = `releases:
+  %s:
+    %s:
+      hash: %x
+      selfLink: http://%s/%s
+`
+	archiveName := fmt.Sprintf("envtest-%s-%s-%s.tar.gz", version, runtime.GOOS, runtime.GOARCH)
+	archive := packEnvtestArchive(t, dir)
+
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/"+archiveName {
+			_, _ = w.Write(archive) // a short write fails the checksum
 			return
 		}
-		fmt.Fprintf(w, "releases:\n  v%s:\n    %s:\n      hash: %x\n      selfLink: http://%s/%s\n", number, name,
-			sha512.Sum512(packed), r.Host, name)
+		fmt.Fprintf(w, indexFormat, version, archiveName, sha512.Sum512(archive), r.Host, archiveName)
 	})
+}
+
+// packEnvtestArchive returns a gzipped tar archive of the binaries in dir, with the layout of an envtest release.
+func packEnvtestArchive(t *testing.T, dir string) []byte {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "envtest.tar.gz")
+	cmd := exec.CommandContext(t.Context(), "tar", "--create", "--dereference", "--use-compress-program=gzip -1",
+		"--file", path, "--directory", dir, "--transform=s,^,controller-tools/envtest/,", "etcd", "kube-apiserver")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("pack %s: %v\n%s", path, err, out)
+	}
+	return []byte(framework.ReadFile(t, path))
 }

@@ -17,7 +17,8 @@ const (
 // completes the phrase "waiting for". Use Eventually instead of sleeping.
 func Eventually(t testing.TB, description string, check func() error) {
 	t.Helper()
-	for start := time.Now(); ; {
+	start := time.Now()
+	for {
 		err := check()
 		elapsed := time.Since(start)
 		switch {
@@ -26,6 +27,9 @@ func Eventually(t testing.TB, description string, check func() error) {
 		case elapsed > waitTimeout:
 			t.Fatalf("timed out after %s waiting for %s: %v", waitTimeout, description, err)
 		}
-		time.Sleep(min(max(elapsed/10, minPollInterval), maxPollInterval))
+
+		// Poll less often as the wait gets longer.
+		interval := max(elapsed/10, minPollInterval)
+		time.Sleep(min(interval, maxPollInterval))
 	}
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -11,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"k8s.io/apimachinery/pkg/util/sets"
 )
 
 // Containerd is a containerd process in its own PID and mount namespaces. Its pods are killed when it exits, and it is
@@ -44,7 +47,7 @@ const (
 )
 
 // NewContainerd starts containerd with a dual-stack pod network, and stops it when the test ends.
-func NewContainerd(t testing.TB, o Options) *Containerd {
+func NewContainerd(t testing.TB, opts Options) *Containerd {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "node") // t.TempDir can exceed the length limit of a socket path
 	if err != nil {
@@ -55,7 +58,8 @@ func NewContainerd(t testing.TB, o Options) *Containerd {
 			t.Error(err)
 		}
 	})
-	c, err := StartContainerd(dir, o)
+
+	c, err := StartContainerd(dir, opts)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,14 +73,20 @@ func NewContainerd(t testing.TB, o Options) *Containerd {
 
 // StartContainerd starts containerd and imports Image. It keeps its files in dir, which must exist and be short enough to
 // hold a Unix socket. The caller must call Close.
-func StartContainerd(dir string, o Options) (*Containerd, error) {
-	c := &Containerd{Socket: filepath.Join(dir, "host", nodeSocket), Options: o, dir: dir, cniDir: filepath.Join(dir, "cni")}
+func StartContainerd(dir string, opts Options) (*Containerd, error) {
+	c := &Containerd{
+		Socket:  filepath.Join(dir, "host", nodeSocket),
+		Options: opts,
+		dir:     dir,
+		cniDir:  filepath.Join(dir, "cni"),
+	}
 	if err := os.Mkdir(c.cniDir, 0o700); err != nil {
 		return nil, err
 	}
 	if err := c.EnableNetwork(); err != nil {
 		return nil, err
 	}
+
 	image, err := pauseImage()
 	if err != nil {
 		return nil, err
@@ -85,7 +95,9 @@ func StartContainerd(dir string, o Options) (*Containerd, error) {
 	if err := os.WriteFile(archive, image, 0o600); err != nil {
 		return nil, err
 	}
-	if err := os.WriteFile(filepath.Join(dir, "config.toml"), []byte(c.renderConfig()), 0o600); err != nil {
+
+	configFile := filepath.Join(dir, "config.toml")
+	if err := os.WriteFile(configFile, []byte(c.renderConfig()), 0o600); err != nil {
 		return nil, err
 	}
 	if err := c.start(); err != nil {
@@ -99,11 +111,18 @@ func StartContainerd(dir string, o Options) (*Containerd, error) {
 
 // ImportImage loads an OCI image archive into containerd.
 func (c *Containerd) ImportImage(archive string) error {
-	if out, err := exec.Command("ctr", "--address", c.Socket, "--namespace", "k8s.io", "images", "import",
-		archive).CombinedOutput(); err != nil {
+	out, err := c.Ctr("images", "import", archive).CombinedOutput()
+	if err != nil {
 		return fmt.Errorf("import %s: %w: %s", archive, err, out)
 	}
 	return nil
+}
+
+// Ctr returns a command that runs containerd's CLI against this containerd, in the containerd namespace that holds the
+// images and containers of Kubernetes.
+func (c *Containerd) Ctr(args ...string) *exec.Cmd {
+	globalFlags := []string{"--address", c.Socket, "--namespace", "k8s.io"}
+	return exec.Command("ctr", append(globalFlags, args...)...)
 }
 
 // renderConfig returns the contents of config.toml. restrict_oom_score_adj lets pods start without CAP_SYS_RESOURCE, and
@@ -136,26 +155,30 @@ for dir in run var/lib var/log; do
 done
 exec containerd --config "$0/config.toml"`
 
+// start runs containerd in new PID and mount namespaces, and in a new network namespace unless HostNetwork is set. It
+// waits until containerd responds, and kills it if it does not.
 func (c *Containerd) start() error {
-	cloneFlags := uintptr(syscall.CLONE_NEWPID)
+	attr := &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS}
 	if !c.HostNetwork {
-		cloneFlags |= syscall.CLONE_NEWNET
+		attr.Cloneflags |= syscall.CLONE_NEWNET
 	}
-	p, err := startProcess("containerd", filepath.Join(c.dir, "containerd.log"),
-		&syscall.SysProcAttr{Cloneflags: cloneFlags, Unshareflags: syscall.CLONE_NEWNS},
-		"sh", "-c", startScript, c.dir)
+	logFile := filepath.Join(c.dir, "containerd.log")
+	p, err := startProcess("containerd", logFile, attr, "sh", "-c", startScript, c.dir)
 	if err != nil {
 		return err
 	}
 	c.process = p
-	err = p.waitUntilReady(func() bool {
-		out, err := exec.Command("ctr", "--address", c.Socket, "--namespace", "k8s.io", "version").CombinedOutput()
-		return err == nil && strings.Contains(string(out), "Server:")
-	})
-	if err != nil {
+
+	if err := p.waitUntilReady(c.isServing); err != nil {
 		return errors.Join(err, c.Close())
 	}
 	return nil
+}
+
+// isServing reports whether containerd responds on its socket.
+func (c *Containerd) isServing() bool {
+	out, err := c.Ctr("version").CombinedOutput()
+	return err == nil && strings.Contains(string(out), "Server:")
 }
 
 // DisableNetwork removes the CNI configuration. containerd can then neither assign nor release pod IPs.
@@ -163,37 +186,48 @@ func (c *Containerd) DisableNetwork() error { return os.Remove(filepath.Join(c.c
 
 // EnableNetwork writes the default CNI configuration. It reverts DisableNetwork and ExhaustIPs.
 func (c *Containerd) EnableNetwork() error {
-	return c.configureNetwork(map[string]string{"subnet": c.IPv4}, map[string]string{"subnet": c.IPv6})
+	return c.configureNetwork(ipRange{Subnet: c.IPv4}, ipRange{Subnet: c.IPv6})
 }
 
 // ExhaustIPs makes IP allocation fail for new sandboxes. Existing sandboxes can still release their IPs.
 func (c *Containerd) ExhaustIPs() error {
-	gateway := strings.Replace(c.IPv4, ".0/24", ".1", 1) // host-local never allocates the gateway's IP
-	return c.configureNetwork(map[string]string{"subnet": c.IPv4, "rangeStart": gateway, "rangeEnd": gateway},
-		map[string]string{"subnet": c.IPv6})
+	// Shrink the IPv4 range to the gateway's IP, which the host-local IPAM plugin never allocates.
+	gateway := strings.Replace(c.IPv4, ".0/24", ".1", 1)
+	onlyGateway := ipRange{Subnet: c.IPv4, Start: gateway, End: gateway}
+	return c.configureNetwork(onlyGateway, ipRange{Subnet: c.IPv6})
 }
 
-// configureNetwork configures the ptp plugin to give each pod one IP from each of the host-local ranges.
-func (c *Containerd) configureNetwork(ranges ...map[string]string) error {
-	var sets []any
-	for _, r := range ranges {
-		sets = append(sets, []any{r})
-	}
+// ipRange is a range of pod IPs in the configuration of the host-local IPAM plugin. Without Start and End, it covers
+// the whole subnet.
+type ipRange struct {
+	Subnet string `json:"subnet"`
+	Start  string `json:"rangeStart,omitempty"`
+	End    string `json:"rangeEnd,omitempty"`
+}
+
+// configureNetwork writes a CNI configuration in which the ptp plugin gives each pod one IP from each of the ranges.
+func (c *Containerd) configureNetwork(ipv4, ipv6 ipRange) error {
 	plugin := map[string]any{
 		"type": "ptp",
 		"ipam": map[string]any{
-			"type": "host-local", "dataDir": filepath.Join(c.dir, "ipam"), "ranges": sets,
-			"routes": []any{map[string]string{"dst": "0.0.0.0/0"}, map[string]string{"dst": "::/0"}},
+			"type":    "host-local",
+			"dataDir": filepath.Join(c.dir, "ipam"),
+			"ranges":  [][]ipRange{{ipv4}, {ipv6}}, // one IP is allocated from each inner list
+			"routes":  []map[string]string{{"dst": "0.0.0.0/0"}, {"dst": "::/0"}},
 		},
 	}
-	list := map[string]any{"cniVersion": "0.4.0", "name": "pods", "plugins": []any{plugin}}
-	return os.WriteFile(filepath.Join(c.cniDir, cniConfigName), jsonOf(list), 0o600)
+	config, err := json.Marshal(map[string]any{"cniVersion": "0.4.0", "name": "pods", "plugins": []any{plugin}})
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(c.cniDir, cniConfigName), config, 0o600)
 }
 
-// ResetIPAllocator makes the next pod get the lowest free IP. By default, host-local allocates IPs round-robin.
+// ResetIPAllocator makes the next pod get the lowest free IP. The host-local IPAM plugin normally continues after the
+// last IP that it allocated, so this deletes the files in which it records that IP.
 func (c *Containerd) ResetIPAllocator() error {
-	last, err := filepath.Glob(filepath.Join(c.dir, "ipam/pods/last_reserved_ip.*"))
-	for _, file := range last {
+	files, err := filepath.Glob(filepath.Join(c.dir, "ipam/pods/last_reserved_ip.*"))
+	for _, file := range files {
 		err = errors.Join(err, os.Remove(file))
 	}
 	return err
@@ -201,7 +235,8 @@ func (c *Containerd) ResetIPAllocator() error {
 
 // Command returns a command that runs in the node's mount and network namespaces.
 func (c *Containerd) Command(command ...string) *exec.Cmd {
-	return exec.Command("nsenter", append([]string{"--target", c.PID(), "--mount", "--net", "--"}, command...)...)
+	nsenterFlags := []string{"--target", c.PID(), "--mount", "--net", "--"}
+	return exec.Command("nsenter", append(nsenterFlags, command...)...)
 }
 
 // PID returns the process ID of containerd, in the test's PID namespace.
@@ -212,6 +247,7 @@ func (c *Containerd) Close() error { return errors.Join(c.process.kill(), c.remo
 
 // removeCgroups deletes the cgroups of the killed containers, which would otherwise leak.
 func (c *Containerd) removeCgroups() error {
+	// The state directory of a container and its cgroups are all named after the container's ID.
 	tasks, err := os.ReadDir(filepath.Join(c.dir, "state/io.containerd.runtime.v2.task/k8s.io"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -219,17 +255,18 @@ func (c *Containerd) removeCgroups() error {
 	if err != nil {
 		return err
 	}
-	killed := map[string]bool{}
-	for _, container := range tasks {
-		killed[container.Name()] = true
+	containerIDs := sets.New[string]()
+	for _, task := range tasks {
+		containerIDs.Insert(task.Name())
 	}
+
 	return filepath.WalkDir("/sys/fs/cgroup", func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case errors.Is(err, fs.ErrNotExist): // an unrelated cgroup was deleted during the walk
 			return nil
 		case err != nil:
 			return err
-		case !killed[entry.Name()]:
+		case !containerIDs.Has(entry.Name()):
 			return nil
 		}
 		if err := os.Remove(path); err != nil {

@@ -15,25 +15,28 @@ func TestCloseRemovesPodState(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	findPodFiles := func() []string {
-		var paths []string
-		for _, root := range []string{"/sys/fs/cgroup", "/run/containerd", "/var/lib/cni"} {
-			_ = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
-				if err == nil && filepath.Base(path) == id {
-					paths = append(paths, path)
-				}
-				return nil // unrelated files may be deleted during the walk
-			})
-		}
-		return paths
-	}
-	if len(findPodFiles()) == 0 {
+	if len(findSandboxFiles(id)) == 0 {
 		t.Error("found no cgroup of the running pod")
 	}
+
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if paths := findPodFiles(); len(paths) > 0 {
+	if paths := findSandboxFiles(id); len(paths) > 0 {
 		t.Errorf("files remain after Close: %v", paths)
 	}
+}
+
+// findSandboxFiles returns the paths of the host's cgroups, runtime files and CNI files that are named after a sandbox.
+func findSandboxFiles(sandboxID string) []string {
+	var paths []string
+	for _, root := range []string{"/sys/fs/cgroup", "/run/containerd", "/var/lib/cni"} {
+		_ = filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+			if err == nil && filepath.Base(path) == sandboxID {
+				paths = append(paths, path)
+			}
+			return nil // ignore errors, because unrelated files may be deleted during the walk
+		})
+	}
+	return paths
 }

@@ -2,7 +2,6 @@ package node
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,37 +12,40 @@ import (
 	"github.com/unstale/unstale/deploy/oci"
 )
 
-// Image is the name of the image that each node has, of test/framework/node/pause. It is also that of the sandboxes.
+// Image is the name of the image that is preloaded on every node. It runs test/framework/node/pause, and serves as both
+// the sandbox image and the container image of test pods.
 const Image = "unstale.test/pause:1"
 
-// pauseImage builds it once.
+// pauseImage returns Image as an OCI archive. Only the first call builds it.
 var pauseImage = sync.OnceValues(func() ([]byte, error) {
+	binary, err := buildPauseBinary()
+	if err != nil {
+		return nil, err
+	}
+	image := oci.Image{
+		Name:       Image,
+		Entrypoint: "/pause",
+		Binaries:   []oci.Binary{{Architecture: runtime.GOARCH, Data: binary}},
+	}
+	var archive bytes.Buffer
+	_, err = image.Write(&archive)
+	return archive.Bytes(), err
+})
+
+// buildPauseBinary compiles the pause command into a static binary, and returns the binary's contents.
+func buildPauseBinary() ([]byte, error) {
 	dir, err := os.MkdirTemp("", "pause")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	program := filepath.Join(dir, "pause")
-	build := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w", "-o", program,
+
+	binary := filepath.Join(dir, "pause")
+	build := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w", "-o", binary,
 		"github.com/unstale/unstale/test/framework/node/pause")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=")
 	if out, err := build.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build the image's program: %w: %s", err, out)
 	}
-	code, err := os.ReadFile(program)
-	if err != nil {
-		return nil, err
-	}
-	var archive bytes.Buffer
-	_, err = oci.Image{Name: Image, Entrypoint: "/pause",
-		Binaries: []oci.Binary{{Architecture: runtime.GOARCH, Data: code}}}.Write(&archive)
-	return archive.Bytes(), err
-})
-
-func jsonOf(v any) []byte {
-	b, err := json.Marshal(v)
-	if err != nil {
-		panic(err) // it is made of maps and strings here
-	}
-	return b
+	return os.ReadFile(binary)
 }

@@ -17,62 +17,85 @@ type Pod struct {
 }
 
 // RunPod creates a sandbox for the pod, as a kubelet would, and returns its ID and IPs.
-func (c *Containerd) RunPod(ctx context.Context, p Pod) (id string, ips []string, err error) {
-	err = c.withCRIClient(func(client cri.RuntimeServiceClient) error {
-		logs, err := os.MkdirTemp(c.dir, "logs")
-		if err != nil {
-			return err
-		}
-		network := cri.NamespaceMode_POD
-		if p.HostNetwork {
-			network = cri.NamespaceMode_NODE
-		}
-		run, err := client.RunPodSandbox(ctx, &cri.RunPodSandboxRequest{Config: &cri.PodSandboxConfig{
-			Metadata: &cri.PodSandboxMetadata{Namespace: p.Namespace, Name: p.Name, Uid: p.UID}, LogDirectory: logs,
-			Linux: &cri.LinuxPodSandboxConfig{SecurityContext: &cri.LinuxSandboxSecurityContext{
-				NamespaceOptions: &cri.NamespaceOption{Network: network}}},
-		}})
-		if err != nil {
-			return fmt.Errorf("run the sandbox of pod %s: %w", p.Name, err)
-		}
-		id = run.PodSandboxId
-		status, err := client.PodSandboxStatus(ctx, &cri.PodSandboxStatusRequest{PodSandboxId: id})
-		if err != nil {
-			return err
-		}
-		if network := status.Status.Network; network.GetIp() != "" {
-			ips = append(ips, network.Ip)
-			for _, ip := range network.AdditionalIps {
-				ips = append(ips, ip.Ip)
-			}
-		}
+func (c *Containerd) RunPod(ctx context.Context, pod Pod) (id string, ips []string, err error) {
+	conn, err := c.dialCRI()
+	if err != nil {
+		return "", nil, err
+	}
+	defer conn.Close()
+	client := cri.NewRuntimeServiceClient(conn)
+
+	logDir, err := os.MkdirTemp(c.dir, "logs")
+	if err != nil {
+		return "", nil, err
+	}
+	sandbox, err := client.RunPodSandbox(ctx, &cri.RunPodSandboxRequest{Config: newSandboxConfig(pod, logDir)})
+	if err != nil {
+		return "", nil, fmt.Errorf("run the sandbox of pod %s: %w", pod.Name, err)
+	}
+	id = sandbox.PodSandboxId
+
+	response, err := client.PodSandboxStatus(ctx, &cri.PodSandboxStatusRequest{PodSandboxId: id})
+	if err != nil {
+		return id, nil, err
+	}
+	return id, sandboxIPs(response.Status.Network), nil
+}
+
+// newSandboxConfig returns a minimal CRI configuration for the pod's sandbox.
+func newSandboxConfig(pod Pod, logDir string) *cri.PodSandboxConfig {
+	networkMode := cri.NamespaceMode_POD
+	if pod.HostNetwork {
+		networkMode = cri.NamespaceMode_NODE
+	}
+	return &cri.PodSandboxConfig{
+		Metadata:     &cri.PodSandboxMetadata{Namespace: pod.Namespace, Name: pod.Name, Uid: pod.UID},
+		LogDirectory: logDir,
+		Linux: &cri.LinuxPodSandboxConfig{
+			SecurityContext: &cri.LinuxSandboxSecurityContext{
+				NamespaceOptions: &cri.NamespaceOption{Network: networkMode},
+			},
+		},
+	}
+}
+
+// sandboxIPs returns the primary IP of a sandbox followed by its additional IPs, or nil if it has no IP.
+func sandboxIPs(network *cri.PodSandboxNetworkStatus) []string {
+	if network.GetIp() == "" {
 		return nil
-	})
-	return id, ips, err
+	}
+	ips := []string{network.Ip}
+	for _, additional := range network.AdditionalIps {
+		ips = append(ips, additional.Ip)
+	}
+	return ips
 }
 
 // StopPod stops a sandbox and tears down its network. The runtime lists the sandbox until RemovePod is called.
 func (c *Containerd) StopPod(ctx context.Context, id string) error {
-	return c.withCRIClient(func(client cri.RuntimeServiceClient) error {
-		_, err := client.StopPodSandbox(ctx, &cri.StopPodSandboxRequest{PodSandboxId: id})
-		return err
-	})
-}
-
-// RemovePod removes a stopped sandbox.
-func (c *Containerd) RemovePod(ctx context.Context, id string) error {
-	return c.withCRIClient(func(client cri.RuntimeServiceClient) error {
-		_, err := client.RemovePodSandbox(ctx, &cri.RemovePodSandboxRequest{PodSandboxId: id})
-		return err
-	})
-}
-
-// withCRIClient calls fn with a temporary connection to the runtime service.
-func (c *Containerd) withCRIClient(fn func(cri.RuntimeServiceClient) error) error {
-	conn, err := grpc.NewClient("unix:"+c.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := c.dialCRI()
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	return fn(cri.NewRuntimeServiceClient(conn))
+
+	_, err = cri.NewRuntimeServiceClient(conn).StopPodSandbox(ctx, &cri.StopPodSandboxRequest{PodSandboxId: id})
+	return err
+}
+
+// RemovePod removes a stopped sandbox.
+func (c *Containerd) RemovePod(ctx context.Context, id string) error {
+	conn, err := c.dialCRI()
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+
+	_, err = cri.NewRuntimeServiceClient(conn).RemovePodSandbox(ctx, &cri.RemovePodSandboxRequest{PodSandboxId: id})
+	return err
+}
+
+// dialCRI returns a connection to containerd's CRI socket. The caller must close it.
+func (c *Containerd) dialCRI() (*grpc.ClientConn, error) {
+	return grpc.NewClient("unix:"+c.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
 }

@@ -18,33 +18,42 @@ type process struct {
 	exited  chan struct{}
 }
 
-// startProcess starts a command and appends its output to logFile.
+// startProcess starts the command in args and appends its output to logFile. name identifies the process in errors. It
+// sets the parent-death signal in attr, so that the kernel kills the process when the test process exits.
 func startProcess(name, logFile string, attr *syscall.SysProcAttr, args ...string) (*process, error) {
 	out, err := os.OpenFile(logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	defer out.Close()
-	p := &process{name: name, logFile: logFile, cmd: exec.Command(args[0], args[1:]...), exited: make(chan struct{})}
-	p.cmd.Stdout, p.cmd.Stderr = out, out
+
 	attr.Pdeathsig = syscall.SIGKILL
-	p.cmd.SysProcAttr = attr
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Stdout, cmd.Stderr = out, out
+	cmd.SysProcAttr = attr
+
+	p := &process{name: name, logFile: logFile, cmd: cmd, exited: make(chan struct{})}
 	started := make(chan error)
-	go func() {
-		// Linux sends Pdeathsig when the thread that started the child exits, so keep that thread until the child exits.
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		err := p.cmd.Start()
-		started <- err
-		if err == nil {
-			_ = p.cmd.Wait() // waitUntilReady reports an early exit, with the log
-			close(p.exited)
-		}
-	}()
+	go p.runOnLockedThread(started)
 	if err := <-started; err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
 	return p, nil
+}
+
+// runOnLockedThread starts the command, sends the result to started, and closes p.exited when the command exits. Linux
+// sends the parent-death signal when the thread that started the child exits, so that thread must outlive the child.
+func (p *process) runOnLockedThread(started chan<- error) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+
+	err := p.cmd.Start()
+	started <- err
+	if err != nil {
+		return
+	}
+	_ = p.cmd.Wait() // waitUntilReady reports an early exit, with the log
+	close(p.exited)
 }
 
 // waitUntilReady polls until ready returns true. If the process exits or startTimeout expires first, it returns an error
@@ -63,13 +72,15 @@ func (p *process) waitUntilReady(ready func() bool) error {
 	return nil
 }
 
-// readLogTail returns the last 2,000 bytes of the log, or the text of the read error.
+// readLogTail returns the end of the log, or the text of the read error.
 func (p *process) readLogTail() string {
-	b, err := os.ReadFile(p.logFile)
+	const tailBytes = 2000
+	log, err := os.ReadFile(p.logFile)
 	if err != nil {
 		return err.Error()
 	}
-	return string(b[max(0, len(b)-2000):])
+	start := max(0, len(log)-tailBytes)
+	return string(log[start:])
 }
 
 // kill sends SIGKILL and waits for the process to exit. If it is the init process of a PID namespace, the kernel kills

@@ -34,9 +34,11 @@ type Sandbox struct {
 
 // ReadRecording decodes the events of a recording.
 func ReadRecording(r io.Reader) ([]Event, error) {
-	var events []Event
+	const maxLineBytes = 1 << 20
 	lines := bufio.NewScanner(r)
-	lines.Buffer(nil, 1<<20)
+	lines.Buffer(nil, maxLineBytes)
+
+	var events []Event
 	for lines.Scan() {
 		var event Event
 		if err := json.Unmarshal(lines.Bytes(), &event); err != nil {

@@ -28,19 +28,28 @@ func main() {
 			<-signals
 		}
 	default:
-		after, err := time.ParseDuration(args[0])
-		status := 0
-		if len(args) > 1 && err == nil {
-			status, err = strconv.Atoi(args[1])
-		}
+		lifetime, exitCode, err := parseTimedExit(args)
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "pause:", err)
 			os.Exit(2)
 		}
 		select {
 		case <-signals:
-		case <-time.After(after):
-			os.Exit(status)
+		case <-time.After(lifetime):
+			os.Exit(exitCode)
 		}
 	}
+}
+
+// parseTimedExit parses the arguments DURATION [CODE]. The exit code defaults to 0.
+func parseTimedExit(args []string) (lifetime time.Duration, exitCode int, err error) {
+	lifetime, err = time.ParseDuration(args[0])
+	if err != nil {
+		return 0, 0, err
+	}
+	if len(args) == 1 {
+		return lifetime, 0, nil
+	}
+	exitCode, err = strconv.Atoi(args[1])
+	return lifetime, exitCode, err
 }
