@@ -31,7 +31,7 @@ type agentProcess struct {
 	exited chan struct{}
 }
 
-// start runs the agent of a node with the given configuration.
+// start writes config to a file and starts the agent of a node with it. It does not wait for the agent to become ready.
 func (f *fleet) start(node, config string) error {
 	configFile := filepath.Join(f.dir, node+".yaml")
 	if err := os.WriteFile(configFile, []byte(config), 0o600); err != nil {
@@ -42,11 +42,18 @@ func (f *fleet) start(node, config string) error {
 		return err
 	}
 	defer log.Close()
-	cmd := exec.Command(f.binary, "agent", "--config", configFile, "--node", node, "--kubeconfig", f.kubeconfig, "--log-format", "console")
+
+	cmd := exec.Command(f.binary, "agent",
+		"--config", configFile,
+		"--node", node,
+		"--kubeconfig", f.kubeconfig,
+		"--log-format", "console",
+	)
 	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start the agent on %s: %w", node, err)
 	}
+
 	p := &agentProcess{cmd: cmd, exited: make(chan struct{})}
 	go func() {
 		defer close(p.exited)
@@ -100,8 +107,7 @@ func (f *fleet) findRemoval(nodes []string, key string) (node, line string, err 
 			return "", "", err
 		}
 		for _, line := range lines {
-			if slices.Contains(strings.Fields(line), "removing") && strings.Contains(line, `"key": "`+key+`"`) &&
-				strings.Contains(line, `"target": "`+policyTarget+`"`) {
+			if isRemovalLine(line, key) {
 				return node, line, nil
 			}
 		}
@@ -109,13 +115,23 @@ func (f *fleet) findRemoval(nodes []string, key string) (node, line string, err 
 	return "", "", fmt.Errorf("no agent logged the removal of %s", key)
 }
 
-// withLogs appends the last log lines of each running agent to err.
+// isRemovalLine reports whether a line of an agent's log records the removal of key from the policy.
+func isRemovalLine(line, key string) bool {
+	hasMessage := slices.Contains(strings.Fields(line), "removing")
+	hasKey := strings.Contains(line, `"key": "`+key+`"`)
+	hasTarget := strings.Contains(line, `"target": "`+policyTarget+`"`)
+	return hasMessage && hasKey && hasTarget
+}
+
+// withLogs appends the last log lines of each running agent to err. It skips logs that cannot be read.
 func (f *fleet) withLogs(err error) error {
 	for _, node := range slices.Sorted(maps.Keys(f.running)) {
-		if lines, readErr := f.readLog(node); readErr == nil {
-			tail := lines[max(0, len(lines)-logTailLines):]
-			err = fmt.Errorf("%w\nlog of %s:\n    %s", err, node, strings.Join(tail, "\n    "))
+		lines, readErr := f.readLog(node)
+		if readErr != nil {
+			continue
 		}
+		tail := lines[max(0, len(lines)-logTailLines):]
+		err = fmt.Errorf("%w\nlog of %s:\n    %s", err, node, strings.Join(tail, "\n    "))
 	}
 	return err
 }

@@ -6,8 +6,11 @@ import (
 	"os/exec"
 )
 
-// exitStale is the exit code of "unstale plan --exit-code" if there are entries to remove.
-const exitStale = 3
+// The exit codes of "unstale plan --exit-code".
+const (
+	exitClean = 0 // there is nothing to remove
+	exitStale = 3 // there are entries to remove
+)
 
 // cli runs unstale commands against the demo's cluster.
 type cli struct {
@@ -18,7 +21,7 @@ type cli struct {
 func (c *cli) plan(ctx context.Context, wantCode int) (string, error) {
 	cmd := exec.CommandContext(ctx, c.binary, "plan", "--exit-code", "--config", c.configFile, "--kubeconfig", c.kubeconfig)
 	output, err := cmd.CombinedOutput()
-	if cmd.ProcessState == nil {
+	if cmd.ProcessState == nil { // the command did not start; any other error only reflects the exit code
 		return "", fmt.Errorf("run unstale plan: %w", err)
 	}
 	if code := cmd.ProcessState.ExitCode(); code != wantCode {

@@ -35,15 +35,23 @@ func (c *cluster) create(ctx context.Context, resource schema.GroupVersionResour
 	if err := yaml.Unmarshal([]byte(manifest), &object.Object); err != nil {
 		return err
 	}
+
+	// Create ignores the status, so it takes a second request. The status of a CRD is left to the API server.
 	status := object.Object["status"]
+	needsStatusUpdate := status != nil && resource != apiserver.CRDs
+
 	client := c.client.Resource(resource).Namespace(namespace)
 	return retry(ctx, "create "+resource.Resource+" "+object.GetName(), func() error {
 		created, err := client.Create(ctx, object, metav1.CreateOptions{})
 		if apierrors.IsAlreadyExists(err) {
+			// An earlier attempt may have created the object, and then failed to update its status.
 			created, err = client.Get(ctx, object.GetName(), metav1.GetOptions{})
 		}
-		if err != nil || status == nil || resource == apiserver.CRDs {
+		if err != nil {
 			return err
+		}
+		if !needsStatusUpdate {
+			return nil
 		}
 		created.Object["status"] = status
 		_, err = client.UpdateStatus(ctx, created, metav1.UpdateOptions{})
@@ -53,7 +61,8 @@ func (c *cluster) create(ctx context.Context, resource schema.GroupVersionResour
 
 func (c *cluster) createNodes(ctx context.Context, names []string) error {
 	for _, name := range names {
-		if err := c.create(ctx, apiserver.Nodes, "", "{apiVersion: v1, kind: Node, metadata: {name: "+name+"}}"); err != nil {
+		manifest := fmt.Sprintf("{apiVersion: v1, kind: Node, metadata: {name: %s}}", name)
+		if err := c.create(ctx, apiserver.Nodes, "", manifest); err != nil {
 			return err
 		}
 	}
@@ -67,6 +76,7 @@ func (c *cluster) deleteNode(ctx context.Context, name string) error {
 	return nil
 }
 
+// getReport returns the status of the SweepReport.
 func (c *cluster) getReport(ctx context.Context) (*v1alpha1.SweepReportStatus, error) {
 	object, err := c.client.Resource(v1alpha1.SweepReports).Get(ctx, reportName, metav1.GetOptions{})
 	if err != nil {
@@ -102,8 +112,13 @@ func (c *cluster) waitForAgents(ctx context.Context, nodes ...string) error {
 
 // retry calls fn until it succeeds. After a minute, it returns the last error, prefixed with the operation.
 func retry(ctx context.Context, operation string, fn func() error) error {
+	const (
+		interval  = 100 * time.Millisecond
+		timeout   = time.Minute
+		immediate = true // do not wait before the first attempt
+	)
 	var lastErr error
-	err := wait.PollUntilContextTimeout(ctx, 100*time.Millisecond, time.Minute, true, func(context.Context) (bool, error) {
+	err := wait.PollUntilContextTimeout(ctx, interval, timeout, immediate, func(context.Context) (bool, error) {
 		lastErr = fn()
 		return lastErr == nil, nil
 	})

@@ -30,6 +30,7 @@ func main() {
 	keep := flag.Bool("keep", false, "leave the API server running until Enter or Ctrl-C is pressed")
 	binary := flag.String("unstale", "bin/unstale", "`path` of the unstale binary")
 	flag.Parse()
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx, *binary, *keep)
 	stop()
@@ -47,16 +48,18 @@ type demo struct {
 	agents  *fleet
 }
 
+// run starts an API server, runs each part of the demo against it, and cleans up. If keep is true, it leaves the cluster
+// running for the user to explore before it cleans up.
 func run(ctx context.Context, binary string, keep bool) (err error) {
-	if binary, err = filepath.Abs(binary); err != nil {
+	binary, err = filepath.Abs(binary)
+	if err != nil {
 		return err
 	}
-	if keep { // detect a port conflict now, instead of at the end of the demo
-		listener, err := net.Listen("tcp", debugAddress)
-		if err != nil {
-			return fmt.Errorf("%w; stop the agent or demo that uses this address", err)
+	if keep {
+		// Detect a port conflict now, instead of at the end of the demo.
+		if err := checkAddressFree(debugAddress); err != nil {
+			return err
 		}
-		listener.Close()
 	}
 
 	start := time.Now()
@@ -81,17 +84,28 @@ func run(ctx context.Context, binary string, keep bool) (err error) {
 	}
 	defer d.agents.killAll()
 
-	for _, show := range []func(context.Context) error{d.showPlan, d.showCleanup, d.showScrub} {
+	parts := []func(context.Context) error{d.showPlan, d.showCleanup, d.showScrub}
+	for _, show := range parts {
 		if err := show(ctx); err != nil {
 			return d.agents.withLogs(err)
 		}
-		d.agents.killAll()
+		d.agents.killAll() // each part starts the agents that it needs
 	}
 	fmt.Printf("\nAll checks passed in %.0fs.\n", time.Since(start).Seconds())
 
 	if keep {
 		return d.runPlayground(ctx)
 	}
+	return nil
+}
+
+// checkAddressFree returns an error if it cannot listen on a TCP address.
+func checkAddressFree(address string) error {
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		return fmt.Errorf("%w; stop the agent or demo that uses this address", err)
+	}
+	listener.Close()
 	return nil
 }
 

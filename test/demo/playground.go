@@ -53,8 +53,10 @@ var gpuPools = apiserver.CRD{Group: "example.com", Plural: "gpupools", Kind: "GP
 
 // runPlayground adds new stale entries to the cluster, and runs one agent until the user presses Enter or ctx is done.
 func (d *demo) runPlayground(ctx context.Context) error {
+	// These nodes must match playgroundHelp. The deleted ones get per-node state, but no Node.
+	const liveCount = 24
 	var live []string
-	for i := range 24 {
+	for i := range liveCount {
 		live = append(live, fmt.Sprintf("worker-%d", i+1))
 	}
 	deleted := []string{"worker-25", "worker-26", "worker-27"}
@@ -64,9 +66,12 @@ func (d *demo) runPlayground(ctx context.Context) error {
 	if err := d.cluster.createPerNodeState(ctx, slices.Concat(live, deleted)); err != nil {
 		return err
 	}
-	if err := d.startPlaygroundAgent(ctx, live[0], len(deleted)); err != nil {
+
+	agentNode := live[0]
+	if err := d.startPlaygroundAgent(ctx, agentNode, len(deleted)); err != nil {
 		return d.agents.withLogs(err)
 	}
+
 	fmt.Printf(playgroundHelp, d.cli.kubeconfig, d.cli.binary, debugAddress)
 	waitForEnter(ctx)
 	fmt.Println("Stopping the API server and removing its data.")
@@ -76,10 +81,13 @@ func (d *demo) runPlayground(ctx context.Context) error {
 // startPlaygroundAgent starts an agent on node, and waits until it reports the expected number of stale NodeFeatures.
 func (d *demo) startPlaygroundAgent(ctx context.Context, node string, wantStale int) error {
 	// The previous agents were killed, so they did not remove themselves from the SweepReport.
-	_, err := d.cluster.client.Resource(v1alpha1.SweepReports).Patch(ctx, reportName, types.MergePatchType, []byte(`{"status": null}`), metav1.PatchOptions{}, "status")
+	reports := d.cluster.client.Resource(v1alpha1.SweepReports)
+	clearStatus := []byte(`{"status": null}`)
+	_, err := reports.Patch(ctx, reportName, types.MergePatchType, clearStatus, metav1.PatchOptions{}, "status")
 	if err != nil {
 		return fmt.Errorf("reset the SweepReport: %w", err)
 	}
+
 	if err := d.agents.start(node, playgroundConfig); err != nil {
 		return err
 	}
@@ -101,24 +109,35 @@ func (c *cluster) createPerNodeState(ctx context.Context, nodes []string) error 
 			return err
 		}
 	}
-	var poolEntries []string
+
 	for _, node := range nodes {
-		if err := c.create(ctx, apiserver.NodeFeatures, metav1.NamespaceSystem, fmt.Sprintf(nodeFeatureManifest, node)); err != nil {
+		manifest := fmt.Sprintf(nodeFeatureManifest, node)
+		if err := c.create(ctx, apiserver.NodeFeatures, metav1.NamespaceSystem, manifest); err != nil {
 			return err
 		}
-		poolEntries = append(poolEntries, node+": {ready: true}")
 	}
 	if err := c.createPolicy(ctx, "workers", nodes); err != nil {
 		return err
 	}
-	return c.create(ctx, gpuPools.GVR(), metav1.NamespaceDefault, fmt.Sprintf(gpuPoolManifest, strings.Join(poolEntries, ", ")))
+	return c.createGPUPool(ctx, nodes)
+}
+
+// createGPUPool creates a GPUPool with an entry for each node.
+func (c *cluster) createGPUPool(ctx context.Context, nodes []string) error {
+	var entries []string
+	for _, node := range nodes {
+		entries = append(entries, node+": {ready: true}")
+	}
+	manifest := fmt.Sprintf(gpuPoolManifest, strings.Join(entries, ", "))
+	return c.create(ctx, gpuPools.GVR(), metav1.NamespaceDefault, manifest)
 }
 
 // waitForEnter blocks until a line is read from stdin or ctx is done. If stdin is closed, it waits only for ctx.
 func waitForEnter(ctx context.Context) {
 	pressed := make(chan struct{})
 	go func() {
-		if _, err := bufio.NewReader(os.Stdin).ReadString('\n'); err == nil {
+		_, err := bufio.NewReader(os.Stdin).ReadString('\n')
+		if err == nil {
 			close(pressed)
 		}
 	}()

@@ -15,6 +15,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/dynamic"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -32,11 +33,17 @@ func (c *cluster) policies() dynamic.ResourceInterface {
 	return c.client.Resource(apiserver.TopologyAwarePolicies).Namespace(policyNamespace)
 }
 
-// newEntries returns a policy entry for each node.
+// newEntries returns a policy entry for each node, by node name. Each entry has a different generation, so that
+// verifyEntries can tell them apart.
 func newEntries(nodes []string) map[string]any {
 	entries := map[string]any{}
 	for i, node := range nodes {
-		entries[node] = map[string]any{"status": "Success", "generation": int64(i + 1), "errors": "", "timestamp": "2026-07-01T12:00:00Z"}
+		entries[node] = map[string]any{
+			"status":     "Success",
+			"generation": int64(i + 1),
+			"errors":     "",
+			"timestamp":  "2026-07-01T12:00:00Z",
+		}
 	}
 	return entries
 }
@@ -80,13 +87,15 @@ func (c *cluster) printEntries(ctx context.Context) error {
 	for _, node := range nodes.Items {
 		existing.Insert(node.GetName())
 	}
+
 	fmt.Println()
 	printLine("%-8s  %-8s  ENTRY IN status.nodes", "NAME", "NODE")
 	for _, name := range allNodes {
-		nodeColumn, entryColumn := "deleted", "-"
+		nodeColumn := "deleted"
 		if existing.Has(name) {
 			nodeColumn = "exists"
 		}
+		entryColumn := "-"
 		if entry, ok := entries[name].(map[string]any); ok {
 			entryColumn = fmt.Sprintf("%v, generation %v", entry["status"], entry["generation"])
 			if !existing.Has(name) {
@@ -140,29 +149,35 @@ func (c *cluster) waitForRemoval(ctx context.Context, nodes ...string) error {
 	return nil
 }
 
-// waitForOwner waits until the SweepReport shows a removal from the policy and exactly one owner. It returns the name of
-// the owner's node.
+// waitForOwner waits until the SweepReport shows a removal from the policy and exactly one owner, which is the agent that
+// was elected to clean up the policy. It returns the name of the owner's node.
 func (c *cluster) waitForOwner(ctx context.Context) (string, error) {
-	var owners []string
+	var owner string
 	err := c.waitForReport(ctx, func(report *v1alpha1.SweepReportStatus) error {
-		owners = nil
-		// Rows that were written before the first removal may predate the last election.
-		if target := report.Target(policyTarget); target != nil && target.Removed > 0 {
-			for _, owner := range target.Owners {
-				if owner.Resources > 0 {
-					owners = append(owners, owner.Name)
-				}
-			}
-		}
+		owners := policyOwners(report)
 		if len(owners) != 1 {
 			return fmt.Errorf("the policy has the owners %v, want exactly one", owners)
 		}
+		owner = owners[0]
 		return nil
 	})
-	if err != nil {
-		return "", err
+	return owner, err
+}
+
+// policyOwners returns the nodes whose agents own the policy according to the SweepReport. It returns nil until the report
+// shows a removal, because a report from before that may predate the last election.
+func policyOwners(report *v1alpha1.SweepReportStatus) []string {
+	target := report.Target(policyTarget)
+	if target == nil || target.Removed == 0 {
+		return nil
 	}
-	return owners[0], nil
+	var owners []string
+	for _, owner := range target.Owners {
+		if owner.Resources > 0 {
+			owners = append(owners, owner.Name)
+		}
+	}
+	return owners
 }
 
 // safetyMonitor watches the policy and checks that every version of it has the entries of all live nodes.
@@ -182,32 +197,44 @@ func (c *cluster) startSafetyMonitor(ctx context.Context, live []string) (*safet
 	if err != nil {
 		return nil, fmt.Errorf("get the policy: %w", err)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
-	watcher, err := c.policies().Watch(ctx, metav1.ListOptions{FieldSelector: "metadata.name=" + policyName, ResourceVersion: policy.GetResourceVersion()})
+	watcher, err := c.policies().Watch(ctx, metav1.ListOptions{
+		FieldSelector:   "metadata.name=" + policyName,
+		ResourceVersion: policy.GetResourceVersion(),
+	})
 	if err != nil {
 		cancel()
 		return nil, fmt.Errorf("watch the policy: %w", err)
 	}
+
 	m := &safetyMonitor{cancel: cancel, done: make(chan struct{}), live: sets.New(live...)}
-	go func() {
-		defer close(m.done)
-		defer watcher.Stop()
-		for event := range watcher.ResultChan() {
-			policy, ok := event.Object.(*unstructured.Unstructured)
-			if !ok {
-				break
-			}
-			m.checkVersion(policy)
-		}
-		if ctx.Err() == nil {
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			m.err = errors.Join(m.err, errors.New("the watch ended early, so some versions of the policy were not checked"))
-		}
-	}()
+	go m.run(ctx, watcher)
 	return m, nil
 }
 
+// run checks each version of the policy that watcher delivers. If the watch ends before ctx is done, it records an error,
+// because a violation could go unnoticed.
+func (m *safetyMonitor) run(ctx context.Context, watcher watch.Interface) {
+	defer close(m.done)
+	defer watcher.Stop()
+
+	for event := range watcher.ResultChan() {
+		policy, ok := event.Object.(*unstructured.Unstructured)
+		if !ok {
+			break // an error event, which carries a Status
+		}
+		m.checkVersion(policy)
+	}
+
+	if ctx.Err() == nil {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.err = errors.Join(m.err, errors.New("the watch ended early, so some versions of the policy were not checked"))
+	}
+}
+
+// checkVersion records a violation for each live node whose entry is missing from this version of the policy.
 func (m *safetyMonitor) checkVersion(policy *unstructured.Unstructured) {
 	entries, _, _ := unstructured.NestedMap(policy.Object, "status", "nodes")
 	m.mu.Lock()

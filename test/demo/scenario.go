@@ -86,18 +86,21 @@ func (d *demo) showCleanup(ctx context.Context) error {
 	if err := d.startAgents(ctx); err != nil {
 		return err
 	}
-	owner, err := d.showFirstSweep(ctx)
+	owner, err := d.showFirstSweep(ctx) // the node whose agent was elected to clean up the policy
 	if err != nil {
 		return err
 	}
+
+	// Of the other four nodes, one shuts down gracefully, one fails together with the owner, and two survive.
 	others := slices.DeleteFunc(slices.Clone(liveNodes), func(node string) bool { return node == owner })
-	if err := d.showGracefulShutdown(ctx, monitor, others[0]); err != nil {
+	gracefulNode, failingNode, survivors := others[0], others[1], others[2:]
+	if err := d.showGracefulShutdown(ctx, monitor, gracefulNode); err != nil {
 		return err
 	}
-	if err := d.showNodeFailure(ctx, monitor, others[1], owner); err != nil {
+	if err := d.showNodeFailure(ctx, monitor, failingNode, owner); err != nil {
 		return err
 	}
-	return d.showResult(ctx, monitor, others[2:])
+	return d.showResult(ctx, monitor, survivors)
 }
 
 // startAgents creates the SweepReport and a gossip key, starts an agent for each live node, and waits until the
@@ -115,8 +118,11 @@ func (d *demo) startAgents(ctx context.Context) error {
 	if err := os.WriteFile(keyFile, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
 		return err
 	}
+
+	const firstHostNumber = 11 // 127.0.0.11, which is the first peer in agentConfig
 	for i, node := range liveNodes {
-		if err := d.agents.start(node, fmt.Sprintf(agentConfig, gracePeriod, 11+i, keyFile)); err != nil {
+		config := fmt.Sprintf(agentConfig, gracePeriod, firstHostNumber+i, keyFile)
+		if err := d.agents.start(node, config); err != nil {
 			return err
 		}
 	}
@@ -133,6 +139,7 @@ func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
 	if err := d.cluster.waitForRemoval(ctx, deletedNodes...); err != nil {
 		return "", err
 	}
+
 	printLine("Each removal is logged with an undo record:")
 	for _, key := range deletedNodes {
 		_, line, err := d.agents.findRemoval(liveNodes, key)
@@ -141,6 +148,7 @@ func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
 		}
 		printLine("  %.200s…", line)
 	}
+
 	owner, err := d.cluster.waitForOwner(ctx)
 	if err != nil {
 		return "", err
@@ -154,6 +162,7 @@ func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
 func (d *demo) showGracefulShutdown(ctx context.Context, monitor *safetyMonitor, node string) error {
 	printStep("Shut down %s gracefully", node)
 	printLine("Its Node is deleted and its agent receives SIGTERM. The owner removes its entry after the grace period (%s).", gracePeriod)
+
 	monitor.allowRemoval(node)
 	if err := d.cluster.deleteNode(ctx, node); err != nil {
 		return err
@@ -165,6 +174,7 @@ func (d *demo) showGracefulShutdown(ctx context.Context, monitor *safetyMonitor,
 	if code != 0 {
 		return fmt.Errorf("the agent on %s exited with code %d", node, code)
 	}
+
 	report, err := d.cluster.getReport(ctx)
 	if err != nil {
 		return err
@@ -182,6 +192,7 @@ func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node
 	printStep("Simulate a power failure on %s and on the owner, %s", node, owner)
 	printLine("Both agents receive SIGKILL and both Nodes are deleted. Gossip detects the failures in about 10s.")
 	printLine("A new owner then waits for the grace period (%s) and removes both entries.", gracePeriod)
+
 	for _, name := range []string{node, owner} {
 		monitor.allowRemoval(name)
 		if _, err := d.agents.stop(name, syscall.SIGKILL); err != nil {
@@ -194,6 +205,8 @@ func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node
 	if err := d.cluster.waitForRemoval(ctx, node, owner); err != nil {
 		return err
 	}
+
+	// Only the policy's owner removes entries, so the agent that removed the old owner's entry is the new owner.
 	newOwner, _, err := d.agents.findRemoval(liveNodes, owner)
 	if err != nil {
 		return err
@@ -215,12 +228,14 @@ func (d *demo) showResult(ctx context.Context, monitor *safetyMonitor, remaining
 		return err
 	}
 	printCheck("only the entries of the two live nodes remain, with their original values")
+
 	versions, err := monitor.stop()
 	if err != nil {
 		return err
 	}
 	printCheck("all %d updates of the policy kept the entries of live nodes", versions)
-	if _, err := d.cli.plan(ctx, 0); err != nil {
+
+	if _, err := d.cli.plan(ctx, exitClean); err != nil {
 		return err
 	}
 	printCheck("plan finds nothing to remove")

@@ -55,10 +55,8 @@ func (d *demo) showScrub(ctx context.Context) error {
 	printLine("Pod web-1 has the IP %s, a member of %s (app=web).", webIP, webSet)
 
 	printLine("web-1 fails, and NPM misses the update. Any pod that reuses the IP would be treated as app=web.")
-	pods := d.cluster.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault)
-	_, err = pods.Patch(ctx, "web-1", types.MergePatchType, []byte(`{"status": {"phase": "Failed"}}`), metav1.PatchOptions{}, "status")
-	if err != nil {
-		return fmt.Errorf("update the status of pod web-1: %w", err)
+	if err := d.cluster.failPod(ctx, "web-1"); err != nil {
+		return err
 	}
 	if err := waitForSetSize(ctx, ns, 0); err != nil {
 		return err
@@ -85,12 +83,15 @@ func newNamespaceWithIPSet() (*framework.NetNS, error) {
 	if err != nil {
 		return nil, fmt.Errorf("this step requires CAP_SYS_ADMIN and CAP_NET_ADMIN (%w)", err)
 	}
-	if err := ns.Do(func() error {
+
+	err = ns.Do(func() error {
 		if err := netlink.IpsetCreate(webSet, "hash:net", netlink.IpsetCreateOptions{}); err != nil {
 			return err
 		}
-		return netlink.IpsetAdd(webSet, &netlink.IPSetEntry{IP: net.ParseIP(webIP).To4()})
-	}); err != nil {
+		member := &netlink.IPSetEntry{IP: net.ParseIP(webIP).To4()}
+		return netlink.IpsetAdd(webSet, member)
+	})
+	if err != nil {
 		ns.Close()
 		return nil, fmt.Errorf("this step requires a kernel with ipset support (%w)", err)
 	}
@@ -100,17 +101,22 @@ func newNamespaceWithIPSet() (*framework.NetNS, error) {
 // startScrubNode creates a Node with the pod web-1, starts its agent in ns, and waits until the agent tracks the pod.
 func (d *demo) startScrubNode(ctx context.Context, ns *framework.NetNS) error {
 	c := d.cluster
-	if err := c.create(ctx, apiserver.Nodes, "",
-		"{apiVersion: v1, kind: Node, metadata: {name: "+scrubNode+"}, spec: {podCIDR: 10.244.0.0/24}}"); err != nil {
+	const nodeManifest = "{apiVersion: v1, kind: Node, metadata: {name: " + scrubNode + "}, spec: {podCIDR: 10.244.0.0/24}}"
+	if err := c.create(ctx, apiserver.Nodes, "", nodeManifest); err != nil {
 		return err
 	}
-	if err := c.create(ctx, corev1.SchemeGroupVersion.WithResource("serviceaccounts"), metav1.NamespaceDefault,
-		"{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}}"); err != nil {
+
+	// Pods require the default ServiceAccount, and there is no controller manager to create it.
+	const serviceAccountManifest = "{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}}"
+	serviceAccounts := corev1.SchemeGroupVersion.WithResource("serviceaccounts")
+	if err := c.create(ctx, serviceAccounts, metav1.NamespaceDefault, serviceAccountManifest); err != nil {
 		return err
 	}
 	if err := c.createWebPod(ctx, "web-1"); err != nil {
 		return err
 	}
+
+	// The namespace has its own loopback interface, so the agent needs a forwarded port to reach the API server.
 	stateDir := filepath.Join(d.dir, "state")
 	config := fmt.Sprintf(scrubConfig, gracePeriod, stateDir)
 	if err := ns.Forward(c.server.Config().Host); err != nil {
@@ -119,6 +125,7 @@ func (d *demo) startScrubNode(ctx context.Context, ns *framework.NetNS) error {
 	if err := ns.Do(func() error { return d.agents.start(scrubNode, config) }); err != nil {
 		return err
 	}
+
 	// The agent first writes its journal after it has listed the node's pods.
 	return retry(ctx, "wait for the agent's journal", func() error {
 		_, err := os.Stat(filepath.Join(stateDir, "journal"))
@@ -126,23 +133,37 @@ func (d *demo) startScrubNode(ctx context.Context, ns *framework.NetNS) error {
 	})
 }
 
+// createWebPod creates a running pod on scrubNode, with the label app=web and the IP webIP.
 func (c *cluster) createWebPod(ctx context.Context, name string) error {
-	return c.create(ctx, apiserver.Pods, metav1.NamespaceDefault, fmt.Sprintf(`apiVersion: v1
+	manifest := fmt.Sprintf(`apiVersion: v1
 kind: Pod
 metadata: {name: %s, labels: {app: web}}
 spec: {nodeName: %s, containers: [{name: web, image: web}]}
-status: {phase: Running, podIP: %s}`, name, scrubNode, webIP))
+status: {phase: Running, podIP: %s}`, name, scrubNode, webIP)
+	return c.create(ctx, apiserver.Pods, metav1.NamespaceDefault, manifest)
+}
+
+// failPod sets the phase of a pod in the default namespace to Failed, which releases its IP.
+func (c *cluster) failPod(ctx context.Context, name string) error {
+	pods := c.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault)
+	patch := []byte(`{"status": {"phase": "Failed"}}`)
+	if _, err := pods.Patch(ctx, name, types.MergePatchType, patch, metav1.PatchOptions{}, "status"); err != nil {
+		return fmt.Errorf("update the status of pod %s: %w", name, err)
+	}
+	return nil
 }
 
 // waitForSetSize waits until webSet has the given number of members.
 func waitForSetSize(ctx context.Context, ns *framework.NetNS, want int) error {
-	return retry(ctx, "wait for ipset "+webSet, func() error {
-		return ns.Do(func() error {
-			set, err := netlink.IpsetList(webSet)
-			if err == nil && len(set.Entries) != want {
-				return fmt.Errorf("got %d members, want %d", len(set.Entries), want)
-			}
+	checkSize := func() error {
+		set, err := netlink.IpsetList(webSet)
+		if err != nil {
 			return err
-		})
-	})
+		}
+		if len(set.Entries) != want {
+			return fmt.Errorf("got %d members, want %d", len(set.Entries), want)
+		}
+		return nil
+	}
+	return retry(ctx, "wait for ipset "+webSet, func() error { return ns.Do(checkSize) })
 }
