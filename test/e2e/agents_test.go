@@ -10,26 +10,28 @@ import (
 
 // These tests restart or delete agents. The state of live nodes must survive, which useCluster verifies.
 
-// The replacement of a deleted agent pod adds its key to the SweepReport again.
+// TestAgentPodDeletion verifies that the replacement of a deleted agent pod becomes ready and is listed in the SweepReport.
 func TestAgentPodDeletion(t *testing.T) {
 	c := useCluster(t)
 	m := c.machines[1]
-	m.agentSince = apiNow()
-	c.kubectl(t, "delete", "pod", "--namespace", "unstale", c.agentPods(t)[m.name()].GetName())
+	m.agentSince = apiNow() // makes waitForAgents ignore the old agent
+	pod := c.agentPods(t)[m.name()]
+	c.kubectl(t, "delete", "pod", "--namespace", "unstale", pod.GetName())
 	c.waitForAgents(t)
 }
 
 // upgrade rolls out the image with the given tag, and waits until all agents have been replaced.
 func (c *cluster) upgrade(t testing.TB, tag string) {
 	t.Helper()
-	before := c.agentPods(t)
+	oldPods := c.agentPods(t)
 	for _, m := range c.machines {
-		m.agentSince = apiNow()
+		m.agentSince = apiNow() // makes waitForAgents ignore the old agent
 	}
+
 	c.helmUpgrade(t, "image.tag="+tag)
 	waitFor(t, "all agent pods to be replaced", func() error {
 		for node, pod := range c.agentPods(t) {
-			if before[node] != nil && before[node].GetUID() == pod.GetUID() {
+			if old := oldPods[node]; old != nil && old.GetUID() == pod.GetUID() {
 				return fmt.Errorf("%s still runs the old pod", node)
 			}
 		}
@@ -38,10 +40,11 @@ func (c *cluster) upgrade(t testing.TB, tag string) {
 	c.waitForAgents(t)
 }
 
-// When the DaemonSet is deleted, the agents clear their keys from the SweepReport and nothing else.
+// TestDaemonSetDeletion verifies that agents that all stop at once remove themselves from the SweepReport, and leave the
+// keys of their nodes in the shared policy.
 func TestDaemonSetDeletion(t *testing.T) {
 	c := useCluster(t)
-	c.installed = false
+	c.installed = false // the next test reinstalls the chart
 	c.kubectl(t, "delete", "daemonset", "--namespace", "unstale", "--all")
 	waitFor(t, "all agents to clear their keys", func() error {
 		if keys := c.reportedAgents(t); len(keys) > 0 {
@@ -52,12 +55,15 @@ func TestDaemonSetDeletion(t *testing.T) {
 	c.waitForKeys(t, "the policy to have a key for each node", c.machines...)
 }
 
-// Consecutive rolling updates remove no live state, while the writers keep updating it.
+// TestRollingUpdates upgrades the agents ten times while the writers keep updating the nodes' state. The cleanup that
+// useCluster registers verifies that none of that state was removed.
 func TestRollingUpdates(t *testing.T) {
 	c := useCluster(t)
 	start := time.Now()
-	for i := range 10 {
-		c.upgrade(t, []string{"next", "dev"}[i%2])
+	// Both tags name the same image. Switching between them triggers a rollout, and ends on the tag in the values file.
+	for range 5 {
+		c.upgrade(t, "next")
+		c.upgrade(t, "dev")
 	}
 	logStep("  ten upgrades took %.0f s", time.Since(start).Seconds())
 }

@@ -22,6 +22,7 @@ import (
 const (
 	controlPlaneIP = "172.31.0.1" // IP of the control plane on the nodes' bridge
 	apiServerIP    = "10.96.0.1"  // ClusterIP of the kubernetes Service
+	machineCount   = 3
 )
 
 // cluster is a control plane with three machines. All tests share one cluster; see useCluster.
@@ -34,10 +35,11 @@ type cluster struct {
 	installed  bool   // the release matches the values file
 }
 
+// shared holds the cluster that useCluster returns. A test holds the lock until it ends.
 var shared struct {
 	sync.Mutex
-	*cluster
-	started bool
+	*cluster      // nil if it failed to start
+	started  bool // a test has attempted to start the cluster
 }
 
 // useCluster gives the test exclusive use of the shared cluster, reset to three Ready nodes with an agent on each. When
@@ -46,6 +48,7 @@ func useCluster(t *testing.T) *cluster {
 	t.Helper()
 	shared.Lock()
 	t.Cleanup(shared.Unlock)
+
 	if !shared.started {
 		shared.started = true
 		shared.cluster = newCluster(t)
@@ -54,6 +57,8 @@ func useCluster(t *testing.T) *cluster {
 	if c == nil {
 		t.Fatal("the cluster failed to start; see the first test")
 	}
+
+	// Cleanups run in reverse order, so the state is also dumped if the verification fails.
 	t.Cleanup(func() {
 		if t.Failed() {
 			c.dumpState()
@@ -69,7 +74,9 @@ var startTime = time.Now()
 // logStep prints a progress message with the time since the tests started.
 func logStep(format string, args ...any) {
 	elapsed := time.Since(startTime)
-	fmt.Printf("%3d:%02d  %s\n", int(elapsed.Minutes()), int(elapsed.Seconds())%60, fmt.Sprintf(format, args...))
+	minutes := int(elapsed.Minutes())
+	seconds := int(elapsed.Seconds()) % 60
+	fmt.Printf("%3d:%02d  %s\n", minutes, seconds, fmt.Sprintf(format, args...))
 }
 
 // waitTimeout is the limit for waitFor. It is generous, because only a failing test reaches it.
@@ -100,42 +107,68 @@ func waitFor(t testing.TB, description string, check func() error) {
 func newCluster(t *testing.T) *cluster {
 	t.Helper()
 	logStep("Starting a control plane: etcd, kube-apiserver, kube-controller-manager, kube-scheduler")
-	for _, command := range []string{
-		"ip link set lo up", "ip link add nodes type bridge", "ip address add " + controlPlaneIP + "/24 dev nodes",
-		"ip address add " + apiServerIP + "/32 dev nodes",
-		"ip link set nodes up",
-	} {
-		if out, err := exec.Command("sh", "-c", command).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v: %s", command, err, out)
-		}
-	}
+	createNodeBridge(t)
 	server, err := apiserver.Launch("--kubelet-preferred-address-types=InternalIP") // node names do not resolve
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{Server: server, kubeconfig: filepath.Join(os.TempDir(), "kubeconfig")}
-	address := strings.TrimPrefix(server.Config().Host, "https://")
-	forwardTCP(t, apiServerIP+":443", address)
-	text, err := os.ReadFile(server.Kubeconfig)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(c.kubeconfig, []byte(strings.ReplaceAll(string(text), address, apiServerIP+":443")),
-		0o600); err != nil {
-		t.Fatal(err)
-	}
-	data := filepath.Join(filepath.Dir(server.Kubeconfig), "data")
-	startProcess(t, "kube-controller-manager", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0",
-		"--service-account-private-key-file="+filepath.Join(data, "service-account.key"), "--root-ca-file="+
-			filepath.Join(data, "certs/apiserver.crt"),
-		"--node-monitor-grace-period=30s") // the default is 50 s
-	startProcess(t, "kube-scheduler", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0")
 
+	c := &cluster{Server: server, kubeconfig: filepath.Join(os.TempDir(), "kubeconfig")}
+	c.exposeAPIServer(t)
+	c.startControllers(t)
 	c.writers = newWriters(t, c)
-	for i := range 3 {
+	for i := range machineCount {
 		c.machines = append(c.machines, &machine{cluster: c, number: i + 1})
 	}
 	return c
+}
+
+// createNodeBridge creates the bridge "nodes", which connects the machines to each other and to the control plane.
+func createNodeBridge(t testing.TB) {
+	t.Helper()
+	commands := []string{
+		"ip link set lo up",
+		"ip link add nodes type bridge",
+		"ip address add " + controlPlaneIP + "/24 dev nodes",
+		"ip address add " + apiServerIP + "/32 dev nodes",
+		"ip link set nodes up",
+	}
+	for _, command := range commands {
+		runCommand(t, exec.Command("sh", "-c", command))
+	}
+}
+
+// exposeAPIServer makes the API server, which listens on loopback, reachable from the machines at the address of the
+// kubernetes Service. It writes a kubeconfig with that address to c.kubeconfig.
+func (c *cluster) exposeAPIServer(t testing.TB) {
+	t.Helper()
+	const serviceAddress = apiServerIP + ":443"
+	loopbackAddress := strings.TrimPrefix(c.Config().Host, "https://")
+	forwardTCP(t, serviceAddress, loopbackAddress)
+
+	original, err := os.ReadFile(c.Server.Kubeconfig)
+	if err != nil {
+		t.Fatal(err)
+	}
+	rewritten := strings.ReplaceAll(string(original), loopbackAddress, serviceAddress)
+	if err := os.WriteFile(c.kubeconfig, []byte(rewritten), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// startControllers starts kube-controller-manager and kube-scheduler.
+func (c *cluster) startControllers(t testing.TB) {
+	t.Helper()
+	serverDataDir := filepath.Join(filepath.Dir(c.Server.Kubeconfig), "data")
+	startProcess(t, "kube-controller-manager",
+		"--kubeconfig="+c.kubeconfig,
+		"--leader-elect=false",
+		"--secure-port=0",
+		"--service-account-private-key-file="+filepath.Join(serverDataDir, "service-account.key"),
+		"--root-ca-file="+filepath.Join(serverDataDir, "certs/apiserver.crt"),
+		"--node-monitor-grace-period=30s", // the default is 50 s
+	)
+	startProcess(t, "kube-scheduler", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0")
 }
 
 // startProcess starts a binary in the background and logs its output to a file. It is killed with the tests' PID
@@ -167,21 +200,26 @@ func forwardTCP(t testing.TB, from, to string) {
 			if err != nil {
 				return
 			}
-			go func() {
-				defer client.Close()
-				server, err := net.Dial("tcp", to)
-				if err != nil {
-					return // the API server is down
-				}
-				defer server.Close()
-				go func() {
-					_, _ = io.Copy(server, client) // closing either side closes the other
-					server.Close()
-				}()
-				_, _ = io.Copy(client, server)
-			}()
+			go forwardConn(client, to)
 		}
 	}()
+}
+
+// forwardConn copies data in both directions between client and a new connection to address. When either side closes its
+// connection, it closes the other.
+func forwardConn(client net.Conn, address string) {
+	defer client.Close()
+	server, err := net.Dial("tcp", address)
+	if err != nil {
+		return // the API server is down
+	}
+	defer server.Close()
+
+	go func() {
+		_, _ = io.Copy(server, client)
+		server.Close()
+	}()
+	_, _ = io.Copy(client, server)
 }
 
 // reset reverts the failures that earlier tests injected, and waits until all nodes and agents are ready.
@@ -189,7 +227,7 @@ func (c *cluster) reset(t testing.TB) {
 	t.Helper()
 	for _, m := range c.machines {
 		m.reconnect(t)
-		if m.containerd == nil {
+		if !m.isPoweredOn() {
 			m.start(t)
 		}
 		m.startKubelet(t)
@@ -207,35 +245,49 @@ func (c *cluster) reset(t testing.TB) {
 func (c *cluster) kubectl(t testing.TB, args ...string) string {
 	t.Helper()
 	logStep("$ kubectl %s", strings.Join(args, " "))
-	out, err := exec.Command("kubectl", append([]string{"--kubeconfig", c.Kubeconfig}, args...)...).CombinedOutput()
+	out, err := c.kubectlCommand(args...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("kubectl %s: %v: %s", strings.Join(args, " "), err, out)
 	}
 	return string(out)
 }
 
+// kubectlCommand returns a command that runs kubectl as the cluster's administrator.
+func (c *cluster) kubectlCommand(args ...string) *exec.Cmd {
+	globalFlags := []string{"--kubeconfig", c.Kubeconfig}
+	return exec.Command("kubectl", append(globalFlags, args...)...)
+}
+
 // dumpState prints the nodes, pods, SweepReport, Events and agent logs, to help debug a failed test.
 func (c *cluster) dumpState() {
-	for _, args := range [][]string{
+	const maxLines = 250 // per command
+	commands := [][]string{
 		{"get", "nodes,pods", "-A", "-o", "wide"},
 		{"get", "sweepreport", "unstale", "-o", "yaml"},
 		{"get", "events", "-A", "--sort-by=.lastTimestamp"},
 		{"logs", "-n", "unstale", "-l", "app.kubernetes.io/name=unstale", "--tail=60", "--prefix"},
-	} {
-		// Errors appear in the output.
-		out, _ := exec.Command("kubectl", append([]string{"--kubeconfig", c.Kubeconfig}, args...)...).CombinedOutput()
+	}
+	for _, args := range commands {
+		out, _ := c.kubectlCommand(args...).CombinedOutput() // errors appear in the output
 		lines := strings.Split(string(out), "\n")
-		fmt.Printf("\n$ kubectl %s\n%s\n", strings.Join(args, " "), strings.Join(lines[max(0, len(lines)-250):], "\n"))
+		tail := lines[max(0, len(lines)-maxLines):]
+		fmt.Printf("\n$ kubectl %s\n%s\n", strings.Join(args, " "), strings.Join(tail, "\n"))
 	}
 }
 
 // findCondition returns the status condition of the given type, or nil.
 func findCondition(obj *unstructured.Unstructured, conditionType string) map[string]any {
 	conditions, _, _ := unstructured.NestedSlice(obj.Object, "status", "conditions")
-	for _, c := range conditions {
-		if c := c.(map[string]any); c["type"] == conditionType {
-			return c
+	for _, item := range conditions {
+		condition := item.(map[string]any)
+		if condition["type"] == conditionType {
+			return condition
 		}
 	}
 	return nil
+}
+
+// isReady reports whether the object's Ready condition is True.
+func isReady(obj *unstructured.Unstructured) bool {
+	return findCondition(obj, "Ready")["status"] == "True"
 }

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -21,7 +21,8 @@ func (c *cluster) editConfig(t testing.TB, oldLine, newLine string) time.Time {
 	t.Helper()
 	c.installed = false // the next test reinstalls the chart
 	logStep("Replacing %q with %q in the ConfigMap", oldLine, newLine)
-	configMaps := c.Dynamic().Resource(schema.GroupVersionResource{Version: "v1", Resource: "configmaps"}).Namespace("unstale")
+
+	configMaps := c.Dynamic().Resource(corev1.SchemeGroupVersion.WithResource("configmaps")).Namespace("unstale")
 	config, err := configMaps.Get(t.Context(), "unstale", metav1.GetOptions{})
 	if err != nil {
 		t.Fatal(err)
@@ -34,20 +35,21 @@ func (c *cluster) editConfig(t testing.TB, oldLine, newLine string) time.Time {
 	if err := unstructured.SetNestedField(config.Object, edited, "data", "unstale.yaml"); err != nil {
 		t.Fatal(err)
 	}
-	at := time.Now()
+
+	updateTime := time.Now()
 	if _, err := configMaps.Update(t.Context(), config, metav1.UpdateOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	c.syncConfigVolumes(t)
-	return at
+	return updateTime
 }
 
 // syncConfigVolumes annotates the agent pods, which makes the kubelets update their ConfigMap volumes immediately
 // instead of within 60 to 90 seconds.
 func (c *cluster) syncConfigVolumes(t testing.TB) {
 	t.Helper()
-	c.kubectl(t, "annotate", "pods", "--namespace", "unstale", "--all", "--overwrite",
-		fmt.Sprintf("changed=%d", time.Now().UnixNano()))
+	annotation := fmt.Sprintf("changed=%d", time.Now().UnixNano()) // a new value each time
+	c.kubectl(t, "annotate", "pods", "--namespace", "unstale", "--all", "--overwrite", annotation)
 }
 
 // addStaleKey adds a key for a nonexistent node to the shared policy.
@@ -59,6 +61,7 @@ func (c *cluster) addStaleKey(t testing.TB, name string) {
 	}
 }
 
+// waitForKeyRemoval waits until the shared policy has no key for the named node.
 func (c *cluster) waitForKeyRemoval(t testing.TB, name string) {
 	t.Helper()
 	waitFor(t, "the key "+name+" to be removed", func() error {
@@ -69,39 +72,51 @@ func (c *cluster) waitForKeyRemoval(t testing.TB, name string) {
 	})
 }
 
-// waitForConfigApplied waits until the applied field of every agent in the SweepReport has the given value.
-func (c *cluster) waitForConfigApplied(t testing.TB, description string, applied bool) {
+// The values of an agent's applied field in the SweepReport, which describes the latest change to its configuration file.
+const (
+	configApplied  = true
+	configRejected = false
+)
+
+// waitForConfigStatus waits until every agent reports that it has applied the latest configuration, or that it has
+// rejected it, depending on wantApplied.
+func (c *cluster) waitForConfigStatus(t testing.TB, description string, wantApplied bool) {
 	t.Helper()
+	const resyncInterval = 20 * time.Second
 	lastSync := time.Now()
 	waitFor(t, description, func() error {
-		if time.Since(lastSync) > 20*time.Second {
-			// A kubelet may have synced the volume before it observed the new ConfigMap.
+		// Repeat the sync, because a kubelet may have updated the volume before it observed the new ConfigMap.
+		if time.Since(lastSync) > resyncInterval {
 			c.syncConfigVolumes(t)
 			lastSync = time.Now()
 		}
-		keys := c.reportedAgents(t)
+
+		agents := c.reportedAgents(t)
 		for _, m := range c.machines {
-			entry, _ := keys[m.name()].(map[string]any)
-			if entry["applied"] != applied {
-				return fmt.Errorf("the status of %s is %v", m.name(), entry)
+			agent, _ := agents[m.name()].(map[string]any)
+			if agent["applied"] != wantApplied {
+				return fmt.Errorf("the status of %s is %v", m.name(), agent)
 			}
 		}
 		return nil
 	})
 }
 
-// Agents reject an invalid configuration and keep using the previous one. Switching to Report mode, which is the
-// emergency stop, takes effect within 90 seconds.
+// TestConfigReload verifies that agents reject an invalid configuration and keep using the previous one, and that
+// switching to Report mode, which is the emergency stop, takes effect within 90 seconds.
 func TestConfigReload(t *testing.T) {
 	c := useCluster(t)
+
+	// The agents reject an unknown mode and stay in Enforce mode, so they still remove a stale key.
 	c.editConfig(t, "mode: Enforce", "mode: Destroy")
-	c.waitForConfigApplied(t, "all agents to reject the configuration", false)
+	c.waitForConfigStatus(t, "all agents to reject the configuration", configRejected)
 	c.addStaleKey(t, "stale-1")
 	c.waitForKeyRemoval(t, "stale-1")
 
-	edited := c.editConfig(t, "mode: Destroy", "mode: Report")
-	c.waitForConfigApplied(t, "all agents to apply the configuration", true)
-	if elapsed := time.Since(edited); elapsed > 90*time.Second {
+	// In Report mode, they find a stale key but keep it.
+	editTime := c.editConfig(t, "mode: Destroy", "mode: Report")
+	c.waitForConfigStatus(t, "all agents to apply the configuration", configApplied)
+	if elapsed := time.Since(editTime); elapsed > 90*time.Second {
 		t.Errorf("the mode changed after %s, want at most 90s", elapsed)
 	}
 	c.addStaleKey(t, "stale-2")
@@ -109,6 +124,8 @@ func TestConfigReload(t *testing.T) {
 	if keys := c.writers.keys(t); !slices.Contains(keys, "stale-2") {
 		t.Errorf("the key was removed in Report mode; got keys %v", keys)
 	}
+
+	// Reinstalling the chart restores Enforce mode, so they remove that key.
 	c.install(t)
 	c.syncConfigVolumes(t)
 	c.waitForKeyRemoval(t, "stale-2")

@@ -16,10 +16,12 @@ import (
 // getDebug decodes a response of the agent's debug endpoint into out. The agent uses the host network and listens on
 // loopback, so the request is sent from the machine's network namespace.
 func (m *machine) getDebug(path string, out any) error {
-	if m.containerd == nil {
+	if !m.isPoweredOn() {
 		return fmt.Errorf("%s is off", m.name())
 	}
-	body, err := m.containerd.Command("curl", "--silent", "--fail", "--noproxy", "*", "--max-time", "10", "http://127.0.0.1:9810/debug/"+path).Output()
+	url := "http://127.0.0.1:9810/debug/" + path
+	curl := m.containerd.Command("curl", "--silent", "--fail", "--noproxy", "*", "--max-time", "10", url)
+	body, err := curl.Output()
 	if err != nil {
 		return fmt.Errorf("get /debug/%s on %s: %w", path, m.name(), err)
 	}
@@ -45,7 +47,8 @@ func (c *cluster) waitForAnyAgent(t testing.TB, description string, check func(*
 // waitForFinding waits until an agent reports the given verdict and reason for a key.
 func (c *cluster) waitForFinding(t testing.TB, key string, v verdict.Verdict, reason verdict.Reason) {
 	t.Helper()
-	c.waitForAnyAgent(t, fmt.Sprintf("the finding %s/%s for %s", v, reason, key), func(m *machine) error {
+	description := fmt.Sprintf("the finding %s/%s for %s", v, reason, key)
+	c.waitForAnyAgent(t, description, func(m *machine) error {
 		var targets struct{ Items []status.TargetReport }
 		if err := m.getDebug("targets?key="+key, &targets); err != nil {
 			return err
@@ -61,10 +64,11 @@ func (c *cluster) waitForFinding(t testing.TB, key string, v verdict.Verdict, re
 	})
 }
 
-// waitForMemberCount waits until an agent sees exactly want live members.
+// waitForMemberCount waits until at least one agent sees exactly want live gossip members, including itself.
 func (c *cluster) waitForMemberCount(t testing.TB, want int) {
 	t.Helper()
-	c.waitForAnyAgent(t, fmt.Sprintf("an agent to see %d members", want), func(m *machine) error { return m.checkMemberCount(want) })
+	description := fmt.Sprintf("an agent to see %d members", want)
+	c.waitForAnyAgent(t, description, func(m *machine) error { return m.checkMemberCount(want) })
 }
 
 // checkMemberCount returns an error unless the machine's agent sees exactly want live members, including itself.
@@ -79,8 +83,8 @@ func (m *machine) checkMemberCount(want int) error {
 	return nil
 }
 
-// pendingReleases returns the release reason of each IP of a pod whose entries may remain in the machine's kernel
-// tables. pod has the form NAMESPACE/NAME.
+// pendingReleases asks the machine's agent for the IPs that a pod has given up, and whose entries may remain in the kernel
+// tables. For each such IP, it returns the reason why the pod lost it, such as SandboxLost. pod has the form NAMESPACE/NAME.
 func (m *machine) pendingReleases(pod string) (reasons []string, err error) {
 	var released struct{ Items []kernel.ReleasedIP }
 	if err := m.getDebug("released-ips", &released); err != nil {

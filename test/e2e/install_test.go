@@ -54,19 +54,23 @@ func (c *cluster) helmUpgrade(t testing.TB, set ...string) {
 		args = append(args, "--set", s)
 	}
 	logStep("$ helm %s", strings.Join(args, " "))
-	runCommand(t, exec.Command("helm", append(args, "--create-namespace", "--values", c.values, "--kubeconfig",
-		c.Kubeconfig)...))
+
+	// These flags are the same for every call, and are left out of the log.
+	args = append(args, "--create-namespace", "--values", c.values, "--kubeconfig", c.Kubeconfig)
+	runCommand(t, exec.Command("helm", args...))
 }
 
-// install installs the chart, or upgrades the release if a test has modified it.
+// install installs the chart, or upgrades the release if a test has modified it. The first call also writes the values file
+// and labels node-1 as a control plane node.
 func (c *cluster) install(t testing.TB) {
 	t.Helper()
-	if c.values == "" {
+	isFirstInstall := c.values == ""
+	if isFirstInstall {
 		c.values = filepath.Join(os.TempDir(), "values.yaml")
 		if err := os.WriteFile(c.values, []byte(values), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		// Agents on control plane nodes run as pruners.
+		// Agents on control plane nodes run as pruners, which may taint and delete failed Nodes.
 		c.kubectl(t, "label", "node", "node-1", "node-role.kubernetes.io/control-plane=")
 	}
 	if !c.installed {
@@ -78,57 +82,68 @@ func (c *cluster) install(t testing.TB) {
 // agentPods returns the agent pods that are not terminating, by node name.
 func (c *cluster) agentPods(t testing.TB) map[string]*unstructured.Unstructured {
 	t.Helper()
-	list, err := c.Dynamic().Resource(apiserver.Pods).Namespace("unstale").List(t.Context(),
-		metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=unstale"})
+	client := c.Dynamic().Resource(apiserver.Pods).Namespace("unstale")
+	list, err := client.List(t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=unstale"})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pods := map[string]*unstructured.Unstructured{}
 	for i := range list.Items {
 		pod := &list.Items[i]
-		if node, _, _ := unstructured.NestedString(pod.Object, "spec", "nodeName"); pod.GetDeletionTimestamp() == nil {
-			pods[node] = pod
+		if pod.GetDeletionTimestamp() != nil {
+			continue
 		}
+		node, _, _ := unstructured.NestedString(pod.Object, "spec", "nodeName")
+		pods[node] = pod
 	}
 	return pods
 }
 
-// reportedAgents returns status.nodes of the SweepReport.
+// reportedAgents returns the status of each agent that the SweepReport lists, by node name.
 func (c *cluster) reportedAgents(t testing.TB) map[string]any {
 	t.Helper()
-	keys, _, _ := unstructured.NestedMap(c.Get(t, v1alpha1.SweepReports, "", "unstale").Object, "status", "nodes")
-	return keys
+	report := c.Get(t, v1alpha1.SweepReports, "", "unstale")
+	agents, _, _ := unstructured.NestedMap(report.Object, "status", "nodes")
+	return agents
 }
 
-// waitForAgents waits until each machine has a ready agent that started no earlier than its agentSince, and the
-// SweepReport lists exactly those agents.
+// waitForAgents waits until each machine has a ready agent that has applied its configuration, and the SweepReport lists
+// exactly those agents. An agent that started before the machine's agentSince does not count, because it is being replaced.
 func (c *cluster) waitForAgents(t testing.TB) {
 	t.Helper()
 	waitFor(t, "a ready agent on each node", func() error {
-		pods, keys := c.agentPods(t), c.reportedAgents(t)
+		pods := c.agentPods(t)
+		agents := c.reportedAgents(t)
 		for _, m := range c.machines {
-			pod, key := pods[m.name()], keys[m.name()]
-			if pod == nil || findCondition(pod, "Ready")["status"] != "True" {
+			pod := pods[m.name()]
+			if pod == nil || !isReady(pod) {
 				return fmt.Errorf("the agent of %s is not ready", m.name())
 			}
-			var started any
-			if containers, _, _ := unstructured.NestedSlice(pod.Object, "status",
-				"containerStatuses"); len(containers) > 0 {
-				started, _, _ = unstructured.NestedString(containers[0].(map[string]any), "state", "running",
-					"startedAt")
-			}
-			if entry, _ := key.(map[string]any); entry["applied"] != true || !isAtOrAfter(started, m.agentSince) {
-				return fmt.Errorf("the agent of %s started at %v and has the status %v", m.name(), started, entry)
+			startedAt := containerStartTime(pod)
+			agent, _ := agents[m.name()].(map[string]any)
+			if agent["applied"] != configApplied || !isAtOrAfter(startedAt, m.agentSince) {
+				return fmt.Errorf("the agent of %s started at %v and has the status %v", m.name(), startedAt, agent)
 			}
 		}
-		if len(keys) != len(c.machines) {
-			return fmt.Errorf("the SweepReport lists unexpected agents: %v", keys)
+		if len(agents) != len(c.machines) {
+			return fmt.Errorf("the SweepReport lists unexpected agents: %v", agents)
 		}
 		return nil
 	})
 }
 
-// waitForReadyReport runs the command that the chart's notes recommend.
+// containerStartTime returns the RFC 3339 time at which the pod's first container started, or "" if it is not running.
+func containerStartTime(pod *unstructured.Unstructured) string {
+	statuses, _, _ := unstructured.NestedSlice(pod.Object, "status", "containerStatuses")
+	if len(statuses) == 0 {
+		return ""
+	}
+	startedAt, _, _ := unstructured.NestedString(statuses[0].(map[string]any), "state", "running", "startedAt")
+	return startedAt
+}
+
+// waitForReadyReport waits until the SweepReport is Ready, using the command that the chart's notes recommend.
 func (c *cluster) waitForReadyReport(t testing.TB) {
 	t.Helper()
 	c.kubectl(t, "wait", "--for=condition=Ready", "sweepreport/unstale", "--timeout=5m")

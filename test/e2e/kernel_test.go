@@ -3,11 +3,10 @@
 package e2e
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -21,6 +20,9 @@ import (
 	"github.com/unstale/unstale/test/framework/node"
 )
 
+// endpointValueSize is the size of a value in the BPF map "endpoints", in bytes. The values are arbitrary.
+const endpointValueSize = 4
+
 // tables holds the kernel tables that a network policy agent would maintain on a machine: the BPF map "endpoints", the
 // ipset "scrubbed", which is configured with onSandboxLoss: Scrub, and the ipset "kept", which is not.
 type tables struct {
@@ -28,14 +30,22 @@ type tables struct {
 	endpoints *ebpf.Map
 }
 
+// newTables creates empty tables on the machine, under the names and the pin path that the Helm values configure. The BPF
+// map is removed when the test ends.
 func newTables(t testing.TB, m *machine) *tables {
 	t.Helper()
 	for _, set := range []string{"scrubbed", "kept"} {
 		runCommand(t, m.containerd.Command("ipset", "-exist", "create", set, "hash:net"))
 		runCommand(t, m.containerd.Command("ipset", "flush", set))
 	}
-	endpoints, err := ebpf.NewMap(&ebpf.MapSpec{Name: "endpoints", Type: ebpf.Hash, KeySize: 4, ValueSize: 4,
-		MaxEntries: 100})
+
+	endpoints, err := ebpf.NewMap(&ebpf.MapSpec{
+		Name:       "endpoints",
+		Type:       ebpf.Hash,
+		KeySize:    net.IPv4len,
+		ValueSize:  endpointValueSize,
+		MaxEntries: 100,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,10 +54,13 @@ func newTables(t testing.TB, m *machine) *tables {
 			t.Error(err)
 		}
 	})
-	if err := endpoints.Pin(filepath.Join("/proc", m.containerd.PID(), "root/sys/fs/bpf/endpoints")); err != nil {
+
+	// /proc/PID/root leads into the machine's mount namespace, which has its own BPF file system.
+	pinPath := filepath.Join("/proc", m.containerd.PID(), "root/sys/fs/bpf/endpoints")
+	if err := endpoints.Pin(pinPath); err != nil {
 		t.Fatal(err)
 	}
-	return &tables{m, endpoints}
+	return &tables{machine: m, endpoints: endpoints}
 }
 
 // add adds the IP to all tables.
@@ -60,29 +73,33 @@ func (k *tables) add(t testing.TB, ip netip.Addr) {
 	}
 }
 
-// tablesWith returns the space-separated names of the tables that contain the IP.
-func (k *tables) tablesWith(t testing.TB, ip netip.Addr) string {
+// tablesWith returns the names of the tables that contain the IP, in the order "scrubbed", "kept", "endpoints".
+func (k *tables) tablesWith(t testing.TB, ip netip.Addr) []string {
 	t.Helper()
 	var names []string
 	for _, set := range []string{"scrubbed", "kept"} {
-		if members := runCommand(t, k.containerd.Command("ipset", "list", set)); strings.Contains(members+"\n",
-			"\n"+ip.String()+"\n") {
+		// ipset prints each member on a line of its own.
+		listing := runCommand(t, k.containerd.Command("ipset", "list", set))
+		if slices.Contains(strings.Split(listing, "\n"), ip.String()) {
 			names = append(names, set)
 		}
 	}
-	if err := k.endpoints.Lookup(ip.AsSlice(), make([]byte, 4)); err == nil {
-		names = append(names, "endpoints")
-	} else if !errors.Is(err, ebpf.ErrKeyNotExist) {
+
+	err := k.endpoints.Lookup(ip.AsSlice(), make([]byte, endpointValueSize))
+	if errors.Is(err, ebpf.ErrKeyNotExist) {
+		return names
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
-	return strings.Join(names, " ")
+	return append(names, "endpoints")
 }
 
 // waitForEntries waits until exactly the tables in want contain the IP.
-func (k *tables) waitForEntries(t testing.TB, description string, ip netip.Addr, want string) {
+func (k *tables) waitForEntries(t testing.TB, description string, ip netip.Addr, want []string) {
 	t.Helper()
 	waitFor(t, description, func() error {
-		if got := k.tablesWith(t, ip); got != want {
+		if got := k.tablesWith(t, ip); !slices.Equal(got, want) {
 			return fmt.Errorf("%s is in %q", ip, got)
 		}
 		return nil
@@ -107,15 +124,16 @@ spec:
 	return m.waitForPodIP(t, name, netip.Addr{})
 }
 
-// waitForPodIP waits until the pod is Ready with an IP other than previous, and returns that IP.
+// waitForPodIP waits until the pod is Ready with an IP other than previous, and returns that IP. If previous is the zero
+// Addr, it accepts any IP.
 func (m *machine) waitForPodIP(t testing.TB, name string, previous netip.Addr) netip.Addr {
 	t.Helper()
 	var ip netip.Addr
 	waitFor(t, "pod "+name+" to be Ready on "+m.name(), func() error {
 		pod := m.Get(t, apiserver.Pods, "default", name)
 		text, _, _ := unstructured.NestedString(pod.Object, "status", "podIP")
-		ip, _ = netip.ParseAddr(text)
-		if findCondition(pod, "Ready")["status"] != "True" || !ip.IsValid() || ip == previous {
+		ip, _ = netip.ParseAddr(text) // invalid while the pod has no IP
+		if !isReady(pod) || !ip.IsValid() || ip == previous {
 			return fmt.Errorf("the pod is not Ready with a new IP; its IP is %q", text)
 		}
 		return nil
@@ -131,57 +149,77 @@ func (m *machine) killSandbox(t testing.TB, name string) {
 	if err := m.containerd.ExhaustIPs(); err != nil {
 		t.Fatal(err)
 	}
-	ctr := []string{"--address", m.containerd.Socket, "--namespace", "k8s.io"}
-	id := strings.TrimSpace(runCommand(t, exec.Command("ctr", append(ctr, "containers", "list", "--quiet",
-		`labels."io.kubernetes.pod.name"==`+name+`,labels."io.cri-containerd.kind"==sandbox`)...)))
-	runCommand(t, exec.Command("ctr", append(ctr, "tasks", "kill", "--signal", "SIGKILL", id)...))
+
+	sandboxFilter := `labels."io.kubernetes.pod.name"==` + name + `,labels."io.cri-containerd.kind"==sandbox`
+	listing := runCommand(t, m.containerd.Ctr("containers", "list", "--quiet", sandboxFilter))
+	sandboxID := strings.TrimSpace(listing)
+	runCommand(t, m.containerd.Ctr("tasks", "kill", "--signal", "SIGKILL", sandboxID))
 }
 
-// When a pod loses its sandbox, its entries are removed only from the tables with onSandboxLoss: Scrub. The entries of
-// the next pod with the same IP are kept.
-func TestSandboxLoss(t *testing.T) {
-	c := useCluster(t)
-	m := c.machines[1]
+// waitForConntrackTimestamps waits until the agent has enabled conntrack timestamps on the machine.
+func (m *machine) waitForConntrackTimestamps(t testing.TB) {
+	t.Helper()
+	const file = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
 	waitFor(t, "the agent to enable conntrack timestamps", func() error {
-		const file = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
-		if got := strings.TrimSpace(runCommand(t, m.containerd.Command("cat", file))); got != "1" {
+		content := runCommand(t, m.containerd.Command("cat", file))
+		if got := strings.TrimSpace(content); got != "1" {
 			return fmt.Errorf("%s is %s", file, got)
 		}
 		return nil
 	})
-	k := newTables(t, m)
-	first := m.runPod(t, "first")
-	k.add(t, first)
+}
 
+// TestSandboxLoss verifies that when a pod loses its sandbox, its entries are removed only from the tables with
+// onSandboxLoss: Scrub, and that the entries of the next pod with the same IP are kept.
+func TestSandboxLoss(t *testing.T) {
+	c := useCluster(t)
+	m := c.machines[1]
+	m.waitForConntrackTimestamps(t)
+	kernelTables := newTables(t, m)
+	originalIP := m.runPod(t, "first")
+	kernelTables.add(t, originalIP)
+
+	// The first pod loses its sandbox. Its IP must remain only in the ipset without onSandboxLoss: Scrub.
 	m.killSandbox(t, "first")
-	k.waitForEntries(t, "the IP to be removed from the tables with onSandboxLoss: Scrub", first, "kept")
+	kernelTables.waitForEntries(t, "the IP to be removed from the tables with onSandboxLoss: Scrub", originalIP, []string{"kept"})
 	waitFor(t, "the agent to report the lost sandbox", func() error {
 		reasons, err := m.pendingReleases("default/first")
-		if err == nil && !slices.Contains(reasons, string(verdict.SandboxLost)) {
-			err = fmt.Errorf("got reasons %v", reasons)
+		if err != nil {
+			return err
 		}
-		return err
+		if !slices.Contains(reasons, string(verdict.SandboxLost)) {
+			return fmt.Errorf("got reasons %v", reasons)
+		}
+		return nil
 	})
 
+	// The first pod gets a new sandbox with another IP, and a second pod reuses the original IP.
 	if err := m.containerd.EnableNetwork(); err != nil {
 		t.Fatal(err)
 	}
-	moved := m.waitForPodIP(t, "first", first)
-	k.add(t, moved)
-	if second := m.runPod(t, "second"); second != first {
-		t.Fatalf("the second pod got the IP %s, want %s", second, first)
+	newIP := m.waitForPodIP(t, "first", originalIP)
+	kernelTables.add(t, newIP)
+	secondIP := m.runPod(t, "second")
+	if secondIP != originalIP {
+		t.Fatalf("the second pod got the IP %s, want %s", secondIP, originalIP)
 	}
-	k.add(t, first)
+	kernelTables.add(t, secondIP)
+
+	// Deleting the first pod must remove the entries of its new IP, but not those of the IP that the second pod now has.
 	c.kubectl(t, "delete", "pod", "first")
-	k.waitForEntries(t, "the entries of the deleted pod to be removed", moved, "")
+	kernelTables.waitForEntries(t, "the entries of the deleted pod to be removed", newIP, nil)
 	waitFor(t, "the agent to finish with the first pod's IPs", func() error {
 		reasons, err := m.pendingReleases("default/first")
-		if err == nil && len(reasons) > 0 {
-			err = fmt.Errorf("releases are pending with the reasons %v", reasons)
+		if err != nil {
+			return err
 		}
-		return cmp.Or(err, m.checkMemberCount(3))
+		if len(reasons) > 0 {
+			return fmt.Errorf("releases are pending with the reasons %v", reasons)
+		}
+		return m.checkMemberCount(machineCount)
 	})
-	if got := k.tablesWith(t, first); got != "scrubbed kept endpoints" {
+	allTables := []string{"scrubbed", "kept", "endpoints"}
+	if got := kernelTables.tablesWith(t, secondIP); !slices.Equal(got, allTables) {
 		t.Errorf("the second pod's IP is only in the tables %q, want all", got)
 	}
 	c.kubectl(t, "delete", "pod", "second")

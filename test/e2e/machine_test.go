@@ -33,6 +33,16 @@ type machine struct {
 func (m *machine) name() string { return fmt.Sprintf("node-%d", m.number) }
 func (m *machine) ip() string   { return fmt.Sprintf("172.31.0.%d", 10+m.number) }
 
+func (m *machine) isPoweredOn() bool { return m.containerd != nil }
+
+// podCIDR returns the IPv4 subnet of the machine's pods.
+func (m *machine) podCIDR() string { return fmt.Sprintf("10.88.%d.0/24", m.number) }
+
+// diskDir returns the directory that holds the machine's files. Each boot gets a new one.
+func (m *machine) diskDir() string {
+	return filepath.Join(os.TempDir(), fmt.Sprintf("%s.%d", m.name(), m.starts))
+}
+
 // blackholeMAC belongs to no interface. A neighbor entry with this address silently drops traffic, like a failed
 // network.
 const blackholeMAC = "02:00:00:00:00:ff"
@@ -57,38 +67,54 @@ func runCommand(t testing.TB, cmd *exec.Cmd) string {
 	return string(out)
 }
 
-// start boots the machine with an empty disk.
+// start boots the machine with an empty disk: it starts containerd, connects it to the cluster, loads the agent's image,
+// and starts the kubelet.
 func (m *machine) start(t testing.TB) {
 	t.Helper()
 	m.starts++
 	m.agentSince = apiNow()
 	logStep("Starting %s: containerd and a kubelet", m.name())
-	dir := filepath.Join(os.TempDir(), fmt.Sprintf("%s.%d", m.name(), m.starts))
-	if err := os.Mkdir(dir, 0o755); err != nil {
+	if err := os.Mkdir(m.diskDir(), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	containerd, err := node.StartContainerd(dir, node.Options{IPv4: fmt.Sprintf("10.88.%d.0/24", m.number),
-		IPv6: fmt.Sprintf("fd00:88:%d::/64", m.number)})
+
+	podNetwork := node.Options{IPv4: m.podCIDR(), IPv6: fmt.Sprintf("fd00:88:%d::/64", m.number)}
+	containerd, err := node.StartContainerd(m.diskDir(), podNetwork)
 	if err != nil {
 		t.Fatal(err)
 	}
 	m.containerd = containerd
+
+	m.configureHost(t)
+	m.loadAgentImage(t)
+	m.startKubelet(t)
+}
+
+// configureHost attaches the machine to the cluster's bridge, routes its pod CIDR to it, and mounts its BPF file system.
+func (m *machine) configureHost(t testing.TB) {
+	t.Helper()
+	// On the control plane's side, create a veth pair whose other end is the machine's eth0.
 	veth := fmt.Sprintf("node%d-%d", m.number, m.starts)
-	runCommand(t, exec.Command("ip", "link", "add", veth, "type", "veth", "peer", "name", "eth0", "netns", containerd.PID()))
+	runCommand(t, exec.Command("ip", "link", "add", veth, "type", "veth", "peer", "name", "eth0", "netns", m.containerd.PID()))
 	runCommand(t, exec.Command("ip", "link", "set", veth, "master", "nodes", "up"))
-	runCommand(t, exec.Command("ip", "route", "replace", fmt.Sprintf("10.88.%d.0/24", m.number), "via", m.ip()))
-	runCommand(t, containerd.Command("sh", "-ec", fmt.Sprintf(`ip link set lo up
+	runCommand(t, exec.Command("ip", "route", "replace", m.podCIDR(), "via", m.ip()))
+
+	machineScript := fmt.Sprintf(`ip link set lo up
 ip address add %s/24 dev eth0
 ip link set eth0 up
 ip route add default via %s
 mount -t bpf bpf /sys/fs/bpf
-mount --make-shared /sys/fs/bpf`, m.ip(), controlPlaneIP)))
-	if err := containerd.ImportImage(os.Getenv("UNSTALE_IMAGE")); err != nil {
+mount --make-shared /sys/fs/bpf`, m.ip(), controlPlaneIP)
+	runCommand(t, m.containerd.Command("sh", "-ec", machineScript))
+}
+
+// loadAgentImage imports the image under test. It also tags it as "next", so that tests can roll out an upgrade.
+func (m *machine) loadAgentImage(t testing.TB) {
+	t.Helper()
+	if err := m.containerd.ImportImage(os.Getenv("UNSTALE_IMAGE")); err != nil {
 		t.Fatal(err)
 	}
-	runCommand(t, exec.Command("ctr", "--address", containerd.Socket, "--namespace", "k8s.io", "images", "tag",
-		"ghcr.io/unstale/unstale:dev", "ghcr.io/unstale/unstale:next"))
-	m.startKubelet(t)
+	runCommand(t, m.containerd.Ctr("images", "tag", "ghcr.io/unstale/unstale:dev", "ghcr.io/unstale/unstale:next"))
 }
 
 // startKubelet starts the kubelet unless it is running.
@@ -102,8 +128,8 @@ func (m *machine) startKubelet(t testing.TB) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.kubelet, err = m.containerd.StartKubelet(binary, m.kubeconfig,
-		filepath.Join(os.TempDir(), fmt.Sprintf("%s.%d/kubelet", m.name(), m.starts)), m.name(), m.ip())
+	dir := filepath.Join(m.diskDir(), "kubelet")
+	m.kubelet, err = m.containerd.StartKubelet(binary, m.kubeconfig, dir, m.name(), m.ip())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +145,7 @@ func (m *machine) stopKubelet(t testing.TB) {
 	m.kubelet = nil
 }
 
-// powerOff kills the kubelet, containerd and all pods at once.
+// powerOff stops the machine's simulated writer, and kills the kubelet, containerd and all pods at once.
 func (m *machine) powerOff(t testing.TB) {
 	t.Helper()
 	logStep("Powering off %s", m.name())
@@ -130,6 +156,7 @@ func (m *machine) powerOff(t testing.TB) {
 	m.containerd, m.kubelet = nil, nil
 }
 
+// waitForReady waits until the machine's Node is Ready. It ignores a condition that a previous kubelet process reported.
 func (m *machine) waitForReady(t testing.TB) {
 	t.Helper()
 	waitFor(t, "Node "+m.name()+" to be Ready", func() error {
@@ -144,10 +171,13 @@ func (m *machine) waitForReady(t testing.TB) {
 	})
 }
 
+// waitForUnknown waits until the Ready condition of the machine's Node is Unknown, which means that the control plane no
+// longer receives the kubelet's heartbeats.
 func (m *machine) waitForUnknown(t testing.TB) {
 	t.Helper()
 	waitFor(t, "Node "+m.name()+" to be Unknown", func() error {
-		if ready := findCondition(m.Get(t, apiserver.Nodes, "", m.name()), "Ready"); ready["status"] != "Unknown" {
+		ready := findCondition(m.Get(t, apiserver.Nodes, "", m.name()), "Ready")
+		if ready["status"] != "Unknown" {
 			return fmt.Errorf("the Ready condition is %v", ready)
 		}
 		return nil
@@ -160,13 +190,18 @@ func (m *machine) isolateFromPeers(t testing.TB) {
 	logStep("Isolating %s from the other nodes", m.name())
 	m.isolated = true
 	for _, other := range m.machines {
-		if other != m && other.containerd != nil {
-			runCommand(t, m.containerd.Command("ip", "neighbor", "replace", other.ip(), "lladdr", blackholeMAC, "dev", "eth0", "nud",
-				"permanent"))
-			runCommand(t, other.containerd.Command("ip", "neighbor", "replace", m.ip(), "lladdr", blackholeMAC, "dev", "eth0", "nud",
-				"permanent"))
+		if other != m && other.isPoweredOn() {
+			m.dropTrafficTo(t, other)
+			other.dropTrafficTo(t, m)
 		}
 	}
+}
+
+// dropTrafficTo drops the packets that this machine sends to peer, by resolving the peer's IP to blackholeMAC.
+func (m *machine) dropTrafficTo(t testing.TB, peer *machine) {
+	t.Helper()
+	cmd := m.containerd.Command("ip", "neighbor", "replace", peer.ip(), "lladdr", blackholeMAC, "dev", "eth0", "nud", "permanent")
+	runCommand(t, cmd)
 }
 
 // isolateFromAPIServer drops all traffic from the control plane to this machine.
@@ -185,13 +220,20 @@ func (m *machine) reconnect(t testing.TB) {
 	}
 	logStep("Reconnecting %s", m.name())
 	m.isolated = false
+
+	// This script deletes the permanent neighbor entry for the IP $0 on the interface $1, if there is one.
 	const deleteNeighbor = `ip neighbor show to "$0" nud permanent | grep -q . || exit 0; ip neighbor del "$0" dev "$1"`
+
+	// Restore the traffic from the control plane, and then in both directions for each peer.
 	runCommand(t, exec.Command("sh", "-c", deleteNeighbor, m.ip(), "nodes"))
 	for _, other := range m.machines {
-		if other != m && other.containerd != nil {
+		if other == m {
+			continue
+		}
+		if other.isPoweredOn() {
 			runCommand(t, other.containerd.Command("sh", "-c", deleteNeighbor, m.ip(), "eth0"))
 		}
-		if other != m && m.containerd != nil {
+		if m.isPoweredOn() {
 			runCommand(t, m.containerd.Command("sh", "-c", deleteNeighbor, other.ip(), "eth0"))
 		}
 	}

@@ -8,51 +8,63 @@ import (
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// The state of a node is removed after its Node is deleted and its agent has stopped. One node is drained and deleted
-// while its machine keeps running. The other loses power, and its state is kept until its Node is deleted.
+// TestNodeDeletion verifies that the state of a node is removed after its Node is deleted, and not before. One node is
+// drained and deleted while its machine keeps running. The other loses power, and is deleted later.
 func TestNodeDeletion(t *testing.T) {
 	c := useCluster(t)
 	drained, dead := c.machines[1], c.machines[2]
+
+	// One machine loses power. The other is drained, and its Node is deleted.
 	dead.powerOff(t)
 	c.kubectl(t, "drain", drained.name(), "--ignore-daemonsets", "--delete-emptydir-data", "--force")
 	c.writers.allowRemoval(t, drained)
 	c.kubectl(t, "delete", "node", drained.name())
+
+	// The dead machine's Node still exists, so its state must be kept.
 	dead.waitForUnknown(t)
 	if c.reportedAgents(t)[dead.name()] == nil {
 		t.Error("the agent's key was removed before its Node was deleted")
 	}
+
+	// Once that Node is also deleted, the state of both nodes must be removed.
 	c.writers.allowRemoval(t, dead)
 	c.kubectl(t, "delete", "node", dead.name())
 	for _, m := range []*machine{dead, drained} {
 		c.writers.waitForCleanup(t, m)
 		c.waitForAgentKeyRemoval(t, m)
 	}
+
+	// The next test boots the machine again, which registers a new Node.
 	drained.powerOff(t)
 }
 
-// A Node whose kubelet has stopped is neither tainted nor deleted while its agent is running, and an Event explains
-// why. After the machine loses power, the Node is tainted and then deleted.
+// TestNodeRecovery verifies that a Node whose kubelet has stopped is neither tainted nor deleted while its agent is running,
+// and that an Event explains why. After the machine loses power, the Node must be tainted and then deleted.
 func TestNodeRecovery(t *testing.T) {
 	c := useCluster(t)
 	m := c.machines[2]
 	c.kubectl(t, "label", "node", m.name(), config.RemovableLabel+"=true")
+
+	// Only the kubelet stops. The running agent shows that the machine is alive, so nothing may happen to the Node.
 	m.stopKubelet(t)
 	waitFor(t, "an AgentRunning Event on the Node", func() error {
-		return c.findEvent(t, m.name(), "AgentRunning")
+		return c.checkNodeEvent(t, m.name(), "AgentRunning")
 	})
 	logStep("Waiting past the taint and prune thresholds")
 	sleep(t, 90*time.Second)
 	if taints := c.unstaleTaints(t, m.name()); len(taints) > 0 {
 		t.Errorf("the Node was tainted although its agent is running: %v", taints)
 	}
+
+	// Now the agent stops too.
 	c.writers.allowRemoval(t, m)
 	m.powerOff(t)
 	waitFor(t, "the out-of-service taint", func() error {
@@ -73,16 +85,17 @@ func TestNodeRecovery(t *testing.T) {
 	c.writers.waitForCleanup(t, m)
 }
 
-// findEvent returns an error unless the Node has an Event with the given reason.
-func (c *cluster) findEvent(t testing.TB, node, reason string) error {
+// checkNodeEvent returns an error unless the Node has an Event with the given reason. It logs the message of that Event.
+func (c *cluster) checkNodeEvent(t testing.TB, node, reason string) error {
 	t.Helper()
-	events, err := c.Dynamic().Resource(schema.GroupVersionResource{Version: "v1", Resource: "events"}).Namespace(
-		"default").List(t.Context(), metav1.ListOptions{
+	client := c.Dynamic().Resource(corev1.SchemeGroupVersion.WithResource("events")).Namespace("default")
+	events, err := client.List(t.Context(), metav1.ListOptions{
 		FieldSelector: "involvedObject.kind=Node,involvedObject.name=" + node,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var reasons []any
 	for _, e := range events.Items {
 		if e.Object["reason"] == reason {
@@ -94,13 +107,16 @@ func (c *cluster) findEvent(t testing.TB, node, reason string) error {
 	return fmt.Errorf("got Events with the reasons %v", reasons)
 }
 
-// unstaleTaints returns the keys of the taints that unstale added to the Node.
-func (c *cluster) unstaleTaints(t testing.TB, node string) map[string]bool {
+// unstaleTaints returns the set of keys of the taints that unstale added to the Node. They have the value "unstale".
+func (c *cluster) unstaleTaints(t testing.TB, name string) map[string]bool {
 	t.Helper()
-	taints, _, _ := unstructured.NestedSlice(c.Get(t, apiserver.Nodes, "", node).Object, "spec", "taints")
+	node := c.Get(t, apiserver.Nodes, "", name)
+	taints, _, _ := unstructured.NestedSlice(node.Object, "spec", "taints")
+
 	keys := map[string]bool{}
-	for _, taint := range taints {
-		if taint := taint.(map[string]any); taint["value"] == "unstale" {
+	for _, item := range taints {
+		taint := item.(map[string]any)
+		if taint["value"] == "unstale" {
 			keys[taint["key"].(string)] = true
 		}
 	}

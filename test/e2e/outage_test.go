@@ -12,16 +12,20 @@ import (
 
 // These tests verify that no live state is removed during an outage, and that cleanup resumes afterward.
 
-// No Node is tainted or deleted after a one-minute API server outage, although all Nodes have opted in.
+// TestAPIServerOutage verifies that no Node is tainted or deleted after a one-minute API server outage, although all Nodes
+// have the label that allows it.
 func TestAPIServerOutage(t *testing.T) {
 	c := useCluster(t)
 	c.kubectl(t, "label", "nodes", "--all", config.RemovableLabel+"=true")
+
 	logStep("Stopping the API server for a minute")
 	c.Stop(t)
 	sleep(t, time.Minute)
 	c.Restart(t)
 	logStep("The API server has restarted")
 	c.expectRecovery(t)
+
+	// Remove the label for the next test.
 	c.kubectl(t, "label", "nodes", "--all", config.RemovableLabel+"-")
 }
 
@@ -46,26 +50,33 @@ func (c *cluster) expectRecovery(t testing.TB) {
 		}
 	}
 	c.waitForAgents(t)
+
 	stale := apiserver.Unique("stale")
 	c.addStaleKey(t, stale)
 	c.waitForKeyRemoval(t, stale)
 	c.waitForReadyReport(t)
 }
 
-// One node is isolated from its peers and another from the API server. Then the first is isolated from both.
+// TestNetworkPartitions verifies that no live state is removed while nodes are isolated, and that cleanup resumes
+// afterward. Each partition lasts at least a minute, which is far longer than the grace period in the Helm values.
 func TestNetworkPartitions(t *testing.T) {
 	c := useCluster(t)
 	first, second := c.machines[1], c.machines[2]
+
+	// One node loses its peers, and another loses the API server.
 	first.isolateFromPeers(t)
 	second.isolateFromAPIServer(t)
 	sleep(t, time.Minute)
-	c.waitForMemberCount(t, 2)
+	c.waitForMemberCount(t, machineCount-1)
 	second.waitForUnknown(t)
+
+	// The second node recovers, and the first loses both its peers and the API server.
 	second.reconnect(t)
 	first.isolateFromPeers(t) // reconnecting second has restored the link between the two
 	first.isolateFromAPIServer(t)
 	sleep(t, time.Minute)
 	first.waitForUnknown(t)
+
 	first.reconnect(t)
 	c.expectRecovery(t)
 }

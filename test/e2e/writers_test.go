@@ -45,50 +45,20 @@ type nodeWriter struct {
 	stop  context.CancelFunc // stops the writer; nil if it has stopped
 }
 
-// objects lists, by kind, the resources that have one object named after each node.
-var objects = map[string]schema.GroupVersionResource{"NodeFeature": apiserver.NodeFeatures,
-	"NodeResourceTopology": apiserver.NodeResourceTopologies}
-
-func newWriters(t testing.TB, c *cluster) *writers {
-	t.Helper()
-	client, err := dynamic.NewForConfig(c.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
-	w := &writers{cluster: c, client: client, protected: map[string]nodeWriter{}}
-	for _, crd := range []string{
-		apiserver.TopologyAwarePolicyCRD, apiserver.NodeFeatureGroupCRD, apiserver.NodeFeatureCRD,
-		apiserver.NodeResourceTopologyCRD,
-	} {
-		c.Install(t, crd)
-	}
-	apiserver.Eventually(t, "the kube-system namespace", func() error {
-		if !c.Exists(t, apiserver.Namespaces, "", "kube-system") {
-			return errors.New("not found")
-		}
-		return nil
-	})
-	c.Apply(t, "kube-system",
-		"apiVersion: config.nri/v1alpha1\nkind: TopologyAwarePolicy\nmetadata: {name: default}\nspec: {}\n")
-	go w.watch()
-	return w
+// perNodeResources lists, by kind, the resources that have one object named after each node.
+var perNodeResources = map[string]schema.GroupVersionResource{
+	"NodeFeature":          apiserver.NodeFeatures,
+	"NodeResourceTopology": apiserver.NodeResourceTopologies,
 }
 
-// start writes the machine's key and objects, protects them, and keeps updating the key. It does nothing if the
-// machine's writer is running.
-func (w *writers) start(t testing.TB, m *machine) {
-	t.Helper()
-	w.mu.Lock()
-	running := w.protected[m.name()].stop != nil
-	w.mu.Unlock()
-	if running {
-		return
-	}
-	policy, err := w.writeKey(context.Background(), m.name())
-	if err != nil {
-		t.Fatal(err)
-	}
-	w.Apply(t, "kube-system", fmt.Sprintf(`
+const policyManifest = `apiVersion: config.nri/v1alpha1
+kind: TopologyAwarePolicy
+metadata: {name: default}
+spec: {}
+`
+
+// perNodeManifest is the format of a node's objects. Its argument is the node's name.
+const perNodeManifest = `
 apiVersion: nfd.k8s-sigs.io/v1alpha1
 kind: NodeFeature
 metadata: {name: %[1]s, labels: {nfd.node.kubernetes.io/node-name: %[1]s}}
@@ -99,59 +69,125 @@ kind: NodeResourceTopology
 metadata: {name: %[1]s}
 topologyPolicies: [none]
 zones: []
-`, m.name()))
+`
+
+// newWriters installs the CRDs, creates the shared policy without any keys, and starts watching it.
+func newWriters(t testing.TB, c *cluster) *writers {
+	t.Helper()
+	client, err := dynamic.NewForConfig(c.Config())
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &writers{cluster: c, client: client, protected: map[string]nodeWriter{}}
+
+	crds := []string{
+		apiserver.TopologyAwarePolicyCRD,
+		apiserver.NodeFeatureGroupCRD,
+		apiserver.NodeFeatureCRD,
+		apiserver.NodeResourceTopologyCRD,
+	}
+	for _, crd := range crds {
+		c.Install(t, crd)
+	}
+
+	apiserver.Eventually(t, "the kube-system namespace", func() error {
+		if !c.Exists(t, apiserver.Namespaces, "", "kube-system") {
+			return errors.New("not found")
+		}
+		return nil
+	})
+	c.Apply(t, "kube-system", policyManifest)
+
+	go w.watchPolicy()
+	return w
+}
+
+// start writes the machine's key and objects, and keeps updating the key. From then on, their removal counts as a
+// violation, until allowRemoval is called. It does nothing if the machine's writer is running.
+func (w *writers) start(t testing.TB, m *machine) {
+	t.Helper()
+	w.mu.Lock()
+	running := w.protected[m.name()].stop != nil
+	w.mu.Unlock()
+	if running {
+		return
+	}
+
+	policy, err := w.writeKey(context.Background(), m.name())
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.Apply(t, "kube-system", fmt.Sprintf(perNodeManifest, m.name()))
+
+	// The writer outlives the test, so it does not use the test's context.
 	ctx, stop := context.WithCancel(context.Background())
 	w.mu.Lock()
-	w.protected[m.name()] = nodeWriter{resourceVersion(policy), stop}
+	w.protected[m.name()] = nodeWriter{since: resourceVersion(policy), stop: stop}
 	w.mu.Unlock()
-	go func() {
-		for ticker := time.NewTicker(time.Second); ; {
-			select {
-			case <-ctx.Done():
-				ticker.Stop()
-				return
-			case <-ticker.C:
-				_, _ = w.writeKey(ctx, m.name()) // fails during an outage
-			}
+	go w.refreshKey(ctx, m.name())
+}
+
+// refreshKey rewrites the node's key every second, until ctx is done.
+func (w *writers) refreshKey(ctx context.Context, node string) {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+			_, _ = w.writeKey(ctx, node) // fails during an outage
 		}
-	}()
+	}
 }
 
 // stop stops the machine's writer. Its state remains protected until allowRemoval.
 func (w *writers) stop(m *machine) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if writer := w.protected[m.name()]; writer.stop != nil {
-		writer.stop()
-		w.protected[m.name()] = nodeWriter{since: writer.since}
+
+	writer := w.protected[m.name()]
+	if writer.stop == nil {
+		return // not running
 	}
+	writer.stop()
+	writer.stop = nil
+	w.protected[m.name()] = writer
 }
 
 // allowRemoval stops the machine's writer, and no longer treats the removal of its state as a violation.
 func (w *writers) allowRemoval(t testing.TB, m *machine) {
 	t.Helper()
-	w.waitForWatch(t)
+	w.checkCurrentState(t) // a removal up to this point is still a violation
 	w.stop(m)
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.protected, m.name())
 }
 
-// writeKey writes the node's key with a merge patch, as the NRI plugins do.
+// writeKey writes the node's key with a merge patch, as the NRI plugins do, and returns the updated policy.
 func (w *writers) writeKey(ctx context.Context, node string) (*unstructured.Unstructured, error) {
-	patch := fmt.Sprintf(
-		`{"status": {"nodes": {%q: {"status": "Success", "generation": 1, "errors": "", "timestamp": %q}}}}`, node,
-		time.Now().UTC().Format(time.RFC3339))
-	return w.client.Resource(apiserver.TopologyAwarePolicies).Namespace("kube-system").Patch(ctx, "default",
-		types.MergePatchType, []byte(patch), metav1.PatchOptions{}, "status")
+	const patchFormat = `{"status": {"nodes": {%q: {"status": "Success", "generation": 1, "errors": "", "timestamp": %q}}}}`
+	now := time.Now().UTC().Format(time.RFC3339)
+	patch := fmt.Appendf(nil, patchFormat, node, now)
+
+	policies := w.client.Resource(apiserver.TopologyAwarePolicies).Namespace("kube-system")
+	return policies.Patch(ctx, "default", types.MergePatchType, patch, metav1.PatchOptions{}, "status")
+}
+
+func (w *writers) getPolicy(t testing.TB) *unstructured.Unstructured {
+	t.Helper()
+	return w.Get(t, apiserver.TopologyAwarePolicies, "kube-system", "default")
 }
 
 // keys returns the sorted node names in the shared policy.
 func (w *writers) keys(t testing.TB) []string {
 	t.Helper()
-	return policyKeys(w.Get(t, apiserver.TopologyAwarePolicies, "kube-system", "default"))
+	return policyKeys(w.getPolicy(t))
 }
 
+// policyKeys returns the sorted keys of the policy's status.nodes.
 func policyKeys(policy *unstructured.Unstructured) []string {
 	keys, _, _ := unstructured.NestedMap(policy.Object, "status", "nodes")
 	return slices.Sorted(maps.Keys(keys))
@@ -164,7 +200,7 @@ func (w *writers) waitForCleanup(t testing.TB, m *machine) {
 		if keys := w.keys(t); slices.Contains(keys, m.name()) {
 			return fmt.Errorf("got keys %v", keys)
 		}
-		for kind, gvr := range objects {
+		for kind, gvr := range perNodeResources {
 			if w.objectExists(t, gvr, m.name()) {
 				return fmt.Errorf("the %s still exists", kind)
 			}
@@ -178,46 +214,56 @@ func (w *writers) objectExists(t testing.TB, gvr schema.GroupVersionResource, no
 	t.Helper()
 	namespace := "kube-system"
 	if gvr == apiserver.NodeResourceTopologies {
-		namespace = ""
+		namespace = "" // cluster-scoped
 	}
 	return w.Exists(t, gvr, namespace, node)
 }
 
-// watch passes every version of the policy to checkPolicy. It relists if its resourceVersion expires, for example after
-// an API server restart.
-func (w *writers) watch() {
+// watchPolicy passes every version of the policy to checkPolicy, and never returns. It retries after any error, and
+// relists if its resourceVersion expires, for example after an API server restart.
+func (w *writers) watchPolicy() {
+	const retryDelay = 100 * time.Millisecond
 	policies := w.client.Resource(apiserver.TopologyAwarePolicies)
-	version := ""
+
+	resumeVersion := "" // empty if a list is needed
 	for {
-		time.Sleep(100 * time.Millisecond) // retry delay
-		if version == "" {
+		time.Sleep(retryDelay)
+		if resumeVersion == "" {
 			list, err := policies.List(context.Background(), metav1.ListOptions{})
 			if err != nil {
 				continue
 			}
-			version = list.GetResourceVersion()
+			resumeVersion = list.GetResourceVersion()
 			for i := range list.Items {
 				w.checkPolicy(&list.Items[i])
 			}
 		}
-		events, err := policies.Watch(context.Background(), metav1.ListOptions{ResourceVersion: version})
+
+		watcher, err := policies.Watch(context.Background(), metav1.ListOptions{ResourceVersion: resumeVersion})
 		if err != nil {
 			continue
 		}
-		for e := range events.ResultChan() {
-			policy, ok := e.Object.(*unstructured.Unstructured)
-			if e.Type == watch.Error || !ok {
-				if apierrors.IsResourceExpired(apierrors.FromObject(e.Object)) ||
-					apierrors.IsGone(apierrors.FromObject(e.Object)) {
-					version = ""
-				}
-				break
-			}
-			version = policy.GetResourceVersion()
-			w.checkPolicy(policy)
-		}
-		events.Stop()
+		resumeVersion = w.checkWatchEvents(watcher, resumeVersion)
+		watcher.Stop()
 	}
+}
+
+// checkWatchEvents passes each policy from a watch that started at version to checkPolicy, until the watch ends or fails.
+// It returns the resourceVersion at which to resume, or "" if that version has expired.
+func (w *writers) checkWatchEvents(watcher watch.Interface, version string) string {
+	for event := range watcher.ResultChan() {
+		policy, ok := event.Object.(*unstructured.Unstructured)
+		if event.Type == watch.Error || !ok {
+			err := apierrors.FromObject(event.Object)
+			if apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
+				return ""
+			}
+			return version
+		}
+		version = policy.GetResourceVersion()
+		w.checkPolicy(policy)
+	}
+	return version
 }
 
 // checkPolicy records a violation for each protected node whose key is missing from this version of the policy.
@@ -227,17 +273,19 @@ func (w *writers) checkPolicy(policy *unstructured.Unstructured) {
 	w.seen = resourceVersion(policy)
 	keys := policyKeys(policy)
 	for node, writer := range w.protected {
-		if w.seen > writer.since && !slices.Contains(keys, node) {
+		// The watch lags behind the writes, so this version may predate the node's key.
+		keyExpected := w.seen > writer.since
+		if keyExpected && !slices.Contains(keys, node) {
 			w.violations = append(w.violations, fmt.Sprintf("the key of %s, in version %d of the policy", node, w.seen))
 		}
 	}
 }
 
-// waitForWatch waits until the watch has reached the current version of the policy, and records a violation for each missing
-// object of a protected node.
-func (w *writers) waitForWatch(t testing.TB) {
+// checkCurrentState brings w.violations up to date. It waits until the watch has checked the current version of the policy,
+// and then records a violation for each missing object of a protected node.
+func (w *writers) checkCurrentState(t testing.TB) {
 	t.Helper()
-	latest := resourceVersion(w.Get(t, apiserver.TopologyAwarePolicies, "kube-system", "default"))
+	latest := resourceVersion(w.getPolicy(t))
 	apiserver.Eventually(t, "the policy watch", func() error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -246,10 +294,11 @@ func (w *writers) waitForWatch(t testing.TB) {
 		}
 		return nil
 	})
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for node := range w.protected {
-		for kind, gvr := range objects {
+		for kind, gvr := range perNodeResources {
 			if !w.objectExists(t, gvr, node) {
 				w.violations = append(w.violations, fmt.Sprintf("the %s of %s", kind, node))
 			}
@@ -263,22 +312,28 @@ func resourceVersion(obj *unstructured.Unstructured) uint64 {
 	return version
 }
 
-// verify fails the test if the state of a protected node was removed.
+// verify fails the test if the state of a protected node was removed. It then discards the violations, so that they do not
+// also fail the next test.
 func (w *writers) verify(t testing.TB) {
 	t.Helper()
-	w.waitForWatch(t)
+	w.checkCurrentState(t)
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.violations) > 0 {
-		t.Errorf("the state of a live node was removed: %s", strings.Join(w.violations, "; "))
-		for _, writer := range w.protected { // the next test restarts the writers
-			if writer.stop != nil {
-				writer.stop()
-			}
+	if len(w.violations) == 0 {
+		if !t.Failed() {
+			logStep("  ✓ no live state was removed")
 		}
-		clear(w.protected)
-	} else if !t.Failed() {
-		logStep("  ✓ no live state was removed")
+		return
 	}
+	t.Errorf("the state of a live node was removed: %s", strings.Join(w.violations, "; "))
 	w.violations = nil
+
+	// Stop all writers. The next test starts them again, which recreates the removed state.
+	for _, writer := range w.protected {
+		if writer.stop != nil {
+			writer.stop()
+		}
+	}
+	clear(w.protected)
 }
