@@ -54,34 +54,22 @@ func TestAgentsUnderAttack(t *testing.T) {
 	server.Install(t, crd.YAML())
 	namespace := server.Namespace(t)
 	applyWidget := func(name, entries string) {
-		server.Apply(t, namespace, fmt.Sprintf("{apiVersion: %s/v1, kind: Widget, metadata: {name: %s}, status: {nodes: {%s}}}", crd.Group, name, entries))
+		server.Apply(t, namespace,
+			fmt.Sprintf("{apiVersion: %s/v1, kind: Widget, metadata: {name: %s}, status: {nodes: {%s}}}", crd.Group, name, entries))
 	}
 	applyLease := func(metadata string) {
 		server.Apply(t, namespace, "{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {"+metadata+"}}")
 	}
 
-	var nodes, ips, peers []string
-	for range 5 {
-		ip := apiserver.LoopbackIP()
-		nodes, ips, peers = append(nodes, apiserver.Unique("node")), append(ips, ip), append(peers, ip+":7947")
+	nodes := make([]string, 5)
+	for i := range nodes {
+		nodes[i] = apiserver.Unique("node")
 	}
 	server.CreateNodes(t, nodes...)
 	applyWidget("small", nodes[0]+": 1")
-	keyFile := writeFile(t, gossip.GenerateKey()+"\n")
-	agents := map[string]*runningAgent{}
-	for i, node := range nodes {
-		config := writeFile(t, fmt.Sprintf(attackConfig, ips[i], keyFile, strings.Join(peers, ", "), t.TempDir(), crd.Group, namespace))
-		cmd := newCommand(t, "agent", "--config", config, "--node", node, "--kubeconfig", server.Kubeconfig)
-		// In a container, the agent sets GOMEMLIMIT to 90% of the memory limit.
-		cmd.Env = append(cmd.Env, fmt.Sprintf("GOMEMLIMIT=%d", chartMemoryLimit/10*9))
-		agents[node] = startAgent(t, cmd)
-		t.Cleanup(func() {
-			if t.Failed() {
-				t.Logf("log of %s:\n%.5000s", node, agents[node].log.String())
-			}
-		})
-	}
+	agents, peers := startAttackedAgents(t, server, nodes, crd.Group, namespace)
 
+	// Flood the gossip port of every agent until the test ends.
 	ctx, cancel := context.WithCancel(t.Context())
 	var attackers sync.WaitGroup
 	defer attackers.Wait()
@@ -89,6 +77,8 @@ func TestAgentsUnderAttack(t *testing.T) {
 	for _, peer := range peers {
 		attackers.Go(func() { floodGossipPort(ctx, peer) })
 	}
+
+	// Create pods with a huge list of IPs and a termination grace period of one year.
 	for i := range 20 {
 		server.Apply(t, namespace, fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -96,9 +86,12 @@ metadata: {name: pod-%d, annotations: {cni.projectcalico.org/podIP: %q}}
 spec: {nodeName: %s, terminationGracePeriodSeconds: 31536000, containers: [{name: c, image: none}]}
 `, i, strings.Repeat("1::,", 60_000), nodes[0]))
 	}
+
+	// Create Leases whose owner's name attempts a path traversal.
 	for i := range 10 {
 		applyLease(fmt.Sprintf("name: gone-%d, ownerReferences: [{apiVersion: v1, kind: Pod, name: ../secrets/x, uid: u}]", i))
 	}
+
 	// The oversized resource is created last, because sweeping it slows down the API server.
 	var entries strings.Builder
 	for i := range oversizedEntryCount {
@@ -107,12 +100,14 @@ spec: {nodeName: %s, terminationGracePeriodSeconds: 31536000, containers: [{name
 	applyWidget("huge", entries.String())
 	defer server.Delete(t, crd.GVR(), namespace, "huge") // later tests scan the shared server
 
+	// During the attacks, the agents must still remove new stale state, twice in a row.
 	for round := range 2 {
 		deletedNode := fmt.Sprintf("gone-%d", round)
 		server.PatchStatus(t, crd.GVR(), namespace, "small", fmt.Sprintf(`{"status": {"nodes": {%q: 1}}}`, deletedNode))
 		applyLease("name: lease-" + deletedNode)
 		apiserver.Eventually(t, "the stale entry and Lease are removed", func() error {
-			if status := fmt.Sprint(server.Get(t, crd.GVR(), namespace, "small").Object["status"]); strings.Contains(status, deletedNode) {
+			widget := server.Get(t, crd.GVR(), namespace, "small")
+			if status := fmt.Sprint(widget.Object["status"]); strings.Contains(status, deletedNode) {
 				return fmt.Errorf("got status %s", status)
 			}
 			if server.Exists(t, leases, namespace, "lease-"+deletedNode) {
@@ -121,6 +116,44 @@ spec: {nodeName: %s, terminationGracePeriodSeconds: 31536000, containers: [{name
 			return nil
 		})
 	}
+
+	expectPeakRSSWithinLimit(t, agents)
+}
+
+// startAttackedAgents starts an agent with attackConfig for each node. It returns the agents by node name, and their
+// gossip addresses. If the test fails, their logs are printed.
+func startAttackedAgents(
+	t *testing.T, server *apiserver.Server, nodes []string, widgetGroup, namespace string,
+) (agents map[string]*runningAgent, peers []string) {
+	t.Helper()
+	var ips []string
+	for range nodes {
+		ip := apiserver.LoopbackIP()
+		ips = append(ips, ip)
+		peers = append(peers, ip+":7947")
+	}
+	keyFile := writeFile(t, gossip.GenerateKey()+"\n")
+
+	agents = map[string]*runningAgent{}
+	for i, node := range nodes {
+		config := fmt.Sprintf(attackConfig, ips[i], keyFile, strings.Join(peers, ", "), t.TempDir(), widgetGroup, namespace)
+		cmd := newCommand(t, "agent", "--config", writeFile(t, config), "--node", node, "--kubeconfig", server.Kubeconfig)
+		// In a container, the agent sets GOMEMLIMIT to 90% of the memory limit.
+		cmd.Env = append(cmd.Env, fmt.Sprintf("GOMEMLIMIT=%d", chartMemoryLimit/10*9))
+		agent := startAgent(t, cmd)
+		agents[node] = agent
+		t.Cleanup(func() {
+			if t.Failed() {
+				t.Logf("log of %s:\n%.5000s", node, agent.log.String())
+			}
+		})
+	}
+	return agents, peers
+}
+
+// expectPeakRSSWithinLimit checks that every agent is still running, and has never exceeded the chart's memory limit.
+func expectPeakRSSWithinLimit(t *testing.T, agents map[string]*runningAgent) {
+	t.Helper()
 	for node, agent := range agents {
 		peak, err := readPeakRSS(agent.cmd.Process.Pid)
 		if err != nil {
@@ -151,6 +184,11 @@ func readPeakRSS(pid int) (int, error) {
 // floodGossipPort opens a TCP connection every 10 ms until ctx is done, and keeps the last 1,000 open. On some of them
 // it announces a 4 MiB message and sends only the beginning.
 func floodGossipPort(ctx context.Context, address string) {
+	const (
+		maxOpenConns   = 1000
+		announcedBytes = 4 << 20
+		sentBytes      = 256 << 10
+	)
 	// Use a source IP that no agent has.
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(apiserver.LoopbackIP())}}
 	var conns []net.Conn
@@ -159,6 +197,7 @@ func floodGossipPort(ctx context.Context, address string) {
 			conn.Close()
 		}
 	}()
+
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
 	for {
@@ -167,16 +206,17 @@ func floodGossipPort(ctx context.Context, address string) {
 			return
 		case <-ticker.C:
 		}
+
 		conn, err := dialer.DialContext(ctx, "tcp", address)
 		if err != nil {
 			continue
 		}
 		if len(conns)%2 == 0 {
-			_, _ = conn.Write(binary.BigEndian.AppendUint32(nil, 4<<20))
-			_, _ = conn.Write(make([]byte, 256<<10))
+			_, _ = conn.Write(binary.BigEndian.AppendUint32(nil, announcedBytes))
+			_, _ = conn.Write(make([]byte, sentBytes))
 		}
 		conns = append(conns, conn)
-		if len(conns) > 1000 {
+		if len(conns) > maxOpenConns {
 			conns[0].Close()
 			conns = conns[1:]
 		}

@@ -13,36 +13,39 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// An agent must exit after SIGTERM even if its log is a full pipe, which blocks every write.
+// TestAgentExitsWithBlockedLog verifies that an agent exits after SIGTERM even if its log is a full pipe, which blocks
+// every write.
 func TestAgentExitsWithBlockedLog(t *testing.T) {
 	t.Parallel()
 	cmd := newAgentProcess(t, apiserver.LoopbackIP(), apiserver.Shared(t).Proxy(t))
-	r, w, err := os.Pipe()
+	logReader, logWriter, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.Close()
-	defer w.Close()
-	if err := r.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
+	defer logReader.Close()
+	defer logWriter.Close()
+	if err := logReader.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
-	cmd.Stderr = w
+	cmd.Stderr = logWriter
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 
 	// Read the log until the agent has started, and then stop reading.
 	var log []byte
-	for buf := make([]byte, 4096); !bytes.Contains(log, []byte(agentStartedMessage)); {
-		n, err := r.Read(buf)
+	buf := make([]byte, 4096)
+	for !bytes.Contains(log, []byte(agentStartedMessage)) {
+		n, err := logReader.Read(buf)
 		if err != nil {
 			t.Fatalf("read the log: %v; got %q", err, log)
 		}
 		log = append(log, buf[:n]...)
 	}
-	go w.Write(make([]byte, 1<<20)) // fills the pipe, and blocks until r is closed
+
+	go logWriter.Write(make([]byte, 1<<20)) // fills the pipe, and blocks until logReader is closed
 	apiserver.Eventually(t, "the pipe is full", func() error {
-		writable, err := unix.Poll([]unix.PollFd{{Fd: int32(w.Fd()), Events: unix.POLLOUT}}, 0)
+		writable, err := unix.Poll([]unix.PollFd{{Fd: int32(logWriter.Fd()), Events: unix.POLLOUT}}, 0)
 		if writable > 0 {
 			return errors.New("the pipe is still writable")
 		}
@@ -54,7 +57,8 @@ func TestAgentExitsWithBlockedLog(t *testing.T) {
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != exitEntriesLeft {
+	err = cmd.Wait()
+	if cmd.ProcessState.ExitCode() != exitEntriesLeft {
 		t.Errorf("got %v after %s, want exit code %d", err, time.Since(start), exitEntriesLeft)
 	}
 }

@@ -41,7 +41,10 @@ func (b *syncBuffer) String() string {
 // writeAgentConfig returns the path of a configuration without targets or HTTP servers. keyFile may be empty.
 func writeAgentConfig(t *testing.T, gossipIP, keyFile string) string {
 	t.Helper()
-	return writeFile(t, fmt.Sprintf("%sgossip: {bindAddress: %s, keyFile: %q}\nhttp: {debugAddress: '', metricsAddress: ''}\n", configHeader, gossipIP, keyFile))
+	const format = configHeader + `gossip: {bindAddress: %s, keyFile: %q}
+http: {debugAddress: '', metricsAddress: ''}
+`
+	return writeFile(t, fmt.Sprintf(format, gossipIP, keyFile))
 }
 
 // newAgentProcess creates a Node, and returns a command that runs its agent against the proxy.
@@ -72,6 +75,7 @@ func startAgent(t *testing.T, cmd *exec.Cmd) *runningAgent {
 	return a
 }
 
+// waitForLog waits until the agent's log contains substring.
 func (a *runningAgent) waitForLog(substring string) {
 	a.t.Helper()
 	apiserver.Eventually(a.t, "the agent logs "+substring, func() error {
@@ -95,33 +99,35 @@ func (a *runningAgent) wait() result {
 	return result{code: a.cmd.ProcessState.ExitCode(), stderr: a.log.String()}
 }
 
+// TestAgentUsage verifies that the agent rejects missing or invalid flags with a usage error that names the problem.
 func TestAgentUsage(t *testing.T) {
 	config, kubeconfig := writeFile(t, configHeader), apiserver.Shared(t).Kubeconfig
 	for _, tc := range []struct {
 		args []string
 		want string
 	}{
-		{[]string{"--node", "n"}, "--config is required"},
-		{[]string{"--config", config}, "NODE_NAME"},
-		{[]string{"--config", config, "--node", "n", "--role", "invalid"}, "agent, pruner"},
-		{[]string{"--config", config, "--node", "n", "--log-format", "invalid"}, "json, console"},
-		{[]string{"--config", config, "--node", "n", "--log-level", "invalid"}, "info, debug, warn, error"},
-		{[]string{"--config", config, "--node", "Not_a_node", "--kubeconfig", kubeconfig}, "invalid Node name"},
-		{[]string{"--config", "/no/such/file", "--node", "n", "--kubeconfig", kubeconfig}, "/no/such/file"},
+		{args: []string{"--node", "n"}, want: "--config is required"},
+		{args: []string{"--config", config}, want: "NODE_NAME"},
+		{args: []string{"--config", config, "--node", "n", "--role", "invalid"}, want: "agent, pruner"},
+		{args: []string{"--config", config, "--node", "n", "--log-format", "invalid"}, want: "json, console"},
+		{args: []string{"--config", config, "--node", "n", "--log-level", "invalid"}, want: "info, debug, warn, error"},
+		{args: []string{"--config", config, "--node", "Not_a_node", "--kubeconfig", kubeconfig}, want: "invalid Node name"},
+		{args: []string{"--config", "/no/such/file", "--node", "n", "--kubeconfig", kubeconfig}, want: "/no/such/file"},
 	} {
 		runCLI(t, append([]string{"agent"}, tc.args...)...).expect(t, exitUsage, tc.want)
 	}
 }
 
-// The gossip key is checked before any request, so that an unreachable API server cannot hide the error.
+// TestAgentRequiresGossipKey verifies that the agent rejects a missing or invalid gossip key before it sends any
+// request, so that an unreachable API server cannot hide the error.
 func TestAgentRequiresGossipKey(t *testing.T) {
 	proxy := apiserver.Shared(t).Proxy(t)
 	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true}))
 	for _, tc := range []struct{ keyFile, want string }{
-		{"", "unstale keygen"},
-		{"/no/such/keys", "read the gossip keys: open /no/such/keys"},
-		{writeFile(t, "not a key\n"), "read the gossip keys"},
-		{writeFile(t, ""), "no keys found; generate one with unstale keygen"},
+		{keyFile: "", want: "unstale keygen"},
+		{keyFile: "/no/such/keys", want: "read the gossip keys: open /no/such/keys"},
+		{keyFile: writeFile(t, "not a key\n"), want: "read the gossip keys"},
+		{keyFile: writeFile(t, ""), want: "no keys found; generate one with unstale keygen"},
 	} {
 		config := writeAgentConfig(t, apiserver.LoopbackIP(), tc.keyFile)
 		runCLI(t, "agent", "--config", config, "--node", "n", "--kubeconfig", proxy.Kubeconfig(t)).expect(t, exitUsage, tc.want)
@@ -131,13 +137,15 @@ func TestAgentRequiresGossipKey(t *testing.T) {
 	}
 }
 
+// TestAgentExitCodeAfterSIGTERM verifies that the exit code shows whether the agent could clear its entries during
+// shutdown.
 func TestAgentExitCodeAfterSIGTERM(t *testing.T) {
 	for name, tc := range map[string]struct {
 		fault *apiserver.Fault
 		want  int
 	}{
-		"entries cleared":         {nil, exitOK},
-		"API server unresponsive": {&apiserver.Fault{Hang: true}, exitEntriesLeft},
+		"entries cleared":         {fault: nil, want: exitOK},
+		"API server unresponsive": {fault: &apiserver.Fault{Hang: true}, want: exitEntriesLeft},
 	} {
 		t.Run(name, func(t *testing.T) {
 			proxy := apiserver.Shared(t).Proxy(t)
@@ -149,17 +157,22 @@ func TestAgentExitCodeAfterSIGTERM(t *testing.T) {
 	}
 }
 
+// TestAgentExitsOnSecondSignal verifies that a second SIGTERM ends a shutdown that is waiting for the API server.
 func TestAgentExitsOnSecondSignal(t *testing.T) {
 	// clearTimeout is how long an agent would otherwise keep trying to clear its entry.
 	const clearTimeout = 8 * time.Second
 	proxy := apiserver.Shared(t).Proxy(t)
 	agent := startAgent(t, newAgentProcess(t, apiserver.LoopbackIP(), proxy))
+
+	// From now on, every request hangs. The buffer keeps the proxy from blocking on the channel.
 	blocked := make(chan struct{}, 100)
 	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true, Before: func(*http.Request) { blocked <- struct{}{} }}))
 
 	start := time.Now()
 	agent.sendSIGTERM()
 	agent.waitForLog("a second signal exits immediately")
+
+	// Send the second signal once a request hangs.
 	<-blocked
 	agent.sendSIGTERM()
 	agent.wait().expect(t, exitSignal+int(syscall.SIGTERM))
@@ -168,9 +181,12 @@ func TestAgentExitsOnSecondSignal(t *testing.T) {
 	}
 }
 
-// An agent that fails to start logs the cause once, before its shutdown messages, and prints nothing but JSON.
+// TestAgentLogsStartupFailure verifies that an agent that fails to start logs the cause once, before its shutdown
+// messages, and prints nothing but JSON.
 func TestAgentLogsStartupFailure(t *testing.T) {
 	proxy, ip := apiserver.Shared(t).Proxy(t), apiserver.LoopbackIP()
+
+	// The second agent fails because the first one has its gossip port.
 	portOwner := startAgent(t, newAgentProcess(t, ip, proxy))
 	r := runCommand(t, newAgentProcess(t, ip, proxy)).expect(t, exitFailed)
 
@@ -190,10 +206,13 @@ func TestAgentLogsStartupFailure(t *testing.T) {
 	if len(errs) != 1 || !strings.Contains(errs[0], "the port is in use") {
 		t.Errorf("got errors %q, want one about the port", errs)
 	}
+
 	portOwner.sendSIGTERM()
 	portOwner.wait()
 }
 
+// TestAgentWritesFinalErrorToLogFile verifies that with --log-file, the error that ends the agent goes to the file
+// instead of standard error.
 func TestAgentWritesFinalErrorToLogFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "unstale.log")
 	r := runCLI(t, "agent", "--config", writeFile(t, configHeader), "--node", "n", "--log-file", path).expect(t, exitUsage)

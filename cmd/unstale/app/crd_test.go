@@ -28,11 +28,13 @@ func installCRD(t *testing.T) *apiserver.Server {
 	if !found || strings.Contains(report, "---") {
 		t.Fatalf("got the following output, want two YAML documents:\n%s", r.stdout)
 	}
+
 	server := apiserver.Shared(t)
 	server.Install(t, crd)
 	server.Apply(t, "", report)
 	t.Cleanup(func() {
-		if err := server.Dynamic().Resource(v1alpha1.SweepReports).Delete(context.Background(), "unstale", metav1.DeleteOptions{}); err != nil {
+		reports := server.Dynamic().Resource(v1alpha1.SweepReports)
+		if err := reports.Delete(context.Background(), "unstale", metav1.DeleteOptions{}); err != nil {
 			t.Error(err)
 		}
 	})
@@ -74,7 +76,8 @@ func TestCRDSchema(t *testing.T) {
 	}
 }
 
-// status.nodes must be atomic. Otherwise, managedFields would repeat the name of every node.
+// TestCRDKeepsNodesOutOfManagedFields verifies that status.nodes is atomic. Otherwise, managedFields would repeat the
+// name of every node.
 func TestCRDKeepsNodesOutOfManagedFields(t *testing.T) {
 	server := installCRD(t)
 	// The server keeps managedFields only if the creator of an object set a field, such as the annotation that
@@ -83,6 +86,7 @@ func TestCRDKeepsNodesOutOfManagedFields(t *testing.T) {
 	server.SetStatus(t, v1alpha1.SweepReports, "", "unstale", map[string]any{
 		"nodes": map[string]any{"node-1": map[string]any{"applied": true}},
 	})
+
 	written, err := server.Dynamic().Resource(v1alpha1.SweepReports).Get(t.Context(), "unstale", metav1.GetOptions{})
 	if err != nil {
 		t.Fatal(err)
@@ -96,25 +100,10 @@ func TestCRDKeepsNodesOutOfManagedFields(t *testing.T) {
 // TestCRDPrinterColumns verifies the table that kubectl get shows.
 func TestCRDPrinterColumns(t *testing.T) {
 	server := installCRD(t)
-	server.SetStatus(t, v1alpha1.SweepReports, "", "unstale", map[string]any{"mode": "Report", "stale": int64(3), "removed": int64(4), "problems": int64(0)})
-	client, err := rest.HTTPClientFor(server.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
-	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, server.Config().Host+"/apis/unstale.dev/v1alpha1/sweepreports/unstale", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	request.Header.Set("Accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
-	response, err := client.Do(request)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer response.Body.Close()
-	var table metav1.Table
-	if err := json.NewDecoder(response.Body).Decode(&table); err != nil {
-		t.Fatal(err)
-	}
+	server.SetStatus(t, v1alpha1.SweepReports, "", "unstale",
+		map[string]any{"mode": "Report", "stale": int64(3), "removed": int64(4), "problems": int64(0)})
+
+	table := getAsTable(t, server, "/apis/unstale.dev/v1alpha1/sweepreports/unstale")
 	var names []string
 	for _, column := range table.ColumnDefinitions {
 		names = append(names, column.Name)
@@ -126,6 +115,8 @@ func TestCRDPrinterColumns(t *testing.T) {
 	if len(table.Rows) != 1 {
 		t.Fatalf("got %d rows, want 1", len(table.Rows))
 	}
+
+	// Check the cells from Mode to Problems.
 	if got, want := fmt.Sprint(table.Rows[0].Cells[2:6]), "[Report 3 4 0]"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
@@ -146,30 +137,8 @@ func TestCRDDescribesEachField(t *testing.T) {
 	if err := yaml.Unmarshal([]byte(manifest), &crd); err != nil || len(crd.Spec.Versions) != 1 {
 		t.Fatalf("got %d versions and error %v, want one version", len(crd.Spec.Versions), err)
 	}
-	fields := 0
-	var checkDescriptions func(parent string, schema map[string]any)
-	checkDescriptions = func(parent string, schema map[string]any) {
-		for _, inner := range []string{"additionalProperties", "items"} {
-			if s, ok := schema[inner].(map[string]any); ok {
-				checkDescriptions(parent+"[]", s)
-			}
-		}
-		properties, _ := schema["properties"].(map[string]any)
-		for name, value := range properties {
-			field, _ := value.(map[string]any)
-			path := parent + "." + name
-			switch path { // the API server describes these fields
-			case ".apiVersion", ".kind", ".metadata":
-				continue
-			}
-			fields++
-			if field["description"] == nil {
-				t.Errorf("%s has no description", path)
-			}
-			checkDescriptions(path, field)
-		}
-	}
-	checkDescriptions("", crd.Spec.Versions[0].Schema.OpenAPIV3Schema)
+
+	fields := checkDescriptions(t, "", crd.Spec.Versions[0].Schema.OpenAPIV3Schema)
 	if fields < 20 {
 		t.Errorf("checked %d fields, want at least 20", fields)
 	}
@@ -178,4 +147,55 @@ func TestCRDDescribesEachField(t *testing.T) {
 func TestCRDUsage(t *testing.T) {
 	runCLI(t, "crd", "--help").expect(t, exitOK, "kubectl wait", "apply twice")
 	runCLI(t, "crd", "unstale").expect(t, exitUsage)
+}
+
+// getAsTable reads an API path in the Table format, as kubectl get does.
+func getAsTable(t *testing.T, server *apiserver.Server, path string) metav1.Table {
+	t.Helper()
+	client, err := rest.HTTPClientFor(server.Config())
+	if err != nil {
+		t.Fatal(err)
+	}
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, server.Config().Host+path, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	request.Header.Set("Accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
+	response, err := client.Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+
+	var table metav1.Table
+	if err := json.NewDecoder(response.Body).Decode(&table); err != nil {
+		t.Fatal(err)
+	}
+	return table
+}
+
+// checkDescriptions reports each field below schema that has no description, and returns the number of fields that it
+// checked. parent is the path of schema, or empty for the root.
+func checkDescriptions(t *testing.T, parent string, schema map[string]any) (checked int) {
+	t.Helper()
+	// These keywords hold the schema of a map's values and of a list's items.
+	for _, keyword := range []string{"additionalProperties", "items"} {
+		if element, ok := schema[keyword].(map[string]any); ok {
+			checked += checkDescriptions(t, parent+"[]", element)
+		}
+	}
+
+	properties, _ := schema["properties"].(map[string]any)
+	for name, value := range properties {
+		path := parent + "." + name
+		if path == ".apiVersion" || path == ".kind" || path == ".metadata" {
+			continue // the API server describes these fields
+		}
+		field, _ := value.(map[string]any)
+		if field["description"] == nil {
+			t.Errorf("%s has no description", path)
+		}
+		checked += 1 + checkDescriptions(t, path, field)
+	}
+	return checked
 }

@@ -32,6 +32,8 @@ func TestDocumentedCommands(t *testing.T) {
 			}
 		}
 	}
+
+	// Guard against patterns that no longer match anything.
 	if count < 50 {
 		t.Errorf("found %d invocations, want at least 50", count)
 	}
@@ -58,12 +60,19 @@ func checkInvocation(args []string) error {
 	if err != nil {
 		return err
 	}
-	if cmd.HasSubCommands() && len(rest) > 0 && !strings.HasPrefix(rest[0], "-") && rest[0] != "…" {
-		return fmt.Errorf("unknown command %s", rest[0])
+	if cmd.HasSubCommands() && len(rest) > 0 {
+		// Only a flag or an ellipsis, which stands for any subcommand, may follow a command group.
+		if next := rest[0]; !strings.HasPrefix(next, "-") && next != "…" {
+			return fmt.Errorf("unknown command %s", next)
+		}
 	}
+
 	for _, arg := range rest {
+		if !strings.HasPrefix(arg, "-") || arg == stdioName {
+			continue
+		}
 		name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-		if strings.HasPrefix(arg, "-") && arg != stdioName && !hasFlag(cmd, name) {
+		if !hasFlag(cmd, name) {
 			return fmt.Errorf("unknown flag %s", arg)
 		}
 	}

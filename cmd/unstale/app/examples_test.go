@@ -23,42 +23,82 @@ func TestExamples(t *testing.T) {
 	server.Install(t, deploy.SweepReportCRD)
 	server.Apply(t, "", deploy.SweepReport)
 	applyNode := func(ready, metadata, spec string) {
-		server.Apply(t, "", fmt.Sprintf("{apiVersion: v1, kind: Node, metadata: {%s}, spec: {%s}, status: {conditions: [{type: Ready, status: %q, lastTransitionTime: %q}]}}",
-			metadata, spec, ready, time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)))
+		anHourAgo := time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)
+		condition := fmt.Sprintf("{type: Ready, status: %q, lastTransitionTime: %q}", ready, anHourAgo)
+		const format = "{apiVersion: v1, kind: Node, metadata: {%s}, spec: {%s}, status: {conditions: [%s]}}"
+		server.Apply(t, "", fmt.Sprintf(format, metadata, spec, condition))
 	}
 	// These Nodes keep the three failed ones below maxUnhealthy.
 	for i := range 8 {
 		applyNode("True", fmt.Sprint("name: worker-", i), "")
 	}
 
+	// Each case is named after its directory in examples.
 	cases := map[string]struct {
 		setup    func()
 		wantPlan []string
 	}{
-		"node-feature-discovery": {func() {
-			server.Install(t, apiserver.NodeFeatureCRD)
-			server.Apply(t, "default", "{apiVersion: nfd.k8s-sigs.io/v1alpha1, kind: NodeFeature, metadata: {name: gone-nfd, labels: {nfd.node.kubernetes.io/node-name: gone-nfd}}, spec: {}}")
-		}, []string{"gone-nfd", "1 object"}},
-		"nri-plugins": {func() {
-			server.Install(t, apiserver.TopologyAwarePolicyCRD)
-			server.Apply(t, "default", "{apiVersion: config.nri/v1alpha1, kind: TopologyAwarePolicy, metadata: {name: default}, spec: {}, status: {nodes: {gone-nri: {status: Success, generation: 1}}}}")
-		}, []string{"gone-nri"}},
-		"k3s": {func() {
-			for _, name := range []string{"worker-1.node-password.k3s", "gone-k3s.node-password.k3s", "other"} {
-				server.Apply(t, "kube-system", fmt.Sprintf("{apiVersion: v1, kind: Secret, metadata: {name: %s}, immutable: true}", name))
-			}
-		}, []string{"gone-k3s"}},
-		"karpenter": {func() {
-			server.Install(t, apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}.YAML())
-			server.Apply(t, "", "{apiVersion: karpenter.sh/v1, kind: NodeClaim, metadata: {name: default-sfpsl, finalizers: [karpenter.sh/termination]}, status: {providerID: 'aws:///a/i-1'}}")
-			applyNode("Unknown", "name: dead-karpenter, finalizers: [karpenter.sh/termination], labels: {karpenter.sh/registered: 'true'}", "providerID: 'aws:///a/i-1'")
-		}, []string{"dead-karpenter", "Prune", "UnknownTimeoutExceeded"}},
-		"cluster-api": {func() {
-			applyNode("Unknown", "name: dead-capi, labels: {node.cluster.x-k8s.io/removable: 'true'}", "")
-		}, []string{"dead-capi", "Prune", "UnknownTimeoutExceeded"}},
-		"kubeadm": {func() {
-			applyNode("Unknown", "name: dead-kubeadm, labels: {unstale.dev/removable: 'true'}", "")
-		}, []string{"dead-kubeadm", "Taint", "UnknownTimeoutExceeded"}},
+		"node-feature-discovery": {
+			setup: func() {
+				server.Install(t, apiserver.NodeFeatureCRD)
+				server.Apply(t, "default", `
+apiVersion: nfd.k8s-sigs.io/v1alpha1
+kind: NodeFeature
+metadata: {name: gone-nfd, labels: {nfd.node.kubernetes.io/node-name: gone-nfd}}
+spec: {}
+`)
+			},
+			wantPlan: []string{"gone-nfd", "1 object"},
+		},
+		"nri-plugins": {
+			setup: func() {
+				server.Install(t, apiserver.TopologyAwarePolicyCRD)
+				server.Apply(t, "default", `
+apiVersion: config.nri/v1alpha1
+kind: TopologyAwarePolicy
+metadata: {name: default}
+spec: {}
+status: {nodes: {gone-nri: {status: Success, generation: 1}}}
+`)
+			},
+			wantPlan: []string{"gone-nri"},
+		},
+		"k3s": {
+			setup: func() {
+				for _, name := range []string{"worker-1.node-password.k3s", "gone-k3s.node-password.k3s", "other"} {
+					server.Apply(t, "kube-system",
+						fmt.Sprintf("{apiVersion: v1, kind: Secret, metadata: {name: %s}, immutable: true}", name))
+				}
+			},
+			wantPlan: []string{"gone-k3s"},
+		},
+		"karpenter": {
+			setup: func() {
+				server.Install(t,
+					apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}.YAML())
+				server.Apply(t, "", `
+apiVersion: karpenter.sh/v1
+kind: NodeClaim
+metadata: {name: default-sfpsl, finalizers: [karpenter.sh/termination]}
+status: {providerID: 'aws:///a/i-1'}
+`)
+				const metadata = "name: dead-karpenter, finalizers: [karpenter.sh/termination], labels: {karpenter.sh/registered: 'true'}"
+				applyNode("Unknown", metadata, "providerID: 'aws:///a/i-1'")
+			},
+			wantPlan: []string{"dead-karpenter", "Prune", "UnknownTimeoutExceeded"},
+		},
+		"cluster-api": {
+			setup: func() {
+				applyNode("Unknown", "name: dead-capi, labels: {node.cluster.x-k8s.io/removable: 'true'}", "")
+			},
+			wantPlan: []string{"dead-capi", "Prune", "UnknownTimeoutExceeded"},
+		},
+		"kubeadm": {
+			setup: func() {
+				applyNode("Unknown", "name: dead-kubeadm, labels: {unstale.dev/removable: 'true'}", "")
+			},
+			wantPlan: []string{"dead-kubeadm", "Taint", "UnknownTimeoutExceeded"},
+		},
 	}
 	readme := framework.ReadFile(t, filepath.Join(examplesDir, "README.md"))
 	for name, tc := range cases {

@@ -2,9 +2,14 @@ package app
 
 import "testing"
 
+// TestExplain verifies that explain shows every meaning of a reason and its advice, if any. It ignores case, and lists
+// all reasons if there is no argument.
 func TestExplain(t *testing.T) {
-	runCLI(t, "explain", "NodeNotFound").expect(t, exitOK, "Entries and objects (Remove):", "The Node was deleted.").expectAbsent(t, "What to do")
-	runCLI(t, "explain", "AgentRunning").expect(t, exitOK, "Entries and objects (Keep):", "Nodes (Refuse):", "What to do: Repair the kubelet")
+	runCLI(t, "explain", "NodeNotFound").
+		expect(t, exitOK, "Entries and objects (Remove):", "The Node was deleted.").
+		expectAbsent(t, "What to do")
+	runCLI(t, "explain", "AgentRunning").
+		expect(t, exitOK, "Entries and objects (Keep):", "Nodes (Refuse):", "What to do: Repair the kubelet")
 	runCLI(t, "explain", "toomanystale").expect(t, exitOK, "TooManyStale\n", "Target states:")
 	runCLI(t, "explain").expect(t, exitOK, "Nodes:", "UnknownTimeoutExceeded", "NotInstalled")
 }

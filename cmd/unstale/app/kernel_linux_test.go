@@ -42,25 +42,32 @@ func TestKernelPlan(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// Two of the IPs belong to pods.
 	server := apiserver.Shared(t)
 	namespace, node := server.Namespace(t), apiserver.Unique("node")
 	createPod := func(name, node, ip string) {
 		server.CreatePod(t, namespace, name, node, nil)
-		server.PatchStatus(t, apiserver.Pods, namespace, name, fmt.Sprintf(`{"status": {"phase": "Running", "podIP": %q, "podIPs": [{"ip": %[1]q}]}}`, ip))
+		server.PatchStatus(t, apiserver.Pods, namespace, name,
+			fmt.Sprintf(`{"status": {"phase": "Running", "podIP": %q, "podIPs": [{"ip": %[1]q}]}}`, ip))
 	}
 	createPod("local", node, "10.254.0.1")
 	createPod("remote", apiserver.Unique("other"), "10.254.0.2")
+
 	kubeconfig := server.Proxy(t).Kubeconfig(t)
 	plan := func(runtimeEndpoint string, flags ...string) result {
 		config := writeFile(t, fmt.Sprintf(kernelConfig, runtimeEndpoint, t.TempDir(), bpffs))
-		return runCLI(t, append([]string{"kernel", "plan", "--config", config, "--node", node, "--kubeconfig", kubeconfig}, flags...)...)
+		return runCLI(t,
+			append([]string{"kernel", "plan", "--config", config, "--node", node, "--kubeconfig", kubeconfig}, flags...)...)
 	}
 
 	// The plan must show the key of an entry without an owner, so that the user can remove it with bpftool.
 	plan("").expect(t, exitOK, "Keep ReleaseNotObserved", "10.254.0.3 key hex 0a fe 00 03", "absent: NotInstalled",
 		"pods: OK: 4 entries in 1 resource; Keep HostIP 1, Keep IPInUse 1, Keep IPInUseOnOtherNode 1, Keep ReleaseNotObserved 1").
 		expectAbsent(t, "10.254.0.1")
-	plan("", "--all").expect(t, exitOK, "10.254.0.1", namespace+"/local holds the IP", namespace+"/remote holds the IP", "lo holds the IP")
+
+		// With --all, it also shows the entries that have an owner.
+	plan("", "--all").
+		expect(t, exitOK, "10.254.0.1", namespace+"/local holds the IP", namespace+"/remote holds the IP", "lo holds the IP")
 
 	targets := plan("", "-o", "json", "--exit-code").expect(t, exitOK).decodePlan(t)
 	if len(targets) != 2 {

@@ -7,8 +7,10 @@ import (
 	"github.com/unstale/unstale/gossip"
 )
 
+// TestKeygen verifies that keygen prints a valid key file with a new key each time.
 func TestKeygen(t *testing.T) {
-	first, second := runCLI(t, "keygen").expect(t, exitOK), runCLI(t, "keygen").expect(t, exitOK)
+	first := runCLI(t, "keygen").expect(t, exitOK)
+	second := runCLI(t, "keygen").expect(t, exitOK)
 	if first.stderr != "" || !regexp.MustCompile(`^# .*\n.+\n$`).MatchString(first.stdout) {
 		t.Errorf("got the following output, want a comment and a key:\n%s%s", first.stdout, first.stderr)
 	}

@@ -25,20 +25,26 @@ func TestConsoleLogFormat(t *testing.T) {
 	log.Debug("below the log level")
 	log.Info("removing", zap.Duration("gracePeriod", time.Minute))
 	timestamp := regexp.MustCompile(`^\d{4}-\S+ `)
-	framework.Equal(t, timestamp.ReplaceAllString(out.String(), ""), `info sweep removing {"target": "nri", "gracePeriod": "1m0s"}`+"\n")
+	framework.Equal(t, timestamp.ReplaceAllString(out.String(), ""),
+		`info sweep removing {"target": "nri", "gracePeriod": "1m0s"}`+"\n")
 }
 
-// A hostile name must not start a new line or control the terminal, and must still be decodable for undo.
+// TestLogEscapesUntrustedText verifies that a hostile name can neither start a new log line nor control the terminal,
+// and that it can still be decoded for undo.
 func TestLogEscapesUntrustedText(t *testing.T) {
 	const hostile = "a\r\ninfo forged\x1b[2J\u009b2J\x7f\u202e\U000e0001"
 	for _, format := range []string{logFormatJSON, logFormatConsole} {
 		t.Run(format, func(t *testing.T) {
 			var out strings.Builder
-			newLogger(&out, format, zap.InfoLevel).Info(hostile, zap.String("key", hostile), zap.Error(errors.New(hostile)), zap.Reflect("undo", []string{hostile}))
+			log := newLogger(&out, format, zap.InfoLevel)
+			log.Info(hostile, zap.String("key", hostile), zap.Error(errors.New(hostile)), zap.Reflect("undo", []string{hostile}))
+
 			line, terminated := strings.CutSuffix(out.String(), "\n")
 			if !terminated || strings.ContainsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }) {
 				t.Fatalf("got %q, want one line of printable characters", out.String())
 			}
+
+			// In both formats, the line ends with a JSON object.
 			var fields struct {
 				Key, Error string
 				Undo       [1]string
@@ -76,8 +82,8 @@ func newVerifiedLogger(out *checkedWriter, format string) (*zap.Logger, status.L
 	return log, out.newVerifier(log)
 }
 
-// A removal fails verification if any write failed after it started. Earlier failures and later successes are
-// irrelevant.
+// TestLogVerifier verifies that a removal fails verification if any log write failed after it started. Earlier
+// failures and later successes are irrelevant.
 func TestLogVerifier(t *testing.T) {
 	for _, format := range []string{logFormatJSON, logFormatConsole} {
 		t.Run(format, func(t *testing.T) {
@@ -103,8 +109,10 @@ func TestLogVerifier(t *testing.T) {
 			log.Info("removing")
 			expectError("removal without failures", verify(), nil)
 
+			// A failed write fails every removal in progress, even if the disk recovers before they are verified.
 			verifyFirst, verifySecond := startRemoval(), startRemoval()
-			disk.full, disk.bytesPerWrite = true, 5
+			disk.full = true
+			disk.bytesPerWrite = 5
 			log.Info("removing")
 			expectError("last write on a full disk", out.lastWriteErr(), errDiskFull)
 			disk.full = false
@@ -112,9 +120,12 @@ func TestLogVerifier(t *testing.T) {
 			expectError("last write after recovery", out.lastWriteErr(), nil)
 			expectError("first concurrent removal", verifyFirst(), errDiskFull)
 			expectError("second concurrent removal", verifySecond(), errDiskFull)
-			expectError("removal that starts after recovery", startRemoval()(), nil)
+			verify = startRemoval()
+			expectError("removal that starts after recovery", verify(), nil)
 
-			disk.full, disk.bytesPerWrite = true, 0
+			// After a failed write, the verifier probes the log, and no removal starts until a probe succeeds.
+			disk.full = true
+			disk.bytesPerWrite = 0
 			log.Info("removing")
 			_, err := verifier()
 			expectError("removal that starts on a full disk", err, errDiskFull)
@@ -132,20 +143,26 @@ func TestLogVerifier(t *testing.T) {
 	}
 }
 
+// TestCheckedWriterTerminatesPartialLine verifies that the first successful write after a partial one starts on a new
+// line.
 func TestCheckedWriterTerminatesPartialLine(t *testing.T) {
 	disk := fakeDisk{full: true, bytesPerWrite: 3}
 	out := &checkedWriter{out: &disk}
 	out.Write([]byte("first\n"))
+
+	// Only "fir" was written. The next write fails entirely.
 	disk.bytesPerWrite = 0
 	if _, err := out.Write([]byte("second\n")); !errors.Is(err, errDiskFull) {
 		t.Errorf("got error %v, want %v", err, errDiskFull)
 	}
+
 	disk.full = false
 	out.Write([]byte("third\n"))
 	framework.Equal(t, disk.text.String(), "fir\nthird\n")
 }
 
-// The successful write of one removal must not mask the failed write of a concurrent one.
+// TestLogVerifierWithConcurrentRemovals verifies that the successful write of one removal does not mask the failed
+// write of a concurrent one.
 func TestLogVerifierWithConcurrentRemovals(t *testing.T) {
 	var disk flakyWriter
 	log, verifier := newVerifiedLogger(&checkedWriter{out: &disk}, logFormatJSON)
@@ -156,7 +173,7 @@ func TestLogVerifierWithConcurrentRemovals(t *testing.T) {
 				key := fmt.Sprintf("%d-%d", worker, i)
 				verify, err := verifier()
 				if err != nil {
-					continue
+					continue // the log is failing, so this removal does not start
 				}
 				log.Info("removing", zap.String("key", key))
 				if verify() == nil && !strings.Contains(disk.String(), `"`+key+`"`) {

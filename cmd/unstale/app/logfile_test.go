@@ -35,6 +35,8 @@ func TestLogFileAppendsAfterRestart(t *testing.T) {
 	framework.Equal(t, framework.ReadFile(t, path), "one\ntwo\n")
 }
 
+// TestLogFileRotation verifies that a full log file is rotated, and that both the new file and the backup have mode
+// 0640.
 func TestLogFileRotation(t *testing.T) {
 	dir := t.TempDir()
 	writeLogFile(t, filepath.Join(dir, "unstale.log"), largeLine, largeLine)
@@ -48,6 +50,7 @@ func TestLogFileRotation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	files, err := os.ReadDir(dir)
 	if err != nil || len(files) != 2 {
 		t.Fatalf("got files %v and error %v, want the log and one backup", files, err)
@@ -58,7 +61,8 @@ func TestLogFileRotation(t *testing.T) {
 			t.Fatal(err)
 		}
 		if info.Size() != int64(len(largeLine)) || info.Mode() != want.Mode() {
-			t.Errorf("%s has size %d and mode %s, want %d and %s", file.Name(), info.Size(), info.Mode(), len(largeLine), want.Mode())
+			t.Errorf("%s has size %d and mode %s, want %d and %s", file.Name(), info.Size(), info.Mode(), len(largeLine),
+				want.Mode())
 		}
 	}
 }

@@ -43,6 +43,8 @@ const (
 	getReport   = "GET sweepreports.unstale.dev"
 )
 
+// TestMain runs the tests with a shared API server. If programEnv is set, it runs the CLI instead, which lets tests
+// start the CLI as a child process without building it.
 func TestMain(m *testing.M) {
 	if name := os.Getenv(programEnv); name != "" {
 		os.Args[0] = name
@@ -66,10 +68,17 @@ func newCommand(t *testing.T, args ...string) *exec.Cmd {
 	}
 	cmd := exec.CommandContext(t.Context(), self, args...)
 	cmd.Dir = t.TempDir()
-	cmd.Env = append(os.Environ(), programEnv+"=unstale", "KUBECONFIG=/nonexistent", "HOME="+t.TempDir(), "NO_COLOR=1", "NODE_NAME=")
+	cmd.Env = append(os.Environ(),
+		programEnv+"=unstale",
+		"KUBECONFIG=/nonexistent",
+		"HOME="+t.TempDir(),
+		"NO_COLOR=1",
+		"NODE_NAME=",
+	)
 	return cmd
 }
 
+// runCLI runs the CLI with args to completion. It has no cluster unless args include --kubeconfig.
 func runCLI(t *testing.T, args ...string) result {
 	t.Helper()
 	return runCommand(t, newCommand(t, args...))
@@ -83,18 +92,25 @@ func runCommand(t *testing.T, cmd *exec.Cmd) result {
 	if cmd.Stdout == nil {
 		cmd.Stdout = &stdout
 	}
-	if err := cmd.Run(); cmd.ProcessState == nil {
+	err := cmd.Run()
+	if cmd.ProcessState == nil { // the process did not start; any exit code is left to the caller
 		t.Fatal(err)
 	}
-	return result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
+	return result{code: cmd.ProcessState.ExitCode(), stdout: stdout.String(), stderr: stderr.String()}
 }
 
-// expect checks the exit code, and that the combined output contains each substring.
+// expect checks the exit code, and that the combined output contains each substring. It returns r for chaining.
 func (r result) expect(t *testing.T, code int, substrings ...string) result {
 	t.Helper()
-	missing := slices.DeleteFunc(slices.Clone(substrings), func(s string) bool { return strings.Contains(r.stdout+r.stderr, s) })
+	var missing []string
+	for _, substring := range substrings {
+		if !strings.Contains(r.stdout+r.stderr, substring) {
+			missing = append(missing, substring)
+		}
+	}
 	if r.code != code || len(missing) > 0 {
-		t.Errorf("got exit code %d, want %d; missing output: %q\nstdout:\n%.5000s\nstderr:\n%.5000s", r.code, code, missing, r.stdout, r.stderr)
+		t.Errorf("got exit code %d, want %d; missing output: %q\nstdout:\n%.5000s\nstderr:\n%.5000s",
+			r.code, code, missing, r.stdout, r.stderr)
 	}
 	return r
 }
@@ -144,6 +160,7 @@ func writeFile(t *testing.T, text string) string {
 	return file
 }
 
+// expectGolden compares got with the named file in testdata.
 func expectGolden(t *testing.T, name, got string) {
 	t.Helper()
 	framework.AssertGolden(t, filepath.Join("testdata", name), got)
@@ -174,9 +191,11 @@ func newFixtureOn(t *testing.T, server *apiserver.Server, settings ...string) *f
 	t.Helper()
 	f := &fixture{T: t, server: server, namespace: server.Namespace(t), proxy: server.Proxy(t)}
 	f.kubeconfig = f.proxy.Kubeconfig(t)
+
 	f.nodes = []string{apiserver.Unique("node"), apiserver.Unique("node")}
 	slices.Sort(f.nodes) // match the output order: node-10 sorts before node-9
 	server.CreateNodes(t, f.nodes...)
+
 	server.Install(t, apiserver.TopologyAwarePolicyCRD)
 	server.Apply(t, f.namespace, fmt.Sprintf(`
 apiVersion: config.nri/v1alpha1
@@ -191,7 +210,9 @@ status:
     gone-b: {status: Failure, generation: 1, errors: "it's <broken>"}
     gone-c: {status: Success, generation: 1}
 `, f.nodes[0], f.nodes[1]))
-	f.configure(strings.Join(append(settings, "entries:", f.policyTarget("trusted: true")), "\n"))
+
+	lines := append(slices.Clone(settings), "entries:", f.policyTarget("trusted: true"))
+	f.configure(strings.Join(lines, "\n"))
 	return f
 }
 
@@ -201,9 +222,12 @@ func (f *fixture) configure(text string) {
 	f.config = writeFile(f.T, fmt.Sprintf("%sgracePeriod: 1s\nreport: {name: %s}\n%s\n", configHeader, f.namespace, text))
 }
 
-// policyTarget returns the list item of a target for the fixture's policy.
+// policyTarget returns a YAML list item that configures the target "nri" for the fixture's policy. fields has
+// additional fields of the target, in YAML flow style.
 func (f *fixture) policyTarget(fields string) string {
-	return fmt.Sprintf("- {name: nri, resource: {group: config.nri, version: v1alpha1, resource: topologyawarepolicies}, namespace: %s, names: [default], paths: [{path: status.nodes}], %s}", f.namespace, fields)
+	const resource = "{group: config.nri, version: v1alpha1, resource: topologyawarepolicies}"
+	const format = "- {name: nri, resource: %s, namespace: %s, names: [default], paths: [{path: status.nodes}], %s}"
+	return fmt.Sprintf(format, resource, f.namespace, fields)
 }
 
 // installWidgets installs a schemaless CRD in a group of its own.
@@ -213,16 +237,19 @@ func (f *fixture) installWidgets() apiserver.CRD {
 	return crd
 }
 
-// widgetTarget returns the list item of a trusted target for Widgets.
+// widgetTarget returns a YAML list item that configures a target for Widgets. The target is trusted, so every name in
+// it counts as a node name. fields has its remaining fields, in YAML flow style.
 func widgetTarget(crd apiserver.CRD, name, fields string) string {
-	return fmt.Sprintf("- {name: %s, resource: {group: %s, version: v1, resource: widgets}, trusted: true, %s}\n", name, crd.Group, fields)
+	const format = "- {name: %s, resource: {group: %s, version: v1, resource: widgets}, trusted: true, %s}\n"
+	return fmt.Sprintf(format, name, crd.Group, fields)
 }
 
 // applyWidget applies a Widget. metadata is its name, optionally followed by more metadata in YAML flow style. fields
 // has its other top-level fields.
 func (f *fixture) applyWidget(crd apiserver.CRD, metadata, fields string) {
 	f.Helper()
-	f.server.Apply(f.T, f.namespace, fmt.Sprintf("apiVersion: %s/v1\nkind: Widget\nmetadata: {name: %s}\n%s\n", crd.Group, metadata, fields))
+	f.server.Apply(f.T, f.namespace,
+		fmt.Sprintf("apiVersion: %s/v1\nkind: Widget\nmetadata: {name: %s}\n%s\n", crd.Group, metadata, fields))
 }
 
 func (f *fixture) getWidget(crd apiserver.CRD, name string) *unstructured.Unstructured {
@@ -250,10 +277,17 @@ func statusKeys(obj *unstructured.Unstructured) []string {
 	return slices.Sorted(maps.Keys(nodes))
 }
 
-// expectKeys checks the normalized keys of the fixture's policy.
+// getPolicyObject reads the fixture's policy from the API server.
+func (f *fixture) getPolicyObject() *unstructured.Unstructured {
+	f.Helper()
+	return f.server.Get(f, apiserver.TopologyAwarePolicies, f.namespace, "default")
+}
+
+// expectKeys checks the keys of status.nodes in the fixture's policy. want lists them in sorted order, separated by
+// spaces, with n0 and n1 in place of the names of the fixture's Nodes.
 func (f *fixture) expectKeys(want string) {
 	f.Helper()
-	keys := statusKeys(f.server.Get(f, apiserver.TopologyAwarePolicies, f.namespace, "default"))
+	keys := statusKeys(f.getPolicyObject())
 	if got := f.normalize(strings.Join(keys, " ")); got != want {
 		f.Errorf("got keys %q, want %q", got, want)
 	}
@@ -263,10 +297,12 @@ func (f *fixture) expectKeys(want string) {
 func (f *fixture) addKeys(keys ...string) {
 	f.Helper()
 	for _, key := range keys {
-		f.server.PatchStatus(f, apiserver.TopologyAwarePolicies, f.namespace, "default", fmt.Sprintf(`{"status": {"nodes": {%q: {"status": "Success", "generation": 2}}}}`, key))
+		patch := fmt.Sprintf(`{"status": {"nodes": {%q: {"status": "Success", "generation": 2}}}}`, key)
+		f.server.PatchStatus(f, apiserver.TopologyAwarePolicies, f.namespace, "default", patch)
 	}
 }
 
+// expectNoWrites checks that the proxy has seen only GET requests since it was created or last reset.
 func (f *fixture) expectNoWrites() {
 	f.Helper()
 	for _, request := range f.proxy.Requests() {
@@ -281,23 +317,27 @@ func (f *fixture) command(args ...string) *exec.Cmd {
 	return newCommand(f.T, append(args, "--config", f.config, "--kubeconfig", f.kubeconfig)...)
 }
 
+// run runs the CLI to completion with the fixture's configuration and proxy.
 func (f *fixture) run(args ...string) result {
 	f.Helper()
 	return runCommand(f.T, f.command(args...))
 }
 
+// sweep runs "unstale sweep" without a confirmation prompt.
 func (f *fixture) sweep(args ...string) result {
 	f.Helper()
 	return f.run(append([]string{"sweep", "--yes"}, args...)...)
 }
 
+// createReport installs the SweepReport CRD and creates the fixture's SweepReport, without a status.
 func (f *fixture) createReport() {
 	f.Helper()
 	f.server.Install(f.T, deploy.SweepReportCRD)
 	f.server.Apply(f.T, "", fmt.Sprintf("{apiVersion: unstale.dev/v1alpha1, kind: SweepReport, metadata: {name: %s}}", f.namespace))
 }
 
-// setReport writes the fixture's SweepReport, with one agent and a heartbeat of the given age.
+// setReport writes the fixture's SweepReport. It lists one agent, which runs on the named node, a heartbeat of the
+// given age, and targets as the elements of status.targets.
 func (f *fixture) setReport(agent string, age time.Duration, targets ...any) {
 	f.Helper()
 	f.createReport()
@@ -316,7 +356,8 @@ var variableText = map[string]*regexp.Regexp{
 	"GROUP": regexp.MustCompile(`group-\d+\.example\.com`),
 }
 
-// normalize replaces the parts of the output that differ between runs.
+// normalize replaces the parts of the output that differ between runs: the patterns in variableText with their
+// placeholders, the fixture's Nodes with n0 and n1, and its namespace with NAMESPACE.
 func (f *fixture) normalize(text string) string {
 	for replacement, pattern := range variableText {
 		text = pattern.ReplaceAllString(text, replacement)

@@ -21,11 +21,16 @@ type recoveryFixture struct {
 // parallel, because node recovery lists all Nodes.
 func newRecoveryFixture(t *testing.T) *recoveryFixture {
 	t.Helper()
-	f := &recoveryFixture{fixture: &fixture{T: t, server: installCRD(t)}, readyNode: apiserver.Unique("ready"), unknownNode: apiserver.Unique("unknown")}
+	f := &recoveryFixture{
+		fixture:     &fixture{T: t, server: installCRD(t)},
+		readyNode:   apiserver.Unique("ready"),
+		unknownNode: apiserver.Unique("unknown"),
+	}
 	since := time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)
 	for node, ready := range map[string]string{f.readyNode: "True", f.unknownNode: "Unknown"} {
 		f.server.CreateNode(t, node, map[string]string{"unstale.dev/removable": "true"})
-		f.server.PatchStatus(t, apiserver.Nodes, "", node, fmt.Sprintf(`{"status": {"conditions": [{"type": "Ready", "status": %q, "lastTransitionTime": %q}]}}`, ready, since))
+		condition := fmt.Sprintf(`{"type": "Ready", "status": %q, "lastTransitionTime": %q}`, ready, since)
+		f.server.PatchStatus(t, apiserver.Nodes, "", node, `{"status": {"conditions": [`+condition+`]}}`)
 	}
 	f.proxy = f.server.Proxy(t)
 	f.kubeconfig = f.proxy.Kubeconfig(t)
@@ -36,18 +41,25 @@ func newRecoveryFixture(t *testing.T) *recoveryFixture {
 // unhealthy Nodes disabled. fields is appended to nodeRecovery.
 func (f *recoveryFixture) configurePrune(after, fields string) {
 	f.Helper()
-	f.config = writeFile(f.T, fmt.Sprintf("%snodeRecovery: {prune: {after: %s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}, %s}\n", configHeader, after, fields))
+	f.config = writeFile(f.T,
+		fmt.Sprintf("%snodeRecovery: {prune: {after: %s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}, %s}\n", configHeader, after,
+			fields))
 }
 
+// TestPlanShowsNodeDeletion verifies that plan lists a Node that has been Unknown for longer than prune.after, without
+// deleting it.
 func TestPlanShowsNodeDeletion(t *testing.T) {
 	f := newRecoveryFixture(t)
 	f.configurePrune("10m", "")
 	f.run("plan", "--exit-code").
-		expect(t, exitAttention, "nodeRecovery", f.unknownNode, "Prune", "UnknownTimeoutExceeded", "Unknown for 1h", "Keep NodeReady 1").
+		expect(t, exitAttention, "nodeRecovery", f.unknownNode, "Prune", "UnknownTimeoutExceeded", "Unknown for 1h",
+			"Keep NodeReady 1").
 		expectAbsent(t, f.readyNode)
 	f.expectNoWrites()
 }
 
+// TestPlanShowsEarliestNodeDeletion verifies that plan shows when a Node will reach prune.after. The Node has been
+// Unknown for one of the two hours, so one hour remains.
 func TestPlanShowsEarliestNodeDeletion(t *testing.T) {
 	f := newRecoveryFixture(t)
 	f.configurePrune("2h", "")
@@ -55,6 +67,7 @@ func TestPlanShowsEarliestNodeDeletion(t *testing.T) {
 	if len(targets) != 1 || targets[0].Kind != "nodeRecovery" || len(targets[0].Resources) != 2 {
 		t.Fatalf("got %+v, want one nodeRecovery target with two Nodes", targets)
 	}
+
 	findings := map[string]verdict.Finding{}
 	for _, resource := range targets[0].Resources {
 		findings[resource.Name] = resource.Findings[0]
@@ -62,6 +75,7 @@ func TestPlanShowsEarliestNodeDeletion(t *testing.T) {
 			t.Errorf("Node %s has a finding with key %s", resource.Name, key)
 		}
 	}
+
 	got := findings[f.unknownNode]
 	if got.Verdict != verdict.Keep || got.Reason != noderecovery.BelowThreshold {
 		t.Errorf("got %+v, want Keep BelowThreshold", got)
@@ -69,13 +83,22 @@ func TestPlanShowsEarliestNodeDeletion(t *testing.T) {
 	if remaining := time.Until(got.NotBefore); (remaining - time.Hour).Abs() > 2*time.Minute {
 		t.Errorf("got NotBefore in %s, want about one hour", remaining)
 	}
+
+	// The text output shows the time too.
 	f.run("plan").expect(t, exitOK, "not before "+got.NotBefore.UTC().Format("2006"))
 	f.expectNoWrites()
 }
 
-// Broken infrastructure sources fail the plan, but do not affect the verdict for a Node that refers to none of them.
+// TestPlanReportsBrokenInfrastructureSources verifies that broken infrastructure sources fail the plan, but do not
+// affect the verdict for a Node that refers to none of them.
 func TestPlanReportsBrokenInfrastructureSources(t *testing.T) {
 	f := newRecoveryFixture(t)
-	f.configurePrune("10m", "infrastructure: [{name: hosts, resource: {group: no.such, version: v1, resource: hosts}, match: {annotation: a/b}}], clusterAPI: {kubeconfig: /nonexistent}")
-	f.run("plan").expect(t, exitFailed, "Prune", "infrastructure hosts: the API group no.such is not installed", "clusterAPI: ", "/nonexistent")
+	const (
+		missingCRD        = "infrastructure: [{name: hosts, resource: {group: no.such, version: v1, resource: hosts}, match: {annotation: a/b}}]"
+		missingKubeconfig = "clusterAPI: {kubeconfig: /nonexistent}"
+	)
+	f.configurePrune("10m", missingCRD+", "+missingKubeconfig)
+	f.run("plan").
+		expect(t, exitFailed, "Prune", "infrastructure hosts: the API group no.such is not installed", "clusterAPI: ",
+			"/nonexistent")
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// TestPlan verifies the output formats of plan, and that it only reads from the cluster and identifies itself as
+// unstale.
 func TestPlan(t *testing.T) {
 	f := newFixture(t)
 	expectGolden(t, "plan.txt", f.normalize(f.run("plan").expect(t, exitOK).stdout))
@@ -23,6 +25,7 @@ func TestPlan(t *testing.T) {
 	}
 	f.run("plan", "-o", "wide").expect(t, exitOK, "VERDICT", "gone-a")
 	f.run("plan", "--exit-code").expect(t, exitAttention)
+
 	f.expectKeys(allKeys)
 	f.expectNoWrites()
 	for _, request := range f.proxy.Requests() {
@@ -39,31 +42,46 @@ func TestPlanWithoutTargets(t *testing.T) {
 	f.run("plan", "-o", "json").expect(t, exitOK, `"targets": []`)
 }
 
+// TestFailedTargetDoesNotAffectOthers verifies that a target that is not installed or is unavailable does not keep
+// another target from being planned and swept.
 func TestFailedTargetDoesNotAffectOthers(t *testing.T) {
 	f := newFixture(t)
-	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(apiserver.CRD{Group: "nowhere.example.com"}, "missing", "paths: [{path: status.nodes}]"))
+	missing := widgetTarget(apiserver.CRD{Group: "nowhere.example.com"}, "missing", "paths: [{path: status.nodes}]")
+	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + missing)
+
+	// A missing API group is not a failure.
 	f.run("plan").expect(t, exitOK, "missing: NotInstalled: the API group nowhere.example.com is not installed")
-	f.proxy.SetFault(apiserver.On("GET /apis/nowhere.example.com/v1", apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")))
+
+	// A server error is a failure, but the other target is still swept.
+	serverError := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")
+	f.proxy.SetFault(apiserver.On("GET /apis/nowhere.example.com/v1", serverError))
 	f.run("plan").expect(t, exitFailed, "nri: OK", "missing is Unavailable")
 	f.sweep().expect(t, exitFailed, "missing is Unavailable")
 	f.expectKeys(liveKeys)
 }
 
+// TestNodeListIsForbidden verifies that plan, scan and sweep fail and name the missing RBAC rule if the user cannot
+// list Nodes.
 func TestNodeListIsForbidden(t *testing.T) {
 	f := newFixture(t)
 	f.proxy.SetFault(apiserver.On("LIST nodes", forbiddenFault("list", "nodes")))
-	f.run("plan").expect(t, exitFailed, "nri: Forbidden", `{apiGroups: [""], resources: ["nodes"], verbs: ["get", "list", "watch"]} in a ClusterRole`)
+	f.run("plan").
+		expect(t, exitFailed, "nri: Forbidden",
+			`{apiGroups: [""], resources: ["nodes"], verbs: ["get", "list", "watch"]} in a ClusterRole`)
 	f.run().expect(t, exitFailed, "lacks this rule")
 	f.sweep().expect(t, exitFailed, "cannot sweep nri", "lacks this rule")
 	f.expectKeys(allKeys)
 }
 
+// TestOnlySweepRequiresWatch verifies that the read-only commands work without permission to watch Nodes or pods, and
+// that sweep reports the missing RBAC rule before it reads a target.
 func TestOnlySweepRequiresWatch(t *testing.T) {
 	for resource, verbs := range map[string]string{"nodes": `["get", "list", "watch"]`, "pods": `["list", "watch"]`} {
 		t.Run(resource, func(t *testing.T) {
 			f := newFixture(t)
 			f.server.CreatePod(t, f.namespace, "writer", f.nodes[0], map[string]string{"app": "writer"})
-			f.configure("entries:\n" + f.policyTarget(fmt.Sprintf("trusted: true, livenessSource: {pods: {namespace: %s, labelSelector: app=writer}}", f.namespace)))
+			livenessSource := fmt.Sprintf("livenessSource: {pods: {namespace: %s, labelSelector: app=writer}}", f.namespace)
+			f.configure("entries:\n" + f.policyTarget("trusted: true, "+livenessSource))
 			f.proxy.SetFault(apiserver.On("WATCH "+resource, forbiddenFault("watch", resource)))
 
 			f.run("plan", "--exit-code").expect(t, exitAttention)
@@ -86,6 +104,8 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 	}
 }
 
+// TestWarnsIfSweepReportIsUnusable verifies that the commands succeed with a warning if the SweepReport is outdated or
+// cannot be read. The name of each case must appear in the output.
 func TestWarnsIfSweepReportIsUnusable(t *testing.T) {
 	for name, setup := range map[string]func(*fixture){
 		"stale":     func(f *fixture) { f.setReport("gone-a", time.Hour) },
@@ -94,7 +114,14 @@ func TestWarnsIfSweepReportIsUnusable(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			setup(f)
-			for _, r := range []result{f.run("plan"), f.run("plan", "-o", "json"), f.run("plan", "-o", "name"), f.run("why", "gone-a", "-n", f.namespace), f.sweep()} {
+			results := []result{
+				f.run("plan"),
+				f.run("plan", "-o", "json"),
+				f.run("plan", "-o", "name"),
+				f.run("why", "gone-a", "-n", f.namespace),
+				f.sweep(),
+			}
+			for _, r := range results {
 				r.expect(t, exitOK, "agents could not be consulted", name)
 			}
 			f.expectKeys(liveKeys)

@@ -17,6 +17,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// TestUsage verifies the exit code and message of command lines that need no cluster. CONFIG in the arguments stands
+// for the path of a valid configuration file.
 func TestUsage(t *testing.T) {
 	t.Parallel()
 	config := writeFile(t, configHeader+"presets: [nri-plugins]\n")
@@ -25,41 +27,45 @@ func TestUsage(t *testing.T) {
 		code int
 		want string
 	}{
-		{"--help", exitOK, "plan"},
-		{"version", exitOK, "unstale dev (commit"},
-		{"--version", exitOK, "unstale version dev"},
-		{"", exitUsage, "no kubeconfig was found"},
-		{"plann", exitUsage, "Did you mean this?\n  plan"},
-		{"plan --nonesuch", exitUsage, "unknown flag: --nonesuch"},
-		{"plan -o xml", exitUsage, "text, json, yaml, wide, name"},
-		{"plan --kubeconfig /nonexistent", exitUsage, "load the kubeconfig"},
-		{"sweep --dry-run=server", exitUsage, "none, client"},
-		{"sweep --max-stale=0", exitUsage, "between 1% and 100%"},
-		{"sweep --max-stale=half", exitUsage, "between 1% and 100%"},
-		{"sweep --batch-size=0", exitUsage, "between 1 and 4500"},
-		{"sweep --undo-file=- -o json", exitUsage, "cannot both use standard output"},
-		{"undo /nonexistent", exitUsage, "no such file"},
-		{"why node/", exitUsage, "must be NAME or node/NAME"},
-		{"why pod/web", exitUsage, "must be NAME or node/NAME"},
-		{"kernel plan calico", exitUsage, "pass --node"},
-		{"kernel plan --node n", exitUsage, "either --config or presets"},
-		{"kernel plan --config CONFIG --node n", exitUsage, "has no kernel tables"},
-		{"kernel plan --config CONFIG nfd --node n", exitUsage, "either --config or presets"},
-		{"kernel plan ]{ --node n", exitUsage, `unknown preset "]{"`},
-		{"kernel plan calico --node n", exitUsage, "no kubeconfig was found"},
-		{"kernel plann", exitUsage, `unknown command "plann"`},
+		{args: "--help", code: exitOK, want: "plan"},
+		{args: "version", code: exitOK, want: "unstale dev (commit"},
+		{args: "--version", code: exitOK, want: "unstale version dev"},
+		{args: "", code: exitUsage, want: "no kubeconfig was found"},
+		{args: "plann", code: exitUsage, want: "Did you mean this?\n  plan"},
+		{args: "plan --nonesuch", code: exitUsage, want: "unknown flag: --nonesuch"},
+		{args: "plan -o xml", code: exitUsage, want: "text, json, yaml, wide, name"},
+		{args: "plan --kubeconfig /nonexistent", code: exitUsage, want: "load the kubeconfig"},
+		{args: "sweep --dry-run=server", code: exitUsage, want: "none, client"},
+		{args: "sweep --max-stale=0", code: exitUsage, want: "between 1% and 100%"},
+		{args: "sweep --max-stale=half", code: exitUsage, want: "between 1% and 100%"},
+		{args: "sweep --batch-size=0", code: exitUsage, want: "between 1 and 4500"},
+		{args: "sweep --undo-file=- -o json", code: exitUsage, want: "cannot both use standard output"},
+		{args: "undo /nonexistent", code: exitUsage, want: "no such file"},
+		{args: "why node/", code: exitUsage, want: "must be NAME or node/NAME"},
+		{args: "why pod/web", code: exitUsage, want: "must be NAME or node/NAME"},
+		{args: "kernel plan calico", code: exitUsage, want: "pass --node"},
+		{args: "kernel plan --node n", code: exitUsage, want: "either --config or presets"},
+		{args: "kernel plan --config CONFIG --node n", code: exitUsage, want: "has no kernel tables"},
+		{args: "kernel plan --config CONFIG nfd --node n", code: exitUsage, want: "either --config or presets"},
+		{args: "kernel plan ]{ --node n", code: exitUsage, want: `unknown preset "]{"`},
+		{args: "kernel plan calico --node n", code: exitUsage, want: "no kubeconfig was found"},
+		{args: "kernel plann", code: exitUsage, want: `unknown command "plann"`},
 	} {
 		t.Run(tc.args, func(t *testing.T) {
-			runCLI(t, strings.Fields(strings.ReplaceAll(tc.args, "CONFIG", config))...).expect(t, tc.code, tc.want)
+			args := strings.Fields(strings.ReplaceAll(tc.args, "CONFIG", config))
+			runCLI(t, args...).expect(t, tc.code, tc.want)
 		})
 	}
 }
 
+// TestKubectlPlugin verifies that the binary adapts to the names under which kubectl runs it.
 func TestKubectlPlugin(t *testing.T) {
+	// As a plugin, its help shows the kubectl command.
 	cmd := newCommand(t, "plan", "--help")
 	cmd.Env = append(cmd.Env, programEnv+"=/usr/local/bin/kubectl-unstale")
 	runCommand(t, cmd).expect(t, exitOK, "kubectl unstale plan [PRESET|TARGET|RESOURCE]... [flags]")
 
+	// As the plugin's completion helper, it completes its arguments.
 	cmd = newCommand(t, "swe")
 	cmd.Env = append(cmd.Env, programEnv+"=/usr/local/bin/kubectl_complete-unstale")
 	runCommand(t, cmd).expect(t, exitOK, "sweep\t")
@@ -71,6 +77,7 @@ func TestOutputErrorFailsCommand(t *testing.T) {
 	runCommand(t, cmd).expect(t, exitFailed, "no space left")
 }
 
+// openDevFull opens /dev/full, on which every write fails as if the disk were full.
 func openDevFull(t *testing.T) *os.File {
 	t.Helper()
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
@@ -81,11 +88,14 @@ func openDevFull(t *testing.T) *os.File {
 	return full
 }
 
+// TestValidateCommand verifies that validate accepts valid files, and that validate, plan and sweep report all errors
+// of an invalid file at once.
 func TestValidateCommand(t *testing.T) {
 	t.Parallel()
 	runCLI(t, "validate", writeFile(t, configHeader+"presets: [nri-plugins]\n")).expect(t, exitOK, "is valid: 7 targets")
 	runCLI(t, "validate", writeFile(t, configHeader+"presets: [calico, nfd]\n")).expect(t, exitOK, "is valid: 7 targets")
 	runCLI(t, "validate").expect(t, exitUsage, "accepts 1 arg")
+
 	invalid := writeFile(t, configHeader+`gracePeriod: soon
 sweepIntervall: 5m
 maxRemovals: many
@@ -98,37 +108,52 @@ entries:
   paths: [{path: "status..nodes"}]
 `)
 	for _, command := range [][]string{{"validate"}, {"plan", "--config"}, {"sweep", "--config"}} {
-		runCLI(t, append(command, invalid)...).expect(t, exitUsage, "gracePeriod: ", "sweepIntervall: Forbidden: unknown field", "maxRemovals: ", "entries[1].name: ", "entries[1].paths[0].path: ")
+		runCLI(t, append(command, invalid)...).
+			expect(t, exitUsage, "gracePeriod: ", "sweepIntervall: Forbidden: unknown field", "maxRemovals: ", "entries[1].name: ",
+				"entries[1].paths[0].path: ")
 		runCLI(t, append(command, filepath.Join(t.TempDir(), "absent.yaml"))...).expect(t, exitUsage, "absent.yaml", "no such file")
 	}
 }
 
+// TestConnectionFlags verifies that kubectl's standard connection flags take effect.
 func TestConnectionFlags(t *testing.T) {
 	f := newFixture(t)
 	f.run("plan", "--context", "nonesuch").expect(t, exitUsage, "nonesuch")
 	f.run("plan", "--request-timeout", "soon").expect(t, exitUsage, "timeout")
 	f.run("plan", "--as", "jane").expect(t, exitFailed, "jane lacks this rule", "presets --rbac --read-only")
+
+	// Requests are logged only at a higher verbosity.
 	f.run("plan").expect(t, exitOK).expectAbsent(t, "GET http")
 	f.run("plan", "-v=6").expect(t, exitOK, "GET http", "/topologyawarepolicies/default 200 OK")
+
+	// The plan names the context and the server.
 	f.run("plan", "--server", f.proxy.Config().Host).expect(t, exitOK, "Context: test ("+f.proxy.Config().Host+")")
 
 	// Without the flag, these requests would succeed.
 	f.run("plan", "--request-timeout=1ns").expect(t, exitFailed, "deadline")
 }
 
-// A hint that is pasted into another shell must reach the same cluster and targets.
+// TestHintsKeepFlags verifies that the sweep command that plan suggests reaches the same cluster and targets when it
+// is pasted into another shell.
 func TestHintsKeepFlags(t *testing.T) {
 	f := newFixture(t)
+
+	// The path needs shell quoting.
 	config := filepath.Join(t.TempDir(), "it's a config")
 	if err := os.Rename(f.config, config); err != nil {
 		t.Fatal(err)
 	}
-	plan := newCommand(t, "plan", "nri", "--config", config, "-n", f.namespace, "--as", "admin", "--as-group", "system:masters", "--as-group", "a,b", "--all", "--trusted")
+
+	plan := newCommand(t, "plan", "nri", "--config", config, "-n", f.namespace, "--as", "admin", "--as-group", "system:masters",
+		"--as-group", "a,b", "--all", "--trusted")
 	plan.Env = append(plan.Env, "KUBECONFIG="+f.kubeconfig)
-	hint := regexp.MustCompile(`(?m)^  unstale (sweep .*)$`).FindStringSubmatch(runCommand(t, plan).expect(t, exitOK).stdout)
+	output := runCommand(t, plan).expect(t, exitOK).stdout
+	hint := regexp.MustCompile(`(?m)^  unstale (sweep .*)$`).FindStringSubmatch(output)
 	if hint == nil {
 		t.Fatal("the plan has no hint")
 	}
+
+	// Let a real shell split the hint into arguments.
 	words, err := exec.Command("sh", "-c", `printf '%s\n' `+hint[1]).Output()
 	if err != nil {
 		t.Fatal(err)
@@ -138,39 +163,54 @@ func TestHintsKeepFlags(t *testing.T) {
 		"sweep", "nri", "--as=admin", "--as-group=system:masters", "--as-group=a,b", "--config=" + config,
 		"--namespace=" + f.namespace, "--trusted", "--kubeconfig=" + f.kubeconfig, "--context=test",
 	})
+
+	// The suggested command works without KUBECONFIG, and its own hints keep the flags too.
 	runCLI(t, append(args, "--yes")...).expect(t, exitOK, "--config=", "--context=test", "--kubeconfig="+f.kubeconfig)
 	f.expectKeys(liveKeys)
 }
 
+// TestHintsPreserveValuesButNotCredentials verifies that a suggested command repeats KUBECONFIG and the flags, even
+// those with empty values, but redacts tokens and passwords.
 func TestHintsPreserveValuesButNotCredentials(t *testing.T) {
 	t.Setenv("KUBECONFIG", "/nonexistent/a:/nonexistent/b")
-	o := &globalOptions{}
-	root := newScanCommand(o)
-	o.addFlags(root)
+	opts := &globalOptions{}
+	root := newScanCommand(opts)
+	opts.addFlags(root)
 	if err := root.ParseFlags([]string{"--token=secret", "--password=secret", "-l", "env=", "-n", "", "-A"}); err != nil {
 		t.Fatal(err)
 	}
-	if got := o.suggestCommand(root, "plan"); !strings.HasPrefix(got, "KUBECONFIG=/nonexistent/a:/nonexistent/b unstale plan --all-namespaces --namespace= --password=REDACTED --selector=env= --token=REDACTED") {
+
+	const want = "KUBECONFIG=/nonexistent/a:/nonexistent/b unstale plan --all-namespaces --namespace= --password=REDACTED --selector=env= --token=REDACTED"
+	if got := opts.suggestCommand(root, "plan"); !strings.HasPrefix(got, want) {
 		t.Errorf("got hint %q, want KUBECONFIG and all flags, with the credentials redacted", got)
 	}
 }
 
+// TestScopeFlags verifies that -n, -A and -l limit the resources that plan and sweep process.
 func TestScopeFlags(t *testing.T) {
 	f := newFixture(t)
-	crd, other := f.installWidgets(), f.server.Namespace(t)
+	// Create two labeled Widgets in the fixture's namespace, one in another namespace, and a cluster-scoped object.
+	crd := f.installWidgets()
+	otherNamespace := f.server.Namespace(t)
 	global := apiserver.CRD{Group: crd.Group, Plural: "globals", Kind: "Global", ClusterScoped: true}
 	f.server.Install(t, global.YAML())
 	f.applyWidget(crd, "red, labels: {color: red}", "status: {nodes: {gone-red: 1}}")
 	f.applyWidget(crd, "blue, labels: {color: blue}", "status: {nodes: {gone-blue: 1}}")
-	f.server.Apply(t, other, fmt.Sprintf("{apiVersion: %s/v1, kind: Widget, metadata: {name: w}, status: {nodes: {gone-other: 1}}}", crd.Group))
-	f.server.Apply(t, "", fmt.Sprintf("{apiVersion: %s/v1, kind: Global, metadata: {name: gone-global, labels: {color: red}}}", crd.Group))
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]") +
-		fmt.Sprintf("objects: [{name: globals, resource: {group: %s, version: v1, resource: globals}, nodeName: {name: {}}, trusted: true}]", crd.Group))
+	f.server.Apply(t, otherNamespace,
+		fmt.Sprintf("{apiVersion: %s/v1, kind: Widget, metadata: {name: w}, status: {nodes: {gone-other: 1}}}", crd.Group))
+	f.server.Apply(t, "",
+		fmt.Sprintf("{apiVersion: %s/v1, kind: Global, metadata: {name: gone-global, labels: {color: red}}}", crd.Group))
+	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]") + fmt.Sprintf(`objects:
+- name: globals
+  resource: {group: %s, version: v1, resource: globals}
+  nodeName: {name: {}}
+  trusted: true`, crd.Group))
 
+	// Each key has the flags for plan, and each value the node names that it must print.
 	for flags, want := range map[string]string{
 		"":                           "gone-blue gone-global gone-other gone-red",
-		"-A -n " + other:             "gone-blue gone-global gone-other gone-red",
-		"-n " + other:                "gone-other",
+		"-A -n " + otherNamespace:    "gone-blue gone-global gone-other gone-red",
+		"-n " + otherNamespace:       "gone-other",
 		"-l color=red":               "gone-global gone-red",
 		"-l color -n " + f.namespace: "gone-blue gone-red",
 	} {
@@ -179,73 +219,105 @@ func TestScopeFlags(t *testing.T) {
 			t.Errorf("plan %s: got %q, want %q", flags, got, want)
 		}
 	}
-	f.run("plan", "globals", "-n", other).expect(t, exitOK, "target globals was skipped")
+
+	// A namespace excludes cluster-scoped targets, even if they are requested by name.
+	f.run("plan", "globals", "-n", otherNamespace).expect(t, exitOK, "target globals was skipped")
+
 	f.run("-n", "nonesuch").expect(t, exitUsage, "namespace nonesuch does not exist")
 	f.run("plan", "-l", "a b").expect(t, exitUsage, "invalid --selector")
 
+	// A sweep removes only the entry of the red Widget.
 	f.sweep("-n", f.namespace, "-l", "color=red").expect(t, exitOK, "Removed 1 of 1")
 	framework.Equal(t, strings.Fields(f.run("plan", "-o", "name").stdout), []string{"gone-blue", "gone-global", "gone-other"})
 }
 
+// TestUserLimitedToNamespace verifies that a user who can list Nodes and read one namespace can plan and scan with -n,
+// and that a scan of the whole cluster reports the forbidden resources.
 func TestUserLimitedToNamespace(t *testing.T) {
 	f := newFixture(t)
 	user := apiserver.Unique("tenant")
 	f.server.Apply(t, f.namespace, fmt.Sprintf(`
-{apiVersion: rbac.authorization.k8s.io/v1, kind: Role, metadata: {name: read}, rules: [{apiGroups: ["*"], resources: ["*"], verbs: [get, list]}]}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: read}
+rules: [{apiGroups: ["*"], resources: ["*"], verbs: [get, list]}]
 ---
-{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {name: read}, roleRef: {kind: Role, name: read}, subjects: [{kind: User, name: %s}]}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: read}
+roleRef: {kind: Role, name: read}
+subjects: [{kind: User, name: %s}]
 `, user))
 	f.server.Grant(t, user, rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{"list"}})
+
 	apiserver.Eventually(t, "the Role is effective", func() error {
-		if r := runCLI(t, "plan", "nri-topology-aware", "-n", f.namespace, "--as", user, "--kubeconfig", f.kubeconfig, "--exit-code"); r.code != exitAttention {
+		r := runCLI(t, "plan", "nri-topology-aware", "-n", f.namespace, "--as", user, "--kubeconfig", f.kubeconfig, "--exit-code")
+		if r.code != exitAttention {
 			return fmt.Errorf("got %+v", r)
 		}
 		return nil
 	})
+
 	runCLI(t, "-n", f.namespace, "--as", user, "--kubeconfig", f.kubeconfig).
-		expect(t, exitOK, "namespace: "+f.namespace, "3 deleted nodes left 3 entries behind").expectAbsent(t, "Not checked (forbidden)")
+		expect(t, exitOK, "namespace: "+f.namespace, "3 deleted nodes left 3 entries behind").
+		expectAbsent(t, "Not checked (forbidden)")
 	runCLI(t, "--as", user, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "Not checked (forbidden)")
 }
 
+// TestResourceNames verifies that plan selects a target by its name or by any name that kubectl accepts for its
+// resource, and explains why other names select nothing.
 func TestResourceNames(t *testing.T) {
 	f := newFixture(t)
-	kind, short := "Part"+strings.TrimPrefix(apiserver.Unique("x"), "x-"), apiserver.Unique("pt")
+	// Install a CRD with a short name. All of its names must be unique on the shared server.
+	kind := "Part" + strings.TrimPrefix(apiserver.Unique("x"), "x-")
+	short := apiserver.Unique("pt")
 	crd := apiserver.CRD{Group: apiserver.Unique("group") + ".example.com", Plural: strings.ToLower(kind) + "s", Kind: kind}
 	var definition map[string]any
 	if err := yaml.Unmarshal([]byte(crd.YAML()), &definition); err != nil {
 		t.Fatal(err)
 	}
-	definition["spec"].(map[string]any)["names"].(map[string]any)["shortNames"] = []string{short}
+	spec := definition["spec"].(map[string]any)
+	names := spec["names"].(map[string]any)
+	names["shortNames"] = []string{short}
 	f.server.Install(t, asYAML(t, definition))
-	f.configure(fmt.Sprintf("entries:\n%s\n- {name: parts, resource: {group: %s, version: v1, resource: %s}, paths: [{path: status.nodes}]}", f.policyTarget(""), crd.Group, crd.Plural))
+	resource := fmt.Sprintf("{group: %s, version: v1, resource: %s}", crd.Group, crd.Plural)
+	partsTarget := "- {name: parts, resource: " + resource + ", paths: [{path: status.nodes}]}"
+	f.configure("entries:\n" + f.policyTarget("") + "\n" + partsTarget)
+
+	// Each name selects the target "parts", and not the target "nri".
 	for _, name := range []string{"parts", short, kind, strings.ToLower(kind), crd.Name(), short + ".v1." + crd.Group} {
 		f.run("plan", name).expect(t, exitOK, "No objects: parts").expectAbsent(t, "nri")
 	}
+
+	// An unserved version, a typo, and the short names of ConfigMaps and Nodes are rejected.
 	f.run("plan", short+".v2."+crd.Group).expect(t, exitUsage, "is not a preset, a target or a resource")
 	f.run("plan", "nrj").expect(t, exitUsage, "did you mean nri?")
 	f.run("plan", "cm").expect(t, exitUsage, "has no target for configmaps")
 	f.run("plan", "no").expect(t, exitUsage, "only agents remove Nodes")
 }
 
+// TestStructuredOutput verifies that each command prints the requested format with -o json and -o yaml, and checks one
+// top-level field of its output.
 func TestStructuredOutput(t *testing.T) {
 	f := newFixture(t)
 	f.setReport(f.nodes[0], 0)
-	cluster, scoped := []string{"--kubeconfig", f.kubeconfig}, []string{"--kubeconfig", f.kubeconfig, "--config", f.config, "-n", f.namespace}
+	cluster := []string{"--kubeconfig", f.kubeconfig}
+	scoped := []string{"--kubeconfig", f.kubeconfig, "--config", f.config, "-n", f.namespace}
 	for _, tc := range []struct {
 		args        []string
 		field, want string
 	}{
-		{scoped, "deletedNodes", "[gone-a gone-b gone-c]"},
-		{append([]string{"plan"}, scoped...), "context", "test"},
-		{append([]string{"sweep", "--dry-run"}, scoped...), "kind", "Plan"},
-		{append([]string{"why", "node/gone-a"}, scoped...), "node", "gone-a"},
-		{append([]string{"status", f.namespace}, cluster...), "health", "Pending"},
-		{[]string{"presets"}, "kind", "PresetList"},
-		{[]string{"presets", "nfd"}, "kind", "AgentConfiguration"},
-		{[]string{"presets", "--rbac", "--read-only"}, "kind", "ClusterRole"},
-		{[]string{"explain", "NodeNotFound"}, "kind", "ReasonList"},
-		{[]string{"validate", f.config}, "gracePeriod", "1s"},
-		{[]string{"version"}, "version", "dev"},
+		{args: scoped, field: "deletedNodes", want: "[gone-a gone-b gone-c]"},
+		{args: append([]string{"plan"}, scoped...), field: "context", want: "test"},
+		{args: append([]string{"sweep", "--dry-run"}, scoped...), field: "kind", want: "Plan"},
+		{args: append([]string{"why", "node/gone-a"}, scoped...), field: "node", want: "gone-a"},
+		{args: append([]string{"status", f.namespace}, cluster...), field: "health", want: "Pending"},
+		{args: []string{"presets"}, field: "kind", want: "PresetList"},
+		{args: []string{"presets", "nfd"}, field: "kind", want: "AgentConfiguration"},
+		{args: []string{"presets", "--rbac", "--read-only"}, field: "kind", want: "ClusterRole"},
+		{args: []string{"explain", "NodeNotFound"}, field: "kind", want: "ReasonList"},
+		{args: []string{"validate", f.config}, field: "gracePeriod", want: "1s"},
+		{args: []string{"version"}, field: "version", want: "dev"},
 	} {
 		for _, format := range []string{"json", "yaml"} {
 			r := runCLI(t, append(tc.args, "-o", format)...).expect(t, exitOK)
@@ -263,14 +335,18 @@ func TestStructuredOutput(t *testing.T) {
 	}
 }
 
+// TestCompletion verifies that shell completion offers contexts, namespaces, node names, presets and resources. A name
+// from the SweepReport that contains shell syntax must not be offered.
 func TestCompletion(t *testing.T) {
 	f := newFixture(t)
-	f.setReport(f.nodes[0], 0, map[string]any{"name": "nri", "owners": []any{map[string]any{"name": "owner", "staleNames": []any{"deleted-1", "deleted;rm"}}}})
+	owner := map[string]any{"name": "owner", "staleNames": []any{"deleted-1", "deleted;rm"}}
+	f.setReport(f.nodes[0], 0, map[string]any{"name": "nri", "owners": []any{owner}})
 	complete := func(args ...string) result {
 		cmd := newCommand(t, append([]string{"__complete"}, args...)...)
 		cmd.Env = append(cmd.Env, "KUBECONFIG="+f.kubeconfig)
 		return runCommand(t, cmd)
 	}
+
 	complete("plan", "--context", "").expect(t, exitOK, "test\n")
 	complete("plan", "-n", f.namespace).expect(t, exitOK, f.namespace+"\n")
 	complete("why", "").expect(t, exitOK, f.nodes[0]+"\n", "deleted-1\n").expectAbsent(t, ";rm")

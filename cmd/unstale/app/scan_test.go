@@ -32,114 +32,204 @@ func TestScan(t *testing.T) {
 	for i := range 2 {
 		deleted = append(deleted, fmt.Sprintf("ip-10-0-9%d-34.eu-central-1.compute.internal", i))
 	}
-	f := &fixture{T: t, server: server, namespace: "NAMESPACE", kubeconfig: server.Proxy(t).Kubeconfig(t)}
-	run := func(args ...string) result {
-		t.Helper()
-		return runCLI(t, append(args, "--kubeconfig", f.kubeconfig)...)
+	f := &scanFixture{
+		fixture: &fixture{T: t, server: server, namespace: "NAMESPACE", kubeconfig: server.Proxy(t).Kubeconfig(t)},
+		live:    live,
+		deleted: deleted,
 	}
-	run().expect(t, exitFailed, "the API server returned no Nodes")
+
+	// Discovery needs at least two Nodes.
+	f.runWithPresets().expect(t, exitFailed, "the API server returned no Nodes")
 	server.CreateNodes(t, live[0])
-	run().expect(t, exitOK, "Not checked (discovery needs at least 2 Nodes)")
+	f.runWithPresets().expect(t, exitOK, "Not checked (discovery needs at least 2 Nodes)")
 	server.CreateNodes(t, live[1:]...)
-	run().expect(t, exitOK, "8 nodes", "No stale entries were found", "Never searched: ").expectAbsent(t, "Not checked")
+	f.runWithPresets().
+		expect(t, exitOK, "8 nodes", "No stale entries were found", "Never searched: ").
+		expectAbsent(t, "Not checked")
 
-	all := slices.Concat(live, deleted)
-	expand := func(template, separator string, names []string) string {
-		var parts []string
-		for _, name := range names {
-			parts = append(parts, strings.ReplaceAll(template, "NODE", name))
-		}
-		return strings.Join(parts, separator)
-	}
-	for _, crd := range []string{apiserver.TopologyAwarePolicyCRD, apiserver.NodeFeatureCRD, apiserver.NodeFeatureGroupCRD} {
-		server.Install(t, crd)
-	}
-	server.Apply(t, "kube-system", "{apiVersion: config.nri/v1alpha1, kind: TopologyAwarePolicy, metadata: {name: default}, spec: {}, status: {nodes: {"+expand("NODE: {status: Success, generation: 1}", ", ", all)+"}}}")
-	server.Apply(t, "kube-system", expand("apiVersion: nfd.k8s-sigs.io/v1alpha1\nkind: NodeFeature\nmetadata: {name: NODE, labels: {nfd.node.kubernetes.io/node-name: NODE}}\nspec: {}\n", "---\n", all))
-	server.Apply(t, "kube-system", "{apiVersion: nfd.k8s-sigs.io/v1alpha1, kind: NodeFeatureGroup, metadata: {name: group}, spec: {featureGroupRules: []}, status: {nodes: ["+expand("{name: NODE}", ", ", all)+"]}}")
-	for kind, status := range map[string]string{
-		"GPUPool":   "{phase: Ready, nodes: {" + expand("NODE: {ready: true}", ", ", all) + "}}",
-		"VolumeSet": "{placements: [" + expand("{node: NODE, state: Attached}", ", ", all) + "]}",
-		"Mesh":      "{members: [" + expand("NODE", ", ", all) + "]}",
-		"Backup":    "{version: v1.2.3, startTime: '2026-07-01T12:00:00Z', zones: [eu-central-1a, eu-central-1b], node: " + live[0] + ", pods: [a-0, a-1], conditions: [{type: Ready, status: 'True'}, {type: Done, status: 'True'}]}",
-		"Workload":  "{placed: [" + expand("{node: NODE}, {node: NODE}", ", ", live) + "]}",
-	} {
-		server.Install(t, apiserver.CRD{Group: "acme.io", Plural: strings.ToLower(kind) + "s", Kind: kind}.YAML())
-		server.Apply(t, "default", fmt.Sprintf("{apiVersion: acme.io/v1, kind: %s, metadata: {name: main}, status: %s}", kind, status))
-	}
-	// The number of built-in resource types depends on the Kubernetes version.
-	typeCount := regexp.MustCompile(`\d+ resource types|"resourceTypes": \d+`)
-	expectGolden(t, "scan.txt", f.normalize(typeCount.ReplaceAllString(run().expect(t, exitOK).stdout, "N resource types")))
-	scanJSON := run("-o", "json").expect(t, exitOK, `"method": "Target"`, `"method": "Discovery"`).stdout
-	scanJSON = regexp.MustCompile(`(?s)"checked": \[.*?\]`).ReplaceAllString(scanJSON, `"checked": []`)
-	expectGolden(t, "scan.json", typeCount.ReplaceAllString(scanJSON, `"resourceTypes": 0`))
-
-	nodeReader := apiserver.Unique("reader")
-	server.Grant(t, nodeReader, rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{"list"}})
-	run("--as", nodeReader).expect(t, exitFailed, "no resource could be checked", "Not checked (forbidden): Backup, CSINode").expectAbsent(t, "No stale entries")
-	backupReader := apiserver.Unique("reader")
-	server.Grant(t, backupReader, rbacv1.PolicyRule{APIGroups: []string{"", "acme.io"}, Resources: []string{"nodes", "backups"}, Verbs: []string{"list"}})
-	run("--as", backupReader).expect(t, exitOK, "Checked 1 resource type ", "No stale entries", "Not checked (forbidden): CSINode")
-	run("why", deleted[0], "--as", nodeReader).expect(t, exitFailed, "Not checked (forbidden): Backup")
-	run("plan", "--exit-code", "--as", bindRole(t, server, runCLI(t, "presets", "--rbac", "--read-only").stdout)).expect(t, exitAttention, "Remove NodeNotFound 2").expectAbsent(t, "Warning")
-
-	run("plan").expect(t, exitOK, "nri-topology-aware: OK: 10 entries in 1 resource; Keep NodeExists 8, Remove NodeNotFound 2")
-	run("plan", "volumeset").expect(t, exitOK, "VolumeSet default/main, status.placements\n  Keep UnknownName: ", "unstale init volumesets.acme.io --kubeconfig=")
-	run("plan", "backups").expect(t, exitFailed, "no per-node entries were found")
-	run("plan", "nfd", "nfd").expect(t, exitOK, "nfd-features: OK")
-	run("plan", "gpupol").expect(t, exitUsage, "did you mean gpupools?")
-	run("sweep", "mesh", "--yes").expect(t, exitUsage, "unstale init meshs.acme.io --kubeconfig=")
-	run("init", "nonesuch").expect(t, exitUsage, "is not a preset, a target or a resource")
-
-	expectGolden(t, "why.txt", f.normalize(typeCount.ReplaceAllString(run("why", "node/"+deleted[0]).expect(t, exitOK).stdout, "N resource types")))
-	run("why", live[0]).expect(t, exitOK, "Node "+live[0]+" exists", "Keep NodeExists")
-	run("why", "nonesuch").expect(t, exitOK, "in 0 targets and 0 other objects")
-
-	expectGolden(t, "init.yaml", run("init", "volumesets.acme.io").expect(t, exitOK).stdout)
-	for _, args := range [][]string{{"volumesets"}, {"gpupools"}, {"meshs", "-o", "json"}} {
-		run("plan", "--exit-code", "--config", writeFile(t, run(append([]string{"init"}, args...)...).stdout)).expect(t, exitAttention, "Remove NodeNotFound 2")
-	}
+	f.applyPresetResources()
+	f.applyUnknownResources()
+	f.checkScanOutput()
+	f.checkRestrictedUsers()
+	f.checkResourceArguments()
+	f.checkWhy()
+	f.checkInit()
 
 	t.Run("blocked objects", func(t *testing.T) { testBlockedObjects(t, server, live[0], deleted[0]) })
 
 	presets.Apply(t, server, "ovn-kubernetes") // its names can also be zones
-	run().expect(t, exitOK, "Not counted, because the name was never observed as a Node")
+	f.runWithPresets().expect(t, exitOK, "Not counted, because the name was never observed as a Node")
+}
+
+// scanFixture is the cluster of TestScan.
+type scanFixture struct {
+	*fixture
+	live, deleted []string // node names
+}
+
+// resourceTypeCount matches the number of resource types in the output, which depends on the Kubernetes version.
+var resourceTypeCount = regexp.MustCompile(`\d+ resource types|"resourceTypes": \d+`)
+
+// runWithPresets runs the CLI without a configuration file, so that the presets apply.
+func (f *scanFixture) runWithPresets(args ...string) result {
+	f.Helper()
+	return runCLI(f.T, append(args, "--kubeconfig", f.kubeconfig)...)
+}
+
+// expectGoldenText compares normalized text output with the named file in testdata.
+func (f *scanFixture) expectGoldenText(name, text string) {
+	f.Helper()
+	text = resourceTypeCount.ReplaceAllString(text, "N resource types")
+	expectGolden(f.T, name, f.normalize(text))
+}
+
+// repeatForNodes returns one copy of template per name, with NODE replaced by that name, joined by separator.
+func repeatForNodes(template, separator string, names []string) string {
+	var parts []string
+	for _, name := range names {
+		parts = append(parts, strings.ReplaceAll(template, "NODE", name))
+	}
+	return strings.Join(parts, separator)
+}
+
+// applyPresetResources creates state for the live and the deleted nodes in three resources that presets cover.
+func (f *scanFixture) applyPresetResources() {
+	for _, crd := range []string{apiserver.TopologyAwarePolicyCRD, apiserver.NodeFeatureCRD, apiserver.NodeFeatureGroupCRD} {
+		f.server.Install(f.T, crd)
+	}
+	all := slices.Concat(f.live, f.deleted)
+	f.server.Apply(f.T, "kube-system", fmt.Sprintf(`
+apiVersion: config.nri/v1alpha1
+kind: TopologyAwarePolicy
+metadata: {name: default}
+spec: {}
+status: {nodes: {%s}}
+`, repeatForNodes("NODE: {status: Success, generation: 1}", ", ", all)))
+	f.server.Apply(f.T, "kube-system", repeatForNodes(`apiVersion: nfd.k8s-sigs.io/v1alpha1
+kind: NodeFeature
+metadata: {name: NODE, labels: {nfd.node.kubernetes.io/node-name: NODE}}
+spec: {}
+`, "---\n", all))
+	f.server.Apply(f.T, "kube-system", fmt.Sprintf(`
+apiVersion: nfd.k8s-sigs.io/v1alpha1
+kind: NodeFeatureGroup
+metadata: {name: group}
+spec: {featureGroupRules: []}
+status: {nodes: [%s]}
+`, repeatForNodes("{name: NODE}", ", ", all)))
+}
+
+// applyUnknownResources creates five custom resources that no preset covers. Three have entries of deleted nodes.
+func (f *scanFixture) applyUnknownResources() {
+	all := slices.Concat(f.live, f.deleted)
+	for kind, status := range map[string]string{
+		"GPUPool":   "{phase: Ready, nodes: {" + repeatForNodes("NODE: {ready: true}", ", ", all) + "}}",
+		"VolumeSet": "{placements: [" + repeatForNodes("{node: NODE, state: Attached}", ", ", all) + "]}",
+		"Mesh":      "{members: [" + repeatForNodes("NODE", ", ", all) + "]}",
+		// The remaining two only resemble per-node state.
+		"Backup": "{version: v1.2.3, startTime: '2026-07-01T12:00:00Z', zones: [eu-central-1a, eu-central-1b], " +
+			"node: " + f.live[0] + ", pods: [a-0, a-1], conditions: [{type: Ready, status: 'True'}, {type: Done, status: 'True'}]}",
+		"Workload": "{placed: [" + repeatForNodes("{node: NODE}, {node: NODE}", ", ", f.live) + "]}",
+	} {
+		crd := apiserver.CRD{Group: "acme.io", Plural: strings.ToLower(kind) + "s", Kind: kind}
+		f.server.Install(f.T, crd.YAML())
+		manifest := fmt.Sprintf("{apiVersion: acme.io/v1, kind: %s, metadata: {name: main}, status: %s}", kind, status)
+		f.server.Apply(f.T, "default", manifest)
+	}
+}
+
+// checkScanOutput compares the text and JSON output of a scan with the golden files.
+func (f *scanFixture) checkScanOutput() {
+	f.expectGoldenText("scan.txt", f.runWithPresets().expect(f.T, exitOK).stdout)
+
+	output := f.runWithPresets("-o", "json").expect(f.T, exitOK, `"method": "Target"`, `"method": "Discovery"`).stdout
+	output = regexp.MustCompile(`(?s)"checked": \[.*?\]`).ReplaceAllString(output, `"checked": []`)
+	output = resourceTypeCount.ReplaceAllString(output, `"resourceTypes": 0`)
+	expectGolden(f.T, "scan.json", output)
+}
+
+// checkRestrictedUsers verifies that the commands name the resources that a user cannot read, and that the read-only
+// ClusterRole of the presets is sufficient for a plan.
+func (f *scanFixture) checkRestrictedUsers() {
+	t := f.T
+	// A scan that could check nothing fails, instead of reporting a clean cluster.
+	nodeReader := apiserver.Unique("reader")
+	f.server.Grant(t, nodeReader, rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{"list"}})
+	f.runWithPresets("--as", nodeReader).
+		expect(t, exitFailed, "no resource could be checked", "Not checked (forbidden): Backup, CSINode").
+		expectAbsent(t, "No stale entries")
+	f.runWithPresets("why", f.deleted[0], "--as", nodeReader).expect(t, exitFailed, "Not checked (forbidden): Backup")
+
+	// One readable resource is enough for the scan to succeed.
+	backupReader := apiserver.Unique("reader")
+	f.server.Grant(t, backupReader,
+		rbacv1.PolicyRule{APIGroups: []string{"", "acme.io"}, Resources: []string{"nodes", "backups"}, Verbs: []string{"list"}})
+	f.runWithPresets("--as", backupReader).
+		expect(t, exitOK, "Checked 1 resource type ", "No stale entries", "Not checked (forbidden): CSINode")
+
+	readOnlyRole := runCLI(t, "presets", "--rbac", "--read-only").stdout
+	presetReader := bindRole(t, f.server, readOnlyRole)
+	f.runWithPresets("plan", "--exit-code", "--as", presetReader).
+		expect(t, exitAttention, "Remove NodeNotFound 2").
+		expectAbsent(t, "Warning")
+}
+
+// checkResourceArguments verifies how plan, sweep and init treat the names of presets and of resources without a target.
+func (f *scanFixture) checkResourceArguments() {
+	t, run := f.T, f.runWithPresets
+	run("plan").expect(t, exitOK, "nri-topology-aware: OK: 10 entries in 1 resource; Keep NodeExists 8, Remove NodeNotFound 2")
+	run("plan", "nfd", "nfd").expect(t, exitOK, "nfd-features: OK")
+
+	// A resource without a target can be planned, but a sweep needs a configuration from init.
+	run("plan", "volumeset").
+		expect(t, exitOK, "VolumeSet default/main, status.placements\n  Keep UnknownName: ",
+			"unstale init volumesets.acme.io --kubeconfig=")
+	run("plan", "backups").expect(t, exitFailed, "no per-node entries were found")
+	run("sweep", "mesh", "--yes").expect(t, exitUsage, "unstale init meshs.acme.io --kubeconfig=")
+
+	run("plan", "gpupol").expect(t, exitUsage, "did you mean gpupools?")
+	run("init", "nonesuch").expect(t, exitUsage, "is not a preset, a target or a resource")
+}
+
+// checkWhy verifies the output of why for a deleted node, an existing Node and an unknown name.
+func (f *scanFixture) checkWhy() {
+	f.expectGoldenText("why.txt", f.runWithPresets("why", "node/"+f.deleted[0]).expect(f.T, exitOK).stdout)
+	f.runWithPresets("why", f.live[0]).expect(f.T, exitOK, "Node "+f.live[0]+" exists", "Keep NodeExists")
+	f.runWithPresets("why", "nonesuch").expect(f.T, exitOK, "in 0 targets and 0 other objects")
+}
+
+// checkInit verifies that init generates a configuration that finds the stale entries of each discovered resource.
+func (f *scanFixture) checkInit() {
+	expectGolden(f.T, "init.yaml", f.runWithPresets("init", "volumesets.acme.io").expect(f.T, exitOK).stdout)
+	for _, args := range [][]string{{"init", "volumesets"}, {"init", "gpupools"}, {"init", "meshs", "-o", "json"}} {
+		config := writeFile(f.T, f.runWithPresets(args...).stdout)
+		f.runWithPresets("plan", "--exit-code", "--config", config).expect(f.T, exitAttention, "Remove NodeNotFound 2")
+	}
 }
 
 // testBlockedObjects verifies that the objects of report-only presets are shown despite their owners and finalizers.
 func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted string) {
-	satellites := apiserver.CRD{Group: "piraeus.io", Plural: "linstorsatellites", Kind: "LinstorSatellite", ClusterScoped: true}
-	longhornNodes := apiserver.CRD{Group: "longhorn.io", Plural: "nodes", Kind: "Node", Versions: []string{"v1beta2"}}
-	for _, crd := range []apiserver.CRD{
-		satellites, longhornNodes,
-		{Group: "piraeus.io", Plural: "linstorclusters", Kind: "LinstorCluster", ClusterScoped: true},
-		{Group: "sriovnetwork.openshift.io", Plural: "sriovoperatorconfigs", Kind: "SriovOperatorConfig"},
-		{Group: "sriovnetwork.openshift.io", Plural: "sriovnetworknodestates", Kind: "SriovNetworkNodeState"},
-	} {
-		server.Install(t, crd.YAML())
-	}
-	createOwner := func(apiVersion, kind string) string {
-		owner := server.Apply(t, "default", fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: main}}", apiVersion, kind))[0]
-		return fmt.Sprintf("ownerReferences: [{apiVersion: %s, kind: %s, name: main, uid: %s, controller: true}]", apiVersion, kind, owner.GetUID())
-	}
-	linstorOwner, sriovOwner := createOwner("piraeus.io/v1", "LinstorCluster"), createOwner("sriovnetwork.openshift.io/v1", "SriovOperatorConfig")
-	for _, node := range []string{live, deleted} {
-		server.Apply(t, "default", fmt.Sprintf("{apiVersion: piraeus.io/v1, kind: LinstorSatellite, metadata: {name: %s, finalizers: [piraeus.io/satellite-protection], %s}}", node, linstorOwner))
-		server.Apply(t, "default", fmt.Sprintf("{apiVersion: sriovnetwork.openshift.io/v1, kind: SriovNetworkNodeState, metadata: {name: %s, %s}}", node, sriovOwner))
-		server.Apply(t, "default", fmt.Sprintf("{apiVersion: longhorn.io/v1beta2, kind: Node, metadata: {name: %s, finalizers: [longhorn.io]}}", node))
-	}
+	applyBlockedObjects(t, server, live, deleted)
+
+	// The scan points to the presets instead of suggesting a sweep.
 	kubeconfig := server.Proxy(t).Kubeconfig(t)
 	config := writeFile(t, configHeader+"presets: [piraeus, sriov, longhorn]\n")
-	runCLI(t, "--kubeconfig", kubeconfig, "--config", config).expect(t, exitOK, "longhorn-nodes", "unstale presets longhorn").expectAbsent(t, "unstale sweep")
+	runCLI(t, "--kubeconfig", kubeconfig, "--config", config).
+		expect(t, exitOK, "longhorn-nodes", "unstale presets longhorn").
+		expectAbsent(t, "unstale sweep")
 	runCLI(t, "plan", "longhorn", "--exit-code", "--kubeconfig", kubeconfig).expect(t, exitAttention)
 
-	if err := server.Dynamic().Resource(longhornNodes.GVR()).Namespace("default").Delete(t.Context(), deleted, metav1.DeleteOptions{}); err != nil {
+	// Delete a Longhorn Node, which its finalizer keeps. Each target must then report one blocker with advice.
+	err := server.Dynamic().Resource(longhornNodes.GVR()).Namespace("default").Delete(t.Context(), deleted, metav1.DeleteOptions{})
+	if err != nil {
 		t.Fatal(err)
 	}
 	var summary printer.Scan
 	runCLI(t, "-o", "json", "--kubeconfig", kubeconfig).expect(t, exitOK).decode(t, &summary)
 	for target, reason := range map[string]verdict.Reason{
-		"piraeus-satellites": verdict.OwnerExists, "sriov-node-states": verdict.OwnerExists, "longhorn-nodes": verdict.DeletionInProgress,
+		"piraeus-satellites": verdict.OwnerExists,
+		"sriov-node-states":  verdict.OwnerExists,
+		"longhorn-nodes":     verdict.DeletionInProgress,
 	} {
 		i := slices.IndexFunc(summary.Findings, func(f scan.Finding) bool { return f.Target == target })
 		if i < 0 {
@@ -157,26 +247,70 @@ func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted st
 		}
 		runCLI(t, "plan", target, "--exit-code", "--kubeconfig", kubeconfig).expect(t, exitAttention)
 	}
-	runCLI(t, "--kubeconfig", kubeconfig).expect(t, exitOK, "owned by LinstorCluster main", "finalizers: longhorn.io", "Next step: ")
+	runCLI(t, "--kubeconfig", kubeconfig).
+		expect(t, exitOK, "owned by LinstorCluster main", "finalizers: longhorn.io", "Next step: ")
 }
 
+var longhornNodes = apiserver.CRD{Group: "longhorn.io", Plural: "nodes", Kind: "Node", Versions: []string{"v1beta2"}}
+
+// applyBlockedObjects creates three objects for each node that a sweep cannot delete: a LinstorSatellite with an owner
+// and a finalizer, an SriovNetworkNodeState with an owner, and a Longhorn Node with a finalizer.
+func applyBlockedObjects(t *testing.T, server *apiserver.Server, nodes ...string) {
+	t.Helper()
+	for _, crd := range []apiserver.CRD{
+		{Group: "piraeus.io", Plural: "linstorsatellites", Kind: "LinstorSatellite", ClusterScoped: true},
+		longhornNodes,
+		{Group: "piraeus.io", Plural: "linstorclusters", Kind: "LinstorCluster", ClusterScoped: true},
+		{Group: "sriovnetwork.openshift.io", Plural: "sriovoperatorconfigs", Kind: "SriovOperatorConfig"},
+		{Group: "sriovnetwork.openshift.io", Plural: "sriovnetworknodestates", Kind: "SriovNetworkNodeState"},
+	} {
+		server.Install(t, crd.YAML())
+	}
+
+	apply := func(apiVersion, kind, name, metadata string) (uid string) {
+		manifest := fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: %s, %s}}", apiVersion, kind, name, metadata)
+		return string(server.Apply(t, "default", manifest)[0].GetUID())
+	}
+	createOwner := func(apiVersion, kind string) (ownerReferences string) {
+		uid := apply(apiVersion, kind, "main", "")
+		return fmt.Sprintf("ownerReferences: [{apiVersion: %s, kind: %s, name: main, uid: %s, controller: true}]", apiVersion, kind,
+			uid)
+	}
+	linstorOwner := createOwner("piraeus.io/v1", "LinstorCluster")
+	sriovOwner := createOwner("sriovnetwork.openshift.io/v1", "SriovOperatorConfig")
+	for _, node := range nodes {
+		apply("piraeus.io/v1", "LinstorSatellite", node, "finalizers: [piraeus.io/satellite-protection], "+linstorOwner)
+		apply("sriovnetwork.openshift.io/v1", "SriovNetworkNodeState", node, sriovOwner)
+		apply("longhorn.io/v1beta2", "Node", node, "finalizers: [longhorn.io]")
+	}
+}
+
+// TestScanCountsObjectWithUnresolvableOwner verifies that the scan counts the object of a deleted node as stale and
+// blocked if the CRD of its owner is not installed.
 func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
+
+	// An object that is kept on purpose does not need attention.
 	f.applyWidget(crd, "gone-1, annotations: {unstale.dev/keep: 'true'}", "")
 	f.run("plan", "--exit-code").expect(t, exitOK)
 
 	const owner = ", ownerReferences: [{apiVersion: uninstalled.example.com/v1, kind: Pool, name: main, uid: abc}]"
 	f.applyWidget(crd, "gone-2"+owner, "")
 	f.applyWidget(crd, f.nodes[0]+owner, "")
+
+	// Two of the three Widgets are stale.
 	f.run("-n", f.namespace).expect(t, exitOK, "2      3  Widget", "Blocked by KeptByAnnotation: 1", "Blocked by Unconfirmed: 1")
 }
 
+// TestScanDoesNotCountBlockedObjectWithUnknownName verifies that an untrusted target does not count an object with a
+// finalizer as stale if its name was never seen as a Node.
 func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
-	f.configure("objects:\n" + strings.Replace(widgetTarget(crd, "widgets", "nodeName: {name: {}}"), "trusted: true", "trusted: false", 1))
+	target := widgetTarget(crd, "widgets", "nodeName: {name: {}}")
+	f.configure("objects:\n" + strings.Replace(target, "trusted: true", "trusted: false", 1))
 	f.applyWidget(crd, "default-settings, finalizers: [example.com/in-use]", "")
 	f.run("-n", f.namespace).expect(t, exitOK, "No stale entries", "Not counted").expectAbsent(t, "deleted node", "Blocked by")
 }
@@ -184,6 +318,7 @@ func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
 // createPool generates the given numbers of live and deleted node names, and creates Nodes for the live ones. The names
 // do not resemble those of any other test.
 func (f *fixture) createPool(live, deleted int) (liveNames, deletedNames []string) {
+	// Each pool has a different number of segments in its names.
 	prefix := apiserver.Unique("pool") + strings.Repeat(".x", int(poolCount.Add(1)))
 	var names []string
 	for i := range live + deleted {
@@ -193,22 +328,31 @@ func (f *fixture) createPool(live, deleted int) (liveNames, deletedNames []strin
 	return names[:live], names[live:]
 }
 
+// poolCount is the number of calls to createPool so far.
 var poolCount atomic.Int32
 
+// TestDiscoveryOfMostlyStaleMap verifies that the scan reports a map in which only 3 of 503 keys are Nodes as
+// uncertain, and that its entries are planned for removal only with --trusted.
 func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 	f := newFixture(t)
 	live, deleted := f.createPool(3, 500)
 	crd := f.installWidgets()
-	f.applyWidget(crd, "shared", "status: {nodes: {"+strings.Join(slices.Concat(live, deleted), ": 1, ")+": 1}, ready: ["+strings.Join(live, ", ")+"]}")
+	entries := repeatForNodes("NODE: 1", ", ", slices.Concat(live, deleted))
+	f.applyWidget(crd, "shared", fmt.Sprintf("status: {nodes: {%s}, ready: [%s]}", entries, strings.Join(live, ", ")))
 	f.run("-n", f.namespace).expect(t, exitOK, "500    503  Widget "+f.namespace+"/shared, status.nodes", "none (uncertain)")
 
 	resource := "widgets." + crd.Group
 	runCLI(t, "plan", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Keep UnknownName 500").expectAbsent(t, "Remove ")
+
+	// The configuration from init mentions even the last deleted node, but does not trust the names.
 	f.config = writeFile(t, runCLI(t, "init", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, deleted[499]).stdout)
 	f.run("plan").expect(t, exitOK, "Keep UnknownName 500").expectAbsent(t, "Remove ")
 	f.run("plan", "--trusted").expect(t, exitOK, "Keep NodeExists 3, Remove NodeNotFound 500")
 }
 
+// TestDiscoveryOfMostlyStaleObjects verifies that objects that are named after nodes are reported as uncertain once
+// most of them are stale, and are then deleted only with --trusted. An inventory of machines, whose status differs for
+// those without a Node, is not reported.
 func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
 	f := newFixture(t)
 	live, deleted := f.createPool(3, 4)
@@ -222,8 +366,12 @@ func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
 	for _, name := range deleted {
 		f.applyWidget(inventory, name, "status: {state: available}")
 	}
+
+	// Half of the objects are stale.
 	f.configure("")
 	f.run("-n", f.namespace).expect(t, exitOK, "3 entries behind:", "3      6  Widget objects  none (discovered)")
+
+	// With one more, most of them are.
 	f.applyWidget(states, deleted[3], "")
 	f.run("-n", f.namespace).expect(t, exitOK, "4 entries behind (4 uncertain):", "4      7  Widget objects  none (uncertain)")
 	runCLI(t, "init", "widgets."+inventory.Group, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "no per-node entries")
@@ -235,6 +383,8 @@ func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
 	framework.Equal(t, f.widgetNames(states), strings.Join(live, " "))
 }
 
+// TestDiscoveryOfFinalizers verifies that the scan discovers two patterns of per-node finalizers, and that the
+// configuration from init removes only the finalizers of the deleted node.
 func TestDiscoveryOfFinalizers(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
@@ -242,45 +392,66 @@ func TestDiscoveryOfFinalizers(t *testing.T) {
 	for _, node := range append([]string{"gone-1"}, f.nodes...) {
 		finalizers = append(finalizers, "rules.example.com/finalizer-"+node, "example.org/"+node+"-deleted")
 	}
-	f.applyWidget(crd, "shared, finalizers: ["+strings.Join(finalizers, ", ")+"]", "status: {nodes: ["+strings.Join(f.nodes, ", ")+"]}")
+	f.applyWidget(crd, "shared, finalizers: ["+strings.Join(finalizers, ", ")+"]",
+		"status: {nodes: ["+strings.Join(f.nodes, ", ")+"]}")
 	f.configure("")
-	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "1      3  Widget "+f.namespace+"/shared, metadata.finalizers")
+	f.run("-n", f.namespace).
+		expect(t, exitOK, "1 deleted node left 2 entries behind:", "1      3  Widget "+f.namespace+"/shared, metadata.finalizers")
 
 	// A target for one pattern does not hide the other.
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", `paths: [{path: metadata.finalizers, pattern: '^example\.org/(.+)-deleted$'}]`))
+	f.configure("entries:\n" + widgetTarget(crd, "widgets",
+		`paths: [{path: metadata.finalizers, pattern: '^example\.org/(.+)-deleted$'}]`))
 	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
 
+	// init leaves out a pattern that is too loose, so the finalizers of this Widget survive the sweep.
 	f.applyWidget(crd, fmt.Sprintf("loose, finalizers: [%s-x, %s-x, gone-1-x]", f.nodes[0], f.nodes[1]), "")
-	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "was left out", `pattern: '^rules\.example\.com/finalizer-(.+)$'`).stdout
+	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).
+		expect(t, exitOK, "was left out", `pattern: '^rules\.example\.com/finalizer-(.+)$'`).stdout
 	f.config = writeFile(t, config+"gracePeriod: 1s\n")
 	f.sweep().expect(t, exitOK)
+
 	want := slices.DeleteFunc(finalizers, func(s string) bool { return strings.Contains(s, "gone-1") })
 	framework.Equal(t, strings.Join(f.getWidget(crd, "shared").GetFinalizers(), " "), strings.Join(want, " "))
 	framework.Equal(t, len(f.getWidget(crd, "loose").GetFinalizers()), 3)
 }
 
+// TestDiscoveryExcludesAliases verifies that a Node's hostname, truncated name and IP are not counted as deleted
+// nodes.
 func TestDiscoveryExcludesAliases(t *testing.T) {
 	f := newFixture(t)
-	long, hostname, other := apiserver.Unique("node")+strings.Repeat("x", 50), apiserver.Unique("host"), apiserver.Unique("node")
+	long := apiserver.Unique("node") + strings.Repeat("x", 50)
+	hostname := apiserver.Unique("host")
+	other := apiserver.Unique("node")
 	f.server.CreateNode(t, long, map[string]string{"kubernetes.io/hostname": hostname})
 	f.server.CreateNodes(t, other)
 	crd := f.installWidgets()
-	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join([]string{f.nodes[0], f.nodes[1], long, other, hostname, long[:45], "192.0.2.1", "gone-1"}, ", ")+"]}")
-	runCLI(t, "-n", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "7 of 8 names are existing Nodes", "1      8  Widget")
+	names := []string{f.nodes[0], f.nodes[1], long, other, hostname, long[:45], "192.0.2.1", "gone-1"}
+	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join(names, ", ")+"]}")
+
+	// Only gone-1 is stale.
+	runCLI(t, "-n", f.namespace, "--kubeconfig", f.kubeconfig).
+		expect(t, exitOK, "7 of 8 names are existing Nodes", "1      8  Widget")
 	runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "7 of 8 names")
 }
 
+// TestScanReportsWhatTargetsMiss verifies that a target does not hide stale entries of its resource that it fails to
+// cover.
 func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "other", fmt.Sprintf("status: {nodes: {%s: 1, %s: 1, gone-1: 1}}", f.nodes[0], f.nodes[1]))
+
+	// The target names a different Widget.
 	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [shared]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
 
+	// The target's pattern excludes gone-1.
 	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes, pattern: '^(.*[^1])$'}]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
 
-	f.configure("entries:\n" + strings.Replace(widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"), "version: v1", "version: v2", 1))
+	// The target's version is not served. Both scan and why must say so.
+	target := widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")
+	f.configure("entries:\n" + strings.Replace(target, "version: v1", "version: v2", 1))
 	for _, args := range [][]string{nil, {"why", "gone-1"}} {
 		f.run(append(args, "-n", f.namespace)...).expect(t, exitOK, "Not checked (version v2 of")
 	}

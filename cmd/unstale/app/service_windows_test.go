@@ -26,10 +26,12 @@ func TestService(t *testing.T) {
 	if status := <-statuses; status.State != svc.Running || status.Accepts&accepts != accepts {
 		t.Errorf("after startup: got %+v, want Running and accepting Stop and Shutdown", status)
 	}
+
 	requests <- svc.ChangeRequest{Cmd: svc.Interrogate, CurrentStatus: svc.Status{State: svc.Running}}
 	if status := <-statuses; status.State != svc.Running {
 		t.Errorf("after Interrogate: got %+v, want Running", status)
 	}
+
 	requests <- svc.ChangeRequest{Cmd: svc.Stop}
 	if status := <-statuses; status.State != svc.StopPending || status.WaitHint < 20_000 {
 		t.Errorf("after Stop: got %+v, want StopPending with a wait hint of at least 20s", status)

@@ -23,57 +23,95 @@ var volumeAttachments = schema.GroupVersionResource{Group: "storage.k8s.io", Ver
 // applyStorage creates the storage of the deleted nodes lost-1 and lost-2, next to similar storage that is usable. It
 // returns a label selector for it, because other tests share the cluster-scoped resources.
 func (f *fixture) applyStorage() (selector string) {
-	live, hostname := apiserver.Unique("node"), apiserver.Unique("rack")
+	live := apiserver.Unique("node")
+	hostname := apiserver.Unique("rack")
 	f.server.CreateNode(f.T, live, map[string]string{"kubernetes.io/hostname": hostname})
-	apply := func(apiVersion, kind, name, metadata, fields string) {
-		f.server.Apply(f.T, f.namespace, fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: %s, labels: {test: %s}, %s}, %s}", apiVersion, kind, name, f.namespace, metadata, fields))
-	}
-	attachment := func(name, node, status string) {
-		apply("storage.k8s.io/v1", "VolumeAttachment", f.namespace+"-"+name, "finalizers: [external-attacher/disks-example-com]",
-			fmt.Sprintf("spec: {attacher: disks.example.com, nodeName: %s, source: {persistentVolumeName: %s-%s}}, status: {attached: true, %s}", node, f.namespace, name, status))
-	}
-	volume := func(name, key, value, claim, phase string) {
-		spec := fmt.Sprintf("capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /data}, claimRef: {namespace: %s, name: %s}", f.namespace, claim)
-		if key != "" {
-			spec += fmt.Sprintf(", nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: %s, operator: In, values: [%s]}]}]}}", key, value)
-		}
-		apply("v1", "PersistentVolume", f.namespace+"-"+name, "annotations: {local.path.provisioner/selected-node: lost-1}", "spec: {"+spec+"}, status: {phase: "+phase+"}")
-	}
-	const claimSpec = "accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}"
-	claim := func(name, node, spec string) {
-		apply("v1", "PersistentVolumeClaim", name, "annotations: {volume.kubernetes.io/selected-node: "+node+"}", "spec: {"+claimSpec+", "+spec+"}")
-	}
-	pod := func(name, source, phase string) {
-		apply("v1", "Pod", name, "", "spec: {containers: [{name: c, image: none}], volumes: [{name: data, "+source+"}]}, status: {phase: "+phase+"}")
-	}
-
-	attachment("live", live, "")
-	attachment("disk", "lost-1", "")
-	attachment("stuck", "lost-2", "detachError: {message: instance not found}")
-	if err := f.server.Dynamic().Resource(volumeAttachments).Delete(f.Context(), f.namespace+"-stuck", metav1.DeleteOptions{}); err != nil {
-		f.Fatal(err)
-	}
-
-	volume("disk", "", "", "web", "Bound")
-	volume("live", "kubernetes.io/hostname", hostname, "db-0", "Bound")
-	volume("zonal", "topology.kubernetes.io/zone", "scaled-to-zero", "batch", "Bound")
-	volume("local", "kubernetes.io/hostname", "lost-1", "db-1", "Bound")
-	volume("released", "kubernetes.io/hostname", "lost-2", "db-0", "Released")
-	volume("unlabeled", "topology.topolvm.io/node", f.nodes[0], "db-2", "Bound")
-
-	claim("web", "lost-1", "volumeName: "+f.namespace+"-disk")
-	claim("provisioning", live, "")
-	claim("job-data", "lost-2", "")
-
-	for _, name := range []string{"web", "db-0", "db-1", "batch", "provisioning"} {
-		pod(name, "persistentVolumeClaim: {claimName: "+name+"}", "Pending")
-	}
-	pod("backup", "persistentVolumeClaim: {claimName: db-1}", "Succeeded")
-	pod("job", "ephemeral: {volumeClaimTemplate: {spec: {"+claimSpec+"}}}", "Pending")
+	f.applyAttachments(live)
+	f.applyVolumes(hostname)
+	f.applyClaimsAndPods(live)
 	return "test=" + f.namespace
 }
 
-// summarizeStorage returns the normalized names of the findings, each followed by its Pending pods.
+// applyLabeled applies an object with the label that applyStorage's selector matches. metadata and fields are
+// additional metadata and top-level fields, in YAML flow style.
+func (f *fixture) applyLabeled(apiVersion, kind, name, metadata, fields string) {
+	f.Helper()
+	const format = "{apiVersion: %s, kind: %s, metadata: {name: %s, labels: {test: %s}, %s}, %s}"
+	f.server.Apply(f.T, f.namespace, fmt.Sprintf(format, apiVersion, kind, name, f.namespace, metadata, fields))
+}
+
+// applyAttachments creates a VolumeAttachment for liveNode, one for lost-1, and one for lost-2 whose deletion is stuck.
+func (f *fixture) applyAttachments(liveNode string) {
+	applyAttachment := func(name, node, status string) {
+		name = f.namespace + "-" + name
+		spec := fmt.Sprintf("attacher: disks.example.com, nodeName: %s, source: {persistentVolumeName: %s}", node, name)
+		fields := fmt.Sprintf("spec: {%s}, status: {attached: true, %s}", spec, status)
+		f.applyLabeled("storage.k8s.io/v1", "VolumeAttachment", name, "finalizers: [external-attacher/disks-example-com]", fields)
+	}
+	applyAttachment("live", liveNode, "")
+	applyAttachment("disk", "lost-1", "")
+	applyAttachment("stuck", "lost-2", "detachError: {message: instance not found}")
+
+	// The finalizer keeps the attachment in deletion.
+	err := f.server.Dynamic().Resource(volumeAttachments).Delete(f.Context(), f.namespace+"-stuck", metav1.DeleteOptions{})
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+// applyVolumes creates PersistentVolumes with different node affinities. liveHostname is the hostname label of an
+// existing Node.
+func (f *fixture) applyVolumes(liveHostname string) {
+	const hostnameLabel = "kubernetes.io/hostname"
+	for _, volume := range []struct {
+		name, claim, phase string
+		label, value       string // the node affinity, if label is set
+	}{
+		{name: "disk", claim: "web", phase: "Bound"},
+		{name: "live", claim: "db-0", phase: "Bound", label: hostnameLabel, value: liveHostname},
+		{name: "zonal", claim: "batch", phase: "Bound", label: "topology.kubernetes.io/zone", value: "scaled-to-zero"},
+		{name: "local", claim: "db-1", phase: "Bound", label: hostnameLabel, value: "lost-1"},
+		{name: "released", claim: "db-0", phase: "Released", label: hostnameLabel, value: "lost-2"},
+		// The Node exists, but lacks the label.
+		{name: "unlabeled", claim: "db-2", phase: "Bound", label: "topology.topolvm.io/node", value: f.nodes[0]},
+	} {
+		spec := "capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /data}"
+		spec += fmt.Sprintf(", claimRef: {namespace: %s, name: %s}", f.namespace, volume.claim)
+		if volume.label != "" {
+			expression := fmt.Sprintf("{key: %s, operator: In, values: [%s]}", volume.label, volume.value)
+			spec += ", nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [" + expression + "]}]}}"
+		}
+		const metadata = "annotations: {local.path.provisioner/selected-node: lost-1}"
+		fields := fmt.Sprintf("spec: {%s}, status: {phase: %s}", spec, volume.phase)
+		f.applyLabeled("v1", "PersistentVolume", f.namespace+"-"+volume.name, metadata, fields)
+	}
+}
+
+// applyClaimsAndPods creates a bound claim, unbound claims for liveNode and lost-2, and pods that use the claims.
+func (f *fixture) applyClaimsAndPods(liveNode string) {
+	const claimSpec = "accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}"
+	applyClaim := func(name, selectedNode, spec string) {
+		metadata := "annotations: {volume.kubernetes.io/selected-node: " + selectedNode + "}"
+		f.applyLabeled("v1", "PersistentVolumeClaim", name, metadata, "spec: {"+claimSpec+", "+spec+"}")
+	}
+	applyClaim("web", "lost-1", "volumeName: "+f.namespace+"-disk")
+	applyClaim("provisioning", liveNode, "")
+	applyClaim("job-data", "lost-2", "")
+
+	applyPod := func(name, volumeSource, phase string) {
+		const format = "spec: {containers: [{name: c, image: none}], volumes: [{name: data, %s}]}, status: {phase: %s}"
+		f.applyLabeled("v1", "Pod", name, "", fmt.Sprintf(format, volumeSource, phase))
+	}
+	for _, name := range []string{"web", "db-0", "db-1", "batch", "provisioning"} {
+		applyPod(name, "persistentVolumeClaim: {claimName: "+name+"}", "Pending")
+	}
+	applyPod("backup", "persistentVolumeClaim: {claimName: db-1}", "Succeeded")
+	// The claim of an ephemeral volume is named after the pod and the volume: job-data.
+	applyPod("job", "ephemeral: {volumeClaimTemplate: {spec: {"+claimSpec+"}}}", "Pending")
+}
+
+// summarizeStorage returns the names of the findings without the fixture's namespace, each followed by its Pending pods
+// in brackets, as in "disk[web] stuck[]".
 func (f *fixture) summarizeStorage(findings []storage.Finding) string {
 	var parts []string
 	for _, finding := range findings {
@@ -82,6 +120,8 @@ func (f *fixture) summarizeStorage(findings []storage.Finding) string {
 	return strings.NewReplacer(f.namespace+"-", "", f.namespace+"/", "").Replace(strings.Join(parts, " "))
 }
 
+// TestStorageIsReported verifies that scan and why report the storage that depends on deleted nodes and the pods that
+// it keeps Pending, without changing anything.
 func TestStorageIsReported(t *testing.T) {
 	f := newFixture(t)
 	selector := f.applyStorage()
@@ -95,20 +135,27 @@ func TestStorageIsReported(t *testing.T) {
 	result := runScan()
 	framework.Equal(t, f.summarizeStorage(result.Storage), "disk[web] stuck[] unlabeled[] local[db-1] released[] job-data[job]")
 	framework.Equal(t, strings.Join(result.DeletedNodes, " "), "lost-1 lost-2")
+
+	// Each finding links to a section of the troubleshooting page.
 	page := strings.ToLower(framework.ReadFile(t, "../../../docs/troubleshooting/storage.md"))
 	for _, finding := range result.Storage {
-		if _, anchor, _ := strings.Cut(finding.HelpURL, "docs/troubleshooting/storage.md#"); !strings.Contains(page, "\n## "+anchor+"\n") {
+		_, anchor, _ := strings.Cut(finding.HelpURL, "docs/troubleshooting/storage.md#")
+		if !strings.Contains(page, "\n## "+anchor+"\n") {
 			t.Errorf("%s does not link to a section of the troubleshooting page", finding.HelpURL)
 		}
 	}
+
+	// Compare the storage section of the text output.
 	text := f.run("-l", selector).expect(t, exitOK)
 	text.expectAbsent(t, "No stale entries")
 	_, section, _ := strings.Cut(text.stdout, "Nothing was changed.\n")
 	section, _, _ = strings.Cut(section, "\nChecked (")
 	expectGolden(t, "storage.txt", f.normalize(section))
 
+	// With a namespace, only claims are reported.
 	framework.Equal(t, f.summarizeStorage(runScan("-n", f.namespace).Storage), "job-data[job]")
 
+	// why shows the storage of one node, and lists no pods if there is none.
 	var why printer.Why
 	f.run("why", "lost-1", "-l", selector, "-o", "json").expect(t, exitOK).decode(t, &why)
 	framework.Equal(t, f.summarizeStorage(why.Storage), "disk[web] local[db-1]")
@@ -117,9 +164,10 @@ func TestStorageIsReported(t *testing.T) {
 	framework.Equal(t, len(f.proxy.Matching("LIST pods")), 0)
 	f.run("why", f.nodes[0], "-l", selector).expect(t, exitOK, "NodeAffinityMismatch")
 
+	// If a resource cannot be listed, the scan says so and reports the rest.
 	for resource, tc := range map[string]struct{ notChecked, want string }{
-		"persistentvolumes": {"PersistentVolume", "disk[] stuck[] job-data[job]"},
-		"pods":              {"Pending pods", "disk[] stuck[] unlabeled[] local[] released[] job-data[]"},
+		"persistentvolumes": {notChecked: "PersistentVolume", want: "disk[] stuck[] job-data[job]"},
+		"pods":              {notChecked: "Pending pods", want: "disk[] stuck[] unlabeled[] local[] released[] job-data[]"},
 	} {
 		f.proxy.SetFault(apiserver.On("LIST "+resource, forbiddenFault("list", resource)))
 		result := runScan()
@@ -131,27 +179,47 @@ func TestStorageIsReported(t *testing.T) {
 	f.expectNoWrites()
 }
 
+// TestStorageIsNeverDeleted verifies that no sweep writes to storage objects, and that a target that could delete them
+// is rejected.
 func TestStorageIsNeverDeleted(t *testing.T) {
 	f := newFixture(t)
 	selector := f.applyStorage()
 	runCLI(t, "sweep", "--yes", "-l", selector, "--kubeconfig", f.kubeconfig).expect(t, exitOK)
 
-	target := "objects: [{name: attachments, resource: {group: storage.k8s.io, version: v1, resource: volumeattachments}, nodeName: {field: spec.nodeName}, trusted: true, %s}]"
+	// A target for VolumeAttachments is valid only in Report mode.
+	const target = `objects:
+- name: attachments
+  resource: {group: storage.k8s.io, version: v1, resource: volumeattachments}
+  nodeName: {field: spec.nodeName}
+  trusted: true
+  %s`
 	f.configure(fmt.Sprintf(target, ""))
 	f.sweep("-l", selector).expect(t, exitUsage, "objects[0].mode", "must be Report")
 	f.configure(fmt.Sprintf(target, "mode: Report"))
 	f.run("plan", "-l", selector).expect(t, exitOK, f.namespace+"-disk")
 	f.sweep("-l", selector).expect(t, exitOK)
-	f.configure(`entries: [{name: volumes, resource: {version: v1, resource: persistentvolumes}, paths: [{path: metadata.finalizers, pattern: '^example\.com/(.+)$'}], removeLastFinalizer: true}]`)
+
+	// Removing the last finalizer of a PersistentVolume could delete it.
+	f.configure(`entries:
+- name: volumes
+  resource: {version: v1, resource: persistentvolumes}
+  paths: [{path: metadata.finalizers, pattern: '^example\.com/(.+)$'}]
+  removeLastFinalizer: true`)
 	f.sweep("-l", selector).expect(t, exitUsage, "entries[0].removeLastFinalizer")
 	f.expectNoWrites()
 }
 
+// TestStorageOfJoiningNodeIsNotReported verifies that a claim is not reported if its selected Node joins the cluster
+// while the scan is listing claims.
 func TestStorageOfJoiningNodeIsNotReported(t *testing.T) {
 	f := newFixture(t)
 	node := apiserver.Unique("node")
-	f.server.Apply(t, f.namespace, "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data, annotations: {volume.kubernetes.io/selected-node: "+node+
-		"}}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}")
+	f.server.Apply(t, f.namespace, fmt.Sprintf(`
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data, annotations: {volume.kubernetes.io/selected-node: %s}}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+`, node))
 	f.run("-n", f.namespace).expect(t, exitOK, "SelectedNodeDeleted")
 
 	join := sync.OnceFunc(func() { f.server.CreateNodes(t, node) })

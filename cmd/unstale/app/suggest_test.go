@@ -5,6 +5,8 @@ import (
 	"testing"
 )
 
+// TestSuggestName verifies that a misspelled name yields the closest known name, and that a name unlike any of them
+// yields no suggestion.
 func TestSuggestName(t *testing.T) {
 	known := []string{"nfd", "calico", "nri-plugins", "kubernetes"}
 	for name, want := range map[string]string{
@@ -26,16 +28,16 @@ func TestEditDistance(t *testing.T) {
 		a, b string
 		want int
 	}{
-		{"", "", 0},
-		{"", "abc", 3},
-		{"abc", "", 3},
-		{"abc", "abc", 0},
-		{"abc", "axc", 1},
-		{"abc", "abxc", 1},
-		{"abc", "ac", 1},
-		{"abc", "acb", 1},
-		{"kitten", "sitting", 3},
-		{"abcd", "badc", 2},
+		{a: "", b: "", want: 0},
+		{a: "", b: "abc", want: 3},
+		{a: "abc", b: "", want: 3},
+		{a: "abc", b: "abc", want: 0},
+		{a: "abc", b: "axc", want: 1},
+		{a: "abc", b: "abxc", want: 1},
+		{a: "abc", b: "ac", want: 1},
+		{a: "abc", b: "acb", want: 1}, // swapping adjacent characters is one edit
+		{a: "kitten", b: "sitting", want: 3},
+		{a: "abcd", b: "badc", want: 2},
 	} {
 		if got := editDistance(test.a, test.b); got != test.want {
 			t.Errorf("editDistance(%q, %q) = %d, want %d", test.a, test.b, got, test.want)

@@ -23,12 +23,14 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// TestSweep verifies the output and the undo file of a sweep, and that a second sweep has nothing to do.
 func TestSweep(t *testing.T) {
 	f := newFixture(t)
 	cmd := f.command("sweep", "--yes")
 	r := runCommand(t, cmd).expect(t, exitOK)
 	expectGolden(t, "sweep.txt", f.normalize(r.stdout))
 	f.expectKeys(liveKeys)
+
 	files, _ := filepath.Glob(filepath.Join(cmd.Dir, "unstale-undo-*.jsonl"))
 	if len(files) != 1 {
 		t.Fatalf("got undo files %v, want one", files)
@@ -36,6 +38,7 @@ func TestSweep(t *testing.T) {
 	expectGolden(t, "undo.jsonl", f.normalize(framework.ReadFile(t, files[0])))
 	f.run("plan", "--exit-code").expect(t, exitOK)
 
+	// Without stale entries, a sweep neither prompts nor waits, and creates no undo file.
 	cmd = f.command("sweep")
 	runCommand(t, cmd).expect(t, exitOK, "Nothing to remove.").expectAbsent(t, "Waiting")
 	if files, _ := os.ReadDir(cmd.Dir); len(files) > 0 {
@@ -43,16 +46,21 @@ func TestSweep(t *testing.T) {
 	}
 }
 
+// TestSweepJSON verifies that standard output contains only the JSON result, even with verbose logging.
 func TestSweepJSON(t *testing.T) {
 	f := newFixture(t)
-	var result struct {
+	var summary struct {
 		Kind              string
 		Approved, Removed int
 	}
-	f.sweep("-o", "json", "-v=1").expect(t, exitOK, "Remove NodeNotFound", "removing").decode(t, &result)
-	framework.Equal(t, fmt.Sprint(result), "{Sweep 3 3}")
+	f.sweep("-o", "json", "-v=1").expect(t, exitOK, "Remove NodeNotFound", "removing").decode(t, &summary)
+	framework.Equal(t, summary.Kind, "Sweep")
+	framework.Equal(t, summary.Approved, 3)
+	framework.Equal(t, summary.Removed, 3)
 }
 
+// TestSweepRequiresConfirmation verifies that a sweep does not accept a confirmation from a pipe, and that a dry run
+// needs none and writes nothing.
 func TestSweepRequiresConfirmation(t *testing.T) {
 	f := newFixture(t)
 	cmd := f.command("sweep")
@@ -69,6 +77,8 @@ func TestSweepInReportMode(t *testing.T) {
 	f.expectNoWrites()
 }
 
+// TestSweepOfUntrustedNames verifies that an untrusted target keeps names that were never seen as Nodes, unless the
+// user passes --trusted.
 func TestSweepOfUntrustedNames(t *testing.T) {
 	f := newFixture(t)
 	f.configure("entries:\n" + f.policyTarget("trusted: false"))
@@ -85,11 +95,14 @@ func (f *fixture) createBacklog(n int) apiserver.CRD {
 	for i := range n {
 		fmt.Fprintf(&keys, "gone-%d: {ok: true}, ", i)
 	}
-	f.applyWidget(crd, "shared", fmt.Sprintf("status: {nodes: {%s%s: {ok: true}, %s: {ok: true}}}", keys.String(), f.nodes[0], f.nodes[1]))
+	f.applyWidget(crd, "shared",
+		fmt.Sprintf("status: {nodes: {%s%s: {ok: true}, %s: {ok: true}}}", keys.String(), f.nodes[0], f.nodes[1]))
 	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
 	return crd
 }
 
+// TestSweepYesHonorsMaxStale verifies that an unattended sweep fails if the share of stale entries, here 80%, exceeds
+// maxStale, and succeeds once --max-stale allows that share.
 func TestSweepYesHonorsMaxStale(t *testing.T) {
 	f := newFixture(t)
 	crd := f.createBacklog(8)
@@ -97,33 +110,48 @@ func TestSweepYesHonorsMaxStale(t *testing.T) {
 	f.sweep().expect(t, exitFailed, "gone-7", "8 of 10 entries are stale", "--max-stale=100%")
 	f.sweep("--dry-run").expect(t, exitFailed)
 	f.sweep("--max-stale=79%").expect(t, exitFailed)
-	long := writeFile(t, strings.Replace(framework.ReadFile(t, f.config), "gracePeriod: 1s", "gracePeriod: 1h", 1))
-	runCLI(t, "sweep", "--yes", "--dry-run", "--config", long, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "exceeds maxStale")
+
+	// The limit also applies to a target with a long grace period.
+	config := strings.Replace(framework.ReadFile(t, f.config), "gracePeriod: 1s", "gracePeriod: 1h", 1)
+	longGraceConfig := writeFile(t, config)
+	runCLI(t, "sweep", "--yes", "--dry-run", "--config", longGraceConfig, "--kubeconfig", f.kubeconfig).
+		expect(t, exitFailed, "exceeds maxStale")
 	f.expectNoWrites()
+
 	f.sweep("--max-stale=80").expect(t, exitOK)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 }
 
-// The test is not parallel, because its requests would slow down the others.
+// TestSweepOfLargeBacklog verifies that 4,000 entries can be removed and restored, and that the output of the sweep
+// stays short. It is not parallel, because its requests would slow down the other tests.
 func TestSweepOfLargeBacklog(t *testing.T) {
 	f := newFixtureOn(t, apiserver.Shared(t))
-	crd, file := f.createBacklog(4000), filepath.Join(t.TempDir(), "undo")
-	f.kubeconfig = f.server.Kubeconfig
+	crd := f.createBacklog(4000)
+	file := filepath.Join(t.TempDir(), "undo")
+	f.kubeconfig = f.server.Kubeconfig // bypass the proxy
+
 	r := f.sweep("--max-stale=100%", "--undo-file", file).expect(t, exitOK, "Removed 4000 of 4000")
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 	if lines := strings.Count(r.stdout+r.stderr, "\n"); lines > 500 {
 		t.Errorf("got %d lines of output, want at most 500", lines)
 	}
+
+	// Undo restores the 4,000 entries next to those of the two Nodes.
 	f.run("undo", file, "--yes").expect(t, exitOK, "4000 restored")
 	framework.Equal(t, len(statusKeys(f.getWidget(crd, "shared"))), 4002)
 	f.server.Delete(t, crd.GVR(), f.namespace, "shared") // other tests scan the shared server
 }
 
+// TestSweepUsesOneDeadline verifies that a sweep of targets with different grace periods writes nothing until the
+// longest one has passed.
 func TestSweepUsesOneDeadline(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", "status: {nodes: {gone-d: 1}}")
-	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(crd, "slow", "paths: [{path: status.nodes}], gracePeriod: 3s"))
+	slowTarget := widgetTarget(crd, "slow", "paths: [{path: status.nodes}], gracePeriod: 3s")
+	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + slowTarget)
+
+	// The slow target's grace period starts with the first read of its Node.
 	var mu sync.Mutex
 	var slowStart, firstWrite time.Time
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
@@ -136,6 +164,7 @@ func TestSweepUsesOneDeadline(t *testing.T) {
 		}
 		return nil
 	})
+
 	f.sweep().expect(t, exitOK, "Removed 4 of 4")
 	mu.Lock()
 	defer mu.Unlock()
@@ -147,53 +176,75 @@ func TestSweepUsesOneDeadline(t *testing.T) {
 	}
 }
 
+// TestSweepSkipsLongGracePeriod verifies that a sweep skips a target with a long grace period instead of waiting for
+// it, unless the user names that target.
 func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", "status: {nodes: {gone-d: 1}}")
-	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(crd, "lock", "paths: [{path: status.nodes}], gracePeriod: 1h"))
-	f.sweep().expect(t, exitOK, "Skipped lock (1 stale item), because its grace period is 1h0m0s", "unstale sweep lock --config=", "Removed 3 of 3").expectAbsent(t, "gone-d")
+	lockTarget := widgetTarget(crd, "lock", "paths: [{path: status.nodes}], gracePeriod: 1h")
+	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + lockTarget)
+
+	f.sweep().
+		expect(t, exitOK, "Skipped lock (1 stale item), because its grace period is 1h0m0s", "unstale sweep lock --config=",
+			"Removed 3 of 3").
+		expectAbsent(t, "gone-d")
 	f.expectKeys(liveKeys)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
+
 	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "Skipped")
 }
 
+// TestSweepCanBeRepeatedAfterKill kills a sweep at different requests. A second sweep must finish the job, and if the
+// first one got as far as a write, its undo file must restore all entries.
 func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
-	before := func(kill func()) *apiserver.Fault {
+	killBeforeRequest := func(kill func()) *apiserver.Fault {
 		return &apiserver.Fault{Before: func(*http.Request) { kill() }, Drop: true}
 	}
-	after := func(kill func()) *apiserver.Fault {
+	killAfterRequest := func(kill func()) *apiserver.Fault {
 		return &apiserver.Fault{After: func(*http.Request, int) { kill() }, DropResponse: true}
 	}
 	for _, tc := range []struct {
-		name, class, batchSize string
-		fault                  func(kill func()) *apiserver.Fault
-		want                   string
+		name      string
+		class     string // the sweep is killed at the first request of this class
+		batchSize string
+		fault     func(kill func()) *apiserver.Fault
+		wantKeys  string // after the kill
 	}{
-		{"before listing Nodes", "LIST nodes", "3", before, allKeys},
-		{"before the write", patchPolicy, "3", before, allKeys},
-		{"during the write", patchPolicy, "3", after, liveKeys},
-		{"after the first batch", patchPolicy, "1", after, "gone-b gone-c n0 n1"},
+		{name: "before listing Nodes", class: "LIST nodes", batchSize: "3", fault: killBeforeRequest, wantKeys: allKeys},
+		{name: "before the write", class: patchPolicy, batchSize: "3", fault: killBeforeRequest, wantKeys: allKeys},
+		{name: "during the write", class: patchPolicy, batchSize: "3", fault: killAfterRequest, wantKeys: liveKeys},
+		{
+			name:      "after the first batch",
+			class:     patchPolicy,
+			batchSize: "1",
+			fault:     killAfterRequest,
+			wantKeys:  "gone-b gone-c n0 n1",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := newFixture(t)
 			file := filepath.Join(t.TempDir(), "undo")
 			cmd := f.command("sweep", "--yes", "--batch-size", tc.batchSize, "--undo-file", file)
 			started := make(chan struct{})
-			f.proxy.SetFault(apiserver.On(tc.class, tc.fault(func() {
-				<-started
+			kill := func() {
+				<-started // cmd.Process is set once Start has returned
 				if err := cmd.Process.Kill(); err != nil {
 					t.Error(err)
 				}
-			})).Times(1))
+			}
+			f.proxy.SetFault(apiserver.On(tc.class, tc.fault(kill)).Times(1))
+
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
 			}
 			close(started)
-			if err := cmd.Wait(); cmd.ProcessState.ExitCode() != -1 {
+			err := cmd.Wait()
+			if cmd.ProcessState.ExitCode() != -1 { // -1 means terminated by a signal
 				t.Fatalf("got %v, want the process to be killed", err)
 			}
-			f.expectKeys(tc.want)
+			f.expectKeys(tc.wantKeys)
+
 			f.proxy.SetFault(nil)
 			if tc.class == patchPolicy {
 				f.run("undo", file, "--yes").expect(t, exitOK)
@@ -205,13 +256,22 @@ func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
 	}
 }
 
+// TestSweepRetries verifies that a sweep recovers from one server error at any of its requests, and gives up after a
+// few attempts if the error persists.
 func TestSweepRetries(t *testing.T) {
 	unavailable := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "etcd is down")
 	// The policy is read three times: for the plan, and at the start and the end of the grace period.
 	for _, tc := range []struct {
 		class string
-		nth   int
-	}{{"LIST nodes", 1}, {"GET nodes", 1}, {getPolicy, 1}, {getPolicy, 2}, {getPolicy, 3}, {patchPolicy, 1}} {
+		nth   int // the request of this class that fails, counting from 1
+	}{
+		{class: "LIST nodes", nth: 1},
+		{class: "GET nodes", nth: 1},
+		{class: getPolicy, nth: 1},
+		{class: getPolicy, nth: 2},
+		{class: getPolicy, nth: 3},
+		{class: patchPolicy, nth: 1},
+	} {
 		t.Run(fmt.Sprintf("%s #%d", tc.class, tc.nth), func(t *testing.T) {
 			f := newFixture(t)
 			seen := 0
@@ -228,6 +288,7 @@ func TestSweepRetries(t *testing.T) {
 			f.expectKeys(liveKeys)
 		})
 	}
+
 	t.Run("persistent failure", func(t *testing.T) {
 		f := newFixture(t)
 		f.proxy.SetFault(apiserver.On(patchPolicy, unavailable))
@@ -238,13 +299,20 @@ func TestSweepRetries(t *testing.T) {
 	})
 }
 
+// TestSweepKeepsEntryOfRunningAgent verifies that the CLI keeps the entry of a deleted Node while the SweepReport
+// shows that its agent is still running.
 func TestSweepKeepsEntryOfRunningAgent(t *testing.T) {
 	f := newFixture(t)
 	f.createReport()
 	node := apiserver.Unique("running")
 	f.server.CreateNodes(t, node)
 	f.addKeys(node)
-	config := writeFile(t, fmt.Sprintf("%sreport: {name: %s}\ngossip: {bindAddress: %s, insecure: true}\nhttp: {debugAddress: '', metricsAddress: ''}\n", configHeader, f.namespace, apiserver.LoopbackIP()))
+
+	// Start an agent on that Node, and delete the Node once the agent has reported.
+	config := writeFile(t, configHeader+fmt.Sprintf(`report: {name: %s}
+gossip: {bindAddress: %s, insecure: true}
+http: {debugAddress: '', metricsAddress: ''}
+`, f.namespace, apiserver.LoopbackIP()))
 	agent := newCommand(t, "agent", "--config", config, "--node", node, "--kubeconfig", f.server.Kubeconfig)
 	if err := agent.Start(); err != nil {
 		t.Fatal(err)
@@ -264,30 +332,35 @@ func TestSweepKeepsEntryOfRunningAgent(t *testing.T) {
 	f.expectKeys("n0 n1 " + node)
 }
 
+// TestSweepRefreshesAgents verifies that a sweep reads the SweepReport again before it removes entries. An agent
+// appears on gone-b after the plan, and protects that entry unless the report has become outdated.
 func TestSweepRefreshesAgents(t *testing.T) {
 	for name, tc := range map[string]struct {
-		age  time.Duration
-		want string
+		heartbeatAge time.Duration
+		wantKeys     string
 	}{
 		// gone-a is kept in both cases, because it was not approved.
-		"agents change":        {0, "gone-a gone-b n0 n1"},
-		"report becomes stale": {time.Hour, "gone-a n0 n1"},
+		"agents change":        {heartbeatAge: 0, wantKeys: "gone-a gone-b n0 n1"},
+		"report becomes stale": {heartbeatAge: time.Hour, wantKeys: "gone-a n0 n1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.setReport("gone-a", 0)
 			reads := 0
 			f.proxy.SetFault(apiserver.On(getPolicy, &apiserver.Fault{Before: func(*http.Request) {
-				if reads++; reads == 2 { // after the plan, at the start of the grace period
-					f.setReport("gone-b", tc.age)
+				reads++
+				if reads == 2 { // after the plan, at the start of the grace period
+					f.setReport("gone-b", tc.heartbeatAge)
 				}
 			}}))
 			f.sweep().expect(t, exitOK)
-			f.expectKeys(tc.want)
+			f.expectKeys(tc.wantKeys)
 		})
 	}
 }
 
+// TestSweepObjects verifies that a sweep deletes the objects of deleted nodes and records an Event for each. It keeps
+// objects with finalizers, and without deleteManaged also those that Argo CD, Flux or Helm manage.
 func TestSweepObjects(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
@@ -302,10 +375,12 @@ func TestSweepObjects(t *testing.T) {
 	}
 	uid := f.getWidget(crd, "gone-a").GetUID()
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
+
 	f.run("-n", f.namespace).expect(t, exitOK, "Blocked by ExternallyManaged: 3 ", "Blocked by HasFinalizers: 1 ")
 	expectGolden(t, "sweep-objects.txt", f.normalize(f.sweep().expect(t, exitOK).stdout))
 	framework.Equal(t, f.widgetNames(crd), "gone-argo gone-finalizer gone-flux gone-helm n0")
 
+	// The Event refers to the deleted object.
 	events, err := f.server.Dynamic().Resource(kube.Events).Namespace(f.namespace).List(t.Context(), metav1.ListOptions{})
 	if err != nil || len(events.Items) != 1 {
 		t.Fatalf("got Events %v and error %v, want one", events, err)
@@ -314,42 +389,51 @@ func TestSweepObjects(t *testing.T) {
 	if err := runtime.DefaultUnstructuredConverter.FromUnstructured(events.Items[0].Object, &event); err != nil {
 		t.Fatal(err)
 	}
-	framework.Equal(t, event.InvolvedObject, corev1.ObjectReference{APIVersion: crd.Group + "/v1", Kind: "Widget", Namespace: f.namespace, Name: "gone-a", UID: uid})
+	want := corev1.ObjectReference{APIVersion: crd.Group + "/v1", Kind: "Widget", Namespace: f.namespace, Name: "gone-a", UID: uid}
+	framework.Equal(t, event.InvolvedObject, want)
 
-	// A failed Event does not stop the sweep.
+	// deleteManaged includes the managed objects. A failure to record their Events does not stop the sweep.
 	f.proxy.SetFault(apiserver.On("CREATE events", forbiddenFault("create", "events")))
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}, deleteManaged: true"))
 	f.sweep().expect(t, exitOK, "not recorded as Events")
 	framework.Equal(t, f.widgetNames(crd), "gone-finalizer n0")
 }
 
+// TestSweepDeletesOnlyExpiredNodeLeases verifies that the kubernetes preset deletes a Lease in kube-node-lease only if
+// it has expired and its holder has the same name, as in a kubelet's Lease.
 func TestSweepDeletesOnlyExpiredNodeLeases(t *testing.T) {
 	f := newFixture(t)
 	leases := schema.GroupVersionResource{Group: "coordination.k8s.io", Version: "v1", Resource: "leases"}
 	f.server.Apply(t, "", "{apiVersion: v1, kind: Namespace, metadata: {name: kube-node-lease}}")
 	cases := []struct {
-		name, holder string
-		duration     int
-		age          time.Duration
-		kept         bool
+		name, holder    string
+		durationSeconds int
+		age             time.Duration
+		kept            bool
 	}{
-		{"k0s-ctrl-ctl2", "5f1c0a9e7b", 60, 2 * time.Minute, true},
-		{"long-lock", "some-operator", 3600, 0, true},
-		{"released", "", 40, time.Hour, true},
-		{"unexpired", "unexpired", 3600, 0, true},
-		{"expired", "expired", 40, time.Hour, false},
+		{name: "k0s-ctrl-ctl2", holder: "5f1c0a9e7b", durationSeconds: 60, age: 2 * time.Minute, kept: true},
+		{name: "long-lock", holder: "some-operator", durationSeconds: 3600, age: 0, kept: true},
+		{name: "released", holder: "", durationSeconds: 40, age: time.Hour, kept: true},
+		{name: "unexpired", holder: "unexpired", durationSeconds: 3600, age: 0, kept: true},
+		{name: "expired", holder: "expired", durationSeconds: 40, age: time.Hour, kept: false},
 	}
 	for _, tc := range cases {
-		f.server.Apply(t, "kube-node-lease", fmt.Sprintf("{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: %s}, spec: {holderIdentity: %q, leaseDurationSeconds: %d, renewTime: %q}}",
-			tc.name, tc.holder, tc.duration, time.Now().Add(-tc.age).UTC().Format(metav1.RFC3339Micro)))
+		renewTime := time.Now().Add(-tc.age).UTC().Format(metav1.RFC3339Micro)
+		f.server.Apply(t, "kube-node-lease", fmt.Sprintf(`
+apiVersion: coordination.k8s.io/v1
+kind: Lease
+metadata: {name: %s}
+spec: {holderIdentity: %q, leaseDurationSeconds: %d, renewTime: %q}
+`, tc.name, tc.holder, tc.durationSeconds, renewTime))
 	}
+
 	f.configure("presets: [kubernetes]")
 	f.sweep("kubernetes").expect(t, exitOK, "Keep NotNodeLease", "Keep LeaseNotExpired")
 	for _, tc := range cases {
 		if exists := f.server.Exists(t, leases, "kube-node-lease", tc.name); exists != tc.kept {
 			t.Errorf("Lease %s: got exists = %t, want %t", tc.name, exists, tc.kept)
 		} else if exists {
-			f.server.Delete(t, leases, "kube-node-lease", tc.name)
+			f.server.Delete(t, leases, "kube-node-lease", tc.name) // other tests scan the shared server
 		}
 	}
 }

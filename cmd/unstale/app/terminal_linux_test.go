@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -41,6 +40,8 @@ func startInTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { master.Close() })
+
+	// Unlock and open the other end of the pseudo-terminal, as unlockpt and ptsname do.
 	if err := unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -53,8 +54,16 @@ func startInTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 		t.Fatal(err)
 	}
 	defer tty.Close()
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = cmp.Or[io.Reader](cmd.Stdin, tty), cmp.Or[io.Writer](cmd.Stdout, tty), tty
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true, Ctty: 2}
+
+	if cmd.Stdin == nil {
+		cmd.Stdin = tty
+	}
+	if cmd.Stdout == nil {
+		cmd.Stdout = tty
+	}
+	cmd.Stderr = tty
+	// Ctty is a file descriptor of the child. Only standard error is always the terminal.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true, Ctty: syscall.Stderr}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -63,10 +72,11 @@ func startInTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 	return &terminal{t: t, cmd: cmd, master: master}
 }
 
-// waitFor reads the output until it contains substring.
+// waitFor reads the output until it contains substring, and fails the test if the command exits first.
 func (p *terminal) waitFor(substring string) *terminal {
 	p.t.Helper()
-	for buffer := make([]byte, 4096); !strings.Contains(p.output, substring); {
+	buffer := make([]byte, 4096)
+	for !strings.Contains(p.output, substring) {
 		n, err := p.master.Read(buffer)
 		p.output += string(buffer[:n])
 		if err != nil {
@@ -88,16 +98,22 @@ func (p *terminal) send(keys string) *terminal {
 // erasedText matches status lines that the command has overwritten.
 var erasedText = regexp.MustCompile(`(?m)^.*\r\x1b\[K`)
 
-// wait returns the exit code, and the text that remains on the screen as stdout.
+// wait waits for the command to exit. It returns the exit code, and the text that remains on the screen as stdout.
 func (p *terminal) wait() result {
 	rest, _ := io.ReadAll(p.master) // it ends with EIO when the command exits
 	p.output += string(rest)
 	p.cmd.Wait()
-	return result{code: p.cmd.ProcessState.ExitCode(), stdout: erasedText.ReplaceAllString(strings.ReplaceAll(p.output, "\r\n", "\n"), "")}
+
+	screen := strings.ReplaceAll(p.output, "\r\n", "\n")
+	screen = erasedText.ReplaceAllString(screen, "")
+	return result{code: p.cmd.ProcessState.ExitCode(), stdout: screen}
 }
 
+// TestSweepPrompt verifies that an interactive sweep removes entries only if the user confirms.
 func TestSweepPrompt(t *testing.T) {
 	f := newFixture(t)
+
+	// Other answers, end of input and Ctrl-C all cancel the sweep.
 	for _, keys := range []string{"\n", "no\n", "yep\n", ctrlD} {
 		startInTerminal(t, f.command("sweep")).waitFor(prompt).send(keys).wait().expect(t, exitOK, "Nothing was changed")
 	}
@@ -109,11 +125,14 @@ func TestSweepPrompt(t *testing.T) {
 	startInTerminal(t, redirected).waitFor("gone-a").waitFor(prompt).send("n\n").wait().expect(t, exitOK)
 	f.expectNoWrites()
 
+	// After a confirmation, the sweep shows its progress in a status line, which it erases at the end.
 	tty := startInTerminal(t, f.command("sweep")).waitFor(prompt).send("y\n")
-	expectGolden(t, "sweep-terminal.txt", f.normalize(tty.waitFor("Removed 3 of 3\r\x1b[K").wait().expect(t, exitOK).stdout))
+	r := tty.waitFor("Removed 3 of 3\r\x1b[K").wait().expect(t, exitOK)
+	expectGolden(t, "sweep-terminal.txt", f.normalize(r.stdout))
 	f.expectKeys(liveKeys)
 }
 
+// TestInterruptDuringCountdown verifies that Ctrl-C during the grace period removes nothing and leaves no undo file.
 func TestInterruptDuringCountdown(t *testing.T) {
 	f := newFixture(t)
 	f.configure("entries:\n" + f.policyTarget("trusted: true, gracePeriod: 1h"))
@@ -126,7 +145,8 @@ func TestInterruptDuringCountdown(t *testing.T) {
 	}
 }
 
-// Entries that become stale or change while the user reads the plan must be skipped.
+// TestSweepRemovesOnlyApprovedEntries verifies that a sweep skips entries that become stale or change while the user
+// reads the plan.
 func TestSweepRemovesOnlyApprovedEntries(t *testing.T) {
 	f := newFixture(t)
 	var deleted []string
@@ -141,12 +161,14 @@ func TestSweepRemovesOnlyApprovedEntries(t *testing.T) {
 		f.server.DeleteNode(t, node)
 	}
 	f.addKeys("gone-b") // modifies an approved entry
+
 	r := tty.send("y\n").wait().expect(t, exitOK)
 	_, summary, _ := strings.Cut(r.stdout, "Press Ctrl-C to cancel.\n")
 	expectGolden(t, "sweep-skipped.txt", f.normalize(summary))
 	f.expectKeys("gone-b n0 n1 " + f.normalize(strings.Join(deleted, " ")))
 }
 
+// TestPromptOverridesMaxStale verifies that a user can confirm a sweep that exceeds maxStale after seeing the warning.
 func TestPromptOverridesMaxStale(t *testing.T) {
 	f := newFixture(t)
 	crd := f.createBacklog(8)
@@ -154,12 +176,15 @@ func TestPromptOverridesMaxStale(t *testing.T) {
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 }
 
+// TestUndoPrompt verifies that an interactive undo restores entries only if the user confirms.
 func TestUndoPrompt(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
 	startInTerminal(t, f.command("undo", file)).waitFor(prompt).send("n\n").wait().expect(t, exitOK, "Nothing was changed")
 	startInTerminal(t, f.command("undo", file)).waitFor(prompt).send(ctrlC).wait().expect(t, exitInterrupted)
 	f.expectKeys(liveKeys)
+
+	// If the records come from standard input, the answer is still read from the terminal.
 	piped := f.command("undo", "-")
 	piped.Stdin = strings.NewReader(framework.ReadFile(t, file))
 	r := startInTerminal(t, piped).waitFor(prompt).send("y\n").wait().expect(t, exitOK)
@@ -167,15 +192,20 @@ func TestUndoPrompt(t *testing.T) {
 	f.expectKeys(allKeys)
 }
 
-// The file size limit interrupts a write in the middle of a record, as a full disk does.
+// TestUndoFileSurvivesFullDisk verifies that an entry is kept if its undo record cannot be saved, and that the other
+// records remain usable. A file size limit interrupts a write in the middle of a record, as a full disk does.
 func TestUndoFileSurvivesFullDisk(t *testing.T) {
 	f := newFixture(t)
-	crd, file := f.installWidgets(), filepath.Join(t.TempDir(), "undo")
+	crd := f.installWidgets()
+	file := filepath.Join(t.TempDir(), "undo")
 	f.applyWidget(crd, "big", "status: {nodes: {gone-x: "+strings.Repeat("x", 50_000)+"}}")
 	f.applyWidget(crd, "small", "status: {nodes: {gone-y: 1}}")
 	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
+
+	// The limit of 8 blocks fits the record of the small Widget, but not that of the big one.
 	cmd := f.command("sweep", "--yes", "--undo-file", file)
-	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `ulimit -f 8 && exec "$@"`, "sh"}, cmd.Args...)
+	cmd.Path = "/bin/sh"
+	cmd.Args = append([]string{"sh", "-c", `ulimit -f 8 && exec "$@"`, "sh"}, cmd.Args...)
 	runCommand(t, cmd).expect(t, exitFailed, "Removed 1 of 2", "save undo records")
 	framework.Equal(t, statusKeys(f.getWidget(crd, "big")), []string{"gone-x"})
 	framework.Equal(t, len(statusKeys(f.getWidget(crd, "small"))), 0)

@@ -49,24 +49,36 @@ spec:
   scope: Namespaced
   names: {kind: Widget, plural: widgets}
   versions:
-  - {name: v1, served: true, storage: true, subresources: {status: {}}, schema: {openAPIV3Schema: {type: object, properties: {status: %s}}}}
+  - name: v1
+    served: true
+    storage: true
+    subresources: {status: {}}
+    schema: {openAPIV3Schema: {type: object, properties: {status: %s}}}
 `, crd.Group, statusSchema))
 	return crd
 }
 
+// TestUndoIgnoresOrderAndDuplicates verifies that undo restores lists and maps exactly, regardless of the order of the
+// records and of repeated records.
 func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
+
+	// The list has duplicate nodes, and values that a careless JSON round trip would change.
 	var items []string
 	for i, node := range []string{"gone-b", f.nodes[0], "gone-a", "gone-b", f.nodes[1], "gone-a"} {
 		items = append(items, fmt.Sprintf(`{"node": %q, "text": "<&> é \u2028", "n": %d.5, "large": 9007199254740993}`, node, i))
 	}
-	f.applyWidget(crd, "shared", fmt.Sprintf(`status: {items: [%s], names: [gone-b, gone-a, %s, gone-a], only: {gone-a: {x: null}}, mixed: {in.gone-a: 1, out.gone-a: 2, other: 3}}`,
-		strings.Join(items, ", "), f.nodes[0]))
+	f.applyWidget(crd, "shared", fmt.Sprintf(`status:
+  items: [%s]
+  names: [gone-b, gone-a, %s, gone-a]
+  only: {gone-a: {x: null}}
+  mixed: {in.gone-a: 1, out.gone-a: 2, other: 3}`, strings.Join(items, ", "), f.nodes[0]))
 	f.configure("entries:\n" +
 		widgetTarget(crd, "lists", "paths: [{path: status.items, nodeField: node}, {path: status.names}, {path: status.only}]") +
 		widgetTarget(crd, "in", `paths: [{path: status.mixed, pattern: '^in\.(.+)$'}]`) +
 		widgetTarget(crd, "out", `paths: [{path: status.mixed, pattern: '^out\.(.+)$'}]`))
+
 	before := comparableYAML(t, f.getWidget(crd, "shared"))
 	file := f.sweepToFile("--batch-size=1")
 	if swept := comparableYAML(t, f.getWidget(crd, "shared")); strings.Contains(swept, "gone") {
@@ -77,7 +89,9 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 	lines := slices.Repeat(strings.Split(framework.ReadFile(t, file), "\n"), 3)
 	rand.Shuffle(len(lines), func(i, j int) { lines[i], lines[j] = lines[j], lines[i] })
 	shuffled := writeFile(t, strings.Join(lines, "\n"))
-	framework.Equal(t, f.run("undo", shuffled, "--dry-run").expect(t, exitOK, "6 to restore"), f.run("undo", file, "--dry-run"))
+	shuffledPlan := f.run("undo", shuffled, "--dry-run").expect(t, exitOK, "6 to restore")
+	originalPlan := f.run("undo", file, "--dry-run")
+	framework.Equal(t, shuffledPlan, originalPlan)
 	f.run("undo", shuffled, "--yes").expect(t, exitOK, "6 restored")
 	framework.Equal(t, comparableYAML(t, f.getWidget(crd, "shared")), before)
 
@@ -87,10 +101,14 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 	f.expectNoWrites()
 }
 
+// TestUndoFiltersAndConflicts verifies that undo restores only the records that match its filters, and does not
+// overwrite an entry that has been written again.
 func TestUndoFiltersAndConflicts(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
 	f.proxy.Reset()
+
+	// Nothing is written without confirmation, in a dry run, or if no record matches.
 	f.run("undo", file).expect(t, exitUsage, `+ gone-b: {"errors":"it's <broken>"`, "pass --yes")
 	f.run("undo", file, "--yes", "--dry-run").expect(t, exitOK, "3 to restore")
 	for _, filter := range []string{"--node=nonesuch", "--resource=cm", "--namespace=default"} {
@@ -98,28 +116,42 @@ func TestUndoFiltersAndConflicts(t *testing.T) {
 	}
 	f.expectNoWrites()
 
+	// Matching filters restore one entry.
 	f.run("undo", file, "--yes", "--node=node/gone-b", "--resource=topologyawarepolicy").expect(t, exitOK, "1 restored")
 	f.expectKeys("gone-b n0 n1")
+
+	// gone-a returns with generation 2, which undo must keep.
 	f.addKeys("gone-a")
-	var result struct {
-		Changes []struct{ Node, State string }
-	}
-	f.run("undo", file, "--yes", "-o", "json").expect(t, exitFailed, "node gone-a: the entry exists with a different value").decode(t, &result)
-	framework.Equal(t, fmt.Sprint(result.Changes), "[{gone-a Failed} {gone-b Unchanged} {gone-c Restored}]")
-	generation, _, _ := unstructured.NestedInt64(f.server.Get(t, apiserver.TopologyAwarePolicies, f.namespace, "default").Object, "status", "nodes", "gone-a", "generation")
+	type change struct{ Node, State string }
+	var output struct{ Changes []change }
+	f.run("undo", file, "--yes", "-o", "json").
+		expect(t, exitFailed, "node gone-a: the entry exists with a different value").decode(t, &output)
+	framework.Equal(t, output.Changes, []change{
+		{Node: "gone-a", State: "Failed"},
+		{Node: "gone-b", State: "Unchanged"},
+		{Node: "gone-c", State: "Restored"},
+	})
+	generation, _, _ := unstructured.NestedInt64(f.getPolicyObject().Object, "status", "nodes", "gone-a", "generation")
 	framework.Equal(t, generation, 2)
 }
 
+// TestUndoDoesNotOverwriteConcurrentWrite verifies that undo keeps an entry that is written between its read and its
+// patch, and still restores the others.
 func TestUndoDoesNotOverwriteConcurrentWrite(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
-	f.proxy.SetFault(apiserver.On(patchPolicy, &apiserver.Fault{Before: func(*http.Request) { f.addKeys("gone-a") }}).Times(1))
+	concurrentWrite := &apiserver.Fault{Before: func(*http.Request) { f.addKeys("gone-a") }}
+	f.proxy.SetFault(apiserver.On(patchPolicy, concurrentWrite).Times(1))
 	f.run("undo", file, "--yes").expect(t, exitFailed, "node gone-a: the entry exists with a different value", "2 restored")
 	f.expectKeys(allKeys)
 }
 
+// TestUndoFileDestinations verifies that a sweep removes nothing if it cannot save its undo records, and that the
+// records can be piped.
 func TestUndoFileDestinations(t *testing.T) {
 	f := newFixture(t)
+
+	// The destination is an existing file, is in a missing directory, or is full.
 	f.sweep("--undo-file", f.config).expect(t, exitFailed, "file exists", "--undo-file")
 	f.sweep("--undo-file", "/nonexistent/undo").expect(t, exitFailed, "--undo-file")
 	full := f.command("sweep", "--yes", "--undo-file=-")
@@ -127,6 +159,7 @@ func TestUndoFileDestinations(t *testing.T) {
 	runCommand(t, full).expect(t, exitFailed, "no space left")
 	f.expectNoWrites()
 
+	// "-" is standard output for sweep, and standard input for undo.
 	records := f.sweep("--undo-file=-").expect(t, exitOK, "Removed 3 of 3").stdout
 	framework.Equal(t, strings.Count(records, "\n"), 3)
 	undo := f.command("undo", "-", "--yes")
@@ -135,16 +168,27 @@ func TestUndoFileDestinations(t *testing.T) {
 	f.expectKeys(allKeys)
 }
 
+// TestUndoFromAgentLog verifies that undo restores entries from an agent's log in either format. Deleted objects
+// cannot be restored from it, because the log must not contain their content.
 func TestUndoFromAgentLog(t *testing.T) {
 	for _, format := range []string{logFormatJSON, logFormatConsole} {
 		t.Run(format, func(t *testing.T) {
 			f := newFixture(t)
 			crd := f.installWidgets()
 			f.applyWidget(crd, "gone-a", "spec: {password: confidential}")
-			f.config = writeFile(t, fmt.Sprintf("%smode: Enforce\ngracePeriod: 1s\nreport: {name: ''}\ngossip: {bindAddress: %s, insecure: true}\nhttp: {debugAddress: '', metricsAddress: ''}\nentries:\n%s\nobjects:\n%s",
-				configHeader, apiserver.LoopbackIP(), f.policyTarget("trusted: true"), widgetTarget(crd, "widgets", "nodeName: {name: {}}")))
+			f.config = writeFile(t, configHeader+fmt.Sprintf(`mode: Enforce
+gracePeriod: 1s
+report: {name: ''}
+gossip: {bindAddress: %s, insecure: true}
+http: {debugAddress: '', metricsAddress: ''}
+entries:
+%s
+objects:
+%s`, apiserver.LoopbackIP(), f.policyTarget("trusted: true"), widgetTarget(crd, "widgets", "nodeName: {name: {}}")))
+
 			// The log level must not suppress undo records.
-			agent, log := f.command("agent", "--node", f.nodes[0], "--log-format", format, "--log-level=error"), &syncBuffer{}
+			agent := f.command("agent", "--node", f.nodes[0], "--log-format", format, "--log-level=error")
+			log := &syncBuffer{}
 			agent.Stderr = log
 			if err := agent.Start(); err != nil {
 				t.Fatal(err)
@@ -161,13 +205,16 @@ func TestUndoFromAgentLog(t *testing.T) {
 			f.expectKeys(liveKeys)
 			result{stderr: log.String()}.expectAbsent(t, agentStartedMessage, "confidential", "kubectl")
 
+			// Add an unrelated line, and the prefixes of kubectl logs --prefix.
 			prefixed := "not JSON\n" + strings.ReplaceAll("\n"+log.String(), "\n", "\n[pod/unstale-x/unstale] ")
-			f.run("undo", writeFile(t, prefixed), "--yes", "--create-objects").expect(t, exitFailed, "3 restored", "Cannot restore widgets."+crd.Group+" "+f.namespace+"/gone-a")
+			f.run("undo", writeFile(t, prefixed), "--yes", "--create-objects").
+				expect(t, exitFailed, "3 restored", "Cannot restore widgets."+crd.Group+" "+f.namespace+"/gone-a")
 			f.expectKeys(allKeys)
 		})
 	}
 }
 
+// TestUndoRestoresJob verifies that undo recreates a deleted Job as it was, but only with --create-objects.
 func TestUndoRestoresJob(t *testing.T) {
 	f := newFixture(t)
 	jobs := schema.GroupVersionResource{Group: "batch", Version: "v1", Resource: "jobs"}
@@ -179,27 +226,30 @@ kind: Job
 metadata: {name: collector, labels: {node-info.collector: Trivy, trivy-operator.resource.kind: Node, trivy-operator.resource.name: gone-a}}
 spec: {template: {spec: {restartPolicy: Never, containers: [{name: collector, image: pause}]}}}
 `)
-	get := func() string {
+	getJobYAML := func() string {
 		return f.normalize(comparableYAML(t, f.server.Get(t, jobs, "trivy-system", "collector")))
 	}
-	before := get()
+	before := getJobYAML()
 	f.configure("presets: [trivy-operator]")
 	file := f.sweepToFile()
 
 	f.run("undo", file, "--yes").expect(t, exitFailed, "requires --create-objects")
 	framework.Equal(t, f.server.Exists(t, jobs, "trivy-system", "collector"), false)
+
 	// Without --config, the presets apply.
-	runCLI(t, "undo", file, "--yes", "--create-objects", "--kubeconfig", f.kubeconfig).expect(t, exitOK, `"image": "pause"`, "1 restored")
-	framework.Equal(t, get(), before)
+	runCLI(t, "undo", file, "--yes", "--create-objects", "--kubeconfig", f.kubeconfig).
+		expect(t, exitOK, `"image": "pause"`, "1 restored")
+	framework.Equal(t, getJobYAML(), before)
 	f.run("undo", file, "--yes").expect(t, exitOK, "1 unchanged")
 }
 
+// TestUndoRestoresStatusOfObject verifies that undo restores the status of recreated objects, even if the CRD defaults
+// the status or an earlier undo was interrupted. It must not write to a new object with the same name.
 func TestUndoRestoresStatusOfObject(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installCRDWithStatus("{type: object, x-kubernetes-preserve-unknown-fields: true, default: {}}")
-	names := []string{"defaulted", "interrupted", "recreated"}
 	before := map[string]*unstructured.Unstructured{}
-	for _, name := range names {
+	for _, name := range []string{"defaulted", "interrupted", "recreated"} {
 		f.applyWidget(crd, name+", labels: {a: b}", "status: {gpus: 8}")
 		before[name] = f.getWidget(crd, name)
 	}
@@ -207,11 +257,15 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 	file := f.sweepToFile()
 	f.applyWidget(crd, "recreated, labels: {a: b}", "") // as if a new node had the same name
 
+	// The first undo creates one object, but cannot write its status.
 	f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group+"/status", forbiddenFault("patch", "widgets")))
 	f.run("undo", file, "--yes", "--create-objects", "--node=interrupted").expect(t, exitFailed, "its status was not restored")
+
+	// The second one completes that object, and restores the other.
 	f.proxy.SetFault(nil)
-	f.run("undo", file, "--yes", "--create-objects").expect(t, exitFailed, "2 restored", "node recreated: an object with this name exists")
-	for _, name := range names[:2] {
+	f.run("undo", file, "--yes", "--create-objects").
+		expect(t, exitFailed, "2 restored", "node recreated: an object with this name exists")
+	for _, name := range []string{"defaulted", "interrupted"} {
 		after := f.getWidget(crd, name)
 		framework.Equal(t, after.GetManagedFields(), before[name].GetManagedFields())
 		framework.Equal(t, comparableYAML(t, after), comparableYAML(t, before[name]))
@@ -219,22 +273,36 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "recreated").Object["status"]), "map[]")
 }
 
-// Undo restores the field managers of the entries, even if it takes two runs. Each writer can then change and remove
-// its own entry without forcing conflicts.
+// TestUndoRestoresFieldManagers verifies that undo restores the field managers of the entries, even if it takes two
+// runs. Each writer can then change and remove its own entry without forcing conflicts.
 func TestUndoRestoresFieldManagers(t *testing.T) {
 	const item = "{type: object, required: [type], properties: {type: {type: string}, value: {type: integer}}}"
 	for name, tc := range map[string]struct{ schema, path, entry string }{
-		"map":  {"{type: object, additionalProperties: " + item + "}", "{path: status.nodes}", `{"NODE": {"type": "t", "value": VALUE}}`},
-		"list": {"{type: array, x-kubernetes-list-type: map, x-kubernetes-list-map-keys: [type], items: " + item + "}", "{path: status.nodes, nodeField: type}", `[{"type": "NODE", "value": VALUE}]`},
-		"set":  {"{type: array, x-kubernetes-list-type: set, items: {type: string}}", "{path: status.nodes}", `["NODE"]`},
+		"map": {
+			schema: "{type: object, additionalProperties: " + item + "}",
+			path:   "{path: status.nodes}",
+			entry:  `{"NODE": {"type": "t", "value": VALUE}}`,
+		},
+		"list": {
+			schema: "{type: array, x-kubernetes-list-type: map, x-kubernetes-list-map-keys: [type], items: " + item + "}",
+			path:   "{path: status.nodes, nodeField: type}",
+			entry:  `[{"type": "NODE", "value": VALUE}]`,
+		},
+		"set": {
+			schema: "{type: array, x-kubernetes-list-type: set, items: {type: string}}",
+			path:   "{path: status.nodes}",
+			entry:  `["NODE"]`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			crd := f.installCRDWithStatus("{type: object, properties: {nodes: " + tc.schema + "}}")
 			f.applyWidget(crd, "shared", "")
+			// Each node applies its own entry, with its name as the field manager.
 			write := func(node, value string) {
 				t.Helper()
-				f.applyStatus(crd, node, `{"nodes": `+strings.NewReplacer("NODE", node, "VALUE", value).Replace(tc.entry)+"}")
+				entry := strings.NewReplacer("NODE", node, "VALUE", value).Replace(tc.entry)
+				f.applyStatus(crd, node, `{"nodes": `+entry+"}")
 			}
 			for _, node := range []string{"gone-a", f.nodes[0], "gone-b"} {
 				write(node, "1")
@@ -243,7 +311,7 @@ func TestUndoRestoresFieldManagers(t *testing.T) {
 			f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: ["+tc.path+"]"))
 			file := f.sweepToFile()
 
-			// The second run resumes after the entries have been added.
+			// The first run adds the entries, but cannot patch managedFields. The second run resumes from there.
 			f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group, forbiddenFault("patch", "widgets")))
 			f.run("undo", file, "--yes").expect(t, exitFailed, "# field manager gone-a")
 			f.proxy.SetFault(nil)
@@ -251,17 +319,20 @@ func TestUndoRestoresFieldManagers(t *testing.T) {
 			f.run("undo", file, "--yes").expect(t, exitOK, "2 unchanged")
 			framework.Equal(t, comparableYAML(t, f.getWidget(crd, "shared")), before)
 
+			// One writer changes its entry, and another removes its own.
 			write("gone-a", "2")
 			f.applyStatus(crd, "gone-b", "{}")
-			if got := comparableYAML(t, f.getWidget(crd, "shared")); strings.Contains(got, "gone-b") || !strings.Contains(got, "gone-a") || !strings.Contains(got, f.nodes[0]) {
+			got := comparableYAML(t, f.getWidget(crd, "shared"))
+			if strings.Contains(got, "gone-b") || !strings.Contains(got,
+				"gone-a") || !strings.Contains(got, f.nodes[0]) {
 				t.Errorf("got the following Widget, want only the entry of gone-b removed:\n%s", got)
 			}
 		})
 	}
 }
 
-// Undo must not return an atomic list to its former manager. That writer no longer applies the list, so its next apply
-// would delete all of it.
+// TestUndoDoesNotTransferAtomicList verifies that undo does not return an atomic list to its former manager. That
+// writer no longer applies the list, so its next apply would delete all of it.
 func TestUndoDoesNotTransferAtomicList(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installCRDWithStatus("{type: object, properties: {phase: {type: string}, nodes: {type: array, items: {type: string}}}}")
@@ -269,8 +340,11 @@ func TestUndoDoesNotTransferAtomicList(t *testing.T) {
 	f.applyStatus(crd, "first", `{"phase": "x", "nodes": ["gone-a"]}`)
 	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
 	file := f.sweepToFile()
+
+	// Another writer takes over the list before the undo.
 	f.server.PatchStatus(t, crd.GVR(), f.namespace, "shared", `{"status": {"nodes": ["live"]}}`)
 	f.run("undo", file, "--yes").expect(t, exitOK)
+
 	f.applyStatus(crd, "first", `{"phase": "x"}`)
 	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "shared").Object["status"]), "map[nodes:[gone-a live] phase:x]")
 }
@@ -279,11 +353,16 @@ func TestUndoDoesNotTransferAtomicList(t *testing.T) {
 func (f *fixture) applyStatus(crd apiserver.CRD, manager, status string) {
 	f.Helper()
 	patch := fmt.Appendf(nil, `{"apiVersion": "%s/v1", "kind": "Widget", "status": %s}`, crd.Group, status)
-	if _, err := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace).Patch(f.Context(), "shared", types.ApplyPatchType, patch, metav1.PatchOptions{FieldManager: manager}, "status"); err != nil {
+	widgets := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace)
+	_, err := widgets.Patch(f.Context(), "shared", types.ApplyPatchType, patch, metav1.PatchOptions{FieldManager: manager},
+		"status")
+	if err != nil {
 		f.Fatal(err)
 	}
 }
 
+// TestUndoReportsPrunedEntries verifies that undo fails if the API server drops a restored entry because the CRD's
+// schema lacks its field.
 func TestUndoReportsPrunedEntries(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installCRDWithStatus("{type: object, properties: {other: {type: string}}}")
@@ -294,39 +373,64 @@ func TestUndoReportsPrunedEntries(t *testing.T) {
 	f.run("undo", f.writeRecords(record), "--yes").expect(t, exitFailed, "did not store it")
 }
 
+// TestUndoIsolatesInvalidEntry verifies that a record that violates the CRD's schema does not block the other records
+// for the same resource, and that the newest record for a key wins.
 func TestUndoIsolatesInvalidEntry(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
-	invalid := f.newRecord(apiserver.TopologyAwarePolicies, f.server.Get(t, apiserver.TopologyAwarePolicies, f.namespace, "default"))
+	invalid := f.newRecord(apiserver.TopologyAwarePolicies, f.getPolicyObject())
 	invalid.Entries = []status.RemovedEntry{{Path: "status.nodes", Key: &invalid.Node, Value: json.RawMessage("1")}}
 	// This record is older than the real one for its key.
 	superseded := invalid
-	superseded.Node, superseded.Entries = "gone-a", []status.RemovedEntry{{Path: "status.nodes", Key: new("gone-a"), Value: json.RawMessage("1")}}
-	f.run("undo", writeFile(t, framework.ReadFile(t, file)+framework.ReadFile(t, f.writeRecords(invalid, superseded))), "--yes").
+	superseded.Node = "gone-a"
+	superseded.Entries = []status.RemovedEntry{{Path: "status.nodes", Key: new("gone-a"), Value: json.RawMessage("1")}}
+
+	records := framework.ReadFile(t, file) + framework.ReadFile(t, f.writeRecords(invalid, superseded))
+	f.run("undo", writeFile(t, records), "--yes").
 		expect(t, exitFailed, "3 restored", "node gone-x: ", "gone-a: an older record with different content is ignored")
 	f.expectKeys(allKeys)
 }
 
+// TestUndoKeepsStatusWrittenByController verifies that undo does not overwrite the status that a controller writes
+// right after the object is recreated, and leaves no annotation behind.
 func TestUndoKeepsStatusWrittenByController(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "gone-a", "status: {gpus: 8}")
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 	file := f.sweepToFile()
+
 	f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group+"/status", &apiserver.Fault{Before: func(*http.Request) {
 		f.server.PatchStatus(t, crd.GVR(), f.namespace, "gone-a", `{"status": {"gpus": 4}}`)
 	}}).Times(1))
 	f.run("undo", file, "--yes", "--create-objects").expect(t, exitFailed, "a controller has already written")
+
 	obj := f.getWidget(crd, "gone-a")
-	framework.Equal(t, fmt.Sprint(obj.Object["status"], obj.GetAnnotations()), "map[gpus:4] map[]")
+	framework.Equal(t, fmt.Sprint(obj.Object["status"]), "map[gpus:4]")
+	framework.Equal(t, len(obj.GetAnnotations()), 0)
 }
 
-// newRecord returns a well-formed record for the fixture's cluster, without content.
+// newRecord returns a well-formed undo record for the node gone-x and obj, without entries or a manifest.
 func (f *fixture) newRecord(gvr schema.GroupVersionResource, obj *unstructured.Unstructured) status.UndoRecord {
 	return status.UndoRecord{
-		TypeMeta: status.UndoRecordType, ClusterUID: f.server.Get(f, apiserver.Namespaces, "", "kube-system").GetUID(), Target: "nri", Node: "gone-x",
-		Object: status.ObjectRef{Group: gvr.Group, Version: gvr.Version, Resource: gvr.Resource, Namespace: obj.GetNamespace(), Name: obj.GetName(), UID: obj.GetUID()},
+		TypeMeta:   status.UndoRecordType,
+		ClusterUID: f.clusterUID(),
+		Target:     "nri",
+		Node:       "gone-x",
+		Object: status.ObjectRef{
+			Group:     gvr.Group,
+			Version:   gvr.Version,
+			Resource:  gvr.Resource,
+			Namespace: obj.GetNamespace(),
+			Name:      obj.GetName(),
+			UID:       obj.GetUID(),
+		},
 	}
+}
+
+// clusterUID returns the UID of the kube-system namespace, which identifies the cluster in undo records.
+func (f *fixture) clusterUID() types.UID {
+	return f.server.Get(f, apiserver.Namespaces, "", "kube-system").GetUID()
 }
 
 // writeRecords returns a file with the records as entries of an agent's log.
@@ -340,53 +444,86 @@ func (f *fixture) writeRecords(records ...status.UndoRecord) string {
 	return writeFile(f.T, log.String())
 }
 
+// TestUndoRefusesOtherClusterAndRecreatedObject verifies that undo writes nothing if the records are from another
+// cluster, or if their resource has been deleted or recreated.
 func TestUndoRefusesOtherClusterAndRecreatedObject(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
-	records, clusterUID := framework.ReadFile(t, file), string(f.server.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
+	foreignRecords := strings.ReplaceAll(framework.ReadFile(t, file), string(f.clusterUID()), "other")
 	f.proxy.Reset()
-	f.run("undo", writeFile(t, strings.ReplaceAll(records, clusterUID, "other")), "--yes").expect(t, exitFailed, "from another cluster")
+	f.run("undo", writeFile(t, foreignRecords), "--yes").expect(t, exitFailed, "from another cluster")
 
 	f.server.Delete(t, apiserver.TopologyAwarePolicies, f.namespace, "default")
 	f.run("undo", file, "--yes").expect(t, exitFailed, "no longer exists")
-	f.server.Apply(t, f.namespace, "{apiVersion: config.nri/v1alpha1, kind: TopologyAwarePolicy, metadata: {name: default}, spec: {}}")
+	f.server.Apply(t, f.namespace,
+		"{apiVersion: config.nri/v1alpha1, kind: TopologyAwarePolicy, metadata: {name: default}, spec: {}}")
 	f.run("undo", file, "--yes").expect(t, exitFailed, "was recreated")
 	f.expectNoWrites()
 }
 
-// Root on one node can write anything to that node's log, including the right cluster and object UIDs.
+// TestUndoRefusesForgedRecords verifies that undo makes only writes that a target allows. Root on one node can write
+// anything to that node's log, including the right cluster and object UIDs.
 func TestUndoRefusesForgedRecords(t *testing.T) {
 	f := newFixture(t)
-	bindings := schema.GroupVersionResource{Group: "rbac.authorization.k8s.io", Version: "v1", Resource: "clusterrolebindings"}
-	binding := f.server.Apply(t, "", fmt.Sprintf("{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRoleBinding, metadata: {name: %s}, roleRef: {kind: ClusterRole, name: cluster-admin}, subjects: [{kind: User, name: %[1]s}]}", f.namespace))[0]
-	policy := f.server.Get(t, apiserver.TopologyAwarePolicies, f.namespace, "default")
+	forged := f.writeRecords(f.forgeRecords()...)
 
-	addSubject := f.newRecord(bindings, binding)
-	addSubject.Entries = []status.RemovedEntry{{Path: "subjects", Index: new(0), Value: json.RawMessage(`{"kind": "User", "name": "gone-x"}`)}}
-	binding.SetName("gone-x")
-	createBinding := f.newRecord(bindings, binding)
-	createBinding.Manifest, _ = binding.MarshalJSON()
-	writeSpec := f.newRecord(apiserver.TopologyAwarePolicies, policy)
-	writeSpec.Entries = []status.RemovedEntry{{Path: "spec", Key: &writeSpec.Node, Value: json.RawMessage("1")}}
-	// A report-only preset never deletes anything.
-	csiNode := &unstructured.Unstructured{Object: map[string]any{"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": map[string]any{"name": "gone-x", "uid": "u"}}}
-	createCSINode := f.newRecord(schema.GroupVersionResource{Group: "storage.k8s.io", Version: "v1", Resource: "csinodes"}, csiNode)
-	createCSINode.Manifest, _ = csiNode.MarshalJSON()
-
-	forged := f.writeRecords(addSubject, createBinding, writeSpec, createCSINode)
+	// All four records are refused, both with the fixture's configuration and with the presets.
 	for _, config := range [][]string{{"--config", f.config}, nil} {
-		r := runCLI(t, append(config, "undo", forged, "--yes", "--create-objects", "--kubeconfig", f.kubeconfig)...).expect(t, exitFailed)
+		r := runCLI(t, append(config, "undo", forged, "--yes", "--create-objects", "--kubeconfig", f.kubeconfig)...).
+			expect(t, exitFailed)
 		framework.Equal(t, strings.Count(r.stdout, "no target allows this write"), 4)
 	}
-	f.run("undo", writeFile(t, `{"msg": "removing", "entry": "{cut", "undo": {"name": "x"}}`+"\n"+`{"kind": "UndoRecord", "entries": {cut`), "--yes").
+
+	const unsupported = `{"msg": "removing", "entry": "{cut", "undo": {"name": "x"}}`
+	const malformed = `{"kind": "UndoRecord", "entries": {cut`
+	f.run("undo", writeFile(t, unsupported+"\n"+malformed), "--yes").
 		expect(t, exitUsage, "line 1: unsupported undo record", "line 2: malformed undo record")
 	f.expectNoWrites()
 
 	// Forged and malformed lines do not block the valid ones.
-	f.run("undo", writeFile(t, framework.ReadFile(t, forged)+`{"kind": "UndoRecord"`+"\n"+framework.ReadFile(t, f.sweepToFile())), "--yes").expect(t, exitFailed, "3 restored", "5 items cannot be restored")
+	valid := f.sweepToFile()
+	mixed := framework.ReadFile(t, forged) + `{"kind": "UndoRecord"` + "\n" + framework.ReadFile(t, valid)
+	f.run("undo", writeFile(t, mixed), "--yes").expect(t, exitFailed, "3 restored", "5 items cannot be restored")
 	f.expectKeys(allKeys)
 }
 
+// forgeRecords returns four well-formed undo records for writes that no target allows.
+func (f *fixture) forgeRecords() []status.UndoRecord {
+	bindings := schema.GroupVersionResource{Group: "rbac.authorization.k8s.io", Version: "v1", Resource: "clusterrolebindings"}
+	binding := f.server.Apply(f.T, "", fmt.Sprintf(`
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: %[1]s}
+roleRef: {kind: ClusterRole, name: cluster-admin}
+subjects: [{kind: User, name: %[1]s}]
+`, f.namespace))[0]
+
+	// Gain cluster-admin through an existing binding, or through a new one.
+	addSubject := f.newRecord(bindings, binding)
+	subject := json.RawMessage(`{"kind": "User", "name": "gone-x"}`)
+	addSubject.Entries = []status.RemovedEntry{{Path: "subjects", Index: new(0), Value: subject}}
+	binding.SetName("gone-x")
+	createBinding := f.newRecord(bindings, binding)
+	createBinding.Manifest, _ = binding.MarshalJSON()
+
+	// Write to a target's resource, but outside its paths.
+	writeSpec := f.newRecord(apiserver.TopologyAwarePolicies, f.getPolicyObject())
+	writeSpec.Entries = []status.RemovedEntry{{Path: "spec", Key: new("gone-x"), Value: json.RawMessage("1")}}
+
+	// Create an object of a report-only preset, which never deletes anything.
+	csiNodes := schema.GroupVersionResource{Group: "storage.k8s.io", Version: "v1", Resource: "csinodes"}
+	csiNode := &unstructured.Unstructured{Object: map[string]any{
+		"apiVersion": "storage.k8s.io/v1",
+		"kind":       "CSINode",
+		"metadata":   map[string]any{"name": "gone-x", "uid": "u"},
+	}}
+	createCSINode := f.newRecord(csiNodes, csiNode)
+	createCSINode.Manifest, _ = csiNode.MarshalJSON()
+
+	return []status.UndoRecord{addSubject, createBinding, writeSpec, createCSINode}
+}
+
+// TestUndoWorksInReportMode verifies that entries can still be restored after their target is switched to Report mode.
 func TestUndoWorksInReportMode(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()

@@ -16,12 +16,18 @@ import (
 // taintUnknownNode adds unstale's out-of-service taint and an unrelated one.
 func (f *recoveryFixture) taintUnknownNode() {
 	f.Helper()
-	const patch = `{"spec": {"taints": [{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}, {"key": "unrelated", "effect": "NoSchedule"}]}}`
-	if _, err := f.server.Dynamic().Resource(apiserver.Nodes).Patch(f.Context(), f.unknownNode, types.MergePatchType, []byte(patch), metav1.PatchOptions{}); err != nil {
+	const patch = `{"spec": {"taints": [
+		{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"},
+		{"key": "unrelated", "effect": "NoSchedule"}
+	]}}`
+	nodes := f.server.Dynamic().Resource(apiserver.Nodes)
+	_, err := nodes.Patch(f.Context(), f.unknownNode, types.MergePatchType, []byte(patch), metav1.PatchOptions{})
+	if err != nil {
 		f.Fatal(err)
 	}
 }
 
+// TestUntaint verifies that untaint removes only unstale's taint, and reports a Node that it cannot patch.
 func TestUntaint(t *testing.T) {
 	f := newRecoveryFixture(t)
 	untaint := func() result { return runCLI(t, "untaint", "--kubeconfig", f.kubeconfig) }
@@ -29,12 +35,15 @@ func TestUntaint(t *testing.T) {
 
 	f.taintUnknownNode()
 	untaint().expect(t, exitOK, "node/"+f.unknownNode+" untainted")
-	if node := string(f.server.GetJSON(t, "/api/v1/nodes/"+f.unknownNode)); strings.Contains(node, "out-of-service") || !strings.Contains(node, `"key":"unrelated"`) {
+	node := string(f.server.GetJSON(t, "/api/v1/nodes/"+f.unknownNode))
+	if strings.Contains(node,
+		"out-of-service") || !strings.Contains(node, `"key":"unrelated"`) {
 		t.Errorf("got Node %s, want only the unrelated taint", node)
 	}
 
 	f.taintUnknownNode()
-	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "denied by a policy")))
+	f.proxy.SetFault(apiserver.On("PATCH nodes",
+		apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "denied by a policy")))
 	untaint().expect(t, exitFailed, "Node "+f.unknownNode, "denied by a policy")
 }
 
@@ -51,15 +60,19 @@ func TestUninstallHook(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.server.Apply(t, "", "{apiVersion: v1, kind: Namespace, metadata: {name: unstale}}")
+
+	// Apply the hook's manifests, and read the service account and the arguments from its Job.
 	var serviceAccount string
 	var args []string
 	for _, obj := range f.server.Apply(t, "unstale", manifests) {
 		if obj.GetKind() == "Job" {
 			podSpec, _, _ := unstructured.NestedMap(obj.Object, "spec", "template", "spec")
 			serviceAccount, _ = podSpec["serviceAccountName"].(string)
-			args, _, _ = unstructured.NestedStringSlice(podSpec["containers"].([]any)[0].(map[string]any), "args")
+			container := podSpec["containers"].([]any)[0].(map[string]any)
+			args, _, _ = unstructured.NestedStringSlice(container, "args")
 		}
 	}
+
 	f.taintUnknownNode()
 	kubeconfig := apiserver.WriteKubeconfig(t, f.server.Token(t, "unstale", serviceAccount, nil))
 	f.server.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+serviceAccount, "patch")

@@ -14,9 +14,13 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// TestAgentOutlook verifies that agentOutlook predicts from a SweepReport whether the agents will remove the entries
+// of the node "gone", and explains why. Each case modifies a report in which that removal is pending.
 func TestAgentOutlook(t *testing.T) {
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
-	hold := func(age time.Duration) func(*v1alpha1.SweepReportStatus) {
+
+	// withHold records that maxStale has been delaying the removal for the given time.
+	withHold := func(age time.Duration) func(*v1alpha1.SweepReportStatus) {
 		return func(s *v1alpha1.SweepReportStatus) {
 			s.PendingNodes = []v1alpha1.PendingNode{{Name: "gone", HoldStartTime: metav1.NewTime(now.Add(-age))}}
 		}
@@ -26,18 +30,50 @@ func TestAgentOutlook(t *testing.T) {
 		willRemove bool
 		want       string
 	}{
-		"pending removal": {func(*v1alpha1.SweepReportStatus) {}, true, "going to remove"},
-		"expired hold":    {hold(2 * time.Hour), true, "going to remove"},
-		"active hold":     {hold(time.Minute), false, "until 2026-07-01T12:59:00Z"},
-		"no agents":       {func(s *v1alpha1.SweepReportStatus) { s.Nodes = nil }, false, "no running agent"},
-		"not configured":  {func(s *v1alpha1.SweepReportStatus) { s.Targets = nil }, false, "not part of their configuration"},
-		"Report mode":     {func(s *v1alpha1.SweepReportStatus) { s.Targets[0].Mode = status.Report }, false, "only report"},
-		"TooManyStale":    {func(s *v1alpha1.SweepReportStatus) { s.Targets[0].State = status.TooManyStale }, false, "TooManyStale"},
-		"Forbidden":       {func(s *v1alpha1.SweepReportStatus) { s.Targets[0].State = status.Forbidden }, false, "Forbidden"},
-		"kept by agents":  {func(s *v1alpha1.SweepReportStatus) { s.Targets[0].Owners = nil }, false, "not listed"},
-		"partition": {func(s *v1alpha1.SweepReportStatus) {
-			s.Conditions = []metav1.Condition{{Type: v1alpha1.ConditionDegraded, Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonAgentsUnreachable}}
-		}, false, "degraded"},
+		"pending removal": {modify: func(*v1alpha1.SweepReportStatus) {}, willRemove: true, want: "going to remove"},
+		"expired hold":    {modify: withHold(2 * time.Hour), willRemove: true, want: "going to remove"},
+		"active hold":     {modify: withHold(time.Minute), willRemove: false, want: "until 2026-07-01T12:59:00Z"},
+		"no agents": {
+			modify:     func(s *v1alpha1.SweepReportStatus) { s.Nodes = nil },
+			willRemove: false,
+			want:       "no running agent",
+		},
+		"not configured": {
+			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets = nil },
+			willRemove: false,
+			want:       "not part of their configuration",
+		},
+		"Report mode": {
+			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets[0].Mode = status.Report },
+			willRemove: false,
+			want:       "only report",
+		},
+		"TooManyStale": {
+			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets[0].State = status.TooManyStale },
+			willRemove: false,
+			want:       "TooManyStale",
+		},
+		"Forbidden": {
+			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets[0].State = status.Forbidden },
+			willRemove: false,
+			want:       "Forbidden",
+		},
+		"kept by agents": {
+			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets[0].Owners = nil },
+			willRemove: false,
+			want:       "not listed",
+		},
+		"partition": {
+			modify: func(s *v1alpha1.SweepReportStatus) {
+				s.Conditions = []metav1.Condition{{
+					Type:   v1alpha1.ConditionDegraded,
+					Status: metav1.ConditionTrue,
+					Reason: v1alpha1.ReasonAgentsUnreachable,
+				}}
+			},
+			willRemove: false,
+			want:       "degraded",
+		},
 	} {
 		report := &v1alpha1.SweepReport{Status: v1alpha1.SweepReportStatus{
 			Nodes: map[string]v1alpha1.AgentStatus{"live": {}},
@@ -54,28 +90,36 @@ func TestAgentOutlook(t *testing.T) {
 	}
 }
 
+// TestWhyReadsSweepReport verifies that why predicts a removal only if the target's state is OK and the SweepReport
+// has a recent heartbeat.
 func TestWhyReadsSweepReport(t *testing.T) {
 	f := newFixture(t)
 	for _, tc := range []struct {
-		state string
-		age   time.Duration
-		want  string
+		state        string
+		heartbeatAge time.Duration
+		want         string
 	}{
-		{"OK", 0, `"willRemove": true`},
-		{"TooManyStale", 0, `"willRemove": false`},
-		{"OK", time.Hour, `"willRemove": false`},
+		{state: "OK", heartbeatAge: 0, want: `"willRemove": true`},
+		{state: "TooManyStale", heartbeatAge: 0, want: `"willRemove": false`},
+		{state: "OK", heartbeatAge: time.Hour, want: `"willRemove": false`},
 	} {
-		f.setReport(f.nodes[0], tc.age, map[string]any{"name": "nri", "mode": "Enforce", "state": tc.state, "owners": []any{map[string]any{"name": "owner", "staleNames": []any{"gone-a"}}}})
+		owner := map[string]any{"name": "owner", "staleNames": []any{"gone-a"}}
+		target := map[string]any{"name": "nri", "mode": "Enforce", "state": tc.state, "owners": []any{owner}}
+		f.setReport(f.nodes[0], tc.heartbeatAge, target)
 		f.run("why", "gone-a", "-n", f.namespace, "-o", "json").expect(t, exitOK, tc.want)
 	}
 }
 
+// TestWhyFindsEveryReference verifies that why lists each field that mentions a deleted node, in built-in and custom
+// resources, and ignores longer names that contain the node's name.
 func TestWhyFindsEveryReference(t *testing.T) {
 	f := newFixture(t)
 	node := apiserver.Unique("deleted")
 	f.server.CreateNodes(t, node+"-gpu")
 	crd := f.installWidgets()
 	f.addKeys(node)
+
+	// Create the same objects for the deleted node and for three similar names, one of which is an existing Node.
 	for _, name := range []string{node, node + "0", "x" + node, node + "-gpu"} {
 		f.server.Apply(t, f.namespace, strings.NewReplacer("NODE", name, "GROUP", crd.Group, "LIVE", f.nodes[0]).Replace(`
 apiVersion: GROUP/v1
@@ -107,6 +151,7 @@ spec:
   template: {metadata: {labels: {app: a}}, spec: {nodeName: NODE, containers: [{name: a, image: a}]}}
 `))
 	}
+
 	var why printer.Why
 	f.run("why", node, "-o", "json").expect(t, exitOK).decode(t, &why)
 	var got []string
@@ -114,7 +159,8 @@ spec:
 		got = append(got, r.Location+": "+strings.Join(r.Fields, " "))
 	}
 	framework.Equal(t, len(why.Targets), 1)
-	framework.Equal(t, f.normalize(strings.ReplaceAll(strings.Join(got, "\n"), node, "NODE")), `Deployment NAMESPACE/NODE: metadata.name spec.template.spec.nodeName
+	references := f.normalize(strings.ReplaceAll(strings.Join(got, "\n"), node, "NODE"))
+	framework.Equal(t, references, `Deployment NAMESPACE/NODE: metadata.name spec.template.spec.nodeName
 PersistentVolume NODE: metadata.name
 PersistentVolumeClaim NAMESPACE/NODE: metadata.name
 VolumeAttachment NODE: metadata.name
