@@ -29,6 +29,7 @@ func runPromtool(t *testing.T, args ...string) {
 	}
 }
 
+// TestAlertRules lints the alerting rules and runs their unit tests with promtool.
 func TestAlertRules(t *testing.T) {
 	runPromtool(t, "check", "rules", "--lint-fatal", "alerts/unstale.yaml")
 	runPromtool(t, "test", "rules", "alerts/unstale.test.yaml")
@@ -71,23 +72,24 @@ func TestDashboardExpressions(t *testing.T) {
 		Record string `json:"record"`
 		Expr   string `json:"expr"`
 	}
+	variables := strings.NewReplacer("$__rate_interval", "5m", "$cluster", ".*", "$job", "unstale")
 	var rules []rule
 	for _, panel := range readDashboard(t).Panels {
 		if panel.Type != "row" && len(panel.Targets) == 0 {
 			t.Errorf("panel %q has no queries", panel.Title)
 		}
 		for _, target := range panel.Targets {
-			expr := strings.NewReplacer("$__rate_interval", "5m", "$cluster", ".*", "$job",
-				"unstale").Replace(target.Expr)
+			expr := variables.Replace(target.Expr)
 			if strings.Contains(expr, "$") {
 				t.Errorf("panel %q has an unknown variable: %s", panel.Title, target.Expr)
 			}
-			rules = append(rules, rule{"panel", expr})
+			rules = append(rules, rule{Record: "panel", Expr: expr})
 		}
 	}
 	if len(rules) < 15 {
 		t.Fatalf("found %d expressions, want at least 15", len(rules))
 	}
+
 	text, err := yaml.Marshal(map[string]any{"groups": []any{map[string]any{"name": "dashboard", "rules": rules}}})
 	if err != nil {
 		t.Fatal(err)
@@ -101,53 +103,68 @@ func TestDashboardExpressions(t *testing.T) {
 
 // TestDashboardLayout verifies that panels have unique IDs, fit the grid and do not overlap.
 func TestDashboardLayout(t *testing.T) {
-	taken, ids := map[[2]int]string{}, map[int]bool{}
+	type cell struct{ x, y int }
+	panelAt := map[cell]string{} // panel titles
+	ids := map[int]bool{}
 	for _, panel := range readDashboard(t).Panels {
 		if ids[panel.ID] {
 			t.Errorf("panel %q has a duplicate ID", panel.Title)
 		}
 		ids[panel.ID] = true
+
 		pos := panel.GridPos
 		if pos.X+pos.W > 24 {
 			t.Errorf("panel %q exceeds the 24-column grid", panel.Title)
 		}
 		for x := pos.X; x < pos.X+pos.W; x++ {
 			for y := pos.Y; y < pos.Y+pos.H; y++ {
-				if other, ok := taken[[2]int{x, y}]; ok {
+				if other, ok := panelAt[cell{x: x, y: y}]; ok {
 					t.Fatalf("panels %q and %q overlap", other, panel.Title)
 				}
-				taken[[2]int{x, y}] = panel.Title
+				panelAt[cell{x: x, y: y}] = panel.Title
 			}
 		}
 	}
 }
 
-// expression is a PromQL query from the dashboard or the alerts. template is the legend or annotation text, which may
-// refer to labels of the result.
-type expression struct{ source, expr, template string }
+// expression is a PromQL query from the dashboard or the alerts.
+type expression struct {
+	source   string // where the query is defined, for error messages
+	query    string
+	template string // the legend or annotation text, which may refer to labels of the result
+}
 
 // readExpressions returns all queries in the dashboard, the alerts and the alert tests.
 func readExpressions(t *testing.T) []expression {
 	t.Helper()
-	read := func(file string) []byte {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return text
-	}
+	// The test file is not parsed. Its metrics and labels are matched in the raw text.
+	alertTests := expression{source: "alert tests", query: framework.ReadFile(t, "alerts/unstale.test.yaml")}
+	return slices.Concat(readDashboardExpressions(t), readAlertExpressions(t), []expression{alertTests})
+}
+
+// readDashboardExpressions returns the queries of the dashboard's panels and variables.
+func readDashboardExpressions(t *testing.T) []expression {
+	t.Helper()
+	board := readDashboard(t)
 	var all []expression
-	for _, panel := range readDashboard(t).Panels {
+	for _, panel := range board.Panels {
 		for _, target := range panel.Targets {
-			all = append(all, expression{"panel " + panel.Title, target.Expr, target.LegendFormat})
+			all = append(all, expression{source: "panel " + panel.Title, query: target.Expr, template: target.LegendFormat})
 		}
 	}
-	for _, variable := range readDashboard(t).Templating.List {
-		var query struct{ Query string }
-		if json.Unmarshal(variable.Query, &query) == nil {
-			all = append(all, expression{"variable " + variable.Name, query.Query, ""})
+	for _, variable := range board.Templating.List {
+		var object struct{ Query string }
+		if err := json.Unmarshal(variable.Query, &object); err != nil {
+			continue // only the object form holds PromQL
 		}
+		all = append(all, expression{source: "variable " + variable.Name, query: object.Query})
 	}
+	return all
+}
+
+// readAlertExpressions returns the queries of the alerting rules, which are all in one group.
+func readAlertExpressions(t *testing.T) []expression {
+	t.Helper()
 	var alerts struct {
 		Groups []struct {
 			Rules []struct {
@@ -156,61 +173,88 @@ func readExpressions(t *testing.T) []expression {
 			}
 		}
 	}
-	if err := yaml.Unmarshal(read("alerts/unstale.yaml"), &alerts); err != nil {
+	if err := yaml.Unmarshal([]byte(framework.ReadFile(t, "alerts/unstale.yaml")), &alerts); err != nil {
 		t.Fatal(err)
 	}
+
+	var all []expression
 	for _, rule := range alerts.Groups[0].Rules {
-		all = append(all, expression{"alert " + rule.Alert, rule.Expr,
-			strings.Join(slices.Collect(maps.Values(rule.Annotations)), " ")})
+		annotations := slices.Collect(maps.Values(rule.Annotations))
+		all = append(all, expression{source: "alert " + rule.Alert, query: rule.Expr, template: strings.Join(annotations, " ")})
 	}
-	return append(all, expression{"alert tests", string(read("alerts/unstale.test.yaml")), ""})
+	return all
 }
 
 // TestReferencedMetricsExist verifies that the dashboard and alerts only use documented metrics and labels.
 func TestReferencedMetricsExist(t *testing.T) {
-	text, err := os.ReadFile("../docs/reference/metrics.md")
-	if err != nil {
-		t.Fatal(err)
+	labelsByMetric := map[string][]string{}
+	reference := framework.ReadFile(t, "../docs/reference/metrics.md")
+	for _, row := range metricRowPattern.FindAllStringSubmatch(reference, -1) {
+		name, labels := row[1], row[2]
+		labelsByMetric[name] = strings.Split(strings.TrimSpace(labels), ", ")
 	}
-	documented := map[string][]string{}
-	for _, row := range regexp.MustCompile("(?m)^\\| `(unstale_\\w+)` \\| \\w+ \\| ([^|]*)\\|").FindAllStringSubmatch(
-		string(text), -1) {
-		documented[row[1]] = strings.Split(strings.TrimSpace(row[2]), ", ")
+
+	expressions := readExpressions(t)
+	if len(expressions) < 30 {
+		t.Errorf("found %d expressions, want at least 30", len(expressions))
 	}
-	all := readExpressions(t)
-	if len(all) < 30 {
-		t.Errorf("found %d expressions, want at least 30", len(all))
+	for _, expr := range expressions {
+		checkExpression(t, expr, labelsByMetric)
 	}
-	for _, e := range all {
-		var grouped []string // labels that survive aggregation
-		for _, by := range regexp.MustCompile(`by \(([^)]*)\)`).FindAllStringSubmatch(e.expr, -1) {
-			grouped = append(grouped, strings.Split(by[1], ", ")...)
+}
+
+var (
+	// metricRowPattern captures the name and the labels in a table row of the metrics reference.
+	metricRowPattern = regexp.MustCompile("(?m)^\\| `(unstale_\\w+)` \\| \\w+ \\| ([^|]*)\\|")
+	// groupingPattern captures the labels of a PromQL "by" clause.
+	groupingPattern = regexp.MustCompile(`by \(([^)]*)\)`)
+	// selectorPattern captures the name and the label matchers of an unstale metric in a query.
+	selectorPattern = regexp.MustCompile(`(unstale_\w+)(?:\{([^}]*)\})?`)
+	// matcherPattern captures the label of a label matcher.
+	matcherPattern = regexp.MustCompile(`(\w+) ?(?:=|!=|=~|!~)"`)
+	// templateLabelPattern captures a label in a Grafana legend or an alert annotation.
+	templateLabelPattern = regexp.MustCompile(`\{\{ ?(?:\$labels\.)?(\w+) ?\}\}`)
+)
+
+// checkExpression verifies that each metric in expr is documented and has the labels that the query filters or groups
+// by, and that the template refers only to labels that the query groups by.
+func checkExpression(t *testing.T, expr expression, labelsByMetric map[string][]string) {
+	t.Helper()
+	var groupingLabels []string
+	for _, list := range findCaptures(groupingPattern, expr.query) {
+		groupingLabels = append(groupingLabels, strings.Split(list, ", ")...)
+	}
+
+	for _, selector := range selectorPattern.FindAllStringSubmatch(expr.query, -1) {
+		series, matchers := selector[1], selector[2]
+		name, isBucket := strings.CutSuffix(series, "_bucket")
+		documented, ok := labelsByMetric[name]
+		if !ok {
+			t.Errorf("%s: unknown metric %s", expr.source, name)
 		}
-		metrics := regexp.MustCompile(`(unstale_\w+)(?:\{([^}]*)\})?`).FindAllStringSubmatch(e.expr, -1)
-		for _, metric := range metrics {
-			name := strings.TrimSuffix(metric[1], "_bucket")
-			known, ok := documented[name]
-			if !ok {
-				t.Errorf("%s: unknown metric %s", e.source, name)
-			}
-			known = append(slices.Clone(known), "cluster", "job", "instance") // added by Prometheus
-			if name != metric[1] {
-				known = append(known, "le")
-			}
-			used := slices.Clone(grouped)
-			for _, label := range regexp.MustCompile(`(\w+) ?(?:=|!=|=~|!~)"`).FindAllStringSubmatch(metric[2], -1) {
-				used = append(used, label[1])
-			}
-			for _, label := range used {
-				if !slices.Contains(known, label) {
-					t.Errorf("%s: %s has no label %s", e.source, name, label)
-				}
-			}
+		known := append(slices.Clone(documented), "cluster", "job", "instance") // added by Prometheus
+		if isBucket {
+			known = append(known, "le")
 		}
-		for _, label := range regexp.MustCompile(`\{\{ ?(?:\$labels\.)?(\w+) ?\}\}`).FindAllStringSubmatch(e.template, -1) {
-			if !slices.Contains(grouped, label[1]) {
-				t.Errorf("%s: the query result has no label %s", e.source, label[1])
+		for _, label := range slices.Concat(groupingLabels, findCaptures(matcherPattern, matchers)) {
+			if !slices.Contains(known, label) {
+				t.Errorf("%s: %s has no label %s", expr.source, name, label)
 			}
 		}
 	}
+
+	for _, label := range findCaptures(templateLabelPattern, expr.template) {
+		if !slices.Contains(groupingLabels, label) {
+			t.Errorf("%s: the query result has no label %s", expr.source, label)
+		}
+	}
+}
+
+// findCaptures returns the first capture group of each match of pattern in text.
+func findCaptures(pattern *regexp.Regexp, text string) []string {
+	var captures []string
+	for _, match := range pattern.FindAllStringSubmatch(text, -1) {
+		captures = append(captures, match[1])
+	}
+	return captures
 }

@@ -52,27 +52,28 @@ type chartPreset struct {
 // chartPresets returns the content of files/presets.yaml, keyed by preset name.
 func chartPresets() map[string]chartPreset {
 	presets := map[string]chartPreset{}
-	for _, p := range config.Presets() {
-		preset := chartPreset{Group: detectionGroup(&p), Entries: p.Entries, Objects: p.Objects}
-		if p.Kernel != nil {
-			preset.ReportOnly = reportOnlyTables(p.Kernel)
-			for _, t := range p.Kernel.IPSets {
-				preset.IPSets = append(preset.IPSets, t.Name)
+	for _, source := range config.Presets() {
+		preset := chartPreset{Group: detectionGroup(&source), Entries: source.Entries, Objects: source.Objects}
+		if source.Kernel != nil {
+			preset.ReportOnly = reportOnlyTables(source.Kernel)
+			for _, table := range source.Kernel.IPSets {
+				preset.IPSets = append(preset.IPSets, table.Name)
 			}
-			for _, t := range p.Kernel.BPFMaps {
-				preset.BPFMaps = append(preset.BPFMaps, t.Name)
+			for _, table := range source.Kernel.BPFMaps {
+				preset.BPFMaps = append(preset.BPFMaps, table.Name)
 			}
 		}
-		presets[p.Name] = preset
+		presets[source.Name] = preset
 	}
 	return presets
 }
 
-// reportOnlyTables returns the names of the tables that cannot be scrubbed safely.
+// reportOnlyTables returns the names of the kernel tables that are only reported on Linux, even in Enforce mode,
+// because they cannot be scrubbed safely.
 func reportOnlyTables(cfg *config.Kernel) (names []string) {
-	for _, t := range cfg.Targets(status.Enforce, "linux") {
-		if t.ReportOnlyReason() != "" {
-			names = append(names, t.Name)
+	for _, table := range cfg.Targets(status.Enforce, "linux") {
+		if table.ReportOnlyReason() != "" {
+			names = append(names, table.Name)
 		}
 	}
 	return names
@@ -87,6 +88,7 @@ func detectionGroup(p *config.Preset) string {
 	case "cilium-legacy": // current Cilium releases serve the same group, but leave no stale entries
 		return ""
 	}
+
 	var first kube.APIResource
 	switch {
 	case len(p.Entries) > 0:

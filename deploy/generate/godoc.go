@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // goType is a type declaration and its doc comment.
@@ -36,19 +37,26 @@ func parseTypes(packages []string) (goTypes, error) {
 			if err != nil {
 				return nil, err
 			}
-			for _, decl := range file.Decls {
-				group, ok := decl.(*ast.GenDecl)
-				if !ok || group.Tok != token.TYPE {
-					continue
-				}
-				for _, spec := range group.Specs {
-					t := spec.(*ast.TypeSpec)
-					types[file.Name.Name+"."+t.Name.Name] = goType{t.Type, group.Doc.Text() + t.Doc.Text()}
-				}
-			}
+			types.addDeclarations(file)
 		}
 	}
 	return types, nil
+}
+
+// addDeclarations adds the top-level types of a file.
+func (types goTypes) addDeclarations(file *ast.File) {
+	for _, decl := range file.Decls {
+		group, ok := decl.(*ast.GenDecl)
+		if !ok || group.Tok != token.TYPE {
+			continue
+		}
+		for _, spec := range group.Specs {
+			typeSpec := spec.(*ast.TypeSpec)
+			name := file.Name.Name + "." + typeSpec.Name.Name
+			// The parser attaches the comment to the group, unless the type is declared inside parentheses.
+			types[name] = goType{expr: typeSpec.Type, doc: group.Doc.Text() + typeSpec.Doc.Text()}
+		}
+	}
 }
 
 // describeStructs returns a Markdown section for each of the named structs, each followed by the structs that its fields
@@ -57,87 +65,125 @@ func (types goTypes) describeStructs(names []string) (string, error) {
 	var text strings.Builder
 	var errs []error
 	written := map[string]bool{}
-	for pending := names; len(pending) > 0; {
+	pending := names
+	for len(pending) > 0 {
 		name := pending[0]
 		pending = pending[1:]
 		if written[name] {
 			continue
 		}
 		written[name] = true
+
 		referenced, err := types.writeSection(&text, name)
 		errs = append(errs, err)
-		pending = slices.Concat(referenced, pending)
+		pending = slices.Concat(referenced, pending) // depth first
 	}
 	return text.String(), errors.Join(errs...)
 }
 
 // writeSection writes a heading, the doc comment and a table of fields for the named struct. It returns the names of the
-// structs that the fields refer to.
+// structs that the fields refer to. If a field has no comment, it still writes the section, and also returns an error.
 func (types goTypes) writeSection(text *strings.Builder, name string) (referenced []string, err error) {
-	t, ok := types[name].expr.(*ast.StructType)
+	structType, ok := types[name].expr.(*ast.StructType)
 	if !ok {
 		return nil, fmt.Errorf("%s is not a struct", name)
 	}
-	pkg, short, _ := strings.Cut(name, ".")
-	fields, err := types.jsonFields(pkg, t)
+	pkg, shortName, _ := strings.Cut(name, ".")
+	fields, err := types.jsonFields(pkg, structType)
 	if err != nil {
 		err = fmt.Errorf("%s: %w", name, err)
 	}
-	fmt.Fprintf(text, "\n## %s\n\n%s\n\n| Field | Type | Description |\n|---|---|---|\n", short,
-		wrap(formatComment(types[name].doc, short, fields)))
-	for _, f := range fields {
-		markdown, structName := types.describeType(f.pkg, f.expr)
+
+	description := wrap(formatComment(types[name].doc, shortName, fields))
+	fmt.Fprintf(text, "\n## %s\n\n%s\n\n| Field | Type | Description |\n|---|---|---|\n", shortName, description)
+	for _, field := range fields {
+		markdown, structName := types.describeType(field.pkg, field.expr)
 		if structName != "" {
 			referenced = append(referenced, structName)
 		}
-		fmt.Fprintf(text, "| `%s` | %s | %s |\n", f.json, markdown, formatComment(f.doc, short, fields))
+		fmt.Fprintf(text, "| `%s` | %s | %s |\n", field.jsonName, markdown, formatComment(field.doc, shortName, fields))
 	}
 	return referenced, err
 }
 
-// goField is a serialized struct field. name is its Go name, and json its JSON name.
+// goField is a serialized struct field.
 type goField struct {
-	pkg, name, json, doc string
-	expr                 ast.Expr
+	pkg      string // the package that declares the field
+	goName   string
+	jsonName string
+	doc      string
+	expr     ast.Expr // the field's type
 }
 
-// jsonFields returns the serialized fields of a struct in package pkg, including those of embedded structs.
-func (types goTypes) jsonFields(pkg string, t *ast.StructType) (fields []goField, err error) {
-	for _, f := range t.Fields.List {
-		var tag string
-		if f.Tag != nil {
-			text, _ := strconv.Unquote(f.Tag.Value)
-			tag, _, _ = strings.Cut(reflect.StructTag(text).Get("json"), ",")
-		}
-		switch {
-		case tag == "-", len(f.Names) > 0 && !f.Names[0].IsExported():
+// jsonFields returns the serialized fields of a struct in package pkg, including those of inlined embedded structs. If
+// some of the struct's own fields have no comment, it returns all fields and an error that names those.
+func (types goTypes) jsonFields(pkg string, structType *ast.StructType) ([]goField, error) {
+	var fields []goField
+	var errs []error
+	for _, decl := range structType.Fields.List {
+		jsonName := jsonTagName(decl)
+		isEmbedded := len(decl.Names) == 0
+		isUnexported := !isEmbedded && !decl.Names[0].IsExported()
+		if jsonName == "-" || isUnexported {
 			continue
-		case len(f.Names) == 0 && tag == "":
-			name := typeName(pkg, f.Type)
-			embedded, ok := types[name].expr.(*ast.StructType)
-			if !ok {
-				return nil, fmt.Errorf("embedded type %s is not a struct", name)
-			}
-			promoted, err := types.jsonFields(strings.Split(name, ".")[0], embedded)
+		}
+		if isEmbedded && jsonName == "" {
+			promoted, err := types.embeddedFields(typeName(pkg, decl.Type))
 			if err != nil {
 				return nil, err
 			}
 			fields = append(fields, promoted...)
 			continue
 		}
-		field := goField{pkg, f.Names[0].Name, tag, f.Doc.Text() + f.Comment.Text(), f.Type}
-		// A field without a comment inherits that of an earlier field that mentions it.
-		for i := len(fields) - 1; i >= 0 && field.doc == ""; i-- {
-			if regexp.MustCompile(`\b` + field.name + `\b`).MatchString(fields[i].doc) {
-				field.doc = fields[i].doc
-			}
+
+		field := goField{
+			pkg:      pkg,
+			goName:   decl.Names[0].Name,
+			jsonName: jsonName,
+			doc:      decl.Doc.Text() + decl.Comment.Text(),
+			expr:     decl.Type,
 		}
 		if field.doc == "" {
-			err = errors.Join(err, fmt.Errorf("field %s has no comment", tag))
+			field.doc = findSharedComment(fields, field.goName)
+		}
+		if field.doc == "" {
+			errs = append(errs, fmt.Errorf("field %s has no comment", jsonName))
 		}
 		fields = append(fields, field)
 	}
-	return fields, err
+	return fields, errors.Join(errs...)
+}
+
+// embeddedFields returns the serialized fields of the embedded struct with the given qualified name.
+func (types goTypes) embeddedFields(name string) ([]goField, error) {
+	structType, ok := types[name].expr.(*ast.StructType)
+	if !ok {
+		return nil, fmt.Errorf("embedded type %s is not a struct", name)
+	}
+	pkg, _, _ := strings.Cut(name, ".")
+	return types.jsonFields(pkg, structType)
+}
+
+// jsonTagName returns the name in a field's json tag, without options such as omitempty. It returns "" if there is none.
+func jsonTagName(field *ast.Field) string {
+	if field.Tag == nil {
+		return ""
+	}
+	tag, _ := strconv.Unquote(field.Tag.Value)
+	name, _, _ := strings.Cut(reflect.StructTag(tag).Get("json"), ",")
+	return name
+}
+
+// findSharedComment returns the comment of the last of the earlier fields that mentions goName, or "" if none does.
+// This lets one comment, such as "Min and Max are ...", document several fields.
+func findSharedComment(earlier []goField, goName string) string {
+	mention := regexp.MustCompile(`\b` + goName + `\b`)
+	for _, field := range slices.Backward(earlier) {
+		if mention.MatchString(field.doc) {
+			return field.doc
+		}
+	}
+	return ""
 }
 
 // typeName returns the qualified name of a type that is referenced from package pkg, or "" for an unnamed type.
@@ -151,7 +197,9 @@ func typeName(pkg string, expr ast.Expr) string {
 	return ""
 }
 
-// describeType returns the Markdown for a field type. If the type is or contains a struct, it also returns its name.
+// describeType returns the Markdown for the type of a field in package pkg. If the type is a named struct, or a
+// pointer, slice or map of one, it also returns the qualified name of that struct. Unrecognized types are described as
+// strings.
 func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structName string) {
 	switch e := expr.(type) {
 	case *ast.StarExpr:
@@ -165,11 +213,14 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structNa
 		markdown, structName = types.describeType(pkg, e.Value)
 		return "map of " + markdown, structName
 	}
+
 	name := typeName(pkg, expr)
 	if _, ok := types[name].expr.(*ast.StructType); ok {
 		_, short, _ := strings.Cut(name, ".")
 		return fmt.Sprintf("[%s](#%s)", short, strings.ToLower(short)), name
 	}
+
+	// typeName also qualifies built-in types with pkg.
 	switch name {
 	case "time.Time", "metav1.Time", "metav1.MicroTime":
 		return "timestamp", ""
@@ -190,19 +241,23 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structNa
 // markerPattern matches controller-gen markers, such as +listType=map.
 var markerPattern = regexp.MustCompile(`(?m)^\+\w.*$`)
 
-// formatComment turns a doc comment into a single line of Markdown, and replaces Go field names with their JSON names.
-// It skips a field that has the same name as its struct.
+// formatComment turns a doc comment into a single line for a Markdown table. It drops controller-gen markers, and
+// replaces the Go names of fields with their JSON names.
 func formatComment(doc, structName string, fields []goField) string {
-	text := strings.Join(strings.Fields(markerPattern.ReplaceAllString(doc, "")), " ")
-	for _, f := range fields {
+	text := markerPattern.ReplaceAllString(doc, "")
+	text = strings.Join(strings.Fields(text), " ")
+
+	for _, field := range fields {
+		if field.goName == structName {
+			continue // the comment might refer to the struct instead of the field
+		}
 		// A one-word name such as Mode is also an English word, so it is only replaced at the start of the comment.
 		prefix := `(^)`
-		if strings.ToLower(f.name[1:]) != f.name[1:] {
+		if hasSeveralWords := strings.ContainsFunc(field.goName[1:], unicode.IsUpper); hasSeveralWords {
 			prefix = `(^|[ (])`
 		}
-		if f.name != structName {
-			text = regexp.MustCompile(prefix+f.name+`\b`).ReplaceAllString(text, "$1`"+f.json+"`")
-		}
+		mention := regexp.MustCompile(prefix + field.goName + `\b`)
+		text = mention.ReplaceAllString(text, "$1`"+field.jsonName+"`")
 	}
 	return strings.ReplaceAll(text, "|", `\|`)
 }

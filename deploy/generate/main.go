@@ -35,9 +35,9 @@ type generator struct {
 // generators returns all generators in the order in which they must run: the manifests depend on the chart's files.
 func generators(helm string) []generator {
 	return []generator{
-		{chartDir, chartFiles},
-		{manifestsDir, func() (map[string][]byte, error) { return renderManifests(helm) }},
-		{referenceDir, referenceFiles},
+		{dir: chartDir, generate: chartFiles},
+		{dir: manifestsDir, generate: func() (map[string][]byte, error) { return renderManifests(helm) }},
+		{dir: referenceDir, generate: referenceFiles},
 	}
 }
 
@@ -48,6 +48,7 @@ func main() {
 	}
 }
 
+// run runs all generators and writes their files. The only argument is the path of the Helm binary.
 func run(args []string) error {
 	if len(args) != 1 {
 		return errors.New("usage: generate HELM_BINARY")

@@ -20,13 +20,13 @@ var helmLabels = regexp.MustCompile(`(?m)^ +(app\.kubernetes\.io/managed-by|helm
 // renderManifests returns the static manifests. They use the default values, and enable every preset that the chart can
 // detect. helm is the path of the Helm binary.
 func renderManifests(helm string) (map[string][]byte, error) {
-	files := map[string][]byte{"setup.yaml": []byte(yamlHeader + namespaceYAML + "---\n" + deploy.SweepReportCRD)}
 	args := []string{"template", "unstale", chartDir, "--namespace", "unstale", "--kube-version", manifestsKubeVersion}
 	for _, p := range chartPresets() {
 		if p.Group != "" {
 			args = append(args, "--api-versions", p.Group+"/")
 		}
 	}
+
 	var stderr bytes.Buffer
 	cmd := exec.Command(helm, args...)
 	cmd.Stderr = &stderr
@@ -34,8 +34,11 @@ func renderManifests(helm string) (map[string][]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("helm %s: %w: %s", strings.Join(args, " "), err, stderr.Bytes())
 	}
-	files["unstale.yaml"] = append([]byte(yamlHeader), helmLabels.ReplaceAll(out, nil)...)
-	return files, nil
+
+	return map[string][]byte{
+		"setup.yaml":   []byte(yamlHeader + namespaceYAML + "---\n" + deploy.SweepReportCRD),
+		"unstale.yaml": append([]byte(yamlHeader), helmLabels.ReplaceAll(out, nil)...),
+	}, nil
 }
 
 // namespaceYAML uses the privileged Pod Security level, because agents run in the host network.

@@ -19,19 +19,22 @@ func presetsTable() string {
 
 // presetAction summarizes whether the targets of a preset remove stale state or only report it.
 func presetAction(p *config.Preset) string {
-	removes, reports := 0, 0
+	var removes, reports int // numbers of targets
 	if k := p.Kernel; k != nil {
 		reports = len(reportOnlyTables(k))
 		removes = len(k.IPSets) + len(k.BPFMaps) - reports
 	}
-	c := config.Config{Mode: status.Enforce, Entries: p.Entries, Objects: p.Objects}
-	for _, target := range c.StatusTargets() {
+
+	// In Enforce mode, a target is in Report mode only if the preset says so.
+	cfg := config.Config{Mode: status.Enforce, Entries: p.Entries, Objects: p.Objects}
+	for _, target := range cfg.StatusTargets() {
 		if target.Mode == status.Report {
 			reports++
 		} else {
 			removes++
 		}
 	}
+
 	switch {
 	case removes == 0:
 		return "Report only"

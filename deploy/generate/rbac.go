@@ -32,68 +32,111 @@ func rbacRules() ruleSets {
 	sets.add("kernelWindows", kernel.PolicyRules())
 	sets.add("delegatedAuth", server.AccessRules())
 	sets.addTargetRules()
+	sets.addLivenessSourceRules()
 	sets.addRecoveryRules()
+	sets.addInfrastructureRules()
 	return sets
 }
 
+// add stores rules under key, in the format of files/rbac-rules.yaml.
 func (s ruleSets) add(key string, rules []kube.Rule) {
 	s[key] = make([]rbacRule, len(rules))
-	for i, r := range rules {
-		s[key][i] = rbacRule{r.Namespace, r.APIGroups, r.Resources, r.ResourceNames, r.Verbs}
+	for i, rule := range rules {
+		s[key][i] = rbacRule{
+			Namespace:     rule.Namespace,
+			APIGroups:     rule.APIGroups,
+			Resources:     rule.Resources,
+			ResourceNames: rule.ResourceNames,
+			Verbs:         rule.Verbs,
+		}
 	}
 }
 
 // addTargetRules adds the rules for each kind of target in each mode. Keys have the form "KIND MODE", followed by
 // " named" if the target lists the names of its resources.
 func (s ruleSets) addTargetRules() {
-	target := status.Target{Namespace: "NAMESPACE"}
-	target.Resource.Group, target.Resource.Resource = "GROUP", "RESOURCE"
-	paths := map[string]document.FieldPath{"entries": {"status", "nodes"}, "metadata entries": {"metadata", "annotations"}}
+	// Entries in the status and in the metadata need different rules, so there is one example path for each.
+	paths := map[string]document.FieldPath{
+		"entries":          {"status", "nodes"},
+		"metadata entries": {"metadata", "annotations"},
+	}
 	for _, mode := range []status.Mode{status.Enforce, status.Report} {
-		target.Mode, target.Objects = mode, nil
 		for kind, path := range paths {
 			key := kind + " " + string(mode)
-			target.Paths, target.Names = []document.EntryPath{{Path: path}}, nil
-			s.add(key, status.Rules(&target))
-			target.Names = []string{"NAMES"}
-			s.add(key+" named", status.Rules(&target))
+			entries := newPlaceholderTarget(mode)
+			entries.Paths = []document.EntryPath{{Path: path}}
+			s.add(key, status.Rules(entries))
+			entries.Names = []string{"NAMES"}
+			s.add(key+" named", status.Rules(entries))
 		}
-		target.Objects, target.Names = &status.Objects{}, nil
-		s.add("objects "+string(mode), status.Rules(&target))
-	}
 
-	// Keep only the rules that a liveness source appends.
-	base := len(status.Rules(&target))
+		objects := newPlaceholderTarget(mode)
+		objects.Objects = &status.Objects{}
+		s.add("objects "+string(mode), status.Rules(objects))
+	}
+}
+
+// addLivenessSourceRules adds the rules that a target needs in addition if it uses pods as its liveness source.
+func (s ruleSets) addLivenessSourceRules() {
+	target := newPlaceholderTarget(status.Report)
+	target.Objects = &status.Objects{}
+	baseCount := len(status.Rules(target))
+
+	// status.Rules appends the rules of the liveness source to the others.
 	target.LivenessSource = &status.PodSelector{Namespace: "NAMESPACE"}
-	s.add("livenessSource pods", status.Rules(&target)[base:])
+	s.add("livenessSource pods", status.Rules(target)[baseCount:])
+}
+
+// newPlaceholderTarget returns a target whose namespace, group and resource are the placeholders that the chart fills in.
+func newPlaceholderTarget(mode status.Mode) *status.Target {
+	target := &status.Target{Mode: mode, Namespace: "NAMESPACE"}
+	target.Resource.Group = "GROUP"
+	target.Resource.Resource = "RESOURCE"
+	return target
 }
 
 // addRecoveryRules adds the rules for each combination of node recovery options, with keys such as
 // "nodeRecovery Enforce taint prune".
 func (s ruleSets) addRecoveryRules() {
-	var opts noderecovery.Options
-	for _, opts.Mode = range []status.Mode{status.Enforce, status.Report} {
-		for _, opts.Policy.TaintAfter = range []time.Duration{0, time.Second} {
-			for _, opts.Policy.PruneAfter = range []time.Duration{0, time.Second} {
-				key := "nodeRecovery " + string(opts.Mode)
-				if opts.Policy.TaintAfter > 0 {
-					key += " taint"
-				}
-				if opts.Policy.PruneAfter > 0 {
-					key += " prune"
-				}
-				opts.Machines = nil
-				s.add(key, noderecovery.Rules(&opts))
-				opts.Machines = func() (*kube.Client, error) { return nil, nil }
-				s.add(key+" externalClusterAPI", noderecovery.Rules(&opts))
+	// The rules depend only on whether an action is enabled, which any positive duration does.
+	disabledAndEnabled := []time.Duration{0, time.Second}
+	for _, mode := range []status.Mode{status.Enforce, status.Report} {
+		for _, taintAfter := range disabledAndEnabled {
+			for _, pruneAfter := range disabledAndEnabled {
+				policy := noderecovery.Policy{TaintAfter: taintAfter, PruneAfter: pruneAfter}
+				s.addRecoveryPolicyRules(mode, policy)
 			}
 		}
 	}
+}
 
-	// Keep only the rules that an infrastructure source appends.
-	base := len(noderecovery.Rules(&opts))
+// addRecoveryPolicyRules adds two sets of rules for one mode and policy: one for Cluster API in the local cluster, and
+// one with the key suffix " externalClusterAPI" for Cluster API in another cluster.
+func (s ruleSets) addRecoveryPolicyRules(mode status.Mode, policy noderecovery.Policy) {
+	key := "nodeRecovery " + string(mode)
+	if policy.TaintAfter > 0 {
+		key += " taint"
+	}
+	if policy.PruneAfter > 0 {
+		key += " prune"
+	}
+	opts := noderecovery.Options{Mode: mode, Policy: policy}
+	s.add(key, noderecovery.Rules(&opts))
+
+	// noderecovery.Rules only checks whether Machines is set.
+	opts.Machines = func() (*kube.Client, error) { return nil, nil }
+	s.add(key+" externalClusterAPI", noderecovery.Rules(&opts))
+}
+
+// addInfrastructureRules adds the rules that node recovery needs in addition for an infrastructure source.
+func (s ruleSets) addInfrastructureRules() {
+	opts := noderecovery.Options{Mode: status.Report, Policy: noderecovery.Policy{PruneAfter: time.Second}}
+	baseCount := len(noderecovery.Rules(&opts))
+
+	// noderecovery.Rules appends the rules of the sources to the others.
 	source := noderecovery.InfrastructureSource{Namespace: "NAMESPACE"}
-	source.Resource.Group, source.Resource.Resource = "GROUP", "RESOURCE"
+	source.Resource.Group = "GROUP"
+	source.Resource.Resource = "RESOURCE"
 	opts.Infrastructure = []noderecovery.InfrastructureSource{source}
-	s.add("infrastructure", noderecovery.Rules(&opts)[base:])
+	s.add("infrastructure", noderecovery.Rules(&opts)[baseCount:])
 }

@@ -22,6 +22,8 @@ func reasonsPage() []byte {
 	for _, section := range verdict.HelpSections() {
 		writeHelpIndex(&page, section)
 	}
+
+	// A name can occur in several sections, with a different meaning in each.
 	page.WriteString("\n## Alphabetical reference\n")
 	for _, name := range verdict.HelpNames() {
 		fmt.Fprintf(&page, "\n### %s\n", name)

@@ -30,25 +30,15 @@ var typePackages = []string{
 
 // referenceFiles returns the generated pages of docs/reference.
 func referenceFiles() (map[string][]byte, error) {
-	metrics, err := os.ReadFile("agent/telemetry/testdata/metrics.txt")
+	bodies, err := generatePageBodies()
 	if err != nil {
 		return nil, err
 	}
-	bodies := map[string]string{"metrics.md": metricsTable(string(metrics)), "presets.md": presetsTable()}
-	types, err := parseTypes(typePackages)
-	if err != nil {
-		return nil, err
-	}
-	for name, structs := range typePages {
-		if bodies[name], err = types.describeStructs(structs); err != nil {
-			return nil, fmt.Errorf("%s: %w", name, err)
-		}
-	}
-
 	templates, err := template.ParseFS(pageTemplates, "pages/*")
 	if err != nil {
 		return nil, err
 	}
+
 	files := map[string][]byte{"reasons.md": reasonsPage()}
 	for name, body := range bodies {
 		var page bytes.Buffer
@@ -58,6 +48,28 @@ func referenceFiles() (map[string][]byte, error) {
 		files[name] = page.Bytes()
 	}
 	return files, nil
+}
+
+// generatePageBodies returns the generated part of each page that has a template, keyed by the page's file name.
+func generatePageBodies() (map[string]string, error) {
+	metrics, err := os.ReadFile("agent/telemetry/testdata/metrics.txt")
+	if err != nil {
+		return nil, err
+	}
+	bodies := map[string]string{"metrics.md": metricsTable(string(metrics)), "presets.md": presetsTable()}
+
+	types, err := parseTypes(typePackages)
+	if err != nil {
+		return nil, err
+	}
+	for name, structs := range typePages {
+		body, err := types.describeStructs(structs)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		bodies[name] = body
+	}
+	return bodies, nil
 }
 
 var (
@@ -74,7 +86,7 @@ func metricsTable(exposition string) string {
 		name, help, metricType, sample := match[1], match[2], match[3], match[4]
 		var labels []string
 		for _, label := range labelPattern.FindAllStringSubmatch(sample, -1) {
-			if label[1] != "le" {
+			if label[1] != "le" { // the bucket label of a histogram
 				labels = append(labels, label[1])
 			}
 		}
@@ -83,13 +95,15 @@ func metricsTable(exposition string) string {
 	return rows.String()
 }
 
-// wrap breaks a paragraph into lines of at most 120 bytes.
+// wrap breaks a paragraph at spaces into lines of at most 120 bytes. A longer word is not split.
 func wrap(text string) string {
+	const maxLineLength = 120
 	var lines []string
 	line := ""
 	for word := range strings.FieldsSeq(text) {
-		if len(line)+1+len(word) > 120 {
-			lines, line = append(lines, line), ""
+		if len(line)+1+len(word) > maxLineLength {
+			lines = append(lines, line)
+			line = ""
 		}
 		line = strings.TrimSpace(line + " " + word)
 	}

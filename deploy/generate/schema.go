@@ -15,6 +15,11 @@ import (
 // schema is a JSON Schema (draft 7).
 type schema map[string]any
 
+// property returns the schema of a property of an object. It panics if s has no such property.
+func (s schema) property(name string) schema {
+	return s["properties"].(schema)[name].(schema)
+}
+
 // enumValues lists the valid values of the string types in the configuration.
 var enumValues = map[reflect.Type][]string{
 	reflect.TypeFor[status.Mode]():          {string(status.Enforce), string(status.Report)},
@@ -114,8 +119,9 @@ func valuesSchema() schema {
 		"prometheusRule":     strictObject(schema{"enabled": boolean, "labels": object}),
 		"grafanaDashboard":   strictObject(schema{"enabled": boolean, "labels": object}),
 	})
+
 	// A missing history limit would be rendered as 0, which discards the undo records.
-	values["properties"].(schema)["cronJob"].(schema)["required"] = []string{"schedule", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"}
+	values.property("cronJob")["required"] = []string{"schedule", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"}
 	// The templates dereference these values. Requiring them keeps users from deleting them with null.
 	values["required"] = []string{
 		"kind", "cronJob", "config", "image", "gossip", "admissionPolicies", "flowControl", "windows", "nodeSelector",
@@ -142,8 +148,9 @@ func configSchema() schema {
 	properties["maxRemovals"] = schema{"type": "integer", "minimum": 1, "maximum": status.MaxRemovalsLimit}
 
 	// An object target for Nodes would allow every agent to delete them.
-	objectResource := properties["objects"].(schema)["items"].(schema)["properties"].(schema)["resource"].(schema)
-	objectResource["not"] = schema{"properties": schema{"group": schema{"const": ""}, "resource": schema{"const": "nodes"}}}
+	objectTarget := cfg.property("objects")["items"].(schema)
+	nodesResource := schema{"properties": schema{"group": schema{"const": ""}, "resource": schema{"const": "nodes"}}}
+	objectTarget.property("resource")["not"] = nodesResource
 	return cfg
 }
 
@@ -156,7 +163,8 @@ func enumSchema(values ...string) schema {
 	return schema{"enum": values}
 }
 
-// schemaForType returns the schema of a Go type that is used in the configuration.
+// schemaForType returns the schema of a Go type that is used in the configuration. Durations and percentages are
+// written as strings. Any kind that is not listed here is assumed to be an integer.
 func schemaForType(t reflect.Type) schema {
 	if values, ok := enumValues[t]; ok {
 		return enumSchema(values...)
@@ -164,6 +172,7 @@ func schemaForType(t reflect.Type) schema {
 	if t == reflect.TypeFor[metav1.Duration]() || t == reflect.TypeFor[config.Percent]() {
 		return schema{"type": "string"}
 	}
+
 	switch t.Kind() {
 	case reflect.Pointer:
 		return schemaForType(t.Elem())
@@ -176,17 +185,24 @@ func schemaForType(t reflect.Type) schema {
 	case reflect.String:
 		return schema{"type": "string"}
 	case reflect.Struct:
-		properties := schema{}
-		for f := range t.Fields() {
-			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-			properties[name] = schemaForType(f.Type)
-		}
-		maps.Copy(properties, fieldOverrides[t])
-		object := strictObject(properties)
-		if required, ok := requiredFields[t]; ok {
-			object["required"] = required
-		}
-		return object
+		return schemaForStruct(t)
 	}
 	return schema{"type": "integer"}
+}
+
+// schemaForStruct returns the schema of an object that allows only the fields of the struct type t, with fieldOverrides
+// and requiredFields applied.
+func schemaForStruct(t reflect.Type) schema {
+	properties := schema{}
+	for field := range t.Fields() {
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		properties[name] = schemaForType(field.Type)
+	}
+	maps.Copy(properties, fieldOverrides[t])
+
+	object := strictObject(properties)
+	if required, ok := requiredFields[t]; ok {
+		object["required"] = required
+	}
+	return object
 }

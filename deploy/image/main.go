@@ -16,6 +16,14 @@ import (
 )
 
 func main() {
+	if err := run(); err != nil {
+		fmt.Fprintln(os.Stderr, "image:", err)
+		os.Exit(1)
+	}
+}
+
+// run parses the command line, and writes the image archive.
+func run() error {
 	out := flag.String("o", "unstale-image.tar", "output `file`")
 	name := flag.String("name", "ghcr.io/unstale/unstale:dev", "fully qualified image `name`")
 	version := flag.String("version", "dev", "version of the binaries")
@@ -23,23 +31,25 @@ func main() {
 	date := flag.String("date", "unknown", "commit date in RFC 3339 format")
 	licenses := flag.String("licenses", "/dev/null", "`file` with the licenses of all dependencies")
 	flag.Parse()
+
 	image, err := newImage(*name, *version, *commit, *date, flag.Args())
-	if err == nil {
-		image.Licenses, err = os.ReadFile(*licenses)
-	}
-	if err == nil {
-		err = writeImage(image, *out)
-	}
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "image:", err)
-		os.Exit(1)
+		return err
 	}
+	image.Licenses, err = os.ReadFile(*licenses)
+	if err != nil {
+		return err
+	}
+	return writeImage(image, *out)
 }
 
-// newImage describes the unstale image. Each element of binaries has the form ARCH=PATH.
+// newImage describes the unstale image, without its licenses. date is in RFC 3339 format, or "unknown". Each element
+// of binaries has the form ARCH=PATH, and the file at PATH is read into the image.
 func newImage(name, version, commit, date string, binaries []string) (oci.Image, error) {
 	image := oci.Image{
-		Name: name, Entrypoint: "/unstale", User: "65532:65532",
+		Name:       name,
+		Entrypoint: "/unstale",
+		User:       "65532:65532",
 		Labels: map[string]string{
 			"org.opencontainers.image.title":       "unstale",
 			"org.opencontainers.image.description": "Garbage collector for per-node state in Kubernetes",
@@ -52,11 +62,13 @@ func newImage(name, version, commit, date string, binaries []string) (oci.Image,
 		Created: time.Unix(0, 0), // the commit date is unknown outside a Git repository
 	}
 	if date != "unknown" {
-		var err error
-		if image.Created, err = time.Parse(time.RFC3339, date); err != nil {
+		created, err := time.Parse(time.RFC3339, date)
+		if err != nil {
 			return image, fmt.Errorf("parse -date: %w", err)
 		}
+		image.Created = created
 	}
+
 	if len(binaries) == 0 {
 		return image, errors.New("no binaries specified; pass at least one ARCH=BINARY argument")
 	}
@@ -80,6 +92,7 @@ func writeImage(image oci.Image, path string) error {
 	}
 	defer os.Remove(tmp)
 	defer file.Close()
+
 	digest, err := image.Write(file)
 	if err != nil {
 		return err

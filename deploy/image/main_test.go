@@ -27,6 +27,8 @@ func TestImageIsReproducible(t *testing.T) {
 	if err := os.Symlink(checkout, symlink); err != nil {
 		t.Fatal(err)
 	}
+
+	// build runs make image in dir with Git's core.abbrev set to abbrev, and returns the digest.
 	build := func(dir, abbrev string) string {
 		t.Helper()
 		archive := filepath.Join(t.TempDir(), "image.tar")
@@ -44,8 +46,11 @@ func TestImageIsReproducible(t *testing.T) {
 		}
 		return digest
 	}
-	if a, b := build(checkout, "7"), build(symlink, "9"); a != b {
-		t.Errorf("got digest %s in the checkout and %s through a symlink, want them equal", a, b)
+
+	direct := build(checkout, "7")
+	linked := build(symlink, "9")
+	if direct != linked {
+		t.Errorf("got digest %s in the checkout and %s through a symlink, want them equal", direct, linked)
 	}
 }
 
@@ -55,12 +60,12 @@ func TestNewImageErrors(t *testing.T) {
 		binaries []string
 		want     string
 	}{
-		{"unknown", nil, "no binaries specified"},
-		{"unknown", []string{"amd64=/nowhere/unstale"}, "read the amd64 binary"},
-		{"yesterday", []string{"amd64=/nowhere/unstale"}, "parse -date"},
+		{date: "unknown", binaries: nil, want: "no binaries specified"},
+		{date: "unknown", binaries: []string{"amd64=/nowhere/unstale"}, want: "read the amd64 binary"},
+		{date: "yesterday", binaries: []string{"amd64=/nowhere/unstale"}, want: "parse -date"},
 	} {
-		if _, err := newImage("x", "v", "c", test.date, test.binaries); err == nil ||
-			!strings.Contains(err.Error(), test.want) {
+		_, err := newImage("name", "version", "commit", test.date, test.binaries)
+		if err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("newImage(%q, %q): got error %v, want %q", test.date, test.binaries, err, test.want)
 		}
 	}

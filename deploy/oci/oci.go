@@ -58,6 +58,7 @@ func (i Image) Write(w io.Writer) (digest string, err error) {
 		platform := &v1.Platform{OS: "linux", Architecture: binary.Architecture}
 		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: image, Descriptor: v1.Descriptor{Platform: platform}})
 	}
+
 	if err := writeArchive(w, i.Name, index); err != nil {
 		return "", fmt.Errorf("write the image archive: %w", err)
 	}
@@ -71,8 +72,10 @@ func (i Image) buildImage(binary Binary) (v1.Image, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	created := v1.Time{Time: i.Created.UTC()}
-	base := mutate.ConfigMediaType(mutate.MediaType(empty.Image, types.OCIManifestSchema1), types.OCIConfigJSON)
+	base := mutate.MediaType(empty.Image, types.OCIManifestSchema1)
+	base = mutate.ConfigMediaType(base, types.OCIConfigJSON)
 	image, err := mutate.ConfigFile(base, &v1.ConfigFile{
 		OS:           "linux",
 		Architecture: binary.Architecture,
@@ -83,6 +86,7 @@ func (i Image) buildImage(binary Binary) (v1.Image, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	image, err = mutate.Append(image, mutate.Addendum{Layer: layer, History: v1.History{Created: created}})
 	if err != nil {
 		return nil, err
@@ -103,6 +107,7 @@ func (i Image) buildLayer(binary Binary) (v1.Layer, error) {
 	if err := tw.Close(); err != nil {
 		return nil, err
 	}
+
 	open := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(buf.Bytes())), nil }
 	return tarball.LayerFromOpener(open, tarball.WithMediaType(types.OCILayer),
 		tarball.WithCompressionLevel(gzip.DefaultCompression), tarball.WithCompressedCaching)
@@ -116,6 +121,7 @@ func writeArchive(w io.Writer, name string, index v1.ImageIndex) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	path, err := layout.Write(dir, empty.Index)
 	if err != nil {
 		return err
@@ -126,9 +132,13 @@ func writeArchive(w io.Writer, name string, index v1.ImageIndex) error {
 		return err
 	}
 
-	// tar.Writer.AddFS would record owners and modification times.
-	tw, files := tar.NewWriter(w), os.DirFS(dir)
-	err = fs.WalkDir(files, ".", func(file string, entry fs.DirEntry, err error) error {
+	return writeTar(w, os.DirFS(dir))
+}
+
+// writeTar writes all files to w as a tar archive. Unlike tar.Writer.AddFS, it records no owners or modification times.
+func writeTar(w io.Writer, files fs.FS) error {
+	tw := tar.NewWriter(w)
+	err := fs.WalkDir(files, ".", func(file string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
 		}

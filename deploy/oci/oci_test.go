@@ -26,10 +26,13 @@ var example = Image{
 	Labels:     map[string]string{"org.opencontainers.image.version": "1.2.3", "org.opencontainers.image.revision": "abc"},
 	Created:    time.Date(2026, 1, 2, 4, 4, 5, 0, time.FixedZone("", 3600)),
 	Licenses:   []byte("license text"),
-	Binaries:   []Binary{{"amd64", []byte("amd64 binary")}, {"arm64", []byte("arm64 binary")}},
+	Binaries: []Binary{
+		{Architecture: "amd64", Data: []byte("amd64 binary")},
+		{Architecture: "arm64", Data: []byte("arm64 binary")},
+	},
 }
 
-func check(t *testing.T, err error) {
+func mustSucceed(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -40,7 +43,7 @@ func writeExample(t *testing.T) (archive []byte, digest string) {
 	t.Helper()
 	var buf bytes.Buffer
 	digest, err := example.Write(&buf)
-	check(t, err)
+	mustSucceed(t, err)
 	return buf.Bytes(), digest
 }
 
@@ -48,30 +51,36 @@ func writeExample(t *testing.T) (archive []byte, digest string) {
 func readTar(t *testing.T, r io.Reader) fstest.MapFS {
 	t.Helper()
 	files := fstest.MapFS{}
-	for tr := tar.NewReader(r); ; {
-		h, err := tr.Next()
+	tr := tar.NewReader(r)
+	for {
+		header, err := tr.Next()
 		if errors.Is(err, io.EOF) {
 			return files
 		}
-		check(t, err)
-		if h.ModTime.Unix() != 0 || h.Uid != 0 || h.Gid != 0 || h.Uname != "" || h.Typeflag != tar.TypeReg {
-			t.Errorf("got header %+v, want a regular file without an owner or time", h)
+		mustSucceed(t, err)
+		hasOwner := header.Uid != 0 || header.Gid != 0 || header.Uname != ""
+		if hasOwner || header.ModTime.Unix() != 0 || header.Typeflag != tar.TypeReg {
+			t.Errorf("got header %+v, want a regular file without an owner or time", header)
 		}
 		data, err := io.ReadAll(tr)
-		check(t, err)
-		files[h.Name] = &fstest.MapFile{Data: data, Mode: h.FileInfo().Mode()}
+		mustSucceed(t, err)
+		files[header.Name] = &fstest.MapFile{Data: data, Mode: header.FileInfo().Mode()}
 	}
 }
 
+// TestWrite verifies that the archive is a valid OCI layout with one named index, which has an image for each
+// architecture.
 func TestWrite(t *testing.T) {
 	archive, digest := writeExample(t)
 	dir := t.TempDir()
-	check(t, os.CopyFS(dir, readTar(t, bytes.NewReader(archive))))
+	mustSucceed(t, os.CopyFS(dir, readTar(t, bytes.NewReader(archive))))
 	root, err := layout.ImageIndexFromPath(dir)
-	check(t, err)
-	check(t, validate.Index(root))
+	mustSucceed(t, err)
+	mustSucceed(t, validate.Index(root))
+
+	// The layout's index.json refers only to the multi-architecture index.
 	rootManifest, err := root.IndexManifest()
-	check(t, err)
+	mustSucceed(t, err)
 	if len(rootManifest.Manifests) != 1 {
 		t.Fatalf("index.json has %d manifests, want 1", len(rootManifest.Manifests))
 	}
@@ -80,10 +89,11 @@ func TestWrite(t *testing.T) {
 		t.Errorf("got descriptor %+v, want digest %s and name %s", desc, digest, example.Name)
 	}
 
+	// That index lists the images in the order of the binaries.
 	index, err := root.ImageIndex(desc.Digest)
-	check(t, err)
+	mustSucceed(t, err)
 	manifest, err := index.IndexManifest()
-	check(t, err)
+	mustSucceed(t, err)
 	if !maps.Equal(manifest.Annotations, example.Labels) || len(manifest.Manifests) != len(example.Binaries) {
 		t.Fatalf("got index %+v, want the labels as annotations and one manifest per architecture", manifest)
 	}
@@ -94,7 +104,7 @@ func TestWrite(t *testing.T) {
 				t.Errorf("got platform %s, want %s", got, want)
 			}
 			image, err := index.Image(desc.Digest)
-			check(t, err)
+			mustSucceed(t, err)
 			checkImage(t, image, binary)
 		})
 	}
@@ -104,7 +114,7 @@ func TestWrite(t *testing.T) {
 func checkImage(t *testing.T, image v1.Image, binary Binary) {
 	t.Helper()
 	manifest, err := image.Manifest()
-	check(t, err)
+	mustSucceed(t, err)
 	if manifest.MediaType != types.OCIManifestSchema1 || manifest.Config.MediaType != types.OCIConfigJSON ||
 		len(manifest.Layers) != 1 || manifest.Layers[0].MediaType != types.OCILayer {
 		t.Errorf("got manifest %+v, want OCI media types and one layer", manifest)
@@ -114,7 +124,7 @@ func checkImage(t *testing.T, image v1.Image, binary Binary) {
 	}
 
 	cfg, err := image.ConfigFile()
-	check(t, err)
+	mustSucceed(t, err)
 	want := v1.Config{User: example.User, Entrypoint: []string{example.Entrypoint}, Labels: example.Labels}
 	if !reflect.DeepEqual(cfg.Config, want) || cfg.OS != "linux" || cfg.Architecture != binary.Architecture {
 		t.Errorf("got config %+v, want %+v for linux/%s", cfg, want, binary.Architecture)
