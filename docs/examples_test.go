@@ -24,14 +24,16 @@ func TestCodeBlocksHaveLanguage(t *testing.T) {
 	}
 }
 
+// TestDocumentedMakeTargetsExist verifies that the Makefile has a rule for every make command in the documentation.
 func TestDocumentedMakeTargetsExist(t *testing.T) {
 	makefile := framework.ReadFile(t, filepath.Join(repoRoot, "Makefile"))
 	makeCommand := regexp.MustCompile(`(?:^|&& )make ([a-z][a-z0-9-]*)`)
 	for path, markdown := range framework.ReadMarkdownFiles(t, repoRoot) {
 		for _, command := range framework.FindCommands(markdown) {
 			for _, match := range makeCommand.FindAllStringSubmatch(command, -1) {
-				if !strings.Contains(makefile, "\n"+match[1]+":") {
-					t.Errorf("%s: make target %q does not exist", path, match[1])
+				target := match[1]
+				if !strings.Contains(makefile, "\n"+target+":") {
+					t.Errorf("%s: make target %q does not exist", path, target)
 				}
 			}
 		}
@@ -47,21 +49,13 @@ func TestConfigurationExamplesAreValid(t *testing.T) {
 			if block.Language != "yaml" {
 				continue
 			}
-			var example map[string]any
-			if err := yaml.UnmarshalStrict([]byte(block.Text), &example); err != nil {
+			data, err := extractConfiguration(block.Text)
+			if err != nil {
 				t.Errorf("%s: invalid YAML: %v\n%s", path, err, block.Text)
 				continue
 			}
-			if helmConfig, ok := example["config"].(map[string]any); ok {
-				example = map[string]any{"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration"}
-				maps.Copy(example, helmConfig)
-			}
-			if example["kind"] != "AgentConfiguration" {
+			if data == nil {
 				continue
-			}
-			data, err := yaml.Marshal(example)
-			if err != nil {
-				t.Fatal(err)
 			}
 			if _, err := config.Parse(data); err != nil {
 				t.Errorf("%s: invalid configuration: %v\n%s", path, err, block.Text)
@@ -74,25 +68,51 @@ func TestConfigurationExamplesAreValid(t *testing.T) {
 	}
 }
 
+// extractConfiguration returns the configuration file in a YAML example: either the example itself, or the config value
+// of Helm values. It returns nil if the example has neither.
+func extractConfiguration(text string) ([]byte, error) {
+	var example map[string]any
+	if err := yaml.UnmarshalStrict([]byte(text), &example); err != nil {
+		return nil, err
+	}
+	if helmConfig, ok := example["config"].(map[string]any); ok {
+		// The chart adds these two fields.
+		example = map[string]any{"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration"}
+		maps.Copy(example, helmConfig)
+	}
+	if example["kind"] != "AgentConfiguration" {
+		return nil, nil
+	}
+	return yaml.Marshal(example)
+}
+
 // TestHelmValuesAreDocumented verifies that the reference lists each value in values.yaml, or a value that contains it.
 func TestHelmValuesAreDocumented(t *testing.T) {
 	reference := framework.ReadFile(t, "reference/helm-values.md")
+	valuesYAML := framework.ReadFile(t, filepath.Join(repoRoot, "deploy/chart/unstale/values.yaml"))
 	var values map[string]any
-	if err := yaml.Unmarshal([]byte(framework.ReadFile(t, filepath.Join(repoRoot, "deploy/chart/unstale/values.yaml"))), &values); err != nil {
+	if err := yaml.Unmarshal([]byte(valuesYAML), &values); err != nil {
 		t.Fatal(err)
 	}
-	var checkValues func(prefix string, values map[string]any)
-	checkValues = func(prefix string, values map[string]any) {
-		for key, value := range values {
-			if strings.Contains(reference, "`"+prefix+key+"`") {
-				continue
-			}
-			if nested, _ := value.(map[string]any); len(nested) > 0 {
-				checkValues(prefix+key+".", nested)
-			} else {
-				t.Errorf("Helm value %s%s is missing from docs/reference/helm-values.md", prefix, key)
-			}
+	for _, name := range findUndocumentedValues(reference, "", values) {
+		t.Errorf("Helm value %s is missing from docs/reference/helm-values.md", name)
+	}
+}
+
+// findUndocumentedValues returns the dotted names of the values that reference does not mention. A mention of a map
+// covers all values in it. prefix is the name of the enclosing map and a dot, or empty at the top level.
+func findUndocumentedValues(reference, prefix string, values map[string]any) []string {
+	var missing []string
+	for key, value := range values {
+		name := prefix + key
+		if strings.Contains(reference, "`"+name+"`") {
+			continue
+		}
+		if nested, _ := value.(map[string]any); len(nested) > 0 {
+			missing = append(missing, findUndocumentedValues(reference, name+".", nested)...)
+		} else {
+			missing = append(missing, name)
 		}
 	}
-	checkValues("", values)
+	return missing
 }

@@ -39,41 +39,56 @@ func headingAnchors(markdown string) sets.Set[string] {
 func TestLinks(t *testing.T) {
 	documents := framework.ReadMarkdownFiles(t, repoRoot)
 	linksFrom := map[string][]string{}
-	for source, markdown := range documents {
-		for _, match := range linkPattern.FindAllStringSubmatch(markdown, -1) {
-			path, anchor, _ := strings.Cut(match[1], "#")
-			if strings.Contains(path, "://") {
-				continue
-			}
-			target := source
-			if path != "" {
-				target = filepath.Join(filepath.Dir(source), path)
-			}
-			info, err := os.Stat(filepath.Join(repoRoot, target))
-			if err != nil {
-				t.Errorf("%s: broken link %s: %v", source, match[1], err)
-				continue
-			}
-			if info.IsDir() {
-				target = filepath.Join(target, "README.md")
-			}
-			if anchor != "" && !headingAnchors(documents[target]).Has(anchor) {
-				t.Errorf("%s: broken link %s: %s has no such heading", source, match[1], target)
-			}
-			linksFrom[source] = append(linksFrom[source], target)
-		}
+	for source := range documents {
+		linksFrom[source] = checkLinks(t, documents, source)
 	}
 
 	reachable := sets.New("CODE_OF_CONDUCT.md") // GitHub links to this file itself
-	for queue := []string{"README.md"}; len(queue) > 0; queue = queue[1:] {
-		if path := queue[0]; !reachable.Has(path) {
+	queue := []string{"README.md"}
+	for len(queue) > 0 {
+		path := queue[0]
+		queue = queue[1:]
+		if !reachable.Has(path) {
 			reachable.Insert(path)
 			queue = append(queue, linksFrom[path]...)
 		}
 	}
-	for _, path := range sets.List(sets.KeySet(documents).Difference(reachable)) {
+	unreachable := sets.KeySet(documents).Difference(reachable)
+	for _, path := range sets.List(unreachable) {
 		t.Errorf("%s is not reachable from README.md", path)
 	}
+}
+
+// checkLinks reports the broken relative links in the document source, and returns the files that it links to. A link
+// to a directory counts as a link to its README.md. documents maps the path of each Markdown file to its content.
+func checkLinks(t *testing.T, documents map[string]string, source string) (targets []string) {
+	t.Helper()
+	for _, match := range linkPattern.FindAllStringSubmatch(documents[source], -1) {
+		link := match[1]
+		path, anchor, _ := strings.Cut(link, "#")
+		if strings.Contains(path, "://") {
+			continue
+		}
+
+		target := source // a link without a path refers to the same document
+		if path != "" {
+			target = filepath.Join(filepath.Dir(source), path)
+		}
+		info, err := os.Stat(filepath.Join(repoRoot, target))
+		if err != nil {
+			t.Errorf("%s: broken link %s: %v", source, link, err)
+			continue
+		}
+		if info.IsDir() {
+			target = filepath.Join(target, "README.md")
+		}
+
+		if anchor != "" && !headingAnchors(documents[target]).Has(anchor) {
+			t.Errorf("%s: broken link %s: %s has no such heading", source, link, target)
+		}
+		targets = append(targets, target)
+	}
+	return targets
 }
 
 // TestAlertsHaveRunbooks verifies that every alert links to its runbook, and that every runbook belongs to an alert.
@@ -81,15 +96,18 @@ func TestAlertsHaveRunbooks(t *testing.T) {
 	const page = "docs/troubleshooting/alerts.md"
 	rules := framework.ReadFile(t, filepath.Join(repoRoot, "deploy/alerts/unstale.yaml"))
 	want := sets.New("alert-runbooks") // the title of the page
-	for _, match := range regexp.MustCompile(`(?m)^ *- alert: (\w+)$`).FindAllStringSubmatch(rules, -1) {
+	alertPattern := regexp.MustCompile(`(?m)^ *- alert: (\w+)$`)
+	for _, match := range alertPattern.FindAllStringSubmatch(rules, -1) {
 		anchor := strings.ToLower(match[1])
 		want.Insert(anchor)
 		if !strings.Contains(rules, "/"+page+"#"+anchor+"\n") {
 			t.Errorf("alert %s has no runbook_url that ends in %s#%s", match[1], page, anchor)
 		}
 	}
+
 	got := headingAnchors(framework.ReadFile(t, filepath.Join(repoRoot, page)))
 	if !got.Equal(want) {
-		t.Errorf("%s: missing headings %v, unexpected headings %v", page, sets.List(want.Difference(got)), sets.List(got.Difference(want)))
+		t.Errorf("%s: missing headings %v, unexpected headings %v", page, sets.List(want.Difference(got)),
+			sets.List(got.Difference(want)))
 	}
 }

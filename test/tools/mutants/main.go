@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 )
@@ -33,21 +32,20 @@ func main() {
 	}
 }
 
+// run tests the mutants whose name or test package contains filter, and prints the outcome of each. It returns an error
+// if any of them is not caught.
 func run(filter string) error {
-	selected := slices.DeleteFunc(slices.Clone(mutants), func(m mutant) bool {
-		return !strings.Contains(m.name, filter) && !strings.Contains(m.pkg, filter)
-	})
+	var selected []mutant
+	for _, m := range mutants {
+		if strings.Contains(m.name, filter) || strings.Contains(m.pkg, filter) {
+			selected = append(selected, m)
+		}
+	}
 	if len(selected) == 0 {
 		return fmt.Errorf("no mutant matches %q", filter)
 	}
-	patterns := map[string][]string{}
-	for _, m := range selected {
-		patterns[m.pkg] = append(patterns[m.pkg], m.testPattern())
-	}
-	for pkg, tests := range patterns {
-		if out, err := goTest("-run", strings.Join(tests, "|"), pkg); err != nil {
-			return fmt.Errorf("the tests fail without a mutation: %w\n%s", err, out)
-		}
+	if err := checkBaseline(selected); err != nil {
+		return err
 	}
 
 	dir, err := os.MkdirTemp("", "mutants")
@@ -55,30 +53,56 @@ func run(filter string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	var errs []error
 	for _, m := range selected {
-		start, outcome := time.Now(), "caught"
+		start := time.Now()
+		outcome := "caught"
 		if err := m.expectFailure(dir); err != nil {
-			outcome, errs = "MISSED", append(errs, fmt.Errorf("%s: %w", m.name, err))
+			outcome = "MISSED"
+			errs = append(errs, fmt.Errorf("%s: %w", m.name, err))
 		}
 		fmt.Printf("%s  %s (%.0fs)\n", outcome, m.name, time.Since(start).Seconds())
 	}
 	return errors.Join(errs...)
 }
 
+// checkBaseline returns an error unless the tests of the selected mutants pass on the unmodified source. A test that
+// already fails would appear to catch its mutant.
+func checkBaseline(selected []mutant) error {
+	patternsByPackage := map[string][]string{}
+	for _, m := range selected {
+		patternsByPackage[m.pkg] = append(patternsByPackage[m.pkg], m.testPattern())
+	}
+	for pkg, patterns := range patternsByPackage {
+		if out, err := goTest("-run", strings.Join(patterns, "|"), pkg); err != nil {
+			return fmt.Errorf("the tests fail without a mutation: %w\n%s", err, out)
+		}
+	}
+	return nil
+}
+
+// goTest runs go test until the first failure, and returns its combined output.
 func goTest(args ...string) ([]byte, error) {
 	return exec.Command("go", append([]string{"test", "-failfast", "-vet=off"}, args...)...).CombinedOutput()
 }
 
-func (m *mutant) testPattern() string { return "^" + strings.ReplaceAll(m.test, "/", "$/^") + "$" }
+// testPattern returns a -run pattern that matches exactly the mutant's test. go test matches each level of a subtest's
+// name separately, so each level is anchored.
+func (m *mutant) testPattern() string {
+	return "^" + strings.ReplaceAll(m.test, "/", "$/^") + "$"
+}
 
-// expectFailure returns an error unless the mutant compiles and its test fails.
+// expectFailure returns an error unless the mutant compiles and its test fails. It writes the overlay to dir.
 func (m *mutant) expectFailure(dir string) error {
 	overlay, err := m.writeOverlay(dir)
 	if err != nil {
 		return err
 	}
-	if out, _ := goTest("-overlay", overlay, "-run", m.testPattern(), m.pkg); !bytes.Contains(out, []byte("--- FAIL: "+m.test)) {
+
+	// The exit status cannot tell a failed test from a failed build, so check the output instead.
+	out, _ := goTest("-overlay", overlay, "-run", m.testPattern(), m.pkg)
+	if !bytes.Contains(out, []byte("--- FAIL: "+m.test)) {
 		return fmt.Errorf("%s did not fail:\n%s", m.test, out)
 	}
 	return nil
@@ -93,13 +117,17 @@ func (m *mutant) writeOverlay(dir string) (string, error) {
 	if n := strings.Count(string(source), m.original); n != 1 {
 		return "", fmt.Errorf("%s contains %q %d times, want once; update test/tools/mutants/mutants.go", m.file, m.original, n)
 	}
-	mutated, overlay := filepath.Join(dir, "mutant.go"), filepath.Join(dir, "overlay.json")
-	if err := os.WriteFile(mutated, []byte(strings.Replace(string(source), m.original, m.replacement, 1)), 0o600); err != nil {
+
+	mutated := strings.Replace(string(source), m.original, m.replacement, 1)
+	mutatedPath := filepath.Join(dir, "mutant.go")
+	if err := os.WriteFile(mutatedPath, []byte(mutated), 0o600); err != nil {
 		return "", err
 	}
-	content, err := json.Marshal(map[string]map[string]string{"Replace": {m.file: mutated}})
+
+	content, err := json.Marshal(map[string]map[string]string{"Replace": {m.file: mutatedPath}})
 	if err != nil {
 		return "", err
 	}
-	return overlay, os.WriteFile(overlay, content, 0o600)
+	overlayPath := filepath.Join(dir, "overlay.json")
+	return overlayPath, os.WriteFile(overlayPath, content, 0o600)
 }

@@ -4,7 +4,6 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -18,10 +17,10 @@ func TestMutantsAreCurrent(t *testing.T) {
 	for _, m := range mutants {
 		t.Run(m.name, func(t *testing.T) {
 			test, _, _ := strings.Cut(m.test, "/")
-			files, _ := filepath.Glob(m.pkg + "/*_test.go")
-			if !slices.ContainsFunc(files, func(file string) bool { return strings.Contains(framework.ReadFile(t, file), "func "+test+"(") }) {
+			if !hasTest(t, m.pkg, test) {
 				t.Errorf("%s has no %s", m.pkg, test)
 			}
+
 			overlay, err := m.writeOverlay(t.TempDir())
 			if err != nil {
 				t.Fatal(err)
@@ -29,10 +28,23 @@ func TestMutantsAreCurrent(t *testing.T) {
 			if testing.Short() {
 				return
 			}
+
 			build := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "./"+path.Dir(m.file))
 			if out, err := build.CombinedOutput(); err != nil {
 				t.Errorf("mutant does not compile: %v\n%s", err, out)
 			}
 		})
 	}
+}
+
+// hasTest reports whether the package in dir declares the named top-level test.
+func hasTest(t *testing.T, dir, test string) bool {
+	t.Helper()
+	files, _ := filepath.Glob(dir + "/*_test.go")
+	for _, file := range files {
+		if strings.Contains(framework.ReadFile(t, file), "func "+test+"(") {
+			return true
+		}
+	}
+	return false
 }

@@ -48,33 +48,26 @@ func main() {
 	}
 }
 
-// run starts a single-node cluster and records the named scenarios, or all of them if names is empty.
+// run starts a single-node cluster and records the named scenarios, or all of them if names is empty. kubelet is the
+// path of the kubelet binary, which is built if the path is empty.
 func run(ctx context.Context, outputDir, kubelet string, names []string) (err error) {
 	if kubelet == "" {
-		build := exec.CommandContext(ctx, "test/tools/controlplane/program.sh", "kubelet")
-		build.Stderr = os.Stderr
-		out, err := build.Output()
+		kubelet, err = buildKubelet(ctx)
 		if err != nil {
-			return fmt.Errorf("build a kubelet: %w", err)
-		}
-		kubelet = strings.TrimSpace(string(out))
-	}
-	for _, command := range []string{
-		"ip link set lo up",
-		"ip link add pods0 type bridge",
-		"ip address add " + nodeIP + "/24 dev pods0",
-		"ip link set pods0 up",
-	} {
-		if out, err := exec.CommandContext(ctx, "sh", "-c", command).CombinedOutput(); err != nil {
-			return fmt.Errorf("%s: %w: %s; run record as root with unshare -n", command, err, out)
+			return err
 		}
 	}
+	if err := setUpNetwork(ctx); err != nil {
+		return err
+	}
+
 	// No controller manager runs, so namespaces get no default ServiceAccount.
 	server, err := apiserver.Launch("--disable-admission-plugins=ServiceAccount")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, server.Close()) }()
+
 	dir, err := os.MkdirTemp("", "record")
 	if err != nil {
 		return err
@@ -85,10 +78,11 @@ func run(ctx context.Context, outputDir, kubelet string, names []string) (err er
 		return err
 	}
 	defer func() { err = errors.Join(err, containerd.Close()) }()
-	k, err := containerd.StartKubelet(kubelet, server.Kubeconfig, filepath.Join(dir, "kubelet"), nodeName, nodeIP)
+	runningKubelet, err := containerd.StartKubelet(kubelet, server.Kubeconfig, filepath.Join(dir, "kubelet"), nodeName, nodeIP)
 	if err != nil {
 		return err
 	}
+
 	client, err := dynamic.NewForConfig(server.Config())
 	if err != nil {
 		return err
@@ -98,14 +92,41 @@ func run(ctx context.Context, outputDir, kubelet string, names []string) (err er
 		return err
 	}
 	defer criClient.Close()
+
 	for _, s := range scenarios {
 		if len(names) > 0 && !slices.Contains(names, s.name) {
 			continue
 		}
 		fmt.Println("scenario", s.name)
-		r := &recorder{client: client, containerd: containerd, kubelet: k, cri: criClient, namespace: s.name}
+		r := &recorder{client: client, containerd: containerd, kubelet: runningKubelet, cri: criClient, namespace: s.name}
 		if err := r.recordScenario(ctx, s, filepath.Join(outputDir, s.name+".jsonl")); err != nil {
 			return fmt.Errorf("scenario %s: %w", s.name, err)
+		}
+	}
+	return nil
+}
+
+// buildKubelet builds a kubelet, and returns the path of the binary.
+func buildKubelet(ctx context.Context) (string, error) {
+	build := exec.CommandContext(ctx, "test/tools/controlplane/program.sh", "kubelet")
+	build.Stderr = os.Stderr
+	out, err := build.Output()
+	if err != nil {
+		return "", fmt.Errorf("build a kubelet: %w", err)
+	}
+	return strings.TrimSpace(string(out)), nil
+}
+
+// setUpNetwork brings up the loopback interface of the empty network namespace, and adds a bridge with the node's IP.
+func setUpNetwork(ctx context.Context) error {
+	for _, command := range []string{
+		"ip link set lo up",
+		"ip link add pods0 type bridge",
+		"ip address add " + nodeIP + "/24 dev pods0",
+		"ip link set pods0 up",
+	} {
+		if out, err := exec.CommandContext(ctx, "sh", "-c", command).CombinedOutput(); err != nil {
+			return fmt.Errorf("%s: %w: %s; run record as root with unshare -n", command, err, out)
 		}
 	}
 	return nil

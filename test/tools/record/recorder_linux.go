@@ -49,7 +49,9 @@ func (r *recorder) podClient() dynamic.ResourceInterface {
 
 // recordScenario creates the namespace, runs the steps of s and writes the recording to file.
 func (r *recorder) recordScenario(ctx context.Context, s scenario, file string) error {
-	r.startTime, r.pods = time.Now(), map[string]*corev1.Pod{}
+	r.startTime = time.Now()
+	r.pods = map[string]*corev1.Pod{}
+
 	namespace := &unstructured.Unstructured{Object: map[string]any{
 		"apiVersion": "v1", "kind": "Namespace", "metadata": map[string]any{"name": r.namespace},
 	}}
@@ -60,6 +62,8 @@ func (r *recorder) recordScenario(ctx context.Context, s scenario, file string) 
 	if err := r.runSteps(ctx, s.steps); err != nil {
 		return err
 	}
+
+	// runSteps has waited for the recording goroutines, so r.events no longer changes.
 	var recording bytes.Buffer
 	for _, event := range r.events {
 		if err := json.NewEncoder(&recording).Encode(event); err != nil {
@@ -75,12 +79,15 @@ func (r *recorder) runSteps(ctx context.Context, steps []step) error {
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
+	// Canceling ctx also closes the watch, which ends recordPods.
 	watcher, err := r.podClient().Watch(ctx, metav1.ListOptions{})
 	if err != nil {
 		return err
 	}
 	wg.Go(func() { r.recordPods(watcher) })
 	wg.Go(func() { r.recordSandboxes(ctx) })
+
 	for _, step := range steps {
 		if err := step(ctx, r); err != nil {
 			return err
@@ -94,6 +101,7 @@ func (r *recorder) addEventLocked(event node.Event) {
 	r.lastEventTime = time.Now()
 	event.At = r.lastEventTime.Sub(r.startTime).Round(time.Millisecond)
 	r.events = append(r.events, event)
+
 	summary := event.Action
 	if pod := event.Pod; pod != nil {
 		summary = fmt.Sprint(event.Type, " ", pod.Name, " ", pod.Status.Phase, " ", pod.Status.PodIPs)
@@ -123,6 +131,7 @@ func (r *recorder) recordPods(watcher watch.Interface) {
 			continue
 		}
 		pod.ManagedFields = nil
+
 		r.mu.Lock()
 		r.addEventLocked(node.Event{Type: string(event.Type), Pod: pod})
 		if event.Type == watch.Deleted {

@@ -17,71 +17,71 @@ type scenario struct {
 const mirrorPodName = "s-" + nodeName
 
 var scenarios = []scenario{
-	{"graceful-deletion", []step{
+	{name: "graceful-deletion", steps: []step{
 		createPod("a"), waitForRunning("a"),
 		deletePod("a", 30), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"sandbox-crash", []step{
+	{name: "sandbox-crash", steps: []step{
 		createPod("a"), waitForRunning("a"),
 		killSandbox("a"), waitForNewIP("a"), waitUntilIdle,
 		deletePod("a", 1), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"sandbox-crash-without-network", []step{
+	{name: "sandbox-crash-without-network", steps: []step{
 		createPod("a"), waitForRunning("a"),
 		disableNetwork, killSandbox("a"), sleep(60 * time.Second),
 		enableNetwork, waitForNewIP("a"), waitUntilIdle,
 		deletePod("a", 1), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"network-not-ready", []step{
+	{name: "network-not-ready", steps: []step{
 		disableNetwork, createPod("a"), sleep(20 * time.Second),
 		enableNetwork, waitForRunning("a"),
 		deletePod("a", 1), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"force-deletion", []step{
+	{name: "force-deletion", steps: []step{
 		createPod("a", ignoreSignals), waitForRunning("a"),
 		deletePod("a", 0), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"force-deletion-kubelet-down", []step{
+	{name: "force-deletion-kubelet-down", steps: []step{
 		createPod("a"), waitForRunning("a"),
 		stopKubelet, deletePod("a", 0), sleep(90 * time.Second),
 		startKubelet, waitForNoSandboxes, waitUntilIdle,
 	}},
-	{"name-reuse", []step{
+	{name: "name-reuse", steps: []step{
 		createPod("a", ignoreSignals), waitForRunning("a"),
 		deletePod("a", 0), waitForDeletion("a"),
 		createPod("a"), waitForRunning("a"), waitUntilIdle,
 		deletePod("a", 1), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"job", []step{
+	{name: "job", steps: []step{
 		createPod("done", exitAfter("3s", "0"), neverRestart), createPod("failed", exitAfter("3s", "1"), neverRestart),
 		waitForPhase("done", corev1.PodSucceeded), waitForPhase("failed", corev1.PodFailed), waitUntilIdle,
 		deletePod("done", 1), deletePod("failed", 1), waitForDeletion("done"), waitForDeletion("failed"), waitUntilIdle,
 	}},
-	{"active-deadline", []step{
+	{name: "active-deadline", steps: []step{
 		createPod("a", ignoreSignals, func(spec *corev1.PodSpec) { spec.ActiveDeadlineSeconds = new(int64(5)) }),
 		waitForPhase("a", corev1.PodFailed), waitUntilIdle,
 		deletePod("a", 1), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"container-restarts", []step{
+	{name: "container-restarts", steps: []step{
 		createPod("a", exitAfter("2s", "1")), waitForRunning("a"), sleep(40 * time.Second),
 		deletePod("a", 1), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"kubelet-restarts", []step{
+	{name: "kubelet-restarts", steps: []step{
 		createPod("a"), waitForRunning("a"),
 		stopKubelet, killSandbox("a"), sleep(15 * time.Second),
 		startKubelet, waitForNewIP("a"), waitUntilIdle,
 		deletePod("a", 1), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"host-network", []step{
+	{name: "host-network", steps: []step{
 		createPod("a", func(spec *corev1.PodSpec) { spec.HostNetwork = true }), waitForRunning("a"),
 		deletePod("a", 1), waitForDeletion("a"), waitUntilIdle,
 	}},
-	{"static-pod", []step{
+	{name: "static-pod", steps: []step{
 		writeManifest("s"), waitForRunning(mirrorPodName),
 		deletePod(mirrorPodName, 0), waitForDeletion(mirrorPodName), waitForRunning(mirrorPodName), waitUntilIdle,
 		removeManifest("s"), waitForDeletion(mirrorPodName), waitUntilIdle,
 	}},
-	{"pod-churn", podChurnSteps()},
+	{name: "pod-churn", steps: podChurnSteps()},
 }
 
 // podChurnSteps creates and deletes three rounds of four pods. Every other pod is force-deleted.
@@ -93,7 +93,8 @@ func podChurnSteps() []step {
 			steps = append(steps, createPod(podName(i)))
 		}
 		for i := range 4 {
-			steps = append(steps, waitForRunning(podName(i)), deletePod(podName(i), int64(i%2)))
+			gracePeriodSeconds := int64(i % 2) // 0 is a force deletion
+			steps = append(steps, waitForRunning(podName(i)), deletePod(podName(i), gracePeriodSeconds))
 		}
 		for i := range 4 {
 			steps = append(steps, waitForDeletion(podName(i)))

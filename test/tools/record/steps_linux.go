@@ -69,6 +69,7 @@ func killSandbox(name string) step {
 			args = append([]string{"--address", r.containerd.Socket, "--namespace", "k8s.io"}, args...)
 			return exec.CommandContext(ctx, "ctr", args...).CombinedOutput()
 		}
+
 		out, err := runCtr("containers", "list", "--quiet", fmt.Sprintf(filter, name, r.namespace))
 		if err != nil {
 			return fmt.Errorf("find the sandbox of pod %s: %w: %s", name, err, out)
@@ -77,6 +78,7 @@ func killSandbox(name string) step {
 		if id == "" {
 			return fmt.Errorf("pod %s has no sandbox", name)
 		}
+
 		r.recordAction("kill the sandbox of pod %s", name)
 		if out, err := runCtr("tasks", "kill", "--signal", "SIGKILL", id); err != nil {
 			return fmt.Errorf("kill the sandbox of pod %s: %w: %s", name, err, out)
@@ -105,7 +107,7 @@ func startKubelet(_ context.Context, r *recorder) error {
 	return r.kubelet.Start()
 }
 
-// writeManifest creates a static pod.
+// writeManifest returns a step that creates a static pod by writing its manifest to the kubelet's manifest directory.
 func writeManifest(name string) step {
 	const format = `{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": %q, "namespace": %q}, "spec": {"containers": [{"name": "main", "image": %q, "imagePullPolicy": "Never"}]}}`
 	return func(_ context.Context, r *recorder) error {
@@ -141,7 +143,10 @@ func waitForRunning(name string) step {
 	return func(ctx context.Context, r *recorder) error {
 		return r.waitUntil(ctx, "pod "+name+" is running with an IP", func() bool {
 			pod := r.pods[name]
-			return pod != nil && pod.Status.Phase == corev1.PodRunning && len(pod.Status.PodIPs) > 0 && pod.DeletionTimestamp == nil
+			if pod == nil || pod.DeletionTimestamp != nil {
+				return false
+			}
+			return pod.Status.Phase == corev1.PodRunning && len(pod.Status.PodIPs) > 0
 		})
 	}
 }
@@ -160,7 +165,7 @@ func waitForDeletion(name string) step {
 	}
 }
 
-// waitForNewIP waits until a pod has a different IP than it had when the step started.
+// waitForNewIP waits until a pod has a different IP than it had when the step started. The pod must exist by then.
 func waitForNewIP(name string) step {
 	return func(ctx context.Context, r *recorder) error {
 		r.mu.Lock()
@@ -190,6 +195,7 @@ func waitUntilIdle(ctx context.Context, r *recorder) error {
 	return r.waitUntil(ctx, "the node is idle", func() bool { return time.Since(r.lastEventTime) > idlePeriod })
 }
 
+// sleep lets the given time pass, so that the recording shows what the kubelet does in the meantime.
 func sleep(d time.Duration) step {
 	return func(ctx context.Context, _ *recorder) error {
 		select {
