@@ -147,7 +147,7 @@ func TestHTTPResponses(t *testing.T) {
 				test.want, test.contains)
 		}
 		if header.Get("X-Content-Type-Options") != "nosniff" || header.Get("Cache-Control") != "no-store" ||
-			header.Get("Authorizer-Control-Allow-Origin") != "" {
+			header.Get("Access-Control-Allow-Origin") != "" {
 			t.Errorf("%s %s: unexpected security headers: %v", test.method, test.path, header)
 		}
 		if test.want == 405 && header.Get("Allow") != "GET, HEAD" {
