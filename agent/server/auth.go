@@ -62,37 +62,64 @@ type authResult struct {
 
 // NewAuthorizer returns an Authorizer. The client needs its own rate limiter, so that invalid tokens cannot starve the agent.
 func NewAuthorizer(client *kube.Client, log *zap.Logger) *Authorizer {
-	return &Authorizer{client: client, log: log, reviews: make(chan struct{}, maxReviews), cache: map[authCacheKey]authResult{}}
+	return &Authorizer{
+		client:  client,
+		log:     log,
+		reviews: make(chan struct{}, maxReviews),
+		cache:   map[authCacheKey]authResult{},
+	}
 }
 
-// withAuth requires authorization for all paths except health checks.
+// withAuth returns a handler that passes only authorized requests on to handler. Health checks are exempt, because the
+// kubelet sends no token.
 func (a *Authorizer) withAuth(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !isProbePath(r.URL.Path) {
-			if result := a.authorize(r); result.code != http.StatusOK {
-				if result.code == http.StatusUnauthorized {
-					w.Header().Set("WWW-Authenticate", "Bearer")
-				}
-				http.Error(w, result.message, result.code)
-				return
-			}
+		if isProbePath(r.URL.Path) {
+			handler.ServeHTTP(w, r)
+			return
 		}
-		handler.ServeHTTP(w, r)
+
+		result := a.authorize(r)
+		if result.code == http.StatusOK {
+			handler.ServeHTTP(w, r)
+			return
+		}
+		if result.code == http.StatusUnauthorized {
+			w.Header().Set("WWW-Authenticate", "Bearer")
+		}
+		http.Error(w, result.message, result.code)
 	})
 }
 
-// authorize returns the cached result for a request, or performs a review.
+// authorize decides whether the request's bearer token may get the request's path. It asks the API server only if no
+// result is cached. The result's code is 200 if the request is allowed, 401 if the token is missing or invalid, 403 if
+// its user lacks the permission, and 503 if the review could not be completed.
 func (a *Authorizer) authorize(r *http.Request) authResult {
-	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	token = strings.TrimSpace(token)
-	if !strings.EqualFold(scheme, "Bearer") || token == "" {
-		return authResult{code: http.StatusUnauthorized,
-			message: "a bearer token is required; get one with kubectl create token, and send Authorization: Bearer TOKEN"}
+	token, ok := parseBearerToken(r)
+	if !ok {
+		return authResult{
+			code:    http.StatusUnauthorized,
+			message: "a bearer token is required; get one with kubectl create token, and send Authorization: Bearer TOKEN",
+		}
 	}
+
 	key := authCacheKey(sha256.Sum256([]byte(token + "\x00" + r.URL.Path)))
 	if result, ok := a.getCached(key); ok {
 		return result
 	}
+	return a.reviewAndCache(r, token, key)
+}
+
+// parseBearerToken returns the token in the Authorization header, and whether the header holds a bearer token.
+func parseBearerToken(r *http.Request) (string, bool) {
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	token = strings.TrimSpace(token)
+	return token, strings.EqualFold(scheme, "Bearer") && token != ""
+}
+
+// reviewAndCache waits until fewer than maxReviews reviews are running, has the API server review the token for the
+// request's path, and caches the result under key. A timeout or an API error yields a 503, which is not cached.
+func (a *Authorizer) reviewAndCache(r *http.Request, token string, key authCacheKey) authResult {
 	ctx, cancel := context.WithTimeout(r.Context(), reviewTimeout)
 	defer cancel()
 	select {
@@ -101,20 +128,26 @@ func (a *Authorizer) authorize(r *http.Request) authResult {
 	case <-ctx.Done():
 		return authResult{code: http.StatusServiceUnavailable, message: "too many concurrent reviews; try again"}
 	}
-	if result, ok := a.getCached(key); ok { // a concurrent request completed the review
+
+	// Another request may have completed the same review while this one was waiting.
+	if result, ok := a.getCached(key); ok {
 		return result
 	}
+
 	result, err := a.review(ctx, token, r.URL.Path)
 	if err != nil {
+		// A client that disconnects cancels its own review, which is not worth a warning.
 		if r.Context().Err() == nil {
 			a.logError(err)
 		}
 		return authResult{code: http.StatusServiceUnavailable, message: "the token could not be reviewed; see the agent's log"}
 	}
-	result.expires = time.Now().Add(denyTTL)
+
+	ttl := denyTTL
 	if result.code == http.StatusOK {
-		result.expires = time.Now().Add(allowTTL)
+		ttl = allowTTL
 	}
+	result.expires = time.Now().Add(ttl)
 	a.addToCache(key, result)
 	return result
 }
@@ -154,7 +187,8 @@ func (a *Authorizer) addToCache(key authCacheKey, result authResult) {
 	a.cache[key] = result
 }
 
-// review authenticates the token, and checks that its user may get the path. A denial is a result, not an error.
+// review authenticates the token with a TokenReview, and then checks with a SubjectAccessReview that its user may get
+// the path. A denial is returned as a result with the code 401 or 403. An error means that an API request failed.
 func (a *Authorizer) review(ctx context.Context, token, path string) (authResult, error) {
 	tokenReview := authenticationv1.TokenReview{
 		TypeMeta: metav1.TypeMeta{APIVersion: "authentication.k8s.io/v1", Kind: "TokenReview"},
@@ -166,40 +200,53 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 	if !tokenReview.Status.Authenticated {
 		return authResult{code: http.StatusUnauthorized, message: "the token is invalid or has expired"}, nil
 	}
+
 	user := tokenReview.Status.User
-	accessReview := authorizationv1.SubjectAccessReview{
-		TypeMeta: metav1.TypeMeta{APIVersion: "authorization.k8s.io/v1", Kind: "SubjectAccessReview"},
-		Spec: authorizationv1.SubjectAccessReviewSpec{
-			User: user.Username, UID: user.UID, Groups: user.Groups,
-			Extra:                 make(map[string]authorizationv1.ExtraValue, len(user.Extra)),
-			NonResourceAttributes: &authorizationv1.NonResourceAttributes{Path: path, Verb: "get"},
-		},
-	}
-	for key, value := range user.Extra {
-		accessReview.Spec.Extra[key] = authorizationv1.ExtraValue(value)
-	}
+	accessReview := newAccessReview(user, path)
 	if err := a.createReview(ctx, accessReviews, &accessReview); err != nil {
 		return authResult{}, fmt.Errorf("create SubjectAccessReview: %w", kube.Explain(err))
 	}
 	if !accessReview.Status.Allowed || accessReview.Status.Denied {
-		message := fmt.Sprintf("user %s cannot get this path; grant a ClusterRole with nonResourceURLs: [%q], verbs: [get]", user.Username, path)
+		message := fmt.Sprintf("user %s cannot get this path; grant a ClusterRole with nonResourceURLs: [%q], verbs: [get]",
+			user.Username, path)
 		return authResult{code: http.StatusForbidden, message: message}, nil
 	}
 	return authResult{code: http.StatusOK}, nil
 }
 
-// createReview sends a review and decodes the response into it.
+// newAccessReview returns a SubjectAccessReview that asks whether user may get the non-resource URL path.
+func newAccessReview(user authenticationv1.UserInfo, path string) authorizationv1.SubjectAccessReview {
+	extra := make(map[string]authorizationv1.ExtraValue, len(user.Extra))
+	for key, value := range user.Extra {
+		extra[key] = authorizationv1.ExtraValue(value)
+	}
+	return authorizationv1.SubjectAccessReview{
+		TypeMeta: metav1.TypeMeta{APIVersion: "authorization.k8s.io/v1", Kind: "SubjectAccessReview"},
+		Spec: authorizationv1.SubjectAccessReviewSpec{
+			User:                  user.Username,
+			UID:                   user.UID,
+			Groups:                user.Groups,
+			Extra:                 extra,
+			NonResourceAttributes: &authorizationv1.NonResourceAttributes{Path: path, Verb: "get"},
+		},
+	}
+}
+
+// createReview sends review, a pointer to a TokenReview or a SubjectAccessReview, to the API server. It decodes the
+// response into the same object, which fills in its status.
 func (a *Authorizer) createReview(ctx context.Context, resource schema.GroupVersionResource, review any) error {
-	body, err := json.Marshal(review)
+	request, err := json.Marshal(review)
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
 	defer cancel()
-	if body, err = a.client.CreateRaw(ctx, kube.Ref{Resource: resource}, body); err != nil {
+	response, err := a.client.CreateRaw(ctx, kube.Ref{Resource: resource}, request)
+	if err != nil {
 		return err
 	}
-	return json.Unmarshal(body, review)
+	return json.Unmarshal(response, review)
 }
 
 // AccessRules returns the RBAC rules that an agent needs to authorize bearer tokens.

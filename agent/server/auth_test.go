@@ -31,164 +31,210 @@ type tlsFixture struct {
 	debug, metrics string // addresses on loopback
 }
 
+// newTLSFixture runs both servers until the test ends. They send their token reviews to the given API server.
 func newTLSFixture(t *testing.T, api *rest.Config) *tlsFixture {
 	t.Helper()
 	v := newSampleView(t)
 	v.Conditions = func() []Condition { return []Condition{{Name: "started", OK: true, Message: "a warning"}} }
-	o := newOptions(config.HTTP{DebugAddress: "0.0.0.0:0", MetricsAddress: "127.0.0.1:0", SecureMetrics: true}, v)
-	o.Authorizer = NewAuthorizer(newClient(t, api), zap.NewNop())
-	servers, err := Listen(o)
+
+	// The debug server requires tokens because its address is not loopback, and the metrics server because of SecureMetrics.
+	opts := newOptions(config.HTTP{DebugAddress: "0.0.0.0:0", MetricsAddress: "127.0.0.1:0", SecureMetrics: true}, v)
+	opts.Authorizer = NewAuthorizer(newClient(t, api), zap.NewNop())
+	servers := mustListen(t, opts)
+
+	f := &tlsFixture{
+		T:       t,
+		debug:   loopbackAddress(t, servers.servers[debugIndex]),
+		metrics: loopbackAddress(t, servers.servers[metricsIndex]),
+	}
+	runServers(t, servers)
+	return f
+}
+
+// loopbackAddress returns 127.0.0.1 with the port of the server.
+func loopbackAddress(t *testing.T, server *httpServer) string {
+	t.Helper()
+	_, port, err := net.SplitHostPort(server.listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
-	loopbackAddress := func(i int) string {
-		_, port, err := net.SplitHostPort(servers.servers[i].listener.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		return net.JoinHostPort("127.0.0.1", port)
-	}
-	s := &tlsFixture{T: t, debug: loopbackAddress(0), metrics: loopbackAddress(1)}
-	runServers(t, servers)
-	return s
+	return net.JoinHostPort("127.0.0.1", port)
 }
 
-// doRequest sends a GET with an optional token, and returns the status code and body.
-func (s *tlsFixture) doRequest(url, token string) (int, string) {
-	s.Helper()
-	// The certificate is self-signed.
-	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
-	request, err := http.NewRequestWithContext(s.Context(), http.MethodGet, url, nil)
+// doRequest sends a GET with an optional token on a new connection, and returns the status code and body. It does not
+// follow redirects.
+func (f *tlsFixture) doRequest(url, token string) (int, string) {
+	f.Helper()
+	client := &http.Client{
+		Transport: &http.Transport{
+			TLSClientConfig:   &tls.Config{InsecureSkipVerify: true}, // the certificate is self-signed
+			DisableKeepAlives: true,
+		},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	request, err := http.NewRequestWithContext(f.Context(), http.MethodGet, url, nil)
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 	if token != "" {
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
-	response, err := (&http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error {
-		return http.ErrUseLastResponse
-	}}).Do(request)
+
+	response, err := client.Do(request)
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 	return response.StatusCode, string(body)
 }
 
-// startReviewServer starts a fake API server for reviews, and returns its configuration and a request counter. The token
-// "reader" may get every path except /debug/config, "guest" has no permissions, and the review of "broken" fails.
+// startReviewServer starts an API server that runs serveFakeReview. It returns a client configuration for the server,
+// and a counter of its requests.
 func startReviewServer(t *testing.T) (*rest.Config, *atomic.Int32) {
 	t.Helper()
 	var requests atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)
-		var review struct {
-			Spec struct {
-				Token, User           string
-				NonResourceAttributes struct{ Path, Verb string }
-			}
-		}
-		if err := json.NewDecoder(r.Body).Decode(&review); err != nil {
-			t.Error(err)
-		}
-		w.Header().Set("Content-Type", "application/json")
-		var status map[string]any
-		switch {
-		case strings.HasSuffix(r.URL.Path, "tokenreviews") && review.Spec.Token == "broken":
-			http.Error(w, "forbidden", http.StatusForbidden)
-			return
-		case strings.HasSuffix(r.URL.Path, "tokenreviews"):
-			ok := review.Spec.Token == "reader" || review.Spec.Token == "guest"
-			status = map[string]any{"authenticated": ok, "user": map[string]any{"username": review.Spec.Token}}
-		default:
-			status = map[string]any{"allowed": review.Spec.User == "reader" &&
-				review.Spec.NonResourceAttributes.Verb == "get" &&
-				review.Spec.NonResourceAttributes.Path != "/debug/config"}
-		}
-		_ = json.NewEncoder(w).Encode(map[string]any{"status": status})
+		serveFakeReview(t, w, r)
 	}))
 	t.Cleanup(server.Close)
-	return &rest.Config{Host: server.URL, QPS: -1}, &requests
+	return &rest.Config{Host: server.URL, QPS: -1}, &requests // a negative QPS disables rate limiting
 }
 
-func TestNonLoopbackRequiresToken(t *testing.T) {
-	api, requests := startReviewServer(t)
-	s := newTLSFixture(t, api)
-	for _, test := range []struct {
-		address, path, token string
-		want                 int
-		contains             string
-	}{
-		{s.debug, "/debug/members", "", 401, "bearer token"},
-		{s.debug, "/debug/members", "invalid", 401, "token is invalid"},
-		{s.debug, "/debug/members", "guest", 403, `nonResourceURLs: ["/debug/members"]`},
-		{s.debug, "/debug/members", "reader", 200, `"n2"`},
-		{s.debug, "/debug/members?limit=1", "reader", 200, `"more": 2`},
-		{s.debug, "/debug/config", "reader", 403, ""},
-		{s.debug, "/debug/members", "broken", 503, "see the agent's log"},
-		{s.debug, "/missing", "", 401, ""}, // does not reveal which paths exist
-		{s.debug, "/", "", 401, ""},
-		{s.metrics, "/metrics", "", 401, ""},
-		{s.metrics, "/metrics", "guest", 403, ""},
-		{s.metrics, "/metrics", "reader", 200, "unstale_build_info"},
-
-		{s.debug, "/healthz", "", 200, "ok"},
-		{s.metrics, "/healthz", "", 200, "ok"},
-		{s.debug, "/readyz", "", 200, "ready"},
-
-		// Permission for one path must not grant access to another.
-		{s.debug, "/healthz/../debug/members", "", 400, "canonical"},
-		{s.debug, "/readyz/..%2fdebug/members", "", 400, ""},
-		{s.debug, "//debug/members", "", 400, ""},
-		{s.debug, "/debug%2Fmembers", "reader", 400, ""},
-		{s.debug, "/debug/./config", "reader", 400, ""},
-		{s.debug, "/healthz/", "", 401, ""},
-	} {
-		if code, text := s.doRequest("https://"+test.address+test.path, test.token); code != test.want ||
-			!strings.Contains(text, test.contains) {
-			t.Errorf("%s as %q: got %d %q, want %d with %q", test.path, test.token, code, text, test.want,
-				test.contains)
+// serveFakeReview responds to a TokenReview or a SubjectAccessReview. The token "reader" may get every path except
+// /debug/config, "guest" has no permissions, and the review of "broken" fails. All other tokens are invalid.
+func serveFakeReview(t *testing.T, w http.ResponseWriter, r *http.Request) {
+	var review struct { // has the fields of both kinds
+		Spec struct {
+			Token, User           string
+			NonResourceAttributes struct{ Path, Verb string }
 		}
 	}
+	if err := json.NewDecoder(r.Body).Decode(&review); err != nil {
+		t.Error(err)
+	}
+	spec := review.Spec
+
+	var status map[string]any
+	if strings.HasSuffix(r.URL.Path, "tokenreviews") {
+		if spec.Token == "broken" {
+			http.Error(w, "forbidden", http.StatusForbidden)
+			return
+		}
+		authenticated := spec.Token == "reader" || spec.Token == "guest"
+		status = map[string]any{"authenticated": authenticated, "user": map[string]any{"username": spec.Token}}
+	} else {
+		access := spec.NonResourceAttributes
+		allowed := spec.User == "reader" && access.Verb == "get" && access.Path != "/debug/config"
+		status = map[string]any{"allowed": allowed}
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(map[string]any{"status": status})
+}
+
+// TestNonLoopbackRequiresToken verifies that a secured server requires TLS and, except for health checks, a token that
+// may get the requested path. It also verifies that the results of reviews are cached. serveFakeReview defines the tokens.
+func TestNonLoopbackRequiresToken(t *testing.T) {
+	api, requests := startReviewServer(t)
+	f := newTLSFixture(t, api)
+	for _, test := range []struct {
+		address, path, token string
+		wantCode             int
+		wantText             string // part of the body
+	}{
+		{address: f.debug, path: "/debug/members", wantCode: 401, wantText: "bearer token"},
+		{address: f.debug, path: "/debug/members", token: "invalid", wantCode: 401, wantText: "token is invalid"},
+		{
+			address:  f.debug,
+			path:     "/debug/members",
+			token:    "guest",
+			wantCode: 403,
+			wantText: `nonResourceURLs: ["/debug/members"]`,
+		},
+		{address: f.debug, path: "/debug/members", token: "reader", wantCode: 200, wantText: `"n2"`},
+		{address: f.debug, path: "/debug/members?limit=1", token: "reader", wantCode: 200, wantText: `"more": 2`},
+		{address: f.debug, path: "/debug/config", token: "reader", wantCode: 403},
+		{address: f.debug, path: "/debug/members", token: "broken", wantCode: 503, wantText: "see the agent's log"},
+		{address: f.debug, path: "/missing", wantCode: 401}, // does not reveal which paths exist
+		{address: f.debug, path: "/", wantCode: 401},
+		{address: f.metrics, path: "/metrics", wantCode: 401},
+		{address: f.metrics, path: "/metrics", token: "guest", wantCode: 403},
+		{address: f.metrics, path: "/metrics", token: "reader", wantCode: 200, wantText: "unstale_build_info"},
+
+		// Health checks need no token.
+		{address: f.debug, path: "/healthz", wantCode: 200, wantText: "ok"},
+		{address: f.metrics, path: "/healthz", wantCode: 200, wantText: "ok"},
+		{address: f.debug, path: "/readyz", wantCode: 200, wantText: "ready"},
+
+		// Permission for one path must not grant access to another.
+		{address: f.debug, path: "/healthz/../debug/members", wantCode: 400, wantText: "canonical"},
+		{address: f.debug, path: "/readyz/..%2fdebug/members", wantCode: 400},
+		{address: f.debug, path: "//debug/members", wantCode: 400},
+		{address: f.debug, path: "/debug%2Fmembers", token: "reader", wantCode: 400},
+		{address: f.debug, path: "/debug/./config", token: "reader", wantCode: 400},
+		{address: f.debug, path: "/healthz/", wantCode: 401},
+	} {
+		code, text := f.doRequest("https://"+test.address+test.path, test.token)
+		if code != test.wantCode || !strings.Contains(text, test.wantText) {
+			t.Errorf("%s as %q: got %d %q, want %d with %q", test.path, test.token, code, text, test.wantCode, test.wantText)
+		}
+	}
+
+	// Repeating the requests from above causes no further reviews, whether they were allowed or denied.
 	before := requests.Load()
 	for range 5 {
-		s.doRequest("https://"+s.debug+"/debug/members", "reader")
-		s.doRequest("https://"+s.debug+"/debug/members", "invalid")
-		s.doRequest("https://"+s.debug+"/debug/members", "")
+		f.doRequest("https://"+f.debug+"/debug/members", "reader")
+		f.doRequest("https://"+f.debug+"/debug/members", "invalid")
+		f.doRequest("https://"+f.debug+"/debug/members", "")
 	}
 	if more := requests.Load() - before; more != 0 {
 		t.Errorf("got %d reviews for cached results, want 0", more)
 	}
-	if code, text := s.doRequest("http://"+s.debug+"/healthz", ""); code != http.StatusBadRequest {
+
+	// Even health checks require TLS.
+	if code, text := f.doRequest("http://"+f.debug+"/healthz", ""); code != http.StatusBadRequest {
 		t.Errorf("request without TLS: got %d %q, want 400", code, text)
 	}
 }
 
+// TestAuthCacheIsBounded verifies that the authorization cache never exceeds its capacity, that a flood of denials does
+// not evict an allowed token, and that expired results are not used.
 func TestAuthCacheIsBounded(t *testing.T) {
 	api, _ := startReviewServer(t)
 	a := NewAuthorizer(newClient(t, api), zap.NewNop())
-	reader := authCacheKey{1, 2, 3, 4}
-	a.addToCache(reader, authResult{code: http.StatusOK, expires: time.Now().Add(time.Hour)})
-	for i := range authCacheSize + 10 {
-		a.addToCache(authCacheKey{byte(i), byte(i >> 8)},
-			authResult{code: http.StatusUnauthorized, expires: time.Now().Add(time.Hour)})
+	inAnHour := time.Now().Add(time.Hour)
+	allowed := authResult{code: http.StatusOK, expires: inAnHour}
+	denied := authResult{code: http.StatusUnauthorized, expires: inAnHour}
+	overfillCache := func(result authResult) {
+		for i := range authCacheSize + 10 {
+			key := authCacheKey{byte(i), byte(i >> 8)} // distinct for each i
+			a.addToCache(key, result)
+		}
 	}
+
+	// Denials evict only other denials.
+	reader := authCacheKey{1, 2, 3, 4}
+	a.addToCache(reader, allowed)
+	overfillCache(denied)
 	if n := len(a.cache); n > authCacheSize {
 		t.Errorf("got %d cached results after denials, want at most %d", n, authCacheSize)
 	}
 	if _, ok := a.getCached(reader); !ok {
 		t.Error("denials evicted an allowed result")
 	}
-	for i := range authCacheSize + 10 {
-		a.addToCache(authCacheKey{byte(i), byte(i >> 8)}, authResult{code: http.StatusOK, expires: time.Now().Add(time.Hour)})
-	}
+
+	// The capacity also holds if there are no denials to evict.
+	overfillCache(allowed)
 	if n := len(a.cache); n > authCacheSize {
 		t.Errorf("got %d cached results after approvals, want at most %d", n, authCacheSize)
 	}
+
+	// An expired result is a cache miss.
 	expired := authCacheKey{1, 2, 3}
 	a.addToCache(expired, authResult{code: http.StatusOK, expires: time.Now().Add(-time.Nanosecond)})
 	if _, ok := a.getCached(expired); ok {
@@ -200,38 +246,56 @@ func TestAuthCacheIsBounded(t *testing.T) {
 // ServiceAccount, is granted its RBAC permissions.
 func TestAuthorizerWithAPIServer(t *testing.T) {
 	server := apiserver.Shared(t)
-	agent, namespace := apiserver.Unique("agent"), server.Namespace(t)
-	s := newTLSFixture(t, server.As(agent))
-	accounts := schema.GroupVersionResource{Version: "v1", Resource: "serviceaccounts"}
-	server.Apply(t, namespace, "apiVersion: v1\nkind: ServiceAccount\nmetadata: {name: reader}\n")
-	tokenRequest, err := server.Dynamic().Resource(accounts).Namespace(namespace).Create(t.Context(),
-		&unstructured.Unstructured{Object: map[string]any{
-			"apiVersion": authenticationv1.SchemeGroupVersion.String(), "kind": "TokenRequest",
-			"metadata": map[string]any{"name": "reader"}, "spec": map[string]any{},
-		}}, metav1.CreateOptions{}, "token")
+	agentUser := apiserver.Unique("agent")
+	namespace := server.Namespace(t)
+	f := newTLSFixture(t, server.As(agentUser))
+	token := createServiceAccountToken(t, server, namespace, "reader")
+	readerUser := "system:serviceaccount:" + namespace + ":reader"
+	url := "https://" + f.debug + "/debug/members"
+
+	// The agent may not create reviews yet, so it cannot serve any token.
+	if code, _ := f.doRequest(url, token); code != http.StatusServiceUnavailable {
+		t.Errorf("agent without review permissions: got %d, want 503", code)
+	}
+
+	// With AccessRules, the agent can tell a user without permission from an invalid token.
+	for _, rule := range AccessRules() {
+		server.Grant(t, agentUser, rule.PolicyRule)
+	}
+	code, text := f.doRequest(url, token)
+	if code != http.StatusForbidden || !strings.Contains(text, readerUser) {
+		t.Errorf("token without permission: got %d %q, want 403 with the user name", code, text)
+	}
+	if code, _ := f.doRequest(url, token+"x"); code != http.StatusUnauthorized {
+		t.Errorf("invalid token: got %d, want 401", code)
+	}
+
+	// The ServiceAccount gets its permission. It requests another path, because the denial above is still cached.
+	server.Grant(t, readerUser, rbacv1.PolicyRule{NonResourceURLs: []string{"/debug/*"}, Verbs: []string{"get"}})
+	if code, text := f.doRequest("https://"+f.debug+"/debug/owners", token); code != http.StatusOK {
+		t.Errorf("token with permission: got %d %q, want 200", code, text)
+	}
+}
+
+// createServiceAccountToken creates a ServiceAccount and returns a token for it.
+func createServiceAccountToken(t *testing.T, server *apiserver.Server, namespace, name string) string {
+	t.Helper()
+	server.Apply(t, namespace, "apiVersion: v1\nkind: ServiceAccount\nmetadata: {name: "+name+"}\n")
+
+	request := &unstructured.Unstructured{Object: map[string]any{
+		"apiVersion": authenticationv1.SchemeGroupVersion.String(),
+		"kind":       "TokenRequest",
+		"metadata":   map[string]any{"name": name},
+		"spec":       map[string]any{},
+	}}
+	resource := schema.GroupVersionResource{Version: "v1", Resource: "serviceaccounts"}
+	accounts := server.Dynamic().Resource(resource).Namespace(namespace)
+	response, err := accounts.Create(t.Context(), request, metav1.CreateOptions{}, "token")
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, _, _ := unstructured.NestedString(tokenRequest.Object, "status", "token")
-	url := "https://" + s.debug + "/debug/members"
-	if code, _ := s.doRequest(url, token); code != http.StatusServiceUnavailable {
-		t.Errorf("agent without review permissions: got %d, want 503", code)
-	}
-	for _, rule := range AccessRules() {
-		server.Grant(t, agent, rule.PolicyRule)
-	}
-	if code, text := s.doRequest(url, token); code != http.StatusForbidden ||
-		!strings.Contains(text, "system:serviceaccount:"+namespace+":reader") {
-		t.Errorf("token without permission: got %d %q, want 403 with the user name", code, text)
-	}
-	if code, _ := s.doRequest(url, token+"x"); code != http.StatusUnauthorized {
-		t.Errorf("invalid token: got %d, want 401", code)
-	}
-	server.Grant(t, "system:serviceaccount:"+namespace+":reader",
-		rbacv1.PolicyRule{NonResourceURLs: []string{"/debug/*"}, Verbs: []string{"get"}})
-	if code, text := s.doRequest("https://"+s.debug+"/debug/owners", token); code != http.StatusOK {
-		t.Errorf("token with permission: got %d %q, want 200", code, text)
-	}
+	token, _, _ := unstructured.NestedString(response.Object, "status", "token")
+	return token
 }
 
 func newClient(t *testing.T, cfg *rest.Config) *kube.Client {

@@ -20,38 +20,28 @@ import (
 // browserTimeout limits each exchange with Chromium. The first one includes its startup.
 const browserTimeout = 2 * time.Minute
 
-// TestPageInBrowser checks the layout and the script of the page in headless Chromium.
+// Viewport widths in pixels.
+const (
+	phoneWidth   = 400
+	desktopWidth = 1400
+)
+
+// TestPageInBrowser checks the layout and the script of the page in headless Chromium. The subtests share one browser,
+// and call refresh() in page.js instead of waiting for its timer.
 func TestPageInBrowser(t *testing.T) {
 	b := startBrowser(t)
+	testPageLayout(t, b)
 
-	for name, v := range map[string]*View{
-		"large cluster": newLargeView(1000, 2000),
-		"hostile names": newTaintedView(`"><script>alert(1)</script>` + strings.Repeat("x", 200)),
-	} {
-		url := serveView(t, NewHandler(v, false))
-		for _, width := range []int{400, 1400} {
-			for _, scheme := range []string{"light", "dark"} {
-				t.Run(fmt.Sprintf("layout/%s/%dpx/%s", name, width, scheme), func(t *testing.T) {
-					b.emulate(t, width, scheme)
-					b.open(t, url)
-					b.eval(t, `document.querySelector("details").open = true`)
-					b.expect(t, `document.documentElement.scrollWidth <= document.documentElement.clientWidth`)
-					b.expect(t, `[...document.querySelectorAll("td, dd")].every((cell) => cell.scrollWidth <= cell.clientWidth)`)
-					b.expectNoErrors(t)
-				})
-			}
-		}
-	}
-
-	v := newLargeView(100, 120)
-	removed := new(atomic.Int64)
-	failing := new(atomic.Bool)
+	// The remaining subtests use a server whose count of removals they can raise, and whose requests they can fail.
+	var extraRemovals atomic.Int64
+	var failing atomic.Bool
+	v := newLargeView(100, 120) // has 1 stale entry and 334 removals
 	targets := v.Targets()
 	v.Targets = func() []Target {
-		counter := Target{Target: "counter", State: "OK", Owners: []string{v.Node}, Removed: removed.Load()}
+		counter := Target{Target: "counter", State: "OK", Owners: []string{v.Node}, Removed: extraRemovals.Load()}
 		return append([]Target{counter}, targets...)
 	}
-	handler := NewHandler(v, false)
+	handler := NewHandler(v, withoutProfiling)
 	url := serveView(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if failing.Load() {
 			rejectOverloaded(w)
@@ -61,7 +51,7 @@ func TestPageInBrowser(t *testing.T) {
 	}))
 
 	t.Run("copied text keeps values apart", func(t *testing.T) {
-		for _, width := range []int{400, 1400} {
+		for _, width := range []int{phoneWidth, desktopWidth} {
 			b.emulate(t, width, "light")
 			b.open(t, url)
 			b.expect(t, `/Wait[\t\n]+GracePeriodActive\n/.test(document.body.innerText)`)
@@ -70,22 +60,30 @@ func TestPageInBrowser(t *testing.T) {
 	})
 
 	t.Run("search", func(t *testing.T) {
+		// Focus the search box with the "/" key, and search for one of the two released IPs.
 		b.open(t, url)
 		b.call(t, "Input.dispatchKeyEvent", params{"type": "keyDown", "key": "/"})
 		b.call(t, "Input.insertText", params{"text": "10.244.1.17"})
 		b.navigate(t, "Input.dispatchKeyEvent", params{"type": "keyDown", "key": "Enter", "text": "\r"})
+
+		// Even after a refresh, the page shows the pod of that IP, and not the other IP.
 		b.eval(t, `refresh()`)
 		b.expect(t, `location.search === "?q=10.244.1.17"`)
-		b.expect(t, `document.body.innerText.includes("cart-7d9f8b6c5-x2x4z") && !document.body.innerText.includes("fd00::17")`)
+		b.expect(t, `document.body.innerText.includes("cart-7d9f8b6c5-x2x4z")`)
+		b.expect(t, `!document.body.innerText.includes("fd00::17")`)
 		b.expectNoErrors(t)
 	})
 
 	t.Run("refresh", func(t *testing.T) {
+		// While text is selected, a refresh leaves the page unchanged.
 		b.open(t, url)
-		b.eval(t, `document.querySelector("details").open = true; getSelection().selectAllChildren(document.querySelector("h2"))`)
-		removed.Store(1000)
+		b.eval(t, `document.querySelector("details").open = true`)
+		b.eval(t, `getSelection().selectAllChildren(document.querySelector("h2"))`)
+		extraRemovals.Store(1000)
 		b.eval(t, `refresh()`)
-		b.expect(t, `document.body.innerText.includes("Removed entries\n334\n")`) // skipped because of the selection
+		b.expect(t, `document.body.innerText.includes("Removed entries\n334\n")`)
+
+		// Without the selection, it shows the new count and keeps the list of members expanded.
 		b.eval(t, `getSelection().empty(); refresh()`)
 		b.expect(t, `document.body.innerText.includes("Removed entries\n1334\n")`)
 		b.expect(t, `document.querySelector("details").open`)
@@ -97,10 +95,34 @@ func TestPageInBrowser(t *testing.T) {
 		failing.Store(true)
 		b.eval(t, `refresh()`)
 		b.expect(t, `document.body.innerText.includes("not responding")`)
+
 		failing.Store(false)
 		b.eval(t, `refresh()`)
 		b.expect(t, `!document.body.innerText.includes("not responding")`)
 	})
+}
+
+// testPageLayout verifies that neither the page nor any of its cells overflows horizontally. It runs a subtest for
+// each combination of content, viewport width and color scheme.
+func testPageLayout(t *testing.T, b *browser) {
+	for name, v := range map[string]*View{
+		"large cluster": newLargeView(1000, 2000),
+		"hostile names": newHostileView(`"><script>alert(1)</script>` + strings.Repeat("x", 200)),
+	} {
+		url := serveView(t, NewHandler(v, withoutProfiling))
+		for _, width := range []int{phoneWidth, desktopWidth} {
+			for _, scheme := range []string{"light", "dark"} {
+				t.Run(fmt.Sprintf("layout/%s/%dpx/%s", name, width, scheme), func(t *testing.T) {
+					b.emulate(t, width, scheme)
+					b.open(t, url)
+					b.eval(t, `document.querySelector("details").open = true`) // expand the list of members
+					b.expect(t, `document.documentElement.scrollWidth <= document.documentElement.clientWidth`)
+					b.expect(t, `[...document.querySelectorAll("td, dd")].every((cell) => cell.scrollWidth <= cell.clientWidth)`)
+					b.expectNoErrors(t)
+				})
+			}
+		}
+	}
 }
 
 // serveView serves a debug handler until the test ends, and returns its URL.
@@ -122,6 +144,9 @@ type browser struct {
 	errors []string // uncaught exceptions, CSP violations and failed requests since the last call to open
 }
 
+// messageTerminator ends each DevTools message.
+const messageTerminator = '\x00'
+
 // params holds the parameters of a DevTools command.
 type params map[string]any
 
@@ -132,14 +157,37 @@ type devToolsMessage struct {
 	Params, Result, Error json.RawMessage
 }
 
-// startBrowser runs Chromium until the test ends. Outside CI, it skips the test if Chromium is not installed.
+// startBrowser runs Chromium until the test ends, opens a tab, and subscribes to its page loads and errors. Outside CI,
+// it skips the test if Chromium is not installed.
 func startBrowser(t *testing.T) *browser {
+	t.Helper()
+	requests, responses := startChromium(t)
+	b := &browser{requests: requests, responses: responses, reader: bufio.NewReader(responses)}
+
+	var tab struct{ TargetID string }
+	mustUnmarshal(t, b.call(t, "Target.createTarget", params{"url": "about:blank"}), &tab)
+
+	// Once the session ID is set, all commands go to the tab.
+	var session struct{ SessionID string }
+	mustUnmarshal(t, b.call(t, "Target.attachToTarget", params{"targetId": tab.TargetID, "flatten": true}), &session)
+	b.sessionID = session.SessionID
+
+	for _, domain := range []string{"Page", "Runtime", "Log"} {
+		b.call(t, domain+".enable", params{})
+	}
+	return b
+}
+
+// startChromium runs a headless Chromium process until the test ends, and returns the pipes to and from its DevTools
+// endpoint. It skips the test in short mode, and outside CI if Chromium is not installed.
+func startChromium(t *testing.T) (requests, responses *os.File) {
 	t.Helper()
 	framework.SkipIfShort(t, "requires Chromium")
 	path, err := exec.LookPath("chromium")
 	if err != nil {
 		framework.SkipOutsideCI(t, err)
 	}
+
 	requestsReader, requests := newPipe(t)
 	responses, responsesWriter := newPipe(t)
 	// Chromium refuses to run as root with its sandbox enabled.
@@ -153,23 +201,18 @@ func startBrowser(t *testing.T) *browser {
 		t.Fatal(err)
 	}
 	responsesWriter.Close() // lets reads fail if Chromium crashes
+
 	t.Cleanup(func() {
 		requests.Close() // makes Chromium exit
-		defer time.AfterFunc(browserTimeout, func() { _ = cmd.Process.Kill() }).Stop()
-		if err := cmd.Wait(); t.Failed() {
+		killTimer := time.AfterFunc(browserTimeout, func() { _ = cmd.Process.Kill() })
+		defer killTimer.Stop()
+
+		err := cmd.Wait()
+		if t.Failed() {
 			t.Logf("Chromium exited with error %v; stderr:\n%s", err, &stderr)
 		}
 	})
-
-	b := &browser{requests: requests, responses: responses, reader: bufio.NewReader(responses)}
-	var tab struct{ TargetID, SessionID string }
-	mustUnmarshal(t, b.call(t, "Target.createTarget", params{"url": "about:blank"}), &tab)
-	mustUnmarshal(t, b.call(t, "Target.attachToTarget", params{"targetId": tab.TargetID, "flatten": true}), &tab)
-	b.sessionID = tab.SessionID
-	for _, domain := range []string{"Page", "Runtime", "Log"} {
-		b.call(t, domain+".enable", params{})
-	}
-	return b
+	return requests, responses
 }
 
 func newPipe(t *testing.T) (r, w *os.File) {
@@ -204,17 +247,19 @@ func (b *browser) call(t *testing.T, method string, p params) json.RawMessage {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := b.requests.Write(append(data, 0)); err != nil {
+	if _, err := b.requests.Write(append(data, messageTerminator)); err != nil {
 		t.Fatalf("send %s: %v", method, err)
 	}
-	for {
-		if m := b.receive(t); m.ID == b.lastID {
-			if m.Error != nil {
-				t.Fatalf("%s failed: %s", method, m.Error)
-			}
-			return m.Result
-		}
+
+	// Events can arrive before the response.
+	response := b.receive(t)
+	for response.ID != b.lastID {
+		response = b.receive(t)
 	}
+	if response.Error != nil {
+		t.Fatalf("%s failed: %s", method, response.Error)
+	}
+	return response.Result
 }
 
 // receive reads the next message, and records load events and errors.
@@ -223,17 +268,22 @@ func (b *browser) receive(t *testing.T) devToolsMessage {
 	if err := b.responses.SetReadDeadline(time.Now().Add(browserTimeout)); err != nil {
 		t.Fatal(err)
 	}
-	data, err := b.reader.ReadBytes(0)
+	data, err := b.reader.ReadBytes(messageTerminator)
 	if err != nil {
 		t.Fatalf("read from Chromium: %v", err)
 	}
 	var m devToolsMessage
 	mustUnmarshal(t, data[:len(data)-1], &m)
-	switch {
-	case m.Method == "Page.loadEventFired":
+
+	switch m.Method {
+	case "Page.loadEventFired":
 		b.loaded = true
-	case m.Method == "Runtime.exceptionThrown", m.Method == "Log.entryAdded" && bytes.Contains(m.Params, []byte(`"level":"error"`)):
+	case "Runtime.exceptionThrown":
 		b.errors = append(b.errors, string(m.Params))
+	case "Log.entryAdded":
+		if bytes.Contains(m.Params, []byte(`"level":"error"`)) {
+			b.errors = append(b.errors, string(m.Params))
+		}
 	}
 	return m
 }
@@ -269,7 +319,8 @@ func (b *browser) eval(t *testing.T, script string) any {
 		Result           struct{ Value any }
 		ExceptionDetails json.RawMessage
 	}
-	mustUnmarshal(t, b.call(t, "Runtime.evaluate", params{"expression": script, "awaitPromise": true, "returnByValue": true}), &response)
+	result := b.call(t, "Runtime.evaluate", params{"expression": script, "awaitPromise": true, "returnByValue": true})
+	mustUnmarshal(t, result, &response)
 	if response.ExceptionDetails != nil {
 		t.Fatalf("%s threw an exception: %s", script, response.ExceptionDetails)
 	}
@@ -284,6 +335,7 @@ func (b *browser) expect(t *testing.T, expression string) {
 	}
 }
 
+// expectNoErrors fails the test if the browser has reported an error since the last call to open.
 func (b *browser) expectNoErrors(t *testing.T) {
 	t.Helper()
 	for _, message := range b.errors {

@@ -39,12 +39,15 @@ type certificateProvider struct {
 // newCertificateProvider loads the configured files, or generates a self-signed certificate if there are none.
 func newCertificateProvider(cfg config.HTTP, node string, log *zap.Logger) (*certificateProvider, error) {
 	p := &certificateProvider{certFile: cfg.CertFile, keyFile: cfg.KeyFile, log: log, loadedAt: time.Now()}
+
 	var err error
 	if cfg.CertFile == "" {
 		p.current, err = generateSelfSigned(node)
 		return p, err
 	}
-	if p.current, err = p.load(); err != nil {
+
+	p.current, err = p.load()
+	if err != nil {
 		return nil, fmt.Errorf("http.certFile, http.keyFile: %w", err)
 	}
 	return p, nil
@@ -58,13 +61,16 @@ func (p *certificateProvider) load() (*tls.Certificate, error) {
 	return &pair, nil
 }
 
-// getCertificate implements tls.Config.GetCertificate. It keeps the current certificate if a reload fails.
+// getCertificate implements tls.Config.GetCertificate. If the certificate comes from files, it reads them again at most
+// once per certificateReloadInterval. If that fails, it keeps the previous certificate, and logs the error unless it is
+// a repeat.
 func (p *certificateProvider) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.certFile == "" || time.Since(p.loadedAt) < certificateReloadInterval {
 		return p.current, nil
 	}
+
 	p.loadedAt = time.Now()
 	renewed, err := p.load()
 	switch {
@@ -86,9 +92,13 @@ func generateSelfSigned(node string) (*tls.Certificate, error) {
 	}
 	now := time.Now()
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(now.UnixNano()), Subject: pkix.Name{CommonName: "unstale"}, DNSNames: []string{node},
-		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(selfSignedValidity), // allow for clock skew
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		SerialNumber: big.NewInt(now.UnixNano()),
+		Subject:      pkix.Name{CommonName: "unstale"},
+		DNSNames:     []string{node},
+		NotBefore:    now.Add(-time.Hour), // allow for clock skew
+		NotAfter:     now.Add(selfSignedValidity),
+		KeyUsage:     x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	signed, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {

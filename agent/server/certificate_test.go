@@ -15,51 +15,63 @@ import (
 	"github.com/unstale/unstale/agent/config"
 )
 
-// TestCertificateReload verifies that the files are read again after the reload interval, and that a failed reload keeps
-// the previous certificate.
-func TestCertificateReload(t *testing.T) {
-	dir := t.TempDir()
-	c := config.HTTP{CertFile: filepath.Join(dir, "tls.crt"), KeyFile: filepath.Join(dir, "tls.key")}
-	if _, err := newCertificateProvider(c, "n1", zap.NewNop()); err == nil || !strings.Contains(err.Error(), "http.certFile") {
-		t.Errorf("missing files: got error %v, want one that names http.certFile", err)
-	}
-	writeCertificate := func() []byte {
-		pair, err := generateSelfSigned("n1")
-		if err != nil {
-			t.Fatal(err)
-		}
-		key, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for file, block := range map[string]*pem.Block{
-			c.CertFile: {Type: "CERTIFICATE", Bytes: pair.Certificate[0]},
-			c.KeyFile:  {Type: "PRIVATE KEY", Bytes: key},
-		} {
-			if err := os.WriteFile(file, pem.EncodeToMemory(block), 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
-		return pair.Certificate[0]
-	}
-	expect := func(description string, cert *certificateProvider, want []byte) {
-		t.Helper()
-		if got, err := cert.getCertificate(nil); err != nil || !bytes.Equal(got.Certificate[0], want) {
-			t.Errorf("%s: got the wrong certificate (error: %v)", description, err)
-		}
-	}
-	first := writeCertificate()
-	cert, err := newCertificateProvider(c, "n1", zap.NewNop())
+// writeCertificate writes a new certificate and its key to the configured files. It returns the certificate in DER form.
+func writeCertificate(t *testing.T, cfg config.HTTP) []byte {
+	t.Helper()
+	pair, err := generateSelfSigned("n1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	second := writeCertificate()
-	expect("before the reload interval", cert, first)
-	cert.loadedAt = time.Now().Add(-certificateReloadInterval)
-	expect("after the reload interval", cert, second)
-	if err := os.WriteFile(c.KeyFile, []byte("broken"), 0o600); err != nil {
+	key, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
+	if err != nil {
 		t.Fatal(err)
 	}
-	cert.loadedAt = time.Now().Add(-certificateReloadInterval)
-	expect("after a failed reload", cert, second)
+
+	for file, block := range map[string]*pem.Block{
+		cfg.CertFile: {Type: "CERTIFICATE", Bytes: pair.Certificate[0]},
+		cfg.KeyFile:  {Type: "PRIVATE KEY", Bytes: key},
+	} {
+		if err := os.WriteFile(file, pem.EncodeToMemory(block), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return pair.Certificate[0]
+}
+
+// TestCertificateReload verifies that the files must exist at startup, that they are read again after the reload
+// interval, and that a failed reload keeps the previous certificate.
+func TestCertificateReload(t *testing.T) {
+	dir := t.TempDir()
+	cfg := config.HTTP{CertFile: filepath.Join(dir, "tls.crt"), KeyFile: filepath.Join(dir, "tls.key")}
+	_, err := newCertificateProvider(cfg, "n1", zap.NewNop())
+	if err == nil || !strings.Contains(err.Error(), "http.certFile") {
+		t.Errorf("missing files: got error %v, want one that names http.certFile", err)
+	}
+
+	first := writeCertificate(t, cfg)
+	provider, err := newCertificateProvider(cfg, "n1", zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	assertCertificate := func(description string, want []byte) {
+		t.Helper()
+		got, err := provider.getCertificate(nil)
+		if err != nil || !bytes.Equal(got.Certificate[0], want) {
+			t.Errorf("%s: got the wrong certificate (error: %v)", description, err)
+		}
+	}
+	skipReloadInterval := func() { provider.loadedAt = time.Now().Add(-certificateReloadInterval) }
+
+	// A renewed certificate is served only once the interval has passed.
+	second := writeCertificate(t, cfg)
+	assertCertificate("before the reload interval", first)
+	skipReloadInterval()
+	assertCertificate("after the reload interval", second)
+
+	// A corrupt key file does not replace it.
+	if err := os.WriteFile(cfg.KeyFile, []byte("broken"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	skipReloadInterval()
+	assertCertificate("after a failed reload", second)
 }

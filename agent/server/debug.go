@@ -44,7 +44,8 @@ func (v *View) newHeader(kind string) debugHeader {
 // allParameters lists the query parameters that a Query can hold.
 var allParameters = []string{"target", "key", "reason", "limit"}
 
-// registerDebugAPI adds the JSON endpoints under /debug to mux.
+// registerDebugAPI adds the JSON endpoints under /debug to mux. Each list endpoint is registered with the kind of its
+// response, the function that lists its items, its maximum limit and the query parameters that it accepts.
 func registerDebugAPI(mux *http.ServeMux, v *View) {
 	mux.HandleFunc("/debug/status", v.serveStatus)
 	mux.Handle("/debug/members", newListHandler(v, "Members", v.listMembers, maxItems, "key", "limit"))
@@ -56,6 +57,7 @@ func registerDebugAPI(mux *http.ServeMux, v *View) {
 	mux.Handle("/debug/config", newListHandler(v, "Config", v.listConfig, 1))
 }
 
+// serveStatus responds with the agent's Status. It rejects requests that have query parameters.
 func (v *View) serveStatus(w http.ResponseWriter, r *http.Request) {
 	if _, err := parseParameters(r.URL.RawQuery); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
@@ -88,18 +90,23 @@ func writeJSON(w http.ResponseWriter, response any) {
 	_ = encoder.Encode(response) // fails only if the client disconnects
 }
 
+// listMembers returns the gossip members whose name matches the query's key.
 func (v *View) listMembers(q Query) ([]Member, int) {
 	return filterItems(v.Members(), q.Limit, func(m *Member) bool { return matches(q.Key, m.Name) })
 }
 
+// listOwners returns the owners of the resources that match the query's target and key.
 func (v *View) listOwners(q Query) ([]Owner, int) {
-	return filterItems(v.Owners(), q.Limit, func(o *Owner) bool { return matches(q.Target, o.Target) && matches(q.Key, o.Key) })
+	return filterItems(v.Owners(), q.Limit, func(o *Owner) bool {
+		return matches(q.Target, o.Target) && matches(q.Key, o.Key)
+	})
 }
 
-// listTargets returns the targets with their matching findings. The limit applies to findings, not to targets.
+// listTargets returns the targets that match the query, each with only its matching findings, and the number of
+// findings that the limit omitted. The limit applies to the findings of all targets together.
 //
-// Without a key or reason, it returns every finding that is not routine. With one, it omits the targets that have no
-// match, unless another owner or the first sweep could still have one.
+// If the query has neither a key nor a reason, all findings match except those about ordinary live state (see
+// IsRoutine). Otherwise, a target is omitted if it has no finding to return and this agent knows all of its findings.
 func (v *View) listTargets(q Query) (targets []Target, more int) {
 	unfiltered := q.Key == "" && q.Reason == ""
 	include := func(f *verdict.Finding) bool {
@@ -108,25 +115,30 @@ func (v *View) listTargets(q Query) (targets []Target, more int) {
 		}
 		return matches(q.Key, f.Key) && matches(q.Reason, string(f.Reason))
 	}
+
 	targets = []Target{}
 	remaining := q.Limit
-	for _, t := range v.Targets() {
-		if !matches(q.Target, t.Target) {
+	for _, target := range v.Targets() {
+		if !matches(q.Target, target.Target) {
 			continue
 		}
+
 		resources := []status.ResourceReport{}
-		for _, r := range t.Resources {
-			findings, omitted := filterItems(r.Findings, remaining, include)
+		for _, resource := range target.Resources {
+			findings, omitted := filterItems(resource.Findings, remaining, include)
 			remaining -= len(findings)
 			more += omitted
 			if len(findings) > 0 {
-				r.Findings = findings
-				resources = append(resources, r)
+				resource.Findings = findings
+				resources = append(resources, resource)
 			}
 		}
-		t.Resources = resources
-		if unfiltered || len(resources) > 0 || t.HasOtherOwners || t.State == "" {
-			targets = append(targets, t)
+		target.Resources = resources
+
+		// A match could still exist on another agent, or turn up in the first sweep.
+		findingsIncomplete := target.HasOtherOwners || target.awaitsFirstSweep()
+		if unfiltered || len(resources) > 0 || findingsIncomplete {
+			targets = append(targets, target)
 		}
 	}
 	return targets, more
@@ -138,13 +150,21 @@ func (v *View) listRecovery(q Query) ([]Target, int) {
 	return v.listTargets(q)
 }
 
-// listReleasedIPs matches the key against the IP. The reason can be that of the release or of a table's entries. If the
-// query has a target, only the entries of that target count.
+// listReleasedIPs returns the IPs that pods on this node have released and that match the query. The query's key is
+// compared with the IP. In addition, one of the IP's kernel tables must match the query's target and reason. If the
+// query has no target, it is enough that its reason matches the reason why the pod released the IP.
 func (v *View) listReleasedIPs(q Query) ([]kernel.ReleasedIP, int) {
-	matchesTable := func(t kernel.ReleasedIPTable) bool { return matches(q.Target, t.Target) && matches(q.Reason, t.Reason) }
-	return filterItems(v.ReleasedIPs(), q.Limit, func(r *kernel.ReleasedIP) bool {
-		matchesRelease := q.Target == "" && matches(q.Reason, r.Reason)
-		return matches(q.Key, r.IP) && (matchesRelease || slices.ContainsFunc(r.Tables, matchesTable))
+	matchesTable := func(table kernel.ReleasedIPTable) bool {
+		return matches(q.Target, table.Target) && matches(q.Reason, table.Reason)
+	}
+	return filterItems(v.ReleasedIPs(), q.Limit, func(released *kernel.ReleasedIP) bool {
+		if !matches(q.Key, released.IP) {
+			return false
+		}
+		if q.Target == "" && matches(q.Reason, released.Reason) {
+			return true
+		}
+		return slices.ContainsFunc(released.Tables, matchesTable)
 	})
 }
 
@@ -152,6 +172,7 @@ func (v *View) listDecisions(q Query) ([]DecisionRecord, int) {
 	return v.Decisions.Find(q)
 }
 
+// listConfig returns the configuration in use as a list of one item, so that it has the format of the other responses.
 func (v *View) listConfig(Query) ([]*config.Config, int) {
 	return []*config.Config{v.Config()}, 0
 }

@@ -23,7 +23,10 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// newEmptyView returns an empty View.
+// debugEndpoints lists the paths under /debug/.
+var debugEndpoints = []string{"status", "members", "owners", "targets", "released-ips", "recovery", "decisions", "config"}
+
+// newEmptyView returns the View of an agent that has no members, targets or decisions.
 func newEmptyView(node string) *View {
 	return &View{
 		Node:        node,
@@ -38,105 +41,216 @@ func newEmptyView(node string) *View {
 	}
 }
 
-// newSampleView returns a View with every kind of item.
+// newSampleView returns the View of an agent on the node n1, with data for every debug endpoint. The golden files in
+// testdata/debug show the resulting responses.
 func newSampleView(t *testing.T) *View {
 	t.Helper()
-	now := time.Now()
-	v := newEmptyView("n1")
-	v.Status = func() Status {
-		return Status{
-			Version: "v1.2.3", Role: "agent", StartTime: now.Add(-90 * time.Minute).UTC(),
-			Uptime: metav1.Duration{Duration: 90 * time.Minute}, Config: "0123456789ab", Generation: 2,
-			Mode: status.Enforce, Ready: true, Eligible: true, Members: 3, OwnedResources: 1,
-			Conditions: []Condition{{Name: "started", OK: true}},
-		}
-	}
-	v.Members = func() []Member {
-		addr := netip.MustParseAddrPort
-		return ConvertMembers([]*gossip.Member{
-			{Name: "n1", Address: addr("192.0.2.1:7947"), Metadata: gossip.Metadata{Role: gossip.RoleAgent, Eligible: true,
-				KeySet: 0xabc, Version: "v1.2.3"}},
-			{Name: "n2", Address: addr("[2001:db8::2]:7947"), Metadata: gossip.Metadata{Role: gossip.RolePruner,
-				Version: "v1.2.2"}},
-		}, []gossip.Departure{{Name: "n0", Address: addr("192.0.2.9:7947"), At: now.Add(-time.Minute)}})
-	}
-	v.Owners = func() []Owner {
-		return []Owner{
-			{"config.nri/balloonspolicies", "nri", "n1"}, {"nfd.k8s-sigs.io/nodefeatures", "nfd", "n2"},
-			{"example.com/widgets", "widgets", ""},
-			{"/nodes", noderecovery.Target, "n1"},
-		}
-	}
-	entriesReport := status.TargetReport{State: status.OK,
-		Resources: []status.ResourceReport{{Namespace: "ns", Name: "default", Entries: 3, Findings: []verdict.Finding{
-			{Key: "n1", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning,
-				Message: "its agent is running"},
-			{Key: "n7", Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.GracePeriodActive,
-				Message: "stale for 20s of 1m0s", Since: now.Add(-20 * time.Second).UTC()},
-			{Key: "n8", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.Unconfirmed, Message: "the request timed out",
-				Since: now.Add(-time.Hour).UTC()},
-		}}}}
-	recoveryReport := status.TargetReport{State: status.OK,
-		Resources: []status.ResourceReport{{Name: "n9", Entries: 1, Findings: []verdict.Finding{
-			{Key: "n9", Verdict: verdict.Keep, Reason: noderecovery.BelowThreshold, Message: "Unknown for 10s",
-				NotBefore: now.Add(time.Minute).UTC()},
-		}}}}
-	reported := &v1alpha1.TargetStatus{Owners: []v1alpha1.OwnerStatus{{
-		Name: "n2", StaleNames: []string{"nfd/n7"},
-		SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 3, Stale: 1, LastSweepTime: metav1.NewTime(now.Truncate(time.Second))},
-	}}}
-	v.Targets = func() []Target {
-		var targets []Target
-		for _, o := range v.Owners() {
-			t := Target{Target: o.Target, Kind: "entries", Mode: status.Enforce, GracePeriod: metav1.Duration{Duration: time.Minute},
-				Key: o.Key, Owners: strings.Fields(o.Owner)}
-			switch o.Target {
-			case "nri":
-				t.SetResults("n1", &controller.TargetStatus{Report: entriesReport, Time: now}, nil)
-			case noderecovery.Target:
-				t.Kind = noderecovery.Kind
-				t.Mode = status.Report
-				t.GracePeriod = metav1.Duration{}
-				t.SetResults("n1", &controller.TargetStatus{Report: recoveryReport, Time: now}, nil)
-			default:
-				t.SetResults("n1", nil, reported)
-			}
-			targets = append(targets, t)
-		}
-		return targets
-	}
-	v.ReleasedIPs = func() []kernel.ReleasedIP {
-		var r kernel.ReleaseHistory
-		newFinding := func(address string, d verdict.Decision, removed bool) scrub.Finding {
-			return scrub.Finding{
-				Entry: dataplane.Entry{Table: "pods", IP: netip.MustParseAddr(address)}, Decision: d,
-				Removed: removed, ReleaseReason: verdict.PodNotFound,
-				Since: now.Add(-time.Minute), Pod: podip.PodRef{Namespace: "ns", Name: "web-1", UID: "u1"},
-			}
-		}
-		r.Add([]scrub.TargetReport{{Target: "npm-pods", State: dataplane.StateOK, Findings: []scrub.Finding{
-			newFinding("10.0.0.1", verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodNotFound,
-				Message: "the pod was deleted"}, true),
-			newFinding("10.0.0.1", verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists,
-				Message: "its interface exists"}, false),
-		}}})
-		return r.All([]podip.Release{{IP: netip.MustParseAddr("10.0.0.2"),
-			Pod: podip.PodRef{Namespace: "ns", Name: "web-2", UID: "u2"}, Reason: verdict.IPReleased,
-			Since: now}})
-	}
-	c, err := config.Parse([]byte(
-		"apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\npresets: [nri-plugins]\ngossip: {keyFile: gossip.key}\n"))
+	cfg, err := config.Parse([]byte(`apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+presets: [nri-plugins]
+gossip: {keyFile: gossip.key}
+`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.Config = func() *config.Config { return c }
-	v.Decisions.Add(now.In(time.FixedZone("elsewhere", 3600)), "nri", "ns", "default", []verdict.Finding{
-		{Key: "gone", Path: "status.nodes", Verdict: verdict.Remove, Reason: verdict.NodeNotFound,
-			Message: "the Node was deleted", Since: now.Add(-time.Minute).UTC(), Removed: true},
-		{Key: "alive", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning,
-			Message: `<its "agent" is alive>`},
-	})
+
+	now := time.Now()
+	v := newEmptyView("n1")
+	v.Status = func() Status { return newSampleStatus(now) }
+	v.Members = func() []Member { return newSampleMembers(now) }
+	v.Owners = newSampleOwners
+	v.Targets = func() []Target { return newSampleTargets(now) }
+	v.ReleasedIPs = func() []kernel.ReleasedIP { return newSampleReleasedIPs(now) }
+	v.Config = func() *config.Config { return cfg }
+	addSampleDecisions(v.Decisions, now)
 	return v
+}
+
+func newSampleStatus(now time.Time) Status {
+	const uptime = 90 * time.Minute
+	return Status{
+		Version:        "v1.2.3",
+		Role:           "agent",
+		StartTime:      now.Add(-uptime).UTC(),
+		Uptime:         metav1.Duration{Duration: uptime},
+		Config:         "0123456789ab",
+		Generation:     2,
+		Mode:           status.Enforce,
+		Ready:          true,
+		Eligible:       true,
+		Members:        3,
+		OwnedResources: 1,
+		Conditions:     []Condition{{Name: "started", OK: true}},
+	}
+}
+
+// newSampleMembers returns the live members n1 and n2, and the departed member n0.
+func newSampleMembers(now time.Time) []Member {
+	alive := []*gossip.Member{
+		{
+			Name:     "n1",
+			Address:  netip.MustParseAddrPort("192.0.2.1:7947"),
+			Metadata: gossip.Metadata{Role: gossip.RoleAgent, Eligible: true, KeySet: 0xabc, Version: "v1.2.3"},
+		},
+		{
+			Name:     "n2",
+			Address:  netip.MustParseAddrPort("[2001:db8::2]:7947"),
+			Metadata: gossip.Metadata{Role: gossip.RolePruner, Version: "v1.2.2"},
+		},
+	}
+	departed := []gossip.Departure{
+		{Name: "n0", Address: netip.MustParseAddrPort("192.0.2.9:7947"), At: now.Add(-time.Minute)},
+	}
+	return ConvertMembers(alive, departed)
+}
+
+func newSampleOwners() []Owner {
+	return []Owner{
+		{Key: "config.nri/balloonspolicies", Target: "nri", Owner: "n1"},
+		{Key: "nfd.k8s-sigs.io/nodefeatures", Target: "nfd", Owner: "n2"},
+		{Key: "example.com/widgets", Target: "widgets"}, // has no owner
+		{Key: "/nodes", Target: noderecovery.Target, Owner: "n1"},
+	}
+}
+
+// newSampleTargets returns a target for each of newSampleOwners, as seen by the agent on n1. That agent has its own
+// results for the two targets that it owns. For the others, it has only the SweepReport.
+func newSampleTargets(now time.Time) []Target {
+	reported := &v1alpha1.TargetStatus{Owners: []v1alpha1.OwnerStatus{{
+		Name:       "n2",
+		StaleNames: []string{"nfd/n7"},
+		SweepSummary: v1alpha1.SweepSummary{
+			State:         status.OK,
+			Entries:       3,
+			Stale:         1,
+			LastSweepTime: metav1.NewTime(now.Truncate(time.Second)),
+		},
+	}}}
+
+	var targets []Target
+	for _, owner := range newSampleOwners() {
+		target := Target{
+			Target:      owner.Target,
+			Kind:        "entries",
+			Mode:        status.Enforce,
+			GracePeriod: metav1.Duration{Duration: time.Minute},
+			Key:         owner.Key,
+			Owners:      []string{},
+		}
+		if owner.Owner != "" {
+			target.Owners = []string{owner.Owner}
+		}
+
+		switch owner.Target {
+		case "nri":
+			target.SetResults("n1", newSampleSweep(now), nil)
+		case noderecovery.Target:
+			target.Kind = noderecovery.Kind
+			target.Mode = status.Report
+			target.GracePeriod = metav1.Duration{}
+			target.SetResults("n1", newSampleRecoverySweep(now), nil)
+		default:
+			target.SetResults("n1", nil, reported)
+		}
+		targets = append(targets, target)
+	}
+	return targets
+}
+
+// newSampleSweep returns a sweep of one resource with three entries: n1 is live, n7 is in its grace period, and the
+// absence of the Node n8 could not be confirmed.
+func newSampleSweep(now time.Time) *controller.TargetStatus {
+	findings := []verdict.Finding{
+		{
+			Key:     "n1",
+			Path:    "status.nodes",
+			Verdict: verdict.Keep,
+			Reason:  verdict.AgentRunning,
+			Message: "its agent is running",
+		},
+		{
+			Key:     "n7",
+			Path:    "status.nodes",
+			Verdict: verdict.Wait,
+			Reason:  verdict.GracePeriodActive,
+			Message: "stale for 20s of 1m0s",
+			Since:   now.Add(-20 * time.Second).UTC(),
+		},
+		{
+			Key:     "n8",
+			Path:    "status.nodes",
+			Verdict: verdict.Keep,
+			Reason:  verdict.Unconfirmed,
+			Message: "the request timed out",
+			Since:   now.Add(-time.Hour).UTC(),
+		},
+	}
+	resources := []status.ResourceReport{{Namespace: "ns", Name: "default", Entries: 3, Findings: findings}}
+	return &controller.TargetStatus{Report: status.TargetReport{State: status.OK, Resources: resources}, Time: now}
+}
+
+// newSampleRecoverySweep returns a node recovery sweep in which the Node n9 has not been unready for long enough.
+func newSampleRecoverySweep(now time.Time) *controller.TargetStatus {
+	findings := []verdict.Finding{{
+		Key:       "n9",
+		Verdict:   verdict.Keep,
+		Reason:    noderecovery.BelowThreshold,
+		Message:   "Unknown for 10s",
+		NotBefore: now.Add(time.Minute).UTC(),
+	}}
+	resources := []status.ResourceReport{{Name: "n9", Entries: 1, Findings: findings}}
+	return &controller.TargetStatus{Report: status.TargetReport{State: status.OK, Resources: resources}, Time: now}
+}
+
+// newSampleReleasedIPs returns two IPs that pods have released. One entry of 10.0.0.1 was removed and one was kept.
+// 10.0.0.2 is still pending.
+func newSampleReleasedIPs(now time.Time) []kernel.ReleasedIP {
+	removed := scrub.Finding{
+		Entry:         dataplane.Entry{Table: "pods", IP: netip.MustParseAddr("10.0.0.1")},
+		Decision:      verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodNotFound, Message: "the pod was deleted"},
+		Removed:       true,
+		ReleaseReason: verdict.PodNotFound,
+		Since:         now.Add(-time.Minute),
+		Pod:           podip.PodRef{Namespace: "ns", Name: "web-1", UID: "u1"},
+	}
+	kept := removed
+	kept.Decision = verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists, Message: "its interface exists"}
+	kept.Removed = false
+
+	var history kernel.ReleaseHistory
+	history.Add([]scrub.TargetReport{{Target: "npm-pods", State: dataplane.StateOK, Findings: []scrub.Finding{removed, kept}}})
+
+	pending := podip.Release{
+		IP:     netip.MustParseAddr("10.0.0.2"),
+		Pod:    podip.PodRef{Namespace: "ns", Name: "web-2", UID: "u2"},
+		Reason: verdict.IPReleased,
+		Since:  now,
+	}
+	return history.All([]podip.Release{pending})
+}
+
+// addSampleDecisions records one removed and one kept entry. Their time is not in UTC and one message needs escaping,
+// so that the golden file covers both.
+func addSampleDecisions(decisions *DecisionLog, now time.Time) {
+	localTime := now.In(time.FixedZone("elsewhere", 3600))
+	decisions.Add(localTime, "nri", "ns", "default", []verdict.Finding{
+		{
+			Key:     "gone",
+			Path:    "status.nodes",
+			Verdict: verdict.Remove,
+			Reason:  verdict.NodeNotFound,
+			Message: "the Node was deleted",
+			Since:   now.Add(-time.Minute).UTC(),
+			Removed: true,
+		},
+		{
+			Key:     "alive",
+			Path:    "status.nodes",
+			Verdict: verdict.Keep,
+			Reason:  verdict.AgentRunning,
+			Message: `<its "agent" is alive>`,
+		},
+	})
 }
 
 // getJSON returns the body of a debug response, and checks its content type.
@@ -149,64 +263,96 @@ func getJSON(t *testing.T, v *View, path string) string {
 	return response.Body.String()
 }
 
-// The JSON format is an API. Run with -update to rewrite the golden files.
+// TestDebugResponses compares the response of each debug endpoint with a golden file, because the JSON format is an API.
+// It also verifies that an empty list is encoded as [], not as null. Run with -update to rewrite the golden files.
 func TestDebugResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // the fake clock makes timestamps reproducible
-		full := newSampleView(t)
+		sample := newSampleView(t)
 		empty := newEmptyView("n1")
-		for _, kind := range []string{"status", "members", "owners", "targets", "released-ips", "recovery", "decisions", "config"} {
-			framework.AssertGolden(t, "testdata/debug/"+kind+".json", getJSON(t, full, "/debug/"+kind))
-			if kind != "status" && kind != "config" {
-				if response := getJSON(t, empty, "/debug/"+kind); !strings.Contains(response, `"items": []`) {
-					t.Errorf("%s of an empty view: got %s, want an empty list", kind, response)
-				}
+		for _, endpoint := range debugEndpoints {
+			path := "/debug/" + endpoint
+			framework.AssertGolden(t, "testdata/debug/"+endpoint+".json", getJSON(t, sample, path))
+
+			if endpoint == "status" || endpoint == "config" {
+				continue // these are never empty
+			}
+			if response := getJSON(t, empty, path); !strings.Contains(response, `"items": []`) {
+				t.Errorf("%s of an empty view: got %s, want an empty list", endpoint, response)
 			}
 		}
 	})
 }
 
+// TestDebugFilters verifies which items of the sample view each query parameter selects.
 func TestDebugFilters(t *testing.T) {
+	const noItems = `"items": []`
 	v := newSampleView(t)
-	for path, want := range map[string][]string{ // strings after "-" must be absent
-		"members?key=n2":                       {`"n2"`, "-", `"n0"`},
-		"members?limit=2":                      {`"n2"`, `"more": 1`, "-", `"n0"`},
-		"owners?target=nodeRecovery":           {`"/nodes"`, "-", "balloonspolicies"},
-		"owners?key=/nodes":                    {"nodeRecovery", "-", "balloonspolicies"},
-		"targets?target=nodeRecovery":          {`"n9"`, "-", `"nri"`},
-		"targets?key=n1":                       {"AgentRunning", "the agents on n2", "-", "GracePeriodActive", "nodeRecovery"},
-		"targets?reason=GracePeriodActive":     {`"n7"`, "-", `"n8"`},
-		"targets?limit=1":                      {`"n7"`, `"more": 2`, "nodeRecovery", "-", `"n8"`},
-		"targets?target=missing":               {`"items": []`},
-		"recovery?key=n9":                      {"BelowThreshold"},
-		"recovery?reason=GracePeriodActive":    {`"items": []`},
-		"released-ips?key=10.0.0.1":            {"web-1", "-", "web-2"},
-		"released-ips?target=npm-pods":         {"web-1", "-", "web-2"},
-		"released-ips?reason=IPReleased":       {"web-2", "-", "web-1"},
-		"released-ips?reason=InterfaceExists":  {"web-1", "-", "web-2"},
-		"released-ips?limit=1":                 {"web-2", `"more": 1`, "-", "web-1"},
-		"decisions?reason=NodeNotFound&key=ab": {`"items": []`},
+	for _, test := range []struct {
+		path           string
+		want, unwanted []string // parts of the response
+	}{
+		{path: "members?key=n2", want: []string{`"n2"`}, unwanted: []string{`"n0"`}},
+		{path: "members?limit=2", want: []string{`"n2"`, `"more": 1`}, unwanted: []string{`"n0"`}},
+
+		{path: "owners?target=nodeRecovery", want: []string{`"/nodes"`}, unwanted: []string{"balloonspolicies"}},
+		{path: "owners?key=/nodes", want: []string{"nodeRecovery"}, unwanted: []string{"balloonspolicies"}},
+
+		{path: "targets?target=nodeRecovery", want: []string{`"n9"`}, unwanted: []string{`"nri"`}},
+		{
+			// The target that n2 owns is listed too, because that agent could have a finding for the key.
+			path:     "targets?key=n1",
+			want:     []string{"AgentRunning", "the agents on n2"},
+			unwanted: []string{"GracePeriodActive", "nodeRecovery"},
+		},
+		{path: "targets?reason=GracePeriodActive", want: []string{`"n7"`}, unwanted: []string{`"n8"`}},
+		// The limit omits findings, but not targets.
+		{path: "targets?limit=1", want: []string{`"n7"`, `"more": 2`, "nodeRecovery"}, unwanted: []string{`"n8"`}},
+		{path: "targets?target=missing", want: []string{noItems}},
+
+		{path: "recovery?key=n9", want: []string{"BelowThreshold"}},
+		{path: "recovery?reason=GracePeriodActive", want: []string{noItems}},
+
+		{path: "released-ips?key=10.0.0.1", want: []string{"web-1"}, unwanted: []string{"web-2"}},
+		{path: "released-ips?target=npm-pods", want: []string{"web-1"}, unwanted: []string{"web-2"}},
+		{path: "released-ips?reason=IPReleased", want: []string{"web-2"}, unwanted: []string{"web-1"}},
+		{path: "released-ips?reason=InterfaceExists", want: []string{"web-1"}, unwanted: []string{"web-2"}},
+		{path: "released-ips?limit=1", want: []string{"web-2", `"more": 1`}, unwanted: []string{"web-1"}},
+
+		{path: "decisions?reason=NodeNotFound&key=ab", want: []string{noItems}},
 	} {
-		response := getJSON(t, v, "/debug/"+path)
-		wantPresent := true
-		for _, word := range want {
-			if word == "-" {
-				wantPresent = false
-			} else if strings.Contains(response, word) != wantPresent {
-				t.Errorf("%s: response contains %s = %t, want %t:\n%s", path, word, !wantPresent, wantPresent, response)
+		response := getJSON(t, v, "/debug/"+test.path)
+		for _, text := range test.want {
+			if !strings.Contains(response, text) {
+				t.Errorf("%s: response does not contain %s:\n%s", test.path, text, response)
+			}
+		}
+		for _, text := range test.unwanted {
+			if strings.Contains(response, text) {
+				t.Errorf("%s: response contains %s:\n%s", test.path, text, response)
 			}
 		}
 	}
 }
 
+// TestTargetExplainsReportMode verifies that a target's message mentions Report mode only if that mode prevented a removal.
 func TestTargetExplainsReportMode(t *testing.T) {
-	for _, mode := range []status.Mode{status.Report, status.Enforce} {
-		for _, v := range []verdict.Verdict{verdict.Remove, verdict.Keep} {
-			report := status.TargetReport{State: status.OK, Resources: []status.ResourceReport{{Findings: []verdict.Finding{{Verdict: v}}}}}
-			target := Target{Kind: kernel.Kind, Mode: mode, Owners: []string{"n1"}}
-			target.SetResults("n1", &controller.TargetStatus{Report: report}, nil)
-			if want := mode == status.Report && v == verdict.Remove; strings.Contains(target.Message, "the mode is Report") != want {
-				t.Errorf("%s in mode %s: unexpected message %q", v, mode, target.Message)
-			}
+	for _, test := range []struct {
+		mode        status.Mode
+		verdict     verdict.Verdict
+		wantMention bool
+	}{
+		{mode: status.Report, verdict: verdict.Remove, wantMention: true},
+		{mode: status.Report, verdict: verdict.Keep},
+		{mode: status.Enforce, verdict: verdict.Remove},
+		{mode: status.Enforce, verdict: verdict.Keep},
+	} {
+		resources := []status.ResourceReport{{Findings: []verdict.Finding{{Verdict: test.verdict}}}}
+		sweep := &controller.TargetStatus{Report: status.TargetReport{State: status.OK, Resources: resources}}
+		target := Target{Kind: kernel.Kind, Mode: test.mode, Owners: []string{"n1"}}
+
+		target.SetResults("n1", sweep, nil)
+		if strings.Contains(target.Message, "the mode is Report") != test.wantMention {
+			t.Errorf("%s in mode %s: unexpected message %q", test.verdict, test.mode, target.Message)
 		}
 	}
 }

@@ -49,8 +49,9 @@ func (l *DecisionLog) Add(now time.Time, target, namespace, name string, finding
 // that it encodes as a JSON array.
 func (l *DecisionLog) Find(q Query) (found []DecisionRecord, more int) {
 	l.mu.Lock()
-	records := slices.Concat(l.ring[l.next:], l.ring[:l.next])
+	records := slices.Concat(l.ring[l.next:], l.ring[:l.next]) // a copy, oldest first
 	l.mu.Unlock()
+
 	slices.Reverse(records)
 	return filterItems(records, q.Limit, q.matchesDecision)
 }

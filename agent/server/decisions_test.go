@@ -10,12 +10,13 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
+func nthKey(n int) string { return fmt.Sprintf("k%d", n) }
+
 // newFindings returns findings with the keys k<from> to k<to-1>.
 func newFindings(from, to int) []verdict.Finding {
 	var findings []verdict.Finding
 	for i := from; i < to; i++ {
-		findings = append(findings, verdict.Finding{Key: fmt.Sprintf("k%d", i), Verdict: verdict.Wait,
-			Reason: verdict.GracePeriodActive})
+		findings = append(findings, verdict.Finding{Key: nthKey(i), Verdict: verdict.Wait, Reason: verdict.GracePeriodActive})
 	}
 	return findings
 }
@@ -25,6 +26,7 @@ func findRecords(d *DecisionLog, q Query) []DecisionRecord {
 	return found
 }
 
+// joinKeys returns the keys of the decisions, separated by spaces.
 func joinKeys(decisions []DecisionRecord) string {
 	var keys []string
 	for _, d := range decisions {
@@ -33,69 +35,99 @@ func joinKeys(decisions []DecisionRecord) string {
 	return strings.Join(keys, " ")
 }
 
+// TestDecisionLogKeepsNewestRecords verifies that Find returns the newest record first, and that a full log drops its
+// oldest records.
 func TestDecisionLogKeepsNewestRecords(t *testing.T) {
 	all := Query{Limit: maxDecisions}
-	d := NewDecisionLog()
-	if found := findRecords(d, all); found == nil || len(found) != 0 {
+	now := time.Now()
+	decisions := NewDecisionLog()
+	if found := findRecords(decisions, all); found == nil || len(found) != 0 {
 		t.Errorf("empty log: got %v, want an empty, non-nil slice", found)
 	}
-	now := time.Now()
-	d.Add(now, "a", "ns", "one", newFindings(0, 3))
-	if got := joinKeys(findRecords(d, all)); got != "k2 k1 k0" {
+
+	// The log is partly filled.
+	decisions.Add(now, "a", "ns", "one", newFindings(0, 3))
+	if got := joinKeys(findRecords(decisions, all)); got != "k2 k1 k0" {
 		t.Errorf("got %q, want the newest first", got)
 	}
-	d.Add(now, "a", "ns", "one", newFindings(3, maxDecisions+5))
-	found := findRecords(d, all)
-	if len(found) != maxDecisions || found[0].Key != fmt.Sprintf("k%d", maxDecisions+4) ||
-		found[maxDecisions-1].Key != "k5" {
-		t.Errorf("got %d records from %s to %s, want the last %d", len(found), found[0].Key, found[len(found)-1].Key,
-			maxDecisions)
+
+	// The log overflows by five records, which drops k0 to k4.
+	total := maxDecisions + 5
+	decisions.Add(now, "a", "ns", "one", newFindings(3, total))
+	found := findRecords(decisions, all)
+	newest, oldest := found[0].Key, found[len(found)-1].Key
+	if len(found) != maxDecisions || newest != nthKey(total-1) || oldest != "k5" {
+		t.Errorf("got %d records from %s to %s, want the last %d", len(found), newest, oldest, maxDecisions)
 	}
-	d.Add(now, "a", "ns", "one", newFindings(maxDecisions+5, 5*maxDecisions))
-	if found := findRecords(d, Query{Limit: 2}); joinKeys(found) != fmt.Sprintf("k%d k%d", 5*maxDecisions-1, 5*maxDecisions-2) {
-		t.Errorf("got %q, want the last two", joinKeys(found))
+
+	// One call wraps around the ring several times.
+	const finalTotal = 5 * maxDecisions
+	decisions.Add(now, "a", "ns", "one", newFindings(total, finalTotal))
+	got := joinKeys(findRecords(decisions, Query{Limit: 2}))
+	if want := nthKey(finalTotal-1) + " " + nthKey(finalTotal-2); got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
+// TestDecisionLogFilters verifies the keys of the records that each query string selects, newest first.
 func TestDecisionLogFilters(t *testing.T) {
-	d := NewDecisionLog()
+	decisions := NewDecisionLog()
 	now := time.Now()
-	d.Add(now, "a", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.NodeNotFound},
-		{Key: "k2", Reason: verdict.GracePeriodActive}})
-	d.Add(now, "b", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.GracePeriodActive},
-		{Key: "k3", Reason: verdict.NodeNotFound}})
-	for query, want := range map[string]string{
-		"":                    "k3 k1 k2 k1",
-		"target=a":            "k2 k1",
-		"key=k1":              "k1 k1",
-		"reason=NodeNotFound": "k3 k1",
-		"target=b&key=k1&reason=GracePeriodActive": "k1",
-		"target=b&key=k2":                          "",
-		"limit=3":                                  "k3 k1 k2",
-		"limit=1&reason=NodeNotFound&target=a":     "k1",
-		"key=":                                     "k3 k1 k2 k1",
-		fmt.Sprintf("limit=%d", maxDecisions):      "k3 k1 k2 k1",
+	decisions.Add(now, "a", "ns", "one", []verdict.Finding{
+		{Key: "k1", Reason: verdict.NodeNotFound},
+		{Key: "k2", Reason: verdict.GracePeriodActive},
+	})
+	decisions.Add(now, "b", "ns", "one", []verdict.Finding{
+		{Key: "k1", Reason: verdict.GracePeriodActive},
+		{Key: "k3", Reason: verdict.NodeNotFound},
+	})
+
+	for _, test := range []struct{ query, wantKeys string }{
+		{query: "", wantKeys: "k3 k1 k2 k1"},
+		{query: "target=a", wantKeys: "k2 k1"},
+		{query: "key=k1", wantKeys: "k1 k1"},
+		{query: "reason=NodeNotFound", wantKeys: "k3 k1"},
+		{query: "target=b&key=k1&reason=GracePeriodActive", wantKeys: "k1"},
+		{query: "target=b&key=k2", wantKeys: ""},
+		{query: "limit=3", wantKeys: "k3 k1 k2"},
+		{query: "limit=1&reason=NodeNotFound&target=a", wantKeys: "k1"},
+		{query: "key=", wantKeys: "k3 k1 k2 k1"},
+		{query: fmt.Sprintf("limit=%d", maxDecisions), wantKeys: "k3 k1 k2 k1"},
 	} {
-		q, err := parseQuery(query, maxDecisions, allParameters...)
+		q, err := parseQuery(test.query, maxDecisions, allParameters...)
 		if err != nil {
-			t.Errorf("?%s: %v", query, err)
-		} else if got := joinKeys(findRecords(d, q)); got != want {
-			t.Errorf("?%s: got %q, want %q", query, got, want)
+			t.Errorf("?%s: %v", test.query, err)
+			continue
+		}
+		if got := joinKeys(findRecords(decisions, q)); got != test.wantKeys {
+			t.Errorf("?%s: got %q, want %q", test.query, got, test.wantKeys)
 		}
 	}
 }
 
+// TestListDecisionsCountsOmittedMatches verifies that only the matching records beyond the limit count as omitted. The
+// log holds five records of target a and three of target b.
 func TestListDecisionsCountsOmittedMatches(t *testing.T) {
 	v := &View{Decisions: NewDecisionLog()}
 	v.Decisions.Add(time.Now(), "a", "ns", "one", newFindings(0, 5))
 	v.Decisions.Add(time.Now(), "b", "ns", "one", newFindings(0, 3))
-	for q, want := range map[Query]int{{Limit: 2}: 6, {Limit: 2, Target: "a"}: 3, {Limit: 8}: 0} {
-		if _, more := v.listDecisions(q); more != want {
-			t.Errorf("%+v: got %d more, want %d", q, more, want)
+
+	for _, test := range []struct {
+		query    Query
+		wantMore int
+	}{
+		{query: Query{Limit: 2}, wantMore: 6},
+		{query: Query{Limit: 2, Target: "a"}, wantMore: 3},
+		{query: Query{Limit: 8}, wantMore: 0},
+	} {
+		if _, more := v.listDecisions(test.query); more != test.wantMore {
+			t.Errorf("%+v: got %d more, want %d", test.query, more, test.wantMore)
 		}
 	}
 }
 
+// TestDecisionLogConcurrentAccess runs four writers and four readers at once. The readers must see only complete
+// records, and the log must end up full, because the writers add more records than it holds.
 func TestDecisionLogConcurrentAccess(t *testing.T) {
 	d := NewDecisionLog()
 	var wg sync.WaitGroup

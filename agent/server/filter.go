@@ -8,8 +8,9 @@ import (
 	"strings"
 )
 
-// filterRequests allows only GET and HEAD requests for canonical paths. On loopback, it also checks the Host header to
-// prevent DNS rebinding.
+// filterRequests returns a handler that passes only GET and HEAD requests for canonical paths on to handler, and marks
+// all responses as uncacheable. On a loopback address, where the debug server needs no token, it also rejects DNS names
+// in the Host header. Otherwise, a web page could read the endpoints by pointing its own name at 127.0.0.1 (DNS rebinding).
 func filterRequests(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
@@ -29,16 +30,23 @@ func filterRequests(handler http.Handler) http.Handler {
 	})
 }
 
-// isCanonicalPath reports whether the path is clean and has no unnecessary escapes.
+// isCanonicalPath reports whether the request's path is absolute, has no ".", ".." or repeated slashes, and has no
+// unnecessary escapes such as %2F. A trailing slash is allowed.
 func isCanonicalPath(r *http.Request) bool {
-	p := r.URL.Path
-	clean := path.Clean(p)
-	isClean := p == clean || (p == clean+"/" && clean != "/") // path.Clean strips a trailing slash, which is allowed
-	return r.URL.RawPath == "" && strings.HasPrefix(p, "/") && isClean
+	// net/url sets RawPath only if the path was sent in an encoding other than the default one.
+	if r.URL.RawPath != "" || !strings.HasPrefix(r.URL.Path, "/") {
+		return false
+	}
+
+	canonical := path.Clean(r.URL.Path)
+	if canonical != "/" && strings.HasSuffix(r.URL.Path, "/") {
+		canonical += "/" // restore the trailing slash that path.Clean removed
+	}
+	return r.URL.Path == canonical
 }
 
-// isProbePath reports whether path is a health check. These need no token, because the kubelet sends none.
-func isProbePath(path string) bool { return path == "/healthz" || path == "/readyz" }
+// isProbePath reports whether urlPath is a health check. These need no token, because the kubelet sends none.
+func isProbePath(urlPath string) bool { return urlPath == "/healthz" || urlPath == "/readyz" }
 
 // onLoopback reports whether the request arrived on a loopback address. It returns true if the address is unknown.
 func onLoopback(r *http.Request) bool {
@@ -57,8 +65,9 @@ func isIPOrLocalhost(host string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
 	} else if strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]") {
-		host = host[1 : len(host)-1]
+		host = host[1 : len(host)-1] // an IPv6 address without a port
 	}
+
 	if strings.EqualFold(host, "localhost") {
 		return true
 	}

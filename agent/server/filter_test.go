@@ -9,16 +9,22 @@ import (
 	"testing"
 )
 
+// TestOnLoopback verifies which local addresses of a request count as loopback. An unknown address does.
 func TestOnLoopback(t *testing.T) {
 	for local, want := range map[string]bool{
-		"127.0.0.1:9810": true, "127.8.8.8:9810": true, "[::1]:9810": true, "[::ffff:127.0.0.1]:9810": true,
-		"192.0.2.1:9810": false, "[2001:db8::1]:9810": false,
+		"127.0.0.1:9810":          true,
+		"127.8.8.8:9810":          true,
+		"[::1]:9810":              true,
+		"[::ffff:127.0.0.1]:9810": true,
+		"192.0.2.1:9810":          false,
+		"[2001:db8::1]:9810":      false,
 	} {
 		address, err := net.ResolveTCPAddr("tcp", local)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := new(http.Request).WithContext(context.WithValue(t.Context(), http.LocalAddrContextKey, net.Addr(address)))
+		ctx := context.WithValue(t.Context(), http.LocalAddrContextKey, address)
+		r := new(http.Request).WithContext(ctx)
 		if got := onLoopback(r); got != want {
 			t.Errorf("onLoopback(%s) = %t, want %t", local, got, want)
 		}
@@ -28,9 +34,10 @@ func TestOnLoopback(t *testing.T) {
 	}
 }
 
-// FuzzHTTP checks that no request causes a server error, bypasses filterRequests, or is echoed at length.
+// FuzzHTTP checks that no request causes a server error, bypasses filterRequests, or is echoed at length, and that no
+// response allows cross-origin reads or serves HTML without the content security policy.
 func FuzzHTTP(f *testing.F) {
-	for _, kind := range []string{"status", "members", "owners", "targets", "released-ips", "recovery", "decisions", "config"} {
+	for _, kind := range debugEndpoints {
 		f.Add("GET", "/debug/"+kind, "target=a&key=b&reason=c&limit=2", "localhost:9810")
 	}
 	f.Add("GET", "/", "q=%3Cscript%3E", "localhost")
@@ -38,11 +45,14 @@ func FuzzHTTP(f *testing.F) {
 	f.Add("POST", "/debug/../healthz", "limit=%zz", "evil.example")
 	f.Add("HEAD", "//debug//members", ";", "[::1]")
 	f.Add("GET", "//", "verbose", "[::1]")
+
+	// The handler is built on first use and then reused, because newSampleView needs a *testing.T.
 	var handler http.Handler
 	f.Fuzz(func(t *testing.T, method, path, query, host string) {
 		if handler == nil {
-			handler = filterRequests(NewHandler(newSampleView(t), false))
+			handler = filterRequests(NewHandler(newSampleView(t), withoutProfiling))
 		}
+
 		r := httptest.NewRequest(http.MethodGet, "/", nil)
 		r.Method = method
 		r.URL.Path = path
@@ -50,8 +60,9 @@ func FuzzHTTP(f *testing.F) {
 		r.Host = host
 		w := httptest.NewRecorder()
 		handler.ServeHTTP(w, r)
+
 		switch w.Code {
-		case 200, 400, 403, 404, 405:
+		case http.StatusOK, http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed:
 		case http.StatusMovedPermanently, http.StatusTemporaryRedirect, http.StatusPermanentRedirect:
 			// ServeMux may add a trailing slash.
 			if to := w.Header().Get("Location"); !strings.HasPrefix(to, "/debug/") {
@@ -61,6 +72,7 @@ func FuzzHTTP(f *testing.F) {
 		default:
 			t.Errorf("%s %q?%q, Host %q: unexpected status %d", method, path, query, host, w.Code)
 		}
+
 		isRead := method == "GET" || method == "HEAD"
 		if w.Code == http.StatusOK && (!isRead || !isIPOrLocalhost(host)) {
 			t.Errorf("%s with Host %q was served", method, host)
@@ -71,7 +83,8 @@ func FuzzHTTP(f *testing.F) {
 		if origin := w.Header().Get("Access-Control-Allow-Origin"); origin != "" {
 			t.Errorf("response allows cross-origin requests from %q", origin)
 		}
-		if strings.Contains(w.Header().Get("Content-Type"), "html") && w.Header().Get("Content-Security-Policy") != contentSecurityPolicy {
+		isHTML := strings.Contains(w.Header().Get("Content-Type"), "html")
+		if isHTML && w.Header().Get("Content-Security-Policy") != contentSecurityPolicy {
 			t.Errorf("HTML response lacks the content security policy: %v", w.Header())
 		}
 	})

@@ -31,8 +31,9 @@ func (v *View) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprint(w, text)
 }
 
-// formatReadiness returns the body of a /readyz response, and whether all conditions pass. The body lists the failed
-// conditions, or all of them if verbose is set.
+// formatReadiness returns the body of a /readyz response, and whether all conditions pass. By default, the body is
+// either "ready" or a list of the failed conditions. If verbose is set, it lists every condition, marked with [+] or
+// [-], followed by "ready" or "not ready".
 func formatReadiness(conditions []Condition, verbose bool) (string, bool) {
 	ready := true
 	var text strings.Builder

@@ -22,6 +22,7 @@ type connTracker struct {
 	open map[net.Conn]*connState // guarded by mu
 }
 
+// connState is the state of an open connection.
 type connState struct {
 	idleSince time.Time
 	active    bool // whether a request is being handled
@@ -30,12 +31,16 @@ type connState struct {
 // connectionKey is the context key of a request's net.Conn.
 type connectionKey struct{}
 
-// connContext implements http.Server.ConnContext.
+// connContext implements http.Server.ConnContext. It stores conn in the context, where limitRequests finds it.
 func (c *connTracker) connContext(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connectionKey{}, conn)
 }
 
-// onStateChange implements http.Server.ConnState.
+// onStateChange implements http.Server.ConnState. It tracks the open connections and the time at which each became
+// idle, and closes one if a new connection exceeds maxConnections.
+//
+// It ignores StateActive. A connection counts as active only once limitRequests has admitted its request, so a client
+// that never completes its headers can still be evicted.
 func (c *connTracker) onStateChange(conn net.Conn, state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -59,21 +64,37 @@ func (c *connTracker) onStateChange(conn net.Conn, state http.ConnState) {
 
 // evictLocked closes the longest-idle connection, or the incoming one if all are active. The caller must hold c.mu.
 func (c *connTracker) evictLocked(incoming net.Conn) {
-	oldest := incoming
-	var since time.Time
-	for conn, entry := range c.open {
-		if !entry.active && (oldest == incoming || entry.idleSince.Before(since)) {
-			oldest, since = conn, entry.idleSince
-		}
+	victim := c.findLongestIdleLocked()
+	if victim == nil {
+		victim = incoming
 	}
-	delete(c.open, oldest)
-	if tlsConn, ok := oldest.(*tls.Conn); ok {
-		oldest = tlsConn.NetConn() // tls.Conn.Close can block on sending close_notify
+	delete(c.open, victim)
+
+	if tlsConn, ok := victim.(*tls.Conn); ok {
+		victim = tlsConn.NetConn() // tls.Conn.Close can block on sending close_notify
 	}
-	oldest.Close()
+	victim.Close()
 }
 
-// limitRequests enforces maxRequests for all paths except health checks.
+// findLongestIdleLocked returns the connection that has been idle the longest, or nil if all are active. The caller
+// must hold c.mu.
+func (c *connTracker) findLongestIdleLocked() net.Conn {
+	var oldest net.Conn
+	var oldestIdleSince time.Time
+	for conn, state := range c.open {
+		if state.active {
+			continue
+		}
+		if oldest == nil || state.idleSince.Before(oldestIdleSince) {
+			oldest = conn
+			oldestIdleSince = state.idleSince
+		}
+	}
+	return oldest
+}
+
+// limitRequests returns a handler that responds with 503 while maxRequests requests are active, and otherwise calls
+// handler. Health checks are always admitted.
 func (c *connTracker) limitRequests(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, _ := r.Context().Value(connectionKey{}).(net.Conn)
@@ -85,7 +106,8 @@ func (c *connTracker) limitRequests(handler http.Handler) http.Handler {
 	})
 }
 
-// tryActivate marks conn as active, unless maxRequests are active already. Probes are always admitted.
+// tryActivate admits a request on conn and marks conn as active, which protects it from eviction until it is idle again.
+// It returns false if maxRequests connections are already active, unless the request is a health probe.
 func (c *connTracker) tryActivate(conn net.Conn, probe bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,6 +120,8 @@ func (c *connTracker) tryActivate(conn net.Conn, probe bool) bool {
 	if active >= maxRequests && !probe {
 		return false
 	}
+
+	// The connection has no entry if it was evicted after its request was read.
 	if entry := c.open[conn]; entry != nil {
 		entry.active = true
 	}

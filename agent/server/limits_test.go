@@ -13,14 +13,19 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// Connections with incomplete requests must not block health checks.
+// TestConnectionFlood opens far more than maxConnections connections, none of which completes its request. It verifies
+// that health checks keep succeeding, and that the server closes the excess connections.
 func TestConnectionFlood(t *testing.T) {
 	// Without read timeouts, only the connection limit can close a connection.
-	s := newHTTPFixture(t, false, func(s *http.Server) { s.ReadHeaderTimeout, s.ReadTimeout = 0, 0 })
+	f := newHTTPFixture(t, withoutProfiling, func(s *http.Server) {
+		s.ReadHeaderTimeout = 0
+		s.ReadTimeout = 0
+	})
+
 	const total = 1000
 	conns := make([]net.Conn, total)
 	for i := range conns {
-		conn, err := net.Dial("tcp", s.debug)
+		conn, err := net.Dial("tcp", f.debug)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -29,7 +34,7 @@ func TestConnectionFlood(t *testing.T) {
 		// The write fails if the server has already evicted the connection.
 		_, _ = io.WriteString(conn, "GET /debug/decisions HTTP/1.1\r\nHost: localhost\r\nX-Slow: ")
 		if i%100 == 0 {
-			if code, _, _ := s.doRequest("GET", s.debug, "/healthz", ""); code != http.StatusOK {
+			if code, _, _ := f.doRequest("GET", f.debug, "/healthz", ""); code != http.StatusOK {
 				t.Fatalf("health check with %d connections: got %d, want 200", i, code)
 			}
 		}
@@ -39,7 +44,7 @@ func TestConnectionFlood(t *testing.T) {
 	closed := make(chan struct{}, total)
 	for _, conn := range conns {
 		go func() {
-			_, _ = conn.Read(make([]byte, 1))
+			_, _ = conn.Read(make([]byte, 1)) // blocks until the connection is closed
 			closed <- struct{}{}
 		}()
 	}
@@ -53,11 +58,16 @@ func TestConnectionFlood(t *testing.T) {
 	}
 }
 
+// TestLimitConcurrency sends one request more than the limit to a handler that blocks. That request must time out with
+// a 503, and the others must succeed once the handler is unblocked.
 func TestLimitConcurrency(t *testing.T) {
-	release := make(chan struct{})
-	handler := limitConcurrency(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { <-release }), 2)
-	codes := make(chan int, 3)
-	for range 3 {
+	const limit = 2
+	unblock := make(chan struct{})
+	blocking := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-unblock })
+	handler := limitConcurrency(blocking, limit)
+
+	codes := make(chan int, limit+1)
+	for range limit + 1 {
 		go func() {
 			w := httptest.NewRecorder()
 			handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
@@ -65,71 +75,86 @@ func TestLimitConcurrency(t *testing.T) {
 		}()
 	}
 	if code := <-codes; code != http.StatusServiceUnavailable {
-		t.Errorf("third request: got %d, want 503", code)
+		t.Errorf("request over the limit: got %d, want 503", code)
 	}
-	close(release)
-	for range 2 {
+
+	close(unblock)
+	for range limit {
 		if code := <-codes; code != http.StatusOK {
 			t.Errorf("admitted request: got %d, want 200", code)
 		}
 	}
 }
 
+// TestActiveConnectionIsNotEvicted verifies that the tracker evicts the oldest idle connection, and spares an even
+// older one that is serving a request.
 func TestActiveConnectionIsNotEvicted(t *testing.T) {
-	c := &connTracker{}
-	newConn := func() net.Conn {
+	tracker := &connTracker{}
+	openConn := func() net.Conn {
 		local, remote := net.Pipe()
-		t.Cleanup(func() { local.Close(); remote.Close() })
+		t.Cleanup(func() {
+			local.Close()
+			remote.Close()
+		})
+		tracker.onStateChange(local, http.StateNew)
 		return local
 	}
-	first := newConn()
-	c.onStateChange(first, http.StateNew)
-	handler := c.limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-		// While the first connection serves this request, new connections exceed the limit by one.
-		var second net.Conn
-		for i := range maxConnections {
-			conn := newConn()
-			c.onStateChange(conn, http.StateNew)
-			if i == 0 {
-				second = conn
-			}
+
+	// While the first connection serves a request, new connections exceed the limit by one.
+	first := openConn()
+	handler := tracker.limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		oldestIdle := openConn()
+		for range maxConnections - 1 {
+			openConn()
 		}
-		if c.open[first] == nil || c.open[second] != nil || len(c.open) != maxConnections {
-			t.Errorf("got active connection open=%t, oldest idle connection open=%t and %d in total, want true, false and %d",
-				c.open[first] != nil, c.open[second] != nil, len(c.open), maxConnections)
+
+		if tracker.open[first] == nil {
+			t.Error("the active connection was evicted")
+		}
+		if tracker.open[oldestIdle] != nil {
+			t.Error("the oldest idle connection was not evicted")
+		}
+		if n := len(tracker.open); n != maxConnections {
+			t.Errorf("got %d tracked connections, want %d", n, maxConnections)
 		}
 	}))
-	r := httptest.NewRequest(http.MethodGet, "/", nil)
-	handler.ServeHTTP(httptest.NewRecorder(), r.WithContext(c.connContext(r.Context(), first)))
-	c.onStateChange(first, http.StateIdle)
-	c.onStateChange(newConn(), http.StateNew)
-	c.onStateChange(first, http.StateClosed)
-	if len(c.open) > maxConnections || c.open[first] != nil {
-		t.Errorf("got %d tracked connections, want at most %d and not the closed one", len(c.open), maxConnections)
+	ctx := tracker.connContext(t.Context(), first)
+	handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
+
+	// After the request, the limit still holds, and the first connection is forgotten when it closes.
+	tracker.onStateChange(first, http.StateIdle)
+	openConn()
+	tracker.onStateChange(first, http.StateClosed)
+	if len(tracker.open) > maxConnections || tracker.open[first] != nil {
+		t.Errorf("got %d tracked connections, want at most %d and not the closed one", len(tracker.open), maxConnections)
 	}
 }
 
-// Requests that wait for the API server to authenticate them must not block the liveness probe.
+// TestRequestFlood verifies that the liveness probe succeeds while many requests wait for an unresponsive API server to
+// review their tokens.
 func TestRequestFlood(t *testing.T) {
 	hangingAPI := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body) // net/http detects a disconnect only after the body is read
 		<-r.Context().Done()
 	}))
 	defer hangingAPI.Close()
-	s := newTLSFixture(t, &rest.Config{Host: hangingAPI.URL, QPS: -1})
+	f := newTLSFixture(t, &rest.Config{Host: hangingAPI.URL, QPS: -1})
+
+	// Send more requests than there can be connections, each with its own token.
 	for i := range 2 * maxConnections {
-		conn, err := tls.Dial("tcp", s.debug, &tls.Config{InsecureSkipVerify: true})
+		conn, err := tls.Dial("tcp", f.debug, &tls.Config{InsecureSkipVerify: true})
 		if err != nil {
 			t.Fatalf("connection %d failed: %v", i, err)
 		}
 		defer conn.Close()
-		if _, err := fmt.Fprintf(conn,
-			"GET /debug/members HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer %d\r\n\r\n", i); err != nil {
+		request := fmt.Sprintf("GET /debug/members HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer %d\r\n\r\n", i)
+		if _, err := io.WriteString(conn, request); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	for range 10 {
-		if code, _ := s.doRequest("https://"+s.debug+"/healthz", ""); code != http.StatusOK {
+		if code, _ := f.doRequest("https://"+f.debug+"/healthz", ""); code != http.StatusOK {
 			t.Errorf("health check: got %d, want 200", code)
 		}
 	}

@@ -36,13 +36,14 @@ var assetTypes = map[string]string{
 
 // pageTemplate parses the template on first use, because most agents and all CLI commands never render the page.
 var pageTemplate = sync.OnceValue(func() *template.Template {
-	return template.Must(template.New("page.html").Funcs(template.FuncMap{
+	funcs := template.FuncMap{
 		"reasonsURL":     func() string { return reasonsURL },
 		"anchor":         func(reason any) string { return strings.ToLower(fmt.Sprint(reason)) },
 		"formatDuration": formatDuration,
 		"stateClass":     stateClass,
 		"verdictClass":   verdictClass,
-	}).ParseFS(assets, "assets/page.html"))
+	}
+	return template.Must(template.New("page.html").Funcs(funcs).ParseFS(assets, "assets/page.html"))
 })
 
 // registerPage adds the handlers of the status page and its static files to mux.
@@ -63,12 +64,15 @@ func (v *View) servePage(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
+	data := newPage(v, params.Get("q"), time.Now())
+
 	// Render into a buffer, so that a template error does not produce half a page.
 	var body bytes.Buffer
-	if err := pageTemplate().Execute(&body, newPage(v, params.Get("q"), time.Now())); err != nil {
+	if err := pageTemplate().Execute(&body, data); err != nil {
 		http.Error(w, "failed to render the page: "+err.Error(), http.StatusInternalServerError)
 		return
 	}
+
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", contentSecurityPolicy)
 	w.Header().Set("Referrer-Policy", "no-referrer")

@@ -32,45 +32,69 @@ type memberRow struct {
 	DepartedAt timestamp
 }
 
+// newMemberSection builds the page's section about gossip members. Its counts and its list of names cover the whole
+// cluster. Its table holds the members that have a warning or, during a search, those that match the term.
 func newMemberSection(members []Member, term searchTerm, now time.Time) memberSection {
-	s := memberSection{Domain: commonDomain(members)}
-	versions, keySets := map[string]int{}, map[string]int{}
+	alive := 0
+	aliveByVersion := map[string]int{}
+	aliveByKeySet := map[string]int{}
 	for _, m := range members {
 		if m.State == MemberAlive {
-			s.Alive++
-			versions[m.Version]++
-			keySets[m.KeySet]++
+			alive++
+			aliveByVersion[m.Version]++
+			aliveByKeySet[m.KeySet]++
 		}
 	}
-	s.Departed = len(members) - s.Alive
-	s.Versions = sortByCount(versions)
-	s.Expanded = s.Alive <= maxExpandedNames
 
-	var rows, names []memberRow
+	domain := commonDomain(members)
+	var tableRows, aliveRows []memberRow
 	for _, m := range members {
-		row := memberRow{Member: m, ShortName: strings.TrimSuffix(m.Name, s.Domain), DepartedAt: timestamp{m.Since, now}}
-		switch {
-		case m.State != MemberAlive:
-			row.Warning = "Departed"
-		case !m.Eligible:
-			row.Warning = "Ineligible"
-		case 2*keySets[m.KeySet] < s.Alive: // fewer than half of the live members have these keys
-			row.Warning = "Gossip keys differ"
+		row := memberRow{
+			Member:     m,
+			ShortName:  strings.TrimSuffix(m.Name, domain),
+			Warning:    memberWarning(&m, aliveByKeySet[m.KeySet], alive),
+			DepartedAt: timestamp{time: m.Since, now: now},
 		}
 		if m.State == MemberAlive {
-			names = append(names, row)
+			aliveRows = append(aliveRows, row)
 		}
-		listed := row.Warning != ""
-		if term != "" {
-			listed = term.matches(m.Name, m.Address, m.Version)
-		}
-		if listed {
-			rows = append(rows, row)
+		if row.belongsInTable(term) {
+			tableRows = append(tableRows, row)
 		}
 	}
-	s.Rows = truncate(rows, term.rowLimit(maxMemberRows))
-	s.Names = truncate(names, maxMemberNames)
-	return s
+
+	return memberSection{
+		Alive:    alive,
+		Departed: len(members) - alive,
+		Versions: sortByCount(aliveByVersion),
+		Rows:     truncate(tableRows, term.rowLimit(maxMemberRows)),
+		Names:    truncate(aliveRows, maxMemberNames),
+		Expanded: alive <= maxExpandedNames,
+		Domain:   domain,
+	}
+}
+
+// memberWarning returns the warning that the page shows for m, or "" if m is healthy. alive is the number of live
+// members, of which aliveWithSameKeys have the same gossip keys as m.
+func memberWarning(m *Member, aliveWithSameKeys, alive int) string {
+	switch {
+	case m.State != MemberAlive:
+		return "Departed"
+	case !m.Eligible:
+		return "Ineligible"
+	case 2*aliveWithSameKeys < alive: // fewer than half of the live members have these keys
+		return "Gossip keys differ"
+	default:
+		return ""
+	}
+}
+
+// belongsInTable reports whether the member matches the search term or, if there is no search, has a warning.
+func (r *memberRow) belongsInTable(term searchTerm) bool {
+	if term == "" {
+		return r.Warning != ""
+	}
+	return term.matches(r.Name, r.Address, r.Version)
 }
 
 // commonDomain returns the part of the members' names from the first dot on, such as ".ec2.internal". It returns "" if

@@ -53,7 +53,12 @@ type decisionRow struct {
 
 // newPage takes a snapshot of v. If search is not blank, the tables contain only the matching rows.
 func newPage(v *View, search string, now time.Time) *page {
-	p := &page{Node: v.Node, Now: timestamp{now, now}, Search: strings.TrimSpace(search), Status: v.Status()}
+	p := &page{
+		Node:   v.Node,
+		Now:    timestamp{time: now, now: now},
+		Search: strings.TrimSpace(search),
+		Status: v.Status(),
+	}
 	term := searchTerm(strings.ToLower(p.Search))
 	targets := v.Targets()
 	decisions, _ := v.Decisions.Find(Query{Limit: maxDecisions})
@@ -67,27 +72,41 @@ func newPage(v *View, search string, now time.Time) *page {
 	return p
 }
 
-// HasResults reports whether any row matches the search.
+// HasResults reports whether any row matches the search. Findings need no check, because a target with a matching
+// finding is listed itself.
 func (p *page) HasResults() bool {
-	return len(p.Targets)+len(p.KernelTables)+len(p.Members.Rows.Items)+len(p.ReleasedIPs.Items)+len(p.Decisions.Items) > 0
+	return len(p.Targets) > 0 ||
+		len(p.KernelTables) > 0 ||
+		len(p.Members.Rows.Items) > 0 ||
+		len(p.ReleasedIPs.Items) > 0 ||
+		len(p.Decisions.Items) > 0
 }
 
+// newReleasedIPRows builds the table of the IPs that pods on this node have released. An IP is listed if the search
+// term matches the IP, its pod, the reason for its release, or the name or reason of one of its kernel tables.
 func newReleasedIPRows(released []kernel.ReleasedIP, term searchTerm, now time.Time) truncated[releasedIPRow] {
-	matchesTable := func(t kernel.ReleasedIPTable) bool { return term.matches(t.Target, t.Reason) }
+	matchesTable := func(table kernel.ReleasedIPTable) bool { return term.matches(table.Target, table.Reason) }
+
 	var rows []releasedIPRow
 	for _, r := range released {
-		if term.matches(r.IP, r.Pod.Name, r.Pod.Namespace, r.Reason) || slices.ContainsFunc(r.Tables, matchesTable) {
-			rows = append(rows, releasedIPRow{ReleasedIP: r, ReleasedAt: timestamp{r.Since, now}})
+		matchesRelease := term.matches(r.IP, r.Pod.Name, r.Pod.Namespace, r.Reason)
+		if matchesRelease || slices.ContainsFunc(r.Tables, matchesTable) {
+			rows = append(rows, releasedIPRow{ReleasedIP: r, ReleasedAt: timestamp{time: r.Since, now: now}})
 		}
 	}
 	return truncate(rows, term.rowLimit(maxRecentRows))
 }
 
+// newDecisionRows builds the table of recent decisions from those that match the search term, in the given order.
 func newDecisionRows(decisions []DecisionRecord, term searchTerm, now time.Time) truncated[decisionRow] {
 	var rows []decisionRow
 	for _, d := range decisions {
 		if term.matches(d.Key, d.Target, d.Name, d.Namespace, string(d.Reason)) {
-			rows = append(rows, decisionRow{DecisionRecord: d, Resource: qualifiedName(d.Namespace, d.Name), DecidedAt: timestamp{d.Time, now}})
+			rows = append(rows, decisionRow{
+				DecisionRecord: d,
+				Resource:       qualifiedName(d.Namespace, d.Name),
+				DecidedAt:      timestamp{time: d.Time, now: now},
+			})
 		}
 	}
 	return truncate(rows, term.rowLimit(maxRecentRows))
@@ -95,12 +114,17 @@ func newDecisionRows(decisions []DecisionRecord, term searchTerm, now time.Time)
 
 // summary is the overview at the top of the page. It covers all targets, even during a search.
 type summary struct {
-	Health         string
-	HealthClass    string // CSS class
-	HealthDetail   string
+	overallHealth
 	Entries, Stale int
 	Removed        int64
 	Problems       []problem
+}
+
+// overallHealth is the content of the summary's Health tile.
+type overallHealth struct {
+	Health       string
+	HealthClass  string // CSS class
+	HealthDetail string
 }
 
 // problem describes an agent condition or a target that needs an operator's attention.
@@ -108,15 +132,17 @@ type problem struct {
 	Subject, Message string
 }
 
-// summarize adds up the targets and determines the overall health. The result is Healthy only if every target has been
-// swept.
+// summarize adds up the counts of all targets, collects the problems of the agent and of the targets, and determines
+// the overall health. The result is Healthy only if every target has been swept.
 func summarize(agent *Status, targets []Target) summary {
 	var s summary
 	for _, c := range agent.Conditions {
+		// The message of a condition that passes is a warning.
 		if !c.OK || c.Message != "" {
 			s.Problems = append(s.Problems, problem{Subject: "This agent (" + c.Name + ")", Message: c.Message})
 		}
 	}
+
 	unswept := 0
 	for i := range targets {
 		t := &targets[i]
@@ -126,22 +152,23 @@ func summarize(agent *Status, targets []Target) summary {
 		switch {
 		case t.needsAttention():
 			s.Problems = append(s.Problems, problem{Subject: "Target " + t.Target, Message: cmp.Or(t.Message, t.State)})
-		case t.State == "" || status.State(t.State) == v1alpha1.Pending:
+		case t.awaitsFirstSweep() || status.State(t.State) == v1alpha1.Pending:
 			unswept++
 		}
 	}
 
 	switch {
 	case !agent.Ready:
-		s.Health, s.HealthClass, s.HealthDetail = "Not ready", classError, "a readiness check fails"
+		s.overallHealth = overallHealth{Health: "Not ready", HealthClass: classError, HealthDetail: "a readiness check fails"}
 	case len(s.Problems) > 0:
-		s.Health, s.HealthClass, s.HealthDetail = "Degraded", classError, "see the problems below"
+		s.overallHealth = overallHealth{Health: "Degraded", HealthClass: classError, HealthDetail: "see the problems below"}
 	case len(targets) == 0:
-		s.Health, s.HealthClass, s.HealthDetail = "Idle", classNeutral, "no targets are configured"
+		s.overallHealth = overallHealth{Health: "Idle", HealthClass: classNeutral, HealthDetail: "no targets are configured"}
 	case unswept > 0:
-		s.Health, s.HealthClass, s.HealthDetail = "Pending", classWarning, fmt.Sprintf("no result for %d of %d targets", unswept, len(targets))
+		detail := fmt.Sprintf("no result for %d of %d targets", unswept, len(targets))
+		s.overallHealth = overallHealth{Health: "Pending", HealthClass: classWarning, HealthDetail: detail}
 	default:
-		s.Health, s.HealthClass, s.HealthDetail = "Healthy", classOK, "no target reports a problem"
+		s.overallHealth = overallHealth{Health: "Healthy", HealthClass: classOK, HealthDetail: "no target reports a problem"}
 	}
 	return s
 }
@@ -151,7 +178,9 @@ type searchTerm string
 
 // matches reports whether any field contains the term, ignoring case.
 func (s searchTerm) matches(fields ...string) bool {
-	return slices.ContainsFunc(fields, func(field string) bool { return strings.Contains(strings.ToLower(field), string(s)) })
+	return slices.ContainsFunc(fields, func(field string) bool {
+		return strings.Contains(strings.ToLower(field), string(s))
+	})
 }
 
 // rowLimit returns maxSearchRows during a search, and defaultLimit otherwise.
@@ -168,6 +197,7 @@ type truncated[T any] struct {
 	More  int // number of omitted items
 }
 
+// truncate keeps the first limit items, and counts the rest.
 func truncate[T any](items []T, limit int) truncated[T] {
 	n := min(len(items), limit)
 	return truncated[T]{Items: items[:n], More: len(items) - n}
@@ -191,8 +221,10 @@ type valueCount struct {
 func sortByCount(counts map[string]int) []valueCount {
 	sorted := make([]valueCount, 0, len(counts))
 	for value, count := range counts {
-		sorted = append(sorted, valueCount{value, count})
+		sorted = append(sorted, valueCount{Value: value, Count: count})
 	}
-	slices.SortFunc(sorted, func(a, b valueCount) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Value, b.Value)) })
+	slices.SortFunc(sorted, func(a, b valueCount) int {
+		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Value, b.Value))
+	})
 	return sorted
 }

@@ -46,36 +46,43 @@ type findingRow struct {
 	ReportOnly bool      // the verdict would be carried out in Enforce mode
 }
 
-// addTargets fills the tables of targets, kernel tables and findings. A target is listed if it matches the search term,
-// or if one of its findings does.
+// addTargets fills the page's tables of targets, kernel tables and findings, in the order of displayRank. A target is
+// listed if it matches the search term, or if one of its findings or recent removals does.
 func (p *page) addTargets(targets []Target, decisions []DecisionRecord, term searchTerm, now time.Time) {
 	targets = slices.Clone(targets)
 	slices.SortStableFunc(targets, func(a, b Target) int { return cmp.Compare(displayRank(&a), displayRank(&b)) })
-	for i := range targets {
-		t := &targets[i]
-		row := newTargetRow(t, term, now)
-		matched := term.matches(slices.Concat([]string{t.Target, t.Key, row.Resource, t.State}, t.Owners, t.StaleNames)...)
 
-		group := newFindingGroup(t, term, matched, now)
-		group.Rows.Items = append(group.Rows.Items, newRemovedRows(t, decisions, term, now)...)
-		if len(group.Rows.Items) > 0 {
-			p.Findings = append(p.Findings, group)
-		} else if !matched {
+	for i := range targets {
+		target := &targets[i]
+		row := newTargetRow(target, term, now)
+		targetMatched := term.matches(target.Target, target.Key, row.Resource, target.State) ||
+			term.matches(target.Owners...) ||
+			term.matches(target.StaleNames...)
+
+		group := newFindingGroup(target, term, targetMatched, now)
+		group.Rows.Items = append(group.Rows.Items, newRemovedRows(target, decisions, term, now)...)
+		hasFindings := len(group.Rows.Items) > 0
+		if !targetMatched && !hasFindings {
 			continue
 		}
 
+		if hasFindings {
+			p.Findings = append(p.Findings, group)
+		}
 		switch {
-		case t.Kind == kernel.Kind:
+		case target.Kind == kernel.Kind:
 			p.KernelTables = append(p.KernelTables, row)
-		case status.State(t.State) == status.NotInstalled && term == "":
-			p.NotInstalled = append(p.NotInstalled, t.Target)
+		case status.State(target.State) == status.NotInstalled && term == "":
+			// Outside a search, a target whose resource the cluster lacks is only mentioned by name.
+			p.NotInstalled = append(p.NotInstalled, target.Target)
 		default:
 			p.Targets = append(p.Targets, row)
 		}
 	}
 }
 
-// displayRank orders targets with problems first, followed by those with stale entries.
+// displayRank returns the sort key of a target on the page. Targets with problems come first, then those with stale
+// entries, and then the rest.
 func displayRank(t *Target) int {
 	switch {
 	case t.needsAttention():
@@ -87,52 +94,81 @@ func displayRank(t *Target) int {
 	}
 }
 
+// newTargetRow builds the table row of t. Of the stale names that other agents reported, the row shows those that match
+// the search term, or all of them if the term matches the target's name.
 func newTargetRow(t *Target, term searchTerm, now time.Time) targetRow {
+	var staleNames []string
+	for _, name := range t.StaleNames {
+		if term.matches(name, t.Target) {
+			staleNames = append(staleNames, name)
+		}
+	}
+
 	group, resource, _ := strings.Cut(t.Key, "/")
-	names := slices.DeleteFunc(slices.Clone(t.StaleNames), func(name string) bool { return !term.matches(name, t.Target) })
 	return targetRow{
 		Target:      *t,
 		Resource:    schema.GroupResource{Group: group, Resource: resource}.String(),
-		SweptAt:     timestamp{t.LastSweep, now},
-		RemoteStale: truncate(names, term.rowLimit(maxStaleNames)),
+		SweptAt:     timestamp{time: t.LastSweep, now: now},
+		RemoteStale: truncate(staleNames, term.rowLimit(maxStaleNames)),
 	}
 }
 
-// newFindingGroup returns the current findings of t that match the search term. If the target itself matched, it also
-// includes all findings that are not routine.
+// newFindingGroup builds the findings table of t from the findings that selectFindings returns, starting with the
+// oldest grace period. The counts by reason also cover the findings that do not fit in the table.
 func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Time) findingGroup {
-	// A target can have 100,000 findings, so rows are built only after truncation.
-	type match struct {
-		finding  *verdict.Finding
-		resource *status.ResourceReport
+	selected := selectFindings(t, term, targetMatched)
+	slices.SortStableFunc(selected, func(a, b resourceFinding) int {
+		return compareGracePeriodStarts(a.finding.Since, b.finding.Since)
+	})
+
+	countByReason := map[string]int{}
+	for _, item := range selected {
+		countByReason[string(item.finding.Reason)]++
 	}
-	var selected []match
-	reasons := map[string]int{}
+
+	// A target can have 100,000 findings, so rows are built only after truncation.
+	shown := truncate(selected, term.rowLimit(maxFindingRows))
+	rows := truncated[findingRow]{More: shown.More}
+	for _, item := range shown.Items {
+		var notRemoved time.Time
+		row := newFindingRow(item.finding, t.GracePeriod.Duration, notRemoved, now)
+		row.Resource = qualifiedName(item.resource.Namespace, item.resource.Name)
+		row.ReportOnly = t.Mode == status.Report && isAction(row.Verdict)
+		rows.Items = append(rows.Items, row)
+	}
+	return findingGroup{Target: t.Target, Reasons: sortByCount(countByReason), Rows: rows}
+}
+
+// resourceFinding is a finding together with the resource that it is about.
+type resourceFinding struct {
+	finding  *verdict.Finding
+	resource *status.ResourceReport
+}
+
+// selectFindings returns the findings of t that match the search. If the target itself matched, as every target does
+// outside a search, it also returns all findings except those about ordinary live state (see IsRoutine). It never
+// returns the findings of removed entries.
+func selectFindings(t *Target, term searchTerm, targetMatched bool) []resourceFinding {
+	searching := term != ""
+	var selected []resourceFinding
 	for i := range t.Resources {
-		r := &t.Resources[i]
-		for j := range r.Findings {
-			f := &r.Findings[j]
-			if f.Removed {
+		resource := &t.Resources[i]
+		// In a target of per-node objects, each resource belongs to one node, so its name is searchable too.
+		objectMatched := searching && t.Kind == status.KindObjects && term.matches(resource.Name)
+
+		for j := range resource.Findings {
+			finding := &resource.Findings[j]
+			if finding.Removed {
 				continue // newRemovedRows lists it, with the time of the removal
 			}
-			matched := term != "" && (term.matches(f.Key, string(f.Reason)) || (t.Kind == status.KindObjects && term.matches(r.Name)))
-			if matched || (targetMatched && !IsRoutine(f)) {
-				selected = append(selected, match{f, r})
-				reasons[string(f.Reason)]++
+			findingMatched := searching && term.matches(finding.Key, string(finding.Reason))
+			shownWithTarget := targetMatched && !IsRoutine(finding)
+			if findingMatched || objectMatched || shownWithTarget {
+				selected = append(selected, resourceFinding{finding: finding, resource: resource})
 			}
 		}
 	}
-	slices.SortStableFunc(selected, func(a, b match) int { return compareGracePeriodStarts(a.finding.Since, b.finding.Since) })
-
-	shown := truncate(selected, term.rowLimit(maxFindingRows))
-	group := findingGroup{Target: t.Target, Reasons: sortByCount(reasons), Rows: truncated[findingRow]{More: shown.More}}
-	for _, m := range shown.Items {
-		row := newFindingRow(m.finding, t.GracePeriod.Duration, time.Time{}, now)
-		row.Resource = qualifiedName(m.resource.Namespace, m.resource.Name)
-		row.ReportOnly = t.Mode == status.Report && isAction(row.Verdict)
-		group.Rows.Items = append(group.Rows.Items, row)
-	}
-	return group
+	return selected
 }
 
 // compareGracePeriodStarts orders the start times of grace periods from oldest to newest, with unset times last.
@@ -149,35 +185,48 @@ func isAction(v verdict.Verdict) bool {
 	return v != verdict.Keep && v != verdict.Wait && v != noderecovery.Refuse
 }
 
-// newRemovedRows returns the latest removals from t that match the search term. decisions must be sorted newest first.
+// newRemovedRows returns rows for the latest removals from t that match the search term, up to maxRemovedRows.
+// decisions must be sorted newest first.
 func newRemovedRows(t *Target, decisions []DecisionRecord, term searchTerm, now time.Time) []findingRow {
 	var rows []findingRow
-	for i := 0; i < len(decisions) && len(rows) < maxRemovedRows; i++ {
-		d := &decisions[i]
-		if d.Target == t.Target && d.Removed && term.matches(d.Key, d.Target, string(d.Reason)) {
-			row := newFindingRow(&d.Finding, t.GracePeriod.Duration, d.Time, now)
-			row.Resource = qualifiedName(d.Namespace, d.Name)
-			rows = append(rows, row)
+	for i := range decisions {
+		decision := &decisions[i]
+		removedFromTarget := decision.Removed && decision.Target == t.Target
+		if !removedFromTarget || !term.matches(decision.Key, decision.Target, string(decision.Reason)) {
+			continue
+		}
+
+		row := newFindingRow(&decision.Finding, t.GracePeriod.Duration, decision.Time, now)
+		row.Resource = qualifiedName(decision.Namespace, decision.Name)
+		rows = append(rows, row)
+		if len(rows) == maxRemovedRows {
+			break
 		}
 	}
 	return rows
 }
 
-// newFindingRow returns a row with the progress of the grace period. removedAt is used only if the entry was removed.
+// newFindingRow returns the row of a finding. If the finding's grace period has started, the row shows its progress:
+// how much time is left, how long ago it ended, or how long it took until the entry was removed at removedAt.
+// removedAt is ignored unless f.Removed is set.
 func newFindingRow(f *verdict.Finding, gracePeriod time.Duration, removedAt, now time.Time) findingRow {
-	row := findingRow{Finding: *f, FirstSeen: timestamp{f.Since, now}}
+	row := findingRow{Finding: *f, FirstSeen: timestamp{time: f.Since, now: now}}
 	if f.Since.IsZero() {
 		return row
 	}
+
+	// NotBefore can extend the wait beyond the target's grace period.
 	end := f.Since.Add(gracePeriod)
 	if end.Before(f.NotBefore) {
 		end = f.NotBefore
 	}
+
 	switch {
 	case f.Removed:
 		row.Percent = 100
 		row.Progress = "removed after " + formatDuration(removedAt.Sub(f.Since))
 	case now.Before(end):
+		// The elapsed time is negative if the clock was set back.
 		if elapsed := now.Sub(f.Since); elapsed > 0 {
 			row.Percent = int(100 * elapsed / end.Sub(f.Since))
 		}

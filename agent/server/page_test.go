@@ -20,6 +20,7 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // nodeName returns the name of node i in a large view.
@@ -27,80 +28,150 @@ func nodeName(i int) string {
 	return fmt.Sprintf("ip-10-0-%d-%d.eu-west-1.compute.internal", i/250, i%250)
 }
 
-// newLargeView returns the view of node 0 in a cluster with the given number of members. The agent owns a target with
-// the given number of entries, a failing target and a kernel table. Other agents own 19 more targets.
+// newLargeView returns the view of node 0 in a cluster with the given number of members, for tests of the status page.
+// entries is the size of the largest target. The agent is ready, but has rejected a configuration file.
 func newLargeView(members, entries int) *View {
 	now := time.Now()
-	self := nodeName(0)
-	minute := metav1.Duration{Duration: time.Minute}
-	targets := []Target{{
-		Target: "nri-topology-aware", Kind: "entries", Mode: status.Enforce, GracePeriod: minute,
-		Key: "config.nri/topologyawarepolicies", Owners: []string{self},
-		State: "OK", LastSweep: now.Add(-20 * time.Second), Entries: entries, Stale: entries / 100, Removed: 334,
-		Resources: []status.ResourceReport{{Name: "policy", Entries: entries, Findings: newLargeFindings(entries, now)}},
-	}, {
-		Target: "node-resource-topologies", Kind: "objects", Mode: status.Report, GracePeriod: minute,
-		Key: "topology.node.k8s.io/noderesourcetopologies", Owners: []string{self},
-		State: "Forbidden", LastSweep: now.Add(-time.Minute),
-		Message: `cannot list noderesourcetopologies.topology.node.k8s.io: forbidden; the role needs {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: ["list", "delete"]}`,
-	}, {
-		Target: "npm-pods", Kind: kernel.Kind, Mode: status.Enforce, GracePeriod: minute, Owners: []string{self},
-		State: "OK", LastSweep: now, Entries: 40,
-	}}
-	for i := 1; i < 20; i++ {
-		targets = append(targets, Target{
-			Target: fmt.Sprintf("target-%d", i), Kind: "objects", Mode: status.Enforce, GracePeriod: minute,
-			Key: fmt.Sprintf("example.com/resource-%d", i), Owners: []string{nodeName(i)}, State: "OK", LastSweep: now,
-		})
-	}
-
-	v := newEmptyView(self)
 	allMembers := newLargeMembers(members, now)
+	targets := newLargeTargets(entries, now)
+
+	v := newEmptyView(nodeName(0))
 	v.Members = func() []Member { return allMembers }
 	v.Targets = func() []Target { return targets }
+	v.ReleasedIPs = func() []kernel.ReleasedIP { return newLargeReleasedIPs(now) }
 	v.Status = func() Status {
 		return Status{
-			Version: "v0.9.1", Role: "agent", Uptime: metav1.Duration{Duration: 50 * time.Hour}, Config: "0123456789ab",
-			Mode: status.Enforce, Ready: true, Eligible: true, Active: true, Members: members, OwnedResources: 2,
+			Version:        "v0.9.1",
+			Role:           "agent",
+			Uptime:         metav1.Duration{Duration: 50 * time.Hour},
+			Config:         "0123456789ab",
+			Mode:           status.Enforce,
+			Ready:          true,
+			Eligible:       true,
+			Active:         true,
+			Members:        members,
+			OwnedResources: 2,
 			Conditions: []Condition{
 				{Name: "started", OK: true},
-				{Name: ConfigurationCondition, OK: true, Message: "the previous configuration is in use: gracePeriood: unknown field"},
+				{
+					Name:    ConfigurationCondition,
+					OK:      true,
+					Message: "the previous configuration is in use: gracePeriood: unknown field",
+				},
 			},
 		}
 	}
-	v.ReleasedIPs = func() []kernel.ReleasedIP {
-		pod := podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z"}
-		return []kernel.ReleasedIP{
-			{IP: "10.244.1.17", Pod: pod, Since: now.Add(-2 * time.Minute), Reason: "PodNotFound", Tables: []kernel.ReleasedIPTable{
-				{Target: "npm-pods", Removed: 3, Reason: "PodNotFound", Message: "the pod was deleted"},
-				{Target: "conntrack", Kept: 2, Reason: "PeerOnly", Message: "the IP is only the peer"},
-			}},
-			{IP: "fd00::17", Pod: pod, Since: now.Add(-5 * time.Second), Reason: "PodNotFound", Pending: true},
-		}
-	}
-	for i := range maxDecisions {
-		f := verdict.Finding{
-			Key: nodeName(i), Path: "status.nodes", Since: now.Add(-20 * time.Minute),
-			Verdict: verdict.Wait, Reason: verdict.GracePeriodActive, Message: "stale for 0s of 1m0s",
-		}
-		if i%3 == 0 {
-			f.Verdict = verdict.Remove
-			f.Reason = verdict.NodeNotFound
-			f.Message = "the Node was deleted"
-			f.Removed = true
-		}
-		v.Decisions.Add(now.Add(time.Duration(i-maxDecisions)*time.Second), "nri-topology-aware", "", "policy", []verdict.Finding{f})
-	}
+	fillDecisionLog(v.Decisions, now)
 	return v
 }
 
-// newLargeMembers returns n live members. Per 100, one is ineligible, one runs an older version and one more has departed.
+// newLargeTargets returns the targets of a large view. Node 0 owns a target with the given number of entries, of which
+// one in 100 is stale, as well as a failing target and a kernel table. Nodes 1 to 19 own one more target each.
+func newLargeTargets(entries int, now time.Time) []Target {
+	self := nodeName(0)
+	minute := metav1.Duration{Duration: time.Minute}
+	targets := []Target{
+		{
+			Target:      "nri-topology-aware",
+			Kind:        "entries",
+			Mode:        status.Enforce,
+			GracePeriod: minute,
+			Key:         "config.nri/topologyawarepolicies",
+			Owners:      []string{self},
+			State:       "OK",
+			LastSweep:   now.Add(-20 * time.Second),
+			Entries:     entries,
+			Stale:       entries / 100,
+			Removed:     334,
+			Resources:   []status.ResourceReport{{Name: "policy", Entries: entries, Findings: newLargeFindings(entries, now)}},
+		},
+		{
+			Target:      "node-resource-topologies",
+			Kind:        "objects",
+			Mode:        status.Report,
+			GracePeriod: minute,
+			Key:         "topology.node.k8s.io/noderesourcetopologies",
+			Owners:      []string{self},
+			State:       "Forbidden",
+			LastSweep:   now.Add(-time.Minute),
+			Message:     `cannot list noderesourcetopologies.topology.node.k8s.io: forbidden; the role needs {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: ["list", "delete"]}`,
+		},
+		{
+			Target:      "npm-pods",
+			Kind:        kernel.Kind,
+			Mode:        status.Enforce,
+			GracePeriod: minute,
+			Owners:      []string{self},
+			State:       "OK",
+			LastSweep:   now,
+			Entries:     40,
+		},
+	}
+
+	for i := 1; i < 20; i++ {
+		targets = append(targets, Target{
+			Target:      fmt.Sprintf("target-%d", i),
+			Kind:        "objects",
+			Mode:        status.Enforce,
+			GracePeriod: minute,
+			Key:         fmt.Sprintf("example.com/resource-%d", i),
+			Owners:      []string{nodeName(i)},
+			State:       "OK",
+			LastSweep:   now,
+		})
+	}
+	return targets
+}
+
+// newLargeReleasedIPs returns the two IPs of a deleted pod. The IPv4 address has results from two kernel tables, and
+// the IPv6 address is still pending.
+func newLargeReleasedIPs(now time.Time) []kernel.ReleasedIP {
+	pod := podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z"}
+	tables := []kernel.ReleasedIPTable{
+		{Target: "npm-pods", Removed: 3, Reason: "PodNotFound", Message: "the pod was deleted"},
+		{Target: "conntrack", Kept: 2, Reason: "PeerOnly", Message: "the IP is only the peer"},
+	}
+	return []kernel.ReleasedIP{
+		{IP: "10.244.1.17", Pod: pod, Since: now.Add(-2 * time.Minute), Reason: "PodNotFound", Tables: tables},
+		{IP: "fd00::17", Pod: pod, Since: now.Add(-5 * time.Second), Reason: "PodNotFound", Pending: true},
+	}
+}
+
+// fillDecisionLog fills the log to its capacity, with one decision per second until now. Every third is a removal.
+func fillDecisionLog(decisions *DecisionLog, now time.Time) {
+	for i := range maxDecisions {
+		finding := verdict.Finding{
+			Key:     nodeName(i),
+			Path:    "status.nodes",
+			Since:   now.Add(-20 * time.Minute),
+			Verdict: verdict.Wait,
+			Reason:  verdict.GracePeriodActive,
+			Message: "stale for 0s of 1m0s",
+		}
+		if i%3 == 0 {
+			finding.Verdict = verdict.Remove
+			finding.Reason = verdict.NodeNotFound
+			finding.Message = "the Node was deleted"
+			finding.Removed = true
+		}
+		age := time.Duration(maxDecisions-i) * time.Second
+		decisions.Add(now.Add(-age), "nri-topology-aware", "", "policy", []verdict.Finding{finding})
+	}
+}
+
+// newLargeMembers returns n live members, followed by n/100 departed ones. Of every 100 live members, one is ineligible
+// and one runs an older version.
 func newLargeMembers(n int, now time.Time) []Member {
 	var members []Member
 	for i := range n {
 		m := Member{
-			Name: nodeName(i), Address: fmt.Sprintf("10.0.%d.%d:7947", i/250, i%250), State: MemberAlive,
-			Role: "agent", Eligible: i%100 != 7, Version: "v0.9.1", KeySet: "1a2b3c4d",
+			Name:     nodeName(i),
+			Address:  fmt.Sprintf("10.0.%d.%d:7947", i/250, i%250),
+			State:    MemberAlive,
+			Role:     "agent",
+			Eligible: i%100 != 7,
+			Version:  "v0.9.1",
+			KeySet:   "1a2b3c4d",
 		}
 		if i%100 == 3 {
 			m.Version = "v0.9.0"
@@ -108,7 +179,12 @@ func newLargeMembers(n int, now time.Time) []Member {
 		members = append(members, m)
 	}
 	for i := range n / 100 {
-		members = append(members, Member{Name: nodeName(n + i), Address: "10.1.0.9:7947", State: MemberDeparted, Since: now.Add(-time.Minute)})
+		members = append(members, Member{
+			Name:    nodeName(n + i),
+			Address: "10.1.0.9:7947",
+			State:   MemberDeparted,
+			Since:   now.Add(-time.Minute),
+		})
 	}
 	return members
 }
@@ -117,7 +193,13 @@ func newLargeMembers(n int, now time.Time) []Member {
 func newLargeFindings(n int, now time.Time) []verdict.Finding {
 	findings := make([]verdict.Finding, n)
 	for i := range findings {
-		f := verdict.Finding{Key: nodeName(i), Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning, Message: "its agent is running"}
+		f := verdict.Finding{
+			Key:     nodeName(i),
+			Path:    "status.nodes",
+			Verdict: verdict.Keep,
+			Reason:  verdict.AgentRunning,
+			Message: "its agent is running",
+		}
 		switch {
 		case i%100 == 50:
 			f.Verdict = verdict.Wait
@@ -138,7 +220,8 @@ func newLargeFindings(n int, now time.Time) []verdict.Finding {
 func mustGet(t testing.TB, v *View, path string) *httptest.ResponseRecorder {
 	t.Helper()
 	w := httptest.NewRecorder()
-	filterRequests(NewHandler(v, false)).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost"+path, nil))
+	handler := filterRequests(NewHandler(v, withoutProfiling))
+	handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost"+path, nil))
 	if w.Code != http.StatusOK {
 		t.Fatalf("GET %s: got status %d, want 200: %s", path, w.Code, w.Body)
 	}
@@ -199,14 +282,19 @@ func validateMarkup(t *testing.T, path string, body io.Reader) (links []string, 
 	}
 }
 
-// TestPageLinks crawls the page. Except for the reasons reference, every link must be relative and resolve.
+// TestPageLinks crawls the status page, and validates the markup of every page that it reaches. Except for the links to
+// the reference of reasons, every link must be relative, so that it works behind a proxy, and must resolve.
 func TestPageLinks(t *testing.T) {
 	const members = 100
 	v := newLargeView(members, 120)
 	_, anchors := validateMarkup(t, "/", mustGet(t, v, "/").Body)
+
 	visited := sets.New("/")
-	for queue := []string{"/"}; len(queue) > 0; queue = queue[1:] {
+	queue := []string{"/"}
+	for len(queue) > 0 {
 		path := queue[0]
+		queue = queue[1:]
+
 		response := mustGet(t, v, path)
 		if !strings.HasPrefix(response.Header().Get("Content-Type"), "text/html") {
 			continue
@@ -214,30 +302,46 @@ func TestPageLinks(t *testing.T) {
 		if got := response.Header().Get("Content-Security-Policy"); got != contentSecurityPolicy {
 			t.Errorf("%s: got content security policy %q, want %q", path, got, contentSecurityPolicy)
 		}
+
 		links, _ := validateMarkup(t, path, response.Body)
-		for _, link := range links {
-			if strings.HasPrefix(link, reasonsURL) {
-				continue
-			}
-			ref, err := url.Parse(link)
-			if err != nil || ref.Host != "" || ref.Scheme != "" || strings.HasPrefix(link, "/") {
-				t.Errorf("%s: link %q is not relative", path, link)
-				continue
-			}
-			if ref.Fragment != "" && !anchors.Has(ref.Fragment) {
-				t.Errorf("%s: link %q points to a missing anchor", path, link)
-			}
-			if next := (&url.URL{Path: "/"}).ResolveReference(ref).RequestURI(); !visited.Has(next) {
+		for _, next := range resolveLinks(t, path, links, anchors) {
+			if !visited.Has(next) {
 				visited.Insert(next)
 				queue = append(queue, next)
 			}
 		}
 	}
+
+	// Each member's name links to a search for it.
 	if len(visited) < members {
 		t.Errorf("visited %d URLs, want at least one for each of %d members", len(visited), members)
 	}
 }
 
+// resolveLinks returns the request URIs of the links on the page at path, except for links to the reference of reasons.
+// It fails the test if a link is not relative, or has a fragment that is not in anchors.
+func resolveLinks(t *testing.T, path string, links []string, anchors sets.Set[string]) []string {
+	t.Helper()
+	root := &url.URL{Path: "/"}
+	var uris []string
+	for _, link := range links {
+		if strings.HasPrefix(link, reasonsURL) {
+			continue
+		}
+		ref, err := url.Parse(link)
+		if err != nil || ref.Host != "" || ref.Scheme != "" || strings.HasPrefix(link, "/") {
+			t.Errorf("%s: link %q is not relative", path, link)
+			continue
+		}
+		if ref.Fragment != "" && !anchors.Has(ref.Fragment) {
+			t.Errorf("%s: link %q points to a missing anchor", path, link)
+		}
+		uris = append(uris, root.ResolveReference(ref).RequestURI())
+	}
+	return uris
+}
+
+// TestPageLinksToReasons verifies that a finding's reason and a target's state link to their sections of the reference.
 func TestPageLinksToReasons(t *testing.T) {
 	body := mustGet(t, newLargeView(100, 120), "/").Body.String()
 	for _, anchor := range []string{"#graceperiodactive", "#forbidden"} {
@@ -247,6 +351,7 @@ func TestPageLinksToReasons(t *testing.T) {
 	}
 }
 
+// TestPageSearch verifies which text the page of a large view shows, and which it omits, for various search terms.
 func TestPageSearch(t *testing.T) {
 	v := newLargeView(1000, 10000)
 	for _, test := range []struct {
@@ -254,13 +359,32 @@ func TestPageSearch(t *testing.T) {
 		want       []string
 		unwanted   string
 	}{
-		{"no search", "", []string{"Health Degraded", "Stale entries 100", "Removed entries 334", "GracePeriodActive: 100"}, "AgentRunning"},
-		{"live node in uppercase", "IP-10-0-0-21.", []string{"AgentRunning", "its agent is running", "10.0.0.21:7947"}, "10.0.0.22:7947"},
-		{"unconfirmed node", "ip-10-0-0-51.", []string{"Unconfirmed", "503 Service Unavailable", "ended 3h ago"}, "AgentRunning"},
-		{"reason", "unconfirmed", []string{"Unconfirmed: 10"}, "AgentRunning"},
-		{"released IP", "10.244.1.17", []string{"shop/cart-7d9f8b6c5-x2x4z", "3 removed", "PeerOnly"}, "fd00::17"},
-		{"resource of another owner", "resource-14", []string{nodeName(14)}, "resource-16"},
-		{"no match", "<script>", []string{"No results for “<script>”"}, "Last sweep"},
+		{
+			name:     "no search",
+			want:     []string{"Health Degraded", "Stale entries 100", "Removed entries 334", "GracePeriodActive: 100"},
+			unwanted: "AgentRunning",
+		},
+		{
+			name:     "live node in uppercase",
+			term:     "IP-10-0-0-21.",
+			want:     []string{"AgentRunning", "its agent is running", "10.0.0.21:7947"},
+			unwanted: "10.0.0.22:7947",
+		},
+		{
+			name:     "unconfirmed node",
+			term:     "ip-10-0-0-51.",
+			want:     []string{"Unconfirmed", "503 Service Unavailable", "ended 3h ago"},
+			unwanted: "AgentRunning",
+		},
+		{name: "reason", term: "unconfirmed", want: []string{"Unconfirmed: 10"}, unwanted: "AgentRunning"},
+		{
+			name:     "released IP",
+			term:     "10.244.1.17",
+			want:     []string{"shop/cart-7d9f8b6c5-x2x4z", "3 removed", "PeerOnly"},
+			unwanted: "fd00::17",
+		},
+		{name: "resource of another owner", term: "resource-14", want: []string{nodeName(14)}, unwanted: "resource-16"},
+		{name: "no match", term: "<script>", want: []string{"No results for “<script>”"}, unwanted: "Last sweep"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			text := textContent(searchPage(t, v, test.term))
@@ -276,55 +400,74 @@ func TestPageSearch(t *testing.T) {
 	}
 }
 
+// TestPageSizeIsBounded verifies that the page for 1,000 members stays under 200 KiB, and that five times the members
+// and ten times the entries add at most 2 KiB.
 func TestPageSizeIsBounded(t *testing.T) {
+	const kiB = 1024
 	small := mustGet(t, newLargeView(1000, 10000), "/").Body.Len()
-	if limit := 200 << 10; small > limit {
+	if limit := 200 * kiB; small > limit {
 		t.Errorf("page for 1,000 members has %d bytes, want at most %d", small, limit)
 	}
+
 	large := mustGet(t, newLargeView(5000, 100000), "/").Body.Len()
-	if limit := small + 2<<10; large > limit {
+	if limit := small + 2*kiB; large > limit {
 		t.Errorf("page for 5,000 members has %d bytes, want at most %d", large, limit)
 	}
 }
 
+// TestPageBeforeStartup verifies that an agent without any data serves a valid page, with and without a search.
 func TestPageBeforeStartup(t *testing.T) {
 	for _, path := range []string{"/", "/?q=n2"} {
 		validateMarkup(t, path, mustGet(t, newEmptyView("n1"), path).Body)
 	}
 }
 
+// TestPageInReportMode verifies that the page marks a removal that Report mode prevents, and that the objects of a
+// target can be searched by name.
 func TestPageInReportMode(t *testing.T) {
+	stale := verdict.Finding{Key: "n7", Verdict: verdict.Remove, Reason: verdict.NodeNotFound}
+	live := verdict.Finding{Key: "n8", Verdict: verdict.Keep, Reason: verdict.NodeExists}
 	v := newEmptyView("n1")
 	v.Targets = func() []Target {
 		return []Target{{
-			Target: "a", Kind: status.KindObjects, Mode: status.Report, Owners: []string{"n1"}, State: "OK",
+			Target: "a",
+			Kind:   status.KindObjects,
+			Mode:   status.Report,
+			Owners: []string{"n1"},
+			State:  "OK",
 			Resources: []status.ResourceReport{
-				{Name: "speaker-n7", Findings: []verdict.Finding{{Key: "n7", Verdict: verdict.Remove, Reason: verdict.NodeNotFound}}},
-				{Name: "speaker-n8", Findings: []verdict.Finding{{Key: "n8", Verdict: verdict.Keep, Reason: verdict.NodeExists}}},
+				{Name: "speaker-n7", Findings: []verdict.Finding{stale}},
+				{Name: "speaker-n8", Findings: []verdict.Finding{live}},
 			},
 		}}
 	}
+
 	for _, test := range []struct{ term, want string }{
-		{"", "not applied in Report mode"},
-		{" speaker-n7\n", "not applied in Report mode"}, // an object name, pasted with white space
-		{"speaker-n8", "Keep NodeExists"},
+		{term: "", want: "not applied in Report mode"},
+		{term: " speaker-n7\n", want: "not applied in Report mode"}, // an object name, pasted with white space
+		{term: "speaker-n8", want: "Keep NodeExists"},
 	} {
-		if !strings.Contains(textContent(searchPage(t, v, test.term)), test.want) {
+		text := textContent(searchPage(t, v, test.term))
+		if !strings.Contains(text, test.want) {
 			t.Errorf("search %q: page does not contain %q", test.term, test.want)
 		}
 	}
 }
 
-// newTaintedView returns a view in which every string that comes from the cluster or from other agents contains text.
-func newTaintedView(text string) *View {
+// newHostileView returns a view in which every string that comes from the cluster or from other agents contains text.
+// It has a row for each table of the page.
+func newHostileView(text string) *View {
 	now := time.Now()
+	// Two distinct values fill all fields. A search for "n"+text matches both.
 	a := "n" + text + "1"
 	b := "n" + text + "2"
 	v := newEmptyView("n" + text)
+
 	finding := verdict.Finding{Key: a, Path: a, Verdict: verdict.Verdict(a), Reason: verdict.Reason(a), Message: a, Since: now}
 	removed := finding
 	removed.Removed = true
 	v.Decisions.Add(now, a, a, a, []verdict.Finding{finding, removed})
+
 	v.Status = func() Status {
 		return Status{Version: a, Role: a, Config: a, Mode: status.Mode(a), Conditions: []Condition{{Name: a, Message: a}}}
 	}
@@ -337,9 +480,19 @@ func newTaintedView(text string) *View {
 	v.Targets = func() []Target {
 		resources := []status.ResourceReport{{Namespace: a, Name: a, Findings: []verdict.Finding{finding}}}
 		return []Target{
-			{Target: a, Kind: a, Mode: status.Mode(a), Key: a, Owners: []string{v.Node}, State: a, Message: a, LastSweep: now, Resources: resources},
-			{Target: a, Key: a, Owners: []string{a}, Message: a, StaleNames: []string{a}},
-			{Target: b, Key: b, Message: b},
+			{
+				Target:    a,
+				Kind:      a,
+				Mode:      status.Mode(a),
+				Key:       a,
+				Owners:    []string{v.Node},
+				State:     a,
+				Message:   a,
+				LastSweep: now,
+				Resources: resources,
+			},
+			{Target: a, Key: a, Owners: []string{a}, Message: a, StaleNames: []string{a}}, // owned by another agent
+			{Target: b, Key: b, Message: b},                                               // has no owner
 			{Target: b, Kind: kernel.Kind, Owners: []string{v.Node}, State: b, Message: b},
 			{Target: b, Owners: []string{b}, State: string(status.NotInstalled)},
 		}
@@ -366,8 +519,9 @@ func describeStructure(root *html.Node) string {
 			fmt.Fprintf(&out, " %s", attr.Key)
 			switch attr.Key {
 			case "class", "href", "src", "action":
-				end := strings.IndexAny(attr.Val+"#", "?#")
-				fmt.Fprintf(&out, "=%s", attr.Val[:end])
+				value, _, _ := strings.Cut(attr.Val, "#")
+				value, _, _ = strings.Cut(value, "?")
+				fmt.Fprintf(&out, "=%s", value)
 			}
 		}
 		out.WriteString("\n")
@@ -375,7 +529,8 @@ func describeStructure(root *html.Node) string {
 	return out.String()
 }
 
-// FuzzPageEscaping checks that untrusted text cannot change the structure of the page.
+// FuzzPageEscaping checks that untrusted text cannot change the structure of the page. It renders the page once with
+// the fuzzed text and once with a harmless one, and compares their elements and attributes.
 func FuzzPageEscaping(f *testing.F) {
 	for _, text := range []string{
 		"<script>alert(1)</script>", `"><b a='`, "' onclick=x", "`{{.}}%v%!s\x00\xff", "--><!--", "</title></textarea>",
@@ -385,16 +540,19 @@ func FuzzPageEscaping(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		const harmless = "m"
-		for term, harmlessTerm := range map[string]string{"": "", "n" + text: "n" + harmless} {
-			got := describeStructure(searchPage(t, newTaintedView(text), term))
-			want := describeStructure(searchPage(t, newTaintedView(harmless), harmlessTerm))
+		compare := func(term, harmlessTerm string) {
+			got := describeStructure(searchPage(t, newHostileView(text), term))
+			want := describeStructure(searchPage(t, newHostileView(harmless), harmlessTerm))
 			if got != want {
 				t.Errorf("search %q: text %q changed the structure to\n%s\nwant\n%s", term, text, got, want)
 			}
 		}
+		compare("", "")                 // without a search
+		compare("n"+text, "n"+harmless) // with the text in the search box too
 	})
 }
 
+// TestSummaryHealth verifies the overall health that the page shows for each state of the agent and its targets.
 func TestSummaryHealth(t *testing.T) {
 	ready := Status{Ready: true}
 	owners := []string{"n1"}
@@ -405,15 +563,30 @@ func TestSummaryHealth(t *testing.T) {
 		targets []Target
 		want    string
 	}{
-		{"all targets swept", ready, []Target{ok, {State: "NotInstalled", Owners: owners}}, "Healthy"},
-		{"no targets", ready, nil, "Idle"},
-		{"target without a result", ready, []Target{ok, {Owners: owners}}, "Pending"},
-		{"partly swept target", ready, []Target{ok, {State: "Pending", Owners: owners}}, "Pending"},
-		{"failed target", ready, []Target{ok, {State: "Forbidden", Owners: owners}}, "Degraded"},
-		{"target on hold", ready, []Target{{State: "TooManyStale", Owners: owners}}, "Degraded"},
-		{"target without an owner", ready, []Target{{State: "OK"}}, "Degraded"},
-		{"condition with a warning", Status{Ready: true, Conditions: []Condition{{OK: true, Message: "warning"}}}, []Target{ok}, "Degraded"},
-		{"agent not ready", Status{}, []Target{ok}, "Not ready"},
+		{
+			name:    "all targets swept",
+			agent:   ready,
+			targets: []Target{ok, {State: "NotInstalled", Owners: owners}},
+			want:    "Healthy",
+		},
+		{name: "no targets", agent: ready, want: "Idle"},
+		{name: "target without a result", agent: ready, targets: []Target{ok, {Owners: owners}}, want: "Pending"},
+		{
+			name:    "partly swept target",
+			agent:   ready,
+			targets: []Target{ok, {State: "Pending", Owners: owners}},
+			want:    "Pending",
+		},
+		{name: "failed target", agent: ready, targets: []Target{ok, {State: "Forbidden", Owners: owners}}, want: "Degraded"},
+		{name: "target on hold", agent: ready, targets: []Target{{State: "TooManyStale", Owners: owners}}, want: "Degraded"},
+		{name: "target without an owner", agent: ready, targets: []Target{{State: "OK"}}, want: "Degraded"},
+		{
+			name:    "condition with a warning",
+			agent:   Status{Ready: true, Conditions: []Condition{{OK: true, Message: "warning"}}},
+			targets: []Target{ok},
+			want:    "Degraded",
+		},
+		{name: "agent not ready", agent: Status{}, targets: []Target{ok}, want: "Not ready"},
 	} {
 		if got := summarize(&test.agent, test.targets).Health; got != test.want {
 			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
@@ -421,68 +594,111 @@ func TestSummaryHealth(t *testing.T) {
 	}
 }
 
+// TestPageSelectsAndSortsRows verifies which targets and findings the page lists for a search term, and in which order.
 func TestPageSelectsAndSortsRows(t *testing.T) {
 	now := time.Now()
 	removed := verdict.Finding{Key: "deleted", Verdict: verdict.Remove, Since: now.Add(-time.Hour), Removed: true}
+	findings := []verdict.Finding{
+		{Key: "alive", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
+		{Key: "unnamed", Verdict: verdict.Keep, Reason: verdict.NoNodeName},
+		{Key: "new", Verdict: verdict.Wait, Since: now},
+		{Key: "old", Verdict: verdict.Wait, Since: now.Add(-time.Hour)},
+		removed,
+	}
 	targets := []Target{
-		{Target: "a", Owners: []string{"n1"}, State: "OK", Resources: []status.ResourceReport{{Name: "r", Findings: []verdict.Finding{
-			{Key: "alive", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
-			{Key: "unnamed", Verdict: verdict.Keep, Reason: verdict.NoNodeName},
-			{Key: "new", Verdict: verdict.Wait, Since: now},
-			{Key: "old", Verdict: verdict.Wait, Since: now.Add(-time.Hour)},
-			removed,
-		}}}},
+		{Target: "a", Owners: []string{"n1"}, State: "OK", Resources: []status.ResourceReport{{Name: "r", Findings: findings}}},
 		{Target: "b", Owners: []string{"n1"}, State: "Forbidden"},
 		{Target: "c", Owners: []string{"n2"}, StaleNames: []string{"n7"}},
 	}
 	decisions := []DecisionRecord{{Time: now, Target: "a", Finding: removed}}
-	for term, want := range map[searchTerm]string{
-		"":        "targets [b a c], findings [old new unnamed deleted]",
-		"alive":   "targets [a], findings [alive]",
-		"deleted": "targets [a], findings [deleted]",
-		"n7":      "targets [c], findings []",
-		"other":   "targets [], findings []",
+
+	for _, test := range []struct {
+		name                  string
+		term                  searchTerm
+		wantTargets, wantKeys []string
+	}{
+		{
+			// The failed target comes first. Findings start with the oldest grace period and end with the removals.
+			name:        "no search",
+			wantTargets: []string{"b", "a", "c"},
+			wantKeys:    []string{"old", "new", "unnamed", "deleted"},
+		},
+		{name: "live entry", term: "alive", wantTargets: []string{"a"}, wantKeys: []string{"alive"}},
+		{name: "removed entry", term: "deleted", wantTargets: []string{"a"}, wantKeys: []string{"deleted"}},
+		{name: "stale name from another owner", term: "n7", wantTargets: []string{"c"}},
+		{name: "no match", term: "other"},
 	} {
-		var p page
-		p.addTargets(targets, decisions, term, now)
-		var names, keys []string
-		for _, row := range p.Targets {
-			names = append(names, row.Target.Target)
-		}
-		for _, group := range p.Findings {
-			for _, row := range group.Rows.Items {
-				keys = append(keys, row.Key)
+		t.Run(test.name, func(t *testing.T) {
+			var p page
+			p.addTargets(targets, decisions, test.term, now)
+
+			var gotTargets, gotKeys []string
+			for _, row := range p.Targets {
+				gotTargets = append(gotTargets, row.Target.Target)
 			}
-		}
-		if got := fmt.Sprintf("targets %v, findings %v", names, keys); got != want {
-			t.Errorf("search %q: got %s, want %s", term, got, want)
-		}
+			for _, group := range p.Findings {
+				for _, row := range group.Rows.Items {
+					gotKeys = append(gotKeys, row.Key)
+				}
+			}
+			framework.Equal(t, gotTargets, test.wantTargets)
+			framework.Equal(t, gotKeys, test.wantKeys)
+		})
 	}
 }
 
+// TestGracePeriodProgress verifies the percentage and the text of the progress bar at each stage of a grace period.
 func TestGracePeriodProgress(t *testing.T) {
+	const gracePeriod = time.Minute
 	now := time.Now()
+	removedAt := now.Add(-time.Second)
 	for _, test := range []struct {
 		name         string
 		finding      verdict.Finding
 		wantPercent  int
 		wantProgress string
 	}{
-		{"not started", verdict.Finding{}, 0, ""},
-		{"just started", verdict.Finding{Since: now}, 0, "60s left"},
-		{"in progress", verdict.Finding{Since: now.Add(-15 * time.Second)}, 25, "45s left"},
-		{"clock set back", verdict.Finding{Since: now.Add(time.Hour)}, 0, "61m left"},
-		{"extended by notBefore", verdict.Finding{Since: now.Add(-time.Minute), NotBefore: now.Add(time.Minute)}, 50, "60s left"},
-		{"ended", verdict.Finding{Since: now.Add(-72*time.Hour - time.Minute)}, 100, "ended 3d ago"},
-		{"removed", verdict.Finding{Since: now.Add(-90 * time.Second), Removed: true}, 100, "removed after 89s"},
+		{name: "not started", finding: verdict.Finding{}, wantPercent: 0},
+		{name: "just started", finding: verdict.Finding{Since: now}, wantPercent: 0, wantProgress: "60s left"},
+		{
+			name:         "in progress",
+			finding:      verdict.Finding{Since: now.Add(-15 * time.Second)},
+			wantPercent:  25,
+			wantProgress: "45s left",
+		},
+		{
+			name:         "clock set back",
+			finding:      verdict.Finding{Since: now.Add(time.Hour)},
+			wantPercent:  0,
+			wantProgress: "61m left",
+		},
+		{
+			name:         "extended by notBefore",
+			finding:      verdict.Finding{Since: now.Add(-time.Minute), NotBefore: now.Add(time.Minute)},
+			wantPercent:  50,
+			wantProgress: "60s left",
+		},
+		{
+			name:         "ended",
+			finding:      verdict.Finding{Since: now.Add(-72*time.Hour - time.Minute)},
+			wantPercent:  100,
+			wantProgress: "ended 3d ago",
+		},
+		{
+			name:         "removed",
+			finding:      verdict.Finding{Since: now.Add(-90 * time.Second), Removed: true},
+			wantPercent:  100,
+			wantProgress: "removed after 89s",
+		},
 	} {
-		got := newFindingRow(&test.finding, time.Minute, now.Add(-time.Second), now)
+		got := newFindingRow(&test.finding, gracePeriod, removedAt, now)
 		if got.Percent != test.wantPercent || got.Progress != test.wantProgress {
 			t.Errorf("%s: got %d%% %q, want %d%% %q", test.name, got.Percent, got.Progress, test.wantPercent, test.wantProgress)
 		}
 	}
 }
 
+// TestTimestampString verifies that times are shown in UTC, with the date only if it is not today's.
 func TestTimestampString(t *testing.T) {
 	now := time.Date(2026, 1, 2, 0, 0, 1, 0, time.UTC)
 	for at, want := range map[time.Time]string{
@@ -490,12 +706,15 @@ func TestTimestampString(t *testing.T) {
 		now.Add(-time.Minute):            "Jan 1 23:59:01",
 		now.In(time.FixedZone("", 3600)): "00:00:01",
 	} {
-		if got := (timestamp{at, now}).String(); got != want {
+		got := timestamp{time: at, now: now}.String()
+		if got != want {
 			t.Errorf("%s: got %q, want %q", at, got, want)
 		}
 	}
 }
 
+// TestCommonDomain verifies the DNS suffix that the page omits from the names of members. Each case lists the names,
+// separated by spaces.
 func TestCommonDomain(t *testing.T) {
 	for names, want := range map[string]string{
 		"a.zone.example b.zone.example": ".zone.example",

@@ -46,10 +46,11 @@ func parseQuery(raw string, maxLimit int, allowed ...string) (Query, error) {
 	}
 	q := Query{Target: params.Get("target"), Key: params.Get("key"), Reason: params.Get("reason"), Limit: maxLimit}
 	if params.Has("limit") {
-		q.Limit, err = strconv.Atoi(params.Get("limit"))
-		if err != nil || q.Limit < 1 || q.Limit > maxLimit {
+		limit, err := strconv.Atoi(params.Get("limit"))
+		if err != nil || limit < 1 || limit > maxLimit {
 			return Query{}, fmt.Errorf("limit must be a number from 1 to %d, got %.100q", maxLimit, params.Get("limit"))
 		}
+		q.Limit = limit
 	}
 	return q, nil
 }
@@ -61,11 +62,12 @@ func matches(filter, value string) bool { return filter == "" || filter == value
 func filterItems[T any](items []T, limit int, include func(*T) bool) (found []T, more int) {
 	found = []T{}
 	for i := range items {
-		switch {
-		case !include(&items[i]):
-		case len(found) == limit:
+		if !include(&items[i]) {
+			continue
+		}
+		if len(found) == limit {
 			more++
-		default:
+		} else {
 			found = append(found, items[i])
 		}
 	}

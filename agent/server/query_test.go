@@ -5,6 +5,7 @@ import (
 	"testing"
 )
 
+// TestQueryErrors verifies the error message for each kind of invalid query string.
 func TestQueryErrors(t *testing.T) {
 	for query, want := range map[string]string{
 		"limit=abc":        "limit must be a number from 1 to 1000",
@@ -20,22 +21,29 @@ func TestQueryErrors(t *testing.T) {
 		"=":                "supported parameters: target, key, reason, limit",
 		"limit=1&limit=99": "parameter limit must not be repeated",
 	} {
-		if _, err := parseQuery(query, maxDecisions, allParameters...); err == nil ||
-			!strings.Contains(err.Error(), want) {
+		_, err := parseQuery(query, maxDecisions, allParameters...)
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("?%s: got %v, want an error with %q", query, err, want)
 		}
 	}
-	if _, err := parseQuery("x"+strings.Repeat("%00", 5000), maxDecisions, allParameters...); err == nil ||
-		len(err.Error()) > 1000 {
+
+	// The message quotes an unknown parameter, but must not echo a long one in full.
+	longName := "x" + strings.Repeat("%00", 5000)
+	_, err := parseQuery(longName, maxDecisions, allParameters...)
+	if err == nil || len(err.Error()) > 1000 {
 		t.Errorf("long parameter name: got error %.2000v, want one of at most 1000 bytes", err)
 	}
 }
 
+// TestQueryWithoutParameters verifies that an endpoint that has no parameters accepts only an empty query string.
 func TestQueryWithoutParameters(t *testing.T) {
-	if _, err := parseQuery("", 1); err != nil {
+	const maxLimit = 1
+	if _, err := parseQuery("", maxLimit); err != nil {
 		t.Error(err)
 	}
-	if _, err := parseQuery("key=n1", 1); err == nil || !strings.Contains(err.Error(), "this path has no parameters") {
+
+	_, err := parseQuery("key=n1", maxLimit)
+	if err == nil || !strings.Contains(err.Error(), "this path has no parameters") {
 		t.Errorf("got %v, want an error about the unknown parameter", err)
 	}
 }

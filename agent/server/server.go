@@ -51,17 +51,24 @@ type Options struct {
 	Log        *zap.Logger
 }
 
-// Listen binds the configured addresses, so that conflicts are detected at startup. Run serves and releases them.
+// Listen binds the addresses of the debug server and the metrics server, so that conflicts are detected at startup. A
+// server without an address is disabled. Run serves and releases the addresses. If Listen fails, none remains bound.
+//
+// The debug server requires TLS and a bearer token unless it listens on loopback. The metrics server requires them if
+// SecureMetrics is set.
 func Listen(o Options) (*Servers, error) {
 	s := &Servers{}
 	if o.DebugAddress != "" {
-		if err := s.listen("http.debugAddress", o.DebugAddress, NewHandler(o.View, o.Profiling), o, isNotLoopback); err != nil {
+		handler := NewHandler(o.View, o.Profiling)
+		if err := s.listen("http.debugAddress", o.DebugAddress, handler, o, isNotLoopback); err != nil {
 			return nil, err
 		}
 	}
+
 	if o.MetricsAddress != "" {
+		handler := newMetricsHandler(o.Metrics)
 		needsAuth := func(net.Addr) bool { return o.SecureMetrics }
-		if err := s.listen("http.metricsAddress", o.MetricsAddress, newMetricsHandler(o.Metrics), o, needsAuth); err != nil {
+		if err := s.listen("http.metricsAddress", o.MetricsAddress, handler, o, needsAuth); err != nil {
 			s.close()
 			return nil, err
 		}
@@ -71,13 +78,15 @@ func Listen(o Options) (*Servers, error) {
 
 func isNotLoopback(a net.Addr) bool { return !isLoopback(a) }
 
-// listen binds address and adds a server for it. If needsAuth returns true for the bound address, the server requires
-// TLS and a bearer token.
+// listen binds address and adds a server for it. field names the address in error messages. If needsAuth returns true
+// for the bound address, the server requires TLS and a bearer token.
 func (s *Servers) listen(field, address string, handler http.Handler, o Options, needsAuth func(net.Addr) bool) error {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
-		return fmt.Errorf("%s: cannot listen on %s: %w; stop the process that uses it, set another address, or set \"\" to disable the server", field, address, err)
+		const hint = `stop the process that uses it, set another address, or set "" to disable the server`
+		return fmt.Errorf("%s: cannot listen on %s: %w; %s", field, address, err, hint)
 	}
+
 	if needsAuth(listener.Addr()) {
 		certs, err := newCertificateProvider(o.HTTP, o.View.Node, o.Log)
 		if err != nil {
@@ -91,10 +100,22 @@ func (s *Servers) listen(field, address string, handler http.Handler, o Options,
 		})
 		handler = o.Authorizer.withAuth(handler)
 	}
+
+	s.servers = append(s.servers, &httpServer{field: field, listener: listener, server: newLimitedServer(handler, o.Log)})
+	return nil
+}
+
+// newLimitedServer returns a server for handler that filters requests, has timeouts, and limits the number of
+// connections and concurrent requests.
+func newLimitedServer(handler http.Handler, logger *zap.Logger) *http.Server {
 	conns := &connTracker{}
-	s.servers = append(s.servers, &httpServer{field: field, listener: listener, server: &http.Server{
-		// AllowQuerySemicolons keeps the server from logging each query that contains a semicolon.
-		Handler:           http.AllowQuerySemicolons(conns.limitRequests(filterRequests(handler))),
+	handler = filterRequests(handler)
+	handler = conns.limitRequests(handler)
+	// AllowQuerySemicolons keeps the server from logging each query that contains a semicolon.
+	handler = http.AllowQuerySemicolons(handler)
+
+	return &http.Server{
+		Handler:           handler,
 		ReadHeaderTimeout: readTimeout,
 		ReadTimeout:       readTimeout,
 		WriteTimeout:      writeTimeout,
@@ -102,15 +123,15 @@ func (s *Servers) listen(field, address string, handler http.Handler, o Options,
 		MaxHeaderBytes:    maxHeaderBytes,
 		ConnState:         conns.onStateChange,
 		ConnContext:       conns.connContext,
-		ErrorLog:          log.New(errorLogWriter{o.Log}, "", 0),
-	}})
-	return nil
+		ErrorLog:          log.New(errorLogWriter{log: logger}, "", 0),
+	}
 }
 
 // errorLogWriter forwards http.Server.ErrorLog to zap. Clients can trigger most messages, so only panics are logged as
 // errors.
 type errorLogWriter struct{ log *zap.Logger }
 
+// Write logs one message of the HTTP server: a panic as an error, and anything else at debug level.
 func (l errorLogWriter) Write(text []byte) (int, error) {
 	logFunc := l.log.Debug
 	if bytes.Contains(text, []byte("panic")) {
@@ -139,17 +160,20 @@ func (s *Servers) Run(ctx context.Context) error {
 			}
 		})
 	}
+
 	var err error
 	select {
 	case <-ctx.Done():
 	case err = <-errCh:
 	}
+
+	// Shut the servers down in parallel. ctx may already be done, so the timeout must not inherit its cancellation.
 	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
 	for _, srv := range s.servers {
 		wg.Go(func() {
-			if srv.server.Shutdown(shutdownCtx) != nil {
-				srv.server.Close()
+			if err := srv.server.Shutdown(shutdownCtx); err != nil {
+				srv.server.Close() // abort the requests that did not finish in time
 			}
 		})
 	}

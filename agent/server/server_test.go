@@ -17,6 +17,21 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// Indexes into Servers.servers when both servers are enabled.
+const (
+	debugIndex   = 0
+	metricsIndex = 1
+)
+
+// Values of the profiling argument of NewHandler and newHTTPFixture.
+const (
+	withProfiling    = true
+	withoutProfiling = false
+)
+
+// loopbackConfig enables both servers on free loopback ports.
+var loopbackConfig = config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"}
+
 // httpFixture runs the servers on loopback.
 type httpFixture struct {
 	*testing.T
@@ -24,34 +39,44 @@ type httpFixture struct {
 	conditions     []Condition
 }
 
-// newHTTPFixture runs the servers until the test ends. Each adjust function is applied to both before they start.
+// newHTTPFixture runs the debug and metrics servers until the test ends. They serve a ready agent on the node n1, which
+// has made one decision, about the key k1. Each adjust function is applied to both servers before they start.
 func newHTTPFixture(t *testing.T, profiling bool, adjust ...func(*http.Server)) *httpFixture {
 	t.Helper()
-	s := &httpFixture{T: t, conditions: []Condition{{Name: "started", OK: true}}}
-	d := NewDecisionLog()
-	d.Add(time.Now(), "nri", "ns", "one", []verdict.Finding{{Key: "k1"}})
+	f := &httpFixture{T: t, conditions: []Condition{{Name: "started", OK: true}}}
 	v := newEmptyView("n1")
-	v.Decisions, v.Conditions = d, func() []Condition { return s.conditions }
-	servers, err := Listen(newOptions(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0",
-		Profiling: profiling}, v))
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.debug, s.metrics = servers.servers[0].listener.Addr().String(), servers.servers[1].listener.Addr().String()
-	for _, f := range adjust {
+	v.Conditions = func() []Condition { return f.conditions }
+	v.Decisions.Add(time.Now(), "nri", "ns", "one", []verdict.Finding{{Key: "k1"}})
+
+	cfg := loopbackConfig
+	cfg.Profiling = profiling
+	servers := mustListen(t, newOptions(cfg, v))
+	f.debug = servers.servers[debugIndex].listener.Addr().String()
+	f.metrics = servers.servers[metricsIndex].listener.Addr().String()
+
+	for _, adjustServer := range adjust {
 		for _, server := range servers.servers {
-			f(server.server)
+			adjustServer(server.server)
 		}
 	}
 	runServers(t, servers)
-	return s
+	return f
+}
+
+func mustListen(t *testing.T, opts Options) *Servers {
+	t.Helper()
+	servers, err := Listen(opts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return servers
 }
 
 func newOptions(c config.HTTP, v *View) Options {
 	return Options{HTTP: c, View: v, Metrics: http.HandlerFunc(serveFakeMetrics), Log: zap.NewNop()}
 }
 
-// runServers serves until the test ends.
+// runServers serves in the background until the test ends, and fails the test if Run returns an error.
 func runServers(t *testing.T, servers *Servers) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -65,121 +90,181 @@ func runServers(t *testing.T, servers *Servers) {
 }
 
 // doRequest returns the status code, body and header of a response. If host is set, it overrides the Host header.
-func (s *httpFixture) doRequest(method, address, path, host string) (int, string, http.Header) {
-	s.Helper()
-	request, err := http.NewRequestWithContext(s.Context(), method, "http://"+address+path, nil)
+func (f *httpFixture) doRequest(method, address, path, host string) (int, string, http.Header) {
+	f.Helper()
+	request, err := http.NewRequestWithContext(f.Context(), method, "http://"+address+path, nil)
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 	if host != "" {
 		request.Host = host
 	}
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 	return response.StatusCode, string(body), response.Header
 }
 
+// TestHTTPResponses verifies which paths, methods and Host headers each server accepts on loopback, and that every
+// response has the security headers.
 func TestHTTPResponses(t *testing.T) {
-	s, profiled := newHTTPFixture(t, false), newHTTPFixture(t, true)
+	f := newHTTPFixture(t, withoutProfiling)
+	profiled := newHTTPFixture(t, withProfiling)
 	for _, test := range []struct {
-		method, address, path, host string
-		want                        int
-		contains                    string
+		method, address, path string
+		host                  string // overrides the Host header
+		wantCode              int
+		wantText              string // part of the body
 	}{
-		{"GET", s.debug, "/healthz", "", 200, "ok"},
-		{"GET", s.metrics, "/healthz", "", 200, "ok"},
-		{"HEAD", s.debug, "/healthz", "", 200, ""},
-		{"GET", s.debug, "/readyz", "", 200, "ready"},
-		{"GET", s.debug, "/debug/decisions", "", 200, `"key": "k1"`},
-		{"GET", s.debug, "/debug/decisions?key=k2", "", 200, `"items": []`},
-		{"GET", s.debug, "/debug/decisions?limit=abc", "", 400, "limit must be a number from 1 to 1000"},
-		{"GET", s.debug, "/debug/decisions?nod=n1", "", 400, "supported parameters: target, key, reason, limit"},
-		{"GET", s.debug, "/debug/decisions?a;b", "", 400, "unknown parameter"},
-		{"GET", s.metrics, "/metrics", "", 200, "unstale_build_info"},
+		// Health checks, the debug API and metrics.
+		{method: "GET", address: f.debug, path: "/healthz", wantCode: 200, wantText: "ok"},
+		{method: "GET", address: f.metrics, path: "/healthz", wantCode: 200, wantText: "ok"},
+		{method: "HEAD", address: f.debug, path: "/healthz", wantCode: 200},
+		{method: "GET", address: f.debug, path: "/readyz", wantCode: 200, wantText: "ready"},
+		{method: "GET", address: f.debug, path: "/debug/decisions", wantCode: 200, wantText: `"key": "k1"`},
+		{method: "GET", address: f.debug, path: "/debug/decisions?key=k2", wantCode: 200, wantText: `"items": []`},
+		{
+			method:   "GET",
+			address:  f.debug,
+			path:     "/debug/decisions?limit=abc",
+			wantCode: 400,
+			wantText: "limit must be a number from 1 to 1000",
+		},
+		{
+			method:   "GET",
+			address:  f.debug,
+			path:     "/debug/decisions?nod=n1",
+			wantCode: 400,
+			wantText: "supported parameters: target, key, reason, limit",
+		},
+		{method: "GET", address: f.debug, path: "/debug/decisions?a;b", wantCode: 400, wantText: "unknown parameter"},
+		{method: "GET", address: f.metrics, path: "/metrics", wantCode: 200, wantText: "unstale_build_info"},
 
-		{"GET", s.debug, "/metrics", "", 404, ""},
-		{"GET", s.metrics, "/debug/decisions", "", 404, ""},
-		{"GET", s.metrics, "/readyz", "", 404, ""},
-		{"GET", s.debug, "/", "", 200, "<title>n1 · unstale</title>"},
-		{"GET", s.debug, "/?typo=x", "", 400, "supported parameters: q"},
-		{"GET", s.debug, "/more", "", 404, ""},
-		{"GET", s.metrics, "/", "", 404, ""},
-		{"GET", s.debug, "/healthz/more", "", 404, ""},
+		// Each server has only its own paths.
+		{method: "GET", address: f.debug, path: "/metrics", wantCode: 404},
+		{method: "GET", address: f.metrics, path: "/debug/decisions", wantCode: 404},
+		{method: "GET", address: f.metrics, path: "/readyz", wantCode: 404},
+		{method: "GET", address: f.debug, path: "/", wantCode: 200, wantText: "<title>n1 · unstale</title>"},
+		{method: "GET", address: f.debug, path: "/?typo=x", wantCode: 400, wantText: "supported parameters: q"},
+		{method: "GET", address: f.debug, path: "/more", wantCode: 404},
+		{method: "GET", address: f.metrics, path: "/", wantCode: 404},
+		{method: "GET", address: f.debug, path: "/healthz/more", wantCode: 404},
 
-		{"GET", s.debug, "/debug/pprof/", "", 404, ""},
-		{"GET", s.debug, "/debug/pprof/cmdline", "", 404, ""},
-		{"GET", profiled.debug, "/debug/pprof/", "", 200, "goroutine"},
-		{"GET", profiled.debug, "/debug/pprof/heap?debug=1", "", 200, "heap profile"},
-		{"GET", profiled.debug, "/debug/pprof/cmdline", "", 200, ".test"},
-		{"GET", profiled.debug, "/debug/pprof/symbol", "", 200, "num_symbols"},
-		{"GET", profiled.debug, "/debug/pprof/trace?seconds=0.01", "", 200, ""},
-		{"GET", profiled.metrics, "/debug/pprof/", "", 404, ""},
-		{"POST", profiled.debug, "/debug/pprof/symbol", "", 405, ""},
+		// Only a debug server with profiling enabled serves pprof.
+		{method: "GET", address: f.debug, path: "/debug/pprof/", wantCode: 404},
+		{method: "GET", address: f.debug, path: "/debug/pprof/cmdline", wantCode: 404},
+		{method: "GET", address: profiled.debug, path: "/debug/pprof/", wantCode: 200, wantText: "goroutine"},
+		{method: "GET", address: profiled.debug, path: "/debug/pprof/heap?debug=1", wantCode: 200, wantText: "heap profile"},
+		{method: "GET", address: profiled.debug, path: "/debug/pprof/cmdline", wantCode: 200, wantText: ".test"},
+		{method: "GET", address: profiled.debug, path: "/debug/pprof/symbol", wantCode: 200, wantText: "num_symbols"},
+		{method: "GET", address: profiled.debug, path: "/debug/pprof/trace?seconds=0.01", wantCode: 200},
+		{method: "GET", address: profiled.metrics, path: "/debug/pprof/", wantCode: 404},
+		{method: "POST", address: profiled.debug, path: "/debug/pprof/symbol", wantCode: 405},
 
-		{"POST", s.debug, "/debug/decisions", "", 405, "this endpoint is read-only"},
-		{"PUT", s.debug, "/healthz", "", 405, ""},
-		{"DELETE", s.debug, "/", "", 405, ""},
-		{"PATCH", s.metrics, "/metrics", "", 405, ""},
-		{"OPTIONS", s.metrics, "/metrics", "", 405, ""},
-		{"TRACE", s.debug, "/readyz", "", 405, ""},
-		{"BREW", s.debug, "/readyz", "", 405, ""},
+		// Methods other than GET and HEAD are rejected.
+		{method: "POST", address: f.debug, path: "/debug/decisions", wantCode: 405, wantText: "this endpoint is read-only"},
+		{method: "PUT", address: f.debug, path: "/healthz", wantCode: 405},
+		{method: "DELETE", address: f.debug, path: "/", wantCode: 405},
+		{method: "PATCH", address: f.metrics, path: "/metrics", wantCode: 405},
+		{method: "OPTIONS", address: f.metrics, path: "/metrics", wantCode: 405},
+		{method: "TRACE", address: f.debug, path: "/readyz", wantCode: 405},
+		{method: "BREW", address: f.debug, path: "/readyz", wantCode: 405},
 
-		{"GET", s.debug, "/debug/decisions", "evil.example", 403, "must be an IP address or localhost"},
-		{"GET", s.debug, "/debug/decisions", "evil.example:9810", 403, ""},
-		{"GET", s.metrics, "/metrics", "localhost.evil.example", 403, ""},
-		{"GET", s.debug, "/healthz", "127.0.0.1.evil.example", 403, ""},
-		{"GET", s.debug, "/healthz", "localhost", 200, ""},
-		{"GET", s.debug, "/healthz", "LocalHost:9810", 200, ""},
-		{"GET", s.debug, "/healthz", "192.0.2.1", 200, ""},
-		{"GET", s.debug, "/healthz", "[::1]:9810", 200, ""},
-		{"GET", s.debug, "/healthz", "[::1]", 200, ""},
+		{
+			method:   "GET",
+			address:  f.debug,
+			path:     "/debug/decisions",
+			host:     "evil.example",
+			wantCode: 403,
+			wantText: "must be an IP address or localhost",
+		},
+		{method: "GET", address: f.debug, path: "/debug/decisions", host: "evil.example:9810", wantCode: 403},
+		{method: "GET", address: f.metrics, path: "/metrics", host: "localhost.evil.example", wantCode: 403},
+		{method: "GET", address: f.debug, path: "/healthz", host: "127.0.0.1.evil.example", wantCode: 403},
+		{method: "GET", address: f.debug, path: "/healthz", host: "localhost", wantCode: 200},
+		{method: "GET", address: f.debug, path: "/healthz", host: "LocalHost:9810", wantCode: 200},
+		{method: "GET", address: f.debug, path: "/healthz", host: "192.0.2.1", wantCode: 200},
+		{method: "GET", address: f.debug, path: "/healthz", host: "[::1]:9810", wantCode: 200},
+		{method: "GET", address: f.debug, path: "/healthz", host: "[::1]", wantCode: 200},
 	} {
-		code, body, header := s.doRequest(test.method, test.address, test.path, test.host)
-		if code != test.want || !strings.Contains(body, test.contains) {
-			t.Errorf("%s %s (Host %q): got %d %q, want %d with %q", test.method, test.path, test.host, code, body,
-				test.want, test.contains)
+		code, body, header := f.doRequest(test.method, test.address, test.path, test.host)
+		if code != test.wantCode || !strings.Contains(body, test.wantText) {
+			t.Errorf("%s %s (Host %q): got %d %q, want %d with %q",
+				test.method, test.path, test.host, code, body, test.wantCode, test.wantText)
 		}
-		if header.Get("X-Content-Type-Options") != "nosniff" || header.Get("Cache-Control") != "no-store" ||
-			header.Get("Access-Control-Allow-Origin") != "" {
-			t.Errorf("%s %s: unexpected security headers: %v", test.method, test.path, header)
+		for name, want := range map[string]string{
+			"X-Content-Type-Options":      "nosniff",
+			"Cache-Control":               "no-store",
+			"Access-Control-Allow-Origin": "", // must be absent
+		} {
+			if got := header.Get(name); got != want {
+				t.Errorf("%s %s: got %s %q, want %q", test.method, test.path, name, got, want)
+			}
 		}
-		if test.want == 405 && header.Get("Allow") != "GET, HEAD" {
+		if test.wantCode == http.StatusMethodNotAllowed && header.Get("Allow") != "GET, HEAD" {
 			t.Errorf("%s %s: got Allow %q, want GET, HEAD", test.method, test.path, header.Get("Allow"))
 		}
 	}
 }
 
+// TestReadiness verifies the status code and the exact body of /readyz, with and without the parameter verbose.
 func TestReadiness(t *testing.T) {
-	s := newHTTPFixture(t, false)
+	f := newHTTPFixture(t, withoutProfiling)
 	for _, test := range []struct {
-		conditions    []Condition
-		want          int
-		text, verbose string
+		name                  string
+		conditions            []Condition
+		wantCode              int
+		wantBody, wantVerbose string
 	}{
-		{nil, 200, "ready\n", "ready\n"},
-		{[]Condition{{"started", true, ""}, {"configuration", true, "the previous one is in use"}}, 200, "ready\n",
-			"[+] started: ok\n[+] configuration: the previous one is in use\nready\n"},
-		{[]Condition{{"started", true, ""}, {"api-server", false, "timed out"}, {"other", false, "broken"}}, 503,
-			"api-server: timed out\nother: broken\n",
-			"[+] started: ok\n[-] api-server: timed out\n[-] other: broken\nnot ready\n"},
+		{
+			name:        "no conditions",
+			wantCode:    http.StatusOK,
+			wantBody:    "ready\n",
+			wantVerbose: "ready\n",
+		},
+		{
+			name: "warning",
+			conditions: []Condition{
+				{Name: "started", OK: true},
+				{Name: "configuration", OK: true, Message: "the previous one is in use"},
+			},
+			wantCode:    http.StatusOK,
+			wantBody:    "ready\n",
+			wantVerbose: "[+] started: ok\n[+] configuration: the previous one is in use\nready\n",
+		},
+		{
+			name: "two failures",
+			conditions: []Condition{
+				{Name: "started", OK: true},
+				{Name: "api-server", Message: "timed out"},
+				{Name: "other", Message: "broken"},
+			},
+			wantCode:    http.StatusServiceUnavailable,
+			wantBody:    "api-server: timed out\nother: broken\n",
+			wantVerbose: "[+] started: ok\n[-] api-server: timed out\n[-] other: broken\nnot ready\n",
+		},
 	} {
-		s.conditions = test.conditions
-		if code, body, _ := s.doRequest("GET", s.debug, "/readyz", ""); code != test.want || body != test.text {
-			t.Errorf("%v: got %d %q, want %d %q", test.conditions, code, body, test.want, test.text)
+		f.conditions = test.conditions
+
+		code, body, _ := f.doRequest("GET", f.debug, "/readyz", "")
+		if code != test.wantCode || body != test.wantBody {
+			t.Errorf("%s: got %d %q, want %d %q", test.name, code, body, test.wantCode, test.wantBody)
 		}
-		if code, body, _ := s.doRequest("GET", s.debug, "/readyz?verbose", ""); code != test.want || body != test.verbose {
-			t.Errorf("%v: got %d %q, want %d %q", test.conditions, code, body, test.want, test.verbose)
+		code, body, _ = f.doRequest("GET", f.debug, "/readyz?verbose", "")
+		if code != test.wantCode || body != test.wantVerbose {
+			t.Errorf("%s, verbose: got %d %q, want %d %q", test.name, code, body, test.wantCode, test.wantVerbose)
 		}
 	}
 }
 
+// TestListen verifies that the error for an address in use names the configuration field, and that both servers can be
+// disabled.
 func TestListen(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -187,67 +272,75 @@ func TestListen(t *testing.T) {
 	}
 	defer taken.Close()
 	address := taken.Addr().String()
-	for _, test := range []struct {
-		config config.HTTP
-		want   string
-	}{
-		{config.HTTP{DebugAddress: address}, "http.debugAddress: cannot listen on " + address},
-		{config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: address}, "http.metricsAddress: cannot listen on " +
-			address},
+
+	for field, cfg := range map[string]config.HTTP{
+		"http.debugAddress":   {DebugAddress: address},
+		"http.metricsAddress": {DebugAddress: "127.0.0.1:0", MetricsAddress: address},
 	} {
-		if _, err := Listen(newOptions(test.config, newEmptyView("n1"))); err == nil ||
-			!strings.Contains(err.Error(), test.want) {
-			t.Errorf("%+v: got %v, want an error with %q", test.config, err, test.want)
+		t.Run(field+" is in use", func(t *testing.T) {
+			_, err := Listen(newOptions(cfg, newEmptyView("n1")))
+			want := field + ": cannot listen on " + address
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want an error with %q", err, want)
+			}
+		})
+	}
+
+	t.Run("no addresses", func(t *testing.T) {
+		servers := mustListen(t, newOptions(config.HTTP{}, newEmptyView("n1")))
+		if n := len(servers.servers); n != 0 {
+			t.Errorf("got %d servers, want 0", n)
 		}
-	}
-	servers, err := Listen(newOptions(config.HTTP{}, newEmptyView("n1")))
-	if err != nil || len(servers.servers) != 0 {
-		t.Errorf("without addresses: got %d servers and error %v, want neither", len(servers.servers), err)
-	}
-	runServers(t, servers) // Run must also work without servers
+		runServers(t, servers) // Run must also work without servers
+	})
 }
 
+// TestListenReleasesAddressesOnError verifies that the debug address is free again after Listen fails to bind the
+// metrics address.
 func TestListenReleasesAddressesOnError(t *testing.T) {
-	// Another process could take a released ephemeral port on 127.0.0.1.
+	// Use a loopback IP of this test's own, because another process could take a released port on 127.0.0.1.
 	address := apiserver.LoopbackIP() + ":9810"
-	if _, err := Listen(newOptions(config.HTTP{DebugAddress: address, MetricsAddress: address},
-		newEmptyView("n1"))); err == nil {
+	opts := newOptions(config.HTTP{DebugAddress: address, MetricsAddress: address}, newEmptyView("n1"))
+	if _, err := Listen(opts); err == nil {
 		t.Fatal("Listen succeeded with the same address for both servers")
 	}
-	again, err := net.Listen("tcp", address)
+
+	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
-	again.Close()
+	listener.Close()
 }
 
+// TestHTTPRejectsLargeHeaders verifies that a request line far above maxHeaderBytes gets a 431.
 func TestHTTPRejectsLargeHeaders(t *testing.T) {
-	s := newHTTPFixture(t, false)
-	if code, _, _ := s.doRequest("GET", s.debug, "/debug/decisions?key="+strings.Repeat("x", 64<<10),
-		""); code != http.StatusRequestHeaderFieldsTooLarge {
+	f := newHTTPFixture(t, withoutProfiling)
+	path := "/debug/decisions?key=" + strings.Repeat("x", 64<<10)
+	code, _, _ := f.doRequest("GET", f.debug, path, "")
+	if code != http.StatusRequestHeaderFieldsTooLarge {
 		t.Errorf("got %d, want %d", code, http.StatusRequestHeaderFieldsTooLarge)
 	}
 }
 
+// TestHTTPTimeouts verifies that both servers set all timeouts and the limit on the size of headers.
 func TestHTTPTimeouts(t *testing.T) {
-	servers, err := Listen(newOptions(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"},
-		newEmptyView("n1")))
-	if err != nil {
-		t.Fatal(err)
-	}
+	servers := mustListen(t, newOptions(loopbackConfig, newEmptyView("n1")))
 	defer servers.close()
+
 	for _, server := range servers.servers {
-		if s := server.server; s.ReadHeaderTimeout <= 0 || s.ReadTimeout <= 0 || s.WriteTimeout <= 0 ||
-			s.IdleTimeout <= 0 || s.MaxHeaderBytes <= 0 {
+		s := server.server
+		shortestTimeout := min(s.ReadHeaderTimeout, s.ReadTimeout, s.WriteTimeout, s.IdleTimeout)
+		if shortestTimeout <= 0 || s.MaxHeaderBytes <= 0 {
 			t.Errorf("%s: a timeout or size limit is unset: %+v", server.field, s)
 		}
 	}
 }
 
-// Shutdown waits for slow requests and aborts stuck ones.
+// TestRunShutsDownGracefully verifies that a shutdown lets a slow request finish, aborts one that never would, and
+// leaves the port closed.
 func TestRunShutsDownGracefully(t *testing.T) {
-	servers := &Servers{}
-	started, finish := make(chan struct{}, 2), make(chan struct{})
+	started := make(chan struct{}, 2)
+	finishSlow := make(chan struct{})
 	mux := http.NewServeMux()
 	mux.HandleFunc("/endless", func(_ http.ResponseWriter, r *http.Request) {
 		started <- struct{}{}
@@ -255,39 +348,30 @@ func TestRunShutsDownGracefully(t *testing.T) {
 	})
 	mux.HandleFunc("/slow", func(w http.ResponseWriter, _ *http.Request) {
 		started <- struct{}{}
-		<-finish
+		<-finishSlow
 		fmt.Fprint(w, "done")
 	})
+
+	servers := &Servers{}
 	address := apiserver.LoopbackIP() + ":9810" // not reused by another process after shutdown
-	if err := servers.listen("http.debugAddress", address, mux, newOptions(config.HTTP{}, newEmptyView("n1")),
-		isNotLoopback); err != nil {
+	opts := newOptions(config.HTTP{}, newEmptyView("n1"))
+	if err := servers.listen("http.debugAddress", address, mux, opts, isNotLoopback); err != nil {
 		t.Fatal(err)
 	}
-	base := "http://" + servers.servers[0].listener.Addr().String()
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- servers.Run(ctx) }()
-	get := func(path string) <-chan string {
-		result := make(chan string, 1)
-		go func() {
-			response, err := http.Get(base + path)
-			if err != nil {
-				result <- "aborted"
-				return
-			}
-			defer response.Body.Close()
-			body, _ := io.ReadAll(response.Body)
-			result <- string(body)
-		}()
-		<-started
-		return result
-	}
 
 	// Shut down with two requests in flight. One finishes during the shutdown, and the other never does.
-	endless, slow := get("/endless"), get("/slow")
+	baseURL := "http://" + address
+	endless := getInBackground(baseURL + "/endless")
+	<-started
+	slow := getInBackground(baseURL + "/slow")
+	<-started
 	canceled := time.Now()
 	cancel()
-	close(finish)
+	close(finishSlow)
+
 	if got := <-slow; got != "done" {
 		t.Errorf("slow request: got %q, want done", got)
 	}
@@ -300,19 +384,35 @@ func TestRunShutsDownGracefully(t *testing.T) {
 	if took := time.Since(canceled); took > 10*time.Second {
 		t.Errorf("shutdown took %s, want at most 10s", took)
 	}
-	if _, err := http.Get(base + "/slow"); err == nil {
+	if _, err := http.Get(baseURL + "/slow"); err == nil {
 		t.Error("a request succeeded after shutdown")
 	}
 }
 
+// getInBackground sends a GET. The returned channel receives the response body, or "aborted" if there is no response.
+func getInBackground(url string) <-chan string {
+	result := make(chan string, 1)
+	go func() {
+		response, err := http.Get(url)
+		if err != nil {
+			result <- "aborted"
+			return
+		}
+		defer response.Body.Close()
+		body, _ := io.ReadAll(response.Body)
+		result <- string(body)
+	}()
+	return result
+}
+
+// TestRunStopsIfOneServerFails closes the listener of the metrics server, and verifies that Run returns an error that
+// names it instead of continuing with the debug server alone.
 func TestRunStopsIfOneServerFails(t *testing.T) {
-	servers, err := Listen(newOptions(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"},
-		newEmptyView("n1")))
-	if err != nil {
-		t.Fatal(err)
-	}
-	servers.servers[1].listener.Close()
-	if err := servers.Run(t.Context()); err == nil || !strings.HasPrefix(err.Error(), "http.metricsAddress: ") {
+	servers := mustListen(t, newOptions(loopbackConfig, newEmptyView("n1")))
+	servers.servers[metricsIndex].listener.Close()
+
+	err := servers.Run(t.Context())
+	if err == nil || !strings.HasPrefix(err.Error(), "http.metricsAddress: ") {
 		t.Errorf("got %v, want an error that names http.metricsAddress", err)
 	}
 }

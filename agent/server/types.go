@@ -71,10 +71,14 @@ func ConvertMembers(alive []*gossip.Member, departed []gossip.Departure) []Membe
 	members := make([]Member, 0, len(alive)+len(departed))
 	for _, m := range alive {
 		member := Member{
-			Name: m.Name, Address: m.Address.String(), State: MemberAlive, Role: m.Role.String(), Eligible: m.Eligible,
-			Version: m.Version,
+			Name:     m.Name,
+			Address:  m.Address.String(),
+			State:    MemberAlive,
+			Role:     m.Role.String(),
+			Eligible: m.Eligible,
+			Version:  m.Version,
 		}
-		if m.KeySet != 0 {
+		if m.KeySet != 0 { // zero means that the member does not encrypt its gossip
 			member.KeySet = fmt.Sprintf("%08x", m.KeySet)
 		}
 		members = append(members, member)
@@ -113,38 +117,29 @@ type Target struct {
 	HasOtherOwners bool `json:"-"` // another agent owns part of the target
 }
 
-// SetResults fills in the state and the counts of t. It combines local, the last sweep by the agent on node, with the
-// other owners' rows in reported, the target's status in the SweepReport. Either may be nil. t.Mode and t.Owners must
-// already be set.
+// SetResults fills in the state, the message and the counts of t, as seen by the agent on node. Several agents can each
+// own some of a target's resources, so it combines two sources, either of which may be nil: local is this agent's last
+// sweep, and reported is the target's status in the SweepReport, which has a row for each owner.
+//
+// t.Mode and t.Owners must already be set.
 func (t *Target) SetResults(node string, local *controller.TargetStatus, reported *v1alpha1.TargetStatus) {
+	otherOwners := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
+	t.HasOtherOwners = len(otherOwners) > 0
+
 	t.Resources = []status.ResourceReport{}
 	if local != nil {
-		t.State, t.Message = string(local.Report.State), local.Report.Message
-		t.LastSweep = local.Time.UTC()
-		t.Resources = local.Report.Resources
-		t.Entries, t.Stale = local.Report.Remaining()
-		if t.Mode != status.Enforce && t.Message == "" && local.Report.Count(verdict.Remove) > 0 {
-			t.Message = "nothing was removed, because the mode is Report"
-		}
+		t.setLocalResults(local)
 	}
 	if reported != nil {
 		t.Removed = reported.Removed
-		for _, row := range reported.Owners {
-			if row.Name == node || !slices.Contains(t.Owners, row.Name) {
-				continue
+		for i := range reported.Owners {
+			// Skip this agent's own row, and the rows of agents that no longer own part of the target.
+			if row := &reported.Owners[i]; slices.Contains(otherOwners, row.Name) {
+				t.addOwnerResults(row)
 			}
-			if row.State.WorseThan(status.State(t.State)) {
-				t.State, t.Message = string(row.State), row.Message
-			}
-			t.LastSweep = cmp.Or(t.LastSweep, row.LastSweepTime.UTC())
-			t.Entries += int(row.Entries)
-			t.Stale += int(row.Stale)
-			t.StaleNames = sets.List(sets.New(t.StaleNames...).Insert(row.StaleNames...))
 		}
 	}
 
-	otherOwners := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
-	t.HasOtherOwners = len(otherOwners) > 0
 	switch {
 	case len(t.Owners) == 0:
 		t.Message = "no agent is eligible to own this target"
@@ -156,7 +151,41 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 	}
 }
 
-// needsAttention reports whether the target has failed, is on hold or has no owner.
+// setLocalResults copies the results of this agent's last sweep into t. If the sweep has no message of its own, and
+// only Report mode kept it from removing entries, the message says so.
+func (t *Target) setLocalResults(local *controller.TargetStatus) {
+	t.State = string(local.Report.State)
+	t.Message = local.Report.Message
+	t.LastSweep = local.Time.UTC()
+	t.Resources = local.Report.Resources
+	t.Entries, t.Stale = local.Report.Remaining()
+
+	if t.Mode != status.Enforce && t.Message == "" && local.Report.Count(verdict.Remove) > 0 {
+		t.Message = "nothing was removed, because the mode is Report"
+	}
+}
+
+// addOwnerResults merges another agent's row of the SweepReport into t. The counts and the stale names are added, and
+// the worse of the two states wins. The row's sweep time is used only if t has none yet.
+func (t *Target) addOwnerResults(row *v1alpha1.OwnerStatus) {
+	if row.State.WorseThan(status.State(t.State)) {
+		t.State = string(row.State)
+		t.Message = row.Message
+	}
+	t.LastSweep = cmp.Or(t.LastSweep, row.LastSweepTime.UTC())
+	t.Entries += int(row.Entries)
+	t.Stale += int(row.Stale)
+
+	staleNames := sets.New(t.StaleNames...)
+	staleNames.Insert(row.StaleNames...)
+	t.StaleNames = sets.List(staleNames)
+}
+
+// awaitsFirstSweep reports whether no sweep of the target has produced a state yet.
+func (t *Target) awaitsFirstSweep() bool { return t.State == "" }
+
+// needsAttention reports whether an operator should look at the target: its sweep has failed, a safety limit such as
+// maxStale is blocking its removals, or no agent owns it.
 func (t *Target) needsAttention() bool {
 	return status.State(t.State).NeedsAttention() || len(t.Owners) == 0
 }
