@@ -19,6 +19,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// TestRemovesOnlyStaleKeys verifies that the agents remove the keys of nodes that do not exist and keep all others,
+// including when a deleted node's agent shuts down or was the owner.
 func TestRemovesOnlyStaleKeys(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes := f.createNodes(4) // the last one has no agent
@@ -40,32 +42,43 @@ func TestRemovesOnlyStaleKeys(t *testing.T) {
 	f.waitForKeys(without(nodes, owner.name)...)
 }
 
+// TestNodeDeletionTriggersSweep verifies that the key of a deleted Node is removed without waiting for the next
+// periodic sweep, which is an hour away.
 func TestNodeDeletionTriggersSweep(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1s\nsweepInterval: 1h")
 	nodes := f.createNodes(2)
 	f.createWidget("shared", nodes...)
 	a := f.startAgents(nodes[0])[0]
-	f.waitFor("the first sweep", func() bool { return a.agent.recorder.Status("shared") != nil })
+	a.waitForFirstSweep("shared")
+
 	f.server.DeleteNode(t, nodes[1])
 	f.waitForKeys(nodes[0])
 }
 
-// Gossip membership protects the key of an agent that has no Node, because --node is wrong or the Node of a running
-// machine was deleted (kubernetes#71398).
+// TestAgentWithoutNodeKeepsItsKey verifies that gossip membership protects the keys of a running agent that has no
+// Node. This happens if --node is wrong, or if the Node of a running machine was deleted (kubernetes#71398).
 func TestAgentWithoutNodeKeepsItsKey(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	node := f.createNode()
 	nodeless := apiserver.Unique("nodeless")
+	nodelessFQDN := nodeless + ".example.net"
 	f.createWidget("shared", node)
-	agents := f.startAgents(node, nodeless)
-	f.addKeys(nodeless, nodeless+".example.net", "stale")
-	f.waitForKeys(node, nodeless, nodeless+".example.net")
+	f.startAgents(node, nodeless)
+
+	// Only the key that belongs to neither a Node nor an agent is removed.
+	f.addKeys(nodeless, nodelessFQDN, "stale")
+	f.waitForKeys(node, nodeless, nodelessFQDN)
 	f.waitForEvent(f.namespace, "shared", string(verdict.AgentWithoutNode))
 	f.waitForSweeps()
-	f.assertKeys(node, nodeless, nodeless+".example.net")
-	framework.Equal(t, agents[1].logs.FilterMessageSnippet("--node").Len(), 1)
+	f.assertKeys(node, nodeless, nodelessFQDN)
+
+	// The agent without a Node has warned about its flag once.
+	warnings := f.agents[nodeless].logs.FilterMessageSnippet("--node")
+	framework.Equal(t, warnings.Len(), 1)
 }
 
+// TestRestartsWriteNothing verifies that neither a rolling restart nor a crash of all agents causes a write to the
+// target or a warning from a sweep.
 func TestRestartsWriteNothing(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
 	nodes, agents := f.startCluster(3)
@@ -95,8 +108,9 @@ func TestRestartsWriteNothing(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
-// A Node is deleted and then all agents restart. The new agents never observe the Node, so they rely on the SweepReport
-// to know that the key was a node name.
+// TestUntrustedTargetSurvivesRollout verifies that the key of a deleted Node is removed even if all agents restart
+// during its grace period. An untrusted target loses only keys that are known to have been node names. The new agents
+// never saw the Node, so they must learn its name from the SweepReport.
 func TestUntrustedTargetSurvivesRollout(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
 	f.target = "names: [shared], trusted: false"
@@ -106,10 +120,13 @@ func TestUntrustedTargetSurvivesRollout(t *testing.T) {
 	f.createWidget("shared", append(nodes, deleted, "not-a-node")...)
 	agents := f.startAgents(nodes...)
 	owner := f.waitForOwner("shared")
-	f.waitFor("the first sweep", func() bool { return owner.agent.recorder.Status("shared") != nil })
+	owner.waitForFirstSweep("shared")
+
+	// The Node is deleted. Its key stays for now, and the owner records its name in the SweepReport.
 	f.server.DeleteNode(t, deleted)
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return len(s.PendingNodes) > 0 })
 
+	// The agents restart with a short grace period. They remove that key, but not the one that never was a Node.
 	f.stopAgents(agents...)
 	f.assertPatches(0)
 	f.options = "gracePeriod: 1s\nsweepInterval: 1h"
@@ -125,9 +142,13 @@ func TestUnrecordedEntryIsKept(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	a := f.newAgent(f.createNode())
 	f.createWidget("shared", a.name, "stale")
+
+	// The log appears healthy beforehand, but the check that follows the write of the records fails.
+	verifyWrite := func() error { return errDiskFull }
 	a.start(func(o *Options) {
-		o.LogVerifier = func() (func() error, error) { return func() error { return errDiskFull }, nil }
+		o.LogVerifier = func() (func() error, error) { return verifyWrite, nil }
 	})
+
 	f.waitFor("the error in the target's status", func() bool {
 		return a.hasStarted() && strings.Contains(a.agent.targets()[0].Message, errDiskFull.Error())
 	})
@@ -135,6 +156,7 @@ func TestUnrecordedEntryIsKept(t *testing.T) {
 	f.assertPatches(0)
 }
 
+// TestModeChanges reloads the configuration of a running agent, and verifies that it removes keys only in Enforce mode.
 func TestModeChanges(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	a := f.newAgent(f.createNode())
@@ -146,9 +168,11 @@ func TestModeChanges(t *testing.T) {
 	f.waitForSweeps()
 	f.assertPatches(0)
 
+	// Enforce mode removes the stale key.
 	a.writeConfig("mode: Enforce")
 	f.waitForKeys(a.name)
 
+	// In Report mode, a new stale key is kept.
 	a.writeConfig("mode: Report")
 	a.waitForMode(status.Report)
 	f.addKeys("stale-2")
@@ -158,50 +182,61 @@ func TestModeChanges(t *testing.T) {
 	// An invalid file is rejected, and the agent stays in Report mode.
 	a.writeConfig("mode: Invalid")
 	f.waitFor("the rejection", func() bool {
-		return slices.ContainsFunc(a.agent.conditions(), func(c server.Condition) bool { return c.Name == server.ConfigurationCondition })
+		return slices.ContainsFunc(a.agent.conditions(), func(c server.Condition) bool {
+			return c.Name == server.ConfigurationCondition
+		})
 	})
 	f.waitForSweeps()
 	f.assertKeys(a.name, "stale-2")
 
+	// A valid file is applied again after the rejection.
 	a.writeConfig("mode: Enforce")
 	f.waitForKeys(a.name)
 }
 
-// Exceeding maxStale, as when a controller deletes most Nodes by mistake (deckhouse#20743), is reported in the
-// SweepReport, an Event and the log.
+// TestMaxStaleHoldIsReported verifies that nothing is removed if the share of stale keys exceeds maxStale, as when a
+// controller deletes most Nodes by mistake (deckhouse#20743). The SweepReport, an Event and the log must all say so.
 func TestMaxStaleHoldIsReported(t *testing.T) {
 	f := newFixture(t, fastConfig, "maxStale: 50%")
 	f.createReport()
 	keys := []string{f.createNode(), "stale-1", "stale-2", "stale-3", "stale-4", "stale-5"}
 	f.createWidget("shared", keys...)
 	a := f.startAgents(keys[0])[0]
+
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
 		return s.State == status.TooManyStale && strings.Contains(s.Message, "5 of 6")
 	})
 	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonTargetFailed)
 	f.waitForEvent("default", f.reportName, "TooManyStale")
-	if a.logs.FilterField(zap.String("state", "TooManyStale")).FilterLevelExact(zap.WarnLevel).Len() == 0 {
+	warnings := a.logs.FilterLevelExact(zap.WarnLevel).FilterField(zap.String("state", "TooManyStale"))
+	if warnings.Len() == 0 {
 		t.Error("no warning was logged")
 	}
+
 	f.waitForSweeps()
 	f.assertKeys(keys...)
 }
 
+// TestWaitForClusterUID makes the first request for the kube-system namespace fail in various ways. The agent must log
+// a warning, retry, and return the real UID, with no permission other than to get that namespace.
 func TestWaitForClusterUID(t *testing.T) {
-	respond := func(contentType, body string) *apiserver.Fault {
-		return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {contentType}}, Body: body}
-	}
 	t.Parallel()
 	cluster := apiserver.Shared(t)
 	user := apiserver.Unique("user")
-	cluster.Grant(t, user, rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"namespaces"}, ResourceNames: []string{"kube-system"}, Verbs: []string{"get"}})
+	cluster.Grant(t, user, rbacv1.PolicyRule{
+		APIGroups:     []string{""},
+		Resources:     []string{"namespaces"},
+		ResourceNames: []string{"kube-system"},
+		Verbs:         []string{"get"},
+	})
+
 	for name, fault := range map[string]*apiserver.Fault{
 		"401":          unauthorized,
 		"403":          forbidden,
 		"404":          apiserver.PlainNotFound,
-		"HTML":         respond("text/html", "<html>"),
-		"other object": respond("application/json", `{"metadata":{"name":"other","uid":"1"}}`),
-		"no UID":       respond("application/json", `{"metadata":{"name":"kube-system"}}`),
+		"HTML":         respondWith("text/html", "<html>"),
+		"other object": respondWith("application/json", `{"metadata":{"name":"other","uid":"1"}}`),
+		"no UID":       respondWith("application/json", `{"metadata":{"name":"kube-system"}}`),
 		"timeout":      {Hang: true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -213,11 +248,18 @@ func TestWaitForClusterUID(t *testing.T) {
 				t.Fatal(err)
 			}
 			core, warnings := observer.New(zap.WarnLevel)
-			uid, _ := (&Agent{client: client, log: zap.New(core)}).waitForClusterUID(t.Context())
+			agent := &Agent{client: client, log: zap.New(core)}
+
+			uid, _ := agent.waitForClusterUID(t.Context())
 			framework.Equal(t, uid, cluster.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
 			if warnings.Len() == 0 {
 				t.Error("the failure was not logged")
 			}
 		})
 	}
+}
+
+// respondWith returns a fault that replaces the API server's response with a 200 and the given body.
+func respondWith(contentType, body string) *apiserver.Fault {
+	return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {contentType}}, Body: body}
 }

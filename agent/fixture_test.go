@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,7 +40,8 @@ import (
 const fastConfig = "gracePeriod: 1s\nsweepInterval: 1s"
 
 // fixture runs agents in this process against a real API server. They gossip over loopback sockets, and clean the
-// target "shared", which by default is one Widget of the same name.
+// target "shared", which by default is one Widget of the same name. A Widget is a custom resource with a map in
+// status.nodes. The keys of that map are node names, and the agents remove those that belong to no Node and no agent.
 //
 // Fixtures run in parallel and share Nodes, so another test can trigger a resync at any time.
 type fixture struct {
@@ -50,7 +50,7 @@ type fixture struct {
 	resource   schema.GroupVersionResource
 	namespace  string
 	agents     map[string]*testAgent
-	packetLoss atomic.Pointer[func(protocol, from, to string) bool]
+	packetLoss atomic.Pointer[dropRule] // nil unless gossip is disrupted
 
 	// These fields are used when a configuration is written.
 	keyFile    string
@@ -60,6 +60,9 @@ type fixture struct {
 	target     string // fields of the target, in YAML flow style
 	options    string // lines that follow the target
 }
+
+// dropRule reports whether gossip traffic from one IP to another is lost. protocol is "tcp" or "udp".
+type dropRule func(protocol, from, to string) bool
 
 // testAgent is an agent that can be restarted. Its proxy records API requests and injects faults.
 type testAgent struct {
@@ -74,19 +77,29 @@ type testAgent struct {
 	result       chan error // receives the result of Run
 }
 
+// newFixture marks the test as parallel, and returns a fixture on the shared API server. options are lines of YAML for
+// the agents' configuration.
 func newFixture(t *testing.T, options ...string) *fixture {
 	t.Helper()
 	t.Parallel()
 	return newFixtureOn(t, apiserver.Shared(t), options...)
 }
 
+// newFixtureOn returns a fixture on the given API server, with its own Widget CRD, namespace and gossip key. It starts
+// no agents.
 func newFixtureOn(t *testing.T, server *apiserver.Server, options ...string) *fixture {
 	t.Helper()
 	crd := apiserver.CRD{Group: apiserver.Unique("agents") + ".example.com"}
 	server.Install(t, crd.YAML())
 	f := &fixture{
-		T: t, server: server, resource: crd.GVR(), namespace: server.Namespace(t), agents: map[string]*testAgent{},
-		keyFile: filepath.Join(t.TempDir(), "keys"), target: "names: [shared], trusted: true", options: strings.Join(options, "\n"),
+		T:         t,
+		server:    server,
+		resource:  crd.GVR(),
+		namespace: server.Namespace(t),
+		agents:    map[string]*testAgent{},
+		keyFile:   filepath.Join(t.TempDir(), "keys"),
+		target:    "names: [shared], trusted: true",
+		options:   strings.Join(options, "\n"),
 	}
 	writeFile(t, f.keyFile, gossip.GenerateKey())
 	return f
@@ -95,11 +108,16 @@ func newFixtureOn(t *testing.T, server *apiserver.Server, options ...string) *fi
 // writeFile replaces a file atomically, so that a running agent never reads part of it.
 func writeFile(t *testing.T, path, content string) {
 	t.Helper()
-	if err := errors.Join(os.WriteFile(path+".new", []byte(content), 0o600), os.Rename(path+".new", path)); err != nil {
+	temporary := path + ".new"
+	if err := os.WriteFile(temporary, []byte(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Rename(temporary, path); err != nil {
 		t.Fatal(err)
 	}
 }
 
+// waitFor polls until condition returns true, and fails the test on a timeout. description completes "waiting for".
 func (f *fixture) waitFor(description string, condition func() bool) {
 	f.Helper()
 	apiserver.Eventually(f.T, description, func() error {
@@ -123,6 +141,7 @@ func without[T comparable](items []T, item T) []T {
 	return slices.DeleteFunc(slices.Clone(items), func(other T) bool { return other == item })
 }
 
+// createNodes creates Nodes with unique names, and returns the names.
 func (f *fixture) createNodes(count int) []string {
 	f.Helper()
 	names := make([]string, count)
@@ -135,6 +154,7 @@ func (f *fixture) createNodes(count int) []string {
 
 func (f *fixture) createNode() string { return f.createNodes(1)[0] }
 
+// statusWithKeys returns the JSON of a Widget's status that has the given keys in its nodes map.
 func statusWithKeys(keys []string) string {
 	var fields []string
 	for _, key := range keys {
@@ -143,32 +163,39 @@ func statusWithKeys(keys []string) string {
 	return `{"nodes": {` + strings.Join(fields, ", ") + "}}"
 }
 
+// createWidget creates a Widget that has the given keys in status.nodes.
 func (f *fixture) createWidget(name string, keys ...string) {
 	f.Helper()
-	f.server.Apply(f, f.namespace, fmt.Sprintf("apiVersion: %s/v1\nkind: Widget\nmetadata: {name: %s}\nstatus: %s\n", f.resource.Group, name, statusWithKeys(keys)))
+	const manifest = "apiVersion: %s/v1\nkind: Widget\nmetadata: {name: %s}\nstatus: %s\n"
+	f.server.Apply(f, f.namespace, fmt.Sprintf(manifest, f.resource.Group, name, statusWithKeys(keys)))
 }
 
-// createWidgetsPerOwner creates Widgets with the given keys, and chooses their names so that each member of the active
-// set owns the given number of them. It returns the owner of each Widget by the Widget's name.
-func (f *fixture) createWidgetsPerOwner(active []string, count int, keys ...string) map[string]string {
+// createWidgetsPerOwner creates perOwner Widgets for each of the given agents, all with the given keys. A hash of a
+// Widget's name determines which agent owns it, so this tries names until each agent has its share. It returns the
+// owner of each Widget by the Widget's name.
+func (f *fixture) createWidgetsPerOwner(agents []string, perOwner int, keys ...string) map[string]string {
 	f.Helper()
-	owners := map[string]string{}
-	owned := map[string]int{}
-	for i := 0; len(owners) < count*len(active); i++ {
+	ownerByWidget := map[string]string{}
+	countByOwner := map[string]int{}
+	for i := 0; len(ownerByWidget) < perOwner*len(agents); i++ {
 		name := fmt.Sprint("widget-", i)
-		if owner := gossip.Owner(active, f.electionKey(name)); owned[owner] < count {
-			owners[name] = owner
-			owned[owner]++
-			f.createWidget(name, keys...)
+		owner := gossip.Owner(agents, f.electionKey(name))
+		if countByOwner[owner] == perOwner {
+			continue
 		}
+		ownerByWidget[name] = owner
+		countByOwner[owner]++
+		f.createWidget(name, keys...)
 	}
-	return owners
+	return ownerByWidget
 }
 
+// electionKey returns the key that agents hash to elect the owner of a Widget.
 func (f *fixture) electionKey(widget string) string {
 	return election.Key(f.resource, types.NamespacedName{Namespace: f.namespace, Name: widget})
 }
 
+// addKeys adds keys to status.nodes of the Widget "shared".
 func (f *fixture) addKeys(keys ...string) {
 	f.Helper()
 	f.server.PatchStatus(f, f.resource, f.namespace, "shared", `{"status": `+statusWithKeys(keys)+"}")
@@ -177,9 +204,13 @@ func (f *fixture) addKeys(keys ...string) {
 // diffKeys returns an error unless every Widget has exactly the given keys.
 func (f *fixture) diffKeys(want []string) error {
 	list, err := f.server.Dynamic().Resource(f.resource).Namespace(f.namespace).List(f.Context(), metav1.ListOptions{})
-	if err != nil || len(list.Items) == 0 {
-		return cmp.Or(err, errors.New("no Widget exists"))
+	if err != nil {
+		return err
 	}
+	if len(list.Items) == 0 {
+		return errors.New("no Widget exists")
+	}
+
 	for _, widget := range list.Items {
 		nodes, _, _ := unstructured.NestedMap(widget.Object, "status", "nodes")
 		if err := diffNames(slices.Sorted(maps.Keys(nodes)), want); err != nil {
@@ -189,11 +220,13 @@ func (f *fixture) diffKeys(want []string) error {
 	return nil
 }
 
+// waitForKeys waits until every Widget has exactly the given keys.
 func (f *fixture) waitForKeys(want ...string) {
 	f.Helper()
 	apiserver.Eventually(f.T, "keys", func() error { return f.diffKeys(want) })
 }
 
+// assertKeys fails the test unless every Widget has exactly the given keys now.
 func (f *fixture) assertKeys(want ...string) {
 	f.Helper()
 	if err := f.diffKeys(want); err != nil {
@@ -201,14 +234,16 @@ func (f *fixture) assertKeys(want ...string) {
 	}
 }
 
-// listEvents returns the highest count of each reason among the Events for an object.
+// listEvents maps the reason of each Event about the named object to the Event's count. If several Events have the same
+// reason, it returns the highest count.
 func (f *fixture) listEvents(namespace, name string) map[string]int64 {
 	f.Helper()
-	list, err := f.server.Dynamic().Resource(corev1.SchemeGroupVersion.WithResource("events")).Namespace(namespace).
-		List(f.Context(), metav1.ListOptions{FieldSelector: "involvedObject.name=" + name})
+	events := f.server.Dynamic().Resource(corev1.SchemeGroupVersion.WithResource("events")).Namespace(namespace)
+	list, err := events.List(f.Context(), metav1.ListOptions{FieldSelector: "involvedObject.name=" + name})
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	counts := map[string]int64{}
 	for _, event := range list.Items {
 		reason, _ := event.Object["reason"].(string)
@@ -223,17 +258,24 @@ func (f *fixture) waitForEvent(namespace, name, reason string) {
 	f.waitFor("Event "+reason+" on "+name, func() bool { return f.listEvents(namespace, name)[reason] > 0 })
 }
 
-// newAgent adds an agent to the peers, but does not start it.
+// newAgent adds an agent for the named node to the fixture and its gossip peers, but does not start it. The agent gets
+// its own loopback IP and its own proxy to the API server.
 func (f *fixture) newAgent(name string) *testAgent {
 	f.Helper()
-	a := &testAgent{f: f, name: name, ip: apiserver.LoopbackIP(), proxy: f.server.Proxy(f.T), configFile: filepath.Join(f.TempDir(), "config.yaml")}
+	a := &testAgent{
+		f:          f,
+		name:       name,
+		ip:         apiserver.LoopbackIP(),
+		proxy:      f.server.Proxy(f.T),
+		configFile: filepath.Join(f.TempDir(), "config.yaml"),
+	}
 	f.agents[name] = a
 	f.peers = append(f.peers, strconv.Quote(a.ip+":7947"))
 	return a
 }
 
-// writeConfig writes the fixture's configuration, followed by the given lines, to the agent's file. mode defaults to
-// Enforce, and maxStale to 100%.
+// writeConfig writes the fixture's configuration, followed by the given lines, to the agent's file. A running agent
+// reloads it. Unless the options or the lines say otherwise, mode is Enforce and maxStale is 100%.
 func (a *testAgent) writeConfig(lines ...string) {
 	f := a.f
 	f.Helper()
@@ -244,21 +286,33 @@ func (a *testAgent) writeConfig(lines ...string) {
 	if !strings.Contains(options, "\nmaxStale:") {
 		options += "\nmaxStale: 100%"
 	}
+
 	discovery := "peers: [" + strings.Join(f.peers, ", ") + "]"
 	if f.service != "" {
 		discovery = fmt.Sprintf("service: {namespace: %s, name: %s}", f.namespace, f.service)
 	}
-	writeFile(f.T, a.configFile, minimalConfig+fmt.Sprintf(`gossip: {bindAddress: %s, keyFile: %s, %s}
-http: {debugAddress: %q, metricsAddress: ""}
-report: {name: %q}
-entries:
-- {name: shared, resource: {group: %s, version: v1, resource: widgets}, namespace: %s, paths: [{path: status.nodes}], %s}%s
-`, a.ip, f.keyFile, discovery, a.debugAddress, f.reportName, f.resource.Group, f.namespace, f.target, options))
+	resource := fmt.Sprintf("{group: %s, version: v1, resource: widgets}", f.resource.Group)
+
+	// The list of targets comes last, so that the first line of the options can add another target to it.
+	content := minimalConfig
+	content += fmt.Sprintf("gossip: {bindAddress: %s, keyFile: %s, %s}\n", a.ip, f.keyFile, discovery)
+	content += fmt.Sprintf("http: {debugAddress: %q, metricsAddress: \"\"}\n", a.debugAddress)
+	content += fmt.Sprintf("report: {name: %q}\n", f.reportName)
+	content += fmt.Sprintf("entries:\n- {name: shared, resource: %s, namespace: %s, paths: [{path: status.nodes}], %s}",
+		resource, f.namespace, f.target)
+	writeFile(f.T, a.configFile, content+options+"\n")
 }
 
+// waitForMode waits until the agent has applied a configuration with the given mode.
 func (a *testAgent) waitForMode(mode status.Mode) {
 	a.f.Helper()
 	a.f.waitFor("mode "+string(mode), func() bool { return a.agent.config.Load().AgentMode() == mode })
+}
+
+// waitForFirstSweep waits until the agent has a result for the target.
+func (a *testAgent) waitForFirstSweep(target string) {
+	a.f.Helper()
+	a.f.waitFor("the first sweep", func() bool { return a.agent.recorder.Status(target) != nil })
 }
 
 // start runs the agent in the background until it is stopped or the test ends. It writes a configuration file if there
@@ -269,18 +323,9 @@ func (a *testAgent) start(overrides ...func(*Options)) {
 	if _, err := os.Stat(a.configFile); err != nil {
 		a.writeConfig()
 	}
+
 	core, logs := observer.New(zap.InfoLevel)
-	opts := Options{
-		ConfigFile: a.configFile, Node: a.name, Version: "test", API: a.proxy.Config(), UserAgent: "unstale-" + a.name,
-		Log: zap.New(core), reloadInterval: time.Second, settleTime: 400 * time.Millisecond,
-		// These tests check the result of a shutdown. The simulations cover the default timeouts on a fake clock.
-		clearTimeout: 45 * time.Second, ownerTimeout: 10 * time.Second,
-		Gossip: func(cfg *gossip.Config) {
-			cfg.RejoinInterval = 2 * time.Second
-			cfg.RejoinProbability = 1
-			cfg.Transport = a.newTransport
-		},
-	}
+	opts := a.defaultOptions(zap.New(core))
 	for _, override := range overrides {
 		override(&opts)
 	}
@@ -288,33 +333,64 @@ func (a *testAgent) start(overrides ...func(*Options)) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
 	a.agent = agent
 	a.logs = logs
 	a.cancel = cancel
 	a.result = result
-	// The label identifies leaked goroutines.
+	// All goroutines of the agent inherit the profiler label, which lets TestNoGoroutineLeaks find them.
 	go pprof.Do(ctx, pprof.Labels("agent", a.name), func(ctx context.Context) { result <- agent.Run(ctx) })
+
 	f.Cleanup(func() {
 		if f.Failed() {
-			for _, e := range logs.All() {
-				f.Log(e.Time.Format(time.StampMilli), e.Level, e.Message, e.ContextMap())
+			for _, entry := range logs.All() {
+				f.Log(entry.Time.Format(time.StampMilli), entry.Level, entry.Message, entry.ContextMap())
 			}
 		}
-		if a.agent == agent {
+		if a.agent == agent { // the test has neither stopped nor restarted it
 			a.kill()
 		}
-		for _, e := range logs.All() {
-			fields := sets.New[string]()
-			for _, field := range e.Context {
-				if fields.Has(field.Key) {
-					f.Errorf("log entry %q has duplicate field %q", e.Message, field.Key)
-				}
-				fields.Insert(field.Key)
-			}
-		}
+		f.assertNoDuplicateLogFields(logs)
 	})
+}
+
+// defaultOptions returns Options that send the agent's API requests through its proxy, subject its gossip to the
+// fixture's packet loss, and make it reload, settle and rejoin sooner than in production.
+func (a *testAgent) defaultOptions(log *zap.Logger) Options {
+	return Options{
+		ConfigFile: a.configFile,
+		Node:       a.name,
+		Version:    "test",
+		API:        a.proxy.Config(),
+		UserAgent:  "unstale-" + a.name,
+		Log:        log,
+		Gossip: func(cfg *gossip.Config) {
+			cfg.RejoinInterval = 2 * time.Second
+			cfg.RejoinProbability = 1
+			cfg.Transport = a.newTransport
+		},
+		reloadInterval: time.Second,
+		settleTime:     400 * time.Millisecond,
+		// These tests check the result of a shutdown. The simulations cover the default timeouts on a fake clock.
+		clearTimeout: 45 * time.Second,
+		ownerTimeout: 10 * time.Second,
+	}
+}
+
+// assertNoDuplicateLogFields fails the test if a log entry has two fields with the same key.
+func (f *fixture) assertNoDuplicateLogFields(logs *observer.ObservedLogs) {
+	f.Helper()
+	for _, entry := range logs.All() {
+		seen := sets.New[string]()
+		for _, field := range entry.Context {
+			if seen.Has(field.Key) {
+				f.Errorf("log entry %q has duplicate field %q", entry.Message, field.Key)
+			}
+			seen.Insert(field.Key)
+		}
+	}
 }
 
 // newTransport returns a gossip transport that applies the fixture's packet loss.
@@ -324,24 +400,27 @@ func (a *testAgent) newTransport(cfg *memberlist.Config) (memberlist.NodeAwareTr
 		return nil, err
 	}
 	return memnet.NewLossyTransport(sockets, func(protocol string, to netip.Addr) bool {
-		drop := a.f.packetLoss.Load()
-		if drop == nil {
+		rule := a.f.packetLoss.Load()
+		if rule == nil {
 			return false
 		}
-		if (*drop)(protocol, a.ip, to.String()) {
+		drop := *rule
+		if drop(protocol, a.ip, to.String()) {
 			return true
 		}
 		// A TCP connection also fails if the reverse direction is blocked.
-		return protocol == "tcp" && (*drop)(protocol, to.String(), a.ip)
+		return protocol == "tcp" && drop(protocol, to.String(), a.ip)
 	}), nil
 }
 
-// hasStarted reports whether the agent is running and its components may be accessed.
-func (a *testAgent) hasStarted() bool { return a.agent != nil && a.agent.config.Load().generation > 0 }
+// hasStarted reports whether the agent is running and has applied its first configuration. Only then is it safe to
+// access its components.
+func (a *testAgent) hasStarted() bool { return a.agent != nil && a.agent.config.Load().isApplied() }
 
+// state returns the agent's current view of the election.
 func (a *testAgent) state() *election.State { return a.agent.elector.State() }
 
-// waitForExit returns the result of Run.
+// waitForExit marks the agent as stopped, waits until its Run method returns, and returns the result.
 func (a *testAgent) waitForExit() error {
 	a.f.Helper()
 	a.agent = nil
@@ -361,7 +440,8 @@ func (a *testAgent) stop() error {
 	return a.waitForExit()
 }
 
-// kill simulates SIGKILL: the agent sends no further messages or requests.
+// kill simulates SIGKILL. It cuts the agent off from the API server and from gossip before it stops it, so that the
+// shutdown has no visible effect. It then clears the proxy's fault, so that the agent can be started again.
 func (a *testAgent) kill() {
 	a.disconnectAPI()
 	if a.hasStarted() {
@@ -377,7 +457,8 @@ func (a *testAgent) disconnectAPI() {
 	a.proxy.CutConnections()
 }
 
-// injectFault applies a fault to a class of requests. The result reports whether such a request has arrived.
+// injectFault applies a fault to the agent's requests of a class, such as "LIST nodes" (see apiserver.Class). The
+// returned function reports whether such a request has arrived.
 func (a *testAgent) injectFault(class string, fault apiserver.Fault) (triggered func() bool) {
 	var arrived atomic.Bool
 	fault.Before = func(*http.Request) { arrived.Store(true) }
@@ -385,13 +466,14 @@ func (a *testAgent) injectFault(class string, fault apiserver.Fault) (triggered 
 	return arrived.Load
 }
 
-// startAgents starts an agent for each name and waits for the election.
+// startAgents starts an agent for each name, and waits until all agents of the fixture have elected their owners.
 func (f *fixture) startAgents(names ...string) []*testAgent {
 	f.Helper()
 	var agents []*testAgent
 	for _, name := range names {
 		agents = append(agents, f.newAgent(name))
 	}
+	// Start them only now, so that each configuration lists all of them as peers.
 	for _, a := range agents {
 		a.start()
 	}
@@ -399,7 +481,8 @@ func (f *fixture) startAgents(names ...string) []*testAgent {
 	return agents
 }
 
-// startCluster creates Nodes, each with an agent and a key in the shared Widget.
+// startCluster creates Nodes, each with a running agent and a key in the shared Widget. It returns the names of the
+// Nodes and their agents, in the same order.
 func (f *fixture) startCluster(size int) ([]string, []*testAgent) {
 	f.Helper()
 	nodes := f.createNodes(size)
@@ -407,7 +490,8 @@ func (f *fixture) startCluster(size int) ([]string, []*testAgent) {
 	return nodes, f.startAgents(nodes...)
 }
 
-// startIsolatedAgents starts agents without peers. Unless there is a SweepReport, each of them owns every resource.
+// startIsolatedAgents starts agents without gossip peers, so that each forms a cluster of its own. Unless a SweepReport
+// reveals that other agents exist, each of them considers itself the owner of every resource.
 func (f *fixture) startIsolatedAgents(names ...string) {
 	f.Helper()
 	for _, name := range names {
@@ -431,8 +515,8 @@ func (f *fixture) stopAgents(agents ...*testAgent) {
 	}
 }
 
-// waitForMembers waits until each running agent sees the given number of eligible members, and has applied the resulting
-// election. With several members and a short grace period, it also waits until all have reached the minimum age.
+// waitForMembers waits until each running agent sees the given number of eligible gossip members, and its election has
+// settled. It fails the test at once if an agent exits.
 func (f *fixture) waitForMembers(count int) {
 	f.Helper()
 	for _, a := range f.agents {
@@ -440,54 +524,82 @@ func (f *fixture) waitForMembers(count int) {
 			continue
 		}
 		apiserver.Eventually(f.T, "the election on "+a.name, func() error {
-			if len(a.result) > 0 {
+			if a.hasExited() {
 				f.Fatalf("%s exited: %v", a.name, a.waitForExit())
 			}
-			if !a.hasStarted() {
-				return errors.New("not started")
-			}
-			eligible := 0
-			grace := a.agent.config.Load().GracePeriod.Duration
-			for _, m := range a.agent.cluster.Members() {
-				if m.Eligible {
-					eligible++
-				}
-				// The active set changes as members reach the minimum age, and the elector notices within a second.
-				age := time.Since(time.Unix(0, int64(m.Incarnation)))
-				waitForMinimumAge := count > 1 && grace < 10*time.Second
-				if waitForMinimumAge && age < grace+time.Second {
-					return fmt.Errorf("%s joined recently", m.Name)
-				}
-			}
-			active, _ := a.agent.elector.Ranking()
-			if eligible != count {
-				return fmt.Errorf("got %d eligible members, want %d", eligible, count)
-			}
-			if state := a.state(); !slices.Equal(state.Active, active) || state.IsActive != slices.Contains(active, a.name) {
-				return fmt.Errorf("got election state %+v, want the active set %v", state, active)
-			}
-			return nil
+			return a.checkElectionSettled(count)
 		})
 	}
 }
 
-// ownersOf returns the agents that consider themselves the owner of a target's first resource.
+// hasExited reports whether Run has returned a result that waitForExit has not yet received.
+func (a *testAgent) hasExited() bool { return len(a.result) > 0 }
+
+// checkElectionSettled returns an error unless the agent sees wantEligible members that can be elected, and its
+// election state matches the current ranking of those members.
+//
+// The election prefers members that have been running for a grace period, so the ranking can change until then. With
+// several members, it therefore also requires all of them to be that old, unless the period is too long to wait for.
+func (a *testAgent) checkElectionSettled(wantEligible int) error {
+	if !a.hasStarted() {
+		return errors.New("not started")
+	}
+
+	gracePeriod := a.agent.config.Load().GracePeriod.Duration
+	requireMinAge := wantEligible > 1 && gracePeriod < 10*time.Second
+	minAge := gracePeriod + time.Second // the elector notices a member's age within a second
+
+	eligible := 0
+	for _, member := range a.agent.cluster.Members() {
+		if member.Eligible {
+			eligible++
+		}
+		startTime := time.Unix(0, int64(member.Incarnation))
+		if requireMinAge && time.Since(startTime) < minAge {
+			return fmt.Errorf("%s joined recently", member.Name)
+		}
+	}
+	wantActive, _ := a.agent.elector.Ranking()
+	if eligible != wantEligible {
+		return fmt.Errorf("got %d eligible members, want %d", eligible, wantEligible)
+	}
+
+	state := a.state()
+	if !slices.Equal(state.Active, wantActive) || state.IsActive != slices.Contains(wantActive, a.name) {
+		return fmt.Errorf("got election state %+v, want the active set %v", state, wantActive)
+	}
+	return nil
+}
+
+// ownersOf returns the running agents that consider themselves the owner of a target's first resource.
 func (f *fixture) ownersOf(target string) []*testAgent {
 	var owners []*testAgent
 	for _, a := range f.agents {
-		if !a.hasStarted() {
-			continue
-		}
-		for _, t := range a.agent.config.Load().targets {
-			key := append(t.FixedKeys(), types.NamespacedName{})[0]
-			if state := a.state(); t.Name == target && state.IsActive && state.Owner(&t, key) == a.name {
-				owners = append(owners, a)
-			}
+		if a.hasStarted() && a.ownsTarget(target) {
+			owners = append(owners, a)
 		}
 	}
 	return owners
 }
 
+// ownsTarget reports whether the agent considers itself the owner of the first resource that the target names or, if it
+// names none, of the target as a whole.
+func (a *testAgent) ownsTarget(name string) bool {
+	for _, target := range a.agent.config.Load().targets {
+		if target.Name != name {
+			continue
+		}
+		var resource types.NamespacedName // the zero value stands for the whole target
+		if named := target.FixedKeys(); len(named) > 0 {
+			resource = named[0]
+		}
+		state := a.state()
+		return state.IsActive && state.Owner(&target, resource) == a.name
+	}
+	return false
+}
+
+// waitForOwner waits until exactly one agent considers itself the owner of the target, and returns that agent.
 func (f *fixture) waitForOwner(target string) *testAgent {
 	f.Helper()
 	var owners []*testAgent
@@ -498,8 +610,14 @@ func (f *fixture) waitForOwner(target string) *testAgent {
 	return owners[0]
 }
 
-func (f *fixture) getClass() string   { return "GET widgets." + f.resource.Group }
+// getClass returns the apiserver.Class of the request that reads a Widget, which each sweep sends.
+func (f *fixture) getClass() string { return "GET widgets." + f.resource.Group }
+
+// patchClass returns the apiserver.Class of the request that removes keys from a Widget.
 func (f *fixture) patchClass() string { return "PATCH widgets." + f.resource.Group + "/status" }
+
+// patchCount returns the number of Widget patches that the agent has sent.
+func (a *testAgent) patchCount() int { return a.proxy.Counts()[a.f.patchClass()] }
 
 // requestCounts sums the requests of all agents by class.
 func (f *fixture) requestCounts() map[string]int {
@@ -512,12 +630,14 @@ func (f *fixture) requestCounts() map[string]int {
 	return counts
 }
 
+// resetRequests discards the recorded requests of all agents.
 func (f *fixture) resetRequests() {
 	for _, a := range f.agents {
 		a.proxy.Reset()
 	}
 }
 
+// assertPatches checks the number of Widget patches that all agents together have sent.
 func (f *fixture) assertPatches(want int) {
 	f.Helper()
 	if got := f.requestCounts()[f.patchClass()]; got != want {
@@ -525,18 +645,21 @@ func (f *fixture) assertPatches(want int) {
 	}
 }
 
+// waitForRequests waits until the agents together have sent count more requests of a class.
 func (f *fixture) waitForRequests(class string, count int) {
 	f.Helper()
 	want := f.requestCounts()[class] + count
 	f.waitFor("more "+class, func() bool { return f.requestCounts()[class] >= want })
 }
 
-// waitForSweeps waits for reconciles that span more than the grace period of fastConfig. A count of reconciles would
-// not ensure that, because other tests trigger resyncs.
+// waitForSweeps waits until the agents have been sweeping for twice the grace period of fastConfig. Tests call it
+// before they assert that a key was not removed. It measures time instead of counting sweeps, because the Node
+// deletions of other tests trigger additional sweeps.
 func (f *fixture) waitForSweeps() {
 	f.Helper()
 	f.waitForRequests(f.getClass(), 1)
-	for start := time.Now(); time.Since(start) < 2*time.Second; {
+	start := time.Now()
+	for time.Since(start) < 2*time.Second {
 		f.waitForRequests(f.getClass(), 1)
 	}
 }
@@ -549,17 +672,22 @@ var interruptedRequest = regexp.MustCompile(`context canceled|context deadline e
 func (f *fixture) assertNoSweepWarnings() {
 	f.Helper()
 	for _, a := range f.agents {
-		for _, e := range a.logs.All() {
-			fields := e.ContextMap()
-			expected := interruptedRequest.MatchString(fmt.Sprint(fields)) || fields["reason"] == string(verdict.AgentWithoutNode)
-			if e.LoggerName == "sweep" && e.Level >= zap.WarnLevel && !expected {
-				f.Errorf("%s logged %q: %v", a.name, e.Message, fields)
+		for _, entry := range a.logs.All() {
+			if entry.LoggerName != "sweep" || entry.Level < zap.WarnLevel {
+				continue
+			}
+			fields := entry.ContextMap()
+			interrupted := interruptedRequest.MatchString(fmt.Sprint(fields))
+			agentWithoutNode := fields["reason"] == string(verdict.AgentWithoutNode)
+			if !interrupted && !agentWithoutNode {
+				f.Errorf("%s logged %q: %v", a.name, entry.Message, fields)
 			}
 		}
 	}
 }
 
-func (f *fixture) dropPackets(drop func(protocol, from, to string) bool) { f.packetLoss.Store(&drop) }
+// dropPackets drops the gossip traffic that the rule selects, until it is replaced or healNetwork is called.
+func (f *fixture) dropPackets(rule dropRule) { f.packetLoss.Store(&rule) }
 
 // partition blocks gossip between the group and all other agents.
 func (f *fixture) partition(group ...*testAgent) {

@@ -3,15 +3,14 @@
 package agent
 
 import (
-	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/framework/node"
 )
 
@@ -22,34 +21,45 @@ type runtimeFixture struct {
 	sandboxes  map[string]string // IDs by pod name
 }
 
+// newRuntimeFixture starts a containerd that assigns IPs from the fixture's subnet, and configures the agent to query it.
 func newRuntimeFixture(t *testing.T) *runtimeFixture {
 	t.Helper()
 	f := newKernelFixture(t)
-	c := node.NewContainerd(t, node.Options{IPv4: fmt.Sprintf("10.%d.0.0/24", f.subnet),
-		IPv6: fmt.Sprintf("fd00:%d::/64", f.subnet)})
-	f.options = strings.Replace(f.options, "  gracePeriod: 1s\n", "  gracePeriod: 1s\n  runtimeEndpoint: unix://"+
-		c.Socket+"\n", 1)
-	return &runtimeFixture{f, c, map[string]string{}}
+	containerd := node.NewContainerd(t, node.Options{
+		IPv4: fmt.Sprintf("10.%d.0.0/24", f.subnet),
+		IPv6: fmt.Sprintf("fd00:%d::/64", f.subnet),
+	})
+
+	const kernelSection = "kernel:\n"
+	endpoint := "  runtimeEndpoint: unix://" + containerd.Socket + "\n"
+	f.options = strings.Replace(f.options, kernelSection, kernelSection+endpoint, 1)
+	return &runtimeFixture{kernelFixture: f, containerd: containerd, sandboxes: map[string]string{}}
 }
 
-// runPod creates a pod, its sandbox and its entries. It returns the last byte of the IP.
+// runPod creates a running pod and its sandbox, and adds the sandbox's IPv4 address to the pod's status and to all
+// tables. It returns the last byte of that address.
 func (f *runtimeFixture) runPod(name string) byte {
 	f.Helper()
 	pod := f.server.CreatePod(f.T, f.namespace, name, f.name, nil)
-	id, ips, err := f.containerd.RunPod(f.Context(),
-		node.Pod{Namespace: f.namespace, Name: name, UID: string(pod.GetUID())})
+	id, ips, err := f.containerd.RunPod(f.Context(), node.Pod{Namespace: f.namespace, Name: name, UID: string(pod.GetUID())})
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.sandboxes[name] = id
-	var n byte
-	if _, err := fmt.Sscanf(ips[0], fmt.Sprintf("10.%d.0.%%d", f.subnet), &n); err != nil {
-		f.Fatalf("%v: %v", ips, err)
+
+	ip, err := netip.ParseAddr(ips[0])
+	if err != nil || !ip.Is4() {
+		f.Fatalf("got sandbox IPs %v, want an IPv4 address first", ips)
 	}
-	f.addEntries(n)
+	host := ip.As4()[3]
+	if ip != f.podIP(host) {
+		f.Fatalf("sandbox IP %s is outside the fixture's subnet", ip)
+	}
+
+	f.addEntries(host)
 	f.patchStatus(name, `"phase": "Running", `+containerRunning)
-	f.setPodIP(name, n)
-	return n
+	f.setPodIP(name, host)
+	return host
 }
 
 func (f *runtimeFixture) stopSandbox(name string) {
@@ -59,21 +69,19 @@ func (f *runtimeFixture) stopSandbox(name string) {
 	}
 }
 
+// waitForLog waits until the agent has logged a message that contains the given text.
 func (f *runtimeFixture) waitForLog(message string) {
 	f.Helper()
-	apiserver.Eventually(f.T, "log message "+message, func() error {
-		if len(f.logs.FilterMessageSnippet(message).All()) == 0 {
-			return errors.New("not logged")
-		}
-		return nil
-	})
+	f.waitFor("log message "+message, func() bool { return f.logs.FilterMessageSnippet(message).Len() > 0 })
 }
 
-// Entries are kept while the container runtime has the pod's sandbox, or is unavailable. They are removed once the sandbox
-// has stopped, or the runtime endpoint is no longer configured.
+// TestKernelChecksRuntime verifies that the entry of a released IP is kept while the container runtime has the pod's
+// sandbox, or is unavailable. It is removed once the sandbox has stopped, or the runtime is no longer configured.
 func TestKernelChecksRuntime(t *testing.T) {
 	f := newRuntimeFixture(t)
-	forced, cleared, last := f.runPod("forced"), f.runPod("cleared"), f.runPod("last")
+	forced := f.runPod("forced")
+	cleared := f.runPod("cleared")
+	last := f.runPod("last")
 	f.start()
 	f.waitForJournal(forced, cleared, last)
 	f.waitForLog("connected to container runtime")
@@ -81,33 +89,28 @@ func TestKernelChecksRuntime(t *testing.T) {
 	// The entries of a released IP are kept until its sandbox has stopped.
 	f.deletePod("forced")
 	f.waitForDecision("node", forced, verdict.SandboxRunning)
-	f.setPodIP("cleared", 0)
+	f.clearPodIP("cleared")
 	f.waitForDecision("node", cleared, verdict.SandboxExists)
 	f.expectEntries("node", forced, cleared, last)
+
 	f.stopSandbox("forced")
 	f.waitForEntries("node", cleared, last)
 	f.stopSandbox("cleared")
 	f.waitForEntries("node", last)
-	apiserver.Eventually(t, "the release to complete", func() error {
-		if slices.ContainsFunc(f.pendingReleases(), func(l podip.Release) bool {
-			return l.IP == f.podIP(cleared)
-		}) {
-			return errors.New("still pending")
-		}
-		return nil
-	})
+	hasClearedIP := func(r podip.Release) bool { return r.IP == f.podIP(cleared) }
+	f.waitFor("the release to complete", func() bool { return !slices.ContainsFunc(f.pendingReleases(), hasClearedIP) })
 
 	// While the runtime is unavailable, nothing is removed.
 	if err := f.containerd.Close(); err != nil {
 		t.Fatal(err)
 	}
-	f.setPodIP("last", 0)
+	f.clearPodIP("last")
 	f.waitForDecision("node", last, verdict.Unconfirmed)
 	f.waitForLog("container runtime is unavailable; removals are paused")
 	f.expectEntries("node", last)
 
 	// Removals resume with a configuration that has no runtime endpoint.
-	f.options = fastConfig + "\n" + f.kernelConfig("Enforce", kernelTable{"node", "scope: Node"})
+	f.options = fastConfig + "\n" + f.kernelConfig("Enforce", nodeTable)
 	f.writeConfig()
 	f.waitForEntries("node")
 	if err := f.stop(); err != nil {

@@ -3,11 +3,10 @@
 package agent
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -47,36 +46,54 @@ var subnetCount atomic.Int32
 // kernelTable describes a BPF map with one entry per IP. options holds additional YAML fields for its configuration.
 type kernelTable struct{ name, options string }
 
-// newKernelFixture configures an agent to enforce the given tables and a node-scoped table named "node".
+// nodeTable is the table that every kernelFixture has. Only pods on the agent's own node can keep its entries alive.
+var nodeTable = kernelTable{name: "node", options: "scope: Node"}
+
+// newKernelFixture creates the BPF maps of nodeTable and the given tables, and configures an agent to scrub them in
+// Enforce mode. It does not start the agent.
 func newKernelFixture(t *testing.T, tables ...kernelTable) *kernelFixture {
 	t.Helper()
 	base := newFixture(t)
-	f := &kernelFixture{fixture: base, pinDir: framework.NewBPFFS(t), stateDir: filepath.Join(t.TempDir(), "state"),
-		subnet: byte(subnetCount.Add(1)), maps: map[string]*ebpf.Map{}}
-	base.options = fastConfig + "\n" + f.kernelConfig("Enforce", append(tables, kernelTable{"node", "scope: Node"})...)
+	f := &kernelFixture{
+		fixture:  base,
+		pinDir:   framework.NewBPFFS(t),
+		stateDir: filepath.Join(t.TempDir(), "state"),
+		subnet:   byte(subnetCount.Add(1)),
+		maps:     map[string]*ebpf.Map{},
+	}
+
+	tables = append(tables, nodeTable)
+	for _, table := range tables {
+		f.createMap(table.name)
+	}
+	base.options = fastConfig + "\n" + f.kernelConfig("Enforce", tables...)
 	f.testAgent = base.newAgent(base.createNode())
 	base.createWidget("shared", f.name)
 	return f
 }
 
-// kernelConfig creates any missing maps and returns the kernel section of the configuration.
+// createMap creates a BPF hash map whose keys are IPv4 addresses, and pins it under the given name in f.pinDir.
+func (f *kernelFixture) createMap(name string) {
+	f.Helper()
+	bpfMap, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 1000})
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Cleanup(func() { bpfMap.Close() })
+
+	if err := bpfMap.Pin(filepath.Join(f.pinDir, name)); err != nil {
+		f.Fatal(err)
+	}
+	f.maps[name] = bpfMap
+}
+
+// kernelConfig returns the kernel section of a configuration that scrubs the given tables in the given mode.
 func (f *kernelFixture) kernelConfig(mode string, tables ...kernelTable) string {
+	const layout = "expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], writer: PerSandbox"
 	text := fmt.Sprintf("kernel:\n  mode: %s\n  gracePeriod: 1s\n  stateDir: %s\n  bpfMaps:\n", mode, f.stateDir)
 	for _, table := range tables {
-		pin := filepath.Join(f.pinDir, table.name)
-		text += fmt.Sprintf("  - {name: %s, pinPath: %s, expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], writer: PerSandbox, %s}\n", table.name, pin, table.options)
-		if f.maps[table.name] != nil {
-			continue
-		}
-		m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 1000})
-		if err == nil {
-			err = m.Pin(pin)
-		}
-		if err != nil {
-			f.Fatal(err)
-		}
-		f.Cleanup(func() { m.Close() })
-		f.maps[table.name] = m
+		pinPath := filepath.Join(f.pinDir, table.name)
+		text += fmt.Sprintf("  - {name: %s, pinPath: %s, %s, %s}\n", table.name, pinPath, layout, table.options)
 	}
 	return text
 }
@@ -84,7 +101,7 @@ func (f *kernelFixture) kernelConfig(mode string, tables ...kernelTable) string 
 // podIP returns the nth IP of the fixture's subnet.
 func (f *kernelFixture) podIP(n byte) netip.Addr { return netip.AddrFrom4([4]byte{10, f.subnet, 0, n}) }
 
-// addEntries adds the IPs to all tables.
+// addEntries adds an entry for each IP to every table. Each of hosts is the last byte of an IP.
 func (f *kernelFixture) addEntries(hosts ...byte) {
 	f.Helper()
 	for table := range f.maps {
@@ -94,17 +111,19 @@ func (f *kernelFixture) addEntries(hosts ...byte) {
 	}
 }
 
-// listEntries returns the last byte of each IP in a table, and verifies that the values are unchanged.
+// listEntries returns the last byte of each IP in a table, in ascending order. It fails the test if an entry no longer
+// has the value that addEntry gave it.
 func (f *kernelFixture) listEntries(table string) []byte {
 	f.Helper()
 	var hosts []byte
 	var key, value []byte
 	entries := f.maps[table].Iterate()
 	for entries.Next(&key, &value) {
-		if binary.NativeEndian.Uint32(value) != uint32(key[3]) {
+		host := key[3]
+		if binary.NativeEndian.Uint32(value) != uint32(host) {
 			f.Errorf("entry %x has unexpected value %x", key, value)
 		}
-		hosts = append(hosts, key[3])
+		hosts = append(hosts, host)
 	}
 	if err := entries.Err(); err != nil {
 		f.Fatal(err)
@@ -132,17 +151,19 @@ func (f *kernelFixture) waitForEntries(table string, hosts ...byte) {
 	})
 }
 
+// Fields of a pod's status, for patchStatus.
 const (
 	containerRunning    = `"containerStatuses": [{"name": "c", "image": "none", "imageID": "", "ready": true, "restartCount": 0, "state": {"running": {}}}]`
 	containerTerminated = `"containerStatuses": [{"name": "c", "image": "none", "imageID": "", "ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": 0}}}]`
 )
 
-// createPod creates a running pod with the IP podIP(n).
+// createPod creates a running pod on the agent's node, with the IP podIP(n).
 func (f *kernelFixture) createPod(name string, n byte) {
 	f.Helper()
 	f.createPodOn(f.name, name, n)
 }
 
+// createPodOn creates a running pod on the given node, with the IP podIP(n).
 func (f *kernelFixture) createPodOn(node, name string, n byte) {
 	f.Helper()
 	f.server.CreatePod(f.T, f.namespace, name, node, nil)
@@ -150,46 +171,58 @@ func (f *kernelFixture) createPodOn(node, name string, n byte) {
 	f.setPodIP(name, n)
 }
 
-// setPodIP sets a pod's IP, or clears it if n is 0.
+// setPodIP sets the IP in a pod's status to podIP(n).
 func (f *kernelFixture) setPodIP(name string, n byte) {
 	f.Helper()
-	if n == 0 {
-		f.patchStatus(name, `"podIP": null, "podIPs": null`)
-		return
-	}
 	f.patchStatus(name, fmt.Sprintf(`"podIP": "%s", "podIPs": [{"ip": "%[1]s"}]`, f.podIP(n)))
 }
 
+// clearPodIP removes the IP from a pod's status, which the agent treats as a release of that IP.
+func (f *kernelFixture) clearPodIP(name string) {
+	f.Helper()
+	f.patchStatus(name, `"podIP": null, "podIPs": null`)
+}
+
+// setSandboxReady sets the pod condition with which the kubelet reports whether the pod has a working sandbox.
 func (f *kernelFixture) setSandboxReady(name, value string) {
 	f.Helper()
 	f.patchStatus(name, fmt.Sprintf(`"conditions": [{"type": "PodReadyToStartContainers", "status": %q}]`, value))
 }
 
+// patchStatus merges fields, the members of a JSON object without its braces, into a pod's status.
 func (f *kernelFixture) patchStatus(name, fields string) {
 	f.Helper()
 	f.server.PatchStatus(f.T, apiserver.Pods, f.namespace, name, `{"status": {`+fields+`}}`)
 }
 
-// deletePod deletes a pod without a grace period.
+// deletePod deletes a pod without a grace period, so that it disappears from the API server at once.
 func (f *kernelFixture) deletePod(name string) {
 	f.Helper()
-	err := f.server.Dynamic().Resource(apiserver.Pods).Namespace(f.namespace).Delete(context.Background(), name,
-		*metav1.NewDeleteOptions(0))
-	if err != nil {
+	f.deletePodWithGracePeriod(name, 0)
+}
+
+// deletePodWithGracePeriod deletes a pod. There is no kubelet to complete the deletion, so with a nonzero grace period,
+// a running pod stays in the terminating state.
+func (f *kernelFixture) deletePodWithGracePeriod(name string, seconds int64) {
+	f.Helper()
+	pods := f.server.Dynamic().Resource(apiserver.Pods).Namespace(f.namespace)
+	if err := pods.Delete(f.Context(), name, *metav1.NewDeleteOptions(seconds)); err != nil {
 		f.Fatal(err)
 	}
 }
 
-// waitForSync waits until the agent has processed all earlier pod updates, by releasing the IP of a marker pod.
+// waitForSync waits until the agent has processed all earlier pod updates, so that a test can assert that an entry was
+// not removed. It creates a marker pod, releases its IP, and waits until the agent has removed that IP from the table.
 func (f *kernelFixture) waitForSync(table string) {
 	f.Helper()
 	name := apiserver.Unique("marker")
 	f.markers++
-	n := 255 - f.markers
+	n := 255 - f.markers // count down, because the tests use the low addresses
 	f.addEntry(table, n)
 	f.createPod(name, n)
 	f.waitForJournal(n)
-	f.setPodIP(name, 0)
+
+	f.clearPodIP(name)
 	apiserver.Eventually(f.T, "the removal of the marker's entry", func() error {
 		if slices.Contains(f.listEntries(table), n) {
 			return errors.New("the entry exists")
@@ -198,9 +231,12 @@ func (f *kernelFixture) waitForSync(table string) {
 	})
 }
 
+// addEntry adds an entry to a table, with podIP(n) as its key and n as its value.
 func (f *kernelFixture) addEntry(table string, n byte) {
 	f.Helper()
-	if err := f.maps[table].Put(f.podIP(n).AsSlice(), binary.NativeEndian.AppendUint32(nil, uint32(n))); err != nil {
+	key := f.podIP(n).AsSlice()
+	value := binary.NativeEndian.AppendUint32(nil, uint32(n))
+	if err := f.maps[table].Put(key, value); err != nil {
 		f.Fatal(err)
 	}
 }
@@ -226,22 +262,23 @@ func (f *kernelFixture) waitForJournal(hosts ...byte) {
 	})
 }
 
-// waitForDecision waits until the agent has recorded a decision with the given reason for an IP.
-func (f *kernelFixture) waitForDecision(target string, n byte, reason verdict.Reason) {
+// waitForDecision waits until the agent has recorded a decision with the given reason about podIP(n) in a table.
+func (f *kernelFixture) waitForDecision(table string, n byte, reason verdict.Reason) {
 	f.Helper()
+	ip := f.podIP(n).String()
 	apiserver.Eventually(f.T, "a decision", func() error {
-		all, _ := f.agent.decisions.Find(server.Query{Target: target, Key: f.podIP(n).String(), Limit: 1000})
-		for _, d := range all {
-			if string(d.Reason) == string(reason) {
+		decisions, _ := f.agent.decisions.Find(server.Query{Target: table, Key: ip, Limit: 1000})
+		for _, decision := range decisions {
+			if decision.Reason == reason {
 				return nil
 			}
 		}
-		return fmt.Errorf("%s in %s has no decision %s: %v", f.podIP(n), target,
-			reason, all)
+		return fmt.Errorf("%s in %s has no decision %s: %v", ip, table, reason, decisions)
 	})
 }
 
-// An IP is released when it leaves the pod's status, or when the pod finishes or is deleted.
+// TestKernelRemovesReleasedIPs verifies that the entry of an IP is removed when the IP leaves its pod's status, or when
+// the pod finishes or is deleted, and that all other entries are kept.
 func TestKernelRemovesReleasedIPs(t *testing.T) {
 	f := newKernelFixture(t)
 	f.addEntries(1, 2, 3, 4, 5, 6)
@@ -254,12 +291,13 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	f.waitForJournal(1, 2, 3, 4, 5)
 
 	// Four pods release their IPs, each in a different way. No pod ever had IP 6, so its entry is kept.
-	f.setPodIP("releases-ip", 0)
+	f.clearPodIP("releases-ip")
 	f.patchStatus("finishes", `"phase": "Succeeded", `+containerTerminated)
 	f.patchStatus("deleted", containerTerminated)
 	f.deletePod("deleted")
 	f.setPodIP("changes-ip", 7)
 	f.addEntries(7)
+
 	f.waitForEntries("node", 4, 6, 7)
 	f.waitForDecision("node", 1, verdict.IPReleased)
 	f.waitForDecision("node", 2, verdict.PodFinished)
@@ -268,18 +306,20 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	f.waitForEvent(f.namespace, "releases-ip", "IPReleased")
 
 	// The history shows one removal per pod, with the reason for the release.
-	removed := map[string]string{}
-	for _, r := range f.agent.releasedIPs() {
-		for _, table := range r.Tables {
-			if table.Removed == 1 && table.Kept == 0 && !r.Pending {
-				removed[r.Pod.Name] += r.Reason
+	reasonsByPod := map[string][]string{}
+	for _, released := range f.agent.releasedIPs() {
+		for _, table := range released.Tables {
+			if table.Removed == 1 && table.Kept == 0 && !released.Pending {
+				reasonsByPod[released.Pod.Name] = append(reasonsByPod[released.Pod.Name], released.Reason)
 			}
 		}
 	}
-	if want := map[string]string{"releases-ip": "IPReleased", "finishes": "PodFinished", "deleted": "PodNotFound",
-		"changes-ip": "IPReleased"}; !maps.Equal(removed, want) {
-		t.Errorf("removed %v, want %v", removed, want)
-	}
+	framework.Equal(t, reasonsByPod, map[string][]string{
+		"releases-ip": {"IPReleased"},
+		"finishes":    {"PodFinished"},
+		"deleted":     {"PodNotFound"},
+		"changes-ip":  {"IPReleased"},
+	})
 
 	// After shutdown, the journal lists only the two pods that still have an IP.
 	if err := f.stop(); err != nil {
@@ -291,35 +331,41 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	}
 }
 
+// TestKernelIPReturnsWithinGracePeriod verifies that an entry is kept if its IP leaves the pod's status only briefly.
 func TestKernelIPReturnsWithinGracePeriod(t *testing.T) {
 	f := newKernelFixture(t)
 	f.addEntries(1)
 	f.createPod("flaps", 1)
 	f.start()
 	f.waitForJournal(1)
-	f.setPodIP("flaps", 0)
+
+	f.clearPodIP("flaps")
 	f.setPodIP("flaps", 1)
 	f.waitForSync("node")
 	f.expectEntries("node", 1)
 }
 
-// A lost sandbox is always reported, but scrubbed only with onSandboxLoss: Scrub.
+// TestKernelSandboxLost covers a pod that loses its sandbox but still has its IP in its status. The loss is reported by
+// default, and the entry is removed only from a table with onSandboxLoss: Scrub. A pod that recovers keeps its entries.
 func TestKernelSandboxLost(t *testing.T) {
-	f := newKernelFixture(t, kernelTable{"scrubs", "scope: Node, onSandboxLoss: Scrub"})
+	f := newKernelFixture(t, kernelTable{name: "scrubs", options: "scope: Node, onSandboxLoss: Scrub"})
 	f.addEntries(1, 2)
 	f.createPod("lost", 1)
 	f.createPod("recovered", 2)
 	f.start()
 	f.waitForJournal(1, 2)
+
 	f.setSandboxReady("recovered", "False")
 	f.setSandboxReady("recovered", "True")
 	f.setSandboxReady("lost", "False")
+
 	f.waitForDecision("node", 1, verdict.SandboxLost)
 	f.waitForEntries("scrubs", 2)
 	f.expectEntries("node", 1, 2)
 }
 
-// The entries of a reused IP are kept, regardless of the order of pod updates, unless the new pod uses the host network.
+// TestKernelIPReuse verifies that the entry of a released IP is kept if another pod has that IP, regardless of the order
+// of the pod updates, unless the new pod uses the host network.
 func TestKernelIPReuse(t *testing.T) {
 	f := newKernelFixture(t)
 	f.addEntries(1, 2, 3, 4)
@@ -329,28 +375,39 @@ func TestKernelIPReuse(t *testing.T) {
 	f.createPod("to-host", 4)
 	f.start()
 	f.waitForJournal(1, 2, 3, 4)
-	f.createPod("b", 1) // before a releases the IP
-	f.setPodIP("a", 0)
+
+	// IP 1 appears in the status of the next pod before the previous pod releases it.
+	f.createPod("b", 1)
+	f.clearPodIP("a")
 	f.waitForDecision("node", 1, verdict.IPInUse)
 	f.patchStatus("a", containerTerminated)
 	f.deletePod("a")
+
+	// IP 2 goes to a new pod with the same name.
 	f.patchStatus("same-name", containerTerminated)
 	f.deletePod("same-name")
 	f.createPod("same-name", 2)
+
+	// While the agent is down, IP 3 goes to another pod, and IP 4 goes to a pod on the host network.
 	f.kill()
-	f.setPodIP("restart", 0)
+	f.clearPodIP("restart")
 	f.createPod("successor", 3)
-	f.setPodIP("to-host", 0)
-	f.server.Apply(t, f.namespace,
-		fmt.Sprintf("apiVersion: v1\nkind: Pod\nmetadata: {name: host}\nspec: {nodeName: %s, hostNetwork: true, containers: [{name: c, image: none}]}\nstatus: {phase: Running, podIP: %s, podIPs: [{ip: %[2]s}]}\n",
-			f.name, f.podIP(4)))
+	f.clearPodIP("to-host")
+	f.server.Apply(t, f.namespace, fmt.Sprintf(`apiVersion: v1
+kind: Pod
+metadata: {name: host}
+spec: {nodeName: %s, hostNetwork: true, containers: [{name: c, image: none}]}
+status: {phase: Running, podIP: %s, podIPs: [{ip: %[2]s}]}
+`, f.name, f.podIP(4)))
 	f.start()
 	f.waitForDecision("node", 3, verdict.IPInUse)
+
+	// Only the entry of IP 4 is removed, because a hostNetwork pod does not protect an IP.
 	f.waitForSync("node")
-	// A hostNetwork pod does not protect an IP.
 	f.expectEntries("node", 1, 2, 3)
 }
 
+// waitUntilIdle waits until the agent has finished with every released IP.
 func (f *kernelFixture) waitUntilIdle() {
 	f.Helper()
 	apiserver.Eventually(f.T, "all releases to complete", func() error {
@@ -361,130 +418,147 @@ func (f *kernelFixture) waitUntilIdle() {
 	})
 }
 
-// The entries of an IP that is released while the agent is down are removed only if the journal is intact.
+// TestKernelJournal releases an IP while the agent is down. After a restart, the agent knows about that IP only from its
+// journal, so it must remove the entry if the journal is intact, and keep it if the journal is corrupt.
 func TestKernelJournal(t *testing.T) {
-	for _, intact := range []bool{true, false} {
-		t.Run(fmt.Sprintf("intact=%v", intact), func(t *testing.T) {
-			f := newKernelFixture(t)
-			f.addEntries(1, 2)
-			f.createPod("releases-ip", 1)
-			f.createPod("live", 2)
-			f.start()
-			f.waitForJournal(1, 2)
-			f.kill()
-			f.setPodIP("releases-ip", 0)
-			want := []byte{2}
-			if !intact {
-				if err := os.WriteFile(filepath.Join(f.stateDir, "journal"), []byte("unstale journal v1"),
-					0o600); err != nil {
-					t.Fatal(err)
-				}
-				want = []byte{1, 2}
-			}
-			f.start()
-			f.waitForSync("node")
-			if intact {
-				f.waitForEntries("node", want...)
-				return
-			}
-			f.expectEntries("node", want...)
-			if _, err := os.Stat(filepath.Join(f.stateDir, "journal.damaged")); err != nil {
-				t.Errorf("the corrupt journal was not quarantined: %v", err)
-			}
-		})
+	// releaseWhileDown returns a fixture with a killed agent, in which IP 1 has been released and IP 2 is in use.
+	releaseWhileDown := func(t *testing.T) *kernelFixture {
+		f := newKernelFixture(t)
+		f.addEntries(1, 2)
+		f.createPod("releases-ip", 1)
+		f.createPod("live", 2)
+		f.start()
+		f.waitForJournal(1, 2)
+		f.kill()
+		f.clearPodIP("releases-ip")
+		return f
 	}
+
+	t.Run("intact=true", func(t *testing.T) {
+		f := releaseWhileDown(t)
+		f.start()
+		f.waitForSync("node")
+		f.waitForEntries("node", 2)
+	})
+
+	t.Run("intact=false", func(t *testing.T) {
+		f := releaseWhileDown(t)
+		journal := filepath.Join(f.stateDir, "journal")
+		if err := os.WriteFile(journal, []byte("unstale journal v1"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		f.start()
+		f.waitForSync("node")
+		f.expectEntries("node", 1, 2)
+		if _, err := os.Stat(journal + ".damaged"); err != nil {
+			t.Errorf("the corrupt journal was not quarantined: %v", err)
+		}
+	})
 }
 
-// The entries of a force-deleted pod are kept while its containers may be running.
+// TestKernelForceDelete verifies that the entry of a force-deleted pod is kept while its containers may be running.
 func TestKernelForceDelete(t *testing.T) {
 	f := newKernelFixture(t)
 	f.addEntries(1)
 	f.createPod("forced", 1)
 	f.start()
 	f.waitForJournal(1)
+
+	// The entry outlasts two ordinary removals, each of which takes a grace period.
 	f.deletePod("forced")
 	f.waitForSync("node")
 	f.waitForSync("node")
 	f.expectEntries("node", 1)
-	var delayed bool
-	for _, r := range f.pendingReleases() {
-		if r.IP == f.podIP(1) && r.NotBefore.Sub(r.Since) >= 30*time.Second {
-			delayed = true
-		}
-	}
-	if !delayed {
-		t.Errorf("got pending releases %+v, want one that is delayed by at least 30s", f.pendingReleases())
+
+	// Its removal is postponed by at least the time that the agent allows the kubelet to kill the containers.
+	const killTimeout = 30 * time.Second
+	isPostponed := func(r podip.Release) bool { return r.IP == f.podIP(1) && r.NotBefore.Sub(r.Since) >= killTimeout }
+	if pending := f.pendingReleases(); !slices.ContainsFunc(pending, isPostponed) {
+		t.Errorf("got pending releases %+v, want one that is delayed by at least %s", pending, killTimeout)
 	}
 }
 
+// pendingReleases returns the released IPs that the agent has not finished with.
 func (f *kernelFixture) pendingReleases() []podip.Release {
 	return f.agent.config.Load().kernel.Pending()
 }
 
-// A cluster-scoped table keeps an IP that a pod on another node holds.
+// TestKernelClusterScope verifies that a table with the scope Cluster keeps a released IP that a pod on another node
+// now has, whereas a table with the scope Node does not.
 func TestKernelClusterScope(t *testing.T) {
-	f := newKernelFixture(t, kernelTable{"cluster", "scope: Cluster"})
+	f := newKernelFixture(t, kernelTable{name: "cluster", options: "scope: Cluster"})
 	other := f.createNode()
 	f.addEntries(1, 2)
 	f.createPod("a", 1)
 	f.createPod("b", 2)
 	f.start()
 	f.waitForJournal(1, 2)
+
+	// Both IPs are released on this node, but IP 1 has moved to the other node.
 	f.createPodOn(other, "successor", 1)
-	f.setPodIP("a", 0)
-	f.setPodIP("b", 0)
+	f.clearPodIP("a")
+	f.clearPodIP("b")
 	f.waitForEntries("cluster", 1)
 	f.waitForDecision("cluster", 1, verdict.IPInUseOnOtherNode)
 	f.waitForEntries("node")
 }
 
-// IPs that are released in Report mode, or while there is no kernel section, are scrubbed after a change to Enforce.
+// TestKernelModes verifies that IPs that are released in Report mode, or while the configuration has no kernel section,
+// are scrubbed after a change to Enforce.
 func TestKernelModes(t *testing.T) {
 	f := newKernelFixture(t)
-	table := kernelTable{"node", "scope: Node"}
-	f.options = f.kernelConfig("Report", table)
+	f.options = f.kernelConfig("Report", nodeTable)
 	f.addEntries(1, 2)
 	f.createPod("a", 1)
 	f.createPod("b", 2)
 	f.start()
 	f.waitForJournal(1, 2)
-	f.setPodIP("a", 0)
+
+	// In Report mode, the release of IP 1 is reported, but its entry is kept.
+	f.clearPodIP("a")
 	f.waitForDecision("node", 1, verdict.IPReleased)
 	f.expectEntries("node", 1, 2)
+
+	// Enforce mode removes that entry.
 	f.writeConfig("mode: Report")
-	f.options = f.kernelConfig("Enforce", table)
+	f.options = f.kernelConfig("Enforce", nodeTable)
 	f.writeConfig()
 	f.waitForEntries("node", 2)
+
+	// IP 2 is released while there is no kernel section.
 	f.options = ""
 	f.writeConfig()
-	apiserver.Eventually(t, "the reload without a kernel section", func() error {
-		if f.agent.config.Load().Kernel != nil {
-			return errors.New("the kernel section is still loaded")
-		}
-		return nil
-	})
-	f.setPodIP("b", 0)
-	f.options = f.kernelConfig("Enforce", table)
+	f.waitFor("the reload without a kernel section", func() bool { return f.agent.config.Load().Kernel == nil })
+	f.clearPodIP("b")
+
+	// Its entry is removed once the section is back.
+	f.options = f.kernelConfig("Enforce", nodeTable)
 	f.writeConfig()
 	f.waitForEntries("node")
 }
 
-// A removal requires a live read of the pods.
+// TestKernelUnconfirmed verifies that an entry is kept while the agent cannot list pods to confirm that no pod has the
+// IP, and is removed once it can.
 func TestKernelUnconfirmed(t *testing.T) {
 	f := newKernelFixture(t)
 	f.addEntries(1)
 	f.createPod("a", 1)
 	f.start()
 	f.waitForJournal(1)
-	f.proxy.SetFault(apiserver.On("LIST pods", apiserver.StatusFault(403, metav1.StatusReasonForbidden, "no")))
-	f.setPodIP("a", 0)
+
+	denied := apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "no")
+	f.proxy.SetFault(apiserver.On("LIST pods", denied))
+	f.clearPodIP("a")
 	f.waitForDecision("node", 1, verdict.Unconfirmed)
 	f.expectEntries("node", 1)
+
 	f.proxy.SetFault(nil)
 	f.waitForEntries("node")
 }
 
-// An unusable kernel.stateDir is logged, and does not prevent the agent from sweeping custom resources.
+// TestKernelUnwritableStateDir puts a regular file in the place of kernel.stateDir. The agent must log the problem, and
+// still sweep custom resources.
 func TestKernelUnwritableStateDir(t *testing.T) {
 	f := newKernelFixture(t)
 	if err := os.WriteFile(f.stateDir, nil, 0o600); err != nil {
@@ -492,6 +566,7 @@ func TestKernelUnwritableStateDir(t *testing.T) {
 	}
 	f.start()
 	f.waitForMembers(1)
+
 	apiserver.Eventually(t, "an error about kernel.stateDir", func() error {
 		for _, e := range f.logs.All() {
 			if message, ok := e.ContextMap()["error"].(string); ok && strings.Contains(message, "kernel.stateDir") {
@@ -500,21 +575,25 @@ func TestKernelUnwritableStateDir(t *testing.T) {
 		}
 		return errors.New("not logged")
 	})
+
 	f.addKeys("stale")
 	f.waitForKeys(f.name)
 }
 
-// The agent and the SweepReport show mode Enforce if only the kernel tables are enforced.
+// TestKernelEnforceModeIsReported verifies that the agent's status and the SweepReport show the mode Enforce if only the
+// kernel tables are enforced, and all other targets are in Report mode.
 func TestKernelEnforceModeIsReported(t *testing.T) {
 	f := newKernelFixture(t)
 	f.createReport()
-	f.options += "\nmode: ''"
+	f.options += "\nmode: ''" // the default, which is Report
 	f.start()
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.Mode == v1alpha1.Report })
-	apiserver.Eventually(t, "the agent and the SweepReport show Enforce", func() error {
+
+	apiserver.Eventually(t, "the agent and the SweepReport to show Enforce", func() error {
 		report := f.getReport()
-		if got := fmt.Sprint(f.agent.status().Mode, " ", report.Mode, " ", report.KernelMode); got != "Enforce Enforce Enforce" {
-			return fmt.Errorf("agent mode, report mode and kernel mode are %s", got)
+		agentMode := f.agent.status().Mode
+		if agentMode != v1alpha1.Enforce || report.Mode != v1alpha1.Enforce || report.KernelMode != v1alpha1.Enforce {
+			return fmt.Errorf("got agent mode %s, report mode %s and kernel mode %s", agentMode, report.Mode, report.KernelMode)
 		}
 		return nil
 	})

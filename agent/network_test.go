@@ -8,33 +8,42 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// TestIsolatedAgentRemovesNothing cuts the owner off from the other agents. It must notice that it is in a minority and
+// stop sweeping, while the majority takes over.
 func TestIsolatedAgentRemovesNothing(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
 	nodes, agents := f.startCluster(4)
 	f.waitForReportedAgents(nodes...)
+
+	// The SweepReport lists four agents, of which the isolated one now sees only itself.
 	isolated := f.waitForOwner("shared")
 	f.partition(isolated)
 	f.waitFor("the minority check", func() bool { return isolated.state().Minority })
 
-	// Only its gossip membership protects this node's key now, and the isolated agent cannot see that member.
+	// Delete the Node of an agent in the majority. Only gossip membership protects its key now, so the isolated agent,
+	// which cannot see that member, would consider the key stale.
 	f.server.DeleteNode(t, without(agents, isolated)[0].name)
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
 	f.waitForSweeps()
 	f.assertKeys(nodes...)
-	framework.Equal(t, isolated.proxy.Counts()[f.patchClass()], 0)
+	framework.Equal(t, isolated.patchCount(), 0)
 	if s := isolated.agent.status(); !s.Ready || s.Eligible || s.Active {
 		t.Errorf("got status %+v, want ready, ineligible and inactive", s)
 	}
 
+	// Once the network heals, the agent is eligible again.
 	f.healNetwork()
 	f.waitForMembers(4)
 }
 
+// TestEvenPartition splits four agents into two halves, each of which elects an owner. The two owners must remove only
+// stale keys, and a single owner must remain after the network heals.
 func TestEvenPartition(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes, agents := f.startCluster(4)
+
 	f.partition(agents[:2]...)
 	f.waitForMembers(2)
 	framework.Equal(t, len(f.ownersOf("shared")), 2)
@@ -50,22 +59,29 @@ func TestEvenPartition(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
+// TestOneWayPartition drops all gossip to one agent, but not from it. Stale keys must still be removed, and that
+// agent's key must be kept after the cluster has started to lose members.
 func TestOneWayPartition(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes, agents := f.startCluster(3)
+
 	f.dropPackets(func(_, _, to string) bool { return to == agents[0].ip })
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
 	f.waitFor("failure detection", func() bool { return len(agents[1].agent.cluster.Members()) < 3 })
 	f.waitForSweeps()
 	f.assertKeys(nodes...)
+
 	f.healNetwork()
 	f.waitForMembers(3)
 }
 
+// TestAPIServerOutage cuts all agents off from the API server, and one of them from gossip too. After the outage, all
+// must become eligible again, agree on one owner, and remove the key that became stale in the meantime.
 func TestAPIServerOutage(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes, agents := f.startCluster(3)
+
 	for _, a := range agents {
 		a.disconnectAPI()
 	}
@@ -74,6 +90,7 @@ func TestAPIServerOutage(t *testing.T) {
 		return slices.ContainsFunc(agents, func(a *testAgent) bool { return a.state().Ineligible != "" })
 	})
 	f.addKeys("stale")
+
 	f.healNetwork()
 	for _, a := range agents {
 		a.proxy.SetFault(nil)
@@ -83,9 +100,12 @@ func TestAPIServerOutage(t *testing.T) {
 	f.waitForOwner("shared")
 }
 
+// TestAgentChangesAddress kills an agent and restarts it with another IP. The other agents must accept the new address
+// for the same member name, and keep its key.
 func TestAgentChangesAddress(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes, agents := f.startCluster(3)
+
 	old := without(agents, f.waitForOwner("shared"))[0]
 	old.kill()
 	moved := f.newAgent(old.name)
@@ -97,6 +117,7 @@ func TestAgentChangesAddress(t *testing.T) {
 		})
 	}
 	f.waitForMembers(3)
+
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
 	f.waitForSweeps()
@@ -104,10 +125,13 @@ func TestAgentChangesAddress(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
+// hasGossipProblem reports whether the agent's gossip has diagnosed the given problem.
 func (a *testAgent) hasGossipProblem(problem gossip.Problem) bool {
 	return a.agent.cluster.Stats().Problems[problem] > 0
 }
 
+// TestGossipKeyIsCorrectedWithoutRestart verifies that two agents with different gossip keys diagnose the mismatch and
+// still remove only stale keys, and that they join each other once the key file is corrected.
 func TestGossipKeyIsCorrectedWithoutRestart(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes := f.createNodes(2)
@@ -136,10 +160,13 @@ func TestGossipKeyIsCorrectedWithoutRestart(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
+// TestUDPIsBlocked verifies that agents that can reach each other only over TCP diagnose the problem, remain one
+// cluster, and remove only stale keys.
 func TestUDPIsBlocked(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.dropPackets(func(protocol, _, _ string) bool { return protocol == "udp" })
 	nodes, agents := f.startCluster(2) // more agents would converge only at the next push/pull
+
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
 	f.waitFor("the diagnosis", func() bool {
@@ -151,24 +178,29 @@ func TestUDPIsBlocked(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
-// A firewall can isolate an agent from the start, so that it has never seen the other members.
+// TestNewIsolatedAgentRemovesNothing covers an agent that a firewall isolates from the start, so that it has never seen
+// the other members.
 func TestNewIsolatedAgentRemovesNothing(t *testing.T) { testNewIsolatedAgent(t, 3) }
 
-// The isolated agent sees exactly half of the agents that have a Node. It must also count the agent whose Node is
-// deleted, which puts it in a minority.
+// TestAgentWithoutNodeBreaksTie covers an isolated agent that sees exactly half of the agents that have a Node: itself,
+// out of two. It must also count the running agent whose Node was deleted, which puts it in a minority.
 func TestAgentWithoutNodeBreaksTie(t *testing.T) { testNewIsolatedAgent(t, 2) }
 
-// testNewIsolatedAgent starts a cluster of the given size, deletes one Node, and adds an agent that cannot reach it.
+// testNewIsolatedAgent starts a cluster of the given size, deletes the Node of one running agent, and adds an agent that
+// cannot reach the cluster. The new agent must learn from the SweepReport that it is in a minority. It must stay ready,
+// but neither watch Nodes nor remove the key of the deleted Node.
 func testNewIsolatedAgent(t *testing.T, size int) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
 	nodes, _ := f.startCluster(size)
 	f.waitForReportedAgents(nodes...)
 	f.server.DeleteNode(t, nodes[0])
+
 	isolated := f.newAgent(f.createNode())
 	f.partition(isolated)
 	isolated.start()
 	f.waitFor("the minority check", func() bool { return isolated.hasStarted() && isolated.state().Minority })
+
 	f.waitForSweeps()
 	f.assertKeys(nodes...)
 	framework.Equal(t, isolated.proxy.Counts()["WATCH nodes"], 0)

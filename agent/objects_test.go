@@ -17,21 +17,30 @@ type objectsFixture struct {
 	crd apiserver.CRD
 }
 
+// withGadgets installs the CRD of Gadgets, and adds a target that deletes each Gadget whose node no longer exists.
 func withGadgets(f *fixture) *objectsFixture {
 	f.Helper()
 	crd := apiserver.CRD{Group: apiserver.Unique("objects") + ".example.com", Kind: "Gadget", Plural: "gadgets", ClusterScoped: true}
-	f.options += fmt.Sprintf("\nobjects: [{name: gadgets, resource: {group: %s, version: v1, resource: gadgets}, nodeName: {label: example.com/node}, trusted: true}]", crd.Group)
+	f.options += fmt.Sprintf(`
+objects:
+- name: gadgets
+  resource: {group: %s, version: v1, resource: gadgets}
+  nodeName: {label: example.com/node}
+  trusted: true`, crd.Group)
 	f.server.Install(f, crd.YAML())
-	return &objectsFixture{f, crd}
+	return &objectsFixture{fixture: f, crd: crd}
 }
 
+// createGadgets creates a Gadget named of-NODE for each node, with a label that holds the node's name.
 func (f *objectsFixture) createGadgets(nodes ...string) {
 	f.Helper()
+	const manifest = "apiVersion: %s/v1\nkind: Gadget\nmetadata: {name: of-%s, labels: {example.com/node: %s}}\n"
 	for _, node := range nodes {
-		f.server.Apply(f, "", fmt.Sprintf("apiVersion: %s/v1\nkind: Gadget\nmetadata: {name: of-%s, labels: {example.com/node: %[2]s}}\n", f.crd.Group, node))
+		f.server.Apply(f, "", fmt.Sprintf(manifest, f.crd.Group, node, node))
 	}
 }
 
+// waitForGadgets waits until exactly the given nodes have a Gadget.
 func (f *objectsFixture) waitForGadgets(nodes ...string) {
 	f.Helper()
 	apiserver.Eventually(f.T, "Gadgets", func() error {
@@ -47,6 +56,8 @@ func (f *objectsFixture) waitForGadgets(nodes ...string) {
 	})
 }
 
+// TestDeletesOnlyStaleObjects verifies that the agents delete the per-node objects of nodes that do not exist and keep
+// all others, across two changes of the owner.
 func TestDeletesOnlyStaleObjects(t *testing.T) {
 	f := withGadgets(newFixture(t, fastConfig))
 	nodes := f.createNodes(3)
@@ -67,11 +78,15 @@ func TestDeletesOnlyStaleObjects(t *testing.T) {
 	f.waitForGadgets(nodes...)
 }
 
+// TestConcurrentOwnersOfObjects runs three agents that cannot see each other, so that all of them own the same target.
+// They must delete only the objects of nodes that do not exist.
 func TestConcurrentOwnersOfObjects(t *testing.T) {
 	f := withGadgets(newFixture(t, fastConfig))
 	nodes := f.createNodes(3)
 	f.createGadgets(append(nodes, "stale-1", "stale-2", "stale-3", "stale-4", "stale-5")...)
 	f.startIsolatedAgents(nodes...)
+
+	// The object of a live node is recreated while the agents are sweeping, and is kept.
 	f.server.Delete(t, f.crd.GVR(), "", "of-"+nodes[1])
 	f.createGadgets(nodes[1])
 	f.waitForGadgets(nodes...)
@@ -90,27 +105,34 @@ func TestConcurrentOwnersOfObjects(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
+// TestObjectsOfDeletedNodeAreListedByLabel verifies that the agent finds the objects of a deleted Node with a label
+// selector, without listing all objects again.
 func TestObjectsOfDeletedNodeAreListedByLabel(t *testing.T) {
 	t.Parallel()
 	const interval = 5 * time.Second
-	// Many Node deletions in other tests would cause a full list.
+	// Use a separate API server, because many Node deletions in other tests would cause a full list.
 	f := withGadgets(newFixtureOn(t, apiserver.Start(t), "gracePeriod: 1s\nsweepInterval: "+interval.String()))
 	nodes := f.createNodes(4)
 	f.createGadgets(nodes[:3]...)
 	start := time.Now()
 	a := f.startAgents(nodes[0])[0]
-	f.waitFor("the first sweep", func() bool { return a.agent.recorder.Status("gadgets") != nil })
+	a.waitForFirstSweep("gadgets")
 	f.resetRequests()
 
-	// Neither of these objects was in the full list.
+	// An object that was created after the full list is deleted with its Node.
 	f.createGadgets(nodes[3])
 	f.server.DeleteNode(t, nodes[3])
 	f.waitForGadgets(nodes[:3]...)
+
+	// So is an object that is created after the Node's deletion.
 	f.createGadgets(nodes[3])
 	f.waitForGadgets(nodes[:3]...)
-	// The next full list is due only after 12 sweep intervals.
+
+	// Every list selected the deleted Node, unless the test was so slow that the periodic full list came up.
+	const fullListInterval = 12 * interval // see resyncsPerFullList in agent/controller
 	for _, r := range a.proxy.Matching("LIST gadgets." + f.crd.Group) {
-		if !strings.Contains(r.Query.Get("labelSelector"), nodes[3]) && time.Since(start) < 12*interval {
+		selectsDeletedNode := strings.Contains(r.Query.Get("labelSelector"), nodes[3])
+		if !selectsDeletedNode && time.Since(start) < fullListInterval {
 			t.Errorf("unexpected list: %v", r.Query)
 		}
 	}

@@ -28,89 +28,105 @@ var (
 	forbidden    = apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, `User "u" cannot access resource`)
 )
 
+// TestResourcesAreSpreadOverOwners verifies that each resource of a target is swept by its own owner and no other
+// agent, and that the SweepReport adds up the results of all owners.
 func TestResourcesAreSpreadOverOwners(t *testing.T) {
-	const perOwner, total = 5, 15
+	const (
+		nodeCount = 3
+		perOwner  = 5 // Widgets
+		total     = nodeCount * perOwner
+	)
 	f := newFixture(t, "gracePeriod: 1s\nsweepInterval: 1h")
-	f.target = "trusted: true"
+	f.target = "trusted: true" // without names, the target covers all Widgets
 	f.createReport()
-	nodes := f.createNodes(3)
+	nodes := f.createNodes(nodeCount)
 	deleted := f.createNode()
-	owners := f.createWidgetsPerOwner(nodes, perOwner, append(nodes, deleted)...)
+	ownerByWidget := f.createWidgetsPerOwner(nodes, perOwner, append(nodes, deleted)...)
 	agents := f.startAgents(nodes...)
+
+	// Every Widget loses the key of the deleted Node, and keeps one key for each of the others.
 	f.server.DeleteNode(t, deleted)
 	f.waitForKeys(nodes...)
 
+	// The SweepReport has the totals, and a row with an equal share for each owner.
+	hasWrongShare := func(row v1alpha1.OwnerStatus) bool {
+		return row.Resources != perOwner || row.TotalResources != total || row.Entries != nodeCount*perOwner
+	}
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
-		cleanedUp := s.Removed == total && s.Entries == 3*total && s.Stale == 0
-		hasWrongShare := func(row v1alpha1.OwnerStatus) bool {
-			return row.Resources != perOwner || row.TotalResources != total || row.Entries != 3*perOwner
-		}
-		return cleanedUp && len(s.Owners) == 3 && !slices.ContainsFunc(s.Owners, hasWrongShare)
+		cleanedUp := s.Removed == total && s.Entries == nodeCount*total && s.Stale == 0
+		return cleanedUp && len(s.Owners) == nodeCount && !slices.ContainsFunc(s.Owners, hasWrongShare)
 	})
 	f.waitForCondition(v1alpha1.ConditionReady, v1alpha1.ReasonAsExpected)
 
 	// Each agent patched only its own resources, and all agents agree on the owners.
 	var want []server.Owner
-	for _, name := range slices.Sorted(maps.Keys(owners)) {
-		want = append(want, server.Owner{Key: f.electionKey(name), Target: "shared", Owner: owners[name]})
+	for _, name := range slices.Sorted(maps.Keys(ownerByWidget)) {
+		want = append(want, server.Owner{Key: f.electionKey(name), Target: "shared", Owner: ownerByWidget[name]})
 	}
 	for _, a := range agents {
-		framework.Equal(t, a.proxy.Counts()[f.patchClass()], perOwner)
+		framework.Equal(t, a.patchCount(), perOwner)
+
+		body := getDebug(t, a.agent, "owners")
 		var got struct{ Items []server.Owner }
-		if err := json.Unmarshal([]byte(getDebug(t, a.agent, "owners")), &got); err != nil {
+		if err := json.Unmarshal([]byte(body), &got); err != nil {
 			t.Fatal(err)
 		}
 		framework.Equal(t, got.Items, want)
 	}
 }
 
+// TestOnlyActiveAgentsWatchNodes verifies that only the two active agents out of four watch Nodes, before and after one
+// of them is replaced, and that the inactive agents send no requests at all.
 func TestOnlyActiveAgentsWatchNodes(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s\nactiveAgents: 2")
-	_, agents := f.startCluster(4)
-	waitForWatches := func() []string {
-		active := f.waitForOwner("shared").state().Active
-		framework.Equal(t, len(active), 2)
-		apiserver.Eventually(t, "Node watches", func() error {
-			var watchers []string
-			for _, a := range agents {
-				if slices.ContainsFunc(a.proxy.Matching("WATCH nodes"), func(r apiserver.Request) bool { return !r.Done }) {
-					watchers = append(watchers, a.name)
-				}
-			}
-			return diffNames(watchers, active)
-		})
-		return active
-	}
-	active := waitForWatches()
+	f.startCluster(4)
+	active := f.waitForNodeWatches(2)
 
 	// When an active agent stops, another agent becomes active and starts a watch.
 	f.stopAgents(f.agents[active[0]])
 	f.waitForMembers(3)
-	waitForWatches()
+	f.waitForNodeWatches(2)
 	f.assertIdleRequests()
 }
 
-// assertIdleRequests verifies that inactive agents send no requests. Apart from the owner's GETs of the resource, active
-// agents may send only a few requests for Nodes and the SweepReport.
+// waitForNodeWatches checks that wantActive agents are active, and waits until they, and no others, have an open watch
+// on Nodes. It returns their names.
+func (f *fixture) waitForNodeWatches(wantActive int) []string {
+	f.Helper()
+	active := f.waitForOwner("shared").state().Active
+	framework.Equal(f.T, len(active), wantActive)
+
+	isOpen := func(r apiserver.Request) bool { return !r.Done }
+	apiserver.Eventually(f.T, "Node watches", func() error {
+		var watchers []string
+		for _, a := range f.agents {
+			if slices.ContainsFunc(a.proxy.Matching("WATCH nodes"), isOpen) {
+				watchers = append(watchers, a.name)
+			}
+		}
+		return diffNames(watchers, active)
+	})
+	return active
+}
+
+// assertIdleRequests records the API requests of an idle cluster for a few sweeps. Inactive agents must send none. Apart
+// from the owner's GETs of the Widget, active agents may send only a few requests for Nodes and the SweepReport.
 func (f *fixture) assertIdleRequests() {
 	f.Helper()
-	f.waitForSweeps()
+	f.waitForSweeps() // let the requests of earlier changes finish
 	start := time.Now()
 	f.resetRequests()
 	f.waitForSweeps()
+
 	owner := f.waitForOwner("shared")
 	for _, a := range f.agents {
 		for class, count := range a.proxy.Counts() {
-			limit := 0
-			seconds := int(time.Since(start).Seconds())
-			switch {
-			case a == owner && class == f.getClass():
+			if a == owner && class == f.getClass() {
 				continue // depends on the Node deletions of other tests
-			case !a.hasStarted() || !a.state().IsActive: // no requests are allowed
-			case class == "GET nodes" || class == patchReportClass: // eligibility checks and heartbeats
-				limit = 1 + seconds/10
-			case strings.HasPrefix(class, "GET sweepreports."):
-				limit = 2 + seconds
+			}
+			limit := 0
+			if a.hasStarted() && a.state().IsActive {
+				limit = idleRequestLimit(class, time.Since(start))
 			}
 			if count > limit {
 				f.Errorf("%s sent %s %d times, want at most %d", a.name, class, count, limit)
@@ -119,6 +135,21 @@ func (f *fixture) assertIdleRequests() {
 	}
 }
 
+// idleRequestLimit returns how many requests of a class an active agent may send in the given time while nothing changes.
+func idleRequestLimit(class string, elapsed time.Duration) int {
+	seconds := int(elapsed.Seconds())
+	switch {
+	case class == "GET nodes" || class == patchReportClass: // eligibility checks and heartbeats
+		return 1 + seconds/10
+	case strings.HasPrefix(class, "GET sweepreports."):
+		return 2 + seconds
+	default:
+		return 0
+	}
+}
+
+// TestFailoverOnAPIErrors verifies that another agent takes over and removes a stale key if the API server rejects the
+// owner's requests.
 func TestFailoverOnAPIErrors(t *testing.T) {
 	t.Parallel()
 	for name, inject := range map[string]func(*testAgent){
@@ -130,6 +161,7 @@ func TestFailoverOnAPIErrors(t *testing.T) {
 			f := newFixture(t, fastConfig)
 			nodes, _ := f.startCluster(2)
 			owner := f.waitForOwner("shared")
+
 			inject(owner)
 			f.addKeys("stale")
 			f.waitForKeys(nodes...)
@@ -140,10 +172,14 @@ func TestFailoverOnAPIErrors(t *testing.T) {
 	}
 }
 
+// TestFailoverOnLogFailure verifies that an owner that cannot write undo records to its log removes nothing, and becomes
+// unready and ineligible, so that the other agent takes over.
 func TestFailoverOnLogFailure(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes := f.createNodes(2)
 	f.createWidget("shared", nodes...)
+
+	// The owner is not known in advance, so give both agents a log that fails once failing points to that agent.
 	var failing atomic.Pointer[testAgent]
 	for _, a := range []*testAgent{f.newAgent(nodes[0]), f.newAgent(nodes[1])} {
 		logErr := func() error {
@@ -159,29 +195,37 @@ func TestFailoverOnLogFailure(t *testing.T) {
 	}
 	f.waitForMembers(2)
 	owner := f.waitForOwner("shared")
+
 	failing.Store(owner)
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
-	framework.Equal(t, owner.proxy.Counts()[f.patchClass()], 0)
+	framework.Equal(t, owner.patchCount(), 0)
 	if s := owner.agent.status(); s.Ready || s.Eligible {
 		t.Errorf("got status %+v, want unready and ineligible", s)
 	}
 }
 
+// TestOwnerReturnsAfterLosingAPIServer verifies that an owner gives up its target while it cannot reach the API server,
+// and takes it back afterward.
 func TestOwnerReturnsAfterLosingAPIServer(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes, _ := f.startCluster(2)
 	owner := f.waitForOwner("shared")
+
+	// The other agent removes this key.
 	owner.disconnectAPI()
 	f.addKeys("stale-1")
 	f.waitForKeys(nodes...)
 
+	// The first owner reconnects, and removes the next key.
 	owner.proxy.SetFault(nil)
 	f.waitFor("the first owner", func() bool { return f.waitForOwner("shared") == owner })
 	f.addKeys("stale-2")
 	f.waitForKeys(nodes...)
 }
 
+// TestOwnerCrashesDuringRemoval kills the owner at each stage of the patch that removes stale keys. In every case, the
+// stale keys must end up removed and the live ones kept.
 func TestOwnerCrashesDuringRemoval(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]apiserver.Fault{
@@ -193,6 +237,7 @@ func TestOwnerCrashesDuringRemoval(t *testing.T) {
 			f := newFixture(t, fastConfig)
 			nodes, _ := f.startCluster(3)
 			owner := f.waitForOwner("shared")
+
 			patching := owner.injectFault(f.patchClass(), fault)
 			f.addKeys("stale-1", "stale-2")
 			f.waitFor("the patch", patching)
@@ -202,11 +247,16 @@ func TestOwnerCrashesDuringRemoval(t *testing.T) {
 	}
 }
 
+// TestNewOwnerRestartsGracePeriod verifies that a new owner waits a full grace period of its own, even if the previous
+// owner had already completed one for the same key.
 func TestNewOwnerRestartsGracePeriod(t *testing.T) {
-	f := newFixture(t, "gracePeriod: 4s\nsweepInterval: 1s")
+	const gracePeriod = 4 * time.Second
+	f := newFixture(t, "gracePeriod: "+gracePeriod.String(), "sweepInterval: 1s")
 	f.createReport()
 	nodes, _ := f.startCluster(2)
 	owner := f.waitForOwner("shared")
+
+	// The first owner completes its grace period, but its patch never arrives.
 	patching := owner.injectFault(f.patchClass(), apiserver.Fault{Hang: true})
 	f.addKeys("stale")
 	f.waitFor("the first grace period", patching)
@@ -222,74 +272,96 @@ func TestNewOwnerRestartsGracePeriod(t *testing.T) {
 		lastUnowned = now
 		return false
 	})
+
 	f.waitForKeys(nodes...)
-	if elapsed := time.Since(lastUnowned); elapsed < 4*time.Second {
+	if elapsed := time.Since(lastUnowned); elapsed < gracePeriod {
 		t.Errorf("the new owner removed the key after %s", elapsed)
 	}
 }
 
+// TestUnavailableTargetDoesNotAffectOthers makes every read of one target fail, as with a broken conversion webhook. The
+// agents must keep sweeping the other target, and the errors must not cause a new election.
 func TestUnavailableTargetDoesNotAffectOthers(t *testing.T) {
-	const class = "GET widgets.broken.example.com"
-	f := newFixture(t, "- {name: broken, resource: {group: broken.example.com, version: v1, resource: widgets}, namespace: default, names: [a, b, c, d], paths: [{path: status.nodes}]}", fastConfig)
+	const brokenClass = "GET widgets.broken.example.com"
+	const brokenTarget = `- name: broken
+  resource: {group: broken.example.com, version: v1, resource: widgets}
+  namespace: default
+  names: [a, b, c, d]
+  paths: [{path: status.nodes}]`
+	f := newFixture(t, brokenTarget, fastConfig)
 	f.server.Install(t, apiserver.CRD{Group: "broken.example.com"}.YAML())
 	nodes, agents := f.startCluster(3)
-	states := map[*testAgent]*election.State{}
+
+	fault := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "conversion webhook failed")
+	statesBefore := map[*testAgent]*election.State{}
 	for _, a := range agents {
-		states[a] = a.state()
-		a.proxy.SetFault(apiserver.On(class, apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "conversion webhook failed")))
+		statesBefore[a] = a.state()
+		a.proxy.SetFault(apiserver.On(brokenClass, fault))
 	}
-	f.waitForRequests(class, 30)
+	f.waitForRequests(brokenClass, 30) // let the failures accumulate
+
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
-	for a, before := range states {
+	for a, before := range statesBefore {
 		if a.state() != before {
 			t.Errorf("the election on %s changed from %+v to %+v", a.name, before, a.state())
 		}
 	}
 }
 
-// Four agents that all own the same resource remove only stale keys, because every write has preconditions.
+// TestConcurrentOwners verifies that four agents that all own the same resource remove only stale keys, because every
+// write has preconditions.
 func TestConcurrentOwners(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes := f.createNodes(4)
 	f.createWidget("shared", nodes[0])
 	f.startIsolatedAgents(nodes...)
 	framework.Equal(t, len(f.ownersOf("shared")), 4)
+
+	// Each round adds a live key while the owners race to remove two stale ones.
 	for i, node := range nodes {
 		f.addKeys(fmt.Sprint("stale-a", i), fmt.Sprint("stale-b", i))
 		f.addKeys(node)
 		f.waitForKeys(nodes[:i+1]...)
 	}
+
 	f.waitForSweeps()
 	f.assertKeys(nodes...)
 	f.assertNoSweepWarnings()
 }
 
-// A member that is not in the Service's EndpointSlices is not elected, even if it has the gossip key and the top rank.
+// TestUnverifiedMemberOwnsNothing verifies that a gossip member that is not in the EndpointSlices of the agents' Service
+// is not elected, even if it has the gossip key and would rank first.
 func TestUnverifiedMemberOwnsNothing(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.service = "agents"
 	nodes := gossip.Rank(f.createNodes(2), f.electionKey("shared"), 2)
 	f.createWidget("shared", nodes...)
-	unverified, verified := f.newAgent(nodes[0]), f.newAgent(nodes[1])
+	unverified := f.newAgent(nodes[0])
+	verified := f.newAgent(nodes[1])
+
+	// The API server rejects loopback endpoints, so create the slice with a placeholder, and serve the agents a copy of
+	// the list that has the real address.
+	const placeholderIP = "192.0.2.1"
 	f.server.Apply(t, f.namespace, fmt.Sprintf(`apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
 metadata: {name: agents, labels: {kubernetes.io/service-name: agents}}
 addressType: IPv4
-endpoints: [{nodeName: %s, addresses: [192.0.2.1]}]
-`, verified.name))
-	// The API server rejects loopback endpoints, so substitute the address in the response.
+endpoints: [{nodeName: %s, addresses: [%s]}]
+`, verified.name, placeholderIP))
 	list := string(f.server.GetJSON(t, "/apis/discovery.k8s.io/v1/namespaces/"+f.namespace+"/endpointslices"))
+	listResponse := respondWith("application/json", strings.ReplaceAll(list, placeholderIP, verified.ip))
+
+	// The unverified agent removes nothing, so the key disappears only if the verified agent considers itself the owner.
 	unverified.writeConfig("mode: Report")
 	for _, a := range f.agents {
-		a.injectFault("LIST endpointslices.discovery.k8s.io", apiserver.Fault{
-			Status: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Body: strings.ReplaceAll(list, "192.0.2.1", verified.ip),
-		})
+		a.injectFault("LIST endpointslices.discovery.k8s.io", *listResponse)
 		a.start()
 	}
 	f.waitForMembers(2)
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
+
 	framework.Equal(t, verified.state().Active, []string{verified.name})
 	// An agent that is missing from the EndpointSlices does not use them to exclude members.
 	framework.Equal(t, len(unverified.state().Active), 2)

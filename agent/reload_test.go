@@ -15,6 +15,8 @@ import (
 
 const minimalConfig = "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\n"
 
+// newTestReloader writes a configuration file with the given lines of YAML. It returns a reloader for that file, and
+// the configuration in it.
 func newTestReloader(t *testing.T, options string) (*reloader, *config.Config) {
 	t.Helper()
 	r := &reloader{file: filepath.Join(t.TempDir(), "config.yaml"), log: zap.NewNop()}
@@ -26,6 +28,8 @@ func newTestReloader(t *testing.T, options string) (*reloader, *config.Config) {
 	return r, cfg
 }
 
+// TestReload changes the configuration file step by step, and verifies that each change is applied or rejected exactly
+// once. A step is "reverted" if a rejected file is replaced by one that equals the configuration in use.
 func TestReload(t *testing.T) {
 	r, current := newTestReloader(t, "")
 	var events []string
@@ -36,24 +40,33 @@ func TestReload(t *testing.T) {
 			events = append(events, "reverted")
 		}
 	}
-	for _, step := range []struct{ name, options, want string }{
-		{"change before the first poll", "gracePeriod: 30s", "applied 30s"},
-		{"comment", "# comment\ngracePeriod: 30s", ""},
-		{"invalid file", "mode: Invalid", "rejected"},
-		{"different error", "gracePeriod: 30d", "rejected"},
-		{"previous file", "gracePeriod: 30s", "reverted"},
-		{"missing file", "", "rejected"},
-		{"restored file", "gracePeriod: 30s", "reverted"},
-		{"same error after a revert", "", "rejected"},
-		{"new file", "gracePeriod: 40s", "applied 40s"},
-		{"same error after a change", "", "rejected"},
+
+	for _, step := range []struct {
+		name       string
+		options    string // new content of the file, after minimalConfig
+		deleteFile bool
+		want       string // the only event, or empty if there must be none
+	}{
+		{name: "change before the first poll", options: "gracePeriod: 30s", want: "applied 30s"},
+		{name: "comment", options: "# comment\ngracePeriod: 30s"},
+		{name: "invalid file", options: "mode: Invalid", want: "rejected"},
+		{name: "different error", options: "gracePeriod: 30d", want: "rejected"},
+		{name: "previous file", options: "gracePeriod: 30s", want: "reverted"},
+		{name: "missing file", deleteFile: true, want: "rejected"},
+		{name: "restored file", options: "gracePeriod: 30s", want: "reverted"},
+		{name: "same error after a revert", deleteFile: true, want: "rejected"},
+		{name: "new file", options: "gracePeriod: 40s", want: "applied 40s"},
+		{name: "same error after a change", deleteFile: true, want: "rejected"},
 	} {
-		events = nil
-		if step.options != "" {
+		if step.deleteFile {
+			if err := os.Remove(r.file); err != nil {
+				t.Fatal(err)
+			}
+		} else {
 			writeFile(t, r.file, minimalConfig+step.options)
-		} else if err := os.Remove(r.file); err != nil {
-			t.Fatal(err)
 		}
+
+		events = nil
 		for range 2 { // the second poll must have no effect
 			if next := r.poll(current); next != nil {
 				current = next
@@ -66,6 +79,8 @@ func TestReload(t *testing.T) {
 	}
 }
 
+// TestReloadKeepsImmutableFields verifies that a reload ignores changes to the gossip and http sections, which require a
+// restart, and still applies the rest of the file.
 func TestReloadKeepsImmutableFields(t *testing.T) {
 	r, initial := newTestReloader(t, "gossip: {port: 7001, peers: [\"10.0.0.1:7947\"]}\nhttp: {profiling: true}")
 	core, warnings := observer.New(zap.WarnLevel)

@@ -20,25 +20,29 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// patchReportClass is the apiserver.Class of a write to the SweepReport.
 const patchReportClass = "PATCH sweepreports.unstale.dev/status"
 
-// createReport creates or recreates the fixture's SweepReport.
+// createReport creates or recreates the fixture's SweepReport. Agents use it if their configuration is written afterward.
 func (f *fixture) createReport() {
 	f.Helper()
 	f.server.Install(f, deploy.SweepReportCRD)
 	f.reportName = cmp.Or(f.reportName, apiserver.Unique("report"))
-	f.server.Apply(f, "", fmt.Sprintf("apiVersion: unstale.dev/v1alpha1\nkind: SweepReport\nmetadata: {name: %s}\n", f.reportName))
+	const manifest = "apiVersion: unstale.dev/v1alpha1\nkind: SweepReport\nmetadata: {name: %s}\n"
+	f.server.Apply(f, "", fmt.Sprintf(manifest, f.reportName))
 }
 
 func (f *fixture) getReport() *v1alpha1.SweepReportStatus {
 	f.Helper()
+	body := f.server.GetJSON(f, "/apis/unstale.dev/v1alpha1/sweepreports/"+f.reportName)
 	var report v1alpha1.SweepReport
-	if err := json.Unmarshal(f.server.GetJSON(f, "/apis/unstale.dev/v1alpha1/sweepreports/"+f.reportName), &report); err != nil {
+	if err := json.Unmarshal(body, &report); err != nil {
 		f.Fatal(err)
 	}
 	return &report.Status
 }
 
+// waitForReport waits until the status of the SweepReport satisfies condition.
 func (f *fixture) waitForReport(condition func(*v1alpha1.SweepReportStatus) bool) {
 	f.Helper()
 	apiserver.Eventually(f.T, "the SweepReport", func() error {
@@ -49,12 +53,24 @@ func (f *fixture) waitForReport(condition func(*v1alpha1.SweepReportStatus) bool
 	})
 }
 
+// waitForTarget waits until the SweepReport has a status for the named target that satisfies condition.
 func (f *fixture) waitForTarget(name string, condition func(*v1alpha1.TargetStatus) bool) {
 	f.Helper()
-	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return s.Target(name) != nil && condition(s.Target(name)) })
+	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
+		target := s.Target(name)
+		return target != nil && condition(target)
+	})
 }
 
-// waitForCondition waits until a condition is True with the given reason.
+// waitForReportedOwner waits until the SweepReport lists the agent as the only owner of the target.
+func (f *fixture) waitForReportedOwner(target string, owner *testAgent) {
+	f.Helper()
+	f.waitForTarget(target, func(s *v1alpha1.TargetStatus) bool {
+		return len(s.Owners) == 1 && s.Owners[0].Name == owner.name
+	})
+}
+
+// waitForCondition waits until a condition of the SweepReport is True with the given reason.
 func (f *fixture) waitForCondition(conditionType, reason string) {
 	f.Helper()
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
@@ -63,23 +79,43 @@ func (f *fixture) waitForCondition(conditionType, reason string) {
 	})
 }
 
+// waitForReportedAgents waits until status.nodes of the SweepReport has a key for each given agent, and no other keys.
 func (f *fixture) waitForReportedAgents(want ...string) {
 	f.Helper()
-	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return sets.KeySet(s.Nodes).Equal(sets.New(want...)) })
+	wantSet := sets.New(want...)
+	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return sets.KeySet(s.Nodes).Equal(wantSet) })
 }
 
+// assertReportedAgents fails the test unless status.nodes of the SweepReport lists exactly the given agents now.
 func (f *fixture) assertReportedAgents(want ...string) {
 	f.Helper()
-	if err := diffNames(slices.Sorted(maps.Keys(f.getReport().Nodes)), want); err != nil {
+	got := slices.Sorted(maps.Keys(f.getReport().Nodes))
+	if err := diffNames(got, want); err != nil {
 		f.Errorf("agents in the SweepReport: %v", err)
 	}
 }
 
+// failReportPatches makes the agent's next writes to the SweepReport fail, one with each of the given faults.
+func (a *testAgent) failReportPatches(faults ...*apiserver.Fault) {
+	a.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		if apiserver.Class(r) != patchReportClass || len(faults) == 0 {
+			return nil
+		}
+		next := faults[0]
+		faults = faults[1:]
+		return next
+	})
+}
+
+// TestSweepReport follows the SweepReport through the life of two agents: a removal, a rejected configuration file, and
+// their shutdown.
 func TestSweepReport(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
 	nodes, agents := f.startCluster(2)
 	f.waitForReportedAgents(nodes...)
+
+	// The report shows the result of a removal, the owner, and the configuration that each agent has applied.
 	owner := f.waitForOwner("shared")
 	f.addKeys("stale")
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
@@ -97,28 +133,25 @@ func TestSweepReport(t *testing.T) {
 	want.Applied = false
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
-	// Shutdown cleanup retries transient errors.
+	// Each agent's key is removed from the report when it stops, despite transient errors. The Widget is not affected.
 	for _, a := range agents {
-		faults := []*apiserver.Fault{
+		a.failReportPatches(
 			apiserver.StatusFault(http.StatusConflict, metav1.StatusReasonConflict, "modified"),
 			apiserver.RetryAfterFault(http.StatusTooManyRequests, metav1.StatusReasonTooManyRequests, "overloaded", 1),
 			apiserver.StatusFault(http.StatusServiceUnavailable, metav1.StatusReasonServiceUnavailable, "unavailable"),
-		}
-		a.proxy.SetFault(func(r *http.Request) (fault *apiserver.Fault) {
-			if apiserver.Class(r) == patchReportClass && len(faults) > 0 {
-				fault, faults = faults[0], faults[1:]
-			}
-			return fault
-		})
+		)
 	}
 	f.stopAgents(agents[1])
 	f.assertReportedAgents(nodes[0])
 	f.stopAgents(agents[0])
 	f.assertReportedAgents()
 	f.assertKeys(nodes...)
-	framework.Equal(t, meta.FindStatusCondition(f.getReport().Conditions, v1alpha1.ConditionReady).Reason, v1alpha1.ReasonNoAgents)
+	ready := meta.FindStatusCondition(f.getReport().Conditions, v1alpha1.ConditionReady)
+	framework.Equal(t, ready.Reason, v1alpha1.ReasonNoAgents)
 }
 
+// TestSweepReportIsRepaired verifies that the agents restore the status of the SweepReport after another client has
+// edited or recreated it.
 func TestSweepReportIsRepaired(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
@@ -131,8 +164,8 @@ func TestSweepReportIsRepaired(t *testing.T) {
 	waitForRepair()
 
 	// Another client removes the key of an agent and adds an unknown one.
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.reportName,
-		fmt.Sprintf(`{"status": {"nodes": {%q: null, "unknown": {"configHash": "", "generation": 1, "applied": true}}}}`, nodes[0]))
+	const patch = `{"status": {"nodes": {%q: null, "unknown": {"configHash": "", "generation": 1, "applied": true}}}}`
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.reportName, fmt.Sprintf(patch, nodes[0]))
 	waitForRepair()
 
 	// The SweepReport is deleted and recreated without a status.
@@ -141,16 +174,21 @@ func TestSweepReportIsRepaired(t *testing.T) {
 	waitForRepair()
 }
 
+// TestCrashedAgentKeepsKeysUntilNodeIsDeleted verifies that a crash alone does not remove an agent's keys from the
+// Widget or the SweepReport, and that the deletion of its Node does.
 func TestCrashedAgentKeepsKeysUntilNodeIsDeleted(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
 	nodes, agents := f.startCluster(3)
 	f.waitForReportedAgents(nodes...)
-	f.stopAgents(agents[0]) // a clean shutdown must not affect the next incarnation
+
+	// Restart the agent first. Its clean shutdown must not make the later crash look like one.
+	f.stopAgents(agents[0])
 	agents[0].start()
 	f.waitForMembers(3)
 	f.waitForReportedAgents(nodes...)
 
+	// The agent crashes. Its keys stay, even after the others have detected the failure.
 	agents[0].kill()
 	f.waitForMembers(2)
 	f.waitForSweeps()

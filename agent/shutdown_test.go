@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"runtime/pprof"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -22,7 +21,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// A component that ignores its context must not block shutdown (nri-plugins#799).
+// TestShutdownAbandonsStuckComponents verifies that shutdown cancels every stage and returns within StopTimeout, even if
+// the components ignore the cancellation (nri-plugins#799).
 func TestShutdownAbandonsStuckComponents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &Agent{log: zap.NewNop()}
@@ -32,8 +32,10 @@ func TestShutdownAbandonsStuckComponents(t *testing.T) {
 		for _, s := range all {
 			s.start(func(context.Context) { <-t.Context().Done() })
 		}
+
 		start := time.Now()
-		if err := a.shutdown(stages); err != nil || time.Since(start) > StopTimeout {
+		err := a.shutdown(stages)
+		if err != nil || time.Since(start) > StopTimeout {
 			t.Errorf("shutdown returned %v after %s", err, time.Since(start))
 		}
 		for i, s := range all {
@@ -44,12 +46,18 @@ func TestShutdownAbandonsStuckComponents(t *testing.T) {
 	})
 }
 
+// TestFirstComponentFailureIsReported verifies that if two components fail, the first error is reported with the name
+// of its component, and the second does not block.
 func TestFirstComponentFailureIsReported(t *testing.T) {
 	stages := newStages()
+	fail := func(context.Context) error { return io.EOF }
 	for _, name := range []string{"first", "second"} {
-		stages.fatal(name, func(context.Context) error { return io.EOF })(t.Context())
+		run := stages.fatal(name, fail)
+		run(t.Context())
 	}
-	framework.Equal(t, (<-stages.failed).Error(), "first: EOF")
+
+	err := <-stages.failed
+	framework.Equal(t, err.Error(), "first: EOF")
 }
 
 // TestShutdownOrder verifies that an agent becomes unready and stops its controller before it clears its entries, and
@@ -62,35 +70,47 @@ func TestShutdownOrder(t *testing.T) {
 	f.createWidget("shared", nodes...)
 	a := f.startAgents(nodes[0])[0]
 	f.waitForReportedAgents(a.name)
-	agent := a.agent
-	a.proxy.SetFault(apiserver.On(f.patchClass(), &apiserver.Fault{Before: func(*http.Request) {
+
+	// Inspect the agent at the moment at which it sends the patch that clears its key.
+	agent := a.agent // stopAgents resets the field
+	inspectAgent := func(*http.Request) {
 		if s := agent.status(); s.Ready || s.Active || s.Members != 1 {
 			t.Errorf("got status %+v during cleanup, want an unready, inactive agent that is still a member", s)
 		}
 		if agent.controller.Load() != nil {
 			t.Error("the agent still has a controller during cleanup")
 		}
-	}}))
+	}
+	a.proxy.SetFault(apiserver.On(f.patchClass(), &apiserver.Fault{Before: inspectAgent}))
+
 	f.stopAgents(a)
 	f.assertKeys(nodes[1])
 	f.assertReportedAgents()
 }
 
+// TestClearOnStopReachesEveryOwner verifies that a stopping agent's key is cleared from every resource of a clearOnStop
+// target, when those resources have different owners.
 func TestClearOnStopReachesEveryOwner(t *testing.T) {
+	const perOwner = 2 // Widgets
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1h")
-	f.target = "clearOnStop: true"
+	f.target = "clearOnStop: true" // without names, the target covers all Widgets
 	nodes := f.createNodes(3)
-	f.createWidgetsPerOwner(nodes, 2, nodes...)
+	f.createWidgetsPerOwner(nodes, perOwner, nodes...)
 	agents := f.startAgents(nodes...)
+
+	// One agent stops. Each owner, including that agent, patches its own Widgets.
 	f.stopAgents(agents[0])
 	f.assertKeys(nodes[1:]...)
 	for _, a := range agents {
-		framework.Equal(t, a.proxy.Counts()[f.patchClass()], 2)
+		framework.Equal(t, a.patchCount(), perOwner)
 	}
+
+	// The remaining agents stop at the same time, and leave no keys behind.
 	f.stopAgents(agents[1:]...)
 	f.assertKeys()
 }
 
+// TestClearOnStopInReportMode verifies that a stopping agent keeps its key if the agent or the target is in Report mode.
 func TestClearOnStopInReportMode(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct{ options, target string }{
@@ -117,13 +137,18 @@ func TestClearOnStopFollowsRequestersMode(t *testing.T) {
 	_, agents := f.startCluster(3)
 	owner := f.waitForOwner("shared")
 	others := without(agents, owner)
-	others[0].writeConfig("mode: Report")
-	others[0].waitForMode(status.Report)
+
+	reportOnly := others[0]
+	reportOnly.writeConfig("mode: Report")
+	reportOnly.waitForMode(status.Report)
+
 	f.stopAgents(others...)
-	f.assertKeys(owner.name, others[0].name)
+	f.assertKeys(owner.name, reportOnly.name)
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.Removed == 1 })
 }
 
+// TestDuplicateAgentClearsNothing starts a second agent for a node that already has one. When the duplicate exits, it
+// must not clear the node's keys, which the original agent still needs.
 func TestDuplicateAgentClearsNothing(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.target += ", clearOnStop: true"
@@ -135,7 +160,8 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 	sameIP := f.newAgent(nodes[0])
 	sameIP.ip = agents[0].ip
 	sameIP.start()
-	if err := sameIP.waitForExit(); err == nil || !strings.Contains(err.Error(), "in use") {
+	err := sameIP.waitForExit()
+	if err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("got %v, want a port conflict", err)
 	}
 	for _, r := range sameIP.proxy.Requests() {
@@ -146,48 +172,73 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 	otherIP := f.newAgent(nodes[0])
 	otherIP.start()
 	f.waitFor("the name conflict", func() bool { return otherIP.hasStarted() && otherIP.agent.cluster.HasNameConflict() })
-	if err := otherIP.stop(); !errors.As(err, new(*EntriesLeftError)) {
+	err = otherIP.stop()
+	if !isEntriesLeftError(err) {
 		t.Errorf("got %v, want an EntriesLeftError", err)
 	}
+
+	// The duplicates replaced the original agent in the fixture. Restore it, so that waitForSweeps counts its requests.
 	f.agents[nodes[0]] = agents[0]
 	f.waitForSweeps()
 	f.assertKeys(nodes...)
 	f.assertReportedAgents(nodes...)
 }
 
+func isEntriesLeftError(err error) bool {
+	var entriesLeft *EntriesLeftError
+	return errors.As(err, &entriesLeft)
+}
+
+// TestShutdownWithoutAPIServer verifies that an agent whose API requests hang still exits within StopTimeout, and
+// reports that it could not clear its entries.
 func TestShutdownWithoutAPIServer(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
 	a := f.newAgent(f.createNode())
-	a.start(func(o *Options) { o.clearTimeout, o.ownerTimeout = 0, 0 }) // StopTimeout assumes the defaults
+	a.start(func(o *Options) {
+		// Use the default timeouts, which StopTimeout assumes.
+		o.clearTimeout = 0
+		o.ownerTimeout = 0
+	})
 	f.waitForReportedAgents(a.name)
+
 	a.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true}))
 	a.proxy.CutConnections()
+
 	start := time.Now()
-	if err := a.stop(); !errors.As(err, new(*EntriesLeftError)) || time.Since(start) > StopTimeout {
-		t.Errorf("got %v after %s, want an EntriesLeftError within %s", err, time.Since(start), StopTimeout)
+	err := a.stop()
+	elapsed := time.Since(start)
+	if !isEntriesLeftError(err) || elapsed > StopTimeout {
+		t.Errorf("got %v after %s, want an EntriesLeftError within %s", err, elapsed, StopTimeout)
 	}
 }
 
+// TestShutdownBeforeStartup stops an agent that is still waiting for its first response from the API server. It must
+// exit cleanly, and never report that it is ready.
 func TestShutdownBeforeStartup(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	a := f.newAgent(f.createNode())
 	blocked := a.injectFault("GET namespaces", apiserver.Fault{Hang: true})
 	a.start()
 	f.waitFor("the first request", blocked)
+
 	a.cancel()
 	f.waitFor("the exit", func() bool {
 		framework.Equal(t, a.agent.status().Ready, false)
-		return len(a.result) > 0
+		return a.hasExited()
 	})
 	f.stopAgents(a)
 }
 
+// TestReportOwnerCrashesDuringShutdown verifies that stopping agents get their keys removed from the SweepReport even if
+// the agent that writes the report crashes while it serves them.
 func TestReportOwnerCrashesDuringShutdown(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 2s")
 	f.createReport()
 	nodes, agents := f.startCluster(4)
 	f.waitForReportedAgents(nodes...)
+
+	// All other agents start to shut down, and the owner's write to the report hangs.
 	owner := f.agents[agents[0].state().ReportOwner()]
 	patching := owner.injectFault(patchReportClass, apiserver.Fault{Hang: true})
 	others := without(agents, owner)
@@ -195,18 +246,23 @@ func TestReportOwnerCrashesDuringShutdown(t *testing.T) {
 		a.cancel()
 	}
 	f.waitFor("the patch", patching)
+
+	// After the crash, they still exit cleanly. Only the key of the crashed owner remains.
 	owner.kill()
 	f.stopAgents(others...)
 	f.assertReportedAgents(owner.name)
 }
 
-// A Node can be deleted and registered again while the writer of its entry keeps running.
+// TestEntrySurvivesNodeReregistration verifies that an agent keeps its node's entry if the entry has an old UID and
+// timestamp, and if the Node is deleted just before the agent stops. A Node can be deleted and registered again while the
+// writer of its entry keeps running, so neither shows that the entry is stale.
 func TestEntrySurvivesNodeReregistration(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes := f.createNodes(2)
 	f.createWidget("shared", nodes...)
 	f.server.PatchStatus(t, f.resource, f.namespace, "shared",
 		fmt.Sprintf(`{"status": {"nodes": {%q: {"uid": "previous", "timestamp": "2020-01-01T00:00:00Z"}}}}`, nodes[0]))
+
 	a := f.startAgents(nodes[0])[0]
 	f.waitForSweeps()
 	f.server.DeleteNode(t, a.name)
@@ -215,6 +271,7 @@ func TestEntrySurvivesNodeReregistration(t *testing.T) {
 	f.assertPatches(0)
 }
 
+// TestNoGoroutineLeaks verifies that no goroutine of an agent outlives it, whether it is killed or stops cleanly.
 func TestNoGoroutineLeaks(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
@@ -222,32 +279,47 @@ func TestNoGoroutineLeaks(t *testing.T) {
 	agents[0].kill()
 	agents[0].start()
 	f.waitForMembers(2)
+
 	f.stopAgents(agents[0])
 	agents[1].kill()
-	apiserver.Eventually(t, "all goroutines to exit", func() error {
-		var profile strings.Builder
-		if err := pprof.Lookup("goroutine").WriteTo(&profile, 1); err != nil {
-			return err
+	apiserver.Eventually(t, "all goroutines to exit", func() error { return checkNoGoroutines(nodes) })
+}
+
+// checkNoGoroutines returns an error with the stack of a goroutine that belongs to one of the named agents, if there is
+// any. It recognizes them by the profiler label that testAgent.start sets.
+func checkNoGoroutines(agents []string) error {
+	const textWithLabels = 1 // the debug argument of WriteTo
+	var profile strings.Builder
+	if err := pprof.Lookup("goroutine").WriteTo(&profile, textWithLabels); err != nil {
+		return err
+	}
+
+	for stack := range strings.SplitSeq(profile.String(), "\n\n") {
+		if strings.Contains(stack, "net/http.(*persistConn)") {
+			continue // idle connections are pooled
 		}
-		for stack := range strings.SplitSeq(profile.String(), "\n\n") {
-			labeled := slices.ContainsFunc(nodes, func(name string) bool { return strings.Contains(stack, strconv.Quote(name)) })
-			if labeled && !strings.Contains(stack, "net/http.(*persistConn)") { // idle connections are pooled
+		for _, name := range agents {
+			if strings.Contains(stack, strconv.Quote(name)) {
 				return errors.New(stack)
 			}
 		}
-		return nil
-	})
+	}
+	return nil
 }
 
+// TestShutdownSavesPendingNodes verifies that a stopping agent writes the names of recently deleted Nodes to the
+// SweepReport, so that the next owner knows that they were node names.
 func TestShutdownSavesPendingNodes(t *testing.T) {
 	f := newFixture(t)
 	f.createReport()
 	nodes, agents := f.startCluster(1)
 	f.waitForReportedAgents(nodes...)
+
 	agents[0].agent.history.AddKnown([]string{"just-deleted"}, time.Now())
 	if err := agents[0].stop(); err != nil {
 		t.Fatal(err)
 	}
+
 	if pending := f.getReport().PendingNodes; len(pending) != 1 || !pending[0].Known {
 		t.Errorf("got pending nodes %+v, want one known name", pending)
 	}

@@ -176,6 +176,7 @@ func TestHTTPResponses(t *testing.T) {
 		{method: "TRACE", address: f.debug, path: "/readyz", wantCode: 405},
 		{method: "BREW", address: f.debug, path: "/readyz", wantCode: 405},
 
+		// The Host header must be an IP address or localhost.
 		{
 			method:   "GET",
 			address:  f.debug,
