@@ -4,7 +4,6 @@ package simulation
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -87,27 +86,33 @@ type apiServer struct {
 
 	down bool
 	// The following hooks are optional.
-	inject         func(request) fault
-	onNodeNotFound func(request)
-	onRemove       func(req request, node string, injected fault)
+	inject         func(request) fault                            // chooses the fault for each request
+	onNodeNotFound func(request)                                  // called when a GET of a Node returns NotFound
+	onRemove       func(req request, node string, injected fault) // called for each entry that a patch removes
 }
 
+// newAPIServer returns a server with an empty SweepReport. It returns with mu locked, which the test goroutine holds
+// until it calls close.
 func newAPIServer(t *testing.T) *apiServer {
 	s := &apiServer{
-		T: t, nodes: map[string]*metav1.PartialObjectMetadata{}, widgets: map[string]*widget{},
-		endpoints: map[string]*discoveryv1.Endpoint{}, requests: map[string]int{},
+		T:         t,
+		nodes:     map[string]*metav1.PartialObjectMetadata{},
+		widgets:   map[string]*widget{},
+		endpoints: map[string]*discoveryv1.Endpoint{},
+		requests:  map[string]int{},
 	}
 	s.report.ObjectMeta = s.newMeta("", "unstale")
 	s.mu.Lock()
 	return s
 }
 
-// close releases mu, and lets the remaining timers expire.
+// close releases mu, and advances the fake clock so that the remaining timers expire and their goroutines exit.
 func (s *apiServer) close() {
 	s.mu.Unlock()
 	time.Sleep(time.Minute)
 }
 
+// tracef records an event with its simulated time. logTrace prints the events if the test fails.
 func (s *apiServer) tracef(format string, args ...any) {
 	s.trace = append(s.trace, time.Now().Format("15:04:05.000 ")+fmt.Sprintf(format, args...))
 }
@@ -143,6 +148,7 @@ func (s *apiServer) nextRevision() string {
 	return strconv.Itoa(s.revision)
 }
 
+// newMeta returns the metadata of a new object, with a unique UID and the next resourceVersion.
 func (s *apiServer) newMeta(namespace, name string) metav1.ObjectMeta {
 	revision := s.nextRevision()
 	return metav1.ObjectMeta{Namespace: namespace, Name: name, UID: types.UID("uid-" + revision), ResourceVersion: revision}
@@ -176,43 +182,55 @@ func (c *connection) config() *rest.Config { return &rest.Config{Host: "http://a
 // resourcePath captures the resource and the object name, if any, from a request path.
 var resourcePath = regexp.MustCompile(`^/(?:api|apis/[^/]+)/[^/]+(?:/namespaces/default)?/([^/]+)/?([^/]*)`)
 
+// parseRequest derives the action and the object name from an HTTP request. A path without a resource is API discovery.
 func parseRequest(client string, r *http.Request) request {
 	match := resourcePath.FindStringSubmatch(r.URL.Path)
+	if match == nil {
+		return request{client: client, action: "discover"}
+	}
+	resource, name := match[1], match[2]
+
 	verb := strings.ToLower(r.Method)
 	switch {
-	case match == nil:
-		return request{client: client, action: "discover"}
 	case r.URL.Query().Has("watch"):
 		verb = "watch"
-	case verb == "get" && match[2] == "":
+	case verb == "get" && name == "":
 		verb = "list"
 	}
-	return request{client, verb + " " + match[1], match[2]}
+	return request{client: client, action: verb + " " + resource, name: name}
 }
 
+// RoundTrip implements http.RoundTripper. It delivers the request to the server after the simulated latency. If the
+// client gives up in the meantime, RoundTrip returns at once, but the server still handles the request.
 func (c *connection) RoundTrip(r *http.Request) (*http.Response, error) {
-	var (
-		body   []byte
-		result any
-		err    error
-		done   = make(chan struct{})
-	)
+	var body []byte
 	if r.Body != nil {
 		body, _ = io.ReadAll(r.Body)
 	}
 	if err := r.Context().Err(); err != nil {
 		return nil, err
 	}
+
+	type reply struct {
+		result any
+		err    error
+	}
+	replies := make(chan reply, 1)
 	c.server.after(latency, func() {
-		defer close(done)
-		result, err = c.handle(r, body)
+		result, err := c.handle(r, body)
+		replies <- reply{result: result, err: err}
 	})
 	select {
-	case <-done:
+	case got := <-replies:
+		return newResponse(r, got.result, got.err)
 	case <-r.Context().Done():
 		return nil, r.Context().Err()
 	}
+}
 
+// newResponse converts the results of handle to an HTTP response. A StatusError becomes a response with its status
+// code. Any other error stands for a network failure, and is returned as is.
+func newResponse(r *http.Request, result any, err error) (*http.Response, error) {
 	resp := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Request: r}
 	if statusErr, ok := errors.AsType[*apierrors.StatusError](err); ok {
 		resp.StatusCode = int(statusErr.ErrStatus.Code)
@@ -220,14 +238,17 @@ func (c *connection) RoundTrip(r *http.Request) (*http.Response, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	resp.Body, _ = result.(io.ReadCloser)
-	if resp.Body == nil {
+
+	if stream, isWatch := result.(io.ReadCloser); isWatch {
+		resp.Body = stream
+	} else {
 		resp.Body = io.NopCloser(bytes.NewReader(mustMarshal(result)))
 	}
 	return resp, nil
 }
 
-// handle serves a request with any injected fault.
+// handle counts a request, applies the fault that the inject hook chooses for it, and serves it. It returns an event
+// stream for a watch, and JSON otherwise. The caller must hold mu, which is released while the request is delayed.
 func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 	s := c.server
 	req := parseRequest(c.client, r)
@@ -235,17 +256,21 @@ func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 		return nil, errRefused
 	}
 	s.requests[req.action]++
+
 	var injected fault
 	if s.inject != nil {
 		injected = s.inject(req)
 	}
-	if timeout, err := time.ParseDuration(r.URL.Query().Get("timeout")); err == nil && timeout < injected.delay {
+	// The server abandons a request that is delayed beyond its timeout parameter.
+	timeout, err := time.ParseDuration(r.URL.Query().Get("timeout"))
+	if err == nil && timeout < injected.delay {
 		injected = fault{delay: timeout, err: apierrors.NewTimeoutError("request did not complete within the allotted timeout", 0)}
 	}
 	s.advance(injected.delay)
 	if injected.err != nil {
 		return nil, injected.err
 	}
+
 	if req.action == "watch nodes" {
 		return s.watchNodes(c.client, r), nil
 	}
@@ -253,10 +278,13 @@ func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 	if injected.loseResponse {
 		return nil, errLost
 	}
+
+	// Encode the result while mu is held, because it points into the server's state.
 	return json.RawMessage(mustMarshal(result)), err
 }
 
-// serve returns the response to a request that is not a watch.
+// serve returns the response to a request that is not a watch. It fails the test if the fake does not implement the
+// request. injected is only passed on to the onRemove hook.
 func (s *apiServer) serve(req request, body []byte, injected fault) (any, error) {
 	list := func(items any) object {
 		return object{
@@ -266,13 +294,15 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	}
 	switch req.action {
 	case "discover":
-		return object{"kind": "APIResourceList", "resources": []metav1.APIResource{{Name: "widgets", Namespaced: true}, {Name: "widgets/status"}}}, nil
+		resources := []metav1.APIResource{{Name: "widgets", Namespaced: true}, {Name: "widgets/status"}}
+		return object{"kind": "APIResourceList", "resources": resources}, nil
 	case "get namespaces":
 		return object{"metadata": metav1.ObjectMeta{Name: req.name, UID: "cluster"}}, nil
 	case "post events", "patch events":
 		return object{"kind": "Event", "apiVersion": "v1"}, nil
 	case "list endpointslices":
-		return list([]object{{"addressType": "IPv4", "endpoints": slices.Collect(maps.Values(s.endpoints))}}), nil
+		endpoints := slices.Collect(maps.Values(s.endpoints))
+		return list([]object{{"addressType": "IPv4", "endpoints": endpoints}}), nil
 	case "list nodes":
 		return list(slices.Collect(maps.Values(s.nodes))), nil
 	case "get nodes":
@@ -305,6 +335,7 @@ func (s *apiServer) patchWidget(req request, body []byte, injected fault) error 
 		s.Errorf("invalid patch %s: %v", body, err)
 		return err
 	}
+
 	current := s.widgets[req.name]
 	patched := &widget{}
 	content, err := patch.Apply(mustMarshal(current))
@@ -314,6 +345,7 @@ func (s *apiServer) patchWidget(req request, body []byte, injected fault) error 
 	if err := json.Unmarshal(content, patched); err != nil {
 		return err
 	}
+
 	for _, node := range sortedKeys(current.Status.Nodes) {
 		if _, ok := patched.Status.Nodes[node]; !ok {
 			s.tracef("%s removed %s from %s", req.client, node, req.name)
@@ -327,11 +359,15 @@ func (s *apiServer) patchWidget(req request, body []byte, injected fault) error 
 	return nil
 }
 
-// patchReport applies a merge patch with a resourceVersion precondition.
+// patchReport applies a merge patch to the status of the SweepReport. It returns a Conflict if the patch has a
+// resourceVersion other than the current one.
 func (s *apiServer) patchReport(body []byte) error {
 	var patched v1alpha1.SweepReport
 	content, err := jsonpatch.MergePatch(mustMarshal(&s.report), body)
-	if err = cmp.Or(err, json.Unmarshal(content, &patched)); err != nil {
+	if err == nil {
+		err = json.Unmarshal(content, &patched)
+	}
+	if err != nil {
 		s.Errorf("invalid patch %s: %v", body, err)
 		return err
 	}
@@ -343,6 +379,7 @@ func (s *apiServer) patchReport(body []byte) error {
 	return nil
 }
 
+// statusOf returns the Status object with which the API server reports err.
 func statusOf(err *apierrors.StatusError) metav1.Status {
 	s := err.ErrStatus
 	s.Kind, s.APIVersion = "Status", "v1"

@@ -13,28 +13,36 @@ import (
 	"github.com/unstale/unstale/test/framework/memnet"
 )
 
-// outrankingNames returns n names that outrank all nodes, both for the active set and for the SweepReport.
-func outrankingNames(nodes []string, n int) (names []string) {
+// outrankingNames returns n member names that would win the election against all nodes, both for the active set and for
+// the ownership of the SweepReport.
+func outrankingNames(nodes []string, n int) []string {
+	var names []string
 	for i := 0; len(names) < n; i++ {
-		all := append([]string{fmt.Sprint("unverified-", i)}, nodes...)
-		if gossip.Owner(all, activeSetKey) == all[0] && gossip.Owner(all, election.ReportKey) == all[0] {
-			names = append(names, all[0])
+		name := fmt.Sprint("unverified-", i)
+		members := append([]string{name}, nodes...)
+		if gossip.Owner(members, activeSetKey) == name && gossip.Owner(members, election.ReportKey) == name {
+			names = append(names, name)
 		}
 	}
 	return names
 }
 
+// TestOnlyActiveSetWatchesAndOwns verifies that only the five highest-ranked agents watch Nodes and own widgets, and
+// that the sixth takes over when one of them is killed.
 func TestOnlyActiveSetWatchesAndOwns(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(8)
 		f.expect(f.isWatchedBy(nodes[:5]...), f.isOwnedBy(nodes[:5]...))
 		f.expectCleanup()
+
 		f.kill(nodes[0])
 		f.eventually(time.Minute, f.isWatchedBy(nodes[1:6]...), f.isOwnedBy(nodes[1:6]...))
 	})
 }
 
-// The unverified members join at once, so no agent ranks itself active until it has read the EndpointSlices.
+// TestUnverifiedMembersOwnNothing verifies that gossip members without an endpoint cannot displace the agents, even if
+// they outrank them and would fill the active set. They join as soon as the agents start, so no agent considers itself
+// active until it has read the EndpointSlices.
 func TestUnverifiedMembersOwnNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := rankedNodes(3)
@@ -42,26 +50,35 @@ func TestUnverifiedMembersOwnNothing(t *testing.T) {
 		for _, name := range outrankingNames(nodes, 5) {
 			f.join(name, nil)
 		}
+
 		f.eventually(2*time.Minute, f.isReady, f.isWatchedBy(nodes...), f.isOwnedBy(nodes...))
 		f.expectCleanup()
+
+		// A stopping agent must not rely on an unverified member, which confirms every request without doing anything.
 		f.stopCleanly(nodes[0])
 		f.stopCleanly(nodes[1])
 	})
 }
 
+// TestUnverifiedMembersDoNotInterruptOwners verifies that the agents keep their widgets and their Node watches while
+// higher-ranked members without an endpoint join one after another.
 func TestUnverifiedMembersDoNotInterruptOwners(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
 		clear(f.requests)
 		f.addStaleEntries("deleted")
+
+		// The seven joins take just over one grace period, so the entries are only gone if no join has restarted it.
 		for _, name := range outrankingNames(nodes, 7) {
 			f.join(name, nil)
 			f.consistently(9*time.Second, f.isReady, f.isOwnedBy(nodes...), f.hasRequests("list nodes", 0))
 		}
-		f.expect(f.hasEntries(false, "deleted"))
+		f.expect(f.hasNoEntries("deleted"))
 	})
 }
 
+// TestBlockedGossipPort verifies that agents that cannot reach each other report that, but remove nothing and put
+// almost no load on the API server. Each of them is a minority of one.
 func TestBlockedGossipPort(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		for _, node := range rankedNodes(7) {
@@ -70,8 +87,9 @@ func TestBlockedGossipPort(t *testing.T) {
 		}
 		degraded := f.isDegraded(v1alpha1.ReasonAgentsUnreachable)
 		f.eventually(time.Minute, degraded)
+
 		f.addStaleEntries("deleted")
-		f.consistently(5*time.Minute, degraded, f.hasOwners(nil), f.hasEntries(true, "deleted"),
+		f.consistently(5*time.Minute, degraded, f.hasOwners(nil), f.hasEntries("deleted"),
 			f.hasRequests("list nodes", 0), f.hasRequests("watch nodes", 0), f.hasRequests("list widgets", 0))
 		if n := f.requests["patch sweepreports"]; n > 6 {
 			f.Errorf("got %d writes of the SweepReport, want at most 6 (one per minute)", n)
@@ -79,12 +97,16 @@ func TestBlockedGossipPort(t *testing.T) {
 	})
 }
 
+// TestMinorityPartition verifies that the majority takes over all widgets during a partition, and that the minority
+// becomes active again once it heals.
 func TestMinorityPartition(t *testing.T) {
-	for name, static := range map[string]bool{"Service": false, "static peers": true} {
+	for name, staticPeers := range map[string]bool{"Service": false, "static peers": true} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
-				f.staticPeers = static
+				f.staticPeers = staticPeers
 				nodes := f.startCluster(5)
+
+				// Two of the five agents are cut off.
 				f.network.Partition(nodes[:2]...)
 				degraded := f.isDegraded(v1alpha1.ReasonAgentsUnreachable)
 				f.eventually(2*time.Minute, f.isWatchedBy(nodes[2:]...), f.isOwnedBy(nodes[2:]...))
@@ -99,6 +121,8 @@ func TestMinorityPartition(t *testing.T) {
 	}
 }
 
+// TestUnreadyAndTerminatingEndpointsAreNotExpected verifies that pods that are unready or terminating do not count
+// toward the number of agents that should be reachable. If they did, the only agent would be a minority of one in five.
 func TestUnreadyAndTerminatingEndpointsAreNotExpected(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		for i := range 2 {
@@ -111,6 +135,8 @@ func TestUnreadyAndTerminatingEndpointsAreNotExpected(t *testing.T) {
 	})
 }
 
+// TestTargetWithoutOwnerIsDegraded verifies that the SweepReport is Degraded while no agent can run node recovery, and
+// that the widgets are cleaned up regardless.
 func TestTargetWithoutOwnerIsDegraded(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.extraConfig = "nodeRecovery: {taint: {after: 10m, confirm: Label}}" // no agent is a pruner
@@ -122,6 +148,8 @@ func TestTargetWithoutOwnerIsDegraded(t *testing.T) {
 	})
 }
 
+// TestAllAgentsForbiddenToReadNodes verifies that the agents do not sweep, and report why, while they lack any one of
+// the permissions to read Nodes.
 func TestAllAgentsForbiddenToReadNodes(t *testing.T) {
 	for _, action := range []string{"get nodes", "list nodes", "watch nodes"} {
 		t.Run(action, func(t *testing.T) {
@@ -132,6 +160,7 @@ func TestAllAgentsForbiddenToReadNodes(t *testing.T) {
 				clear(f.requests)
 				f.consistently(5*time.Minute, f.isDegraded(v1alpha1.ReasonNoEligibleAgents), f.hasRequests("list widgets", 0))
 
+				// Once the permission is granted, the agents recover without a restart.
 				f.inject = nil
 				f.eventually(2*time.Minute, f.isReady, f.isWatchedBy(rankedNodes(3)...))
 				f.expectCleanup()
@@ -140,17 +169,20 @@ func TestAllAgentsForbiddenToReadNodes(t *testing.T) {
 	}
 }
 
+// TestForbiddenAgentYieldsTarget verifies that another agent removes the stale entries if a widget's owner is forbidden
+// to patch it, and that the failure is reported for a while.
 func TestForbiddenAgentYieldsTarget(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
 		f.injectOn("patch widgets", fault{err: errForbidden}, widgetOwner(nodes, "widget-0"))
 		f.addStaleEntries("deleted")
-		f.eventually(2*gracePeriod+30*time.Second, f.hasEntries(false, "deleted"), f.isDegraded(v1alpha1.ReasonTargetFailed))
+		f.eventually(2*gracePeriod+30*time.Second, f.hasNoEntries("deleted"), f.isDegraded(v1alpha1.ReasonTargetFailed))
 		f.eventually(15*time.Minute, f.isReady) // the 403 expires
 	})
 }
 
-// Only one widget needs a write, so reconciles of the others keep succeeding.
+// TestTargetForbiddenToAllAgentsSettles verifies that ownership stops moving between agents if all of them are
+// forbidden to patch widgets. Only one widget needs a write, so reconciles of the others keep succeeding.
 func TestTargetForbiddenToAllAgentsSettles(t *testing.T) {
 	for _, interval := range []string{"5m", "20m"} {
 		t.Run(interval, func(t *testing.T) {
@@ -158,24 +190,31 @@ func TestTargetForbiddenToAllAgentsSettles(t *testing.T) {
 				f.extraConfig = "sweepInterval: " + interval
 				nodes := f.startCluster(3)
 				f.injectOn("patch widgets", fault{err: errForbidden})
-				f.setNode("deleted", true)
+				f.createNode("deleted")
 				f.widgets["widget-0"].Status.Nodes["deleted"] = 1
-				f.setNode("deleted", false)
+				f.deleteNode("deleted")
+
+				// Give every agent time to try and fail. The owners must not change after that.
 				f.advance(5 * gracePeriod)
 				f.consistently(25*time.Minute, f.isDegraded(v1alpha1.ReasonTargetFailed), f.hasOwners(f.owners()))
 
+				// Once the permission is granted, the entry is removed and ownership returns to normal.
 				f.inject = nil
-				f.eventually(time.Hour, f.hasEntries(false, "deleted"), f.isReady, f.isOwnedBy(nodes...))
+				f.eventually(time.Hour, f.hasNoEntries("deleted"), f.isReady, f.isOwnedBy(nodes...))
 			})
 		})
 	}
 }
 
+// TestCrashLoopingAgentOwnsNothing verifies that the highest-ranked agent takes no widgets from the others while it
+// keeps crashing. Each of its runs is shorter than the grace period, so it would never remove anything.
 func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		crashing, stable := rankedNodes(4)[0], rankedNodes(4)[1:]
+		nodes := rankedNodes(4)
+		crashing, stable := nodes[0], nodes[1:]
 		f.start(time.Hour, stable...)
 		f.eventually(time.Minute, f.isReady, f.isOwnedBy(stable...))
+
 		clear(f.requests)
 		f.addStaleEntries("deleted")
 		for range 4 {
@@ -183,20 +222,23 @@ func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 			f.consistently(gracePeriod*2/3, f.isOwnedBy(stable...), f.hasRequests("list nodes", 0))
 			f.kill(crashing)
 		}
-		f.expect(f.hasEntries(false, "deleted"))
+		f.expect(f.hasNoEntries("deleted"))
 	})
 }
 
-// All agents restart several times during a maxStale hold. The target is not trusted, so the SweepReport must
-// also record that the names were once Nodes.
+// TestHoldSurvivesOwnerChanges verifies that restarts neither shorten nor extend the hour for which removals are
+// postponed when more entries are stale than maxStale allows. New owners must learn from the SweepReport when that hour
+// started and, because the target is not trusted, that the names were once Nodes.
 func TestHoldSurvivesOwnerChanges(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(2)
 		deleted := numbered("deleted", 6)
 		f.addStaleEntries(deleted...)
 		end := time.Now().Add(time.Hour)
+
+		// Restart all agents three times within the hour, alternating between SIGKILL and SIGTERM.
 		for i, d := range []time.Duration{10 * time.Minute, 20 * time.Minute, 20 * time.Minute} {
-			f.consistently(d, f.hasEntries(true, deleted...))
+			f.consistently(d, f.hasEntries(deleted...))
 			f.expect(f.isDegraded(v1alpha1.ReasonTargetFailed))
 			if i%2 == 0 {
 				f.kill(nodes...)
@@ -205,21 +247,28 @@ func TestHoldSurvivesOwnerChanges(t *testing.T) {
 			}
 			f.start(0, nodes...)
 		}
-		f.consistently(time.Until(end), f.hasEntries(true, deleted...))
-		f.eventually(15*time.Second, f.hasEntries(false, deleted...), f.hasEntries(true, nodes...), f.isReady)
+
+		// The entries remain until the original hour is over, and are then removed promptly.
+		f.consistently(time.Until(end), f.hasEntries(deleted...))
+		f.eventually(15*time.Second, f.hasNoEntries(deleted...), f.hasEntries(nodes...), f.isReady)
 	})
 }
 
+// TestCleanupResumesAfterOutage verifies that an API server outage restarts the grace period of a stale entry, and that
+// the entry is removed afterward.
 func TestCleanupResumesAfterOutage(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
 		f.addStaleEntries("deleted")
 		f.advance(gracePeriod / 2)
+
+		// The watches cannot resume after the outage, because their revision has been compacted.
 		f.setDown(true)
 		f.advance(5 * time.Minute)
 		f.compact()
 		f.setDown(false)
-		f.consistently(gracePeriod, f.hasEntries(true, "deleted"))
-		f.eventually(2*time.Minute, f.hasEntries(false, "deleted"), f.isReady, f.listsAgents(), f.isOwnedBy(nodes...))
+
+		f.consistently(gracePeriod, f.hasEntries("deleted"))
+		f.eventually(2*time.Minute, f.hasNoEntries("deleted"), f.isReady, f.listsAgents(), f.isOwnedBy(nodes...))
 	})
 }

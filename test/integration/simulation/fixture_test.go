@@ -4,7 +4,6 @@ package simulation
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,14 +57,18 @@ type fixture struct {
 type process struct {
 	conn   *connection
 	cancel context.CancelFunc
-	done   chan error
-	want   v1alpha1.AgentStatus
+	done   chan error           // receives the result of Run
+	want   v1alpha1.AgentStatus // what the SweepReport should say about the agent
 }
 
+// newFixture returns a cluster with six empty widgets, and no Nodes or agents. The caller must close it.
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{
-		apiServer: newAPIServer(t), network: &memnet.Network{Delay: latency}, dir: t.TempDir(),
-		agents: map[string]*process{}, lastIP: netip.MustParseAddr("10.0.0.0"),
+		apiServer: newAPIServer(t),
+		network:   &memnet.Network{Delay: latency},
+		dir:       t.TempDir(),
+		agents:    map[string]*process{},
+		lastIP:    netip.MustParseAddr("10.0.0.0"),
 	}
 	for _, name := range numbered("widget", 6) {
 		f.createWidget(name)
@@ -82,6 +85,7 @@ func runScenario(t *testing.T, test func(*fixture)) {
 	})
 }
 
+// close logs the trace if the test has failed, and stops all agents and gossip members.
 func (f *fixture) close() {
 	f.tracef("SweepReport: %s", mustMarshal(f.report.Status))
 	f.logTrace()
@@ -98,7 +102,7 @@ func rankedNodes(n int) []string { return gossip.Rank(numbered("node", n), activ
 // addNodes creates Nodes, and their entries in all widgets.
 func (f *fixture) addNodes(names ...string) {
 	for _, name := range names {
-		f.setNode(name, true)
+		f.createNode(name)
 		for _, w := range f.widgets {
 			w.Status.Nodes[name] = 1
 		}
@@ -109,12 +113,15 @@ func (f *fixture) addNodes(names ...string) {
 func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 	f.lastIP = f.lastIP.Next()
 	f.endpoints[node] = &discoveryv1.Endpoint{
-		NodeName: &node, Addresses: []string{f.lastIP.String()}, Conditions: discoveryv1.EndpointConditions{Ready: new(true), Serving: new(true)},
+		NodeName:   &node,
+		Addresses:  []string{f.lastIP.String()},
+		Conditions: discoveryv1.EndpointConditions{Ready: new(true), Serving: new(true)},
 	}
 	return f.endpoints[node]
 }
 
-// writeConfig writes the node's configuration file. It returns the hash, or "" if the configuration is invalid.
+// writeConfig replaces the configuration file of the node's agent. extra holds additional top-level YAML fields. It
+// returns the hash that the agent reports for this configuration, or "" if the configuration is invalid.
 func (f *fixture) writeConfig(node, extra string) string {
 	discovery := "service: {namespace: default, name: unstale}"
 	if f.staticPeers {
@@ -132,10 +139,16 @@ entries:
   clearOnStop: %t
 %s
 `, f.endpoints[node].Addresses[0], discovery, f.clearOnStop, extra)
+
+	// Replace the file atomically, so that a running agent never reads a partial one.
 	file := filepath.Join(f.dir, node)
-	if err := errors.Join(os.WriteFile(file+".new", content, 0o600), os.Rename(file+".new", file)); err != nil {
+	if err := os.WriteFile(file+".new", content, 0o600); err != nil {
 		f.Fatal(err)
 	}
+	if err := os.Rename(file+".new", file); err != nil {
+		f.Fatal(err)
+	}
+
 	cfg, err := config.Parse(content)
 	if err != nil {
 		return ""
@@ -143,36 +156,53 @@ entries:
 	return cfg.Hash().String()
 }
 
-// start starts agents that appear to have been running for age. It creates missing Nodes and endpoints.
+// start starts an agent on each node, and advances the clock briefly to let them start up. The agents tell their peers
+// that they have been running for age, which matters because the election avoids recently started agents.
 func (f *fixture) start(age time.Duration, nodes ...string) {
 	for _, node := range nodes {
-		f.tracef("starting %s with age %s", node, age)
-		f.addNodes(node)
-		if f.endpoints[node] == nil {
-			f.addEndpoint(node)
-		}
-		p := &process{conn: &connection{server: f.apiServer, client: node}, done: make(chan error, 1)}
-		p.want = v1alpha1.AgentStatus{ConfigHash: f.writeConfig(node, f.extraConfig), Generation: 1, Applied: true}
-		transport := f.network.Transport
-		a, err := agent.New(agent.Options{
-			ConfigFile: filepath.Join(f.dir, node), Node: node, API: p.conn.config(),
-			Log: zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "msg"}), zapcore.AddSync(p), zap.InfoLevel)),
-			Gossip: func(cfg *gossip.Config) {
-				cfg.Transport = transport
-				cfg.StartTime = time.Now().Add(-age)
-				if f.staticPeers {
-					cfg.Peers = f.peers
-				}
-			},
-		})
-		if err != nil {
-			f.Fatal(err)
-		}
-		ctx, cancel := context.WithCancel(f.Context())
-		p.cancel, f.agents[node] = cancel, p
-		go func() { p.done <- a.Run(ctx) }()
+		f.startAgent(age, node)
 	}
 	f.advance(100 * time.Millisecond)
+}
+
+// startAgent runs one agent in the background. It first creates the Node, its entries and its endpoint if they are missing.
+func (f *fixture) startAgent(age time.Duration, node string) {
+	f.tracef("starting %s with age %s", node, age)
+	f.addNodes(node)
+	if f.endpoints[node] == nil {
+		f.addEndpoint(node)
+	}
+	configHash := f.writeConfig(node, f.extraConfig)
+
+	p := &process{
+		conn: &connection{server: f.apiServer, client: node},
+		done: make(chan error, 1),
+		want: v1alpha1.AgentStatus{ConfigHash: configHash, Generation: 1, Applied: true},
+	}
+	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "msg"})
+	logCore := zapcore.NewCore(encoder, zapcore.AddSync(p), zap.InfoLevel)
+	transport := f.network.Transport // a test may replace f.network before the Gossip hook runs
+	a, err := agent.New(agent.Options{
+		ConfigFile: filepath.Join(f.dir, node),
+		Node:       node,
+		API:        p.conn.config(),
+		Log:        zap.New(logCore),
+		Gossip: func(cfg *gossip.Config) {
+			cfg.Transport = transport
+			cfg.StartTime = time.Now().Add(-age)
+			if f.staticPeers {
+				cfg.Peers = f.peers
+			}
+		},
+	})
+	if err != nil {
+		f.Fatal(err)
+	}
+
+	ctx, cancel := context.WithCancel(f.Context())
+	p.cancel = cancel
+	f.agents[node] = p
+	go func() { p.done <- a.Run(ctx) }()
 }
 
 // Write adds the agent's log to the trace.
@@ -194,16 +224,20 @@ func (f *fixture) startCluster(n int) []string {
 	return rankedNodes(n)
 }
 
-func (f *fixture) peers(context.Context) (addresses []string, _ error) {
+// peers returns the gossip addresses of all endpoints. It is a discovery function for gossip.Config, and so is called
+// without mu held.
+func (f *fixture) peers(context.Context) ([]string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	var addresses []string
 	for _, e := range f.endpoints {
 		addresses = append(addresses, fmt.Sprint(e.Addresses[0], ":", gossipPort))
 	}
 	return addresses, nil
 }
 
-// stop shuts agents down concurrently, as SIGTERM does, and deletes their pods.
+// stop shuts agents down concurrently, as SIGTERM does, waits for them to exit, and removes their endpoints. It returns
+// the errors with which they exited.
 func (f *fixture) stop(nodes ...string) (err error) {
 	f.tracef("stopping %v", nodes)
 	for _, node := range nodes {
@@ -219,8 +253,8 @@ func (f *fixture) stop(nodes ...string) (err error) {
 	return err
 }
 
-// stopCleanly stops agents that have a key in the SweepReport. It expects them to exit without an error, and their keys
-// to be cleared by then.
+// stopCleanly stops agents, and fails the test unless they exit without an error and their keys in the SweepReport's
+// status.nodes are gone by then. The keys must exist beforehand, or the check would prove nothing.
 func (f *fixture) stopCleanly(nodes ...string) {
 	f.Helper()
 	if !sets.KeySet(f.report.Status.Nodes).HasAll(nodes...) {
@@ -234,7 +268,8 @@ func (f *fixture) stopCleanly(nodes ...string) {
 	}
 }
 
-// kill disconnects agents, as SIGKILL does. Their endpoints remain.
+// kill cuts agents off from the API server and from gossip, so that they cannot clean up, as after SIGKILL. Their
+// endpoints remain.
 func (f *fixture) kill(nodes ...string) {
 	f.tracef("killing %v", nodes)
 	for _, node := range nodes {
@@ -245,20 +280,30 @@ func (f *fixture) kill(nodes ...string) {
 	}
 }
 
-// join adds a member that is not an agent. It claims to be eligible, and responds to every request with response.
+// join adds a gossip member that is not an agent and has no endpoint. It advertises itself as eligible for the active
+// set, but does no work, and responds to every request with response.
 func (f *fixture) join(name string, response error) *gossip.Cluster {
 	f.lastIP = f.lastIP.Next()
 	member, err := gossip.New(gossip.Config{
-		Name: name, Label: "cluster", Role: gossip.RoleAgent, StartTime: time.Now().Add(-time.Hour),
-		BindAddress: f.lastIP.String(), Port: gossipPort, Insecure: true, Transport: f.network.Transport, Peers: f.peers,
+		Name:        name,
+		Label:       "cluster",
+		Role:        gossip.RoleAgent,
+		StartTime:   time.Now().Add(-time.Hour),
+		BindAddress: f.lastIP.String(),
+		Port:        gossipPort,
+		Insecure:    true,
+		Transport:   f.network.Transport,
+		Peers:       f.peers,
 	})
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	member.SetEligible(true)
 	for _, method := range []string{"clear", "running"} {
 		member.Handle(method, func(_ gossip.Request, respond func(error)) { respond(response) })
 	}
+
 	go func() {
 		if err := member.Run(f.Context()); err != nil {
 			f.Error(err)
@@ -268,7 +313,8 @@ func (f *fixture) join(name string, response error) *gossip.Cluster {
 	return member
 }
 
-// injectOn applies a fault to an action of the given clients, or of all if there are none.
+// injectOn applies a fault to every request with the given action, such as "get nodes". If clients are given, only
+// their requests are affected. It replaces any previous injection.
 func (f *fixture) injectOn(action string, injected fault, clients ...string) {
 	f.inject = func(req request) fault {
 		if req.action == action && (clients == nil || slices.Contains(clients, req.client)) {
@@ -281,6 +327,7 @@ func (f *fixture) injectOn(action string, injected fault, clients ...string) {
 // condition returns an error while it does not hold.
 type condition func() error
 
+// checkAll returns the errors of all conditions that do not hold.
 func checkAll(conditions []condition) (err error) {
 	for _, check := range conditions {
 		err = errors.Join(err, check())
@@ -288,6 +335,7 @@ func checkAll(conditions []condition) (err error) {
 	return err
 }
 
+// expect fails the test unless all conditions hold now.
 func (f *fixture) expect(conditions ...condition) {
 	f.Helper()
 	f.eventually(0, conditions...)
@@ -311,6 +359,7 @@ func (f *fixture) consistently(d time.Duration, conditions ...condition) {
 	}
 }
 
+// compare returns an error that names subject unless got and want are semantically equal.
 func compare[T any](subject string, got, want T) error {
 	if equality.Semantic.DeepEqual(got, want) {
 		return nil
@@ -318,15 +367,19 @@ func compare[T any](subject string, got, want T) error {
 	return fmt.Errorf("%s: got %+v, want %+v", subject, got, want)
 }
 
-// checkConditions verifies that the report is fresh, and that only the given condition is true.
+// checkConditions returns an error unless the SweepReport has a recent heartbeat, and its only true condition has the
+// given type and reason.
 func (f *fixture) checkConditions(conditionType, reason string) error {
+	if !f.report.Status.IsFresh(time.Now()) {
+		return errors.New("the SweepReport is not fresh")
+	}
 	var got []string
 	for _, c := range f.report.Status.Conditions {
 		if c.Status == metav1.ConditionTrue {
 			got = append(got, c.Type, c.Reason)
 		}
 	}
-	return cmp.Or(compare("fresh", f.report.Status.IsFresh(time.Now()), true), compare("conditions", got, []string{conditionType, reason}))
+	return compare("conditions", got, []string{conditionType, reason})
 }
 
 func (f *fixture) isReady() error {
@@ -337,13 +390,15 @@ func (f *fixture) isDegraded(reason string) condition {
 	return func() error { return f.checkConditions(v1alpha1.ConditionDegraded, reason) }
 }
 
-// listsAgents holds if status.nodes describes exactly the running agents, apart from keys of the tolerated nodes.
+// listsAgents holds if the SweepReport's status.nodes has the expected status for each running agent, and no other
+// keys. A key that is left over from a stopped agent is ignored if its node is in tolerated.
 func (f *fixture) listsAgents(tolerated ...string) condition {
 	return func() error {
-		got, want := maps.Clone(f.report.Status.Nodes), map[string]v1alpha1.AgentStatus{}
+		got := maps.Clone(f.report.Status.Nodes)
 		maps.DeleteFunc(got, func(node string, _ v1alpha1.AgentStatus) bool {
 			return f.agents[node] == nil && slices.Contains(tolerated, node)
 		})
+		want := map[string]v1alpha1.AgentStatus{}
 		for node, p := range f.agents {
 			want[node] = p.want
 		}
@@ -366,7 +421,8 @@ func (f *fixture) hasOwners(want map[string]int64) condition {
 	return func() error { return compare("owners", f.owners(), want) }
 }
 
-// isOwnedBy holds if the widgets are distributed over exactly this active set.
+// isOwnedBy holds if, according to the SweepReport, each agent owns as many widgets as the election assigns to it when
+// the given agents are the active set.
 func (f *fixture) isOwnedBy(active ...string) condition {
 	want := map[string]int64{}
 	for name := range f.widgets {
@@ -375,26 +431,39 @@ func (f *fixture) isOwnedBy(active ...string) condition {
 	return f.hasOwners(want)
 }
 
+// widgetOwner returns the agent among active that the election chooses for the named widget.
 func widgetOwner(active []string, name string) string {
-	return gossip.Owner(active, election.Key(widgetResource, types.NamespacedName{Namespace: "default", Name: name}))
+	key := election.Key(widgetResource, types.NamespacedName{Namespace: "default", Name: name})
+	return gossip.Owner(active, key)
 }
 
+// isWatchedBy holds if the agents on the given nodes have one open Node watch each, and no other client has any.
 func (f *fixture) isWatchedBy(nodes ...string) condition {
 	return func() error {
 		var got []string
 		for _, w := range f.openWatches() {
 			got = append(got, w.client)
 		}
-		return compare("Node watches", slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(nodes)))
+		slices.Sort(got)
+		want := slices.Sorted(slices.Values(nodes))
+		return compare("Node watches", got, want)
 	}
 }
 
+// hasRequests holds if the API server has received exactly want requests with the action since f.requests was last
+// cleared.
 func (f *fixture) hasRequests(action string, want int) condition {
 	return func() error { return compare(action, f.requests[action], want) }
 }
 
-// hasEntries holds if all widgets have entries for the nodes, or, if want is false, if none has any.
-func (f *fixture) hasEntries(want bool, nodes ...string) condition {
+// hasEntries holds if every widget has an entry for each of the nodes.
+func (f *fixture) hasEntries(nodes ...string) condition { return f.entriesExist(true, nodes...) }
+
+// hasNoEntries holds if no widget has an entry for any of the nodes.
+func (f *fixture) hasNoEntries(nodes ...string) condition { return f.entriesExist(false, nodes...) }
+
+// entriesExist implements hasEntries and hasNoEntries.
+func (f *fixture) entriesExist(want bool, nodes ...string) condition {
 	return func() error {
 		for name, w := range f.widgets {
 			for _, node := range nodes {
@@ -412,7 +481,7 @@ func (f *fixture) addStaleEntries(nodes ...string) {
 	f.addNodes(nodes...)
 	f.advance(time.Second)
 	for _, node := range nodes {
-		f.setNode(node, false)
+		f.deleteNode(node)
 	}
 }
 
@@ -422,7 +491,11 @@ func (f *fixture) expectCleanup() {
 	f.Helper()
 	patches := f.requests["patch widgets"]
 	f.addStaleEntries("deleted")
-	f.consistently(gracePeriod, f.hasEntries(true, "deleted"))
+	f.consistently(gracePeriod, f.hasEntries("deleted"))
 	f.advance(3 * time.Second)
-	f.expect(f.hasEntries(false, "deleted"), f.hasEntries(true, sortedKeys(f.nodes)...), f.hasRequests("patch widgets", patches+len(f.widgets)))
+	f.expect(
+		f.hasNoEntries("deleted"),
+		f.hasEntries(sortedKeys(f.nodes)...),
+		f.hasRequests("patch widgets", patches+len(f.widgets)),
+	)
 }

@@ -31,7 +31,8 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// forEachSeed runs test in a synctest bubble for UNSTALE_SEEDS seeds, or else for the given number.
+// forEachSeed runs test once for each seed from 0 to seeds-1, as a subtest in its own synctest bubble. The environment
+// variable UNSTALE_SEEDS overrides the number of seeds.
 func forEachSeed(t *testing.T, seeds int, test func(t *testing.T, seed int, rng *rand.Rand)) {
 	framework.SkipIfShort(t, "long randomized test")
 	if n, err := strconv.Atoi(os.Getenv("UNSTALE_SEEDS")); err == nil {
@@ -39,7 +40,10 @@ func forEachSeed(t *testing.T, seeds int, test func(t *testing.T, seed int, rng 
 	}
 	for seed := range seeds {
 		t.Run(strconv.Itoa(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { test(t, seed, rand.New(rand.NewPCG(uint64(seed), 0))) })
+			synctest.Test(t, func(t *testing.T) {
+				rng := rand.New(rand.NewPCG(uint64(seed), 0))
+				test(t, seed, rng)
+			})
 		})
 	}
 }
@@ -50,6 +54,7 @@ func randomDuration(rng *rand.Rand, limit time.Duration) time.Duration {
 
 func pick[T any](rng *rand.Rand, items []T) T { return items[rng.IntN(len(items))] }
 
+// numbered returns the n names prefix-0, prefix-1, and so on.
 func numbered(prefix string, n int) []string {
 	names := make([]string, n)
 	for i := range names {

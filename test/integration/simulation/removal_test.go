@@ -29,7 +29,8 @@ const writeWindow = 6*time.Second + 2*latency
 // Writers do not renew their entries. checkRemoval verifies each removal against the removal rule.
 func TestRandomizedRemovals(t *testing.T) {
 	forEachSeed(t, 10, func(t *testing.T, seed int, rng *rand.Rand) {
-		s := newSimulator(t, rng, seed%2 == 0)
+		trusted := seed%2 == 0
+		s := newSimulator(t, rng, trusted)
 		defer s.close()
 		if !s.trusted {
 			s.widget.Status.Nodes["default"] = 1 // not a node name
@@ -39,6 +40,8 @@ func TestRandomizedRemovals(t *testing.T) {
 		}
 		s.startOwner()
 		s.startOwner()
+
+		// Inject random events for three simulated hours.
 		for end := time.Now().Add(3 * time.Hour); time.Now().Before(end); {
 			s.step()
 			s.advance(randomDuration(rng, 20*time.Second))
@@ -56,6 +59,9 @@ func TestRandomizedRemovals(t *testing.T) {
 			}
 		}
 		s.advance(8 * time.Hour) // the grace period of a recreated entry grows
+
+		// All stale entries of a trusted target must be gone. An untrusted target keeps a name that its owner never saw
+		// as a Node.
 		for name := range s.widget.Status.Nodes {
 			if s.trusted && !s.machines[name].alive {
 				t.Errorf("the stale entry of %s was not removed", name)
@@ -67,13 +73,17 @@ func TestRandomizedRemovals(t *testing.T) {
 	})
 }
 
+// TestNodeWithoutAgentIsCleanedAfterGracePeriod verifies that the entry of a node that never ran an agent is removed
+// within seconds of the end of its grace period, regardless of when the Node is deleted.
 func TestNodeWithoutAgentIsCleanedAfterGracePeriod(t *testing.T) {
 	forEachSeed(t, 20, func(t *testing.T, seed int, rng *rand.Rand) {
-		s := newSimulator(t, rng, seed%2 == 0)
+		trusted := seed%2 == 0
+		s := newSimulator(t, rng, trusted)
 		defer s.close()
 		s.bootMachine("node-0")
 		s.bootMachine("node-1")
 		s.startOwner()
+
 		s.advance(time.Second + randomDuration(rng, time.Hour))
 		s.setNodeExists(s.machines["node-0"], false)
 		s.advance(gracePeriod + 3*time.Second)
@@ -86,6 +96,7 @@ func TestNodeWithoutAgentIsCleanedAfterGracePeriod(t *testing.T) {
 // interval is a period of time. end is zero while it lasts.
 type interval struct{ start, end time.Time }
 
+// overlaps reports whether the interval starts before to and ends after from, or has not ended.
 func (i interval) overlaps(from, to time.Time) bool {
 	return i.start.Before(to) && (i.end.IsZero() || i.end.After(from))
 }
@@ -93,6 +104,7 @@ func (i interval) overlaps(from, to time.Time) bool {
 // timeline lists the intervals in which something existed.
 type timeline []interval
 
+// exists reports whether the last interval is still open.
 func (l timeline) exists() bool { return len(l) > 0 && l[len(l)-1].end.IsZero() }
 
 // toggled starts a new interval now, or ends the current one.
@@ -104,29 +116,33 @@ func (l timeline) toggled() timeline {
 	return l
 }
 
+// overlaps reports whether any interval overlaps the period between from and to.
 func (l timeline) overlaps(from, to time.Time) bool {
 	return slices.ContainsFunc(l, func(i interval) bool { return i.overlaps(from, to) })
 }
 
 // machine has a Node, an agent and an entry, and can lose each independently.
 type machine struct {
-	name                      string
-	alive, hasAgent, flapping bool
-	node                      timeline
-	value                     int       // last value of the entry
-	written, modified         time.Time // when the entry was last written, and last got a new value
-	lastRemover               *owner
+	name        string
+	alive       bool
+	hasAgent    bool
+	flapping    bool      // see flapNode
+	node        timeline  // when its Node existed
+	value       int       // last value of the entry, or 0 if it was never written
+	written     time.Time // when the entry was last written
+	modified    time.Time // when the entry last got a new value
+	lastRemover *owner    // the owner that last removed the entry, if it is certain to remember that
 }
 
 // owner is a controller and its observations. The maps are keyed by node name.
 type owner struct {
 	*controller.Controller
 	stop     context.CancelFunc
-	stalls   timeline // when its watch lagged
-	members  map[string]timeline
-	notFound map[string][]time.Time
-	undo     map[string]time.Time
-	removals map[string]int // since the node was last seen
+	stalls   timeline               // when its watch lagged
+	members  map[string]timeline    // when it saw the node's agent as a gossip member
+	notFound map[string][]time.Time // when its GETs of the Node returned NotFound
+	undo     map[string]time.Time   // when it last saved an undo record
+	removals map[string]int         // how often it removed the entry since the Node was last created or deleted
 }
 
 // backup is an etcd snapshot.
@@ -135,6 +151,7 @@ type backup struct {
 	entries map[string]int
 }
 
+// simulator runs controllers against one widget, and records what really happened, so that checkRemoval can judge them.
 type simulator struct {
 	*apiServer
 	rng         *rand.Rand
@@ -143,23 +160,33 @@ type simulator struct {
 	machines    map[string]*machine
 	owners      map[string]*owner // including stopped ones, whose writes can still be in flight
 	running     []*owner
-	writeFaults []fault
+	writeFaults []fault // for the next patches of the widget, in order
 	backup      *backup
 	removed     int
 }
 
+// newSimulator returns a simulator with an empty widget, and no machines or owners. trusted sets the target's Trusted
+// field. The caller must close the simulator.
 func newSimulator(t *testing.T, rng *rand.Rand, trusted bool) *simulator {
-	s := &simulator{apiServer: newAPIServer(t), rng: rng, trusted: trusted, machines: map[string]*machine{}, owners: map[string]*owner{}}
+	s := &simulator{
+		apiServer: newAPIServer(t),
+		rng:       rng,
+		trusted:   trusted,
+		machines:  map[string]*machine{},
+		owners:    map[string]*owner{},
+	}
 	s.widget = s.createWidget("shared")
 	s.onRemove = s.checkRemoval
 	s.onNodeNotFound = func(req request) {
 		o := s.owners[req.client]
 		o.notFound[req.name] = append(o.notFound[req.name], time.Now())
 	}
-	s.inject = func(req request) (next fault) {
-		if req.action == "patch widgets" && len(s.writeFaults) > 0 {
-			next, s.writeFaults = s.writeFaults[0], s.writeFaults[1:]
+	s.inject = func(req request) fault {
+		if req.action != "patch widgets" || len(s.writeFaults) == 0 {
+			return fault{}
 		}
+		next := s.writeFaults[0]
+		s.writeFaults = s.writeFaults[1:]
 		return next
 	}
 	return s
@@ -182,14 +209,11 @@ func (s *simulator) step() {
 	switch n := s.rng.IntN(112); {
 	case n < 14 && m.alive: // the Node is deleted and registered again at once
 		s.deleteNodeFor(m, upTo(3*time.Second))
-	case n < 18 && m.alive && !m.flapping:
+	case n < 18 && m.alive && !m.flapping: // the Node starts to disappear periodically
 		m.flapping = true
 		s.flapNode(m)
 	case n < 30 && m.alive:
-		s.tracef("%s failed", m.name)
-		m.alive, m.flapping = false, false
-		s.after(upTo(10*time.Second), func() { s.setAgent(m, false) })
-		s.after(upTo(5*time.Minute), func() { s.setNodeExists(m, m.alive) })
+		s.failMachine(m)
 	case n < 45 && !m.alive: // the machine comes back
 		s.bootMachine(m.name)
 	case n < 60 && m.alive: // the agent starts or stops
@@ -198,33 +222,23 @@ func (s *simulator) step() {
 		s.deleteNodeFor(m, upTo(20*time.Minute))
 	case n < 76:
 		s.writeEntry(m)
-	case n < 80: // a partition starts or ends
-		o := pick(s.rng, s.running)
-		for _, name := range names {
-			s.setMember(o, name, s.machines[name].hasAgent && (name < "node-5" || s.rng.IntN(2) == 0))
-		}
+	case n < 80:
+		s.repartition(pick(s.rng, s.running))
 	case n < 84: // an API server outage
 		s.setDown(true)
 		s.after(upTo(90*time.Second), func() { s.setDown(false) })
 	case n < 90: // a later write is slow, and occasionally loses its response
 		s.writeFaults = append(s.writeFaults, fault{delay: upTo(9 * time.Second), loseResponse: n == 89})
 	case n < 92:
-		s.tracef("resource recreated")
-		s.widget.ObjectMeta = s.newMeta(s.widget.Namespace, s.widget.Name)
-		for _, m := range s.machines {
-			m.written, m.modified = time.Now(), time.Now()
-		}
+		s.recreateWidget()
 	case n < 94:
 		s.saveOrRestore()
 	case n < 95: // all Nodes are deleted
 		for _, name := range names {
 			s.deleteNodeFor(s.machines[name], 4*time.Minute)
 		}
-	case n < 100: // a new owner replaces a running one
-		i := s.rng.IntN(len(s.running))
-		s.running[i].stop()
-		s.running = slices.Delete(s.running, i, i+1)
-		s.startOwner()
+	case n < 100:
+		s.replaceRandomOwner()
 	case n < 103:
 		s.dropWatches()
 	case n < 105:
@@ -237,7 +251,49 @@ func (s *simulator) step() {
 	}
 }
 
-// bootMachine starts a machine, registers its Node and writes its entry. node-0 never has an agent.
+// failMachine simulates a crash. Gossip notices within seconds, and the Node is deleted within minutes unless the machine
+// is back by then.
+func (s *simulator) failMachine(m *machine) {
+	s.tracef("%s failed", m.name)
+	m.alive = false
+	m.flapping = false
+	s.after(randomDuration(s.rng, 10*time.Second), func() { s.setAgent(m, false) })
+	s.after(randomDuration(s.rng, 5*time.Minute), func() { s.setNodeExists(m, m.alive) })
+}
+
+// repartition chooses again which running agents an owner sees as gossip members, which starts or ends a partition.
+// Agents whose name sorts before node-5 are always reachable, and each of the others with a probability of one half.
+func (s *simulator) repartition(o *owner) {
+	for _, name := range sortedKeys(s.machines) {
+		reachable := s.machines[name].hasAgent
+		if reachable && name >= "node-5" {
+			reachable = s.rng.IntN(2) == 0
+		}
+		s.setMember(o, name, reachable)
+	}
+}
+
+// recreateWidget gives the widget a new UID, as if it had been deleted and created with the same content. All entries
+// then count as newly written.
+func (s *simulator) recreateWidget() {
+	s.tracef("resource recreated")
+	s.widget.ObjectMeta = s.newMeta(s.widget.Namespace, s.widget.Name)
+	for _, m := range s.machines {
+		m.written = time.Now()
+		m.modified = time.Now()
+	}
+}
+
+// replaceRandomOwner stops one of the running owners, and starts a new one.
+func (s *simulator) replaceRandomOwner() {
+	i := s.rng.IntN(len(s.running))
+	s.running[i].stop()
+	s.running = slices.Delete(s.running, i, i+1)
+	s.startOwner()
+}
+
+// bootMachine starts a new or failed machine, registers its Node, writes its entry and starts its agent. node-0 boots
+// without an agent.
 func (s *simulator) bootMachine(name string) {
 	m := cmp.Or(s.machines[name], &machine{name: name})
 	m.alive = true
@@ -250,7 +306,8 @@ func (s *simulator) bootMachine(name string) {
 // setNodeExists creates or deletes a machine's Node. If that is a change, it records it in the machine's timeline, and
 // resets each running owner's count of removals for the node.
 func (s *simulator) setNodeExists(m *machine, exists bool) {
-	if s.setNode(m.name, exists) {
+	changed := s.setNode(m.name, exists)
+	if changed {
 		m.node = m.node.toggled()
 		for _, o := range s.running {
 			delete(o.removals, m.name)
@@ -273,6 +330,7 @@ func (s *simulator) flapNode(m *machine) {
 	}
 }
 
+// setAgent starts or stops a machine's agent, and notifies all running owners.
 func (s *simulator) setAgent(m *machine, running bool) {
 	s.tracef("agent on %s running: %t", m.name, running)
 	m.hasAgent = running
@@ -281,6 +339,8 @@ func (s *simulator) setAgent(m *machine, running bool) {
 	}
 }
 
+// setMember tells an owner that a node's agent has joined or left gossip, and records when. It does nothing if the
+// owner already has that view.
 func (s *simulator) setMember(o *owner, name string, alive bool) {
 	if o.members[name].exists() != alive {
 		o.members[name] = o.members[name].toggled()
@@ -288,9 +348,12 @@ func (s *simulator) setMember(o *owner, name string, alive bool) {
 	}
 }
 
-// writeEntry modifies an existing entry, or recreates a removed one with its last value.
+// writeEntry writes a machine's entry. An existing entry, or one that was never written, gets a new value. An entry
+// that was removed is recreated with its last value.
 func (s *simulator) writeEntry(m *machine) {
-	if _, ok := s.widget.Status.Nodes[m.name]; ok || m.value == 0 {
+	_, exists := s.widget.Status.Nodes[m.name]
+	neverWritten := m.value == 0
+	if exists || neverWritten {
 		s.nextRevision()
 		m.value = s.revision
 		m.modified = time.Now()
@@ -300,52 +363,72 @@ func (s *simulator) writeEntry(m *machine) {
 	s.tracef("entry of %s set to %d", m.name, m.value)
 }
 
-// stallWatch withholds the events of an owner's Node watch for d.
+// stallWatch withholds the events of an owner's Node watch for d, and records the stall. A watch that is already
+// stalled is left alone.
 func (s *simulator) stallWatch(o *owner, d time.Duration) {
 	for _, w := range s.openWatches() {
-		if now := time.Now(); s.owners[w.client] == o && now.After(w.stalledUntil) {
+		now := time.Now()
+		if s.owners[w.client] == o && now.After(w.stalledUntil) {
 			s.tracef("watch of %s stalled for %s", w.client, d)
 			w.stalledUntil = now.Add(d)
-			o.stalls = append(o.stalls, interval{now, w.stalledUntil})
+			o.stalls = append(o.stalls, interval{start: now, end: w.stalledUntil})
 		}
 	}
 }
 
-// saveOrRestore takes a snapshot, or restores it as "etcdutl snapshot restore --bump-revision --mark-compacted" does.
+// saveOrRestore takes an etcd snapshot if there is none, and otherwise restores it.
 func (s *simulator) saveOrRestore() {
 	if s.backup == nil {
-		s.backup = &backup{sets.KeySet(s.nodes), maps.Clone(s.widget.Status.Nodes)}
+		s.backup = &backup{nodes: sets.KeySet(s.nodes), entries: maps.Clone(s.widget.Status.Nodes)}
 		return
 	}
+	s.restoreBackup()
+}
+
+// restoreBackup resets the Nodes and the saved entries to the snapshot, and discards it. Like "etcdutl snapshot restore
+// --bump-revision --mark-compacted", it forces all clients to relist. Within ten minutes, each Node again exists only
+// if its machine is alive.
+func (s *simulator) restoreBackup() {
 	s.tracef("etcd restored")
 	s.dropWatches()
 	for _, name := range sortedKeys(s.machines) {
 		m := s.machines[name]
 		s.setNodeExists(m, s.backup.nodes.Has(name))
 		s.after(randomDuration(s.rng, 10*time.Minute), func() { s.setNodeExists(m, m.alive) })
-		if value, ok := s.backup.entries[name]; ok {
-			// An owner may not have seen any of the values in between.
-			m.value = value
-			m.written = time.Time{}
-			m.modified = time.Time{}
-			if _, ok := s.widget.Status.Nodes[name]; !ok {
-				m.written = time.Now()
-			}
-			s.widget.Status.Nodes[name] = value
+
+		value, saved := s.backup.entries[name]
+		if !saved {
+			continue
 		}
+		// An owner may not have seen any of the values since the snapshot, so the restore does not count as a
+		// modification. It counts as a write only if it brings back a removed entry.
+		m.value = value
+		m.written = time.Time{}
+		m.modified = time.Time{}
+		if _, exists := s.widget.Status.Nodes[name]; !exists {
+			m.written = time.Now()
+		}
+		s.widget.Status.Nodes[name] = value
 	}
 	s.compact()
 	s.backup = nil
 }
 
-// startOwner starts a controller that owns the widget.
+// startOwner starts a controller that sweeps the widget regardless of any other owner. It initially sees all running
+// agents as gossip members.
 func (s *simulator) startOwner() {
 	conn := &connection{server: s.apiServer, client: fmt.Sprint("owner-", len(s.owners))}
 	client, err := kube.NewClient(conn.config(), "simulation")
 	if err != nil {
 		s.Fatal(err)
 	}
-	o := &owner{members: map[string]timeline{}, notFound: map[string][]time.Time{}, undo: map[string]time.Time{}, removals: map[string]int{}}
+
+	o := &owner{
+		members:  map[string]timeline{},
+		notFound: map[string][]time.Time{},
+		undo:     map[string]time.Time{},
+		removals: map[string]int{},
+	}
 	undo := status.UndoLog{Save: func(records ...status.UndoRecord) error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -354,17 +437,25 @@ func (s *simulator) startOwner() {
 		}
 		return nil
 	}}
-	o.Controller, err = controller.New(client, controller.Options{ResyncInterval: 2 * time.Minute, Sweep: sweep.Options{Undo: undo}}, status.Target{
-		Resource: widgetResource, Namespace: s.widget.Namespace, Names: []string{s.widget.Name},
-		Paths: []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
-		Mode:  status.Enforce, GracePeriod: gracePeriod, Trusted: s.trusted, MaxStale: pick(s.rng, []int{50, 100}),
-	})
+	target := status.Target{
+		Resource:    widgetResource,
+		Namespace:   s.widget.Namespace,
+		Names:       []string{s.widget.Name},
+		Paths:       []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
+		Mode:        status.Enforce,
+		GracePeriod: gracePeriod,
+		Trusted:     s.trusted,
+		MaxStale:    pick(s.rng, []int{50, 100}),
+	}
+	options := controller.Options{ResyncInterval: 2 * time.Minute, Sweep: sweep.Options{Undo: undo}}
+	o.Controller, err = controller.New(client, options, target)
 	if err != nil {
 		s.Fatal(err)
 	}
 	for name, m := range s.machines {
 		s.setMember(o, name, m.hasAgent)
 	}
+
 	s.tracef("%s started", conn.client)
 	ctx, cancel := context.WithCancel(s.Context())
 	o.stop = cancel
@@ -388,31 +479,53 @@ func (s *simulator) checkRemoval(req request, name string, injected fault) {
 	if m == nil {
 		return
 	}
+
 	graceStart := now.Add(-gracePeriod)
 	finalRead := now.Add(-writeWindow) // the earliest possible time of the final live read
-	// A client cannot detect a stalled watch. Only live reads cover the time since the stall started.
+	// watchedUntil is the time up to which the owner must know about all Node events. A client cannot detect a stalled
+	// watch, so only live reads cover the time since a stall started.
 	watchedUntil := finalRead
 	for _, stall := range o.stalls {
 		if stall.overlaps(finalRead, watchedUntil) {
 			watchedUntil = stall.start
 		}
 	}
+
+	// The Node must have been absent for the whole grace period, which live reads confirmed at both ends.
 	reads := o.notFound[name]
 	expect(!m.node.overlaps(graceStart, watchedUntil), "its Node existed during the grace period")
 	expect(len(reads) > 0 && !reads[0].After(graceStart), "no live read started the grace period")
 	expect(len(reads) > 0 && reads[len(reads)-1].After(finalRead), "no recent live read returned NotFound")
-	expect(slices.ContainsFunc(sortedKeys(s.machines), func(other string) bool { return s.machines[other].node.overlaps(watchedUntil, now) }), "no Node exists")
+	expect(s.anyNodeExisted(watchedUntil, now), "no Node exists")
+
+	// There must have been no other sign of life, and the removal must be reversible.
 	expect(!o.members[name].overlaps(graceStart, finalRead), "its agent was a member during the grace period")
 	expect(!m.modified.After(graceStart), "it was modified during the grace period")
 	expect(o.undo[name].After(finalRead), "no undo record was written")
-	// An owner may not notice that an entry was removed by another and then recreated with the same value.
-	expect(m.lastRemover != o || now.Sub(m.written) >= gracePeriod<<o.removals[name], "the backoff for a recreated entry has not expired")
+
+	// The grace period doubles each time that an owner removes the same entry. This only binds the owner that removed
+	// it last: any other may not have noticed that the entry was removed and then recreated with the same value.
+	if m.lastRemover == o {
+		backoff := gracePeriod << o.removals[name]
+		expect(now.Sub(m.written) >= backoff, "the backoff for a recreated entry has not expired")
+	}
 
 	s.removed++
 	m.lastRemover = o
 	o.removals[name]++
-	if injected.loseResponse || m.node.overlaps(watchedUntil, now) { // the owner may not count this removal
+	// The owner may not count this removal if it gets no response, or if it is about to learn that the Node was back.
+	if injected.loseResponse || m.node.overlaps(watchedUntil, now) {
 		m.lastRemover = nil
 		o.removals[name] = 0
 	}
+}
+
+// anyNodeExisted reports whether at least one Node existed at some point between from and to.
+func (s *simulator) anyNodeExisted(from, to time.Time) bool {
+	for _, m := range s.machines {
+		if m.node.overlaps(from, to) {
+			return true
+		}
+	}
+	return false
 }

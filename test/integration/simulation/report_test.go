@@ -3,7 +3,6 @@
 package simulation
 
 import (
-	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -28,6 +27,8 @@ func TestRandomizedReport(t *testing.T) {
 		f.extraConfig = "sweepInterval: 1m"
 		nodes := numbered("node", 7)
 		f.start(0, nodes[:5]...)
+
+		// Disrupt the agents while one request in 20 fails, and about as many lose their response.
 		f.inject = func(request) fault {
 			if rand.N(20) == 0 {
 				return fault{err: apierrors.NewServiceUnavailable("injected")}
@@ -38,76 +39,104 @@ func TestRandomizedReport(t *testing.T) {
 			f.advance(randomDuration(rng, time.Minute))
 			f.disruptAgents(rng, nodes, step)
 		}
+
+		// After the failures end, the report must describe the running agents. An agent that was killed or could not
+		// reach an owner leaves its key behind, so such keys are tolerated for now.
 		f.network.Heal()
 		f.inject = nil
-
-		// An agent that was killed or could not reach an owner leaves its key behind.
 		f.eventually(5*time.Minute, f.listsAgents(nodes...))
+
+		// A leftover key expires after an hour, and a new owner starts that hour again. Only some seeds wait that long.
 		if seed%12 == 0 {
-			f.eventually(130*time.Minute, f.listsAgents()) // a key expires after an hour, and a new owner starts that hour again
+			f.eventually(130*time.Minute, f.listsAgents())
 		}
+
+		// Deleting the Nodes that have no agent must remove their keys within minutes.
 		for _, node := range nodes {
 			if f.agents[node] == nil {
-				f.setNode(node, false)
+				f.deleteNode(node)
 			}
 		}
-		f.eventually(5*time.Minute, f.listsAgents(), f.hasEntries(true, sortedKeys(f.agents)...), func() error {
-			for _, p := range f.agents {
-				if !p.want.Applied {
-					return f.isDegraded(v1alpha1.ReasonConfigurationRejected)()
-				}
-			}
-			return f.isReady()
-		})
+		f.eventually(5*time.Minute, f.listsAgents(), f.hasEntries(sortedKeys(f.agents)...), f.reflectsConfigurations)
 	})
 }
 
-// disruptAgents injects one random event.
+// reflectsConfigurations holds if the SweepReport is Degraded when a running agent has an invalid configuration file,
+// and Ready otherwise.
+func (f *fixture) reflectsConfigurations() error {
+	for _, p := range f.agents {
+		if !p.want.Applied {
+			return f.checkConditions(v1alpha1.ConditionDegraded, v1alpha1.ReasonConfigurationRejected)
+		}
+	}
+	return f.isReady()
+}
+
+// disruptAgents injects one random event: an agent starts, terminates, crash-loops or gets a new configuration, or a
+// partition starts or heals. nodes lists all nodes, with or without an agent. step must differ between calls, so that
+// each new configuration does too.
 func (f *fixture) disruptAgents(rng *rand.Rand, nodes []string, step int) {
 	running := pick(rng, sortedKeys(f.agents))
 	other := pick(rng, nodes)
-	terminate := func() {
-		if rng.IntN(2) == 0 {
-			_ = f.stop(running)
-			return
+	switch event := rng.IntN(7); event {
+	case 0: // a stopped agent starts, with a clock that may be off by an hour in either direction
+		i := slices.IndexFunc(nodes, func(node string) bool { return f.agents[node] == nil })
+		if i >= 0 {
+			skew := time.Duration(rng.IntN(3)-1) * time.Hour
+			f.start(skew, nodes[i])
 		}
-		f.kill(running)
-		delete(f.endpoints, running)
-	}
-	switch n := rng.IntN(7); {
-	case n == 0: // a stopped agent starts
-		if i := slices.IndexFunc(nodes, func(node string) bool { return f.agents[node] == nil }); i >= 0 {
-			f.start(time.Duration(rng.IntN(3)-1)*time.Hour, nodes[i]) // with clock skew
+	case 1, 2: // an agent terminates, unless only two are left
+		if len(f.agents) > 2 {
+			f.stopOrKill(rng, running)
 		}
-	case n <= 2 && len(f.agents) > 2:
-		terminate()
-	case n == 3: // a crash loop
+	case 3: // a crash loop
 		for range 5 {
-			terminate()
+			f.stopOrKill(rng, running)
 			f.start(0, running)
 			f.advance(randomDuration(rng, 5*time.Second))
 		}
-	case n == 4:
+	case 4:
 		f.tracef("partitioning %s and %s", running, other)
 		f.network.Partition(running, other)
-	case n == 5:
+	case 5:
 		f.tracef("healing the partition")
 		f.network.Heal()
-	case n == 6: // a configuration change, which may be invalid
-		want := &f.agents[running].want
-		hash := f.writeConfig(running, pick(rng, []string{"invalid: true", fmt.Sprint("maxRemovals: ", 100+step)}))
-		want.Applied = hash != ""
-		if want.Applied {
-			want.ConfigHash = hash
-			want.Generation++
-		}
-		f.advance(30 * time.Second) // the agent must load this file before the next one is written
+	case 6: // a configuration change, which may be invalid
+		extra := pick(rng, []string{"invalid: true", fmt.Sprint("maxRemovals: ", 100+step)})
+		f.reconfigure(running, extra)
 	}
 }
 
+// stopOrKill terminates an agent, either gracefully or not, and removes its endpoint.
+func (f *fixture) stopOrKill(rng *rand.Rand, node string) {
+	if rng.IntN(2) == 0 {
+		_ = f.stop(node) // the injected faults can make the shutdown fail
+		return
+	}
+	f.kill(node)
+	delete(f.endpoints, node)
+}
+
+// reconfigure rewrites an agent's configuration file with extra YAML fields, and updates the status that is expected
+// of the agent. If the file is invalid, the agent must keep its previous configuration and report it as not applied.
+func (f *fixture) reconfigure(node, extra string) {
+	want := &f.agents[node].want
+	hash := f.writeConfig(node, extra)
+	want.Applied = hash != ""
+	if want.Applied {
+		want.ConfigHash = hash
+		want.Generation++
+	}
+	f.advance(30 * time.Second) // the agent must load this file before the next one is written
+}
+
+// TestIdleAgentsWriteOnlyHeartbeats verifies that the only write in an idle cluster is one heartbeat per minute to the
+// SweepReport, and that inactive agents only list EndpointSlices.
 func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(7)
+
+		// Use the hook to inspect every request. It injects no fault.
 		f.inject = func(req request) fault {
 			verb, _, _ := strings.Cut(req.action, " ")
 			isWrite := !slices.Contains([]string{"get", "list", "watch"}, verb)
@@ -120,17 +149,23 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 			}
 			return fault{}
 		}
+
 		clear(f.requests)
 		last := f.report.Status.LastHeartbeatTime.Time
 		heartbeats := 0
-		// The test ends before the owners refresh lastSweepTime, which they do every 15 minutes.
-		f.consistently(12*time.Minute, f.isReady, f.hasRequests("list nodes", 0), func() error {
-			if current := f.report.Status.LastHeartbeatTime.Time; current.Sub(last) >= time.Minute {
+		patchesOnlyForHeartbeats := func() error {
+			current := f.report.Status.LastHeartbeatTime.Time
+			if current.Sub(last) >= time.Minute {
 				last = current
 				heartbeats++
 			}
-			return cmp.Or(compare("heartbeat overdue", time.Since(last) > 75*time.Second, false), f.hasRequests("patch sweepreports", heartbeats)())
-		})
+			if age := time.Since(last); age > 75*time.Second {
+				return fmt.Errorf("the heartbeat is overdue: the last one was %s ago", age)
+			}
+			return compare("patch sweepreports", f.requests["patch sweepreports"], heartbeats)
+		}
+		// The test ends before the owners refresh lastSweepTime, which they do every 15 minutes.
+		f.consistently(12*time.Minute, f.isReady, f.hasRequests("list nodes", 0), patchesOnlyForHeartbeats)
 	})
 }
 
@@ -139,27 +174,35 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 func TestKeysOfKilledAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
-		f.kill(nodes[1:]...)
-		delete(f.endpoints, nodes[1])
-		delete(f.endpoints, nodes[2])
-		f.setNode(nodes[2], false)
-		hasKeys := func() error { return compare("keys", sets.KeySet(f.report.Status.Nodes), sets.New(nodes[:2]...)) }
+		survivor, nodeKept, nodeDeleted := nodes[0], nodes[1], nodes[2]
+		f.kill(nodeKept, nodeDeleted)
+		delete(f.endpoints, nodeKept)
+		delete(f.endpoints, nodeDeleted)
+		f.deleteNode(nodeDeleted)
+
+		hasKeys := func() error {
+			return compare("keys", sets.KeySet(f.report.Status.Nodes), sets.New(survivor, nodeKept))
+		}
 		f.eventually(2*time.Minute, hasKeys)
 		f.consistently(58*time.Minute, hasKeys)
 		f.eventually(5*time.Minute, f.listsAgents())
 	})
 }
 
-// Repair does not wait for the sweep interval, and drops a former target even if its owner's clock was ahead.
+// TestEditedReportIsRepaired verifies that the agents repair an overwritten SweepReport without waiting for the sweep
+// interval. They must drop a target that is no longer configured, even if its timestamps are in the future because its
+// owner's clock was ahead.
 func TestEditedReportIsRepaired(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.extraConfig = "sweepInterval: 24h"
 		nodes := f.startCluster(3)
+
 		future := metav1.NewTime(time.Now().AddDate(100, 0, 0))
 		f.report.ResourceVersion = f.nextRevision()
 		f.report.Status = v1alpha1.SweepReportStatus{LastHeartbeatTime: future, Targets: []v1alpha1.TargetStatus{
 			{Name: "former", Owners: []v1alpha1.OwnerStatus{{Name: "former", SweepSummary: v1alpha1.SweepSummary{LastSweepTime: future}}}},
 		}}
+
 		f.eventually(90*time.Second, f.isReady, f.listsAgents(), f.isOwnedBy(nodes...), func() error {
 			return compare("targets", len(f.report.Status.Targets), 1)
 		})
@@ -170,6 +213,8 @@ func (f *fixture) hasRemoved(want int) condition {
 	return func() error { return compare("status.removed", int(f.report.Status.Removed), want) }
 }
 
+// TestRecreatedReportKeepsTotals verifies that the agents restore the status, including the number of removed entries,
+// after the SweepReport is deleted and recreated.
 func TestRecreatedReportKeepsTotals(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.startCluster(3)

@@ -13,43 +13,53 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
+// TestShutdownOfAllAgents verifies that agents that all stop at once clear their entries and their keys in the
+// SweepReport, and do not leave the report Ready.
 func TestShutdownOfAllAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
 		nodes := f.startCluster(8)
 		f.stopCleanly(nodes...)
-		f.expect(f.hasEntries(false, nodes...))
+		f.expect(f.hasNoEntries(nodes...))
 		if f.isReady() == nil {
 			f.Error("the report is Ready without agents")
 		}
 	})
 }
 
-// This is a small-scale version of 1,000 agents that stop at once, whose entries take 20 consecutive patches.
+// TestShutdownWaitsForBusyOwner verifies that stopping agents wait for an owner that is slow but making progress,
+// instead of asking a second agent to write. It is a small-scale version of 1,000 agents that stop at once, whose
+// entries take 20 consecutive patches.
 func TestShutdownWaitsForBusyOwner(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
 		nodes := f.startCluster(8)
+
+		// Make each entry take a patch of its own, and each patch take three seconds.
 		for _, node := range nodes {
 			f.writeConfig(node, "maxRemovals: 1")
 		}
 		f.advance(30 * time.Second) // reload
 		f.injectOn("patch widgets", fault{delay: 3 * time.Second})
+
 		f.stopCleanly(nodes...)
-		f.expect(f.hasEntries(false, nodes...))
+		f.expect(f.hasNoEntries(nodes...))
 		if got, want := f.requests["patch widgets"], len(nodes)*len(f.widgets); got != want {
 			f.Errorf("got %d patches, want %d: a second writer competed with the owner", got, want)
 		}
 	})
 }
 
-// An agent does not wait for the timeout of an owner that crashed after accepting its request.
+// TestShutdownAfterOwnerCrash verifies that a stopping agent does not wait for its request to time out if the owner
+// crashes after accepting it.
 func TestShutdownAfterOwnerCrash(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
 		nodes := f.startCluster(3)
 		owner := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
-		stopping := nodes[(owner+1)%3]
+		stopping := nodes[(owner+1)%len(nodes)] // not the owner
+
+		// The owner is killed while it is reading the widget.
 		f.injectOn("get widgets", fault{delay: 5 * time.Second})
 		f.after(500*time.Millisecond, func() { f.kill(nodes[owner]) })
 		start := time.Now()
@@ -57,10 +67,12 @@ func TestShutdownAfterOwnerCrash(t *testing.T) {
 		if took := time.Since(start); took > 20*time.Second {
 			f.Errorf("shutdown took %s, want at most 20s: the agent must not wait for the crashed owner", took)
 		}
-		f.expect(f.hasEntries(false, stopping))
+		f.expect(f.hasNoEntries(stopping))
 	})
 }
 
+// TestShutdownInMinority verifies that an agent that is cut off from all others still has its key cleared from the
+// SweepReport when it stops.
 func TestShutdownInMinority(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
@@ -70,7 +82,8 @@ func TestShutdownInMinority(t *testing.T) {
 	})
 }
 
-// A recently started agent has its key cleared on shutdown, even if the only active agent has just failed.
+// TestShutdownAmongRecentlyStartedAgents verifies that a recently started agent has its key cleared from the
+// SweepReport on shutdown, even if the only active agent has just failed.
 func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.start(time.Hour, "old")
@@ -85,15 +98,20 @@ func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
 // TestNonOwnerClearsKey verifies that a stopping agent's key is cleared although the owner of the SweepReport is too slow.
 func TestNonOwnerClearsKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		ranked := gossip.Rank(f.startCluster(3), election.ReportKey, 3)
-		f.injectOn("get sweepreports", fault{delay: 30 * time.Second}, ranked[0])
-		f.stopCleanly(ranked[2])
+		nodes := f.startCluster(3)
+		ranked := gossip.Rank(nodes, election.ReportKey, len(nodes))
+		owner, stopping := ranked[0], ranked[2]
+		f.injectOn("get sweepreports", fault{delay: 30 * time.Second}, owner)
+		f.stopCleanly(stopping)
+
+		// The owner must not write the key again once it has caught up.
 		f.inject = nil
 		f.consistently(2*time.Minute, f.listsAgents())
 	})
 }
 
-// An agent remains a member for a while after another agent has cleared its key.
+// TestStoppingMemberGetsNoKey verifies that the SweepReport gets no key for a gossip member that is shutting down. An
+// agent remains a member for a while after another agent has cleared its key, which must not come back.
 func TestStoppingMemberGetsNoKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.staticPeers = true
@@ -103,13 +121,15 @@ func TestStoppingMemberGetsNoKey(t *testing.T) {
 	})
 }
 
-// A slow owner serves a request after the requester has exited and its entry has been written again.
+// TestLateRequestClearsNothing verifies that a slow owner does not act on a request to clear entries after the
+// requester has exited. By then, the entries may have been written again.
 func TestLateRequestClearsNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
 		nodes := f.startCluster(3)
 		slow := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
-		stopping := nodes[(slow+2)%3]
+		stopping := nodes[(slow+2)%len(nodes)] // not the slow owner
+
 		// The requester gives up on this owner after 32s, during the owner's third request, which reads the widget.
 		f.inject = func(req request) fault {
 			if req.client == nodes[slow] && slices.Contains([]string{"discover", "list widgets", "get widgets"}, req.action) {
@@ -117,9 +137,13 @@ func TestLateRequestClearsNothing(t *testing.T) {
 			}
 			return fault{}
 		}
+
+		// Another agent clears the entries instead.
 		f.stopCleanly(stopping)
-		f.expect(f.hasEntries(false, stopping))
+		f.expect(f.hasNoEntries(stopping))
+
+		// The entries are written again, and must survive the late request.
 		f.addNodes(stopping)
-		f.consistently(time.Minute, f.hasEntries(true, stopping))
+		f.consistently(time.Minute, f.hasEntries(stopping))
 	})
 }

@@ -35,24 +35,29 @@ type nodeWatch struct {
 	stalledUntil time.Time
 }
 
-// setNode creates or deletes a Node, and reports whether that was a change.
+// setNode creates or deletes a Node, and sends the event to all open watches. It returns false, and does nothing, if
+// the Node is already in that state.
 func (s *apiServer) setNode(name string, exists bool) bool {
-	node, eventType := s.nodes[name], watch.Added
-	switch {
-	case exists == (node != nil):
+	node, existed := s.nodes[name]
+	if exists == existed {
 		return false
-	case exists:
+	}
+
+	var eventType watch.EventType
+	if exists {
+		eventType = watch.Added
 		node = &metav1.PartialObjectMetadata{ObjectMeta: s.newMeta("", name)}
 		node.Kind = "PartialObjectMetadata"
 		node.APIVersion = "meta.k8s.io/v1"
 		s.nodes[name] = node
-	default:
+	} else {
 		node.ResourceVersion = s.nextRevision()
 		eventType = watch.Deleted
 		delete(s.nodes, name)
 	}
+
 	s.tracef("Node %s %s", name, eventType)
-	event := nodeEvent{s.revision, mustMarshal(object{"type": eventType, "object": node})}
+	event := nodeEvent{revision: s.revision, content: mustMarshal(object{"type": eventType, "object": node})}
 	s.nodeEvents = append(s.nodeEvents, event)
 	for _, w := range s.openWatches() {
 		w.send(event.content)
@@ -60,12 +65,18 @@ func (s *apiServer) setNode(name string, exists bool) bool {
 	return true
 }
 
+func (s *apiServer) createNode(name string) { s.setNode(name, true) }
+func (s *apiServer) deleteNode(name string) { s.setNode(name, false) }
+
 // compact discards the event history, so that resuming from any earlier revision fails.
 func (s *apiServer) compact() {
-	s.tracef("compacted at revision %s", s.nextRevision())
-	s.nodeEvents, s.compacted = nil, s.revision
+	revision := s.nextRevision()
+	s.tracef("compacted at revision %s", revision)
+	s.nodeEvents = nil
+	s.compacted = s.revision
 }
 
+// dropWatches closes all watches, as a broken connection does.
 func (s *apiServer) dropWatches() {
 	s.tracef("watches dropped")
 	for _, w := range s.watches {
@@ -73,21 +84,27 @@ func (s *apiServer) dropWatches() {
 	}
 }
 
+// openWatches returns the watches that are still open, and forgets the others.
 func (s *apiServer) openWatches() []*nodeWatch {
 	s.watches = slices.DeleteFunc(s.watches, func(w *nodeWatch) bool { return w.ctx.Err() != nil })
 	return s.watches
 }
 
+// watchNodes starts a watch that first replays the events after the requested resourceVersion. If that revision has
+// been compacted, the watch delivers only an error event. It ends after timeoutSeconds, or an hour by default.
 func (s *apiServer) watchNodes(client string, r *http.Request) *nodeWatch {
 	from, _ := strconv.Atoi(r.URL.Query().Get("resourceVersion"))
 	seconds, _ := strconv.Atoi(r.URL.Query().Get("timeoutSeconds"))
 	w := &nodeWatch{server: s, client: client, wake: make(chan struct{}, 1)}
-	w.ctx, w.cancel = context.WithTimeout(r.Context(), cmp.Or(time.Duration(seconds)*time.Second, time.Hour))
+	timeout := cmp.Or(time.Duration(seconds)*time.Second, time.Hour)
+	w.ctx, w.cancel = context.WithTimeout(r.Context(), timeout)
+
 	if from > 0 { // the first event arrives after the response header
 		w.stalledUntil = time.Now().Add(100 * time.Millisecond)
 	}
 	if from < s.compacted { // reported in the stream, after HTTP 200
-		w.send(mustMarshal(object{"type": watch.Error, "object": statusOf(apierrors.NewResourceExpired("too old resource version"))}))
+		expired := statusOf(apierrors.NewResourceExpired("too old resource version"))
+		w.send(mustMarshal(object{"type": watch.Error, "object": expired}))
 		return w
 	}
 	for _, event := range s.nodeEvents {
@@ -99,6 +116,7 @@ func (s *apiServer) watchNodes(client string, r *http.Request) *nodeWatch {
 	return w
 }
 
+// send queues an encoded event, and wakes up a blocked Read.
 func (w *nodeWatch) send(content []byte) {
 	w.pending.Write(content)
 	select {
@@ -107,11 +125,13 @@ func (w *nodeWatch) send(content []byte) {
 	}
 }
 
+// Read blocks until events are queued and the watch is not stalled. It returns io.EOF once the watch is closed, even if
+// events are still queued.
 func (w *nodeWatch) Read(p []byte) (int, error) {
 	w.server.mu.Lock()
 	defer w.server.mu.Unlock()
 	for w.ctx.Err() == nil {
-		var resume <-chan time.Time
+		var resume <-chan time.Time // nil, and so never ready, unless the watch is stalled
 		if stall := time.Until(w.stalledUntil); stall > 0 {
 			resume = time.After(stall)
 		} else if w.pending.Len() > 0 {
