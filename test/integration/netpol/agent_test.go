@@ -66,16 +66,17 @@ func startAgent(n *node, m mode, preset string) *agent {
 			t.Logf("agent log:\n%s", framework.ReadFile(t, log.Name()))
 		}
 	})
-	dial := func(_ context.Context, network, address string) (conn net.Conn, err error) {
-		err = n.netns.Do(func() (err error) {
-			conn, err = net.Dial(network, address)
-			return err
-		})
-		return conn, err
+
+	dialFromNode := func(_ context.Context, network, address string) (net.Conn, error) {
+		return dialInNamespace(n.netns, &net.Dialer{}, network, address)
 	}
 	a := &agent{
-		t: t, node: n, configFile: filepath.Join(dir, "config.yaml"), stateDir: filepath.Join(dir, "state"), log: log,
-		client: &http.Client{Transport: &http.Transport{DialContext: dial}, Timeout: ioTimeout},
+		t:          t,
+		node:       n,
+		configFile: filepath.Join(dir, "config.yaml"),
+		stateDir:   filepath.Join(dir, "state"),
+		log:        log,
+		client:     &http.Client{Transport: &http.Transport{DialContext: dialFromNode}, Timeout: ioTimeout},
 	}
 	a.writeConfig(m, preset)
 	a.startProcess()
@@ -84,25 +85,29 @@ func startAgent(n *node, m mode, preset string) *agent {
 	return a
 }
 
-// writeConfig replaces the configuration file. If m is empty, it has no kernel section.
+// writeConfig atomically replaces the configuration file. preset is a comma-separated list, and may be empty.
 func (a *agent) writeConfig(m mode, preset string) {
 	a.t.Helper()
 	kernel := ""
-	a.sweeps = m != ""
+	a.sweeps = m != noKernelSection
 	if a.sweeps {
 		kernel = fmt.Sprintf("kernel: {mode: %s, gracePeriod: 1s, stateDir: %q}", m, a.stateDir)
 	}
-	must(a.t, os.WriteFile(a.configFile+".new", fmt.Appendf(nil, configTemplate, preset, kernel), 0o600))
+	content := fmt.Appendf(nil, configTemplate, preset, kernel)
+	must(a.t, os.WriteFile(a.configFile+".new", content, 0o600))
 	must(a.t, os.Rename(a.configFile+".new", a.configFile))
 }
 
-// reloadConfig changes the configuration and waits until the agent has applied it. Call it at most once per process.
+// reloadConfig changes the configuration and waits until the agent has applied it. Call it at most once per process,
+// because it waits for generation 2.
 func (a *agent) reloadConfig(m mode, preset string) {
 	a.t.Helper()
 	a.writeConfig(m, preset)
 	a.waitForMetric("unstale_config_generation", 2)
 }
 
+// startProcess starts the agent in the node's network namespace. If the node has its own BPF file system, the agent
+// also gets a mount namespace in which that is /sys/fs/bpf.
 func (a *agent) startProcess() {
 	a.t.Helper()
 	n := a.node
@@ -142,10 +147,13 @@ func (a *agent) waitForPodSync() *pod {
 	marker.setStatus("Running", withIP)
 	apiserver.Eventually(a.t, "the agent to observe "+marker.name, func() error {
 		journal, err := os.ReadFile(filepath.Join(a.stateDir, "journal"))
-		if err == nil && !bytes.Contains(journal, []byte(marker.uid)) {
+		if err != nil {
+			return err
+		}
+		if !bytes.Contains(journal, []byte(marker.uid)) {
 			return errors.New("the pod is not in the journal")
 		}
-		return err
+		return nil
 	})
 	return marker
 }
@@ -164,16 +172,24 @@ func (a *agent) waitForSweep() {
 	if !a.sweeps {
 		return
 	}
-	ip := marker.ip.AsSlice()
-	must(a.t, a.node.netns.Do(func() error {
-		return netlink.ConntrackCreate(netlink.ConntrackTable, netlink.FAMILY_V4, &netlink.ConntrackFlow{
-			FamilyType: netlink.FAMILY_V4, TimeOut: 3600,
-			Forward: netlink.IPTuple{Protocol: syscall.IPPROTO_UDP, SrcIP: ip, SrcPort: 1, DstIP: gatewayIP, DstPort: 1},
-			Reverse: netlink.IPTuple{Protocol: syscall.IPPROTO_UDP, SrcIP: gatewayIP, SrcPort: 1, DstIP: ip, DstPort: 1},
-		})
-	}))
+	a.node.createConntrackEntry(marker.ip)
 	marker.setStatus("Succeeded", withIP)
 	a.waitForReason(marker.ip, "PodFinished")
+}
+
+// createConntrackEntry adds a UDP flow from ip to the gateway. It does not expire during a test.
+func (n *node) createConntrackEntry(ip netip.Addr) {
+	n.t.Helper()
+	podIP := ip.AsSlice()
+	flow := &netlink.ConntrackFlow{
+		FamilyType: netlink.FAMILY_V4,
+		TimeOut:    3600, // seconds
+		Forward:    netlink.IPTuple{Protocol: syscall.IPPROTO_UDP, SrcIP: podIP, SrcPort: 1, DstIP: gatewayIP, DstPort: 1},
+		Reverse:    netlink.IPTuple{Protocol: syscall.IPPROTO_UDP, SrcIP: gatewayIP, SrcPort: 1, DstIP: podIP, DstPort: 1},
+	}
+	must(n.t, n.netns.Do(func() error {
+		return netlink.ConntrackCreate(netlink.ConntrackTable, netlink.FAMILY_V4, flow)
+	}))
 }
 
 // waitForReason waits until the agent reports an entry of a released IP with the given reason.
@@ -190,7 +206,7 @@ func (a *agent) waitForReason(ip netip.Addr, reason string) {
 			return err
 		}
 		for _, item := range list.Items {
-			if slices.Contains(item.Tables, table{reason}) {
+			if slices.Contains(item.Tables, table{Reason: reason}) {
 				return nil
 			}
 		}
@@ -209,7 +225,8 @@ func (a *agent) waitForMetric(prefix string, minimum float64) {
 		var sum float64
 		for line := range strings.SplitSeq(string(body), "\n") {
 			if strings.HasPrefix(line, prefix) {
-				value, err := strconv.ParseFloat(line[strings.LastIndex(line, " ")+1:], 64)
+				lastField := line[strings.LastIndex(line, " ")+1:]
+				value, err := strconv.ParseFloat(lastField, 64)
 				must(a.t, err)
 				sum += value
 			}
@@ -221,6 +238,7 @@ func (a *agent) waitForMetric(prefix string, minimum float64) {
 	})
 }
 
+// getURL returns the body of a response from one of the agent's HTTP endpoints, or an error unless the status is 200.
 func (a *agent) getURL(url string) ([]byte, error) {
 	resp, err := a.client.Get(url)
 	if err != nil {

@@ -21,12 +21,15 @@ import (
 func testDenyRuleSurvivesReuse(t *testing.T, preset string, installRule func(n *node, denied netip.Addr)) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		n := newNode(t)
-		web, db, denied := n.runPod("web", n.allocateIP()), n.runPod("db", n.allocateIP()), n.runPod("other", n.allocateIP())
+		web := n.runPod("web", n.allocateIP())
+		db := n.runPod("db", n.allocateIP())
+		denied := n.runPod("other", n.allocateIP())
 		installRule(n, denied.ip)
 		a := startAgent(n, m, preset)
 		expectTCP(t, web, db, allowed)
 		expectTCP(t, denied, db, blocked)
 
+		// The next pod with the denied IP must be blocked too.
 		n.deletePod(denied)
 		a.waitForSweep()
 		successor := n.runPod("batch", denied.ip)
@@ -40,6 +43,8 @@ func testDenyRuleSurvivesReuse(t *testing.T, preset string, installRule func(n *
 	})
 }
 
+// TestCalicoNetworkSetSurvivesReuse verifies that the calico preset keeps a released IP in the ipset of a NetworkSet,
+// which lists CIDRs instead of selecting pods.
 func TestCalicoNetworkSetSurvivesReuse(t *testing.T) {
 	testDenyRuleSurvivesReuse(t, "calico", func(n *node, denied netip.Addr) {
 		const set = "cali40s:denied-network-set"
@@ -48,6 +53,8 @@ func TestCalicoNetworkSetSurvivesReuse(t *testing.T) {
 	})
 }
 
+// TestAWSIPBlockExceptionSurvivesReuse verifies that the aws-network-policy preset keeps the BPF map entry for an
+// ipBlock exception that equals a released IP.
 func TestAWSIPBlockExceptionSurvivesReuse(t *testing.T) {
 	testDenyRuleSurvivesReuse(t, "aws-network-policy", installIPBlock)
 }
@@ -72,9 +79,20 @@ func installIPBlock(n *node, denied netip.Addr) {
 		PrefixLength uint32
 		IP           [4]byte
 	}
-	must(t, trie.Put(key{8, [4]byte{10}}, uint32(bpfAllow)))
-	must(t, trie.Put(key{32, denied.As4()}, uint32(bpfDeny)))
+	must(t, trie.Put(key{PrefixLength: 8, IP: [4]byte{10, 0, 0, 0}}, uint32(bpfAllow)))
+	must(t, trie.Put(key{PrefixLength: 32, IP: denied.As4()}, uint32(bpfDeny)))
 
+	program := loadLookupProgram(t, trie)
+	defer program.Close()
+	pin := filepath.Join(n.bpffs, "ingress")
+	must(t, program.Pin(pin))
+	n.applyRules("filter", "-A POLICY -m bpf --object-pinned "+pin+" -j DENY")
+}
+
+// loadLookupProgram loads a socket filter that looks up a packet's source IP in trie. The filter returns the value of
+// the longest matching prefix, or bpfDeny if there is none.
+func loadLookupProgram(t *testing.T, trie *ebpf.Map) *ebpf.Program {
+	t.Helper()
 	const sourceIPOffset = 12 // in the IPv4 header
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
 		Type: ebpf.SocketFilter, License: "Apache-2.0",
@@ -99,8 +117,5 @@ func installIPBlock(n *node, denied netip.Addr) {
 		},
 	})
 	must(t, err)
-	defer program.Close()
-	pin := filepath.Join(n.bpffs, "ingress")
-	must(t, program.Pin(pin))
-	n.applyRules("filter", "-A POLICY -m bpf --object-pinned "+pin+" -j DENY")
+	return program
 }

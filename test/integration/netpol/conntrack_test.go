@@ -9,11 +9,17 @@ import (
 	"testing"
 )
 
+// TestLiveSandboxKeepsServiceConnection verifies that the agent keeps the conntrack entries of pods whose status loses
+// its IP while their sandbox is still running, so that their connection through a Service survives.
 func TestLiveSandboxKeepsServiceConnection(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		n := newNode(t)
-		web, db, secondDB := n.runPod("web", n.allocateIP()), n.runPod("db", n.allocateIP()), n.runPod("db", n.allocateIP())
+		web := n.runPod("web", n.allocateIP())
+		db := n.runPod("db", n.allocateIP())
+		secondDB := n.runPod("db", n.allocateIP())
 		a := startAgent(n, m, "")
+
+		// Connect to db through a simulated Service.
 		serviceIP := netip.MustParseAddr("198.51.100.1")
 		selectEndpoint := func(p *pod) {
 			n.applyRules("nat", fmt.Sprintf("-I PREROUTING -d %s -j DNAT --to-destination %s", serviceIP, p.ip))
@@ -34,6 +40,7 @@ func TestLiveSandboxKeepsServiceConnection(t *testing.T) {
 		}
 		a.waitForReason(web.ip, "SandboxExists")
 
+		// The connection also survives the return of the IPs.
 		web.setStatus("Running", withIP)
 		db.setStatus("Running", withIP)
 		a.waitForSweep()
@@ -41,7 +48,8 @@ func TestLiveSandboxKeepsServiceConnection(t *testing.T) {
 	})
 }
 
-// Even with a healthy writer, a stale conntrack entry lets its flow bypass the policy.
+// TestSuccessorDoesNotInheritUDPFlow verifies that a pod that reuses an IP cannot use the previous pod's UDP flow in
+// Enforce mode. Even with a healthy writer, a stale conntrack entry lets its flow bypass the policy.
 func TestSuccessorDoesNotInheritUDPFlow(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
@@ -52,6 +60,8 @@ func TestSuccessorDoesNotInheritUDPFlow(t *testing.T) {
 
 		unrelated := f.runPod("other", f.web.ip)
 		f.agent.waitForSweep()
+
+		// The policy blocks a new flow. The old source port gets through for as long as its conntrack entry exists.
 		expectUDP(t, unrelated, f.allocatePort(), f.db, blocked)
 		expectUDP(t, unrelated, port, f.db, blockedOnlyInEnforce(m))
 	})

@@ -17,6 +17,8 @@ var unstaleBinary = flag.String("unstale", "", "absolute `path` of the binary to
 
 func TestMain(m *testing.M) { os.Exit(runTests(m)) }
 
+// runTests builds the unstale binary unless -unstale names one, runs the tests, and returns the exit code. It is
+// separate from TestMain because os.Exit skips deferred calls.
 func runTests(m *testing.M) int {
 	// The tests mostly wait for grace periods, so the default of GOMAXPROCS is too low.
 	flag.Set("test.parallel", "40")
@@ -44,6 +46,8 @@ type mode string
 const (
 	report  mode = "Report"
 	enforce mode = "Enforce"
+	// noKernelSection omits the kernel section from the configuration.
+	noKernelSection mode = ""
 )
 
 // runInBothModes runs a test in parallel in Enforce mode and, as the control, in Report mode.

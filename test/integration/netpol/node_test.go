@@ -43,8 +43,7 @@ type node struct {
 	onPodChange func(*pod)
 }
 
-// newNode creates a node that forwards established connections, and passes new ones through the empty chain POLICY.
-// Rules block a packet by jumping to DENY, which rejects it, so that no test has to wait for a timeout.
+// newNode creates a Node with its own pod CIDR, and a network namespace from which the API server is reachable.
 func newNode(t *testing.T) *node {
 	t.Helper()
 	api := apiserver.Shared(t)
@@ -52,32 +51,48 @@ func newNode(t *testing.T) *node {
 	must(t, err)
 	t.Cleanup(ns.Close)
 	must(t, ns.Forward(api.Config().Host))
+
 	id := nodeCount.Add(1)
+	podNetwork := netip.AddrFrom4([4]byte{10, byte(id >> 8), byte(id), 0})
 	n := &node{
-		t: t, api: api, name: apiserver.Unique("node"), namespace: api.Namespace(t), netns: ns,
-		lastIP: netip.AddrFrom4([4]byte{10, byte(id >> 8), byte(id), 0}), lastPort: 10000, onPodChange: func(*pod) {},
+		t:           t,
+		api:         api,
+		name:        apiserver.Unique("node"),
+		namespace:   api.Namespace(t),
+		netns:       ns,
+		lastIP:      podNetwork,
+		lastPort:    10000,
+		onPodChange: func(*pod) {},
 	}
 	api.CreateNode(t, n.name, nil)
-	patch := fmt.Appendf(nil, `{"spec": {"podCIDR": "%s/24"}}`, n.lastIP)
-	_, err = api.Dynamic().Resource(apiserver.Nodes).Patch(t.Context(), n.name, types.MergePatchType, patch,
-		metav1.PatchOptions{})
+	patch := fmt.Appendf(nil, `{"spec": {"podCIDR": "%s/24"}}`, podNetwork)
+	_, err = api.Dynamic().Resource(apiserver.Nodes).Patch(t.Context(), n.name, types.MergePatchType, patch, metav1.PatchOptions{})
 	must(t, err)
 
+	n.enableForwarding()
+	return n
+}
+
+// enableForwarding makes the node forward established connections, and pass new ones through the empty chain POLICY.
+// Rules block a packet by jumping to DENY, which rejects it, so that no test has to wait for a timeout.
+func (n *node) enableForwarding() {
+	n.t.Helper()
 	n.applyRules("filter", ":POLICY -", ":DENY -",
 		"-A DENY -p tcp -j REJECT --reject-with tcp-reset",
 		"-A DENY -j REJECT",
 		"-A FORWARD -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT",
 		"-A FORWARD -j POLICY")
-	for name, value := range map[string]string{
+
+	sysctls := map[string]string{
 		"ipv4/ip_forward":    "1",
 		"ipv4/icmp_ratemask": "0", // Answer every rejected datagram.
 		// UDP flows must not expire during a slow test.
 		"netfilter/nf_conntrack_udp_timeout":        "3600",
 		"netfilter/nf_conntrack_udp_timeout_stream": "3600",
-	} {
-		must(t, ns.Do(func() error { return os.WriteFile("/proc/sys/net/"+name, []byte(value), 0) }))
 	}
-	return n
+	for name, value := range sysctls {
+		must(n.t, n.netns.Do(func() error { return os.WriteFile("/proc/sys/net/"+name, []byte(value), 0) }))
+	}
 }
 
 // runCommand runs a command in the node's network namespace, and returns its output.
@@ -97,8 +112,8 @@ func (n *node) runCommand(stdin []string, name string, args ...string) string {
 // applyRules atomically applies iptables commands to a table.
 func (n *node) applyRules(table string, commands ...string) {
 	n.t.Helper()
-	n.runCommand(slices.Concat([]string{"*" + table}, commands, []string{"COMMIT"}),
-		"iptables-restore", "--wait", "--noflush")
+	input := slices.Concat([]string{"*" + table}, commands, []string{"COMMIT"})
+	n.runCommand(input, "iptables-restore", "--wait", "--noflush")
 }
 
 // applyIPSets runs ipset commands. Adding an existing member or deleting a missing one is not an error.
@@ -111,15 +126,19 @@ func (n *node) applyIPSets(commands ...string) {
 
 func (n *node) hasMember(set string, ip netip.Addr) bool {
 	n.t.Helper()
-	return slices.Contains(strings.Fields(n.runCommand(nil, "ipset", "save", set)), ip.String())
+	dump := n.runCommand(nil, "ipset", "save", set)
+	return slices.Contains(strings.Fields(dump), ip.String())
 }
 
 // waitForMember waits until an ipset does or does not contain ip. A timeout is not fatal, so that the test also reports
 // the effect on traffic.
 func (n *node) waitForMember(set string, ip netip.Addr, want bool) {
 	n.t.Helper()
-	wait.PollUntilContextTimeout(n.t.Context(), 100*time.Millisecond, ioTimeout, true,
-		func(context.Context) (bool, error) { return n.t.Failed() || n.hasMember(set, ip) == want, nil })
+	done := func(context.Context) (bool, error) {
+		// If the test has already failed, do not spend the timeout on it.
+		return n.t.Failed() || n.hasMember(set, ip) == want, nil
+	}
+	wait.PollUntilContextTimeout(n.t.Context(), 100*time.Millisecond, ioTimeout, true, done)
 	n.expectMember(set, ip, want)
 }
 
@@ -178,6 +197,8 @@ func (n *node) runPod(app string, ip netip.Addr) *pod {
 // Arguments of setStatus.
 const withIP, withoutIP = true, false
 
+// setStatus sets the pod's phase, sets or clears the IP in its status, and notifies the writer. It does not affect the
+// sandbox.
 func (p *pod) setStatus(phase string, hasIP bool) {
 	n := p.node
 	n.t.Helper()
@@ -186,16 +207,18 @@ func (p *pod) setStatus(phase string, hasIP bool) {
 		ips = fmt.Sprintf(`"podIP": "%s", "podIPs": [{"ip": "%[1]s"}]`, p.ip)
 	}
 	n.api.PatchStatus(n.t, apiserver.Pods, n.namespace, p.name, fmt.Sprintf(`{"status": {"phase": %q, %s}}`, phase, ips))
-	p.phase, p.statusHasIP = phase, hasIP
+	p.phase = phase
+	p.statusHasIP = hasIP
 	n.onPodChange(p)
 }
 
+// setAppLabel relabels the pod, and notifies the writer.
 func (p *pod) setAppLabel(app string) {
 	n := p.node
 	n.t.Helper()
 	patch := fmt.Appendf(nil, `{"metadata": {"labels": {"app": %q}}}`, app)
-	_, err := n.api.Dynamic().Resource(apiserver.Pods).Namespace(n.namespace).Patch(n.t.Context(), p.name,
-		types.MergePatchType, patch, metav1.PatchOptions{})
+	pods := n.api.Dynamic().Resource(apiserver.Pods).Namespace(n.namespace)
+	_, err := pods.Patch(n.t.Context(), p.name, types.MergePatchType, patch, metav1.PatchOptions{})
 	must(n.t, err)
 	p.app = app
 	n.onPodChange(p)

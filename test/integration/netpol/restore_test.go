@@ -12,6 +12,9 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// TestRestoreAfterDisruption verifies that the agent still restores the set members that it removed if it is restarted
+// or reconfigured before their IPs are reused. The writer is down, so the policy only works for the new pods if the
+// agent does.
 func TestRestoreAfterDisruption(t *testing.T) {
 	t.Parallel()
 	// Each disruption calls reuseIPs once, to start the successors of the deleted pods.
@@ -36,7 +39,7 @@ func TestRestoreAfterDisruption(t *testing.T) {
 			reuseIPs()
 		},
 		"reload without kernel section": func(f *fixture, reuseIPs func()) {
-			f.agent.reloadConfig("", "")
+			f.agent.reloadConfig(noKernelSection, "")
 			reuseIPs()
 		},
 		"switch to Report": func(f *fixture, reuseIPs func()) {
@@ -54,7 +57,11 @@ func TestRestoreAfterDisruption(t *testing.T) {
 				f.deletePod(f.db)
 				f.waitForScrub(f.web, f.db)
 
-				disrupt(f, func() { f.web, f.db = f.runPod("web", f.web.ip), f.runPod("db", f.db.ip) })
+				reuseIPs := func() {
+					f.web = f.runPod("web", f.web.ip)
+					f.db = f.runPod("db", f.db.ip)
+				}
+				disrupt(f, reuseIPs)
 				f.waitForRestore()
 				f.expectPolicyHolds()
 			})
@@ -62,6 +69,8 @@ func TestRestoreAfterDisruption(t *testing.T) {
 	}
 }
 
+// TestRestoredMemberFollowsLabels verifies that the agent keeps a set member that it restored in line with the pod's
+// labels, because the writer does not know about that member.
 func TestRestoredMemberFollowsLabels(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
@@ -72,17 +81,22 @@ func TestRestoredMemberFollowsLabels(t *testing.T) {
 		f.waitForRestore()
 		f.expectPolicyHolds()
 
+		// The pod no longer matches the policy. In Report mode, the stale member remains and still lets it through.
 		f.web.setAppLabel("other")
 		f.agent.waitForPodSync()
-		f.waitForMember(azureNPM.webSet, f.web.ip, m == report)
+		wantMember := m == report
+		f.waitForMember(azureNPM.webSet, f.web.ip, wantMember)
 		expectTCP(t, f.web, f.db, blockedOnlyInEnforce(m))
 
+		// The pod matches again.
 		f.web.setAppLabel("web")
 		f.waitForRestore()
 		f.expectPolicyHolds()
 	})
 }
 
+// TestFailedRestoreIsReportedAndRetried verifies that the agent reports a set member that it cannot restore, with a
+// metric and an Event on the pod, and restores it once that is possible.
 func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, enforce, azureNPM)
@@ -92,6 +106,7 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	const members = 3 // ns-NAMESPACE, podlabel-app and podlabel-app:web
 	f.agent.waitForMetric(`unstale_kernel_tombstones{target="npm-pods"}`, members)
 
+	// Fill the set, so that adding the member for the next pod fails.
 	var fillSet []string
 	for i := range npmSetCapacity {
 		fillSet = append(fillSet, fmt.Sprintf("add %s 192.0.2.%d", azureNPM.webSet, i))
@@ -101,7 +116,8 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	f.agent.waitForMetric("unstale_kernel_restore_failures_total", 1)
 	apiserver.Eventually(t, "a RestoreFailed Event", func() error {
 		var events corev1.EventList
-		must(t, json.Unmarshal(f.api.GetJSON(t, "/api/v1/namespaces/"+f.namespace+"/events"), &events))
+		body := f.api.GetJSON(t, "/api/v1/namespaces/"+f.namespace+"/events")
+		must(t, json.Unmarshal(body, &events))
 		for _, e := range events.Items {
 			if e.Reason == "RestoreFailed" && e.Type == corev1.EventTypeWarning && e.InvolvedObject.UID == f.web.uid {
 				return nil
@@ -111,6 +127,7 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	})
 	expectTCP(t, f.web, f.db, blocked)
 
+	// Make room for the member.
 	f.applyIPSets("del " + azureNPM.webSet + " 192.0.2.0")
 	f.agent.waitForMetric(`unstale_kernel_restored_entries_total{target="npm-pods"}`, members)
 	f.expectPolicyHolds()

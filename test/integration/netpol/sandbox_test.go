@@ -38,7 +38,9 @@ func (p *pod) startSandbox() {
 	ns, err := framework.NewNetNS()
 	must(t, err)
 	veth := &netlink.Veth{
-		LinkAttrs: netlink.LinkAttrs{Name: apiserver.Unique("veth")}, PeerName: "eth0", PeerNamespace: ns.PID(),
+		LinkAttrs:     netlink.LinkAttrs{Name: apiserver.Unique("veth")},
+		PeerName:      "eth0",
+		PeerNamespace: ns.PID(),
 	}
 	ctx, stopServers := context.WithCancel(t.Context())
 	p.netns = ns
@@ -57,8 +59,13 @@ func (p *pod) startSandbox() {
 		return configureLink(veth.Name, gatewayIP, p.ip.AsSlice())
 	}))
 	must(t, ns.Do(func() error {
-		return errors.Join(configureLink("eth0", p.ip.AsSlice(), gatewayIP),
-			netlink.RouteAdd(&netlink.Route{Gw: gatewayIP}), startTCPEcho(ctx), startUDPEcho(ctx))
+		if err := configureLink("eth0", p.ip.AsSlice(), gatewayIP); err != nil {
+			return err
+		}
+		if err := netlink.RouteAdd(&netlink.Route{Gw: gatewayIP}); err != nil {
+			return fmt.Errorf("add the default route: %w", err)
+		}
+		return errors.Join(startTCPEcho(ctx), startUDPEcho(ctx))
 	}))
 }
 
@@ -68,11 +75,17 @@ func configureLink(name string, local, peer net.IP) error {
 	if err != nil {
 		return err
 	}
-	route := &netlink.Route{LinkIndex: link.Attrs().Index, Dst: netlink.NewIPNet(peer), Scope: netlink.SCOPE_LINK}
-	return errors.Join(netlink.AddrAdd(link, &netlink.Addr{IPNet: netlink.NewIPNet(local)}), netlink.LinkSetUp(link),
-		netlink.RouteAdd(route))
+	if err := netlink.AddrAdd(link, &netlink.Addr{IPNet: netlink.NewIPNet(local)}); err != nil {
+		return err
+	}
+	if err := netlink.LinkSetUp(link); err != nil {
+		return err
+	}
+	return netlink.RouteAdd(&netlink.Route{LinkIndex: link.Attrs().Index, Dst: netlink.NewIPNet(peer), Scope: netlink.SCOPE_LINK})
 }
 
+// startTCPEcho listens on echoPort in the caller's network namespace, and echoes all data in the background until ctx
+// is canceled.
 func startTCPEcho(ctx context.Context) error {
 	listener, err := net.ListenTCP("tcp4", &net.TCPAddr{Port: echoPort})
 	if err != nil {
@@ -92,6 +105,7 @@ func startTCPEcho(ctx context.Context) error {
 	return nil
 }
 
+// startUDPEcho is like startTCPEcho for the one-byte datagrams that roundTrip sends.
 func startUDPEcho(ctx context.Context) error {
 	conn, err := net.ListenUDP("udp4", &net.UDPAddr{Port: echoPort})
 	if err != nil {
@@ -112,11 +126,18 @@ func startUDPEcho(ctx context.Context) error {
 }
 
 // dialEcho connects from the pod to the echo server at ip. The type of source selects TCP or UDP.
-func (p *pod) dialEcho(source net.Addr, ip netip.Addr) (conn net.Conn, err error) {
-	dialer := net.Dialer{LocalAddr: source, Timeout: ioTimeout, KeepAlive: -1}
-	err = p.netns.Do(func() (err error) {
-		conn, err = dialer.Dial(source.Network(), netip.AddrPortFrom(ip, echoPort).String())
-		return err
+func (p *pod) dialEcho(source net.Addr, ip netip.Addr) (net.Conn, error) {
+	dialer := &net.Dialer{LocalAddr: source, Timeout: ioTimeout, KeepAlive: -1} // no keep-alive probes
+	return dialInNamespace(p.netns, dialer, source.Network(), netip.AddrPortFrom(ip, echoPort).String())
+}
+
+// dialInNamespace opens a connection from within ns. The connection can then be used from any goroutine.
+func dialInNamespace(ns *framework.NetNS, dialer *net.Dialer, network, address string) (net.Conn, error) {
+	var conn net.Conn
+	err := ns.Do(func() error {
+		var dialErr error
+		conn, dialErr = dialer.Dial(network, address)
+		return dialErr
 	})
 	return conn, err
 }
@@ -148,6 +169,8 @@ func blockedOnlyInEnforce(m mode) outcome {
 	return allowed
 }
 
+// sendProbe sends one byte to another pod's echo server, over TCP or UDP depending on the type of source. It returns
+// allowed if the byte is echoed, and blocked if the packet is rejected. Any other error fails the test.
 func (p *pod) sendProbe(source net.Addr, to *pod) outcome {
 	p.node.t.Helper()
 	conn, err := p.dialEcho(source, to.ip)

@@ -14,6 +14,7 @@ type fixture struct {
 	web, db, other *pod
 }
 
+// newFixture starts the writer of product p, the three pods, and an agent in mode m, and checks that the policy works.
 func newFixture(t *testing.T, m mode, p product) *fixture {
 	t.Helper()
 	n := newNode(t)
@@ -36,6 +37,7 @@ func runWithBothWriters(t *testing.T, test func(*testing.T, *fixture)) {
 	}
 }
 
+// expectPolicyHolds checks that web can connect to db, and that other cannot.
 func (f *fixture) expectPolicyHolds() {
 	f.t.Helper()
 	expectTCP(f.t, f.web, f.db, allowed)
@@ -49,7 +51,8 @@ func (f *fixture) waitForScrub(pods ...*pod) {
 	f.agent.waitForSweep()
 	sets := map[string]string{"web": f.product.webSet, "db": f.product.dbSet}
 	for _, p := range pods {
-		f.expectMember(sets[p.app], p.ip, f.mode == report)
+		wantMember := f.mode == report
+		f.expectMember(sets[p.app], p.ip, wantMember)
 	}
 }
 
@@ -59,7 +62,7 @@ func (f *fixture) waitForRestore() {
 	f.t.Helper()
 	for set, p := range map[string]*pod{f.product.webSet: f.web, f.product.dbSet: f.db} {
 		f.waitForMember(set, p.ip, true)
-		if f.product.preset == azureNPM.preset {
+		if f.product.preset == azureNPM.preset { // NPM's rules also match the set of the namespace
 			f.waitForMember(npmSetName("ns-"+f.namespace), p.ip, true)
 		}
 	}
@@ -81,6 +84,7 @@ func testPodRegainsIP(f *fixture, p *pod) {
 	f.expectPolicyHolds()
 }
 
+// TestProtectedPodRegainsIP verifies that the policy protects db again after its sandbox is recreated with the same IP.
 func TestProtectedPodRegainsIP(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
@@ -88,6 +92,7 @@ func TestProtectedPodRegainsIP(t *testing.T) {
 	})
 }
 
+// TestAllowedPodRegainsIP verifies that web can reach db again after its sandbox is recreated with the same IP.
 func TestAllowedPodRegainsIP(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
@@ -95,6 +100,8 @@ func TestAllowedPodRegainsIP(t *testing.T) {
 	})
 }
 
+// TestLiveSandboxKeepsMembers verifies that the agent keeps the set members of pods whose status loses its IP while
+// their sandbox is still running.
 func TestLiveSandboxKeepsMembers(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
@@ -106,8 +113,9 @@ func TestLiveSandboxKeepsMembers(t *testing.T) {
 	})
 }
 
-// Even a healthy NPM ignores a pod that fails without an IP. It still considers the member present, and does not add it for
-// the next pod with that IP.
+// TestSuccessorOfFailedPodIsProtected verifies that the policy protects a pod that reuses the IP of a failed one. Even
+// a healthy NPM ignores a pod that fails without an IP. It still considers the set member present, and does not add it
+// for the next pod with that IP, so the agent must restore it.
 func TestSuccessorOfFailedPodIsProtected(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
@@ -121,6 +129,8 @@ func TestSuccessorOfFailedPodIsProtected(t *testing.T) {
 	})
 }
 
+// TestSuccessorIsAllowedWhileWriterIsDown verifies that the agent restores a removed set member when another web pod
+// gets the IP, so that scrubbing does not block traffic that the stale member would have allowed.
 func TestSuccessorIsAllowedWhileWriterIsDown(t *testing.T) {
 	runWithBothWriters(t, func(_ *testing.T, f *fixture) {
 		f.writer.crash()
@@ -131,12 +141,15 @@ func TestSuccessorIsAllowedWhileWriterIsDown(t *testing.T) {
 		f.waitForRestore()
 		f.expectPolicyHolds()
 
+		// The policy must also hold after the writer has rebuilt its sets.
 		f.writer.restart()
 		f.agent.waitForSweep()
 		f.expectPolicyHolds()
 	})
 }
 
+// TestUnrelatedSuccessorIsBlocked verifies that in Enforce mode, a pod that reuses web's IP while the writer is down
+// does not inherit its access to db.
 func TestUnrelatedSuccessorIsBlocked(t *testing.T) {
 	runWithBothWriters(t, func(t *testing.T, f *fixture) {
 		f.writer.crash()
@@ -147,7 +160,7 @@ func TestUnrelatedSuccessorIsBlocked(t *testing.T) {
 		f.agent.waitForSweep()
 		expectTCP(t, unrelated, f.db, blockedOnlyInEnforce(f.mode))
 
-		// The tombstone outlives the unrelated pod.
+		// The agent still remembers the removed member, and restores it when a web pod gets the IP after that.
 		f.deletePod(unrelated)
 		f.web = f.runPod("web", f.web.ip)
 		f.waitForRestore()
@@ -155,12 +168,16 @@ func TestUnrelatedSuccessorIsBlocked(t *testing.T) {
 	})
 }
 
+// TestReuseWithinGracePeriod verifies that if IPs are reused before the agent has swept them, it removes only the set
+// members that do not match the new pod.
 func TestReuseWithinGracePeriod(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
 		secondWeb := f.runPod("web", f.allocateIP())
 		f.agent.waitForPodSync()
 		f.writer.crash()
+
+		// Reuse three IPs: one for a pod with a different label, and two for pods with the same label as before.
 		var unrelated *pod
 		f.agent.whileSuspended(func() {
 			f.deletePod(secondWeb)
@@ -174,6 +191,7 @@ func TestReuseWithinGracePeriod(t *testing.T) {
 
 		f.expectPolicyHolds()
 		expectTCP(t, unrelated, f.db, blockedOnlyInEnforce(m))
+		// The unrelated pod belongs in these sets, because it has the same namespace and also has an app label.
 		f.expectMember(npmSetName("ns-"+f.namespace), unrelated.ip, true)
 		f.expectMember(npmSetName("podlabel-app"), unrelated.ip, true)
 	})

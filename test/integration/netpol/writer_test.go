@@ -27,11 +27,15 @@ type product struct {
 
 var (
 	azureNPM = product{
-		preset: "azure-npm", webSet: npmSetName("podlabel-app:web"), dbSet: npmSetName("podlabel-app:db"),
+		preset:     "azure-npm",
+		webSet:     npmSetName("podlabel-app:web"),
+		dbSet:      npmSetName("podlabel-app:db"),
 		newBackend: func(n *node) backend { return &cachingBackend{node: n} },
 	}
 	kubeRouter = product{
-		preset: "kube-router", webSet: kubeRouterSources, dbSet: kubeRouterTargets,
+		preset:     "kube-router",
+		webSet:     kubeRouterSources,
+		dbSet:      kubeRouterTargets,
 		newBackend: func(n *node) backend { return &resyncingBackend{node: n} },
 	}
 )
@@ -45,6 +49,7 @@ type writer struct {
 	paused bool
 }
 
+// startWriter installs the policy with b, and subscribes to the node's pod changes.
 func startWriter(n *node, b backend) *writer {
 	w := &writer{backend: b, dirty: map[*pod]bool{}}
 	b.resetState()
@@ -52,6 +57,7 @@ func startWriter(n *node, b backend) *writer {
 	return w
 }
 
+// enqueuePod records that a pod has changed, and syncs it at once unless the writer is lagging or has crashed.
 func (w *writer) enqueuePod(p *pod) {
 	if p.app == markerApp {
 		return
@@ -68,6 +74,7 @@ func (w *writer) enqueuePod(p *pod) {
 // startLagging defers pod changes until catchUp, so that the writer misses intermediate states.
 func (w *writer) startLagging() { w.paused = true }
 
+// catchUp resumes the writer, and syncs the current state of each changed pod in order of creation.
 func (w *writer) catchUp() {
 	w.paused = false
 	for _, p := range w.pods {
@@ -81,6 +88,7 @@ func (w *writer) catchUp() {
 // crash stops the writer until restart. Its rules and sets remain in the kernel.
 func (w *writer) crash() { w.paused = true }
 
+// restart resumes a crashed writer, which discards its state and syncs all pods again.
 func (w *writer) restart() {
 	w.backend.resetState()
 	for _, p := range w.pods {
@@ -92,7 +100,8 @@ func (w *writer) restart() {
 // npmSetName returns the kernel name of an Azure NPM set. It is deliberately independent of the agent's implementation.
 func npmSetName(name string) string {
 	sum := sha256.Sum256([]byte(name))
-	return "azure-npm-" + new(big.Int).SetBytes(sum[:]).Text(36)[:20]
+	base36 := new(big.Int).SetBytes(sum[:]).Text(36)
+	return "azure-npm-" + base36[:20]
 }
 
 // npmSetCapacity is small, so that a test can fill a set.
@@ -111,27 +120,34 @@ type setMember struct {
 // the protected pods too, so a missing member can disable the policy.
 type cachingBackend struct {
 	node   *node
-	owners map[setMember]*pod
+	owners map[setMember]*pod // the cache: each member that was written, and the last pod that needed it
 }
 
+// resetState empties the cache and all ipsets, and installs rules that let only web pods reach db pods.
 func (b *cachingBackend) resetState() {
 	b.owners = map[setMember]*pod{}
-	ns, web, db := npmSetName("ns-"+b.node.namespace), npmSetName("podlabel-app:web"), npmSetName("podlabel-app:db")
+	ns := npmSetName("ns-" + b.node.namespace)
+	web := npmSetName("podlabel-app:web")
+	db := npmSetName("podlabel-app:db")
 	b.node.applyIPSets("flush", npmCreateCommand(ns), npmCreateCommand(web), npmCreateCommand(db))
+
 	toDB := fmt.Sprintf("-A POLICY -m set --match-set %s dst -m set --match-set %s dst", ns, db)
-	b.node.applyRules("filter", "-F POLICY",
-		fmt.Sprintf("%s -m set --match-set %s src -m set --match-set %s src -j ACCEPT", toDB, ns, web),
-		toDB+" -j DENY")
+	fromWeb := fmt.Sprintf("-m set --match-set %s src -m set --match-set %s src", ns, web)
+	b.node.applyRules("filter", "-F POLICY", toDB+" "+fromWeb+" -j ACCEPT", toDB+" -j DENY")
 }
 
+// syncPod removes the pod's IP from the sets that no longer select the pod, and adds it to those that do. It does not
+// add a member that is already in the cache, even if that member is missing from the kernel.
 func (b *cachingBackend) syncPod(p *pod) {
 	if !p.deleted && !p.statusHasIP && p.phase != "Running" {
-		return // NPM's needSync drops these updates.
+		return // NPM's needSync ignores a pod that has no IP and is not running.
 	}
-	var sets, commands []string
+	var sets []string
 	if p.holdsIP() {
 		sets = []string{npmSetName("ns-" + b.node.namespace), npmSetName("podlabel-app"), npmSetName("podlabel-app:" + p.app)}
 	}
+
+	var commands []string
 	for member, owner := range b.owners {
 		if owner == p && !slices.Contains(sets, member.set) {
 			delete(b.owners, member)
@@ -139,7 +155,7 @@ func (b *cachingBackend) syncPod(p *pod) {
 		}
 	}
 	for _, set := range sets {
-		member := setMember{set, p.ip}
+		member := setMember{set: set, ip: p.ip}
 		if b.owners[member] == nil {
 			commands = append(commands, npmCreateCommand(set), fmt.Sprintf("add %s %s", set, p.ip))
 		}
@@ -173,23 +189,33 @@ func (b *resyncingBackend) syncPod(p *pod) {
 	b.syncAll()
 }
 
+// syncAll rebuilds both sets and all rules. The rules accept traffic from the set of web pods to the set of db pods, and
+// deny all other traffic to the IP of each db pod.
 func (b *resyncingBackend) syncAll() {
-	var commands []string
-	rules := []string{"-F POLICY", fmt.Sprintf("-A POLICY -m set --match-set %s src -m set --match-set %s dst -j ACCEPT",
-		kubeRouterSources, kubeRouterTargets)}
-	for selected, set := range map[string]string{"web": kubeRouterSources, "db": kubeRouterTargets} {
-		commands = append(commands, "create "+set+" hash:ip timeout 0", "create TMP-SET hash:ip timeout 0")
-		for p, app := range b.apps {
-			if app != selected {
-				continue
-			}
-			commands = append(commands, fmt.Sprintf("add TMP-SET %s timeout 0", p.ip))
-			if app == "db" {
-				rules = append(rules, fmt.Sprintf("-A POLICY -d %s -j DENY", p.ip))
-			}
-		}
-		commands = append(commands, "swap TMP-SET "+set, "destroy TMP-SET")
+	b.node.applyIPSets(slices.Concat(
+		b.rebuildCommands(kubeRouterSources, "web"),
+		b.rebuildCommands(kubeRouterTargets, "db"),
+	)...)
+
+	rules := []string{
+		"-F POLICY",
+		fmt.Sprintf("-A POLICY -m set --match-set %s src -m set --match-set %s dst -j ACCEPT", kubeRouterSources, kubeRouterTargets),
 	}
-	b.node.applyIPSets(commands...)
+	for p, app := range b.apps {
+		if app == "db" {
+			rules = append(rules, fmt.Sprintf("-A POLICY -d %s -j DENY", p.ip))
+		}
+	}
 	b.node.applyRules("filter", rules...)
+}
+
+// rebuildCommands returns the ipset commands that atomically replace the members of set with the IPs of an app's pods.
+func (b *resyncingBackend) rebuildCommands(set, app string) []string {
+	commands := []string{"create " + set + " hash:ip timeout 0", "create TMP-SET hash:ip timeout 0"}
+	for p, podApp := range b.apps {
+		if podApp == app {
+			commands = append(commands, fmt.Sprintf("add TMP-SET %s timeout 0", p.ip))
+		}
+	}
+	return append(commands, "swap TMP-SET "+set, "destroy TMP-SET")
 }
