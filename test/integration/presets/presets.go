@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"sigs.k8s.io/yaml"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -32,6 +33,18 @@ var LiveNodes = []string{"worker-1", "worker-2"}
 // KeptNames lists LiveNodes, and the names in the test data that appear in the same fields but are not node names.
 var KeptNames = append([]string{"global", "load-balancer", "template-of-nodes-to-come", "of-no-node"}, LiveNodes...)
 
+// Names returns the names of the presets that have test data, which are those with targets in the API server. The
+// presets for kernel tables have tests of their own.
+func Names() []string {
+	var names []string
+	for _, preset := range config.Presets() {
+		if len(preset.Entries) > 0 || len(preset.Objects) > 0 {
+			names = append(names, preset.Name)
+		}
+	}
+	return names
+}
+
 // loadManifests returns the YAML documents of a preset, separated into CRDs and other objects.
 func loadManifests(t testing.TB, preset string) (crds, objects []string) {
 	t.Helper()
@@ -46,9 +59,9 @@ func loadManifests(t testing.TB, preset string) (crds, objects []string) {
 			objects = append(objects, manifest)
 		}
 	}
+	// These presets also use CRDs that the test framework provides.
 	if preset == "nfd" || preset == "nri-plugins" {
-		crds = append(crds, apiserver.NodeFeatureCRD, apiserver.NodeFeatureGroupCRD,
-			apiserver.NodeResourceTopologyCRD)
+		crds = append(crds, apiserver.NodeFeatureCRD, apiserver.NodeFeatureGroupCRD, apiserver.NodeResourceTopologyCRD)
 	}
 	return crds, objects
 }
@@ -69,13 +82,18 @@ func Install(t testing.TB, server *apiserver.Server, preset string) {
 	}
 }
 
+var (
+	namespaceField = regexp.MustCompile(`namespace: ([\w-]+)`)
+	uidPlaceholder = regexp.MustCompile(`UID_OF_\w+`)
+)
+
 // Apply creates the CRDs and objects of a preset, and the namespaces that the objects refer to. In an owner reference,
 // UID_OF_Kind stands for the UID of the preceding object of that kind.
 func Apply(t testing.TB, server *apiserver.Server, preset string) {
 	t.Helper()
 	Install(t, server, preset)
 	_, objects := loadManifests(t, preset)
-	uids := map[string]string{}
+	uids := map[string]string{} // by placeholder
 	for _, manifest := range objects {
 		var meta metav1.TypeMeta
 		if err := yaml.Unmarshal([]byte(manifest), &meta); err != nil {
@@ -84,11 +102,14 @@ func Apply(t testing.TB, server *apiserver.Server, preset string) {
 		if !IsServed(t, server, meta.APIVersion) {
 			continue
 		}
-		for _, namespace := range regexp.MustCompile(`namespace: ([\w-]+)`).FindAllStringSubmatch(manifest, -1) {
-			server.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+namespace[1]+"}\n")
+
+		for _, match := range namespaceField.FindAllStringSubmatch(manifest, -1) {
+			namespace := match[1]
+			server.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+namespace+"}\n")
 		}
-		manifest = regexp.MustCompile(`UID_OF_\w+`).ReplaceAllStringFunc(manifest, func(name string) string { return uids[name] })
-		uids["UID_OF_"+meta.Kind] = string(server.Apply(t, "", manifest)[0].GetUID())
+		manifest = uidPlaceholder.ReplaceAllStringFunc(manifest, func(placeholder string) string { return uids[placeholder] })
+		created := server.Apply(t, "", manifest)[0]
+		uids["UID_OF_"+meta.Kind] = string(created.GetUID())
 	}
 }
 
@@ -121,5 +142,6 @@ func Dump(t testing.TB, server *apiserver.Server, targets []status.Target) strin
 // Count returns how often name occurs in text without a letter, digit or underscore after it. So worker-1 is not
 // counted in worker-10, but is in my-worker-1.
 func Count(text, name string) int {
-	return len(regexp.MustCompile(regexp.QuoteMeta(name)+`\b`).FindAllString(text, -1))
+	pattern := regexp.MustCompile(regexp.QuoteMeta(name) + `\b`)
+	return len(pattern.FindAllString(text, -1))
 }

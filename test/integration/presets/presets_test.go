@@ -24,14 +24,12 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// Each preset removes the state of a deleted node and keeps that of live nodes.
+// TestPresets verifies that each preset removes the state of a deleted node and keeps that of live nodes.
 func TestPresets(t *testing.T) {
 	server := apiserver.Shared(t)
 	server.CreateNodes(t, LiveNodes...)
-	for _, preset := range config.Presets() {
-		if len(preset.Entries)+len(preset.Objects) > 0 { // kernel tables have tests of their own
-			t.Run(preset.Name, func(t *testing.T) { testPreset(t, server, preset.Name) })
-		}
+	for _, preset := range Names() {
+		t.Run(preset, func(t *testing.T) { testPreset(t, server, preset) })
 	}
 }
 
@@ -43,16 +41,26 @@ type fixture struct {
 	clock       *clocktesting.FakeClock
 }
 
+// loadTargets returns the targets of a preset, as an agent in Enforce mode loads them. Some are in Report mode regardless.
 func loadTargets(t *testing.T, preset string) []status.Target {
 	t.Helper()
-	c, err := config.Parse([]byte("mode: Enforce\npresets: [" + preset + "]\napiVersion: " + config.APIVersion +
-		"\nkind: " + config.Kind))
+	text := fmt.Sprintf("apiVersion: %s\nkind: %s\nmode: Enforce\npresets: [%s]", config.APIVersion, config.Kind, preset)
+	cfg, err := config.Parse([]byte(text))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return c.StatusTargets()
+	return cfg.StatusTargets()
 }
 
+// runTracker runs tracker in the background until the test ends.
+func runTracker(t *testing.T, tracker *liveness.Tracker) {
+	var wg sync.WaitGroup
+	wg.Go(func() { tracker.Run(t.Context()) })
+	t.Cleanup(wg.Wait)
+}
+
+// newFixture creates a reconciler for each target of a preset. DeletedNode must still exist: newFixture waits until the
+// Node informer has observed it.
 func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture {
 	t.Helper()
 	client, err := kube.NewClient(server.Config(), "unstale-test")
@@ -61,9 +69,8 @@ func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture 
 	}
 	f := &fixture{targets: loadTargets(t, preset), clock: clocktesting.NewFakeClock(time.Now())}
 	f.tracker = liveness.NewTracker(client, f.clock, f.targets...)
-	var wg sync.WaitGroup
-	wg.Go(func() { f.tracker.Run(t.Context()) })
-	t.Cleanup(wg.Wait)
+	runTracker(t, f.tracker)
+
 	for _, target := range f.targets {
 		target.GracePeriod = time.Minute
 		reconciler, err := sweep.NewReconciler(client, f.tracker, target, sweep.Options{Clock: f.clock})
@@ -79,9 +86,10 @@ func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture 
 // waitForNode waits until the informer has observed the creation of DeletedNode or, if exists is false, its deletion.
 func (f *fixture) waitForNode(t *testing.T, exists bool) {
 	t.Helper()
-	apiserver.Eventually(t, "the Node informer is current", func() error {
-		if o := f.tracker.Source(nil).Lookup(DeletedNode); o.Err != nil || o.Exists() != exists {
-			return fmt.Errorf("got %+v, want exists = %v", o, exists)
+	apiserver.Eventually(t, "the Node informer to be current", func() error {
+		observed := f.tracker.Source(nil).Lookup(DeletedNode)
+		if observed.Err != nil || observed.Exists() != exists {
+			return fmt.Errorf("got %+v, want exists = %v", observed, exists)
 		}
 		return nil
 	})
@@ -95,51 +103,21 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 	Apply(t, server, preset)
 	f := newFixture(t, server, preset)
 	before := Dump(t, server, f.targets)
-	for _, reconciler := range f.reconcilers {
-		if report := reconciler.Sweep(t.Context()).Report; report.State != status.OK || report.Count(verdict.Remove) > 0 {
-			t.Errorf("%s, with all Nodes present: %s %s, %d to remove", report.Target, report.State, report.Message,
-				report.Count(verdict.Remove))
+	for _, report := range f.sweepAll(t) {
+		toRemove := report.Count(verdict.Remove)
+		if report.State != status.OK || toRemove > 0 {
+			t.Errorf("%s, with all Nodes present: %s %s, %d to remove", report.Target, report.State, report.Message, toRemove)
 		}
 	}
 
 	server.DeleteNode(t, DeletedNode)
 	f.waitForNode(t, false)
-	removed, stale := map[string]int{}, map[string]int{}
-	reasons := map[string]verdict.Reason{} // by the namespace and name of an object
-	for range 5 {
-		f.clock.Step(20 * time.Second)
-		for _, reconciler := range f.reconcilers {
-			report := reconciler.Sweep(t.Context()).Report
-			name := report.Target
-			removed[name] += report.Removed()
-			stale[name] = 0
-			for _, resource := range report.Resources {
-				for _, finding := range resource.Findings {
-					if finding.Key != DeletedNode {
-						continue
-					}
-					reasons[resource.Namespace+"/"+resource.Name] = finding.Reason
-					if finding.Verdict == verdict.Remove || finding.Reason == verdict.OwnerExists {
-						stale[name]++
-					}
-				}
-			}
-		}
-	}
+	results := f.sweepPastGracePeriod(t)
+	reportOnly := checkTargetResults(t, f.targets, results)
 
+	// The deleted node may only remain in objects that are marked as kept, or because of a target in Report mode.
 	after := Dump(t, server, f.targets)
-	unmarked := checkKeptObjects(t, before, after, reasons)
-	reportOnly := 0
-	for _, target := range f.targets {
-		switch {
-		case target.Mode == status.Report && (removed[target.Name] > 0 || stale[target.Name] == 0):
-			t.Errorf("%s in Report mode removed %d entries and reports %d as stale, want 0 and at least 1", target.Name, removed[target.Name], stale[target.Name])
-		case target.Mode == status.Enforce && (removed[target.Name] == 0 || stale[target.Name] > 0):
-			t.Errorf("%s in Enforce mode removed %d entries and left %d stale ones, want at least 1 and 0", target.Name, removed[target.Name], stale[target.Name])
-		case target.Mode == status.Report:
-			reportOnly++
-		}
-	}
+	unmarked := checkKeptObjects(t, before, after, results.reasons)
 	if reportOnly > 0 && Count(after, DeletedNode) == 0 {
 		t.Errorf("%d targets are report-only, but %s no longer occurs:\n%s", reportOnly, DeletedNode, after)
 	}
@@ -151,6 +129,73 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 			t.Errorf("%s occurred %d times before and %d times after:\n%s", name, want, got, after)
 		}
 	}
+}
+
+// sweepAll sweeps every target once, and returns their reports.
+func (f *fixture) sweepAll(t *testing.T) []status.TargetReport {
+	var reports []status.TargetReport
+	for _, reconciler := range f.reconcilers {
+		reports = append(reports, reconciler.Sweep(t.Context()).Report)
+	}
+	return reports
+}
+
+// sweepResults summarizes a series of sweeps.
+type sweepResults struct {
+	removed map[string]int            // by target: the items removed in all sweeps
+	stale   map[string]int            // by target: the items of DeletedNode that the last sweep found stale
+	reasons map[string]verdict.Reason // by namespace/name of an object: the last reason reported for DeletedNode
+}
+
+// sweepPastGracePeriod sweeps every target five times, 20 seconds apart. The first sweep starts the one-minute grace
+// period, and the last comes well after its end.
+func (f *fixture) sweepPastGracePeriod(t *testing.T) sweepResults {
+	results := sweepResults{removed: map[string]int{}, stale: map[string]int{}, reasons: map[string]verdict.Reason{}}
+	for range 5 {
+		f.clock.Step(20 * time.Second)
+		for _, report := range f.sweepAll(t) {
+			results.add(&report)
+		}
+	}
+	return results
+}
+
+// add records one sweep of a target. An object that is only kept because its owner still exists counts as stale.
+func (r sweepResults) add(report *status.TargetReport) {
+	r.removed[report.Target] += report.Removed()
+	r.stale[report.Target] = 0
+	for _, resource := range report.Resources {
+		for _, finding := range resource.Findings {
+			if finding.Key != DeletedNode {
+				continue
+			}
+			r.reasons[resource.Namespace+"/"+resource.Name] = finding.Reason
+			if finding.Verdict == verdict.Remove || finding.Reason == verdict.OwnerExists {
+				r.stale[report.Target]++
+			}
+		}
+	}
+}
+
+// checkTargetResults verifies that each target in Enforce mode has removed something and left nothing stale, and that
+// each target in Report mode has found something stale and removed nothing. It returns the number of the latter.
+func checkTargetResults(t *testing.T, targets []status.Target, results sweepResults) (reportOnly int) {
+	t.Helper()
+	for _, target := range targets {
+		removed, stale := results.removed[target.Name], results.stale[target.Name]
+		switch target.Mode {
+		case status.Report:
+			reportOnly++
+			if removed > 0 || stale == 0 {
+				t.Errorf("%s in Report mode removed %d entries and reports %d as stale, want 0 and at least 1", target.Name, removed, stale)
+			}
+		case status.Enforce:
+			if removed == 0 || stale > 0 {
+				t.Errorf("%s in Enforce mode removed %d entries and left %d stale ones, want at least 1 and 0", target.Name, removed, stale)
+			}
+		}
+	}
+	return reportOnly
 }
 
 // checkKeptObjects verifies that each object with KeptAnnotation is unchanged, and was reported with the expected
@@ -177,7 +222,8 @@ func checkKeptObjects(t *testing.T, before, after string, reasons map[string]ver
 	return after
 }
 
-// Kubelets re-register their Node after some upgrades. Unlike nfd-gc, the preset keeps the objects of such a Node.
+// TestReregisteredNodeKeepsObjects verifies that the nfd preset, unlike nfd-gc, keeps the objects of a Node that is
+// deleted and registered again, as happens in some kubelet upgrades.
 func TestReregisteredNodeKeepsObjects(t *testing.T) {
 	server := apiserver.Shared(t)
 	server.CreateNodes(t, LiveNodes...) // an empty Node list would block all removals
@@ -185,20 +231,23 @@ func TestReregisteredNodeKeepsObjects(t *testing.T) {
 	Apply(t, server, "nfd")
 	f := newFixture(t, server, "nfd")
 	before := Count(Dump(t, server, f.targets), DeletedNode)
+
+	// Each time, the last sweep without the Node comes 40 seconds into the one-minute grace period. The absences must
+	// not add up.
 	for range 5 {
 		server.DeleteNode(t, DeletedNode)
 		f.waitForNode(t, false)
-		for _, exists := range []bool{false, false, false, true} {
-			if exists {
-				server.CreateNodes(t, DeletedNode)
-				f.waitForNode(t, true)
-			}
-			for _, reconciler := range f.reconcilers {
-				reconciler.Sweep(t.Context())
-			}
+		for range 3 {
+			f.sweepAll(t)
 			f.clock.Step(20 * time.Second)
 		}
+
+		server.CreateNodes(t, DeletedNode)
+		f.waitForNode(t, true)
+		f.sweepAll(t)
+		f.clock.Step(20 * time.Second)
 	}
+
 	if before == 0 {
 		t.Errorf("the test data does not refer to %s", DeletedNode)
 	}

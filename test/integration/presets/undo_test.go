@@ -3,11 +3,12 @@ package presets
 import (
 	"bytes"
 	"regexp"
-	"sync"
+	"slices"
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/agent/config"
+	"k8s.io/apimachinery/pkg/types"
+
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -18,15 +19,22 @@ import (
 
 // generatedValues matches the values that the API server assigns to a recreated or modified object. Jobs also have
 // their UID in labels.
-var generatedValues = regexp.MustCompile(`"(resourceVersion|creationTimestamp|generation|deprecated.daemonset.template.generation)":("[^"]*"|\d+,"(labels|name)")|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+var generatedValues = regexp.MustCompile(generatedField + "|" + uuid)
 
+const (
+	// generatedField captures the name of a field with a string value, or with a number that is followed by the labels
+	// or name field, as metadata.generation is.
+	generatedField = `"(resourceVersion|creationTimestamp|generation|deprecated.daemonset.template.generation)":` +
+		`("[^"]*"|\d+,"(labels|name)")`
+	uuid = `[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`
+)
+
+// TestUndoRestoresEveryPreset verifies that undo reverses a sweep of each preset's test data.
 func TestUndoRestoresEveryPreset(t *testing.T) {
 	server := apiserver.Shared(t)
 	server.CreateNodes(t, LiveNodes...)
-	for _, preset := range config.Presets() {
-		if len(preset.Entries)+len(preset.Objects) > 0 {
-			t.Run(preset.Name, func(t *testing.T) { testUndo(t, server, preset.Name) })
-		}
+	for _, preset := range Names() {
+		t.Run(preset, func(t *testing.T) { testUndo(t, server, preset) })
 	}
 }
 
@@ -44,35 +52,22 @@ func testUndo(t *testing.T, server *apiserver.Server, preset string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tracker := liveness.NewTracker(client, nil, targets...)
-	var wg sync.WaitGroup
-	wg.Go(func() { tracker.Run(t.Context()) })
-	t.Cleanup(wg.Wait)
 
-	plan := sweep.NewPlan(client, tracker)
-	enforced := false
-	for _, target := range targets {
-		target.GracePeriod = time.Millisecond
-		target.Trusted = true
-		if err := plan.Add(t.Context(), target); err != nil {
-			t.Fatal(err)
-		}
-		enforced = enforced || target.Mode == status.Enforce
-	}
-	var file bytes.Buffer
-	if _, err := plan.Execute(t.Context(), sweep.ExecuteOptions{Undo: status.UndoLog{ClusterUID: clusterUID, Save: undo.NewWriter(&file).Write}}); err != nil {
-		t.Fatal(err)
-	}
+	// The sweep must change something, unless all targets of the preset only report.
+	file := sweepWithUndoFile(t, client, clusterUID, targets)
+	enforced := slices.ContainsFunc(targets, func(target status.Target) bool { return target.Mode == status.Enforce })
 	if changed := snapshot() != before; changed != enforced {
 		t.Fatalf("the sweep changed the objects: %t, want %t", changed, enforced)
 	}
 
-	records, malformed, err := undo.Read(&file)
+	records, malformed, err := undo.Read(file)
 	if err != nil || len(malformed) > 0 {
 		t.Fatal(err, malformed)
 	}
+	options := undo.Options{ClusterUID: clusterUID, Targets: targets, CreateObjects: true}
+	// Undo twice. The first run restores every record, and the second finds nothing to do.
 	for _, want := range []undo.State{undo.Restored, undo.Unchanged} {
-		restore := undo.NewPlan(t.Context(), client, records, undo.Options{ClusterUID: clusterUID, Targets: targets, CreateObjects: true})
+		restore := undo.NewPlan(t.Context(), client, records, options)
 		restore.Apply(t.Context())
 		for _, change := range restore.Changes {
 			if change.State != want {
@@ -83,4 +78,27 @@ func testUndo(t *testing.T, server *apiserver.Server, preset string) {
 			t.Fatalf("before the sweep:\n%s\nafter undo:\n%s", before, after)
 		}
 	}
+}
+
+// sweepWithUndoFile sweeps the targets as "unstale sweep" does, and returns the undo file. It shortens their grace
+// periods, and trusts them because it never sees DeletedNode as a Node.
+func sweepWithUndoFile(t *testing.T, client *kube.Client, clusterUID types.UID, targets []status.Target) *bytes.Buffer {
+	t.Helper()
+	tracker := liveness.NewTracker(client, nil, targets...)
+	runTracker(t, tracker)
+	plan := sweep.NewPlan(client, tracker)
+	for _, target := range targets {
+		target.GracePeriod = time.Millisecond
+		target.Trusted = true
+		if err := plan.Add(t.Context(), target); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	file := &bytes.Buffer{}
+	undoLog := status.UndoLog{ClusterUID: clusterUID, Save: undo.NewWriter(file).Write}
+	if _, err := plan.Execute(t.Context(), sweep.ExecuteOptions{Undo: undoLog}); err != nil {
+		t.Fatal(err)
+	}
+	return file
 }
