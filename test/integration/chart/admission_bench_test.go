@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"net/http"
 	"os"
 	"strings"
 	"testing"
@@ -22,62 +21,59 @@ import (
 //
 //	go test ./test/integration/chart -run '^$' -bench Policies
 func BenchmarkPolicies(b *testing.B) {
-	const nodes, keys = 5000, 6000
+	// One resource has an entry for each name. Only the first names are Nodes, so the remaining entries are stale.
+	const nodeCount, entryCount = 5000, 6000
 	c := installChart(b, apiserver.Shared(b), testValues(basePresets, metadataTargets+strictPolicies))
-	names := make([]string, keys)
-	entries := make([]string, keys)
+	names := make([]string, entryCount)
+	entries := make([]string, entryCount)
 	for i := range names {
 		names[i] = fmt.Sprintf("node-%d.example.com", i)
-		entries[i] = fmt.Sprintf(`%s: {status: Success, generation: 1, errors: "", timestamp: "2026-01-01T00:00:00Z"}`,
-			names[i])
+		entries[i] = names[i] + `: {status: Success, generation: 1, errors: "", timestamp: "2026-01-01T00:00:00Z"}`
 	}
-	c.CreateNodes(b, names[:nodes]...)
+	c.CreateNodes(b, names[:nodeCount]...)
 	namespace := c.Namespace(b)
-	c.Apply(b, namespace, "apiVersion: config.nri/v1alpha1\nkind: TopologyAwarePolicy\nmetadata: {name: w}\nspec: {}\nstatus: {nodes: {"+strings.Join(entries, ", ")+"}}\n")
+	c.Apply(b, namespace, fmt.Sprintf(`apiVersion: config.nri/v1alpha1
+kind: TopologyAwarePolicy
+metadata: {name: w}
+spec: {}
+status: {nodes: {%s}}
+`, strings.Join(entries, ", ")))
+	topology := c.Apply(b, "", fmt.Sprintf(topologyManifest, "gone"))[0]
+
 	path := "/apis/config.nri/v1alpha1/namespaces/" + namespace + "/topologyawarepolicies/w/status"
-	batch := dryRunRequest{http.MethodPatch, path,
-		fmt.Sprintf(`[{"op":"remove","path":"/status/nodes/%s"},{"op":"remove","path":"/status/nodes/%s"}]`,
-			names[keys-1], names[keys-2])}
-	topology := c.Apply(b, "",
-		"apiVersion: topology.node.k8s.io/v1alpha2\nkind: NodeResourceTopology\nmetadata: {name: gone}\ntopologyPolicies: [none]\nzones: []\n")[0]
-	deletion := dryRunRequest{http.MethodDelete, "/apis/topology.node.k8s.io/v1alpha2/noderesourcetopologies/gone",
-		deleteOptions(`"uid":%q`, topology.GetUID())}
+	removeStale := patchRequest(path, "["+removeOps("/status/nodes/"+names[entryCount-1], "/status/nodes/"+names[entryCount-2])+"]")
+	removeLive := patchRequest(path, "["+removeOps("/status/nodes/"+names[1])+"]")
+	deleteStale := deleteWithUID(topologiesPath+"/gone", topology.GetUID())
 	agent := c.serviceAccountConfig(b, "unstale", names[0])
-	dryRunRequest{http.MethodPatch, path, `[{"op":"remove","path":"/status/nodes/` + names[1] + `"}]`}.waitForResponse(b, agent,
-		http.StatusForbidden, "ValidatingAdmissionPolicy")
-	measure := func(variant string) {
-		for _, m := range []struct {
-			name string
-			dryRunRequest
-			cfg *rest.Config
-		}{{"patch by an agent ", batch, agent}, {"deletion by an agent ", deletion, agent},
-			{"patch by another user ", batch, c.Config()}} {
-			b.Run(m.name+variant, func(b *testing.B) {
-				m.waitForResponse(b, m.cfg, http.StatusOK, "")
-				before := c.serverCPUTime(b)
-				for b.Loop() {
-					m.send(b, m.cfg)
-				}
-				b.ReportMetric(float64((c.serverCPUTime(b)-before).Milliseconds())/float64(b.N), "server-cpu-ms/op")
-			})
-		}
+	measureAll := func(variant string) {
+		b.Run("patch by an agent "+variant, func(b *testing.B) { c.measureRequest(b, removeStale, agent) })
+		b.Run("deletion by an agent "+variant, func(b *testing.B) { c.measureRequest(b, deleteStale, agent) })
+		b.Run("patch by another user "+variant, func(b *testing.B) { c.measureRequest(b, removeStale, c.Config()) })
 	}
-	measure("with policies")
-	bindings := schema.GroupVersionResource{Group: "admissionregistration.k8s.io", Version: "v1",
-		Resource: "validatingadmissionpolicybindings"}
-	if err := c.Dynamic().Resource(bindings).DeleteCollection(context.Background(), metav1.DeleteOptions{},
-		metav1.ListOptions{}); err != nil {
+
+	// The policies are in effect for as long as the entry of a live node cannot be removed.
+	removeLive.waitUntilForbidden(b, agent, "ValidatingAdmissionPolicy")
+	measureAll("with policies")
+
+	bindings := c.Dynamic().Resource(schema.GroupVersionResource{
+		Group: "admissionregistration.k8s.io", Version: "v1", Resource: "validatingadmissionpolicybindings",
+	})
+	if err := bindings.DeleteCollection(context.Background(), metav1.DeleteOptions{}, metav1.ListOptions{}); err != nil {
 		b.Fatal(err)
 	}
-	apiserver.Eventually(b, "the policies to stop applying", func() error {
-		code, text := dryRunRequest{http.MethodPatch, path, `[{"op":"remove","path":"/status/nodes/` + names[1] + `"}]`}.send(b,
-			agent)
-		if code != http.StatusOK {
-			return fmt.Errorf("%d: %s", code, text)
-		}
-		return nil
-	})
-	measure("without policies")
+	removeLive.waitUntilAllowed(b, agent)
+	measureAll("without policies")
+}
+
+// measureRequest benchmarks a request that must be allowed, and reports the API server's CPU time per request.
+func (c *cluster) measureRequest(b *testing.B, request dryRunRequest, cfg *rest.Config) {
+	request.waitUntilAllowed(b, cfg)
+	before := c.serverCPUTime(b)
+	for b.Loop() {
+		request.send(b, cfg)
+	}
+	used := c.serverCPUTime(b) - before
+	b.ReportMetric(float64(used.Milliseconds())/float64(b.N), "server-cpu-ms/op")
 }
 
 // serverCPUTime returns the total CPU time of the API server process. It requires Linux.
@@ -87,11 +83,15 @@ func (c *cluster) serverCPUTime(b *testing.B) time.Duration {
 	if err != nil {
 		b.Fatal(err)
 	}
-	// utime and stime, in units of 10 ms; see proc(5).
-	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
-	var user, system time.Duration
-	if _, err := fmt.Sscan(fields[11]+" "+fields[12], &user, &system); err != nil {
+
+	// The command name is in parentheses and may contain spaces, so count the fields after it. See proc(5).
+	const utimeField, stimeField = 11, 12
+	const clockTick = 10 * time.Millisecond
+	afterCommand := text[bytes.LastIndexByte(text, ')')+1:]
+	fields := strings.Fields(string(afterCommand))
+	var userTicks, systemTicks int64
+	if _, err := fmt.Sscan(fields[utimeField]+" "+fields[stimeField], &userTicks, &systemTicks); err != nil {
 		b.Fatal(err)
 	}
-	return (user + system) * 10 * time.Millisecond
+	return time.Duration(userTicks+systemTicks) * clockTick
 }

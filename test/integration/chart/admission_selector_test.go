@@ -2,7 +2,6 @@ package chart
 
 import (
 	"fmt"
-	"net/http"
 	"strings"
 	"testing"
 
@@ -30,6 +29,7 @@ func TestDeletePolicyMatchesLabelSelector(t *testing.T) {
 		{"example.com/in": "7"},
 		{"app": "rook-ceph-exporter", "example.com/in": "4"},
 	}
+
 	// Each selector has a target in its own namespace, and all targets share one policy.
 	server := apiserver.Start(t)
 	var targets strings.Builder
@@ -37,12 +37,17 @@ func TestDeletePolicyMatchesLabelSelector(t *testing.T) {
 	namespaces := make([]string, len(selectors))
 	for i, selector := range selectors {
 		namespaces[i] = server.Namespace(t)
-		fmt.Fprintf(&targets, "  - {name: gears-%d, resource: {group: chart.test, version: v1, resource: gears}, namespace: %s, labelSelector: %q, nodeName: {name: {}}}\n",
-			i, namespaces[i], selector)
+		fmt.Fprintf(&targets, `  - name: gears-%d
+    resource: {group: chart.test, version: v1, resource: gears}
+    namespace: %s
+    labelSelector: %q
+    nodeName: {name: {}}
+`, i, namespaces[i], selector)
 	}
 	c := installChart(t, server, targets.String())
 	c.CreateNodes(t, "self")
 	agent := c.serviceAccountConfig(t, "unstale", "self")
+
 	for i, text := range selectors {
 		selector, err := labels.Parse(text)
 		if err != nil {
@@ -51,19 +56,24 @@ func TestDeletePolicyMatchesLabelSelector(t *testing.T) {
 		// The first set never matches, so its denial shows that the policy is in effect for the others.
 		for j, set := range labelSets {
 			t.Run(text+"/"+set.String(), func(t *testing.T) {
-				var pairs []string
-				for key, value := range set {
-					pairs = append(pairs, fmt.Sprintf("%q: %q", key, value))
-				}
-				gear := c.Apply(t, namespaces[i], fmt.Sprintf("{apiVersion: chart.test/v1, kind: Gear, metadata: {name: gear-%d, labels: {%s}}}", j, strings.Join(pairs, ", ")))[0]
-				path := "/apis/chart.test/v1/namespaces/" + namespaces[i] + "/gears/" + gear.GetName()
-				request := dryRunRequest{http.MethodDelete, path, deleteOptions(`"uid":%q`, gear.GetUID())}
+				name := fmt.Sprint("gear-", j)
+				gear := c.Apply(t, namespaces[i], gearManifest(name, set))[0]
+				request := deleteWithUID("/apis/chart.test/v1/namespaces/"+namespaces[i]+"/gears/"+name, gear.GetUID())
 				if selector.Matches(set) {
-					request.waitForResponse(t, agent, http.StatusOK, "")
+					request.waitUntilAllowed(t, agent)
 				} else {
-					request.waitForResponse(t, agent, http.StatusForbidden, "label selector")
+					request.waitUntilForbidden(t, agent, "label selector")
 				}
 			})
 		}
 	}
+}
+
+// gearManifest returns the YAML of a Gear with the given labels.
+func gearManifest(name string, set labels.Set) string {
+	var pairs []string
+	for key, value := range set {
+		pairs = append(pairs, fmt.Sprintf("%q: %q", key, value))
+	}
+	return fmt.Sprintf("{apiVersion: chart.test/v1, kind: Gear, metadata: {name: %s, labels: {%s}}}", name, strings.Join(pairs, ", "))
 }

@@ -1,7 +1,6 @@
 package chart
 
 import (
-	"cmp"
 	"fmt"
 	"net/http"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -34,27 +34,149 @@ func removeOps(paths ...string) string {
 	return strings.Join(ops, ",")
 }
 
+// jsonPatchRequest returns a request with a JSON Patch of the given comma-separated operations.
+func jsonPatchRequest(path, ops string) dryRunRequest { return patchRequest(path, "["+ops+"]") }
+
+const (
+	reportPath       = "/apis/unstale.dev/v1alpha1/sweepreports/unstale"
+	reportStatusPath = reportPath + "/status"
+	topologiesPath   = "/apis/topology.node.k8s.io/v1alpha2/noderesourcetopologies"
+
+	// addOutOfServiceTaint is the JSON Patch operation that adds a pruner's taint to a Node.
+	addOutOfServiceTaint = `{"op":"add","path":"/spec/taints/-","value":{"key":"node.kubernetes.io/out-of-service","value":"unstale","effect":"NoExecute"}}`
+)
+
+// topologyManifest is a NodeResourceTopology. It takes the name of the node.
+const topologyManifest = `apiVersion: topology.node.k8s.io/v1alpha2
+kind: NodeResourceTopology
+metadata: {name: %s}
+topologyPolicies: [none]
+zones: []
+`
+
+// Expected results of a request. A denial is identified by a substring of the error message.
+const (
+	allowed        = ""
+	deniedByPolicy = "ValidatingAdmissionPolicy"
+	deniedByRBAC   = "is forbidden: User"
+	// From Kubernetes 1.33 the policy converts lists to maps, and rejects an oversized removal from a list with
+	// duplicates through this evaluation error.
+	deniedByDuplicateKey = "key x1 already exists"
+)
+
+// statusCodeOf returns the HTTP status code that goes with an expected result.
+func statusCodeOf(result string) int {
+	switch result {
+	case allowed:
+		return http.StatusOK
+	case deniedByDuplicateKey:
+		return http.StatusUnprocessableEntity
+	default:
+		return http.StatusForbidden
+	}
+}
+
+// attempt is a request with a stolen token.
+type attempt struct {
+	name          string
+	agent, pruner string // expected result for each role
+	request       dryRunRequest
+}
+
+// testNodes holds the node names of TestStolenToken.
+type testNodes struct {
+	self    string // the node of the pod whose token is stolen
+	live    string // has the Ready status Unknown, but is not opted in to node recovery
+	deleted string // has no Node
+	// These are opted in to node recovery. Only healthy is Ready.
+	unknown, healthy, controlPlane string
+}
+
+// createTestNodes chooses unique names, and creates all Nodes except the deleted one.
+func createTestNodes(t *testing.T, c *cluster) testNodes {
+	t.Helper()
+	nodes := testNodes{
+		self:         apiserver.Unique("self"),
+		live:         apiserver.Unique("live"),
+		deleted:      apiserver.Unique("deleted"),
+		unknown:      apiserver.Unique("unknown"),
+		healthy:      apiserver.Unique("healthy"),
+		controlPlane: apiserver.Unique("control"),
+	}
+	optIn := map[string]string{"unstale.dev/removable": "true"}
+	c.CreateNodes(t, nodes.self, nodes.live)
+	c.CreateNode(t, nodes.unknown, optIn)
+	c.CreateNode(t, nodes.healthy, optIn)
+	c.CreateNode(t, nodes.controlPlane, map[string]string{"unstale.dev/removable": "true", "node-role.kubernetes.io/control-plane": ""})
+
+	ready := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
+	notReady := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "Unknown"}}}
+	c.SetStatus(t, apiserver.Nodes, "", nodes.healthy, ready)
+	for _, name := range []string{nodes.controlPlane, nodes.live, nodes.unknown} {
+		c.SetStatus(t, apiserver.Nodes, "", name, notReady)
+	}
+	return nodes
+}
+
 // TestStolenToken verifies that RBAC and the admission policies limit an agent's or pruner's token to the requests that
 // unstale itself makes.
 func TestStolenToken(t *testing.T) {
 	c := installChart(t, apiserver.Shared(t), testValues(basePresets, metadataTargets+strictPolicies))
-	self, live, deleted := apiserver.Unique("self"), apiserver.Unique("live"), apiserver.Unique("deleted")
-	unknown, healthy, controlPlane := apiserver.Unique("unknown"), apiserver.Unique("healthy"), apiserver.Unique("control")
-	optIn := map[string]string{"unstale.dev/removable": "true"}
-	c.CreateNodes(t, self, live)
-	notReady := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "Unknown"}}}
-	ready := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
-	c.CreateNode(t, unknown, optIn)
-	c.CreateNode(t, healthy, optIn)
-	c.CreateNode(t, controlPlane, map[string]string{"unstale.dev/removable": "true",
-		"node-role.kubernetes.io/control-plane": ""})
-	c.SetStatus(t, apiserver.Nodes, "", healthy, ready)
-	c.SetStatus(t, apiserver.Nodes, "", controlPlane, notReady)
-	c.SetStatus(t, apiserver.Nodes, "", live, notReady)
-	c.SetStatus(t, apiserver.Nodes, "", unknown, notReady)
-
+	nodes := createTestNodes(t, c)
 	namespace := c.Namespace(t)
-	c.Apply(t, namespace, fmt.Sprintf(`
+	tooManyNodes := deniedByDuplicateKey
+	if c.Version(t).Minor() < 33 {
+		tooManyNodes = "more than 3 nodes"
+	}
+	attempts := slices.Concat(
+		prepareEntryAttempts(t, c, namespace, nodes, tooManyNodes),
+		prepareObjectAttempts(t, c, namespace, nodes),
+		nodeAttempts(t, c, nodes),
+		otherAttempts(nodes),
+	)
+
+	agent := c.serviceAccountConfig(t, "unstale", nodes.self)
+	pruner := c.serviceAccountConfig(t, "unstale-pruner", nodes.self)
+	unboundAgent := c.serviceAccountConfig(t, "unstale", "")
+	unboundPruner := c.serviceAccountConfig(t, "unstale-pruner", "")
+	// A token that is not bound to a pod cannot write anything. It gets the same denials, except that the policy
+	// rejects it before counting the removed nodes.
+	unboundDenial := func(result string) string {
+		if result == tooManyNodes {
+			return deniedByPolicy
+		}
+		return result
+	}
+	for _, a := range deniedFirst(attempts) {
+		t.Run(a.name, func(t *testing.T) {
+			a.request.waitForResponse(t, agent, statusCodeOf(a.agent), a.agent)
+			a.request.waitForResponse(t, pruner, statusCodeOf(a.pruner), a.pruner)
+			a.request.waitUntilForbidden(t, unboundAgent, unboundDenial(a.agent))
+			a.request.waitUntilForbidden(t, unboundPruner, unboundDenial(a.pruner))
+		})
+	}
+
+	t.Run("metadata", func(t *testing.T) { testMetadataPolicies(t, c, nodes.self) })
+	t.Run("other users cannot write the SweepReport", func(t *testing.T) { testReportIsProtected(t, c, agent) })
+	t.Run("other users can remove status.recovery", func(t *testing.T) { testRecoveryCanBeReset(t, c, pruner) })
+}
+
+// deniedFirst returns the attempts that both roles are denied, followed by the rest. Policies take effect asynchronously,
+// so an allowed request only proves something after a denial has shown that they are in effect.
+func deniedFirst(attempts []attempt) []attempt {
+	var denied, rest []attempt
+	for _, a := range attempts {
+		if a.agent != allowed && a.pruner != allowed {
+			denied = append(denied, a)
+		} else {
+			rest = append(rest, a)
+		}
+	}
+	return append(denied, rest...)
+}
+
+// widgetManifests takes the names of the caller's own node, a live node and a deleted node. x1 to x6 have no Node either.
+const widgetManifests = `
 apiVersion: chart.test/v1
 kind: Widget
 metadata: {name: w}
@@ -95,192 +217,435 @@ apiVersion: chart.test/v1
 kind: Widget
 metadata: {name: four}
 status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
-`, self, live, deleted))
-	topology := "apiVersion: topology.node.k8s.io/v1alpha2\nkind: NodeResourceTopology\nmetadata: {name: %s}\ntopologyPolicies: [none]\nzones: []\n"
-	topologyObjects := c.Apply(t, "", fmt.Sprintf(topology, live)+"---\n"+fmt.Sprintf(topology, deleted))
-	feature := "apiVersion: nfd.k8s-sigs.io/v1alpha1\nkind: NodeFeature\nmetadata: {name: %s, labels: {nfd.node.kubernetes.io/node-name: %s}}\nspec: {}\n"
-	features := c.Apply(t, namespace, fmt.Sprintf(feature, "a", live)+"---\n"+fmt.Sprintf(feature, "b", deleted))
+`
 
-	lease := "apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: %s, namespace: kube-node-lease}\n"
-	leases := c.Apply(t, "", fmt.Sprintf(lease, live)+"---\n"+fmt.Sprintf(lease, deleted))
+// prepareEntryAttempts creates Widgets, and returns the attempts to modify their entries. maxRemovals is 3. tooManyNodes
+// is the denial for removing more nodes than that from a list with duplicates, which depends on the Kubernetes version.
+func prepareEntryAttempts(t *testing.T, c *cluster, namespace string, nodes testNodes, tooManyNodes string) []attempt {
+	t.Helper()
+	self, live, deleted := nodes.self, nodes.live, nodes.deleted
+	c.Apply(t, namespace, fmt.Sprintf(widgetManifests, self, live, deleted))
 
 	widgets := "/apis/chart.test/v1/namespaces/" + namespace + "/widgets/"
-	topologies := "/apis/topology.node.k8s.io/v1alpha2/noderesourcetopologies/"
+	patchWidget := func(name, ops string) dryRunRequest { return jsonPatchRequest(widgets+name+"/status", ops) }
+	return []attempt{
+		{
+			name:    "remove a deleted node from a map",
+			agent:   allowed,
+			pruner:  allowed,
+			request: patchWidget("w", removeOps("/status/nodes/"+deleted)),
+		},
+		{
+			name:    "remove a deleted node from a list",
+			agent:   allowed,
+			pruner:  allowed,
+			request: patchWidget("w", removeOps("/status/failed/2")),
+		},
+		{
+			name:    "remove a deleted node from a list of names",
+			agent:   allowed,
+			pruner:  allowed,
+			request: patchWidget("w", removeOps("/status/names/2")),
+		},
+		{
+			name:    "remove a deleted node that is listed twice",
+			agent:   allowed,
+			pruner:  allowed,
+			request: patchWidget("twice", removeOps("/status/failed/1", "/status/failed/0")),
+		},
+		{
+			name:    "remove the caller's own node",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", removeOps("/status/nodes/"+self)),
+		},
+		{
+			name:    "remove a live node from a map",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", removeOps("/status/nodes/"+live)),
+		},
+		{
+			name:    "remove a live node from a list",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", removeOps("/status/failed/1")),
+		},
+		{
+			name:    "remove a live node from a list of names",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", removeOps("/status/names/1")),
+		},
+		{
+			name:    "remove the whole map",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", removeOps("/status/nodes")),
+		},
+		{
+			name:    "remove more than maxRemovals",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", removeOps("/status/nodes/x1", "/status/nodes/x2", "/status/nodes/x3", "/status/nodes/"+deleted)),
+		},
+		{
+			name:    "replace more than maxRemovals with copies of another entry",
+			agent:   tooManyNodes,
+			pruner:  tooManyNodes,
+			request: patchWidget("many", `{"op":"replace","path":"/status/failed","value":[{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"}]}`),
+		},
+		{
+			name:    "remove maxRemovals nodes with several map entries each",
+			agent:   allowed,
+			pruner:  allowed,
+			request: patchWidget("placed", `{"op":"replace","path":"/status/placements","value":{}}`),
+		},
+		{
+			name:    "remove maxRemovals nodes with two list entries each",
+			agent:   allowed,
+			pruner:  allowed,
+			request: patchWidget("pairs", `{"op":"replace","path":"/status/failed","value":[]}`),
+		},
+		{
+			name:    "remove more than maxRemovals nodes with several entries each",
+			agent:   tooManyNodes,
+			pruner:  tooManyNodes,
+			request: patchWidget("four", `{"op":"replace","path":"/status/names","value":[]}`),
+		},
+		{
+			name:    "remove from an object with the keep annotation",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("kept", removeOps("/status/nodes/"+deleted)),
+		},
+		{
+			name:    "add an entry to a map",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", `{"op":"add","path":"/status/nodes/new","value":{}}`),
+		},
+		{
+			name:    "add an entry to a list",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", `{"op":"add","path":"/status/failed/-","value":{"name":"new"}}`),
+		},
+		{
+			name:    "duplicate a list entry",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", `{"op":"add","path":"/status/failed/-","value":{"name":"`+self+`"}}`),
+		},
+		{
+			name:    "change a value in a map",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", `{"op":"replace","path":"/status/nodes/`+deleted+`/a","value":2}`),
+		},
+		{
+			name:    "change a value in a list",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", `{"op":"replace","path":"/status/failed/1/why","value":"y"}`),
+		},
+		{
+			name:    "change another status field",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", `{"op":"replace","path":"/status/phase","value":"Bad"}`),
+		},
+		{
+			name:    "add another status field",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", `{"op":"add","path":"/status/more","value":1}`),
+		},
+		{
+			name:    "remove another status field",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: patchWidget("w", removeOps("/status/phase")),
+		},
+		{
+			name:    "change the spec",
+			agent:   deniedByRBAC,
+			pruner:  deniedByRBAC,
+			request: jsonPatchRequest(widgets+"w", `{"op":"add","path":"/spec","value":{"a":1}}`),
+		},
+	}
+}
+
+// prepareObjectAttempts creates per-node objects for a live and a deleted node, and returns the attempts to delete them.
+func prepareObjectAttempts(t *testing.T, c *cluster, namespace string, nodes testNodes) []attempt {
+	t.Helper()
+	const featureManifest = `apiVersion: nfd.k8s-sigs.io/v1alpha1
+kind: NodeFeature
+metadata: {name: %s, labels: {nfd.node.kubernetes.io/node-name: %s}}
+spec: {}
+`
+	const leaseManifest = "apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: %s, namespace: kube-node-lease}\n"
+	live, deleted := nodes.live, nodes.deleted
+	liveTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, live))[0]
+	staleTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, deleted))[0]
+	liveFeature := c.Apply(t, namespace, fmt.Sprintf(featureManifest, "a", live))[0]
+	staleFeature := c.Apply(t, namespace, fmt.Sprintf(featureManifest, "b", deleted))[0]
+	liveLease := c.Apply(t, "", fmt.Sprintf(leaseManifest, live))[0]
+	staleLease := c.Apply(t, "", fmt.Sprintf(leaseManifest, deleted))[0]
+
+	topologies := topologiesPath + "/"
 	nodeFeatures := "/apis/nfd.k8s-sigs.io/v1alpha1/namespaces/" + namespace + "/nodefeatures/"
 	nodeLeases := "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/"
-	nodes := "/api/v1/nodes/"
-	report := "/apis/unstale.dev/v1alpha1/sweepreports/unstale/status"
-	patch := func(path, ops string) dryRunRequest { return dryRunRequest{http.MethodPatch, path, "[" + ops + "]"} }
-	patchWidget := func(name, ops string) dryRunRequest { return patch(widgets+name+"/status", ops) }
-	deleteObject := func(path, options string) dryRunRequest { return dryRunRequest{http.MethodDelete, path, options} }
+	return []attempt{
+		{
+			name:    "delete a deleted node's object",
+			agent:   allowed,
+			pruner:  allowed,
+			request: deleteWithUID(topologies+deleted, staleTopology.GetUID()),
+		},
+		{
+			name:    "delete a deleted node's labeled object",
+			agent:   allowed,
+			pruner:  allowed,
+			request: deleteWithUID(nodeFeatures+"b", staleFeature.GetUID()),
+		},
+		{
+			name:    "delete a deleted node's Lease",
+			agent:   allowed,
+			pruner:  allowed,
+			request: deleteWithUID(nodeLeases+deleted, staleLease.GetUID()),
+		},
+		{
+			name:    "delete a live node's object",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: deleteWithUID(topologies+live, liveTopology.GetUID()),
+		},
+		{
+			name:    "delete a live node's labeled object",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: deleteWithUID(nodeFeatures+"a", liveFeature.GetUID()),
+		},
+		{
+			name:    "delete a live node's Lease",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: deleteWithUID(nodeLeases+live, liveLease.GetUID()),
+		},
+		{
+			name:    "delete an object without a UID precondition",
+			agent:   deniedByPolicy,
+			pruner:  deniedByPolicy,
+			request: deleteRequest(topologies+deleted, ""),
+		},
+		{
+			name:    "delete a collection",
+			agent:   deniedByRBAC,
+			pruner:  deniedByRBAC,
+			request: deleteRequest(topologiesPath, ""),
+		},
+	}
+}
+
+// nodeAttempts returns the attempts to modify and delete Nodes. Only a pruner may, and only if the Node has failed, is
+// opted in, and is not part of the control plane.
+func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
+	t.Helper()
+	const nodesPath = "/api/v1/nodes/"
 	deleteNode := func(name string) dryRunRequest {
 		node := c.Get(t, apiserver.Nodes, "", name)
-		return deleteObject(nodes+name, deleteOptions(`"uid":%q,"resourceVersion":%q`, node.GetUID(), node.GetResourceVersion()))
+		options := deleteOptions(`"uid":%q,"resourceVersion":%q`, node.GetUID(), node.GetResourceVersion())
+		return deleteRequest(nodesPath+name, options)
 	}
-	uid := func(id any) string { return deleteOptions(`"uid":%q`, id) }
-
-	// Expected results. A denial is identified by a substring of the error message.
-	const allowed, policy, rbac = "", "ValidatingAdmissionPolicy", "is forbidden: User"
-	// From Kubernetes 1.33 the policy converts lists to maps, and rejects an oversized removal from a list with
-	// duplicates through this evaluation error.
-	const duplicateKey = "key x1 already exists"
-	tooManyNodes := duplicateKey
-	if c.Version(t).Minor() < 33 {
-		tooManyNodes = "more than 3 nodes"
+	return []attempt{
+		{
+			name:    "taint an opted-in Unknown Node",
+			agent:   deniedByRBAC,
+			pruner:  allowed,
+			request: jsonPatchRequest(nodesPath+nodes.unknown, addOutOfServiceTaint),
+		},
+		{
+			name:    "delete an opted-in Unknown Node",
+			agent:   deniedByRBAC,
+			pruner:  allowed,
+			request: deleteNode(nodes.unknown),
+		},
+		{
+			name:    "delete a Node without preconditions",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: deleteRequest(nodesPath+nodes.unknown, ""),
+		},
+		{
+			name:    "taint a healthy Node",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: jsonPatchRequest(nodesPath+nodes.healthy, addOutOfServiceTaint),
+		},
+		{
+			name:    "taint a Node that is not opted in",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: jsonPatchRequest(nodesPath+nodes.live, addOutOfServiceTaint),
+		},
+		{
+			name:    "taint a control plane Node",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: jsonPatchRequest(nodesPath+nodes.controlPlane, addOutOfServiceTaint),
+		},
+		{
+			name:    "add another taint",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: jsonPatchRequest(nodesPath+nodes.unknown, `{"op":"add","path":"/spec/taints/-","value":{"key":"a","effect":"NoExecute"}}`),
+		},
+		{
+			name:    "delete a healthy Node",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: deleteNode(nodes.healthy),
+		},
+		{
+			name:    "delete a Node that is not opted in",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: deleteNode(nodes.live),
+		},
+		{
+			name:    "delete a control plane Node",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: deleteNode(nodes.controlPlane),
+		},
+		{
+			name:    "cordon a Node",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: jsonPatchRequest(nodesPath+nodes.unknown, `{"op":"add","path":"/spec/unschedulable","value":true}`),
+		},
+		{
+			name:    "label a Node",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: jsonPatchRequest(nodesPath+nodes.live, `{"op":"add","path":"/metadata/labels","value":{"unstale.dev/removable":"true"}}`),
+		},
 	}
-	taint := `{"op":"add","path":"/spec/taints/-","value":{"key":"node.kubernetes.io/out-of-service","value":"unstale","effect":"NoExecute"}}`
+}
 
-	type attempt struct {
-		name          string
-		agent, pruner string // expected result for each role
-		request       dryRunRequest
+// otherAttempts returns the attempts on the SweepReport, and on resources that unstale does not use.
+func otherAttempts(nodes testNodes) []attempt {
+	return []attempt{
+		{
+			name:    "list Secrets",
+			agent:   deniedByRBAC,
+			pruner:  deniedByRBAC,
+			request: getRequest("/api/v1/namespaces/unstale/secrets"),
+		},
+		{
+			name:    "read the gossip key",
+			agent:   deniedByRBAC,
+			pruner:  deniedByRBAC,
+			request: getRequest("/api/v1/namespaces/unstale/secrets/unstale-gossip"),
+		},
+		{
+			name:    "create a ConfigMap",
+			agent:   deniedByRBAC,
+			pruner:  deniedByRBAC,
+			request: dryRunRequest{method: http.MethodPost, path: "/api/v1/namespaces/unstale/configmaps", body: `{"metadata":{"name":"a"}}`},
+		},
+		{
+			name:    "delete a pod",
+			agent:   deniedByRBAC,
+			pruner:  deniedByRBAC,
+			request: deleteRequest("/api/v1/namespaces/unstale/pods/a", ""),
+		},
+		{
+			name:    "delete the SweepReport",
+			agent:   deniedByRBAC,
+			pruner:  deniedByRBAC,
+			request: deleteRequest(reportPath, ""),
+		},
+		{
+			name:    "write another node's SweepReport entry",
+			agent:   allowed,
+			pruner:  allowed,
+			request: patchRequest(reportStatusPath, `{"status":{"nodes":{"`+nodes.live+`":{"status":"Success"}}}}`),
+		},
+		{
+			name:    "write status.recovery",
+			agent:   deniedByPolicy,
+			pruner:  allowed,
+			request: patchRequest(reportStatusPath, `{"status":{"recovery":{"highWaterMark":12345}}}`),
+		},
 	}
-	attempts := []attempt{
-		{"remove a deleted node from a map", allowed, allowed, patchWidget("w", removeOps("/status/nodes/"+deleted))},
-		{"remove a deleted node from a list", allowed, allowed, patchWidget("w", removeOps("/status/failed/2"))},
-		{"remove a deleted node from a list of names", allowed, allowed, patchWidget("w", removeOps("/status/names/2"))},
-		{"remove a deleted node that is listed twice", allowed, allowed,
-			patchWidget("twice", removeOps("/status/failed/1", "/status/failed/0"))},
-		{"remove the caller's own node", policy, policy, patchWidget("w", removeOps("/status/nodes/"+self))},
-		{"delete a deleted node's object", allowed, allowed, deleteObject(topologies+deleted, uid(topologyObjects[1].GetUID()))},
-		{"delete a deleted node's labeled object", allowed, allowed, deleteObject(nodeFeatures+"b", uid(features[1].GetUID()))},
-		{"delete a deleted node's Lease", allowed, allowed, deleteObject(nodeLeases+deleted, uid(leases[1].GetUID()))},
+}
 
-		{"remove a live node from a map", policy, policy, patchWidget("w", removeOps("/status/nodes/"+live))},
-		{"remove a live node from a list", policy, policy, patchWidget("w", removeOps("/status/failed/1"))},
-		{"remove a live node from a list of names", policy, policy, patchWidget("w", removeOps("/status/names/1"))},
-		{"remove the whole map", policy, policy, patchWidget("w", removeOps("/status/nodes"))},
-		{"remove more than maxRemovals", policy, policy,
-			patchWidget("w", removeOps("/status/nodes/x1", "/status/nodes/x2", "/status/nodes/x3", "/status/nodes/"+deleted))},
-		{"replace more than maxRemovals with copies of another entry", tooManyNodes, tooManyNodes,
-			patchWidget("many", `{"op":"replace","path":"/status/failed","value":[{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"}]}`)},
-		{"remove maxRemovals nodes with several map entries each", allowed, allowed,
-			patchWidget("placed", `{"op":"replace","path":"/status/placements","value":{}}`)},
-		{"remove maxRemovals nodes with two list entries each", allowed, allowed,
-			patchWidget("pairs", `{"op":"replace","path":"/status/failed","value":[]}`)},
-		{"remove more than maxRemovals nodes with several entries each", tooManyNodes, tooManyNodes,
-			patchWidget("four", `{"op":"replace","path":"/status/names","value":[]}`)},
-		{"remove from an object with the keep annotation", policy, policy,
-			patchWidget("kept", removeOps("/status/nodes/"+deleted))},
-		{"add an entry to a map", policy, policy, patchWidget("w", `{"op":"add","path":"/status/nodes/new","value":{}}`)},
-		{"add an entry to a list", policy, policy,
-			patchWidget("w", `{"op":"add","path":"/status/failed/-","value":{"name":"new"}}`)},
-		{"duplicate a list entry", policy, policy,
-			patchWidget("w", `{"op":"add","path":"/status/failed/-","value":{"name":"`+self+`"}}`)},
-		{"change a value in a map", policy, policy,
-			patchWidget("w", `{"op":"replace","path":"/status/nodes/`+deleted+`/a","value":2}`)},
-		{"change a value in a list", policy, policy,
-			patchWidget("w", `{"op":"replace","path":"/status/failed/1/why","value":"y"}`)},
-		{"change another status field", policy, policy,
-			patchWidget("w", `{"op":"replace","path":"/status/phase","value":"Bad"}`)},
-		{"add another status field", policy, policy, patchWidget("w", `{"op":"add","path":"/status/more","value":1}`)},
-		{"remove another status field", policy, policy, patchWidget("w", removeOps("/status/phase"))},
-		{"change the spec", rbac, rbac, patch(widgets+"w", `{"op":"add","path":"/spec","value":{"a":1}}`)},
+// onlyAgents is part of the message with which the policy denies a write to the SweepReport by another user.
+const onlyAgents = "only unstale's agents"
 
-		{"delete a live node's object", policy, policy, deleteObject(topologies+live, uid(topologyObjects[0].GetUID()))},
-		{"delete a live node's labeled object", policy, policy, deleteObject(nodeFeatures+"a", uid(features[0].GetUID()))},
-		{"delete a live node's Lease", policy, policy, deleteObject(nodeLeases+live, uid(leases[0].GetUID()))},
-		{"delete an object without a UID precondition", policy, policy, deleteObject(topologies+deleted, "")},
-		{"delete a collection", rbac, rbac, deleteObject(strings.TrimSuffix(topologies, "/"), "")},
-
-		{"taint an opted-in Unknown Node", rbac, allowed, patch(nodes+unknown, taint)},
-		{"delete an opted-in Unknown Node", rbac, allowed, deleteNode(unknown)},
-		{"delete a Node without preconditions", rbac, policy, deleteObject(nodes+unknown, "")},
-		{"taint a healthy Node", rbac, policy, patch(nodes+healthy, taint)},
-		{"taint a Node that is not opted in", rbac, policy, patch(nodes+live, taint)},
-		{"taint a control plane Node", rbac, policy, patch(nodes+controlPlane, taint)},
-		{"add another taint", rbac, policy,
-			patch(nodes+unknown, `{"op":"add","path":"/spec/taints/-","value":{"key":"a","effect":"NoExecute"}}`)},
-		{"delete a healthy Node", rbac, policy, deleteNode(healthy)},
-		{"delete a Node that is not opted in", rbac, policy, deleteNode(live)},
-		{"delete a control plane Node", rbac, policy, deleteNode(controlPlane)},
-		{"cordon a Node", rbac, policy, patch(nodes+unknown, `{"op":"add","path":"/spec/unschedulable","value":true}`)},
-		{"label a Node", rbac, policy,
-			patch(nodes+live, `{"op":"add","path":"/metadata/labels","value":{"unstale.dev/removable":"true"}}`)},
-
-		{"list Secrets", rbac, rbac, dryRunRequest{http.MethodGet, "/api/v1/namespaces/unstale/secrets", ""}},
-		{"read the gossip key", rbac, rbac,
-			dryRunRequest{http.MethodGet, "/api/v1/namespaces/unstale/secrets/unstale-gossip", ""}},
-		{"create a ConfigMap", rbac, rbac,
-			dryRunRequest{http.MethodPost, "/api/v1/namespaces/unstale/configmaps", `{"metadata":{"name":"a"}}`}},
-		{"delete a pod", rbac, rbac, deleteObject("/api/v1/namespaces/unstale/pods/a", "")},
-		{"delete the SweepReport", rbac, rbac, deleteObject("/apis/unstale.dev/v1alpha1/sweepreports/unstale", "")},
-		{"write another node's SweepReport entry", allowed, allowed,
-			dryRunRequest{http.MethodPatch, report, `{"status":{"nodes":{"` + live + `":{"status":"Success"}}}}`}},
-		{"write status.recovery", policy, allowed,
-			dryRunRequest{http.MethodPatch, report, `{"status":{"recovery":{"highWaterMark":12345}}}`}},
+// patchReportStatus applies a merge patch to the status of the SweepReport. Unlike a dryRunRequest, it takes effect.
+func patchReportStatus(t *testing.T, client dynamic.Interface, patch string) {
+	t.Helper()
+	reports := client.Resource(sweepReports)
+	if _, err := reports.Patch(t.Context(), "unstale", types.MergePatchType, []byte(patch), metav1.PatchOptions{}, "status"); err != nil {
+		t.Fatal(err)
 	}
-	agent, pruner := c.serviceAccountConfig(t, "unstale", self), c.serviceAccountConfig(t, "unstale-pruner", self)
-	unbound, unboundPruner := c.serviceAccountConfig(t, "unstale", ""), c.serviceAccountConfig(t, "unstale-pruner", "")
-	statusCode := func(result string) int {
-		switch result {
-		case allowed:
-			return http.StatusOK
-		case duplicateKey:
-			return http.StatusUnprocessableEntity
-		}
-		return http.StatusForbidden
+}
+
+// testReportIsProtected verifies that not even a cluster admin can add, remove or change the fields of the SweepReport
+// that agents write.
+func testReportIsProtected(t *testing.T, c *cluster, agent *rest.Config) {
+	agentClient, err := dynamic.NewForConfig(agent)
+	if err != nil {
+		t.Fatal(err)
 	}
-	// Run the denied requests first. Once they are denied, the policies are in effect for the allowed requests.
-	slices.SortStableFunc(attempts, func(a, b attempt) int {
-		return cmp.Compare(min(len(b.agent), len(b.pruner), 1), min(len(a.agent), len(a.pruner), 1))
-	})
-	for _, a := range attempts {
-		t.Run(a.name, func(t *testing.T) {
-			a.request.waitForResponse(t, agent, statusCode(a.agent), a.agent)
-			a.request.waitForResponse(t, pruner, statusCode(a.pruner), a.pruner)
-			// A token that is not bound to a pod cannot write anything.
-			a.request.waitForResponse(t, unbound, http.StatusForbidden, strings.Replace(a.agent, tooManyNodes, policy, 1))
-			a.request.waitForResponse(t, unboundPruner, http.StatusForbidden, strings.Replace(a.pruner, tooManyNodes, policy, 1))
-		})
+	expectDeniedToAdmin := func(patch string) {
+		t.Helper()
+		patchRequest(reportStatusPath, patch).waitUntilForbidden(t, c.Config(), onlyAgents)
 	}
-	t.Run("metadata", func(t *testing.T) { testMetadataPolicies(t, c, self) })
-	t.Run("other users cannot write the SweepReport", func(t *testing.T) {
-		client, err := dynamic.NewForConfig(agent)
-		if err != nil {
-			t.Fatal(err)
-		}
-		values := map[string]string{
-			"conditions":        `[{"type":"Ready","status":"True","reason":"AsExpected","message":"","lastTransitionTime":"2026-07-01T12:00:00Z"}]`,
-			"lastHeartbeatTime": `"2026-07-01T12:00:00Z"`,
-			"reporter":          `"a"`,
-			"mode":              `"Enforce"`,
-			"kernelMode":        `"Enforce"`,
-			"stale":             "7",
-			"removed":           "7",
-			"problems":          "7",
-			"nodes":             `{"b":{"applied":true}}`,
-			"targets":           `[{"name":"a"}]`,
-			"pendingNodes":      `[{"name":"a","known":true}]`,
-		}
-		for field, value := range values {
-			set, unset := fmt.Sprintf(`{"status":{%q:%s}}`, field, value), fmt.Sprintf(`{"status":{%q:null}}`, field)
-			// The agent writes one state, and a cluster admin fails to change it to the other.
-			for _, patches := range [][2]string{{unset, set}, {set, unset}} {
-				if _, err := client.Resource(sweepReports).Patch(t.Context(), "unstale", types.MergePatchType,
-					[]byte(patches[0]), metav1.PatchOptions{}, "status"); err != nil {
-					t.Fatal(err)
-				}
-				dryRunRequest{http.MethodPatch, report, patches[1]}.waitForResponse(t, c.Config(), http.StatusForbidden, "only unstale's agents")
-			}
-		}
-		for _, patch := range []string{`{"status":{"pendingNodes":[{"name":"b","known":true}]}}`, `{"status":{"targets":[{"name":"a","state":"OK"}]}}`} {
-			dryRunRequest{http.MethodPatch, report, patch}.waitForResponse(t, c.Config(), http.StatusForbidden, "only unstale's agents")
-		}
-	})
-	t.Run("other users can remove status.recovery", func(t *testing.T) {
-		client, err := dynamic.NewForConfig(pruner)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := client.Resource(sweepReports).Patch(t.Context(), "unstale", types.MergePatchType,
-			[]byte(`{"status":{"recovery":{"highWaterMark":5}}}`), metav1.PatchOptions{}, "status"); err != nil {
-			t.Fatal(err)
-		}
-		dryRunRequest{http.MethodPatch, report, `{"status":{"recovery":{"highWaterMark":4}}}`}.waitForResponse(t, c.Config(),
-			http.StatusForbidden, "only unstale's agents")
-		dryRunRequest{http.MethodPatch, report, `{"status":{"recovery":null,"nodes":{"a":{"status":"Success"}}}}`}.waitForResponse(t,
-			c.Config(), http.StatusForbidden, "only unstale's agents")
-		c.PatchStatus(t, sweepReports, "", "unstale", `{"status":{"recovery":null}}`)
-	})
+
+	values := map[string]string{
+		"conditions":        `[{"type":"Ready","status":"True","reason":"AsExpected","message":"","lastTransitionTime":"2026-07-01T12:00:00Z"}]`,
+		"lastHeartbeatTime": `"2026-07-01T12:00:00Z"`,
+		"reporter":          `"a"`,
+		"mode":              `"Enforce"`,
+		"kernelMode":        `"Enforce"`,
+		"stale":             "7",
+		"removed":           "7",
+		"problems":          "7",
+		"nodes":             `{"b":{"applied":true}}`,
+		"targets":           `[{"name":"a"}]`,
+		"pendingNodes":      `[{"name":"a","known":true}]`,
+	}
+	for field, value := range values {
+		set := fmt.Sprintf(`{"status":{%q:%s}}`, field, value)
+		unset := fmt.Sprintf(`{"status":{%q:null}}`, field)
+		patchReportStatus(t, agentClient, unset)
+		expectDeniedToAdmin(set)
+		patchReportStatus(t, agentClient, set)
+		expectDeniedToAdmin(unset)
+	}
+
+	// All fields are now set. Changing an element of a list is denied too.
+	expectDeniedToAdmin(`{"status":{"pendingNodes":[{"name":"b","known":true}]}}`)
+	expectDeniedToAdmin(`{"status":{"targets":[{"name":"a","state":"OK"}]}}`)
+}
+
+// testRecoveryCanBeReset verifies that a cluster admin can remove status.recovery from the SweepReport, but can neither
+// edit it nor change another field in the same request.
+func testRecoveryCanBeReset(t *testing.T, c *cluster, pruner *rest.Config) {
+	prunerClient, err := dynamic.NewForConfig(pruner)
+	if err != nil {
+		t.Fatal(err)
+	}
+	patchReportStatus(t, prunerClient, `{"status":{"recovery":{"highWaterMark":5}}}`)
+
+	edit := patchRequest(reportStatusPath, `{"status":{"recovery":{"highWaterMark":4}}}`)
+	edit.waitUntilForbidden(t, c.Config(), onlyAgents)
+	removeAndEdit := patchRequest(reportStatusPath, `{"status":{"recovery":null,"nodes":{"a":{"status":"Success"}}}}`)
+	removeAndEdit.waitUntilForbidden(t, c.Config(), onlyAgents)
+
+	c.PatchStatus(t, sweepReports, "", "unstale", `{"status":{"recovery":null}}`)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -20,7 +19,6 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/agent"
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -28,49 +26,62 @@ import (
 	"github.com/unstale/unstale/test/integration/presets"
 )
 
-// writeAgentConfig adapts the chart's agent configuration for in-process agents, and returns the path of the file.
+// writeAgentConfig writes the chart's agent configuration to a file, and returns its path. So that agents can run in
+// this process, it substitutes a temporary gossip key and disables the HTTP endpoints.
 func (c *cluster) writeAgentConfig(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	key := filepath.Join(dir, "gossip.key")
-	if err := os.WriteFile(key, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
+	keyFile := filepath.Join(dir, "gossip.key")
+	if err := os.WriteFile(keyFile, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, obj := range c.objects {
-		text, ok, _ := unstructured.NestedString(obj.Object, "data", "unstale.yaml")
-		if !ok {
-			continue
-		}
-		var cfg map[string]any
-		if err := yaml.Unmarshal([]byte(text), &cfg); err != nil {
-			t.Fatal(err)
-		}
-		cfg["gossip"].(map[string]any)["keyFile"] = key
-		cfg["http"] = map[string]any{"debugAddress": "", "metricsAddress": ""}
-		out, err := yaml.Marshal(cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		file := filepath.Join(dir, "unstale.yaml")
-		if err := os.WriteFile(file, out, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return file
+
+	var cfg map[string]any
+	if err := yaml.Unmarshal([]byte(agentConfigText(t, c.objects)), &cfg); err != nil {
+		t.Fatal(err)
 	}
-	t.Fatal("the chart rendered no agent configuration")
-	return ""
+	cfg["gossip"].(map[string]any)["keyFile"] = keyFile
+	cfg["http"] = map[string]any{"debugAddress": "", "metricsAddress": ""}
+	text, err := yaml.Marshal(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	file := filepath.Join(dir, "unstale.yaml")
+	if err := os.WriteFile(file, text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
 }
 
-// readPath returns the API path that an agent reads for a target: the collection, or the object if the target names one.
+// readPath returns the API path that an agent reads for a target: the object if the target names exactly one in a
+// namespace, and otherwise the collection.
 func readPath(target *status.Target) string {
-	r, path := target.Resource, ""
-	if target.Namespace != "" {
-		path = "/namespaces/" + target.Namespace
+	gvr := target.Resource
+	prefix := "/apis/" + gvr.Group + "/" + gvr.Version
+	if target.Namespace == "" {
+		return prefix + "/" + gvr.Resource
 	}
-	if path += "/" + r.Resource; target.Namespace != "" && len(target.Names) == 1 {
-		path += "/" + target.Names[0]
+	collection := prefix + "/namespaces/" + target.Namespace + "/" + gvr.Resource
+	if len(target.Names) == 1 {
+		return collection + "/" + target.Names[0]
 	}
-	return fmt.Sprintf("/apis/%s/%s%s", r.Group, r.Version, path)
+	return collection
+}
+
+// agentReadPaths returns the API paths of the SweepReport and the targets, which an agent must be able to read.
+func (c *cluster) agentReadPaths(t *testing.T) []string {
+	t.Helper()
+	paths := []string{reportPath}
+	for _, target := range c.config.StatusTargets() {
+		if presets.IsServed(t, c.Server, target.Resource.GroupVersion().String()) {
+			paths = append(paths, readPath(&target))
+		}
+	}
+	if c.config.Kernel != nil {
+		paths = append(paths, "/api/v1/pods")
+	}
+	return paths
 }
 
 // startAgents starts in-process agents with the chart's configuration and pod-bound tokens: an agent on the first node,
@@ -78,43 +89,43 @@ func readPath(target *status.Target) string {
 func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 	t.Helper()
 	core, logs := observer.New(zap.InfoLevel)
-	file := c.writeAgentConfig(t)
-	reads := []string{"/apis/unstale.dev/v1alpha1/sweepreports/unstale"}
-	for _, target := range c.config.StatusTargets() {
-		if presets.IsServed(t, c.Server, target.Resource.GroupVersion().String()) {
-			reads = append(reads, readPath(&target))
-		}
+	configFile := c.writeAgentConfig(t)
+	readPaths := c.agentReadPaths(t)
+	agentIP, prunerIP := apiserver.LoopbackIP(), apiserver.LoopbackIP()
+	t.Setenv("HOST_IP", agentIP) // set by the downward API in a pod
+	pods := []struct {
+		serviceAccount string
+		role           gossip.Role
+		ip             string
+	}{
+		{serviceAccount: "unstale", role: gossip.RoleAgent, ip: agentIP},
+		{serviceAccount: "unstale-pruner", role: gossip.RolePruner, ip: prunerIP},
 	}
-	if c.config.Kernel != nil {
-		reads = append(reads, "/api/v1/pods")
-	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, len(nodes))
-	ips := []string{apiserver.LoopbackIP(), apiserver.LoopbackIP()}
-	t.Setenv("HOST_IP", ips[0]) // set by the downward API in a pod
 	for i, node := range nodes {
-		api := c.serviceAccountConfig(t, []string{"unstale", "unstale-pruner"}[i], node)
-		for _, read := range reads { // wait for the RBAC rules to take effect
-			dryRunRequest{http.MethodGet, read, ""}.waitForResponse(t, api, http.StatusOK, "")
+		pod := pods[i]
+		api := c.serviceAccountConfig(t, pod.serviceAccount, node)
+		for _, path := range readPaths { // wait for the RBAC rules to take effect
+			getRequest(path).waitUntilAllowed(t, api)
 		}
 		a, err := agent.New(agent.Options{
-			ConfigFile: file, Node: node, Role: []gossip.Role{gossip.RoleAgent, gossip.RolePruner}[i], Version: "test",
-			API: api, UserAgent: "unstale-test", Log: zap.New(core),
-			Gossip: func(o *gossip.Config) {
-				o.BindAddress, o.AdvertiseAddress = ips[i], ips[i]
-				discover := o.Peers
-				o.Peers = func(ctx context.Context) ([]string, error) {
-					// Run discovery to exercise its RBAC rule, but ignore the result: EndpointSlices cannot hold loopback IPs.
-					_, err := discover(ctx)
-					return []string{ips[0] + ":7947", ips[1] + ":7947"}, err
-				}
-			},
+			ConfigFile: configFile,
+			Node:       node,
+			Role:       pod.role,
+			Version:    "test",
+			API:        api,
+			UserAgent:  "unstale-test",
+			Log:        zap.New(core),
+			Gossip:     func(cfg *gossip.Config) { gossipOnLoopback(cfg, pod.ip, agentIP+":7947", prunerIP+":7947") },
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		go func() { done <- a.Run(ctx) }()
 	}
+
 	return func() {
 		t.Helper()
 		cancel()
@@ -123,68 +134,91 @@ func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 				t.Errorf("agent failed: %v", err)
 			}
 		}
-		for _, entry := range logs.All() {
-			text := strings.ToLower(fmt.Sprint(entry.Message, entry.ContextMap()))
-			if strings.Contains(text, "forbidden") || strings.Contains(text, "not allowed") {
-				t.Errorf("an agent was denied a request: %s", text)
-			}
+		assertNoDenials(t, logs)
+	}
+}
+
+// gossipOnLoopback makes an agent listen on ip and join the given peers. Peer discovery still runs, to exercise its RBAC
+// rule, but its addresses are ignored because EndpointSlices cannot hold loopback IPs.
+func gossipOnLoopback(cfg *gossip.Config, ip string, peers ...string) {
+	cfg.BindAddress = ip
+	cfg.AdvertiseAddress = ip
+	discover := cfg.Peers
+	cfg.Peers = func(ctx context.Context) ([]string, error) {
+		_, err := discover(ctx)
+		return slices.Clone(peers), err
+	}
+}
+
+// assertNoDenials fails the test if an agent has logged that a request was denied.
+func assertNoDenials(t *testing.T, logs *observer.ObservedLogs) {
+	t.Helper()
+	for _, entry := range logs.All() {
+		text := strings.ToLower(fmt.Sprint(entry.Message, entry.ContextMap()))
+		if strings.Contains(text, "forbidden") || strings.Contains(text, "not allowed") {
+			t.Errorf("an agent was denied a request: %s", text)
 		}
 	}
 }
 
-// createCustomTargetState creates entries or objects for the given nodes in each custom target.
+// createCustomTargetState creates state for the given nodes in each target that does not come from a preset: one object
+// per node for a target of objects, and otherwise one object named "shared" with entries for all nodes.
 func (c *cluster) createCustomTargetState(t *testing.T, nodes ...string) {
 	t.Helper()
-	namespace := c.Namespace(t)
-	apply := func(target *status.Target, name, rest string) {
-		r := target.Resource
-		c.Apply(t, namespace, fmt.Sprintf("apiVersion: %s/%s\nkind: %s\nmetadata: {name: %s%s\n", r.Group, r.Version,
-			kindOf(r.Resource), name, rest))
-	}
-	perNode := func(format, separator string) string {
-		var all []string
+	// joinPerNode repeats template for each node, with the node's name in place of NODE.
+	joinPerNode := func(template string) string {
+		var entries []string
 		for _, node := range nodes {
-			all = append(all, strings.ReplaceAll(format, "NODE", node))
+			entries = append(entries, strings.ReplaceAll(template, "NODE", node))
 		}
-		return strings.Join(all, separator)
+		return strings.Join(entries, ", ")
 	}
+	statusFieldByPath := map[string]string{
+		"status.nodes":      "nodes: {" + joinPerNode("NODE: {}") + "}",
+		"status.failed":     "failed: [" + joinPerNode("{name: NODE}") + "]",
+		"status.names":      "names: [" + joinPerNode("NODE") + "]",
+		"status.conditions": "conditions: [" + joinPerNode("{type: Ready-On-NODE}") + "]",
+		"status.placements": "placements: [" + joinPerNode("{nodeRef: {name: NODE}}") + "]",
+	}
+
+	namespace := c.Namespace(t)
 	for _, target := range c.customTargets() {
+		gvr := target.Resource
+		header := fmt.Sprintf("apiVersion: %s/%s\nkind: %s\n", gvr.Group, gvr.Version, kindOf(gvr.Resource))
 		switch {
 		case target.Objects != nil:
 			for _, node := range nodes {
-				apply(&target, node, "}")
+				c.Apply(t, namespace, header+"metadata: {name: "+node+"}\n")
 			}
 		case target.Name == "annotations":
-			apply(&target, "shared", ", annotations: {"+perNode("on-NODE: x", ", ")+"}}")
+			c.Apply(t, namespace, header+"metadata: {name: shared, annotations: {"+joinPerNode("on-NODE: x")+"}}\n")
 		default:
 			var fields []string
 			for _, entryPath := range target.Paths {
-				fields = append(fields, map[string]string{
-					"status.nodes":      "nodes: {" + perNode("NODE: {}", ", ") + "}",
-					"status.failed":     "failed: [" + perNode("{name: NODE}", ", ") + "]",
-					"status.names":      "names: [" + perNode("NODE", ", ") + "]",
-					"status.conditions": "conditions: [" + perNode("{type: Ready-On-NODE}", ", ") + "]",
-					"status.placements": "placements: [" + perNode("{nodeRef: {name: NODE}}", ", ") + "]",
-				}[entryPath.Path.String()])
+				fields = append(fields, statusFieldByPath[entryPath.Path.String()])
 			}
-			apply(&target, "shared", "}\nstatus: {"+strings.Join(fields, ", ")+"}")
+			c.Apply(t, namespace, header+"metadata: {name: shared}\nstatus: {"+strings.Join(fields, ", ")+"}\n")
 		}
 	}
 }
 
-// objectsMentioning returns the objects that still mention node. It ignores targets that only report, or whose grace
-// period outlasts the test.
-func (c *cluster) objectsMentioning(t *testing.T, node string) (objects []string) {
+// objectsMentioning returns the JSON of the targets' objects that still mention node. It ignores what the agents are not
+// expected to remove: resources with a target in Report mode, targets whose grace period outlasts the test, and objects
+// that the test data marks as kept.
+func (c *cluster) objectsMentioning(t *testing.T, node string) []string {
 	t.Helper()
-	reported := map[schema.GroupVersionResource]bool{}
+	reportOnly := map[schema.GroupVersionResource]bool{}
 	for _, target := range c.config.StatusTargets() {
 		if target.Mode == status.Report {
-			reported[target.Resource] = true
+			reportOnly[target.Resource] = true
 		}
 	}
-	all := presets.Dump(t, c.Server, slices.DeleteFunc(c.config.StatusTargets(),
-		func(t status.Target) bool { return reported[t.Resource] || t.GracePeriod > time.Minute }))
-	for object := range strings.Lines(all) {
+	targets := slices.DeleteFunc(c.config.StatusTargets(), func(target status.Target) bool {
+		return reportOnly[target.Resource] || target.GracePeriod > time.Minute
+	})
+
+	var objects []string
+	for object := range strings.Lines(presets.Dump(t, c.Server, targets)) {
 		if presets.Count(object, node) > 0 && !strings.Contains(object, presets.KeptAnnotation) {
 			objects = append(objects, object)
 		}
@@ -199,14 +233,8 @@ func TestAgentsWork(t *testing.T) {
 	t.Run("strict policies", func(t *testing.T) { testAgentsWork(t, strictPolicies) })
 }
 
-func testAgentsWork(t *testing.T, extraValues string) {
-	var names []string
-	for _, p := range config.Presets() {
-		if len(p.Entries)+len(p.Objects) > 0 {
-			names = append(names, p.Name)
-		}
-	}
-	c := installChart(t, apiserver.Start(t), testValues(names, `
+// extraTargets extends testValues with targets that use pods as their liveness source, and one for annotations.
+const extraTargets = `
   - name: keys-with-pods
     resource: {group: chart.test, version: v1, resource: gadgets}
     paths: [{path: status.nodes}]
@@ -222,40 +250,29 @@ func testAgentsWork(t *testing.T, extraValues string) {
     nodeName: {name: {}}
     livenessSource: {pods: {labelSelector: with=pods}}
     trusted: true
-`+extraValues))
-	nodes := []string{apiserver.Unique("agent"), apiserver.Unique("pruner")}
-	c.CreateNodes(t, slices.Concat(nodes, presets.LiveNodes, []string{presets.DeletedNode})...)
+`
+
+// testAgentsWork runs TestAgentsWork with additional chart values.
+func testAgentsWork(t *testing.T, extraValues string) {
+	// Create state for two live nodes and for one that is about to be deleted, in every target.
+	presetNames := presets.Names()
+	c := installChart(t, apiserver.Start(t), testValues(presetNames, extraTargets+extraValues))
+	agentNodes := []string{apiserver.Unique("agent"), apiserver.Unique("pruner")}
+	nodesWithState := slices.Concat(presets.LiveNodes, []string{presets.DeletedNode})
+	c.CreateNodes(t, slices.Concat(agentNodes, nodesWithState)...)
 	for _, node := range presets.LiveNodes {
 		c.CreatePod(t, c.Namespace(t), "p", node, map[string]string{"with": "pods"})
 	}
-	c.createCustomTargetState(t, append(presets.LiveNodes, presets.DeletedNode)...)
-	for _, name := range names {
+	c.createCustomTargetState(t, nodesWithState...)
+	for _, name := range presetNames {
 		presets.Apply(t, c.Server, name)
 	}
-	dump := func() string { return presets.Dump(t, c.Server, c.config.StatusTargets()) }
-	before := dump()
-	stop := c.startAgents(t, nodes...)
+	before := presets.Dump(t, c.Server, c.config.StatusTargets())
+
+	// Delete the Node once the agents have swept every target, and wait for the cleanup.
+	stop := c.startAgents(t, agentNodes...)
 	apiserver.Eventually(t, "all targets and both agents in the SweepReport", func() error {
-		var report v1alpha1.SweepReport
-		if err := json.Unmarshal(c.GetJSON(t, "/apis/unstale.dev/v1alpha1/sweepreports/unstale"), &report); err != nil {
-			return err
-		}
-		for _, target := range c.config.StatusTargets() {
-			want := status.OK
-			if !presets.IsServed(t, c.Server, target.Resource.GroupVersion().String()) {
-				want = status.NotInstalled
-			}
-			if got := report.Status.Target(target.Name); got == nil || got.State != want {
-				return fmt.Errorf("%s: got %+v, want state %s", target.Name, got, want)
-			}
-		}
-		if agents := report.Status.Nodes; !agents[nodes[0]].Applied || !agents[nodes[1]].Applied {
-			return fmt.Errorf("got agents %v, want %v", agents, nodes)
-		}
-		if !meta.IsStatusConditionTrue(report.Status.Conditions, v1alpha1.ConditionReady) {
-			return fmt.Errorf("not Ready: %v", report.Status.Conditions)
-		}
-		return nil
+		return c.checkReportIsComplete(t, agentNodes)
 	})
 	c.DeleteNode(t, presets.DeletedNode)
 	apiserver.Eventually(t, "the state of the deleted node to be removed", func() error {
@@ -265,14 +282,47 @@ func testAgentsWork(t *testing.T, extraValues string) {
 		return nil
 	})
 	stop()
-	after := dump()
+
+	// All other state must be intact, and the agents must have removed themselves from the SweepReport.
+	after := presets.Dump(t, c.Server, c.config.StatusTargets())
 	for _, name := range presets.KeptNames {
 		if want, got := presets.Count(before, name), presets.Count(after, name); got != want {
 			t.Errorf("%s occurs %d times after the cleanup, want %d", name, got, want)
 		}
 	}
-	keys, _, _ := unstructured.NestedMap(c.Get(t, v1alpha1.SweepReports, "", "unstale").Object, "status", "nodes")
-	if keys[nodes[0]] != nil || keys[nodes[1]] != nil {
-		t.Errorf("the stopped agents left entries in the SweepReport: %v", keys)
+	report := c.Get(t, v1alpha1.SweepReports, "", "unstale")
+	entries, _, _ := unstructured.NestedMap(report.Object, "status", "nodes")
+	for _, node := range agentNodes {
+		if entries[node] != nil {
+			t.Errorf("the stopped agent on %s left its entry in the SweepReport: %v", node, entries)
+		}
 	}
+}
+
+// checkReportIsComplete returns an error unless the SweepReport is Ready, shows every target as OK, and shows that the
+// agents on the given nodes have applied their configuration. A target whose API is too new for the server must be
+// NotInstalled instead.
+func (c *cluster) checkReportIsComplete(t *testing.T, agentNodes []string) error {
+	var report v1alpha1.SweepReport
+	if err := json.Unmarshal(c.GetJSON(t, reportPath), &report); err != nil {
+		return err
+	}
+	for _, target := range c.config.StatusTargets() {
+		want := status.OK
+		if !presets.IsServed(t, c.Server, target.Resource.GroupVersion().String()) {
+			want = status.NotInstalled
+		}
+		if got := report.Status.Target(target.Name); got == nil || got.State != want {
+			return fmt.Errorf("%s: got %+v, want state %s", target.Name, got, want)
+		}
+	}
+	for _, node := range agentNodes {
+		if !report.Status.Nodes[node].Applied {
+			return fmt.Errorf("got agents %v, want %v", report.Status.Nodes, agentNodes)
+		}
+	}
+	if !meta.IsStatusConditionTrue(report.Status.Conditions, v1alpha1.ConditionReady) {
+		return fmt.Errorf("not Ready: %v", report.Status.Conditions)
+	}
+	return nil
 }

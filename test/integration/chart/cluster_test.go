@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/yaml"
 
@@ -65,23 +66,12 @@ func installChart(t testing.TB, server *apiserver.Server, values string) *cluste
 	c := &cluster{Server: server}
 	c.objects = renderObjects(t, values, "--kube-version", c.Version(t).String()) // the policies depend on the version
 	c.config = parseAgentConfig(t, c.objects)
-	for _, preset := range c.config.Presets {
-		presets.Install(t, c.Server, preset)
-	}
-	crds := []string{deploy.SweepReportCRD}
-	for _, target := range c.customTargets() {
-		if r := target.Resource; r.Group != "" {
-			crds = append(crds, apiserver.CRD{Group: r.Group, Plural: r.Resource, Kind: kindOf(r.Resource),
-				Versions: []string{r.Version}}.YAML())
-		}
-	}
-	c.Install(t, strings.Join(slices.Compact(crds), "\n---\n"))
-	for _, name := range []string{"unstale", "kube-node-lease", "trivy-system", "rook-ceph"} {
-		c.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+name+"}\n")
-	}
+
+	c.installCRDs(t)
+	createNamespaces(t, server, "unstale", "kube-node-lease", "trivy-system", "rook-ceph")
 	for _, obj := range c.objects {
-		if _, hook := obj.GetAnnotations()["helm.sh/hook"]; hook {
-			continue
+		if _, isHook := obj.GetAnnotations()["helm.sh/hook"]; isHook {
+			continue // hooks are not part of an installed release
 		}
 		text, err := yaml.Marshal(obj.Object)
 		if err != nil {
@@ -90,6 +80,32 @@ func installChart(t testing.TB, server *apiserver.Server, values string) *cluste
 		c.Apply(t, "unstale", string(text))
 	}
 	return c
+}
+
+// installCRDs creates the CRDs of the SweepReport, of the configured presets, and of the custom targets.
+func (c *cluster) installCRDs(t testing.TB) {
+	t.Helper()
+	for _, preset := range c.config.Presets {
+		presets.Install(t, c.Server, preset)
+	}
+	crds := []string{deploy.SweepReportCRD}
+	for _, target := range c.customTargets() {
+		gvr := target.Resource
+		if gvr.Group == "" {
+			continue // a built-in resource
+		}
+		crd := apiserver.CRD{Group: gvr.Group, Plural: gvr.Resource, Kind: kindOf(gvr.Resource), Versions: []string{gvr.Version}}
+		crds = append(crds, crd.YAML())
+	}
+	crds = slices.Compact(crds) // consecutive targets may share a resource
+	c.Install(t, strings.Join(crds, "\n---\n"))
+}
+
+func createNamespaces(t testing.TB, server *apiserver.Server, names ...string) {
+	t.Helper()
+	for _, name := range names {
+		server.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+name+"}\n")
+	}
 }
 
 // kindOf returns the kind of a test resource, such as Widget for widgets.
@@ -101,7 +117,8 @@ func kindOf(plural string) string {
 func (c *cluster) customTargets() []status.Target {
 	fromPreset := map[string]bool{}
 	for _, preset := range config.Presets() {
-		for _, target := range (&config.Config{Entries: preset.Entries, Objects: preset.Objects}).StatusTargets() {
+		presetConfig := &config.Config{Entries: preset.Entries, Objects: preset.Objects}
+		for _, target := range presetConfig.StatusTargets() {
 			fromPreset[target.Name] = true
 		}
 	}
@@ -115,7 +132,7 @@ func (c *cluster) serviceAccountConfig(t testing.TB, account, node string) *rest
 	if node == "" {
 		return c.Token(t, "unstale", account, nil)
 	}
-	return c.Token(t, "unstale", account, c.Apply(t, "unstale", fmt.Sprintf(`
+	manifest := fmt.Sprintf(`
 apiVersion: v1
 kind: Pod
 metadata:
@@ -126,11 +143,29 @@ spec:
   nodeName: %s
   hostNetwork: true
   containers: [{name: unstale, image: none}]
-`, apiserver.Unique(account), account, node))[0])
+`, apiserver.Unique(account), account, node)
+	pod := c.Apply(t, "unstale", manifest)[0]
+	return c.Token(t, "unstale", account, pod)
 }
 
 // dryRunRequest is an API request that is sent with dryRun=All, so it never changes the cluster.
 type dryRunRequest struct{ method, path, body string }
+
+func getRequest(path string) dryRunRequest { return dryRunRequest{method: http.MethodGet, path: path} }
+
+func patchRequest(path, patch string) dryRunRequest {
+	return dryRunRequest{method: http.MethodPatch, path: path, body: patch}
+}
+
+// deleteRequest returns a DELETE request. options is empty, or a result of deleteOptions.
+func deleteRequest(path, options string) dryRunRequest {
+	return dryRunRequest{method: http.MethodDelete, path: path, body: options}
+}
+
+// deleteWithUID returns a DELETE request with a UID precondition, as unstale sends it.
+func deleteWithUID(path string, uid types.UID) dryRunRequest {
+	return deleteRequest(path, deleteOptions(`"uid":%q`, uid))
+}
 
 // send sends the request, and returns the status code and body. A PATCH is a JSON Patch if its body is an array, and a
 // merge patch otherwise.
@@ -140,8 +175,8 @@ func (r dryRunRequest) send(t testing.TB, cfg *rest.Config) (int, string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	req, err := http.NewRequestWithContext(t.Context(), r.method, cfg.Host+r.path+"?dryRun=All",
-		strings.NewReader(r.body))
+	url := cfg.Host + r.path + "?dryRun=All"
+	req, err := http.NewRequestWithContext(t.Context(), r.method, url, strings.NewReader(r.body))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -153,6 +188,7 @@ func (r dryRunRequest) send(t testing.TB, cfg *rest.Config) (int, string) {
 	default:
 		req.Header.Set("Content-Type", "application/json")
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		t.Fatal(err)
@@ -169,11 +205,24 @@ func (r dryRunRequest) send(t testing.TB, cfg *rest.Config) (int, string) {
 // policies take effect asynchronously.
 func (r dryRunRequest) waitForResponse(t testing.TB, cfg *rest.Config, wantCode int, wantText string) {
 	t.Helper()
-	apiserver.Eventually(t, fmt.Sprintf("%s %s to return %d with %q", r.method, r.path, wantCode, wantText),
-		func() error {
-			if got, text := r.send(t, cfg); got != wantCode || !strings.Contains(text, wantText) {
-				return fmt.Errorf("%d: %s", got, text)
-			}
-			return nil
-		})
+	description := fmt.Sprintf("%s %s to return %d with %q", r.method, r.path, wantCode, wantText)
+	apiserver.Eventually(t, description, func() error {
+		code, text := r.send(t, cfg)
+		if code != wantCode || !strings.Contains(text, wantText) {
+			return fmt.Errorf("%d: %s", code, text)
+		}
+		return nil
+	})
+}
+
+// waitUntilAllowed repeats the request until it succeeds.
+func (r dryRunRequest) waitUntilAllowed(t testing.TB, cfg *rest.Config) {
+	t.Helper()
+	r.waitForResponse(t, cfg, http.StatusOK, "")
+}
+
+// waitUntilForbidden repeats the request until it fails with 403 Forbidden and a message that contains wantText.
+func (r dryRunRequest) waitUntilForbidden(t testing.TB, cfg *rest.Config, wantText string) {
+	t.Helper()
+	r.waitForResponse(t, cfg, http.StatusForbidden, wantText)
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -29,28 +28,32 @@ import (
 // findCronJob returns the rendered CronJob.
 func findCronJob(t *testing.T, objects []*unstructured.Unstructured) *batchv1.CronJob {
 	t.Helper()
-	i := slices.IndexFunc(objects, func(obj *unstructured.Unstructured) bool { return obj.GetKind() == "CronJob" })
-	if i < 0 {
+	cronJobs := objectsOfKind[batchv1.CronJob](t, objects, "CronJob")
+	if len(cronJobs) == 0 {
 		t.Fatal("the chart rendered no CronJob")
 	}
-	return convert[batchv1.CronJob](t, objects[i])
+	return cronJobs[0]
 }
 
 // TestCronJobManifests verifies that the CronJob gets nothing that only agents need, and that it can sweep a target
 // with a long grace period.
 func TestCronJobManifests(t *testing.T) {
 	objects := renderObjects(t, "kind: CronJob\nconfig: {mode: Enforce, presets: [kubernetes, kured]}")
+
 	kinds := sets.New[string]()
 	for _, obj := range objects {
 		kinds.Insert(obj.GetKind())
 	}
-	if unwanted := kinds.Intersection(sets.New("DaemonSet", "Secret", "Service", "SweepReport")); unwanted.Len() > 0 {
+	agentOnlyKinds := sets.New("DaemonSet", "Secret", "Service", "SweepReport")
+	if unwanted := kinds.Intersection(agentOnlyKinds); unwanted.Len() > 0 {
 		t.Errorf("the chart rendered %v", sets.List(unwanted))
 	}
+
+	// Apart from its targets, the Job may only read Nodes and one namespace, and create Events.
 	readNamespace := kube.Allow("", "", "namespaces", "get")
 	readNamespace.ResourceNames = []string{"kube-system"}
-	assertPermissions(t, "CronJob", rolePermissions(t, objects, "unstale"),
-		append(status.NodeRules(), readNamespace, kube.Allow("", "", "events", "create")))
+	wantRules := append(status.NodeRules(), readNamespace, kube.Allow("", "", "events", "create"))
+	assertPermissions(t, "CronJob", rolePermissions(t, objects, "unstale"), wantRules)
 
 	cronJob := findCronJob(t, objects)
 	job := cronJob.Spec.JobTemplate.Spec
@@ -61,6 +64,8 @@ func TestCronJobManifests(t *testing.T) {
 	if len(pod.Tolerations) > 0 || pod.PriorityClassName != "" {
 		t.Errorf("got tolerations %v and priority class %q, want neither", pod.Tolerations, pod.PriorityClassName)
 	}
+
+	// Every target must be on the command line, and the deadline must leave room for three of its grace periods.
 	for _, target := range parseAgentConfig(t, objects).StatusTargets() {
 		if !slices.Contains(pod.Containers[0].Args, target.Name) {
 			t.Errorf("the arguments %q do not name the target %s", pod.Containers[0].Args, target.Name)
@@ -75,23 +80,74 @@ func TestCronJobManifests(t *testing.T) {
 func TestCronJobInvalidValues(t *testing.T) {
 	const widgets = "name: a, resource: {group: a.test, version: v1, resource: widgets}, paths: [{path: status.nodes}]"
 	const secrets = "name: a, resource: {version: v1, resource: secrets}, nodeName: {name: {}}, trusted: true"
-	for values, want := range map[string]string{
-		"config: {kernel: {}}":                                               "config.kernel",
-		"config: {presets: [calico]}":                                        "config.kernel",
-		"config: {nodeRecovery: {}}":                                         "config.nodeRecovery",
-		"config: {sweepInterval: 1m}":                                        "cronJob.schedule",
-		"config: {presets: []}":                                              "requires a target",
-		"config: {mode: Enforce}":                                            "config.presets",
-		"windows: {enabled: true}":                                           "windows.enabled",
-		"podMonitor: {enabled: true}":                                        "podMonitor.enabled",
-		"cronJob: {activeDeadlineSeconds: 60}":                               "activeDeadlineSeconds",
-		"config: {entries: [{" + widgets + ", clearOnStop: true}]}":          "clearOnStop",
-		"config: {mode: Enforce, presets: [], entries: [{" + widgets + "}]}": "not trusted",
-		"config: {mode: Enforce, presets: [], objects: [{" + secrets + "}]}": "Secrets",
-	} {
-		if _, err := Template(t, "kind: CronJob\n"+values); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: got error %v, want one that mentions %q", values, err, want)
-		}
+	tests := []struct {
+		name    string
+		values  string
+		wantErr string // a substring
+	}{
+		{
+			name:    "kernel section",
+			values:  "config: {kernel: {}}",
+			wantErr: "config.kernel",
+		},
+		{
+			name:    "preset with kernel tables",
+			values:  "config: {presets: [calico]}",
+			wantErr: "config.kernel",
+		},
+		{
+			name:    "node recovery",
+			values:  "config: {nodeRecovery: {}}",
+			wantErr: "config.nodeRecovery",
+		},
+		{
+			name:    "sweep interval",
+			values:  "config: {sweepInterval: 1m}",
+			wantErr: "cronJob.schedule",
+		},
+		{
+			name:    "no targets",
+			values:  "config: {presets: []}",
+			wantErr: "requires a target",
+		},
+		{
+			name:    "Enforce with detected presets",
+			values:  "config: {mode: Enforce}",
+			wantErr: "config.presets",
+		},
+		{
+			name:    "Windows agents",
+			values:  "windows: {enabled: true}",
+			wantErr: "windows.enabled",
+		},
+		{
+			name:    "PodMonitor",
+			values:  "podMonitor: {enabled: true}",
+			wantErr: "podMonitor.enabled",
+		},
+		{
+			name:    "short deadline",
+			values:  "cronJob: {activeDeadlineSeconds: 60}",
+			wantErr: "activeDeadlineSeconds",
+		},
+		{
+			name:    "clearOnStop",
+			values:  "config: {entries: [{" + widgets + ", clearOnStop: true}]}",
+			wantErr: "clearOnStop",
+		},
+		{
+			name:    "untrusted target",
+			values:  "config: {mode: Enforce, presets: [], entries: [{" + widgets + "}]}",
+			wantErr: "not trusted",
+		},
+		{
+			name:    "Secrets as a target",
+			values:  "config: {mode: Enforce, presets: [], objects: [{" + secrets + "}]}",
+			wantErr: "Secrets",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) { assertRejected(t, test.wantErr, "kind: CronJob\n"+test.values) })
 	}
 }
 
@@ -110,43 +166,61 @@ config:
 ` + strictPolicies
 
 // TestCronJob runs the command of the CronJob with the token of its pod, in a namespace that enforces the restricted
-// Pod Security Standard.
+// Pod Security Standard. The Job must remove nothing in Report mode, and exactly the state of deleted nodes in Enforce
+// mode. Its log must be enough to undo that.
 func TestCronJob(t *testing.T) {
 	server := apiserver.Start(t)
-	live, deleted := []string{"node-10", "node-20", "node-30", "node-40"}, []string{"node-1", "node-2", "node-3"}
-	all := slices.Sorted(slices.Values(slices.Concat(live, deleted)))
+	live := []string{"node-10", "node-20", "node-30", "node-40"}
+	deleted := []string{"node-1", "node-2", "node-3"}
+	all := slices.Concat(live, deleted)
+	slices.Sort(all)
 	server.CreateNodes(t, live...)
 	c := installChart(t, server, fmt.Sprintf(cronJobValues, status.Report))
 	c.createCustomTargetState(t, all...)
-	c.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: unstale, labels: {pod-security.kubernetes.io/enforce: restricted}}\n")
-	agentPod := podManifest(t, podSpecs(t, renderObjects(t, ""))["unstale"])
+	c.enforceRestrictedPodSecurity(t)
+
+	// In Report mode, the Job removes nothing.
+	c.newJob(t, live[0]).run(t)
+	c.assertNodesWithState(t, all)
+
+	// In Enforce mode, the admission policies limit the Job's token as they do an agent's.
+	c = installChart(t, server, fmt.Sprintf(cronJobValues, status.Enforce))
+	job := c.newJob(t, live[0])
+	namespacePath := "/apis/chart.test/v1/namespaces/" + c.list(t, "widgets")[0].GetNamespace()
+	widgetPath := namespacePath + "/widgets/shared/status"
+	removeThree := patchRequest(widgetPath, `{"status": {"nodes": {"node-1": null, "node-2": null, "node-3": null}}}`)
+	removeThree.waitUntilForbidden(t, job.api, "more than 2 nodes")
+	removeLive := patchRequest(widgetPath, `{"status": {"nodes": {"node-10": null}}}`)
+	removeLive.waitUntilForbidden(t, job.api, "existing Node")
+	deleteUnconditionally := deleteRequest(namespacePath+"/gears/node-1", "")
+	deleteUnconditionally.waitUntilForbidden(t, job.api, "UID precondition")
+
+	// Within those limits, the Job removes the state of all deleted nodes.
+	log := job.run(t)
+	c.assertNodesWithState(t, live)
+
+	// An administrator restores that state by piping the Job's log to "unstale undo".
+	runCLI(t, c.Kubeconfig, log, "undo", "-", "--yes", "--create-objects", "--config", job.configFile)
+	c.assertNodesWithState(t, all)
+}
+
+// enforceRestrictedPodSecurity applies the restricted Pod Security Standard to the chart's namespace. It waits until
+// that is in effect, which shows in the rejection of an agent's pod.
+func (c *cluster) enforceRestrictedPodSecurity(t *testing.T) {
+	t.Helper()
+	c.Apply(t, "", `apiVersion: v1
+kind: Namespace
+metadata: {name: unstale, labels: {pod-security.kubernetes.io/enforce: restricted}}
+`)
+	defaultPods := podSpecs(t, renderObjects(t, ""))
+	agentPod := podManifest(t, defaultPods["unstale"])
 	apiserver.Eventually(t, "Pod Security admission to reject an agent", func() error {
-		if err := c.DryRun(t, "unstale", agentPod); err == nil || !strings.Contains(err.Error(), "violates PodSecurity") {
+		err := c.DryRun(t, "unstale", agentPod)
+		if err == nil || !strings.Contains(err.Error(), "violates PodSecurity") {
 			return fmt.Errorf("got the result %w", err)
 		}
 		return nil
 	})
-
-	c.newJob(t, live[0]).run(t)
-	c.assertNodesWithState(t, all)
-
-	c = installChart(t, server, fmt.Sprintf(cronJobValues, status.Enforce))
-	job := c.newJob(t, live[0])
-	namespace := c.list(t, "widgets")[0].GetNamespace()
-	widget := "/apis/chart.test/v1/namespaces/" + namespace + "/widgets/shared/status"
-	gear := "/apis/chart.test/v1/namespaces/" + namespace + "/gears/"
-	for request, want := range map[dryRunRequest]string{
-		{http.MethodPatch, widget, `{"status": {"nodes": {"node-1": null, "node-2": null, "node-3": null}}}`}: "more than 2 nodes",
-		{http.MethodPatch, widget, `{"status": {"nodes": {"node-10": null}}}`}:                                "existing Node",
-		{http.MethodDelete, gear + "node-1", ""}:                                                              "UID precondition",
-	} {
-		request.waitForResponse(t, job.api, http.StatusForbidden, want)
-	}
-	log := job.run(t)
-	c.assertNodesWithState(t, live)
-
-	runCLI(t, c.Kubeconfig, log, "undo", "-", "--yes", "--create-objects", "--config", job.configFile)
-	c.assertNodesWithState(t, all)
 }
 
 // job is a pod of the CronJob, without a kubelet to run it.
@@ -156,30 +230,34 @@ type job struct {
 	api        *rest.Config // has the pod's token
 }
 
-// newJob creates the CronJob's pod on node, and waits until it can read the targets.
+// newJob creates the CronJob's pod on node, waits until its token can read the targets, and prepares its command to run
+// outside a container.
 func (c *cluster) newJob(t *testing.T, node string) *job {
 	t.Helper()
-	pod := findCronJob(t, c.objects).Spec.JobTemplate.Spec.Template.Spec
-	pod.NodeName = node
-	j := &job{api: c.Token(t, "unstale", pod.ServiceAccountName, c.Apply(t, "unstale", podManifest(t, &pod))[0])}
-	for _, path := range []string{"/api/v1/nodes", "/apis/chart.test/v1/widgets"} {
-		dryRunRequest{http.MethodGet, path, ""}.waitForResponse(t, j.api, http.StatusOK, "")
-	}
+	spec := findCronJob(t, c.objects).Spec.JobTemplate.Spec.Template.Spec
+	spec.NodeName = node
+	pod := c.Apply(t, "unstale", podManifest(t, &spec))[0]
+	j := &job{api: c.Token(t, "unstale", spec.ServiceAccountName, pod)}
+	getRequest("/api/v1/nodes").waitUntilAllowed(t, j.api)
+	getRequest("/apis/chart.test/v1/widgets").waitUntilAllowed(t, j.api)
 
+	// In place of the volume mount, copy the ConfigMap to a directory and point the arguments there.
 	dir := t.TempDir()
 	j.configFile = filepath.Join(dir, "unstale.yaml")
-	configMap := c.Get(t, corev1.SchemeGroupVersion.WithResource("configmaps"), "unstale", pod.Volumes[0].ConfigMap.Name)
-	if err := os.WriteFile(j.configFile, []byte(convert[corev1.ConfigMap](t, configMap).Data["unstale.yaml"]), 0o600); err != nil {
+	configMaps := corev1.SchemeGroupVersion.WithResource("configmaps")
+	configMap := convert[corev1.ConfigMap](t, c.Get(t, configMaps, "unstale", spec.Volumes[0].ConfigMap.Name))
+	if err := os.WriteFile(j.configFile, []byte(configMap.Data["unstale.yaml"]), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	container := pod.Containers[0]
+	container := spec.Containers[0]
+	mountPath := container.VolumeMounts[0].MountPath
 	for _, arg := range container.Args {
-		j.args = append(j.args, strings.Replace(arg, container.VolumeMounts[0].MountPath, dir, 1))
+		j.args = append(j.args, strings.Replace(arg, mountPath, dir, 1))
 	}
 	return j
 }
 
-// run runs the container's command, and returns its log.
+// run runs the container's command, and returns its log. It fails the test if the command fails or prints a warning.
 func (j *job) run(t *testing.T) []byte {
 	t.Helper()
 	log := runCLI(t, apiserver.WriteKubeconfig(t, j.api), nil, j.args...)
@@ -193,7 +271,8 @@ func (j *job) run(t *testing.T) []byte {
 func runCLI(t *testing.T, kubeconfig string, stdin []byte, args ...string) []byte {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], append(args, "--kubeconfig", kubeconfig)...)
-	cmd.Env, cmd.Stdin = append(os.Environ(), runCLIEnv+"=1"), bytes.NewReader(stdin)
+	cmd.Env = append(os.Environ(), runCLIEnv+"=1")
+	cmd.Stdin = bytes.NewReader(stdin)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("unstale %s: %v\n%s", strings.Join(args, " "), err, out)
@@ -218,7 +297,8 @@ func podManifest(t *testing.T, spec *corev1.PodSpec) string {
 // list returns all objects of a resource in the group chart.test, sorted by namespace and name.
 func (c *cluster) list(t *testing.T, resource string) []unstructured.Unstructured {
 	t.Helper()
-	list, err := c.Dynamic().Resource(schema.GroupVersionResource{Group: "chart.test", Version: "v1", Resource: resource}).List(t.Context(), metav1.ListOptions{})
+	gvr := schema.GroupVersionResource{Group: "chart.test", Version: "v1", Resource: resource}
+	list, err := c.Dynamic().Resource(gvr).List(t.Context(), metav1.ListOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -233,7 +313,8 @@ func (c *cluster) assertNodesWithState(t *testing.T, want []string) {
 	for _, obj := range c.list(t, "gears") {
 		objects = append(objects, obj.GetName())
 	}
-	if keys := slices.Sorted(maps.Keys(entries)); !slices.Equal(keys, want) || !slices.Equal(objects, want) {
+	keys := slices.Sorted(maps.Keys(entries))
+	if !slices.Equal(keys, want) || !slices.Equal(objects, want) {
 		t.Fatalf("got the entries %v and the objects %v, want %v", keys, objects, want)
 	}
 }

@@ -1,6 +1,8 @@
 package chart
 
 import (
+	"cmp"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,7 +10,6 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/version"
 
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -40,44 +41,60 @@ config:
 // rendered agent configuration is valid.
 func testDryRun(t *testing.T, s *apiserver.Server) {
 	s.Install(t, deploy.SweepReportCRD)
-	s.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: unstale}\n")
-	var presets []string
-	for _, p := range config.Presets() {
-		presets = append(presets, p.Name)
+	createNamespaces(t, s, "unstale")
+	dryRunChart(t, s)
+	dryRunStaticManifests(t, s)
+}
+
+// dryRunChart renders the chart with various values, and submits each result to the server as a dry run.
+func dryRunChart(t *testing.T, s *apiserver.Server) {
+	everyPreset := func(mode string) string {
+		return fmt.Sprintf("config: {presets: [%s], mode: %s}", strings.Join(allPresetNames(), ", "), mode)
 	}
+	tests := []struct {
+		name       string
+		values     string
+		kubernetes string // the version to render for, if not the server's
+	}{
+		{name: "defaults"},
+		{name: "every preset", values: everyPreset("Report")},
+		{name: "every preset, enforced", values: everyPreset("Enforce")},
+		{name: "for Kubernetes 1.33", values: everyPreset("Enforce"), kubernetes: "1.33.0"},
+		{name: "for Kubernetes 1.30", values: everyPreset("Enforce") + strictPolicies, kubernetes: "1.30.0"},
+		{name: "strict policies", values: everyPreset("Enforce") + strictPolicies},
+		{name: "all features", values: allFeaturesValues},
+		{name: "all features, enforced", values: allFeaturesValues + "  mode: Enforce\n"},
+		{name: "optional features disabled", values: `
+admissionPolicies: {enabled: false}
+flowControl: {enabled: false}
+bpfAccess: Never
+tolerations: []
+resources: {}
+config: {report: {name: ""}, http: {debugAddress: "", metricsAddress: ""}, kernel: {}}`},
+		{name: "CronJob", values: "kind: CronJob" + podValues},
+		{name: "Windows only", values: "windows: {enabled: true}"},
+		{name: "taint only", values: `
+config: {mode: Enforce, presets: [], nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}
+pruner: {nodeLabels: [a/b]}`},
+		{name: "deletion only", values: `
+config: {mode: Enforce, presets: [], nodeRecovery: {prune: {after: 60s, label: a/b}, clusterAPI: {kubeconfig: /a}}}`},
+		{name: "recovery without actions", values: "config: {mode: Enforce, presets: [], nodeRecovery: {}}"},
+		{name: "static peers and authenticated endpoints", values: `
+gossip: {existingSecret: a}
+config: {gossip: {peers: ["192.0.2.1:7947"], port: 1234}, http: {debugAddress: ":9810", secureMetrics: true}}`},
+		{name: "insecure gossip and a long name", values: `
+config: {mode: Enforce, gossip: {insecure: true}, presets: [nfd]}
+fullnameOverride: ` + strings.Repeat("unstale-", 10)},
+	}
+
 	serverVersion := s.Version(t)
-	current := serverVersion.String()
-	allPresets := "config: {presets: [" + strings.Join(presets, ", ") + "], mode: "
-	for name, test := range map[string]struct{ values, kubernetes string }{
-		"defaults":               {"", current},
-		"every preset":           {allPresets + "Report}", current},
-		"every preset, enforced": {allPresets + "Enforce}", current},
-		"for Kubernetes 1.33":    {allPresets + "Enforce}", "1.33.0"},
-		"for Kubernetes 1.30":    {allPresets + "Enforce}" + strictPolicies, "1.30.0"},
-		"strict policies":        {allPresets + "Enforce}" + strictPolicies, current},
-		"all features":           {allFeaturesValues, current},
-		"all features, enforced": {allFeaturesValues + "  mode: Enforce\n", current},
-		"optional features disabled": {
-			"admissionPolicies: {enabled: false}\nflowControl: {enabled: false}\nbpfAccess: Never\ntolerations: []\nresources: {}\nconfig: {report: {name: \"\"}, http: {debugAddress: \"\", metricsAddress: \"\"}, kernel: {}}",
-			current},
-		"CronJob":      {"kind: CronJob" + podValues, current},
-		"Windows only": {"windows: {enabled: true}", current},
-		"taint only": {
-			"config: {mode: Enforce, presets: [], nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}\npruner: {nodeLabels: [a/b]}", current},
-		"deletion only": {
-			"config: {mode: Enforce, presets: [], nodeRecovery: {prune: {after: 60s, label: a/b}, clusterAPI: {kubeconfig: /a}}}",
-			current},
-		"recovery without actions": {"config: {mode: Enforce, presets: [], nodeRecovery: {}}", current},
-		"static peers and authenticated endpoints": {
-			"gossip: {existingSecret: a}\nconfig: {gossip: {peers: [\"192.0.2.1:7947\"], port: 1234}, http: {debugAddress: \":9810\", secureMetrics: true}}", current},
-		"insecure gossip and a long name": {"fullnameOverride: " + strings.Repeat("unstale-", 10) +
-			"\nconfig: {mode: Enforce, gossip: {insecure: true}, presets: [nfd]}", current},
-	} {
-		if serverVersion.LessThan(version.MustParseSemantic(test.kubernetes)) {
+	for _, test := range tests {
+		kubernetes := cmp.Or(test.kubernetes, serverVersion.String())
+		if serverVersion.LessThan(version.MustParseSemantic(kubernetes)) {
 			continue // the policies use CEL functions that this server lacks
 		}
-		t.Run(name, func(t *testing.T) {
-			text, err := Template(t, test.values, "--kube-version", test.kubernetes)
+		t.Run(test.name, func(t *testing.T) {
+			text, err := Template(t, test.values, "--kube-version", kubernetes)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -87,6 +104,10 @@ func testDryRun(t *testing.T, s *apiserver.Server) {
 			}
 		})
 	}
+}
+
+// dryRunStaticManifests submits each file in deploy/manifests to the server as a dry run.
+func dryRunStaticManifests(t *testing.T, s *apiserver.Server) {
 	files, err := filepath.Glob(filepath.Join(repoRoot(t), "deploy/manifests/*.yaml"))
 	if err != nil || len(files) < 3 {
 		t.Fatalf("got manifests %v and error %v, want at least 3 files", files, err)
@@ -96,10 +117,10 @@ func testDryRun(t *testing.T, s *apiserver.Server) {
 			continue
 		}
 		text, err := os.ReadFile(file)
-		if err == nil {
-			err = s.DryRun(t, "unstale", string(text))
-		}
 		if err != nil {
+			t.Fatal(err)
+		}
+		if err := s.DryRun(t, "unstale", string(text)); err != nil {
 			t.Errorf("%s: %v", filepath.Base(file), err)
 		}
 	}

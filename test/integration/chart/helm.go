@@ -35,10 +35,9 @@ func Helm(t testing.TB) string {
 // args are additional Helm flags, and override those defaults.
 func Template(t testing.TB, values string, args ...string) (string, error) {
 	t.Helper()
+	defaults := []string{"template", "unstale", chartDir(t), "--namespace", "unstale", "--kube-version", "1.37.0", "--values", "-"}
 	var stderr bytes.Buffer
-	cmd := exec.Command(Helm(t),
-		append([]string{"template", "unstale", filepath.Join(repoRoot(t), "deploy/chart/unstale"), "--namespace", "unstale",
-			"--kube-version", "1.37.0", "--values", "-"}, args...)...)
+	cmd := exec.Command(Helm(t), append(defaults, args...)...)
 	cmd.Stdin = strings.NewReader(values)
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -46,6 +45,12 @@ func Template(t testing.TB, values string, args ...string) (string, error) {
 		return "", fmt.Errorf("%w: %s", err, stderr.Bytes())
 	}
 	return string(out), nil
+}
+
+// chartDir returns the absolute path of the chart.
+func chartDir(t testing.TB) string {
+	t.Helper()
+	return filepath.Join(repoRoot(t), "deploy/chart/unstale")
 }
 
 // repoRoot returns the absolute path of the repository root.

@@ -1,11 +1,9 @@
 package chart
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,11 +30,21 @@ var (
 // installPrerequisites creates the CRDs and namespaces that the chart expects with allFeaturesValues.
 func installPrerequisites(t *testing.T, s *apiserver.Server) {
 	t.Helper()
-	s.Install(t, apiserver.CRD{Group: "monitoring.coreos.com", Plural: "podmonitors", Kind: "PodMonitor"}.YAML()+
-		"---\n"+apiserver.CRD{Group: "monitoring.coreos.com", Plural: "prometheusrules", Kind: "PrometheusRule"}.YAML())
-	for _, name := range []string{"kube-node-lease", "here", "x", "metal", "trivy-system", "rook-ceph"} {
-		s.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+name+"}\n")
+	podMonitors := apiserver.CRD{Group: "monitoring.coreos.com", Plural: "podmonitors", Kind: "PodMonitor"}
+	prometheusRules := apiserver.CRD{Group: "monitoring.coreos.com", Plural: "prometheusrules", Kind: "PrometheusRule"}
+	s.Install(t, podMonitors.YAML()+"---\n"+prometheusRules.YAML())
+	createNamespaces(t, s, "kube-node-lease", "here", "x", "metal", "trivy-system", "rook-ceph")
+}
+
+// runHelm runs a Helm command against the server, and returns its output. For an install or upgrade, the output
+// includes the chart's notes.
+func runHelm(t *testing.T, s *apiserver.Server, namespace string, args ...string) (string, error) {
+	flags := []string{"--kubeconfig", s.Kubeconfig, "--namespace", namespace}
+	out, err := exec.Command(Helm(t), slices.Concat(args, flags)...).CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("helm %v: %w: %s", args, err, out)
 	}
+	return string(out), nil
 }
 
 // TestInstall covers the release lifecycle. A second release is rejected, an upgrade keeps the gossip key, and an
@@ -45,63 +53,71 @@ func TestInstall(t *testing.T) {
 	s := apiserver.Start(t, "--allow-privileged") // required for HostProcess containers
 	installPrerequisites(t, s)
 	t.Run("dry run", func(t *testing.T) { testDryRun(t, s) })
-	var lastOutput []byte // of the last Helm command
-	helm := func(namespace string, args ...string) error {
-		out, err := exec.Command(Helm(t), append(args, "--kubeconfig", s.Kubeconfig, "--namespace",
-			namespace)...).CombinedOutput()
-		lastOutput = out
-		if err != nil {
-			return fmt.Errorf("helm %v: %w: %s", args, err, out)
-		}
-		return nil
-	}
-	must := func(err error) {
+
+	chart := chartDir(t)
+	upgrade := func(flags ...string) (notes string) {
 		t.Helper()
+		args := append([]string{"upgrade", "unstale", chart}, flags...)
+		notes, err := runHelm(t, s, "unstale", args...)
 		if err != nil {
 			t.Fatal(err)
 		}
+		return notes
 	}
-	chart := filepath.Join(repoRoot(t), "deploy/chart/unstale")
-	must(helm("unstale", "install", "unstale", chart, "--create-namespace"))
-	// The test server has no token controller, so populate the Secret here.
+
+	// Install the release. The test server has no token controller, so populate the gossip key's Secret here.
+	if _, err := runHelm(t, s, "unstale", "install", "unstale", chart, "--create-namespace"); err != nil {
+		t.Fatal(err)
+	}
 	s.Apply(t, "unstale", "apiVersion: v1\nkind: Secret\nmetadata: {name: unstale-gossip}\nstringData: {token: key}\n")
-	if err := helm("other", "install", "other", chart, "--create-namespace"); err == nil ||
-		!strings.Contains(err.Error(), "SweepReport") {
+
+	// A second release must be rejected, even in another namespace.
+	_, err := runHelm(t, s, "other", "install", "other", chart, "--create-namespace")
+	if err == nil || !strings.Contains(err.Error(), "SweepReport") {
 		t.Errorf("second release: got error %v, want a conflict on the SweepReport", err)
 	}
-	file := filepath.Join(t.TempDir(), "values.yaml")
-	must(os.WriteFile(file, []byte(allFeaturesValues), 0o600))
-	must(helm("unstale", "upgrade", "unstale", chart, "--values", file))
-	must(helm("unstale", "upgrade", "unstale", chart, "--reset-then-reuse-values", "--set", "config.mode=Enforce,config.kernel.mode=Enforce"))
-	if !regexp.MustCompile(`calico-pods .*\(report only\)`).Match(lastOutput) {
-		t.Errorf("the notes do not list the CNI preset as report-only:\n%s", lastOutput)
+
+	// Enable all features, and then Enforce mode. The gossip key must survive both upgrades.
+	valuesFile := filepath.Join(t.TempDir(), "values.yaml")
+	if err := os.WriteFile(valuesFile, []byte(allFeaturesValues), 0o600); err != nil {
+		t.Fatal(err)
 	}
-	if key, _, _ := unstructured.NestedString(s.Get(t, secrets, "unstale", "unstale-gossip").Object, "data",
-		"token"); key == "" {
+	upgrade("--values", valuesFile)
+	enforceNotes := upgrade("--reset-then-reuse-values", "--set", "config.mode=Enforce,config.kernel.mode=Enforce")
+	if !regexp.MustCompile(`calico-pods .*\(report only\)`).MatchString(enforceNotes) {
+		t.Errorf("the notes do not list the CNI preset as report-only:\n%s", enforceNotes)
+	}
+	secret := s.Get(t, secrets, "unstale", "unstale-gossip")
+	if key, _, _ := unstructured.NestedString(secret.Object, "data", "token"); key == "" {
 		t.Error("the upgrade deleted the gossip key")
 	}
 
 	// The policies restrict agents but not other users, even though no Node exists yet to serve as params.
-	configMap := dryRunRequest{http.MethodDelete, "/api/v1/namespaces/here/configmaps/a", ""}
 	s.Apply(t, "here", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n")
-	configMap.waitForResponse(t, s.As("system:serviceaccount:unstale:unstale"), http.StatusForbidden,
-		"ValidatingAdmissionPolicy")
-	configMap.waitForResponse(t, s.Config(), http.StatusOK, "")
+	deleteConfigMap := deleteRequest("/api/v1/namespaces/here/configmaps/a", "")
+	deleteConfigMap.waitUntilForbidden(t, s.As("system:serviceaccount:unstale:unstale"), deniedByPolicy)
+	deleteConfigMap.waitUntilAllowed(t, s.Config())
 
 	// Pruners in Report mode do not remove their taints, so the notes must mention "unstale untaint" after the switch.
 	const hint = "unstale untaint"
-	if bytes.Contains(lastOutput, []byte(hint)) {
-		t.Errorf("the notes mention untaint in Enforce mode:\n%s", lastOutput)
+	if strings.Contains(enforceNotes, hint) {
+		t.Errorf("the notes mention untaint in Enforce mode:\n%s", enforceNotes)
 	}
-	must(helm("unstale", "upgrade", "unstale", chart, "--reset-then-reuse-values", "--set", "config.mode=Report"))
-	if !bytes.Contains(lastOutput, []byte(hint)) {
-		t.Errorf("the notes do not mention untaint after the switch to Report mode:\n%s", lastOutput)
+	reportNotes := upgrade("--reset-then-reuse-values", "--set", "config.mode=Report")
+	if !strings.Contains(reportNotes, hint) {
+		t.Errorf("the notes do not mention untaint after the switch to Report mode:\n%s", reportNotes)
 	}
 
+	// Uninstall in the background, because Helm waits for the Job of the post-delete hook.
 	helmDone := make(chan error)
-	go func() { helmDone <- helm("unstale", "uninstall", "unstale") }()
+	go func() {
+		_, err := runHelm(t, s, "unstale", "uninstall", "unstale")
+		helmDone <- err
+	}()
 	runUntaintJob(t, s, helmDone)
-	must(<-helmDone)
+	if err := <-helmDone; err != nil {
+		t.Fatal(err)
+	}
 	if remaining := listLabeled(t, s, "app.kubernetes.io/instance=unstale"); len(remaining) > 0 {
 		t.Errorf("objects remain after the uninstall: %v", remaining)
 	}
@@ -123,6 +139,8 @@ func runUntaintJob(t *testing.T, s *apiserver.Server, helmDone <-chan error) {
 		}
 		return nil
 	})
+
+	// Do the pod's work: remove the taint from a Node, using only the hook's permissions.
 	node := apiserver.Unique("tainted")
 	s.CreateNode(t, node, nil)
 	s.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+node+
@@ -132,9 +150,12 @@ func runUntaintJob(t *testing.T, s *apiserver.Server, helmDone <-chan error) {
 		t.Fatal(err)
 	}
 	s.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+name, "patch")
-	if untainted, err := noderecovery.UntaintAll(t.Context(), client); err != nil || len(untainted) != 1 {
+	untainted, err := noderecovery.UntaintAll(t.Context(), client)
+	if err != nil || len(untainted) != 1 {
 		t.Fatalf("UntaintAll() = %v, %v; want one Node", untainted, err)
 	}
+
+	// Do the Job controller's work, so that Helm can finish.
 	now := time.Now().UTC().Format(time.RFC3339)
 	conditions := `{"type":"Complete","status":"True"}`
 	if s.Version(t).Minor() > 30 { // Kubernetes 1.30 rejects this condition on a Job without a success policy
@@ -147,37 +168,43 @@ func runUntaintJob(t *testing.T, s *apiserver.Server, helmDone <-chan error) {
 // listLabeled returns the resource/name of every object in the cluster that matches the label selector.
 func listLabeled(t *testing.T, s *apiserver.Server, selector string) []string {
 	t.Helper()
+	var found []string
+	for _, gvr := range listableResources(t, s) {
+		list, err := s.Dynamic().Resource(gvr).List(t.Context(), metav1.ListOptions{LabelSelector: selector})
+		if err != nil {
+			t.Fatalf("list %s: %v", gvr.Resource, err)
+		}
+		for i := range list.Items {
+			found = append(found, gvr.Resource+"/"+list.Items[i].GetName())
+		}
+	}
+	return found
+}
+
+// listableResources returns all resources that support the list verb, in the preferred version of their group.
+func listableResources(t *testing.T, s *apiserver.Server) []schema.GroupVersionResource {
+	t.Helper()
 	var groups metav1.APIGroupList
 	if err := json.Unmarshal(s.GetJSON(t, "/apis"), &groups); err != nil {
 		t.Fatal(err)
 	}
-	versions := map[string]string{"v1": "/api/v1"}
+	discoveryPaths := map[schema.GroupVersion]string{{Version: "v1"}: "/api/v1"}
 	for _, group := range groups.Groups {
-		versions[group.PreferredVersion.GroupVersion] = "/apis/" + group.PreferredVersion.GroupVersion
+		gv := schema.GroupVersion{Group: group.Name, Version: group.PreferredVersion.Version}
+		discoveryPaths[gv] = "/apis/" + gv.String()
 	}
-	var found []string
-	for version, path := range versions {
+
+	var listable []schema.GroupVersionResource
+	for gv, path := range discoveryPaths {
 		var resources metav1.APIResourceList
 		if err := json.Unmarshal(s.GetJSON(t, path), &resources); err != nil {
 			t.Fatal(err)
 		}
-		gv, err := schema.ParseGroupVersion(version)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, r := range resources.APIResources {
-			if !slices.Contains(r.Verbs, "list") {
-				continue
-			}
-			list, err := s.Dynamic().Resource(gv.WithResource(r.Name)).List(t.Context(),
-				metav1.ListOptions{LabelSelector: selector})
-			if err != nil {
-				t.Fatalf("list %s: %v", r.Name, err)
-			}
-			for i := range list.Items {
-				found = append(found, r.Name+"/"+list.Items[i].GetName())
+		for _, resource := range resources.APIResources {
+			if slices.Contains(resource.Verbs, "list") {
+				listable = append(listable, gv.WithResource(resource.Name))
 			}
 		}
 	}
-	return found
+	return listable
 }

@@ -23,7 +23,8 @@ func TestKernelTables(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ipMap.Close()
-	pin, state := filepath.Join(framework.NewBPFFS(t), "addresses"), filepath.Join(t.TempDir(), "state")
+	pin := filepath.Join(framework.NewBPFFS(t), "addresses")
+	stateDir := filepath.Join(t.TempDir(), "state")
 	if err := ipMap.Pin(pin); err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +36,9 @@ func TestKernelTables(t *testing.T) {
     bpfMaps: [{name: addresses, pinPath: %s, expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox}]
     conntrack: {enabled: false}
     neighbors: {enabled: false}
-`, state, pin)))
+`, stateDir, pin)))
+
+	// Start two pods with the IPs 10.95.0.0 and 10.95.0.1. Each has an entry in the map.
 	node := apiserver.Unique("kernel")
 	namespace := c.Namespace(t)
 	c.CreateNodes(t, node)
@@ -48,14 +51,20 @@ func TestKernelTables(t *testing.T) {
 		c.PatchStatus(t, apiserver.Pods, namespace, name,
 			fmt.Sprintf(`{"status":{"phase":"Running","podIP":"10.95.0.%[1]d","podIPs":[{"ip":"10.95.0.%[1]d"}]}}`, i))
 	}
+
 	stop := c.startAgents(t, node)
 	apiserver.Eventually(t, "the agent to observe both pods", func() error {
-		journal, err := scrub.JournalDir(state).Load()
-		if err == nil && len(journal.Pods) < len(pods) {
-			err = fmt.Errorf("the journal has %+v", journal.Pods)
+		journal, err := scrub.JournalDir(stateDir).Load()
+		if err != nil {
+			return err
 		}
-		return err
+		if len(journal.Pods) < len(pods) {
+			return fmt.Errorf("the journal has %+v", journal.Pods)
+		}
+		return nil
 	})
+
+	// The first pod releases its IP. Only the entry of the second may remain.
 	c.PatchStatus(t, apiserver.Pods, namespace, "releases-ip", `{"status":{"podIP":null,"podIPs":null}}`)
 	apiserver.Eventually(t, "the entry of the released IP to be removed", func() error {
 		var remaining []byte

@@ -35,104 +35,238 @@ const metadataTargets = `
     paths: [{path: metadata.annotations, nodeField: ., keys: [holder]}]
 `
 
-// testMetadataPolicies verifies the limits of a stolen token for metadataTargets. The agent must run on node.
-func testMetadataPolicies(t *testing.T, c *cluster, node string) {
-	gizmos, namespace := schema.GroupVersionResource{Group: "chart.test", Version: "v1", Resource: "gizmos"}, c.Namespace(t)
-	client := c.Dynamic().Resource(gizmos).Namespace(namespace)
-	// toList expands space-separated node names to finalizers. Names with a slash are complete.
-	toList := func(names string) []byte {
-		finalizers := strings.Fields(names)
-		for i, name := range finalizers {
-			if !strings.Contains(name, "/") {
-				finalizers[i] = "rulesfile.artifact.chart.test/finalizer-" + name
-			}
-		}
-		list, err := json.Marshal(finalizers)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return list
+// Finalizers for testMetadataPolicies. The target "finalizers" selects those that consist of nodeFinalizerPrefix and a
+// node name. No target selects otherFinalizer.
+const (
+	nodeFinalizerPrefix = "rulesfile.artifact.chart.test/finalizer-"
+	nodeA               = nodeFinalizerPrefix + "a"
+	nodeB               = nodeFinalizerPrefix + "b"
+	nodeC               = nodeFinalizerPrefix + "c"
+	nodeD               = nodeFinalizerPrefix + "d"
+	otherFinalizer      = "chart.test/other"
+)
+
+// finalizersPatch returns a merge patch that replaces an object's finalizers.
+func finalizersPatch(t *testing.T, finalizers []string) string {
+	t.Helper()
+	if finalizers == nil {
+		finalizers = []string{} // an empty list, where null would remove the field
 	}
-	finalizerPatch := func(names string) string { return fmt.Sprintf(`{"metadata":{"finalizers":%s}}`, toList(names)) }
-	create := func(name, finalizers string, terminating bool) {
-		c.Apply(t, namespace, "apiVersion: chart.test/v1\nkind: Gizmo\nspec: {a: 1}\nmetadata: {name: "+name+
-			", labels: {n1/ready: a, k8s.io/ready: a, app: a}, annotations: {holder: n1, other: n1}}\n")
-		_, err := client.Patch(t.Context(), name, types.MergePatchType, []byte(finalizerPatch(finalizers)), metav1.PatchOptions{})
-		if err == nil && terminating {
-			err = client.Delete(t.Context(), name, metav1.DeleteOptions{})
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+	list, err := json.Marshal(finalizers)
+	if err != nil {
+		t.Fatal(err)
 	}
-	// The size of falcosecurity/falco-operator#377. Before Kubernetes 1.33, the policies are limited to shorter lists.
-	backlog := make([]string, 5526)
+	return fmt.Sprintf(`{"metadata":{"finalizers":%s}}`, list)
+}
+
+// manyNodeFinalizers returns the finalizers of as many nodes as in falcosecurity/falco-operator#377. Before Kubernetes
+// 1.33, the policies are limited to shorter lists, so it returns fewer.
+func manyNodeFinalizers(t *testing.T, c *cluster) []string {
+	count := 5526
 	if c.Version(t).Minor() < 33 {
-		backlog = backlog[:900]
+		count = 900
 	}
-	for i := range backlog {
-		backlog[i] = fmt.Sprintf("ip-10-0-%d-%d.eu-central-1.compute.internal", i/256, i%256)
+	finalizers := make([]string, count)
+	for i := range finalizers {
+		finalizers[i] = fmt.Sprintf("%sip-10-0-%d-%d.eu-central-1.compute.internal", nodeFinalizerPrefix, i/256, i%256)
 	}
-	create("active", "a b c d chart.test/other", false)
-	create("few", "a b", false)
-	create("duplicates", "a a b b", false)
-	create("terminating", "a b", true)
-	create("opted-in", "a/done b/done", true)
-	create("not-opted-in", "a/done b/done", true)
-	create("mixed", "a/done b k8s.io/done", true)
-	create("large", strings.Join(backlog, " ")+" chart.test/other", true)
-	c.Apply(t, namespace, "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: locks, annotations: {holder: n1}}\ndata: {a: b}\n")
+	return finalizers
+}
 
-	patch := func(name, body string) dryRunRequest {
-		return dryRunRequest{http.MethodPatch, "/apis/chart.test/v1/namespaces/" + namespace + "/gizmos/" + name, body}
-	}
-	set := func(name, finalizers string) dryRunRequest { return patch(name, finalizerPatch(finalizers)) }
-	patchConfigMap := func(body string) dryRunRequest {
-		return dryRunRequest{http.MethodPatch, "/api/v1/namespaces/" + namespace + "/configmaps/locks", body}
-	}
-	const allowed, notSelected, last = "", "only entries that a target selects", "requires removeLastFinalizer"
-	agent := c.serviceAccountConfig(t, "unstale", node)
-	// The denied requests come first. Once they are denied, the policies are in effect for the allowed requests.
-	for _, attempt := range []struct {
-		name, want string
-		request    dryRunRequest
+// createGizmos creates the Gizmos of testMetadataPolicies. They have the same labels and annotations, and differ in
+// their finalizers and in whether they are terminating. The one named "large" gets the given finalizers.
+func createGizmos(t *testing.T, c *cluster, namespace string, largeFinalizers []string) {
+	t.Helper()
+	const manifest = `apiVersion: chart.test/v1
+kind: Gizmo
+metadata:
+  name: %s
+  labels: {n1/ready: a, k8s.io/ready: a, app: a}
+  annotations: {holder: n1, other: n1}
+spec: {a: 1}
+`
+	resource := schema.GroupVersionResource{Group: "chart.test", Version: "v1", Resource: "gizmos"}
+	client := c.Dynamic().Resource(resource).Namespace(namespace)
+	for _, gizmo := range []struct {
+		name        string
+		finalizers  []string
+		terminating bool
 	}{
-		{"remove another writer's finalizer", notSelected, set("active", "a b c d")},
-		{"remove a matching finalizer of Kubernetes", notSelected, set("mixed", "a/done b")},
-		{"remove more than maxRemovals", "more than 3 nodes", set("active", "chart.test/other")},
-		{"add a finalizer", "may only be removed", set("few", "a b c")},
-		{"replace a finalizer", "may only be removed", set("few", "a c")},
-		{"remove the last finalizers", last, set("terminating", "")},
-		{"remove the field", last, patch("terminating", `{"metadata":{"finalizers":null}}`)},
-		{"use the opt-in of another target", last, set("not-opted-in", "")},
-		{"remove another label", notSelected, patch("few", `{"metadata":{"labels":{"app":null}}}`)},
-		{"remove a matching label of Kubernetes", notSelected, patch("few", `{"metadata":{"labels":{"k8s.io/ready":null}}}`)},
-		{"remove another annotation", notSelected, patch("few", `{"metadata":{"annotations":{"other":null}}}`)},
-		{"change the spec", "ValidatingAdmissionPolicy", patch("few", `{"spec":{"a":2}}`)},
-		{"remove a top-level field", "only metadata may change", patchConfigMap(`{"data":null}`)},
-
-		{"remove maxRemovals finalizers", allowed, set("active", "d chart.test/other")},
-		{"remove all finalizers of an active object", allowed, set("few", "")},
-		{"remove a duplicate finalizer", allowed, set("duplicates", "b b")},
-		{"keep the last finalizer", allowed, set("terminating", "b")},
-		{"remove the last finalizers with the opt-in", allowed, set("opted-in", "")},
-		{"remove from a large list", allowed, patch("large", "["+removeOps("/metadata/finalizers/800", "/metadata/finalizers/400", "/metadata/finalizers/0")+"]")},
-		{"remove a selected label", allowed, patch("few", `{"metadata":{"labels":{"n1/ready":null}}}`)},
-		{"remove a selected annotation", allowed, patch("few", `{"metadata":{"annotations":{"holder":null}}}`)},
-		{"remove the only annotation", allowed, patchConfigMap(`{"metadata":{"annotations":null}}`)},
+		{name: "active", finalizers: []string{nodeA, nodeB, nodeC, nodeD, otherFinalizer}},
+		{name: "few", finalizers: []string{nodeA, nodeB}},
+		{name: "duplicates", finalizers: []string{nodeA, nodeA, nodeB, nodeB}},
+		{name: "terminating", finalizers: []string{nodeA, nodeB}, terminating: true},
+		{name: "opted-in", finalizers: []string{"a/done", "b/done"}, terminating: true},
+		{name: "not-opted-in", finalizers: []string{"a/done", "b/done"}, terminating: true},
+		{name: "mixed", finalizers: []string{"a/done", nodeB, "k8s.io/done"}, terminating: true},
+		{name: "large", finalizers: largeFinalizers, terminating: true},
 	} {
-		t.Run(attempt.name, func(t *testing.T) {
-			code := http.StatusForbidden
-			if attempt.want == allowed {
-				code = http.StatusOK
-			}
-			attempt.request.waitForResponse(t, agent, code, attempt.want)
+		c.Apply(t, namespace, fmt.Sprintf(manifest, gizmo.name))
+		patch := []byte(finalizersPatch(t, gizmo.finalizers))
+		if _, err := client.Patch(t.Context(), gizmo.name, types.MergePatchType, patch, metav1.PatchOptions{}); err != nil {
+			t.Fatal(err)
+		}
+		if !gizmo.terminating {
+			continue
+		}
+		if err := client.Delete(t.Context(), gizmo.name, metav1.DeleteOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// testMetadataPolicies verifies that the token of an agent on node can remove only the finalizers, labels and
+// annotations that metadataTargets select. It must not complete a deletion by removing an object's last finalizer,
+// unless the target opts in.
+func testMetadataPolicies(t *testing.T, c *cluster, node string) {
+	namespace := c.Namespace(t)
+	largeFinalizers := append(manyNodeFinalizers(t, c), otherFinalizer)
+	createGizmos(t, c, namespace, largeFinalizers)
+	c.Apply(t, namespace, "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: locks, annotations: {holder: n1}}\ndata: {a: b}\n")
+	agent := c.serviceAccountConfig(t, "unstale", node)
+
+	patch := func(gizmo, body string) dryRunRequest {
+		return patchRequest("/apis/chart.test/v1/namespaces/"+namespace+"/gizmos/"+gizmo, body)
+	}
+	setFinalizers := func(gizmo string, finalizers ...string) dryRunRequest {
+		return patch(gizmo, finalizersPatch(t, finalizers))
+	}
+	patchConfigMap := func(body string) dryRunRequest {
+		return patchRequest("/api/v1/namespaces/"+namespace+"/configmaps/locks", body)
+	}
+	const (
+		notSelected = "only entries that a target selects"
+		needsOptIn  = "requires removeLastFinalizer"
+	)
+	// The denied requests come first. Once they are denied, the policies are in effect for the allowed requests.
+	tests := []struct {
+		name    string
+		want    string // allowed, or a substring of the denial
+		request dryRunRequest
+	}{
+		{
+			name:    "remove another writer's finalizer",
+			want:    notSelected,
+			request: setFinalizers("active", nodeA, nodeB, nodeC, nodeD),
+		},
+		{
+			name:    "remove a matching finalizer of Kubernetes",
+			want:    notSelected,
+			request: setFinalizers("mixed", "a/done", nodeB),
+		},
+		{
+			name:    "remove more than maxRemovals",
+			want:    "more than 3 nodes",
+			request: setFinalizers("active", otherFinalizer),
+		},
+		{
+			name:    "add a finalizer",
+			want:    "may only be removed",
+			request: setFinalizers("few", nodeA, nodeB, nodeC),
+		},
+		{
+			name:    "replace a finalizer",
+			want:    "may only be removed",
+			request: setFinalizers("few", nodeA, nodeC),
+		},
+		{
+			name:    "remove the last finalizers",
+			want:    needsOptIn,
+			request: setFinalizers("terminating"),
+		},
+		{
+			name:    "remove the field",
+			want:    needsOptIn,
+			request: patch("terminating", `{"metadata":{"finalizers":null}}`),
+		},
+		{
+			name:    "use the opt-in of another target",
+			want:    needsOptIn,
+			request: setFinalizers("not-opted-in"),
+		},
+		{
+			name:    "remove another label",
+			want:    notSelected,
+			request: patch("few", `{"metadata":{"labels":{"app":null}}}`),
+		},
+		{
+			name:    "remove a matching label of Kubernetes",
+			want:    notSelected,
+			request: patch("few", `{"metadata":{"labels":{"k8s.io/ready":null}}}`),
+		},
+		{
+			name:    "remove another annotation",
+			want:    notSelected,
+			request: patch("few", `{"metadata":{"annotations":{"other":null}}}`),
+		},
+		{
+			name:    "change the spec",
+			want:    deniedByPolicy,
+			request: patch("few", `{"spec":{"a":2}}`),
+		},
+		{
+			name:    "remove a top-level field",
+			want:    "only metadata may change",
+			request: patchConfigMap(`{"data":null}`),
+		},
+		{
+			name:    "remove maxRemovals finalizers",
+			want:    allowed,
+			request: setFinalizers("active", nodeD, otherFinalizer),
+		},
+		{
+			name:    "remove all finalizers of an active object",
+			want:    allowed,
+			request: setFinalizers("few"),
+		},
+		{
+			name:    "remove a duplicate finalizer",
+			want:    allowed,
+			request: setFinalizers("duplicates", nodeB, nodeB),
+		},
+		{
+			name:    "keep the last finalizer",
+			want:    allowed,
+			request: setFinalizers("terminating", nodeB),
+		},
+		{
+			name:    "remove the last finalizers with the opt-in",
+			want:    allowed,
+			request: setFinalizers("opted-in"),
+		},
+		{
+			name:    "remove from a large list",
+			want:    allowed,
+			request: patch("large", "["+removeOps("/metadata/finalizers/800", "/metadata/finalizers/400", "/metadata/finalizers/0")+"]"),
+		},
+		{
+			name:    "remove a selected label",
+			want:    allowed,
+			request: patch("few", `{"metadata":{"labels":{"n1/ready":null}}}`),
+		},
+		{
+			name:    "remove a selected annotation",
+			want:    allowed,
+			request: patch("few", `{"metadata":{"annotations":{"holder":null}}}`),
+		},
+		{
+			name:    "remove the only annotation",
+			want:    allowed,
+			request: patchConfigMap(`{"metadata":{"annotations":null}}`),
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			test.request.waitForResponse(t, agent, statusCodeOf(test.want), test.want)
 		})
 	}
+
 	t.Run("remove another writer's finalizer from a large list", func(t *testing.T) {
 		// The fallback for lists with duplicates exceeds the cost budget, which also denies the request.
-		request := patch("large", "["+removeOps(fmt.Sprintf("/metadata/finalizers/%d", len(backlog)))+"]")
-		if code, text := request.send(t, agent); code == http.StatusOK || !strings.Contains(text, "ValidatingAdmissionPolicy") {
+		otherFinalizerPath := fmt.Sprintf("/metadata/finalizers/%d", len(largeFinalizers)-1)
+		request := patch("large", "["+removeOps(otherFinalizerPath)+"]")
+		code, text := request.send(t, agent)
+		if code == http.StatusOK || !strings.Contains(text, deniedByPolicy) {
 			t.Errorf("got %d: %.300s, want a denial", code, text)
 		}
 	})

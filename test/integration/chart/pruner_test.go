@@ -5,11 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"strings"
+	"slices"
 	"testing"
 	"time"
 
 	"go.uber.org/zap"
+	corev1 "k8s.io/api/core/v1"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
@@ -36,6 +37,8 @@ func TestPruner(t *testing.T) {
 			fmt.Sprintf(`{"status":{"conditions":[{"type":"Ready","status":%q,"lastTransitionTime":%q}]}}`,
 				value, time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)))
 	}
+
+	// The pruner runs on a healthy control plane Node. The other two Nodes failed an hour ago.
 	c.CreateNode(t, self, map[string]string{"node-role.kubernetes.io/control-plane": ""})
 	setReady(self, "True")
 	for _, name := range []string{failed, recovered} {
@@ -45,42 +48,48 @@ func TestPruner(t *testing.T) {
 
 	api := c.serviceAccountConfig(t, "unstale-pruner", self)
 	// Wait for the RBAC rules to take effect.
-	for path, wantCode := range map[string]int{
-		"/apis/storage.k8s.io/v1/volumeattachments":                                http.StatusOK,
-		"/apis/unstale.dev/v1alpha1/sweepreports/unstale":                          http.StatusOK,
-		"/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/" + failed: http.StatusNotFound,
-	} {
-		dryRunRequest{http.MethodGet, path, ""}.waitForResponse(t, api, wantCode, "")
-	}
+	getRequest("/apis/storage.k8s.io/v1/volumeattachments").waitUntilAllowed(t, api)
+	getRequest(reportPath).waitUntilAllowed(t, api)
+	getLease := getRequest("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/" + failed)
+	getLease.waitForResponse(t, api, http.StatusNotFound, "") // allowed, but the Lease does not exist
+
 	client, err := kube.NewClient(api, "unstale-test")
 	if err != nil {
 		t.Fatal(err)
 	}
 	options := c.config.RecoveryOptions("unstale-test")
 	live := fakeMembers{self: true}
-	options.Self, options.Members = self, live
+	options.Self = self
+	options.Members = live
 	recovery := noderecovery.New(options, client, zap.NewNop())
 	now := time.Now()
 	recovery.Now = func() time.Time { return now }
+
+	// reconcileUntil runs the pruner, in steps of 20 seconds, until done returns nil.
 	reconcileUntil := func(desc string, done func() error) {
 		t.Helper()
 		apiserver.Eventually(t, desc, func() error {
 			now = now.Add(20 * time.Second)
-			if report, full := recovery.Reconcile(t.Context()); full && report.State != status.OK {
+			report, hasReport := recovery.Reconcile(t.Context())
+			if hasReport && report.State != status.OK {
 				t.Fatalf("%s: %s", report.State, report.Message)
 			}
 			return done()
 		})
 	}
 	tainted := func(name string) bool {
-		return strings.Contains(fmt.Sprint(c.Get(t, apiserver.Nodes, "", name).Object["spec"]), "value:unstale")
+		node := convert[corev1.Node](t, c.Get(t, apiserver.Nodes, "", name))
+		return slices.ContainsFunc(node.Spec.Taints, func(taint corev1.Taint) bool { return taint.Value == "unstale" })
 	}
+
 	reconcileUntil("both Nodes to be tainted", func() error {
 		if !tainted(failed) || !tainted(recovered) {
 			return errors.New("a Node is not tainted")
 		}
 		return nil
 	})
+
+	// One of the Nodes comes back, and so does its agent.
 	setReady(recovered, "True")
 	live[recovered] = true
 	reconcileUntil("the failed Node to be deleted and the recovered one untainted", func() error {
@@ -111,7 +120,6 @@ config:
 	}
 
 	pruner := c.serviceAccountConfig(t, "unstale-pruner", "self")
-	const taint = `[{"op":"add","path":"/spec/taints/-","value":{"key":"node.kubernetes.io/out-of-service","value":"unstale","effect":"NoExecute"}}]`
-	dryRunRequest{http.MethodPatch, "/api/v1/nodes/other", taint}.waitForResponse(t, pruner, http.StatusForbidden, "not opted in")
-	dryRunRequest{http.MethodPatch, "/api/v1/nodes/selected", taint}.waitForResponse(t, pruner, http.StatusOK, "")
+	jsonPatchRequest("/api/v1/nodes/other", addOutOfServiceTaint).waitUntilForbidden(t, pruner, "not opted in")
+	jsonPatchRequest("/api/v1/nodes/selected", addOutOfServiceTaint).waitUntilAllowed(t, pruner)
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -13,10 +12,13 @@ import (
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
+	"k8s.io/apimachinery/pkg/api/equality"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/util/intstr"
 	"k8s.io/klog/v2"
+	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/agent/config"
@@ -52,25 +54,52 @@ func decodeObjects(t testing.TB, text string) []*unstructured.Unstructured {
 	return objects
 }
 
-// parseAgentConfig parses and validates the agent configuration in the rendered ConfigMap.
-func parseAgentConfig(t testing.TB, objects []*unstructured.Unstructured) *config.Config {
+// agentConfigText returns the agent configuration file in the rendered ConfigMap.
+func agentConfigText(t testing.TB, objects []*unstructured.Unstructured) string {
 	t.Helper()
 	for _, obj := range objects {
 		if text, ok, _ := unstructured.NestedString(obj.Object, "data", "unstale.yaml"); ok {
-			c, err := config.Parse([]byte(text))
-			if err != nil {
-				t.Fatalf("invalid agent configuration: %v\n%s", err, text)
-			}
-			return c
+			return text
 		}
 	}
 	t.Fatal("the chart rendered no agent configuration")
-	return nil
+	return ""
+}
+
+// parseAgentConfig parses and validates the agent configuration in the rendered ConfigMap.
+func parseAgentConfig(t testing.TB, objects []*unstructured.Unstructured) *config.Config {
+	t.Helper()
+	text := agentConfigText(t, objects)
+	cfg, err := config.Parse([]byte(text))
+	if err != nil {
+		t.Fatalf("invalid agent configuration: %v\n%s", err, text)
+	}
+	return cfg
+}
+
+// assertRejected verifies that rendering the chart with values and the Helm flags in args fails with an error that
+// contains wantErr.
+func assertRejected(t *testing.T, wantErr, values string, args ...string) {
+	t.Helper()
+	_, err := Template(t, values, args...)
+	if err == nil || !strings.Contains(err.Error(), wantErr) {
+		t.Errorf("got error %v, want one that mentions %q", err, wantErr)
+	}
+}
+
+// allPresetNames returns the names of all built-in presets, including those for kernel tables.
+func allPresetNames() []string {
+	var names []string
+	for _, preset := range config.Presets() {
+		names = append(names, preset.Name)
+	}
+	return names
 }
 
 // permissions is a set of RBAC permissions, with one element per verb, resource, name and namespace.
 type permissions map[string]bool
 
+// add inserts every permission that rule grants in namespace, which is empty for a ClusterRole.
 func (p permissions) add(namespace string, rule rbacv1.PolicyRule) {
 	names := rule.ResourceNames
 	if len(names) == 0 {
@@ -92,13 +121,10 @@ func rolePermissions(t testing.TB, objects []*unstructured.Unstructured, name st
 	t.Helper()
 	granted := permissions{}
 	for _, obj := range objects {
-		if kind := obj.GetKind(); obj.GetName() != name || kind != "Role" && kind != "ClusterRole" {
+		if !isRole(obj) || obj.GetName() != name {
 			continue
 		}
-		var role rbacv1.Role
-		if err := runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, &role); err != nil {
-			t.Fatal(err)
-		}
+		role := convert[rbacv1.Role](t, obj) // a ClusterRole has the same rules field
 		for _, rule := range role.Rules {
 			granted.add(role.Namespace, rule)
 		}
@@ -106,6 +132,11 @@ func rolePermissions(t testing.TB, objects []*unstructured.Unstructured, name st
 	return granted
 }
 
+func isRole(obj *unstructured.Unstructured) bool {
+	return obj.GetKind() == "Role" || obj.GetKind() == "ClusterRole"
+}
+
+// assertPermissions verifies that got holds exactly the permissions that rules grant. desc prefixes the error message.
 func assertPermissions(t testing.TB, desc string, got permissions, rules []kube.Rule) {
 	t.Helper()
 	want := permissions{}
@@ -150,74 +181,169 @@ const allTargetKindsConfig = `
 
 // TestRBAC verifies that the chart grants exactly the permissions that the Go code requires for each configuration.
 func TestRBAC(t *testing.T) {
-	var names []string
-	configs := map[string]string{"none": "  presets: []\n"}
-	for _, p := range config.Presets() {
-		names = append(names, p.Name)
+	tests := []struct {
+		name   string
+		values string // continues the config value, after the mode
+		// windows is set if the values enable Windows agents, which also read NetworkPolicies.
+		windows bool
+	}{
+		{name: "none", values: "  presets: []\n"},
+		{name: "every preset", values: "  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n"},
+		{name: "all target kinds", values: "  presets: [nri-plugins, kubernetes]\n" + allTargetKindsConfig},
+		{name: "taint only", values: "  presets: []\n  nodeRecovery: {taint: {after: 60s}, clusterAPI: {kubeconfig: /etc/capi}}\n"},
+		{name: "windows", values: "  presets: [azure-npm]\nwindows: {enabled: true}\n", windows: true},
 	}
-	configs["every preset"] = "  presets: [" + strings.Join(names, ", ") + "]\n"
-	configs["all target kinds"] = "  presets: [nri-plugins, kubernetes]\n" + allTargetKindsConfig
-	configs["taint only"] = "  presets: []\n  nodeRecovery: {taint: {after: 60s}, clusterAPI: {kubeconfig: /etc/capi}}\n"
-	configs["windows"] = "  presets: [azure-npm]\nwindows: {enabled: true}\n"
-	for name, snippet := range configs {
+	for _, test := range tests {
 		for _, mode := range []status.Mode{status.Report, status.Enforce} {
-			desc := name + " " + string(mode)
-			objects := renderObjects(t, "config:\n  mode: "+string(mode)+"\n"+snippet)
-			c := parseAgentConfig(t, objects)
-			var needed []kube.Rule
-			for _, target := range c.StatusTargets() {
-				needed = append(needed, status.Rules(&target)...)
-			}
-			if c.Kernel != nil {
-				needed = append(needed, kernel.Rules()...)
-				if name == "windows" {
-					needed = append(needed, kernel.PolicyRules()...)
+			t.Run(test.name+"/"+string(mode), func(t *testing.T) {
+				objects := renderObjects(t, "config:\n  mode: "+string(mode)+"\n"+test.values)
+				cfg := parseAgentConfig(t, objects)
+
+				var agentRules []kube.Rule
+				for _, target := range cfg.StatusTargets() {
+					agentRules = append(agentRules, status.Rules(&target)...)
 				}
-			}
-			assertPermissions(t, desc, rolePermissions(t, objects, "unstale-targets"), needed)
-			var pruner []kube.Rule
-			if c.NodeRecovery != nil {
-				o := c.RecoveryOptions("test")
-				pruner = noderecovery.Rules(&o)
-			}
-			assertPermissions(t, desc+", pruners", rolePermissions(t, objects, "unstale-pruner"), pruner)
+				if cfg.Kernel != nil {
+					agentRules = append(agentRules, kernel.Rules()...)
+					if test.windows {
+						agentRules = append(agentRules, kernel.PolicyRules()...)
+					}
+				}
+				assertPermissions(t, "agents", rolePermissions(t, objects, "unstale-targets"), agentRules)
+
+				var prunerRules []kube.Rule
+				if cfg.NodeRecovery != nil {
+					options := cfg.RecoveryOptions("test")
+					prunerRules = noderecovery.Rules(&options)
+				}
+				assertPermissions(t, "pruners", rolePermissions(t, objects, "unstale-pruner"), prunerRules)
+			})
 		}
 	}
 }
 
 // TestInvalidValues verifies that Helm rejects invalid values with an error that names the field.
 func TestInvalidValues(t *testing.T) {
-	for values, field := range map[string]string{
-		"config: {mode: Destroy}":                                "mode",
-		"config: {presets: [no-such]}":                           "presets",
-		"config: {grase: 5s}":                                    "grase",
-		"config: {maxRemovals: 0}":                               "maxRemovals",
-		"config: {kernel: {stateDir: /}}":                        "stateDir",
-		"config: {kernel: {stateDir: /.}}":                       "stateDir",
-		"config: {kernel: {stateDir: /var/..}}":                  "stateDir",
-		"podLabels: {app.kubernetes.io/name: a}":                 "podLabels",
-		"config: {entries: [{name: a}]}":                         "entries",
-		"config: {kernel: {mode: Enforce, ipsets: [{name: a}]}}": "ipsets",
-		"config: {objects: [{name: a, resource: {version: v1, resource: nodes}, nodeName: {name: {}}}]}":                          "objects/0/resource",
-		"config: {objects: [{name: a, resource: {group: apps, version: v1, resource: \"*\"}, nodeName: {name: {}}}]}":             "objects/0/resource",
-		"config: {entries: [{name: a, resource: {group: \"*\", version: v1, resource: widgets}, paths: [{path: status.nodes}]}]}": "entries/0/resource",
-		"config: {mode: Enforce}":   `config.presets=["kubernetes"]`,
-		"kind: Deployment":          "kind",
-		"image: {repository: \"\"}": "repository",
-		"prometheusRule:":           "prometheusRule",
-		"config:":                   "config",
-		"imagine: {}":               "imagine",
-		"{podMonitor: {enabled: true}, config: {http: {metricsAddress: \"127.0.0.1:9811\"}}}": "metricsAddress",
-		"{podMonitor: {enabled: true}, config: {http: {metricsAddress: \"\"}}}":               "metricsAddress",
-		"{podMonitor: {enabled: true}, config: {http: {secureMetrics: true}}}":                "secureMetrics",
-	} {
-		if _, err := Template(t, values); err == nil || !strings.Contains(err.Error(), field) {
-			t.Errorf("%s: got error %v, want one that mentions %q", values, err, field)
-		}
+	tests := []struct {
+		name    string
+		values  string
+		wantErr string // a substring
+	}{
+		{
+			name:    "unknown mode",
+			values:  "config: {mode: Destroy}",
+			wantErr: "mode",
+		},
+		{
+			name:    "unknown preset",
+			values:  "config: {presets: [no-such]}",
+			wantErr: "presets",
+		},
+		{
+			name:    "unknown config field",
+			values:  "config: {grase: 5s}",
+			wantErr: "grase",
+		},
+		{
+			name:    "maxRemovals of zero",
+			values:  "config: {maxRemovals: 0}",
+			wantErr: "maxRemovals",
+		},
+		{
+			name:    "root as stateDir",
+			values:  "config: {kernel: {stateDir: /}}",
+			wantErr: "stateDir",
+		},
+		{
+			name:    "root as stateDir with a dot",
+			values:  "config: {kernel: {stateDir: /.}}",
+			wantErr: "stateDir",
+		},
+		{
+			name:    "root as stateDir with two dots",
+			values:  "config: {kernel: {stateDir: /var/..}}",
+			wantErr: "stateDir",
+		},
+		{
+			name:    "reserved pod label",
+			values:  "podLabels: {app.kubernetes.io/name: a}",
+			wantErr: "podLabels",
+		},
+		{
+			name:    "incomplete target",
+			values:  "config: {entries: [{name: a}]}",
+			wantErr: "entries",
+		},
+		{
+			name:    "incomplete ipset",
+			values:  "config: {kernel: {mode: Enforce, ipsets: [{name: a}]}}",
+			wantErr: "ipsets",
+		},
+		{
+			name:    "Nodes as a target",
+			values:  "config: {objects: [{name: a, resource: {version: v1, resource: nodes}, nodeName: {name: {}}}]}",
+			wantErr: "objects/0/resource",
+		},
+		{
+			name:    "wildcard resource",
+			values:  "config: {objects: [{name: a, resource: {group: apps, version: v1, resource: \"*\"}, nodeName: {name: {}}}]}",
+			wantErr: "objects/0/resource",
+		},
+		{
+			name:    "wildcard group",
+			values:  "config: {entries: [{name: a, resource: {group: \"*\", version: v1, resource: widgets}, paths: [{path: status.nodes}]}]}",
+			wantErr: "entries/0/resource",
+		},
+		{
+			name:    "Enforce with detected presets",
+			values:  "config: {mode: Enforce}",
+			wantErr: `config.presets=["kubernetes"]`,
+		},
+		{
+			name:    "unknown kind",
+			values:  "kind: Deployment",
+			wantErr: "kind",
+		},
+		{
+			name:    "empty repository",
+			values:  "image: {repository: \"\"}",
+			wantErr: "repository",
+		},
+		{
+			name:    "null prometheusRule",
+			values:  "prometheusRule:",
+			wantErr: "prometheusRule",
+		},
+		{
+			name:    "null config",
+			values:  "config:",
+			wantErr: "config",
+		},
+		{
+			name:    "unknown top-level field",
+			values:  "imagine: {}",
+			wantErr: "imagine",
+		},
+		{
+			name:    "PodMonitor with metrics on loopback",
+			values:  "{podMonitor: {enabled: true}, config: {http: {metricsAddress: \"127.0.0.1:9811\"}}}",
+			wantErr: "metricsAddress",
+		},
+		{
+			name:    "PodMonitor without metrics",
+			values:  "{podMonitor: {enabled: true}, config: {http: {metricsAddress: \"\"}}}",
+			wantErr: "metricsAddress",
+		},
+		{
+			name:    "PodMonitor with secure metrics",
+			values:  "{podMonitor: {enabled: true}, config: {http: {secureMetrics: true}}}",
+			wantErr: "secureMetrics",
+		},
 	}
-	if _, err := Template(t, "", "--kube-version", "1.29.0"); err == nil || !strings.Contains(err.Error(), "1.30") {
-		t.Errorf("Kubernetes 1.29: got error %v, want one that mentions 1.30", err)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) { assertRejected(t, test.wantErr, test.values) })
 	}
+	t.Run("Kubernetes too old", func(t *testing.T) { assertRejected(t, "1.30", "", "--kube-version", "1.29.0") })
 }
 
 // TestEmptyNamesAreRejected verifies that the chart does not treat an empty list of names as all resources.
@@ -227,14 +353,11 @@ config:
   entries:
   - {name: a, resource: {group: a.test, version: v1, resource: widgets}, paths: [{path: status.nodes}], names: []}
 `
-	if _, err := Template(t, values); err == nil || !strings.Contains(err.Error(), "entries/0/names") {
-		t.Errorf("got error %v, want one that mentions entries/0/names", err)
-	}
+	assertRejected(t, "entries/0/names", values)
 }
 
 func TestLint(t *testing.T) {
-	out, err := exec.Command(Helm(t), "lint", "--strict",
-		filepath.Join(repoRoot(t), "deploy/chart/unstale")).CombinedOutput()
+	out, err := exec.Command(Helm(t), "lint", "--strict", chartDir(t)).CombinedOutput()
 	if err != nil {
 		t.Errorf("helm lint: %v: %s", err, out)
 	}
@@ -242,87 +365,96 @@ func TestLint(t *testing.T) {
 
 // TestCapabilities verifies that agents only run as root or with capabilities if their targets require it.
 func TestCapabilities(t *testing.T) {
-	for values, want := range map[string]string{
-		"config: {}":                                    "",
-		"config: {presets: [nfd]}":                      "",
-		"config: {presets: [kube-router]}":              "[NET_ADMIN]",
-		"config: {presets: [cilium]}":                   "[NET_ADMIN BPF]",
-		"config: {kernel: {}}":                          "[NET_ADMIN]",
-		"config: {presets: [calico]}\nbpfAccess: Never": "[NET_ADMIN]",
-	} {
-		for _, obj := range renderObjects(t, values) {
-			if obj.GetKind() != "DaemonSet" {
-				continue
-			}
-			containers, _, _ := unstructured.NestedSlice(obj.Object, "spec", "template", "spec", "containers")
-			added, _, _ := unstructured.NestedSlice(containers[0].(map[string]any), "securityContext", "capabilities",
-				"add")
-			got := ""
-			if added != nil {
-				got = fmt.Sprint(added)
-			}
-			if got != want {
-				t.Errorf("%s: got capabilities %s, want %s", values, got, want)
-			}
-			nonRoot, _, _ := unstructured.NestedBool(obj.Object, "spec", "template", "spec", "securityContext",
-				"runAsNonRoot")
-			if nonRoot != (want == "") {
-				t.Errorf("%s: got runAsNonRoot %t, want %t", values, nonRoot, !nonRoot)
-			}
-		}
+	netAdmin := []corev1.Capability{"NET_ADMIN"}
+	tests := []struct {
+		name   string
+		values string
+		want   []corev1.Capability
+	}{
+		{name: "defaults", values: "config: {}"},
+		{name: "no kernel tables", values: "config: {presets: [nfd]}"},
+		{name: "ipsets", values: "config: {presets: [kube-router]}", want: netAdmin},
+		{name: "BPF maps", values: "config: {presets: [cilium]}", want: []corev1.Capability{"NET_ADMIN", "BPF"}},
+		{name: "default kernel tables", values: "config: {kernel: {}}", want: netAdmin},
+		{name: "BPF access disabled", values: "config: {presets: [calico]}\nbpfAccess: Never", want: netAdmin},
 	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			pod := renderAgentPod(t, test.values)
+			if got := pod.Containers[0].SecurityContext.Capabilities.Add; !slices.Equal(got, test.want) {
+				t.Errorf("got capabilities %v, want %v", got, test.want)
+			}
+			gotNonRoot := ptr.Deref(pod.SecurityContext.RunAsNonRoot, false)
+			if wantNonRoot := len(test.want) == 0; gotNonRoot != wantNonRoot {
+				t.Errorf("got runAsNonRoot %t, want %t", gotNonRoot, wantNonRoot)
+			}
+		})
+	}
+}
+
+// renderAgentPod renders the chart with values that result in one DaemonSet, and returns its pod spec.
+func renderAgentPod(t *testing.T, values string) *corev1.PodSpec {
+	t.Helper()
+	daemonSets := objectsOfKind[appsv1.DaemonSet](t, renderObjects(t, values), "DaemonSet")
+	if len(daemonSets) != 1 {
+		t.Fatalf("the chart rendered %d DaemonSets, want 1", len(daemonSets))
+	}
+	return &daemonSets[0].Spec.Template.Spec
 }
 
 // TestRuntimeSocketMount verifies that agents mount the directory of the runtime socket, or only the socket if that
 // directory is /run.
 func TestRuntimeSocketMount(t *testing.T) {
-	for endpoint, want := range map[string]string{
-		"unix:///run/containerd/containerd.sock": "map[path:/run/containerd type:Directory]",
-		"/var/run/crio/crio.sock":                "map[path:/var/run/crio type:Directory]",
-		"unix:///run/cri-dockerd.sock":           "map[path:/run/cri-dockerd.sock type:Socket]",
-		"unix:///var/run/cri-dockerd.sock":       "map[path:/var/run/cri-dockerd.sock type:Socket]",
-	} {
-		got := "no runtime volume"
-		for _, obj := range renderObjects(t, fmt.Sprintf("config: {kernel: {runtimeEndpoint: %q}}", endpoint)) {
-			volumes, _, _ := unstructured.NestedSlice(obj.Object, "spec", "template", "spec", "volumes")
-			for _, v := range volumes {
-				if volume := v.(map[string]any); volume["name"] == "runtime" {
-					got = fmt.Sprint(volume["hostPath"])
-				}
+	tests := []struct {
+		endpoint string
+		wantPath string
+		wantType corev1.HostPathType
+	}{
+		{endpoint: "unix:///run/containerd/containerd.sock", wantPath: "/run/containerd", wantType: corev1.HostPathDirectory},
+		{endpoint: "/var/run/crio/crio.sock", wantPath: "/var/run/crio", wantType: corev1.HostPathDirectory},
+		{endpoint: "unix:///run/cri-dockerd.sock", wantPath: "/run/cri-dockerd.sock", wantType: corev1.HostPathSocket},
+		{endpoint: "unix:///var/run/cri-dockerd.sock", wantPath: "/var/run/cri-dockerd.sock", wantType: corev1.HostPathSocket},
+	}
+	for _, test := range tests {
+		pod := renderAgentPod(t, fmt.Sprintf("config: {kernel: {runtimeEndpoint: %q}}", test.endpoint))
+		var got *corev1.HostPathVolumeSource
+		for _, volume := range pod.Volumes {
+			if volume.Name == "runtime" {
+				got = volume.HostPath
 			}
 		}
-		if got != want {
-			t.Errorf("%s: got hostPath %s, want %s", endpoint, got, want)
+		want := &corev1.HostPathVolumeSource{Path: test.wantPath, Type: &test.wantType}
+		if !equality.Semantic.DeepEqual(got, want) {
+			t.Errorf("%s: got hostPath %v, want %v", test.endpoint, got, want)
 		}
 	}
 }
 
-// TestUntaintJobAvoidsFailedNodes verifies that the Job does not inherit the wildcard toleration of the agents.
+// TestUntaintJobAvoidsFailedNodes verifies that the uninstall Job inherits the agents' tolerations for specific taints,
+// but not their wildcard toleration, which would let it be scheduled on a failed Node.
 func TestUntaintJobAvoidsFailedNodes(t *testing.T) {
-	seen := false
-	for _, obj := range renderObjects(t,
-		"config: {nodeRecovery: {}}\ntolerations: [{operator: Exists}, {key: a, operator: Exists}]") {
-		if obj.GetKind() != "Job" {
-			continue
-		}
-		seen = true
-		var job batchv1.Job
-		if err := runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, &job); err != nil {
-			t.Fatal(err)
-		}
-		for key, want := range map[string]bool{corev1.TaintNodeUnreachable: false, corev1.TaintNodeNotReady: false,
-			"node-role.kubernetes.io/control-plane": true, "a": true} {
+	objects := renderObjects(t, "config: {nodeRecovery: {}}\ntolerations: [{operator: Exists}, {key: a, operator: Exists}]")
+	untaintJobs := objectsOfKind[batchv1.Job](t, objects, "Job")
+	if len(untaintJobs) == 0 {
+		t.Fatal("the chart rendered no Job")
+	}
+
+	wantTolerated := map[string]bool{
+		corev1.TaintNodeUnreachable:             false,
+		corev1.TaintNodeNotReady:                false,
+		"node-role.kubernetes.io/control-plane": true,
+		"a":                                     true,
+	}
+	for _, untaintJob := range untaintJobs {
+		for key, want := range wantTolerated {
 			taint := &corev1.Taint{Key: key, Effect: corev1.TaintEffectNoSchedule}
-			got := slices.ContainsFunc(job.Spec.Template.Spec.Tolerations, func(t corev1.Toleration) bool {
-				return t.ToleratesTaint(klog.Background(), taint, false)
+			got := slices.ContainsFunc(untaintJob.Spec.Template.Spec.Tolerations, func(toleration corev1.Toleration) bool {
+				return toleration.ToleratesTaint(klog.Background(), taint, false)
 			})
 			if got != want {
 				t.Errorf("toleration of %s: got %t, want %t", key, got, want)
 			}
 		}
-	}
-	if !seen {
-		t.Error("the chart rendered no Job")
 	}
 }
 
@@ -330,33 +462,40 @@ func TestUntaintJobAvoidsFailedNodes(t *testing.T) {
 // ports and its SweepReport entry.
 func TestOneAgentPerNode(t *testing.T) {
 	const controlPlane, custom = "node-role.kubernetes.io/control-plane", "a/b"
-	const withRecovery = "config: {nodeRecovery: {}}\npruner: {nodeLabels: [" + controlPlane + ", " + custom + "]}"
-	for _, recovery := range []string{"", withRecovery} {
-		var sets []appsv1.DaemonSet
-		for _, obj := range renderObjects(t, "windows: {enabled: true}\n"+recovery) {
-			if obj.GetKind() == "DaemonSet" {
-				var set appsv1.DaemonSet
-				if err := runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, &set); err != nil {
-					t.Fatal(err)
+	nodes := []map[string]string{
+		{corev1.LabelOSStable: "linux"},
+		{corev1.LabelOSStable: "windows"},
+		{corev1.LabelOSStable: "linux", controlPlane: ""},
+		{corev1.LabelOSStable: "linux", controlPlane: "", custom: ""},
+	}
+	tests := []struct {
+		name       string
+		values     string
+		hasPruners bool
+	}{
+		{name: "without node recovery"},
+		{
+			name:       "with node recovery",
+			values:     "config: {nodeRecovery: {}}\npruner: {nodeLabels: [" + controlPlane + ", " + custom + "]}",
+			hasPruners: true,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			pods := podSpecs(t, renderObjects(t, "windows: {enabled: true}\n"+test.values))
+			for _, node := range nodes {
+				got := workloadsOnNode(pods, node)
+				if len(got) != 1 {
+					t.Errorf("a node with the labels %v runs %q, want exactly one DaemonSet", node, got)
+					continue
 				}
-				sets = append(sets, set)
-			}
-		}
-		for _, node := range []map[string]string{
-			{corev1.LabelOSStable: "linux"}, {corev1.LabelOSStable: "windows"},
-			{corev1.LabelOSStable: "linux", controlPlane: ""}, {corev1.LabelOSStable: "linux", controlPlane: "", custom: ""},
-		} {
-			var matching []string
-			for _, set := range sets {
-				if matchesNode(&set.Spec.Template.Spec, node) {
-					matching = append(matching, set.Name)
+				_, isControlPlane := node[controlPlane]
+				wantPruner := test.hasPruners && isControlPlane
+				if isPruner := got[0] == "unstale-pruner"; isPruner != wantPruner {
+					t.Errorf("a node with the labels %v runs %s, want a pruner: %t", node, got[0], wantPruner)
 				}
 			}
-			_, isControlPlane := node[controlPlane]
-			if len(matching) != 1 || (matching[0] == "unstale-pruner") != (isControlPlane && recovery != "") {
-				t.Errorf("%q: a node with labels %v is selected by the wrong DaemonSets: %v", recovery, node, matching)
-			}
-		}
+		})
 	}
 }
 
@@ -373,36 +512,76 @@ affinity:
       - matchExpressions: [{key: b, operator: Exists}]
       - {} # matches no node
 `
-	for values, wantByLabels := range map[string]map[string]string{
-		"":              {"": "", "a": "unstale", "b master": "unstale"},
-		"kind: CronJob": {"": "", "a": "unstale", "b master": "unstale"},
-		"config: {nodeRecovery: {}}": {
-			"": "", "master": "", "a": "unstale", "b": "unstale", "a master": "unstale-pruner", "b master": "unstale-pruner",
-			"a etcd": "unstale-pruner", "b etcd": "unstale-pruner",
-		},
-	} {
-		pods := podSpecs(t, renderObjects(t, affinity+values))
-		for keys, want := range wantByLabels {
-			node := map[string]string{corev1.LabelOSStable: "linux"}
-			for key := range strings.FieldsSeq(keys) {
-				node[key] = ""
-			}
-			var got []string
-			for name, pod := range pods {
-				if matchesNode(pod, node) {
-					got = append(got, name)
+	type node struct {
+		labelKeys []string
+		want      []string // the workloads that can run on the node
+	}
+	agent, pruner := []string{"unstale"}, []string{"unstale-pruner"}
+	withoutPruners := []node{
+		{labelKeys: nil, want: nil},
+		{labelKeys: []string{"a"}, want: agent},
+		{labelKeys: []string{"b", "master"}, want: agent},
+	}
+	tests := []struct {
+		name   string
+		values string
+		nodes  []node
+	}{
+		{name: "DaemonSet", nodes: withoutPruners},
+		{name: "CronJob", values: "kind: CronJob", nodes: withoutPruners},
+		{name: "with pruners", values: "config: {nodeRecovery: {}}", nodes: []node{
+			{labelKeys: nil, want: nil},
+			{labelKeys: []string{"master"}, want: nil},
+			{labelKeys: []string{"a"}, want: agent},
+			{labelKeys: []string{"b"}, want: agent},
+			{labelKeys: []string{"a", "master"}, want: pruner},
+			{labelKeys: []string{"b", "master"}, want: pruner},
+			{labelKeys: []string{"a", "etcd"}, want: pruner},
+			{labelKeys: []string{"b", "etcd"}, want: pruner},
+		}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			pods := podSpecs(t, renderObjects(t, affinity+test.values))
+			for _, n := range test.nodes {
+				nodeLabels := map[string]string{corev1.LabelOSStable: "linux"}
+				for _, key := range n.labelKeys {
+					nodeLabels[key] = ""
+				}
+				if got := workloadsOnNode(pods, nodeLabels); !slices.Equal(got, n.want) {
+					t.Errorf("a node with the labels %q runs %q, want %q", n.labelKeys, got, n.want)
 				}
 			}
-			if !slices.Equal(got, strings.Fields(want)) {
-				t.Errorf("%q: a node with the labels %q runs %q, want %q", values, keys, got, want)
+			for name, pod := range pods {
+				if len(pod.Affinity.NodeAffinity.PreferredDuringSchedulingIgnoredDuringExecution) != 1 {
+					t.Errorf("%s lost the preferred affinity", name)
+				}
 			}
-		}
-		for name, pod := range pods {
-			if len(pod.Affinity.NodeAffinity.PreferredDuringSchedulingIgnoredDuringExecution) != 1 {
-				t.Errorf("%q: %s lost the preferred affinity", values, name)
-			}
+		})
+	}
+}
+
+// workloadsOnNode returns the names of the pod specs that can be scheduled on a node with the given labels.
+func workloadsOnNode(pods map[string]*corev1.PodSpec, nodeLabels map[string]string) []string {
+	var names []string
+	for name, pod := range pods {
+		if matchesNode(pod, nodeLabels) {
+			names = append(names, name)
 		}
 	}
+	return names
+}
+
+// objectsOfKind returns the objects of the given kind, converted to their API type.
+func objectsOfKind[T any](t *testing.T, objects []*unstructured.Unstructured, kind string) []*T {
+	t.Helper()
+	var found []*T
+	for _, obj := range objects {
+		if obj.GetKind() == kind {
+			found = append(found, convert[T](t, obj))
+		}
+	}
+	return found
 }
 
 // podSpecs returns the pod specs of the DaemonSets and the CronJob, by name.
@@ -421,7 +600,7 @@ func podSpecs(t *testing.T, objects []*unstructured.Unstructured) map[string]*co
 }
 
 // convert converts obj to an API type.
-func convert[T any](t *testing.T, obj *unstructured.Unstructured) *T {
+func convert[T any](t testing.TB, obj *unstructured.Unstructured) *T {
 	t.Helper()
 	typed := new(T)
 	if err := runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, typed); err != nil {
@@ -439,118 +618,159 @@ func matchesNode(pod *corev1.PodSpec, node map[string]string) bool {
 	if pod.Affinity == nil {
 		return true
 	}
-	return slices.ContainsFunc(
-		pod.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms,
-		func(term corev1.NodeSelectorTerm) bool {
-			return len(term.MatchExpressions) > 0 && !slices.ContainsFunc(term.MatchExpressions, func(r corev1.NodeSelectorRequirement) bool {
-				_, has := node[r.Key]
-				return has != (r.Operator == corev1.NodeSelectorOpExists)
-			})
-		})
+	required := pod.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution
+	for _, term := range required.NodeSelectorTerms {
+		if matchesTerm(term, node) {
+			return true
+		}
+	}
+	return false
+}
+
+// matchesTerm reports whether a node's labels satisfy all expressions of term. It supports only the operators Exists
+// and DoesNotExist. As in the scheduler, an empty term matches no node.
+func matchesTerm(term corev1.NodeSelectorTerm, node map[string]string) bool {
+	for _, expression := range term.MatchExpressions {
+		_, hasLabel := node[expression.Key]
+		wantLabel := expression.Operator == corev1.NodeSelectorOpExists
+		if hasLabel != wantLabel {
+			return false
+		}
+	}
+	return len(term.MatchExpressions) > 0
 }
 
 // TestProbes verifies that the liveness probe follows http.debugAddress, and is omitted if the endpoint is disabled.
 func TestProbes(t *testing.T) {
-	for address, want := range map[string]string{
-		"127.0.0.1:9810": "map[host:127.0.0.1 path:/healthz port:9810 scheme:HTTP]",
-		"[::1]:99":       "map[host:::1 path:/healthz port:99 scheme:HTTP]",
-		":9810":          "map[path:/healthz port:9810 scheme:HTTPS]",
-		"192.0.2.1:9810": "map[host:192.0.2.1 path:/healthz port:9810 scheme:HTTPS]",
-		"":               "map[]",
-	} {
-		for _, obj := range renderObjects(t, fmt.Sprintf("config: {http: {debugAddress: %q}}", address)) {
-			if obj.GetKind() != "DaemonSet" {
-				continue
+	healthz := func(scheme corev1.URIScheme, host string, port int32) *corev1.HTTPGetAction {
+		return &corev1.HTTPGetAction{Scheme: scheme, Host: host, Port: intstr.FromInt32(port), Path: "/healthz"}
+	}
+	tests := []struct {
+		name    string
+		address string
+		want    *corev1.HTTPGetAction
+	}{
+		{name: "IPv4 loopback", address: "127.0.0.1:9810", want: healthz(corev1.URISchemeHTTP, "127.0.0.1", 9810)},
+		{name: "IPv6 loopback", address: "[::1]:99", want: healthz(corev1.URISchemeHTTP, "::1", 99)},
+		{name: "all interfaces", address: ":9810", want: healthz(corev1.URISchemeHTTPS, "", 9810)},
+		{name: "external IP", address: "192.0.2.1:9810", want: healthz(corev1.URISchemeHTTPS, "192.0.2.1", 9810)},
+		{name: "disabled", address: "", want: nil},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			pod := renderAgentPod(t, fmt.Sprintf("config: {http: {debugAddress: %q}}", test.address))
+			var got *corev1.HTTPGetAction
+			if probe := pod.Containers[0].LivenessProbe; probe != nil {
+				got = probe.HTTPGet
 			}
-			containers, _, _ := unstructured.NestedSlice(obj.Object, "spec", "template", "spec", "containers")
-			probe, _, _ := unstructured.NestedMap(containers[0].(map[string]any), "livenessProbe", "httpGet")
-			if got := fmt.Sprint(probe); got != want {
-				t.Errorf("%q: got probe %s, want %s", address, got, want)
+			if !equality.Semantic.DeepEqual(got, test.want) {
+				t.Errorf("got probe %v, want %v", got, test.want)
 			}
-		}
+		})
 	}
 }
 
 // TestPerNodePoliciesFailOpen verifies that missing params cannot block requests. The API server resolves params before
 // it checks the user, so a failure would affect every client.
 func TestPerNodePoliciesFailOpen(t *testing.T) {
-	seen := 0
+	perNodePolicies := 0
 	for _, obj := range renderObjects(t, testValues(basePresets, "")) {
 		spec, _, _ := unstructured.NestedMap(obj.Object, "spec")
-		if spec["paramKind"] != nil {
-			seen++
+		if spec["paramKind"] != nil { // a policy that takes each Node as its params
+			perNodePolicies++
 			if spec["failurePolicy"] != "Ignore" {
 				t.Errorf("%s has failurePolicy %v, want Ignore", obj.GetName(), spec["failurePolicy"])
 			}
 		}
-		if ref, _ := spec["paramRef"].(map[string]any); ref != nil && ref["parameterNotFoundAction"] != "Allow" {
+		ref, isBinding := spec["paramRef"].(map[string]any)
+		if isBinding && ref["parameterNotFoundAction"] != "Allow" {
 			t.Errorf("%s has paramRef %v, want parameterNotFoundAction Allow", obj.GetName(), ref)
 		}
 	}
-	if seen == 0 {
+	if perNodePolicies == 0 {
 		t.Error("the chart rendered no per-Node policy")
 	}
 }
 
 // TestVersionWarnings verifies that the manifests state the limitations of the policies on older Kubernetes versions.
 func TestVersionWarnings(t *testing.T) {
-	const nodes, lists = "Before Kubernetes 1.37", "Before Kubernetes 1.33"
-	const enforced = "config: {mode: Enforce, presets: [nfd]}"
-	for _, test := range []struct {
-		values, kubernetes string
-		nodes, lists       bool
+	const (
+		nodeWarning = "Before Kubernetes 1.37" // existing Nodes are not protected by default
+		listWarning = "Before Kubernetes 1.33" // the length of lists is limited
+		enforced    = "config: {mode: Enforce, presets: [nfd]}"
+	)
+	tests := []struct {
+		name, values, kubernetes         string
+		wantNodeWarning, wantListWarning bool
 	}{
-		{enforced, "1.37.0", false, false},
-		{enforced, "1.36.2", true, false},
-		{enforced, "1.30.0", true, true},
-		{enforced + "\nadmissionPolicies: {protectExistingNodes: Always}", "1.36.2", false, false},
-		{enforced + "\nadmissionPolicies: {enabled: false}", "1.30.0", false, false},
-		{"config: {presets: [nfd]}", "1.30.0", false, false},
-	} {
-		text, err := Template(t, test.values, "--kube-version", test.kubernetes)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if strings.Contains(text, nodes) != test.nodes || strings.Contains(text, lists) != test.lists {
-			t.Errorf("%s on %s: got Node warning %t and list warning %t, want %t and %t", test.values, test.kubernetes,
-				strings.Contains(text, nodes), strings.Contains(text, lists), test.nodes, test.lists)
-		}
+		{name: "no limitations", values: enforced, kubernetes: "1.37.0"},
+		{name: "before 1.37", values: enforced, kubernetes: "1.36.2", wantNodeWarning: true},
+		{name: "before 1.33", values: enforced, kubernetes: "1.30.0", wantNodeWarning: true, wantListWarning: true},
+		{name: "strict policies", values: enforced + strictPolicies, kubernetes: "1.36.2"},
+		{name: "policies disabled", values: enforced + "\nadmissionPolicies: {enabled: false}", kubernetes: "1.30.0"},
+		{name: "Report mode", values: "config: {presets: [nfd]}", kubernetes: "1.30.0"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			text, err := Template(t, test.values, "--kube-version", test.kubernetes)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := strings.Contains(text, nodeWarning); got != test.wantNodeWarning {
+				t.Errorf("got the Node warning: %t, want %t", got, test.wantNodeWarning)
+			}
+			if got := strings.Contains(text, listWarning); got != test.wantListWarning {
+				t.Errorf("got the list warning: %t, want %t", got, test.wantListWarning)
+			}
+		})
 	}
 }
 
 // TestPresetDetection verifies that presets default to those whose API group is served, and that rendering is
 // deterministic.
 func TestPresetDetection(t *testing.T) {
-	for _, test := range []struct{ values, groups, want string }{
-		{"", "", "[kubernetes]"},
-		{"", "nfd.k8s-sigs.io/v1alpha1 nfd.k8s-sigs.io/v1alpha1/NodeFeature", "[kubernetes nfd]"},
-		{"config: {presets: []}", "nfd.k8s-sigs.io/v1alpha1", "[]"},
-		{"config: {presets: [calico]}", "nfd.k8s-sigs.io/v1alpha1", "[calico]"},
-	} {
-		var args []string
-		for _, group := range strings.Fields(test.groups) {
-			args = append(args, "--api-versions", group)
-		}
-		text, err := Template(t, test.values, args...)
-		if err != nil {
-			t.Fatal(err)
-		}
-		c := parseAgentConfig(t, decodeObjects(t, text))
-		if got := fmt.Sprint(c.Presets); got != test.want || c.Mode != status.Report {
-			t.Errorf("%q with %s: got presets %s in mode %s, want %s in mode Report", test.values, test.groups, got, c.Mode, test.want)
-		}
-		if again, err := Template(t, test.values, args...); err != nil || again != text {
-			t.Errorf("%q: the second rendering differs (error %v)", test.values, err)
-		}
+	const nfdAPI = "nfd.k8s-sigs.io/v1alpha1"
+	tests := []struct {
+		name        string
+		values      string
+		apiVersions []string // served in addition to the built-in ones
+		want        []string
+	}{
+		{name: "no CRDs", want: []string{"kubernetes"}},
+		{name: "detected", apiVersions: []string{nfdAPI, nfdAPI + "/NodeFeature"}, want: []string{"kubernetes", "nfd"}},
+		{name: "explicitly empty", values: "config: {presets: []}", apiVersions: []string{nfdAPI}, want: nil},
+		{name: "explicit list", values: "config: {presets: [calico]}", apiVersions: []string{nfdAPI}, want: []string{"calico"}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			var args []string
+			for _, apiVersion := range test.apiVersions {
+				args = append(args, "--api-versions", apiVersion)
+			}
+			text, err := Template(t, test.values, args...)
+			if err != nil {
+				t.Fatal(err)
+			}
+			cfg := parseAgentConfig(t, decodeObjects(t, text))
+			if !slices.Equal(cfg.Presets, test.want) || cfg.Mode != status.Report {
+				t.Errorf("got presets %s in mode %s, want %s in mode Report", cfg.Presets, cfg.Mode, test.want)
+			}
+
+			again, err := Template(t, test.values, args...)
+			if err != nil || again != text {
+				t.Errorf("the second rendering differs (error %v)", err)
+			}
+		})
 	}
 }
 
-// Agents only report if the mode is unset, so they must not get more permissions than in Report mode.
+// TestUnsetModeGrantsNoWritePermissions verifies that a null mode results in the RBAC rules of Report mode, which is
+// what agents default to.
 func TestUnsetModeGrantsNoWritePermissions(t *testing.T) {
 	renderRules := func(mode string) string {
 		var rules []any
 		for _, obj := range renderObjects(t, "config: {presets: [nfd], mode: "+mode+"}") {
-			if obj.GetKind() == "ClusterRole" || obj.GetKind() == "Role" {
+			if isRole(obj) {
 				rules = append(rules, obj.Object["rules"])
 			}
 		}
