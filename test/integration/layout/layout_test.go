@@ -10,11 +10,14 @@ import (
 	"testing"
 )
 
-// findFiles returns the paths of the repository's files whose base name matches one of the patterns.
+const repoRoot = "../../.."
+
+// findFiles returns the paths of the repository's files whose base name matches one of the patterns. It fails the test
+// if there are fewer than ten, so that a wrong root cannot make a test pass without checking anything.
 func findFiles(t *testing.T, patterns ...string) []string {
 	t.Helper()
 	var found []string
-	err := filepath.WalkDir("../../..", func(path string, entry fs.DirEntry, err error) error {
+	err := filepath.WalkDir(repoRoot, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -34,43 +37,50 @@ func findFiles(t *testing.T, patterns ...string) []string {
 	return found
 }
 
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+// TestNamedFilesExist verifies that each Go file that a doc.go or a contributor document mentions exists, relative to
+// either the document or the repository root.
 func TestNamedFilesExist(t *testing.T) {
-	name := regexp.MustCompile(`[\w/.]+\.go\b`)
-	for _, path := range findFiles(t, "doc.go", "ARCHITECTURE.md", "CONTRIBUTING.md") {
-		text, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, named := range name.FindAllString(string(text), -1) {
-			inPackage, inModule := filepath.Join(filepath.Dir(path), named), filepath.Join("../../..", named)
-			if _, err := os.Stat(inPackage); err == nil {
-				continue
-			}
-			if _, err := os.Stat(inModule); err != nil {
-				t.Errorf("%s names %s, which does not exist", path, named)
+	goFile := regexp.MustCompile(`[\w/.]+\.go\b`)
+	for _, document := range findFiles(t, "doc.go", "ARCHITECTURE.md", "CONTRIBUTING.md") {
+		for _, name := range goFile.FindAllString(readFile(t, document), -1) {
+			inPackage := filepath.Join(filepath.Dir(document), name)
+			inModule := filepath.Join(repoRoot, name)
+			if !exists(inPackage) && !exists(inModule) {
+				t.Errorf("%s names %s, which does not exist", document, name)
 			}
 		}
 	}
 }
 
+// TestNamedTestsExist verifies that each test or fuzz target that the documents cite in backticks is declared somewhere
+// in the repository.
 func TestNamedTestsExist(t *testing.T) {
-	var all strings.Builder
+	var sources strings.Builder
 	for _, path := range findFiles(t, "*_test.go") {
-		text, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		all.Write(text)
+		sources.WriteString(readFile(t, path))
 	}
-	name := regexp.MustCompile("`((?:Test|Fuzz)[A-Z]\\w*)`")
+
+	citedTest := regexp.MustCompile("`((?:Test|Fuzz)[A-Z]\\w*)`")
 	for _, document := range []string{"ARCHITECTURE.md", "SECURITY.md", "examples/node-feature-discovery/README.md"} {
-		text, err := os.ReadFile("../../../" + document)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, found := range name.FindAllStringSubmatch(string(text), -1) {
-			if !strings.Contains(all.String(), "\nfunc "+found[1]+"(") {
-				t.Errorf("%s names %s, which does not exist", document, found[1])
+		text := readFile(t, filepath.Join(repoRoot, document))
+		for _, match := range citedTest.FindAllStringSubmatch(text, -1) {
+			name := match[1]
+			if !strings.Contains(sources.String(), "\nfunc "+name+"(") {
+				t.Errorf("%s names %s, which does not exist", document, name)
 			}
 		}
 	}

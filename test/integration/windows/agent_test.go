@@ -35,10 +35,17 @@ type fixture struct {
 	kubeconfig       string
 }
 
+// newFixture creates a Node, a namespace for its pods, and a fake HNS without endpoints.
 func newFixture(t *testing.T) *fixture {
 	server := apiserver.Shared(t)
-	f := &fixture{T: t, server: server, node: apiserver.Unique("windows"), namespace: server.Namespace(t),
-		hnsDir: t.TempDir(), stateDir: t.TempDir()}
+	f := &fixture{
+		T:         t,
+		server:    server,
+		node:      apiserver.Unique("windows"),
+		namespace: server.Namespace(t),
+		hnsDir:    t.TempDir(),
+		stateDir:  t.TempDir(),
+	}
 	server.CreateNodes(t, f.node)
 	f.kubeconfig = server.Proxy(t).Kubeconfig(t)
 	return f
@@ -91,11 +98,13 @@ func (f *fixture) addEndpoint(n int, ip string, state int, policies ...string) {
 // flagRemote marks an endpoint that belongs to another node.
 const flagRemote = 1
 
+// addEndpointWithFlags creates or replaces the nth endpoint by writing the files that dll/computenetwork.c reads.
 func (f *fixture) addEndpointWithFlags(flags, n int, ip string, state int, policies ...string) {
 	f.Helper()
 	id := endpointID(n)
 	f.writeHNSFile(id+".state", fmt.Sprint(state))
 	f.writeHNSFile(id+".policies", "["+strings.Join(policies, ",")+"]")
+	// This file makes the endpoint visible, so it comes last. The fake appends the missing closing brace.
 	f.writeHNSFile(id+".endpoint", fmt.Sprintf(
 		`{"ID":"%s","Name":"e%d","Flags":%d,"IpConfigurations":[{"IpAddress":"%s","PrefixLength":24}]`,
 		strings.ToUpper(id), n, flags, ip))
@@ -150,14 +159,19 @@ kernel: {mode: Enforce, hns: {mode: Enforce, %s}, gracePeriod: 1s, stateDir: '%s
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 		f.Fatal(err)
 	}
+
 	log = &logBuffer{}
-	cmd := exec.Command("wine", os.Getenv("UNSTALE_WINDOWS"), "agent", "--config", windowsPath(config), "--node",
-		f.node, "--kubeconfig", windowsPath(f.kubeconfig), "--log-format", "console")
+	cmd := exec.Command("wine", os.Getenv("UNSTALE_WINDOWS"), "agent",
+		"--config", windowsPath(config),
+		"--node", f.node,
+		"--kubeconfig", windowsPath(f.kubeconfig),
+		"--log-format", "console")
 	cmd.Env = append(os.Environ(), "WINEDEBUG=-all", "UNSTALE_TEST_HNS="+windowsPath(f.hnsDir))
 	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		f.Fatal(err)
 	}
+
 	stop = sync.OnceFunc(func() {
 		if err := cmd.Process.Signal(os.Interrupt); err != nil {
 			f.Error(err)
@@ -175,8 +189,8 @@ func (f *fixture) waitForJournal(log *logBuffer, ip string) {
 	f.Helper()
 	apiserver.Eventually(f.T, "the journal to list "+ip, func() error {
 		journal, err := scrub.JournalDir(f.stateDir).Load()
-		has := func(p podip.PodRecord) bool { return slices.Contains(p.PrimaryIPs, netip.MustParseAddr(ip)) }
-		if err != nil || !slices.ContainsFunc(journal.Pods, has) {
+		holdsIP := func(p podip.PodRecord) bool { return slices.Contains(p.PrimaryIPs, netip.MustParseAddr(ip)) }
+		if err != nil || !slices.ContainsFunc(journal.Pods, holdsIP) {
 			return fmt.Errorf("got journal %v, error %v; agent log:\n%s", journal, err, log)
 		}
 		return nil
@@ -204,6 +218,8 @@ kind: NetworkPolicy
 metadata: {name: db}
 spec: {podSelector: {matchLabels: {app: db}}}
 `)
+
+	// The NetworkPolicy web does not exist, so it selects none of the pods. Only endpoints 1 and 2 may lose its ACL.
 	f.addEndpoint(1, "10.1.0.1", attachedSharing, nat, f.newACL("web"))
 	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), nat)
 	f.addEndpoint(3, "10.1.0.3", attachedSharing, nat, f.newACL("web"))
@@ -214,6 +230,8 @@ spec: {podSelector: {matchLabels: {app: db}}}
 	f.setPodIP("a", "10.1.0.1", nil)
 	f.setPodIP("b", "10.1.0.2", nil)
 	f.setPodIP("attached", "10.1.0.3", nil)
+
+	// The IP of endpoint 1 is reused while the agent is running.
 	stop, log := f.startAgent("")
 	f.waitForJournal(log, "10.1.0.1")
 	f.setPodIP("attached", "", nil) // its endpoint is still attached
@@ -225,17 +243,21 @@ spec: {podSelector: {matchLabels: {app: db}}}
 		t.Errorf("listing failed because an endpoint was deleted concurrently; agent log:\n%s", log)
 	}
 
+	// The IP of endpoint 2 is reused while the agent is down. The ACL of db selects the new pod, and must remain.
 	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), nat, f.newACL("db"))
 	f.setPodIP("c", "10.1.0.2", map[string]string{"app": "db"})
 	f.setPodIP("b", "", nil)
 	stop, log = f.startAgent("")
 	f.waitForPolicies(log, 2, nat, f.newACL("db"))
 	stop()
+
+	// The other endpoints are unchanged: 3 has no new pod, 4 is detached, and 5 belongs to another node.
 	f.waitForPolicies(log, 3, nat, f.newACL("web"))
 	f.waitForPolicies(log, 4, nat, f.newACL("web"))
 	f.waitForPolicies(log, 5, nat, f.newACL("web"))
-	if requests := strings.Count(f.readHNSFile("requests"), "\n"); requests != 2 {
-		t.Errorf("got %d HNS updates, want 2:\n%s", requests, f.readHNSFile("requests"))
+	requests := f.readHNSFile("requests") // one line per update
+	if count := strings.Count(requests, "\n"); count != 2 {
+		t.Errorf("got %d HNS updates, want 2:\n%s", count, requests)
 	}
 }
 
@@ -243,10 +265,12 @@ spec: {podSelector: {matchLabels: {app: db}}}
 func TestAgentRetriesAfterAccessDenied(t *testing.T) {
 	f := newFixture(t)
 	f.addEndpoint(1, "10.2.0.1", attachedSharing, nat, f.newACL("web"))
-	f.writeHNSFile("fail", "")
+	f.writeHNSFile("fail", "") // listing endpoints fails with E_ACCESSDENIED
 	f.setPodIP("a", "10.2.0.1", nil)
 	stop, log := f.startAgent("")
 	f.waitForJournal(log, "10.2.0.1")
+
+	// Another pod reuses the IP, but the agent cannot list the endpoints.
 	f.setPodIP("a", "", nil)
 	f.setPodIP("successor", "10.2.0.1", nil)
 	apiserver.Eventually(t, "a hint about HostProcess containers", func() error {
@@ -255,6 +279,8 @@ func TestAgentRetriesAfterAccessDenied(t *testing.T) {
 		}
 		return nil
 	})
+
+	// Once access is granted, the agent removes the stale ACL.
 	if err := os.Remove(filepath.Join(f.hnsDir, "fail")); err != nil {
 		t.Fatal(err)
 	}
@@ -274,6 +300,8 @@ func TestAgentDeletesOrphans(t *testing.T) {
 	stop, log := f.startAgent("deleteOrphanEndpoints: true")
 	f.waitForJournal(log, "10.3.0.1")
 	f.waitForJournal(log, "10.3.0.3")
+
+	// Both pods finish, but only the endpoint of the first is detached.
 	for _, pod := range []string{"a", "b"} {
 		f.server.PatchStatus(t, apiserver.Pods, f.namespace, pod, `{"status": {"phase": "Succeeded"}}`)
 	}
@@ -284,6 +312,7 @@ func TestAgentDeletesOrphans(t *testing.T) {
 		return nil
 	})
 	stop()
+
 	for _, n := range []int{2, 3} {
 		if f.readHNSFile(endpointID(n)+".endpoint") == "" {
 			t.Errorf("endpoint %d was deleted, want it kept; agent log:\n%s", n, log)
