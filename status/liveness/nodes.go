@@ -27,7 +27,7 @@ func ProbeNodeWatch(ctx context.Context, client *kube.Client) error {
 	if err != nil {
 		return fmt.Errorf("list nodes: %w", err)
 	}
-	w, err := nodeAPI{client}.WatchWithContext(ctx, metav1.ListOptions{ResourceVersion: list.ResourceVersion})
+	w, err := nodeAPI{client: client}.WatchWithContext(ctx, metav1.ListOptions{ResourceVersion: list.ResourceVersion})
 	if err != nil {
 		return err
 	}
@@ -36,7 +36,11 @@ func ProbeNodeWatch(ctx context.Context, client *kube.Client) error {
 }
 
 // nodeAPI reads the metadata of Nodes.
-type nodeAPI struct{ client *kube.Client }
+type nodeAPI struct {
+	client *kube.Client
+	// visit, if set, is called with the complete metadata of each listed Node.
+	visit func(*metav1.PartialObjectMetadata)
+}
 
 // ListWithContext returns one page of Nodes, reduced to their names, UIDs and hostname labels.
 func (a nodeAPI) ListWithContext(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
@@ -47,6 +51,9 @@ func (a nodeAPI) ListWithContext(ctx context.Context, opts metav1.ListOptions) (
 	}
 	// Drop the other metadata now, because the Reflector keeps all pages in memory until the list is complete.
 	for i, node := range list.Items {
+		if a.visit != nil {
+			a.visit(&node)
+		}
 		list.Items[i].ObjectMeta = metav1.ObjectMeta{
 			Name:   node.Name,
 			UID:    node.UID,

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/utils/clock"
 
 	"github.com/unstale/unstale/status"
@@ -53,7 +54,7 @@ func NewTracker(client *kube.Client, clk clock.PassiveClock, targets ...status.T
 		members: newIndex(),
 		pods:    map[status.PodSelector]*informer{},
 	}
-	t.nodes = newInformer(t, nodeAPI{client})
+	t.nodes = newInformer(t, nodeAPI{client: client})
 	for _, target := range targets {
 		if selector := target.LivenessSource; selector != nil {
 			t.pods[*selector] = newInformer(t, podAPI{client, *selector})
@@ -90,7 +91,15 @@ func (t *Tracker) pruneDeletions() {
 
 // Load lists Nodes and pods once, which needs no permission to watch. That is enough for a plan, but Confirm fails
 // without Run. Errors are reported by Source.Lookup and Source.WaitForSync.
-func (t *Tracker) Load(ctx context.Context) {
+// It must not be called concurrently with Run or with itself.
+func (t *Tracker) Load(ctx context.Context) { t.LoadAndVisit(ctx, nil) }
+
+// LoadAndVisit is like Load, but also passes the metadata of each Node to visit, unless that is nil. The Tracker keeps
+// little more than the names, so this saves a second list for a caller that needs labels or timestamps. If WatchErr
+// returns an error afterward, visit may have missed Nodes.
+func (t *Tracker) LoadAndVisit(ctx context.Context, visit func(*metav1.PartialObjectMetadata)) {
+	t.nodes.api = nodeAPI{client: t.client, visit: visit}
+	defer func() { t.nodes.api = nodeAPI{client: t.client} }()
 	for _, inf := range t.informers() {
 		inf.load(ctx)
 	}

@@ -38,7 +38,7 @@ type Options struct {
 	FailedGroups map[string]error
 	// Targets must already be restricted to the scope. Other custom resources are searched heuristically.
 	Targets []status.Target
-	// Tracker must have been loaded for Targets.
+	// Tracker must have been created for Targets. Cluster loads it.
 	Tracker *liveness.Tracker
 	// OnResource is optionally called before the resource at the given index is read.
 	OnResource func(index int)
@@ -47,7 +47,7 @@ type Options struct {
 // Cluster evaluates the targets and storage, and searches all other custom resources. A resource that cannot be read is
 // reported in Result.NotChecked. Cluster fails if the Nodes cannot be listed, a target is invalid or ctx is done.
 func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, error) {
-	s, err := newSearch(ctx, client, opts)
+	s, err := newSearch(ctx, client, opts, listIntoTracker(opts.Tracker))
 	if err != nil {
 		return nil, err
 	}
@@ -132,9 +132,9 @@ type search struct {
 // newSearch lists the storage objects and then the Nodes. In this order, a node that joins in the meantime cannot
 // appear deleted. It records the API groups whose discovery failed, and cluster-scoped resources if the scope excludes
 // them, as not checked.
-func newSearch(ctx context.Context, client *kube.Client, opts Options) (*search, error) {
+func newSearch(ctx context.Context, client *kube.Client, opts Options, listNodes nodeLister) (*search, error) {
 	inventory := storage.Read(ctx, client, opts.Namespace, opts.LabelSelector)
-	nodes, err := visitNodes(ctx, client, inventory.AddNode)
+	nodes, err := collectNodes(ctx, listNodes, inventory.AddNode)
 	if err != nil {
 		return nil, err
 	}

@@ -8,25 +8,54 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
 )
+
+// pageSize is the page size of a scan's lists, and is the same as kubectl's. With smaller pages, the API server needs
+// considerably more CPU time for a large collection.
+const pageSize = 500
 
 // maxBytesPerResource limits how much of one resource is read. The reports of security scanners can add up to
 // gigabytes, and a sample is enough to detect node names.
 const maxBytesPerResource = 64 << 20
 
-// ReadNodes lists the cluster's Nodes. It returns an error if there are none.
-func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
-	return visitNodes(ctx, client, func(*metav1.PartialObjectMetadata) {})
+// nodeVisitor receives the metadata of one Node.
+type nodeVisitor = func(*metav1.PartialObjectMetadata)
+
+// nodeLister calls visit for each Node of the cluster. It returns an error if the list is incomplete.
+type nodeLister func(ctx context.Context, visit nodeVisitor) error
+
+// listFromAPI returns a nodeLister that sends its own list request.
+func listFromAPI(client *kube.Client) nodeLister {
+	return func(ctx context.Context, visit nodeVisitor) error {
+		opts := metav1.ListOptions{Limit: pageSize}
+		return kube.EachMetadata(ctx, client, kube.Ref{Resource: kube.Nodes}, opts, func(node *metav1.PartialObjectMetadata) error {
+			visit(node)
+			return nil
+		})
+	}
 }
 
-// visitNodes is like ReadNodes, but also calls visit for each Node.
-func visitNodes(ctx context.Context, client *kube.Client, visit func(*metav1.PartialObjectMetadata)) (Nodes, error) {
+// listIntoTracker returns a nodeLister that also loads the tracker, from the same list request.
+func listIntoTracker(tracker *liveness.Tracker) nodeLister {
+	return func(ctx context.Context, visit nodeVisitor) error {
+		tracker.LoadAndVisit(ctx, visit)
+		return tracker.WatchErr()
+	}
+}
+
+// ReadNodes lists the cluster's Nodes. It returns an error if there are none.
+func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
+	return collectNodes(ctx, listFromAPI(client), func(*metav1.PartialObjectMetadata) {})
+}
+
+// collectNodes returns the Nodes that listNodes finds, and also passes each to visit. It returns an error if there are
+// none.
+func collectNodes(ctx context.Context, listNodes nodeLister, visit nodeVisitor) (Nodes, error) {
 	nodes := Nodes{}
-	collection := kube.Ref{Resource: kube.Nodes}
-	err := kube.EachMetadata(ctx, client, collection, metav1.ListOptions{}, func(node *metav1.PartialObjectMetadata) error {
+	err := listNodes(ctx, func(node *metav1.PartialObjectMetadata) {
 		nodes[node.Name] = node.CreationTimestamp.Time
 		visit(node)
-		return nil
 	})
 	if err != nil {
 		return nil, kube.Explain(err)
@@ -47,7 +76,7 @@ func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.A
 	complete = true
 
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: scope.Namespace}
-	opts := metav1.ListOptions{LabelSelector: scope.LabelSelector}
+	opts := metav1.ListOptions{LabelSelector: scope.LabelSelector, Limit: pageSize}
 	err = kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error {
 		bytesRead += len(*raw)
 		if bytesRead > maxBytesPerResource || s.tracked > maxTrackedNames {

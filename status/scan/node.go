@@ -69,7 +69,7 @@ type NodeResult struct {
 // returns every occurrence, except those that are already explained: by a finding for the node in reports, which are
 // the results of the targets, or by NodeResult.Storage. It fails if the Nodes cannot be listed or ctx is done.
 func Node(ctx context.Context, client *kube.Client, name string, reports []status.TargetReport, opts Options) (*NodeResult, error) {
-	s, err := newSearch(ctx, client, opts)
+	s, err := newSearch(ctx, client, opts, listFromAPI(client))
 	if err != nil {
 		return nil, err
 	}
@@ -141,7 +141,7 @@ func (s *search) findReferences(ctx context.Context, resource kube.APIResource, 
 	explained pathsByObject) ([]Reference, error) {
 	var references []Reference
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
-	opts := metav1.ListOptions{LabelSelector: s.LabelSelector}
+	opts := metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}
 	err := kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
 		// Avoid decoding most objects. JSON does not escape the characters of a node name, so the raw text must contain it.
 		if !bytes.Contains(*raw, []byte(matcher.name)) {

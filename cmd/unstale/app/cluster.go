@@ -150,7 +150,7 @@ func (c *cluster) buildPlan(ctx context.Context, targets []status.Target) (*swee
 	return plan, ctx.Err()
 }
 
-// scanOptions returns the options for searching the resources that no target covers. The tracker must be loaded.
+// scanOptions returns the options for searching the resources that no target covers.
 func (c *cluster) scanOptions() (scan.Options, error) {
 	api, err := c.discover()
 	if err != nil {

@@ -9,7 +9,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/scan"
 )
 
@@ -42,14 +41,12 @@ func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error 
 	if err != nil {
 		return err
 	}
-	c.loadTracker(cmd.Context())
-	if err := c.tracker.WatchErr(); err != nil {
-		return kube.Explain(err)
-	}
 	opts, err := c.scanOptions()
 	if err != nil {
 		return err
 	}
+	_, err = c.refreshAgents(cmd.Context())
+	c.addWarning(err)
 	opts.OnResource = func(i int) {
 		c.progress.Status("Reading resource %d of %d: %s", i+1, len(opts.Resources), opts.Resources[i])
 	}
