@@ -26,7 +26,7 @@ func (a *Agent) runRecoveryWhilePruner(ctx context.Context, cfg *appliedConfig) 
 }
 
 // runRecovery taints and deletes failed Nodes until ctx is done. It is called each time this agent is elected as the
-// pruner, and takes over no state from the previous one.
+// pruner. It starts without the previous pruner's observations, and inherits only status.recovery in the SweepReport.
 func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChanges *gossip.Subscription) {
 	defer a.setTargetStatus(noderecovery.Target, nil)
 

@@ -116,8 +116,8 @@ func validateEntryDeletion(target *EntryTarget, fldPath *field.Path) field.Error
 	return converted.ValidateDeletion(fldPath)
 }
 
-// validateResourceNames checks that the names are valid and distinct. The list may be omitted, which selects every
-// resource. It must not be empty, so that a template that yields no names does not select every resource by accident.
+// validateResourceNames checks that the names are valid and distinct. An omitted or null list selects every resource.
+// An empty list is rejected, because its author would expect it to select none.
 func validateResourceNames(names []string, fldPath *field.Path) field.ErrorList {
 	if names != nil && len(names) == 0 {
 		return field.ErrorList{field.Invalid(fldPath, names, "must not be empty; omit the field to select all resources")}

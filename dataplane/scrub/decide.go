@@ -84,7 +84,7 @@ func decideStaleness(e Evidence) verdict.Decision {
 		return decision
 	}
 
-	// Nothing is removed unless the queries succeeded, the old pod has stopped, and the IP is not the host's.
+	// Nothing is removed if the queries failed, a force-deleted pod may still be shutting down, or the IP is the host's.
 	switch {
 	case !e.Queried:
 		return verdict.Keep.Because(verdict.Unconfirmed, "IP ownership has not been checked yet")

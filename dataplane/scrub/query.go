@@ -175,7 +175,7 @@ func (sw *sweep) hasEntryKeptByInterface(podByIP map[netip.Addr]string) bool {
 }
 
 // fetchLiveState asks the host, the container runtime and the API server who is using the IPs in queries. Errors are recorded
-// in the result. If a node-wide query fails, the queries for individual IPs are skipped.
+// in the result. If fetchNodeState fails, the remaining queries are skipped.
 func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPods []podip.Pod) liveState {
 	live := liveState{
 		queried:        true,
