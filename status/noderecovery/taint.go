@@ -86,11 +86,14 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 }
 
 // untaintWithRetry removes unstale's taint from a Node, and reports whether the Node had it. After each attempt, it reads
-// the Node again to find out whether the taint is gone. It gives up after a permanent error, or if attempt number
-// maxUntaintAttempts fails. A Node that turns out to be deleted when it is read again counts as untainted.
+// the Node again to find out whether the taint is gone. It gives up after a permanent error, or after
+// maxUntaintAttempts. A Node that turns out to be deleted when it is read again counts as untainted.
 func untaintWithRetry(ctx context.Context, c *kube.Client, n NodeView) (hadTaint bool, err error) {
 	for attempt := 1; n.hasOwnTaint(); attempt++ {
 		hadTaint = true
+		if attempt > maxUntaintAttempts {
+			return hadTaint, errors.New("the taint keeps returning; check that no agent or webhook adds it")
+		}
 		err := untaintNode(ctx, c, &n)
 		// The API server reports a failed resourceVersion test in a JSON Patch as Invalid.
 		retriable := apierrors.IsInvalid(err) || apierrors.IsConflict(err) || isTransient(err)

@@ -312,3 +312,24 @@ func TestUntaintAllNamesUnreadableNodes(t *testing.T) {
 		t.Errorf("got error %v, want one that names worker-1", err)
 	}
 }
+
+// UntaintAll gives up on a Node whose taint is added again after each successful patch.
+func TestUntaintAllGivesUpIfTaintReturns(t *testing.T) {
+	f := newFixture(t)
+	f.setTaints("worker-0", ownTaintJSON)
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		// The taint eventually stays off, so that a missing limit fails the test instead of hanging it.
+		if isNodeRequest(r, "GET nodes", "worker-0") && len(f.proxy.Matching("PATCH nodes")) <= maxUntaintAttempts {
+			f.setTaints("worker-0", ownTaintJSON)
+		}
+		return nil
+	})
+
+	untainted, err := UntaintAll(t.Context(), f.recovery.client)
+	if err == nil || len(untainted) > 0 {
+		t.Errorf("got untainted Nodes %q and error %v, want only an error", untainted, err)
+	}
+	if patches := len(f.proxy.Matching("PATCH nodes")); patches != maxUntaintAttempts {
+		t.Errorf("got %d patches, want %d", patches, maxUntaintAttempts)
+	}
+}
