@@ -18,8 +18,9 @@ const (
 	minWriteTime = 500 * time.Millisecond
 	// maxFinalConfirmationAge is how long the result of a live read can be reused as the final check before a write.
 	maxFinalConfirmationAge = time.Second
-	// confirmBudget is the time after which no further live read is started for a batch. Together with
-	// maxFinalConfirmationAge and kube.CheckTimeout, it leaves at least 1s of writeWindow.
+	// confirmBudget is the time after which the check of no further node is started for a batch. Together with
+	// maxFinalConfirmationAge and kube.CheckTimeout, it normally leaves at least 1s of writeWindow. If the checks take
+	// longer, timeLeftToWrite prevents the write.
 	confirmBudget = 2 * time.Second
 	// deleteSecondsPerBatch sizes a batch of objects so that it fits in writeWindow at the target's delete rate.
 	deleteSecondsPerBatch = 3

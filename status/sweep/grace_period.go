@@ -135,7 +135,7 @@ func (r *run) startGracePeriods(ctx context.Context, stale []*item) {
 
 // confirmAbsence checks with the API server that the nodes of the items are absent. It returns the items for which that
 // is the case, and the results by node name. For each of the other items, it updates the decision to explain why not.
-// Earlier results are reused for up to maxAge. If budget is positive, no request is started after that much time.
+// Earlier results are reused for up to maxAge. A positive budget limits how long the checks of further nodes are started.
 func (r *run) confirmAbsence(
 	ctx context.Context, items []*item, maxAge, budget time.Duration,
 ) ([]*item, map[string]liveness.Confirmation) {
