@@ -69,7 +69,7 @@ func (i *informer) run(ctx context.Context) {
 	i.usableAt = time.Time{}
 	i.tracker.mu.Unlock()
 
-	listWatch := listThenWatch{&cache.ListWatch{ListWithContextFunc: i.list, WatchFuncWithContext: i.watch}}
+	listWatch := listThenWatch{&cache.ListWatch{ListWithContextFunc: i.listFunc(i.api), WatchFuncWithContext: i.watch}}
 	reflector := cache.NewReflectorWithOptions(listWatch, nil, i, cache.ReflectorOptions{})
 	reflector.RunWithContext(kube.WithoutLogging(ctx))
 }
@@ -79,10 +79,12 @@ type listThenWatch struct{ *cache.ListWatch }
 
 func (listThenWatch) IsWatchListSemanticsUnSupported() bool { return true }
 
-// load populates the index with a single list, without starting a watch. If that fails, errLocked reports the error.
-func (i *informer) load(ctx context.Context) {
+// load populates the index with a single list from api, without starting a watch. If that fails, errLocked reports the
+// error.
+func (i *informer) load(ctx context.Context, api cache.ListerWithContext) {
 	var objs []any
-	err := pager.New(i.list).EachListItem(kube.WithoutLogging(ctx), metav1.ListOptions{}, func(obj runtime.Object) error {
+	listPager := pager.New(pager.ListPageFunc(i.listFunc(api)))
+	err := listPager.EachListItem(kube.WithoutLogging(ctx), metav1.ListOptions{}, func(obj runtime.Object) error {
 		objs = append(objs, obj)
 		return nil
 	})
@@ -96,12 +98,19 @@ func (i *informer) load(ctx context.Context) {
 	i.static = true
 }
 
+// listFunc binds list to api.
+func (i *informer) listFunc(api cache.ListerWithContext) cache.ListWithContextFunc {
+	return func(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
+		return i.list(ctx, api, opts)
+	}
+}
+
 // list returns one page of a consistent list, and records a failure for errLocked. It uses only the continue token of
 // opts, because the resourceVersion that a Reflector sets would allow the API server to return arbitrarily old data.
-func (i *informer) list(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
+func (i *informer) list(ctx context.Context, api cache.ListerWithContext, opts metav1.ListOptions) (runtime.Object, error) {
 	ctx, cancel := context.WithTimeout(ctx, i.tracker.client.Timeout())
 	defer cancel()
-	list, err := i.api.ListWithContext(ctx, metav1.ListOptions{Continue: opts.Continue})
+	list, err := api.ListWithContext(ctx, metav1.ListOptions{Continue: opts.Continue})
 
 	page, isPage := list.(metav1.ListInterface)
 	switch {

@@ -91,18 +91,16 @@ func (t *Tracker) pruneDeletions() {
 
 // Load lists Nodes and pods once, which needs no permission to watch. That is enough for a plan, but Confirm fails
 // without Run. Errors are reported by Source.Lookup and Source.WaitForSync.
-// It must not be called concurrently with Run or with itself.
 func (t *Tracker) Load(ctx context.Context) { t.LoadAndVisit(ctx, nil) }
 
 // LoadAndVisit is like Load, but also passes the metadata of each Node to visit, unless that is nil. The Tracker keeps
 // little more than the names, so this saves a second list for a caller that needs labels or timestamps. If WatchErr
 // returns an error afterward, visit may have missed Nodes.
 func (t *Tracker) LoadAndVisit(ctx context.Context, visit func(*metav1.PartialObjectMetadata)) {
-	t.nodes.api = nodeAPI{client: t.client, visit: visit}
-	defer func() { t.nodes.api = nodeAPI{client: t.client} }()
-	for _, inf := range t.informers() {
-		inf.load(ctx)
+	for _, inf := range t.pods {
+		inf.load(ctx, inf.api)
 	}
+	t.nodes.load(ctx, nodeAPI{client: t.client, visit: visit})
 }
 
 func (t *Tracker) informers() []*informer {

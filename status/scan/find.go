@@ -12,7 +12,7 @@ import (
 )
 
 // pageSize is the page size of a scan's lists, and is the same as kubectl's. With smaller pages, the API server needs
-// considerably more CPU time for a large collection.
+// considerably more CPU time for a large collection. A resource whose pages time out is reported as not checked.
 const pageSize = 500
 
 // maxBytesPerResource limits how much of one resource is read. The reports of security scanners can add up to

@@ -141,7 +141,7 @@ func (s *search) findReferences(ctx context.Context, resource kube.APIResource, 
 	explained pathsByObject) ([]Reference, error) {
 	var references []Reference
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
-	opts := metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}
+	opts := metav1.ListOptions{LabelSelector: s.LabelSelector}
 	err := kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
 		// Avoid decoding most objects. JSON does not escape the characters of a node name, so the raw text must contain it.
 		if !bytes.Contains(*raw, []byte(matcher.name)) {
