@@ -25,6 +25,7 @@ func TestIPFilter(t *testing.T) {
 				t.Errorf("Has(%s) = false, want true", ip)
 			}
 		}
+		// Unlike ::ffff:10.0.0.1, ::10.0.0.1 is not IPv4-mapped, so it differs from 10.0.0.1.
 		for _, ip := range []string{"10.0.0.3", "::10.0.0.1", "fd00::2"} {
 			if filter.Has(testutil.IP(ip)) {
 				t.Errorf("Has(%s) = true, want false", ip)
@@ -72,7 +73,8 @@ func TestIPFilter(t *testing.T) {
 	})
 }
 
-// TestJoinErrors verifies that a joined error has the most severe state and at most three messages.
+// TestJoinErrors verifies that a joined error has the most severe state and at most three messages. From least to most severe,
+// the states are NotInstalled, Invalid, Unavailable and Forbidden.
 func TestJoinErrors(t *testing.T) {
 	errs := []*dataplane.TableError{
 		{State: dataplane.StateNotInstalled, Message: "m0"},

@@ -52,8 +52,9 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 	return dataplane.JoinErrors(errs)
 }
 
-// readMap is Read for a single map. If the map is readable but its entries cannot be removed, readMap visits the entries
-// and also returns an error. With an empty filter, it only checks the state of the map.
+// readMap is Read for a single map. It looks up keys directly if they can be computed from the IPs in filter, and scans the
+// map otherwise. If the map is readable but its entries cannot be removed, readMap visits the entries and also returns an
+// error. With an empty filter, it only checks the state of the map.
 func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) *dataplane.TableError {
 	m, writeErr, tableErr := t.openToRead(pin)
@@ -278,6 +279,7 @@ func (t *Table) newReadError(pin string, err error) *dataplane.TableError {
 // nil, the IP does not determine the key, or the map is a trie, where a lookup is a longest prefix match.
 func (t *Table) directKeys(m *ebpf.Map, filter *dataplane.IPFilter) ([][]byte, bool) {
 	size := int(m.KeySize())
+	// canBuildKey also rules out tries, because their keys include a prefix length.
 	if filter == nil || !t.Layout.canBuildKey(size) {
 		return nil, false
 	}
@@ -301,6 +303,7 @@ func (t *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(da
 		if err != nil {
 			return err
 		}
+		// No filter is needed, because the keys were built from the wanted IPs.
 		if ip, role, ok := t.Layout.findIP(key, nil); ok {
 			visit(t.Layout.newEntry(pin, ip, role, key, value))
 		}
@@ -473,7 +476,10 @@ func (t *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane
 // value is restored. The race cannot be detected for tries or before Linux 5.14.
 func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outcome {
 	// Compare before deleting. An updated entry may belong to a live pod, so it must not disappear even briefly, and
-	// restoring it could fail if the map fills up. In a trie, an existing host entry is its own longest prefix match.
+	// restoring it could fail if the map fills up.
+	//
+	// In a trie, Lookup returns the longest matching prefix. That is the entry itself if it still exists, but may otherwise be
+	// a subnet that covers it. The subnet is safe, because Delete requires an exact match.
 	value := make([]byte, m.ValueSize())
 	err := m.Lookup(e.Key, value)
 	switch {
@@ -592,7 +598,7 @@ func (l *Layout) buildKey(ip netip.Addr, keySize int) []byte {
 	case f.Size == ipv4Size && ip.Is4():
 		ipv4 := ip.As4()
 		copy(key[f.Offset:], ipv4[:])
-	default: // an IPv6 address does not fit in a 4-byte field
+	default: // without a family, canBuildKey allows only a 4-byte field, which cannot hold an IPv6 address
 		return nil
 	}
 	return key
@@ -609,6 +615,6 @@ func (l *Layout) canBuildKey(keySize int) bool {
 	if field.Family != nil {
 		return keySize == field.Size+familySize
 	}
-	// A 16-byte field without a family does not qualify, because it has two possible IPv4 encodings.
+	// A 16-byte field without a family does not qualify, because the layout does not say how it stores an IPv4 address.
 	return field.Size == ipv4Size && keySize == ipv4Size
 }

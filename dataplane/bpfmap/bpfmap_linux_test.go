@@ -129,13 +129,13 @@ func testHashMap(t *testing.T, mapType ebpf.MapType) {
 	m := newMap(t, pin, ebpf.MapSpec{Name: "cilium_lxc", Type: mapType, KeySize: 20, ValueSize: 16})
 	podValue := lxcValue(podInterface, 0)
 	nonzeroPadding := lxcKey("10.0.0.1", familyIPv4)
-	nonzeroPadding[12] = 1
+	nonzeroPadding[12] = 1 // an IPv4 address must be followed by zeros in the 16-byte field
 	putEntry(t, m, lxcKey("10.0.0.1", familyIPv4), podValue)
-	putEntry(t, m, lxcKey("10.0.0.2", familyIPv4), lxcValue(1, lxcHostFlag|unrelatedFlag))
+	putEntry(t, m, lxcKey("10.0.0.2", familyIPv4), lxcValue(1, lxcHostFlag|unrelatedFlag)) // the host entry
 	putEntry(t, m, lxcKey("10.0.0.3", familyIPv4), podValue)
 	putEntry(t, m, lxcKey("fd00::1", familyIPv6), podValue)
-	putEntry(t, m, lxcKey("10.0.0.1", unknownFamily), podValue)
-	putEntry(t, m, nonzeroPadding, podValue)
+	putEntry(t, m, lxcKey("10.0.0.1", unknownFamily), podValue) // malformed
+	putEntry(t, m, nonzeroPadding, podValue)                    // malformed
 	before := dumpMap(t, m)
 
 	table := &Table{PinPath: pin, Layout: lxc}
@@ -147,6 +147,7 @@ func testHashMap(t *testing.T, mapType ebpf.MapType) {
 	if all := testutil.ReadAll(t, table, nil); len(all) != 4 {
 		t.Errorf("got entries %v, want 4", testutil.EntryTexts(all))
 	}
+	// The filter omits 10.0.0.3, and includes 10.0.0.9, which has no entry.
 	got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.2", "fd00::1", "10.0.0.9"))
 	if len(got) != 3 {
 		t.Fatalf("got entries %+v, want 3", got)
@@ -205,7 +206,7 @@ func TestDirectKeys(t *testing.T) {
 		t.Errorf("directKeys() = %x, %v, want one key", keys, direct)
 	}
 
-	// Read returns the keys that exist, and Remove deletes only those.
+	// Read returns the keys that exist, and Remove deletes only those. The map holds 10.0.0.0 to 10.0.0.99.
 	got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.99", "10.0.0.200", "fd00::1"))
 	if len(got) != 2 || got[0].IP != testutil.IP("10.0.0.1") || got[1].IP != testutil.IP("10.0.0.99") {
 		t.Errorf("got entries %v, want 10.0.0.1 and 10.0.0.99", testutil.EntryTexts(got))
@@ -223,7 +224,8 @@ var ipcache = Layout{
 	PrefixLength: &PrefixLengthField{Offset: 0, BaseBits: 32},
 }
 
-// ipcacheKey builds the key of a CIDR in the ipcache layout.
+// ipcacheKey builds a key of Cilium's ipcache map for a CIDR: a prefix length, three zero bytes, a family byte and a 16-byte
+// IP field.
 func ipcacheKey(cidr string) []byte {
 	prefix := netip.MustParsePrefix(cidr)
 	family := byte(familyIPv6)
@@ -693,6 +695,8 @@ func TestLargeMap(t *testing.T) {
 	)
 	pin := filepath.Join(framework.NewBPFFS(t), "ct")
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: keySize, ValueSize: valueSize, MaxEntries: total})
+	// Keys resemble conntrack tuples: an owner IP, a source IP, two ports, a protocol and padding. The entries are spread
+	// evenly over the owner IPs.
 	keys, keyBytes := newBatchBuffer(total, keySize)
 	for i := range total {
 		ownerIP := []byte{10, 0, byte(i % 200), byte(i / 200 % 2)}
@@ -709,7 +713,7 @@ func TestLargeMap(t *testing.T) {
 		{Offset: 0, Size: 4, Role: RoleOwner},
 	}}}
 
-	// The filter has two owner IPs and one source IP.
+	// The filter has two owner IPs and one source IP. An entry that matches only by its source IP is marked as Peer.
 	const wantOwned = 2 * entriesPerOwner
 	var owned []dataplane.Entry
 	peers := 0
@@ -749,9 +753,14 @@ func TestMapConcurrentWriter(t *testing.T) {
 // testConcurrentWriter checks that Read never misses an entry while a writer deletes and adds other entries. A scan may
 // report that it was interrupted, as long as it returns no entries and some scan succeeds.
 func testConcurrentWriter(t *testing.T, mapType ebpf.MapType) {
-	const otherEntries, churnedEntries, minScans = 5000, 4096, 10
+	const (
+		otherEntries   = 5000 // entries that the filter does not match
+		churnedEntries = 4096 // how many of those the writer deletes and adds again
+		minScans       = 10
+	)
 	// A key is a prefix length, an IPv4 address and padding, which is valid for both map types.
 	newKey := func(ip netip.Addr) []byte { return slices.Concat(u32(32), ip.AsSlice(), make([]byte, 4)) }
+	// These IPs start at 10.1.10.0, so they differ from stableIP, which always exists, and staleIP, which is removed.
 	otherKey := func(i int) []byte { return newKey(netip.AddrFrom4([4]byte{10, 1, byte(10 + i/256), byte(i)})) }
 	stableIP, staleIP := testutil.IP("10.1.0.1"), testutil.IP("10.1.0.2")
 

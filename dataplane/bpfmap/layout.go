@@ -200,8 +200,10 @@ func (l *Layout) matchField(f *IPField, key []byte, filter *dataplane.IPFilter) 
 	var ok bool
 	switch {
 	case f.Size == ipv4Size, f.Family != nil && key[f.Family.Offset] == f.Family.IPv4:
+		// A 4-byte field, or a 16-byte field whose family byte says IPv4.
 		ip, ok = f.matchIPv4(key, filter)
 	case f.Family == nil, key[f.Family.Offset] == f.Family.IPv6:
+		// A 16-byte field that has no family byte, or whose family byte says IPv6.
 		ip, ok = f.matchIPv6(key, filter)
 	default: // unknown family
 		return netip.Addr{}, false

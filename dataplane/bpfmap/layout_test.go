@@ -36,7 +36,8 @@ func familyAt(offset int) *FamilyField {
 	return &FamilyField{Offset: offset, IPv4: familyIPv4, IPv6: familyIPv6}
 }
 
-// TestLayoutFindIP checks which IP findIP picks from a key, for each IP encoding, prefix length and order of roles.
+// TestLayoutFindIP checks which IP findIP picks from a key, for each IP encoding, prefix length and order of roles. A tagged
+// field is one that has a family byte, and a peer is an IP in any role other than RoleOwner.
 func TestLayoutFindIP(t *testing.T) {
 	// Parts of keys, in hexadecimal.
 	const (
@@ -48,6 +49,7 @@ func TestLayoutFindIP(t *testing.T) {
 		tagIPv4    = "01"
 		tagIPv6    = "02"
 	)
+	// A trie key starts with a prefix length, which is the layout's BaseBits plus the significant bits of the IP.
 	const baseBits = 32
 	prefix := func(ipBits uint32) string { return hex.EncodeToString(u32(baseBits + ipBits)) }
 
@@ -77,6 +79,7 @@ func TestLayoutFindIP(t *testing.T) {
 		filter *dataplane.IPFilter // nil matches any IP
 		want   match
 	}{
+		// The IP is at offset 1, after an unrelated byte.
 		{name: "IPv4", layout: hash(ipv4At(1, RoleOwner)), key: "ff" + ipv4, want: ownerIPv4},
 		{name: "unspecified address", layout: hash(ipv4At(0, RoleOwner)), key: "00000000", want: noMatch},
 		{name: "16 bytes", layout: untagged, key: ipv6, want: ownerIPv6},
@@ -88,6 +91,7 @@ func TestLayoutFindIP(t *testing.T) {
 		{name: "IPv4-mapped address tagged IPv6", layout: tagged, key: mappedIPv4 + tagIPv6, want: noMatch},
 		{name: "unknown family", layout: tagged, key: paddedIPv4 + "03", want: noMatch},
 
+		// In a trie, a key matches only if its prefix covers exactly one IP.
 		{name: "host entry", layout: ipv4Trie, key: prefix(32) + ipv4, want: ownerIPv4},
 		{name: "network", layout: ipv4Trie, key: prefix(31) + "0a000000", want: noMatch},
 		{name: "longer than a host", layout: ipv4Trie, key: prefix(40) + ipv4, want: noMatch},
@@ -95,6 +99,7 @@ func TestLayoutFindIP(t *testing.T) {
 		{name: "IPv4 with the length of IPv6", layout: taggedTrie, key: prefix(128) + paddedIPv4 + tagIPv4, want: noMatch},
 		{name: "host entry of IPv6", layout: taggedTrie, key: prefix(128) + ipv6 + tagIPv6, want: ownerIPv6},
 		{name: "IPv6 subnet with host bits set", layout: taggedTrie, key: prefix(32) + mappedIPv4 + tagIPv6, want: noMatch},
+		// Without a family byte, a host prefix covers all 128 bits, even for an IPv4-mapped address.
 		{name: "host entry of IPv4 in IPv6", layout: untaggedTrie, key: prefix(128) + mappedIPv4, want: ownerIPv4},
 		{name: "network of IPv4 in IPv6", layout: untaggedTrie, key: prefix(32) + mappedIPv4, want: noMatch},
 
@@ -151,10 +156,11 @@ func TestLayoutNewEntry(t *testing.T) {
 		},
 	}
 	ip := testutil.IP("10.0.0.1")
-	plainKey := append(ip.AsSlice(), 0x06)
+	const plainKind, unrelatedFlags = 0x06, 0x21
+	plainKey := append(ip.AsSlice(), plainKind)
 	protectedKey := append(ip.AsSlice(), protectedKind)
 	plainValue := slices.Concat(u32(0), u32(interfaceIndex))
-	protectedValue := slices.Concat(u32(0x21|protectedFlag), u32(interfaceIndex))
+	protectedValue := slices.Concat(u32(unrelatedFlags|protectedFlag), u32(interfaceIndex))
 
 	t.Run("owner protected by its value", func(t *testing.T) {
 		e := layout.newEntry("map", ip, RoleOwner, plainKey, protectedValue)
@@ -164,6 +170,7 @@ func TestLayoutNewEntry(t *testing.T) {
 		if e.Interface != interfaceIndex || e.Peer {
 			t.Errorf("got %+v, want an owner entry on interface %d", e, interfaceIndex)
 		}
+		// The message shows the whole flags word, unrelatedFlags|protectedFlag.
 		if want := "the value has 0x31 at offset 0"; !strings.Contains(e.Protected, want) {
 			t.Errorf("got Protected %q, want it to contain %q", e.Protected, want)
 		}
@@ -205,8 +212,8 @@ func referenceFindIPs(l *Layout, key []byte) (owners, peers []netip.Addr) {
 	return owners, peers
 }
 
-// referenceDecodeIP returns the IP in a field of key, and the number of bits that it adds to the prefix length of a host
-// entry. It returns false if the field is not a valid encoding of an IP.
+// referenceDecodeIP is a naive decoder for the IP in a field of key. hostBits is the prefix length, excluding BaseBits, at
+// which a trie key stands for exactly that IP. It returns false if the field is not a valid encoding of an IP.
 func referenceDecodeIP(field IPField, key []byte) (ip netip.Addr, hostBits int, ok bool) {
 	raw := key[field.Offset : field.Offset+field.Size]
 	if field.Size == 4 {
@@ -236,14 +243,14 @@ func FuzzLayout(f *testing.F) {
 		0, 4, absent, // source: a plain IPv4 address
 		4, 16, 20, // owner: an IPv6 address, followed by its family
 		absent, 0, // no prefix length
-		unhex(f, "0a000001 fd000000000000000000000000000001 02"),
-		[]byte{1, 2, 3, 4})
+		unhex(f, "0a000001 fd000000000000000000000000000001 02"), // key: 10.0.0.1, fd00::1, family
+		[]byte{1, 2, 3, 4}) // an arbitrary value
 	f.Add(
 		8, 16, 7, // source: an IPv4 address in 16 bytes, preceded by its family
 		8, 16, 7, // owner: the same field
 		0, 32, // a prefix length at the start, with 32 base bits
-		unhex(f, "40000000 00000001 0a010203 000000000000000000000000"),
-		[]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12})
+		unhex(f, "40000000 00000001 0a010203 000000000000000000000000"), // key: prefix length 64, family, 10.1.2.3
+		[]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12})                   // an arbitrary value
 
 	newField := func(offset, size, familyOffset int, role Role) IPField {
 		field := IPField{Offset: offset, Size: size, Role: role}
@@ -273,6 +280,7 @@ func FuzzLayout(f *testing.F) {
 			}
 		}
 		if prefixOffset >= 0 {
+			// Keep BaseBits small and non-negative, so that a host prefix length fits in a uint32.
 			layout.PrefixLength = &PrefixLengthField{Offset: prefixOffset, BaseBits: baseBits & 0xffff}
 		}
 

@@ -57,7 +57,7 @@ func newHeader(family byte) []byte { return []byte{family, 0, 0, 0} }
 
 // checkAccess verifies that the table is readable without dumping it, by requesting its statistics.
 func checkAccess(ctx context.Context, conn *nfnetlink.Conn) error {
-	ack, err := conn.Request(ctx, conntrackSubsystem<<8|conntrackStats, 0, newHeader(unix.AF_UNSPEC))
+	ack, err := conn.Request(ctx, nfnetlink.MessageType(conntrackSubsystem, conntrackStats), 0, newHeader(unix.AF_UNSPEC))
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func dumpFlows(ctx context.Context, conn *nfnetlink.Conn, filter *dataplane.IPFi
 		}
 		return nil
 	}
-	return conn.Dump(ctx, conntrackSubsystem<<8|conntrackGet, newHeader(unix.AF_UNSPEC), handleFlow)
+	return conn.Dump(ctx, nfnetlink.MessageType(conntrackSubsystem, conntrackGet), newHeader(unix.AF_UNSPEC), handleFlow)
 }
 
 func newTableError(op string, err error) *dataplane.TableError {
@@ -128,7 +128,7 @@ func deleteFlows(ctx context.Context, conn *nfnetlink.Conn, entries []dataplane.
 	for i, e := range entries {
 		family, keyAttrs := e.Key[0], e.Key[1:] // see flow.newEntry
 		body := append(newHeader(family), keyAttrs...)
-		seq, err := conn.Send(conntrackSubsystem<<8|conntrackDelete, unix.NLM_F_ACK, body)
+		seq, err := conn.Send(nfnetlink.MessageType(conntrackSubsystem, conntrackDelete), unix.NLM_F_ACK, body)
 		if err != nil {
 			return err
 		}
@@ -138,6 +138,7 @@ func deleteFlows(ctx context.Context, conn *nfnetlink.Conn, entries []dataplane.
 	acks := 0
 	return conn.Receive(ctx, func(m nfnetlink.Message) (done bool, _ error) {
 		i := slices.Index(seqs, m.Header.Seq)
+		// Netlink acknowledges a request with NLMSG_ERROR even if it succeeded.
 		if i < 0 || m.Header.Type != unix.NLMSG_ERROR {
 			return false, nil // not an acknowledgment for this batch
 		}

@@ -92,7 +92,9 @@ func TestConntrack(t *testing.T) {
 	if got := listFlows(t); len(got) != 0 {
 		t.Fatalf("unexpected flows in a new namespace: %v", got)
 	}
+	// The pod has the IPs 10.0.0.1 and fd00::1. The node has 192.168.0.1, and a Service has 10.96.0.1.
 	for _, f := range []testFlow{
+		// from and to the pod, without NAT
 		{protocol: tcp, source: "10.0.0.1:4000", destination: "10.0.0.9:80"},
 		{protocol: udp, source: "10.0.0.9:4000", destination: "10.0.0.1:53"},
 		// DNAT from a Service to the pod
@@ -112,7 +114,9 @@ func TestConntrack(t *testing.T) {
 		},
 		// node traffic
 		{protocol: tcp, source: "192.168.0.1:4000", destination: "192.168.0.2:6443"},
+		// IPv6 from the pod
 		{protocol: tcp, source: "[fd00::1]:4000", destination: "[fd00::9]:80"},
+		// IPv6 between unrelated pods
 		{protocol: udp, source: "[fd00::9]:4000", destination: "[fd00::2]:53"},
 	} {
 		f.create(t)
@@ -250,6 +254,7 @@ func TestConntrackConcurrentWriter(t *testing.T) {
 	const (
 		staleIP        = "10.0.0.1"
 		staleFlows     = 200
+		liveIPPrefix   = "10.0.1."
 		liveIPs        = 250
 		flowsPerLiveIP = 8
 		minRounds      = 20
@@ -257,7 +262,7 @@ func TestConntrackConcurrentWriter(t *testing.T) {
 	testutil.EnterNetNS(t)
 	var table Table
 	for i := range liveIPs {
-		createDNSFlows(t, fmt.Sprintf("10.0.1.%d", i), flowsPerLiveIP)
+		createDNSFlows(t, fmt.Sprint(liveIPPrefix, i), flowsPerLiveIP)
 	}
 	writerRounds, stop := startFlowChurn(t)
 	defer stop()
@@ -286,7 +291,7 @@ func TestConntrackConcurrentWriter(t *testing.T) {
 	// All live flows have survived.
 	liveFlows := 0
 	for _, text := range slices.Compact(listFlows(t)) {
-		if strings.HasPrefix(text, "udp 10.0.1.") {
+		if strings.HasPrefix(text, "udp "+liveIPPrefix) {
 			liveFlows++
 		}
 	}

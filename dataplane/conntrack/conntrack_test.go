@@ -43,6 +43,7 @@ func TestParseFlow(t *testing.T) {
 	started := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 	original := encodeTuple(ctaTupleOrig, protocolTCP, "10.0.0.8:4000", "10.96.0.1:443")
 	reply := encodeTuple(ctaTupleReply, protocolTCP, "10.0.0.1:8443", "10.0.0.8:4000")
+	// The next three values are arbitrary. The key must include the ID and the zone, but not the status.
 	status := testutil.Attr(ctaStatus, 0, 0, 1, 0x8e)
 	id := testutil.Attr(ctaID, 1, 2, 3, 4)
 	zone := testutil.Attr(ctaZone, 0, 7)

@@ -29,7 +29,8 @@ func TestContainerd(t *testing.T) {
 	}
 	expectSandboxes(t, client)
 
-	// A pod gets one IP of each family, unless it uses the host network.
+	// A pod gets one IP of each family, unless it uses the host network. IPs are allocated in order, starting at 2 because the
+	// gateway has the first one.
 	sandboxA := runPod(node.Pod{Namespace: "ns", Name: "a", UID: "A"})
 	runPod(node.Pod{Namespace: "ns", Name: "b", UID: "B", HostNetwork: true})
 	wantB := sandboxSummary{uid: "B"}

@@ -187,6 +187,7 @@ func TestCRISandboxes(t *testing.T) {
 	f, c := newFakeCRI(t)
 	expectSandboxes(t, c)
 
+	// Sandboxes 1 to 6 belong to pods A to F.
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1", "fd00::1")
 	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2") // network not yet torn down
 	f.setSandbox("3", "C", notReady, podNetwork)             // network torn down
@@ -211,12 +212,13 @@ func TestCRISandboxes(t *testing.T) {
 // TestCRICachesStatus checks that a status is only fetched again if it can have changed.
 func TestCRICachesStatus(t *testing.T) {
 	f, c := newFakeCRI(t)
-	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2")
-	f.setSandbox("3", "C", notReady, podNetwork)
-	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1")
-	f.setSandbox("6", "F", ready, podNetwork)
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")     // sandbox 1 of pod A, running normally
+	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2")  // network not yet torn down
+	f.setSandbox("3", "C", notReady, podNetwork)              // network torn down
+	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1") // host network
+	f.setSandbox("6", "F", ready, podNetwork)                 // IP not yet reported
 
+	// The first list fetches every status.
 	listSandboxes(t, c)
 	f.expectStatusRequests(t, "1", "2", "3", "4", "6")
 
@@ -302,7 +304,7 @@ func TestCRIErrors(t *testing.T) {
 		expectQueryError(t, c, "CRI v1 is not supported", "unknown service")
 
 		f.withLock(func() { f.err = status.Error(codes.DeadlineExceeded, "slow") })
-		expectQueryError(t, c, "timed out after 5s")
+		expectQueryError(t, c, "timed out after 5s") // requestTimeout
 
 		// The client recovers when the runtime does.
 		f.withLock(func() { f.err = nil })
@@ -311,7 +313,7 @@ func TestCRIErrors(t *testing.T) {
 
 	t.Run("invalid IP", func(t *testing.T) {
 		f, c := newFakeCRI(t)
-		f.setSandbox("1", "A", ready, podNetwork, "x", "y")
+		f.setSandbox("1", "A", ready, podNetwork, "x", "y") // two invalid IPs, of which the first is reported
 		_, err := c.Sandboxes(t.Context())
 		if err == nil || !strings.Contains(err.Error(), `reported pod ns/a with invalid IP "x"`) {
 			t.Errorf("got %v, want an invalid IP error", err)

@@ -58,7 +58,8 @@ func (t *ACLTable) listEntries(ctx context.Context, filter *dataplane.IPFilter, 
 		return err
 	}
 
-	listAll := func(s Service) ([]Endpoint, error) { return s.Endpoints("") }
+	const anyID = ""
+	listAll := func(s Service) ([]Endpoint, error) { return s.Endpoints(anyID) }
 	endpoints, err := callHNS(ctx, t.Client, ListTimeout, "list endpoints", listAll)
 	t.lastRead = map[string][]Policy{} // the previous Read is outdated even if this one failed
 	if err != nil {
@@ -96,7 +97,7 @@ func (t *ACLTable) parseEntry(p Policy) (dataplane.Entry, bool) {
 	}
 	var acl struct {
 		ID                string `json:"Id"`
-		Action, Direction any
+		Action, Direction any    // only displayed, so an unexpected type must not fail the parse
 	}
 	if err := json.Unmarshal([]byte(p.Settings), &acl); err != nil {
 		return dataplane.Entry{}, false
@@ -167,8 +168,9 @@ func (t *ACLTable) Remove(ctx context.Context, entries []dataplane.Entry) []data
 	return outcomes
 }
 
-// removePolicies removes policies from one endpoint, provided that its policies have not changed since Read. It returns
-// one outcome per element of toDelete.
+// removePolicies removes policies from one endpoint, and returns one outcome per element of toDelete. If the endpoint was
+// deleted or its policies have changed since Read, it removes nothing, and reports each policy as a Conflict if it still
+// exists, or else as NotFound.
 func (t *ACLTable) removePolicies(ctx context.Context, id string, toDelete []Policy) []dataplane.Outcome {
 	current, exists, err := t.getPolicies(ctx, id)
 	if err != nil {

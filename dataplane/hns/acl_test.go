@@ -8,14 +8,15 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// FuzzHNSEntry checks that only ACLs with a network policy Id become entries.
+// FuzzHNSEntry checks that only ACLs with a network policy Id, which has the form <prefix><namespace>-<name>, become entries.
 func FuzzHNSEntry(f *testing.F) {
+	// Only the first Id is valid. The others lack the prefix, the namespace or the name.
 	for _, id := range []string{"azure-acl-ns-web", "azure-acl-base", "azure-acl--", "azure-acl-ns-", "x", ""} {
 		f.Add("ACL", `{"Id":"`+id+`","Action":"Block"}`)
 	}
-	f.Add("ACL", `{"Id":7}`)
-	f.Add("ACL", `null`)
-	f.Add("NAT", `{"Id":"azure-acl-ns-web"}`)
+	f.Add("ACL", `{"Id":7}`)                  // the Id is not a string
+	f.Add("ACL", `null`)                      // no settings
+	f.Add("NAT", `{"Id":"azure-acl-ns-web"}`) // not an ACL
 	f.Fuzz(func(t *testing.T, kind, settings string) {
 		table := &ACLTable{Prefix: "azure-acl-"}
 		entry, ok := table.parseEntry(Policy{Type: kind, Settings: settings})

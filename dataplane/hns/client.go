@@ -89,7 +89,7 @@ func callHNS[T any](ctx context.Context, c *Client, timeout time.Duration, op st
 		return zero, &dataplane.TableError{State: dataplane.StateNotInstalled, Message: message}
 	}
 	select {
-	case c.inFlight <- struct{}{}:
+	case c.inFlight <- struct{}{}: // released by the goroutine below when the call returns
 	default:
 		err := errors.New("a previous Host Networking Service call is still pending; if this persists, run Restart-Service hns")
 		return zero, newTableError(op, err)

@@ -28,7 +28,8 @@ var unattachedStates = []int{1, 4}
 // common on busy nodes.
 const maxListAttempts = 5
 
-// Endpoints implements Service. The hcn package issues one query per endpoint.
+// Endpoints implements Service. It returns the endpoint with the given ID, or all attached endpoints if id is empty. The hcn
+// package issues one query per endpoint.
 func (hostHNS) Endpoints(id string) ([]Endpoint, error) {
 	if id == "" {
 		return listByState(attachedStates)

@@ -275,6 +275,7 @@ func splitAttrs(data []byte) (key, value []byte) {
 		case kind == ipsetAttrLineNo, kind == ipsetAttrPad, kind == ipsetAttrCADTFlags:
 			// These belong to neither the key nor the extensions.
 		case kind == ipsetAttrTimeout, kind >= ipsetAttrBytes:
+			// Apart from the timeout, all extensions are numbered from ipsetAttrBytes upward.
 			value = append(value, raw...)
 		case kind == ipsetAttrIP, kind == ipsetAttrIP2:
 			// The kernel omits NLA_F_NET_BYTEORDER from nested IPs in dumps but requires it in requests.

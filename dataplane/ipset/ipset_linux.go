@@ -176,7 +176,7 @@ func (c *ipsetConn) deleteBatch(ctx context.Context, set string, entries []datap
 		pending = pending[deleted:]
 		errno, _ := errors.AsType[unix.Errno](err)
 		switch errno {
-		case ipsetErrExist: // the first pending entry is missing
+		case ipsetErrExist: // despite its name, this means that the first pending entry is missing
 			outcomes[pending[0]] = dataplane.Outcome{Result: dataplane.NotFound}
 			pending = pending[1:]
 		case unix.ENOENT: // the set was destroyed
@@ -269,7 +269,8 @@ func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 
 	presence := make([]dataplane.Presence, len(entries))
 	for set, indexes := range groupBySet(entries) {
-		// Dumping a large set would delay a restore, so read only the header if all entries are known to be absent.
+		// Dumping a large set would delay a restore, so test the entries one by one first. If all are absent, read only the
+		// set's generation, which shows whether another set has taken its name.
 		anyMayBePresent := slices.ContainsFunc(indexes, func(i int) bool { return !c.isAbsent(ctx, &entries[i]) })
 		found := map[string]bool{} // by Entry.Text
 		var generation uint32
@@ -285,6 +286,7 @@ func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 
 		for _, i := range indexes {
 			e := &entries[i]
+			// Before Linux 5.11, sets have no generation, so a replacement cannot be detected.
 			setReplaced := e.Generation != 0 && e.Generation != generation
 			switch {
 			case setDestroyed, setReplaced:
@@ -321,7 +323,7 @@ func ipsetError(errno unix.Errno) error {
 
 // dumpSets sends a list request and calls fn for each message. On error the results may be incomplete.
 func (c *ipsetConn) dumpSets(ctx context.Context, body []byte, fn func(setMessage) error) error {
-	err := c.Conn.Dump(ctx, ipsetSubsystem<<8|ipsetCmdList, body, func(_ byte, attributes []byte) error {
+	err := c.Conn.Dump(ctx, nfnetlink.MessageType(ipsetSubsystem, ipsetCmdList), body, func(_ byte, attributes []byte) error {
 		m, err := parseSetMessage(attributes)
 		if err != nil {
 			return err
@@ -381,7 +383,7 @@ func (c *ipsetConn) dumpEntries(ctx context.Context, set string, filter *datapla
 // or deleting a missing one fails with ipsetErrExist.
 func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, entries [][]byte) (done int, err error) {
 	// Without NLM_F_EXCL, the kernel would accept a duplicate add and a delete of a missing entry.
-	ack, err := c.Request(ctx, ipsetSubsystem<<8|command, unix.NLM_F_EXCL, newEntriesRequest(set, entries))
+	ack, err := c.Request(ctx, nfnetlink.MessageType(ipsetSubsystem, command), unix.NLM_F_EXCL, newEntriesRequest(set, entries))
 	if err != nil {
 		return 0, err
 	}
@@ -400,7 +402,7 @@ func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, e
 // IPSET_CMD_TEST also matches a subnet that contains the IP.
 func (c *ipsetConn) isAbsent(ctx context.Context, e *dataplane.Entry) bool {
 	body := nfnetlink.AppendAttr(newRequest(e.Table), ipsetAttrData|nfnetlink.AttrNested, e.Key)
-	ack, err := c.Request(ctx, ipsetSubsystem<<8|ipsetCmdTest, 0, body)
+	ack, err := c.Request(ctx, nfnetlink.MessageType(ipsetSubsystem, ipsetCmdTest), 0, body)
 	// Despite its name, ipsetErrExist is the kernel's answer to a test for a missing entry.
 	return err == nil && ack.Errno() == ipsetErrExist
 }

@@ -35,6 +35,7 @@ var protocolReplacer = strings.NewReplacer(
 )
 
 // listMembers returns the members of all sets according to "ipset save", as sorted lines of the form "<set> <member>".
+// Symbolic names, such as "icmp:echo-request", are converted to the numeric form that Entry.Text uses.
 func listMembers(t testing.TB) []string {
 	t.Helper()
 	var lines []string
@@ -105,7 +106,7 @@ func TestIPSetTypes(t *testing.T) {
 		t.Errorf("got entries\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 
-	// A filter matches only the first IP of a member.
+	// A filter matches only the first IP of a member, so it must not match "10.0.0.2,tcp:80,10.0.0.1".
 	before := listMembers(t)
 	entries := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "fd00::1"))
 	for _, e := range entries {
@@ -145,7 +146,7 @@ add a 10.0.0.2 timeout 0 packets 7 bytes 800 comment "of pod b"
 add a 10.0.0.3 nomatch
 add a 10.0.0.0/24
 `)
-	// The timeout counts down while the test runs, so mask its value.
+	// The timeout of 10.0.0.1 counts down from 300 seconds while the test runs, so mask any value from 290 to 300.
 	runningTimeout := regexp.MustCompile(`timeout (300|29\d)`)
 	dumpMembers := func() string {
 		text := strings.Join(listMembers(t), "\n")
@@ -194,6 +195,7 @@ func TestIPSetsChangeBeforeRemoval(t *testing.T) {
 		{name: "set destroyed", setup: hashIPSet, change: "destroy a\n", want: dataplane.NotFound},
 		{name: "flushed", setup: hashIPSet, change: "flush a\n", want: dataplane.NotFound},
 		{
+			// The kernel rejects the delete, because it lacks the port that the new type requires.
 			name:          "set type changed",
 			setup:         hashIPSet,
 			change:        "destroy a\ncreate a hash:ip,port\nadd a 10.0.0.1,tcp:80\n",
@@ -208,6 +210,7 @@ func TestIPSetsChangeBeforeRemoval(t *testing.T) {
 			wantRemaining: []string{"a 10.0.0.1 nomatch"},
 		},
 		{
+			// Remove finds the set by name, and "a" now has the members of "b".
 			name:          "swapped",
 			setup:         hashIPSet + "create b hash:ip\nadd b 10.0.0.2\n",
 			change:        "swap a b\n",
@@ -252,7 +255,7 @@ create a-pods hash:net
 add a-pods 10.0.0.1
 `)
 	table := newTestTable("^a-")
-	table.ExcludeMaxElem = 4294967295
+	table.ExcludeMaxElem = 4294967295 // the maxelem of a-cidrs; Azure NPM uses it for its CIDR sets
 
 	got := testutil.EntryTexts(testutil.ReadAll(t, table, nil))
 	if want := []string{"a-pods 10.0.0.1"}; !slices.Equal(got, want) {
@@ -389,6 +392,7 @@ func TestLookup(t *testing.T) {
 		{name: "unchanged", change: "", want: dataplane.Present},
 		{name: "resized", change: addManyMembers.String(), want: dataplane.Present},
 		{name: "flushed", change: "flush pods\n", want: dataplane.Absent},
+		// The set still matches 10.0.0.1, but the member itself is gone.
 		{name: "covered by a network", change: "del pods 10.0.0.1\nadd pods 10.0.0.0/24\n", want: dataplane.Absent},
 		{name: "destroyed", change: "destroy pods\n", want: dataplane.TableDeleted},
 		{name: "swapped", change: "create tmp hash:net\nswap tmp pods\n", want: dataplane.TableDeleted},

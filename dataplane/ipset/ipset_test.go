@@ -77,7 +77,7 @@ func TestParseMember(t *testing.T) {
 		{
 			name:     "ICMP of the wrong family is numeric",
 			data:     encodeMember("fd00::1", encodePort(protocolICMP, echoRequest)),
-			wantText: "fd00::1,1:2048",
+			wantText: "fd00::1,1:2048", // protocolICMP:echoRequest
 			wantHost: true,
 		},
 		{
@@ -137,6 +137,7 @@ func TestSplitAttrs(t *testing.T) {
 // TestParseSetMessage checks that a dump message yields the set's header and entries, and that a set name is required.
 func TestParseSetMessage(t *testing.T) {
 	protocol := testutil.Attr(ipsetAttrProtocol, ipsetProtocol)
+	// The netmask attribute makes this a masked set.
 	header := testutil.NestedAttr(ipsetAttrData, encodeUint32(ipsetAttrMaxElem, 65536), testutil.Attr(ipsetAttrNetmask, 24))
 	entries := testutil.NestedAttr(ipsetAttrADT,
 		testutil.NestedAttr(ipsetAttrData, encodeMember("10.0.0.1")),
@@ -215,7 +216,9 @@ func TestEntriesRequest(t *testing.T) {
 	})
 
 	t.Run("an error echoes the failed line number", func(t *testing.T) {
-		errnoAndNlmsghdr := make([]byte, 4+16)
+		// The payload of an error is an errno, followed by the request with the failed line number filled in.
+		const sizeofErrno, sizeofNlmsghdr = 4, 16
+		errnoAndNlmsghdr := make([]byte, sizeofErrno+sizeofNlmsghdr)
 		failedLineNo := testutil.Attr(ipsetAttrLineNo, binary.NativeEndian.AppendUint32(nil, 7)...)
 		payload := slices.Concat(errnoAndNlmsghdr, newRequest("name"), failedLineNo)
 
@@ -261,8 +264,9 @@ func checkMember(t *testing.T, m member, data []byte) {
 		if !ip.IsValid() || ip.Is4In6() {
 			t.Errorf("invalid host IP %v", ip)
 		}
-		_, matched := m.matchHostIP(testutil.IPFilter("10.0.0.1"))
-		if wantMatch := ip == testutil.IP("10.0.0.1"); matched != wantMatch {
+		const filterIP = "10.0.0.1" // the IP in the seed corpus, so that both outcomes occur
+		_, matched := m.matchHostIP(testutil.IPFilter(filterIP))
+		if wantMatch := ip == testutil.IP(filterIP); matched != wantMatch {
 			t.Errorf("unexpected filter result for %s: %v", ip, matched)
 		}
 	}

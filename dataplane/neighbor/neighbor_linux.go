@@ -54,6 +54,7 @@ func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
 	}
 
 	staticOrUnresolved := n.State&(staticStates|unresolvedStates) != 0 || n.State == unix.NUD_NONE
+	// Any extended flag, such as NTF_EXT_MANAGED, also protects a neighbor.
 	protected := n.Flags&protectedFlags != 0 || n.FlagsExt != 0
 	if staticOrUnresolved || protected {
 		return dataplane.Entry{}, false

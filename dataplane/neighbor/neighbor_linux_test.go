@@ -32,7 +32,7 @@ func setNeighbors(t *testing.T, link netlink.Link, neighbors ...testNeighbor) {
 			IP:           testutil.IP(n.ip).AsSlice(),
 			State:        n.state,
 			Flags:        n.flags,
-			HardwareAddr: []byte{2, 0, 0, 0, 0, n.macByte},
+			HardwareAddr: []byte{2, 0, 0, 0, 0, n.macByte}, // a locally administered MAC address
 		})
 		if err != nil {
 			t.Fatalf("set neighbor %s: %v", n.ip, err)
@@ -113,7 +113,8 @@ func TestNeighbors(t *testing.T) {
 
 	// A filter that names such entries does not bring them back.
 	entries := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::2"))
-	if len(entries) != 3 || !strings.Contains(entries[0].Text, "02:00:00:00:00:01") {
+	const firstMAC = "02:00:00:00:00:01" // of 10.0.0.1
+	if len(entries) != 3 || !strings.Contains(entries[0].Text, firstMAC) {
 		t.Fatalf("got entries %v, want those of 10.0.0.1, 10.0.0.2 and fd00::1", testutil.EntryTexts(entries))
 	}
 
@@ -126,6 +127,8 @@ func TestNeighbors(t *testing.T) {
 	testutil.ExpectOutcomes(t, table.Remove(t.Context(), removed), dataplane.NotFound)
 	setNeighbors(t, link, testNeighbor{ip: "10.0.0.1", state: unix.NUD_PERMANENT, macByte: 1})
 	testutil.ExpectOutcomes(t, table.Remove(t.Context(), removed), dataplane.NotFound)
+
+	// Only fd00::1 is gone. 10.0.0.1 was added again, and 10.0.0.6 is not listed because it is in state FAILED.
 	expectKernelIPs(t, link, "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::2")
 
 	// Restore leaves it to the kernel to recreate entries.

@@ -53,6 +53,7 @@ func TestPodHasIP(t *testing.T) {
 			wantAnnotatedIP: true,
 		},
 		{
+			// HasIP follows the status. Release.Overrides accounts for the lost sandbox.
 			name:   "lost sandbox",
 			pod:    podip.Pod{Phase: podip.PodRunning, SandboxLost: true, IPs: ips},
 			wantIP: true,

@@ -28,7 +28,8 @@ type Release struct {
 	NotBefore time.Time
 }
 
-// ReadyAt returns when both the grace period has elapsed, and the containers of a force-deleted pod must have stopped.
+// ReadyAt returns the later of two times: gracePeriod after the release, and NotBefore, by which the containers of a
+// force-deleted pod must have stopped.
 func (r *Release) ReadyAt(gracePeriod time.Duration) time.Time {
 	if at := r.Since.Add(gracePeriod); at.After(r.NotBefore) {
 		return at
@@ -36,7 +37,8 @@ func (r *Release) ReadyAt(gracePeriod time.Duration) time.Time {
 	return r.NotBefore
 }
 
-// DueAt returns the earliest time at which the IP's entries may be removed. If hasRuntime is true, NotBefore is ignored
+// DueAt returns the earliest time at which the IP's entries may be removed. That is gracePeriod after the release, and no
+// sooner than the containers of a force-deleted pod must have stopped. If hasRuntime is true, the second wait is skipped,
 // because the container runtime can report whether the sandbox still exists.
 func (r *Release) DueAt(gracePeriod time.Duration, hasRuntime bool) time.Time {
 	if hasRuntime {
@@ -190,8 +192,9 @@ func (t *Tracker) resolveNameReuse(p *Pod, now time.Time) (replaced bool) {
 	return false
 }
 
-// expediteReleases is called when a pod that was created at holderCreated holds ip. If an older, force-deleted pod released the
-// same IP, its containers can no longer be using it, so its release stops waiting for them and is swept again.
+// expediteReleases is called when a pod that was created at holderCreated holds ip. If an older, force-deleted pod released
+// the same IP, its containers can no longer be using it. Its release is then replaced by one that does not wait for them,
+// which triggers another sweep of the IP's entries.
 func (t *Tracker) expediteReleases(ip netip.Addr, holderCreated, now time.Time) {
 	for _, tracked := range t.pods {
 		state := tracked.ips[ip]
@@ -221,7 +224,8 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	case p.IsTerminal() && wasActive:
 		tracked.observeFinish(now)
 	case p.IsTerminal():
-		// The pod was not seen finishing just now, so no new IPs are recorded from its status.
+		// The pod finished before this update, and its status keeps listing IPs that may have been reused since. Release only
+		// the IPs that are already tracked.
 		for ip := range tracked.ips {
 			tracked.releaseIP(ip, verdict.PodFinished, now, now)
 		}
@@ -239,7 +243,8 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	}
 }
 
-// observeFinish releases all IPs of a pod that has just entered a terminal phase. IPs that it released earlier are swept again.
+// observeFinish releases all IPs of a pod that has just entered a terminal phase. Earlier releases are renewed, which triggers
+// another sweep for the entries that were kept while the pod was active.
 func (tracked *trackedPod) observeFinish(now time.Time) {
 	// A short-lived pod may first report its IP in a terminal phase.
 	for i, ip := range tracked.IPs {
@@ -327,7 +332,7 @@ func (t *Tracker) Delete(uid string, now time.Time) {
 	}
 	for ip, state := range tracked.ips {
 		tracked.releaseIP(ip, verdict.PodNotFound, now, notBefore)
-		state.renewRelease()
+		state.renewRelease() // even an IP that was released earlier needs another sweep
 		if notBefore.After(now) && state.release.NotBefore.Before(notBefore) {
 			// The IP was released earlier, but it may have been missing from the status only transiently. The containers may
 			// therefore still be using it.

@@ -176,68 +176,84 @@ func newPod(uid, spec string) podip.Pod {
 	return testutil.ParsePod(uid, strings.Fields(spec))
 }
 
-// TestTrackerReleases verifies that pod status transitions release the expected IPs. Each case is a script; see transcript. A
-// line runs a command, and must cause exactly the changes after its arrow, or none if it has no arrow. A deleted pod whose
-// containers may still run is waited for ("not before") for its grace period, 30s by default, plus 30s.
+// TestTrackerReleases verifies that pod status transitions release the expected IPs. Each case is a script with one command
+// per line; see transcript. "update A run 10.0.0.1" reports pod A as running with that IP, and "+1s" advances the clock. An
+// arrow precedes the expected result; a line without one must change no release. "not before 1m0s" is the wait for the
+// containers of a force-deleted pod: its grace period, 30s by default, plus 30s to kill them.
 func TestTrackerReleases(t *testing.T) {
 	for name, script := range map[string]string{
+		// A host-network pod lists the node's IP, so no transition releases it.
 		"hostNetwork": `
 			update A host run 10.0.0.1
 			+1s update A host run
 			+1s update A host succeeded 10.0.0.1
 			+1s delete A
 			pods`,
+		// Deleting the host-network pod B does not affect A.
 		"hostNetwork pod with another pod's IP": `
 			update A run 10.0.0.1
 			update B host run 10.0.0.1
 			delete B
 			pods → A 10.0.0.1`,
+		// Each new IP releases the previous one.
 		"IP changes": `
 			update A pending
 			update A pending 10.0.0.1
 			+1s update A run 10.0.0.1
 			+5s update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			+5s update A run 10.0.0.3 → released A 10.0.0.2 IPReleased`,
+		// A pod holds its IP while it terminates.
 		"terminating with an IP": `
 			update A run 10.0.0.1
 			update A run terminating 10.0.0.1
 			pods → A 10.0.0.1`,
+		// The IP is tracked even if the pod was already terminating when it was first seen.
 		"first observed terminating": `
 			update A run terminating 10.0.0.1
 			+1s update A run terminating → released A 10.0.0.1 IPReleased`,
+		// The IP is released once when it leaves the status. The release is canceled when it returns, and repeated when it
+		// leaves again.
 		"running pod drops its IP": `
 			update A run 10.0.0.1
 			+3s update A run → released A 10.0.0.1 IPReleased
 			+3s update A run
 			+3s update A run 10.0.0.1 → cleared A 10.0.0.1
 			+3s update A run → released A 10.0.0.1 IPReleased`,
+		// An empty IP list counts as a release in a pending pod, provided that the pod is terminating.
 		"terminating pod drops its IP": `
 			update A pending 10.0.0.1
 			update A pending terminating → released A 10.0.0.1 IPReleased`,
+		// There is nothing to release.
 		"pod never had an IP": `
 			update A run
 			delete A`,
+		// The IP is released once, although the status still lists it.
 		"sandbox lost": `
 			update A run 10.0.0.1
 			+1s update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+1s update A run sandboxlost 10.0.0.1
 			pods → A 10.0.0.1`,
+		// The new sandbox cancels the release.
 		"sandbox recreated with the same IP": `
 			update A run 10.0.0.1
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+9s update A run 10.0.0.1 → cleared A 10.0.0.1`,
+		// The old IP stays released, but its reason changes because the status no longer lists it.
 		"sandbox recreated with another IP": `
 			update A run 10.0.0.1
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+9s update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			pods → A 10.0.0.2`,
+		// The reason changes when the IP leaves the status.
 		"sandbox lost, then IP cleared": `
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+9s update A run sandboxlost → released A 10.0.0.1 IPReleased`,
+		// An IP that returns to the status stays released if the pod has no sandbox.
 		"IP cleared, then reported without a sandbox": `
 			update A run 10.0.0.1
 			update A run → released A 10.0.0.1 IPReleased
 			+9s update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost`,
+		// A pending pod reports no sandbox until it has one, which is not a loss.
 		"sandbox not created yet": `
 			update A pending sandboxlost
 			update A pending sandboxlost 10.0.0.1
@@ -247,51 +263,62 @@ func TestTrackerReleases(t *testing.T) {
 			update A run 10.0.0.1 fd00::1
 			+1s update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished,
 				released A fd00::1 (secondary) PodFinished`,
+		// PodFinished replaces the SandboxLost reason.
 		"failed after sandbox loss": `
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+1s update A failed sandboxlost 10.0.0.1 → released A 10.0.0.1 PodFinished`,
+		// The deletion reports the release again, with its original reason and time.
 		"finished, then deleted": `
 			update A run 10.0.0.1
 			update A failed 10.0.0.1 → released A 10.0.0.1 PodFinished
 			+1s delete A → released A 10.0.0.1 PodFinished since 1s ago`,
-		// Entries that predate the journal are only reported.
+		// The Tracker never saw this pod hold the IP, so it does not release it.
 		"first observed finished": `
 			update A failed 10.0.0.1
 			update A failed stopped 10.0.0.1
 			pods → A 10.0.0.1`,
+		// IPs that first appear in the terminal status are released, but a later update does not release them again.
 		"started and finished between updates": `
 			update A pending
 			update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished,
 				released A fd00::1 (secondary) PodFinished
 			done A 10.0.0.1 → cleared A 10.0.0.1
 			update A succeeded stopped 10.0.0.1 fd00::1`,
+		// Both the old and the new IP are released.
 		"changed IP and finished between updates": `
 			update A run 10.0.0.1
 			update A failed 10.0.0.2 → released A 10.0.0.1 PodFinished, released A 10.0.0.2 PodFinished`,
+		// The containers are known to have stopped, so there is no wait.
 		"deleted after containers stopped": `
 			update A run 10.0.0.1
 			update A run terminating stopped 10.0.0.1
 			+1s delete A → released A 10.0.0.1 PodNotFound`,
+		// B takes over one of A's IPs, which ends the wait for that IP only.
 		"force-deleted, IP reused by a newer pod": `
 			update A run grace=45s 10.0.0.1 10.0.0.2
 			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m15s,
 				released A 10.0.0.2 (secondary) PodNotFound not before 1m15s
 			+3s update B run created=2s 10.0.0.1 → released A 10.0.0.1 PodNotFound since 3s ago`,
+		// B was created before A, so its status may be outdated and does not end the wait.
 		"force-deleted, IP reported by an older pod": `
 			update A run created=9s 10.0.0.1
 			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 			+3s update B run created=2s 10.0.0.1`,
+		// The wait is the pod's grace period of 45s, plus 30s.
 		"force-deleted": `
 			update A run grace=45s 10.0.0.1
 			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m15s
 			pods`,
+		// PodNotFound replaces the SandboxLost reason, and starts the wait.
 		"force-deleted after sandbox loss": `
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m0s`,
+		// B takes A's name, which implies that A was deleted.
 		"the same name with a new UID": `
 			update A name=a 10.0.0.1 run
 			+5s update B name=a created=5s run 10.0.0.2 → released A 10.0.0.1 PodNotFound not before 1m0s
 			pods → B 10.0.0.2`,
+		// The pods are unrelated, so both keep their IPs.
 		"the same name in another namespace": `
 			update A name=a run 10.0.0.1
 			update B name=a namespace=other created=5s run 10.0.0.2
@@ -301,8 +328,10 @@ func TestTrackerReleases(t *testing.T) {
 	}
 }
 
-// TestTrackerEdgeCases verifies that the Tracker handles out-of-order events, name and IP reuse, and secondary IPs. Each case is
-// a script; see transcript. A line runs a command, and must cause exactly the changes after its arrow, or none if it has no arrow.
+// TestTrackerEdgeCases verifies that the Tracker handles out-of-order events, name and IP reuse, and secondary IPs. Each case
+// is a script with one command per line; see transcript. "update A run 10.0.0.1" reports pod A as running with that IP, and
+// "+1s" advances the clock. An arrow precedes the expected result; a line without one must change no release. "not before
+// 1m0s" is the wait for the containers of a force-deleted pod: its grace period, 30s by default, plus 30s to kill them.
 func TestTrackerEdgeCases(t *testing.T) {
 	for name, script := range map[string]string{
 		// B keeps the IP (azure-container-networking#562, felix#1966, antrea#3467).
@@ -311,47 +340,57 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update B run 10.0.0.1
 			delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 			pods → B 10.0.0.1`,
+		// B takes A's name, which implies that A was deleted. It also takes A's IP, so there is no wait. A's delete event
+		// changes nothing.
 		"name reused, late delete": `
 			update A name=a run 10.0.0.1
 			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodNotFound
 			+1s delete A
 			pods → B 10.0.0.1`,
+		// A is older than B, which has its name, so all events for A are ignored.
 		"name reused, late update of unknown pod": `
 			update B name=a created=5s run 10.0.0.1
 			update A name=a run 10.0.0.1
 			update A name=a run
 			delete A
 			pods → B 10.0.0.1`,
+		// A late update does not revive A after B has replaced it.
 		"name reused, late update of known pod": `
 			update A name=a run 10.0.0.1
 			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodNotFound
 			+1s update A name=a run 10.0.0.1
 			pods → B 10.0.0.1`,
+		// The creation times are equal, so both pods are kept until one is deleted.
 		"name reused within one second": `
 			update A name=a run 10.0.0.1
 			update B name=a run 10.0.0.2
 			update A name=a run 10.0.0.1
 			pods → A 10.0.0.1, B 10.0.0.2
 			delete A → released A 10.0.0.1 PodNotFound not before 1m0s`,
+		// The pods were created in the order A, B, C. B arrives after C, and is ignored.
 		"name reused twice": `
 			update A name=a run 10.0.0.1
 			+1s update C name=a created=9s run 10.0.0.3 → released A 10.0.0.1 PodNotFound not before 1m0s
 			+1s update B name=a created=5s run 10.0.0.2
 			pods → C 10.0.0.3`,
+		// Events for a deleted pod are ignored.
 		"update after delete": `
 			update A run 10.0.0.1
 			delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 			+1s update A run 10.0.0.1
 			+1s delete A
 			pods`,
+		// There is nothing to release.
 		"delete of unknown pod": `
 			delete A`,
+		// The IP moves from A to B and back. Its return cancels A's release, but not B's.
 		"IP moves between pods": `
 			update A run 10.0.0.1
 			+1s update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			update B run 10.0.0.1
 			+1s update B run → released B 10.0.0.1 IPReleased
 			+1s update A run 10.0.0.1 → cleared A 10.0.0.1, released A 10.0.0.2 IPReleased`,
+		// A drops its IPs one at a time. The deletion releases the last one, and reports the earlier releases again.
 		"IP families are independent": `
 			update A run 10.0.0.1 fd00::1
 			+1s update A run 10.0.0.1 → released A fd00::1 (secondary) IPReleased
@@ -360,7 +399,8 @@ func TestTrackerEdgeCases(t *testing.T) {
 			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s,
 				released A fd00::1 (secondary) IPReleased since 3s ago not before 1m0s,
 				released A fd00::2 (secondary) PodNotFound not before 1m0s`,
-		// Other pods would hold it as a secondary IP, which the API server cannot look up.
+		// fd00::1 moves to the first position, but is still released as secondary, even after a restart. The next pod would
+		// hold it as a secondary IP, which the API server cannot look up.
 		"IP remains secondary after the primary is released": `
 			update A run 10.0.0.1 fd00::1
 			update A run fd00::1 → released A 10.0.0.1 IPReleased
@@ -368,6 +408,7 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update A run fd00::1 → released A 10.0.0.1 IPReleased
 			synced
 			update A run → released A fd00::1 (secondary) IPReleased`,
+		// fd00::1 returns as the only IP after its release was completed, and still counts as secondary.
 		"IP remains secondary after Done": `
 			update A run 10.0.0.1 fd00::1
 			update A run → released A 10.0.0.1 IPReleased, released A fd00::1 (secondary) IPReleased
@@ -375,28 +416,34 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update A run fd00::1
 			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s,
 				released A fd00::1 (secondary) PodNotFound not before 1m0s`,
+		// 10.0.0.1 moves to the second position before it is released.
 		"primary IP becomes secondary": `
 			update A run 10.0.0.1
 			update A run fd00::1 10.0.0.1
 			update A run fd00::1 → released A 10.0.0.1 (secondary) IPReleased`,
+		// fd00::1 moves to the second position, so its release is replaced, once, by one that is marked secondary.
 		"IP becomes secondary while the sandbox is lost": `
 			update A run sandboxlost fd00::1 → released A fd00::1 SandboxLost
 			+1s update A run sandboxlost 10.0.0.1 fd00::1 → released A 10.0.0.1 SandboxLost,
 				released A fd00::1 (secondary) SandboxLost
 			+1s update A run sandboxlost 10.0.0.1 fd00::1`,
+		// Only the IP that leaves the status is released.
 		"multiple IPs of one family": `
 			update A run 10.0.0.1 10.0.0.2 10.0.0.3
 			update A run 10.0.0.1 10.0.0.3 → released A 10.0.0.2 (secondary) IPReleased`,
+		// A pod that returns to Pending without IPs is assumed to still hold its IP.
 		"no IP while pending": `
 			update A run 10.0.0.1
 			+1s update A pending
 			pods → A 10.0.0.1
 			+1s update A run 10.0.0.1`,
+		// The same applies in phase Unknown, until the status lists another IP.
 		"no IP in unknown phase": `
 			update A run 10.0.0.1
 			update A unknown
 			pods → A 10.0.0.1
 			update A unknown 10.0.0.2 → released A 10.0.0.1 IPReleased`,
+		// The pending pod is assumed to hold only its latest IP.
 		"released IP is not held while pending": `
 			update A run 10.0.0.1
 			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
@@ -407,11 +454,13 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update A run 10.0.0.1
 			update A run → released A 10.0.0.1 IPReleased
 			+2s delete A → released A 10.0.0.1 IPReleased since 2s ago not before 1m0s`,
+		// Finishing and deletion each report the release again, with its original reason and time.
 		"IP released, then pod finishes": `
 			update A run 10.0.0.1
 			update A run → released A 10.0.0.1 IPReleased
 			+2s update A succeeded 10.0.0.1 → released A 10.0.0.1 IPReleased since 2s ago
 			+2s delete A → released A 10.0.0.1 IPReleased since 4s ago`,
+		// The deletion reports the release again, without a wait because the containers have stopped.
 		"IP released, then deleted after containers stopped": `
 			update A run 10.0.0.1
 			update A run → released A 10.0.0.1 IPReleased
@@ -422,68 +471,82 @@ func TestTrackerEdgeCases(t *testing.T) {
 	}
 }
 
-// TestTrackerCheckpoint verifies that IPs that are released while the agent is down are detected after a restart. Each case is a
-// script; see transcript. A line runs a command, and must cause exactly the changes after its arrow, or none if it has no arrow.
+// TestTrackerCheckpoint verifies that IPs that are released while the agent is down are detected after a restart. Each case is
+// a script with one command per line; see transcript. "update A run 10.0.0.1" reports pod A as running with that IP, and "+1s"
+// advances the clock. An arrow precedes the expected result; a line without one must change no release. "restart" reloads the
+// Tracker from its checkpoint, and "synced" ends the initial pod list. "not before 1m0s" is the wait for the containers of a
+// force-deleted pod: its grace period, 30s by default, plus 30s to kill them.
 func TestTrackerCheckpoint(t *testing.T) {
 	for name, script := range map[string]string{
+		// A still has its IP after the restart, so nothing is released.
 		"pod unchanged": `
 			update A run 10.0.0.1
 			restart
 			update A run 10.0.0.1
 			synced
 			pods → A 10.0.0.1`,
+		// A is missing from the initial list. The wait is its checkpointed grace period of 90s, plus 30s.
 		"pod deleted": `
 			update A run grace=90s 10.0.0.1 fd00::1
 			+1h restart
 			+1s synced → released A 10.0.0.1 PodNotFound not before 2m0s,
 				released A fd00::1 (secondary) PodNotFound not before 2m0s`,
+		// The checkpoint records that the containers had stopped, so there is no wait.
 		"pod deleted after containers stopped": `
 			update A run terminating stopped 10.0.0.1
 			restart
 			synced → released A 10.0.0.1 PodNotFound`,
+		// The first update after the restart lacks the checkpointed IP.
 		"IP released": `
 			update A run 10.0.0.1
 			restart
 			update A run → released A 10.0.0.1 IPReleased
 			synced`,
+		// The first update after the restart has another IP.
 		"IP changed": `
 			update A run 10.0.0.1
 			restart
 			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			synced`,
+		// A changed its IP and failed during the restart, so both IPs are released.
 		"pod finished": `
 			update A run 10.0.0.1
 			restart
 			update A failed 10.0.0.2 → released A 10.0.0.1 PodFinished, released A 10.0.0.2 PodFinished
 			synced`,
+		// A lost its sandbox during the restart.
 		"sandbox lost": `
 			update A run 10.0.0.1
 			restart
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			synced`,
+		// A pending pod without IPs is assumed to still hold its checkpointed IP.
 		"pod pending without an IP": `
 			update A run 10.0.0.1
 			restart
 			update A pending
 			synced
 			pods → A 10.0.0.1`,
+		// B has A's name, which shows that A was deleted before the initial list is complete.
 		"name reused": `
 			update A name=a run 10.0.0.1
 			restart
 			update B name=a created=5s run 10.0.0.2 → released A 10.0.0.1 PodNotFound not before 1m0s
 			synced`,
+		// B replaces A despite its earlier creation time, because it was observed after the restart.
 		"name reused after the clock stepped back": `
 			update A name=a created=5s run 10.0.0.1
 			restart
 			update B name=a run 10.0.0.2 → released A 10.0.0.1 PodNotFound not before 1m0s
 			synced`,
+		// A is missing from the initial list, so it releases the IP although B now holds it.
 		"IP reused": `
 			update A run 10.0.0.1
 			restart
 			update B run 10.0.0.1
 			synced → released A 10.0.0.1 PodNotFound not before 1m0s
 			pods → B 10.0.0.1`,
-		// The journal does not store release times, so the grace period restarts.
+		// The checkpoint stores IPs but not releases. They are detected again after the restart, and their wait starts over.
 		"pending release": `
 			update A run 10.0.0.1
 			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
@@ -491,18 +554,21 @@ func TestTrackerCheckpoint(t *testing.T) {
 				released A 10.0.0.2 PodNotFound not before 1m0s
 			restart → cleared A 10.0.0.1, cleared A 10.0.0.2
 			+5s synced → released A 10.0.0.1 PodNotFound not before 1m0s, released A 10.0.0.2 PodNotFound not before 1m0s`,
+		// An IP whose release was completed is not checkpointed, so only the other IP is released.
 		"completed release": `
 			update A run 10.0.0.1
 			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			done A 10.0.0.1 → cleared A 10.0.0.1
 			restart
 			synced → released A 10.0.0.2 PodNotFound not before 1m0s`,
+		// A checkpointed pod is not listed until it is observed again.
 		"before initial sync": `
 			update A run 10.0.0.1
 			restart
 			pods
 			update B run 10.0.0.2
 			pods → B 10.0.0.2`,
+		// Without a checkpoint, neither A's deletion nor the loss of B's IP is detected.
 		"journal missing": `
 			update A run 10.0.0.1
 			update B run 10.0.0.2
@@ -510,6 +576,7 @@ func TestTrackerCheckpoint(t *testing.T) {
 			update B run
 			synced
 			pods → B`,
+		// The delete event releases the checkpointed IP, and the sync does not release it again.
 		"delete event before initial sync": `
 			update A run 10.0.0.1
 			restart
@@ -520,10 +587,12 @@ func TestTrackerCheckpoint(t *testing.T) {
 	}
 }
 
-// TestTrackerDone verifies that Done completes only the given release. Each case in the table is a script; see transcript. A line
-// runs a command, and must cause exactly the changes after its arrow, or none if it has no arrow.
+// TestTrackerDone verifies that Done completes only the given release. Each case is a script with one command per line; see
+// transcript. "update A run 10.0.0.1" reports pod A as running with that IP, and "+1s" advances the clock. An arrow precedes
+// the expected result; a line without one must change no release. "cleared" means that a release is no longer tracked.
 func TestTrackerDone(t *testing.T) {
 	for name, script := range map[string]string{
+		// Once both releases are completed, Prune forgets the pod, so an update with its UID is accepted again.
 		"deleted pod": `
 			update A run 10.0.0.1 10.0.0.2
 			delete A → released A 10.0.0.1 PodNotFound not before 1m0s,
@@ -534,6 +603,7 @@ func TestTrackerDone(t *testing.T) {
 			prune
 			update A run 10.0.0.1
 			pods → A 10.0.0.1`,
+		// A completed release is not repeated until the pod has regained the IP and dropped it again.
 		"live pod releases the IP again": `
 			update A run 10.0.0.1
 			update A run → released A 10.0.0.1 IPReleased
@@ -541,6 +611,7 @@ func TestTrackerDone(t *testing.T) {
 			+1s update A run
 			+1s update A run 10.0.0.1
 			+1s update A run → released A 10.0.0.1 IPReleased`,
+		// Done ignores the release, so the next update does not report a new one.
 		"sandbox loss is kept to avoid reporting it again": `
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+1s done A 10.0.0.1
@@ -602,6 +673,7 @@ func TestTrackerChanged(t *testing.T) {
 		{name: "nothing to prune", do: prune, wantChanged: false},
 		{name: "complete first release", do: completeRelease, wantChanged: true},
 		{name: "complete second release", do: completeRelease, wantChanged: true},
+		// These pods have no IPs left, so they were already missing from the checkpoint.
 		{name: "prune deleted pods", do: prune, wantChanged: false},
 	}
 	for _, step := range steps {
@@ -691,7 +763,7 @@ func TestTrackerReleaseOrder(t *testing.T) {
 	for _, release := range tracker.Releases() {
 		got = append(got, release.Pod.UID)
 	}
-	want := []string{"A", "B", "D", "C"}
+	want := []string{"A", "B", "D", "C"} // B and D share an IP, which is lower than that of C
 	if !slices.Equal(got, want) {
 		t.Errorf("got releases of pods %v, want %v", got, want)
 	}
@@ -712,19 +784,21 @@ func TestReleaseReadyAt(t *testing.T) {
 	}
 }
 
-// TestIsRelevantUpdate verifies that updates that cannot affect IP ownership are ignored. Pods are described as in
-// testutil.ParsePod.
+// TestIsRelevantUpdate verifies that updates that cannot affect IP ownership are ignored. Each pod is described by its phase,
+// its IPs and flags such as "terminating"; see testutil.ParsePod.
 func TestIsRelevantUpdate(t *testing.T) {
 	tests := []struct {
 		before, after string
 		want          bool
 	}{
-		// A pod without IPs that is pending or in an unknown phase.
+		// While a pod has no IPs and is pending or in an unknown phase, most changes are irrelevant.
 		{before: "pending", after: "pending", want: false},
 		{before: "pending", after: "pending sandboxlost", want: false},
 		{before: "pending", after: "pending started=5s", want: false},
 		{before: "pending annotated=10.0.0.1", after: "pending annotated=10.0.0.1", want: false},
 		{before: "unknown", after: "pending", want: false},
+
+		// Such a pod changes its annotated IPs, gets an IP, starts, terminates or fails.
 		{before: "pending annotated=10.0.0.1", after: "pending", want: true},
 		{before: "pending", after: "pending annotated=10.0.0.1", want: true},
 		{before: "pending", after: "run", want: true},

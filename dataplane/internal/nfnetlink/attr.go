@@ -28,6 +28,7 @@ var ErrMalformed = errors.New("malformed netlink message")
 // NextAttr parses the first attribute in b, or returns ErrMalformed. kind is the attribute type without its flags, and
 // rest holds the following attributes. value and rest alias b.
 func NextAttr(b []byte) (kind uint16, value, rest []byte, err error) {
+	// The header consists of two uint16 fields: the attribute's size, including the header, and its type.
 	if len(b) < SizeofAttrHeader {
 		return 0, nil, nil, ErrMalformed
 	}
@@ -37,7 +38,7 @@ func NextAttr(b []byte) (kind uint16, value, rest []byte, err error) {
 	}
 
 	kind = binary.NativeEndian.Uint16(b[2:]) & attrTypeMask
-	// The last attribute may lack its padding.
+	// Round the size up to skip the padding, which the last attribute may lack.
 	next := min(len(b), (size+attrAlignment-1)&^(attrAlignment-1))
 	return kind, b[SizeofAttrHeader:size], b[next:], nil
 }

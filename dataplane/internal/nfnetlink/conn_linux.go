@@ -47,8 +47,11 @@ func Dial() (*Conn, error) {
 // Close closes the socket.
 func (c *Conn) Close() { c.socket.Close() }
 
-// Send sends a request without waiting for the response, and returns its sequence number. msgType is
-// subsystem<<8|command, and body starts with a struct nfgenmsg.
+// MessageType returns the netlink message type for a command of a netfilter subsystem.
+func MessageType(subsystem, command uint16) uint16 { return subsystem<<8 | command }
+
+// Send sends a request without waiting for the response, and returns its sequence number. msgType is a result of MessageType,
+// and body starts with a struct nfgenmsg.
 func (c *Conn) Send(msgType, flags uint16, body []byte) (seq uint32, err error) {
 	request := nl.NewNetlinkRequest(int(msgType), int(flags))
 	request.RawData = body
@@ -113,7 +116,8 @@ func describeTimeout(err error) error {
 
 // Errno returns the error code of an NLMSG_ERROR or NLMSG_DONE message, or 0 on success.
 func (m *Message) Errno() unix.Errno {
-	if len(m.Data) < 4 {
+	const errnoSize = 4
+	if len(m.Data) < errnoSize {
 		return 0 // NLMSG_DONE without a payload
 	}
 	negatedErrno := int32(binary.NativeEndian.Uint32(m.Data))
@@ -158,7 +162,7 @@ type dumpState struct {
 	seq         uint32
 	fn          func(family byte, attributes []byte) error
 	interrupted bool  // NLM_F_DUMP_INTR was set, so entries may be missing
-	opErr       error // first parse or callback error; later messages are discarded
+	handleErr   error // first parse or callback error; later messages are discarded
 }
 
 // handleMessage passes the payload of m to d.fn and reports whether m ends the dump. It returns only errors that the
@@ -178,15 +182,15 @@ func (d *dumpState) handleMessage(m Message) (last bool, err error) {
 		return true, nil
 	}
 
-	if d.opErr != nil {
-		return false, nil
+	if d.handleErr != nil {
+		return false, nil // the dump has already failed
 	}
 	if len(m.Data) < SizeofNfgenmsg {
-		d.opErr = ErrMalformed
+		d.handleErr = ErrMalformed
 		return false, nil
 	}
 	family := m.Data[0] // the first field of struct nfgenmsg
-	d.opErr = d.fn(family, m.Data[SizeofNfgenmsg:])
+	d.handleErr = d.fn(family, m.Data[SizeofNfgenmsg:])
 	return false, nil
 }
 
@@ -195,8 +199,8 @@ func (d *dumpState) finalError(err error) error {
 	switch {
 	case err != nil:
 		return err
-	case d.opErr != nil:
-		return d.opErr
+	case d.handleErr != nil:
+		return d.handleErr
 	case d.interrupted:
 		return dataplane.ErrDumpInterrupted
 	}

@@ -29,7 +29,7 @@ func dataMessage(attributes string) Message {
 func finalMessage(msgType uint16, errno unix.Errno) Message {
 	return Message{
 		Header: syscall.NlMsghdr{Type: msgType, Seq: dumpSeq},
-		Data:   binary.NativeEndian.AppendUint32(nil, uint32(-int32(errno))),
+		Data:   binary.NativeEndian.AppendUint32(nil, uint32(-int32(errno))), // the kernel negates error codes
 	}
 }
 
@@ -83,6 +83,7 @@ func TestDumpState(t *testing.T) {
 			wantErr:      unix.ENOMEM,
 		},
 		{name: "error response", response: []Message{finalMessage(unix.NLMSG_ERROR, unix.EPERM)}, wantErr: unix.EPERM},
+		// After a malformed or rejected message, the rest of the dump is discarded, so "a" is not received.
 		{name: "too short", response: []Message{truncated, a, done}, wantErr: ErrMalformed},
 		{name: "callback error", response: []Message{rejected, a, done}, wantErr: errRejected},
 		{name: "callback error and interrupted", response: []Message{interrupted(rejected), done}, wantErr: errRejected},
@@ -130,6 +131,7 @@ func TestTableError(t *testing.T) {
 		wantMessage string
 	}{
 		{hint: hint, err: unix.EPERM, wantState: dataplane.StateForbidden, wantMessage: "CAP_NET_ADMIN"},
+		// The kernel reports a missing subsystem with any of these three errors.
 		{hint: hint, err: unix.EINVAL, wantState: dataplane.StateNotInstalled, wantMessage: "module not loaded (invalid argument)"},
 		{hint: hint, err: unix.EPROTONOSUPPORT, wantState: dataplane.StateNotInstalled, wantMessage: "module not loaded"},
 		{hint: hint, err: unix.EOPNOTSUPP, wantState: dataplane.StateNotInstalled, wantMessage: "module not loaded"},
