@@ -32,6 +32,7 @@ func (f *fixture) createReport() {
 	f.server.Apply(f, "", fmt.Sprintf(manifest, f.reportName))
 }
 
+// getReport returns the current status of the fixture's SweepReport.
 func (f *fixture) getReport() *v1alpha1.SweepReportStatus {
 	f.Helper()
 	body := f.server.GetJSON(f, "/apis/unstale.dev/v1alpha1/sweepreports/"+f.reportName)
@@ -119,7 +120,7 @@ func TestSweepReport(t *testing.T) {
 	owner := f.waitForOwner("shared")
 	f.addKeys("stale")
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
-		cleanedUp := s.Removed == 1 && s.Entries == 2 && s.Stale == 0
+		cleanedUp := s.Removed == 1 && s.Entries == 2 && s.Stale == 0 // the keys of the two Nodes remain
 		enforcing := s.State == status.OK && s.Mode == status.Enforce
 		listsOwner := len(s.Owners) == 1 && s.Owners[0].Name == owner.name
 		return cleanedUp && enforcing && listsOwner
@@ -159,7 +160,7 @@ func TestSweepReportIsRepaired(t *testing.T) {
 	waitForRepair := func() {
 		t.Helper()
 		f.waitForReportedAgents(nodes...)
-		f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.Entries == 2 })
+		f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.Entries == 2 }) // one per Node
 	}
 	waitForRepair()
 

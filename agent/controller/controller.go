@@ -180,7 +180,7 @@ func (c *Controller) Run(ctx context.Context) {
 	wg.Go(func() { c.runResyncs(ctx, q) })
 	wg.Go(func() { c.handleDeletions(ctx) })
 	for worker := range c.opts.Workers {
-		isPrimary := worker == 0
+		isPrimary := worker == 0 // the one worker that does not pause after a timeout
 		wg.Go(func() { c.runWorker(ctx, q, isPrimary) })
 	}
 	c.handleNotifications(ctx, q)
@@ -262,8 +262,9 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 	}
 }
 
-// triggerInterval returns the time between two requested resyncs once the burst is used up. It is at most
-// maxTriggerInterval, the resync interval, and half of the shortest grace period.
+// triggerInterval returns the interval of the rate limiter for calls to Resync, which applies after a burst of
+// triggerBurst resyncs. It is the smallest of maxTriggerInterval, the resync interval, and half of the shortest grace
+// period.
 func (c *Controller) triggerInterval() time.Duration {
 	interval := min(maxTriggerInterval, c.opts.ResyncInterval)
 	for _, t := range c.targets {
@@ -306,7 +307,7 @@ func (c *Controller) processRequest(ctx context.Context, q queue, req request) s
 		result = c.listKeys(ctx, req.target)
 		selection := changedAndOwnedKeys
 		if result.Report.State.Failed() {
-			selection = changedKeys
+			selection = changedKeys // without a current list, follow only changes of ownership
 		}
 		c.enqueueKeys(q, req.target, selection)
 	} else {
@@ -358,8 +359,8 @@ const (
 	changedAndOwnedKeys
 )
 
-// enqueueKeys enqueues the selected keys of a target. A key that is no longer owned is enqueued so that a worker discards
-// its state.
+// enqueueKeys enqueues the resources of a target that the Controller has gained or lost and, if selection is
+// changedAndOwnedKeys, all others that it owns. A lost resource is enqueued so that a worker discards its state.
 func (c *Controller) enqueueKeys(q queue, t *target, selection keySelection) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -369,7 +370,8 @@ func (c *Controller) enqueueKeys(q queue, t *target, selection keySelection) {
 	for key := range t.keys.Union(keysWithResults) {
 		owned := t.keys.Has(key) && c.owns(t, key)
 		wasOwned := keysWithResults.Has(key)
-		if owned != wasOwned || (owned && selection == changedAndOwnedKeys) {
+		ownershipChanged := owned != wasOwned
+		if ownershipChanged || (owned && selection == changedAndOwnedKeys) {
 			q.Add(request{target: t, key: key})
 		}
 	}
@@ -436,7 +438,8 @@ func (c *Controller) publishStatus(t *target) {
 func (c *Controller) takeStatus(t *target) (merged *TargetStatus, publish bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.dirty || t.list == nil {
+	listed := t.list != nil
+	if !t.dirty || !listed {
 		return nil, false
 	}
 	t.dirty = false

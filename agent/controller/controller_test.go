@@ -94,7 +94,8 @@ func getKeys(t *testing.T) []string {
 	return slices.Sorted(maps.Keys(nodes))
 }
 
-// TestZeroOptions verifies that a Controller with default options removes the key of a deleted Node, and keeps the other.
+// TestZeroOptions verifies that a Controller with default options removes the key "deleted", which has no Node, from the
+// Widget that newClient creates, and keeps the key "live".
 func TestZeroOptions(t *testing.T) {
 	startController(t, controller.Options{}, newTarget(status.Enforce))
 	apiserver.Eventually(t, "the removal", func() error {
@@ -105,7 +106,8 @@ func TestZeroOptions(t *testing.T) {
 	})
 }
 
-// TestUnsetModeNeverWrites verifies that a target without a mode keeps a stale entry, even after its grace period.
+// TestUnsetModeNeverWrites verifies that a target without a mode keeps a stale entry, even after its grace period. The
+// stale entry is the key "deleted" of the Widget that newClient creates.
 func TestUnsetModeNeverWrites(t *testing.T) {
 	const unsetMode status.Mode = ""
 	var expired atomic.Int64
@@ -143,7 +145,7 @@ func TestNewRejectsInvalidInput(t *testing.T) {
 // observed that Node.
 func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
 	target := newTarget(status.Enforce)
-	target.Trusted = false
+	target.Trusted = false // a key is removed only if it is known to have named a Node
 	history := &sweep.History{}
 	opts := controller.Options{
 		Sweep: sweep.Options{History: history},
@@ -214,6 +216,8 @@ type overloadedTransport struct {
 	patches atomic.Int64 // the number of patches in flight
 }
 
+// RoundTrip delays each patch. If another patch is then in flight, it hangs until the request is canceled. Other requests
+// pass through.
 func (o *overloadedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if req.Method == http.MethodPatch {
 		o.patches.Add(1)

@@ -80,6 +80,7 @@ func (s *State) HandedOver(target string) bool {
 // permittedAgents returns the active agents that have not recently been forbidden to access the target.
 func (s *State) permittedAgents(target string) []string {
 	var names []string
+	// s.forbidden[i] has a bit for each target that s.Active[i] may not access.
 	for i, mask := range s.forbidden {
 		if mask&targetBit(target) == 0 {
 			names = append(names, s.Active[i])
@@ -95,8 +96,9 @@ func targetBit(target string) uint32 {
 	return 1 << (hash % 32)
 }
 
-// elect returns the active set, which has up to size agents in rank order, and the pruner, which is "" if no member can
-// take that role. A member with the pruner role can also be in the active set.
+// elect returns the active set, which has up to size agents in rank order, and the pruner, which performs node recovery.
+// The pruner is "" if no member can take that role. A member with the pruner role can also be in the active set. Members
+// that started after cutoff are considered only if there are no older candidates.
 func elect(members []*gossip.Member, size int, cutoff time.Time) (active []string, pruner string) {
 	activeCandidates := selectCandidates(members, cutoff, gossip.RoleAgent, gossip.RolePruner)
 	prunerCandidates := selectCandidates(members, cutoff, gossip.RolePruner)

@@ -27,10 +27,11 @@ func TestGoldenKeys(t *testing.T) {
 	framework.Equal(t, Key(widgets, types.NamespacedName{}), "example.com/widgets")
 	framework.Equal(t, Key(widgets, types.NamespacedName{Name: "a"}), "example.com/widgets//a")
 	framework.Equal(t, Key(widgets, types.NamespacedName{Namespace: "ns", Name: "a"}), "example.com/widgets/ns/a")
-	framework.Equal(t, targetBit("widgets"), 1)
+	framework.Equal(t, targetBit("widgets"), 1) // this name happens to hash to the lowest bit
 }
 
-// TestElect verifies how rank, role, eligibility and age determine an active set of two agents, and the pruner.
+// TestElect verifies how rank, role, eligibility and age determine an active set of two agents, and the pruner. Members
+// that started after the cutoff are recent, and are elected only if no older member qualifies.
 func TestElect(t *testing.T) {
 	const activeSetSize = 2
 	// An incarnation is a start time in Unix nanoseconds.
@@ -68,6 +69,7 @@ func TestElect(t *testing.T) {
 			members:    []gossip.Metadata{unknownRole, agent, agent},
 			wantActive: []string{second, third},
 		},
+		// One older member is enough to exclude the recent ones, even though the active set is then not full.
 		"recently started": {
 			members:    []gossip.Metadata{recent, recent, agent},
 			wantActive: []string{third},
@@ -81,6 +83,7 @@ func TestElect(t *testing.T) {
 			wantActive: []string{first, second},
 			wantPruner: third,
 		},
+		// The recent member is excluded from the active set, but has no older competitor for the pruner role.
 		"only a recent pruner": {
 			members:    []gossip.Metadata{recentPruner, agent, agent},
 			wantActive: []string{second, third},
@@ -119,7 +122,7 @@ func TestOwner(t *testing.T) {
 	}{
 		"no active agents": {
 			state:      State{},
-			wantOwners: []string{""},
+			wantOwners: []string{""}, // no owner
 		},
 		"all permitted": {
 			state:      State{Active: active, forbidden: []uint32{0, 0, 0}},
@@ -133,6 +136,7 @@ func TestOwner(t *testing.T) {
 			state:      State{Active: active, forbidden: []uint32{^widgetsBit, 0, 0}},
 			wantOwners: active,
 		},
+		// The owner of the key of the whole target, GROUP/RESOURCE, gets every resource.
 		"all forbidden": {
 			state:      State{Active: active, forbidden: []uint32{widgetsBit, widgetsBit, widgetsBit}},
 			wantOwners: []string{gossip.Owner(active, "example.com/widgets")},
@@ -149,8 +153,9 @@ func TestOwner(t *testing.T) {
 	}
 }
 
-// TestMinority verifies that the members a and b are a minority only if they are fewer than half of the expected agents.
-// A member does not count if it is not expected, or if its IP differs from that of its endpoint.
+// TestMinority verifies that the members a and b are a minority only if they are fewer than half of the expected agents. A
+// member does not count if it is not expected, or if its IP differs from that of its endpoint. Cases without endpoints
+// skip the comparison of IPs.
 func TestMinority(t *testing.T) {
 	members := []*gossip.Member{
 		{Name: "a", Address: netip.MustParseAddrPort("10.0.0.1:7947")},

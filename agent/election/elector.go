@@ -63,7 +63,7 @@ type Elector struct {
 
 	// These fields are used only by Run.
 	checker     checker
-	rankedSince time.Time // since when this agent has been in the active set or the pruner; zero if it is neither
+	rankedSince time.Time // since when this agent has been active or the pruner (see updateRank); zero if it is neither
 	lastActive  time.Time // when it was last in the active set
 
 	mu        sync.Mutex
@@ -91,7 +91,7 @@ func New(opts Options) *Elector {
 		forbidden: map[string]forbiddenTarget{},
 	}
 	e.checker.opts = &e.opts
-	e.checker.jitter = 0.5 + rand.Float64()/2 // between 0.5 and 1
+	e.checker.jitter = 0.5 + rand.Float64()/2 // between 0.5 and 1, so that agents that fail together retry at different times
 	e.checker.roster.Store(&Roster{})
 	return e
 }
@@ -183,7 +183,8 @@ func (e *Elector) ObserveAccess(target *status.Target, forbidden bool) {
 	defer e.mu.Unlock()
 	now := time.Now()
 	if forbidden {
-		// Each of the other agents may need a grace period to find out that it is forbidden too.
+		// The target passes from one active agent to the next, and each may wait a grace period before its first write
+		// gets a 403 too. This record must last until all of them have tried.
 		ttl := forbiddenTTL + time.Duration(len(e.state.Active))*target.GracePeriod
 		e.forbidden[target.Name] = forbiddenTarget{expires: now.Add(ttl)}
 		return
@@ -191,14 +192,15 @@ func (e *Elector) ObserveAccess(target *status.Target, forbidden bool) {
 
 	record, ok := e.forbidden[target.Name]
 	if ok && !record.recovered && now.After(record.expires) {
-		// Resources that need no write always succeed, so wait for the results of the others.
+		// One success does not prove that access is restored, because the resource may have needed no write. Keep the
+		// restriction for recoveryDelay, during which a 403 for another resource renews it.
 		e.forbidden[target.Name] = forbiddenTarget{expires: now.Add(recoveryDelay), recovered: true}
 	}
 }
 
-// forbiddenMask drops expired 403s, and returns the remaining targets as the bit mask for
-// gossip.Metadata.ForbiddenTargets. If a target is forbidden to all active agents, its 403 expires only after a
-// successful reconcile, so that ownership does not keep moving between them.
+// forbiddenMask returns the targets for which this agent recently got a 403, as the bit mask for
+// gossip.Metadata.ForbiddenTargets. It deletes the records that have expired. If a target is forbidden to all active
+// agents, its record expires only after a successful reconcile, so that ownership does not keep moving between them.
 func (e *Elector) forbiddenMask(now time.Time) uint32 {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -223,19 +225,19 @@ func (e *Elector) Run(ctx context.Context) {
 
 	for ctx.Err() == nil {
 		memberChanges.Drain() // sync reads the full member list
-		tick := e.sync(ctx)
+		nextSyncDelay := e.sync(ctx)
 		minDelay := e.debounceDelay()
 		select {
 		case <-ctx.Done():
-		case <-time.After(max(tick, minDelay)):
+		case <-time.After(max(nextSyncDelay, minDelay)):
 		case <-memberChanges.C:
 			_ = kube.Sleep(ctx, minDelay)
 		}
 	}
 }
 
-// debounceDelay returns the minimum time between two elections. If this agent is neither in the active set nor the
-// pruner, the delay grows with the number of members.
+// debounceDelay returns the minimum time between two elections. Each election hashes the names of all members, so the
+// delay grows with their number, unless this agent has a role (see isRanked) and must react quickly.
 func (e *Elector) debounceDelay() time.Duration {
 	if e.isRanked() {
 		return debounce
@@ -244,7 +246,8 @@ func (e *Elector) debounceDelay() time.Duration {
 	return max(debounce, time.Duration(members)*debouncePerMember)
 }
 
-// isRanked reports whether the last election placed this agent in the active set or made it the pruner.
+// isRanked reports whether the last election placed this agent in the active set or made it the pruner. If the agent drops
+// out of the active set while it is working (State.IsActive), isRanked stays true for up to SettleTime.
 func (e *Elector) isRanked() bool { return !e.rankedSince.IsZero() }
 
 // sync runs the election once, checks this agent's eligibility if it is time to, and publishes the resulting State. This
@@ -266,7 +269,8 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	}
 	active, settled := e.updateRank(state, now)
 
-	// The roster may be out of date if it has no endpoints, or if the members that it omits would change the outcome.
+	// The roster may be out of date if it should list the agents' pods but does not, or if an election that includes the
+	// members that it omits has a different outcome.
 	rosterOutdated := e.opts.VerifyMembers && c.roster.Load().Endpoints == nil
 	if len(verified) < len(members) {
 		unverifiedActive, unverifiedPruner := elect(members, settings.ActiveAgents, cutoff)
@@ -278,6 +282,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	e.opts.Cluster.SetForbiddenTargets(e.forbiddenMask(now))
 
 	c.setEligibility(state, members, settled)
+	// Take up the role only after the settle time and a successful check.
 	if settled && c.passed {
 		state.IsActive = active
 		state.IsPruner = state.Pruner == e.opts.Node
@@ -292,8 +297,8 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 }
 
 // updateRank records this agent's position in the outcome of an election. active is true if the agent is in the active
-// set, or was working and has dropped out less than the settle time ago. settled is true if it has been active or the
-// pruner for at least the settle time.
+// set, or dropped out of it less than SettleTime ago while it was working (State.IsActive). settled is true if it has been
+// active or the pruner for at least SettleTime.
 func (e *Elector) updateRank(state *State, now time.Time) (active, settled bool) {
 	if slices.Contains(state.Active, e.opts.Node) {
 		e.lastActive = now

@@ -57,20 +57,21 @@ type checker struct {
 	lastCheck    time.Time            // when the last check ended
 	lastFailure  time.Time            // when a check last left the agent ineligible
 	backoff      time.Duration        // the time between the checks of an ineligible agent
-	nextRefresh  time.Time            // when an agent that is not elected reloads an outdated roster; zero if not scheduled
+	nextRefresh  time.Time            // when an agent that runs no checks reloads an outdated roster; zero if not scheduled
 	missingSince map[string]time.Time // since when each expected agent has not been a member
 	unverified   sets.Set[Endpoint]   // members that have been logged as unverified
 }
 
-// sync runs a check if the check interval has passed, and the agent is either elected (to the active set, or as the
-// pruner) or ineligible. Any other agent only keeps its roster up to date. sync reports whether it ran a check or
-// reloaded the roster.
-func (c *checker) sync(ctx context.Context, members []*gossip.Member, elected, rosterOutdated bool) bool {
+// sync runs a check if the check interval has passed, and the agent is either settled or ineligible. settled is true once
+// the agent has been in the active set, or been the pruner, for SettleTime (see Elector.updateRank). Any other agent only
+// keeps its roster up to date. sync reports whether it ran a check or reloaded the roster.
+func (c *checker) sync(ctx context.Context, members []*gossip.Member, settled, rosterOutdated bool) bool {
 	now := time.Now()
-	if !elected {
+	if !settled {
 		c.passed = false // the agent must pass a new check when it is next elected
 	}
-	if !elected && c.err == nil {
+	eligible := c.err == nil
+	if !settled && eligible {
 		return c.refreshRoster(ctx, now, len(members), rosterOutdated)
 	}
 
@@ -81,9 +82,10 @@ func (c *checker) sync(ctx context.Context, members []*gossip.Member, elected, r
 	return true
 }
 
-// refreshRoster reloads an outdated roster on an agent that is not elected, and reports whether it did. Such agents need
-// the roster too, because otherwise unverified members could fill the active set unnoticed. The first reload is delayed by
-// a random time, so that the agents do not all send their requests at once.
+// refreshRoster reloads an outdated roster (the agents that the API server knows about) on an agent that runs no checks,
+// and reports whether it did. Such agents need the roster too, because otherwise gossip members that are not agent pods
+// could fill the active set unnoticed. The first reload is delayed by a random time, so that the agents do not all send
+// their requests at once.
 func (c *checker) refreshRoster(ctx context.Context, now time.Time, memberCount int, rosterOutdated bool) bool {
 	interval := slowInterval(memberCount)
 	switch {
@@ -116,7 +118,7 @@ func (c *checker) checkInterval(members []*gossip.Member, rosterOutdated bool) t
 	case rosterOutdated:
 		return minCheckInterval
 	}
-	halfGracePeriod := c.opts.Settings().MinAge / 2
+	halfGracePeriod := c.opts.Settings().MinAge / 2 // the agent sets MinAge to the configured grace period
 	return min(max(halfGracePeriod, minCheckInterval), maxCheckInterval)
 }
 
@@ -152,15 +154,17 @@ func (c *checker) checkEligibility(ctx context.Context) {
 	// A change of owner restarts grace periods and lists all Nodes. An eligible agent therefore stays eligible after a
 	// single failure, and while the API server is overloaded, unless it is in a minority.
 	tolerable := c.failures == 1 || apierrors.IsTooManyRequests(err)
-	if tolerable && !inMinority && c.err == nil {
+	wasEligible := c.err == nil
+	if wasEligible && tolerable && !inMinority {
 		return
 	}
 	c.markIneligible(err)
 	c.increaseBackoff(len(members), expected)
 }
 
-// canReuseRoster reports whether a check can skip loading the roster. That is the case for a working agent that sees a
-// majority of a recent roster, which typically checks early only because one of its requests has failed.
+// canReuseRoster reports whether a check can skip loading the roster. It can if the agent has already passed a check,
+// loaded the roster less than minCheckInterval ago, and is not in a minority. Such an early check typically follows a
+// failed request, and needs only the health check.
 func (c *checker) canReuseRoster() bool {
 	_, inMinority := c.roster.Load().missingAgents(c.opts.Cluster.Members())
 	return c.passed && !inMinority && time.Since(c.rosterTime) < minCheckInterval
@@ -181,6 +185,7 @@ func (c *checker) markPassed() {
 func (c *checker) markIneligible(err error) {
 	if c.err == nil {
 		c.opts.Logger.Warn("agent is ineligible and owns no resources", zap.Error(err))
+		// The agent remained ineligible for up to c.backoff after its last failure, so that time does not count.
 		if c.lastCheck.Sub(c.lastFailure) >= c.backoff+backoffReset {
 			c.backoff = 0
 		}
@@ -195,8 +200,8 @@ func (c *checker) markIneligible(err error) {
 func (c *checker) increaseBackoff(members, expected int) {
 	minBackoff := retryInterval
 	if errors.Is(c.err, errMinority) {
-		// Each partition checks on its own, and there may be as many partitions as agents. Wait a second per partition,
-		// assuming that all have the size of this one.
+		// Each network partition elects its own agents, which all send checks to the API server. To limit that load, wait
+		// a second per partition. Their number is estimated by assuming that all have the size of this one.
 		partitions := expected / max(members, 1)
 		minBackoff = time.Duration(partitions) * time.Second
 	}
@@ -225,7 +230,7 @@ func (c *checker) loadRoster(ctx context.Context) error {
 }
 
 // logUnverifiedMembers logs a warning for each member that is not one of the roster's endpoints, unless the previous
-// roster did not list it either. It logs nothing if the roster cannot verify members.
+// roster did not list it either. It logs nothing if roster.Endpoints is nil, which disables verification.
 func (c *checker) logUnverifiedMembers(roster *Roster, members []*gossip.Member) {
 	unverified := sets.New[Endpoint]()
 	for _, m := range members {
@@ -243,17 +248,17 @@ func (c *checker) logUnverifiedMembers(roster *Roster, members []*gossip.Member)
 	c.unverified = unverified
 }
 
-// setEligibility fills in the fields of state that the SweepReport's conditions are derived from. For an ineligible
-// agent, these are the reason and whether it is the fallback reporter. For an eligible agent that is elected, it is the
-// list of unreachable agents.
-func (c *checker) setEligibility(state *State, members []*gossip.Member, elected bool) {
+// setEligibility fills in the fields of state that the SweepReport's conditions are derived from. For an ineligible agent,
+// these are the reason and whether it is the fallback reporter. For an eligible agent that is settled, which means that it
+// has been in the active set or been the pruner for SettleTime, it is the list of unreachable agents.
+func (c *checker) setEligibility(state *State, members []*gossip.Member, settled bool) {
 	switch {
 	case c.err != nil:
 		state.Ineligible = c.err.Error()
 		state.Minority = errors.Is(c.err, errMinority)
 		state.IsFallbackReporter = c.isFallbackReporter(members)
 		c.missingSince = nil
-	case elected:
+	case settled:
 		state.Unreachable = c.trackMissingAgents(members)
 	default:
 		c.missingSince = nil

@@ -143,7 +143,8 @@ func listExpectedAgents(ctx context.Context, client *kube.Client, members []stri
 	})
 
 	// If exactly half of the agents are members, also expect those whose Node is deleted. They may be running on the other
-	// side of a partition, where their membership protects their entries.
+	// side of a partition, where their membership protects their entries. A tie passes the majority check, so any such agent
+	// puts this side in a minority.
 	if len(expected) == 2*len(members) {
 		expected = expected.Union(nonMembers)
 	}

@@ -60,7 +60,7 @@ func assertErrorContains(t *testing.T, err error, want string) {
 }
 
 // TestServicePeers verifies which addresses and ports ServicePeers takes from an EndpointSlice, and that it needs only one
-// request for one slice.
+// request for one slice. Without a port named "gossip", the peers have defaultGossipPort, which is 7947.
 func TestServicePeers(t *testing.T) {
 	server := apiserver.Shared(t)
 	for name, tc := range map[string]struct {
@@ -104,6 +104,7 @@ func TestServicePeers(t *testing.T) {
 		},
 		"other Service": {
 			slices: []string{
+				// This slice sorts first, so it would be returned if the request did not select by Service.
 				sliceYAML("a-first-one", "IPv4", "endpoints: [{addresses: [192.0.2.9]}]"),
 				sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1]}]"),
 			},
@@ -128,7 +129,7 @@ func TestServicePeers(t *testing.T) {
 				t.Fatalf("got the requests %+v, want one", requests)
 			}
 			framework.Equal(t, requests[0].Class, "LIST endpointslices.discovery.k8s.io")
-			framework.Equal(t, requests[0].Query.Get("limit"), "1")
+			framework.Equal(t, requests[0].Query.Get("limit"), "1") // one slice per page
 		})
 	}
 }
@@ -149,7 +150,7 @@ func TestServicePeersReadsOneSlice(t *testing.T) {
 }
 
 // TestServicePeersDualStack verifies that ServicePeers skips the slices of the other address family, whose endpoints are
-// unreachable and may be listed first.
+// unreachable and may be listed first. The slices have no ports, so the peers have defaultGossipPort, which is 7947.
 func TestServicePeersDualStack(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)

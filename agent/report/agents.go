@@ -81,7 +81,8 @@ func (r *Reporter) markStopped(incarnations map[string]uint64) {
 	maps.Copy(r.stopped, incarnations)
 }
 
-// isServerBusy reports whether err is transient, and would also affect the next agent in the ranking.
+// isServerBusy reports whether err is a transient failure of the API server. Any other agent would get it too, so a retry
+// is more useful than handing the request to another agent.
 func isServerBusy(err error) bool {
 	return apierrors.IsTooManyRequests(err) ||
 		apierrors.IsServiceUnavailable(err) ||
@@ -90,8 +91,9 @@ func isServerBusy(err error) bool {
 		apierrors.IsTimeout(err)
 }
 
-// confirmNewAgents asks each verified member that has no key in status.nodes whether it is running, and returns those
-// that are. Membership alone is not enough: another agent may have just cleared the key of a member that is stopping.
+// confirmNewAgents asks each gossip member that is an agent pod, but has no key in status.nodes, whether it is running,
+// and returns those that are. Membership alone is not enough: another agent may have just cleared the key of a member that
+// is stopping.
 func (r *Reporter) confirmNewAgents(ctx context.Context, in *syncInput) sets.Set[string] {
 	var keys map[string]v1alpha1.AgentStatus
 	if in.previous != nil {
@@ -139,6 +141,7 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	defer r.mu.Unlock()
 	agents := map[string]v1alpha1.AgentStatus{}
 	for _, m := range r.opts.Cluster.Members() {
+		// An incarnation identifies one process. r.stopped holds those whose keys this agent has cleared.
 		if r.stopped[m.Name] == m.Incarnation {
 			continue // the member is shutting down
 		}
@@ -177,6 +180,7 @@ func (r *Reporter) keepAbsentAgentsLocked(agents map[string]v1alpha1.AgentStatus
 		}
 
 		timeout := absentTimeout
+		// Even if the Node is deleted, wait briefly. If this agent is the one that is cut off, it needs time to notice.
 		if r.opts.NodeDeleted(name) {
 			timeout = min(deletedTimeout, in.SweepInterval)
 		}

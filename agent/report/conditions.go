@@ -27,6 +27,7 @@ func setConditions(s *v1alpha1.SweepReportStatus, in *syncInput, isReporter bool
 	var notReadyFor time.Duration
 	current := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionReady)
 	if current != nil && current.Status == metav1.ConditionFalse {
+		// current points into s.Conditions, so this also restarts the timeout for later updates.
 		if current.Reason == v1alpha1.ReasonNoAgents {
 			current.LastTransitionTime = metav1.NewTime(in.now)
 		}
@@ -64,6 +65,7 @@ func describeSweeps(s *v1alpha1.SweepReportStatus, in *syncInput, notReadyFor ti
 			failed = append(failed, t.Name+" was recently forbidden to its owner, and has moved to another agent")
 		case t.State == v1alpha1.Pending:
 			pending = append(pending, t.Name)
+			// Pending is normal for a while. The target is overdue once the report has not been Ready for too long.
 			timeout := pendingTimeout
 			if len(t.Owners) > 0 {
 				timeout += in.SweepInterval // the owner of a new resource finds it only at its next resync
@@ -106,6 +108,7 @@ func electionProblem(s *v1alpha1.SweepReportStatus, state *election.State, isRep
 	case state.Minority:
 		return v1alpha1.ReasonAgentsUnreachable, s.Reporter + ": " + state.Ineligible
 	case state.Ineligible != "":
+		// An ineligible agent becomes the reporter only if no other agent sends heartbeats.
 		return v1alpha1.ReasonNoEligibleAgents, s.Reporter + ": " + state.Ineligible
 	case len(state.Unreachable) > 0:
 		return v1alpha1.ReasonAgentsUnreachable, "gossip cannot reach the agents on: " + listNames(state.Unreachable)
@@ -113,6 +116,7 @@ func electionProblem(s *v1alpha1.SweepReportStatus, state *election.State, isRep
 	return "", ""
 }
 
+// isElectionReason reports whether the reason of a condition is one that electionProblem returns.
 func isElectionReason(reason string) bool {
 	return reason == v1alpha1.ReasonAgentsUnreachable || reason == v1alpha1.ReasonNoEligibleAgents
 }

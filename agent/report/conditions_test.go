@@ -48,7 +48,7 @@ func TestSetConditions(t *testing.T) {
 		},
 		"a target with an owner gets time for a resync": {
 			targetState:    v1alpha1.Pending,
-			owners:         rows{{}},
+			owners:         rows{{}}, // one owner, whose results do not matter
 			previousReason: "SweepPending",
 			want:           waiting,
 		},
@@ -63,7 +63,7 @@ func TestSetConditions(t *testing.T) {
 		},
 		"no heartbeat": {
 			notReporter:  true,
-			heartbeatAge: 3 * time.Minute,
+			heartbeatAge: 3 * time.Minute, // the age at which IsFresh becomes false
 			want:         waiting,
 		},
 		"minority": {

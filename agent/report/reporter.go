@@ -191,6 +191,7 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	if in.isOwner {
 		in.running = r.confirmNewAgents(ctx, in)
 	}
+	// Try the changes on a copy of the last known report, and send no request if they make no difference.
 	if in.hasRecentReport() {
 		desired := in.previous.DeepCopy()
 		r.applyStatus(desired, in)
@@ -238,7 +239,7 @@ func (in *syncInput) hasRecentReport() bool {
 	}
 	maxAge := v1alpha1.HeartbeatInterval
 	if in.isOwner {
-		maxAge = min(maxAge, in.SweepInterval)
+		maxAge = min(maxAge, in.SweepInterval) // the report's owner reads it at least once per sweep interval
 	}
 	return in.previousAge < maxAge
 }
@@ -257,7 +258,7 @@ func (r *Reporter) subtractWrittenRemovals(written map[string]int64) {
 }
 
 // applyStatus sets the parts of the status that this agent is responsible for:
-//   - Every agent sets its own rows and removal counts, and recomputes the totals.
+//   - Every agent sets its own rows (its items in status.targets[].owners) and removal counts, and recomputes the totals.
 //   - An active agent merges status.pendingNodes with its history of deleted nodes, in both directions.
 //   - The owner of the report sets status.nodes.
 //   - The reporter, which is normally the owner, sends the heartbeat and drops the rows of former owners.

@@ -29,7 +29,8 @@ const (
 
 // newRow converts one owner's results for a target to its row, which is an item of status.targets[].owners.
 func newRow(node string, s *controller.TargetStatus) v1alpha1.OwnerStatus {
-	// Each owner lists a share of maxStaleNames that is proportional to its share of the resources.
+	// Each owner lists a share of maxStaleNames that is proportional to its share of the resources, but no
+	// fewer than minStaleNames.
 	share := maxStaleNames * s.Owned / max(s.Total, 1)
 	limit := max(minStaleNames, share)
 	staleNames := listStaleNames(&s.Report)
@@ -111,7 +112,7 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 // setRow adds or replaces the row of a node, unless the existing one is up to date. It keeps the rows sorted by name.
 func setRow(target *v1alpha1.TargetStatus, node string, row v1alpha1.OwnerStatus) {
 	for _, current := range target.Owners {
-		if isUpToDate(current, row) {
+		if isUpToDate(current, row) { // also compares the names, so only the row of the same node can match
 			return
 		}
 	}
@@ -174,7 +175,8 @@ func sumRows(rows []v1alpha1.OwnerStatus) v1alpha1.SweepSummary {
 		if sum.Mode != status.Enforce {
 			sum.Mode = row.Mode
 		}
-		if row.State.WorseThan(sum.State) || (row.State == sum.State && sum.Message == "") {
+		fillsInMessage := row.State == sum.State && sum.Message == ""
+		if row.State.WorseThan(sum.State) || fillsInMessage {
 			sum.State = row.State
 			sum.Message = row.Message
 		}
@@ -189,7 +191,7 @@ func sumRows(rows []v1alpha1.OwnerStatus) v1alpha1.SweepSummary {
 // are no such rows. Owners list the resources at different times, so their totals can differ. The smallest one counts.
 func isPartlySwept(rows []v1alpha1.OwnerStatus, cutoff time.Time) bool {
 	var swept int64
-	total := int64(math.MaxInt64)
+	total := int64(math.MaxInt64) // without a recent row, this makes the result true
 	for _, row := range rows {
 		if row.LastSweepTime.After(cutoff) {
 			swept += row.Resources

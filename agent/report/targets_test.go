@@ -136,8 +136,9 @@ func TestSetRows(t *testing.T) {
 	}
 }
 
-// TestSumTargets verifies the summary of a target with two resources. Each row covers one of them, so the target is Pending
-// unless it has two recent rows or a worse state.
+// TestSumTargets verifies the summary of a target with two resources. Each row covers one of them, so the target is
+// Pending unless it has two recent rows or a worse state. Each row adds ten entries, one of them stale, even if it is
+// outdated.
 func TestSumTargets(t *testing.T) {
 	healthy := testRow("a", status.OK, 0)
 	enforced := testRow("b", status.OK, 0)

@@ -183,8 +183,9 @@ func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []s
 	return fmt.Errorf("clear this node's entries in %s: %w", description, err)
 }
 
-// callWithTimeout sends an encoded clearRequest to one member, and gives up in time to try another one. The timeout for
-// a target is long, so such a request is also canceled if the member stops responding to pings.
+// callWithTimeout sends an encoded clearRequest to one member, and gives up in time to try another one. Clearing a target
+// has a longer timeout than clearing the SweepReport (reportTarget), so a request for a target is also canceled if the
+// member stops responding to pings.
 func (s *Service) callWithTimeout(ctx context.Context, member, target, payload string) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeoutFor(target))
 	defer cancel()

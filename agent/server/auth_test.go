@@ -156,6 +156,7 @@ func TestNonLoopbackRequiresToken(t *testing.T) {
 			wantCode: 403,
 			wantText: `nonResourceURLs: ["/debug/members"]`,
 		},
+		// The sample view has three members, including n2.
 		{address: f.debug, path: "/debug/members", token: "reader", wantCode: 200, wantText: `"n2"`},
 		{address: f.debug, path: "/debug/members?limit=1", token: "reader", wantCode: 200, wantText: `"more": 2`},
 		{address: f.debug, path: "/debug/config", token: "reader", wantCode: 403},
@@ -218,6 +219,7 @@ func TestAuthCacheIsBounded(t *testing.T) {
 	}
 
 	// Denials evict only other denials.
+	// overfillCache sets only the first two bytes of a key, so it overwrites neither this key nor the expired one below.
 	reader := authCacheKey{1, 2, 3, 4}
 	a.addToCache(reader, allowed)
 	overfillCache(denied)

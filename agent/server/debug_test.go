@@ -104,6 +104,7 @@ func newSampleMembers(now time.Time) []Member {
 	return ConvertMembers(alive, departed)
 }
 
+// newSampleOwners returns the election keys of four targets. n1 owns two of them, n2 one, and the other has no owner.
 func newSampleOwners() []Owner {
 	return []Owner{
 		{Key: "config.nri/balloonspolicies", Target: "nri", Owner: "n1"},
@@ -291,12 +292,16 @@ func TestDebugFilters(t *testing.T) {
 		path           string
 		want, unwanted []string // parts of the response
 	}{
+		// The members are n1, n2 and n0, in that order.
 		{path: "members?key=n2", want: []string{`"n2"`}, unwanted: []string{`"n0"`}},
 		{path: "members?limit=2", want: []string{`"n2"`, `"more": 1`}, unwanted: []string{`"n0"`}},
 
+		// The election key of node recovery is /nodes, and that of nri is config.nri/balloonspolicies.
 		{path: "owners?target=nodeRecovery", want: []string{`"/nodes"`}, unwanted: []string{"balloonspolicies"}},
 		{path: "owners?key=/nodes", want: []string{"nodeRecovery"}, unwanted: []string{"balloonspolicies"}},
 
+		// The target nri has findings for n1 (live, so hidden by default), n7 (in its grace period) and n8 (unconfirmed).
+		// Node recovery has one for n9.
 		{path: "targets?target=nodeRecovery", want: []string{`"n9"`}, unwanted: []string{`"nri"`}},
 		{
 			// The target that n2 owns is listed too, because that agent could have a finding for the key.
@@ -312,12 +317,15 @@ func TestDebugFilters(t *testing.T) {
 		{path: "recovery?key=n9", want: []string{"BelowThreshold"}},
 		{path: "recovery?reason=GracePeriodActive", want: []string{noItems}},
 
+		// The pod web-1 released 10.0.0.1, which has results from the table npm-pods. The IP of web-2 is listed first, and
+		// has no results yet.
 		{path: "released-ips?key=10.0.0.1", want: []string{"web-1"}, unwanted: []string{"web-2"}},
 		{path: "released-ips?target=npm-pods", want: []string{"web-1"}, unwanted: []string{"web-2"}},
 		{path: "released-ips?reason=IPReleased", want: []string{"web-2"}, unwanted: []string{"web-1"}},
 		{path: "released-ips?reason=InterfaceExists", want: []string{"web-1"}, unwanted: []string{"web-2"}},
 		{path: "released-ips?limit=1", want: []string{"web-2", `"more": 1`}, unwanted: []string{"web-1"}},
 
+		// A decision has this reason, but none has this key. All parameters must match.
 		{path: "decisions?reason=NodeNotFound&key=ab", want: []string{noItems}},
 	} {
 		response := getJSON(t, v, "/debug/"+test.path)

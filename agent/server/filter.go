@@ -48,13 +48,15 @@ func isCanonicalPath(r *http.Request) bool {
 // isProbePath reports whether urlPath is a health check. These need no token, because the kubelet sends none.
 func isProbePath(urlPath string) bool { return urlPath == "/healthz" || urlPath == "/readyz" }
 
-// onLoopback reports whether the request arrived on a loopback address. It returns true if the address is unknown.
+// onLoopback reports whether the request arrived on a loopback address. It returns true if the address is unknown, which
+// happens only if the request did not come from an http.Server.
 func onLoopback(r *http.Request) bool {
 	local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	return local == nil || isLoopback(local)
 }
 
-// isLoopback reports whether a is a loopback address. It returns true if a is not an IP address with a port.
+// isLoopback reports whether a is a loopback address. It returns true if a is not an IP address with a port, which is
+// never the case for the TCP listeners that Listen creates.
 func isLoopback(a net.Addr) bool {
 	address, err := netip.ParseAddrPort(a.String())
 	return err != nil || address.Addr().Unmap().IsLoopback()

@@ -179,7 +179,7 @@ type searchTerm string
 // matches reports whether any field contains the term, ignoring case.
 func (s searchTerm) matches(fields ...string) bool {
 	return slices.ContainsFunc(fields, func(field string) bool {
-		return strings.Contains(strings.ToLower(field), string(s))
+		return strings.Contains(strings.ToLower(field), string(s)) // s is already in lowercase
 	})
 }
 

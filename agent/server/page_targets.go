@@ -104,7 +104,7 @@ func newTargetRow(t *Target, term searchTerm, now time.Time) targetRow {
 		}
 	}
 
-	group, resource, _ := strings.Cut(t.Key, "/")
+	group, resource, _ := strings.Cut(t.Key, "/") // the key is GROUP/RESOURCE
 	return targetRow{
 		Target:      *t,
 		Resource:    schema.GroupResource{Group: group, Resource: resource}.String(),
@@ -130,8 +130,8 @@ func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Ti
 	shown := truncate(selected, term.rowLimit(maxFindingRows))
 	rows := truncated[findingRow]{More: shown.More}
 	for _, item := range shown.Items {
-		var notRemoved time.Time
-		row := newFindingRow(item.finding, t.GracePeriod.Duration, notRemoved, now)
+		var removedAt time.Time // unset, because selectFindings omits removed entries
+		row := newFindingRow(item.finding, t.GracePeriod.Duration, removedAt, now)
 		row.Resource = qualifiedName(item.resource.Namespace, item.resource.Name)
 		row.ReportOnly = t.Mode == status.Report && isAction(row.Verdict)
 		rows.Items = append(rows.Items, row)

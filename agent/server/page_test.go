@@ -23,7 +23,7 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// nodeName returns the name of node i in a large view.
+// nodeName returns the name of node i in a large view. As on EC2, it contains the node's IP, with 250 nodes per subnet.
 func nodeName(i int) string {
 	return fmt.Sprintf("ip-10-0-%d-%d.eu-west-1.compute.internal", i/250, i%250)
 }
@@ -56,7 +56,7 @@ func newLargeView(members, entries int) *View {
 				{
 					Name:    ConfigurationCondition,
 					OK:      true,
-					Message: "the previous configuration is in use: gracePeriood: unknown field",
+					Message: "the previous configuration is in use: gracePeriood: unknown field", // a deliberate typo
 				},
 			},
 		}
@@ -160,7 +160,7 @@ func fillDecisionLog(decisions *DecisionLog, now time.Time) {
 }
 
 // newLargeMembers returns n live members, followed by n/100 departed ones. Of every 100 live members, one is ineligible
-// and one runs an older version.
+// and one runs an older version. Their positions are arbitrary.
 func newLargeMembers(n int, now time.Time) []Member {
 	var members []Member
 	for i := range n {
@@ -353,6 +353,9 @@ func TestPageLinksToReasons(t *testing.T) {
 
 // TestPageSearch verifies which text the page of a large view shows, and which it omits, for various search terms.
 func TestPageSearch(t *testing.T) {
+	// The view has 10,000 entries: 100 in their grace period, 10 unconfirmed, such as that of node 51, and the rest live,
+	// such as that of node 21. Node N is named ip-10-0-0-N.<domain>, and its agent has the IP 10.0.0.N. newLargeTargets
+	// defines the 334 removals and the owner of resource-14, and newLargeReleasedIPs the released IPs.
 	v := newLargeView(1000, 10000)
 	for _, test := range []struct {
 		name, term string
@@ -619,6 +622,7 @@ func TestPageSelectsAndSortsRows(t *testing.T) {
 	}{
 		{
 			// The failed target comes first. Findings start with the oldest grace period and end with the removals.
+			// "alive" is omitted, because an entry whose agent is running is listed only in a search.
 			name:        "no search",
 			wantTargets: []string{"b", "a", "c"},
 			wantKeys:    []string{"old", "new", "unnamed", "deleted"},
@@ -670,7 +674,7 @@ func TestGracePeriodProgress(t *testing.T) {
 			name:         "clock set back",
 			finding:      verdict.Finding{Since: now.Add(time.Hour)},
 			wantPercent:  0,
-			wantProgress: "61m left",
+			wantProgress: "61m left", // an hour until it starts, plus the grace period
 		},
 		{
 			name:         "extended by notBefore",
@@ -688,7 +692,7 @@ func TestGracePeriodProgress(t *testing.T) {
 			name:         "removed",
 			finding:      verdict.Finding{Since: now.Add(-90 * time.Second), Removed: true},
 			wantPercent:  100,
-			wantProgress: "removed after 89s",
+			wantProgress: "removed after 89s", // stale since 90s ago, and removed 1s ago
 		},
 	} {
 		got := newFindingRow(&test.finding, gracePeriod, removedAt, now)
@@ -721,8 +725,8 @@ func TestCommonDomain(t *testing.T) {
 		"a.one.example b.two.example":   "",
 		"a b":                           "",
 		"a.example b":                   "",
-		"a.example":                     "",
-		"10.0.0.1 10.0.0.2":             "",
+		"a.example":                     "", // a single name is shown in full
+		"10.0.0.1 10.0.0.2":             "", // these share a prefix, not a suffix
 	} {
 		var members []Member
 		for name := range strings.FieldsSeq(names) {

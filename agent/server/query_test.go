@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestQueryErrors verifies the error message for each kind of invalid query string.
+// TestQueryErrors verifies the error message for each kind of invalid query string. The maximum limit is maxDecisions,
+// which is 1000.
 func TestQueryErrors(t *testing.T) {
 	for query, want := range map[string]string{
 		"limit=abc":        "limit must be a number from 1 to 1000",

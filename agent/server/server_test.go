@@ -112,7 +112,8 @@ func (f *httpFixture) doRequest(method, address, path, host string) (int, string
 }
 
 // TestHTTPResponses verifies which paths, methods and Host headers each server accepts on loopback, and that every
-// response has the security headers.
+// response has the security headers. The servers belong to an agent on the node n1, whose only decision is about the key
+// k1.
 func TestHTTPResponses(t *testing.T) {
 	f := newHTTPFixture(t, withoutProfiling)
 	profiled := newHTTPFixture(t, withProfiling)

@@ -81,7 +81,7 @@ func TestEventsAreWrittenAndCounted(t *testing.T) {
 			emit("message")
 			event := waitForEvent(t, object, 2)
 			framework.Equal(t, event.InvolvedObject, object)
-			framework.Equal(t, event.Source, corev1.EventSource{Component: "unstale", Host: "n1"})
+			framework.Equal(t, event.Source, corev1.EventSource{Component: "unstale", Host: "n1"}) // the node of startTestEvents
 
 			// An expired Event is recreated with the next count, and the failed patch is not logged.
 			cluster.Delete(t, corev1.SchemeGroupVersion.WithResource("events"), event.Namespace, event.Name)

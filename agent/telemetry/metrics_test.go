@@ -165,7 +165,8 @@ func TestMetrics(t *testing.T) {
 func TestCountersAccumulate(t *testing.T) {
 	m := NewMetrics("v1.2.3")
 
-	// Two identical sweeps count each removal and decision twice.
+	// Two identical sweeps count each removal and decision twice. Each report has two Keep decisions, two Wait decisions
+	// with different reasons, and three Remove decisions, of which two were carried out.
 	m.observeSweep(newReport("nri"), time.Second)
 	m.observeSweep(newReport("nri"), time.Second)
 	assertSamples(t, m, "unstale_removed_entries_total", `unstale_removed_entries_total{target="nri"} 4`)
@@ -202,7 +203,7 @@ func TestTargetSeries(t *testing.T) {
 		`unstale_sweeps_total{state="OK",target="nfd"} 0`,
 		`unstale_sweeps_total{state="OK",target="nri"} 0`)
 
-	// Owning a target creates its gauges.
+	// Owning a target creates its gauges. Each report has two resources with five remaining entries, three of them stale.
 	for _, target := range []string{"nri", "nfd"} {
 		r.SetStatus(target, &controller.TargetStatus{Report: *newReport(target), Owned: 2})
 		m.observeSweep(newReport(target), time.Second)

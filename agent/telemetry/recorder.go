@@ -242,6 +242,7 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 				reported = reportedReason{reason: finding.Reason, time: now}
 			}
 			if finding.Removed {
+				// Forget the entry, so that it is reported as new if it comes back.
 				delete(after, key)
 			} else {
 				after[key] = reported

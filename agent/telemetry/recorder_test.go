@@ -93,7 +93,8 @@ func TestRefusalIsRepeatedHourly(t *testing.T) {
 	})
 }
 
-// TestRemovalMessage verifies that the message of an Event limits the number and the total length of the listed keys.
+// TestRemovalMessage verifies that the message of an Event limits the number and the total length of the listed keys. The
+// limit on their number, maxEventKeys, is 10.
 func TestRemovalMessage(t *testing.T) {
 	longKey := strings.Repeat("x", maxEventKeysLength+100)
 	for name, tc := range map[string]struct {
