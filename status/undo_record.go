@@ -105,6 +105,7 @@ func (u UndoLog) ForTarget(name string) UndoLog {
 // Write sets the type, cluster UID and time of the records for one request, logs them, and passes them to Save if it is
 // set. If it returns an error, the caller must not send the request. u must be the result of ForTarget.
 func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
+	// The log may be the only copy of the records, so check that it is writable, and afterward that no write failed.
 	verify, err := u.Verifier.Begin()
 	if err != nil {
 		return err

@@ -66,8 +66,9 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 // action may proceed, and otherwise a decision that explains why not.
 func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
 	name := r.nodes[a.index].Name
-	isUnknown := a.decision.Reason == UnknownTimeoutExceeded
-	if isUnknown && r.Members != nil {
+	// The other actions, an untaint or the deletion for an unhealthy condition, are for Nodes that are running.
+	nodeIsUnknown := a.decision.Reason == UnknownTimeoutExceeded
+	if nodeIsUnknown && r.Members != nil {
 		responded := r.Members.Ping(ctx, name)
 		if responded {
 			r.observations.observeAlive(name, r.Now())
@@ -90,7 +91,7 @@ func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
 	r.nodes[a.index] = node
 
 	e := a.evidence
-	if isUnknown {
+	if nodeIsUnknown {
 		if err := r.pollLease(ctx, name); err != nil {
 			r.addError(err)
 			return notApplied(err), false
@@ -129,7 +130,8 @@ func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (De
 		}
 	}
 
-	// The log is the record of the Node's labels and taints, so do not write if the log entry is found to be lost.
+	// The log entry preserves the Node's labels and taints for the operator. If LogVerifier finds that the entry could not
+	// be written, the Node is left alone.
 	log := r.log.With(
 		zap.String("key", node.Name),
 		zap.String("uid", node.UID),

@@ -48,7 +48,7 @@ func countNodes(nodes []NodeView) clusterSummary {
 	return c
 }
 
-// forNode returns the counts for the cluster and the Node's zone.
+// forNode returns the counts for the cluster and the Node's zone. The zone counts are zero if the Node has no zone label.
 func (c *clusterSummary) forNode(n *NodeView) ClusterCounts {
 	counts := c.counts
 	if n.zone() != "" {

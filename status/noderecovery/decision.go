@@ -121,6 +121,7 @@ func Decide(e Evidence) Decision {
 	if !decided {
 		d = e.decideTaintOrPrune()
 	}
+	// So far, only the Ready condition was considered. A running Node may still have an unhealthy condition.
 	if e.needsReplacement(d) {
 		return e.decideUnhealthy()
 	}
@@ -154,6 +155,7 @@ func (e *Evidence) decideTaintOrPrune() Decision {
 // returns false, and the caller must gather the remaining evidence and call Decide.
 func Precheck(e Evidence) (Decision, bool) {
 	d, decided := e.checkNodeState()
+	// The decision is not final for a running Node with an unhealthy condition, which may have to be deleted.
 	return d, decided && !e.needsReplacement(d)
 }
 
@@ -241,12 +243,14 @@ func (e *Evidence) decideTaint() Decision {
 		if e.mayPrune() {
 			return notApplicable
 		}
+		// RecoveryDisabled also means that the only action that applies to the Node has already been taken.
 		return newDecision(verdict.Keep, RecoveryDisabled, "the Node already has the taint %s", corev1.TaintNodeOutOfService)
 	}
 
 	if d, refused := e.checkCommonGuards("tainted", e.Policy.TaintAfter); refused {
 		return d
 	}
+	// Despite its name, this state describes a machine that still exists: only deleting the Node terminates it.
 	if e.Infrastructure == InfrastructureDeletedWithNode {
 		return newDecision(Refuse, MachineExists, "its machine may be running until the Node is deleted: %s",
 			e.InfrastructureMessage)

@@ -41,7 +41,9 @@ func firstMatch(tables ...[]modelRow) modelRow {
 // out all labels and limits, so that it shares no helpers or constants with the code under test.
 type model Evidence
 
-// decide returns the row that Decide must agree with.
+// decide returns the row that Decide must agree with. The Ready condition decides, except for a running, opted-in Node
+// with an unhealthy condition, which may be deleted so that its machine is replaced. A deletion in progress and the
+// removal of the taint take precedence over that.
 func (m *model) decide() modelRow {
 	row := m.decideByReadiness()
 	kubeletRunning := m.Node.Ready == "True" || m.Node.Ready == "False"
@@ -57,11 +59,12 @@ func (m *model) decideByReadiness() modelRow {
 	ready := m.Node.Ready
 	_, taintedByUnstale := m.outOfServiceTaints()
 	recovered := ready == "True" && taintedByUnstale
-	untaintWait := m.waitFor(m.readyAge(), time.Minute)
+	untaintWait := m.waitFor(m.readyAge(), time.Minute) // the taint stays for the first minute of readiness
+	readyLongEnough := !untaintWait.matches
 	return firstMatch(
 		[]modelRow{
 			keepIf(m.Node.Terminating, verdict.DeletionInProgress),
-			{matches: recovered && !untaintWait.matches, verdict: Untaint, reason: NodeRecovered},
+			{matches: recovered && readyLongEnough, verdict: Untaint, reason: NodeRecovered},
 			{matches: recovered, verdict: verdict.Keep, reason: BelowThreshold, notBefore: untaintWait.notBefore},
 			keepIf(ready == "True", NodeReady),
 			keepIf(ready == "False", NodeNotReady),
@@ -81,7 +84,7 @@ func (m *model) decideByReadiness() modelRow {
 func (m *model) decideTaintOrPrune() modelRow {
 	tainted, _ := m.outOfServiceTaints()
 	switch {
-	case !m.prunable() && tainted:
+	case !m.prunable() && tainted: // RecoveryDisabled also means that no action is left to take
 		return modelRow{matches: true, verdict: verdict.Keep, reason: RecoveryDisabled}
 	case !m.prunable():
 		return m.decideTaint()
@@ -100,22 +103,25 @@ func (m *model) decideTaintOrPrune() modelRow {
 
 // decideTaint returns Taint for an Unknown Node, or the first guard that blocks it.
 func (m *model) decideTaint() modelRow {
-	noObject := m.Infrastructure == InfrastructureNone
+	noInfrastructureObject := m.Infrastructure == InfrastructureNone
+	// In this state, the machine has not been deleted yet. Only deleting the Node terminates it.
+	machineRunsUntilNodeDeleted := m.Infrastructure == InfrastructureDeletedWithNode
 	return firstMatch(m.commonGuards(m.Policy.TaintAfter), []modelRow{
-		refuseIf(m.Infrastructure == InfrastructureDeletedWithNode, MachineExists),
-		refuseIf(noObject && !m.Policy.ConfirmByLabel, NoInfrastructure),
-		refuseIf(noObject && m.Policy.ConfirmByLabel && !m.hasOptInLabel(), NotOptedIn),
+		refuseIf(machineRunsUntilNodeDeleted, MachineExists),
+		refuseIf(noInfrastructureObject && !m.Policy.ConfirmByLabel, NoInfrastructure),
+		refuseIf(noInfrastructureObject && m.Policy.ConfirmByLabel && !m.hasOptInLabel(), NotOptedIn),
 		{matches: true, verdict: Taint, reason: UnknownTimeoutExceeded},
 	})
 }
 
 // decidePrune returns Prune for an Unknown Node, or the first guard that blocks it.
 func (m *model) decidePrune() modelRow {
-	deletedWithNode := m.Infrastructure == InfrastructureDeletedWithNode
+	// Such a machine needs a Node finalizer to terminate it. That also detaches its volumes, so they do not matter.
+	machineRunsUntilNodeDeleted := m.Infrastructure == InfrastructureDeletedWithNode
 	return firstMatch(m.commonGuards(m.Policy.PruneAfter), []modelRow{
-		refuseIf(deletedWithNode && !m.hasTerminationFinalizer(), MachineExists),
-		refuseIf(!deletedWithNode && m.VolumesError != "", VolumeAttachmentsUnavailable),
-		refuseIf(!deletedWithNode && len(m.Volumes) > 0, VolumeAttached),
+		refuseIf(machineRunsUntilNodeDeleted && !m.hasTerminationFinalizer(), MachineExists),
+		refuseIf(!machineRunsUntilNodeDeleted && m.VolumesError != "", VolumeAttachmentsUnavailable),
+		refuseIf(!machineRunsUntilNodeDeleted && len(m.Volumes) > 0, VolumeAttached),
 		m.pruneIntervalGuard(),
 		{matches: true, verdict: Prune, reason: UnknownTimeoutExceeded},
 	})
@@ -136,8 +142,10 @@ func (m *model) decideUnhealthy() modelRow {
 		[]modelRow{
 			refuseIf(m.zoneUnhealthy(), ZoneUnhealthy),
 			keepIf(m.Lease == LeasePending, LeaseObservationPending),
+			// A deleted machine contradicts the running kubelet, so it confirms nothing.
 			refuseIf(m.Infrastructure == InfrastructureUnknown || m.Infrastructure == InfrastructureDeleted, MachineUnconfirmed),
 			refuseIf(m.Infrastructure == InfrastructureNone, NoInfrastructure),
+			// The machine exists, so the Node may be deleted only if its finalizer then terminates the machine.
 			refuseIf(m.Infrastructure != InfrastructureDeletedWithNode || !m.hasTerminationFinalizer(), MachineExists),
 			m.pruneIntervalGuard(),
 			{matches: true, verdict: Prune, reason: UnhealthyTimeoutExceeded},
@@ -148,6 +156,7 @@ func (m *model) decideUnhealthy() modelRow {
 // exemptions returns the rows for the Nodes that are never tainted or deleted.
 func (m *model) exemptions() []modelRow {
 	hasMarker := func(key, value string) bool { return m.Node.Labels[key] == value || m.Node.Annotations[key] == value }
+	// Besides unstale's own annotation, the opt-out markers of other remediation tools count.
 	optedOut := m.Node.Annotations["unstale.dev/keep"] == "true" ||
 		hasMarker("remediation.medik8s.io/exclude-from-remediation", "true") ||
 		hasMarker("karpenter.sh/do-not-repair", "true") ||
@@ -183,6 +192,7 @@ func (m *model) commonGuards(threshold time.Duration) []modelRow {
 // clusterGuards returns the rows that block the taint and deletion of every Node in the cluster.
 func (m *model) clusterGuards() []modelRow {
 	counts := m.Counts
+	// Nodes that were deleted since the cluster was at its largest count as unhealthy. MaxUnhealthy is a percentage.
 	deleted := max(counts.HighWaterMark-counts.Total, 0)
 	peak := counts.Total + deleted
 	return []modelRow{
@@ -327,9 +337,10 @@ func (m *model) commonInvariants(d Decision) []invariant {
 	counts := m.Counts
 	ready := counts.Total - counts.Unhealthy
 	peak := max(counts.Total, counts.HighWaterMark)
+	unhealthyOrDeleted := peak - ready
 	machineDeleted := m.Infrastructure == InfrastructureDeleted
 	machineMayExist := !machineDeleted && m.Infrastructure != InfrastructureNone
-	mustBeDown := !m.replacesRunningMachine(d)
+	mustBeDown := !m.replacesRunningMachine(d) // any other action requires a Node that shows no sign of running
 	return []invariant{
 		unsafeIf(m.Node.Terminating, "the Node is terminating"),
 		unsafeIf(mustBeDown && m.Node.Ready != corev1.ConditionUnknown, "the Node is not Unknown"),
@@ -344,7 +355,7 @@ func (m *model) commonInvariants(d Decision) []invariant {
 		unsafeIf(counts.ReadyEtcd < m.Policy.MinReadyEtcdMembers, "too few etcd members are Ready"),
 		unsafeIf(ready < 1, "no Node is Ready"),
 		unsafeIf(counts.ReadyMembers <= ready/2, "the pruner is in a gossip minority"),
-		unsafeIf((peak-ready)*100 > peak*m.Policy.MaxUnhealthy, "maxUnhealthy is exceeded"),
+		unsafeIf(unhealthyOrDeleted*100 > peak*m.Policy.MaxUnhealthy, "maxUnhealthy is exceeded"),
 		unsafeIf(!machineDeleted && m.zoneUnhealthy(), "the whole zone is unhealthy"),
 	}
 }
@@ -442,13 +453,13 @@ func randomEvidence(r *rand.Rand) Evidence {
 	g.rarity = oneOf(g, 4, 12, 60)
 
 	e := Evidence{
-		Paused:      g.maybeError(),
+		Paused:      g.maybeError(), // any non-empty text pauses recovery
 		ServerNow:   testTime.Add(time.Duration(g.IntN(3600)) * time.Second),
 		IsLocalNode: g.rarely(),
 		AgentAlive:  g.rarely(),
 	}
 	if g.rarely() && g.flipCoin() {
-		e.ServerNow = time.Time{}
+		e.ServerNow = time.Time{} // the API server's time is unknown
 	}
 	e.Policy = g.randomPolicy()
 	e.Node = g.randomNode(e.Policy.Label)
@@ -467,6 +478,7 @@ func (g generator) randomPolicy() Policy {
 		ConfirmByLabel: g.flipCoin(),
 		Label:          oneOf(g, "unstale.dev/removable", "unstale.dev/removable", "example.com/spot"),
 	}
+	// randomNode sets the labels "pool" and "empty". An empty value in a selector must not match a missing label.
 	selectors := []map[string]string{nil, {}, {"pool": "a"}, {"pool": "a", "empty": ""}, {policy.Label: "true"}}
 	policy.TaintSelector = oneOf(g, selectors...)
 	policy.MinReadyEtcdMembers = oneOf(g, 0, 3)
@@ -516,12 +528,14 @@ func (g generator) randomNode(policyLabel string) NodeView {
 	}
 
 	if g.flipCoin() {
+		// The first finalizer terminates the machine, and the Rancher one is unrelated.
 		node.Finalizers = []string{oneOf(g, "karpenter.sh/termination", "karpenter.sh/termination", "wrangler.cattle.io/node")}
 	}
 	node.Terminating = g.rarely() && g.flipCoin()
 	if g.rarely() {
-		node.Ready = oneOf[corev1.ConditionStatus](g, "True", "True", "False", "", "unknown")
+		node.Ready = oneOf[corev1.ConditionStatus](g, "True", "True", "False", "", "unknown") // the last two are missing and invalid
 	}
+	// Any number of taints. The value of an out-of-service taint shows whether unstale or an operator added it.
 	for g.IntN(3) == 0 {
 		node.Taints = append(node.Taints, corev1.Taint{
 			Key:    oneOf(g, corev1.TaintNodeOutOfService, corev1.TaintNodeOutOfService, "node.kubernetes.io/unreachable"),
@@ -536,6 +550,7 @@ func (g generator) randomNode(policyLabel string) NodeView {
 // also gets an unhealthy condition, and a new Ready status so that it is usually running.
 func (g generator) setConditionTimes(e *Evidence) {
 	node := &e.Node
+	// A minute is the delay before the taint is removed. An hour exceeds every threshold, and is twice as likely.
 	thresholds := []time.Duration{e.Policy.TaintAfter, e.Policy.PruneAfter, time.Minute, time.Hour, time.Hour}
 	readyAge := g.near(oneOf(g, thresholds...))
 	node.ReadySince = e.ServerNow.Add(-readyAge)
@@ -549,6 +564,7 @@ func (g generator) setConditionTimes(e *Evidence) {
 		node.UnhealthySince = e.ServerNow.Add(-g.near(node.Unhealthy.After))
 		e.UnhealthyObserved = g.near(node.Unhealthy.After)
 		node.Ready = oneOf(g, corev1.ConditionTrue, corev1.ConditionFalse, corev1.ConditionUnknown)
+		// The heartbeat is missing, current, or close to the age at which the condition counts as outdated.
 		aboutAnHourAgo := e.ServerNow.Add(-g.near(time.Hour))
 		node.UnhealthyHeartbeat = oneOf(g, time.Time{}, e.ServerNow, aboutAnHourAgo)
 	}
@@ -566,7 +582,8 @@ func (g generator) setRequestResults(e *Evidence) {
 		e.Infrastructure = oneOf(g, InfrastructureNone, InfrastructureExists, InfrastructureDeleted, InfrastructureUnknown,
 			InfrastructureDeletedWithNode)
 	}
-	e.InfrastructureGroup = "karpenter.sh"
+	e.InfrastructureGroup = "karpenter.sh" // matches one of the finalizers of randomNode
+	// The next two only appear in messages, so they must not affect the verdict.
 	e.InfrastructureMessage = oneOf(g, "", "i-1")
 	e.LeaseError = oneOf(g, "", "down")
 	e.VolumesError = g.maybeError()
@@ -595,6 +612,7 @@ func (g generator) randomCounts() ClusterCounts {
 	if g.rarely() {
 		counts.Unhealthy = counts.Total
 	}
+	// The high-water mark lags behind if the cluster has just grown, and is higher if Nodes were deleted.
 	counts.HighWaterMark = max(0, counts.Total+oneOf(g, -2, 0, 0, 0, 1, 3))
 
 	counts.ReadyMembers = counts.Total - counts.Unhealthy

@@ -50,10 +50,12 @@ func enableOnlyTaint(e *Evidence) {
 	e.Infrastructure = InfrastructureDeleted
 }
 
-// setDeletedWithNode adds a machine that a Node finalizer terminates.
+// setDeletedWithNode gives the Node a machine that still exists, and a finalizer that terminates it when the Node is
+// deleted.
 func setDeletedWithNode(e *Evidence) {
 	e.Infrastructure = InfrastructureDeletedWithNode
 	e.InfrastructureGroup = "karpenter.sh"
+	// The first finalizer is unrelated. The second matches InfrastructureGroup.
 	e.Node.Finalizers = []string{"wrangler.cattle.io/node", "karpenter.sh/termination"}
 }
 
@@ -69,6 +71,10 @@ func setUnhealthy(e *Evidence) {
 
 // TestDecideNode verifies the verdict, reason and message that Decide returns. Each case modifies prunableEvidence, which
 // by itself results in Prune. Together, the cases must cover every reason that is declared in decision.go.
+//
+// In prunableEvidence, one of ten Nodes is unhealthy, and maxUnhealthy is 40%. The Node has no infrastructure object, and
+// is deleted after ten minutes, at most one per minute. DeletedWithNode stands for a machine that still exists, and is
+// terminated when its Node is deleted.
 func TestDecideNode(t *testing.T) {
 	ownTaint := corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: "unstale", Effect: corev1.TaintEffectNoExecute}
 	operatorTaint := corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: "nodeshutdown", Effect: corev1.TaintEffectNoExecute}
@@ -127,6 +133,8 @@ func TestDecideNode(t *testing.T) {
 			wantReason:  UnknownTimeoutExceeded,
 		},
 		{
+			// Without an infrastructure object, nothing confirms the taint. That refusal is reported until the deletion is
+			// due, as it is in the next case.
 			name: "taint unconfirmed, deletion below threshold",
 			change: func(e *Evidence) {
 				e.Policy.TaintAfter = 2 * time.Minute
@@ -168,6 +176,7 @@ func TestDecideNode(t *testing.T) {
 			wantReason:  UnknownTimeoutExceeded,
 		},
 		{
+			// RecoveryDisabled also means that no action is left to take.
 			name: "tainted by an operator",
 			change: func(e *Evidence) {
 				enableOnlyTaint(e)
@@ -329,6 +338,7 @@ func TestDecideNode(t *testing.T) {
 			wantMessage: "4 of 9",
 		},
 		{
+			// Ten of the eleven Nodes are Ready.
 			name: "exactly half of the agents are members",
 			change: func(e *Evidence) {
 				e.Counts.Total = 11
@@ -484,6 +494,7 @@ func TestDecideNode(t *testing.T) {
 			wantMessage: "6 of 10",
 		},
 		{
+			// The four Nodes that were deleted since the peak count as unhealthy, which makes 5 of 14.
 			name:        "earlier deletions within maxUnhealthy",
 			change:      func(e *Evidence) { e.Counts.HighWaterMark = 14 },
 			wantVerdict: Prune,
@@ -635,6 +646,7 @@ func TestDecideNode(t *testing.T) {
 			wantMessage: "KernelDeadlock=True for 30m",
 		},
 		{
+			// The agent is expected to run on a Ready Node, so it does not block the deletion.
 			name: "unhealthy, and agent alive",
 			change: func(e *Evidence) {
 				setUnhealthy(e)

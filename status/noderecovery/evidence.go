@@ -80,7 +80,8 @@ func (r *run) cachedEvidence(i int) Evidence {
 
 	if r.Members != nil && node.Ready != corev1.ConditionTrue {
 		e.AgentAlive = r.Members.Alive(node.Name)
-		// An agent that has only just left restarts its Node's wait. Checking after Alive ensures that it is not missed.
+		// If Alive is false because the agent left a moment ago, its Node's wait must restart before Observed is computed.
+		// Fetching the departures after Alive guarantees that they include that one.
 		r.observeDepartures()
 	}
 
@@ -142,7 +143,7 @@ func (r *run) addLeaseEvidence(ctx context.Context, e *Evidence) {
 		}
 		return
 	}
-	if !r.dryRun {
+	if !r.dryRun { // a dry run keeps the LeaseIdle that gatherEvidence assumes
 		e.Lease = r.observations.leaseState(e.Node.Name, r.Now())
 	}
 }

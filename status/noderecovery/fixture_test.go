@@ -59,6 +59,7 @@ func (m *fakeMembers) Ping(_ context.Context, name string) bool {
 	return m.reachable[name]
 }
 
+// Departed returns the agents that have left since the last call.
 func (m *fakeMembers) Departed() []string {
 	departed := m.departed
 	m.departed = nil
@@ -428,13 +429,16 @@ spec: {holderIdentity: %s, renewTime: %q}
 `, node, corev1.NamespaceNodeLease, node, renewTime)
 }
 
-// enableTaint restarts the pruner with a policy that taints opted-in Nodes after two minutes, and accepts the opt-in
-// label as confirmation. Nodes are deleted after pruneAfter, or never if it is zero.
-func (f *fixture) enableTaint(pruneAfter time.Duration) {
+// enableTaintAndPruneAfter restarts the pruner with a policy that taints opted-in Nodes after two minutes, and accepts the
+// opt-in label as confirmation. Nodes are deleted after pruneAfter, or never if it is zero.
+func (f *fixture) enableTaintAndPruneAfter(pruneAfter time.Duration) {
 	f.options.Policy.TaintAfter = 2 * time.Minute
 	f.options.Policy.PruneAfter = pruneAfter
 	f.options.Policy.ConfirmByLabel = true
 	f.restart()
 }
+
+// enableTaintWithoutPrune restarts the pruner with a policy that taints opted-in Nodes after two minutes, and deletes none.
+func (f *fixture) enableTaintWithoutPrune() { f.enableTaintAndPruneAfter(0) }
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }

@@ -73,7 +73,8 @@ func (c *connection) reset() {
 	c.err = nil
 }
 
-// getClient returns the client, creating it on first use, and any error recorded since the last reset.
+// getClient returns the client, creating it on first use. Once that has failed, or recordError has found the cluster
+// unreachable, it returns that error until the next reset.
 func (c *connection) getClient() (*kube.Client, error) {
 	if c.client == nil && c.err == nil {
 		c.client, c.err = c.open()
@@ -81,7 +82,8 @@ func (c *connection) getClient() (*kube.Client, error) {
 	return c.client, c.err
 }
 
-// recordError disables the connection if err indicates an unreachable cluster. It returns err.
+// recordError returns err. If err indicates an unreachable cluster, it also makes getClient fail with it until the next
+// reset, so that the checks of other Nodes do not each wait for a timeout.
 func (c *connection) recordError(err error) error {
 	if isUnreachable(err) {
 		c.err = err
@@ -141,7 +143,8 @@ func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 	return problems
 }
 
-// matchNodes associates the listed objects with Nodes, and forgets the objects that belong to none.
+// matchNodes updates the tracked objects after a Node list. It forgets the infrastructureRef of each Machine that no Node
+// refers to anymore, and has each source match the objects that refresh listed with the Nodes.
 func (i *infrastructure) matchNodes(nodes []NodeView) {
 	machines := map[types.NamespacedName]bool{}
 	for k := range nodes {

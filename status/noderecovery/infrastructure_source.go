@@ -208,7 +208,9 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 // checkMissingObject interprets a NotFound for a Node's object. It confirms that the machine was deleted only if the object
 // was observed before and the client still points at the same cluster. Otherwise the result is inconclusive.
 func (s *source) checkMissingObject(ctx context.Context, client *kube.Client, name types.NamespacedName) machineStatus {
-	if s.DeletedWithNode { // its finalizer may have been removed while the machine is running
+	// An object of such a source is normally deleted after its Node. If it is gone first, it may have been force-deleted
+	// while the machine is running.
+	if s.DeletedWithNode {
 		return cannotConfirm("%s %s not found, although it should outlive the Node", s.Name, name)
 	}
 	if _, seen := s.seen[name]; !seen {
@@ -227,6 +229,7 @@ func (s *source) checkExistingObject(n *NodeView, name types.NamespacedName, bod
 	if err != nil {
 		return cannotConfirm("%s %s: %v", s.Name, name, err)
 	}
+	// An annotation only names the object, so without a provider ID, the UID shows whether it is still the same machine.
 	if s.matchesByProviderID() {
 		if object.providerID != n.ProviderID {
 			return cannotConfirm("%s %s now refers to another machine, %q", s.Name, name, object.providerID)
@@ -238,7 +241,7 @@ func (s *source) checkExistingObject(n *NodeView, name types.NamespacedName, bod
 
 	state := InfrastructureExists
 	if s.DeletedWithNode {
-		state = InfrastructureDeletedWithNode
+		state = InfrastructureDeletedWithNode // the machine exists, but deleting the Node terminates it
 	}
 	return machineStatus{state: state, message: fmt.Sprintf("%s %s exists", s.Name, name), group: s.Resource.Group}
 }
@@ -278,6 +281,8 @@ func (s *source) objectFromProviderID(n *NodeView) (name types.NamespacedName, f
 		return types.NamespacedName{}, false, nil
 	}
 
+	// Several objects match if the provider ID has moved from one to another. A generation is the sequence number of a
+	// list.
 	latestGeneration := 0
 	for seenName, o := range s.seen {
 		if o.providerID != n.ProviderID {
@@ -301,11 +306,11 @@ func (s *source) verifyNoObject(n *NodeView) error {
 	switch {
 	case s.listErr != nil:
 		return s.listErr
-	case s.listHadObjects && !s.listMatchedNode:
+	case s.listHadObjects && !s.listMatchedNode: // the configured field is probably wrong
 		return fmt.Errorf("no object's %s matches a Node's providerID; check match.providerID", s.ProviderID)
 	case s.DeletedWithNode && n.hasFinalizerOf(s.Resource.Group): // the object may have been force-deleted
 		return errors.New("the Node has a finalizer but no matching object")
-	case !s.listHadObjects:
+	case !s.listHadObjects: // the client may point at the wrong cluster
 		return errors.New("no objects found, so the cluster cannot be verified")
 	}
 	return nil
@@ -317,6 +322,7 @@ func (s *source) verifyNoObject(n *NodeView) error {
 func (s *source) verifyCluster(ctx context.Context, client *kube.Client, missing types.NamespacedName) bool {
 	tried := 0
 	for name, other := range s.seen {
+		// A generation is the sequence number of a list of the source's objects.
 		inLatestList := other.lastGeneration >= s.generation
 		// An object that first appeared after the missing one was last seen could be from the wrong cluster itself.
 		listedWithMissing := other.firstGeneration <= s.seen[missing].lastGeneration

@@ -113,6 +113,9 @@ func (f *capiFixture) forceDelete(crd apiserver.CRD, name string) {
 }
 
 // The Node is kept until its Machine's infrastructure is deleted.
+//
+// The failed Node dead has the Machine m-dead with the infrastructure object i-dead, and is due for deletion after five
+// minutes.
 func TestClusterAPIDeletionOrder(t *testing.T) {
 	for _, contract := range []string{"v1beta1", "v1beta2"} {
 		t.Run(contract, func(t *testing.T) {
@@ -141,6 +144,9 @@ func TestClusterAPIDeletionOrder(t *testing.T) {
 
 // TestClusterAPIConfirmation verifies which states of a Node's Machine and infrastructure object confirm that its machine
 // was deleted. A change that is made after the first reconcile affects objects that the pruner has already observed.
+//
+// The failed Node dead has the Machine m-dead with the infrastructure object i-dead, and is due for deletion after five
+// minutes. The objects m-live and i-live belong to a Ready Node.
 func TestClusterAPIConfirmation(t *testing.T) {
 	for name, test := range map[string]struct {
 		before      func(*capiFixture) // runs before the first reconcile
@@ -155,6 +161,7 @@ func TestClusterAPIConfirmation(t *testing.T) {
 			},
 			want: actionApplied,
 		},
+		// The infrastructure object may not have been created yet.
 		"live Machine whose infrastructure was never seen": {
 			before:      func(f *capiFixture) { f.forceDelete(f.infra, "i-dead") },
 			want:        "Refuse/MachineUnconfirmed",
@@ -176,6 +183,8 @@ func TestClusterAPIConfirmation(t *testing.T) {
 			want:        "Refuse/MachineExists",
 			wantMessage: "still exists",
 		},
+		// The pruner verifies the management cluster by reading the Machines of a few other Nodes. Those of Unknown Nodes
+		// are missing here, and must not use up these attempts.
 		"Machines of other Unknown Nodes deleted": {
 			before: func(f *capiFixture) {
 				for i := range maxClusterProbes {
@@ -188,6 +197,7 @@ func TestClusterAPIConfirmation(t *testing.T) {
 			},
 			want: actionApplied,
 		},
+		// This is how the wrong management cluster would look.
 		"no Machines": {
 			before: func(f *capiFixture) {
 				f.forceDelete(f.machines, "m-dead")
@@ -270,6 +280,9 @@ func TestClusterAPIConfirmation(t *testing.T) {
 }
 
 // Losing the race against the Machine controller is not an error.
+//
+// The failed Node dead has the Machine m-dead with the infrastructure object i-dead, and is due for deletion after five
+// minutes.
 func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1")
 	f.startDeletion(f.machines, "m-dead")
@@ -296,7 +309,7 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 
 // An unreachable management cluster is not evidence that a machine was deleted.
 func TestManagementClusterUnreachable(t *testing.T) {
-	f := newCAPIFixture(t, "v1beta1")
+	f := newCAPIFixture(t, "v1beta1") // includes the failed Node dead, which has a Machine
 
 	// The client for the management cluster cannot be created.
 	f.options.Machines = func() (*kube.Client, error) { return nil, errors.New("kubeconfig /etc/m: no such file") }
@@ -318,14 +331,14 @@ func TestManagementClusterUnreachable(t *testing.T) {
 // An unreachable management cluster receives only one request per Node list, and does not delay the deletion of Nodes
 // that have no Machine.
 func TestManagementClusterFailsFast(t *testing.T) {
-	f := newCAPIFixture(t, "v1beta1")
+	f := newCAPIFixture(t, "v1beta1") // includes the failed Node dead, which has a Machine
 	f.options.Policy.MaxUnhealthy = 100
 	for i := range 3 {
 		name := fmt.Sprint("another-", i)
 		f.createNode(name, "Unknown", 2*time.Hour, optInLabel)
 		f.linkNode(name, "m-"+name)
 	}
-	f.createFailedNode("plain")
+	f.createFailedNode("plain") // has no Machine
 
 	// The management cluster drops every request.
 	management := f.server.Proxy(t)
@@ -445,7 +458,8 @@ func TestInfrastructureSources(t *testing.T) {
 		wantMessage string             // substring
 	}{
 		"by providerID, exists": {source: byProviderID, want: "Refuse/MachineExists", wantMessage: "hosts "},
-		// The object outlives its Node, as a Karpenter NodeClaim does.
+		// With DeletedWithNode, the machine runs until a Node finalizer terminates it. The object outlives its Node, as a
+		// Karpenter NodeClaim does.
 		"DeletedWithNode allows deletion": {
 			source: deletedWithNode,
 			before: (*hostFixture).addNodeFinalizer,
@@ -487,6 +501,8 @@ func TestInfrastructureSources(t *testing.T) {
 			},
 			want: "Refuse/MachineExists",
 		},
+		// A Host that was never observed means that the Node has no infrastructure object. That allows the deletion, but
+		// not the taint in the next case.
 		"by providerID, no matching object": {
 			source: byProviderID,
 			before: func(h *hostFixture) { h.deleteHost(deadHost) },
@@ -498,6 +514,7 @@ func TestInfrastructureSources(t *testing.T) {
 			testTaint: true,
 			want:      "Refuse/NoInfrastructure",
 		},
+		// The only Host has a provider ID that no Node has, which suggests that the wrong field is configured.
 		"by providerID, no Node matches": {
 			source: byProviderID,
 			before: func(h *hostFixture) {
@@ -562,6 +579,7 @@ func TestInfrastructureSources(t *testing.T) {
 			want:        "Refuse/MachineUnconfirmed",
 			wantMessage: "remains to verify the cluster",
 		},
+		// The Host of worker-0 exists, but with a new UID, so it does not verify the cluster.
 		"by annotation, another cluster with the same names": {
 			source: byAnnotation,
 			after: func(h *hostFixture) {
@@ -579,6 +597,7 @@ func TestInfrastructureSources(t *testing.T) {
 			testTaint: true,
 			want:      actionApplied,
 		},
+		// The next list observes the new Host, which then represents the machine.
 		"by annotation, recreated": {
 			source: byAnnotation,
 			after: func(h *hostFixture) {

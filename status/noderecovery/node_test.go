@@ -26,6 +26,7 @@ func FuzzNodeView(f *testing.F) {
 		"spec": {"providerID": "x://a",
 			"taints": [{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}]},
 		"status": {"conditions": [{"type": "Ready", "status": "Unknown", "lastTransitionTime": "2026-07-01T11:00:00Z"}]}}`
+	// The seeds are a failed Node, a recovered one, a terminating etcd member, and two with fields of the wrong type.
 	f.Add(removableNode)
 	f.Add(strings.ReplaceAll(removableNode, "Unknown", "True"))
 	f.Add(`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1",

@@ -11,21 +11,22 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// Any sign that a Node's agent or kubelet is running restarts the ten minutes before the Node is deleted. In each case, the
-// Node has been Unknown for half an hour while its agent was alive, and the function ends with the last sign of activity.
+// Any sign that a Node's agent or kubelet is running restarts the ten minutes before the Node is deleted. In each case,
+// the Node has been Unknown for half an hour while its agent was alive. The case's function then stops the agent, and
+// returns shortly after the last sign of activity. The Node must still exist 8 minutes later, and be gone after 16.
 func TestAgentOrKubeletActivityRestartsThreshold(t *testing.T) {
 	for name, lastActivity := range map[string]func(*fixture){
 		"agent stops": func(f *fixture) { f.members.depart("dead") },
 		"agent responds to ping": func(f *fixture) {
 			f.members.depart("dead")
 			f.members.reachable["dead"] = true
-			f.advance(11 * time.Minute)
+			f.advance(11 * time.Minute) // past the threshold, so the pruner pings the agent before the deletion
 			f.members.reachable["dead"] = false
 		},
 		"agent rejoins briefly between reconciles": func(f *fixture) {
 			f.members.depart("dead")
 			f.advance(9 * time.Minute)
-			f.members.depart("dead")
+			f.members.depart("dead") // a second departure is all that the pruner sees of the rejoin
 		},
 		"Lease is renewed": func(f *fixture) {
 			f.members.depart("dead")
@@ -62,7 +63,8 @@ func TestAgentDepartsDuringList(t *testing.T) {
 	f.restart()
 	f.createFailedNode("dead")
 
-	// The Lease becomes idle. Then the agent rejoins, and is all that blocks the deletion when the threshold passes.
+	// Wait until the Lease is idle, which takes a minute, but stay below the threshold. Then the agent rejoins, and is all
+	// that blocks the deletion when the threshold passes.
 	f.advance(100 * time.Second)
 	f.members.alive["dead"] = true
 	f.advance(10 * time.Minute)
@@ -182,7 +184,7 @@ func TestObservations(t *testing.T) {
 	observeNode(100, node)
 	expectObserved(100, 100)
 
-	// A Lease is idle once it has been unchanged for a minute.
+	// A Lease is idle once its version, here "1", has been unchanged for a minute.
 	tracker.observeLease("a", "1", at(100))
 	expectObserved(160, 160)
 	expectLease(159, LeasePending)

@@ -113,7 +113,8 @@ spec: {providerID: "x://%s"}
 	s.transitionNode(m, corev1.ConditionTrue)
 }
 
-// transitionNode sets the Ready condition of the machine's Node, with a unique lastTransitionTime about two hours ago.
+// transitionNode sets the Ready condition of the machine's Node. Its lastTransitionTime is unique, so that the pruners
+// notice every transition. It is about two hours ago, so that the threshold has passed by the API server's frozen clock.
 func (s *simulation) transitionNode(m *simulatedMachine, ready corev1.ConditionStatus) {
 	s.transitions++
 	age := 2*time.Hour - time.Duration(s.transitions)*time.Second
@@ -162,9 +163,9 @@ func (s *simulation) injectEvent(event string, m *simulatedMachine) bool {
 		s.members.alive[m.name] = true
 		s.renewMachineLease(m)
 		s.transitionNode(m, corev1.ConditionTrue)
-	case "renew late":
+	case "renew late": // the Lease changes, but the Ready condition does not
 		s.renewMachineLease(m)
-	case "re-register":
+	case "re-register": // the kubelet recreates its Node, with a new UID
 		if !m.kubeletRunning || m.partitioned {
 			return false
 		}

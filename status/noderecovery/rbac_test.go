@@ -18,7 +18,7 @@ import (
 // The RBAC rules allow a pruner to taint and delete Nodes. A pruner without them reports the missing rule.
 func TestRecoveryRules(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta2").fixture
-	f.enableTaint(5 * time.Minute)
+	f.enableTaintAndPruneAfter(5 * time.Minute)
 	f.createNode("plain", "Unknown", 2*time.Hour, optInLabel) // unlike Node dead, it has no Machine
 
 	// Run as a user who has only the pruner's rules and access to the SweepReport.
@@ -35,7 +35,8 @@ func TestRecoveryRules(t *testing.T) {
 	f.server.Grant(t, f.user, rules...)
 	f.restart()
 
-	// The user can taint a Node, read a Machine and its infrastructure, and delete a Node.
+	// The user can taint a Node after two minutes, read the Machine of Node dead and its infrastructure, which still
+	// exist, and delete a Node after five minutes.
 	report := f.advance(130 * time.Second)
 	f.expectDecision(report, "plain", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "dead", "Refuse/MachineExists")
@@ -69,15 +70,16 @@ func TestRulesAreMinimal(t *testing.T) {
 		options Options
 		want    []kube.Rule
 	}{
+		// A taint from an earlier configuration must still be removed.
 		"recovery disabled": {
 			options: Options{Mode: status.Enforce},
 			want:    []kube.Rule{newRule("", "", "nodes", "patch")},
 		},
 		"empty mode":   {options: Options{}},
-		"invalid mode": {options: Options{Mode: "enforce"}},
+		"invalid mode": {options: Options{Mode: "enforce"}}, // modes are case-sensitive
 		"Report mode":  {options: Options{Mode: status.Report}},
 		"taint": {
-			options: Options{Mode: status.Enforce, Policy: Policy{TaintAfter: 1}},
+			options: Options{Mode: status.Enforce, Policy: Policy{TaintAfter: time.Minute}},
 			want: []kube.Rule{
 				newRule("", "", "nodes", "patch"),
 				newRule("kube-node-lease", "coordination.k8s.io", "leases", "get"),
@@ -85,10 +87,12 @@ func TestRulesAreMinimal(t *testing.T) {
 				newRule("", "infrastructure.cluster.x-k8s.io", "*", "get"),
 			},
 		},
+		// Objects in another cluster are read with that cluster's credentials, so only the source in namespace a needs a
+		// rule.
 		"prune, with Machines and one source in another cluster": {
 			options: Options{
 				Mode:     status.Enforce,
-				Policy:   Policy{PruneAfter: 1},
+				Policy:   Policy{PruneAfter: time.Minute},
 				Machines: openRemote,
 				Infrastructure: []InfrastructureSource{
 					{Resource: hosts, Namespace: "a"},

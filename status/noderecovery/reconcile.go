@@ -79,6 +79,7 @@ func (r *run) observeCluster(ctx context.Context) bool {
 	if r.inMinority() {
 		r.resetObservations("too few agents are reachable")
 	}
+	// Thresholds are checked against the API server's clock, which is derived from the Date header of its responses.
 	if !r.clock.known {
 		r.report.AddMessage(status.Unavailable,
 			"nothing is tainted or deleted, because the API server's responses have no Date header")
@@ -142,6 +143,7 @@ func (r *run) decideAll(ctx context.Context) {
 		}
 	}
 
+	// To limit the load, only the first maxWatched candidates are watched, which means that their Leases are polled.
 	r.sortCandidates(candidates)
 	r.watchCandidates(candidates)
 	needsCurrentState := len(candidates) > 0
@@ -212,6 +214,7 @@ func (r *run) recordFinding(i int, result outcome) {
 		finding.Since = node.ReadySince.UTC()
 	}
 
+	// The report format is shared with sweeps, so a Node appears as a resource with a single entry.
 	report := status.ResourceReport{
 		Type:     metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},
 		Name:     node.Name,

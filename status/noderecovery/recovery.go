@@ -107,7 +107,7 @@ func New(options Options, client *kube.Client, log *zap.Logger) *Recovery {
 		Now:            time.Now,
 		log:            log.With(zap.String("target", Target)),
 		infrastructure: newInfrastructure(client, options.Machines, options.Infrastructure),
-		stateError:     "not read yet",
+		stateError:     "not read yet", // blocks taints and deletions until the SweepReport has been read
 		departed:       map[string]time.Time{},
 	}
 
@@ -230,7 +230,8 @@ func (r *Recovery) Plan(ctx context.Context) status.TargetReport {
 }
 
 // inMinority reports whether at most half of the healthy Nodes have an agent that is a live gossip member. This agent may
-// then be cut off from the rest of the cluster, so the absence of another agent says nothing about its machine.
+// then be cut off from the rest of the cluster, so the absence of another agent says nothing about its machine. It returns
+// false if no healthy Node is known, as before the first list.
 func (r *Recovery) inMinority() bool {
 	return len(r.healthyNodes) > 0 && 2*r.countMembers(r.healthyNodes) <= len(r.healthyNodes)
 }

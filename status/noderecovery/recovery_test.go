@@ -40,6 +40,7 @@ func TestPruneEligibleNodes(t *testing.T) {
 			labels: []string{removableLabel + "=no"},
 		},
 		{
+			// The API server's clock is frozen, so this Node stays below the threshold of ten minutes.
 			name:   "not-yet",
 			ready:  "Unknown",
 			age:    9 * time.Minute,
@@ -197,7 +198,7 @@ func TestPruneGuards(t *testing.T) {
 			setup: func(f *fixture) { f.setReady("dead", "Unknown", -5*time.Minute) }, // in the future
 			want:  "Keep/BelowThreshold",
 		},
-		"60% are Unknown at once": {
+		"more than maxUnhealthy are Unknown at once": {
 			setup: func(f *fixture) {
 				for i := range 4 {
 					f.setReady(fmt.Sprint("worker-", i), "Unknown", time.Hour)
@@ -230,7 +231,7 @@ func TestPruneGuards(t *testing.T) {
 		"no SweepReport": {
 			setup:       func(f *fixture) { f.server.Delete(f, v1alpha1.SweepReports, "", f.options.Report) },
 			want:        "Refuse/ReportUnavailable",
-			wantMessage: "unstale crd",
+			wantMessage: "unstale crd", // the command that the message recommends
 		},
 		"SweepReport forbidden": {
 			setup: func(f *fixture) {
@@ -303,7 +304,7 @@ func TestPruneGuards(t *testing.T) {
 			want: "Keep/BelowThreshold",
 		},
 		"process stalled": {
-			beforeThreshold: func(f *fixture) { f.now = f.now.Add(2 * time.Minute) },
+			beforeThreshold: func(f *fixture) { f.now = f.now.Add(2 * time.Minute) }, // longer than stallTimeout
 			want:            "Keep/BelowThreshold",
 		},
 		"pruner restarted": {
@@ -425,7 +426,7 @@ func TestDeletionLimits(t *testing.T) {
 // Two independent pruners together delete at most one Node per prune interval, even if they race.
 func TestTwoPruners(t *testing.T) {
 	f := newFixture(t)
-	f.enableTaint(5 * time.Minute)
+	f.enableTaintAndPruneAfter(5 * time.Minute)
 	failed := []string{"dead-0", "dead-1", "dead-2"}
 	for _, name := range failed {
 		f.createFailedNode(name)
@@ -489,7 +490,7 @@ func TestTwoPruners(t *testing.T) {
 func TestReportModeAndPlanWriteNothing(t *testing.T) {
 	f := newFixture(t)
 	f.options.Mode = status.Report
-	f.enableTaint(10 * time.Minute)
+	f.enableTaintAndPruneAfter(10 * time.Minute)
 	f.createNode("dead", "Unknown", 5*time.Minute, optInLabel)
 	f.createFailedNode("long-dead")
 	f.createNode("back", "True", time.Hour)
@@ -575,9 +576,9 @@ func TestOnlyEnforceModeWrites(t *testing.T) {
 		f.setTaints(name, ownTaintJSON)
 	}
 
-	for _, mode := range []status.Mode{"", "enforce", status.Report} {
+	for _, mode := range []status.Mode{"", "enforce", status.Report} { // modes are case-sensitive
 		f.options.Mode = mode
-		f.enableTaint(3 * time.Minute)
+		f.enableTaintAndPruneAfter(3 * time.Minute)
 		report := f.advance(4 * time.Minute)
 		f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
 		f.expectDecision(report, "tainted", "Prune/UnknownTimeoutExceeded")
@@ -619,7 +620,7 @@ func TestBlockedNodesAreRotated(t *testing.T) {
 	// Only blocked Nodes remain. The interval of five minutes accounts for 12 lists per hour, and the limit leaves room for
 	// jitter.
 	const maxLists = 16
-	f.patchState(`{"lastDeletionTime": null}`)
+	f.patchState(`{"lastDeletionTime": null}`) // ends the prune interval
 	f.advance(time.Minute)
 	listsBefore := len(f.proxy.Matching("LIST nodes"))
 	f.advance(time.Hour)
@@ -661,7 +662,7 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 // as in a rolling update.
 func TestDepartures(t *testing.T) {
 	f := newFixture(t)
-	f.advance(10 * time.Second)
+	f.advance(10 * time.Second) // performs the first list; the test ends before the next periodic one
 	advanceAndExpectLists := func(d time.Duration, want int) {
 		t.Helper()
 		f.proxy.Reset()
@@ -717,7 +718,7 @@ func TestUnavailableState(t *testing.T) {
 	f.proxy.SetFault(nil)
 	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/RateLimited")
 
-	// A high-water mark that is out of range blocks the deletion.
+	// A high-water mark far above maxHighWaterMark blocks the deletion, even without the prune interval.
 	f.patchState(`{"highWaterMark": 92233720368547758, "lastDeletionTime": null}`)
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/ReportUnavailable", "out of range")
 
@@ -744,7 +745,8 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 		f.expectDecision(plan, name, "Prune/UnknownTimeoutExceeded")
 	}
 
-	// If a cluster-wide guard blocks every deletion, Plan reads no Leases.
+	// If a cluster-wide guard blocks every deletion, Plan reads no Leases. Here, far more than 40% of the Nodes have
+	// failed.
 	f.options.Policy.MaxUnhealthy = 40
 	f.proxy.Reset()
 	plan = f.newRecovery().Plan(t.Context())
@@ -758,7 +760,7 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 // not retried in a tight loop.
 func TestAmbiguousNodeWrites(t *testing.T) {
 	f := newFixture(t)
-	f.enableTaint(time.Hour)
+	f.enableTaintAndPruneAfter(time.Hour)
 	f.createNode("dead", "Unknown", 2*time.Hour, optInLabel)
 	// appliedActions returns the verdicts that were logged as applied, separated by spaces.
 	appliedActions := func() string {
@@ -775,6 +777,7 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 	f.advance(3 * time.Minute)
 	f.proxy.Reset()
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Modified", "denied by policy")
+	// Six minutes hold at most two periodic lists, and the limit allows one more.
 	if n := len(f.proxy.Matching("LIST nodes")); n > 3 || appliedActions() != "" {
 		t.Errorf("got %d Node lists and actions %q, want at most 3 lists and no action", n, appliedActions())
 	}

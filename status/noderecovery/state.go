@@ -94,8 +94,9 @@ func equalStates(a, b v1alpha1.RecoveryStatus) bool {
 }
 
 // syncState brings the recovery state, which is stored in the SweepReport, up to date. It reads the state if refresh is
-// set or the last read or write failed, and then updates the high-water mark (see updateHighWaterMark for stable). It does
-// nothing if the policy neither taints nor deletes Nodes.
+// set or the last read or write failed, and then updates the high-water mark, the largest number of Nodes seen. stable
+// means that no Node may need recovery, which eventually allows that mark to be lowered. syncState does nothing if the
+// policy neither taints nor deletes Nodes.
 func (r *run) syncState(ctx context.Context, refresh, stable bool) {
 	if !r.Policy.enablesRecovery() {
 		return

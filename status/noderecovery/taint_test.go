@@ -17,7 +17,7 @@ import (
 // The taint is appended, and removed after a minute of readiness even if tainting has been disabled.
 func TestTaintAndUntaint(t *testing.T) {
 	f := newFixture(t)
-	f.enableTaint(0)
+	f.enableTaintWithoutPrune()
 	for _, name := range []string{"dead", "operator-tainted", "no-taints"} {
 		f.createFailedNode(name)
 	}
@@ -25,7 +25,8 @@ func TestTaintAndUntaint(t *testing.T) {
 	f.setTaints("operator-tainted",
 		`{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}`)
 
-	// The taint is added after existing taints, unless an operator has already marked the Node as out of service.
+	// After two minutes, the taint is added after existing taints, unless an operator has already marked the Node as out
+	// of service. A Node that is already tainted has no action left, which is reported as RecoveryDisabled.
 	report := f.advance(121 * time.Second)
 	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "operator-tainted", "Keep/RecoveryDisabled")
@@ -67,7 +68,7 @@ func TestTaintAndUntaint(t *testing.T) {
 // Once the Node list is too old to act on (see maxListAge), the remaining actions wait for the next list.
 func TestExpiredListDefersActions(t *testing.T) {
 	f := newFixture(t)
-	f.enableTaint(0)
+	f.enableTaintWithoutPrune()
 	names := []string{"dead-0", "dead-1"}
 	for _, name := range names {
 		f.createFailedNode(name)
@@ -101,7 +102,7 @@ func TestExpiredListDefersActions(t *testing.T) {
 func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 	f := newFixture(t)
 	f.options.Interval = 24 * time.Hour
-	f.enableTaint(0)
+	f.enableTaintWithoutPrune()
 	f.createFailedNode("dead")
 	f.renewLease("dead", "2026-01-01T00:00:00.000000Z")
 	t.Cleanup(func() { f.server.Delete(t, leases, corev1.NamespaceNodeLease, "dead") })
@@ -126,7 +127,7 @@ func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 func TestTaintThenPrune(t *testing.T) {
 	const pruneAfter = 3 * time.Minute
 	f := newFixture(t)
-	f.enableTaint(pruneAfter)
+	f.enableTaintAndPruneAfter(pruneAfter)
 	f.createFailedNode("dead")
 
 	// The Node is tainted after two minutes.
@@ -147,7 +148,7 @@ func TestTaintThenPrune(t *testing.T) {
 	}
 
 	// Another Node passes both thresholds without being tainted, because every patch fails.
-	f.patchState(`{"lastDeletionTime": null}`)
+	f.patchState(`{"lastDeletionTime": null}`) // ends the prune interval
 	f.createFailedNode("both")
 	f.restart()
 	serverError := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")
@@ -203,7 +204,7 @@ func TestTaintConflict(t *testing.T) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			f.enableTaint(0)
+			f.enableTaintWithoutPrune()
 			f.createFailedNode("dead")
 			raced := false
 			f.beforeNodeRequest("PATCH nodes", "dead", func() {
@@ -218,6 +219,7 @@ func TestTaintConflict(t *testing.T) {
 			if !raced {
 				t.Fatal("no patch was sent")
 			}
+			// The reason is DeletionInProgress if the other writer deleted the Node, and otherwise Modified.
 			if got := decisionFor(report, "dead"); got != "Keep/Modified" && got != "Keep/DeletionInProgress" {
 				t.Errorf("got %s (%s), want Keep/Modified or Keep/DeletionInProgress", got, messageFor(report, "dead"))
 			}
@@ -239,7 +241,7 @@ func TestUntaintAll(t *testing.T) {
 	f.setTaints("worker-0", ownTaintJSON)
 	f.setTaints("worker-1", `{"key": "a", "effect": "NoSchedule"}`, ownTaintJSON, `{"key": "b", "effect": "NoSchedule"}`)
 	f.setTaints("worker-2", `{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}`)
-	f.setReady("worker-0", "Unknown", time.Hour)
+	f.setReady("worker-0", "Unknown", time.Hour) // UntaintAll ignores conditions
 
 	// Another writer modifies each Node just before the first patch, which forces a retry.
 	raced := map[string]bool{}
@@ -294,6 +296,8 @@ func TestUntaintAllNamesUnreadableNodes(t *testing.T) {
 	f := newFixture(t)
 	f.setTaints("worker-0", ownTaintJSON)
 	f.setTaints("worker-1", ownTaintJSON)
+	// Both patches succeed. When the Nodes are read again, worker-0 has been deleted, which counts as untainted, and the
+	// request for worker-1 is denied.
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		switch {
 		case isNodeRequest(r, "GET nodes", "worker-0"):

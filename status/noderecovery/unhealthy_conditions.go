@@ -68,7 +68,8 @@ func (e *Evidence) decideUnhealthy() Decision {
 		return d
 	}
 	if e.Lease == LeasePending {
-		// If the Lease has not been read yet, the infrastructure has not been checked either.
+		// The Lease itself is irrelevant for a running Node. But it is also pending if gatherEvidence sent no requests,
+		// and the unchecked infrastructure must not be reported as missing.
 		return newDecision(verdict.Keep, LeaseObservationPending, "%s; waiting for a second observation", summary)
 	}
 	if d, refused := e.checkMachineTermination(summary); refused {
@@ -84,7 +85,7 @@ func (e *Evidence) decideUnhealthy() Decision {
 // describes the Node's unhealthy condition, for use in messages.
 func (e *Evidence) checkMachineTermination(summary string) (Decision, bool) {
 	switch e.Infrastructure {
-	case InfrastructureDeletedWithNode:
+	case InfrastructureDeletedWithNode: // the machine exists, and a Node finalizer should terminate it
 		return e.checkFinalizer()
 	case InfrastructureUnknown, InfrastructureDeleted: // a deleted machine contradicts the running kubelet
 		return newDecision(Refuse, MachineUnconfirmed, "%s; cannot confirm that deleting the Node terminates its machine: %s",
@@ -92,7 +93,7 @@ func (e *Evidence) checkMachineTermination(summary string) (Decision, bool) {
 	case InfrastructureNone:
 		return newDecision(Refuse, NoInfrastructure,
 			"%s; no known controller terminates its machine, so repair or replace it yourself", summary), true
-	default:
+	default: // InfrastructureExists
 		return newDecision(Refuse, MachineExists,
 			"%s; deleting the Node would not terminate its machine, so repair or replace it yourself: %s",
 			summary, e.InfrastructureMessage), true

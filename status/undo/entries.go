@@ -315,6 +315,7 @@ func (c *container) findMissing(change *Change) ([]recordedEntry, error) {
 		return nil, errWrongLayout
 	}
 
+	// A missing or null field has no type yet, so the first change determines it.
 	if wantMap {
 		c.isMap = true
 		return c.findMissingKeys(entries)

@@ -108,6 +108,7 @@ func evaluateObject(c *Change, raw []byte, readErr error) {
 			c.addNote(fmt.Sprintf("the field manager %q is restored", entry.Manager))
 		}
 	}
+	// If several objects with this name were deleted, only the last one is restored. Tell the user about the others.
 	isOlderIncarnation := func(s source) bool { return s.Object.UID != c.Object.UID }
 	if slices.ContainsFunc(c.sources, isOlderIncarnation) {
 		c.addNote(noteSuperseded)
@@ -217,9 +218,9 @@ func otherManagers(obj *unstructured.Unstructured) []metav1.ManagedFieldsEntry {
 	return slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 }
 
-// patchIncomplete reads the object that is being restored, and applies the operations that build returns for it, if any,
-// with a resourceVersion precondition. It retries on conflict. It returns errObjectConflict if the object was not created
-// for this change.
+// patchIncomplete patches the object that createIncomplete created for the change. It reads the object, and applies the
+// operations that build returns for it, if any, with a resourceVersion precondition. It retries on conflict. It returns
+// errObjectConflict if the object with that name was not created for this change.
 func patchIncomplete(ctx context.Context, client *kube.Client, c *Change, subresource string, build operationsFunc) error {
 	return retry.OnError(retry.DefaultBackoff, isTestFailure, func() error {
 		current := &unstructured.Unstructured{}

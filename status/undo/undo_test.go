@@ -139,6 +139,7 @@ type limitedWriter struct {
 	limit int
 }
 
+// Write accepts up to the remaining limit of bytes, and fails like a full disk if p does not fit.
 func (w *limitedWriter) Write(p []byte) (int, error) {
 	n, _ := w.Buffer.Write(p[:min(len(p), w.limit)])
 	w.limit -= n
@@ -196,6 +197,10 @@ func TestWriterSyncs(t *testing.T) {
 }
 
 // TestValidate verifies that a record is accepted only if it is well-formed and a target could have produced it.
+//
+// Each case modifies one of three valid records for node "a". mapRecord and listRecord hold an entry of status.map and
+// status.list in the widget ns/shared, whose UID is "u". objectRecord holds the gadget ns/a, which its target selects by
+// the label app=a.
 func TestValidate(t *testing.T) {
 	const noTarget = "no target allows"
 	deeplyNested := strings.Repeat("[", 5000) + strings.Repeat("]", 5000)
@@ -289,8 +294,13 @@ func applyChanges(t *testing.T, resource []byte, changes []*Change) ([]byte, *en
 
 // TestDiffEntries verifies the status that results from restoring records to a widget, and that a second run would write
 // nothing.
+//
+// Both base records are for node "a", and were written at 12:00. mapRecord holds the key "k/~" of status.map, and
+// listRecord holds the item "a-x" at index 1 of status.list. A map entry belongs to the node in its "node" field, and a
+// list item to the node before its hyphen.
 func TestDiffEntries(t *testing.T) {
 	anHourLater := func(record string) string { return mustReplace(record, "12:00", "13:00") }
+	// A later record of the same item, from a second target that also covers status.list.
 	laterOverlappingRecord := anHourLater(mustReplace(listRecord, `"target": "entries"`, `"target": "overlapping"`))
 	tests := []struct {
 		name       string
@@ -350,6 +360,7 @@ func TestDiffEntries(t *testing.T) {
 			wantStatus: `{"list":["a-y"]}`,
 		},
 		{
+			// A third target uses the whole item as the node name.
 			name:       "item recorded for two nodes is added once",
 			records:    []string{listRecord, mustReplace(listRecord, `"node": "a"`, `"node": "a-x"`)},
 			status:     `{}`,
@@ -382,6 +393,7 @@ func TestDiffEntries(t *testing.T) {
 			wantStatus: `{"list":["a-x","b-1"]}`,
 		},
 		{
+			// Node "a" has another item now.
 			name:       "rewritten item is a conflict",
 			records:    []string{listRecord},
 			status:     `{"list": ["a-y"]}`,
@@ -431,6 +443,9 @@ func TestDiffEntries(t *testing.T) {
 }
 
 // FuzzUndo verifies that no input can write outside of the targets, or alter existing data.
+//
+// The targets allow entries in status.map and status.list of the widget ns/shared, and gadgets in the namespace ns. The
+// widget already has entries of the node "live". The seeds replace parts of valid records, such as the map key "k/~".
 func FuzzUndo(f *testing.F) {
 	seeds := []string{
 		// Valid input.
@@ -483,7 +498,8 @@ func FuzzUndo(f *testing.F) {
 	})
 }
 
-// checkObjectIsInTarget verifies that the object that a change would create belongs to the target "objects".
+// checkObjectIsInTarget verifies that the object that a change would create belongs to the target "objects" of
+// testOptions, which selects the gadgets in the namespace ns that have the label app=a and are named after their node.
 func checkObjectIsInTarget(t *testing.T, c *Change) {
 	t.Helper()
 	obj := withoutGeneratedFields(c.savedObject())
@@ -549,6 +565,8 @@ func checkTransfers(t *testing.T, resource []byte, changes []*Change) {
 
 // withoutAdditions returns the canonical JSON of FuzzUndo's resource, without the entries that undo may have added. Those
 // are all entries that belong to a node, except for the original map key "live" and the original list item "live-1".
+//
+// A map entry belongs to a node if it has a "node" field, and a list item if it matches listItemPattern.
 func withoutAdditions(t *testing.T, raw []byte) string {
 	t.Helper()
 	obj, err := decodeObject(raw)

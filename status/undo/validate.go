@@ -43,7 +43,8 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 	var match *status.Target
 	for i := range opts.Targets {
 		target := &opts.Targets[i]
-		if allowsRecord(target, record) && (match == nil || target.Name == record.Target) {
+		preferred := match == nil || target.Name == record.Target // the first match, unless the record names another
+		if allowsRecord(target, record) && preferred {
 			match = target
 		}
 	}
