@@ -119,6 +119,7 @@ func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decisi
 		case it.decision.Verdict != verdict.Remove:
 			// The item was not in the batch, and its decision already explains why.
 		case batchFailed:
+			// The write failed as a whole. Recording that moves the item behind the others in the next batch.
 			it.candidate.lastFailure = now
 		default:
 			// The store skipped the item or lost a race with another writer, so a later batch retries it.
@@ -153,7 +154,7 @@ func (r *run) markRemoved(it *item, now time.Time) {
 	delete(r.state.candidates, it.ID)
 	delete(r.approved, key) // an approval covers only one removal
 	if r.state.fullList != nil {
-		r.state.fullList.named--
+		r.state.fullList.named-- // so that later partial reads do not count the object as kept
 	}
 }
 
@@ -200,7 +201,9 @@ func (r *run) scheduleBacklog(expired []*item) {
 	hasNextBatch := (progress.deferred > 0 && !failed) || reachesUntriedItems
 	// Removals free memory for the stale items that the read could only count.
 	hasRoomForOmitted := progress.removed > 0 && r.snapshot.hasOmittedStaleItems()
-	if hasNextBatch || progress.changed > 0 {
+	// Items that were modified before the write must be read again to restart their grace period.
+	hasModifiedItems := progress.changed > 0
+	if hasNextBatch || hasModifiedItems {
 		r.result.requeueAfter(max(untilNextBatch, retryDelay))
 	} else if hasRoomForOmitted {
 		r.result.requeueAfter(retryDelay)

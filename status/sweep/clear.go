@@ -92,6 +92,7 @@ func ClearNodes(
 
 // isTransient reports whether an attempt that failed with err is worth repeating.
 func isTransient(err error) bool {
+	// StateOf also returns Unavailable for a resource that was deleted, but a retry would not find it either.
 	return status.StateOf(err) == status.Unavailable && !kube.IsNotFound(err)
 }
 
@@ -125,6 +126,7 @@ func (c *keyClearer) clearBatch(ctx context.Context) error {
 	totalEntries := 0
 	info, err := c.store.Read(ctx, c.key, c.nodes, func(it *status.Item) {
 		totalEntries += it.Size
+		// An item with CheckBlockers has an owner or a Lease expiry. ClearNodes keeps it without checking either.
 		isProtected := it.Protection.Verdict != "" || it.CheckBlockers != nil
 		if c.nodes.Has(it.Node) && !isProtected && c.mayClear(it.Node) {
 			items = append(items, it)

@@ -165,6 +165,7 @@ func (c *candidate) remainingWait(now time.Time) (verdict.Decision, time.Duratio
 	holdLeft := c.holdEnd.Sub(now)
 	switch {
 	case c.changed:
+		// retryDelay keeps the duration positive, so the reconcile that finds a modification never removes the item.
 		message := "the entry was modified, which restarted the grace period"
 		return verdict.Wait.Because(verdict.Modified, message), max(graceLeft, holdLeft, retryDelay)
 	case holdLeft > 0 && holdLeft > graceLeft:

@@ -65,6 +65,7 @@ func TestClassify(t *testing.T) {
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.PodExists,
 		},
+		// A member is a running agent. Here, its Node was deleted just now.
 		"member": {
 			target:      trusted,
 			item:        plain,
@@ -72,6 +73,7 @@ func TestClassify(t *testing.T) {
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.AgentRunning,
 		},
+		// A zero LastSeen means that the Node has been absent for longer than the grace period.
 		"member without Node": {
 			target:      trusted,
 			item:        plain,
@@ -143,6 +145,7 @@ func TestClassify(t *testing.T) {
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.UnknownName,
 		},
+		// A Node name has at most 253 characters.
 		"too long": {
 			target:      trusted,
 			item:        status.Item{Node: strings.Repeat("n", 254)},
@@ -201,6 +204,7 @@ func TestClassifyMatchesModel(t *testing.T) {
 		item        status.Item
 		observation liveness.Observation
 	}
+	// Each variation changes one input of the base case: the item n1 of an untrusted target, about which nothing is known.
 	variations := []func(*input){
 		func(in *input) { in.target.Trusted = true },
 		func(in *input) { in.item.Truncated = true },
@@ -223,6 +227,7 @@ func TestClassifyMatchesModel(t *testing.T) {
 		}
 
 		o := in.observation
+		// The model. A trusted target takes any valid, complete name for a node name, even if no such Node was ever seen.
 		isTrustedName := in.target.Trusted && !in.item.Truncated
 		isNodeName := in.item.Node == "n1" && !o.AmbiguousIP && (o.Known || isTrustedName)
 		isAbsent := o.Node == "" && o.Pod == "" && !o.Member && o.Err == nil

@@ -22,6 +22,7 @@ import (
 
 // TestRemovesOnlyStaleEntries verifies the report, the resulting status and the requests of an ordinary removal.
 func TestRemovesOnlyStaleEntries(t *testing.T) {
+	// The stale entries have values that re-encoding could alter, which would make the test operations of the patch fail.
 	f := newFixture(t, liveNodes(2), `{nodes: {live-0: {v: 1}, live-1: {v: 2}, gone-a: {s: "<&>é"}, gone-b: {v: 1.5}}}`)
 	f.target.Names = []string{"default"}
 	f.opts.AllFindings = true
@@ -87,6 +88,8 @@ func TestLayouts(t *testing.T) {
 			status:     `{good: [live-0, gone-a], bad: {gone-a: 1, gone-b: 2}, "a.b/c~d": [{node: gone-b}, {node: live-0}]}`,
 			wantStatus: `{"a.b/c~d":[{"node":"live-0"}],"bad":{},"good":["live-0"]}`,
 		},
+		// The patch tests the value of the entry, so it must reproduce it exactly. A float64 cannot hold this integer, and
+		// JSON encoders escape these characters in different ways.
 		"unusual values": {
 			paths:      entryPaths("status.nodes"),
 			status:     `{nodes: {live-0: 1, gone: {i: 9007199254740993, z: null, s: "\u2028<>&\"\\"}}}`,
@@ -159,14 +162,15 @@ func TestKeepAnnotation(t *testing.T) {
 
 // TestWriteBetweenReadAndPatch lets another client write immediately before the first patch reaches the API server. The
 // patch must fail if that write affects the entries to remove, and succeed otherwise. A failed patch is not an error,
-// and the next reconcile removes whatever is still stale and unchanged.
+// and the next reconcile removes whatever is still stale and unchanged. The entry "new" has no Node either, but the test
+// ends before its grace period does.
 func TestWriteBetweenReadAndPatch(t *testing.T) {
 	const twoStaleEntries = `{nodes: {live-0: 1, gone: 1, gone-b: 1}}`
 	for name, tc := range map[string]struct {
 		status      string
 		write       func(*fixture)
 		wantStatus  string // not checked if empty
-		wantPatches int
+		wantPatches int    // 2 if the first patch fails and an unchanged stale entry remains, and otherwise 1
 	}{
 		"entry modified": {
 			status:      twoStaleEntries,
@@ -286,6 +290,7 @@ func TestPatchFails(t *testing.T) {
 		wantState   status.State
 		wantRemoved int
 	}{
+		// A conflict means that another writer was faster, which is not a failure.
 		"409": {
 			fault:     apiserver.StatusFault(409, metav1.StatusReasonConflict, "conflict"),
 			wantState: status.OK,
@@ -294,8 +299,9 @@ func TestPatchFails(t *testing.T) {
 			fault:     apiserver.RetryAfterFault(429, metav1.StatusReasonTooManyRequests, "busy", 1),
 			wantState: status.Unavailable,
 		},
-		"500":                {fault: serverError, wantState: status.Unavailable},
-		"request dropped":    {fault: &apiserver.Fault{Drop: true}, wantState: status.Unavailable},
+		"500":             {fault: serverError, wantState: status.Unavailable},
+		"request dropped": {fault: &apiserver.Fault{Drop: true}, wantState: status.Unavailable},
+		// The API server applies these two patches, which the store finds out by reading the resource again.
 		"response lost":      {fault: &apiserver.Fault{DropResponse: true}, wantState: status.OK, wantRemoved: 1},
 		"response truncated": {fault: &apiserver.Fault{Truncate: true, TruncateAfter: 10}, wantState: status.OK, wantRemoved: 1},
 	} {
@@ -452,7 +458,8 @@ func TestUnreadableResources(t *testing.T) {
 		f.applyWidget(name, `{nodes: {live-0: 1}}`)
 	}
 
-	// After maxFailedResources server errors, the last broken Widget and the default one are skipped.
+	// After maxFailedResources server errors, the last broken Widget and the default one are skipped. That makes six
+	// messages, one for the skipped resources and one for each error, of which the report shows three.
 	f.proxy.SetFault(apiserver.On(getWidget, serverError))
 	f.expectState(f.sweep(), status.Unavailable, "2 more resources were not tried", "; and 3 more")
 	f.expectRequests(getWidget, maxFailedResources)

@@ -82,6 +82,7 @@ func (f *fixture) expectWidgetDeleted() {
 // TestRemovesOnlyStaleFinalizers verifies that one patch removes the finalizers of deleted nodes, including duplicates. It
 // must keep those of live nodes, those that do not match the pattern, and those whose node name may have been hashed.
 func TestRemovesOnlyStaleFinalizers(t *testing.T) {
+	// None of these starts with finalizerPrefix, although the first two resemble it.
 	unmatched := []string{"example.com/finalizer-audit-2", "x.rules.example.com/finalizer-gone-a", "kubernetes.io/pvc-protection"}
 	hashed := "live-" + strings.Repeat("0a", 24) // fills the 63 characters of a finalizer's name
 	finalizers := slices.Concat([]string{"gone-a"}, unmatched, []string{"live-0", "gone-b", hashed, "gone-a"})
@@ -195,8 +196,10 @@ func TestFinalizersChangeBetweenReadAndPatch(t *testing.T) {
 		terminating    bool
 		write          func(*fixture)
 		wantAfterPatch []string
-		wantEventually []string
+		wantEventually []string // a terminating resource keeps its last finalizer
 	}{
+		// In the first four cases, the write leaves a terminating resource with only a and b, so the patch that removes
+		// them would delete it.
 		"becomes terminating": {
 			finalizers:     []string{"a", "b"},
 			write:          (*fixture).terminate,
@@ -210,6 +213,7 @@ func TestFinalizersChangeBetweenReadAndPatch(t *testing.T) {
 			wantAfterPatch: []string{"a", "b"},
 			wantEventually: []string{"b"},
 		},
+		// The sweep has chosen to keep c as the last finalizer.
 		"kept finalizer is removed": {
 			finalizers:     []string{"a", "b", "c"},
 			terminating:    true,
@@ -226,12 +230,14 @@ func TestFinalizersChangeBetweenReadAndPatch(t *testing.T) {
 			wantAfterPatch: []string{"a", "b"},
 			wantEventually: []string{"b"},
 		},
+		// The patch removes a by its index, which now refers to live-0.
 		"indexes shift": {
 			finalizers:     []string{otherFinalizer, "a", "live-0"},
 			write:          func(f *fixture) { f.setFinalizers("a", "live-0") },
 			wantAfterPatch: []string{"a", "live-0"},
 			wantEventually: []string{"live-0"},
 		},
+		// This write does not affect a and b, so the patch succeeds.
 		"finalizer is appended": {
 			finalizers:     []string{"a", "b"},
 			write:          func(f *fixture) { f.setFinalizers("a", "b", "live-0") },
@@ -263,7 +269,7 @@ func TestLiveFinalizerIsRemovedBetweenBatches(t *testing.T) {
 	f.terminate()
 	plan := f.newPlan()
 
-	// After the first batch has removed a and b, the live node removes its own finalizer.
+	// After the first batch has removed a and b, the live node removes its own finalizer, which leaves only c.
 	opts := ExecuteOptions{
 		BatchSize: 2,
 		OnRemoved: func(*status.TargetReport) { f.setFinalizers("c") },
@@ -291,6 +297,7 @@ func TestStoreRefusesLastFinalizer(t *testing.T) {
 	f.terminate()
 	store := entries.NewStore(f.newClient(), f.target, status.UndoLog{})
 
+	// Put both finalizers in one batch, with ample time for the write.
 	batch := status.Batch{TimeLeft: func(*status.Item) time.Duration { return time.Minute }}
 	key := types.NamespacedName{Namespace: f.target.Namespace, Name: "default"}
 	addToBatch := func(it *status.Item) { batch.Items = append(batch.Items, it) }
@@ -344,6 +351,7 @@ func TestUndoFinalizers(t *testing.T) {
 			wantFinalizers: []string{"live-0"},
 			wantMessage:    "the resource is terminating",
 		},
+		// The sweep removes the only finalizer, so nothing blocks the deletion that terminate requests.
 		"deleted": {
 			finalizers:  []string{"a"},
 			beforePlan:  (*fixture).terminate,

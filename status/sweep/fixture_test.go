@@ -152,11 +152,14 @@ func numbered(format string, n int) []string {
 	return names
 }
 
-// statusWithKeys returns a status in YAML whose map status.nodes has the given keys, each with the value 1.
+// initialValue is the value of each entry that statusWithKeys creates.
+const initialValue = 1
+
+// statusWithKeys returns a status in YAML whose map status.nodes has the given keys, each with initialValue.
 func statusWithKeys(keys ...[]string) string {
 	var entries []string
 	for _, key := range slices.Concat(keys...) {
-		entries = append(entries, fmt.Sprintf("%q: 1", key))
+		entries = append(entries, fmt.Sprintf("%q: %d", key, initialValue))
 	}
 	return "{nodes: {" + strings.Join(entries, ", ") + "}}"
 }

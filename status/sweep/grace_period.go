@@ -100,7 +100,8 @@ func (r *run) hasActiveHold(it *item, now time.Time) bool {
 	if now.Before(it.candidate.holdEnd) {
 		return true
 	}
-	// History records holds by node, not by resource, so a new owner assumes that this resource exceeded maxStale.
+	// The History records holds by node, so it does not say which resource exceeded maxStale. An item that was already
+	// stale when this Reconciler first read the key therefore continues any hold of its node, unless there is no limit.
 	mayInheritHold := it.candidate.inherited && r.target.MaxStale < unlimitedMaxStale
 	return mayInheritHold && r.opts.History.isHeld(&r.target, it.Node, now)
 }

@@ -64,6 +64,7 @@ func (h *History) observe(target *status.Target, item *status.Item, o liveness.O
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	current := h.records[keyOf(update)]
+	// A target with a LivenessSource has its own record, but also learns names from the one that other targets share.
 	shared := h.records[historyKey{node: item.Node}]
 	known := o.Known || current.Known || shared.Known
 
@@ -84,10 +85,12 @@ func lastSeenAfterHoldStart(holdStart metav1.Time, o liveness.Observation, now t
 		return metav1.Time{}
 	}
 	lastSeen := o.LastSeen
-	if o.Exists() && o.Err == nil {
+	existsNow := o.Exists() && o.Err == nil // the cache is current only if Err is nil
+	if existsNow {
 		lastSeen = now
 	} else if lastSeen.Sub(holdStart.Time) <= writeWindow {
-		// Agents observe the same deletion at slightly different times, so a small difference is ignored.
+		// The node was last seen before the hold started, or only just after. Agents observe the same deletion at slightly
+		// different times, so the latter does not mean that the node returned.
 		return metav1.Time{}
 	}
 	// The result must be later than the start of the hold even after truncation to seconds.

@@ -34,7 +34,8 @@ func (f *fixture) historyRecords() []v1alpha1.PendingNode {
 }
 
 // TestMaxStale verifies that removals wait for an hour instead of the grace period if too many items are stale, as after
-// an accidental mass deletion (deckhouse#20743).
+// an accidental mass deletion (deckhouse#20743). maxStale is a percentage of all items, and applies only if at least five
+// are stale.
 func TestMaxStale(t *testing.T) {
 	f := newFixture(t, liveNodes(6), noWidget)
 	for _, tc := range []struct {
@@ -74,7 +75,7 @@ func TestHoldSurvivesOwnerChanges(t *testing.T) {
 	const timePerOwner = 20 * time.Minute
 	items := append(numbered("gone-%d", 5), "live-0")
 	forEntriesAndObjects(t, liveNodes(1), items, func(f *fixture) {
-		f.target.MaxStale = 50
+		f.target.MaxStale = 50 // exceeded by five stale items out of six
 		for remaining := time.Hour; remaining > 0; remaining -= timePerOwner {
 			expectEqual(f, "RequeueAfter", f.sweep().RequeueAfter, remaining)
 			f.expectState(f.sweepAfter(timePerOwner/2), status.TooManyStale)
@@ -113,7 +114,7 @@ func TestSecondMassDeletionGetsFullHold(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			// The first mass deletion starts a hold.
 			f := newFixture(t, nodes, statusWithKeys(nodes))
-			f.target.MaxStale = 30
+			f.target.MaxStale = 30 // each group is 5 of 11 Nodes, or 45%
 			f.deleteNodes(firstGroup...)
 			f.expectState(f.sweep(), status.TooManyStale)
 			outdatedRecords := f.historyRecords()
@@ -126,7 +127,8 @@ func TestSecondMassDeletionGetsFullHold(t *testing.T) {
 			f.opts.History.Merge(outdatedRecords, f.clock.Now())
 			f.sweep()
 
-			// A sweep shortly before the end of the second hour must leave the five entries for the final sweep.
+			// A sweep shortly before the end of the second hour must leave the five entries of the second deletion
+			// for the final sweep.
 			f.sweepAfter(time.Hour - BatchInterval)
 			result := f.sweepAfter(BatchInterval)
 			expectEqual(t, "removed at the end of the second hold", result.Report.Removed(), 5)
@@ -161,7 +163,7 @@ func randomRecords(rng *rand.Rand) []v1alpha1.PendingNode {
 		age := time.Duration(rng.IntN(8)) * 30 * time.Minute
 		return metav1.NewTime(startTime.Add(-age))
 	}
-	targets := []string{"", "", "pods"}
+	targets := []string{"", "", "pods"} // two thirds are shared records, which have no target
 
 	var records []v1alpha1.PendingNode
 	for _, name := range numbered("n%d", rng.IntN(4)) {
@@ -205,7 +207,7 @@ func TestHistoryMergeIsCommutativeAndIdempotent(t *testing.T) {
 func TestNewOwnerContinuesHoldBelowMaxStale(t *testing.T) {
 	items := append(numbered("gone-%d", 5), "live-0")
 	forEntriesAndObjects(t, liveNodes(1), items, func(f *fixture) {
-		f.target.MaxStale = 50
+		f.target.MaxStale = 50 // exceeded by five stale items out of six
 		f.expectState(f.sweep(), status.TooManyStale)
 		f.clock.Step(20 * time.Minute)
 

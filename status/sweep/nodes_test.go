@@ -20,7 +20,7 @@ import (
 // until the Node has been absent for a full grace period.
 func TestFlappingNode(t *testing.T) {
 	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "flapping"), func(f *fixture) {
-		// Six cycles of 20 seconds span two grace periods.
+		// Six cycles of 20 seconds span two grace periods. In each, the Node is absent for 6s and exists for 14s.
 		for range 6 {
 			f.expectFindings(f.sweepAfter(6*time.Second), wantWait("flapping", verdict.GracePeriodActive))
 			f.createNodes("flapping")
@@ -62,8 +62,11 @@ func TestAliases(t *testing.T) {
 		"10.0.0.1", "fd00::1", // could be the address of any Node
 	}
 	similarNames := []string{
-		"live", "live-00", "n11", "n1.other", "n1.example.org", "host-11",
-		longName[:39], longName[:45] + "x", longName + "b", "10-0-0-1",
+		"live", "live-00", "n11", "host-11", // differ in the first DNS label
+		"n1.other", "n1.example.org", // in another domain
+		longName[:39],                       // too short to count as truncated
+		longName[:45] + "x", longName + "b", // not a prefix of the Node's name
+		"10-0-0-1", // not an IP address
 	}
 	f := newFixture(t, liveNodes(1), statusWithKeys(aliases, similarNames))
 	f.createNodes("n1.example.net", longName)
@@ -79,6 +82,7 @@ func TestAliases(t *testing.T) {
 
 // TestNodesNamedByIP verifies that entries whose names are IP addresses are removed only if all Nodes are named by IP.
 func TestNodesNamedByIP(t *testing.T) {
+	// 10.0.0.1 remains a Node, 10.0.0.2 is deleted, and 10.0.0.11 never exists.
 	f := newFixture(t, liveNodes(1), statusWithKeys([]string{"10.0.0.1", "10.0.0.2", "10.0.0.11"}))
 	f.createNodes("10.0.0.1", "10.0.0.2")
 	f.start()
@@ -99,6 +103,8 @@ func TestNodesNamedByIP(t *testing.T) {
 // TestUntrustedTarget verifies that an untrusted target keeps names that were never observed as Nodes. Such names cause
 // no requests, and do not count toward the size of a batch.
 func TestUntrustedTarget(t *testing.T) {
+	// Only live-1 becomes stale. It must fit in a batch of one, although 600 unknown names sort before it. "default" is a
+	// valid node name that no Node has had, and "Team_C" is an invalid one.
 	kept := append(numbered("a-%d", 600), "default", "Team_C", "live-0")
 	f := newFixture(t, liveNodes(2), statusWithKeys(kept, []string{"live-1"}))
 	f.target.Trusted = false
@@ -222,6 +228,7 @@ func TestLiveReadCatchesLaggingWatch(t *testing.T) {
 			f.deleteNodes("back")
 			f.expireGracePeriod()
 
+			// The GET finds the Node although the cache lacks it, so the reason is Unconfirmed and not NodeExists.
 			f.stallWatches()
 			f.server.CreateNodes(t, "back")
 			f.expectFindings(f.sweep(), wantKeep(key, verdict.Unconfirmed))
@@ -242,7 +249,7 @@ func TestChangeBetweenLiveReadAndWrite(t *testing.T) {
 		"alias appears":        func(f *fixture) { f.createNodes("gone.example.net") },
 		"member joins":         func(f *fixture) { f.agentJoins("gone") },
 		"last Node is deleted": func(f *fixture) { f.deleteNodes("live-0") },
-		"live read expires":    func(f *fixture) { f.clock.Step(6 * time.Second) },
+		"live read expires":    func(f *fixture) { f.clock.Step(6 * time.Second) }, // all of writeWindow
 	} {
 		t.Run(name, func(t *testing.T) {
 			forEntriesAndObjects(t, liveNodes(1), itemsFor("gone"), func(f *fixture) {
@@ -251,6 +258,7 @@ func TestChangeBetweenLiveReadAndWrite(t *testing.T) {
 					change(f)
 					return nil
 				}
+				// BatchFull is the reason for any item that is deferred to a later batch, whether or not the batch was full.
 				f.expectFindings(f.sweepAcrossGracePeriod(), wantWait("gone", verdict.BatchFull))
 				f.expectNoWrites()
 			})
@@ -260,6 +268,8 @@ func TestChangeBetweenLiveReadAndWrite(t *testing.T) {
 
 // TestWriteDeadline verifies that a write must complete within six seconds of the start of the preceding GET of the Node.
 func TestWriteDeadline(t *testing.T) {
+	// The constants must leave time for the write in the worst case: a reused result is as old as allowed, and the GET of
+	// another Node starts at the end of the budget and times out.
 	slowestConfirmation := maxFinalConfirmationAge + confirmBudget + kube.CheckTimeout
 	if slowestConfirmation+minWriteTime > writeWindow {
 		t.Error("one slow live read leaves no time for the write")
@@ -328,12 +338,13 @@ func TestNoNodes(t *testing.T) {
 // be read. The sweep must fail instead.
 func TestIncompleteNodeList(t *testing.T) {
 	for name, secondPage := range map[string]*apiserver.Fault{
-		"complete":       nil,
-		"expired":        expiredError,
-		"500":            serverError,
-		"truncated":      {Truncate: true, TruncateAfter: 50},
-		"empty object":   jsonResponse(200, "{}"),
-		"HTML":           apiserver.HTMLNotFound,
+		"complete":     nil,
+		"expired":      expiredError,
+		"500":          serverError,
+		"truncated":    {Truncate: true, TruncateAfter: 50},
+		"empty object": jsonResponse(200, "{}"),
+		"HTML":         apiserver.HTMLNotFound,
+		// Every later page has the same continue token, so the list would never end.
 		"repeated token": metadataList("again", ""),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -425,6 +436,7 @@ func TestRelistRestartsGracePeriodButNotHold(t *testing.T) {
 	f.expectState(f.sweepAfter(30*time.Minute), status.Unavailable)
 	f.repairWatch()
 
+	// The entry of the default Widget waits for a new grace period, and the other five only for the rest of their hour.
 	expectEqual(t, "RequeueAfter", f.sweep().RequeueAfter, gracePeriod)
 	f.expectNoWrites()
 	removed, elapsed := f.sweepUntilIdle()

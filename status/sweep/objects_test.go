@@ -52,7 +52,7 @@ func ownedBy(refs ...string) string { return "ownerReferences: [" + strings.Join
 // staleUID is the UID in references to owners that were deleted or replaced. No object has it.
 const staleUID = "u"
 
-// createOwnerPod returns an owner reference to a new pod named "owner".
+// createOwnerPod creates a pod named "owner" on the nonexistent node "gone", and returns an owner reference to it.
 func (f *fixture) createOwnerPod() string {
 	pod := f.server.CreatePod(f, f.target.Namespace, "owner", "gone", nil)
 	return ownerRef("v1", "Pod", "owner", pod.GetUID())
@@ -104,6 +104,7 @@ func TestObjectProtection(t *testing.T) {
 			wantRemaining = append(wantRemaining, name)
 		}
 	}
+	// The object of the case "terminating" has a finalizer, so this only sets its deletionTimestamp.
 	if err := f.resource().Delete(t.Context(), "terminating", metav1.DeleteOptions{}); err != nil {
 		t.Fatal(err)
 	}
@@ -177,6 +178,7 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 // in any version. Other owners, finalizers and the label selector still apply.
 func TestIgnoreOwnerKinds(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
+	// There are two owners, and both exist: the Widget "cluster", whose kind the target ignores, and a pod.
 	f.applyObject("cluster", "", "")
 	uid := f.server.Get(t, f.target.Resource, f.target.Namespace, "cluster").GetUID()
 	cluster := ownerRef("example.com/v1", "Widget", "cluster", uid)
@@ -238,7 +240,7 @@ func TestGracePeriodStartsAfterOwnerDeletion(t *testing.T) {
 // noticed within an hour.
 func TestOwnersAreCached(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
-	f.target.Mode = status.Report
+	f.target.Mode = status.Report // so that "gone", whose owner is deleted, remains and is checked at every sweep
 	f.applyObject("owned", ownedBy(f.createOwnerPod()), "")
 	f.applyObject("gone", ownedBy(ownerRef("v1", "Pod", "deleted", staleUID)), "")
 
@@ -253,7 +255,8 @@ func TestOwnersAreCached(t *testing.T) {
 	)
 	expectEqual(t, "requests", len(f.proxy.Requests()), 1)
 
-	// An hour later, the owner is read again. The other object is live by then, and no longer listed.
+	// An hour later, the owner is read again and found to be deleted, which starts the grace period of "owned". The other
+	// object has a Node by then, so it has no finding.
 	f.server.Delete(t, kube.Pods, f.target.Namespace, "owner")
 	f.createNodes("gone")
 	f.expectFindings(f.sweepAfter(time.Hour), wantWait("owned", verdict.GracePeriodActive))
@@ -310,6 +313,7 @@ func TestWriteBetweenListAndDelete(t *testing.T) {
 			wantFinding:   wantWait("gone", verdict.Modified),
 			wantRemaining: []string{"gone"},
 		},
+		// The verdict is Keep because this sweep removed nothing. The reason still says why the object was stale.
 		"deleted": {
 			write:       func(f *fixture) { f.deleteObject("gone") },
 			wantFinding: wantKeep("gone", verdict.NodeNotFound),
@@ -378,6 +382,7 @@ func TestDeleteFails(t *testing.T) {
 			wantState:     status.Unavailable,
 			wantRemaining: []string{"gone-a"},
 		},
+		// The API server deletes gone-a in these two cases, but the store cannot tell, so it still reports a failure.
 		"response lost":      {fault: &apiserver.Fault{DropResponse: true}, wantState: status.Unavailable},
 		"response truncated": {fault: &apiserver.Fault{Truncate: true, TruncateAfter: 20}, wantState: status.Unavailable},
 	}
@@ -532,7 +537,8 @@ func TestPartialLists(t *testing.T) {
 				findings: []findingSummary{wantRemove("live-1", verdict.NodeNotFound)},
 			})
 
-			// Only the next full list finds the object of a node that was never observed.
+			// Only the next full list finds the object of a node that was never observed. Until then, sweeps keep listing
+			// the objects of live-1, which was deleted since the last full list.
 			f.createObjects("unknown")
 			expectNextSweep(expectation{list: tc.selector, kept: 1})
 			f.clock.Step(time.Hour)
@@ -574,8 +580,8 @@ func TestResourceUninstalledDuringBatch(t *testing.T) {
 	f.expectState(result, status.NotInstalled)
 	f.expectFindings(result,
 		wantRemove("gone-a", verdict.NodeNotFound),
-		wantKeep("gone-b", verdict.Unconfirmed),
-		wantWait("gone-c", verdict.BatchFull),
+		wantKeep("gone-b", verdict.Unconfirmed), // its deletion failed
+		wantWait("gone-c", verdict.BatchFull),   // the reason for any item that is deferred to a later batch
 	)
 	f.expectState(f.sweep(), status.NotInstalled)
 }
@@ -588,6 +594,7 @@ func TestNodeFeatures(t *testing.T) {
 	f.target.Resource = apiserver.NodeFeatures
 	f.target.Objects.NodeName = status.NodeNameSource{Label: "nfd.node.kubernetes.io/node-name"}
 
+	// A DaemonSet never keeps an object, so this owner is not looked up and need not exist.
 	owners := ownedBy(ownerRef("apps/v1", "DaemonSet", "nfd-worker", staleUID))
 	largeValue := strings.Repeat("x", 130_000)
 	for _, node := range []string{"live-0", "gone"} {

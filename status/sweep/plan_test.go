@@ -27,7 +27,7 @@ func (f *fixture) newPlan() *Plan {
 	f.reconciler = must(NewReconciler(client, f.tracker, f.target, Options{})) // only awaitEvent uses it
 	var wg sync.WaitGroup
 	wg.Go(func() { f.tracker.Run(f.Context()) })
-	f.stop = wg.Wait
+	f.stop = wg.Wait // the Tracker stops by itself, because f.Context is canceled before cleanup
 
 	plan := NewPlan(client, f.tracker)
 	if err := plan.Add(f.Context(), f.target); err != nil {
@@ -54,8 +54,8 @@ func TestExecuteSkipsUnapprovedItems(t *testing.T) {
 		// After the approval, two more items become stale, and two of the planned ones stop qualifying.
 		f.deleteNodes("live-1")
 		f.createNodes("returned")
-		f.writeItem("modified", 2)
-		f.writeItem("new", 2)
+		f.writeItem("modified", initialValue+1)
+		f.writeItem("new", initialValue)
 
 		reports := must(plan.Execute(f.Context(), ExecuteOptions{}))
 		f.expectFindings(Result{Report: reports[0]},
@@ -78,7 +78,7 @@ func TestApprovalCoversOneRemoval(t *testing.T) {
 	// gone-a is recreated after the first batch, while gone-b is still pending.
 	opts := ExecuteOptions{
 		BatchSize: 1,
-		OnRemoved: func(*status.TargetReport) { f.writeItem("gone-a", 1) },
+		OnRemoved: func(*status.TargetReport) { f.writeItem("gone-a", initialValue) },
 	}
 	reports := must(plan.Execute(f.Context(), opts))
 	expectEqual(t, "removed", reports[0].Removed(), 2)
@@ -161,7 +161,7 @@ func newPlanModel(f *fixture, seed uint64, names []string) *planModel {
 		names:     names,
 		nodes:     sets.New[string](),
 		items:     sets.New(names...),
-		lastValue: 1,
+		lastValue: initialValue,
 	}
 	for _, name := range names {
 		if m.rng.IntN(2) != 0 {

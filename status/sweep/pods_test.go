@@ -92,6 +92,7 @@ func daemonSetAffinity(node string) string {
 func TestLivenessSource(t *testing.T) {
 	// Most nodes are named after the state of their pod, or after the way in which an unscheduled pod refers to them.
 	kept := []string{"running", "pending", "terminating", "daemonset", "selector", "affinity"}
+	// live-0 and live-1 are the only existing Nodes. live-0 has the pod "anchor", and live-1 only an unselected pod.
 	items := append(kept, "live-0", "live-1", "succeeded", "failed", "gone")
 	forEntriesAndObjects(t, liveNodes(2), items, func(f *fixture) {
 		f.followPods()
@@ -211,6 +212,7 @@ func TestLiveReadOfPods(t *testing.T) {
 		"pod on the node":   func(f *fixture) { f.server.CreatePod(f, f.target.Namespace, "late", "gone", writerLabels) },
 		"pod with the name": func(f *fixture) { f.server.CreatePod(f, f.target.Namespace, "gone", "live-0", writerLabels) },
 		"500":               func(f *fixture) { f.proxy.SetFault(apiserver.On("LIST pods", serverError)) },
+		// The first page has no items, but a continue token. Only the second page has the pod.
 		"pod after an empty page": func(f *fixture) {
 			emptyFirstPage := apiserver.On("LIST pods", metadataList("more", ""))
 			secondPage := onURL("LIST pods", "continue=", metadataList("", `{"metadata":{"name":"late","uid":"u"}}`))

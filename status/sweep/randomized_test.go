@@ -36,10 +36,11 @@ type simulator struct {
 	lastWrite map[string]time.Time // when each item was last written
 }
 
+// newSimulator returns a simulator whose random choices are determined by seed. The caller must set setAlive.
 func newSimulator(f *fixture, seed uint64) *simulator {
 	return &simulator{
 		fixture:   f,
-		rng:       rand.New(rand.NewPCG(seed, 7)),
+		rng:       rand.New(rand.NewPCG(seed, 7)), // the second seed is arbitrary
 		alive:     map[string]bool{},
 		lastAlive: map[string]time.Time{},
 		nodeOf:    map[string]string{},
@@ -84,7 +85,8 @@ func (s *simulator) writeItemLocked(node string) {
 func (s *simulator) advanceClock() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.clock.Step(time.Duration(s.rng.IntN(90)) * time.Second)
+	const maxSeconds = int(gracePeriod/time.Second) * 3 / 2
+	s.clock.Step(time.Duration(s.rng.IntN(maxSeconds)) * time.Second)
 }
 
 // run verifies that items are removed only after a grace period without a write or a live node, and that all stale items

@@ -102,12 +102,15 @@ func (r *run) read(ctx context.Context) error {
 	snap.sortAndDeduplicate()
 	r.snapshot = snap
 
-	// An outdated cache can make stale items look live, so report it unless there are certainly no items.
-	if snap.entries > 0 || info.Partial {
+	// A cache that has not synced can make stale items look live. That is a failure only if there are items, which a
+	// partial read cannot rule out.
+	mayHaveItems := snap.entries > 0 || info.Partial
+	if mayHaveItems {
 		r.addError(syncErr)
 	}
 
-	// A partial read relies on the last full list. A complete read replaces that list.
+	// A partial read takes its totals from the summary of the last full list. A complete read replaces that summary, or
+	// clears it, which makes the next read complete too.
 	switch {
 	case info.Partial:
 		r.countUnreadItems()
@@ -129,8 +132,10 @@ func (s *snapshot) sortAndDeduplicate() {
 // newRetentionFilter returns a function that decides, for each item of one read, whether to keep it in memory or only to
 // count it. Unless AllFindings is set, live items are only counted, and other items are retained up to the memory limits.
 func (r *run) newRetentionFilter() func(*item) bool {
+	// This key may use the part of the target's limit that other keys have left, within the bounds for one key.
 	usedByOtherKeys := int(r.retained.Load()) - r.state.retained
 	maxStaleItems := min(max(maxItemsPerTarget-usedByOtherKeys, minItemsPerKey), maxItemsPerKey)
+	// Items that already have a candidate are always retained, so their share is deducted up front.
 	capacityLeft := map[verdict.Verdict]int{
 		verdict.Keep:   maxKeptPerKey,
 		verdict.Remove: maxStaleItems - len(r.state.candidates),
@@ -214,6 +219,7 @@ func (s *snapshot) count(it *item) {
 		// The cache may recover later in this run and allow removals, so assume that the item is stale.
 		s.countAs(it, countedStale)
 	case !isProtected && (it.observation.Exists() || isValidNodeName(it.Node)):
+		// This includes items that are kept although no Node has their name, for example because their agent is running.
 		s.countAs(it, countedLive)
 	default:
 		s.countAs(it, notCounted)
@@ -268,9 +274,10 @@ func (l *fullList) add(it *item) bool {
 	}
 
 	l.named++
+	isProtected := it.Protection.Verdict != ""
 	if !it.observation.Exists() {
 		l.absent.Insert(it.Node)
-	} else if it.Protection.Verdict != "" {
+	} else if isProtected {
 		l.protected++
 	}
 	return len(l.absent) <= maxItemsPerKey
@@ -296,6 +303,7 @@ func (r *run) nodesToRead() sets.Set[string] {
 func (r *run) countUnreadItems() {
 	snap, list := r.snapshot, r.state.fullList
 	unread := max(0, list.named-snap.entries)
+	// Protected objects appear in the report as kept, but do not count toward maxStale.
 	snap.live += max(0, unread-list.protected)
 
 	reason := verdict.NodeExists

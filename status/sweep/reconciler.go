@@ -274,6 +274,7 @@ func (r *run) abort(err error) Result {
 	if kube.IsNotFound(err) {
 		r.retained.Add(-int64(r.state.retained))
 		*r.state = keyState{}
+		// An error with the state OK adds a message to the report without failing the target.
 		err = status.Errorf(status.OK, "%s does not exist", r.key)
 	}
 	r.addError(err)

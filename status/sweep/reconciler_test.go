@@ -315,6 +315,7 @@ func TestUnwritableUndoLog(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), errDiskFull.Error()) {
 			f.Errorf("ClearNodes returned %v, want %v", err, errDiskFull)
 		}
+		// Only failsBeforeLogging writes to f.logs, and its Verifier must prevent that.
 		expectEqual(f, "entries sent to an unwritable log", f.logs.Len(), 0)
 		f.expectNoWrites()
 	})
@@ -324,8 +325,8 @@ func TestUnwritableUndoLog(t *testing.T) {
 // filter or the keep annotation prevents it.
 func TestClearNodes(t *testing.T) {
 	forEntriesAndObjects(t, liveNodes(2), itemsFor("live-0", "live-1", "gone"), func(f *fixture) {
-		// The filter changes its answer between the read and the write, as it does when the agent restarts. Saving the
-		// undo record marks that moment.
+		// Nothing is removed if the filter allows the removal at the read but no longer at the write, as happens when the
+		// agent restarts. The undo record is saved between the two, so its callback simulates the restart.
 		agentStopping := true
 		restartAgent := func(...status.UndoRecord) error {
 			agentStopping = false
@@ -433,6 +434,7 @@ func newFakeStore(keys, staleItems int) fakeStore {
 		obj := &corev1.ObjectReference{Name: name}
 		var items []*status.Item
 		for _, id := range numbered("%05d", 1+staleItems) {
+			// Like a per-node object, each item is one entry with an empty path.
 			items = append(items, &status.Item{ID: id, Node: "gone", Object: obj, Paths: []string{""}, Size: 1})
 		}
 		items[0].Node = "live-0"
@@ -462,6 +464,7 @@ func TestBacklogExceedsMemoryBounds(t *testing.T) {
 			keys = 1
 			stalePerKey = 2*maxItemsPerKey + 100
 		}
+		// Each key may hold maxItemsPerKey candidates. Once the target's limit is used up, it still gets minItemsPerKey.
 		maxCandidates := min(keys*maxItemsPerKey, maxItemsPerTarget+keys*minItemsPerKey)
 		store := newFakeStore(keys, stalePerKey)
 		f.target.MaxRemovals = status.MaxRemovalsLimit

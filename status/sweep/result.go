@@ -71,6 +71,7 @@ func Merge(target *status.Target, results []*Result) Result {
 	}
 
 	for i, usage := range merged.pathUsage {
+		// A hint does not change the state, and AddMessage ignores an empty one.
 		merged.Report.AddMessage(status.OK, pathHint(target, i, usage))
 	}
 	return merged
