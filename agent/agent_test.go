@@ -65,7 +65,8 @@ func TestAgentWithoutNodeKeepsItsKey(t *testing.T) {
 	f.createWidget("shared", node)
 	f.startAgents(node, nodeless)
 
-	// Only the key that belongs to neither a Node nor an agent is removed.
+	// Only the key that belongs to neither a Node nor an agent is removed. An FQDN belongs to the agent with its short
+	// name.
 	f.addKeys(nodeless, nodelessFQDN, "stale")
 	f.waitForKeys(node, nodeless, nodelessFQDN)
 	f.waitForEvent(f.namespace, "shared", string(verdict.AgentWithoutNode))
@@ -83,7 +84,7 @@ func TestRestartsWriteNothing(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
 	nodes, agents := f.startCluster(3)
 
-	// A rolling restart makes six processes in total, each of which may list Nodes once.
+	// Restart the three agents one by one. Each of the six processes, old and new, may list Nodes once.
 	for _, a := range agents {
 		f.stopAgents(a)
 		a.start()
@@ -137,7 +138,8 @@ func TestUntrustedTargetSurvivesRollout(t *testing.T) {
 	f.waitForKeys(append(nodes, "not-a-node")...)
 }
 
-// TestUnrecordedEntryIsKept verifies that an entry is not removed if its undo record cannot be written to the log.
+// TestUnrecordedEntryIsKept verifies that an entry is not removed if its undo record cannot be written to the log. The
+// undo record is the log line from which a removed entry can be restored.
 func TestUnrecordedEntryIsKept(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	a := f.newAgent(f.createNode())
@@ -146,7 +148,7 @@ func TestUnrecordedEntryIsKept(t *testing.T) {
 	// The log appears healthy beforehand, but the check that follows the write of the records fails.
 	verifyWrite := func() error { return errDiskFull }
 	a.start(func(o *Options) {
-		o.LogVerifier = func() (func() error, error) { return verifyWrite, nil }
+		o.LogVerifier = func() (verify func() error, err error) { return verifyWrite, nil }
 	})
 
 	f.waitFor("the error in the target's status", func() bool {
@@ -207,6 +209,7 @@ func TestMaxStaleHoldIsReported(t *testing.T) {
 		return s.State == status.TooManyStale && strings.Contains(s.Message, "5 of 6")
 	})
 	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonTargetFailed)
+	// The SweepReport is cluster-scoped, so its Events are in the default namespace.
 	f.waitForEvent("default", f.reportName, "TooManyStale")
 	warnings := a.logs.FilterLevelExact(zap.WarnLevel).FilterField(zap.String("state", "TooManyStale"))
 	if warnings.Len() == 0 {

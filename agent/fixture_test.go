@@ -86,7 +86,7 @@ func newFixture(t *testing.T, options ...string) *fixture {
 }
 
 // newFixtureOn returns a fixture on the given API server, with its own Widget CRD, namespace and gossip key. It starts
-// no agents.
+// no agents. options are lines of YAML for their configuration.
 func newFixtureOn(t *testing.T, server *apiserver.Server, options ...string) *fixture {
 	t.Helper()
 	crd := apiserver.CRD{Group: apiserver.Unique("agents") + ".example.com"}
@@ -98,8 +98,9 @@ func newFixtureOn(t *testing.T, server *apiserver.Server, options ...string) *fi
 		namespace: server.Namespace(t),
 		agents:    map[string]*testAgent{},
 		keyFile:   filepath.Join(t.TempDir(), "keys"),
-		target:    "names: [shared], trusted: true",
-		options:   strings.Join(options, "\n"),
+		// The target covers the Widget "shared". It is trusted: every key is taken to be a node name.
+		target:  "names: [shared], trusted: true",
+		options: strings.Join(options, "\n"),
 	}
 	writeFile(t, f.keyFile, gossip.GenerateKey())
 	return f
@@ -253,6 +254,7 @@ func (f *fixture) listEvents(namespace, name string) map[string]int64 {
 	return counts
 }
 
+// waitForEvent waits until the named object has an Event with the given reason.
 func (f *fixture) waitForEvent(namespace, name, reason string) {
 	f.Helper()
 	f.waitFor("Event "+reason+" on "+name, func() bool { return f.listEvents(namespace, name)[reason] > 0 })
@@ -270,7 +272,7 @@ func (f *fixture) newAgent(name string) *testAgent {
 		configFile: filepath.Join(f.TempDir(), "config.yaml"),
 	}
 	f.agents[name] = a
-	f.peers = append(f.peers, strconv.Quote(a.ip+":7947"))
+	f.peers = append(f.peers, strconv.Quote(a.ip+":7947")) // the default gossip port
 	return a
 }
 
@@ -373,7 +375,8 @@ func (a *testAgent) defaultOptions(log *zap.Logger) Options {
 		},
 		reloadInterval: time.Second,
 		settleTime:     400 * time.Millisecond,
-		// These tests check the result of a shutdown. The simulations cover the default timeouts on a fake clock.
+		// Most tests check only the result of a shutdown, so give each owner more time than in production. The
+		// simulations cover the default timeouts on a fake clock.
 		clearTimeout: 45 * time.Second,
 		ownerTimeout: 10 * time.Second,
 	}
@@ -401,7 +404,7 @@ func (a *testAgent) newTransport(cfg *memberlist.Config) (memberlist.NodeAwareTr
 	}
 	return memnet.NewLossyTransport(sockets, func(protocol string, to netip.Addr) bool {
 		rule := a.f.packetLoss.Load()
-		if rule == nil {
+		if rule == nil { // the network is healthy
 			return false
 		}
 		drop := *rule
@@ -496,10 +499,10 @@ func (f *fixture) startIsolatedAgents(names ...string) {
 	f.Helper()
 	for _, name := range names {
 		a := f.newAgent(name)
-		f.peers = nil
+		f.peers = nil // newAgent has added the agent to the peers
 		a.start()
 	}
-	f.waitForMembers(1)
+	f.waitForMembers(1) // each agent sees only itself
 }
 
 // stopAgents stops the agents concurrently and expects clean exits.
@@ -515,8 +518,8 @@ func (f *fixture) stopAgents(agents ...*testAgent) {
 	}
 }
 
-// waitForMembers waits until each running agent sees the given number of eligible gossip members, and its election has
-// settled. It fails the test at once if an agent exits.
+// waitForMembers waits until each running agent sees the given number of eligible gossip members, including itself, and
+// has updated its election state to match them. It fails the test at once if an agent exits.
 func (f *fixture) waitForMembers(count int) {
 	f.Helper()
 	for _, a := range f.agents {
@@ -546,7 +549,8 @@ func (a *testAgent) checkElectionSettled(wantEligible int) error {
 	}
 
 	gracePeriod := a.agent.config.Load().GracePeriod.Duration
-	requireMinAge := wantEligible > 1 && gracePeriod < 10*time.Second
+	const tooLongToWait = 10 * time.Second
+	requireMinAge := wantEligible > 1 && gracePeriod < tooLongToWait
 	minAge := gracePeriod + time.Second // the elector notices a member's age within a second
 
 	eligible := 0
@@ -554,7 +558,7 @@ func (a *testAgent) checkElectionSettled(wantEligible int) error {
 		if member.Eligible {
 			eligible++
 		}
-		startTime := time.Unix(0, int64(member.Incarnation))
+		startTime := time.Unix(0, int64(member.Incarnation)) // the incarnation is the process's start time
 		if requireMinAge && time.Since(startTime) < minAge {
 			return fmt.Errorf("%s joined recently", member.Name)
 		}
@@ -571,7 +575,8 @@ func (a *testAgent) checkElectionSettled(wantEligible int) error {
 	return nil
 }
 
-// ownersOf returns the running agents that consider themselves the owner of a target's first resource.
+// ownersOf returns the running agents that consider themselves the owner of a target; see ownsTarget. There can be
+// several if the agents cannot see each other.
 func (f *fixture) ownersOf(target string) []*testAgent {
 	var owners []*testAgent
 	for _, a := range f.agents {
@@ -582,8 +587,8 @@ func (f *fixture) ownersOf(target string) []*testAgent {
 	return owners
 }
 
-// ownsTarget reports whether the agent considers itself the owner of the first resource that the target names or, if it
-// names none, of the target as a whole.
+// ownsTarget reports whether the agent considers itself the owner of the named target. Owners are elected per resource,
+// so if the configuration lists the target's resources by name, it checks the first of them.
 func (a *testAgent) ownsTarget(name string) bool {
 	for _, target := range a.agent.config.Load().targets {
 		if target.Name != name {
@@ -610,14 +615,14 @@ func (f *fixture) waitForOwner(target string) *testAgent {
 	return owners[0]
 }
 
-// getClass returns the apiserver.Class of the request that reads a Widget, which each sweep sends.
-func (f *fixture) getClass() string { return "GET widgets." + f.resource.Group }
+// getWidgetClass returns the apiserver.Class of the request that reads a Widget, which each sweep sends.
+func (f *fixture) getWidgetClass() string { return "GET widgets." + f.resource.Group }
 
-// patchClass returns the apiserver.Class of the request that removes keys from a Widget.
-func (f *fixture) patchClass() string { return "PATCH widgets." + f.resource.Group + "/status" }
+// patchWidgetClass returns the apiserver.Class of the request that removes keys from a Widget.
+func (f *fixture) patchWidgetClass() string { return "PATCH widgets." + f.resource.Group + "/status" }
 
 // patchCount returns the number of Widget patches that the agent has sent.
-func (a *testAgent) patchCount() int { return a.proxy.Counts()[a.f.patchClass()] }
+func (a *testAgent) patchCount() int { return a.proxy.Counts()[a.f.patchWidgetClass()] }
 
 // requestCounts sums the requests of all agents by class.
 func (f *fixture) requestCounts() map[string]int {
@@ -640,12 +645,12 @@ func (f *fixture) resetRequests() {
 // assertPatches checks the number of Widget patches that all agents together have sent.
 func (f *fixture) assertPatches(want int) {
 	f.Helper()
-	if got := f.requestCounts()[f.patchClass()]; got != want {
+	if got := f.requestCounts()[f.patchWidgetClass()]; got != want {
 		f.Errorf("got %d patches, want %d", got, want)
 	}
 }
 
-// waitForRequests waits until the agents together have sent count more requests of a class.
+// waitForRequests waits until the agents together have sent count more requests of a class, such as "LIST nodes".
 func (f *fixture) waitForRequests(class string, count int) {
 	f.Helper()
 	want := f.requestCounts()[class] + count
@@ -657,10 +662,11 @@ func (f *fixture) waitForRequests(class string, count int) {
 // deletions of other tests trigger additional sweeps.
 func (f *fixture) waitForSweeps() {
 	f.Helper()
-	f.waitForRequests(f.getClass(), 1)
+	const fastGracePeriod = time.Second
+	f.waitForRequests(f.getWidgetClass(), 1) // each sweep reads the Widget
 	start := time.Now()
-	for time.Since(start) < 2*time.Second {
-		f.waitForRequests(f.getClass(), 1)
+	for time.Since(start) < 2*fastGracePeriod {
+		f.waitForRequests(f.getWidgetClass(), 1)
 	}
 }
 

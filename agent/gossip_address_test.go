@@ -8,7 +8,8 @@ import (
 )
 
 // TestGossipAddresses verifies the addresses that gossip binds and advertises, for each combination of configured
-// addresses and HOST_IP. The API server is on loopback, so the route to it never yields a usable address.
+// addresses and HOST_IP. The API server is on loopback, so the route to it never yields a usable address. A loopback IP
+// is accepted only if it is set explicitly.
 func TestGossipAddresses(t *testing.T) {
 	const loopbackServer = "https://127.0.0.1:6443" // other nodes cannot reach a loopback address
 	for name, test := range map[string]struct {

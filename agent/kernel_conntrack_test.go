@@ -154,7 +154,7 @@ func TestKernelConnections(t *testing.T) {
 	const (
 		tcp  = unix.IPPROTO_TCP
 		udp  = unix.IPPROTO_UDP
-		peer = "192.0.2.1:80"
+		peer = "192.0.2.1:80" // the addresses of peers and all ports are arbitrary
 	)
 	// The last byte of each pod's IP.
 	const released, live, terminating, reused = 1, 2, 3, 4
@@ -167,7 +167,9 @@ func TestKernelConnections(t *testing.T) {
 	f.createPod("terminating", terminating)
 	f.createPod("predecessor", reused)
 	f.start()
-	f.waitForJournal(released, live, terminating, reused) // conntrack timestamps are now enabled
+	f.waitForJournal(released, live, terminating, reused)
+
+	// Add the connections only now that the agent has enabled conntrack timestamps. Those to port 53 are inbound.
 	addConnection(t, tcp, f.podAddress(released, 4000), peer)
 	addConnection(t, udp, "192.0.2.1:4000", f.podAddress(released, 53))
 	addConnection(t, tcp, f.podAddress(live, 4000), peer)
@@ -180,6 +182,7 @@ func TestKernelConnections(t *testing.T) {
 	}
 	f.addNeighbor(linkIndex, terminating, unix.NUD_PERMANENT)
 
+	// The connections that must survive at least one step, in the format of waitForConnections.
 	liveTCP := "tcp " + f.podAddress(live, 4000) + " > " + peer
 	liveUDP := "udp 172.16.0.1:4000 > " + f.podAddress(live, 53)
 	terminatingTCP := "tcp " + f.podAddress(terminating, 4000) + " > " + peer

@@ -30,6 +30,7 @@ func newRuntimeFixture(t *testing.T) *runtimeFixture {
 		IPv6: fmt.Sprintf("fd00:%d::/64", f.subnet),
 	})
 
+	// Insert the endpoint as the first field of the configuration's kernel section.
 	const kernelSection = "kernel:\n"
 	endpoint := "  runtimeEndpoint: unix://" + containerd.Socket + "\n"
 	f.options = strings.Replace(f.options, kernelSection, kernelSection+endpoint, 1)
@@ -79,25 +80,29 @@ func (f *runtimeFixture) waitForLog(message string) {
 // sandbox, or is unavailable. It is removed once the sandbox has stopped, or the runtime is no longer configured.
 func TestKernelChecksRuntime(t *testing.T) {
 	f := newRuntimeFixture(t)
-	forced := f.runPod("forced")
-	cleared := f.runPod("cleared")
-	last := f.runPod("last")
+	// Each pod is named for how it releases its IP: by a forced deletion, by a status update, or last of all.
+	forcedIP := f.runPod("forced")
+	clearedIP := f.runPod("cleared")
+	lastIP := f.runPod("last")
 	f.start()
-	f.waitForJournal(forced, cleared, last)
+	f.waitForJournal(forcedIP, clearedIP, lastIP)
 	f.waitForLog("connected to container runtime")
 
-	// The entries of a released IP are kept until its sandbox has stopped.
+	// According to the API server, two IPs are released. Their entries are kept, because their sandboxes still run.
 	f.deletePod("forced")
-	f.waitForDecision("node", forced, verdict.SandboxRunning)
+	f.waitForDecision(nodeTable.name, forcedIP, verdict.SandboxRunning)
 	f.clearPodIP("cleared")
-	f.waitForDecision("node", cleared, verdict.SandboxExists)
-	f.expectEntries("node", forced, cleared, last)
+	f.waitForDecision(nodeTable.name, clearedIP, verdict.SandboxExists)
+	f.expectEntries(nodeTable.name, forcedIP, clearedIP, lastIP)
 
+	// Each entry is removed once its sandbox has stopped.
 	f.stopSandbox("forced")
-	f.waitForEntries("node", cleared, last)
+	f.waitForEntries(nodeTable.name, clearedIP, lastIP)
 	f.stopSandbox("cleared")
-	f.waitForEntries("node", last)
-	hasClearedIP := func(r podip.Release) bool { return r.IP == f.podIP(cleared) }
+	f.waitForEntries(nodeTable.name, lastIP)
+
+	// Let the agent finish with the second IP while the runtime is still available.
+	hasClearedIP := func(r podip.Release) bool { return r.IP == f.podIP(clearedIP) }
 	f.waitFor("the release to complete", func() bool { return !slices.ContainsFunc(f.pendingReleases(), hasClearedIP) })
 
 	// While the runtime is unavailable, nothing is removed.
@@ -105,14 +110,14 @@ func TestKernelChecksRuntime(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.clearPodIP("last")
-	f.waitForDecision("node", last, verdict.Unconfirmed)
+	f.waitForDecision(nodeTable.name, lastIP, verdict.Unconfirmed)
 	f.waitForLog("container runtime is unavailable; removals are paused")
-	f.expectEntries("node", last)
+	f.expectEntries(nodeTable.name, lastIP)
 
 	// Removals resume with a configuration that has no runtime endpoint.
 	f.options = fastConfig + "\n" + f.kernelConfig("Enforce", nodeTable)
 	f.writeConfig()
-	f.waitForEntries("node")
+	f.waitForEntries(nodeTable.name) // empty
 	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}

@@ -89,6 +89,7 @@ func (f *kernelFixture) createMap(name string) {
 
 // kernelConfig returns the kernel section of a configuration that scrubs the given tables in the given mode.
 func (f *kernelFixture) kernelConfig(mode string, tables ...kernelTable) string {
+	// This describes the maps of createMap, whose whole key is an IPv4 address.
 	const layout = "expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], writer: PerSandbox"
 	text := fmt.Sprintf("kernel:\n  mode: %s\n  gracePeriod: 1s\n  stateDir: %s\n  bpfMaps:\n", mode, f.stateDir)
 	for _, table := range tables {
@@ -132,7 +133,8 @@ func (f *kernelFixture) listEntries(table string) []byte {
 	return hosts
 }
 
-// expectEntries checks that a table holds exactly the given IPs.
+// expectEntries checks that a table holds exactly the given IPs now. hosts are the last bytes of the IPs, in ascending
+// order.
 func (f *kernelFixture) expectEntries(table string, hosts ...byte) {
 	f.Helper()
 	if got := f.listEntries(table); !slices.Equal(got, hosts) {
@@ -140,7 +142,8 @@ func (f *kernelFixture) expectEntries(table string, hosts ...byte) {
 	}
 }
 
-// waitForEntries waits until a table holds exactly the given IPs.
+// waitForEntries waits until a table holds exactly the given IPs, or is empty if there are none. hosts are the last
+// bytes of the IPs, in ascending order.
 func (f *kernelFixture) waitForEntries(table string, hosts ...byte) {
 	f.Helper()
 	apiserver.Eventually(f.T, "table "+table, func() error {
@@ -217,7 +220,8 @@ func (f *kernelFixture) waitForSync(table string) {
 	f.Helper()
 	name := apiserver.Unique("marker")
 	f.markers++
-	n := 255 - f.markers // count down, because the tests use the low addresses
+	// The last byte of the marker's IP counts down from 254, because the tests use the low addresses.
+	n := 255 - f.markers
 	f.addEntry(table, n)
 	f.createPod(name, n)
 	f.waitForJournal(n)
@@ -241,7 +245,8 @@ func (f *kernelFixture) addEntry(table string, n byte) {
 	}
 }
 
-// waitForJournal waits until the agent has saved the given IPs, and would therefore detect their release after a restart.
+// waitForJournal waits until the agent has saved the given IPs in its journal file, and would therefore detect their
+// release after a restart. hosts are the last bytes of the IPs.
 func (f *kernelFixture) waitForJournal(hosts ...byte) {
 	f.Helper()
 	apiserver.Eventually(f.T, "the journal to list the IPs", func() error {
@@ -280,28 +285,38 @@ func (f *kernelFixture) waitForDecision(table string, n byte, reason verdict.Rea
 // TestKernelRemovesReleasedIPs verifies that the entry of an IP is removed when the IP leaves its pod's status, or when
 // the pod finishes or is deleted, and that all other entries are kept.
 func TestKernelRemovesReleasedIPs(t *testing.T) {
+	// The last byte of each IP.
+	const (
+		clearedIP = iota + 1
+		finishedIP
+		deletedIP
+		liveIP
+		oldIP
+		unassignedIP
+		newIP
+	)
 	f := newKernelFixture(t)
-	f.addEntries(1, 2, 3, 4, 5, 6)
-	f.createPod("releases-ip", 1)
-	f.createPod("finishes", 2)
-	f.createPod("deleted", 3)
-	f.createPod("live", 4)
-	f.createPod("changes-ip", 5)
+	f.addEntries(clearedIP, finishedIP, deletedIP, liveIP, oldIP, unassignedIP)
+	f.createPod("releases-ip", clearedIP)
+	f.createPod("finishes", finishedIP)
+	f.createPod("deleted", deletedIP)
+	f.createPod("live", liveIP)
+	f.createPod("changes-ip", oldIP)
 	f.start()
-	f.waitForJournal(1, 2, 3, 4, 5)
+	f.waitForJournal(clearedIP, finishedIP, deletedIP, liveIP, oldIP)
 
-	// Four pods release their IPs, each in a different way. No pod ever had IP 6, so its entry is kept.
+	// Four pods release their IPs, each in a different way. No pod ever had unassignedIP, so its entry is kept.
 	f.clearPodIP("releases-ip")
 	f.patchStatus("finishes", `"phase": "Succeeded", `+containerTerminated)
 	f.patchStatus("deleted", containerTerminated)
 	f.deletePod("deleted")
-	f.setPodIP("changes-ip", 7)
-	f.addEntries(7)
+	f.setPodIP("changes-ip", newIP)
+	f.addEntries(newIP)
 
-	f.waitForEntries("node", 4, 6, 7)
-	f.waitForDecision("node", 1, verdict.IPReleased)
-	f.waitForDecision("node", 2, verdict.PodFinished)
-	f.waitForDecision("node", 3, verdict.PodNotFound)
+	f.waitForEntries(nodeTable.name, liveIP, unassignedIP, newIP)
+	f.waitForDecision(nodeTable.name, clearedIP, verdict.IPReleased)
+	f.waitForDecision(nodeTable.name, finishedIP, verdict.PodFinished)
+	f.waitForDecision(nodeTable.name, deletedIP, verdict.PodNotFound)
 	f.waitUntilIdle()
 	f.waitForEvent(f.namespace, "releases-ip", "IPReleased")
 
@@ -309,7 +324,8 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	reasonsByPod := map[string][]string{}
 	for _, released := range f.agent.releasedIPs() {
 		for _, table := range released.Tables {
-			if table.Removed == 1 && table.Kept == 0 && !released.Pending {
+			fullyRemoved := table.Removed == 1 && table.Kept == 0 && !released.Pending
+			if fullyRemoved {
 				reasonsByPod[released.Pod.Name] = append(reasonsByPod[released.Pod.Name], released.Reason)
 			}
 		}
@@ -321,7 +337,7 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 		"changes-ip":  {"IPReleased"},
 	})
 
-	// After shutdown, the journal lists only the two pods that still have an IP.
+	// After shutdown, the journal lists only the two pods that still have an IP: "live" and "changes-ip".
 	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
@@ -333,78 +349,88 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 
 // TestKernelIPReturnsWithinGracePeriod verifies that an entry is kept if its IP leaves the pod's status only briefly.
 func TestKernelIPReturnsWithinGracePeriod(t *testing.T) {
+	const ip = 1 // the last byte of the IP
 	f := newKernelFixture(t)
-	f.addEntries(1)
-	f.createPod("flaps", 1)
+	f.addEntries(ip)
+	f.createPod("flaps", ip)
 	f.start()
-	f.waitForJournal(1)
+	f.waitForJournal(ip)
 
 	f.clearPodIP("flaps")
-	f.setPodIP("flaps", 1)
-	f.waitForSync("node")
-	f.expectEntries("node", 1)
+	f.setPodIP("flaps", ip)
+	f.waitForSync(nodeTable.name)
+	f.expectEntries(nodeTable.name, ip)
 }
 
 // TestKernelSandboxLost covers a pod that loses its sandbox but still has its IP in its status. The loss is reported by
 // default, and the entry is removed only from a table with onSandboxLoss: Scrub. A pod that recovers keeps its entries.
 func TestKernelSandboxLost(t *testing.T) {
+	const lostIP, recoveredIP = 1, 2 // the last byte of each IP
 	f := newKernelFixture(t, kernelTable{name: "scrubs", options: "scope: Node, onSandboxLoss: Scrub"})
-	f.addEntries(1, 2)
-	f.createPod("lost", 1)
-	f.createPod("recovered", 2)
+	f.addEntries(lostIP, recoveredIP)
+	f.createPod("lost", lostIP)
+	f.createPod("recovered", recoveredIP)
 	f.start()
-	f.waitForJournal(1, 2)
+	f.waitForJournal(lostIP, recoveredIP)
 
 	f.setSandboxReady("recovered", "False")
 	f.setSandboxReady("recovered", "True")
 	f.setSandboxReady("lost", "False")
 
-	f.waitForDecision("node", 1, verdict.SandboxLost)
-	f.waitForEntries("scrubs", 2)
-	f.expectEntries("node", 1, 2)
+	// The default table only reports the loss. The table "scrubs" also removes the entry.
+	f.waitForDecision(nodeTable.name, lostIP, verdict.SandboxLost)
+	f.waitForEntries("scrubs", recoveredIP)
+	f.expectEntries(nodeTable.name, lostIP, recoveredIP)
 }
 
 // TestKernelIPReuse verifies that the entry of a released IP is kept if another pod has that IP, regardless of the order
 // of the pod updates, unless the new pod uses the host network.
 func TestKernelIPReuse(t *testing.T) {
+	// The last byte of each IP.
+	const (
+		overlappingIP = iota + 1
+		sameNameIP
+		reassignedIP
+		hostNetworkIP
+	)
 	f := newKernelFixture(t)
-	f.addEntries(1, 2, 3, 4)
-	f.createPod("a", 1)
-	f.createPod("same-name", 2)
-	f.createPod("restart", 3)
-	f.createPod("to-host", 4)
+	f.addEntries(overlappingIP, sameNameIP, reassignedIP, hostNetworkIP)
+	f.createPod("a", overlappingIP)
+	f.createPod("same-name", sameNameIP)
+	f.createPod("restart", reassignedIP)
+	f.createPod("to-host", hostNetworkIP)
 	f.start()
-	f.waitForJournal(1, 2, 3, 4)
+	f.waitForJournal(overlappingIP, sameNameIP, reassignedIP, hostNetworkIP)
 
-	// IP 1 appears in the status of the next pod before the previous pod releases it.
-	f.createPod("b", 1)
+	// One IP appears in the status of the next pod before the previous pod releases it.
+	f.createPod("b", overlappingIP)
 	f.clearPodIP("a")
-	f.waitForDecision("node", 1, verdict.IPInUse)
+	f.waitForDecision(nodeTable.name, overlappingIP, verdict.IPInUse)
 	f.patchStatus("a", containerTerminated)
 	f.deletePod("a")
 
-	// IP 2 goes to a new pod with the same name.
+	// The second IP goes to a new pod with the same name.
 	f.patchStatus("same-name", containerTerminated)
 	f.deletePod("same-name")
-	f.createPod("same-name", 2)
+	f.createPod("same-name", sameNameIP)
 
-	// While the agent is down, IP 3 goes to another pod, and IP 4 goes to a pod on the host network.
+	// While the agent is down, the third IP goes to another pod, and the fourth to a pod on the host network.
 	f.kill()
 	f.clearPodIP("restart")
-	f.createPod("successor", 3)
+	f.createPod("successor", reassignedIP)
 	f.clearPodIP("to-host")
 	f.server.Apply(t, f.namespace, fmt.Sprintf(`apiVersion: v1
 kind: Pod
 metadata: {name: host}
 spec: {nodeName: %s, hostNetwork: true, containers: [{name: c, image: none}]}
 status: {phase: Running, podIP: %s, podIPs: [{ip: %[2]s}]}
-`, f.name, f.podIP(4)))
+`, f.name, f.podIP(hostNetworkIP)))
 	f.start()
-	f.waitForDecision("node", 3, verdict.IPInUse)
+	f.waitForDecision(nodeTable.name, reassignedIP, verdict.IPInUse)
 
-	// Only the entry of IP 4 is removed, because a hostNetwork pod does not protect an IP.
-	f.waitForSync("node")
-	f.expectEntries("node", 1, 2, 3)
+	// Only the entry of the fourth IP is removed, because a hostNetwork pod does not protect an IP.
+	f.waitForSync(nodeTable.name)
+	f.expectEntries(nodeTable.name, overlappingIP, sameNameIP, reassignedIP)
 }
 
 // waitUntilIdle waits until the agent has finished with every released IP.
@@ -418,39 +444,42 @@ func (f *kernelFixture) waitUntilIdle() {
 	})
 }
 
-// TestKernelJournal releases an IP while the agent is down. After a restart, the agent knows about that IP only from its
-// journal, so it must remove the entry if the journal is intact, and keep it if the journal is corrupt.
+// TestKernelJournal releases an IP while the agent is down. After a restart, the agent knows about that IP only from
+// its journal, so it must remove the entry if the journal is intact, and keep it if the journal is corrupt. The journal
+// is a file in kernel.stateDir that lists the IPs of the node's pods.
 func TestKernelJournal(t *testing.T) {
-	// releaseWhileDown returns a fixture with a killed agent, in which IP 1 has been released and IP 2 is in use.
+	const releasedIP, liveIP = 1, 2 // the last byte of each IP
+	// releaseWhileDown returns a fixture in which the agent was killed, and a pod then released its IP.
 	releaseWhileDown := func(t *testing.T) *kernelFixture {
 		f := newKernelFixture(t)
-		f.addEntries(1, 2)
-		f.createPod("releases-ip", 1)
-		f.createPod("live", 2)
+		f.addEntries(releasedIP, liveIP)
+		f.createPod("releases-ip", releasedIP)
+		f.createPod("live", liveIP)
 		f.start()
-		f.waitForJournal(1, 2)
+		f.waitForJournal(releasedIP, liveIP)
 		f.kill()
 		f.clearPodIP("releases-ip")
 		return f
 	}
 
-	t.Run("intact=true", func(t *testing.T) {
+	t.Run("intact journal", func(t *testing.T) {
 		f := releaseWhileDown(t)
 		f.start()
-		f.waitForSync("node")
-		f.waitForEntries("node", 2)
+		f.waitForSync(nodeTable.name)
+		f.waitForEntries(nodeTable.name, liveIP)
 	})
 
-	t.Run("intact=false", func(t *testing.T) {
+	t.Run("corrupt journal", func(t *testing.T) {
 		f := releaseWhileDown(t)
 		journal := filepath.Join(f.stateDir, "journal")
+		// Overwrite the journal with one that has no checksum.
 		if err := os.WriteFile(journal, []byte("unstale journal v1"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 
 		f.start()
-		f.waitForSync("node")
-		f.expectEntries("node", 1, 2)
+		f.waitForSync(nodeTable.name)
+		f.expectEntries(nodeTable.name, releasedIP, liveIP)
 		if _, err := os.Stat(journal + ".damaged"); err != nil {
 			t.Errorf("the corrupt journal was not quarantined: %v", err)
 		}
@@ -459,27 +488,29 @@ func TestKernelJournal(t *testing.T) {
 
 // TestKernelForceDelete verifies that the entry of a force-deleted pod is kept while its containers may be running.
 func TestKernelForceDelete(t *testing.T) {
+	const ip = 1 // the last byte of the IP
 	f := newKernelFixture(t)
-	f.addEntries(1)
-	f.createPod("forced", 1)
+	f.addEntries(ip)
+	f.createPod("forced", ip)
 	f.start()
-	f.waitForJournal(1)
+	f.waitForJournal(ip)
 
-	// The entry outlasts two ordinary removals, each of which takes a grace period.
+	// Delete the pod while its container is running. Each waitForSync lasts until the agent has removed the entry of
+	// another pod, which takes a grace period, so the entry outlasts two grace periods.
 	f.deletePod("forced")
-	f.waitForSync("node")
-	f.waitForSync("node")
-	f.expectEntries("node", 1)
+	f.waitForSync(nodeTable.name)
+	f.waitForSync(nodeTable.name)
+	f.expectEntries(nodeTable.name, ip)
 
 	// Its removal is postponed by at least the time that the agent allows the kubelet to kill the containers.
 	const killTimeout = 30 * time.Second
-	isPostponed := func(r podip.Release) bool { return r.IP == f.podIP(1) && r.NotBefore.Sub(r.Since) >= killTimeout }
+	isPostponed := func(r podip.Release) bool { return r.IP == f.podIP(ip) && r.NotBefore.Sub(r.Since) >= killTimeout }
 	if pending := f.pendingReleases(); !slices.ContainsFunc(pending, isPostponed) {
 		t.Errorf("got pending releases %+v, want one that is delayed by at least %s", pending, killTimeout)
 	}
 }
 
-// pendingReleases returns the released IPs that the agent has not finished with.
+// pendingReleases returns the IPs that pods have released, and whose cleanup the agent has not completed yet.
 func (f *kernelFixture) pendingReleases() []podip.Release {
 	return f.agent.config.Load().kernel.Pending()
 }
@@ -487,46 +518,47 @@ func (f *kernelFixture) pendingReleases() []podip.Release {
 // TestKernelClusterScope verifies that a table with the scope Cluster keeps a released IP that a pod on another node
 // now has, whereas a table with the scope Node does not.
 func TestKernelClusterScope(t *testing.T) {
+	const movedIP, unusedIP = 1, 2 // the last byte of each IP
 	f := newKernelFixture(t, kernelTable{name: "cluster", options: "scope: Cluster"})
 	other := f.createNode()
-	f.addEntries(1, 2)
-	f.createPod("a", 1)
-	f.createPod("b", 2)
+	f.addEntries(movedIP, unusedIP)
+	f.createPod("a", movedIP)
+	f.createPod("b", unusedIP)
 	f.start()
-	f.waitForJournal(1, 2)
+	f.waitForJournal(movedIP, unusedIP)
 
-	// Both IPs are released on this node, but IP 1 has moved to the other node.
-	f.createPodOn(other, "successor", 1)
+	// Both IPs are released on this node, but one of them has moved to the other node.
+	f.createPodOn(other, "successor", movedIP)
 	f.clearPodIP("a")
 	f.clearPodIP("b")
-	f.waitForEntries("cluster", 1)
-	f.waitForDecision("cluster", 1, verdict.IPInUseOnOtherNode)
-	f.waitForEntries("node")
+	f.waitForEntries("cluster", movedIP)
+	f.waitForDecision("cluster", movedIP, verdict.IPInUseOnOtherNode)
+	f.waitForEntries(nodeTable.name) // empty
 }
 
 // TestKernelModes verifies that IPs that are released in Report mode, or while the configuration has no kernel section,
 // are scrubbed after a change to Enforce.
 func TestKernelModes(t *testing.T) {
+	const firstIP, secondIP = 1, 2 // the last byte of each IP
 	f := newKernelFixture(t)
 	f.options = f.kernelConfig("Report", nodeTable)
-	f.addEntries(1, 2)
-	f.createPod("a", 1)
-	f.createPod("b", 2)
+	f.addEntries(firstIP, secondIP)
+	f.createPod("a", firstIP)
+	f.createPod("b", secondIP)
 	f.start()
-	f.waitForJournal(1, 2)
+	f.waitForJournal(firstIP, secondIP)
 
-	// In Report mode, the release of IP 1 is reported, but its entry is kept.
+	// In Report mode, the release of the first IP is reported, but its entry is kept.
 	f.clearPodIP("a")
-	f.waitForDecision("node", 1, verdict.IPReleased)
-	f.expectEntries("node", 1, 2)
+	f.waitForDecision(nodeTable.name, firstIP, verdict.IPReleased)
+	f.expectEntries(nodeTable.name, firstIP, secondIP)
 
 	// Enforce mode removes that entry.
-	f.writeConfig("mode: Report")
 	f.options = f.kernelConfig("Enforce", nodeTable)
 	f.writeConfig()
-	f.waitForEntries("node", 2)
+	f.waitForEntries(nodeTable.name, secondIP)
 
-	// IP 2 is released while there is no kernel section.
+	// The second IP is released while there is no kernel section.
 	f.options = ""
 	f.writeConfig()
 	f.waitFor("the reload without a kernel section", func() bool { return f.agent.config.Load().Kernel == nil })
@@ -535,26 +567,27 @@ func TestKernelModes(t *testing.T) {
 	// Its entry is removed once the section is back.
 	f.options = f.kernelConfig("Enforce", nodeTable)
 	f.writeConfig()
-	f.waitForEntries("node")
+	f.waitForEntries(nodeTable.name) // empty
 }
 
 // TestKernelUnconfirmed verifies that an entry is kept while the agent cannot list pods to confirm that no pod has the
 // IP, and is removed once it can.
 func TestKernelUnconfirmed(t *testing.T) {
+	const ip = 1 // the last byte of the IP
 	f := newKernelFixture(t)
-	f.addEntries(1)
-	f.createPod("a", 1)
+	f.addEntries(ip)
+	f.createPod("a", ip)
 	f.start()
-	f.waitForJournal(1)
+	f.waitForJournal(ip)
 
 	denied := apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "no")
 	f.proxy.SetFault(apiserver.On("LIST pods", denied))
 	f.clearPodIP("a")
-	f.waitForDecision("node", 1, verdict.Unconfirmed)
-	f.expectEntries("node", 1)
+	f.waitForDecision(nodeTable.name, ip, verdict.Unconfirmed)
+	f.expectEntries(nodeTable.name, ip)
 
 	f.proxy.SetFault(nil)
-	f.waitForEntries("node")
+	f.waitForEntries(nodeTable.name) // empty
 }
 
 // TestKernelUnwritableStateDir puts a regular file in the place of kernel.stateDir. The agent must log the problem, and
@@ -585,7 +618,8 @@ func TestKernelUnwritableStateDir(t *testing.T) {
 func TestKernelEnforceModeIsReported(t *testing.T) {
 	f := newKernelFixture(t)
 	f.createReport()
-	f.options += "\nmode: ''" // the default, which is Report
+	// The fixture enforces the kernel tables. Leave the top-level mode empty, so that other targets default to Report.
+	f.options += "\nmode: ''"
 	f.start()
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.Mode == v1alpha1.Report })
 

@@ -44,6 +44,7 @@ func TestEvenPartition(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes, agents := f.startCluster(4)
 
+	// Neither half is a minority, so each elects an owner.
 	f.partition(agents[:2]...)
 	f.waitForMembers(2)
 	framework.Equal(t, len(f.ownersOf("shared")), 2)
@@ -51,6 +52,7 @@ func TestEvenPartition(t *testing.T) {
 	f.waitForKeys(nodes...)
 	f.waitForSweeps()
 
+	// After the halves merge, one owner remains, and no live key has been lost.
 	f.healNetwork()
 	f.waitForMembers(4)
 	f.waitForOwner("shared")
@@ -59,8 +61,8 @@ func TestEvenPartition(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
-// TestOneWayPartition drops all gossip to one agent, but not from it. Stale keys must still be removed, and that
-// agent's key must be kept after the cluster has started to lose members.
+// TestOneWayPartition drops all gossip to one agent, but not from it. Stale keys must still be removed, and all live
+// keys must be kept even after another agent has declared a member dead.
 func TestOneWayPartition(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes, agents := f.startCluster(3)
@@ -82,6 +84,7 @@ func TestAPIServerOutage(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes, agents := f.startCluster(3)
 
+	// The outage begins. Once an agent has noticed it, a stale key appears.
 	for _, a := range agents {
 		a.disconnectAPI()
 	}
@@ -91,6 +94,7 @@ func TestAPIServerOutage(t *testing.T) {
 	})
 	f.addKeys("stale")
 
+	// The outage ends.
 	f.healNetwork()
 	for _, a := range agents {
 		a.proxy.SetFault(nil)
@@ -106,9 +110,10 @@ func TestAgentChangesAddress(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes, agents := f.startCluster(3)
 
+	// Move an agent other than the owner.
 	old := without(agents, f.waitForOwner("shared"))[0]
 	old.kill()
-	moved := f.newAgent(old.name)
+	moved := f.newAgent(old.name) // has a new IP
 	moved.start()
 	for _, a := range without(agents, old) {
 		f.waitFor("the new address", func() bool {
@@ -140,7 +145,7 @@ func TestGossipKeyIsCorrectedWithoutRestart(t *testing.T) {
 	first.start()
 	key := framework.ReadFile(t, f.keyFile)
 
-	// The second agent starts with a different key.
+	// The second agent starts with its own key file, which holds a different key. Each agent sees only itself.
 	f.keyFile += "-second"
 	writeFile(t, f.keyFile, gossip.GenerateKey())
 	second.start()
@@ -178,13 +183,20 @@ func TestUDPIsBlocked(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
-// TestNewIsolatedAgentRemovesNothing covers an agent that a firewall isolates from the start, so that it has never seen
-// the other members.
-func TestNewIsolatedAgentRemovesNothing(t *testing.T) { testNewIsolatedAgent(t, 3) }
+// TestNewIsolatedAgentRemovesNothing adds an agent that a firewall isolates from a cluster of three. Although it has
+// never seen the other members, it must notice that it is in a minority, and remove nothing.
+func TestNewIsolatedAgentRemovesNothing(t *testing.T) {
+	const clusterSize = 3
+	testNewIsolatedAgent(t, clusterSize)
+}
 
-// TestAgentWithoutNodeBreaksTie covers an isolated agent that sees exactly half of the agents that have a Node: itself,
-// out of two. It must also count the running agent whose Node was deleted, which puts it in a minority.
-func TestAgentWithoutNodeBreaksTie(t *testing.T) { testNewIsolatedAgent(t, 2) }
+// TestAgentWithoutNodeBreaksTie isolates a new agent from a cluster of two, one of which has lost its Node. Counting
+// only agents with a Node, the new agent sees one out of two, which is a tie. It must also count the running agent
+// without a Node, conclude that it is in a minority, and remove nothing.
+func TestAgentWithoutNodeBreaksTie(t *testing.T) {
+	const clusterSize = 2
+	testNewIsolatedAgent(t, clusterSize)
+}
 
 // testNewIsolatedAgent starts a cluster of the given size, deletes the Node of one running agent, and adds an agent that
 // cannot reach the cluster. The new agent must learn from the SweepReport that it is in a minority. It must stay ready,
@@ -194,6 +206,8 @@ func testNewIsolatedAgent(t *testing.T, size int) {
 	f.createReport()
 	nodes, _ := f.startCluster(size)
 	f.waitForReportedAgents(nodes...)
+
+	// Only gossip membership protects this key now, so an agent that cannot see the member would consider it stale.
 	f.server.DeleteNode(t, nodes[0])
 
 	isolated := f.newAgent(f.createNode())

@@ -26,7 +26,8 @@ func (a *Agent) runRecoveryWhilePruner(ctx context.Context, cfg *appliedConfig) 
 }
 
 // runRecovery taints and deletes failed Nodes until ctx is done. It is called each time this agent is elected as the
-// pruner. It starts without the previous pruner's observations, and inherits only status.recovery in the SweepReport.
+// pruner, the one agent that runs node recovery. It starts without the previous pruner's observations, and inherits only
+// status.recovery in the SweepReport.
 func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChanges *gossip.Subscription) {
 	defer a.setTargetStatus(noderecovery.Target, nil)
 
@@ -47,7 +48,9 @@ func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChang
 		}
 
 		start := time.Now()
-		result, swept := recovery.Reconcile(ctx) // between sweeps, it only polls Leases
+		// swept is false if Reconcile only polled Leases, which yields no result to record.
+		result, swept := recovery.Reconcile(ctx)
+
 		// A sweep that was canceled is still recorded if it changed a Node.
 		interrupted := ctx.Err() != nil && !hasChangedNode(&result)
 		if swept && !interrupted {

@@ -50,7 +50,8 @@ func (a *testAgent) assertSingleRecoveryAction(action string) {
 }
 
 // TestNodeRecovery verifies that node recovery survives a failover: one pruner taints a failed Node, and its successor
-// deletes it. The test is slow, because each pruner first observes the Node's Lease for a minute.
+// deletes it. The test is slow, because each pruner first observes the Node's Lease for a minute. A pruner is an agent
+// with the role that may taint and delete Nodes; one of them is elected at a time.
 func TestNodeRecovery(t *testing.T) {
 	t.Parallel()
 	// Recovery depends on all Nodes, so it needs its own server.
@@ -60,6 +61,7 @@ nodeRecovery:
   taint: {after: 1s, confirm: Label}
   prune: {after: 3s, minReadyEtcdMembers: 0, maxUnhealthy: 100%, interval: 1s}`)
 	f.createReport()
+	// The status of each Node's Ready condition.
 	readyByNode := map[string]string{
 		"pruner-1": "True",
 		"pruner-2": "True",
@@ -85,13 +87,14 @@ nodeRecovery:
 	framework.Equal(t, f.isTainted("failed"), true)
 	elected.assertSingleRecoveryAction("Taint")
 	elected.kill()
-	f.setNodeReady(elected.name, "False") // Unknown would be another failed Node
+	f.setNodeReady(elected.name, "False") // with Unknown, recovery would treat this Node as failed too
 
 	// Its successor deletes that Node, but leaves alone the unready Node whose agent is running.
 	f.waitForEvent("default", "failed", "NodeDeleted")
 	framework.Equal(t, f.server.Exists(t, apiserver.Nodes, "", "failed"), false)
 	successor.assertSingleRecoveryAction("Prune")
 	framework.Equal(t, f.isTainted("running"), false)
+	// One Event explains why the unready Node was left alone.
 	framework.Equal(t, f.listEvents("default", "running")[string(verdict.AgentRunning)], 1)
 
 	// The SweepReport records the original number of Nodes, the deletion and the new owner.
@@ -131,6 +134,7 @@ func TestReportModeInterruptsRecovery(t *testing.T) {
 	a.start(asPruner)
 	f.waitFor("the first list", func() bool { return recoveryLists.Load() > 0 })
 
+	// The new mode is applied while the first list still hangs, so there has been no second one.
 	a.writeConfig("mode: Report")
 	a.waitForMode(status.Report)
 	framework.Equal(t, recoveryLists.Load(), 1)
@@ -148,6 +152,7 @@ func TestMissingPrunerIsDegraded(t *testing.T) {
 		"lastTransitionTime": "2020-01-01T00:00:00Z"
 	}]}}`)
 
+	// The only agent is not a pruner. It sweeps the target "shared", but node recovery stays pending.
 	f.startCluster(1)
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.State == status.OK })
 	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonTargetNotSwept)

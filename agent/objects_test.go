@@ -50,7 +50,7 @@ func (f *objectsFixture) waitForGadgets(nodes ...string) {
 		}
 		var got []string
 		for _, obj := range list.Items {
-			got = append(got, strings.TrimPrefix(obj.GetName(), "of-"))
+			got = append(got, strings.TrimPrefix(obj.GetName(), "of-")) // createGadgets names them of-NODE
 		}
 		return diffNames(got, nodes)
 	})
@@ -60,19 +60,21 @@ func (f *objectsFixture) waitForGadgets(nodes ...string) {
 // all others, across two changes of the owner.
 func TestDeletesOnlyStaleObjects(t *testing.T) {
 	f := withGadgets(newFixture(t, fastConfig))
+
+	// A Gadget is a custom resource that belongs to one node. No Node is named stale-1, so its Gadget is deleted.
 	nodes := f.createNodes(3)
 	f.createGadgets(append(nodes, "stale-1")...)
 	f.startAgents(nodes...)
 	f.waitForGadgets(nodes...)
 
-	// The owner crashes, and its Node is deleted.
+	// The owner crashes, and its Node is deleted. The next owner deletes its Gadget.
 	owner := f.waitForOwner("gadgets")
 	owner.kill()
 	f.server.DeleteNode(t, owner.name)
 	nodes = without(nodes, owner.name)
 	f.waitForGadgets(nodes...)
 
-	// The next owner shuts down, but its Node remains.
+	// That owner shuts down, but its Node remains. The last agent keeps its Gadget, and deletes a new stale one.
 	f.stopAgents(f.waitForOwner("gadgets"))
 	f.createGadgets("stale-2")
 	f.waitForGadgets(nodes...)
@@ -87,7 +89,7 @@ func TestConcurrentOwnersOfObjects(t *testing.T) {
 	f.startIsolatedAgents(nodes...)
 
 	// The object of a live node is recreated while the agents are sweeping, and is kept.
-	f.server.Delete(t, f.crd.GVR(), "", "of-"+nodes[1])
+	f.server.Delete(t, f.crd.GVR(), "", "of-"+nodes[1]) // createGadgets names them of-NODE
 	f.createGadgets(nodes[1])
 	f.waitForGadgets(nodes...)
 

@@ -48,7 +48,8 @@ func TestResourcesAreSpreadOverOwners(t *testing.T) {
 	f.server.DeleteNode(t, deleted)
 	f.waitForKeys(nodes...)
 
-	// The SweepReport has the totals, and a row with an equal share for each owner.
+	// The SweepReport has the totals, and a row with an equal share for each owner. Each Widget has had one entry
+	// removed, and has nodeCount entries left.
 	hasWrongShare := func(row v1alpha1.OwnerStatus) bool {
 		return row.Resources != perOwner || row.TotalResources != total || row.Entries != nodeCount*perOwner
 	}
@@ -76,7 +77,8 @@ func TestResourcesAreSpreadOverOwners(t *testing.T) {
 }
 
 // TestOnlyActiveAgentsWatchNodes verifies that only the two active agents out of four watch Nodes, before and after one
-// of them is replaced, and that the inactive agents send no requests at all.
+// of them is replaced, and that the inactive agents send no requests at all. Active agents are those that are elected
+// to own resources; activeAgents sets their number.
 func TestOnlyActiveAgentsWatchNodes(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s\nactiveAgents: 2")
 	f.startCluster(4)
@@ -86,6 +88,8 @@ func TestOnlyActiveAgentsWatchNodes(t *testing.T) {
 	f.stopAgents(f.agents[active[0]])
 	f.waitForMembers(3)
 	f.waitForNodeWatches(2)
+
+	// The agent that is still inactive sends no requests.
 	f.assertIdleRequests()
 }
 
@@ -121,8 +125,8 @@ func (f *fixture) assertIdleRequests() {
 	owner := f.waitForOwner("shared")
 	for _, a := range f.agents {
 		for class, count := range a.proxy.Counts() {
-			if a == owner && class == f.getClass() {
-				continue // depends on the Node deletions of other tests
+			if a == owner && class == f.getWidgetClass() {
+				continue // one per sweep, and the Node deletions of other tests trigger additional sweeps
 			}
 			limit := 0
 			if a.hasStarted() && a.state().IsActive {
@@ -135,13 +139,16 @@ func (f *fixture) assertIdleRequests() {
 	}
 }
 
-// idleRequestLimit returns how many requests of a class an active agent may send in the given time while nothing changes.
+// idleRequestLimit returns how many requests of a class an active agent may send in the given time while nothing
+// changes. Each limit is a rate, plus a margin for requests at the edges of the period.
 func idleRequestLimit(class string, elapsed time.Duration) int {
 	seconds := int(elapsed.Seconds())
 	switch {
-	case class == "GET nodes" || class == patchReportClass: // eligibility checks and heartbeats
+	case class == "GET nodes" || class == patchReportClass:
+		// Eligibility checks and heartbeats are at least 10 seconds apart.
 		return 1 + seconds/10
 	case strings.HasPrefix(class, "GET sweepreports."):
+		// Allow one read of the SweepReport per second.
 		return 2 + seconds
 	default:
 		return 0
@@ -155,7 +162,7 @@ func TestFailoverOnAPIErrors(t *testing.T) {
 	for name, inject := range map[string]func(*testAgent){
 		"unauthorized":    func(a *testAgent) { a.proxy.SetFault(apiserver.OnEach(unauthorized)) },
 		"forbidden":       func(a *testAgent) { a.proxy.SetFault(apiserver.OnEach(forbidden)) },
-		"patch forbidden": func(a *testAgent) { a.proxy.SetFault(apiserver.On(a.f.patchClass(), forbidden)) },
+		"patch forbidden": func(a *testAgent) { a.proxy.SetFault(apiserver.On(a.f.patchWidgetClass(), forbidden)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, fastConfig)
@@ -189,13 +196,15 @@ func TestFailoverOnLogFailure(t *testing.T) {
 			return nil
 		}
 		a.start(func(o *Options) {
+			// Fail the readiness check, and the checks before (err) and after (verify) a write of undo records.
 			o.LogFailed = logErr
-			o.LogVerifier = func() (func() error, error) { return logErr, logErr() }
+			o.LogVerifier = func() (verify func() error, err error) { return logErr, logErr() }
 		})
 	}
 	f.waitForMembers(2)
 	owner := f.waitForOwner("shared")
 
+	// The owner's log fails. The stale key is removed, but not by that agent.
 	failing.Store(owner)
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
@@ -212,7 +221,7 @@ func TestOwnerReturnsAfterLosingAPIServer(t *testing.T) {
 	nodes, _ := f.startCluster(2)
 	owner := f.waitForOwner("shared")
 
-	// The other agent removes this key.
+	// The owner loses the API server, so the other agent takes over and removes a stale key.
 	owner.disconnectAPI()
 	f.addKeys("stale-1")
 	f.waitForKeys(nodes...)
@@ -229,18 +238,18 @@ func TestOwnerReturnsAfterLosingAPIServer(t *testing.T) {
 func TestOwnerCrashesDuringRemoval(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]apiserver.Fault{
-		"before the patch": {Drop: true},
-		"during the patch": {Hang: true},
-		"after the patch":  {DropResponse: true},
+		"before the patch": {Drop: true},         // the connection closes, and the API server receives nothing
+		"during the patch": {Hang: true},         // the request is still open when the owner is killed
+		"after the patch":  {DropResponse: true}, // the API server processes it, but the response is lost
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, fastConfig)
 			nodes, _ := f.startCluster(3)
 			owner := f.waitForOwner("shared")
 
-			patching := owner.injectFault(f.patchClass(), fault)
+			hasSentPatch := owner.injectFault(f.patchWidgetClass(), fault)
 			f.addKeys("stale-1", "stale-2")
-			f.waitFor("the patch", patching)
+			f.waitFor("the patch", hasSentPatch)
 			owner.kill()
 			f.waitForKeys(nodes...)
 		})
@@ -257,11 +266,12 @@ func TestNewOwnerRestartsGracePeriod(t *testing.T) {
 	owner := f.waitForOwner("shared")
 
 	// The first owner completes its grace period, but its patch never arrives.
-	patching := owner.injectFault(f.patchClass(), apiserver.Fault{Hang: true})
+	hasSentPatch := owner.injectFault(f.patchWidgetClass(), apiserver.Fault{Hang: true})
 	f.addKeys("stale")
-	f.waitFor("the first grace period", patching)
+	f.waitFor("the first grace period", hasSentPatch)
 
-	// lastUnowned is the latest time at which the resource had no owner. The new grace period cannot start earlier.
+	// Kill the owner, and record in lastUnowned the latest time at which the resource had no owner. The new grace
+	// period cannot have started before that.
 	lastUnowned := time.Now()
 	owner.kill()
 	f.waitFor("the next owner", func() bool {
@@ -300,8 +310,11 @@ func TestUnavailableTargetDoesNotAffectOthers(t *testing.T) {
 	}
 	f.waitForRequests(brokenClass, 30) // let the failures accumulate
 
+	// The healthy target, "shared", is still swept.
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
+
+	// The Elector replaces its State on every change, so an equal pointer shows that there was none.
 	for a, before := range statesBefore {
 		if a.state() != before {
 			t.Errorf("the election on %s changed from %+v to %+v", a.name, before, a.state())
@@ -309,8 +322,8 @@ func TestUnavailableTargetDoesNotAffectOthers(t *testing.T) {
 	}
 }
 
-// TestConcurrentOwners verifies that four agents that all own the same resource remove only stale keys, because every
-// write has preconditions.
+// TestConcurrentOwners runs four agents that cannot see each other, so that all of them own the same resource. They
+// must still remove only stale keys, because every write has preconditions.
 func TestConcurrentOwners(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes := f.createNodes(4)
@@ -335,6 +348,7 @@ func TestConcurrentOwners(t *testing.T) {
 func TestUnverifiedMemberOwnsNothing(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.service = "agents"
+	// Sort the nodes by rank, so that the unverified agent would own the Widget if it were not excluded.
 	nodes := gossip.Rank(f.createNodes(2), f.electionKey("shared"), 2)
 	f.createWidget("shared", nodes...)
 	unverified := f.newAgent(nodes[0])
@@ -362,7 +376,8 @@ endpoints: [{nodeName: %s, addresses: [%s]}]
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
 
+	// The verified agent has excluded the other one from the election.
 	framework.Equal(t, verified.state().Active, []string{verified.name})
-	// An agent that is missing from the EndpointSlices does not use them to exclude members.
+	// The unverified agent counts both as active: it is missing from the EndpointSlices, so it does not rely on them.
 	framework.Equal(t, len(unverified.state().Active), 2)
 }

@@ -69,6 +69,8 @@ func (a *Agent) conditions() []server.Condition {
 // checkHealth returns an error if the agent cannot write undo records, or cannot get or watch Nodes. The Elector calls it
 // to decide whether this agent may own resources.
 func (a *Agent) checkHealth(ctx context.Context) error {
+	// Begin fails if the log is known to be unwritable. Nothing is written here, so there is nothing to verify
+	// afterward.
 	if _, err := a.opts.LogVerifier.Begin(); err != nil {
 		return err
 	}

@@ -230,6 +230,7 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 	if !reflect.DeepEqual(next, current) {
 		return next
 	}
+	// There is nothing to apply, but the error of the rejected file must be cleared.
 	if wasRejected {
 		r.log.Info("configuration file matches the one in use again", zap.Stringer("configHash", current.Hash()))
 		r.onError(nil)
@@ -240,7 +241,7 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 // rejectFile records that the file could not be loaded. It logs and reports the error unless the previous poll failed
 // with the same one.
 func (r *reloader) rejectFile(current *config.Config, err error) {
-	r.lastLoaded = nil
+	r.lastLoaded = nil // so that poll notices if the last valid file is restored
 	if err.Error() == r.lastErr {
 		return
 	}

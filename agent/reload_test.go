@@ -28,8 +28,9 @@ func newTestReloader(t *testing.T, options string) (*reloader, *config.Config) {
 	return r, cfg
 }
 
-// TestReload changes the configuration file step by step, and verifies that each change is applied or rejected exactly
-// once. A step is "reverted" if a rejected file is replaced by one that equals the configuration in use.
+// TestReload changes the configuration file step by step, and verifies that each change has at most one outcome:
+// "applied" followed by the new gracePeriod, "rejected", or "reverted" if a rejected file is replaced by one that
+// equals the configuration in use.
 func TestReload(t *testing.T) {
 	r, current := newTestReloader(t, "")
 	var events []string
@@ -50,7 +51,7 @@ func TestReload(t *testing.T) {
 		{name: "change before the first poll", options: "gracePeriod: 30s", want: "applied 30s"},
 		{name: "comment", options: "# comment\ngracePeriod: 30s"},
 		{name: "invalid file", options: "mode: Invalid", want: "rejected"},
-		{name: "different error", options: "gracePeriod: 30d", want: "rejected"},
+		{name: "different error", options: "gracePeriod: 30d", want: "rejected"}, // "d" is not a unit
 		{name: "previous file", options: "gracePeriod: 30s", want: "reverted"},
 		{name: "missing file", deleteFile: true, want: "rejected"},
 		{name: "restored file", options: "gracePeriod: 30s", want: "reverted"},
@@ -85,9 +86,10 @@ func TestReloadKeepsImmutableFields(t *testing.T) {
 	r, initial := newTestReloader(t, "gossip: {port: 7001, peers: [\"10.0.0.1:7947\"]}\nhttp: {profiling: true}")
 	core, warnings := observer.New(zap.WarnLevel)
 	r.log = zap.New(core)
-	framework.Equal(t, r.poll(initial), nil)
+	framework.Equal(t, r.poll(initial), nil) // the file has not changed yet
 
-	// The mode is applied. The changes to gossip and http are ignored with a warning.
+	// The new file sets the mode, changes gossip and drops http. Only the mode is applied, with one warning about the
+	// rest.
 	writeFile(t, r.file, minimalConfig+"mode: Report\ngossip: {port: 7002, insecure: true}")
 	next := r.poll(initial)
 	framework.Equal(t, next.Mode, "Report")

@@ -21,9 +21,9 @@ func TestScaleIdleRequests(t *testing.T) {
 	agents := f.startAgents(nodes[0])
 	for _, name := range nodes[1:] {
 		a := f.newAgent(name)
-		f.peers = f.peers[:1]
+		f.peers = f.peers[:1] // newAgent has added the agent to the peers
 		a.start(func(o *Options) {
-			o.settleTime = 0
+			o.settleTime = 0 // zero selects the default
 			o.reloadInterval = 0
 		})
 		agents = append(agents, a)

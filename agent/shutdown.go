@@ -122,12 +122,14 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 // runCleanupSteps has this node's entries cleared, saves the history of deleted nodes in the SweepReport, and then keeps
 // serving other agents that are shutting down. It returns an *EntriesLeftError if the first of these steps fails.
 func (a *Agent) runCleanupSteps(cfg *appliedConfig) error {
+	// Serving other agents gets whatever time the first two steps leave unused.
 	serveDeadline := time.Now().Add(a.opts.clearTimeout + serveMargin)
 	hasReport := cfg.Report.Name != ""
 
 	clearErr := a.runStep("clear own entries", a.opts.clearTimeout, func(ctx context.Context) error {
 		return a.cleanup.ClearSelf(ctx, hasReport)
 	})
+	// runStep logs the errors of these two steps, which do not affect the result.
 	_ = a.runStep("save pending nodes", serveMargin, a.reporter.FlushHistory)
 	_ = a.runStep("serve other agents", time.Until(serveDeadline), a.cleanup.WaitUntilQuiet)
 

@@ -30,6 +30,7 @@ func TestShutdownAbandonsStuckComponents(t *testing.T) {
 		a.config.Store(&appliedConfig{})
 		all := []*stage{stages.work, stages.reporting, stages.base}
 		for _, s := range all {
+			// This component ignores its own context, and returns only when the test ends.
 			s.start(func(context.Context) { <-t.Context().Done() })
 		}
 
@@ -74,6 +75,7 @@ func TestShutdownOrder(t *testing.T) {
 	// Inspect the agent at the moment at which it sends the patch that clears its key.
 	agent := a.agent // stopAgents resets the field
 	inspectAgent := func(*http.Request) {
+		// This is the only agent, so one member means that it is still in the member list.
 		if s := agent.status(); s.Ready || s.Active || s.Members != 1 {
 			t.Errorf("got status %+v during cleanup, want an unready, inactive agent that is still a member", s)
 		}
@@ -81,8 +83,9 @@ func TestShutdownOrder(t *testing.T) {
 			t.Error("the agent still has a controller during cleanup")
 		}
 	}
-	a.proxy.SetFault(apiserver.On(f.patchClass(), &apiserver.Fault{Before: inspectAgent}))
+	a.proxy.SetFault(apiserver.On(f.patchWidgetClass(), &apiserver.Fault{Before: inspectAgent}))
 
+	// Only the key of the Node without an agent remains, and the SweepReport lists no agents.
 	f.stopAgents(a)
 	f.assertKeys(nodes[1])
 	f.assertReportedAgents()
@@ -113,7 +116,10 @@ func TestClearOnStopReachesEveryOwner(t *testing.T) {
 // TestClearOnStopInReportMode verifies that a stopping agent keeps its key if the agent or the target is in Report mode.
 func TestClearOnStopInReportMode(t *testing.T) {
 	t.Parallel()
-	for name, test := range map[string]struct{ options, target string }{
+	for name, test := range map[string]struct {
+		options string // top-level YAML
+		target  string // appended to the fields of the target, in YAML flow style
+	}{
 		"agent":  {options: "mode: Report"},
 		"target": {target: ", mode: Report"},
 	} {
@@ -222,6 +228,7 @@ func TestShutdownBeforeStartup(t *testing.T) {
 	a.start()
 	f.waitFor("the first request", blocked)
 
+	// Check readiness on every poll until Run has returned. stopAgents then verifies that it returned no error.
 	a.cancel()
 	f.waitFor("the exit", func() bool {
 		framework.Equal(t, a.agent.status().Ready, false)
@@ -240,12 +247,12 @@ func TestReportOwnerCrashesDuringShutdown(t *testing.T) {
 
 	// All other agents start to shut down, and the owner's write to the report hangs.
 	owner := f.agents[agents[0].state().ReportOwner()]
-	patching := owner.injectFault(patchReportClass, apiserver.Fault{Hang: true})
+	hasSentPatch := owner.injectFault(patchReportClass, apiserver.Fault{Hang: true})
 	others := without(agents, owner)
 	for _, a := range others {
 		a.cancel()
 	}
-	f.waitFor("the patch", patching)
+	f.waitFor("the patch", hasSentPatch)
 
 	// After the crash, they still exit cleanly. Only the key of the crashed owner remains.
 	owner.kill()
@@ -263,8 +270,11 @@ func TestEntrySurvivesNodeReregistration(t *testing.T) {
 	f.server.PatchStatus(t, f.resource, f.namespace, "shared",
 		fmt.Sprintf(`{"status": {"nodes": {%q: {"uid": "previous", "timestamp": "2020-01-01T00:00:00Z"}}}}`, nodes[0]))
 
+	// The sweeps keep the entry despite its old UID and timestamp.
 	a := f.startAgents(nodes[0])[0]
 	f.waitForSweeps()
+
+	// The shutdown keeps it too, although the Node is gone.
 	f.server.DeleteNode(t, a.name)
 	f.stopAgents(a)
 	f.assertKeys(nodes...)
@@ -276,6 +286,8 @@ func TestNoGoroutineLeaks(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
 	nodes, agents := f.startCluster(2)
+
+	// Kill and restart one agent, so that the check also covers its first run.
 	agents[0].kill()
 	agents[0].start()
 	f.waitForMembers(2)
@@ -315,6 +327,7 @@ func TestShutdownSavesPendingNodes(t *testing.T) {
 	nodes, agents := f.startCluster(1)
 	f.waitForReportedAgents(nodes...)
 
+	// Add the name directly to the agent's history of Nodes, as if it had just seen that Node being deleted.
 	agents[0].agent.history.AddKnown([]string{"just-deleted"}, time.Now())
 	if err := agents[0].stop(); err != nil {
 		t.Fatal(err)

@@ -50,7 +50,8 @@ const (
 		leaveGossipTimeout + finishRemovalsTimeout + closeHTTPTimeout + stopSlack
 )
 
-// cleanupTimeouts derives the timeouts of the requests that clear this node's entries from the owner timeout.
+// cleanupTimeouts returns how long a stopping agent waits for other agents to clear its node's entries, and how often
+// it pings them to detect a crash. All values scale with ownerTimeout, the time that one owner gets for one write.
 func cleanupTimeouts(ownerTimeout time.Duration) selfcleanup.Timeouts {
 	return selfcleanup.Timeouts{
 		ReportOwner:    ownerTimeout,

@@ -96,9 +96,10 @@ func (a *Agent) owners() []server.Owner {
 	return owners
 }
 
-// listTargetOwners returns the owner of each resource of a target. ctrl is nil unless this agent is active. Only active
-// agents list resources, so if the configuration does not name them either, the result has one item with a wildcard key
-// for each possible owner.
+// listTargetOwners returns the owner of each resource of a target. ctrl is nil unless this agent is active, that is,
+// elected to own resources. The resources are known if the configuration names them, or if ctrl has listed them. An
+// inactive agent that does not know them returns one item with a wildcard key for each active agent, because any of
+// those may own some.
 func listTargetOwners(target *status.Target, state *election.State, ctrl *controller.Controller) []server.Owner {
 	keys := target.FixedKeys()
 	if keys == nil && ctrl != nil {
@@ -118,6 +119,7 @@ func listTargetOwners(target *status.Target, state *election.State, ctrl *contro
 		return owners
 	}
 
+	// Without individual resources, return one owner for the target as a whole.
 	if len(keys) == 0 {
 		keys = []types.NamespacedName{wholeTarget}
 	}

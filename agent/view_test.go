@@ -52,7 +52,7 @@ func TestDebugEndpoint(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h")
 	f.createReport()
 	nodes := f.createNodes(2)
-	f.createWidget("shared", append(nodes, "deleted")...)
+	f.createWidget("shared", append(nodes, "deleted")...) // no Node is named "deleted"
 
 	agents := []*testAgent{f.newAgent(nodes[0]), f.newAgent(nodes[1])}
 	for _, a := range agents {
@@ -90,6 +90,7 @@ func TestDebugEndpoint(t *testing.T) {
 		}
 	}
 
+	// The owner lists a stopped member as departed.
 	f.stopAgents(other)
 	f.waitFor("the departure", func() bool {
 		return strings.Contains(getDebug(t, owner.agent, "members?key="+other.name), server.MemberDeparted)
@@ -106,9 +107,10 @@ func TestHTTPFloodDoesNotBlockSweeps(t *testing.T) {
 	a.start()
 	f.waitForMembers(1)
 
+	// Each client repeats one request, padded to up to 15 KB.
 	for i := range 50 {
 		request := fmt.Sprintf("GET /debug/targets?key=%s HTTP/1.1\r\nHost: localhost\r\n", strings.Repeat("x", i*300))
-		if i%2 == 0 { // odd-numbered clients never complete their headers
+		if completesHeaders := i%2 == 0; completesHeaders { // the other clients leave the server waiting
 			request += "\r\n"
 		}
 		repeatInBackground(t, time.Millisecond, func() { sendRawRequest(a.debugAddress, request) })

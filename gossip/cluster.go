@@ -147,7 +147,7 @@ func (c *Cluster) waitForStop(ctx context.Context) {
 		}
 		// If a concurrent Leave came first, stop returned at once, and that Leave may still be broadcasting.
 		<-c.quit
-	case <-c.quit:
+	case <-c.quit: // closed by stop, on behalf of Leave or Close
 	}
 }
 

@@ -368,8 +368,9 @@ func TestMetadataChangeDuringSlowLeave(t *testing.T) {
 	a, b := f.start(cfg), f.start(f.newConfig("b"))
 	waitForMembers(t, "a b", a, b)
 
+	// Once b has seen the departure, a is still inside Leave. Any change of its metadata then must not panic.
 	go a.Leave(2 * time.Second)
 	waitForMembers(t, "b", b)
-	a.SetForbiddenTargets(1) // must not panic
+	a.SetForbiddenTargets(1)
 	a.Close()
 }

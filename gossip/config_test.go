@@ -37,7 +37,7 @@ func TestConfig(t *testing.T) {
 				c.Name = ""
 				c.Role = RoleUnknown
 			},
-			wantErr: "role is required", // the second error
+			wantErr: "role is required", // validation continues after the error about the name
 		},
 	}
 	for _, test := range tests {

@@ -17,7 +17,8 @@ import (
 // maxQueuedTasks limits the work, mostly logging, that memberlist's callbacks have deferred.
 const maxQueuedTasks = 1024
 
-// enqueueTask schedules f to run outside memberlist's lock. It never blocks, and drops f if the queue is full.
+// enqueueTask schedules f to run outside memberlist's lock. It never blocks, and drops f if the queue is full. Tasks
+// only log and count problems, so a dropped task is counted as a dropped log line.
 func (c *Cluster) enqueueTask(f func()) {
 	select {
 	case c.tasks <- f:

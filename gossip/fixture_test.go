@@ -78,9 +78,11 @@ var (
 	firstIP = os.Getpid() % 200 * 256 * 256 // avoids collisions with other test processes
 )
 
-// nextLoopbackIP returns an IP in 127.0.0.0/8 that this process has not used yet, from 127.16.0.1 upward.
+// nextLoopbackIP returns an IP in 127.0.0.0/8 that this process has not used yet. Each process counts upward within its
+// own /16, which is 127.16.0.0/16 or above.
 func nextLoopbackIP() string {
 	n := firstIP + int(lastIP.Add(1))
+	// The three bytes of n are the offset from 127.16.0.0.
 	return netip.AddrFrom4([4]byte{127, 16 + byte(n>>16), byte(n >> 8), byte(n)}).String()
 }
 

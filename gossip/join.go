@@ -54,7 +54,8 @@ func (c *Cluster) runJoinLoop(ctx context.Context) {
 
 // addJitter returns a random duration within 10% of d.
 func addJitter(d time.Duration) time.Duration {
-	return d*9/10 + rand.N(d/5+1)
+	shortest, spread := d*9/10, d/5
+	return shortest + rand.N(spread+1) // rand.N panics on 0
 }
 
 // rejoinProbability returns the probability that this member attempts a rejoin in one RejoinInterval. Unless it is

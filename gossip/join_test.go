@@ -70,7 +70,8 @@ func TestAllRestartAtOnce(t *testing.T) {
 	wg.Wait()
 	waitForMembers(t, "n1 n2 n3 n4 n5", restarted...)
 
-	// Every member has the incarnation, which identifies the process, that each member now advertises.
+	// The names alone could be left over from before the crash. Each member must also list the new incarnation of every
+	// other member, which identifies its new process.
 	for _, observer := range restarted {
 		for _, member := range restarted {
 			name := member.config.Name
@@ -111,7 +112,8 @@ func TestRejoinAfterPartition(t *testing.T) {
 		setFastTimings(m)
 		m.PushPullInterval = time.Hour
 		m.GossipToTheDeadTime = quietPeriod / 2
-		// A suspicion timeout of 6s, because the test cannot recover from a false failure on a busy machine.
+		// Suspect a member for 30 probe intervals (6s) before declaring it dead, because the test cannot recover from a
+		// false failure on a busy machine.
 		m.SuspicionMult = 30
 	}
 	// Only the probe loop forgets dead members, so a member without probes keeps listing them as dead.
@@ -135,7 +137,8 @@ func TestRejoinAfterPartition(t *testing.T) {
 	waitForMembers(t, "a b", a, b)
 	waitForMembers(t, "c d", c, d)
 
-	// A metadata update supersedes b's dead state on the other side, so b and d will reconnect before a and c.
+	// Make the sides reconnect unevenly. A metadata update is newer than the other side's record that b is dead, so
+	// that side accepts b at the first contact, whereas a must first announce that it is alive.
 	b.SetEligible(true)
 	eventually(t, func() (bool, string) {
 		got, _ := a.Member("b")
@@ -166,8 +169,8 @@ func TestTwoClustersNeverMerge(t *testing.T) {
 	waitForMembers(t, "n1 n2 n3", left...)
 	waitForMembers(t, "other-n1 other-n2 other-n3", right...)
 
-	// Each peer lookup starts an attempt to join the other cluster. Wait for about ten per member.
-	const attempts = 60
+	// Each peer lookup starts an attempt to join the other cluster. Wait for about ten for each of the six members.
+	const attempts = 6 * 10
 	lookupsBefore := f.peerLookups.Load()
 	eventually(t, func() (bool, string) {
 		return f.peerLookups.Load() > lookupsBefore+attempts, "too few peer lookups"
@@ -207,7 +210,9 @@ func TestRejoinProbability(t *testing.T) {
 // TestResolveNewPeers verifies that known and duplicate addresses are skipped, and that an invalid peer is reported without
 // hiding the valid ones.
 func TestResolveNewPeers(t *testing.T) {
+	// The address of an existing member, in every case.
 	known := map[netip.AddrPort]bool{netip.MustParseAddrPort("10.0.0.1:7947"): true}
+	// This resolver finds only names in the hosts file, such as localhost.
 	noDNS := &net.Resolver{
 		PreferGo: true,
 		Dial: func(context.Context, string, string) (net.Conn, error) {

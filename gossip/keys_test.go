@@ -26,6 +26,7 @@ func mustParseKeys(t *testing.T, lines ...string) Keys {
 // TestParseKeys verifies which key files are accepted, and that neither errors nor formatted Keys reveal a key.
 func TestParseKeys(t *testing.T) {
 	one, two := GenerateKey(), GenerateKey()
+	const shortKey = "AAAAAAAAAAAAAAAAAAAAAA=="
 	const leakLength = 12 // even a prefix of a key counts as a leak
 	tests := []struct {
 		name     string
@@ -40,7 +41,7 @@ func TestParseKeys(t *testing.T) {
 		{name: "ServiceAccount token", file: strings.Repeat("eyJhbGciOi.", 100), wantKeys: 1},
 		{
 			name:    "short key",
-			file:    one + "\n\nAAAAAAAAAAAAAAAAAAAAAA==",
+			file:    one + "\n\n" + shortKey,
 			wantErr: "line 3: 24 characters, a key requires at least 32",
 		},
 		{name: "duplicate", file: one + "\n" + two + "\n" + one, wantErr: "line 3: duplicate key"},
@@ -53,7 +54,7 @@ func TestParseKeys(t *testing.T) {
 			if len(keys.list) != test.wantKeys {
 				t.Errorf("got %d keys, want %d", len(keys.list), test.wantKeys)
 			}
-			if err != nil && containsAny(err.Error(), one[:leakLength], two[:leakLength], "secret", "AAAA") {
+			if err != nil && containsAny(err.Error(), one[:leakLength], two[:leakLength], shortKey[:4]) {
 				t.Errorf("the error contains key material: %v", err)
 			}
 		})
@@ -149,13 +150,14 @@ func TestKeyRotation(t *testing.T) {
 
 	t.Run("invalid key file", func(t *testing.T) {
 		member := members[0]
-		writeKeys(t, member.config.KeyFile, "not a key")
+		writeKeys(t, member.config.KeyFile, "not a key") // 9 characters, which is too short
 		eventually(t, func() (bool, string) {
 			warnings := member.logs.FilterMessage("failed to reload gossip keys; keeping the previous keys").Len()
 			inStats := strings.Contains(member.Stats().KeyError, "line 1: 9 characters")
 			return warnings == 1 && inStats, "the invalid key file was not reported"
 		})
 
+		// A missing file is reported too.
 		os.Remove(member.config.KeyFile)
 		eventually(t, func() (bool, string) {
 			keyError := member.Stats().KeyError

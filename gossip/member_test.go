@@ -70,6 +70,7 @@ func TestGoldenMetadata(t *testing.T) {
 		fixedFields = "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007" + "80000001"
 		extraField  = "ffff"
 	)
+	// The last field is the agent's version string, as a length byte and the text.
 	encodeVersion := func(version string) string { return fmt.Sprintf("%02x%x", len(version), version) }
 
 	inputs := []struct {
@@ -81,9 +82,9 @@ func TestGoldenMetadata(t *testing.T) {
 			name:    "newer minor version with an extra field, flag and role",
 			hexData: newerPrefix + fixedFields + encodeVersion("v2") + extraField,
 		},
-		{name: "a later major version", hexData: "0200"},
-		{name: "truncated before the version", hexData: currentPrefix + "0102030411223344556677"},
-		{name: "truncated within the version", hexData: currentPrefix + fixedFields + "0676"}, // 1 of 6 bytes
+		{name: "a later major version", hexData: "0200"},                                          // format 2.0
+		{name: "truncated before the version", hexData: currentPrefix + "0102030411223344556677"}, // ends in the incarnation
+		{name: "truncated within the version", hexData: currentPrefix + fixedFields + "0676"},     // length 6, but 1 byte
 		{name: "empty", hexData: ""},
 	}
 	var text strings.Builder
@@ -97,7 +98,7 @@ func TestGoldenMetadata(t *testing.T) {
 	}
 	framework.AssertGolden(t, "testdata/metadata.golden", text.String())
 
-	// These are the values of the input "this version".
+	// Encoding the values of the input "this version" must yield that input again.
 	current := Metadata{
 		Role:             RoleAgent,
 		Eligible:         true,

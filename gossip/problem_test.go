@@ -151,7 +151,8 @@ func TestWarningsAreRateLimited(t *testing.T) {
 	}
 }
 
-// TestWrapListenError verifies that the listen errors of Linux and Windows get advice, and still wrap their cause.
+// TestWrapListenError verifies that the listen errors of Linux and Windows (those that end with a period) get advice,
+// that an unknown error gets none, and that the result always wraps its cause.
 func TestWrapListenError(t *testing.T) {
 	tests := []struct {
 		cause string
@@ -348,12 +349,13 @@ func TestWrongKey(t *testing.T) {
 	})
 }
 
-// TestClusterMismatch verifies that both sides report a join attempt between members with different labels.
+// TestClusterMismatch verifies that both sides report a join attempt between members with different labels. The label
+// identifies the Kubernetes cluster.
 func TestClusterMismatch(t *testing.T) {
 	f := newFixture(t)
 	existing := f.start(f.newConfig("a"))
 	cfg := f.newConfig("b")
-	cfg.Label = "cluster-2"
+	cfg.Label = "cluster-2" // the fixture's label is cluster-1
 	joining := f.start(cfg)
 
 	existing.waitForProblemFromLoopback(ClusterMismatch)

@@ -57,7 +57,8 @@ type Request struct {
 // Handler serves a request. It must not block, and must call respond exactly once, from any goroutine.
 type Handler func(req Request, respond func(error))
 
-// Handle registers the handler for a method. It must be called before Run, and panics on a duplicate method.
+// Handle registers the handler for a method. It must be called before Run, and panics on a duplicate method. The ping
+// method is built in, and counts as registered.
 func (c *Cluster) Handle(method string, handler Handler) {
 	if c.handlers[method] != nil || method == pingMethod {
 		panic("gossip: duplicate handler for method " + method)
@@ -236,6 +237,7 @@ func (c *Cluster) sendResponse(request message, handlerErr error) {
 		releaseSlot()
 		return
 	}
+	// sendMessage calls the callback only if the cluster is running. If the send fails, the requester times out.
 	running := c.sendMessage(response, address, func(error) { releaseSlot() })
 	if !running {
 		releaseSlot()

@@ -52,7 +52,7 @@ func TestCall(t *testing.T) {
 			wantErr: "request to b: remote error: injected error",
 		},
 		{
-			name:    "long error",
+			name:    "long error", // the handler returns the payload as its error
 			from:    a,
 			to:      "b",
 			method:  "fail",
@@ -85,7 +85,8 @@ func TestCall(t *testing.T) {
 	if got := b.Stats(); got.Received != 5 || got.Rejected != 1 || got.Invalid != 0 {
 		t.Errorf("got recipient stats %+v, want 5 received, 1 rejected and 0 invalid", got)
 	}
-	// The request to the unknown member is not counted, because a never tried to send it.
+	// Sent counts the two successful requests from a. Failed counts its two handler errors, the oversized payload and
+	// the unknown method, but not the unknown member, to which a never tried to send anything.
 	if got := a.Stats(); got.Sent != 2 || got.Failed != 4 {
 		t.Errorf("got sender stats %+v, want 2 sent and 4 failed", got)
 	}

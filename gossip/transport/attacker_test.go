@@ -128,7 +128,7 @@ func TestInvalidMembers(t *testing.T) {
 		message := transport.EncodeMessage(transport.AliveMsg, map[string]any{
 			"Incarnation": 1,
 			"Node":        name,
-			"Addr":        []byte{10, 0, 0, 3},
+			"Addr":        []byte{10, 0, 0, 3}, // any unused address
 			"Port":        1,
 			"Vsn":         versions,
 		})
@@ -142,7 +142,7 @@ func TestInvalidMembers(t *testing.T) {
 
 	// Announce three invalid members and then a valid one, and wait for the valid one to be admitted.
 	announce("Not_a_node", compatibleVersions)
-	announce("a"+strings.Repeat(".a", 17), compatibleVersions) // one dot too many
+	announce("a"+strings.Repeat(".a", 17), compatibleVersions) // the limit is 16 dots
 	announce("newer", newerVersions)
 	announce("good", compatibleVersions)
 	isAdmitted := func(context.Context) (bool, error) {

@@ -92,6 +92,7 @@ func (c *Cipher) newHeader(kind byte, capacity int) []byte {
 func (c *Cipher) Seal(kind byte, data []byte) []byte {
 	header := c.newHeader(kind, len(data)+Overhead)
 	primaryKey := (*c.keys.Load())[0]
+	// The output is appended to the header, which is also the additional authenticated data.
 	return primaryKey.Seal(header, nil, data, header)
 }
 

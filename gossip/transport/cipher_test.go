@@ -9,7 +9,8 @@ import (
 // Open accepts must decrypt to it.
 func FuzzOpen(f *testing.F) {
 	c := NewCipher("cluster", nil)
-	plaintext := []byte("known") // must be identical in all fuzz workers, unlike an encoded map
+	// Fuzz workers are separate processes that share their inputs, so the plaintext must be the same in each.
+	plaintext := []byte("known")
 	f.Add(c.Seal(KindPacket, plaintext))
 	f.Add(c.Seal(KindStream, plaintext))
 	f.Add(c.newHeader(kindRejection, headerSize))

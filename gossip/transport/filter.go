@@ -142,12 +142,15 @@ func (r *reader) readUint(size uint64) (n uint64) {
 // readCompound consumes the body of a compound message: a count, the length of each inner message, and then the inner
 // messages. Each of them must fill its length exactly.
 func (r *reader) readCompound() {
+	// The count is one byte.
 	count := r.readUint(1)
 	lengths := reader{rest: r.readBytes(count * compoundLengthSize)}
 	for len(lengths.rest) > 0 && r.err == nil {
 		length := lengths.readUint(compoundLengthSize)
 		body := r.readBytes(length)
 
+		// Parse the message with a reader of its own, so that it cannot extend beyond its length. That reader inherits
+		// the error if the body was truncated.
 		inner := reader{rest: body, err: r.err}
 		kind := inner.readUint(1)
 		inner.readPacketMessage(kind)
@@ -204,6 +207,7 @@ func (r *reader) readMap() (header streamHeader) {
 
 	var names [maxFields][]byte
 	for i := uint64(0); i < fieldCount && r.err == nil; i++ {
+		// A field is a string name, followed by a value that is either data or a number.
 		name, _ := r.readScalar()
 		data, number := r.readScalar()
 		duplicate := slices.ContainsFunc(names[:i], func(seen []byte) bool { return bytes.Equal(seen, name) })

@@ -69,9 +69,11 @@ func TestCheckMessages(t *testing.T) {
 			validStream: true,
 		},
 
-		// The remaining messages are invalid both as a packet and on a stream.
+		// The remaining messages are invalid both as a packet and on a stream. These two would take too much memory:
+		// members below minMemberSize, and a field above maxFieldSize.
 		{name: "1,000 empty members", data: pushPull(map[string]any{"Nodes": 1000}, bytes.Repeat([]byte{emptyMap}, 1000)...)},
 		{name: "60 KB name", data: encodeMessage(aliveMsg, map[string]any{"Node": strings.Repeat("a", 60_000)})},
+		// These are incomplete, or use an encoding that agents never send.
 		{name: "empty", data: nil},
 		{name: "empty, with a checksum", data: checksum},
 		{name: "compressed", data: compressedMessage},
@@ -84,6 +86,7 @@ func TestCheckMessages(t *testing.T) {
 		{name: "array field", data: encodeMessage(ackMsg, map[string]any{"SeqNo": 1, "More": []int{1}})},
 		{name: "4 GB string", data: []byte{pingMsg, oneFieldMap, formatStr32, 0xff, 0xff, 0xff, 0xff}},
 		{name: "duplicate field", data: append([]byte{pingMsg, twoFieldMap}, "\xa1a\x01\xa1a\x01"...)}, // {"a": 1, "a": 1}
+		// These announce data that is not in the message.
 		{name: "inflated member count", data: pushPull(map[string]any{"Nodes": 1 << 20})},
 		{name: "user state", data: pushPull(map[string]any{"Nodes": 0, "UserStateLen": 20 << 20})},
 		{name: "inflated user message length", data: encodeMessage(userMsg, map[string]any{"UserMsgLen": 20 << 20})},

@@ -76,8 +76,9 @@ func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 // StreamCh returns the inbound streams whose request has been validated.
 func (t *Transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// Shutdown closes the inbound streams and the inner transport. It keeps draining the inner transport's channels
-// meanwhile, because its listeners may be blocked on them.
+// Shutdown closes the inbound streams and the inner transport, and waits for all goroutines. receivePackets and
+// acceptStreams keep running until innerStopped is closed, because the inner transport cannot shut down while its
+// listeners are blocked on sending to them.
 func (t *Transport) Shutdown() error {
 	var err error
 	t.stopOnce.Do(func() {
@@ -126,8 +127,9 @@ func (t *Transport) openPacket(sealed []byte) ([]byte, error) {
 	return data, nil
 }
 
-// acceptStreams starts a goroutine for each inbound stream, until the inner transport has shut down. While the limiter is
-// full it accepts no further streams, which applies backpressure to the peers.
+// acceptStreams starts a goroutine for each inbound stream, until the inner transport has shut down. While the limiter
+// is full it accepts no further streams, which applies backpressure to the peers. The limiter is a memory budget for
+// all inbound streams, of which each new one reserves streamCost bytes.
 func (t *Transport) acceptStreams() {
 	for {
 		select {
@@ -153,7 +155,8 @@ func (t *Transport) handleStream(stream *inboundStream) {
 	}
 	conn := &encryptedConn{Conn: stream, transport: t, unread: request, received: true}
 
-	// The response to a push/pull lists all members, so only a few are served at a time.
+	// A push/pull is an exchange of all members. Its response is large, so only a few are served at a time: wait for a
+	// slot of the pushPulls semaphore, and hold it until the stream is closed.
 	if messageType := request[0]; messageType == pushPullMsg {
 		select {
 		case t.pushPulls <- struct{}{}:
