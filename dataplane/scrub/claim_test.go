@@ -130,7 +130,7 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 			target:      targetSpec{name: "t"},
 			setup:       func(f *fixture) { f.tables["t"].add(newInterfaceEntry(existingInterface)) },
 			wantFinding: "Keep InterfaceExists",
-			wantMessage: "interface 2",
+			wantMessage: fmt.Sprint("interface ", existingInterface),
 			resolve: func(f *fixture) {
 				f.updateHost(func(host *dataplane.HostState) { delete(host.Interfaces, existingInterface) })
 			},
@@ -265,7 +265,7 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			withTargets(t, []targetSpec{test.target}, func(f *fixture) {
-				f.updatePods("A run 10.0.0.1", "Z run 10.0.0.9")
+				f.updatePods("A run 10.0.0.1", "Z run 10.0.0.9") // pod Z keeps its IP, so its entry must always remain
 				f.tables["t"].put("10.0.0.1", "10.0.0.9")
 				f.releaseIPsOf("A")
 				test.setup(f)
@@ -341,16 +341,19 @@ func TestScrubIgnoresIrrelevantClaims(t *testing.T) {
 			setup:      func(f *fixture) { f.setAPIPods("B succeeded annotated=10.0.0.1 10.0.0.1") },
 			wantReason: "IPReleased",
 		},
+		// The status of a hostNetwork pod shows the node's IP, and the host does not have this one.
 		"hostNetwork pod lists IP": {
 			target:     targetSpec{name: "t"},
 			setup:      func(f *fixture) { f.setAPIPods("B host run 10.0.0.1") },
 			wantReason: "IPReleased",
 		},
+		// A node-scoped table holds no entries for pods on other nodes.
 		"remote owner, node scope": {
 			target:     targetSpec{name: "t"},
 			setup:      func(f *fixture) { f.setRemotePod("X run 10.0.0.1") },
 			wantReason: "IPReleased",
 		},
+		// The Recorder, which verifies that removals are logged, is optional.
 		"no recorder": {
 			target: targetSpec{name: "t"},
 			setup: func(f *fixture) {
@@ -368,6 +371,7 @@ func TestScrubIgnoresIrrelevantClaims(t *testing.T) {
 			setup:      func(f *fixture) { f.tables["t"].add(newInterfaceEntry(deletedInterface)) },
 			wantReason: "IPReleased",
 		},
+		// In this case and the next two, the IP has a new owner, but an entry for a deleted interface cannot be that pod's.
 		"IP reused, interface deleted": {
 			target: targetSpec{name: "t"},
 			setup: func(f *fixture) {
@@ -455,6 +459,7 @@ func TestScrubLimitsClusterQueries(t *testing.T) {
 			{name: "here"},
 		}
 		withTargets(t, targets, func(f *fixture) {
+			// Release more IPs than one sweep can look up, starting with 10.0.0.1. Each has entries in both tables.
 			for i := range releasedIPs {
 				uid := fmt.Sprint("P", i)
 				ip := fmt.Sprintf("10.0.0.%d", i+1)
@@ -547,7 +552,7 @@ func TestScrubMultipleReleases(t *testing.T) {
 		f.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
 
 		// The entry is kept until B's termination grace period plus 30s has passed, of which 5s already have. The Scrubber
-		// does not poll in the meantime.
+		// does not poll in the meantime, apart from checking the tables every five minutes.
 		f.drainSweepTimes()
 		f.wait(10*time.Minute + 25*time.Second - time.Nanosecond)
 		f.expectEntries("t", "10.0.0.1")
@@ -604,6 +609,9 @@ func TestScrubMostConservativeVerdict(t *testing.T) {
 
 				f.wait(gracePeriod)
 				f.expectFinding("t", "10.0.0.1", "Keep SandboxLost")
+
+				// As long as the entry is kept, both releases are tracked, even after the deleted pod's containers must have
+				// stopped.
 				f.wait(2 * time.Minute)
 				if n := len(f.Releases()); n != 2 {
 					t.Errorf("got %d pending releases, want 2", n)
@@ -738,6 +746,7 @@ func TestScrubConnectionsOfDeletedPod(t *testing.T) {
 		f.tables["t"].add(e)
 		f.updatePods("A run 10.0.0.1")
 
+		// Pod A is terminating. Its containers have stopped and its status no longer lists the IP, but it is still Running.
 		f.updatePods("A run terminating stopped")
 		f.wait(time.Minute)
 		f.expectFinding("t", "10.0.0.1", "Keep PodTerminating")

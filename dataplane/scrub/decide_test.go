@@ -1,6 +1,7 @@
 package scrub
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"strings"
 	"testing"
@@ -29,12 +30,13 @@ func staleEvidence() Evidence {
 			NotBefore: testutil.Epoch,
 		},
 		Queried:    true,
-		Interfaces: map[uint32]bool{1: true, existingInterface: true},
+		Interfaces: map[uint32]bool{existingInterface: true},
 	}
 }
 
 // TestDecide verifies the verdict and the reason for each rule of Decide. Each case starts from evidence that yields Remove,
-// and changes only the fields that it covers.
+// and changes only the fields that it covers. In that evidence, pod A was deleted at testutil.Epoch, and the grace period has
+// just ended. Release.NotBefore is the time until which the containers of a force-deleted pod may still run.
 func TestDecide(t *testing.T) {
 	localOwner := &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
 	remoteOwner := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
@@ -91,6 +93,7 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.NotMember,
 		},
 		{
+			// The entries of a NetworkPolicy are read only from endpoints that are attached to a sandbox.
 			name:        "policy entry without holder",
 			change:      func(e *Evidence) { e.Entry.Policy = "ns-p" },
 			wantVerdict: verdict.Keep,
@@ -182,6 +185,7 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.GracePeriodActive,
 		},
 		{
+			// The time is now before NotBefore, so the containers appear to be running still.
 			name:        "clock stepped back",
 			change:      func(e *Evidence) { e.Now = testutil.Epoch.Add(-time.Hour) },
 			wantVerdict: verdict.Wait,
@@ -224,6 +228,7 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.Unconfirmed,
 		},
 		{
+			// The container runtime shows that the pod has stopped, so there is no need to wait.
 			name: "before NotBefore, no sandbox",
 			change: func(e *Evidence) {
 				e.HasRuntime = true
@@ -265,6 +270,7 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.SandboxRunning,
 		},
 		{
+			// From NotBefore on, a leftover sandbox protects the entry only if it has the IP.
 			name: "sandbox without IP at NotBefore",
 			change: func(e *Evidence) {
 				e.HasRuntime = true
@@ -316,6 +322,7 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.InterfaceDeleted,
 		},
 		{
+			// Only an owner that was found through a pod status is compared with the start time of a connection.
 			name: "connection, sandbox holds IP",
 			change: func(e *Evidence) {
 				e.HasRuntime = true
@@ -409,12 +416,13 @@ func TestDecide(t *testing.T) {
 			name: "IP reused, interface exists",
 			change: func(e *Evidence) {
 				e.Claim = localOwner
-				e.Entry.Interface = 1
+				e.Entry.Interface = existingInterface
 			},
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.IPInUse,
 		},
 		{
+			// An entry for a deleted interface cannot belong to the IP's new pod.
 			name: "IP reused, interface deleted",
 			change: func(e *Evidence) {
 				e.Claim = localOwner
@@ -572,6 +580,7 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.IPInUse,
 		},
 		{
+			// A pod's start time is precise to one second, so a connection must be older than that to be stale.
 			name: "connection within start margin",
 			change: func(e *Evidence) {
 				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: testutil.Epoch}
@@ -673,6 +682,8 @@ func TestDecide(t *testing.T) {
 			if got.Message == "" {
 				t.Error("decision has no message")
 			}
+
+			// BatchFull must come from Precheck, so that no queries are made for an IP that is left for a later sweep.
 			_, decided := Precheck(e)
 			if !decided && e.Queried && got.Reason == verdict.BatchFull {
 				t.Error("expected Precheck to decide BatchFull")
@@ -687,7 +698,7 @@ func TestDecideOrder(t *testing.T) {
 	e := staleEvidence()
 	e.Entry.Protected = "flags"
 	e.Entry.Peer = true
-	e.Entry.Interface = 1
+	e.Entry.Interface = existingInterface
 	e.Now = testutil.Epoch.Add(5 * time.Second)
 	e.BatchFull = true
 	e.Queried = false
@@ -709,7 +720,7 @@ func TestDecideOrder(t *testing.T) {
 		advance    func() // changes the evidence for the next step
 	}{
 		{
-			wantReason: verdict.HostIP,
+			wantReason: verdict.HostIP, // without a release, the reason names the current owner
 			advance:    func() { e.Claim = nil },
 		},
 		{
@@ -728,11 +739,11 @@ func TestDecideOrder(t *testing.T) {
 			advance:    func() { e.Entry.Protected = "" },
 		},
 		{
-			wantReason: verdict.SandboxLost,
+			wantReason: verdict.SandboxLost, // Keep, because the target has not opted in
 			advance:    func() { e.ScrubOnSandboxLoss = true },
 		},
 		{
-			wantReason: verdict.SandboxLost,
+			wantReason: verdict.SandboxLost, // Wait, because it is too early
 			advance:    func() { release.Reason = verdict.PodNotFound },
 		},
 		{
@@ -751,11 +762,11 @@ func TestDecideOrder(t *testing.T) {
 			advance:    func() { e.BatchFull = false },
 		},
 		{
-			wantReason: verdict.Unconfirmed,
+			wantReason: verdict.Unconfirmed, // the queries have not run
 			advance:    func() { e.Queried = true },
 		},
 		{
-			wantReason: verdict.Unconfirmed,
+			wantReason: verdict.Unconfirmed, // the queries failed
 			advance:    func() { e.QueryError = "" },
 		},
 		{
@@ -776,7 +787,7 @@ func TestDecideOrder(t *testing.T) {
 		{
 			wantReason: verdict.InterfaceDeleted,
 			advance: func() {
-				e.Entry.Interface = 1
+				e.Entry.Interface = existingInterface
 
 				// The next three fields override only Remove, so they have no effect until the last steps.
 				e.ReportOnlyReason = "no writer"
@@ -821,7 +832,7 @@ func TestDecideOrder(t *testing.T) {
 			advance:    func() { e.MayLeaveNode = false },
 		},
 		{
-			wantReason: verdict.PodNotFound,
+			wantReason: verdict.PodNotFound, // no obstacle is left, and the entry is removed
 			advance:    func() {},
 		},
 	} {
@@ -832,7 +843,8 @@ func TestDecideOrder(t *testing.T) {
 	}
 }
 
-// TestDecideMessages verifies that messages name the releasing pod, the current owner or the error.
+// TestDecideMessages verifies that messages name the releasing pod, the current owner or the error. Each case changes
+// staleEvidence, in which pod ns/a was deleted at testutil.Epoch.
 func TestDecideMessages(t *testing.T) {
 	for _, test := range []struct {
 		change        func(*Evidence)
@@ -906,14 +918,14 @@ func TestDecideMessages(t *testing.T) {
 		},
 		{
 			change:        func(e *Evidence) { e.Entry.Interface = existingInterface },
-			wantSubstring: "interface 2 of the entry still exists",
+			wantSubstring: fmt.Sprintf("interface %d of the entry still exists", existingInterface),
 		},
 		{
 			change: func(e *Evidence) {
 				e.Entry.Interface = deletedInterface
 				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
 			},
-			wantSubstring: "the entry refers to deleted interface 9",
+			wantSubstring: fmt.Sprintf("the entry refers to deleted interface %d", deletedInterface),
 		},
 		{
 			change:        func(e *Evidence) { e.Entry.Protected = "host flag is set" },
@@ -977,6 +989,8 @@ func referenceHasNoOwner(e Evidence) bool {
 		return connection != nil && referencePredatesOwner(e)
 	}
 
+	// No user of the IP was found. That is not enough if other nodes could not be searched for a secondary IP, if the entry's
+	// interface may still be using it, or if the entry is an ACL, whose endpoint is still attached.
 	lookupComplete := e.Scope == ScopeNode || e.Release.Primary
 	keptByInterface := hasInterface && !interfaceDeleted && e.InterfaceOwner == ""
 	return lookupComplete && !keptByInterface && e.Entry.Policy == ""
@@ -1013,7 +1027,7 @@ func randomEvidence(r *rand.Rand) Evidence {
 		Entry:       dataplane.Entry{Table: "t", Text: "10.0.0.1", IP: testutil.IP("10.0.0.1")},
 		GracePeriod: gracePeriod,
 	}
-	e.Entry.Interface = pick[uint32](r, 0, 1, deletedInterface) // 0 means that the entry has no interface
+	e.Entry.Interface = pick[uint32](r, 0, existingInterface, deletedInterface) // 0 means that the entry has no interface
 	e.Scope = pick(r, ScopeNode, ScopeCluster)
 	e.ScrubOnSandboxLoss = oneIn(2)
 	e.Now = timeWithin(60)
@@ -1026,7 +1040,7 @@ func randomEvidence(r *rand.Rand) Evidence {
 		&Claim{Reason: verdict.IPInAnnotation, Owner: "b"},
 		&Claim{Reason: verdict.SandboxExists, Owner: "b"},
 	)
-	oneInterface := map[uint32]bool{1: true}
+	oneInterface := map[uint32]bool{existingInterface: true}
 	e.Interfaces = pick(r, nil, map[uint32]bool{}, oneInterface, oneInterface) // nil means unknown
 	e.HasRuntime = oneIn(2)
 	e.SandboxMayExist = e.HasRuntime && oneIn(2)
@@ -1156,6 +1170,7 @@ func TestDecideConnections(t *testing.T) {
 			wantReason:  verdict.OlderThanPod,
 		},
 		{
+			// The connection is only one second older than the pod, which is within the precision of the pod's start time.
 			name: "within start margin",
 			change: func(e *Evidence) {
 				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
@@ -1187,6 +1202,7 @@ func TestDecideConnections(t *testing.T) {
 			wantReason:  verdict.AgeUnknown,
 		},
 		{
+			// Only an owner that was found through a pod status is compared with the start time of the connection.
 			name:        "IP annotated",
 			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b", Started: noon} },
 			wantVerdict: verdict.Keep,

@@ -48,6 +48,8 @@ func TestHNSErrors(t *testing.T) {
 			withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 				recovered := make(chan struct{})
 				service.beforeEachCall(func(string) error { return test.inject(recovered) })
+
+				// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL stale.
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A run", otherNamespacePod)
 				f.wait(gracePeriod + hns.ListTimeout + time.Second)
@@ -84,6 +86,8 @@ func TestHNSRemovalRaces(t *testing.T) {
 			wantCalls: []string{"list", "list E", "replace E", "list E"},
 		},
 		{
+			// The endpoint has changed since it was listed, so it is not updated. A retry removes both ACLs, because the new
+			// one is from pod A's namespace too.
 			name:         "writer adds an ACL",
 			injectBefore: "list E",
 			inject: func(service *fakeHNS) error {
@@ -136,6 +140,7 @@ func TestHNSRemovalRaces(t *testing.T) {
 			wantCalls:    []string{"list", "list E", "replace E", "list E"},
 		},
 		{
+			// The failed update drops all policies, and the Scrubber adds back all but the stale ACL.
 			name:         "update fails partway",
 			injectBefore: "replace E",
 			inject: func(service *fakeHNS) error {
@@ -159,6 +164,7 @@ func TestHNSRemovalRaces(t *testing.T) {
 					return test.inject(service)
 				})
 
+				// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL stale.
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A run", otherNamespacePod)
 				f.wait(gracePeriod + time.Second)
@@ -176,6 +182,7 @@ func TestHNSRemovalRaces(t *testing.T) {
 func TestHNSRestore(t *testing.T) {
 	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL, "azure-acl-ns-both")}
 	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
+		// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACLs of A's namespace stale.
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run", otherNamespacePod)
 
@@ -190,6 +197,8 @@ func TestHNSRestore(t *testing.T) {
 		f.wait(gracePeriod + time.Second)
 
 		service.expectACLs(t, "E", "azure-acl-ns-both")
+
+		// The first four calls are the removal. The restore then reads the endpoint again, and adds the ACL.
 		service.expectCalls(t, "list", "list E", "replace E", "list E", "list E", "add E")
 	})
 }
@@ -255,6 +264,8 @@ func TestHNSSlowList(t *testing.T) {
 			}
 			return nil
 		})
+
+		// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL stale.
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run", otherNamespacePod)
 		f.wait(2 * time.Minute)
@@ -288,7 +299,9 @@ func TestHNSRestoreRetry(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
 			withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
-				f.setPolicies("B", "web")
+				f.setPolicies("B", "web") // the NetworkPolicy of webACL selects pod B
+
+				// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL stale.
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A run", otherNamespacePod)
 
@@ -319,6 +332,7 @@ func TestHNSRestoreRetry(t *testing.T) {
 func TestHNSPartialUpdateOfUnreadableEndpoint(t *testing.T) {
 	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL, "azure-acl-other-db")}
 	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
+		// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL of A's namespace stale.
 		f.updatePods("A run 10.0.0.1", "A run", otherNamespacePod)
 
 		// The update fails partway, and every call after it fails outright.
@@ -345,10 +359,12 @@ func TestHNSPartialUpdateOfUnreadableEndpoint(t *testing.T) {
 func TestHNSSuccessorSkipsBackoff(t *testing.T) {
 	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
 	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
+		// Pod A gets the IP and releases it. The ACL is kept while no other pod has the IP.
 		f.updatePods("A run 10.0.0.1", "A run")
 		f.wait(time.Hour)
 		service.expectACLs(t, "E", webACL)
 
+		// A pod that the NetworkPolicy cannot select gets the IP.
 		f.updatePods(otherNamespacePod)
 		f.wait(time.Second)
 		service.expectACLs(t, "E")

@@ -64,6 +64,7 @@ func TestHNSOrphanDeletion(t *testing.T) {
 			wantFinding:   "",
 		},
 		{
+			// Pod A itself is now waiting for an IP, and may get the same one again.
 			name:          "pod running without an IP",
 			podUpdates:    []string{"A run"},
 			wantEndpoints: []string{"E", "other"},
@@ -82,6 +83,7 @@ func TestHNSOrphanDeletion(t *testing.T) {
 			wantFinding:   "Keep IPInUse",
 		},
 		{
+			// Pod B is waiting for an IP, and may get the endpoint's.
 			name:          "pending pod",
 			podUpdates:    []string{"A failed", "B pending"},
 			wantEndpoints: []string{"E", "other"},
@@ -89,6 +91,8 @@ func TestHNSOrphanDeletion(t *testing.T) {
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
+			// Endpoint E has the IP of pod A, and an IPv6 address. No pod ever has the IP of the other endpoint, so it is
+			// always kept.
 			endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1 fd00::1"), newEndpoint("other", "10.0.0.9")}
 			withOrphans(t, endpoints, func(f *fixture, service *fakeHNS) {
 				f.updatePods("A run 10.0.0.1")
@@ -118,6 +122,7 @@ func TestHNSOrphanDeletionRaces(t *testing.T) {
 		wantFinding string
 	}{
 		{
+			// The endpoint is attached to a sandbox just before the deletion, and so is no longer listed as an orphan.
 			name: "endpoint attached",
 			inject: func(_ *fixture, service *fakeHNS, call string) error {
 				if countCalls(service.calls, call) == 2 { // the second list, which precedes the deletion
@@ -140,6 +145,7 @@ func TestHNSOrphanDeletionRaces(t *testing.T) {
 			wantFinding: "Keep Unconfirmed",
 		},
 		{
+			// Pod B gets the IP during the deletion. The verdict changes to Keep, but a deleted endpoint cannot be restored.
 			name: "IP reused",
 			inject: func(f *fixture, _ *fakeHNS, call string) error {
 				if call == "delete E" {

@@ -49,6 +49,7 @@ func newEndpoint(id, ips string, acls ...string) hns.Endpoint {
 	e := hns.Endpoint{ID: id, Policies: []hns.Policy{
 		{Type: "OutBoundNAT", Settings: `{"Exceptions":["10.0.0.0/8"]}`},
 		{Type: "L2Driver", Settings: ""},
+		// The remaining policies resemble the ACL of a NetworkPolicy, but have another type, no ID, or an ID without a namespace.
 		{Type: "SomethingNew", Settings: `{"Id":"azure-acl-ns-web"}`},
 		{Type: hns.PolicyTypeACL, Settings: `{"Action":"Allow","Direction":"Out","Priority":65500}`},
 		newACL("azure-acl-baseallowinswitch"),
@@ -252,10 +253,10 @@ func TestHNSACLRemoval(t *testing.T) {
 	for _, test := range []struct {
 		name         string
 		acls         []string // on the endpoint, as NAMESPACE-POLICY
-		podUpdates   []string // follow "A run 10.0.0.1"
+		podUpdates   []string // after pod A, in namespace "ns", got the IP; "A run" releases it
 		policiesOfB  []string // names of the NetworkPolicies that select pod B
 		wantACLs     []string
-		wantRequests []string
+		wantRequests []string // to the API server; a sweep that removes an ACL repeats them to verify the removal
 	}{
 		{
 			name:         "endpoint is attached while the status shows no IP",
@@ -265,6 +266,7 @@ func TestHNSACLRemoval(t *testing.T) {
 			wantRequests: []string{nodePodsRequest},
 		},
 		{
+			// Only an ACL from pod A's namespace can have been A's. The namespace "nsx" merely starts with the same letters.
 			name:         "ACLs of other namespaces are kept",
 			acls:         []string{"ns-web", "third-web", "nsx-web"},
 			podUpdates:   []string{"A run", otherNamespacePod},
@@ -302,6 +304,8 @@ func TestHNSACLRemoval(t *testing.T) {
 			wantRequests: []string{nodePodsRequest, "policies of b"},
 		},
 		{
+			// In this case and the next, the ACL may be that of policy "a-web" in pod A's namespace, or of policy "web" in pod
+			// B's.
 			name:         "ambiguous namespace, same policy",
 			acls:         []string{"ns-a-web"},
 			podUpdates:   []string{"A run", "B run 10.0.0.1 namespace=ns-a"},
@@ -364,8 +368,8 @@ func TestHNSACLRemoval(t *testing.T) {
 // TestHNSAgentRestarts verifies that agent restarts do not affect the outcome: the endpoint keeps its ACLs if there is
 // no successor, and otherwise keeps only the ACLs that select the successor (azure-container-networking#1729).
 func TestHNSAgentRestarts(t *testing.T) {
-	releaseIP := hnsStep{updatePod: "A run"}
-	startSuccessor := hnsStep{updatePod: "B run 10.0.0.1", addACL: "azure-acl-ns-b"}
+	releaseIP := hnsStep{updatePod: "A run"}                                         // pod A's status no longer lists the IP
+	startSuccessor := hnsStep{updatePod: "B run 10.0.0.1", addACL: "azure-acl-ns-b"} // pod B gets the IP, and an ACL for policy "b"
 	idle := hnsStep{}
 
 	// The endpoint starts with the ACLs of policy "a", which does not select pod B, and of policy "both", which does.
@@ -518,7 +522,7 @@ func TestHNSManyEndpoints(t *testing.T) {
 			service.expectACLs(t, e.ID, webACL)
 		}
 
-		// An idle Scrubber only checks that HNS responds.
+		// An idle Scrubber only checks that HNS responds, which fakeHNS records as "list none".
 		f.wait(time.Hour)
 		service.drainCalls()
 		f.wait(time.Hour)
@@ -555,7 +559,7 @@ func TestHNSPolicyLookupError(t *testing.T) {
 	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
 	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 		f.updatePods("A run 10.0.0.1")
-		f.updatePods("A run", "B run 10.0.0.1")
+		f.updatePods("A run", "B run 10.0.0.1") // pod A releases its IP, and pod B gets it
 
 		// Pod B remains in the Scrubber's cache, but the API server no longer has it, so listing its policies fails.
 		f.deleteAPIPods("B")

@@ -522,6 +522,7 @@ func TestJournalFromPreviousBoot(t *testing.T) {
 	}{
 		{name: "same boot", bootID: sampleBootID, wantReleases: 3, wantLogs: 0},
 		{name: "previous boot", bootID: "another", wantReleases: 0, wantLogs: 1},
+		// A journal without a boot ID is assumed to be from this boot.
 		{name: "unknown boot", wantReleases: 3, wantLogs: 0},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -574,6 +575,8 @@ func TestJournalDirErrors(t *testing.T) {
 		dir := t.TempDir()
 		d := JournalDir(dir)
 		testutil.NoError(t, d.Save(sampleCheckpoint()))
+
+		// Save writes to journal.new before renaming it, which fails if that is a directory.
 		testutil.NoError(t, os.Mkdir(filepath.Join(dir, "journal.new"), 0o700))
 
 		expectWriteError(t, d.Save(podip.Checkpoint{}), "journal.new")
@@ -700,7 +703,8 @@ func TestFormatTrackerCheckpoint(t *testing.T) {
 	}
 	tracker.Delete("C", testutil.Epoch)
 
-	// Compare the body, which follows the header line.
+	// Compare the body, which follows the header line. Primary IPs are under "addresses", and secondary IPs under
+	// "others". Both include the IPs that were released.
 	_, got, _ := strings.Cut(string(formatJournal(tracker.Checkpoint("b"))), "\n")
 	want := `{"boot": "b", "pods": [
 {"namespace":"ns","name":"a","uid":"A","addresses":["10.0.0.2"],"others":["10.0.0.1"],"graceSeconds":5,"stopped":true,"identity":{"namespace":"ns"}},

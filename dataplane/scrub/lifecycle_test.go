@@ -42,7 +42,8 @@ func (f *fixture) unblockJournalSaves() {
 }
 
 // TestScrubShutdown verifies that cancellation finishes the removal in progress and starts no new ones. It stops successive
-// agents at different stages of the same sweep, which covers table "t" and then table "u".
+// agents at different stages of the same sweep, which covers table "t" and then table "u". Each new agent finds pod A running
+// without the IP that the journal lists for it.
 func TestScrubShutdown(t *testing.T) {
 	withTargets(t, []targetSpec{{name: "t"}, {name: "u"}}, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
@@ -131,7 +132,7 @@ func TestScrubTableBlocks(t *testing.T) {
 		// The next agent removes the entries of both IPs.
 		f.shutDown()
 		f.tables["t"].beforeRead = nil
-		f.startWithPods([]podip.Pod{parsePodSpec("A run")})
+		f.startWithPods([]podip.Pod{parsePodSpec("A run")}) // pod A has no IP, and pod B no longer exists
 		f.wait(time.Minute)
 		f.expectNoEntries("t")
 	})
@@ -140,6 +141,8 @@ func TestScrubTableBlocks(t *testing.T) {
 // TestScrubWaitsForSync verifies that nothing is removed or saved before the initial sync (cilium#19367, cilium#29667).
 func TestScrubWaitsForSync(t *testing.T) {
 	dir := t.TempDir()
+
+	// According to the journal, pod A has 10.0.0.1. The pod no longer exists.
 	before := podip.Checkpoint{
 		BootID: "boot",
 		Pods: []podip.PodRecord{{
@@ -173,7 +176,7 @@ func TestScrubWaitsForSync(t *testing.T) {
 		// The second agent syncs, finds that pod A was deleted, and removes its entry.
 		f.start()
 		f.configure()
-		f.setCachedPod("B run")
+		f.setCachedPod("B run") // pod B still has no IP
 		f.MarkSynced()
 		f.wait(30 * time.Second)
 		f.expectEntries("t", "10.0.0.2") // B's IP was never journaled
@@ -191,14 +194,14 @@ func TestScrubAfterCrash(t *testing.T) {
 	}{
 		"valid journal": {
 			changeJournal: func(*testing.T, string) {},
-			wantEntries:   []string{"10.0.0.2", "10.0.0.3"},
+			wantEntries:   []string{"10.0.0.2", "10.0.0.3"}, // one IP is still in use, and no pod ever had the other
 		},
 		"missing journal": {
 			changeJournal: func(t *testing.T, file string) { testutil.NoError(t, os.Remove(file)) },
 			wantEntries:   allEntries,
 		},
 		"corrupt journal": {
-			changeJournal: func(t *testing.T, file string) { testutil.NoError(t, os.Truncate(file, 200)) },
+			changeJournal: func(t *testing.T, file string) { testutil.NoError(t, os.Truncate(file, 200)) }, // cut off its end
 			wantEntries:   allEntries,
 		},
 		"node rebooted": {
@@ -310,6 +313,8 @@ func TestScrubSavesJournal(t *testing.T) {
 func TestScrubSavesJournalOnShutdown(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.wait(time.Minute)
+
+		// The save that follows the pod update fails.
 		f.blockJournalSaves()
 		f.updatePods("A run 10.0.0.1")
 		f.wait(time.Second)
@@ -324,10 +329,12 @@ func TestScrubSavesJournalOnShutdown(t *testing.T) {
 // with its IP.
 func TestScrubSavesCompletedReleases(t *testing.T) {
 	withFixture(t, func(f *fixture) {
+		// Pod A is deleted gracefully.
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run terminating stopped 10.0.0.1")
 		f.deletePods("A")
 
+		// The sweep after the grace period finds no entries, so the Scrubber stops tracking the IP, and then saves the journal.
 		f.wait(20 * time.Second)
 		f.expectNoReleases()
 		f.wait(time.Second)

@@ -150,7 +150,9 @@ type ownershipReplay struct {
 	seenActive       bool // the agent has definitely seen the pod before it finished
 }
 
-// newOwnershipReplay returns a replay that starts from what the journal holds about a pod, which may be nothing.
+// newOwnershipReplay returns a replay that starts from what the journal holds about a pod, which may be nothing. A pod is in
+// the journal only if an earlier agent saw it before it finished. This agent is sure to know that only if the journal cannot
+// have dropped all of the pod's IPs.
 func newOwnershipReplay(saved savedPod, ip netip.Addr) *ownershipReplay {
 	replay := &ownershipReplay{
 		ip:               ip,
@@ -177,6 +179,8 @@ func newOwnershipReplay(saved savedPod, ip netip.Addr) *ownershipReplay {
 // applyDeletion releases the IP. Unless the pod's containers were seen to stop, they may still be using it, up to the pod's
 // termination grace period plus 30s.
 func (r *ownershipReplay) applyDeletion(at time.Time, gracePeriod time.Duration) {
+	const killTimeout = 30 * time.Second // for the kubelet to kill the containers
+
 	state := &r.state
 	state.unconfirmed = false
 	state.deletedAt = at
@@ -184,7 +188,7 @@ func (r *ownershipReplay) applyDeletion(at time.Time, gracePeriod time.Duration)
 	// An IP missing for less than the grace period may be a transient status error, so the pod may still have it.
 	justReleased := state.kind == ipReleased && at.Before(state.since.Add(gracePeriod))
 	if (state.isListed() || justReleased) && !r.stopped {
-		state.until = at.Add(r.terminationGrace + 30*time.Second)
+		state.until = at.Add(r.terminationGrace + killTimeout)
 	}
 	state.release(at)
 }
@@ -204,7 +208,9 @@ func (r *ownershipReplay) applyUpdate(pod *podip.Pod, at time.Time) {
 	switch {
 	case pod.HostNetwork: // its IPs belong to the node
 	case finished:
-		if listed && r.state.kind == neverHeld && r.maybeSeenActive { // the IP was first reported in a terminal phase
+		// A short-lived pod may first report its IP when it has already finished. That counts as holding and releasing the IP,
+		// but only if the agent may have seen the pod before it finished.
+		if listed && r.state.kind == neverHeld && r.maybeSeenActive {
 			r.state = ownership{kind: ipHeld, primary: primary, maybePrimary: primary, certain: r.seenActive}
 		}
 		r.state.release(at)
@@ -224,6 +230,7 @@ func (r *ownershipReplay) applyUpdate(pod *podip.Pod, at time.Time) {
 func (r *ownershipReplay) observeListedIP(pod *podip.Pod, at time.Time) {
 	previous := r.state
 	firstTime := previous.kind == neverHeld
+	// The IP counts as primary only if it has been the pod's first IP in every update that listed it.
 	primary := isPrimaryIP(pod, r.ip)
 	r.state = ownership{
 		kind:         ipHeld,
@@ -440,6 +447,8 @@ func (actual *actualState) waitReason(t *Target, uid string, state ownership, gr
 // describeUser describes a pod or sandbox that uses ip and that the agent's live queries would find, even if it has not
 // observed it yet. It returns "" if there is none. observed holds the ownerships of ip by pod UID.
 func (actual *actualState) describeUser(ip netip.Addr, scope Scope, observed map[string]ownership) string {
+	const pendingAnnotationTTL = 5 * time.Minute // how long the annotations of a Pending pod protect an IP
+
 	// A pod that has lost its sandbox counts as a user until the agent has observed the loss.
 	isActive := func(p *podip.Pod) bool {
 		lossObserved := runsWithoutSandbox(p) && observed[p.UID].kind == ipSandboxLost
@@ -447,7 +456,7 @@ func (actual *actualState) describeUser(ip netip.Addr, scope Scope, observed map
 	}
 
 	for uid, p := range actual.localPods {
-		annotationExpired := p.Phase == podip.PodPending && actual.now.Sub(p.Created) >= 5*time.Minute
+		annotationExpired := p.Phase == podip.PodPending && actual.now.Sub(p.Created) >= pendingAnnotationTTL
 		inAnnotation := slices.Contains(p.AnnotatedIPs, ip) && !annotationExpired
 		inStatus := slices.Contains(p.IPs, ip)
 		if isActive(&p) && !p.HostNetwork && (inStatus || inAnnotation) {

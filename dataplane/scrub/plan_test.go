@@ -51,7 +51,9 @@ func formatPlan(reports []TargetReport) string {
 			if released {
 				fmt.Fprintf(&b, " of %s", finding.Pod.UID)
 			}
-			if finding.Removed || finding.Since.Equal(testutil.Epoch) != released {
+			datedAtEpoch := finding.Since.Equal(testutil.Epoch)
+			wrongSince := datedAtEpoch != released // only a finding with a release is dated
+			if finding.Removed || wrongSince {
 				fmt.Fprintf(&b, " removed %v, since %s", finding.Removed, finding.Since)
 			}
 			b.WriteByte('\n')
@@ -85,13 +87,13 @@ func TestPlan(t *testing.T) {
 
 	// Since the journal was written, pod A has released its IP, and pods D and E have been deleted.
 	localPods := []string{
-		"A run",
-		"B run 10.0.0.2",
-		"S run sandboxlost 10.0.0.3",
-		"N pending annotated=10.0.0.4",
-		"F failed 10.0.0.6",
+		"A run",                        // has released 10.0.0.1
+		"B run 10.0.0.2",               // keeps its IP
+		"S run sandboxlost 10.0.0.3",   // has lost its sandbox
+		"N pending annotated=10.0.0.4", // lists pod D's IP in an annotation
+		"F failed 10.0.0.6",            // was never seen running, so this is not a release
 	}
-	remotePods := []string{"X run 10.0.0.1", "Y run 10.0.0.6"}
+	remotePods := []string{"X run 10.0.0.1", "Y run 10.0.0.6"} // have the IPs of pods A and F
 	pods := newSnapshot(localPods, remotePods)
 	journal := newCheckpoint("A run 10.0.0.1", "D run grace=1h 10.0.0.4", "E run 10.0.0.5 fd00::5")
 	host := func() (dataplane.HostState, error) { return f.host, nil }
@@ -100,6 +102,8 @@ func TestPlan(t *testing.T) {
 		t.Errorf("Plan modified the tables: %s", after)
 	}
 
+	// Each table is followed by the verdict and reason for each entry, and the pod that released its IP. 192.168.0.1 is the
+	// host's IP, and fd00::5 was the secondary IP of pod E.
 	want := `t OK 
   10.0.0.1 Remove IPReleased of A
   10.0.0.1,tcp:53 Keep Protected of A
@@ -144,7 +148,8 @@ away NotInstalled no such set
 	}
 }
 
-// TestPlanWithMissingInputs verifies that Plan keeps entries if the journal or the host state is unavailable.
+// TestPlanWithMissingInputs verifies that Plan keeps entries if the journal or the host state is unavailable. Pod B has
+// 10.0.0.2, and no pod has 10.0.0.1.
 func TestPlanWithMissingInputs(t *testing.T) {
 	f := newFixture(t, "", targetSpec{name: "t"})
 	f.tables["t"].put("10.0.0.1", "10.0.0.2")
@@ -159,6 +164,7 @@ func TestPlanWithMissingInputs(t *testing.T) {
 			host:         f.readHost,
 			wantFindings: []string{"Keep ReleaseNotObserved", "Keep IPInUse"},
 		},
+		// Pod A has released 10.0.0.1. The ownership queries stop at the error, so pod B is not found as the owner of 10.0.0.2.
 		"no host state": {
 			journal:      newCheckpoint("A run 10.0.0.1"),
 			host:         failingHost,

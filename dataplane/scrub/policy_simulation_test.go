@@ -275,13 +275,15 @@ func (sim *policySim) notifyWriter(pod simPod) {
 	if sim.oneIn(2) {
 		sim.wait(0) // the agent reacts before the writer
 	}
+
+	// Without outages, the writer can miss only an update in which a pod releases its IP.
 	canMiss := sim.caching && (sim.outages || pod.ip == "")
 	missed := canMiss && sim.oneIn(3)
 	if !missed {
 		sim.queue = append(sim.queue, pod)
 	}
 	if sim.writerState == writerHealthy {
-		sim.recoverWriter()
+		sim.recoverWriter() // processes the queue
 	}
 }
 
@@ -304,7 +306,8 @@ func (sim *policySim) resetWriter() {
 	sim.sets.destroyAll()
 	sim.control.destroyAll()
 	for _, term := range simTerms {
-		sim.deleteMember(ipsetMember{term: term, ip: "10.0.0.1"}) // creates the empty set
+		// Deleting any IP from a fake set that does not exist creates the set, empty.
+		sim.deleteMember(ipsetMember{term: term, ip: "10.0.0.1"})
 	}
 
 	sim.writerPods = map[string]simPod{}
@@ -362,7 +365,8 @@ type termMatcher func(pod simPod, term string) bool
 func (f *fakeSets) matchesTerm(pod simPod, term string) bool { return f.has(npmSet(term), pod.ip) }
 
 // evaluatePolicies reports whether the policies allow a connection. They do if one of them explicitly allows it according to
-// matches, or if none of them selects the destination according to isolates.
+// matches, or if none of them selects the destination according to isolates. A policy allows connections to the pods that match
+// its target, from those that match its peer but not its exception. No pod matches an empty exception.
 func (sim *policySim) evaluatePolicies(src, dst simPod, matches, isolates termMatcher) bool {
 	isolated := false
 	for _, p := range sim.policies {
@@ -385,7 +389,8 @@ func (sim *policySim) shouldAllow(src, dst simPod) bool {
 func (sim *policySim) kernelAllows(sets *fakeSets, src, dst simPod) bool {
 	isolates := sets.matchesTerm
 	if !sim.caching {
-		// kube-router isolates pods by IP as of its last sync, and not through sets, so scrubbing has no effect on that.
+		// A resyncing writer, like kube-router, decides which pods are isolated at each sync, and does not use sets for that.
+		// Scrubbing cannot affect it, so use the unscrubbed copy.
 		isolates = sim.control.matchesTerm
 	}
 	return sim.evaluatePolicies(src, dst, sets.matchesTerm, isolates)
@@ -413,6 +418,7 @@ func (sim *policySim) hasDifferentPredecessor(pod simPod) bool {
 func (sim *policySim) checkConnections(stats *connectionStats) error {
 	pods := slices.DeleteFunc(slices.Clone(sim.pods), func(p simPod) bool { return p.ip == "" })
 	for _, src := range pods {
+		// A caching writer has a membership rule, so scrubbing must not make any of the pod's set memberships wrong either.
 		if sim.caching {
 			if err := sim.checkMemberships(src); err != nil {
 				return err
@@ -456,6 +462,8 @@ func (sim *policySim) checkConnection(src, dst simPod, stats *connectionStats) e
 		return nil
 	}
 
+	// Scrubbing made the result wrong. The guarantees allow that if a stale entry had been hiding an error that a caching
+	// writer made during an outage, or if a connection of a reused IP is blocked until a resyncing writer's next sync.
 	misprogrammed := sim.isMisprogrammed(src) || sim.isMisprogrammed(dst)
 	ipReused := sim.hasDifferentPredecessor(src) || sim.hasDifferentPredecessor(dst)
 	switch {

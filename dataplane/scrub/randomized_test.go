@@ -54,7 +54,7 @@ func TestRandomizedSweeps(t *testing.T) {
 	expectAtLeast("restores", stats.restored, runs/100)
 	expectAtLeast("planned removals", stats.planned, runs/50)
 	expectAtLeast("kept entries", stats.kept, runs)
-	expectAtLeast("early removals", stats.early, runs/50)
+	expectAtLeast("early removals", stats.early, runs/50) // before a force-deleted pod's containers must have stopped
 }
 
 // setFlag overrides a flag for the duration of the test.
@@ -224,7 +224,8 @@ func (sim *simulator) wasWrittenInTime(table *simTable, e dataplane.Entry, relea
 		return true
 	}
 
-	// After a removal, the agent watches for re-added entries for another grace period. Errors change the time of that sweep.
+	// After a removal, the agent watches for re-added entries for another grace period. That is only
+	// certain if no error was injected, because errors change the time of the sweep.
 	scrubbedAt := sim.scrubbedAt[e.IP]
 	scrubbedSinceRelease := !scrubbedAt.Before(release.since)
 	return !sim.hadErrors && scrubbedSinceRelease && writtenAt.Before(scrubbedAt.Add(simGracePeriod))

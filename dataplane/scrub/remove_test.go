@@ -161,7 +161,7 @@ func TestScrubRetriesRestoredEntry(t *testing.T) {
 func TestScrubRemovalFails(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
-		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2") // 10.0.0.2 is never released, and must not be affected
 		f.releaseIPsOf("A")
 
 		f.tables["t"].removeErrs["10.0.0.1"] = errors.New("timeout")
@@ -182,6 +182,7 @@ func TestScrubRemovalFails(t *testing.T) {
 // lossyTable simulates entries that are updated during their removal and cannot be restored.
 type lossyTable struct{ *memTable }
 
+// Remove reports that every entry was updated concurrently, and that the updated entry was lost. It leaves the table unchanged.
 func (t lossyTable) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
 	for i := range outcomes {
@@ -235,6 +236,7 @@ func TestScrubRecreatedEntry(t *testing.T) {
 		}
 		f.wait(gracePeriod)
 
+		// The verdict changes to Keep, but the entry stays removed.
 		f.expectNoEntries("t")
 		finding := f.expectFinding("t", "10.0.0.1", "Keep IPInUse, removed")
 		want := "no longer confirmed stale after removal: pod ns/b now holds the IP and may own the entry; connection: the entry is recreated on demand"
@@ -263,7 +265,7 @@ func TestScrubRefreshesLiveState(t *testing.T) {
 
 	t.Run("quick", func(t *testing.T) {
 		withTargets(t, []targetSpec{{name: "t"}, {name: "u"}}, func(f *fixture) {
-			sweepBothTables(f, func() { time.Sleep(time.Second) })
+			sweepBothTables(f, func() { time.Sleep(maxLiveStateAge) })
 
 			// The pods are listed once before the removals, and once after each table.
 			f.expectRequests(nodePodsRequest, nodePodsRequest, nodePodsRequest)
@@ -275,7 +277,7 @@ func TestScrubRefreshesLiveState(t *testing.T) {
 	t.Run("slow", func(t *testing.T) {
 		withTargets(t, []targetSpec{{name: "t"}, {name: "u"}}, func(f *fixture) {
 			sweepBothTables(f, func() {
-				time.Sleep(time.Second + time.Nanosecond)
+				time.Sleep(maxLiveStateAge + time.Nanosecond)
 				f.setAPIPods("C run 10.0.0.1")
 			})
 
@@ -336,6 +338,7 @@ func TestRestoreDoesNotOverwriteReaddedEntry(t *testing.T) {
 		}
 		f.wait(gracePeriod)
 
+		// The removed entry had the value v1, and modifyValue changed the writer's to v1'.
 		if got, want := f.tables["t"].String(), "t 10.0.0.1 = v1'\n"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}

@@ -162,6 +162,7 @@ func holdersByIP(pods []podip.Pod) map[netip.Addr][]*podip.Pod {
 	for i := range pods {
 		pod := &pods[i]
 		for _, ip := range pod.IPs {
+			// HasIP is false for host-network and finished pods, even though their status lists the IP.
 			if pod.HasIP(ip) && !pod.HasLostSandbox() {
 				holders[ip] = append(holders[ip], pod)
 			}
@@ -199,6 +200,9 @@ func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 			if err != nil && ctx.Err() == nil {
 				s.Log.Warn("failed to check tombstones", zap.Error(err))
 			}
+
+			// Pruning may have dropped tombstones or marked them as restored. Save that, and check that the restored members
+			// still match their pods.
 			notify(s.saveNeeded)
 			notify(s.recheckNeeded)
 		}
@@ -254,8 +258,9 @@ func awaitsSandbox(pod podip.Pod) bool {
 // inferHolders works out which pods use the IPs that no pod status shows yet, from sandboxes and host routes, and returns the
 // pods by IP.
 //
-// A sandbox names its pod, but a route does not. A route is assumed to belong to the pod that released its IP. Without
-// sandboxes, that assumption is safe only if it accounts for every pod that awaits a sandbox; otherwise the result is nil.
+// A sandbox names its pod, but a route does not, so a route is assumed to belong to the pod that released its IP. If no
+// sandboxes are known and a pod that awaits one matches no route, that pod may have been given any of the routed IPs. The
+// assumption is then unsafe, and the result is nil.
 func inferHolders(
 	tombstones []tombstone, pods []podip.Pod, host dataplane.HostState, sandboxes []podip.Sandbox,
 ) map[netip.Addr][]*podip.Pod {

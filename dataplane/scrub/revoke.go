@@ -32,6 +32,8 @@ func (s *Scrubber) recheckHolders(ctx context.Context) bool {
 		tombstonesByIP[t.IP] = append(tombstonesByIP[t.IP], t)
 	}
 
+	// s.rechecked summarizes the pods and tombstones of each IP as of its last successful recheck. An IP whose summary is
+	// unchanged is skipped, so that updates of unrelated pods cause no API requests.
 	allSucceeded := true
 	previous := s.rechecked
 	s.rechecked = map[netip.Addr]recheckInput{}

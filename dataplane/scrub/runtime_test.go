@@ -81,7 +81,8 @@ func TestRuntimeSandboxHoldsIP(t *testing.T) {
 		f.tables["t"].put("10.0.0.1")
 		f.deletePods("A")
 
-		// At first the agent waits for the sandbox, and doubles the interval between its checks.
+		// At first the agent waits for the sandbox, and doubles the interval between its checks, starting at 2s. Pod A
+		// was deleted 1s into the test, so the first check is at 11s.
 		f.wait(gracePeriod - time.Second)
 		f.drainSweepTimes()
 		f.wait(time.Minute)
@@ -116,14 +117,15 @@ func TestRuntimeSandboxHoldsIP(t *testing.T) {
 // has released it.
 func TestRuntimeClaims(t *testing.T) {
 	for name, test := range map[string]struct {
-		podUpdate string // new state of pod A; empty to delete it
-		sandbox   string
+		podUpdate string // new state of pod A ("A run" has no IP); empty to delete it
+		sandbox   string // the UID of its pod, followed by its IPs
 	}{
-		"status has no IP":                {podUpdate: "A run", sandbox: "A 10.0.0.1"},
-		"sandbox reported lost":           {podUpdate: "A run 10.0.0.1 sandboxlost", sandbox: "A 10.0.0.1"},
-		"sandbox outlives finished pod":   {podUpdate: "A succeeded 10.0.0.1", sandbox: "A 10.0.0.1"},
-		"IP reused":                       {podUpdate: "A run", sandbox: "B 10.0.0.1"},
-		"IP reused as secondary":          {podUpdate: "A run", sandbox: "B fd00::9 10.0.0.1"},
+		"status has no IP":              {podUpdate: "A run", sandbox: "A 10.0.0.1"},
+		"sandbox reported lost":         {podUpdate: "A run 10.0.0.1 sandboxlost", sandbox: "A 10.0.0.1"},
+		"sandbox outlives finished pod": {podUpdate: "A succeeded 10.0.0.1", sandbox: "A 10.0.0.1"},
+		"IP reused":                     {podUpdate: "A run", sandbox: "B 10.0.0.1"},
+		"IP reused as secondary":        {podUpdate: "A run", sandbox: "B fd00::9 10.0.0.1"},
+		// The sandbox of a static pod does not have the UID of its mirror pod in the API server.
 		"static pod with a different UID": {sandbox: "0123 10.0.0.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -187,7 +189,7 @@ func TestRuntimeWrongEndpoint(t *testing.T) {
 		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
 
-		// Pods B and Z are running, but the runtime has no sandboxes.
+		// Pod B is running, as is pod Z, which withRuntime created. But the runtime has no sandboxes.
 		r.mu.Lock()
 		r.sandboxes = nil
 		r.mu.Unlock()
@@ -202,7 +204,7 @@ func TestRuntimeWrongEndpoint(t *testing.T) {
 		// Without running pods, the runtime can be neither verified nor ruled out. The Scrubber then waits for the pods'
 		// termination grace periods before it removes the entries.
 		f.deletePods("B", "Z")
-		f.wait(40 * time.Second)
+		f.wait(40 * time.Second) // pod A was deleted 50s ago, and its containers may run for 60s
 		f.expectEntries("t", "10.0.0.1", "10.0.0.2")
 		f.wait(2 * time.Minute)
 		f.expectNoEntries("t")
@@ -233,7 +235,7 @@ func TestRuntimeDisabled(t *testing.T) {
 		// Without a runtime, the Scrubber must assume that A's containers are still running.
 		f.runtime = nil
 		f.configure()
-		f.wait(24 * time.Second)
+		f.wait(24 * time.Second) // past the grace period, but within the 60s for which the containers may run
 		f.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
 
 		// With the runtime back, it finds that A has no sandbox.
@@ -255,6 +257,8 @@ func TestPlanQueriesRuntime(t *testing.T) {
 		PodRef:     podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
 		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2")},
 	}}}
+
+	// The fake runtime always has a sandbox for pod Z. Plan trusts the runtime only if it has one for a running pod.
 	r := &fakeRuntime{}
 	snapshot := &Snapshot{Node: []podip.Pod{parsePodSpec("Z host run")}, Runtime: r}
 
@@ -270,7 +274,7 @@ func TestPlanQueriesRuntime(t *testing.T) {
 		}
 	}
 
-	r.setSandboxes("B 10.0.0.1")
+	r.setSandboxes("B 10.0.0.1") // pod B's sandbox has the first IP
 	expectReasons(verdict.SandboxExists, verdict.PodNotFound)
 
 	r.setError(errors.New("runtime unavailable"))

@@ -72,6 +72,8 @@ func TestScheduleFirstSweep(t *testing.T) {
 	sched := newSchedule()
 	expectNoSweep(t, sched)
 
+	// The IPs are released at 0s, 5s and 7s, and the grace period is 10s. The containers of the deleted pod may run for a
+	// minute.
 	deleted := newRelease("10.0.0.1", verdict.PodNotFound, 0)
 	deleted.NotBefore = testutil.Epoch.Add(time.Minute)
 	released := newRelease("10.0.0.2", verdict.IPReleased, 5*time.Second)
@@ -132,11 +134,12 @@ func TestScheduleCooldown(t *testing.T) {
 
 			runInstantSweep(test.limit)
 			expectNextSweep(t, sched, "first sweep", sweepEnd+test.wantCooldown)
-			runInstantSweep(3)
+			runInstantSweep(3) // has room for all due IPs
 			expectNextSweep(t, sched, "backlog drained", sweepEnd+minCooldown)
 		})
 	}
 
+	// The cooldown is four times the duration of the sweep, but at least 50ms and at most one minute.
 	for _, test := range []struct {
 		name          string
 		sweepDuration time.Duration
@@ -195,12 +198,14 @@ func TestScheduleMakeAllDue(t *testing.T) {
 	r := newRelease("10.0.0.1", verdict.IPReleased, 0)
 	sched.update([]*podip.Release{r}, gracePeriod)
 
-	// The backoff after three failures is 2s, doubled twice.
+	// The backoff after three failures is 2s, doubled twice. All sweeps in this test run at time 0, so the time of the
+	// next sweep equals the backoff.
 	for range 3 {
 		finishSweep(sched, r, sweepResult{failed: true}, 0)
 	}
 	expectNextSweep(t, sched, "after three failures", 8*time.Second)
 
+	// At 3s, neither the backoff nor the grace period has ended.
 	sched.makeAllDue(testutil.Epoch.Add(3 * time.Second))
 	expectNextSweep(t, sched, "after makeAllDue", 3*time.Second)
 
@@ -211,6 +216,8 @@ func TestScheduleMakeAllDue(t *testing.T) {
 // TestScheduleOldestFirst verifies that a batch takes the most overdue IPs, and counts each IP once.
 func TestScheduleOldestFirst(t *testing.T) {
 	sched := newSchedule()
+
+	// Five IPs are released one second apart.
 	var releases []*podip.Release
 	for i := range 5 {
 		releases = append(releases, newRelease(fmt.Sprint("10.0.0.", i+1), verdict.IPReleased, time.Duration(i)*time.Second))
@@ -218,9 +225,12 @@ func TestScheduleOldestFirst(t *testing.T) {
 	secondRelease := newRelease("10.0.0.2", verdict.PodNotFound, 9*time.Second) // of an IP that is already listed
 	releases = append(releases, secondRelease)
 	sched.update(releases, gracePeriod)
+
+	// At 30s, all are due, and a batch of two takes the two oldest.
 	expectDueIPs(t, sched, releases, 30*time.Second, 2, "10.0.0.1", "10.0.0.2")
 
-	// Rescheduled releases move to the back of the queue.
+	// Rescheduled releases move to the back of the queue. At 40s, check batches with a limit of three, without a limit, and
+	// with a limit of zero.
 	finishSweep(sched, releases[0], sweepResult{failed: true}, 30*time.Second)
 	finishSweep(sched, releases[1], sweepResult{waiting: true}, 30*time.Second)
 	finishSweep(sched, secondRelease, sweepResult{waiting: true}, 30*time.Second)
@@ -303,6 +313,8 @@ func TestScheduleReschedule(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			sched := newSchedule()
 			r := newRelease("10.0.0.1", test.reason, 0)
+
+			// The release is ignored until it is added to the schedule.
 			if finishSweep(sched, r, test.result, sweepTime) {
 				t.Error("completed an unscheduled release")
 			}

@@ -76,6 +76,8 @@ func New(options Options) (*Scrubber, error) {
 		schedule:        newSchedule(),
 	}
 
+	// Load the pod checkpoint, and then the tombstones. loadCheckpoint quarantines its own file, so a CorruptError below is
+	// always about the tombstones file.
 	checkpoint, err := s.loadCheckpoint()
 	if err == nil {
 		s.tombstones.items, err = s.Journal.loadTombstones(s.BootID)
@@ -182,6 +184,8 @@ func (s *Scrubber) Run(ctx context.Context) {
 	workers.Go(func() { runOnSignal(ctx, s.restoreNeeded, s.restoreFromCache) })
 	workers.Go(func() { runOnSignal(ctx, s.recheckNeeded, s.recheckHolders) })
 	workers.Go(func() { s.runTombstoneMaintenance(ctx) })
+
+	// Deferred calls run in reverse order, so the last save happens after the workers have stopped.
 	defer s.saveJournal(&lastSaveErr)
 	defer workers.Wait()
 

@@ -151,9 +151,9 @@ func TestScrubForceDeletedPod(t *testing.T) {
 // target opts in.
 func TestScrubSandboxLost(t *testing.T) {
 	targets := []targetSpec{
-		{name: "t"},
+		{name: "t"}, // does not opt in
 		{name: "scrub", scrubOnSandboxLoss: true},
-		{name: "both", scrubOnSandboxLoss: true, reportMode: true},
+		{name: "both", scrubOnSandboxLoss: true, reportMode: true}, // opts in, but is in Report mode
 	}
 	withTargets(t, targets, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
@@ -201,6 +201,9 @@ func TestScrubSandboxLost(t *testing.T) {
 func TestScrubSandboxLostSharedIP(t *testing.T) {
 	withTargets(t, []targetSpec{{name: "t", scrubOnSandboxLoss: true}}, func(f *fixture) {
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+
+		// Each IP is in the status of two pods, and all four have lost their sandboxes. The Scrubber has observed that for both
+		// pods with 10.0.0.2, but for only one with 10.0.0.1.
 		f.updatePods("A run sandboxlost 10.0.0.1", "C run sandboxlost 10.0.0.2", "D run sandboxlost 10.0.0.2")
 		f.setAPIPods("B run sandboxlost 10.0.0.1") // not observed yet
 		f.wait(gracePeriod)
@@ -215,6 +218,9 @@ func TestScrubSandboxLostSharedIP(t *testing.T) {
 func TestScrubSandboxLostInCluster(t *testing.T) {
 	withTargets(t, []targetSpec{{name: "t", clusterScope: true, scrubOnSandboxLoss: true}}, func(f *fixture) {
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+
+		// Pods A and B lose their sandboxes. B's IP is also in the status of a pod on another node, which counts as its owner
+		// even though it has lost its sandbox too.
 		f.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2")
 		f.setRemotePod("X run sandboxlost 10.0.0.2")
 		f.wait(gracePeriod)
@@ -292,7 +298,7 @@ func TestScrubModes(t *testing.T) {
 
 		// Switching back to Report mode one second before B's entry would be removed keeps it.
 		f.deletePods("B")
-		f.wait(59 * time.Second)
+		f.wait(59 * time.Second)            // of the 60s for which the containers of a force-deleted pod may run
 		f.targets = slices.Clone(f.targets) // the Scrubber still uses the old slice
 		f.targets[0].Enforce = false
 		f.configure()
@@ -314,7 +320,7 @@ func TestScrubChecksTables(t *testing.T) {
 		f.updatePods("A run grace=1h 10.0.0.1")
 		f.deletePods("A") // its containers may keep running
 		f.wait(11 * time.Minute)
-		f.expectSweepTimes("6m0s", "11m0s")
+		f.expectSweepTimes("6m0s", "11m0s") // counted from the check at 1m0s
 	})
 }
 
@@ -376,7 +382,7 @@ func TestScrubCooldown(t *testing.T) {
 		f.wait(time.Minute)
 		f.expectNoEntries("t")
 
-		// Each sweep takes 15s including its cooldown, so at most nine fit in the two minutes.
+		// Each sweep takes 3s and is followed by a cooldown four times as long, so at most nine fit in the two minutes.
 		f.expectAtMostSweeps(9)
 	})
 }
@@ -442,9 +448,11 @@ func TestScrubTableStates(t *testing.T) {
 				f.wait(gracePeriod)
 				f.expectEntries("t", "10.0.0.2")
 				f.expectEntries("bad", "10.0.0.2") // partial results are valid
+
+				// An entry that is added again is removed by the next sweep, which is at most one grace period away.
 				f.tables["bad"].put("10.0.0.1")
 				f.wait(14 * time.Second)
-				f.expectEntries("bad", "10.0.0.2") // removed by the next sweep
+				f.expectEntries("bad", "10.0.0.2")
 				f.wait(time.Hour)
 
 				if test.wantReleaseDone {
@@ -491,6 +499,7 @@ func TestScrubTooManyReleases(t *testing.T) {
 		f.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
 		f.wait(recheckInterval)
 
+		// The oldest releases are those of 10.0.0.1 by pod ns/p0, and of 10.0.0.2 by pod ns/p1.
 		dropped := f.logs.FilterMessageSnippet("dropping the oldest").All()
 		if len(dropped) != 2 {
 			t.Fatalf("got logs %v, want two dropped releases", dropped)
@@ -552,7 +561,7 @@ func (f *fixture) rewriteEntries(ctx context.Context, ip string) {
 			if !table.has(ip) {
 				f.Error("a live pod's entry is missing")
 			}
-			table.remove(fmt.Sprintf("%s,tcp:%d", ip, (i+2)%ports))
+			table.remove(fmt.Sprintf("%s,tcp:%d", ip, (i+2)%ports)) // added three iterations ago
 		}
 		time.Sleep(7 * time.Millisecond)
 	}

@@ -157,8 +157,8 @@ func drawOp(kinds []opKind) *rapid.Generator[op] {
 			kind:    rapid.SampledFrom(kinds).Draw(t, "kind"),
 			pod:     rapid.IntRange(0, simPodNames-1).Draw(t, "pod"),
 			addr:    rapid.IntRange(0, len(simIPv4s)-1).Draw(t, "addr"),
-			table:   rapid.IntRange(0, 2).Draw(t, "table"),
-			variant: rapid.IntRange(0, 63).Draw(t, "variant"),
+			table:   rapid.IntRange(0, 2).Draw(t, "table"),    // a simulation has up to three tables
+			variant: rapid.IntRange(0, 63).Draw(t, "variant"), // six random bits
 		}
 	})
 }
@@ -340,7 +340,8 @@ func (sim *simulator) runPod(o op) {
 	}
 }
 
-// makePodPending creates a pod in phase Pending, or returns an existing one to that phase and clears its IPs.
+// makePodPending creates a pod in phase Pending, or returns an existing one to that phase and clears its IPs. It ignores an
+// existing pod that has finished or uses the host network.
 func (sim *simulator) makePodPending(o op) {
 	p, exists := sim.findPod(o.pod)
 	switch {
@@ -625,8 +626,8 @@ func (sim *simulator) setTableError(o op) {
 
 	sim.hadErrors = true
 	table := sim.tables[sim.tableIndex(o)]
-	table.setReadErr(nil)
-	table.setReadFailure(nil)
+	table.setReadErr(nil)     // the error after the entries
+	table.setReadFailure(nil) // the immediate error
 	switch (o.variant / 4) % 3 {
 	case 0:
 		sim.tracef("table %s recovered", table.name)

@@ -141,6 +141,8 @@ func (t *simTable) Remove(ctx context.Context, entries []dataplane.Entry) []data
 		}
 		sim.tracef("table %s: removed %s", t.name, e.Text)
 		sim.stats.removed++
+
+		// Count removals that did not wait until a force-deleted pod's containers must have stopped.
 		for _, state := range sim.model.ownerships(e.IP, simGracePeriod) {
 			if sim.now.Before(state.until) {
 				sim.stats.early++
@@ -238,7 +240,7 @@ func (sim *simulator) addRandomTable() {
 		mustRestore:   map[string]string{},
 	}
 	table.cidrs[simCIDR] = true
-	table.setReadFailure(nil)
+	table.setReadFailure(nil) // installs the hook for reads, without an error
 	table.beforeRemove = func(context.Context) error {
 		sim.runMidSweepOps(stageBeforeRemove)
 		return nil

@@ -32,7 +32,7 @@ var (
 // oversizedLabel is a token of a pod spec. It makes the pod's labels too large for the Scrubber to cache.
 var oversizedLabel = "label=x:" + strings.Repeat("x", 5000)
 
-// npmSet returns the kernel name of an Azure NPM set.
+// npmSet returns the kernel name of an Azure NPM set in the current naming scheme, as opposed to the legacy one.
 func npmSet(name string) string { return azureNPMSetNames(name)[0] }
 
 // withSets runs test in a synctest bubble, with a Scrubber that enforces f.sets as the cluster-scoped target "sets". The
@@ -61,8 +61,15 @@ const (
 	webPod = "A run 10.0.0.1 label=app:web"
 )
 
-// webSets are the sets that Azure NPM adds pod A to: one for its namespace "ns", one for its label key, and one for its label.
-var webSets = []string{"ns-ns", "podlabel-app", "podlabel-app:web"}
+// The sets that Azure NPM adds pod A to.
+const (
+	namespaceSet = "ns-ns"            // pods in the namespace "ns", which is the default for a test pod
+	appKeySet    = "podlabel-app"     // pods with the label "app", whatever its value
+	appWebSet    = "podlabel-app:web" // pods with the label app=web
+)
+
+// webSets lists all three sets of pod A.
+var webSets = []string{namespaceSet, appKeySet, appWebSet}
 
 // addWebPod starts pod A and adds it to its sets.
 func (f *fixture) addWebPod() {
@@ -78,9 +85,9 @@ func (f *fixture) releaseWebIP() {
 	f.wait(f.gracePeriod + time.Second)
 }
 
-// withTombstones runs test after pod A has released its IP, and the Scrubber has removed the IP from all of the pod's sets
+// withWebIPRemoved runs test after pod A has released its IP, and the Scrubber has removed the IP from all of the pod's sets
 // and saved tombstones for them.
-func withTombstones(t *testing.T, writer Writer, test func(*fixture)) {
+func withWebIPRemoved(t *testing.T, writer Writer, test func(*fixture)) {
 	withSets(t, writer, func(f *fixture) {
 		f.addWebPod()
 		f.releaseWebIP()
@@ -157,12 +164,13 @@ func TestAzureNPMMembership(t *testing.T) {
 	}
 }
 
-// TestRestoreForSuccessor verifies which sets the IP is restored to when a pod gets it. With a membership rule, those are
-// all sets that the pod belongs in. Without one, the pod must be pod A or have the same namespace and labels.
+// TestRestoreForSuccessor verifies which sets the IP is restored to when a pod gets it. With a membership rule, those are all
+// sets that the pod belongs in. Without one, the pod must be pod A or have the same namespace and labels. Pod A had the
+// namespace "ns" and the label app=web.
 func TestRestoreForSuccessor(t *testing.T) {
 	for _, tc := range []struct {
 		name            string
-		pod             string
+		pod             string // the pod that gets the IP; see parsePodSpec
 		wantWithRule    []string
 		wantWithoutRule []string
 	}{
@@ -179,36 +187,40 @@ func TestRestoreForSuccessor(t *testing.T) {
 			wantWithoutRule: webSets,
 		},
 		{
+			// Pod B belongs in all of A's sets, but only a rule can tell, because its labels are not identical.
 			name:            "additional label",
 			pod:             "B run 10.0.0.1 label=app:web label=v:2",
 			wantWithRule:    webSets,
 			wantWithoutRule: nil,
 		},
 		{
+			// Pod B's labels are too large to cache, so they are read from the API server. They include app=db.
 			name:            "oversized labels",
 			pod:             "B run 10.0.0.1 label=app:db " + oversizedLabel,
-			wantWithRule:    []string{"ns-ns", "podlabel-app"},
+			wantWithRule:    []string{namespaceSet, appKeySet},
 			wantWithoutRule: nil,
 		},
 		{
 			name:            "same label key",
 			pod:             "B run 10.0.0.1 label=app:db",
-			wantWithRule:    []string{"ns-ns", "podlabel-app"},
+			wantWithRule:    []string{namespaceSet, appKeySet},
 			wantWithoutRule: nil,
 		},
 		{
 			name:            "other namespace",
 			pod:             "B run 10.0.0.1 label=app:web namespace=x",
-			wantWithRule:    []string{"podlabel-app", "podlabel-app:web"},
+			wantWithRule:    []string{appKeySet, appWebSet},
 			wantWithoutRule: nil,
 		},
 		{
+			// Any pod can forge an annotation, so it does not show that the pod has the IP.
 			name:            "annotation only",
 			pod:             "B pending annotated=10.0.0.1 label=app:web",
 			wantWithRule:    nil,
 			wantWithoutRule: nil,
 		},
 		{
+			// A failed pod no longer uses the IP in its status.
 			name:            "terminal pod",
 			pod:             "B failed 10.0.0.1 label=app:web",
 			wantWithRule:    nil,
@@ -218,7 +230,7 @@ func TestRestoreForSuccessor(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			wantByWriter := map[Writer][]string{npmWriter: tc.wantWithRule, resyncingWriter: tc.wantWithoutRule}
 			for writer, want := range wantByWriter {
-				withTombstones(t, writer, func(f *fixture) {
+				withWebIPRemoved(t, writer, func(f *fixture) {
 					f.updatePods(tc.pod)
 					f.expectSets(want...)
 					f.wait(2 * pruneInterval)
@@ -244,10 +256,10 @@ func TestRestoreAfterRestart(t *testing.T) {
 		"checkpoint lost": func(f *fixture) { testutil.NoError(f.T, os.Remove(filepath.Join(f.dir, journalName))) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			withTombstones(t, npmWriter, func(f *fixture) {
+			withWebIPRemoved(t, npmWriter, func(f *fixture) {
 				f.shutDown()
 				reconfigure(f)
-				f.setAPIPods(webPod)
+				f.setAPIPods(webPod) // pod A gets its IP back while the agent is down
 				f.startAndSync()
 				f.expectSets(webSets...)
 			})
@@ -273,8 +285,8 @@ func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
 	})
 }
 
-// TestSetMembersAreKept verifies that a released IP stays in its sets if it may still be in use, or if the Scrubber could
-// not restore it later.
+// TestSetMembersAreKept verifies that a released IP stays in its sets if it may still be in use, or if the Scrubber could not
+// restore it later. In each case, setup adds the obstacle, and then pod A releases its IP.
 func TestSetMembersAreKept(t *testing.T) {
 	for _, tc := range []struct {
 		name        string
@@ -283,24 +295,29 @@ func TestSetMembersAreKept(t *testing.T) {
 		setup       func(*fixture)
 	}{
 		{
+			// A host route shows that a sandbox still has the IP.
 			name:        "route to the IP",
 			wantFinding: "Keep SandboxExists",
 			wantState:   dataplane.StateOK,
 			setup:       func(f *fixture) { f.routeWebIP("veth0") },
 		},
 		{
+			// Without the Node's pod CIDRs, the Scrubber cannot tell whether the IP will stay on this node.
 			name:        "Node unreadable",
 			wantFinding: "Keep Unconfirmed",
 			wantState:   dataplane.StateOK,
 			setup:       func(f *fixture) { f.api.cidrErr = errors.New("forbidden") },
 		},
 		{
+			// The writer never adds a member again, and without a membership rule, neither could the Scrubber.
 			name:        "report-only",
 			wantFinding: "Keep ReportOnly",
 			wantState:   dataplane.StateOK,
 			setup:       func(f *fixture) { f.targets[0].Writer.Membership = "" },
 		},
 		{
+			// With this writer, members are restored for pods with pod A's labels, but those are too large to cache. The update
+			// also takes A's IP out of its status.
 			name:        "oversized labels",
 			wantFinding: "Keep Unattributed",
 			wantState:   dataplane.StateOK,
@@ -319,6 +336,7 @@ func TestSetMembersAreKept(t *testing.T) {
 			},
 		},
 		{
+			// The store already holds the maximum number of tombstones.
 			name:        "journal full",
 			wantFinding: "Keep JournalFull",
 			wantState:   dataplane.StateUnavailable,
@@ -326,7 +344,7 @@ func TestSetMembersAreKept(t *testing.T) {
 				f.tombstones.mu.Lock()
 				defer f.tombstones.mu.Unlock()
 				for i := range maxTombstones {
-					filler := tombstone{Set: npmSet("ns-ns"), Text: fmt.Sprint(i)}
+					filler := tombstone{Set: npmSet(namespaceSet), Text: fmt.Sprint(i)}
 					f.tombstones.items[filler.id()] = filler
 				}
 			},
@@ -349,8 +367,10 @@ func TestSetMembersAreKept(t *testing.T) {
 // if the IP is outside the node's pod CIDR.
 func TestForeignSetsAndIPsAreKept(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
+		// Pod A's IP is in the set for a label that it does not have. Pod B's IP is in the right set, but is outside the pod
+		// CIDR.
 		f.sets.addMember(npmSet("podlabel-other"), "10.0.0.1")
-		f.sets.addMember(npmSet("ns-ns"), "10.9.0.1") // the pod CIDR is 10.0.0.0/24
+		f.sets.addMember(npmSet(namespaceSet), "10.9.0.1") // the pod CIDR is 10.0.0.0/24
 		f.updatePods("A run 10.0.0.1", "B run 10.9.0.1")
 		f.releaseIPsOf("A", "B")
 		f.wait(f.gracePeriod + time.Second)
@@ -364,12 +384,14 @@ func TestForeignSetsAndIPsAreKept(t *testing.T) {
 // stays in all of them.
 func TestIPReusedWithinGracePeriod(t *testing.T) {
 	wantByWriter := map[Writer][]string{
-		npmWriter:       {"ns-ns", "podlabel-app"},
-		resyncingWriter: webSets,
+		npmWriter:       {namespaceSet, appKeySet}, // has a membership rule
+		resyncingWriter: webSets,                   // has none
 	}
 	for writer, want := range wantByWriter {
 		withSets(t, writer, func(f *fixture) {
 			f.addWebPod()
+
+			// Pod B, labeled app=other, has the IP and a route to it by the time pod A, labeled app=web, releases it.
 			f.routeWebIP("veth0")
 			f.updatePods("B run 10.0.0.1 label=app:other")
 			f.releaseWebIP()
@@ -382,19 +404,20 @@ func TestIPReusedWithinGracePeriod(t *testing.T) {
 	}
 }
 
-// TestRestoredMemberIsRevokedAfterRelabel verifies that, even after a restart, an enforcing agent removes a restored
-// member once the API server confirms that the pod's labels no longer match the set.
+// TestRestoredMemberIsRevokedAfterRelabel verifies that, even after a restart, an enforcing agent removes a restored member
+// once the API server confirms that the pod's labels no longer match the set. Pod A's label changes from app=web to app=db, so
+// it no longer belongs in the set for app=web.
 func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
 		enforce  bool // after the restart
 		wantSets []string
 	}{
-		{name: "Enforce mode", enforce: true, wantSets: []string{"ns-ns", "podlabel-app"}},
+		{name: "Enforce mode", enforce: true, wantSets: []string{namespaceSet, appKeySet}},
 		{name: "Report mode", enforce: false, wantSets: webSets},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withTombstones(t, npmWriter, func(f *fixture) {
+			withWebIPRemoved(t, npmWriter, func(f *fixture) {
 				// Pod A gets its IP back, which restores its members. Then the agent restarts.
 				f.wait(time.Minute)
 				f.updatePods(webPod)
@@ -425,11 +448,13 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 		setup    func(*fixture)
 	}{
 		{
+			// Pod A is the only pod without an IP, so the route must be that of its new sandbox.
 			name:     "route",
 			wantSets: webSets,
 			setup:    func(f *fixture) { f.routeWebIP("veth0") },
 		},
 		{
+			// Pod B is waiting for an IP too, so the route could belong to either pod.
 			name:     "route may be another pod's",
 			wantSets: nil,
 			setup: func(f *fixture) {
@@ -438,14 +463,16 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 			},
 		},
 		{
+			// Pod B's status shows the IP. It shares only its namespace with pod A.
 			name:     "route is another pod's",
-			wantSets: []string{"ns-ns"},
+			wantSets: []string{namespaceSet},
 			setup: func(f *fixture) {
 				f.updatePods("B run 10.0.0.1")
 				f.routeWebIP("veth0")
 			},
 		},
 		{
+			// Although pod B is waiting for an IP too, the container runtime shows that pod A's sandbox has this one.
 			name:     "sandbox",
 			wantSets: webSets,
 			setup: func(f *fixture) {
@@ -454,6 +481,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 			},
 		},
 		{
+			// Pod A's status still lists the IP of a sandbox that it has lost. Its new sandbox has the released IP.
 			name:     "status shows the previous IP",
 			wantSets: webSets,
 			setup: func(f *fixture) {
@@ -462,6 +490,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 			},
 		},
 		{
+			// The Scrubber falls back to host routes.
 			name:     "runtime is down",
 			wantSets: webSets,
 			setup: func(f *fixture) {
@@ -471,8 +500,9 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 			},
 		},
 		{
+			// Pod B's sandbox has the IP. That pod shares only its namespace with pod A.
 			name:     "sandbox of another pod",
-			wantSets: []string{"ns-ns"},
+			wantSets: []string{namespaceSet},
 			setup: func(f *fixture) {
 				f.updatePods("B pending")
 				f.useSandbox("B 10.0.0.1")
@@ -480,9 +510,9 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withTombstones(t, npmWriter, func(f *fixture) {
+			withWebIPRemoved(t, npmWriter, func(f *fixture) {
 				tc.setup(f)
-				f.wait(2 * maintenanceInterval)
+				f.wait(2 * maintenanceInterval) // two consecutive checks must find the IP in use
 				f.expectSets(tc.wantSets...)
 			})
 		})
@@ -492,20 +522,22 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 // TestObsoleteTombstonesAreDropped verifies that a tombstone no longer awaits a restore, in memory or in the journal, once
 // the writer has added its member again or has replaced its set. Each case starts with three tombstones.
 func TestObsoleteTombstonesAreDropped(t *testing.T) {
+	// swapSets destroys all sets, and recreates the namespace's set with only another pod's IP in it.
 	swapSets := func(f *fixture) {
 		f.sets.destroyAll()
-		f.sets.addMember(npmSet("ns-ns"), "10.0.0.2")
+		f.sets.addMember(npmSet(namespaceSet), "10.0.0.2")
 	}
 	for _, tc := range []struct {
 		name           string
 		writer         Writer
 		change         func(*fixture)
-		wantTombstones int
+		wantTombstones int // that still await a restore
 	}{
 		{
+			// Only the tombstone of that one member is affected.
 			name:           "member added again",
 			writer:         npmWriter,
-			change:         func(f *fixture) { f.sets.addMember(npmSet("ns-ns"), webIP) },
+			change:         func(f *fixture) { f.sets.addMember(npmSet(namespaceSet), webIP) },
 			wantTombstones: 2,
 		},
 		{
@@ -528,7 +560,7 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withTombstones(t, tc.writer, func(f *fixture) {
+			withWebIPRemoved(t, tc.writer, func(f *fixture) {
 				f.wait(time.Minute)
 				tc.change(f)
 				f.wait(pruneInterval)
@@ -549,9 +581,9 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 // TestFailedRestoreIsReportedAndRetried verifies that each failed restore is passed to OnRestore, and is retried after
 // restoreRetryInterval.
 func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
-	withTombstones(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, npmWriter, func(f *fixture) {
 		f.sets.setRestoreErr(errors.New("set is full"))
-		f.updatePods(webPod)
+		f.updatePods(webPod) // pod A gets its IP back
 		f.expectNoSets()
 		if got := f.failedRestores.Load(); got != 3 {
 			t.Errorf("got %d failed restores, want one for each of the 3 sets", got)
@@ -566,10 +598,10 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 // TestCorruptTombstonesAreReported verifies that an agent that starts with a corrupt tombstones file quarantines it, and
 // reports that as a failed restore.
 func TestCorruptTombstonesAreReported(t *testing.T) {
-	withTombstones(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, npmWriter, func(f *fixture) {
 		f.shutDown()
 		file := filepath.Join(f.dir, tombstonesName)
-		testutil.NoError(t, os.Truncate(file, 200))
+		testutil.NoError(t, os.Truncate(file, 200)) // cut off the end of the file
 		f.startAndSync()
 
 		if _, err := os.Stat(file + quarantineSuffix); err != nil {
@@ -603,6 +635,8 @@ func TestRestoreDoesNotWaitForSweep(t *testing.T) {
 func TestPendingPodAnnotationExpires(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.addWebPod()
+
+		// Pod B is created now, and lists pod A's IP in an annotation. A pod spec gives times as offsets from testutil.Epoch.
 		createdNow := fmt.Sprint("created=", time.Since(testutil.Epoch))
 		f.updatePods("B pending annotated=10.0.0.1 " + createdNow)
 		f.releaseWebIP()
@@ -619,9 +653,11 @@ func TestPendingPodAnnotationExpires(t *testing.T) {
 func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.addWebPod()
+
+		// Pod B takes over the IP with the label app=other and an oversized one. The IP must leave the set for app=web.
 		f.updatePods("B run 10.0.0.1 label=app:other " + oversizedLabel)
 		f.releaseWebIP()
-		f.expectSets("ns-ns", "podlabel-app")
+		f.expectSets(namespaceSet, appKeySet)
 
 		// The oversized pod must not cause API requests when other pods change.
 		f.wait(time.Minute)
@@ -635,7 +671,7 @@ func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
 // though the API server shows the IP in the status of a pod in another namespace.
 func TestSandboxOverridesStaleStatusOfAnotherPod(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
-		f.useSandbox("A 10.0.0.1")
+		f.useSandbox("A 10.0.0.1") // the container runtime reports that pod A's sandbox has the IP
 		f.addWebPod()
 		f.updatePods("B run 10.0.0.1 namespace=other")
 		f.releaseWebIP()
@@ -646,36 +682,38 @@ func TestSandboxOverridesStaleStatusOfAnotherPod(t *testing.T) {
 // TestRevocationSurvivesCrashAfterRestore simulates a crash before a restore is saved in the journal. The next agent must
 // still remove the restored member that the relabeled pod no longer belongs in.
 func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
-	withTombstones(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, npmWriter, func(f *fixture) {
+		// Keep a copy of the saved tombstones. Then pod A gets its IP back, which restores its members.
 		f.wait(time.Minute)
 		beforeRestore := testutil.Must(f.Journal.loadTombstones(f.BootID))
 		f.updatePods(webPod)
 		f.expectSets(webSets...)
 
-		// Replace the saved tombstones with those from before the restore, and relabel the pod while the agent is down.
+		// Replace the saved tombstones with those from before the restore, and change the label from app=web to
+		// app=db while the agent is down. The IP must leave only the set for app=web.
 		f.shutDown()
 		testutil.NoError(t, f.Journal.saveTombstones(f.BootID, beforeRestore))
 		f.updatePods("A run 10.0.0.1 label=app:db")
 		f.startAndSync()
 		f.wait(maintenanceInterval)
-		f.expectSets("ns-ns", "podlabel-app")
+		f.expectSets(namespaceSet, appKeySet)
 	})
 }
 
 // TestLaggingWatchDoesNotFlapMembers verifies that a restored member is removed again only if the cache and the API server
 // agree that the pod does not belong in that set. Otherwise the Scrubber would remove and restore it in a loop.
 func TestLaggingWatchDoesNotFlapMembers(t *testing.T) {
-	withTombstones(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, npmWriter, func(f *fixture) {
 		f.wait(time.Minute)
 		f.sets.onRemove = func() { t.Error("removed a member on which the cache and the API server disagree") }
-		f.updatePods(webPod)
+		f.updatePods(webPod) // pod A gets its IP back
 		f.expectSets(webSets...)
 
 		// According to the API server, the pod does not belong in its namespace's set. According to the cache, it does not
 		// belong in its label's set.
 		f.setAPIPods("A run 10.0.0.1 label=app:web namespace=other")
 		f.setCachedPod("A run 10.0.0.1 label=app:db")
-		f.wait(time.Minute)
+		f.wait(time.Minute) // the onRemove hook fails the test on any removal
 	})
 }
 
@@ -685,22 +723,23 @@ func TestSetReplacedDuringRemoval(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.sets.onRemove = func() {
 			f.sets.destroyAll()
-			f.sets.addMember(npmSet("ns-ns"), webIP)
+			f.sets.addMember(npmSet(namespaceSet), webIP)
 		}
 		f.addWebPod()
 		f.releaseWebIP()
 		f.wait(pruneInterval)
 		f.expectNoSets()
 
-		f.updatePods(webPod)
-		f.expectSets("ns-ns")
+		f.updatePods(webPod) // pod A gets its IP back
+		f.expectSets(namespaceSet)
 	})
 }
 
 // TestPodsWithFewMembersAreRestoredFirst verifies that a pod with many labels does not delay the restore for another pod.
 func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
-	withTombstones(t, npmWriter, func(f *fixture) {
-		// webIP has three tombstones. Give 10.0.0.2 a hundred.
+	withWebIPRemoved(t, npmWriter, func(f *fixture) {
+		// webIP has three tombstones. Give 10.0.0.2 a hundred, by having pod B, which has that many labels,
+		// get the IP and release it.
 		manyLabels := ""
 		for i := range 100 {
 			manyLabels += fmt.Sprint(" label=k", i)
@@ -709,10 +748,10 @@ func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
 		f.updatePods("B run 10.0.0.2"+manyLabels, "B run"+manyLabels)
 		f.wait(time.Minute)
 
-		// Both IPs need their members at once.
+		// New pods get both IPs at once, and need their members. The pod with many labels is listed first.
 		pods := []podip.Pod{
 			parsePodSpec("C run 10.0.0.2" + manyLabels),
-			parsePodSpec("C run 10.0.0.1 label=app:web"),
+			parsePodSpec("D run 10.0.0.1 label=app:web"),
 		}
 		f.restoreForHolders(t.Context(), holdersByIP(pods))
 
@@ -726,8 +765,10 @@ func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
 // TestRepeatedRemovalKeepsTombstones verifies that a second attempt to remove members, which finds them already missing,
 // does not discard the tombstones of the first.
 func TestRepeatedRemovalKeepsTombstones(t *testing.T) {
-	withTombstones(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, npmWriter, func(f *fixture) {
 		testutil.Must(f.removeWithTombstones(t.Context(), f.tombstones.list()))
+
+		// When pod A gets its IP back, all of its members are still restored.
 		f.updatePods(webPod)
 		f.expectSets(webSets...)
 	})
