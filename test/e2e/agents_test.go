@@ -40,8 +40,8 @@ func (c *cluster) upgrade(t testing.TB, tag string) {
 	c.waitForAgents(t)
 }
 
-// TestDaemonSetDeletion verifies that agents that all stop at once remove themselves from the SweepReport, and leave the
-// keys of their nodes in the shared policy.
+// TestDaemonSetDeletion verifies that agents that all stop at once remove their own keys from the SweepReport. The nodes'
+// keys in the shared policy must remain, because other programs write them and the Nodes still exist.
 func TestDaemonSetDeletion(t *testing.T) {
 	c := useCluster(t)
 	c.installed = false // the next test reinstalls the chart

@@ -49,6 +49,7 @@ func useCluster(t *testing.T) *cluster {
 	shared.Lock()
 	t.Cleanup(shared.Unlock)
 
+	// Only the first test tries to start the cluster. If newCluster fails that test, shared.cluster stays nil.
 	if !shared.started {
 		shared.started = true
 		shared.cluster = newCluster(t)
@@ -130,6 +131,7 @@ func createNodeBridge(t testing.TB) {
 		"ip link set lo up",
 		"ip link add nodes type bridge",
 		"ip address add " + controlPlaneIP + "/24 dev nodes",
+		// There is no kube-proxy, so the bridge also has the IP of the kubernetes Service. See exposeAPIServer.
 		"ip address add " + apiServerIP + "/32 dev nodes",
 		"ip link set nodes up",
 	}

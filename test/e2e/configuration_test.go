@@ -16,7 +16,8 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// editConfig replaces a line of the agents' configuration in its ConfigMap, and returns the time of the update.
+// editConfig replaces a line of the agents' configuration in its ConfigMap, and prompts the kubelets to pass the change on
+// to the pods. It returns the time of the update.
 func (c *cluster) editConfig(t testing.TB, oldLine, newLine string) time.Time {
 	t.Helper()
 	c.installed = false // the next test reinstalls the chart
@@ -113,7 +114,7 @@ func TestConfigReload(t *testing.T) {
 	c.addStaleKey(t, "stale-1")
 	c.waitForKeyRemoval(t, "stale-1")
 
-	// In Report mode, they find a stale key but keep it.
+	// In Report mode, they still reach the verdict Remove for a stale key, but do not act on it.
 	editTime := c.editConfig(t, "mode: Destroy", "mode: Report")
 	c.waitForConfigStatus(t, "all agents to apply the configuration", configApplied)
 	if elapsed := time.Since(editTime); elapsed > 90*time.Second {

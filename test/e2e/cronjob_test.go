@@ -16,7 +16,7 @@ import (
 )
 
 // TestCronJob verifies that the chart's CronJob runs in a namespace that enforces the restricted Pod Security Standard,
-// removes the state of a deleted node, and logs an undo record for each removal.
+// removes the state of a deleted node, and logs an undo record, from which the state can be restored, for each removal.
 func TestCronJob(t *testing.T) {
 	c := useCluster(t)
 	const namespace = "restricted"
@@ -25,7 +25,7 @@ func TestCronJob(t *testing.T) {
 		runCommand(t, exec.Command("helm", append(args, "--kubeconfig", c.Kubeconfig)...))
 	}
 
-	// Stop the agents, which would otherwise remove the state first.
+	// Stop the agents, which would otherwise remove the state first. --no-hooks skips the Job that removes unstale's taints.
 	c.installed = false // the next test reinstalls the chart
 	helm("uninstall", "unstale", "--namespace", "unstale", "--no-hooks", "--cascade=foreground", "--wait")
 

@@ -19,7 +19,8 @@ func (m *machine) getDebug(path string, out any) error {
 	if !m.isPoweredOn() {
 		return fmt.Errorf("%s is off", m.name())
 	}
-	url := "http://127.0.0.1:9810/debug/" + path
+	const defaultDebugAddress = "127.0.0.1:9810"
+	url := "http://" + defaultDebugAddress + "/debug/" + path
 	curl := m.containerd.Command("curl", "--silent", "--fail", "--noproxy", "*", "--max-time", "10", url)
 	body, err := curl.Output()
 	if err != nil {
@@ -44,7 +45,8 @@ func (c *cluster) waitForAnyAgent(t testing.TB, description string, check func(*
 	})
 }
 
-// waitForFinding waits until an agent reports the given verdict and reason for a key.
+// waitForFinding waits until an agent has judged a key, which is a node name, and its debug endpoint reports the given
+// verdict and reason.
 func (c *cluster) waitForFinding(t testing.TB, key string, v verdict.Verdict, reason verdict.Reason) {
 	t.Helper()
 	description := fmt.Sprintf("the finding %s/%s for %s", v, reason, key)
@@ -71,7 +73,7 @@ func (c *cluster) waitForMemberCount(t testing.TB, want int) {
 	c.waitForAnyAgent(t, description, func(m *machine) error { return m.checkMemberCount(want) })
 }
 
-// checkMemberCount returns an error unless the machine's agent sees exactly want live members, including itself.
+// checkMemberCount returns an error unless the machine's agent sees exactly want live gossip members, including itself.
 func (m *machine) checkMemberCount(want int) error {
 	var response struct{ Status struct{ Members int } }
 	if err := m.getDebug("status", &response); err != nil {

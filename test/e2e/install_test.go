@@ -161,7 +161,7 @@ func (c *cluster) waitForAgentKeyRemoval(t testing.TB, m *machine) {
 	})
 }
 
-// waitForKeys waits until the shared policy has keys for exactly the given machines.
+// waitForKeys waits until the shared policy has keys for exactly the given machines, which must be sorted by name.
 func (c *cluster) waitForKeys(t testing.TB, description string, machines ...*machine) {
 	t.Helper()
 	var want []string

@@ -30,8 +30,8 @@ type tables struct {
 	endpoints *ebpf.Map
 }
 
-// newTables creates empty tables on the machine, under the names and the pin path that the Helm values configure. The BPF
-// map is removed when the test ends.
+// newTables creates the empty ipsets "scrubbed" and "kept" and the empty BPF map "endpoints" on the machine. The names and
+// the pin path are those that the Helm values tell the agent to clean. The BPF map is removed when the test ends.
 func newTables(t testing.TB, m *machine) *tables {
 	t.Helper()
 	for _, set := range []string{"scrubbed", "kept"} {
@@ -63,12 +63,13 @@ func newTables(t testing.TB, m *machine) *tables {
 	return &tables{machine: m, endpoints: endpoints}
 }
 
-// add adds the IP to all tables.
+// add adds the IP to both ipsets and to the BPF map.
 func (k *tables) add(t testing.TB, ip netip.Addr) {
 	t.Helper()
 	runCommand(t, k.containerd.Command("ipset", "-exist", "add", "scrubbed", ip.String()))
 	runCommand(t, k.containerd.Command("ipset", "-exist", "add", "kept", ip.String()))
-	if err := k.endpoints.Put(ip.AsSlice(), []byte{1, 2, 3, 4}); err != nil {
+	arbitraryValue := [endpointValueSize]byte{1, 2, 3, 4}
+	if err := k.endpoints.Put(ip.AsSlice(), arbitraryValue[:]); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -95,7 +96,7 @@ func (k *tables) tablesWith(t testing.TB, ip netip.Addr) []string {
 	return append(names, "endpoints")
 }
 
-// waitForEntries waits until exactly the tables in want contain the IP.
+// waitForEntries waits until exactly the tables in want contain the IP. want must be in the order of tablesWith.
 func (k *tables) waitForEntries(t testing.TB, description string, ip netip.Addr, want []string) {
 	t.Helper()
 	waitFor(t, description, func() error {
@@ -156,7 +157,8 @@ func (m *machine) killSandbox(t testing.TB, name string) {
 	runCommand(t, m.containerd.Ctr("tasks", "kill", "--signal", "SIGKILL", sandboxID))
 }
 
-// waitForConntrackTimestamps waits until the agent has enabled conntrack timestamps on the machine.
+// waitForConntrackTimestamps waits until the agent has enabled conntrack timestamps on the machine. The agent needs them
+// to tell the connections of an old pod from those of a new pod with the same IP.
 func (m *machine) waitForConntrackTimestamps(t testing.TB) {
 	t.Helper()
 	const file = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
@@ -193,7 +195,8 @@ func TestSandboxLoss(t *testing.T) {
 		return nil
 	})
 
-	// The first pod gets a new sandbox with another IP, and a second pod reuses the original IP.
+	// killSandbox has blocked IP allocation. Once that is reverted, the first pod gets a new sandbox with another IP. A
+	// second pod then reuses the original IP, because runPod assigns the lowest free one.
 	if err := m.containerd.EnableNetwork(); err != nil {
 		t.Fatal(err)
 	}

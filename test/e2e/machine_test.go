@@ -31,7 +31,9 @@ type machine struct {
 }
 
 func (m *machine) name() string { return fmt.Sprintf("node-%d", m.number) }
-func (m *machine) ip() string   { return fmt.Sprintf("172.31.0.%d", 10+m.number) }
+
+// ip returns the machine's IP, in the subnet of controlPlaneIP. The offset of 10 keeps the two apart.
+func (m *machine) ip() string { return fmt.Sprintf("172.31.0.%d", 10+m.number) }
 
 func (m *machine) isPoweredOn() bool { return m.containerd != nil }
 
@@ -71,7 +73,7 @@ func runCommand(t testing.TB, cmd *exec.Cmd) string {
 // and starts the kubelet.
 func (m *machine) start(t testing.TB) {
 	t.Helper()
-	m.starts++
+	m.starts++ // gives this boot a new diskDir
 	m.agentSince = apiNow()
 	logStep("Starting %s: containerd and a kubelet", m.name())
 	if err := os.Mkdir(m.diskDir(), 0o755); err != nil {
@@ -93,12 +95,15 @@ func (m *machine) start(t testing.TB) {
 // configureHost attaches the machine to the cluster's bridge, routes its pod CIDR to it, and mounts its BPF file system.
 func (m *machine) configureHost(t testing.TB) {
 	t.Helper()
-	// On the control plane's side, create a veth pair whose other end is the machine's eth0.
+	// On the control plane's side, create a veth pair whose other end is the machine's eth0, and attach it to the bridge
+	// "nodes". Each boot uses a new name, so that it cannot collide with the pair of the previous boot.
 	veth := fmt.Sprintf("node%d-%d", m.number, m.starts)
 	runCommand(t, exec.Command("ip", "link", "add", veth, "type", "veth", "peer", "name", "eth0", "netns", m.containerd.PID()))
 	runCommand(t, exec.Command("ip", "link", "set", veth, "master", "nodes", "up"))
 	runCommand(t, exec.Command("ip", "route", "replace", m.podCIDR(), "via", m.ip()))
 
+	// Inside the machine, configure eth0. The BPF mount is shared, because the agent's pod mounts it with HostToContainer
+	// propagation.
 	machineScript := fmt.Sprintf(`ip link set lo up
 ip address add %s/24 dev eth0
 ip link set eth0 up
@@ -204,7 +209,8 @@ func (m *machine) dropTrafficTo(t testing.TB, peer *machine) {
 	runCommand(t, cmd)
 }
 
-// isolateFromAPIServer drops all traffic from the control plane to this machine.
+// isolateFromAPIServer drops all traffic from the control plane to this machine, by resolving the machine's IP to
+// blackholeMAC on the bridge "nodes".
 func (m *machine) isolateFromAPIServer(t testing.TB) {
 	t.Helper()
 	logStep("Isolating %s from the API server", m.name())
@@ -212,7 +218,8 @@ func (m *machine) isolateFromAPIServer(t testing.TB) {
 	runCommand(t, exec.Command("ip", "neighbor", "replace", m.ip(), "lladdr", blackholeMAC, "dev", "nodes", "nud", "permanent"))
 }
 
-// reconnect reverts isolateFromPeers and isolateFromAPIServer.
+// reconnect reverts isolateFromPeers and isolateFromAPIServer. Both drop traffic with permanent neighbor (ARP) entries that
+// point to blackholeMAC, so it deletes those entries.
 func (m *machine) reconnect(t testing.TB) {
 	t.Helper()
 	if !m.isolated {
@@ -224,7 +231,8 @@ func (m *machine) reconnect(t testing.TB) {
 	// This script deletes the permanent neighbor entry for the IP $0 on the interface $1, if there is one.
 	const deleteNeighbor = `ip neighbor show to "$0" nud permanent | grep -q . || exit 0; ip neighbor del "$0" dev "$1"`
 
-	// Restore the traffic from the control plane, and then in both directions for each peer.
+	// Restore the traffic from the control plane, whose interface is the bridge "nodes". Then restore both directions for
+	// each peer.
 	runCommand(t, exec.Command("sh", "-c", deleteNeighbor, m.ip(), "nodes"))
 	for _, other := range m.machines {
 		if other == m {

@@ -28,7 +28,8 @@ func TestNodeDeletion(t *testing.T) {
 	c.writers.allowRemoval(t, drained)
 	c.kubectl(t, "delete", "node", drained.name())
 
-	// The dead machine's Node still exists, so its state must be kept.
+	// The dead machine's Node still exists, so its state must be kept, including its agent's key in the SweepReport. The
+	// next call of allowRemoval checks the rest of that state.
 	dead.waitForUnknown(t)
 	if c.reportedAgents(t)[dead.name()] == nil {
 		t.Error("the agent's key was removed before its Node was deleted")
@@ -51,6 +52,7 @@ func TestNodeDeletion(t *testing.T) {
 func TestNodeRecovery(t *testing.T) {
 	c := useCluster(t)
 	m := c.machines[2]
+	// The label opts the Node in to recovery, in which unstale taints and then deletes a failed Node.
 	c.kubectl(t, "label", "node", m.name(), config.RemovableLabel+"=true")
 
 	// Only the kubelet stops. The running agent shows that the machine is alive, so nothing may happen to the Node.
@@ -59,12 +61,12 @@ func TestNodeRecovery(t *testing.T) {
 		return c.checkNodeEvent(t, m.name(), "AgentRunning")
 	})
 	logStep("Waiting past the taint and prune thresholds")
-	sleep(t, 90*time.Second)
+	sleep(t, 90*time.Second) // the Helm values taint after 5 s and delete after 15 s
 	if taints := c.unstaleTaints(t, m.name()); len(taints) > 0 {
 		t.Errorf("the Node was tainted although its agent is running: %v", taints)
 	}
 
-	// Now the agent stops too.
+	// Now the whole machine stops, including the agent. The Node will be deleted, so its state may be removed from here on.
 	c.writers.allowRemoval(t, m)
 	m.powerOff(t)
 	waitFor(t, "the out-of-service taint", func() error {
@@ -88,6 +90,7 @@ func TestNodeRecovery(t *testing.T) {
 // checkNodeEvent returns an error unless the Node has an Event with the given reason. It logs the message of that Event.
 func (c *cluster) checkNodeEvent(t testing.TB, node, reason string) error {
 	t.Helper()
+	// Nodes are cluster-scoped, so their Events are in the default namespace.
 	client := c.Dynamic().Resource(corev1.SchemeGroupVersion.WithResource("events")).Namespace("default")
 	events, err := client.List(t.Context(), metav1.ListOptions{
 		FieldSelector: "involvedObject.kind=Node,involvedObject.name=" + node,

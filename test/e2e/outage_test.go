@@ -23,6 +23,8 @@ func TestAPIServerOutage(t *testing.T) {
 	sleep(t, time.Minute)
 	c.Restart(t)
 	logStep("The API server has restarted")
+
+	// This fails if a Node was tainted, or is missing.
 	c.expectRecovery(t)
 
 	// Remove the label for the next test.
@@ -51,6 +53,7 @@ func (c *cluster) expectRecovery(t testing.TB) {
 	}
 	c.waitForAgents(t)
 
+	// Show that cleanup has resumed: the agents must remove the key of a nonexistent node from the shared policy.
 	stale := apiserver.Unique("stale")
 	c.addStaleKey(t, stale)
 	c.waitForKeyRemoval(t, stale)
@@ -59,6 +62,7 @@ func (c *cluster) expectRecovery(t testing.TB) {
 
 // TestNetworkPartitions verifies that no live state is removed while nodes are isolated, and that cleanup resumes
 // afterward. Each partition lasts at least a minute, which is far longer than the grace period in the Helm values.
+// The check for removed state is in the cleanup that useCluster registers.
 func TestNetworkPartitions(t *testing.T) {
 	c := useCluster(t)
 	first, second := c.machines[1], c.machines[2]
@@ -67,6 +71,8 @@ func TestNetworkPartitions(t *testing.T) {
 	first.isolateFromPeers(t)
 	second.isolateFromAPIServer(t)
 	sleep(t, time.Minute)
+
+	// Confirm that both partitions took effect: gossip has lost one member, and the control plane has lost one kubelet.
 	c.waitForMemberCount(t, machineCount-1)
 	second.waitForUnknown(t)
 

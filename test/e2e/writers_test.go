@@ -71,7 +71,8 @@ topologyPolicies: [none]
 zones: []
 `
 
-// newWriters installs the CRDs, creates the shared policy without any keys, and starts watching it.
+// newWriters installs the CRDs, creates the TopologyAwarePolicy that all nodes share, and starts watching it. The policy
+// has no keys until start is called for a machine.
 func newWriters(t testing.TB, c *cluster) *writers {
 	t.Helper()
 	client, err := dynamic.NewForConfig(c.Config())
@@ -90,6 +91,7 @@ func newWriters(t testing.TB, c *cluster) *writers {
 		c.Install(t, crd)
 	}
 
+	// The API server creates its system namespaces asynchronously.
 	apiserver.Eventually(t, "the kube-system namespace", func() error {
 		if !c.Exists(t, apiserver.Namespaces, "", "kube-system") {
 			return errors.New("not found")
@@ -176,12 +178,13 @@ func (w *writers) writeKey(ctx context.Context, node string) (*unstructured.Unst
 	return policies.Patch(ctx, "default", types.MergePatchType, patch, metav1.PatchOptions{}, "status")
 }
 
+// getPolicy returns the shared policy: the TopologyAwarePolicy in whose status.nodes each node has a key.
 func (w *writers) getPolicy(t testing.TB) *unstructured.Unstructured {
 	t.Helper()
 	return w.Get(t, apiserver.TopologyAwarePolicies, "kube-system", "default")
 }
 
-// keys returns the sorted node names in the shared policy.
+// keys returns the sorted names of the nodes that have a key in the status of the shared TopologyAwarePolicy.
 func (w *writers) keys(t testing.TB) []string {
 	t.Helper()
 	return policyKeys(w.getPolicy(t))
@@ -209,7 +212,7 @@ func (w *writers) waitForCleanup(t testing.TB, m *machine) {
 	})
 }
 
-// objectExists reports whether the node's object of the given resource exists.
+// objectExists reports whether the object that is named after the node exists. gvr is one of perNodeResources.
 func (w *writers) objectExists(t testing.TB, gvr schema.GroupVersionResource, node string) bool {
 	t.Helper()
 	namespace := "kube-system"
@@ -266,14 +269,15 @@ func (w *writers) checkWatchEvents(watcher watch.Interface, version string) stri
 	return version
 }
 
-// checkPolicy records a violation for each protected node whose key is missing from this version of the policy.
+// checkPolicy records a violation for each node whose key is missing from this version of the policy, although the node's
+// state must not be removed. It also records the version in w.seen, for checkCurrentState.
 func (w *writers) checkPolicy(policy *unstructured.Unstructured) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.seen = resourceVersion(policy)
 	keys := policyKeys(policy)
 	for node, writer := range w.protected {
-		// The watch lags behind the writes, so this version may predate the node's key.
+		// The watch lags behind the writes, so this version may predate writer.since, the version that added the key.
 		keyExpected := w.seen > writer.since
 		if keyExpected && !slices.Contains(keys, node) {
 			w.violations = append(w.violations, fmt.Sprintf("the key of %s, in version %d of the policy", node, w.seen))
@@ -281,8 +285,9 @@ func (w *writers) checkPolicy(policy *unstructured.Unstructured) {
 	}
 }
 
-// checkCurrentState brings w.violations up to date. It waits until the watch has checked the current version of the policy,
-// and then records a violation for each missing object of a protected node.
+// checkCurrentState brings w.violations, the list of wrongly removed state, up to date. It waits until watchPolicy has
+// checked the keys in the current version of the policy. It then records a violation for each missing object of a node
+// whose state must not be removed.
 func (w *writers) checkCurrentState(t testing.TB) {
 	t.Helper()
 	latest := resourceVersion(w.getPolicy(t))
@@ -312,8 +317,8 @@ func resourceVersion(obj *unstructured.Unstructured) uint64 {
 	return version
 }
 
-// verify fails the test if the state of a protected node was removed. It then discards the violations, so that they do not
-// also fail the next test.
+// verify fails the test if the state of a node was removed while it was protected, which is from start until allowRemoval.
+// It then discards the violations, so that they do not also fail the next test.
 func (w *writers) verify(t testing.TB) {
 	t.Helper()
 	w.checkCurrentState(t)

@@ -40,7 +40,8 @@ func NewNetNS() (*NetNS, error) {
 
 // serveCalls runs the functions that are passed to Do on a single thread, until Close.
 func (ns *NetNS) serveCalls() {
-	// The thread is never unlocked, so that the runtime does not reuse it for other goroutines.
+	// NewNetNS moves this thread into the namespace. It is never unlocked, so that the runtime does not run other
+	// goroutines there.
 	runtime.LockOSThread()
 	for {
 		select {
@@ -64,7 +65,7 @@ func (ns *NetNS) Do(fn func() error) error {
 	}
 }
 
-// PID identifies the namespace in netlink requests.
+// PID returns the ID of the thread that is in the namespace. Netlink requests can name a namespace by such an ID.
 func (ns *NetNS) PID() netlink.NsPid { return netlink.NsPid(ns.threadID) }
 
 // Forward makes a server on the host's loopback interface reachable at the same URL in the namespace, until Close.

@@ -83,7 +83,8 @@ func (s *service) runWorker() {
 	}
 }
 
-// close stops the worker and waits for it. The EndpointSlices are not deleted.
+// close stops the worker and waits for it. The EndpointSlices are not deleted. It does nothing on a nil service, which
+// stands for static peers.
 func (s *service) close() {
 	if s != nil {
 		s.queue.ShutDown()
@@ -106,12 +107,14 @@ func (s *service) setPhase(agentNumber int, node string, phase podPhase) {
 	}
 	s.pods[agentNumber] = pod{node: node, phase: phase}
 
-	// Agents are numbered from 1. The number is 0 for a node that never had an agent.
+	// Agents are numbered from 1, so slice 0 holds the numbers 1 to endpointsPerSlice. Deleting a Node that never had an
+	// agent passes the number 0, which causes a harmless rewrite of slice 0.
 	sliceIndex := max(agentNumber-1, 0) / endpointsPerSlice
 	s.queue.AddAfter(sliceIndex, sliceDelay)
 }
 
-// writeSlice creates or updates the EndpointSlice with the given index from the current pod phases.
+// writeSlice creates or overwrites the EndpointSlice NAME-INDEX, where NAME is that of the Service. The endpoints reflect
+// the current phases of the pods that listEndpoints assigns to that slice.
 func (s *service) writeSlice(index int) error {
 	slice := &discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4, Endpoints: s.listEndpoints(index)}
 	slice.SetGroupVersionKind(discoveryv1.SchemeGroupVersion.WithKind("EndpointSlice"))
@@ -142,7 +145,7 @@ func (s *service) listEndpoints(sliceIndex int) []discoveryv1.Endpoint {
 	firstNumber := sliceIndex*endpointsPerSlice + 1
 	for number := firstNumber; number < firstNumber+endpointsPerSlice; number++ {
 		agentPod := s.pods[number]
-		if agentPod.phase == podDeleted {
+		if agentPod.phase == podDeleted { // the zero value, so this also skips unused numbers
 			continue
 		}
 		endpoints = append(endpoints, discoveryv1.Endpoint{
@@ -158,7 +161,7 @@ func (s *service) listEndpoints(sliceIndex int) []discoveryv1.Endpoint {
 	return endpoints
 }
 
-// agentIP returns the IP of an agent. Agents are numbered from 1.
+// agentIP returns the IP of an agent: its number, as an offset into 10.0.0.0/16. Agents are numbered from 1.
 func agentIP(number int) netip.Addr {
 	return netip.AddrFrom4([4]byte{10, 0, byte(number >> 8), byte(number)})
 }

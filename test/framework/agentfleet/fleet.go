@@ -113,9 +113,9 @@ func New(options Options) (*Fleet, error) {
 // writeConfig atomically replaces the configuration file with the Fleet's own settings, followed by the given top-level
 // YAML fields. Running agents reload it within 5 seconds.
 func (f *Fleet) writeConfig(fields string) error {
-	discovery := ""
+	serviceField := "" // an optional last field of the gossip section
 	if f.options.Service != "" {
-		discovery = fmt.Sprintf(", service: {namespace: default, name: %s}", f.options.Service)
+		serviceField = fmt.Sprintf(", service: {namespace: default, name: %s}", f.options.Service)
 	}
 	text := fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
@@ -123,7 +123,7 @@ mode: Enforce
 gossip: {bindAddress: 127.0.0.1, port: %d, insecure: true%s}
 http: {debugAddress: "", metricsAddress: ""}
 %s
-`, gossipPort, discovery, fields)
+`, gossipPort, serviceField, fields)
 
 	tempFile := f.configFile + ".new"
 	if err := os.WriteFile(tempFile, []byte(text), 0o600); err != nil {
@@ -202,7 +202,8 @@ func (f *Fleet) newAgent(node string, number int, conn *apiConnection) (*agent.A
 	})
 }
 
-// listPeers returns the gossip addresses of running agents, up to the capacity of one EndpointSlice.
+// listPeers returns the gossip addresses of running agents, for a Fleet without a Service. It returns at most as many as
+// fit in one EndpointSlice, because a joining agent would read only one slice of a Service.
 func (f *Fleet) listPeers(context.Context) ([]string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -240,7 +241,8 @@ func (f *Fleet) recordExit(node string, inst *instance, err error) {
 	f.exits.LastError = fmt.Errorf("%s: %w", node, err)
 }
 
-// stopAgent simulates SIGTERM. It does not wait for the agent to exit.
+// stopAgent simulates a graceful pod deletion: it marks the pod as terminating, and cancels the agent as SIGTERM would. It
+// does not wait for the agent to exit.
 func (f *Fleet) stopAgent(node string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -95,7 +95,8 @@ func TestFleet(t *testing.T) {
 	}
 	waitForKeys("all keys to be cleared", nil)
 
-	// The stats have recorded Node watches and EndpointSlice lists, and no watch is left open.
+	// No Node watch may be left open. The stats must also show that there were watches (PeakWatches), and that agents
+	// listed all EndpointSlices (FirstRosterLoads).
 	apiserver.Eventually(t, "all Node watches to be closed", func() error {
 		stats := fleet.Stats()
 		if stats.OpenWatches != 0 || stats.PeakWatches == 0 || stats.FirstRosterLoads == 0 {

@@ -71,7 +71,7 @@ type countingTransport struct {
 // watch counts as open until its response body is closed.
 func (t *countingTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	query := req.URL.Query()
-	// A joining agent lists EndpointSlices too, but reads only one.
+	// An agent that joins the gossip also lists EndpointSlices, but with limit=1, and stops once it has found peers.
 	listsAllSlices := strings.HasSuffix(req.URL.Path, "/endpointslices") && query.Get("limit") != "1"
 	watchesNodes := req.URL.Path == "/api/v1/nodes" && query.Has("watch")
 
@@ -92,6 +92,7 @@ type watchBody struct {
 	onClose func()
 }
 
+// Close closes the body, and then records that the watch has ended.
 func (b *watchBody) Close() error {
 	defer b.onClose()
 	return b.ReadCloser.Close()

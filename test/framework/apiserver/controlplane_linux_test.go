@@ -86,6 +86,7 @@ func TestControlPlaneReportsStartupErrors(t *testing.T) {
 			kubeconfig := filepath.Join(dir, "kubeconfig")
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
+			// The arguments of the case come last, so its --dir overrides this valid one.
 			args := append([]string{"--dir", filepath.Join(dir, "data"), "--kubeconfig", kubeconfig}, tc.args...)
 			out, err := exec.CommandContext(ctx, requireBinary(t), args...).CombinedOutput()
 
@@ -116,7 +117,7 @@ func TestControlPlaneRunsUnprivileged(t *testing.T) {
 	// Copy the binaries, because other users may not be able to read the cache.
 	cacheDir := filepath.Dir(requireBinary(t))
 	for _, name := range []string{"controlplane", "etcd", "kube-apiserver"} {
-		copyFile(t, filepath.Join(cacheDir, name), filepath.Join(dir, name))
+		copyExecutable(t, filepath.Join(cacheDir, name), filepath.Join(dir, name))
 	}
 
 	// Start the control plane over a kubeconfig from a previous run.
@@ -198,7 +199,7 @@ func startCommand(t *testing.T, cmd *exec.Cmd) <-chan error {
 	return exited
 }
 
-func copyFile(t *testing.T, from, to string) {
+func copyExecutable(t *testing.T, from, to string) {
 	t.Helper()
 	data, err := os.ReadFile(from)
 	if err != nil {
@@ -235,7 +236,7 @@ func TestControlPlaneStopsCleanlyDuringStartup(t *testing.T) {
 // credentials, data and flags.
 func TestStopAndRestart(t *testing.T) {
 	t.Parallel()
-	s := Start(t, "--event-ttl=2h")
+	s := Start(t, "--event-ttl=2h") // an arbitrary flag, to look for after the restart
 	s.CreateNode(t, "n", nil)
 	uid := s.Get(t, Nodes, "", "n").GetUID()
 	before := s.Config()
@@ -273,7 +274,8 @@ func TestStopAndRestart(t *testing.T) {
 // crashEnv selects how TestCrashHelper ends: "panic", "fail" or "hang".
 const crashEnv = "UNSTALE_TEST_CRASH"
 
-// TestCrashHelper is the child process of TestServerExitsWithTestProcess. Without crashEnv, it does nothing.
+// TestCrashHelper is the child process of TestServerExitsWithTestProcess. It starts a control plane, prints its PID and
+// directory for the parent, and ends in the way that the variable crashEnv selects. Without that variable, it does nothing.
 func TestCrashHelper(t *testing.T) {
 	mode := os.Getenv(crashEnv)
 	if mode == "" {
@@ -299,6 +301,8 @@ func TestServerExitsWithTestProcess(t *testing.T) {
 	tempDir := t.TempDir() // otherwise concurrent tests would remove the leaked directories
 
 	var previousDir string
+	// Run three test processes in turn. The first panics and the second hangs until it is killed, so each leaves its
+	// directory to the next. The third merely fails.
 	for _, mode := range []string{"panic", "hang", "fail"} {
 		pid, dir := runCrashHelper(t, mode, tempDir)
 		Eventually(t, mode+": the control plane to exit", func() error {
@@ -321,8 +325,9 @@ func TestServerExitsWithTestProcess(t *testing.T) {
 	}
 }
 
-// runCrashHelper runs TestCrashHelper in a child process with tempDir as its TMPDIR, and waits for it to fail. In the mode
-// "hang", it kills the child. It returns the PID and the data directory of the API server that the child started.
+// runCrashHelper runs TestCrashHelper in a child process with tempDir as its TMPDIR, and waits for it to fail. mode selects
+// how the child ends: it panics ("panic"), reports a test error ("fail"), or blocks until this function kills it ("hang").
+// It returns the PID and the data directory of the API server that the child started.
 func runCrashHelper(t *testing.T, mode, tempDir string) (serverPID int, dataDir string) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestCrashHelper$")
@@ -399,6 +404,7 @@ type fatalRecorder struct {
 	message string
 }
 
+// Fatal records the message instead of failing the test. Like the real Fatal, it ends the calling goroutine.
 func (r *fatalRecorder) Fatal(args ...any) {
 	r.message = fmt.Sprint(args...)
 	runtime.Goexit()

@@ -77,6 +77,7 @@ func (c CRD) YAML() string {
 		subresources = "{}"
 	}
 
+	// The API server requires the api-approved annotation if the group is under k8s.io or kubernetes.io.
 	var b strings.Builder
 	fmt.Fprintf(&b, `apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

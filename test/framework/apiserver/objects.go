@@ -255,6 +255,7 @@ func (s *Server) Delete(t testing.TB, gvr schema.GroupVersionResource, namespace
 	})
 }
 
+// delete deletes an object with a grace period of zero, so that a pod needs no kubelet to disappear.
 func (s *Server) delete(gvr schema.GroupVersionResource, namespace, name string) error {
 	return s.resource(gvr, namespace).Delete(context.Background(), name, *metav1.NewDeleteOptions(0))
 }
@@ -322,7 +323,7 @@ func (s *Server) CreateNode(t testing.TB, name string, labels map[string]string)
 // CreateNodes creates Nodes without labels in parallel, and deletes them when the test ends.
 func (s *Server) CreateNodes(t testing.TB, names ...string) {
 	t.Helper()
-	s.deleteNodesOnCleanup(t, names...)
+	s.deleteNodesOnCleanup(t, names...) // first, so that a partial failure leaks no Nodes
 	err := forEachParallel(names, func(name string) error {
 		_, err := s.createNode(name, nil)
 		return err
@@ -463,8 +464,9 @@ func (s *Server) waitForListStatus(t testing.TB, gvr schema.GroupVersionResource
 	})
 }
 
-// checkDiscovery returns an error unless discovery has caught up with a CRD change: the group version must list the
-// resource if and only if wantServed is true, and /apis must list the group version if and only if that is served.
+// checkDiscovery returns an error unless both levels of discovery have caught up with a CRD change:
+//   - /apis/GROUP/VERSION lists the resource if wantServed is true, and otherwise does not.
+//   - /apis lists the group version if /apis/GROUP/VERSION exists, and otherwise does not.
 func (s *Server) checkDiscovery(gvr schema.GroupVersionResource, wantServed bool) error {
 	// An error is expected here once the last resource of the group version is gone.
 	resources, discoveryErr := s.discoverResources(gvr.GroupVersion())

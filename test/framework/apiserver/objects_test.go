@@ -43,7 +43,7 @@ func TestConfigReturnsCopyWithoutRateLimit(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Shared(t)
 	c := s.Config()
-	if c.QPS >= 0 {
+	if c.QPS >= 0 { // a negative QPS disables client-go's rate limiter
 		t.Errorf("got QPS %v, want a negative value", c.QPS)
 	}
 	c.Host = "elsewhere"
@@ -52,8 +52,8 @@ func TestConfigReturnsCopyWithoutRateLimit(t *testing.T) {
 	}
 }
 
-// TestApply verifies that Apply creates every object of a manifest in the default namespace, including its status, and that
-// a second Apply replaces the status instead of merging it.
+// TestApply verifies that Apply creates every object of a manifest, including its status, in the namespace that is passed
+// to it. A second Apply must replace the status instead of merging it.
 func TestApply(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Shared(t)
@@ -142,12 +142,12 @@ func TestEmbeddedCRDsValidateStatus(t *testing.T) {
 		status any
 	}{
 		{
-			name:   "no nodes",
+			name:   "no nodes", // status.nodes is required
 			gvr:    apiserver.TopologyAwarePolicies,
 			status: map[string]any{},
 		},
 		{
-			name:   "unknown status",
+			name:   "unknown status", // only Success and Failure are allowed
 			gvr:    apiserver.TopologyAwarePolicies,
 			status: map[string]any{"nodes": map[string]any{"a": map[string]any{"status": "Maybe", "generation": int64(1)}}},
 		},
@@ -294,6 +294,7 @@ func TestUniqueReturnsValidNames(t *testing.T) {
 		if seen[name] {
 			t.Errorf("Unique(%q) returned %q twice", base, name)
 		}
+		// Trimming the valid characters from both ends leaves a remainder only if there is an invalid one.
 		hasInvalidChars := strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") != ""
 		if len(name) > validation.DNS1123LabelMaxLength || hasInvalidChars || name[0] == '-' {
 			t.Errorf("Unique(%q) = %q, want a DNS label", base, name)

@@ -317,6 +317,7 @@ type truncatedBody struct {
 	remaining int64
 }
 
+// Read passes on up to b.remaining more bytes of the body, and then fails.
 func (b *truncatedBody) Read(buf []byte) (int, error) {
 	if b.remaining <= 0 {
 		return 0, errors.New("injected fault: response truncated")
@@ -336,6 +337,7 @@ type countingWriter struct {
 	request *Request
 }
 
+// WriteHeader stores the status in the request's record, and forwards it.
 func (w *countingWriter) WriteHeader(status int) {
 	w.proxy.mu.Lock()
 	w.request.Status = status
@@ -343,6 +345,7 @@ func (w *countingWriter) WriteHeader(status int) {
 	w.ResponseWriter.WriteHeader(status)
 }
 
+// Write forwards a part of the response body, and adds its size to the request's record.
 func (w *countingWriter) Write(buf []byte) (int, error) {
 	n, err := w.ResponseWriter.Write(buf)
 	w.proxy.mu.Lock()

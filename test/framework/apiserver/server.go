@@ -87,8 +87,8 @@ func (s *Server) startAndConnect(port int) error {
 
 // startControlPlane starts the binary and waits until it is ready. If it does not become ready, it is killed.
 func (s *Server) startControlPlane(port int) error {
-	// The binary signals readiness by writing the kubeconfig. It also removes the one from a previous run, but possibly
-	// after waitForFile has seen it.
+	// The binary signals readiness by writing the kubeconfig, so remove the one from a previous run. The binary does that
+	// too, but waitForFile could see the old file first and mistake it for readiness.
 	if err := os.Remove(s.Kubeconfig); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -256,7 +256,7 @@ func Run(m *testing.M) int {
 	shared.server = nil
 	if err != nil {
 		fmt.Println("FAIL:", err)
-		return max(code, 1)
+		return max(code, 1) // fail even if all tests have passed
 	}
 	return code
 }

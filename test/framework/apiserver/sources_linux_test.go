@@ -17,8 +17,9 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// TestControlPlaneSources verifies the order in which build.sh tries its sources. Each source offers stub binaries that
-// print the source's name. The other tests in this package run the real binaries.
+// TestControlPlaneSources verifies the order in which build.sh tries its sources of etcd and kube-apiserver, and that it
+// skips those without the requested version. Each source offers stub binaries that print the source's name. The other tests
+// in this package run the real binaries.
 func TestControlPlaneSources(t *testing.T) {
 	framework.SkipIfShort(t, "builds the envtest downloader")
 	t.Parallel()
@@ -49,11 +50,11 @@ func TestControlPlaneSources(t *testing.T) {
 	compiled := writeStubBinaries(t, "source", version)
 
 	tests := map[string]struct {
-		requested  string // K8S
+		requested  string // K8S; empty accepts any version
 		assets     string // KUBEBUILDER_ASSETS
 		index      string // ENVTEST_INDEX
 		micromamba string // body of the stub script
-		wantSource string
+		wantSource string // the label that was passed to writeStubBinaries
 		wantErr    bool
 	}{
 		"assets first": {
@@ -76,14 +77,17 @@ func TestControlPlaneSources(t *testing.T) {
 			index: noIndex.URL, micromamba: noConda,
 			wantSource: "source",
 		},
+		// v1.34.30 is not the offered v1.34.3, despite the common prefix, so it must be built from source.
 		"other patch release": {
 			requested: "v1.34.30", assets: assets, index: index.URL, micromamba: conda,
 			wantSource: "source",
 		},
+		// No source offers v1.3, which is also just a prefix. A build from source would need a patch release.
 		"minor version is not built": {
 			requested: "v1.3", assets: assets, index: index.URL, micromamba: conda,
 			wantErr: true,
 		},
+		// The leading "v" is missing.
 		"invalid version is rejected": {
 			requested: "1.34", assets: assets, index: index.URL, micromamba: conda,
 			wantErr: true,
@@ -142,7 +146,8 @@ func seedBuildCache(t *testing.T, env []string, dir string) {
 	}
 }
 
-// writeStubBinaries returns a directory with an etcd that prints source and a kube-apiserver that prints version.
+// writeStubBinaries returns a directory with stubs of etcd and kube-apiserver. kube-apiserver prints version. etcd prints
+// source, a label from which a test can tell where build.sh got its binaries.
 func writeStubBinaries(t *testing.T, source, version string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -178,8 +183,8 @@ func TestEnvtestDownloadTimesOut(t *testing.T) {
 	downloader := strings.TrimSpace(string(toolPath))
 
 	handlers := map[string]http.Handler{
-		"silent": newEndlessHandler(""),
-		"slow":   newEndlessHandler("r"),
+		"silent": newEndlessHandler(""),  // never sends a byte of the body
+		"slow":   newEndlessHandler("r"), // sends one arbitrary byte per second, and never finishes
 	}
 	for name, handler := range handlers {
 		t.Run(name, func(t *testing.T) {

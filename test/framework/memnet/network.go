@@ -55,7 +55,7 @@ func (n *Network) Transport(config *memberlist.Config) (memberlist.NodeAwareTran
 		return nil, err
 	}
 
-	slowdown := time.Duration(max(n.ProbeSlowdown, 1))
+	slowdown := time.Duration(max(n.ProbeSlowdown, 1)) // a factor; 0 means no slowdown
 	config.ProbeInterval *= slowdown
 	config.ProbeTimeout *= slowdown
 
@@ -87,7 +87,7 @@ func (n *Network) attach(h *host) error {
 		n.inFlight = make(chan struct{}, n.MaxInFlight)
 	}
 	n.hosts[h.address] = h
-	delete(n.closedPorts, h.address)
+	delete(n.closedPorts, h.address) // if an earlier member shut down at this address, stop refusing connections
 	return nil
 }
 
@@ -114,7 +114,7 @@ func (n *Network) Partition(names ...string) {
 	n.partitioned = partitioned
 }
 
-// Heal removes the partition.
+// Heal reverts Partition, by replacing the partition with one that cuts off no member.
 func (n *Network) Heal() { n.Partition() }
 
 // BytesSent returns the total size of all packets and stream writes so far.
@@ -164,11 +164,14 @@ func (h *host) routeTo(address netip.AddrPort) (to *host, refused bool) {
 		return nil, false // a detached host cannot reach any address
 	}
 
+	// A partition divides the members into two sides, and traffic flows only within a side.
 	onSameSide := func(name string) bool { return n.partitioned[name] == n.partitioned[h.name] }
 	to = n.hosts[address]
 	if to != nil && onSameSide(to.name) {
 		return to, false
 	}
+
+	// If a member has shut down at this address, its machine refuses the connection, unless the partition hides it.
 	name, closed := n.closedPorts[address]
 	return nil, closed && onSameSide(name)
 }
@@ -225,7 +228,8 @@ func (h *host) WriteToAddress(data []byte, a memberlist.Address) (time.Time, err
 	time.AfterFunc(h.randomDelay(), func() {
 		h.deliverPacket(packet, address)
 		if limited {
-			runtime.Gosched() // hold the semaphore while other goroutines wait for the CPU
+			// Let other runnable goroutines go first. The busier the CPU, the later the slot is freed, which slows senders down.
+			runtime.Gosched()
 			<-h.network.inFlight
 		}
 	})
@@ -301,7 +305,7 @@ func (s *stream) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(s.to.add
 // Write sends data and counts it in BytesSent. It returns a timeout error at once if the peer has become unreachable, or
 // has been replaced by another host with the same address.
 func (s *stream) Write(data []byte) (int, error) {
-	if to, _ := s.from.routeTo(s.to.address); to != s.to {
+	if currentPeer, _ := s.from.routeTo(s.to.address); currentPeer != s.to {
 		return 0, os.ErrDeadlineExceeded
 	}
 	s.from.network.bytesSent.Add(int64(len(data)))

@@ -260,6 +260,7 @@ func (c *Containerd) removeCgroups() error {
 		containerIDs.Insert(task.Name())
 	}
 
+	// The location of the cgroups depends on the host's hierarchy, so search all of it.
 	return filepath.WalkDir("/sys/fs/cgroup", func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case errors.Is(err, fs.ErrNotExist): // an unrelated cgroup was deleted during the walk
@@ -272,6 +273,6 @@ func (c *Containerd) removeCgroups() error {
 		if err := os.Remove(path); err != nil {
 			return err
 		}
-		return fs.SkipDir
+		return fs.SkipDir // the directory no longer exists
 	})
 }

@@ -43,7 +43,7 @@ func buildPauseBinary() ([]byte, error) {
 	binary := filepath.Join(dir, "pause")
 	build := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w", "-o", binary,
 		"github.com/unstale/unstale/test/framework/node/pause")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=") // do not inherit the build flags of the tests
 	if out, err := build.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build the image's program: %w: %s", err, out)
 	}

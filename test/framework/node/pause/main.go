@@ -21,13 +21,13 @@ func main() {
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT)
 	args := os.Args[1:]
 	switch {
-	case len(args) == 0:
+	case len(args) == 0: // run until a signal arrives
 		<-signals
-	case args[0] == "ignore-signals":
+	case args[0] == "ignore-signals": // run until killed
 		for {
 			<-signals
 		}
-	default:
+	default: // DURATION [CODE]: run until a signal arrives or the duration has passed
 		lifetime, exitCode, err := parseTimedExit(args)
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "pause:", err)
