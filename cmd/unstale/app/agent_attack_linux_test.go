@@ -130,7 +130,7 @@ func startAttackedAgents(
 	for range nodes {
 		ip := apiserver.LoopbackIP()
 		ips = append(ips, ip)
-		peers = append(peers, ip+":7947")
+		peers = append(peers, ip+":7947") // the default gossip port
 	}
 	keyFile := writeFile(t, gossip.GenerateKey()+"\n")
 
@@ -211,6 +211,7 @@ func floodGossipPort(ctx context.Context, address string) {
 		if err != nil {
 			continue
 		}
+		// Until maxOpenConns is reached, every other connection stays silent. After that, all of them send data.
 		if len(conns)%2 == 0 {
 			_, _ = conn.Write(binary.BigEndian.AppendUint32(nil, announcedBytes))
 			_, _ = conn.Write(make([]byte, sentBytes))

@@ -52,7 +52,8 @@ func TestAgentExitsWithBlockedLog(t *testing.T) {
 		return err
 	})
 
-	// The agent exits although it can no longer write its log.
+	// The shutdown blocks on its next log entry. After agent.StopTimeout, the process exits anyway, with the code for
+	// an incomplete shutdown.
 	start := time.Now()
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)

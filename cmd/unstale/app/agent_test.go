@@ -107,7 +107,7 @@ func TestAgentUsage(t *testing.T) {
 		want string
 	}{
 		{args: []string{"--node", "n"}, want: "--config is required"},
-		{args: []string{"--config", config}, want: "NODE_NAME"},
+		{args: []string{"--config", config}, want: "NODE_NAME"}, // neither --node nor the variable is set
 		{args: []string{"--config", config, "--node", "n", "--role", "invalid"}, want: "agent, pruner"},
 		{args: []string{"--config", config, "--node", "n", "--log-format", "invalid"}, want: "json, console"},
 		{args: []string{"--config", config, "--node", "n", "--log-level", "invalid"}, want: "info, debug, warn, error"},

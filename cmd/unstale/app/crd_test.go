@@ -144,6 +144,7 @@ func TestCRDDescribesEachField(t *testing.T) {
 	}
 }
 
+// TestCRDUsage verifies that the help explains how to install the output, and that crd takes no arguments.
 func TestCRDUsage(t *testing.T) {
 	runCLI(t, "crd", "--help").expect(t, exitOK, "kubectl wait", "apply twice")
 	runCLI(t, "crd", "unstale").expect(t, exitUsage)

@@ -44,6 +44,7 @@ func findInvocations(markdown string) (invocations []string) {
 	for _, line := range framework.FindCommands(markdown) {
 		for _, command := range shellOperatorPattern.Split(line, -1) {
 			if match := invocationPattern.FindStringSubmatch(strings.TrimSpace(command)); match != nil {
+				// Drop the closing parenthesis of a subshell or a command substitution.
 				invocations = append(invocations, strings.Trim(match[1], ")"))
 			}
 		}

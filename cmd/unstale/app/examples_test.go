@@ -28,7 +28,8 @@ func TestExamples(t *testing.T) {
 		const format = "{apiVersion: v1, kind: Node, metadata: {%s}, spec: {%s}, status: {conditions: [%s]}}"
 		server.Apply(t, "", fmt.Sprintf(format, metadata, spec, condition))
 	}
-	// These Nodes keep the three failed ones below maxUnhealthy.
+	// The karpenter, cluster-api and kubeadm cases each add a failed Node. These healthy Nodes keep the share of failed
+	// ones below maxUnhealthy, which would block node recovery.
 	for i := range 8 {
 		applyNode("True", fmt.Sprint("name: worker-", i), "")
 	}

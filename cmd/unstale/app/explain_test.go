@@ -14,6 +14,8 @@ func TestExplain(t *testing.T) {
 	runCLI(t, "explain").expect(t, exitOK, "Nodes:", "UnknownTimeoutExceeded", "NotInstalled")
 }
 
+// TestExplainUnknownReason verifies that explain suggests a similar name if there is one, and takes at most one
+// argument.
 func TestExplainUnknownReason(t *testing.T) {
 	runCLI(t, "explain", "unconfirmd").expect(t, exitUsage, `"unconfirmd"; did you mean Unconfirmed?`)
 	runCLI(t, "explain", "Zebra").expect(t, exitUsage, "omit the argument to list all")

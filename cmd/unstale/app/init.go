@@ -81,9 +81,10 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 		return "", kube.Explain(err)
 	}
 
+	liveNodes := tracker.Source(nil) // without a pod selector, names are looked up among the Nodes
 	for i := range locations {
 		// A name without a Node is not stale if it is another name for an existing one, such as its hostname.
-		locations[i].ExcludeAliases(tracker.Source(nil))
+		locations[i].ExcludeAliases(liveNodes)
 		if !complete { // the unread objects may hold names that are not node names
 			locations[i].Uncertain = true
 		}

@@ -24,7 +24,8 @@ const kernelConfig = configHeader + `kernel:
   - {name: absent, pinPath: %[3]s/absent, ipFields: [{offset: 0, size: 4}], scope: Node}
 `
 
-// TestKernelPlan plans a BPF map with the IPs of a local pod, a remote pod and the host, and one IP without an owner.
+// TestKernelPlan verifies the verdicts for a BPF map with the IPs of a local pod, a remote pod and the host, and one IP
+// without an owner. kernelConfig has two targets: "pods" for that map, and "absent" for a map that does not exist.
 func TestKernelPlan(t *testing.T) {
 	bpffs := framework.NewBPFFS(t)
 	pinPath := filepath.Join(bpffs, "pods")
@@ -65,7 +66,7 @@ func TestKernelPlan(t *testing.T) {
 		"pods: OK: 4 entries in 1 resource; Keep HostIP 1, Keep IPInUse 1, Keep IPInUseOnOtherNode 1, Keep ReleaseNotObserved 1").
 		expectAbsent(t, "10.254.0.1")
 
-		// With --all, it also shows the entries that have an owner.
+	// With --all, it also shows the entries that have an owner.
 	plan("", "--all").
 		expect(t, exitOK, "10.254.0.1", namespace+"/local holds the IP", namespace+"/remote holds the IP", "lo holds the IP")
 

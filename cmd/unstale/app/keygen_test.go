@@ -28,6 +28,7 @@ func TestKeygen(t *testing.T) {
 	}
 }
 
+// TestKeygenUsage verifies that the help lists the steps of a key rotation, and that keygen takes no arguments.
 func TestKeygenUsage(t *testing.T) {
 	runCLI(t, "keygen", "--help").expect(t, exitOK, "last line", "first line", "Remove the old key")
 	runCLI(t, "keygen", "32").expect(t, exitUsage)

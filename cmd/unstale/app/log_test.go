@@ -32,6 +32,8 @@ func TestConsoleLogFormat(t *testing.T) {
 // TestLogEscapesUntrustedText verifies that a hostile name can neither start a new log line nor control the terminal,
 // and that it can still be decoded for undo.
 func TestLogEscapesUntrustedText(t *testing.T) {
+	// A line break, two forms of the sequence that clears the screen, DEL, a right-to-left override, and an invisible
+	// character above U+FFFF, which JSON escapes as a surrogate pair.
 	const hostile = "a\r\ninfo forged\x1b[2J\u009b2J\x7f\u202e\U000e0001"
 	for _, format := range []string{logFormatJSON, logFormatConsole} {
 		t.Run(format, func(t *testing.T) {
@@ -67,6 +69,7 @@ type fakeDisk struct {
 	bytesPerWrite int // limit while the disk is full
 }
 
+// Write stores p. While the disk is full, it stores at most bytesPerWrite bytes, and fails if p is longer.
 func (d *fakeDisk) Write(p []byte) (int, error) {
 	if !d.full || len(p) <= d.bytesPerWrite {
 		return d.text.Write(p)
@@ -191,6 +194,7 @@ type flakyWriter struct {
 	writes int
 }
 
+// Write fails on every third call, without storing anything.
 func (w *flakyWriter) Write(p []byte) (int, error) {
 	w.writes++
 	if w.writes%3 == 0 {

@@ -39,7 +39,7 @@ func TestLogFileAppendsAfterRestart(t *testing.T) {
 // 0640.
 func TestLogFileRotation(t *testing.T) {
 	dir := t.TempDir()
-	writeLogFile(t, filepath.Join(dir, "unstale.log"), largeLine, largeLine)
+	writeLogFile(t, filepath.Join(dir, "unstale.log"), largeLine, largeLine) // only one fits in a file
 
 	// The umask and the platform determine the mode that a file really gets.
 	reference := filepath.Join(t.TempDir(), "reference")
@@ -67,6 +67,8 @@ func TestLogFileRotation(t *testing.T) {
 	}
 }
 
+// TestLogFileGrowsIfRotationFails verifies that no line is lost if a full log file cannot be renamed. Two large lines
+// exceed the size at which the file is rotated.
 func TestLogFileGrowsIfRotationFails(t *testing.T) {
 	// With its timestamp, the name of the backup exceeds the limit of 255 bytes.
 	path := filepath.Join(t.TempDir(), strings.Repeat("n", 250))

@@ -178,7 +178,8 @@ type fixture struct {
 	config     string // path of the configuration file
 }
 
-// newFixture marks the test as parallel and uses the shared API server. The test must sweep only its own namespace or
+// newFixture marks the test as parallel, and creates a fixture on the shared API server. Its target "nri" has entries
+// for two Nodes and for the deleted nodes gone-a, gone-b and gone-c. The test must sweep only its own namespace or
 // CRDs.
 func newFixture(t *testing.T, settings ...string) *fixture {
 	t.Helper()
@@ -244,12 +245,17 @@ func widgetTarget(crd apiserver.CRD, name, fields string) string {
 	return fmt.Sprintf(format, name, crd.Group, fields)
 }
 
-// applyWidget applies a Widget. metadata is its name, optionally followed by more metadata in YAML flow style. fields
-// has its other top-level fields.
-func (f *fixture) applyWidget(crd apiserver.CRD, metadata, fields string) {
+// applyWidget applies a Widget. fields has its top-level fields other than metadata, in YAML.
+func (f *fixture) applyWidget(crd apiserver.CRD, name, fields string) {
+	f.Helper()
+	f.applyWidgetWithMetadata(crd, name, "", fields)
+}
+
+// applyWidgetWithMetadata is like applyWidget, with additional metadata fields in YAML flow style.
+func (f *fixture) applyWidgetWithMetadata(crd apiserver.CRD, name, metadata, fields string) {
 	f.Helper()
 	f.server.Apply(f.T, f.namespace,
-		fmt.Sprintf("apiVersion: %s/v1\nkind: Widget\nmetadata: {name: %s}\n%s\n", crd.Group, metadata, fields))
+		fmt.Sprintf("apiVersion: %s/v1\nkind: Widget\nmetadata: {name: %s, %s}\n%s\n", crd.Group, name, metadata, fields))
 }
 
 func (f *fixture) getWidget(crd apiserver.CRD, name string) *unstructured.Unstructured {
@@ -293,7 +299,8 @@ func (f *fixture) expectKeys(want string) {
 	}
 }
 
-// addKeys adds entries to the fixture's policy, or modifies them if they exist.
+// addKeys adds entries to the fixture's policy, or modifies them if they exist. It writes generation 2, while the
+// initial entries have generation 1.
 func (f *fixture) addKeys(keys ...string) {
 	f.Helper()
 	for _, key := range keys {
@@ -336,14 +343,14 @@ func (f *fixture) createReport() {
 	f.server.Apply(f.T, "", fmt.Sprintf("{apiVersion: unstale.dev/v1alpha1, kind: SweepReport, metadata: {name: %s}}", f.namespace))
 }
 
-// setReport writes the fixture's SweepReport. It lists one agent, which runs on the named node, a heartbeat of the
-// given age, and targets as the elements of status.targets.
-func (f *fixture) setReport(agent string, age time.Duration, targets ...any) {
+// setReport writes the fixture's SweepReport. It lists one agent, which runs on agentNode, a heartbeat of the given
+// age, and targets as the elements of status.targets.
+func (f *fixture) setReport(agentNode string, heartbeatAge time.Duration, targets ...any) {
 	f.Helper()
 	f.createReport()
 	f.server.SetStatus(f.T, v1alpha1.SweepReports, "", f.namespace, map[string]any{
-		"lastHeartbeatTime": time.Now().Add(-age).UTC().Format(time.RFC3339),
-		"nodes":             map[string]any{agent: map[string]any{"applied": true}},
+		"lastHeartbeatTime": time.Now().Add(-heartbeatAge).UTC().Format(time.RFC3339),
+		"nodes":             map[string]any{agentNode: map[string]any{"applied": true}},
 		"targets":           append([]any{}, targets...),
 	})
 }

@@ -105,7 +105,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	if err != nil {
 		return err
 	}
-	c.warnings = append(c.warnings, plan.OverLimit...)
+	c.warnings = append(c.warnings, plan.OverLimit...) // the resources that exceed maxStale
 
 	reports := plan.Reports
 	coversWholeCluster := len(args) == 0 && o.scope() == scan.Scope{}
@@ -153,6 +153,8 @@ func (c *cluster) discoverTargets(resource kube.APIResource) ([]status.Target, e
 		return nil, err
 	}
 
+	// Show the verdicts that a sweep with this configuration would reach. Only the plan command uses these targets, so
+	// nothing is removed.
 	cfg.Mode = status.Enforce
 	targets := cfg.StatusTargets()
 	for i := range targets {

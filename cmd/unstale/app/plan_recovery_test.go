@@ -41,16 +41,15 @@ func newRecoveryFixture(t *testing.T) *recoveryFixture {
 // unhealthy Nodes disabled. fields is appended to nodeRecovery.
 func (f *recoveryFixture) configurePrune(after, fields string) {
 	f.Helper()
-	f.config = writeFile(f.T,
-		fmt.Sprintf("%snodeRecovery: {prune: {after: %s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}, %s}\n", configHeader, after,
-			fields))
+	const format = "nodeRecovery: {prune: {after: %s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}, %s}\n"
+	f.config = writeFile(f.T, configHeader+fmt.Sprintf(format, after, fields))
 }
 
 // TestPlanShowsNodeDeletion verifies that plan lists a Node that has been Unknown for longer than prune.after, without
 // deleting it.
 func TestPlanShowsNodeDeletion(t *testing.T) {
 	f := newRecoveryFixture(t)
-	f.configurePrune("10m", "")
+	f.configurePrune("10m", "") // the fixture's Node has been Unknown for an hour
 	f.run("plan", "--exit-code").
 		expect(t, exitAttention, "nodeRecovery", f.unknownNode, "Prune", "UnknownTimeoutExceeded", "Unknown for 1h",
 			"Keep NodeReady 1").
@@ -84,7 +83,7 @@ func TestPlanShowsEarliestNodeDeletion(t *testing.T) {
 		t.Errorf("got NotBefore in %s, want about one hour", remaining)
 	}
 
-	// The text output shows the time too.
+	// The text output shows the time too. Compare only the year, because this is a separate run.
 	f.run("plan").expect(t, exitOK, "not before "+got.NotBefore.UTC().Format("2006"))
 	f.expectNoWrites()
 }

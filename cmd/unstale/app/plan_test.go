@@ -76,6 +76,7 @@ func TestNodeListIsForbidden(t *testing.T) {
 // TestOnlySweepRequiresWatch verifies that the read-only commands work without permission to watch Nodes or pods, and
 // that sweep reports the missing RBAC rule before it reads a target.
 func TestOnlySweepRequiresWatch(t *testing.T) {
+	// Each case forbids watching one resource. The value has the verbs of the rule that sweep must ask for.
 	for resource, verbs := range map[string]string{"nodes": `["get", "list", "watch"]`, "pods": `["list", "watch"]`} {
 		t.Run(resource, func(t *testing.T) {
 			f := newFixture(t)
@@ -87,7 +88,7 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 			f.run("plan", "--exit-code").expect(t, exitAttention)
 			f.run("sweep", "--dry-run").expect(t, exitOK, "Remove PodNotFound")
 			f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Remove PodNotFound")
-			f.run("-n", f.namespace).expect(t, exitOK, "behind:")
+			f.run("-n", f.namespace).expect(t, exitOK, "behind:") // the scan's "... left N entries behind:"
 			if n := len(f.proxy.Matching("WATCH " + resource)); n > 0 {
 				t.Errorf("read-only commands opened %d watches", n)
 			}
@@ -108,6 +109,7 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 // cannot be read. The name of each case must appear in the output.
 func TestWarnsIfSweepReportIsUnusable(t *testing.T) {
 	for name, setup := range map[string]func(*fixture){
+		// The heartbeat is an hour old, so the agent on gone-a does not protect the entry of that node.
 		"stale":     func(f *fixture) { f.setReport("gone-a", time.Hour) },
 		"forbidden": func(f *fixture) { f.proxy.SetFault(apiserver.On(getReport, forbiddenFault("get", "sweepreports"))) },
 	} {

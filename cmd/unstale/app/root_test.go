@@ -47,7 +47,7 @@ func TestUsage(t *testing.T) {
 		{args: "kernel plan --node n", code: exitUsage, want: "either --config or presets"},
 		{args: "kernel plan --config CONFIG --node n", code: exitUsage, want: "has no kernel tables"},
 		{args: "kernel plan --config CONFIG nfd --node n", code: exitUsage, want: "either --config or presets"},
-		{args: "kernel plan ]{ --node n", code: exitUsage, want: `unknown preset "]{"`},
+		{args: "kernel plan ]{ --node n", code: exitUsage, want: `unknown preset "]{"`}, // must not be parsed as YAML
 		{args: "kernel plan calico --node n", code: exitUsage, want: "no kubeconfig was found"},
 		{args: "kernel plann", code: exitUsage, want: `unknown command "plann"`},
 	} {
@@ -92,6 +92,8 @@ func openDevFull(t *testing.T) *os.File {
 // of an invalid file at once.
 func TestValidateCommand(t *testing.T) {
 	t.Parallel()
+
+	// nri-plugins has seven targets. calico and nfd also add up to seven: four kernel tables and three other targets.
 	runCLI(t, "validate", writeFile(t, configHeader+"presets: [nri-plugins]\n")).expect(t, exitOK, "is valid: 7 targets")
 	runCLI(t, "validate", writeFile(t, configHeader+"presets: [calico, nfd]\n")).expect(t, exitOK, "is valid: 7 targets")
 	runCLI(t, "validate").expect(t, exitUsage, "accepts 1 arg")
@@ -129,7 +131,7 @@ func TestConnectionFlags(t *testing.T) {
 	// The plan names the context and the server.
 	f.run("plan", "--server", f.proxy.Config().Host).expect(t, exitOK, "Context: test ("+f.proxy.Config().Host+")")
 
-	// Without the flag, these requests would succeed.
+	// No request can finish within this timeout.
 	f.run("plan", "--request-timeout=1ns").expect(t, exitFailed, "deadline")
 }
 
@@ -144,6 +146,8 @@ func TestHintsKeepFlags(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// The hint must repeat --as-group for each value, without splitting "a,b". It must drop --all, which affects only
+	// the output.
 	plan := newCommand(t, "plan", "nri", "--config", config, "-n", f.namespace, "--as", "admin", "--as-group", "system:masters",
 		"--as-group", "a,b", "--all", "--trusted")
 	plan.Env = append(plan.Env, "KUBECONFIG="+f.kubeconfig)
@@ -194,8 +198,8 @@ func TestScopeFlags(t *testing.T) {
 	otherNamespace := f.server.Namespace(t)
 	global := apiserver.CRD{Group: crd.Group, Plural: "globals", Kind: "Global", ClusterScoped: true}
 	f.server.Install(t, global.YAML())
-	f.applyWidget(crd, "red, labels: {color: red}", "status: {nodes: {gone-red: 1}}")
-	f.applyWidget(crd, "blue, labels: {color: blue}", "status: {nodes: {gone-blue: 1}}")
+	f.applyWidgetWithMetadata(crd, "red", "labels: {color: red}", "status: {nodes: {gone-red: 1}}")
+	f.applyWidgetWithMetadata(crd, "blue", "labels: {color: blue}", "status: {nodes: {gone-blue: 1}}")
 	f.server.Apply(t, otherNamespace,
 		fmt.Sprintf("{apiVersion: %s/v1, kind: Widget, metadata: {name: w}, status: {nodes: {gone-other: 1}}}", crd.Group))
 	f.server.Apply(t, "",
@@ -311,6 +315,7 @@ func TestStructuredOutput(t *testing.T) {
 		{args: append([]string{"plan"}, scoped...), field: "context", want: "test"},
 		{args: append([]string{"sweep", "--dry-run"}, scoped...), field: "kind", want: "Plan"},
 		{args: append([]string{"why", "node/gone-a"}, scoped...), field: "node", want: "gone-a"},
+		// The SweepReport has a recent heartbeat, but no Ready condition yet.
 		{args: append([]string{"status", f.namespace}, cluster...), field: "health", want: "Pending"},
 		{args: []string{"presets"}, field: "kind", want: "PresetList"},
 		{args: []string{"presets", "nfd"}, field: "kind", want: "AgentConfiguration"},
@@ -350,6 +355,7 @@ func TestCompletion(t *testing.T) {
 	complete("plan", "--context", "").expect(t, exitOK, "test\n")
 	complete("plan", "-n", f.namespace).expect(t, exitOK, f.namespace+"\n")
 	complete("why", "").expect(t, exitOK, f.nodes[0]+"\n", "deleted-1\n").expectAbsent(t, ";rm")
+	// The fixture's Nodes are named node-*, so only they match the prefix "no".
 	complete("why", "node/no").expect(t, exitOK, "node/"+f.nodes[0]+"\n").expectAbsent(t, "deleted-1")
 	complete("undo", "file", "--node", "").expect(t, exitOK, f.nodes[0]+"\n")
 	complete("sweep", "").expect(t, exitOK, "nri-plugins\t", "topologyawarepolicies.config.nri\n")

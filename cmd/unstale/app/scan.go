@@ -101,7 +101,10 @@ func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
 	if slices.ContainsFunc(result.Findings, hasTarget) {
 		hints = append(hints, c.newHint("List the entries of presets and targets, with reasons", "plan"))
 	}
-	isRemovable := func(f scan.Finding) bool { return hasTarget(f) && !f.ReportOnly && f.Stale > f.Blocked }
+	isRemovable := func(f scan.Finding) bool {
+		unblocked := f.Stale - f.Blocked // Blocked counts the stale entries that a sweep would keep
+		return hasTarget(f) && !f.ReportOnly && unblocked > 0
+	}
 	if slices.ContainsFunc(result.Findings, isRemovable) {
 		hints = append(hints, c.newHint("Remove the entries of presets and targets, after confirmation", "sweep"))
 	}

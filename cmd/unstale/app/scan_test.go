@@ -32,6 +32,7 @@ func TestScan(t *testing.T) {
 	for i := range 2 {
 		deleted = append(deleted, fmt.Sprintf("ip-10-0-9%d-34.eu-central-1.compute.internal", i))
 	}
+	// The fixture has no namespace of its own. Setting it to normalize's placeholder makes that replacement a no-op.
 	f := &scanFixture{
 		fixture: &fixture{T: t, server: server, namespace: "NAMESPACE", kubeconfig: server.Proxy(t).Kubeconfig(t)},
 		live:    live,
@@ -57,7 +58,9 @@ func TestScan(t *testing.T) {
 
 	t.Run("blocked objects", func(t *testing.T) { testBlockedObjects(t, server, live[0], deleted[0]) })
 
-	presets.Apply(t, server, "ovn-kubernetes") // its names can also be zones
+	// The names in the state of this preset can also be zones, so the scan does not count one that it has never seen as
+	// a Node.
+	presets.Apply(t, server, "ovn-kubernetes")
 	f.runWithPresets().expect(t, exitOK, "Not counted, because the name was never observed as a Node")
 }
 
@@ -126,7 +129,8 @@ func (f *scanFixture) applyUnknownResources() {
 		"GPUPool":   "{phase: Ready, nodes: {" + repeatForNodes("NODE: {ready: true}", ", ", all) + "}}",
 		"VolumeSet": "{placements: [" + repeatForNodes("{node: NODE, state: Attached}", ", ", all) + "]}",
 		"Mesh":      "{members: [" + repeatForNodes("NODE", ", ", all) + "]}",
-		// The remaining two only resemble per-node state.
+		// The remaining two only resemble per-node state. A Backup names a single Node, next to strings that look like
+		// node names. A Workload lists each Node twice, as a list of placed replicas would.
 		"Backup": "{version: v1.2.3, startTime: '2026-07-01T12:00:00Z', zones: [eu-central-1a, eu-central-1b], " +
 			"node: " + f.live[0] + ", pods: [a-0, a-1], conditions: [{type: Ready, status: 'True'}, {type: Done, status: 'True'}]}",
 		"Workload": "{placed: [" + repeatForNodes("{node: NODE}, {node: NODE}", ", ", f.live) + "]}",
@@ -143,6 +147,7 @@ func (f *scanFixture) checkScanOutput() {
 	f.expectGoldenText("scan.txt", f.runWithPresets().expect(f.T, exitOK).stdout)
 
 	output := f.runWithPresets("-o", "json").expect(f.T, exitOK, `"method": "Target"`, `"method": "Discovery"`).stdout
+	// Mask the list and the number of checked resource types, which depend on the Kubernetes version.
 	output = regexp.MustCompile(`(?s)"checked": \[.*?\]`).ReplaceAllString(output, `"checked": []`)
 	output = resourceTypeCount.ReplaceAllString(output, `"resourceTypes": 0`)
 	expectGolden(f.T, "scan.json", output)
@@ -167,6 +172,7 @@ func (f *scanFixture) checkRestrictedUsers() {
 	f.runWithPresets("--as", backupReader).
 		expect(t, exitOK, "Checked 1 resource type ", "No stale entries", "Not checked (forbidden): CSINode")
 
+	// With the read-only ClusterRole, a plan finds the entries of both deleted nodes.
 	readOnlyRole := runCLI(t, "presets", "--rbac", "--read-only").stdout
 	presetReader := bindRole(t, f.server, readOnlyRole)
 	f.runWithPresets("plan", "--exit-code", "--as", presetReader).
@@ -177,14 +183,15 @@ func (f *scanFixture) checkRestrictedUsers() {
 // checkResourceArguments verifies how plan, sweep and init treat the names of presets and of resources without a target.
 func (f *scanFixture) checkResourceArguments() {
 	t, run := f.T, f.runWithPresets
+	// The policy has an entry for each of the eight live and two deleted nodes.
 	run("plan").expect(t, exitOK, "nri-topology-aware: OK: 10 entries in 1 resource; Keep NodeExists 8, Remove NodeNotFound 2")
-	run("plan", "nfd", "nfd").expect(t, exitOK, "nfd-features: OK")
+	run("plan", "nfd", "nfd").expect(t, exitOK, "nfd-features: OK") // a preset may be repeated
 
 	// A resource without a target can be planned, but a sweep needs a configuration from init.
 	run("plan", "volumeset").
 		expect(t, exitOK, "VolumeSet default/main, status.placements\n  Keep UnknownName: ",
 			"unstale init volumesets.acme.io --kubeconfig=")
-	run("plan", "backups").expect(t, exitFailed, "no per-node entries were found")
+	run("plan", "backups").expect(t, exitFailed, "no per-node entries were found") // Backups only resemble per-node state
 	run("sweep", "mesh", "--yes").expect(t, exitUsage, "unstale init meshs.acme.io --kubeconfig=")
 
 	run("plan", "gpupol").expect(t, exitUsage, "did you mean gpupools?")
@@ -198,7 +205,8 @@ func (f *scanFixture) checkWhy() {
 	f.runWithPresets("why", "nonesuch").expect(f.T, exitOK, "in 0 targets and 0 other objects")
 }
 
-// checkInit verifies that init generates a configuration that finds the stale entries of each discovered resource.
+// checkInit verifies that for each discovered resource, init generates a configuration that finds the entries of both
+// deleted nodes.
 func (f *scanFixture) checkInit() {
 	expectGolden(f.T, "init.yaml", f.runWithPresets("init", "volumesets.acme.io").expect(f.T, exitOK).stdout)
 	for _, args := range [][]string{{"init", "volumesets"}, {"init", "gpupools"}, {"init", "meshs", "-o", "json"}} {
@@ -293,14 +301,14 @@ func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 
 	// An object that is kept on purpose does not need attention.
-	f.applyWidget(crd, "gone-1, annotations: {unstale.dev/keep: 'true'}", "")
+	f.applyWidgetWithMetadata(crd, "gone-1", "annotations: {unstale.dev/keep: 'true'}", "")
 	f.run("plan", "--exit-code").expect(t, exitOK)
 
-	const owner = ", ownerReferences: [{apiVersion: uninstalled.example.com/v1, kind: Pool, name: main, uid: abc}]"
-	f.applyWidget(crd, "gone-2"+owner, "")
-	f.applyWidget(crd, f.nodes[0]+owner, "")
+	const owner = "ownerReferences: [{apiVersion: uninstalled.example.com/v1, kind: Pool, name: main, uid: abc}]"
+	f.applyWidgetWithMetadata(crd, "gone-2", owner, "")
+	f.applyWidgetWithMetadata(crd, f.nodes[0], owner, "")
 
-	// Two of the three Widgets are stale.
+	// Two of the three Widgets are stale, which the table shows in its STALE and TOTAL columns.
 	f.run("-n", f.namespace).expect(t, exitOK, "2      3  Widget", "Blocked by KeptByAnnotation: 1", "Blocked by Unconfirmed: 1")
 }
 
@@ -311,14 +319,15 @@ func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
 	crd := f.installWidgets()
 	target := widgetTarget(crd, "widgets", "nodeName: {name: {}}")
 	f.configure("objects:\n" + strings.Replace(target, "trusted: true", "trusted: false", 1))
-	f.applyWidget(crd, "default-settings, finalizers: [example.com/in-use]", "")
+	f.applyWidgetWithMetadata(crd, "default-settings", "finalizers: [example.com/in-use]", "")
 	f.run("-n", f.namespace).expect(t, exitOK, "No stale entries", "Not counted").expectAbsent(t, "deleted node", "Blocked by")
 }
 
 // createPool generates the given numbers of live and deleted node names, and creates Nodes for the live ones. The names
 // do not resemble those of any other test.
 func (f *fixture) createPool(live, deleted int) (liveNames, deletedNames []string) {
-	// Each pool has a different number of segments in its names.
+	// Discovery groups Nodes into pools by the separators in their names. A different number of dots in each call keeps
+	// the Nodes of other tests on the shared server out of this pool.
 	prefix := apiserver.Unique("pool") + strings.Repeat(".x", int(poolCount.Add(1)))
 	var names []string
 	for i := range live + deleted {
@@ -338,6 +347,7 @@ func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 	live, deleted := f.createPool(3, 500)
 	crd := f.installWidgets()
 	entries := repeatForNodes("NODE: 1", ", ", slices.Concat(live, deleted))
+	// status.ready is a second location, with only existing Nodes. It must not cause status.nodes to be trusted.
 	f.applyWidget(crd, "shared", fmt.Sprintf("status: {nodes: {%s}, ready: [%s]}", entries, strings.Join(live, ", ")))
 	f.run("-n", f.namespace).expect(t, exitOK, "500    503  Widget "+f.namespace+"/shared, status.nodes", "none (uncertain)")
 
@@ -388,11 +398,14 @@ func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
 func TestDiscoveryOfFinalizers(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
+
+	// The first finalizer resembles a per-node one, but matches neither pattern. Each node then gets one finalizer of
+	// each pattern.
 	finalizers := []string{"example.com/finalizer-audit-2"}
 	for _, node := range append([]string{"gone-1"}, f.nodes...) {
 		finalizers = append(finalizers, "rules.example.com/finalizer-"+node, "example.org/"+node+"-deleted")
 	}
-	f.applyWidget(crd, "shared, finalizers: ["+strings.Join(finalizers, ", ")+"]",
+	f.applyWidgetWithMetadata(crd, "shared", "finalizers: ["+strings.Join(finalizers, ", ")+"]",
 		"status: {nodes: ["+strings.Join(f.nodes, ", ")+"]}")
 	f.configure("")
 	f.run("-n", f.namespace).
@@ -404,7 +417,7 @@ func TestDiscoveryOfFinalizers(t *testing.T) {
 	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
 
 	// init leaves out a pattern that is too loose, so the finalizers of this Widget survive the sweep.
-	f.applyWidget(crd, fmt.Sprintf("loose, finalizers: [%s-x, %s-x, gone-1-x]", f.nodes[0], f.nodes[1]), "")
+	f.applyWidgetWithMetadata(crd, "loose", fmt.Sprintf("finalizers: [%s-x, %s-x, gone-1-x]", f.nodes[0], f.nodes[1]), "")
 	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).
 		expect(t, exitOK, "was left out", `pattern: '^rules\.example\.com/finalizer-(.+)$'`).stdout
 	f.config = writeFile(t, config+"gracePeriod: 1s\n")
@@ -425,6 +438,9 @@ func TestDiscoveryExcludesAliases(t *testing.T) {
 	f.server.CreateNode(t, long, map[string]string{"kubernetes.io/hostname": hostname})
 	f.server.CreateNodes(t, other)
 	crd := f.installWidgets()
+
+	// After four Node names come three aliases: a hostname label, a name cut to 45 characters (a prefix counts from
+	// 40), and an IP, which could belong to any Node.
 	names := []string{f.nodes[0], f.nodes[1], long, other, hostname, long[:45], "192.0.2.1", "gone-1"}
 	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join(names, ", ")+"]}")
 

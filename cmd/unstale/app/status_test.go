@@ -22,7 +22,7 @@ func TestStatus(t *testing.T) {
 	}
 	runStatus().expect(t, exitFailed, "has no SweepReport")
 
-	// The report has a custom name.
+	// The report has a custom name, and no status yet. The output must show neither a mode, such as Report, nor totals.
 	f.createReport()
 	runStatus().expect(t, exitOK, f.namespace+": NoData").expectAbsent(t, "Report\n", "problems")
 	runStatus("--exit-code").expect(t, exitAttention)

@@ -67,9 +67,11 @@ func (f *fixture) applyVolumes(liveHostname string) {
 		name, claim, phase string
 		label, value       string // the node affinity, if label is set
 	}{
+		// The node affinities of these three are no problem: there is none, it matches a Node, or it selects a zone.
 		{name: "disk", claim: "web", phase: "Bound"},
 		{name: "live", claim: "db-0", phase: "Bound", label: hostnameLabel, value: liveHostname},
 		{name: "zonal", claim: "batch", phase: "Bound", label: "topology.kubernetes.io/zone", value: "scaled-to-zero"},
+		// These two are pinned to deleted nodes.
 		{name: "local", claim: "db-1", phase: "Bound", label: hostnameLabel, value: "lost-1"},
 		{name: "released", claim: "db-0", phase: "Released", label: hostnameLabel, value: "lost-2"},
 		// The Node exists, but lacks the label.
@@ -81,13 +83,15 @@ func (f *fixture) applyVolumes(liveHostname string) {
 			expression := fmt.Sprintf("{key: %s, operator: In, values: [%s]}", volume.label, volume.value)
 			spec += ", nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [" + expression + "]}]}}"
 		}
+		// Every volume names a deleted node in a provisioner's annotation, which alone must not cause a finding.
 		const metadata = "annotations: {local.path.provisioner/selected-node: lost-1}"
 		fields := fmt.Sprintf("spec: {%s}, status: {phase: %s}", spec, volume.phase)
 		f.applyLabeled("v1", "PersistentVolume", f.namespace+"-"+volume.name, metadata, fields)
 	}
 }
 
-// applyClaimsAndPods creates a bound claim, unbound claims for liveNode and lost-2, and pods that use the claims.
+// applyClaimsAndPods creates a bound claim, unbound claims for liveNode and lost-2, and pods that use claims. The
+// claims db-0, db-1 and batch are not created; they exist only in the claimRef of the volumes from applyVolumes.
 func (f *fixture) applyClaimsAndPods(liveNode string) {
 	const claimSpec = "accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}"
 	applyClaim := func(name, selectedNode, spec string) {
@@ -105,6 +109,7 @@ func (f *fixture) applyClaimsAndPods(liveNode string) {
 	for _, name := range []string{"web", "db-0", "db-1", "batch", "provisioning"} {
 		applyPod(name, "persistentVolumeClaim: {claimName: "+name+"}", "Pending")
 	}
+	// This pod shares the claim db-1, but must not be reported, because it is not Pending.
 	applyPod("backup", "persistentVolumeClaim: {claimName: db-1}", "Succeeded")
 	// The claim of an ephemeral volume is named after the pod and the volume: job-data.
 	applyPod("job", "ephemeral: {volumeClaimTemplate: {spec: {"+claimSpec+"}}}", "Pending")
@@ -132,6 +137,8 @@ func TestStorageIsReported(t *testing.T) {
 		return &result
 	}
 
+	// Each summary lists the reported objects, with the pods that they keep Pending in brackets. See applyStorage for
+	// the objects.
 	result := runScan()
 	framework.Equal(t, f.summarizeStorage(result.Storage), "disk[web] stuck[] unlabeled[] local[db-1] released[] job-data[job]")
 	framework.Equal(t, strings.Join(result.DeletedNodes, " "), "lost-1 lost-2")
@@ -155,13 +162,17 @@ func TestStorageIsReported(t *testing.T) {
 	// With a namespace, only claims are reported.
 	framework.Equal(t, f.summarizeStorage(runScan("-n", f.namespace).Storage), "job-data[job]")
 
-	// why shows the storage of one node, and lists no pods if there is none.
+	// why shows the storage of one node.
 	var why printer.Why
 	f.run("why", "lost-1", "-l", selector, "-o", "json").expect(t, exitOK).decode(t, &why)
 	framework.Equal(t, f.summarizeStorage(why.Storage), "disk[web] local[db-1]")
+
+	// For a name without storage, it does not even list pods.
 	f.proxy.Reset()
 	f.run("why", f.nodes[0]+"0", "-l", selector).expect(t, exitOK).expectAbsent(t, "storage object")
 	framework.Equal(t, len(f.proxy.Matching("LIST pods")), 0)
+
+	// It also reports the volume "unlabeled", whose Node exists.
 	f.run("why", f.nodes[0], "-l", selector).expect(t, exitOK, "NodeAffinityMismatch")
 
 	// If a resource cannot be listed, the scan says so and reports the rest.

@@ -15,7 +15,7 @@ func TestSuggestName(t *testing.T) {
 		"nriplugins":                 "nri-plugins",
 		"kubescape":                  "",
 		"":                           "",
-		strings.Repeat("calico", 99): "",
+		strings.Repeat("calico", 99): "", // longer than maxSuggestionInput
 	} {
 		if got := suggestName(name, known); got != want {
 			t.Errorf("suggestName(%q) = %q, want %q", name, got, want)

@@ -156,8 +156,9 @@ func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan) error {
 	result := &printer.Sweep{
 		Header:   c.newHeader("Sweep"),
 		Approved: plan.Size(),
-		Targets:  plan.Reports,
-		Planned:  plan.Reports,
+		// executePlan replaces Targets with the outcome, which the output compares with Planned.
+		Targets: plan.Reports,
+		Planned: plan.Reports,
 	}
 	if plan.Size() == 0 {
 		return o.printResult(c.cmd, result)
@@ -201,7 +202,7 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan
 	if err != nil {
 		return nil, err
 	}
-	c.warnings = append(c.warnings, plan.OverLimit...)
+	c.warnings = append(c.warnings, plan.OverLimit...) // the resources that exceed maxStale
 
 	out, format := o.planOutput(c.cmd)
 	printed := &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, ShowAll: o.showAll, Hints: hints}
@@ -352,8 +353,8 @@ func (r *sweepRun) countDown(ctx context.Context, deadline time.Time) {
 func (r *sweepRun) reportRemovals(report *status.TargetReport) {
 	removed := r.removed.Add(int64(report.Removed()))
 	if r.undoOnStdout {
-		// Show progress only on a terminal. A container log merges both streams, so a progress line could end up inside
-		// a long undo record.
+		// Unlike Update, Status prints only to a terminal. A container log merges standard output and standard error,
+		// so a progress line could end up inside a long undo record.
 		r.cluster.progress.Status("Removed %d of %d", removed, r.planned)
 	} else {
 		r.cluster.progress.Update("Removed %d of %d", removed, r.planned)

@@ -53,6 +53,9 @@ func TestSweepJSON(t *testing.T) {
 		Kind              string
 		Approved, Removed int
 	}
+
+	// The plan and the log appear on standard error. expect searches both streams, but decode reads only standard
+	// output.
 	f.sweep("-o", "json", "-v=1").expect(t, exitOK, "Remove NodeNotFound", "removing").decode(t, &summary)
 	framework.Equal(t, summary.Kind, "Sweep")
 	framework.Equal(t, summary.Approved, 3)
@@ -63,6 +66,8 @@ func TestSweepJSON(t *testing.T) {
 // needs none and writes nothing.
 func TestSweepRequiresConfirmation(t *testing.T) {
 	f := newFixture(t)
+
+	// Each run still prints the plan, which lists the deleted node gone-a.
 	cmd := f.command("sweep")
 	cmd.Stdin = strings.NewReader("y\n")
 	runCommand(t, cmd).expect(t, exitUsage, "gone-a", "pass --yes")
@@ -108,7 +113,7 @@ func TestSweepYesHonorsMaxStale(t *testing.T) {
 	crd := f.createBacklog(8)
 	f.run("plan").expect(t, exitOK, "8 of 10 entries are stale")
 	f.sweep().expect(t, exitFailed, "gone-7", "8 of 10 entries are stale", "--max-stale=100%")
-	f.sweep("--dry-run").expect(t, exitFailed)
+	f.sweep("--dry-run").expect(t, exitFailed) // a dry run with --yes predicts the failure
 	f.sweep("--max-stale=79%").expect(t, exitFailed)
 
 	// The limit also applies to a target with a long grace period.
@@ -118,7 +123,7 @@ func TestSweepYesHonorsMaxStale(t *testing.T) {
 		expect(t, exitFailed, "exceeds maxStale")
 	f.expectNoWrites()
 
-	f.sweep("--max-stale=80").expect(t, exitOK)
+	f.sweep("--max-stale=80").expect(t, exitOK) // the percent sign is optional
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 }
 
@@ -165,7 +170,7 @@ func TestSweepUsesOneDeadline(t *testing.T) {
 		return nil
 	})
 
-	f.sweep().expect(t, exitOK, "Removed 4 of 4")
+	f.sweep().expect(t, exitOK, "Removed 4 of 4") // three entries of the policy, and gone-d
 	mu.Lock()
 	defer mu.Unlock()
 	if slowStart.IsZero() {
@@ -207,7 +212,7 @@ func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
 	for _, tc := range []struct {
 		name      string
 		class     string // the sweep is killed at the first request of this class
-		batchSize string
+		batchSize string // "3" removes all three stale entries in one write
 		fault     func(kill func()) *apiserver.Fault
 		wantKeys  string // after the kill
 	}{
@@ -293,7 +298,7 @@ func TestSweepRetries(t *testing.T) {
 		f := newFixture(t)
 		f.proxy.SetFault(apiserver.On(patchPolicy, unavailable))
 		f.sweep().expect(t, exitFailed, "nri is Unavailable", "Removed 0 of 3")
-		if n := len(f.proxy.Matching(patchPolicy)); n > 4 {
+		if n := len(f.proxy.Matching(patchPolicy)); n > 4 { // the first attempt and three retries
 			t.Errorf("got %d attempts, want at most 4", n)
 		}
 	})
@@ -339,7 +344,7 @@ func TestSweepRefreshesAgents(t *testing.T) {
 		heartbeatAge time.Duration
 		wantKeys     string
 	}{
-		// gone-a is kept in both cases, because it was not approved.
+		// gone-a is kept in both cases. It had an agent when the plan was made, so its removal was not approved.
 		"agents change":        {heartbeatAge: 0, wantKeys: "gone-a gone-b n0 n1"},
 		"report becomes stale": {heartbeatAge: time.Hour, wantKeys: "gone-a n0 n1"},
 	} {
@@ -364,14 +369,15 @@ func TestSweepRefreshesAgents(t *testing.T) {
 func TestSweepObjects(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
-	for _, metadata := range []string{
-		f.nodes[0], "gone-a",
-		"gone-finalizer, finalizers: [example.com/f]",
-		"gone-argo, annotations: {argocd.argoproj.io/tracking-id: 'app:example.com/Widget:ns/gone-argo'}",
-		"gone-flux, labels: {kustomize.toolkit.fluxcd.io/name: infra}",
-		"gone-helm, labels: {app.kubernetes.io/managed-by: Helm}",
+	for name, metadata := range map[string]string{
+		f.nodes[0]:       "",
+		"gone-a":         "",
+		"gone-finalizer": "finalizers: [example.com/f]",
+		"gone-argo":      "annotations: {argocd.argoproj.io/tracking-id: 'app:example.com/Widget:ns/gone-argo'}",
+		"gone-flux":      "labels: {kustomize.toolkit.fluxcd.io/name: infra}",
+		"gone-helm":      "labels: {app.kubernetes.io/managed-by: Helm}",
 	} {
-		f.applyWidget(crd, metadata, "")
+		f.applyWidgetWithMetadata(crd, name, metadata, "")
 	}
 	uid := f.getWidget(crd, "gone-a").GetUID()
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
@@ -411,9 +417,11 @@ func TestSweepDeletesOnlyExpiredNodeLeases(t *testing.T) {
 		age             time.Duration
 		kept            bool
 	}{
+		// These three are not a kubelet's Lease, because the holder differs from the name.
 		{name: "k0s-ctrl-ctl2", holder: "5f1c0a9e7b", durationSeconds: 60, age: 2 * time.Minute, kept: true},
 		{name: "long-lock", holder: "some-operator", durationSeconds: 3600, age: 0, kept: true},
 		{name: "released", holder: "", durationSeconds: 40, age: time.Hour, kept: true},
+		// These two look like a kubelet's Lease, and neither has a Node.
 		{name: "unexpired", holder: "unexpired", durationSeconds: 3600, age: 0, kept: true},
 		{name: "expired", holder: "expired", durationSeconds: 40, age: time.Hour, kept: false},
 	}

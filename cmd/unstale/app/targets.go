@@ -31,13 +31,13 @@ func (o *targetOptions) addConfigFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.configFile, "config", "", "Path to a configuration `file`. Defaults to the built-in presets")
 }
 
-func (o *targetOptions) addNamespaceFlag(cmd *cobra.Command) {
+func (o *targetOptions) addAllNamespacesFlag(cmd *cobra.Command) {
 	cmd.Flags().BoolVarP(&o.allNamespaces, "all-namespaces", "A", false, "Include all namespaces, which is the default. Overrides --namespace")
 }
 
 // addScopeFlags adds --all-namespaces and --selector. --namespace is a global flag.
 func (o *targetOptions) addScopeFlags(cmd *cobra.Command) {
-	o.addNamespaceFlag(cmd)
+	o.addAllNamespacesFlag(cmd)
 	cmd.Flags().StringVarP(&o.labelSelector, "selector", "l", "", "Limit the command to objects that match this label `selector`")
 }
 
@@ -163,6 +163,8 @@ func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc
 			continue
 		}
 
+		// A namespace excludes cluster-scoped resources, and targets that are limited to another namespace. If
+		// discovery was skipped or did not find the resource, it is not known to be cluster-scoped.
 		inScope := !served || scope.Includes(resource)
 		if inScope {
 			inScope = target.Restrict(scope.Namespace, scope.LabelSelector)
@@ -229,8 +231,10 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target, onUnco
 	if len(matches) > 0 {
 		return matches, nil
 	}
+	// Without --config, the entry and object targets of all presets are configured. A preset that matched none of them
+	// has only kernel tables, which is not an error.
 	if isPreset && c.opts.configFile == "" {
-		return nil, nil // the preset has only kernel tables
+		return nil, nil
 	}
 
 	api, err := c.discover()

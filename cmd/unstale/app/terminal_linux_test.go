@@ -127,7 +127,8 @@ func TestSweepPrompt(t *testing.T) {
 
 	// After a confirmation, the sweep shows its progress in a status line, which it erases at the end.
 	tty := startInTerminal(t, f.command("sweep")).waitFor(prompt).send("y\n")
-	r := tty.waitFor("Removed 3 of 3\r\x1b[K").wait().expect(t, exitOK)
+	const eraseLine = "\r\x1b[K"
+	r := tty.waitFor("Removed 3 of 3"+eraseLine).wait().expect(t, exitOK)
 	expectGolden(t, "sweep-terminal.txt", f.normalize(r.stdout))
 	f.expectKeys(liveKeys)
 }
@@ -136,7 +137,7 @@ func TestSweepPrompt(t *testing.T) {
 func TestInterruptDuringCountdown(t *testing.T) {
 	f := newFixture(t)
 	f.configure("entries:\n" + f.policyTarget("trusted: true, gracePeriod: 1h"))
-	cmd := f.command("sweep", "nri")
+	cmd := f.command("sweep", "nri") // a target with a long grace period is swept only if it is named
 	tty := startInTerminal(t, cmd).waitFor(prompt).send("y\n").waitFor("Removal starts in 59m").send(ctrlC)
 	tty.wait().expect(t, exitInterrupted, "Removed 0 of 3")
 	f.expectNoWrites()
@@ -149,15 +150,17 @@ func TestInterruptDuringCountdown(t *testing.T) {
 // reads the plan.
 func TestSweepRemovesOnlyApprovedEntries(t *testing.T) {
 	f := newFixture(t)
-	var deleted []string
+
+	// These Nodes exist when the plan is printed, and are deleted while the sweep waits at the prompt.
+	var deletedLater []string
 	for i := range 8 {
-		deleted = append(deleted, fmt.Sprintf("%s-%d", f.namespace, i))
+		deletedLater = append(deletedLater, fmt.Sprintf("%s-%d", f.namespace, i))
 	}
-	f.server.CreateNodes(t, deleted...)
-	f.addKeys(deleted...)
+	f.server.CreateNodes(t, deletedLater...)
+	f.addKeys(deletedLater...)
 
 	tty := startInTerminal(t, f.command("sweep")).waitFor("Remove 3 entries from context test? " + prompt)
-	for _, node := range deleted {
+	for _, node := range deletedLater {
 		f.server.DeleteNode(t, node)
 	}
 	f.addKeys("gone-b") // modifies an approved entry
@@ -165,13 +168,15 @@ func TestSweepRemovesOnlyApprovedEntries(t *testing.T) {
 	r := tty.send("y\n").wait().expect(t, exitOK)
 	_, summary, _ := strings.Cut(r.stdout, "Press Ctrl-C to cancel.\n")
 	expectGolden(t, "sweep-skipped.txt", f.normalize(summary))
-	f.expectKeys("gone-b n0 n1 " + f.normalize(strings.Join(deleted, " ")))
+
+	// Only gone-a and gone-c were both approved and unchanged.
+	f.expectKeys("gone-b n0 n1 " + f.normalize(strings.Join(deletedLater, " ")))
 }
 
 // TestPromptOverridesMaxStale verifies that a user can confirm a sweep that exceeds maxStale after seeing the warning.
 func TestPromptOverridesMaxStale(t *testing.T) {
 	f := newFixture(t)
-	crd := f.createBacklog(8)
+	crd := f.createBacklog(8) // 8 of 10 entries are stale
 	startInTerminal(t, f.command("sweep")).waitFor("exceeds maxStale").waitFor(prompt).send("yes\n").wait().expect(t, exitOK)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 }

@@ -46,7 +46,7 @@ The exit code is 1 if anything could not be restored.`,
 		RunE: o.run,
 	}
 	o.addConfigFlag(cmd)
-	o.addNamespaceFlag(cmd)
+	o.addAllNamespacesFlag(cmd)
 	o.writeOptions.addFlags(cmd)
 	flags := cmd.Flags()
 	flags.BoolVar(&o.createObjects, "create-objects", false, "Allow deleted objects to be created again")
@@ -132,7 +132,8 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, heade
 	}
 
 	// Outside a dry run, the plan was printed as text, so JSON or YAML is still due even if there was nothing to apply.
-	if shouldApply || (!o.isDryRun() && o.output.IsStructured()) {
+	needsStructuredResult := !o.isDryRun() && o.output.IsStructured()
+	if shouldApply || needsStructuredResult {
 		if err := printer.Print(cmd.OutOrStdout(), o.output, result); err != nil {
 			return err
 		}

@@ -85,7 +85,8 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 		t.Fatalf("the sweep left entries:\n%s", swept)
 	}
 
-	// A file with every record three times, in random order, restores the original resource.
+	// A file with every record three times, in random order, restores the original resource. Undo counts one item per
+	// node and path: two in items, two in names, one in only, and one in mixed.
 	lines := slices.Repeat(strings.Split(framework.ReadFile(t, file), "\n"), 3)
 	rand.Shuffle(len(lines), func(i, j int) { lines[i], lines[j] = lines[j], lines[i] })
 	shuffled := writeFile(t, strings.Join(lines, "\n"))
@@ -120,7 +121,8 @@ func TestUndoFiltersAndConflicts(t *testing.T) {
 	f.run("undo", file, "--yes", "--node=node/gone-b", "--resource=topologyawarepolicy").expect(t, exitOK, "1 restored")
 	f.expectKeys("gone-b n0 n1")
 
-	// gone-a returns with generation 2, which undo must keep.
+	// gone-a is written again, with generation 2. Undo must not replace it with the saved entry, which has generation
+	// 1.
 	f.addKeys("gone-a")
 	type change struct{ Node, State string }
 	var output struct{ Changes []change }
@@ -203,6 +205,9 @@ objects:
 			agent.Process.Kill()
 			agent.Wait()
 			f.expectKeys(liveKeys)
+
+			// The log has no ordinary info entry such as the startup message, no content of the deleted Widget, and no
+			// kubectl command.
 			result{stderr: log.String()}.expectAbsent(t, agentStartedMessage, "confidential", "kubectl")
 
 			// Add an unrelated line, and the prefixes of kubectl logs --prefix.
@@ -250,12 +255,12 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 	crd := f.installCRDWithStatus("{type: object, x-kubernetes-preserve-unknown-fields: true, default: {}}")
 	before := map[string]*unstructured.Unstructured{}
 	for _, name := range []string{"defaulted", "interrupted", "recreated"} {
-		f.applyWidget(crd, name+", labels: {a: b}", "status: {gpus: 8}")
+		f.applyWidgetWithMetadata(crd, name, "labels: {a: b}", "status: {gpus: 8}")
 		before[name] = f.getWidget(crd, name)
 	}
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 	file := f.sweepToFile()
-	f.applyWidget(crd, "recreated, labels: {a: b}", "") // as if a new node had the same name
+	f.applyWidgetWithMetadata(crd, "recreated", "labels: {a: b}", "") // as if a new node had the same name
 
 	// The first undo creates one object, but cannot write its status.
 	f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group+"/status", forbiddenFault("patch", "widgets")))
@@ -270,7 +275,7 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 		framework.Equal(t, after.GetManagedFields(), before[name].GetManagedFields())
 		framework.Equal(t, comparableYAML(t, after), comparableYAML(t, before[name]))
 	}
-	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "recreated").Object["status"]), "map[]")
+	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "recreated").Object["status"]), "map[]") // still the default of the CRD
 }
 
 // TestUndoRestoresFieldManagers verifies that undo restores the field managers of the entries, even if it takes two
@@ -323,8 +328,7 @@ func TestUndoRestoresFieldManagers(t *testing.T) {
 			write("gone-a", "2")
 			f.applyStatus(crd, "gone-b", "{}")
 			got := comparableYAML(t, f.getWidget(crd, "shared"))
-			if strings.Contains(got, "gone-b") || !strings.Contains(got,
-				"gone-a") || !strings.Contains(got, f.nodes[0]) {
+			if strings.Contains(got, "gone-b") || !strings.Contains(got, "gone-a") || !strings.Contains(got, f.nodes[0]) {
 				t.Errorf("got the following Widget, want only the entry of gone-b removed:\n%s", got)
 			}
 		})
@@ -345,6 +349,8 @@ func TestUndoDoesNotTransferAtomicList(t *testing.T) {
 	f.server.PatchStatus(t, crd.GVR(), f.namespace, "shared", `{"status": {"nodes": ["live"]}}`)
 	f.run("undo", file, "--yes").expect(t, exitOK)
 
+	// The former manager applies its status without the list. If undo had made it the owner again, that would delete
+	// the list.
 	f.applyStatus(crd, "first", `{"phase": "x"}`)
 	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "shared").Object["status"]), "map[nodes:[gone-a live] phase:x]")
 }
@@ -378,9 +384,11 @@ func TestUndoReportsPrunedEntries(t *testing.T) {
 func TestUndoIsolatesInvalidEntry(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
+
+	// The record for gone-x has the value 1, but the schema requires an object.
 	invalid := f.newRecord(apiserver.TopologyAwarePolicies, f.getPolicyObject())
 	invalid.Entries = []status.RemovedEntry{{Path: "status.nodes", Key: &invalid.Node, Value: json.RawMessage("1")}}
-	// This record is older than the real one for its key.
+	// This record has no timestamp, so it is older than the real one for gone-a.
 	superseded := invalid
 	superseded.Node = "gone-a"
 	superseded.Entries = []status.RemovedEntry{{Path: "status.nodes", Key: new("gone-a"), Value: json.RawMessage("1")}}
@@ -392,7 +400,8 @@ func TestUndoIsolatesInvalidEntry(t *testing.T) {
 }
 
 // TestUndoKeepsStatusWrittenByController verifies that undo does not overwrite the status that a controller writes
-// right after the object is recreated, and leaves no annotation behind.
+// right after the object is recreated. It must still remove the annotation with which it marks an unfinished
+// restoration.
 func TestUndoKeepsStatusWrittenByController(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
@@ -474,13 +483,15 @@ func TestUndoRefusesForgedRecords(t *testing.T) {
 		framework.Equal(t, strings.Count(r.stdout, "no target allows this write"), 4)
 	}
 
+	// A file with only unusable lines is a usage error. The first record has an unknown format, and the second is cut
+	// off.
 	const unsupported = `{"msg": "removing", "entry": "{cut", "undo": {"name": "x"}}`
 	const malformed = `{"kind": "UndoRecord", "entries": {cut`
 	f.run("undo", writeFile(t, unsupported+"\n"+malformed), "--yes").
 		expect(t, exitUsage, "line 1: unsupported undo record", "line 2: malformed undo record")
 	f.expectNoWrites()
 
-	// Forged and malformed lines do not block the valid ones.
+	// Four forged records and one malformed line do not block the three valid records.
 	valid := f.sweepToFile()
 	mixed := framework.ReadFile(t, forged) + `{"kind": "UndoRecord"` + "\n" + framework.ReadFile(t, valid)
 	f.run("undo", writeFile(t, mixed), "--yes").expect(t, exitFailed, "3 restored", "5 items cannot be restored")

@@ -36,8 +36,7 @@ func TestUntaint(t *testing.T) {
 	f.taintUnknownNode()
 	untaint().expect(t, exitOK, "node/"+f.unknownNode+" untainted")
 	node := string(f.server.GetJSON(t, "/api/v1/nodes/"+f.unknownNode))
-	if strings.Contains(node,
-		"out-of-service") || !strings.Contains(node, `"key":"unrelated"`) {
+	if strings.Contains(node, "out-of-service") || !strings.Contains(node, `"key":"unrelated"`) {
 		t.Errorf("got Node %s, want only the unrelated taint", node)
 	}
 
@@ -47,6 +46,7 @@ func TestUntaint(t *testing.T) {
 	untaint().expect(t, exitFailed, "Node "+f.unknownNode, "denied by a policy")
 }
 
+// TestUntaintUsage verifies that untaint takes no configuration file, and reports a missing kubeconfig.
 func TestUntaintUsage(t *testing.T) {
 	runCLI(t, "untaint", "--config", "x").expect(t, exitUsage, "unknown flag")
 	runCLI(t, "untaint", "--kubeconfig", "/nonexistent").expect(t, exitUsage, "/nonexistent")

@@ -262,6 +262,10 @@ func isListedAsStale(target *v1alpha1.TargetStatus, planned *status.TargetReport
 		return false
 	}
 	return slices.ContainsFunc(planned.Resources, func(object status.ResourceReport) bool {
-		return staleNames.Has(strings.TrimPrefix(object.Namespace+"/"+object.Name, "/"))
+		name := object.Name
+		if object.Namespace != "" {
+			name = object.Namespace + "/" + name
+		}
+		return staleNames.Has(name)
 	})
 }

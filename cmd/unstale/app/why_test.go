@@ -19,7 +19,7 @@ import (
 func TestAgentOutlook(t *testing.T) {
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
-	// withHold records that maxStale has been delaying the removal for the given time.
+	// withHold records that maxStale has been delaying the removal for the given time. Such a hold lasts one hour.
 	withHold := func(age time.Duration) func(*v1alpha1.SweepReportStatus) {
 		return func(s *v1alpha1.SweepReportStatus) {
 			s.PendingNodes = []v1alpha1.PendingNode{{Name: "gone", HoldStartTime: metav1.NewTime(now.Add(-age))}}
@@ -119,7 +119,8 @@ func TestWhyFindsEveryReference(t *testing.T) {
 	crd := f.installWidgets()
 	f.addKeys(node)
 
-	// Create the same objects for the deleted node and for three similar names, one of which is an existing Node.
+	// Create the same objects for the deleted node and for three similar names, one of which is an existing Node. NODE
+	// stands for that name. The VolumeAttachments are on an existing Node, LIVE, so that they are not storage findings.
 	for _, name := range []string{node, node + "0", "x" + node, node + "-gpu"} {
 		f.server.Apply(t, f.namespace, strings.NewReplacer("NODE", name, "GROUP", crd.Group, "LIVE", f.nodes[0]).Replace(`
 apiVersion: GROUP/v1
@@ -158,7 +159,7 @@ spec:
 	for _, r := range why.References {
 		got = append(got, r.Location+": "+strings.Join(r.Fields, " "))
 	}
-	framework.Equal(t, len(why.Targets), 1)
+	framework.Equal(t, len(why.Targets), 1) // the fixture's policy, to which addKeys added the node
 	references := f.normalize(strings.ReplaceAll(strings.Join(got, "\n"), node, "NODE"))
 	framework.Equal(t, references, `Deployment NAMESPACE/NODE: metadata.name spec.template.spec.nodeName
 PersistentVolume NODE: metadata.name

@@ -301,7 +301,8 @@ func (p *Plan) writeNames(out *Buffer) {
 	}
 }
 
-// verdictOf returns the verdict, or the outcome if a sweep has removed or skipped the entry.
+// verdictOf returns the word to print for a finding: "Removed" if a sweep has removed the item, "Skipped" if a sweep
+// kept it because it was not in the approved plan, and otherwise its verdict.
 func verdictOf(f *verdict.Finding) string {
 	switch {
 	case f.Removed:

@@ -33,10 +33,12 @@ func (s *Scan) WriteText(out *Buffer) {
 	out.Printf("Checked %s against %s. Nothing was changed.\n", Count(s.ResourceTypes, "resource type"), Count(s.Nodes, "node"))
 
 	withStaleEntries := slices.DeleteFunc(slices.Clone(s.Findings), func(f scan.Finding) bool { return f.Stale == 0 })
+	// Do not call the cluster clean if nothing could be checked, or if storage findings follow.
+	isClean := len(withStaleEntries) == 0 && s.ResourceTypes > 0 && len(s.Storage) == 0
 	switch {
 	case len(withStaleEntries) > 0:
 		s.writeStaleEntries(out, withStaleEntries)
-	case s.ResourceTypes > 0 && len(s.Storage) == 0:
+	case isClean:
 		out.Printf("No stale entries were found in the resources that were checked.\n")
 	}
 	s.writeBlockers(out)

@@ -76,7 +76,8 @@ func writeChangeContent(out *Buffer, change *undo.Change) {
 	}
 }
 
-// writeEntry writes an entry as an added line of a diff, with its field manager if undo restores that too.
+// writeEntry writes an entry as an added line of a diff. If the entry was written with server-side apply, undo also
+// restores its field manager, so the line names that manager.
 func writeEntry(out *Buffer, entry *status.RemovedEntry) {
 	line := document.Canonical(entry.Value)
 	if entry.Key != nil {
