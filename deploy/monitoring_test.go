@@ -86,8 +86,9 @@ func TestDashboardExpressions(t *testing.T) {
 			rules = append(rules, rule{Record: "panel", Expr: expr})
 		}
 	}
-	if len(rules) < 15 {
-		t.Fatalf("found %d expressions, want at least 15", len(rules))
+	const minExpressions = 15 // guards against parsing that silently misses queries
+	if len(rules) < minExpressions {
+		t.Fatalf("found %d expressions, want at least %d", len(rules), minExpressions)
 	}
 
 	text, err := yaml.Marshal(map[string]any{"groups": []any{map[string]any{"name": "dashboard", "rules": rules}}})
@@ -153,9 +154,10 @@ func readDashboardExpressions(t *testing.T) []expression {
 		}
 	}
 	for _, variable := range board.Templating.List {
+		// A variable's query is either a plain string or an object. Only the object holds PromQL.
 		var object struct{ Query string }
 		if err := json.Unmarshal(variable.Query, &object); err != nil {
-			continue // only the object form holds PromQL
+			continue
 		}
 		all = append(all, expression{source: "variable " + variable.Name, query: object.Query})
 	}
@@ -195,8 +197,9 @@ func TestReferencedMetricsExist(t *testing.T) {
 	}
 
 	expressions := readExpressions(t)
-	if len(expressions) < 30 {
-		t.Errorf("found %d expressions, want at least 30", len(expressions))
+	const minExpressions = 30 // guards against parsing that silently misses queries
+	if len(expressions) < minExpressions {
+		t.Errorf("found %d expressions, want at least %d", len(expressions), minExpressions)
 	}
 	for _, expr := range expressions {
 		checkExpression(t, expr, labelsByMetric)

@@ -88,7 +88,8 @@ func (c *Config) convertObjectTarget(target *ObjectTarget) status.Target {
 			DeletesPerSecond: target.DeletesPerSecond,
 			DeleteManaged:    target.DeleteManaged,
 			IgnoreOwnerKinds: convertOwnerKinds(target.IgnoreOwnerKinds),
-			ReportOnly:       target.Mode == status.Report,
+			// Unlike Mode below, this ignores the top-level mode: it marks a target that is never enforced.
+			ReportOnly: target.Mode == status.Report,
 		},
 		Trusted:        target.Trusted,
 		LivenessSource: convertPodSelector(target.LivenessSource.Pods),

@@ -140,7 +140,8 @@ func (c *IPSet) ReportOnlyReason() string {
 
 // ReportOnlyReason explains why the maps cannot be scrubbed safely. It returns "" if they can.
 func (c *BPFMap) ReportOnlyReason() string {
-	const restorable = false // the value of a removed entry may be outdated by the time it is needed
+	// unstale never adds a removed entry back to a BPF map, because its saved value may be outdated by then.
+	const restorable = false
 	return c.writer().ReportOnlyReason(restorable)
 }
 

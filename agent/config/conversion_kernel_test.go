@@ -50,6 +50,7 @@ func (s kernelTargetSummary) enforced() kernelTargetSummary {
 
 // TestKernelTargetsOnLinux verifies which tables become targets on Linux, and how the top-level mode, the kernel mode
 // and a table's mode combine.
+// A table is enforced only if kernel.mode, which defaults to Report, is Enforce, and neither of the other two is Report.
 func TestKernelTargetsOnLinux(t *testing.T) {
 	const customTables = `
   ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox, onSandboxLoss: Scrub}]
@@ -98,6 +99,7 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 }
 
 // TestKernelTargetsOnWindows verifies which HNS tables become targets on Windows, and in which mode.
+// Enforcement requires kernel.mode to be Enforce. hns.mode can only turn it off.
 func TestKernelTargetsOnWindows(t *testing.T) {
 	// The expected targets in Report mode.
 	var (
@@ -164,6 +166,7 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
 		PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 32},
 		KeepIf: []bpfmap.KeepBits{
 			{In: bpfmap.InValue, Offset: 8, Size: 4, Mask: 1, Equals: 1},
+			// The omitted mask covers both bytes.
 			{In: bpfmap.InKey, Offset: 4, Size: 2, Mask: 0xffff, Equals: 3},
 		},
 		OwnerInterface: &bpfmap.InterfaceField{Offset: 4},
@@ -221,13 +224,18 @@ func TestReportOnlyTablesRejectEnforce(t *testing.T) {
 		format, fields string
 		enforceable    bool
 	}{
-		{format: sets},
+		// An ipset is enforceable if its writer recreates the entries for each sandbox, unless they may be CIDR rules.
+		{format: sets}, // no writer is declared
 		{format: sets, fields: "writer: PerSandbox", enforceable: true},
 		{format: sets, fields: "writer: PerSandbox, contents: CIDRs"},
+		// A writer that resyncs periodically is enough if a missing entry can only block traffic.
 		{format: sets, fields: "writer: Resyncing"},
 		{format: sets, fields: "writer: Resyncing, contents: AllowedPods", enforceable: true},
+		// A caching writer never recreates an entry, so unstale needs a membership rule to restore it.
 		{format: sets, fields: "writer: Caching, contents: AllowedPods"},
 		{format: sets, fields: "writer: Caching, membership: AzureNPM", enforceable: true},
+		// unstale cannot restore the entries of a BPF map, so the writer must be PerSandbox. ownerInterface implies
+		// that, unless another writer is declared.
 		{format: maps},
 		{format: maps, fields: "writer: PerSandbox", enforceable: true},
 		{format: maps, fields: "ownerInterface: {offset: 0}", enforceable: true},
@@ -263,6 +271,7 @@ func TestEffectiveMode(t *testing.T) {
 		"kernel: {mode: Enforce}":               status.Enforce,
 		"mode: Enforce":                         status.Enforce,
 		"mode: Report\nkernel: {mode: Enforce}": status.Report,
+		// kernel.mode is Enforce, but no table is left to enforce.
 		"kernel: {mode: Enforce, conntrack: {mode: Report}, neighbors: {enabled: false}}": status.Report,
 	} {
 		if got := mustParse(t, text).EffectiveMode("linux"); got != want {

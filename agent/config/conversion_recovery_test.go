@@ -46,8 +46,8 @@ nodeRecovery:
 			UnhealthyConditions: []noderecovery.Condition{{Type: "KernelDeadlock", Status: "True", After: 30 * time.Minute}},
 		},
 		Mode:     status.Enforce,
-		Report:   "unstale",
-		Interval: 5 * time.Minute,
+		Report:   "unstale",       // the default of report.name
+		Interval: 5 * time.Minute, // the default of sweepInterval
 		Infrastructure: []noderecovery.InfrastructureSource{{
 			Name:       "hosts",
 			Resource:   schema.GroupVersionResource{Group: "metal3.io", Version: "v1", Resource: "hosts"},
@@ -74,6 +74,7 @@ nodeRecovery:
   infrastructure:
   - {name: hosts, resource: {version: v1, resource: hosts}, match: {annotation: a/b}, kubeconfig: /nonexistent/hosts}
 `).RecoveryOptions("test")
+	// Machines creates the client for clusterAPI, and Open creates the client for an infrastructure source.
 	for path, newClient := range map[string]func() (*kube.Client, error){
 		"/nonexistent/management": opts.Machines,
 		"/nonexistent/hosts":      opts.Infrastructure[0].Open,

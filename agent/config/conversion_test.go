@@ -44,17 +44,19 @@ entries:
 			{Path: document.FieldPath{"status", "groups", "example.com/x", "members"},
 				NodeField: document.FieldPath{"name"}},
 			{Path: document.FieldPath{"status", "names"}, Pattern: regexp.MustCompile("^on (.+)$")},
+			// "nodeField: ." selects the value of the entry itself, and becomes an empty, non-nil path.
 			{Path: document.FieldPath{"status", "texts"}, NodeField: document.FieldPath{}},
 		},
 		Trusted:     true,
 		Mode:        status.Enforce,
 		GracePeriod: 90 * time.Second,
-		MaxStale:    50,
+		MaxStale:    50, // the top-level default
 		MaxRemovals: 7,
 	}})
 }
 
-// TestMetadataTarget verifies the conversion of the fields that apply only to paths in the metadata.
+// TestMetadataTarget verifies the conversion of the fields that apply only to paths in the metadata:
+// removeLastFinalizer, and keys, which lists the labels or annotations whose value is a node name.
 func TestMetadataTarget(t *testing.T) {
 	cfg := mustParse(t, `
 entries:
@@ -97,7 +99,7 @@ func TestTargetIsEnforcedOnlyIfBothModesAreEnforce(t *testing.T) {
 		{topLevel: status.Enforce, target: status.Report, want: status.Report},
 		{topLevel: status.Report, target: status.Enforce, want: status.Report},
 		{topLevel: status.Report, target: status.Report, want: status.Report},
-		{topLevel: "", target: status.Enforce, want: status.Report},
+		{topLevel: "", target: status.Enforce, want: status.Report}, // an unset top-level mode counts as Report
 	} {
 		entries := minimalEntryTarget + "  mode: " + string(test.target)
 		cfg := mustParse(t, "mode: "+string(test.topLevel)+entries)

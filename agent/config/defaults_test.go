@@ -125,7 +125,8 @@ func TestNodeRecoveryDefaults(t *testing.T) {
 	})
 }
 
-// TestNodeSelectorDefault checks that only an explicit {} allows tainting every Node.
+// TestNodeSelectorDefault checks that only an explicit {} allows tainting every Node. An omitted or null selector
+// requires the prune label, and a null value within a selector is an empty label value.
 func TestNodeSelectorDefault(t *testing.T) {
 	for body, want := range map[string]map[string]string{
 		"nodeRecovery: {taint: {nodeSelector: {}}}":          {},
@@ -139,6 +140,7 @@ func TestNodeSelectorDefault(t *testing.T) {
 		}
 	}
 
+	// The two select different Nodes, so the hash must tell them apart.
 	emptySelector := mustParse(t, "nodeRecovery: {taint: {nodeSelector: {}}}")
 	defaultSelector := mustParse(t, "nodeRecovery: {}")
 	if emptySelector.Hash() == defaultSelector.Hash() {
@@ -175,6 +177,7 @@ func TestInvalidZeroValueIsNotDefaulted(t *testing.T) {
 			path: "kernel.bpfMaps[0].ipFields[0].role",
 		},
 		{body: "nodeRecovery: {prune: {maxUnhealthy: 0%}}", path: "nodeRecovery.prune.maxUnhealthy"},
+		// The default nodeSelector would inherit the empty label and cause a second error.
 		{body: "nodeRecovery: {prune: {label: ''}, taint: {nodeSelector: {a: b}}}", path: "nodeRecovery.prune.label"},
 	} {
 		t.Run(test.path, func(t *testing.T) { assertSingleError(t, test.body, test.path+": ") })

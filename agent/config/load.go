@@ -60,6 +60,7 @@ func readFile(path string) ([]byte, error) {
 func Parse(data []byte) (*Config, error) {
 	cfg, decodeErrs, err := decode(data)
 	if err != nil {
+		// A YAML error can have many lines that quote the file, so it is limited and escaped like the field errors.
 		return nil, joinErrorLines(strings.Split(err.Error(), "\n"))
 	}
 	if errs := validateTypeMeta(cfg); len(errs) > 0 {

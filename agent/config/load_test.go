@@ -95,6 +95,7 @@ func TestErrorMessageLimits(t *testing.T) {
 		}
 	})
 	t.Run("control characters", func(t *testing.T) {
+		// The unknown field's name contains a newline and an escape character, so the whole error line is quoted.
 		assertSingleError(t, `"a\nb\e": 1`, `"a\nb\x1b: Forbidden: unknown field"`)
 	})
 }
@@ -182,7 +183,8 @@ func TestHash(t *testing.T) {
 		t.Errorf("hash = %q, want 12 hexadecimal digits", text)
 	}
 
-	// The values state whether the body has the same hash as an empty configuration.
+	// The values state whether the body has the same hash as an empty configuration. gracePeriod defaults to 1m and
+	// maxRemovals to 50. mode has no default: unlike Report, an unset mode allows kernel tables to be enforced.
 	for body, wantEqual := range map[string]bool{
 		"# a comment":                       true,
 		"gracePeriod: 1m":                   true,

@@ -117,7 +117,8 @@ func addPresets(cfg *Config, load func(name string) (Preset, bool)) field.ErrorL
 		}
 		allErrs = append(allErrs, merger.addPreset(name, &preset, fldPath)...)
 
-		// Kernel tables need a kernel section. Without its tables, that of a preset holds only defaults.
+		// The preset's kernel tables need a kernel section. If the file has none, copy the preset's section, whose settings
+		// are all defaults. Leave out its tables, because prependTargets adds them below.
 		if preset.Kernel != nil && cfg.Kernel == nil {
 			defaults := *preset.Kernel
 			defaults.IPSets, defaults.BPFMaps = nil, nil

@@ -32,6 +32,7 @@ func pinTestMap(t *testing.T, path string, mapType ebpf.MapType, entries []mapEn
 	if mapType == ebpf.LPMTrie {
 		spec.Flags = unix.BPF_F_NO_PREALLOC // the kernel requires this flag for a trie
 	}
+	// Some presets also check the map's name. Leave it unset if it exceeds the kernel's limit.
 	if name := filepath.Base(path); len(name) <= maxMapNameLength {
 		spec.Name = name
 	}
@@ -77,6 +78,7 @@ func TestPresetBPFMapLayouts(t *testing.T) {
 		return append(u32(prefixLength), slices.Concat(data...)...)
 	}
 	tcpPort80 := []byte{0, 80, unix.IPPROTO_TCP, 0}
+	sourcePort := []byte{1, 2, 0, 0} // an arbitrary port and padding
 	nextHop := ip("192.168.0.2")
 
 	bpffs := framework.NewBPFFS(t)
@@ -91,7 +93,7 @@ func TestPresetBPFMapLayouts(t *testing.T) {
 		// A key holds the IP and its family (1 for IPv4, 2 for IPv6). A value starts with the interface index.
 		entries: []mapEntry{
 			{key: slices.Concat(paddedIPv4("10.0.0.1"), []byte{1, 0, 0, 0}), value: slices.Concat(u32(7), zeros(20))},
-			{ // host endpoint
+			{ // the flag at offset 8 of the value marks a host endpoint
 				key:   slices.Concat(paddedIPv4("10.0.0.2"), []byte{1, 0, 0, 0}),
 				value: slices.Concat(u32(1), zeros(4), u32(1), zeros(12)),
 			},
@@ -111,6 +113,7 @@ func TestPresetBPFMapLayouts(t *testing.T) {
 	}, {
 		target: "calico-routes", mapName: "cali_v4_routes", mapType: ebpf.LPMTrie,
 		// A value holds flags, and then the interface index of a local route or the next hop of a remote one.
+		// Only the first entry is a local pod. Remote routes and host routes are protected, and the /26 is skipped.
 		entries: []mapEntry{
 			{key: trieKey(32, ip("10.0.0.1")), value: slices.Concat(u32(workload|local), u32(9))},
 			{key: trieKey(32, ip("10.0.0.2")), value: slices.Concat(u32(workload), nextHop)},
@@ -138,6 +141,7 @@ func TestPresetBPFMapLayouts(t *testing.T) {
 		want: []string{"10.0.0.2"},
 	}, {
 		target: "aws-policy-ingress", mapName: "x@default_ingress_map", mapType: ebpf.LPMTrie,
+		// A key holds only the IP. The second entry is a CIDR.
 		entries: []mapEntry{
 			{key: trieKey(32, ip("10.0.0.1")), value: zeros(32)},
 			{key: trieKey(16, ip("10.0.0.0")), value: zeros(32)},
@@ -148,11 +152,11 @@ func TestPresetBPFMapLayouts(t *testing.T) {
 		// A key holds the source IP and port, the destination IP and port, and the IP of the owning pod.
 		entries: []mapEntry{
 			{
-				key:   slices.Concat(ip("10.0.0.1"), []byte{1, 2, 0, 0}, ip("10.0.0.2"), tcpPort80, ip("10.0.0.1"), zeros(4)),
+				key:   slices.Concat(ip("10.0.0.1"), sourcePort, ip("10.0.0.2"), tcpPort80, ip("10.0.0.1"), zeros(4)),
 				value: u32(1),
 			},
 			{
-				key:   slices.Concat(ip("10.0.0.3"), []byte{1, 2, 0, 0}, ip("10.0.0.4"), tcpPort80, ip("10.0.0.4"), zeros(4)),
+				key:   slices.Concat(ip("10.0.0.3"), sourcePort, ip("10.0.0.4"), tcpPort80, ip("10.0.0.4"), zeros(4)),
 				value: u32(1),
 			},
 		},

@@ -114,6 +114,7 @@ func TestSecurityProfilesPresetSkipsShortenedNames(t *testing.T) {
 		for _, test := range []struct{ name, finalizer, wantNode string }{
 			{name: "longest complete name", finalizer: longName[:54] + "-deleted", wantNode: longName[:54]},
 			{name: "truncated", finalizer: longName[:55] + "-deleted", wantNode: ""},
+			// Later operator revisions end the 55 characters with a hash instead of truncating the name.
 			{name: "hashed", finalizer: "worker-1.general-7f61bed0abcde8536de44207c204d3aad405b7-deleted", wantNode: ""},
 		} {
 			t.Run(target.Name+"/"+test.name, func(t *testing.T) {
@@ -133,16 +134,19 @@ func entryTargetNames(cfg *Config) []string {
 
 func TestPresetTargetsPrecedeCustomTargets(t *testing.T) {
 	cfg := mustParse(t, "presets: [nri-plugins, nfd]"+minimalEntryTarget)
+	// The custom target of minimalEntryTarget is named "a".
 	want := []string{"nri-topology-aware", "nri-balloons", "nri-template", "nfd-feature-groups", "a"}
 	framework.Equal(t, entryTargetNames(cfg), want)
 }
 
 // TestCustomTargetOverridesPreset verifies that a target in the file replaces a preset's target of the same name,
 // whatever its kind.
+// nfd-feature-groups is the only entry target of the nfd preset, and calico-pods is the only ipset of the calico preset.
 func TestCustomTargetOverridesPreset(t *testing.T) {
 	t.Run("same kind", func(t *testing.T) {
 		cfg := mustParse(t, "presets: [nfd]\n"+entryTargetConfig("name: nfd-feature-groups, paths: [{path: status.nodes}]"))
-		if len(cfg.Entries) != 1 || cfg.Entries[0].Resource.Resource != "things" {
+		const customResource = "things" // set by entryTargetConfig
+		if len(cfg.Entries) != 1 || cfg.Entries[0].Resource.Resource != customResource {
 			t.Errorf("Entries = %+v, want only the custom target", cfg.Entries)
 		}
 	})
@@ -187,6 +191,7 @@ func TestConflictingPresets(t *testing.T) {
 		if errs := addPresets(cfg, load); len(errs) > 0 {
 			t.Fatal(errs)
 		}
+		// The presets' targets come first, with the shared one only once. The custom target is last.
 		framework.Equal(t, entryTargetNames(cfg), []string{"first", "identical", "second", "conflict"})
 	})
 }
@@ -238,6 +243,7 @@ func summarizeBPFMap(bpfMap BPFMap) bpfMapSummary {
 }
 
 // TestKernelPresetTables guards against accidental changes to the tables that the presets select.
+// The expected values repeat those in presets/*.yaml, which describe the tables of each upstream project.
 func TestKernelPresetTables(t *testing.T) {
 	kernel := mustParse(t, "presets: [azure-npm, calico, cilium, kube-router, aws-network-policy]").Kernel
 
@@ -258,7 +264,7 @@ func TestKernelPresetTables(t *testing.T) {
 				Name:           "npm-pods",
 				NamePattern:    "^azure-npm-",
 				Types:          []string{"hash:net", "hash:ip,port"},
-				ExcludeMaxElem: 4294967295,
+				ExcludeMaxElem: 4294967295, // the maxelem of the sets that hold CIDRs
 				Scope:          "Cluster",
 				OnSandboxLoss:  "Report",
 			},

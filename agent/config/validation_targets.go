@@ -105,7 +105,8 @@ func validateEntryDeletion(target *EntryTarget, fldPath *field.Path) field.Error
 	converted := status.Target{
 		Resource:            target.Resource.GroupVersionResource(),
 		RemoveLastFinalizer: target.RemoveLastFinalizer,
-		Mode:                status.Enforce, // removeLastFinalizer is rejected for storage even in Report mode
+		// Check the target as if it were enforced, so that removeLastFinalizer on a storage resource is rejected in any mode.
+		Mode: status.Enforce,
 	}
 	for _, item := range target.Paths {
 		// validateEntryPaths reports the paths that cannot be parsed.
@@ -287,7 +288,8 @@ func validateObjectDeletion(target *ObjectTarget, fldPath *field.Path) field.Err
 // kindPattern matches a kind, and rejects common mistakes such as a resource name or a wildcard.
 var kindPattern = regexp.MustCompile(`^[A-Z][A-Za-z0-9-]*$`)
 
-// validateOwnerKinds checks the syntax of each group and kind. validateObjectDeletion rejects an empty kind and Node.
+// validateOwnerKinds checks the syntax of each group and kind. It accepts an empty kind and the kind Node, because
+// validateObjectDeletion reports those.
 func validateOwnerKinds(owners []OwnerKind, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	for i, owner := range owners {

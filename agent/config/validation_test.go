@@ -54,21 +54,25 @@ objects:
 		"Windows state directory": `kernel: {stateDir: 'C:\unstale'}`,
 		"runtime endpoint":        "kernel: {runtimeEndpoint: 'unix:///run/containerd/containerd.sock'}",
 		"HNS disabled":            "kernel: {hns: {enabled: false, aclPrefix: ''}}",
+		// The family byte directly precedes or follows the IP, without overlapping it. A map name has at most 15 characters.
 		"family before the IP": bpfMapConfig(`
   ipFields: [{offset: 4, size: 16, family: {offset: 3, ipv4: 0, ipv6: 255}}, {offset: 0, size: 4}],
   expect: {keySize: 20, name: fifteen_letters}`),
 		"family after the IP": bpfMapConfig(`
   ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}],
   expect: {type: LRUHash, keySize: 17}`),
+		// The 4-byte interface index and both keepIf integers end at the last byte of the key or value.
 		"fields at the end": bpfMapConfig(`
   ipFields: [{size: 4}],
   expect: {keySize: 17, valueSize: 8},
   ownerInterface: {offset: 4},
   keepIf: [{in: Value, offset: 7, size: 1, mask: 0xff, equals: 0xff}, {in: Key, offset: 9, size: 8}]`),
+		// The 24 bytes hold the 4-byte prefix length, the 32 base bits and the 16-byte IP.
 		"prefix fills the key": bpfMapConfig(`
   ipFields: [{offset: 8, size: 16}],
   expect: {type: LPMTrie, keySize: 24},
   prefixLength: {offset: 0, baseBits: 32}`),
+		// Without a key size, baseBits has no upper limit.
 		"prefix without a key size": bpfMapConfig(`
   ipFields: [{offset: 4, size: 4}],
   expect: {type: LPMTrie},
@@ -86,8 +90,8 @@ nodeRecovery:
 	}
 }
 
-// TestValidationRejectsBoundaryValues checks values just outside the valid range. TestErrorMessages covers the other
-// validation rules.
+// TestValidationRejectsBoundaryValues checks values just outside the valid range, and other values and combinations of
+// fields that are almost valid. Each must cause a single error at path. TestErrorMessages covers the other rules.
 func TestValidationRejectsBoundaryValues(t *testing.T) {
 	for _, test := range []struct{ path, body string }{
 		{path: "gracePeriod", body: "gracePeriod: 999ms"},
@@ -99,17 +103,19 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		{path: "maxRemovals", body: "maxRemovals: 4501"},
 		{path: "activeAgents", body: "activeAgents: 0"},
 		{path: "activeAgents", body: "activeAgents: 11"},
-		{path: "report.name", body: "report: {name: ''}\nnodeRecovery: {}"},
+		{path: "report.name", body: "report: {name: ''}\nnodeRecovery: {}"}, // nodeRecovery needs the report
 		{path: "gossip.port", body: "gossip: {port: 65536}"},
-		{path: "gossip.advertiseAddress", body: "gossip: {advertiseAddress: '::'}"},
+		{path: "gossip.advertiseAddress", body: "gossip: {advertiseAddress: '::'}"}, // a wildcard address
 		{path: "gossip.peers[0]", body: "gossip: {peers: ['a:65536']}"},
-		{path: "http.debugAddress", body: "http: {debugAddress: '::1:80'}"},
-		{path: "http.metricsAddress", body: "http: {metricsAddress: localhost}"},
+		{path: "http.debugAddress", body: "http: {debugAddress: '::1:80'}"},      // IPv6 without brackets
+		{path: "http.metricsAddress", body: "http: {metricsAddress: localhost}"}, // no port
 		{path: "http.keyFile", body: "http: {certFile: a}"},
 		{path: "http.certFile", body: "http: {keyFile: a}"},
 		{path: "http.secureMetrics", body: "http: {metricsAddress: '', secureMetrics: true}"},
+		// These names are reserved for built-in targets.
 		{path: "entries[0].name", body: entryTargetConfig("name: nodeRecovery, paths: [{path: status.a}]")},
 		{path: "entries[0].name", body: entryTargetConfig("name: hns, paths: [{path: status.a}]")},
+		// clearOnStop requires paths under status, and removeLastFinalizer requires the path metadata.finalizers.
 		{
 			path: "entries[0].clearOnStop",
 			body: entryTargetConfig("name: a, paths: [{path: metadata.labels, pattern: '^node-(.+)$'}], clearOnStop: true"),
@@ -122,6 +128,7 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 			path: "entries[0].removeLastFinalizer",
 			body: entryTargetConfig("name: a, paths: [{path: status.nodes}], removeLastFinalizer: true"),
 		},
+		// A path in the metadata needs a pattern that does not match every entry, or keys if it has a nodeField.
 		{path: "entries[0].paths[0].pattern", body: entryTargetConfig("name: a, paths: [{path: metadata.finalizers}]")},
 		{
 			path: "entries[0].paths[0].pattern",
@@ -143,8 +150,9 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		{path: "kernel.gracePeriod", body: "kernel: {gracePeriod: 999ms}"},
 		{path: "kernel.maxRemovals", body: "kernel: {maxRemovals: 4097}"},
 		{path: "kernel.hns.aclPrefix", body: "kernel: {hns: {aclPrefix: ''}}"},
-		{path: "kernel.stateDir", body: "kernel: {stateDir: //}"},
-		{path: "kernel.stateDir", body: "kernel: {stateDir: /..}"},
+		{path: "kernel.stateDir", body: "kernel: {stateDir: //}"},  // equivalent to /
+		{path: "kernel.stateDir", body: "kernel: {stateDir: /..}"}, // equivalent to /
+		// prune.after must be longer than taint.after.
 		{path: "nodeRecovery.prune.after", body: "nodeRecovery: {taint: {after: 60s}, prune: {after: 60s}}"},
 		{path: "nodeRecovery.prune.maxUnhealthy", body: "nodeRecovery: {prune: {maxUnhealthy: 101%}}"},
 		{path: "nodeRecovery.prune.interval", body: "nodeRecovery: {prune: {interval: 24h1s}}"},

@@ -10,6 +10,7 @@ import (
 func TestParseRejectsDocument(t *testing.T) {
 	// Expanding the aliases would take 50 GB.
 	aliasBomb := "presets: [&a " + strings.Repeat("x", 500_000) + strings.Repeat(", *a", 100_000) + "]"
+	// header has two lines, so the text that follows it starts on line 3.
 	for _, test := range []struct{ name, text, wantErr string }{
 		{name: "empty file", text: "", wantErr: "must contain an object"},
 		{name: "empty document", text: "# comment\n---\n", wantErr: "must contain an object"},

@@ -86,6 +86,7 @@ func (h *ReleaseHistory) addReportLocked(report *scrub.TargetReport) {
 		if finding.Since.IsZero() {
 			continue // the finding is not about a released IP
 		}
+		// After a partial read the kept counts were not reset, so adding a kept entry could count it twice.
 		if readWholeTable || finding.Removed {
 			release := h.getOrCreateLocked(finding)
 			release.addFinding(report.Target, finding)

@@ -98,7 +98,7 @@ func TestReleaseHistoryAreBounded(t *testing.T) {
 		history.Add(sweepReports("10.0.0.1", releasedAt, entryCounts{removed: 1}))
 	}
 
-	all := history.All(nil)
+	all := history.All(nil) // no pending releases
 	if len(all) != maxReleases || len(history.releases) != maxReleases {
 		t.Fatalf("got %d releases (%d tracked), want %d", len(all), len(history.releases), maxReleases)
 	}
@@ -109,6 +109,7 @@ func TestReleaseHistoryAreBounded(t *testing.T) {
 
 // TestPodEvents checks that removals produce Events for live pods but not for deleted pods.
 func TestPodEvents(t *testing.T) {
+	// sweepReports describes a deleted pod. The reason IPReleased makes it a live pod that no longer has the IP.
 	livePod := sweepReports("10.0.0.1", time.Now(), entryCounts{removed: 2, kept: 1})
 	for i := range livePod[0].Findings {
 		livePod[0].Findings[i].ReleaseReason = verdict.IPReleased
@@ -117,7 +118,7 @@ func TestPodEvents(t *testing.T) {
 
 	got := PodEvents(slices.Concat(livePod, deletedPod))
 	want := []PodEvent{{
-		Pod:     corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", UID: "u"},
+		Pod:     corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", UID: "u"}, // the pod that sweepReports uses
 		Reason:  "IPReleased",
 		Message: "removed 2 entries for released IP 10.0.0.1 from the node's kernel tables",
 	}}

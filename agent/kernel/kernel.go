@@ -150,7 +150,7 @@ func (c *Cleaner) newScrubber() (*scrub.Scrubber, error) {
 		Journal:   scrub.JournalDir(c.Config.StateDir),
 		BootID:    bootID,
 		Recorder:  scrub.Recorder(c.Recorder),
-		Sets:      &ipset.Table{},
+		Sets:      &ipset.Table{}, // removes and restores members of any ipset, so it selects none
 		GetPod:    c.pods.getPod,
 		OnRelease: c.Metrics.ObserveRelease,
 		OnReports: c.OnReports,

@@ -127,6 +127,7 @@ func (c *keptCollector) Collect(ch chan<- prometheus.Metric) {
 }
 
 // ObservePodUpdate counts an update event for a pod on this node.
+// relevant is true if the update can affect a decision of the scrubber, and hasIP if the pod's status has an IP.
 func (m *Metrics) ObservePodUpdate(relevant, hasIP bool) {
 	m.updates.WithLabelValues(strconv.FormatBool(relevant), strconv.FormatBool(hasIP)).Inc()
 }

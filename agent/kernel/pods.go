@@ -132,8 +132,8 @@ func (c *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, er
 	return pod, nil
 }
 
-// PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs. If kernel.nodeLocalIPs is set, it instead
-// returns prefixes that cover every IPv4 and IPv6 address, without reading the Node.
+// PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs. If kernel.nodeLocalIPs is set, no
+// pod IP is ever reused on another node, so it instead returns prefixes that cover every IP, without reading the Node.
 func (c *podClient) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
 	if c.nodeLocalIPs {
 		return []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, nil
@@ -232,7 +232,8 @@ func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
 
 	// CNI plugins set the default annotations before the kubelet reports the same IP in the status. Once the status is
 	// current, ignore them, because the pod's creator can put any IP in an annotation.
-	if sandboxStatus == corev1.ConditionTrue && len(pod.IPs) > 0 {
+	statusIsCurrent := sandboxStatus == corev1.ConditionTrue && len(pod.IPs) > 0
+	if statusIsCurrent {
 		annotationKeys = slices.DeleteFunc(slices.Clone(annotationKeys), func(key string) bool {
 			return slices.Contains(config.DefaultPodIPAnnotations, key)
 		})
@@ -294,6 +295,7 @@ func podIdentity(p *corev1.Pod) *podip.Identity {
 }
 
 // allContainersTerminated reports whether every container, including init and ephemeral ones, has a terminated status.
+// It returns false for a pod without any containers.
 func allContainersTerminated(p *corev1.Pod) bool {
 	statusLists := [][]corev1.ContainerStatus{
 		p.Status.InitContainerStatuses,

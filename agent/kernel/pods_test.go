@@ -26,7 +26,8 @@ func parsePod(t testing.TB, text string) *corev1.Pod {
 	return &p
 }
 
-var annotationKeys = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips", "other"}
+// annotationKeys are the configured pod IP annotations: the two defaults and a custom one.
+var annotationKeys = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips", "custom"}
 
 // TestConvertPod checks the fields that convertPod extracts from a pod, and that the informer's transform yields the same.
 func TestConvertPod(t *testing.T) {
@@ -78,7 +79,7 @@ metadata:
 			want: podip.Pod{HostNetwork: true},
 		},
 		{
-			name: "terminating",
+			name: "force-deleted pod keeps the grace period of its spec",
 			yaml: `
   deletionTimestamp: "2026-01-02T03:05:05Z"
   deletionGracePeriodSeconds: 0
@@ -90,7 +91,7 @@ spec: {terminationGracePeriodSeconds: 90}`,
 			yaml: `
   annotations: {kubernetes.io/config.mirror: x}
 spec: {terminationGracePeriodSeconds: 30}`,
-			want: podip.Pod{GracePeriod: 30*time.Second + 2*time.Minute},
+			want: podip.Pod{GracePeriod: 30*time.Second + 2*time.Minute}, // extended by mirrorPodGracePeriod
 		},
 		{
 			name: "sandbox lost",
@@ -103,15 +104,15 @@ spec: {terminationGracePeriodSeconds: 30}`,
 			want: podip.Pod{SandboxLost: false},
 		},
 		{
-			name: "annotations",
+			name: "only configured annotations are read",
 			yaml: `
-  annotations: {cni.projectcalico.org/podIP: 10.0.0.1/32, vpc.amazonaws.com/pod-ips: "10.0.0.2,fd00::1", another: 10.0.0.9}`,
+  annotations: {cni.projectcalico.org/podIP: 10.0.0.1/32, vpc.amazonaws.com/pod-ips: "10.0.0.2,fd00::1", unconfigured: 10.0.0.9}`,
 			want: podip.Pod{AnnotatedIPs: []netip.Addr{ip1, ip2, ipv6}},
 		},
 		{
-			name: "status supersedes default annotations",
+			name: "status supersedes default annotations, but not custom ones",
 			yaml: `
-  annotations: {cni.projectcalico.org/podIP: 10.0.0.9, other: 10.0.0.2}
+  annotations: {cni.projectcalico.org/podIP: 10.0.0.9, custom: 10.0.0.2}
 status: {podIP: 10.0.0.1, conditions: [{type: PodReadyToStartContainers, status: "True"}]}`,
 			want: podip.Pod{IPs: []netip.Addr{ip1}, AnnotatedIPs: []netip.Addr{ip2}},
 		},
@@ -188,7 +189,7 @@ func TestTrimmedPodIsSmall(t *testing.T) {
 	pod.Annotations = map[string]string{
 		"large":                       large,
 		"cni.projectcalico.org/podIP": strings.Repeat("1::1,", 50_000),
-		"other":                       "10.0.0.1",
+		"custom":                      "10.0.0.1",
 	}
 	pod.Labels = map[string]string{"large": large}
 	pod.Spec.Containers = []corev1.Container{{Name: "c", Args: []string{large}}}
@@ -224,7 +225,7 @@ func TestParseAnnotatedIPs(t *testing.T) {
 		{annotation: `["10.0.0.1","10.0.0.2"]`, wantIPs: 2},
 		{annotation: "{10.0.0.1}", wantIPs: 1},
 		{annotation: "none", wantIPs: 0},
-		{annotation: "10.0.0.1 10.0.0.300", wantIPs: 1},
+		{annotation: "10.0.0.1 10.0.0.300", wantIPs: 1}, // the invalid IP is skipped
 		{annotation: "///", wantIPs: 0},
 	}
 	for _, test := range tests {
@@ -241,6 +242,7 @@ func FuzzParseAnnotatedIPs(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
+		// The key "b" covers an annotation that is configured, but that the pod does not have.
 		ips := parseAnnotatedIPs(map[string]string{"a": text}, []string{"b", "a"})
 		if len(ips) > maxAnnotatedIPs {
 			t.Errorf("got %d IPs, want at most %d", len(ips), maxAnnotatedIPs)

@@ -47,7 +47,7 @@ spec: {podSelector: %s}
 		"web":   "{matchLabels: {app: web}}",
 		"db":    "{matchLabels: {app: db}}",
 		"front": "{matchExpressions: [{key: tier, operator: In, values: [front, middle]}, {key: old, operator: DoesNotExist}]}",
-		"both":  "{matchLabels: {app: web, tier: back}}",
+		"both":  "{matchLabels: {app: web, tier: back}}", // requires both labels, but only app matches
 	}
 	for name, selector := range selectors {
 		server.Apply(t, namespace, fmt.Sprintf(policyFormat, name, selector))
@@ -98,6 +98,7 @@ func TestListPoliciesForPodErrors(t *testing.T) {
 			response: apiserver.StatusFault(http.StatusForbidden, "Forbidden", "denied by policy"),
 			wantErr:  "denied by policy",
 		},
+		// A plain-text 404 suggests that another server answered, so the error asks whether the address is right.
 		{name: "404", response: apiserver.PlainNotFound, wantErr: "a Kubernetes API server?"},
 		{name: "not a list", response: okResponse("{}"), wantErr: "unexpected response"},
 		{name: "invalid selector", response: okResponse(listWithInvalidSelector), wantErr: "not a valid label selector operator"},

@@ -56,7 +56,7 @@ func (r *replay) logf(format string, args ...any) {
 	r.transcript = append(r.transcript, timestamp+fmt.Sprintf(format, args...))
 }
 
-// ListNodePods implements scrub.Cluster.
+// ListNodePods implements scrub.Cluster. It returns the agent's own pod and the recorded pods that currently exist.
 func (r *replay) ListNodePods(context.Context) ([]podip.Pod, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -280,6 +280,7 @@ func newReplay(t *testing.T, journalDir string) *replay {
 	}
 	r.scrubber = scrubber
 
+	// This Cleaner never runs. It only provides the production handler for pod events.
 	cleaner := &Cleaner{Options: Options{Metrics: NewMetrics(prometheus.NewRegistry()), Config: &config.Kernel{}}}
 	r.handler = cleaner.newPodHandler(scrubber)
 	return r
@@ -296,7 +297,7 @@ func (r *replay) addTable(name string) scrub.Target {
 	r.tables = append(r.tables, table)
 
 	target := scrub.Target{Name: name, Table: table, Scope: scrub.ScopeNode, Enforce: true}
-	target.Writer.Behavior = scrub.PerSandbox
+	target.Writer.Behavior = scrub.PerSandbox // setSandboxes recreates entries, so the scrubber never has to restore one
 	return target
 }
 
@@ -334,6 +335,7 @@ func runReplay(t *testing.T, recording []node.Event, useRuntime bool) replayResu
 	var result replayResult
 	synctest.Test(t, func(t *testing.T) {
 		r := newReplay(t, journalDir)
+		// The names identify the tables in the transcript.
 		plain := r.addTable("table")
 		scrubOnLoss := r.addTable("scrub")
 		scrubOnLoss.ScrubOnSandboxLoss = true
@@ -397,8 +399,8 @@ func TestKubeletRecordings(t *testing.T) {
 			for _, useRuntime := range []bool{false, true} {
 				result := runReplay(t, recording, useRuntime)
 
-				// If the kubelet is down for longer than the pod's grace period plus 30s, only the runtime can report
-				// that a force-deleted pod is still running.
+				// One recording shows a known limitation. Without the runtime, the scrubber assumes that a force-deleted
+				// pod has stopped 30s after its grace period, but a pod keeps running while the kubelet is down.
 				wantUnsafe := !useRuntime && name == "force-deletion-kubelet-down"
 				gotUnsafe := result.unsafeRemovals > 0
 				if gotUnsafe != wantUnsafe || result.leaked > 0 {

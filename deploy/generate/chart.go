@@ -83,7 +83,7 @@ func reportOnlyTables(cfg *config.Kernel) (names []string) {
 // That is usually the group of the first target, provided that the target is a custom resource.
 func detectionGroup(p *config.Preset) string {
 	switch p.Name {
-	case "kubernetes": // applies to every cluster
+	case "kubernetes": // applies to every cluster, so use a group that every cluster serves
 		return "coordination.k8s.io"
 	case "cilium-legacy": // current Cilium releases serve the same group, but leave no stale entries
 		return ""

@@ -215,6 +215,7 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structNa
 	}
 
 	name := typeName(pkg, expr)
+	// A named struct has a section of its own, so link to it.
 	if _, ok := types[name].expr.(*ast.StructType); ok {
 		_, short, _ := strings.Cut(name, ".")
 		return fmt.Sprintf("[%s](#%s)", short, strings.ToLower(short)), name

@@ -23,6 +23,7 @@ func renderManifests(helm string) (map[string][]byte, error) {
 	args := []string{"template", "unstale", chartDir, "--namespace", "unstale", "--kube-version", manifestsKubeVersion}
 	for _, p := range chartPresets() {
 		if p.Group != "" {
+			// The chart detects a preset by the prefix "GROUP/", so the version can be left out.
 			args = append(args, "--api-versions", p.Group+"/")
 		}
 	}

@@ -19,26 +19,26 @@ func presetsTable() string {
 
 // presetAction summarizes whether the targets of a preset remove stale state or only report it.
 func presetAction(p *config.Preset) string {
-	var removes, reports int // numbers of targets
+	var numRemoving, numReportOnly int
 	if k := p.Kernel; k != nil {
-		reports = len(reportOnlyTables(k))
-		removes = len(k.IPSets) + len(k.BPFMaps) - reports
+		numReportOnly = len(reportOnlyTables(k))
+		numRemoving = len(k.IPSets) + len(k.BPFMaps) - numReportOnly
 	}
 
 	// In Enforce mode, a target is in Report mode only if the preset says so.
 	cfg := config.Config{Mode: status.Enforce, Entries: p.Entries, Objects: p.Objects}
 	for _, target := range cfg.StatusTargets() {
 		if target.Mode == status.Report {
-			reports++
+			numReportOnly++
 		} else {
-			removes++
+			numRemoving++
 		}
 	}
 
 	switch {
-	case removes == 0:
+	case numRemoving == 0:
 		return "Report only"
-	case reports == 0:
+	case numReportOnly == 0:
 		return "Remove"
 	}
 	return "Remove or report, depending on the target"

@@ -79,6 +79,7 @@ func (s ruleSets) addTargetRules() {
 // addLivenessSourceRules adds the rules that a target needs in addition if it uses pods as its liveness source.
 func (s ruleSets) addLivenessSourceRules() {
 	target := newPlaceholderTarget(status.Report)
+	// The additional rules are the same for every kind of target, so any kind will do.
 	target.Objects = &status.Objects{}
 	baseCount := len(status.Rules(target))
 
@@ -130,6 +131,7 @@ func (s ruleSets) addRecoveryPolicyRules(mode status.Mode, policy noderecovery.P
 
 // addInfrastructureRules adds the rules that node recovery needs in addition for an infrastructure source.
 func (s ruleSets) addInfrastructureRules() {
+	// Sources get rules only if an action is enabled, which any positive duration does.
 	opts := noderecovery.Options{Mode: status.Report, Policy: noderecovery.Policy{PruneAfter: time.Second}}
 	baseCount := len(noderecovery.Rules(&opts))
 

@@ -86,8 +86,9 @@ func metricsTable(exposition string) string {
 		name, help, metricType, sample := match[1], match[2], match[3], match[4]
 		var labels []string
 		for _, label := range labelPattern.FindAllStringSubmatch(sample, -1) {
-			if label[1] != "le" { // the bucket label of a histogram
-				labels = append(labels, label[1])
+			labelName := label[1]
+			if labelName != "le" { // le is the bucket label of a histogram
+				labels = append(labels, labelName)
 			}
 		}
 		fmt.Fprintf(&rows, "| `%s` | %s | %s | %s |\n", name, metricType, strings.Join(labels, ", "), help)

@@ -104,7 +104,7 @@ func valuesSchema() schema {
 		"affinity":          object,
 		"tolerations":       array,
 		"podAnnotations":    object,
-		// The chart's selector labels must not be overridden.
+		// The chart's selector labels must not be overridden. The schema false rejects every value.
 		"podLabels": schema{"type": "object", "properties": schema{
 			"app.kubernetes.io/name":      false,
 			"app.kubernetes.io/instance":  false,
@@ -120,7 +120,7 @@ func valuesSchema() schema {
 		"grafanaDashboard":   strictObject(schema{"enabled": boolean, "labels": object}),
 	})
 
-	// A missing history limit would be rendered as 0, which discards the undo records.
+	// A missing history limit would be rendered as 0, which deletes finished Jobs and the undo records in their logs.
 	values.property("cronJob")["required"] = []string{"schedule", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"}
 	// The templates dereference these values. Requiring them keeps users from deleting them with null.
 	values["required"] = []string{

@@ -22,7 +22,7 @@ func main() {
 	}
 }
 
-// run parses the command line, and writes the image archive.
+// run parses the command line, and writes the image archive. Each positional argument has the form ARCH=BINARY.
 func run() error {
 	out := flag.String("o", "unstale-image.tar", "output `file`")
 	name := flag.String("name", "ghcr.io/unstale/unstale:dev", "fully qualified image `name`")

@@ -47,7 +47,8 @@ func writeExample(t *testing.T) (archive []byte, digest string) {
 	return buf.Bytes(), digest
 }
 
-// readTar returns the files in a tar archive. It fails the test if a header records an owner or a modification time.
+// readTar returns the files in a tar archive. It fails the test unless each is a regular file without an owner or a
+// modification time.
 func readTar(t *testing.T, r io.Reader) fstest.MapFS {
 	t.Helper()
 	files := fstest.MapFS{}
@@ -115,8 +116,9 @@ func checkImage(t *testing.T, image v1.Image, binary Binary) {
 	t.Helper()
 	manifest, err := image.Manifest()
 	mustSucceed(t, err)
-	if manifest.MediaType != types.OCIManifestSchema1 || manifest.Config.MediaType != types.OCIConfigJSON ||
-		len(manifest.Layers) != 1 || manifest.Layers[0].MediaType != types.OCILayer {
+	hasOCITypes := manifest.MediaType == types.OCIManifestSchema1 && manifest.Config.MediaType == types.OCIConfigJSON
+	hasOneOCILayer := len(manifest.Layers) == 1 && manifest.Layers[0].MediaType == types.OCILayer
+	if !hasOCITypes || !hasOneOCILayer {
 		t.Errorf("got manifest %+v, want OCI media types and one layer", manifest)
 	}
 	if !maps.Equal(manifest.Annotations, example.Labels) {
@@ -129,6 +131,7 @@ func checkImage(t *testing.T, image v1.Image, binary Binary) {
 	if !reflect.DeepEqual(cfg.Config, want) || cfg.OS != "linux" || cfg.Architecture != binary.Architecture {
 		t.Errorf("got config %+v, want %+v for linux/%s", cfg, want, binary.Architecture)
 	}
+	// example.Created is in another time zone, and must be converted to UTC.
 	if got, want := cfg.Created.Format(time.RFC3339), "2026-01-02T03:04:05Z"; got != want {
 		t.Errorf("got creation time %s, want %s", got, want)
 	}

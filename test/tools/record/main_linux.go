@@ -73,6 +73,7 @@ func run(ctx context.Context, outputDir, kubelet string, names []string) (err er
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	// HostNetwork keeps the node in this network namespace, so that the kubelet can reach the API server over loopback.
 	containerd, err := node.StartContainerd(dir, node.Options{IPv4: "10.88.0.0/24", IPv6: "fd00:88::/64", HostNetwork: true})
 	if err != nil {
 		return err

@@ -109,6 +109,7 @@ func ignoreSignals(spec *corev1.PodSpec) { spec.Containers[0].Args = []string{"i
 func neverRestart(spec *corev1.PodSpec) { spec.RestartPolicy = corev1.RestartPolicyNever }
 
 // exitAfter makes the container exit with the given code after a duration such as "3s".
+// The program in test/framework/node/pause interprets these arguments.
 func exitAfter(duration, code string) func(*corev1.PodSpec) {
 	return func(spec *corev1.PodSpec) { spec.Containers[0].Args = []string{duration, code} }
 }
