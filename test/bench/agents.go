@@ -40,6 +40,7 @@ type agentOptions struct {
 // config returns the configuration of the agent with index i. The SweepReport and the HTTP servers are off by default.
 func (o agentOptions) config(i int, keyFile string) map[string]any {
 	gossipConfig := map[string]any{"bindAddress": gossipIP(i), "port": gossipPort, "keyFile": keyFile}
+	// Every agent joins the gossip cluster through the first o.seeds agents.
 	if o.seeds > 0 {
 		var peers []string
 		for seed := range o.seeds {
@@ -61,7 +62,7 @@ func (o agentOptions) config(i int, keyFile string) map[string]any {
 // concurrent invocations of the command do not bind the same addresses.
 func gossipIP(i int) string {
 	pid := os.Getpid()
-	return fmt.Sprintf("127.%d.%d.%d", byte(pid>>8), byte(pid), i+1)
+	return fmt.Sprintf("127.%d.%d.%d", byte(pid>>8), byte(pid), i+1) // the last byte counts from 1
 }
 
 // writeConfig writes an AgentConfiguration with the given top-level fields, as JSON.
@@ -160,7 +161,8 @@ func (o entriesOptions) agentOptions() agentOptions {
 }
 
 // newEntriesTarget returns the configuration of a target that removes stale keys from status.nodes of the named objects
-// in the benchmark namespace. Without names, it covers all objects of the resource in that namespace.
+// in the benchmark namespace. Without names, it covers all objects of the resource in that namespace. The target is
+// trusted, so that a key is removed even if no agent has ever seen a Node of that name.
 func newEntriesTarget(resource schema.GroupVersionResource, names []string) map[string]any {
 	target := map[string]any{
 		"name":      policyTarget,

@@ -25,7 +25,9 @@ const testAuditLog = `{"kind":"Event","auditID":"1","stage":"ResponseComplete","
 {"auditID":"8","stage":"ResponseComplete","requestURI":"/late","verb":"get","userAgent":"unstale/v1","requestReceivedTimestamp":"2026-07-01T12:00:20.000000Z"}
 {"auditID":"9","stage":"ResponseComplete","requestURI":"/cut","verb":"get","userAgent":"unst`
 
-// TestCountRequests verifies that each request of the client within the interval is counted once, under its class.
+// TestCountRequests verifies that each request of the client within the interval is counted once, under its class. In
+// testAuditLog, requests 1 to 4 count; the watch (3) is logged twice. The rest must be ignored: 5 and 6 come from other
+// clients, 7 and 8 lie just outside the interval, and the line of 9 is incomplete.
 func TestCountRequests(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit.log")
 	if err := os.WriteFile(path, []byte(testAuditLog), 0o600); err != nil {

@@ -82,6 +82,7 @@ func measureBacklog(ctx context.Context, r *runner) (err error) {
 // The wall time excludes the grace period.
 func (r *runner) measureSweep(ctx context.Context, c *cluster) (measurement, error) {
 	target := newEntriesTarget(apiserver.TopologyAwarePolicies, nil)
+	// A target without a namespace covers all of them.
 	delete(target, "namespace")
 	config := map[string]any{"gracePeriod": backlogGracePeriod.String(), "entries": []any{target}}
 	configFile := filepath.Join(r.tempDir, "config.yaml")
@@ -94,7 +95,7 @@ func (r *runner) measureSweep(ctx context.Context, c *cluster) (measurement, err
 	used, _, err := r.runUnstale(ctx, "sweep", "--yes",
 		"--kubeconfig", c.unstaleProxy.kubeconfig,
 		"--config", configFile,
-		"--max-stale=100%",
+		"--max-stale=100%", // nearly all keys are stale, which the default limit treats as suspicious
 		fmt.Sprint("--batch-size=", sweep.DefaultBatchSize),
 		"--undo-file", undoFile)
 	used.wall -= backlogGracePeriod

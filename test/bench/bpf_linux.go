@@ -26,6 +26,8 @@ const (
 	bpfStaleIPs    = 100
 	// bpfBatchSize is the number of entries per lookup of the baseline.
 	bpfBatchSize = 4096
+	// bpfRatioGoal is the maximum ratio of unstale's time to that of the batch system calls.
+	bpfRatioGoal = 1.2
 )
 
 var bpfBenchmark = benchmark{
@@ -141,7 +143,7 @@ func (s bpfScenario) measure(ctx context.Context, r *runner, pinPath string) err
 
 	r.addMetric("bpf/"+s.name, "ms", times...).
 		withBaseline("BatchLookup of all entries and BatchDelete of known keys", batchTimes...).
-		wantRatioAtMost(1.2)
+		wantRatioAtMost(bpfRatioGoal)
 	r.addMetric("bpf/"+s.name+"/bpftool", "ms", times...).
 		withBaseline("bpftool map dump and a batch file of deletes; one run", bpftoolTime)
 	return nil

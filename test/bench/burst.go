@@ -86,8 +86,8 @@ func (b burst) countPendingAt(start, t time.Time) int {
 	return pending
 }
 
-// waitForWrites waits until burstCheckpoint after the last event, and then for as long as keys remain to be written, up
-// to b.timeout after that event. It fails only if ctx is done.
+// waitForWrites waits until burstCheckpoint after lastEvent, the time of the last event that makes a client write. It
+// then waits for as long as keys remain to be written, up to b.timeout after lastEvent. It fails only if ctx is done.
 func (b burst) waitForWrites(ctx context.Context, start, lastEvent time.Time) error {
 	checkpoint := lastEvent.Add(burstCheckpoint)
 	if err := sleep(ctx, time.Until(checkpoint)); err != nil {
@@ -101,8 +101,9 @@ func (b burst) waitForWrites(ctx context.Context, start, lastEvent time.Time) er
 	return nil
 }
 
-// summarizeRevisions computes a result from the revisions that were observed between start and end. It leaves the
-// patch counts and the server's memory unset.
+// summarizeRevisions computes a result from the revisions that were observed between start and end. It leaves the patch
+// counts and the server's memory unset. lastEvent is the time of the last event that makes a client write, such as the
+// last SIGTERM. The times in the result count from there.
 func (b burst) summarizeRevisions(start, lastEvent, end time.Time) burstResult {
 	result := burstResult{
 		keysLeftAtCheckpoint: b.countPendingAt(start, lastEvent.Add(burstCheckpoint)),
@@ -134,8 +135,8 @@ func (b burst) summarizeRevisions(start, lastEvent, end time.Time) burstResult {
 	return result
 }
 
-// maxStatusPatches returns the highest number of status patches for one resource type. A burst writes one object of
-// each type.
+// maxStatusPatches returns the highest number of status patches for any one resource type. A burst writes only one
+// object of each type, so this is also the highest number for any one object.
 func maxStatusPatches(counts requestCounts) (highest int) {
 	for class, n := range counts {
 		if strings.HasPrefix(class, "PATCH ") && strings.HasSuffix(class, "/status") {

@@ -99,7 +99,7 @@ func (c *cluster) startProxy(kubeconfig string) (proxy, error) {
 // close stops the cluster and joins any error to *errp. Defer it with the caller's named error result.
 func (c *cluster) close(errp *error) {
 	for _, p := range []proxy{c.unstaleProxy, c.baselineProxy} {
-		if p.Proxy != nil {
+		if p.Proxy != nil { // nil if startCluster failed before it started this proxy
 			p.Close()
 		}
 	}

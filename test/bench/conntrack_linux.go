@@ -18,6 +18,8 @@ const (
 	conntrackFlows      = 100_000
 	conntrackFlowsPerIP = 5
 	conntrackStaleIPs   = 1000
+	// conntrackAllocationGoal is the maximum ratio of the bytes that unstale allocates to those of the baseline.
+	conntrackAllocationGoal = 0.5
 )
 
 var conntrackBenchmark = benchmark{
@@ -84,7 +86,8 @@ func measureConntrack(ctx context.Context, r *runner) error {
 	}
 
 	results.addMetric("delete", "ms", func(c callCost) float64 { return c.millis }).wantRatioAtMost(1)
-	results.addMetric("allocated", "bytes", func(c callCost) float64 { return c.allocatedBytes }).wantRatioAtMost(0.5)
+	results.addMetric("allocated", "bytes", func(c callCost) float64 { return c.allocatedBytes }).
+		wantRatioAtMost(conntrackAllocationGoal)
 	return nil
 }
 
@@ -136,7 +139,7 @@ func createFlows(ips ...netip.Addr) error {
 	for _, ip := range ips {
 		for i := range conntrackFlowsPerIP {
 			client := ip.AsSlice()
-			port := uint16(4000 + i)
+			port := uint16(4000 + i) // only the source port distinguishes the flows of an IP
 			flow := &netlink.ConntrackFlow{
 				FamilyType: unix.AF_INET,
 				TimeOut:    3600, // seconds

@@ -124,8 +124,8 @@ func (g daemonGroup) checkRunning() (err error) {
 	return err
 }
 
-// findOwner returns the only daemon that owns resources, or nil if there are none or several. It fails if any daemon
-// has exited.
+// findOwner returns the only daemon that is elected to clean up resources, or nil if there are none or several. It
+// fails if any daemon has exited.
 func (g daemonGroup) findOwner() (*daemon, error) {
 	if err := g.checkRunning(); err != nil {
 		return nil, err
@@ -146,7 +146,8 @@ func (g daemonGroup) findOwner() (*daemon, error) {
 	return owners[0], nil
 }
 
-// waitForOwner waits until the same daemon has been the only owner for the duration stableFor, and returns it.
+// waitForOwner waits until the same daemon has been the only owner for the duration stableFor, and returns it. An owner
+// is a daemon that is elected to clean up resources.
 func (g daemonGroup) waitForOwner(ctx context.Context, stableFor time.Duration) (*daemon, error) {
 	var owner *daemon
 	ownerSince := time.Now()

@@ -21,6 +21,7 @@ const (
 
 // TestMain runs the tests, unless startTestDaemon has started this binary to act as a daemon.
 func TestMain(m *testing.M) {
+	// As a daemon, write the log that the test has passed in, and then keep running until a signal arrives.
 	if log, ok := os.LookupEnv(daemonEnv); ok {
 		fmt.Fprint(os.Stderr, log)
 		signals := make(chan os.Signal, 1)
@@ -54,7 +55,7 @@ func startTestDaemon(ctx context.Context, t *testing.T, name, log string) *daemo
 }
 
 // TestFindOwner verifies that findOwner and waitForOwner return a daemon only if it is the only one whose log says that
-// it owns resources.
+// it owns resources. It also verifies that findOwner fails once a daemon has exited.
 func TestFindOwner(t *testing.T) {
 	owner := startTestDaemon(t.Context(), t, "owner", ownerLine)
 	standby := startTestDaemon(t.Context(), t, "standby", nonOwnerLine)
@@ -113,7 +114,8 @@ func TestParseOwnership(t *testing.T) {
 		"reacquired":      {log: ownerLine + nonOwnerLine + ownerLine, want: true},
 		"unrelated lines": {log: ownerLine + "panic: x\n" + `{"msg":"removed","target":"a"}`, want: true},
 		"incomplete line": {log: ownerLine[:20], want: false},
-		"long line":       {log: `{"entry":"` + strings.Repeat("x", 200_000) + `"}` + "\n" + ownerLine, want: true},
+		// The first line exceeds the default limit of a bufio.Scanner, 64 KiB.
+		"long line": {log: `{"entry":"` + strings.Repeat("x", 200_000) + `"}` + "\n" + ownerLine, want: true},
 	} {
 		if got, err := parseOwnership(strings.NewReader(tc.log)); got != tc.want || err != nil {
 			t.Errorf("%s: parseOwnership() = %t, %v; want %t", name, got, err, tc.want)

@@ -15,6 +15,8 @@ const (
 	failoverGracePeriod = 2 * time.Second
 	// failoverJitter randomizes the kill relative to gossip probes (1s) and Lease renewals (2s).
 	failoverJitter = 2 * time.Second
+	// failoverRatioGoal is the maximum ratio of the agents' failover time to that of the baseline.
+	failoverRatioGoal = 0.5
 )
 
 var failoverBenchmark = benchmark{
@@ -58,7 +60,7 @@ func measureFailover(ctx context.Context, r *runner) (err error) {
 	}
 	r.addMetric("failover/time", "s", times...).
 		withBaseline("client-go leader election at its defaults", baseline...).
-		wantRatioAtMost(0.5)
+		wantRatioAtMost(failoverRatioGoal)
 	return nil
 }
 
@@ -95,13 +97,14 @@ func (c *cluster) timeFailover(
 		return 0, err
 	}
 	defer daemons.kill()
+	// The random part of the wait varies the moment of the kill relative to gossip probes and Lease renewals.
 	owner, err := daemons.waitForOwner(ctx, settleTime+rand.N(failoverJitter))
 	if err != nil {
 		return 0, err
 	}
 
 	stale := nodeName(len(nodes)) // the first name that has no Node
-	if err := c.patchPolicyKeys(ctx, policy, "bench", []string{stale}, newPolicyEntry()); err != nil {
+	if err := c.patchPolicyKeys(ctx, policy, benchFieldManager, []string{stale}, newPolicyEntry()); err != nil {
 		return 0, err
 	}
 	graceEnd := time.Now().Add(failoverGracePeriod)

@@ -71,7 +71,8 @@ func (r *runner) startFleet(ctx context.Context, opts fleetOptions) (_ *fleetFix
 		gracePeriod: opts.gracePeriod,
 	}
 
-	// At the default GOGC, collecting the heap of 1,000 agents starves them of CPU.
+	// All agents run in this process. At the default GOGC of 100, collecting the heap of 1,000 agents starves them of
+	// CPU. Collect less often, and bound the heap with a soft limit that allows for at least 1,000 agents.
 	debug.SetGCPercent(400)
 	debug.SetMemoryLimit(max(int64(opts.agents), 1000) * fleetBytesPerAgent)
 
@@ -150,9 +151,10 @@ func (f *fleetFixture) startAllAgents(ctx context.Context) error {
 	return nil
 }
 
-// waitForStableElection waits until the SweepReport is Ready and the set of active agents has stopped changing. Only
-// active agents watch Nodes, so the set is stable once exactly activeAgents watches are open, and no new one has been
-// opened for longer than settleTime.
+// waitForStableElection waits until the SweepReport is Ready and the set of active agents, those that are elected to
+// clean up, has stopped changing. Only active agents watch Nodes, and a newly elected one starts its watch after
+// settleTime. The set is therefore stable once exactly activeAgents watches are open, and no new one has been opened
+// for settleTime plus a margin.
 func (f *fleetFixture) waitForStableElection(ctx context.Context) error {
 	f.logf("waiting for a stable election")
 	if err := f.waitForReady(ctx, len(f.nodes), f.gracePeriod); err != nil {

@@ -118,6 +118,7 @@ func (f *gossipFixture) measureDepartures(ctx context.Context) error {
 	var failureP50, failureP99, leaveP99 samples
 	for run := range f.runs {
 		f.logf("run %d of %d", run+1, f.runs)
+		// Which members depart is arbitrary.
 		crashing := f.memberNames()[run]
 		times, err := f.timeDetection(ctx, crashing, func() { f.network.Kill(crashing) })
 		if err != nil {
@@ -199,7 +200,7 @@ func (f *gossipFixture) startMembers(ctx context.Context, n int) error {
 // close closes all members concurrently, and waits until they have stopped.
 func (f *gossipFixture) close() {
 	for _, member := range f.members {
-		f.running.Go(member.Close)
+		f.running.Go(member.Close) // f.running already tracks each member's Run, so Wait covers both
 	}
 	f.running.Wait()
 }

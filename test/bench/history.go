@@ -50,6 +50,7 @@ func (c *cluster) watchHistory(
 	h := &objectHistory{configs: map[string]string{}}
 	go func() {
 		defer stream.Close()
+		// readEvents returns only with an error, which latest reports from then on.
 		err := h.readEvents(stream)
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -143,8 +144,9 @@ func (h *objectHistory) addRevision(data json.RawMessage, observedAt time.Time) 
 	return nil
 }
 
-// countChanges fills in the counts of rev by comparing its entries with h.entries, those of the previous revision. It
-// updates h.configs for the entries that were added or changed.
+// countChanges fills in how many keys of rev were added, changed and removed since the previous revision, whose entries
+// are in h.entries. It also counts the keys by the configuration hash in their entries. h.configs caches these hashes,
+// so that only added and changed entries need to be decoded.
 func (h *objectHistory) countChanges(rev *revision) error {
 	for key, entry := range rev.entries {
 		previous, existed := h.entries[key]

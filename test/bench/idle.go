@@ -37,7 +37,7 @@ var idleBenchmark = benchmark{
 }
 
 // idleWindow returns how long idle agents are observed. At full scale, this is one heartbeat interval of the
-// SweepReport. At any scale, it includes at least one resync.
+// SweepReport. At any scale, it includes at least one sweep interval.
 func (r *runner) idleWindow() time.Duration {
 	return max(v1alpha1.HeartbeatInterval/time.Duration(r.scale), idleSweepInterval)
 }
@@ -66,7 +66,7 @@ func measureIdle(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer agents.kill()
-	// The additional interval allows for the time that 50 processes take to start.
+	// The additional interval allows for the time that so many processes take to start.
 	if err := c.waitForReady(ctx, len(agents), idleGracePeriod+idleSweepInterval); err != nil {
 		return errors.Join(err, agents.checkRunning())
 	}

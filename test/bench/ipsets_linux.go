@@ -12,6 +12,7 @@ import (
 )
 
 const (
+	ipsetName         = "bench"
 	ipsetMembers      = 100_000
 	ipsetStaleMembers = 5_000
 )
@@ -55,7 +56,7 @@ func measureIPSets(ctx context.Context, r *runner) error {
 	return nil
 }
 
-// ipsetFixture is an ipset named "bench", in which some members are considered stale.
+// ipsetFixture is an ipset named ipsetName, in which some members are considered stale.
 type ipsetFixture struct {
 	table       *ipset.Table
 	staleFilter *dataplane.IPFilter
@@ -69,14 +70,15 @@ func newIPSetFixture(ctx context.Context) (*ipsetFixture, error) {
 	const staleStride = ipsetMembers / ipsetStaleMembers
 	var createSet, addStale, deleteStale strings.Builder
 	var staleIPs []netip.Addr
-	fmt.Fprintf(&createSet, "create bench hash:ip hashsize 65536 maxelem %d\n", 2*ipsetMembers)
+	// An ipset holds at most 65,536 members by default, so raise maxelem.
+	fmt.Fprintf(&createSet, "create "+ipsetName+" hash:ip hashsize 65536 maxelem %d\n", 2*ipsetMembers)
 	for i := range ipsetMembers {
 		ip := nthIP(i)
-		fmt.Fprintf(&createSet, "add bench %s\n", ip)
+		fmt.Fprintf(&createSet, "add "+ipsetName+" %s\n", ip)
 		if i%staleStride == 0 {
 			staleIPs = append(staleIPs, ip)
-			fmt.Fprintf(&addStale, "add bench %s\n", ip)
-			fmt.Fprintf(&deleteStale, "del bench %s\n", ip)
+			fmt.Fprintf(&addStale, "add "+ipsetName+" %s\n", ip)
+			fmt.Fprintf(&deleteStale, "del "+ipsetName+" %s\n", ip)
 		}
 	}
 	if err := runIPSetScript(ctx, createSet.String()); err != nil {
@@ -84,7 +86,7 @@ func newIPSetFixture(ctx context.Context) (*ipsetFixture, error) {
 	}
 
 	return &ipsetFixture{
-		table:             &ipset.Table{NamePattern: regexp.MustCompile("^bench$"), Types: []string{"hash:ip"}},
+		table:             &ipset.Table{NamePattern: regexp.MustCompile("^" + ipsetName + "$"), Types: []string{"hash:ip"}},
 		staleFilter:       dataplane.NewIPFilter(staleIPs...),
 		addStaleScript:    addStale.String(),
 		deleteStaleScript: deleteStale.String(),
@@ -95,7 +97,7 @@ func newIPSetFixture(ctx context.Context) (*ipsetFixture, error) {
 func (f *ipsetFixture) timeListing(ctx context.Context) (millis, baselineMillis float64, err error) {
 	count := 0
 	millis, err = timeMillis(func() error {
-		return f.table.Read(ctx, nil, func(dataplane.Entry) { count++ })
+		return f.table.Read(ctx, nil, func(dataplane.Entry) { count++ }) // a nil filter matches all members
 	})
 	if err != nil {
 		return 0, 0, err
@@ -104,7 +106,7 @@ func (f *ipsetFixture) timeListing(ctx context.Context) (millis, baselineMillis 
 		return 0, 0, fmt.Errorf("listed %d members, want %d", count, ipsetMembers)
 	}
 
-	baselineMillis, err = timeMillis(func() error { return runTool(ctx, "", "ipset", "save", "bench") })
+	baselineMillis, err = timeMillis(func() error { return runTool(ctx, "", "ipset", "save", ipsetName) })
 	return millis, baselineMillis, err
 }
 

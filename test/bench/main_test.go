@@ -95,12 +95,14 @@ func TestOnlyCorrectnessGoalsSetExitStatus(t *testing.T) {
 		runs []burstResult
 		want int
 	}{
+		// A zero burstResult is a run that meets all goals.
 		"no keys left":                  {runs: []burstResult{{}, {}, {}}, want: exitOK},
-		"keys left in one run of three": {runs: []burstResult{{}, {keysLeft: 81}, {}}, want: exitFailed},
+		"keys left in one run of three": {runs: []burstResult{{}, {keysLeft: 1}, {}}, want: exitFailed},
 		"missed performance goal":       {runs: []burstResult{{patches: burstPatchesGoal + 1}}, want: exitOK},
 	} {
 		t.Run(name, func(t *testing.T) {
 			recordResults := func(_ context.Context, r *runner) error {
+				// The baseline leaves keys behind in every case.
 				r.addBurstMetrics("fake", tc.runs, "baseline", burstResult{keysLeft: 5})
 				return nil
 			}

@@ -104,7 +104,7 @@ func (m *metric) checkGoal() (goal string, met bool) {
 	switch {
 	case m.limit != nil:
 		value := m.values.median()
-		if m.required {
+		if m.required { // a correctness goal
 			value = slices.Max(m.values)
 		}
 		goal = fmt.Sprintf("<= %s %s", formatNumber(*m.limit), m.unit)

@@ -76,6 +76,7 @@ func measureNFDGC(ctx context.Context, r *runner) (err error) {
 	if err := nfdGC.checkRunning(); err != nil {
 		return err
 	}
+	// A newly elected agent takes over only after settleTime, so an owner that lasts twice as long is stable.
 	owner, err := agents.waitForOwner(ctx, 2*settleTime)
 	if err != nil {
 		return err
@@ -103,6 +104,7 @@ func measureNFDGC(ctx context.Context, r *runner) (err error) {
 	addMetric := func(name, unit string, value, baseline float64) {
 		r.addMetric("nfd-gc/"+name, unit, value).withBaseline("nfd-gc", baseline)
 	}
+	// The times are in the order of deletion, so those of the Nodes with an agent come first.
 	addMetric("timeWithAgent", "s", slices.Max(times[:nfdDeletedNodes]), slices.Max(baselineTimes[:nfdDeletedNodes]))
 	addMetric("timeWithoutAgent", "s", slices.Max(times[nfdDeletedNodes:]), slices.Max(baselineTimes[nfdDeletedNodes:]))
 	addMetric("requests", "requests", float64(unstaleTraffic.requests.total()), float64(baselineTraffic.requests.total()))
@@ -124,8 +126,9 @@ func killNonOwners(agents daemonGroup, owner *daemon, count int) []string {
 	return nodes
 }
 
-// countObjectsLostByRecreation deletes the Nodes and immediately creates them again. After two grace periods, it returns
-// how many copies and how many originals of their NodeFeatures have been deleted, although they should have been kept.
+// countObjectsLostByRecreation deletes the Nodes and immediately creates them again. After two grace periods, it
+// returns how many copies and how many originals of their NodeFeatures have been deleted, although they should have
+// been kept. unstale cleans up the copies, and nfd-gc the originals.
 func (c *cluster) countObjectsLostByRecreation(ctx context.Context, nodes []string) (copies, originals int, err error) {
 	deleteErr := c.deleteNodes(ctx, nodes...)
 	createErr := c.createNodes(ctx, nodes...)
@@ -168,7 +171,8 @@ func (c *cluster) copyNodeFeatures(ctx context.Context) error {
 }
 
 // timeCopyAndOriginalDeletions deletes the Nodes one by one. For each, it returns the seconds from the last Node
-// deletion until the copy of its NodeFeature is deleted, and until the original is.
+// deletion until the copy of its NodeFeature is deleted, and until the original is. unstale deletes the copies, and
+// nfd-gc the originals.
 func (c *cluster) timeCopyAndOriginalDeletions(ctx context.Context, nodes []string) (copies, originals samples, err error) {
 	for _, node := range nodes {
 		if err := c.deleteNodes(ctx, node); err != nil {

@@ -30,8 +30,8 @@ func nodeNames(n int) []string {
 func newNode(i int, name string) *corev1.Node {
 	const featureLabels = "cpu-cpuid.AVX2,cpu-cpuid.AVX512F,cpu-model.vendor_id,kernel-version.major,pci-10de.present"
 	address := fmt.Sprintf("10.%d.%d.%d", byte(i>>16), byte(i>>8), byte(i))
-	podCIDR := fmt.Sprintf("10.%d.%d.0/24", 128+(i>>8)&127, i&255)
-	id := sha256Hex(i)
+	podCIDR := fmt.Sprintf("10.%d.%d.0/24", 128+(i>>8)&127, i&255) // subnet number i of 10.128.0.0/9
+	id := sha256Hex(i)                                             // all IDs of the Node are cut from these random-looking digits
 	instance := "i-0" + id[:16]
 	return &corev1.Node{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},
@@ -155,7 +155,7 @@ func nodeImages(node int) []corev1.ContainerImage {
 		images = append(images, corev1.ContainerImage{
 			Names: []string{
 				repository + "@sha256:" + sha256Hex(i),
-				fmt.Sprintf("%s:v1.%d.%d", repository, i, i*7%10),
+				fmt.Sprintf("%s:v1.%d.%d", repository, i, i*7%10), // the version and the size are arbitrary
 			},
 			SizeBytes: int64(40_000_000 + 7_654_321*i),
 		})

@@ -102,9 +102,10 @@ func (c *cluster) createNodeFeature(ctx context.Context, node string, features i
 	elements := map[string]any{}
 	for i := range features {
 		name := fmt.Sprintf("feature-%04d.example.com/of-this-node", i)
-		elements[name] = strings.Repeat("x", 40)
+		elements[name] = strings.Repeat("x", 40) // only the size matters
 	}
 	attributes := map[string]any{"all": map[string]any{"elements": elements}}
+	// The DaemonSet does not exist. An owner that all nodes share does not keep unstale from deleting the object.
 	owner := map[string]any{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "nfd-worker", "uid": "1"}
 	object := &unstructured.Unstructured{Object: map[string]any{
 		"apiVersion": "nfd.k8s-sigs.io/v1alpha1",
@@ -172,14 +173,14 @@ func (r *runner) startObjectAgents(ctx context.Context, c *cluster, nodes []stri
 		"name":             "nfd-features",
 		"resource":         map[string]any{"group": group, "version": "v1alpha1", "resource": "nodefeatures"},
 		"nodeName":         map[string]any{"label": nodeFeatureLabel},
-		"trusted":          true,
-		"deletesPerSecond": 100, // the QPS limit of the baseline
+		"trusted":          true, // delete an object even if no agent has ever seen its Node
+		"deletesPerSecond": 100,  // the QPS limit of the baseline
 	}
 	fields := map[string]any{
 		"mode":        "Enforce",
 		"gracePeriod": cmp.Or(opts.gracePeriod, objectsGracePeriod).String(),
 		"maxRemovals": cmp.Or(opts.maxRemovals, defaultMaxRemovals),
-		"maxStale":    "100%",
+		"maxStale":    "100%", // do not delay the deletions when most objects are stale
 		"objects":     []any{target},
 	}
 	return r.startAgents(ctx, c.unstaleProxy.kubeconfig, nodes, agentOptions{seeds: 1, fields: fields})
@@ -256,6 +257,7 @@ func measureObjectsIdle(ctx context.Context, r *runner) (err error) {
 	}()
 
 	r.logf("waiting for the agent to become the owner")
+	// A newly elected agent takes over only after settleTime, so an owner that lasts twice as long is stable.
 	if _, err := agents.waitForOwner(ctx, 2*settleTime); err != nil {
 		return err
 	}
@@ -306,6 +308,7 @@ func measureObjectsMemory(ctx context.Context, r *runner) error {
 	liveCount := r.scaled(objectsMemoryLive)
 	live, stale := names[:liveCount], names[liveCount:]
 	startAgent := func(c *cluster) (daemonGroup, proxy, error) {
+		// Run a single agent, because there is a single collector.
 		agents, err := r.startObjectAgents(ctx, c, live[:1], objectAgentOptions{maxRemovals: objectsMemoryMaxRemovals})
 		return agents, c.unstaleProxy, err
 	}
@@ -369,7 +372,7 @@ func (r *runner) measureLargeDeletion(ctx context.Context, live, stale []string,
 	result := measurement{
 		usage: usage{
 			wall:   time.Since(startTime),
-			cpu:    process.readUsages()[0].cpu,
+			cpu:    process.readUsages()[0].cpu, // the group has only one process
 			memory: process.maxPeakRSS(),
 		},
 		traffic: processProxy.readTraffic(),
@@ -381,6 +384,7 @@ func (r *runner) measureLargeDeletion(ctx context.Context, live, stale []string,
 // agents and then with the collector. The agents' time excludes their grace period; the collector has none. All runs
 // share a control plane, and each deletes a different Node.
 func measureObjectsDeparture(ctx context.Context, r *runner) (err error) {
+	// Each run deletes two Nodes: one to measure the agents, and one to measure the collector.
 	nodes := nodeNames(departureAgents + 2*r.runs)
 	c, err := r.startNodeFeatureCluster(ctx, nodes, nil, smallObjectFeatures)
 	if err != nil {

@@ -97,20 +97,21 @@ func (f *podFixture) createPod(ctx context.Context, i int) error {
 }
 
 // patchStatus merges fields, a JSON object without its braces, into the status of a pod.
-func (f *podFixture) patchStatus(ctx context.Context, i int, fields string) error {
+func (f *podFixture) patchStatus(ctx context.Context, pod int, fields string) error {
 	patch := fmt.Appendf(nil, `{"status": {%s}}`, fields)
-	_, err := f.pods.Patch(ctx, podName(i), types.MergePatchType, patch, metav1.PatchOptions{}, "status")
+	_, err := f.pods.Patch(ctx, podName(pod), types.MergePatchType, patch, metav1.PatchOptions{}, "status")
 	return err
 }
 
 // assignIP sets the IP of a pod and marks it as running.
-func (f *podFixture) assignIP(ctx context.Context, i int) error {
-	return f.patchStatus(ctx, i, fmt.Sprintf(`"phase": "Running", "podIP": %[1]q, "podIPs": [{"ip": %[1]q}]`, podIP(i)))
+func (f *podFixture) assignIP(ctx context.Context, pod int) error {
+	fields := fmt.Sprintf(`"phase": "Running", "podIP": %[1]q, "podIPs": [{"ip": %[1]q}]`, podIP(pod))
+	return f.patchStatus(ctx, pod, fields)
 }
 
 // releaseIP removes the IP from the status of a pod.
-func (f *podFixture) releaseIP(ctx context.Context, i int) error {
-	return f.patchStatus(ctx, i, `"podIP": null, "podIPs": null`)
+func (f *podFixture) releaseIP(ctx context.Context, pod int) error {
+	return f.patchStatus(ctx, pod, `"podIP": null, "podIPs": null`)
 }
 
 // startAgent starts the Node's agent and waits until it has applied its configuration. kernel holds fields of the

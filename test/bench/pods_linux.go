@@ -76,6 +76,7 @@ type podMap struct {
 
 // newPodMap creates a map with the given number of entries, starting with those of pod 0. The caller must call remove.
 func newPodMap(pinPath string, entries int) (*podMap, error) {
+	// The key size is that of podMapKey. The values are all zero.
 	bpfMap, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: uint32(entries)})
 	if err != nil {
 		return nil, err
@@ -104,6 +105,7 @@ func podMapKey(pod, n int) []byte {
 	)
 }
 
+// remove unpins and closes the map, which deletes it.
 func (m *podMap) remove() {
 	m.Unpin()
 	m.Close()
@@ -126,9 +128,9 @@ func (m *podMap) kernelConfig() map[string]any {
 		"name":     "bench",
 		"pinPath":  m.pinPath,
 		"expect":   map[string]any{"type": "Hash", "keySize": m.KeySize()},
-		"scope":    "Node",
-		"ipFields": []any{map[string]any{"offset": 0, "size": 4}},
-		"writer":   "PerSandbox",
+		"scope":    "Node",                                        // the map holds only the IPs of local pods
+		"ipFields": []any{map[string]any{"offset": 0, "size": 4}}, // each key starts with the pod's IPv4 address
+		"writer":   "PerSandbox",                                  // required for removals: each new pod gets new entries
 	}}}
 }
 
@@ -157,9 +159,13 @@ func (f *podFixture) measureRemovalLatency(ctx context.Context, pinPath string) 
 		return err
 	}
 
+	const (
+		podsPerLogLine = 20
+		maxPauseMillis = 200 // bounds the random pause between two samples
+	)
 	var latencies samples
 	for pod := range latencySamples {
-		if pod%20 == 0 {
+		if pod%podsPerLogLine == 0 {
 			f.logf("releasing IP %d of %d", pod+1, latencySamples)
 		}
 		elapsed, err := f.timeEntryRemoval(ctx, m, agent, pod)
@@ -168,7 +174,7 @@ func (f *podFixture) measureRemovalLatency(ctx context.Context, pinPath string) 
 		}
 		latencies = append(latencies, toMillis(elapsed-kernelGracePeriod))
 
-		pause := time.Duration(rand.N(200)) * time.Millisecond
+		pause := time.Duration(rand.N(maxPauseMillis)) * time.Millisecond
 		if err := sleep(ctx, pause); err != nil {
 			return err
 		}
@@ -237,8 +243,9 @@ func (f *podFixture) measureMemory(ctx context.Context, pinPath string) error {
 }
 
 // measurePeakRSS starts an agent, takes the IP away from a pod so that the agent scans its kernel tables, and returns
-// the agent's peak RSS in bytes. It then assigns the IP again for the next run. kernel is passed to startAgent, so nil
-// means no kernel tables. The agent must remove an entry if it has tables, and must not otherwise.
+// the agent's peak RSS in bytes. It then assigns the IP again for the next run. kernel holds the fields of the agent's
+// kernel configuration, or is nil for an agent without kernel tables. To prove that the scan took place, an agent with
+// tables must log a removal. One without them must log none.
 func (f *podFixture) measurePeakRSS(ctx context.Context, kernel map[string]any) (float64, error) {
 	const (
 		pod       = podsPerNode - 1 // still has its IP after measureRemovalLatency
@@ -303,7 +310,7 @@ func (f *podFixture) measureChurn(ctx context.Context, pinPath string) error {
 	if err != nil {
 		return err
 	}
-	// Each pod is written at least nine times, so a much lower count means that the measurement is broken.
+	// Each pod is written at least nine times, so fewer than five updates per pod mean that the measurement is broken.
 	if want := 5.0 * churnPods; counts.total < want {
 		return fmt.Errorf("the agent counted %v pod updates, want at least %v", counts.total, want)
 	}

@@ -21,6 +21,8 @@ const (
 	// unstalePolicy and baselinePolicy name the policies that unstale and a baseline clean up.
 	unstalePolicy  = "default"
 	baselinePolicy = "baseline"
+	// benchFieldManager identifies the patches that a benchmark sends on its own behalf.
+	benchFieldManager = "bench"
 
 	removalTimeout      = 3 * time.Minute
 	removalPollInterval = 20 * time.Millisecond
@@ -78,7 +80,7 @@ func (c *cluster) createPolicy(ctx context.Context, name string, keys []string) 
 
 // removePolicyKeys removes keys from a policy with a single patch.
 func (c *cluster) removePolicyKeys(ctx context.Context, name string, keys ...string) error {
-	return c.patchPolicyKeys(ctx, name, "bench", keys, nil)
+	return c.patchPolicyKeys(ctx, name, benchFieldManager, keys, nil)
 }
 
 // patchPolicyKeys sets keys of a policy to value. A nil value removes them.

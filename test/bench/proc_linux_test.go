@@ -12,7 +12,7 @@ func TestParseStat(t *testing.T) {
 	const pageSize = 4096
 	// The fields after the command name, with 120 ticks of user time, 35 ticks of system time and 6000 resident pages.
 	const rest = " S 1 10 10 0 -1 4194560 1000 0 3 0 120 35 0 0 20 0 9 0 5000 1300000000 6000 18446744073709551615 1 1 0 0 0\n"
-	parsed := usage{cpu: 1550 * time.Millisecond, memory: 6000 * pageSize}
+	parsed := usage{cpu: 1550 * time.Millisecond, memory: 6000 * pageSize} // 155 ticks of 10 ms
 
 	for name, tc := range map[string]struct {
 		stat   string

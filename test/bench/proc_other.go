@@ -2,8 +2,11 @@
 
 package main
 
-// Process statistics come from /proc, so they are unavailable on other platforms.
-
+// readUsage always fails, because only Linux has /proc.
 func readUsage(int) (u usage, ok bool) { return usage{}, false }
-func readPeakRSS(int) int64            { return 0 }
-func readLoadAverage() string          { return "unknown" }
+
+// readPeakRSS returns 0, which means unknown, because only Linux has /proc.
+func readPeakRSS(int) int64 { return 0 }
+
+// readLoadAverage returns a placeholder, because only Linux has /proc.
+func readLoadAverage() string { return "unknown" }

@@ -29,6 +29,8 @@ const (
 	// observe all stale keys.
 	resourcesGracePeriod = time.Minute
 	resourcesTimeout     = 10 * time.Minute
+	// resourcesRatioGoal is the maximum ratio of the agents' time after the grace period to the baseline's time.
+	resourcesRatioGoal = 2
 )
 
 // resourcesCRD has no schema, and its entries are short strings. With the NRI plugins' CRD and entries, the API server
@@ -79,9 +81,11 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 	}
 	result := resourcesResult{baselineTime: time.Since(start)}
 
+	// The grace period shrinks with the -scale flag, down to 5 seconds.
 	gracePeriod := max(resourcesGracePeriod/time.Duration(r.scale), 5*time.Second)
 	r.logf("starting the agents, with a grace period of %s", gracePeriod)
 	opts := entriesOptions{gracePeriod: gracePeriod, report: reportName, resource: resourcesCRD.GVR()}
+	// Only activeAgents agents are elected to clean up, so there is no need to start more.
 	agents, err := r.startAgents(ctx, c.server.Kubeconfig, f.live[:activeAgents], opts.agentOptions())
 	if err != nil {
 		return err
@@ -165,7 +169,8 @@ type resourcesAudit struct {
 	timeToLastPatch       time.Duration // from the deletion until the last patch completed; 0 if there was none
 }
 
-// summarizeResourcesAudit reads the agents' requests since deletedAt from the audit log.
+// summarizeResourcesAudit reads the agents' requests since deletedAt, when the Nodes were deleted, from the audit log.
+// It counts them by class, and finds out how often and when the objects were patched.
 func summarizeResourcesAudit(audit auditLog, deletedAt time.Time, gracePeriod time.Duration) (resourcesAudit, error) {
 	var summary resourcesAudit
 	patchesByResource := map[string]int{}
@@ -196,7 +201,8 @@ func (r *runner) addResourcesMetrics(result resourcesResult, gracePeriod time.Du
 		r.addMetric("resources/maxAgentMemory", "bytes", float64(result.peakRSS)).wantAtMost(busyMemoryGoal)
 	}
 
-	// If the report never accounted for all stale keys, fall back to the time of the last patch.
+	// The agents should find all stale keys within one grace period. If the report never accounted for all of them,
+	// fall back to the time of the last patch.
 	firstSweep := cmp.Or(result.firstSweep, audit.timeToLastPatch)
 	r.addMetric("resources/firstSweep", "s", firstSweep.Seconds()).wantAtMost(gracePeriod.Seconds())
 
@@ -204,7 +210,7 @@ func (r *runner) addResourcesMetrics(result resourcesResult, gracePeriod time.Du
 	baselineName := fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers)
 	r.addMetric("resources/timeAfterGrace", "s", timeAfterGrace.Seconds()).
 		withBaseline(baselineName, result.baselineTime.Seconds()).
-		wantRatioAtMost(2)
+		wantRatioAtMost(resourcesRatioGoal)
 
 	run := measurement{traffic: traffic{requests: audit.requests}}
 	addRequestsByClass(comparison[measurement]{runner: r, prefix: "resources", runs: []measurement{run}})
@@ -220,6 +226,8 @@ func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resource
 	// At any scale, at most a third of the keys are stale, which stays below the agents' maxStale limit.
 	keysPerObject := max(r.scaled(resourcesKeys), 3*resourcesStale)
 	nodeCount := max(r.scaled(resourcesNodes), keysPerObject)
+	// The first names get no Node, and are for the baseline to remove. As many Nodes are deleted later, which leaves
+	// the agents the same number of keys to remove.
 	names := nodeNames(resourcesStale + nodeCount)
 	extra, nodes := names[:resourcesStale], names[resourcesStale:]
 	f := &resourcesFixture{
@@ -244,7 +252,8 @@ func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resource
 	return f, parallelize(ctx, setupWorkers, len(f.objects), f.createObject)
 }
 
-// createObject creates object i with its live keys, and with all stale and extra keys.
+// createObject creates object i with three kinds of keys: its live keys, the stale keys that the agents will remove,
+// and the extra keys that the baseline will remove.
 func (f *resourcesFixture) createObject(ctx context.Context, i int) error {
 	widget := fmt.Appendf(nil, `{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": %q}}`, f.objects[i])
 	collectionPath := path.Dir(f.objectPath(i))
@@ -277,8 +286,9 @@ func (f *resourcesFixture) setKeys(ctx context.Context, i int, keys []string, va
 	return f.rest.Patch(types.MergePatchType).AbsPath(f.objectPath(i), "status").Body(patch).Do(ctx).Error()
 }
 
-// runBaseline removes the extra keys with one GET and one PATCH per object, using as many workers as all active agents
-// have together. It is a lower bound: it decodes no response, checks no Node, and sets no precondition.
+// runBaseline removes the extra keys, which exist only for this purpose, with one GET and one PATCH per object. It uses
+// as many workers as all active agents have together. It is a lower bound: it decodes no response, checks no Node, and
+// sets no precondition.
 func (f *resourcesFixture) runBaseline(ctx context.Context) error {
 	return parallelize(ctx, activeAgents*agentWorkers, len(f.objects), func(ctx context.Context, i int) error {
 		if err := f.rest.Get().AbsPath(f.objectPath(i)).Do(ctx).Error(); err != nil {

@@ -88,6 +88,8 @@ func measureRestore(ctx context.Context, r *runner) (err error) {
 	// The agent inherits the network namespace of the thread that starts it.
 	var agent *daemon
 	err = ns.Do(func() (err error) {
+		// The pods' IPs are outside the Node's pod CIDR, so the agent removes them only if they are declared
+		// node-local.
 		agent, err = f.startAgent(ctx, map[string]any{"nodeLocalIPs": true}, "azure-npm")
 		return err
 	})
@@ -157,8 +159,8 @@ func allPodIPsRemoved() (bool, error) {
 }
 
 // sampleRestores reassigns each pod's IP in turn, and records the time until the agent and the baseline have added it
-// to all of their sets. Both latencies include the same status patch. Each IP is then released again, so that restores
-// compete with sweeps.
+// back to all of their ipsets. Both latencies include the same status patch. Each IP is then released again, so that
+// the agent is busy removing earlier IPs while it restores later ones.
 func (f *podFixture) sampleRestores(ctx context.Context, ns *framework.NetNS) (err error) {
 	client, err := dynamic.NewForConfig(f.server.Config()) // Unlike f.pods, it has no request timeout.
 	if err != nil {

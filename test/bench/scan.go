@@ -69,6 +69,7 @@ func measureScan(ctx context.Context, r *runner) (err error) {
 		}
 	}
 
+	// A metric has only one goal, so the time is recorded twice: with an absolute goal, and with one for the ratio.
 	r.addMetric("scan/time", "s", collectSamples(runs, wallSeconds)...).wantAtMost(scanTimeGoal)
 	r.addMetric("scan/timeVersusList", "s", collectSamples(runs, wallSeconds)...).
 		withBaseline("list each resource once", baseline...).

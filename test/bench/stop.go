@@ -105,6 +105,7 @@ func (s stopScenario) run(ctx context.Context, r *runner) error {
 	}
 
 	clients := min(maxSelfPatchClients, r.agents)
+	// Like the agents, the clients update their keys after a configuration change, and remove them otherwise.
 	opts := selfPatchOptions{clients: clients, spread: s.spread(clients), remove: !s.configure}
 	baseline, err := r.getStopBaseline(ctx, opts)
 	if err != nil {
@@ -136,7 +137,7 @@ func (s stopScenario) runOnce(ctx context.Context, r *runner) (result burstResul
 		gracePeriod:   stopGracePeriod,
 		policies:      []string{unstalePolicy},
 		clearOnStop:   true,
-		probeSlowdown: noFailureSlowdown, // shutdown cleanup does not rely on gossip to detect a crash
+		probeSlowdown: noFailureSlowdown, // slow down failure detection, on which shutdown cleanup does not rely
 	})
 	if err != nil {
 		return result, err
@@ -199,14 +200,15 @@ func (s stopScenario) newStopBurst(ctx context.Context, f *fleetFixture) (burst,
 	stopAgents := func() (time.Time, error) {
 		var group errgroup.Group
 		if s.serverHangs {
-			group.Go(func() error { return f.suspendServer(ctx, spread/5) })
+			group.Go(func() error { return f.suspendServer(ctx, spread/5) }) // after a fifth of the agents got SIGTERM
 		}
 		playErr := f.fleet.Play(ctx, script...)
 		suspendErr := group.Wait()
 		return time.Now(), errors.Join(playErr, suspendErr)
 	}
 	countRemainingKeys := func(revisions []revision) int {
-		// Both objects start with a key for every node, so the initial SweepReport also stands in for the policy.
+		// This is called for the SweepReport and for the policy. If the object has no new revision yet, it still has a key
+		// for every node. So has the initial SweepReport, which can therefore stand in for either object.
 		latest := lastOr(revisions, initial)
 		remaining := sets.KeySet(latest.entries).Intersection(sets.New(toStop...))
 		return len(remaining)
@@ -220,8 +222,9 @@ func (s stopScenario) newStopBurst(ctx context.Context, f *fleetFixture) (burst,
 	}, nil
 }
 
-// newConfigureBurst returns a burst that changes the configuration of all agents. A key of the SweepReport is pending
-// while it is missing or reports the old configuration. The last event is the reload of the last agent.
+// newConfigureBurst returns a burst that changes the configuration of all agents. Each must then update its key in the
+// SweepReport, so a key is pending while it is missing or reports the old configuration. The burst's times count from
+// when the last agent has reloaded its configuration.
 func newConfigureBurst(ctx context.Context, f *fleetFixture) (burst, error) {
 	initial, err := f.reportHistory.latest()
 	if err != nil {
@@ -248,6 +251,7 @@ func newConfigureBurst(ctx context.Context, f *fleetFixture) (burst, error) {
 // they applied the new configuration.
 func (f *fleetFixture) reconfigureAgents(ctx context.Context) (time.Time, error) {
 	wantApplied := f.fleet.LogCount(agentfleet.AppliedMessage) + len(f.nodes)
+	// Any change to the configuration will do, so the value is arbitrary.
 	event := agentfleet.Event{Action: agentfleet.Configure, Config: f.config + "\nsweepInterval: 6m"}
 	if err := f.fleet.Play(ctx, event); err != nil {
 		return time.Time{}, err

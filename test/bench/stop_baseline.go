@@ -60,6 +60,7 @@ func (r *runner) runSelfPatching(ctx context.Context, opts selfPatchOptions) (re
 		}
 	}
 
+	// The burst needs no timeout, because sendPatches waits for all requests, and none is retried.
 	return c.measureBurst(ctx, audit, burst{
 		client:    selfPatchUserAgent,
 		histories: []*objectHistory{history},
@@ -78,7 +79,7 @@ func (r *runner) runSelfPatching(ctx context.Context, opts selfPatchOptions) (re
 // sendPatches patches keys[i] with clients[i], evenly spaced over o.spread. It waits for all requests to complete or
 // time out, and returns the time at which the last one was scheduled to be sent.
 func (o selfPatchOptions) sendPatches(ctx context.Context, clients []dynamic.ResourceInterface, keys []string) (time.Time, error) {
-	value := `{"generation": 4}`
+	value := `{"generation": 4}` // differs from newPolicyEntry, so that the patch changes the entry
 	if o.remove {
 		value = "null"
 	}
@@ -108,8 +109,8 @@ func (o selfPatchOptions) sendPatches(ctx context.Context, clients []dynamic.Res
 // connectPolicyClient returns a client with its own established connection, like that of a running agent.
 func (c *cluster) connectPolicyClient(ctx context.Context) (dynamic.ResourceInterface, error) {
 	config := c.server.Config()
-	config.UserAgent = selfPatchUserAgent + "/1"
-	config.Dial = (&net.Dialer{}).DialContext // client-go does not share transports that have a custom dialer
+	config.UserAgent = selfPatchUserAgent + "/1" // countRequests expects the form product/version
+	config.Dial = (&net.Dialer{}).DialContext    // client-go does not share transports that have a custom dialer
 	client, err := dynamic.NewForConfig(config)
 	if err != nil {
 		return nil, fmt.Errorf("create a client: %w", err)

@@ -39,8 +39,8 @@ func measureWatches(ctx context.Context, r *runner) (err error) {
 	}
 
 	opts := fleetOptions{
-		agents:      max(r.scaled(idleAgents), activeAgents),
-		service:     "unstale",
+		agents:      max(r.scaled(idleAgents), activeAgents), // waitForStableElection needs that many
+		service:     "unstale",                               // its EndpointSlices list the agents
 		gracePeriod: watchesGracePeriod,
 		policies:    idlePolicies,
 		extraConfig: "sweepInterval: " + idleSweepInterval.String(),
@@ -50,7 +50,7 @@ func measureWatches(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer small.close(&err)
-	opts.agents = max(r.scaled(watchesAgents), rolloutWaves)
+	opts.agents = max(r.scaled(watchesAgents), rolloutWaves) // at least one agent per wave
 	large, err := r.startFleet(ctx, opts)
 	if err != nil {
 		return err
@@ -143,6 +143,7 @@ func (r *runner) compareIdleRequests(ctx context.Context, small, large *fleetFix
 		return err
 	}
 	end := time.Now()
+	// FirstRosterLoads counts the agents that listed the EndpointSlices for the first time.
 	smallSliceLists := small.fleet.Stats().FirstRosterLoads
 	largeSliceLists := large.fleet.Stats().FirstRosterLoads
 

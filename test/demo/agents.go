@@ -117,6 +117,7 @@ func (f *fleet) findRemoval(nodes []string, key string) (node, line string, err 
 
 // isRemovalLine reports whether a line of an agent's log records the removal of key from the policy.
 func isRemovalLine(line, key string) bool {
+	// The agents log in the console format, in which the message is a bare word and the fields follow as JSON.
 	hasMessage := slices.Contains(strings.Fields(line), "removing")
 	hasKey := strings.Contains(line, `"key": "`+key+`"`)
 	hasTarget := strings.Contains(line, `"target": "`+policyTarget+`"`)

@@ -95,6 +95,7 @@ func (d *demo) startPlaygroundAgent(ctx context.Context, node string, wantStale 
 		return err
 	}
 	return d.cluster.waitForReport(ctx, func(report *v1alpha1.SweepReportStatus) error {
+		// The nfd preset in playgroundConfig defines this target.
 		if target := report.Target("nfd-features"); target == nil || target.Stale != int64(wantStale) {
 			return fmt.Errorf("unexpected status of nfd-features: %+v", target)
 		}

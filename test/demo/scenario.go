@@ -146,7 +146,7 @@ func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		printLine("  %.200s…", line)
+		printLine("  %.200s…", line) // the line is long, so show only its first 200 characters
 	}
 
 	owner, err := d.cluster.waitForOwner(ctx)
@@ -186,8 +186,9 @@ func (d *demo) showGracefulShutdown(ctx context.Context, monitor *safetyMonitor,
 	return d.cluster.waitForRemoval(ctx, node)
 }
 
-// showNodeFailure kills the agents of a node and of the policy's owner, and deletes both Nodes. It waits until both
-// entries are removed, and verifies that another agent has taken over as the owner.
+// showNodeFailure kills the agents on two nodes, and deletes both Nodes. One of them, owner, runs the agent that is
+// elected to clean up the policy. It waits until both entries are removed, and verifies that another agent has taken
+// over as the owner.
 func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node, owner string) error {
 	printStep("Simulate a power failure on %s and on the owner, %s", node, owner)
 	printLine("Both agents receive SIGKILL and both Nodes are deleted. Gossip detects the failures in about 10s.")
@@ -207,6 +208,7 @@ func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node
 	}
 
 	// Only the policy's owner removes entries, so the agent that removed the old owner's entry is the new owner.
+	// liveNodes lists the nodes at the start of the demo, so the logs of the killed agents are searched as well.
 	newOwner, _, err := d.agents.findRemoval(liveNodes, owner)
 	if err != nil {
 		return err

@@ -103,6 +103,7 @@ func run(ctx context.Context, o options, log *slog.Logger) error {
 		LeaseDuration: leaseDuration,
 		RenewDeadline: renewDeadline,
 		RetryPeriod:   retryPeriod,
+		// Log the same message as an agent, so that the benchmarks can find the leader as they find an owner.
 		Callbacks: leaderelection.LeaderCallbacks{
 			OnStartedLeading: func(ctx context.Context) {
 				log.Info("ownership changed", "resources", 1)

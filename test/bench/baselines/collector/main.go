@@ -55,7 +55,7 @@ func run(ctx context.Context, kubeconfig string, log *slog.Logger) error {
 		return fmt.Errorf("create a client: %w", err)
 	}
 
-	factory := metadatainformer.NewSharedInformerFactory(client, 0)
+	factory := metadatainformer.NewSharedInformerFactory(client, 0) // 0 disables the informer's own resync
 	nodes := factory.ForResource(nodesResource)
 	deleted := make(chan struct{}, 1)
 	onDelete := func(any) {
