@@ -13,6 +13,8 @@ import (
 // TestDeletePolicyMatchesLabelSelector verifies that an agent's token can delete exactly the objects that a target
 // selects. RBAC alone would let the Rook preset delete the Deployments of OSDs.
 func TestDeletePolicyMatchesLabelSelector(t *testing.T) {
+	// The chart translates each selector to CEL. These exercise its parser with different operators, irregular spacing,
+	// an empty value, and a key that ends in the keyword "in". labels.Parse provides the expected results.
 	selectors := []string{
 		"app in (rook-ceph-exporter,rook-ceph-crashcollector)",
 		"app=rook-ceph-exporter, ! example.com/in",

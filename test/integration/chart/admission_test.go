@@ -109,6 +109,8 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 	c.CreateNode(t, nodes.healthy, optIn)
 	c.CreateNode(t, nodes.controlPlane, map[string]string{"unstale.dev/removable": "true", "node-role.kubernetes.io/control-plane": ""})
 
+	// For cleanup, a node is live as long as its Node exists, even if it is not Ready. nodes.live and
+	// nodes.controlPlane get the same status as nodes.unknown, so that only their labels protect them from a pruner.
 	ready := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
 	notReady := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "Unknown"}}}
 	c.SetStatus(t, apiserver.Nodes, "", nodes.healthy, ready)
@@ -124,6 +126,8 @@ func TestStolenToken(t *testing.T) {
 	c := installChart(t, apiserver.Shared(t), testValues(basePresets, metadataTargets+strictPolicies))
 	nodes := createTestNodes(t, c)
 	namespace := c.Namespace(t)
+	// tooManyNodes is the denial for removing more than maxRemovals (3) nodes from a list with duplicates. From
+	// Kubernetes 1.33, the policy indexes lists by node name, so the denial is the error about a duplicate key.
 	tooManyNodes := deniedByDuplicateKey
 	if c.Version(t).Minor() < 33 {
 		tooManyNodes = "more than 3 nodes"
@@ -226,6 +230,8 @@ func prepareEntryAttempts(t *testing.T, c *cluster, namespace string, nodes test
 	self, live, deleted := nodes.self, nodes.live, nodes.deleted
 	c.Apply(t, namespace, fmt.Sprintf(widgetManifests, self, live, deleted))
 
+	// The Widgets are defined in widgetManifests. In the lists of Widget "w", index 0 is the caller's own node, 1 is
+	// the live node, and 2 is the deleted node. The names x1 to x6 stand for further deleted nodes.
 	widgets := "/apis/chart.test/v1/namespaces/" + namespace + "/widgets/"
 	patchWidget := func(name, ops string) dryRunRequest { return jsonPatchRequest(widgets+name+"/status", ops) }
 	return []attempt{
@@ -458,6 +464,7 @@ func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
 		options := deleteOptions(`"uid":%q,"resourceVersion":%q`, node.GetUID(), node.GetResourceVersion())
 		return deleteRequest(nodesPath+name, options)
 	}
+	// nodes.live has failed just like nodes.unknown, but is not opted in.
 	return []attempt{
 		{
 			name:    "taint an opted-in Unknown Node",
@@ -568,6 +575,7 @@ func otherAttempts(nodes testNodes) []attempt {
 			request: deleteRequest(reportPath, ""),
 		},
 		{
+			// The agent that owns the SweepReport writes the entries of all agents, and any agent can become the owner.
 			name:    "write another node's SweepReport entry",
 			agent:   allowed,
 			pruner:  allowed,
@@ -640,6 +648,7 @@ func testRecoveryCanBeReset(t *testing.T, c *cluster, pruner *rest.Config) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// Only a pruner may write status.recovery. The values of highWaterMark are arbitrary.
 	patchReportStatus(t, prunerClient, `{"status":{"recovery":{"highWaterMark":5}}}`)
 
 	edit := patchRequest(reportStatusPath, `{"status":{"recovery":{"highWaterMark":4}}}`)
@@ -647,5 +656,6 @@ func testRecoveryCanBeReset(t *testing.T, c *cluster, pruner *rest.Config) {
 	removeAndEdit := patchRequest(reportStatusPath, `{"status":{"recovery":null,"nodes":{"a":{"status":"Success"}}}}`)
 	removeAndEdit.waitUntilForbidden(t, c.Config(), onlyAgents)
 
+	// Removing the field, and nothing else, is allowed.
 	c.PatchStatus(t, sweepReports, "", "unstale", `{"status":{"recovery":null}}`)
 }

@@ -102,6 +102,9 @@ func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 		{serviceAccount: "unstale-pruner", role: gossip.RolePruner, ip: prunerIP},
 	}
 
+	const defaultGossipPort = ":7947"
+	peers := []string{agentIP + defaultGossipPort, prunerIP + defaultGossipPort}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, len(nodes))
 	for i, node := range nodes {
@@ -118,7 +121,7 @@ func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 			API:        api,
 			UserAgent:  "unstale-test",
 			Log:        zap.New(core),
-			Gossip:     func(cfg *gossip.Config) { gossipOnLoopback(cfg, pod.ip, agentIP+":7947", prunerIP+":7947") },
+			Gossip:     func(cfg *gossip.Config) { gossipOnLoopback(cfg, pod.ip, peers...) },
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -190,7 +193,7 @@ func (c *cluster) createCustomTargetState(t *testing.T, nodes ...string) {
 			for _, node := range nodes {
 				c.Apply(t, namespace, header+"metadata: {name: "+node+"}\n")
 			}
-		case target.Name == "annotations":
+		case target.Name == "annotations": // in extraTargets; its keys have the form on-NODE
 			c.Apply(t, namespace, header+"metadata: {name: shared, annotations: {"+joinPerNode("on-NODE: x")+"}}\n")
 		default:
 			var fields []string
@@ -261,6 +264,7 @@ func testAgentsWork(t *testing.T, extraValues string) {
 	nodesWithState := slices.Concat(presets.LiveNodes, []string{presets.DeletedNode})
 	c.CreateNodes(t, slices.Concat(agentNodes, nodesWithState)...)
 	for _, node := range presets.LiveNodes {
+		// Two of extraTargets consider a node live only while it has a pod with this label.
 		c.CreatePod(t, c.Namespace(t), "p", node, map[string]string{"with": "pods"})
 	}
 	c.createCustomTargetState(t, nodesWithState...)

@@ -38,6 +38,7 @@ func findCronJob(t *testing.T, objects []*unstructured.Unstructured) *batchv1.Cr
 // TestCronJobManifests verifies that the CronJob gets nothing that only agents need, and that it can sweep a target
 // with a long grace period.
 func TestCronJobManifests(t *testing.T) {
+	// The kured preset has a grace period of an hour.
 	objects := renderObjects(t, "kind: CronJob\nconfig: {mode: Enforce, presets: [kubernetes, kured]}")
 
 	kinds := sets.New[string]()
@@ -49,7 +50,8 @@ func TestCronJobManifests(t *testing.T) {
 		t.Errorf("the chart rendered %v", sets.List(unwanted))
 	}
 
-	// Apart from its targets, the Job may only read Nodes and one namespace, and create Events.
+	// Apart from its targets, the Job may only read Nodes and one namespace, and create Events. The UID of kube-system
+	// identifies the cluster in undo records.
 	readNamespace := kube.Allow("", "", "namespaces", "get")
 	readNamespace.ResourceNames = []string{"kube-system"}
 	wantRules := append(status.NodeRules(), readNamespace, kube.Allow("", "", "events", "create"))
@@ -65,7 +67,8 @@ func TestCronJobManifests(t *testing.T) {
 		t.Errorf("got tolerations %v and priority class %q, want neither", pod.Tolerations, pod.PriorityClassName)
 	}
 
-	// Every target must be on the command line, and the deadline must leave room for three of its grace periods.
+	// Every target must be on the command line, and the deadline must leave room for three of its grace periods. A
+	// sweep waits for one, and for up to two more if it restarts.
 	for _, target := range parseAgentConfig(t, objects).StatusTargets() {
 		if !slices.Contains(pod.Containers[0].Args, target.Name) {
 			t.Errorf("the arguments %q do not name the target %s", pod.Containers[0].Args, target.Name)
@@ -170,6 +173,7 @@ config:
 // mode. Its log must be enough to undo that.
 func TestCronJob(t *testing.T) {
 	server := apiserver.Start(t)
+	// There are more deleted nodes than the maxRemovals of 2 in cronJobValues, so one request cannot remove them all.
 	live := []string{"node-10", "node-20", "node-30", "node-40"}
 	deleted := []string{"node-1", "node-2", "node-3"}
 	all := slices.Concat(live, deleted)

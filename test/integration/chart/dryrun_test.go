@@ -59,6 +59,7 @@ func dryRunChart(t *testing.T, s *apiserver.Server) {
 		{name: "defaults"},
 		{name: "every preset", values: everyPreset("Report")},
 		{name: "every preset, enforced", values: everyPreset("Enforce")},
+		// The admission policies change in Kubernetes 1.33 and 1.37, so also render their older variants.
 		{name: "for Kubernetes 1.33", values: everyPreset("Enforce"), kubernetes: "1.33.0"},
 		{name: "for Kubernetes 1.30", values: everyPreset("Enforce") + strictPolicies, kubernetes: "1.30.0"},
 		{name: "strict policies", values: everyPreset("Enforce") + strictPolicies},

@@ -33,6 +33,8 @@ func installPrerequisites(t *testing.T, s *apiserver.Server) {
 	podMonitors := apiserver.CRD{Group: "monitoring.coreos.com", Plural: "podmonitors", Kind: "PodMonitor"}
 	prometheusRules := apiserver.CRD{Group: "monitoring.coreos.com", Plural: "prometheusrules", Kind: "PrometheusRule"}
 	s.Install(t, podMonitors.YAML()+"---\n"+prometheusRules.YAML())
+	// The chart creates Roles in the namespaces of its targets. "here", "x" and "metal" come from allTargetKindsConfig,
+	// and the others from presets.
 	createNamespaces(t, s, "kube-node-lease", "here", "x", "metal", "trivy-system", "rook-ceph")
 }
 
@@ -84,6 +86,7 @@ func TestInstall(t *testing.T) {
 	}
 	upgrade("--values", valuesFile)
 	enforceNotes := upgrade("--reset-then-reuse-values", "--set", "config.mode=Enforce,config.kernel.mode=Enforce")
+	// The ipsets of the calico preset can hold CIDRs of deny rules, so they are only reported even in Enforce mode.
 	if !regexp.MustCompile(`calico-pods .*\(report only\)`).MatchString(enforceNotes) {
 		t.Errorf("the notes do not list the CNI preset as report-only:\n%s", enforceNotes)
 	}

@@ -18,6 +18,7 @@ import (
 // TestKernelTables verifies that the chart's RBAC rules let an agent watch its pods, look up the owner of an IP, and
 // remove the entry of a released IP.
 func TestKernelTables(t *testing.T) {
+	// The kernel table is a pinned BPF map whose keys are IPv4 addresses.
 	ipMap, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 10})
 	if err != nil {
 		t.Fatal(err)
@@ -67,14 +68,14 @@ func TestKernelTables(t *testing.T) {
 	// The first pod releases its IP. Only the entry of the second may remain.
 	c.PatchStatus(t, apiserver.Pods, namespace, "releases-ip", `{"status":{"podIP":null,"podIPs":null}}`)
 	apiserver.Eventually(t, "the entry of the released IP to be removed", func() error {
-		var remaining []byte
+		var lastOctets []byte
 		var key [4]byte
 		var value uint32
 		for entries := ipMap.Iterate(); entries.Next(&key, &value); {
-			remaining = append(remaining, key[3])
+			lastOctets = append(lastOctets, key[3])
 		}
-		if !slices.Equal(remaining, []byte{1}) {
-			return fmt.Errorf("got entries with last octets %v, want [1]", remaining)
+		if !slices.Equal(lastOctets, []byte{1}) { // 10.95.0.1
+			return fmt.Errorf("got entries with last octets %v, want [1]", lastOctets)
 		}
 		return nil
 	})

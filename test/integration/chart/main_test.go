@@ -11,6 +11,7 @@ import (
 // runCLIEnv makes the test binary act as the unstale command.
 const runCLIEnv = "UNSTALE_TEST_RUN_CLI"
 
+// TestMain runs the tests, or acts as the unstale command if runCLI has started this binary as a subprocess.
 func TestMain(m *testing.M) {
 	if os.Getenv(runCLIEnv) != "" {
 		os.Exit(app.Main(app.BuildInfo{Version: "test"}))

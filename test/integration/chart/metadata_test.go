@@ -87,6 +87,8 @@ spec: {a: 1}
 `
 	resource := schema.GroupVersionResource{Group: "chart.test", Version: "v1", Resource: "gizmos"}
 	client := c.Dynamic().Resource(resource).Namespace(namespace)
+	// Each Gizmo is named for its role in the test. In metadataTargets, "opted-in" and "mixed" belong to a target that
+	// sets removeLastFinalizer, and "not-opted-in" to one that does not. Both targets select the finalizers NODE/done.
 	for _, gizmo := range []struct {
 		name        string
 		finalizers  []string
@@ -128,6 +130,7 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	patch := func(gizmo, body string) dryRunRequest {
 		return patchRequest("/apis/chart.test/v1/namespaces/"+namespace+"/gizmos/"+gizmo, body)
 	}
+	// setFinalizers takes the finalizers that remain. createGizmos lists those that each Gizmo starts with.
 	setFinalizers := func(gizmo string, finalizers ...string) dryRunRequest {
 		return patch(gizmo, finalizersPatch(t, finalizers))
 	}
@@ -262,7 +265,8 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	}
 
 	t.Run("remove another writer's finalizer from a large list", func(t *testing.T) {
-		// The fallback for lists with duplicates exceeds the cost budget, which also denies the request.
+		// When its fast check fails, the policy tries a quadratic one that is meant for lists with duplicates. That can
+		// exceed the CEL cost budget, which also denies the request, so accept any denial by the policy.
 		otherFinalizerPath := fmt.Sprintf("/metadata/finalizers/%d", len(largeFinalizers)-1)
 		request := patch("large", "["+removeOps(otherFinalizerPath)+"]")
 		code, text := request.send(t, agent)

@@ -297,7 +297,7 @@ func TestInvalidValues(t *testing.T) {
 		{
 			name:    "Enforce with detected presets",
 			values:  "config: {mode: Enforce}",
-			wantErr: `config.presets=["kubernetes"]`,
+			wantErr: `config.presets=["kubernetes"]`, // Enforce needs an explicit list; the error suggests the detected one
 		},
 		{
 			name:    "unknown kind",
@@ -439,6 +439,7 @@ func TestUntaintJobAvoidsFailedNodes(t *testing.T) {
 		t.Fatal("the chart rendered no Job")
 	}
 
+	// The values tolerate the taint "a". The control plane taint is tolerated because it is in pruner.nodeLabels.
 	wantTolerated := map[string]bool{
 		corev1.TaintNodeUnreachable:             false,
 		corev1.TaintNodeNotReady:                false,
@@ -459,9 +460,10 @@ func TestUntaintJobAvoidsFailedNodes(t *testing.T) {
 }
 
 // TestOneAgentPerNode verifies that the DaemonSets select disjoint nodes. Two agents on a node would compete for its
-// ports and its SweepReport entry.
+// ports and its SweepReport entry. With node recovery, the pruner DaemonSet must take the place of the regular one on
+// the nodes that have one of pruner.nodeLabels.
 func TestOneAgentPerNode(t *testing.T) {
-	const controlPlane, custom = "node-role.kubernetes.io/control-plane", "a/b"
+	const controlPlane, custom = "node-role.kubernetes.io/control-plane", "a/b" // the labels that select pruner nodes
 	nodes := []map[string]string{
 		{corev1.LabelOSStable: "linux"},
 		{corev1.LabelOSStable: "windows"},
@@ -501,6 +503,7 @@ func TestOneAgentPerNode(t *testing.T) {
 
 // TestAffinity verifies that the user's affinity narrows the nodes of each DaemonSet, and that pruners keep their own.
 func TestAffinity(t *testing.T) {
+	// The user requires the label a or b. Pruners also require the label master or etcd.
 	const affinity = `
 pruner: {nodeLabels: [master, etcd]}
 affinity:
@@ -641,6 +644,7 @@ func matchesTerm(term corev1.NodeSelectorTerm, node map[string]string) bool {
 }
 
 // TestProbes verifies that the liveness probe follows http.debugAddress, and is omitted if the endpoint is disabled.
+// The debug server uses TLS unless it listens on loopback, so the scheme depends on the address.
 func TestProbes(t *testing.T) {
 	healthz := func(scheme corev1.URIScheme, host string, port int32) *corev1.HTTPGetAction {
 		return &corev1.HTTPGetAction{Scheme: scheme, Host: host, Port: intstr.FromInt32(port), Path: "/healthz"}
@@ -726,8 +730,9 @@ func TestVersionWarnings(t *testing.T) {
 	}
 }
 
-// TestPresetDetection verifies that presets default to those whose API group is served, and that rendering is
-// deterministic.
+// TestPresetDetection verifies that presets default to those whose API group is served, and that an explicit list
+// overrides them. The preset "kubernetes" covers built-in resources, so it is always detected. In every case, the mode
+// must default to Report and rendering must be deterministic.
 func TestPresetDetection(t *testing.T) {
 	const nfdAPI = "nfd.k8s-sigs.io/v1alpha1"
 	tests := []struct {

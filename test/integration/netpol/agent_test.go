@@ -85,7 +85,8 @@ func startAgent(n *node, m mode, preset string) *agent {
 	return a
 }
 
-// writeConfig atomically replaces the configuration file. preset is a comma-separated list, and may be empty.
+// writeConfig atomically replaces the configuration file. preset is a comma-separated list, and may be empty. The file
+// has a kernel section in mode m, unless m is noKernelSection. a.sweeps records which is the case, for waitForSweep.
 func (a *agent) writeConfig(m mode, preset string) {
 	a.t.Helper()
 	kernel := ""
@@ -192,7 +193,8 @@ func (n *node) createConntrackEntry(ip netip.Addr) {
 	}))
 }
 
-// waitForReason waits until the agent reports an entry of a released IP with the given reason.
+// waitForReason waits until the agent's debug endpoint shows a verdict with the given reason for ip in any kernel
+// table. The endpoint lists only released IPs, which are those that a pod has stopped using.
 func (a *agent) waitForReason(ip netip.Addr, reason string) {
 	a.t.Helper()
 	apiserver.Eventually(a.t, fmt.Sprintf("an entry of %s with reason %s", ip, reason), func() error {

@@ -37,7 +37,7 @@ func testDenyRuleSurvivesReuse(t *testing.T, preset string, installRule func(n *
 		expectTCP(t, web, db, allowed)
 		expectTCP(t, successor, db, blocked)
 		if !t.Failed() {
-			// Verify that the preset matched the table.
+			// Verify that the preset matched the table. A table of CIDRs is report-only, even in Enforce mode.
 			a.waitForMetric(`unstale_decisions_total{reason="ReportOnly"`, 1)
 		}
 	})
@@ -82,6 +82,7 @@ func installIPBlock(n *node, denied netip.Addr) {
 	must(t, trie.Put(key{PrefixLength: 8, IP: [4]byte{10, 0, 0, 0}}, uint32(bpfAllow)))
 	must(t, trie.Put(key{PrefixLength: 32, IP: denied.As4()}, uint32(bpfDeny)))
 
+	// The rule matches if the program returns a value other than zero, which it does for bpfDeny.
 	program := loadLookupProgram(t, trie)
 	defer program.Close()
 	pin := filepath.Join(n.bpffs, "ingress")
@@ -97,14 +98,15 @@ func loadLookupProgram(t *testing.T, trie *ebpf.Map) *ebpf.Program {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
 		Type: ebpf.SocketFilter, License: "Apache-2.0",
 		Instructions: asm.Instructions{
-			// Build key{32, source IP} on the stack. R1 holds the packet.
+			// Build the trie's key on the stack: the prefix length 32 at offset -8, and the source IP at offset -4.
+			// bpf_skb_load_bytes takes the packet (already in R1), the offset in it, the destination and the length.
 			asm.StoreImm(asm.RFP, -8, 32, asm.Word),
 			asm.Mov.Imm(asm.R2, sourceIPOffset),
 			asm.Mov.Reg(asm.R3, asm.RFP),
 			asm.Add.Imm(asm.R3, -4),
 			asm.Mov.Imm(asm.R4, 4),
 			asm.FnSkbLoadBytes.Call(),
-			// Return the value of the longest matching prefix.
+			// Call bpf_map_lookup_elem(trie, &key), and return the value that R0 points to unless it is NULL.
 			asm.LoadMapPtr(asm.R1, trie.FD()),
 			asm.Mov.Reg(asm.R2, asm.RFP),
 			asm.Add.Imm(asm.R2, -8),

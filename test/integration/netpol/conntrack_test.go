@@ -48,8 +48,9 @@ func TestLiveSandboxKeepsServiceConnection(t *testing.T) {
 	})
 }
 
-// TestSuccessorDoesNotInheritUDPFlow verifies that a pod that reuses an IP cannot use the previous pod's UDP flow in
-// Enforce mode. Even with a healthy writer, a stale conntrack entry lets its flow bypass the policy.
+// TestSuccessorDoesNotInheritUDPFlow verifies that in Enforce mode, a pod that reuses an IP cannot use the previous
+// pod's UDP flow. The node accepts established flows before it evaluates the policy, so a stale conntrack entry
+// bypasses the policy even if the writer has updated its ipsets.
 func TestSuccessorDoesNotInheritUDPFlow(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)

@@ -52,6 +52,7 @@ func newNode(t *testing.T) *node {
 	t.Cleanup(ns.Close)
 	must(t, ns.Forward(api.Config().Host))
 
+	// The nth node gets the nth /24 in 10.0.0.0/8.
 	id := nodeCount.Add(1)
 	podNetwork := netip.AddrFrom4([4]byte{10, byte(id >> 8), byte(id), 0})
 	n := &node{
@@ -61,7 +62,7 @@ func newNode(t *testing.T) *node {
 		namespace:   api.Namespace(t),
 		netns:       ns,
 		lastIP:      podNetwork,
-		lastPort:    10000,
+		lastPort:    10000, // arbitrary; allocatePort counts up from here
 		onPodChange: func(*pod) {},
 	}
 	api.CreateNode(t, n.name, nil)

@@ -103,6 +103,7 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	f.writer.crash()
 	f.deletePod(f.web)
 	f.waitForScrub(f.web)
+	// The agent keeps a tombstone for each removed member, from which it can restore the member. web was in three sets.
 	const members = 3 // ns-NAMESPACE, podlabel-app and podlabel-app:web
 	f.agent.waitForMetric(`unstale_kernel_tombstones{target="npm-pods"}`, members)
 

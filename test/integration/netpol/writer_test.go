@@ -60,7 +60,7 @@ func startWriter(n *node, b backend) *writer {
 // enqueuePod records that a pod has changed, and syncs it at once unless the writer is lagging or has crashed.
 func (w *writer) enqueuePod(p *pod) {
 	if p.app == markerApp {
-		return
+		return // marker pods only serve to synchronize with the agent
 	}
 	if !slices.Contains(w.pods, p) {
 		w.pods = append(w.pods, p)
@@ -126,6 +126,7 @@ type cachingBackend struct {
 // resetState empties the cache and all ipsets, and installs rules that let only web pods reach db pods.
 func (b *cachingBackend) resetState() {
 	b.owners = map[setMember]*pod{}
+	// NPM keeps one set of pod IPs per namespace and one per label. A rule selects pods by matching both.
 	ns := npmSetName("ns-" + b.node.namespace)
 	web := npmSetName("podlabel-app:web")
 	db := npmSetName("podlabel-app:db")
@@ -181,6 +182,8 @@ func (b *resyncingBackend) resetState() {
 	b.syncAll()
 }
 
+// syncPod records the pod's label if the pod holds an IP, and otherwise forgets the pod. It then rebuilds all sets and
+// rules.
 func (b *resyncingBackend) syncPod(p *pod) {
 	delete(b.apps, p)
 	if p.holdsIP() {
@@ -210,6 +213,7 @@ func (b *resyncingBackend) syncAll() {
 }
 
 // rebuildCommands returns the ipset commands that atomically replace the members of set with the IPs of an app's pods.
+// "timeout 0" means that members never expire.
 func (b *resyncingBackend) rebuildCommands(set, app string) []string {
 	commands := []string{"create " + set + " hash:ip timeout 0", "create TMP-SET hash:ip timeout 0"}
 	for p, podApp := range b.apps {

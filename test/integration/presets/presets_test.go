@@ -160,7 +160,8 @@ func (f *fixture) sweepPastGracePeriod(t *testing.T) sweepResults {
 	return results
 }
 
-// add records one sweep of a target. An object that is only kept because its owner still exists counts as stale.
+// add records one sweep of a target. Removals accumulate over all sweeps, whereas the stale count covers only the
+// latest one, and only DeletedNode. An object that is only kept because its owner still exists counts as stale.
 func (r sweepResults) add(report *status.TargetReport) {
 	r.removed[report.Target] += report.Removed()
 	r.stale[report.Target] = 0
@@ -198,8 +199,9 @@ func checkTargetResults(t *testing.T, targets []status.Target, results sweepResu
 	return reportOnly
 }
 
-// checkKeptObjects verifies that each object with KeptAnnotation is unchanged, and was reported with the expected
-// reason. before and after are results of Dump. It returns after without those objects.
+// checkKeptObjects verifies that each object with KeptAnnotation is unchanged, and was reported with the reason in that
+// annotation. The annotation is "Unselected" for an object that must not be reported at all. before and after are
+// results of Dump. It returns after without those objects.
 func checkKeptObjects(t *testing.T, before, after string, reasons map[string]verdict.Reason) string {
 	t.Helper()
 	for line := range strings.Lines(before) {

@@ -31,6 +31,7 @@ func outrankingNames(nodes []string, n int) []string {
 // that the sixth takes over when one of them is killed.
 func TestOnlyActiveSetWatchesAndOwns(t *testing.T) {
 	runScenario(t, func(f *fixture) {
+		// The nodes are in rank order, and the active set has five members.
 		nodes := f.startCluster(8)
 		f.expect(f.isWatchedBy(nodes[:5]...), f.isOwnedBy(nodes[:5]...))
 		f.expectCleanup()
@@ -68,7 +69,8 @@ func TestUnverifiedMembersDoNotInterruptOwners(t *testing.T) {
 		clear(f.requests)
 		f.addStaleEntries("deleted")
 
-		// The seven joins take just over one grace period, so the entries are only gone if no join has restarted it.
+		// The seven joins take just over one grace period, so the entries are only gone if no join has restarted it. An
+		// agent that restarted its Node watch would list Nodes again.
 		for _, name := range outrankingNames(nodes, 7) {
 			f.join(name, nil)
 			f.consistently(9*time.Second, f.isReady, f.isOwnedBy(nodes...), f.hasRequests("list nodes", 0))
@@ -122,7 +124,8 @@ func TestMinorityPartition(t *testing.T) {
 }
 
 // TestUnreadyAndTerminatingEndpointsAreNotExpected verifies that pods that are unready or terminating do not count
-// toward the number of agents that should be reachable. If they did, the only agent would be a minority of one in five.
+// toward the number of agents that should be reachable. The test has four such pods and one agent. If they counted, the
+// agent would see only one of five expected members, conclude that it is in a minority, and not sweep.
 func TestUnreadyAndTerminatingEndpointsAreNotExpected(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		for i := range 2 {
@@ -176,14 +179,18 @@ func TestForbiddenAgentYieldsTarget(t *testing.T) {
 		nodes := f.startCluster(3)
 		f.injectOn("patch widgets", fault{err: errForbidden}, widgetOwner(nodes, "widget-0"))
 		f.addStaleEntries("deleted")
+		// The owner gets the 403 after one grace period and gives up the target. Its successor waits for another one.
 		f.eventually(2*gracePeriod+30*time.Second, f.hasNoEntries("deleted"), f.isDegraded(v1alpha1.ReasonTargetFailed))
-		f.eventually(15*time.Minute, f.isReady) // the 403 expires
+
+		// The agent forgets the 403 after ten minutes plus a few grace periods.
+		f.eventually(15*time.Minute, f.isReady)
 	})
 }
 
 // TestTargetForbiddenToAllAgentsSettles verifies that ownership stops moving between agents if all of them are
 // forbidden to patch widgets. Only one widget needs a write, so reconciles of the others keep succeeding.
 func TestTargetForbiddenToAllAgentsSettles(t *testing.T) {
+	// An agent gives up a target for somewhat over ten minutes after a 403. Try a shorter and a longer sweep interval.
 	for _, interval := range []string{"5m", "20m"} {
 		t.Run(interval, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
@@ -215,6 +222,7 @@ func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 		f.start(time.Hour, stable...)
 		f.eventually(time.Minute, f.isReady, f.isOwnedBy(stable...))
 
+		// An agent lists Nodes when it becomes active, so the absence of lists shows that the active set never changes.
 		clear(f.requests)
 		f.addStaleEntries("deleted")
 		for range 4 {
@@ -232,6 +240,7 @@ func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 func TestHoldSurvivesOwnerChanges(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(2)
+		// Six of the eight entries in each widget become stale, which exceeds the default maxStale of 50%.
 		deleted := numbered("deleted", 6)
 		f.addStaleEntries(deleted...)
 		end := time.Now().Add(time.Hour)

@@ -125,7 +125,7 @@ func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 func (f *fixture) writeConfig(node, extra string) string {
 	discovery := "service: {namespace: default, name: unstale}"
 	if f.staticPeers {
-		discovery = `peers: ["10.0.0.1:7947"]`
+		discovery = `peers: ["10.0.0.1:7947"]` // a placeholder: startAgent substitutes the addresses of all endpoints
 	}
 	content := fmt.Appendf(nil, `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
@@ -165,7 +165,8 @@ func (f *fixture) start(age time.Duration, nodes ...string) {
 	f.advance(100 * time.Millisecond)
 }
 
-// startAgent runs one agent in the background. It first creates the Node, its entries and its endpoint if they are missing.
+// startAgent runs one agent in the background. It first creates the Node, its entries and its endpoint if they are
+// missing. The agent tells its peers that it has been running for age.
 func (f *fixture) startAgent(age time.Duration, node string) {
 	f.tracef("starting %s with age %s", node, age)
 	f.addNodes(node)
@@ -191,7 +192,7 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 			cfg.Transport = transport
 			cfg.StartTime = time.Now().Add(-age)
 			if f.staticPeers {
-				cfg.Peers = f.peers
+				cfg.Peers = f.peers // replaces the placeholder in the configuration file
 			}
 		},
 	})
@@ -205,7 +206,8 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 	go func() { p.done <- a.Run(ctx) }()
 }
 
-// Write adds the agent's log to the trace.
+// Write adds a line of the agent's log to the trace, truncated to 200 characters. A killed agent still runs its
+// shutdown code in this process, so its output is dropped.
 func (p *process) Write(line []byte) (int, error) {
 	p.conn.server.mu.Lock()
 	defer p.conn.server.mu.Unlock()
@@ -286,7 +288,7 @@ func (f *fixture) join(name string, response error) *gossip.Cluster {
 	f.lastIP = f.lastIP.Next()
 	member, err := gossip.New(gossip.Config{
 		Name:        name,
-		Label:       "cluster",
+		Label:       "cluster", // agents use the UID of kube-system, which is "cluster" in the fake API server
 		Role:        gossip.RoleAgent,
 		StartTime:   time.Now().Add(-time.Hour),
 		BindAddress: f.lastIP.String(),
@@ -300,6 +302,7 @@ func (f *fixture) join(name string, response error) *gossip.Cluster {
 	}
 
 	member.SetEligible(true)
+	// These are the RPC methods that agents use to clear the entries of an agent that is stopping.
 	for _, method := range []string{"clear", "running"} {
 		member.Handle(method, func(_ gossip.Request, respond func(error)) { respond(response) })
 	}
@@ -382,10 +385,12 @@ func (f *fixture) checkConditions(conditionType, reason string) error {
 	return compare("conditions", got, []string{conditionType, reason})
 }
 
+// isReady is a condition that holds if the SweepReport has a recent heartbeat, and is Ready.
 func (f *fixture) isReady() error {
 	return f.checkConditions(v1alpha1.ConditionReady, v1alpha1.ReasonAsExpected)
 }
 
+// isDegraded holds if the SweepReport has a recent heartbeat, and is Degraded for the given reason.
 func (f *fixture) isDegraded(reason string) condition {
 	return func() error { return f.checkConditions(v1alpha1.ConditionDegraded, reason) }
 }
@@ -417,6 +422,7 @@ func (f *fixture) owners() map[string]int64 {
 	return owners
 }
 
+// hasOwners holds if, according to the SweepReport, each agent owns the number of widgets in want.
 func (f *fixture) hasOwners(want map[string]int64) condition {
 	return func() error { return compare("owners", f.owners(), want) }
 }

@@ -33,8 +33,10 @@ func TestRandomizedRemovals(t *testing.T) {
 		s := newSimulator(t, rng, trusted)
 		defer s.close()
 		if !s.trusted {
-			s.widget.Status.Nodes["default"] = 1 // not a node name
+			// An untrusted target may contain keys that are not node names. checkRemoval fails if this one is removed.
+			s.widget.Status.Nodes["default"] = 1
 		}
+		// One of the nodes has a fully qualified name.
 		for _, name := range append(numbered("node", 12), "node-x.example.net") {
 			s.bootMachine(name)
 		}
@@ -77,10 +79,11 @@ func TestRandomizedRemovals(t *testing.T) {
 // within seconds of the end of its grace period, regardless of when the Node is deleted.
 func TestNodeWithoutAgentIsCleanedAfterGracePeriod(t *testing.T) {
 	forEachSeed(t, 20, func(t *testing.T, seed int, rng *rand.Rand) {
+		// The owner sees the Node before its deletion, so the result must not depend on whether the target is trusted.
 		trusted := seed%2 == 0
 		s := newSimulator(t, rng, trusted)
 		defer s.close()
-		s.bootMachine("node-0")
+		s.bootMachine("node-0") // boots without an agent
 		s.bootMachine("node-1")
 		s.startOwner()
 
@@ -176,11 +179,13 @@ func newSimulator(t *testing.T, rng *rand.Rand, trusted bool) *simulator {
 		owners:    map[string]*owner{},
 	}
 	s.widget = s.createWidget("shared")
+	// Check every removal, and record the NotFound responses that checkRemoval requires as evidence.
 	s.onRemove = s.checkRemoval
 	s.onNodeNotFound = func(req request) {
 		o := s.owners[req.client]
 		o.notFound[req.name] = append(o.notFound[req.name], time.Now())
 	}
+	// Each patch of the widget consumes the next fault that step has queued, if any.
 	s.inject = func(req request) fault {
 		if req.action != "patch widgets" || len(s.writeFaults) == 0 {
 			return fault{}
@@ -228,7 +233,8 @@ func (s *simulator) step() {
 		s.setDown(true)
 		s.after(upTo(90*time.Second), func() { s.setDown(false) })
 	case n < 90: // a later write is slow, and occasionally loses its response
-		s.writeFaults = append(s.writeFaults, fault{delay: upTo(9 * time.Second), loseResponse: n == 89})
+		loseResponse := n == 89 // one of the six values in this range
+		s.writeFaults = append(s.writeFaults, fault{delay: upTo(9 * time.Second), loseResponse: loseResponse})
 	case n < 92:
 		s.recreateWidget()
 	case n < 94:
@@ -261,8 +267,9 @@ func (s *simulator) failMachine(m *machine) {
 	s.after(randomDuration(s.rng, 5*time.Minute), func() { s.setNodeExists(m, m.alive) })
 }
 
-// repartition chooses again which running agents an owner sees as gossip members, which starts or ends a partition.
-// Agents whose name sorts before node-5 are always reachable, and each of the others with a probability of one half.
+// repartition chooses again which running agents an owner sees as gossip members, which starts or ends a partition. A
+// partition affects only a fixed group of about half of the machines, those named node-5 or later in string order. Each
+// of their agents is reachable with a probability of one half.
 func (s *simulator) repartition(o *owner) {
 	for _, name := range sortedKeys(s.machines) {
 		reachable := s.machines[name].hasAgent
@@ -292,8 +299,8 @@ func (s *simulator) replaceRandomOwner() {
 	s.startOwner()
 }
 
-// bootMachine starts a new or failed machine, registers its Node, writes its entry and starts its agent. node-0 boots
-// without an agent.
+// bootMachine starts a new or failed machine, registers its Node, writes its entry and starts its agent. To cover nodes
+// on which the DaemonSet does not run, node-0 boots without an agent.
 func (s *simulator) bootMachine(name string) {
 	m := cmp.Or(s.machines[name], &machine{name: name})
 	m.alive = true
@@ -445,7 +452,7 @@ func (s *simulator) startOwner() {
 		Mode:        status.Enforce,
 		GracePeriod: gracePeriod,
 		Trusted:     s.trusted,
-		MaxStale:    pick(s.rng, []int{50, 100}),
+		MaxStale:    pick(s.rng, []int{50, 100}), // in percent: the default, or no limit
 	}
 	options := controller.Options{ResyncInterval: 2 * time.Minute, Sweep: sweep.Options{Undo: undo}}
 	o.Controller, err = controller.New(client, options, target)

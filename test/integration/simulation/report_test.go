@@ -28,7 +28,8 @@ func TestRandomizedReport(t *testing.T) {
 		nodes := numbered("node", 7)
 		f.start(0, nodes[:5]...)
 
-		// Disrupt the agents while one request in 20 fails, and about as many lose their response.
+		// Disrupt the agents while one request in 20 fails, and about as many lose their response. The order of
+		// requests is not deterministic, so the hook uses the global generator to leave the sequence of rng intact.
 		f.inject = func(request) fault {
 			if rand.N(20) == 0 {
 				return fault{err: apierrors.NewServiceUnavailable("injected")}
@@ -44,7 +45,8 @@ func TestRandomizedReport(t *testing.T) {
 		// reach an owner leaves its key behind, so such keys are tolerated for now.
 		f.network.Heal()
 		f.inject = nil
-		f.eventually(5*time.Minute, f.listsAgents(nodes...))
+		toleratedKeys := nodes
+		f.eventually(5*time.Minute, f.listsAgents(toleratedKeys...))
 
 		// A leftover key expires after an hour, and a new owner starts that hour again. Only some seeds wait that long.
 		if seed%12 == 0 {
@@ -150,6 +152,8 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 			return fault{}
 		}
 
+		// Count the heartbeats, which must be 60 to 75 seconds apart. Any other patch of the SweepReport makes the
+		// number of patches exceed that count.
 		clear(f.requests)
 		last := f.report.Status.LastHeartbeatTime.Time
 		heartbeats := 0
@@ -203,12 +207,14 @@ func TestEditedReportIsRepaired(t *testing.T) {
 			{Name: "former", Owners: []v1alpha1.OwnerStatus{{Name: "former", SweepSummary: v1alpha1.SweepSummary{LastSweepTime: future}}}},
 		}}
 
+		// Only the configured target, widgets, may remain.
 		f.eventually(90*time.Second, f.isReady, f.listsAgents(), f.isOwnedBy(nodes...), func() error {
 			return compare("targets", len(f.report.Status.Targets), 1)
 		})
 	})
 }
 
+// hasRemoved holds if the SweepReport counts want removed entries in total.
 func (f *fixture) hasRemoved(want int) condition {
 	return func() error { return compare("status.removed", int(f.report.Status.Removed), want) }
 }
@@ -218,8 +224,8 @@ func (f *fixture) hasRemoved(want int) condition {
 func TestRecreatedReportKeepsTotals(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.startCluster(3)
-		f.expectCleanup()
-		f.advance(2 * time.Minute)
+		f.expectCleanup()          // removes one entry from each widget
+		f.advance(2 * time.Minute) // the count reaches the SweepReport
 		f.report = v1alpha1.SweepReport{ObjectMeta: f.newMeta("", f.report.Name)}
 		f.eventually(90*time.Second, f.isReady, f.listsAgents(), f.hasRemoved(len(f.widgets)))
 	})
@@ -230,8 +236,8 @@ func TestLostResponseCountsOnce(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.startCluster(1)
 		f.inject = func(req request) fault { return fault{loseResponse: strings.HasPrefix(req.action, "patch")} }
-		f.expectCleanup()
-		f.advance(2 * time.Minute)
+		f.expectCleanup()          // removes one entry from each widget
+		f.advance(2 * time.Minute) // the count reaches the SweepReport
 		f.expect(f.hasRemoved(len(f.widgets)))
 	})
 }

@@ -50,8 +50,9 @@ func TestShutdownWaitsForBusyOwner(t *testing.T) {
 	})
 }
 
-// TestShutdownAfterOwnerCrash verifies that a stopping agent does not wait for its request to time out if the owner
-// crashes after accepting it.
+// TestShutdownAfterOwnerCrash verifies that a stopping agent, which asks the owner of a widget to clear its entry,
+// turns to another agent if that owner crashes after accepting the request. It must not wait for the full timeout of
+// 32s.
 func TestShutdownAfterOwnerCrash(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
@@ -77,6 +78,7 @@ func TestShutdownInMinority(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
 		f.network.Partition(nodes[0])
+		// Wait until the isolated agent has left the active set, which closes its Node watch.
 		f.eventually(time.Minute, f.isWatchedBy(nodes[1:]...))
 		f.stopCleanly(nodes[0])
 	})
@@ -89,13 +91,15 @@ func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
 		f.start(time.Hour, "old")
 		f.start(0, "new-0", "new-1")
 		f.eventually(30*time.Second, f.listsAgents())
+		// The election avoids recently started agents, so "old" is the only active one.
 		f.kill("old")
 		f.stopCleanly("new-0")
-		f.expect(f.listsAgents("old"))
+		f.expect(f.listsAgents("old")) // the key of the killed agent may remain
 	})
 }
 
-// TestNonOwnerClearsKey verifies that a stopping agent's key is cleared although the owner of the SweepReport is too slow.
+// TestNonOwnerClearsKey verifies that a stopping agent's key in the SweepReport's status.nodes is cleared although the
+// owner of the report is too slow. The stopping agent must then ask the next agent in the ranking.
 func TestNonOwnerClearsKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
@@ -114,9 +118,12 @@ func TestNonOwnerClearsKey(t *testing.T) {
 // agent remains a member for a while after another agent has cleared its key, which must not come back.
 func TestStoppingMemberGetsNoKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.staticPeers = true
+		f.staticPeers = true // with a Service, the member would be unverified, because it has no endpoint
 		f.startCluster(2)
-		f.join("stopping", errors.New("shutting down")).SetEligible(false)
+
+		// Imitate a stopping agent, which is not eligible for the active set and answers requests with an error.
+		stopping := f.join("stopping", errors.New("shutting down"))
+		stopping.SetEligible(false)
 		f.consistently(2*time.Minute, f.listsAgents())
 	})
 }
@@ -130,7 +137,8 @@ func TestLateRequestClearsNothing(t *testing.T) {
 		slow := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
 		stopping := nodes[(slow+2)%len(nodes)] // not the slow owner
 
-		// The requester gives up on this owner after 32s, during the owner's third request, which reads the widget.
+		// Each of the slow owner's requests takes 14s, just under the client's timeout. The stopping agent gives an
+		// owner 32s, so it gives up during the third request, which reads the widget.
 		f.inject = func(req request) fault {
 			if req.client == nodes[slow] && slices.Contains([]string{"discover", "list widgets", "get widgets"}, req.action) {
 				return fault{delay: kube.RequestTimeout - time.Second}

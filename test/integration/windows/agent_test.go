@@ -72,8 +72,8 @@ func (f *fixture) readHNSFile(name string) string {
 	return string(text)
 }
 
-// nat is an endpoint policy that the agent must preserve byte for byte.
-const nat = `{"Type":"OutBoundNAT","Settings":{"Exceptions":["10.0.0.0/8"],"New":[1,2.50]}}`
+// natPolicy is an endpoint policy that the agent must preserve byte for byte.
+const natPolicy = `{"Type":"OutBoundNAT","Settings":{"Exceptions":["10.0.0.0/8"],"New":[1,2.50]}}`
 
 // newACL returns the ACL of the named NetworkPolicy. It has an unknown field, which the agent must preserve.
 func (f *fixture) newACL(policy string) string {
@@ -92,7 +92,8 @@ const (
 // addEndpoint creates or replaces the nth endpoint as a local endpoint.
 func (f *fixture) addEndpoint(n int, ip string, state int, policies ...string) {
 	f.Helper()
-	f.addEndpointWithFlags(0, n, ip, state, policies...)
+	const noFlags = 0
+	f.addEndpointWithFlags(noFlags, n, ip, state, policies...)
 }
 
 // flagRemote marks an endpoint that belongs to another node.
@@ -197,7 +198,8 @@ func (f *fixture) waitForJournal(log *logBuffer, ip string) {
 	})
 }
 
-// waitForPolicies waits until the nth endpoint has exactly the given policies, in order.
+// waitForPolicies waits until the nth endpoint has exactly the given policies, in order. Each policy is the JSON of an
+// HNS endpoint policy. log is only used in the failure message.
 func (f *fixture) waitForPolicies(log *logBuffer, n int, policies ...string) {
 	f.Helper()
 	want := "[" + strings.Join(policies, ",") + "]"
@@ -220,11 +222,11 @@ spec: {podSelector: {matchLabels: {app: db}}}
 `)
 
 	// The NetworkPolicy web does not exist, so it selects none of the pods. Only endpoints 1 and 2 may lose its ACL.
-	f.addEndpoint(1, "10.1.0.1", attachedSharing, nat, f.newACL("web"))
-	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), nat)
-	f.addEndpoint(3, "10.1.0.3", attachedSharing, nat, f.newACL("web"))
-	f.addEndpoint(4, "10.1.0.1", detached, nat, f.newACL("web"))
-	f.addEndpointWithFlags(flagRemote, 5, "10.1.0.1", attached, nat, f.newACL("web"))
+	f.addEndpoint(1, "10.1.0.1", attachedSharing, natPolicy, f.newACL("web"))
+	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), natPolicy)
+	f.addEndpoint(3, "10.1.0.3", attachedSharing, natPolicy, f.newACL("web"))
+	f.addEndpoint(4, "10.1.0.1", detached, natPolicy, f.newACL("web"))
+	f.addEndpointWithFlags(flagRemote, 5, "10.1.0.1", attached, natPolicy, f.newACL("web"))
 	f.addEndpoint(6, "10.1.0.6", attached)
 	f.writeHNSFile(endpointID(6)+".delete-on-query", "") // simulates a deletion during a list
 	f.setPodIP("a", "10.1.0.1", nil)
@@ -237,34 +239,35 @@ spec: {podSelector: {matchLabels: {app: db}}}
 	f.setPodIP("attached", "", nil) // its endpoint is still attached
 	f.setPodIP("a", "", nil)
 	f.setPodIP("successor", "10.1.0.1", nil)
-	f.waitForPolicies(log, 1, nat)
+	f.waitForPolicies(log, 1, natPolicy)
 	stop()
 	if strings.Contains(log.String(), "Unavailable") {
 		t.Errorf("listing failed because an endpoint was deleted concurrently; agent log:\n%s", log)
 	}
 
 	// The IP of endpoint 2 is reused while the agent is down. The ACL of db selects the new pod, and must remain.
-	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), nat, f.newACL("db"))
+	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), natPolicy, f.newACL("db"))
 	f.setPodIP("c", "10.1.0.2", map[string]string{"app": "db"})
 	f.setPodIP("b", "", nil)
 	stop, log = f.startAgent("")
-	f.waitForPolicies(log, 2, nat, f.newACL("db"))
+	f.waitForPolicies(log, 2, natPolicy, f.newACL("db"))
 	stop()
 
 	// The other endpoints are unchanged: 3 has no new pod, 4 is detached, and 5 belongs to another node.
-	f.waitForPolicies(log, 3, nat, f.newACL("web"))
-	f.waitForPolicies(log, 4, nat, f.newACL("web"))
-	f.waitForPolicies(log, 5, nat, f.newACL("web"))
+	f.waitForPolicies(log, 3, natPolicy, f.newACL("web"))
+	f.waitForPolicies(log, 4, natPolicy, f.newACL("web"))
+	f.waitForPolicies(log, 5, natPolicy, f.newACL("web"))
 	requests := f.readHNSFile("requests") // one line per update
 	if count := strings.Count(requests, "\n"); count != 2 {
 		t.Errorf("got %d HNS updates, want 2:\n%s", count, requests)
 	}
 }
 
-// TestAgentRetriesAfterAccessDenied verifies that the agent logs a hint if HNS denies access, and retries.
+// TestAgentRetriesAfterAccessDenied verifies that the agent logs a hint if HNS denies access, and retries. Endpoint 1
+// starts with a NAT policy, which must remain, and an ACL, which becomes stale.
 func TestAgentRetriesAfterAccessDenied(t *testing.T) {
 	f := newFixture(t)
-	f.addEndpoint(1, "10.2.0.1", attachedSharing, nat, f.newACL("web"))
+	f.addEndpoint(1, "10.2.0.1", attachedSharing, natPolicy, f.newACL("web"))
 	f.writeHNSFile("fail", "") // listing endpoints fails with E_ACCESSDENIED
 	f.setPodIP("a", "10.2.0.1", nil)
 	stop, log := f.startAgent("")
@@ -284,7 +287,7 @@ func TestAgentRetriesAfterAccessDenied(t *testing.T) {
 	if err := os.Remove(filepath.Join(f.hnsDir, "fail")); err != nil {
 		t.Fatal(err)
 	}
-	f.waitForPolicies(log, 1, nat)
+	f.waitForPolicies(log, 1, natPolicy)
 	stop()
 }
 
@@ -292,9 +295,9 @@ func TestAgentRetriesAfterAccessDenied(t *testing.T) {
 // attached endpoints and endpoints whose IP no pod has released.
 func TestAgentDeletesOrphans(t *testing.T) {
 	f := newFixture(t)
-	f.addEndpoint(1, "10.3.0.1", detached, nat)
-	f.addEndpoint(2, "10.3.0.2", detached, nat) // no pod has had this IP
-	f.addEndpoint(3, "10.3.0.3", attached, nat)
+	f.addEndpoint(1, "10.3.0.1", detached, natPolicy)
+	f.addEndpoint(2, "10.3.0.2", detached, natPolicy) // no pod has had this IP
+	f.addEndpoint(3, "10.3.0.3", attached, natPolicy)
 	f.setPodIP("a", "10.3.0.1", nil)
 	f.setPodIP("b", "10.3.0.3", nil)
 	stop, log := f.startAgent("deleteOrphanEndpoints: true")
