@@ -40,9 +40,9 @@ func sweepReports(ipText string, since time.Time, counts entryCounts) []scrub.Ta
 // entryCounts is the number of entries that a sweep removed and kept.
 type entryCounts struct{ removed, kept int }
 
-// TestReleaseHistoryCountEntries checks that removed counts accumulate across sweeps, and that kept counts reflect the
+// TestReleaseHistoryCountsEntries checks that removed counts accumulate across sweeps, and that kept counts reflect the
 // latest complete sweep of the IP.
-func TestReleaseHistoryCountEntries(t *testing.T) {
+func TestReleaseHistoryCountsEntries(t *testing.T) {
 	type row struct {
 		ip, reason    string
 		removed, kept int
@@ -89,8 +89,8 @@ func TestReleaseHistoryCountEntries(t *testing.T) {
 	expectRows(removedRow(4))
 }
 
-// TestReleaseHistoryAreBounded checks that the history holds at most maxReleases releases, including the newest.
-func TestReleaseHistoryAreBounded(t *testing.T) {
+// TestReleaseHistoryIsBounded checks that the history holds at most maxReleases releases, including the newest.
+func TestReleaseHistoryIsBounded(t *testing.T) {
 	var history ReleaseHistory
 	releasedAt := time.Now()
 	for range maxReleases + 5 {
