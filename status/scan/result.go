@@ -29,7 +29,8 @@ type Finding struct {
 	Resource string `json:"resource"`
 	// Location describes the objects and the path for display.
 	Location string `json:"location"`
-	Entries  int    `json:"entries"`
+	// Entries counts the live and stale entries at Location.
+	Entries int `json:"entries"`
 	// Stale counts the entries of deleted nodes, including blocked ones.
 	Stale int `json:"stale"`
 	// Blocked counts the stale entries that a sweep would keep. Blockers groups them by reason.

@@ -43,6 +43,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, resou
 	}
 	source := s.Tracker.Source(target.LivenessSource)
 	staleObjects := sets.New[string]()
+	entriesInStaleObjects := 0
 	for _, resourceReport := range report.Resources {
 		objectName := qualifiedName(resourceReport.Namespace, resourceReport.Name)
 		for _, item := range resourceReport.Findings {
@@ -57,6 +58,13 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, resou
 				deletedNodes.Insert(item.Key)
 			}
 		}
+		if staleObjects.Has(objectName) {
+			entriesInStaleObjects += len(resourceReport.Findings)
+		}
+	}
+	// For a target of entries, the location names only the objects with stale entries, so the total must cover the same.
+	if target.Objects == nil && len(staleObjects) > 0 {
+		summary.Entries = entriesInStaleObjects
 	}
 	summary.Location = describeTarget(&target, resource, staleObjects)
 	return summary, nil

@@ -472,3 +472,16 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 		f.run(append(args, "-n", f.namespace)...).expect(t, exitOK, "Not checked (version v2 of")
 	}
 }
+
+// TestScanTotalMatchesLocation verifies that a row that names one resource does not count the entries of the target's
+// other resources.
+func TestScanTotalMatchesLocation(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.applyWidget(crd, "clean", fmt.Sprintf("status: {nodes: {%s: 1, %s: 1}}", f.nodes[0], f.nodes[1]))
+	f.applyWidget(crd, "leaky", fmt.Sprintf("status: {nodes: {%s: 1, gone-a: 1}}", f.nodes[0]))
+	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
+
+	// The columns are STALE, TOTAL and the location.
+	f.run("-n", f.namespace).expect(t, exitOK, "1      2  Widget "+f.namespace+"/leaky")
+}
