@@ -40,7 +40,10 @@ func reasonsPage() []byte {
 
 // writeHelpIndex writes the description of a section, followed by a numbered list of links to its items.
 func writeHelpIndex(page *strings.Builder, section verdict.HelpSection) {
-	fmt.Fprintf(page, "\n## %s\n\n%s\n\n", section.Title, wrap(section.Description))
+	fmt.Fprintf(page, "\n## %s\n\n", section.Title)
+	for paragraph := range strings.SplitSeq(section.Description, "\n\n") {
+		fmt.Fprintf(page, "%s\n\n", wrap(paragraph))
+	}
 	for i, help := range section.Items {
 		fmt.Fprintf(page, "%d. [%s](#%s)%s\n", i+1, help.Name, strings.ToLower(help.Name), verdictSuffix(help))
 	}

@@ -3,7 +3,7 @@ package verdict
 // entryHelp follows the order of the rules in packages sweep and objects.
 var entryHelp = HelpSection{
 	Title:       "Entries and objects",
-	Description: "An entry is the data of one node inside a shared resource, such as a key in a status field. An object is an API object that belongs to one node. A target is the part of your configuration that selects them. unstale checks each entry or object against the following rules in order, and the first rule that matches determines the verdict. If a target sets `livenessSource`, unstale checks the selected pods instead of Nodes and agents. In the output of `unstale sweep`, `Removed` means that a removal has completed, and `Skipped` stands for `NotApproved`.",
+	Description: "An entry is the data of one node inside a shared resource, such as a key in a status field. An object is an API object that belongs to one node. A target is the part of your configuration that selects them.\n\nunstale checks each entry or object against the following rules in order, and the first rule that matches determines the verdict. If a target sets `livenessSource`, unstale checks the selected pods instead of Nodes and agents.\n\nThe output of `unstale sweep` shows `Removed` for a completed removal, and `Skipped` for an entry or object with the reason `NotApproved`.",
 	Items: []Help{
 		{
 			Name: "NoNodeName", Verdict: "Keep",
@@ -16,7 +16,7 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "PodExists", Verdict: "Keep",
-			Meaning: "A pod that matches the target's `livenessSource` is on the node, is waiting to be scheduled to the node, or has the same name as the entry.",
+			Meaning: "A pod that matches the target's `livenessSource` is on the node or is waiting to be scheduled to it. This reason also applies if the entry is named after a matching pod.",
 		},
 		{
 			Name: "UnknownName", Verdict: "Keep",
@@ -53,7 +53,7 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "OwnerExists", Verdict: "Keep",
-			Meaning: "An owner in the object's `ownerReferences` still exists, or the object has too many owners to check. A report-only target also uses this reason if unstale does not have permission to read an owner.",
+			Meaning: "An owner in the object's `ownerReferences` still exists, or the object has too many owners to check. If the target itself sets `mode: Report`, unstale also reports this reason when it does not have permission to read an owner.",
 			Advice:  "Find out why the owner's controller keeps the object, and remove the node through that controller. If the owner outlives nodes and never cleans up after them, add its kind to the target's `ignoreOwnerKinds`.",
 		},
 		{

@@ -3,7 +3,7 @@ package verdict
 // kernelHelp follows the order of the rules in package scrub.
 var kernelHelp = HelpSection{
 	Title:       "Kernel tables",
-	Description: "A pod releases its IP address when it stops using it, for example because the pod is deleted. The agent on each node checks the entries of its [kernel tables](../concepts/kernel-tables.md) against the following rules in order, and the first rule that matches determines the verdict. If several pods have used the IP address of an entry, all of them must have released it. `ReportOnly`, `Unattributed`, `NotNodeLocal`, `JournalFull` and `Modified` can override any `Remove` verdict. The agent logs every entry that it removes.",
+	Description: "A pod releases its IP address when it stops using it, for example because the pod is deleted. The agent on each node checks the entries of its [kernel tables](../concepts/kernel-tables.md) against the following rules in order, and the first rule that matches determines the verdict.\n\nIf several pods have used the IP address of an entry, the agent removes the entry only if all of them have released the address. Even after a `Remove` rule matches, one of the rules from `ReportOnly` to `Modified` at the end of the list can still prevent the removal. The agent logs every entry that it removes.",
 	Items: []Help{
 		{
 			Name: "ReleaseNotObserved", Verdict: "Keep",
@@ -41,12 +41,12 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",
-			Meaning: "The agent cannot safely remove the entry. Either a request to the API server, the container runtime or the kernel failed, the agent could not log the removal, or the IP address might have been assigned to a pod that does not report an address yet.",
+			Meaning: "The agent cannot safely remove the entry. Either the agent could not log the removal, or a request to the API server, the container runtime or the kernel failed. The agent also reports this reason if the IP address might have been assigned to a pod that does not report an address yet.",
 			Advice:  "Resolve the error shown in the message. The agent retries automatically.",
 		},
 		{
 			Name: "SandboxRunning", Verdict: "Wait",
-			Meaning: "The pod was deleted, but its sandbox still exists. The agent also reports this reason if it cannot verify the container runtime because no pod is running on the node.",
+			Meaning: "The pod was deleted, but its sandbox still exists. The agent also reports this reason if no pod is running on the node, because it then cannot verify that it is querying the container runtime that the kubelet uses.",
 		},
 		{
 			Name: "HostIP", Verdict: "Keep",
@@ -79,7 +79,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "IPInAnnotation", Verdict: "Keep",
-			Meaning: "An annotation of a pod lists the IP address. For a Pending pod, the annotation protects the entry for 5 minutes.",
+			Meaning: "An annotation of a pod lists the IP address. For a Pending pod, the annotation protects the entry only for 5 minutes after the pod starts.",
 		},
 		{
 			Name: "IPInUse", Verdict: "Keep",
@@ -92,7 +92,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "SecondaryIP", Verdict: "Keep",
-			Meaning: "The table contains the IP addresses of pods on all nodes. The agent cannot check whether one of them uses this address, because the API server cannot look up pods by a secondary IP address.",
+			Meaning: "The table contains the IP addresses of pods on all nodes. This address was a secondary IP address of its pod, and the API server can look up pods only by their primary address. The agent therefore cannot check whether a pod on another node uses it.",
 			Advice:  "Inspect the entry. If it is stale, remove it manually.",
 		},
 		{

@@ -3,7 +3,7 @@ package verdict
 // nodeHelp follows the order of the rules in package noderecovery, which also declares most of these reasons.
 var nodeHelp = HelpSection{
 	Title:       "Nodes",
-	Description: "[Node recovery](../concepts/node-recovery.md) adds the out-of-service taint to failed Nodes and deletes them. The agent that does this is called the pruner. For a Node whose Ready condition is Unknown, the pruner checks the following rules in order, and reports the first rule that matches. It decides separately whether to taint the Node and whether to delete it, so it can delete a Node that it refused to taint. `ConditionOutdated` and `UnhealthyTimeoutExceeded` apply only to running Nodes that match `prune.unhealthyConditions`. The same safety checks apply to those Nodes, except for the checks of the agent, the Lease and volumes. If the pruner cannot carry out an action, it reports `Modified` or `Unconfirmed` instead.",
+	Description: "[Node recovery](../concepts/node-recovery.md) adds the out-of-service taint to failed Nodes and deletes them. The agent that does this is called the pruner.\n\nFor a Node whose Ready condition is Unknown, the pruner checks the following rules in order, and reports the first rule that matches. It decides separately whether to taint the Node and whether to delete it, so it can delete a Node that it refused to taint. If the pruner cannot carry out an action, it reports `Modified` or `Unconfirmed`.\n\nThe pruner also evaluates running Nodes that match `prune.unhealthyConditions`. It applies the same safety checks to them, except for the checks of the agent, the Lease and volumes. `ConditionOutdated` and `UnhealthyTimeoutExceeded` apply only to these Nodes.",
 	Items: []Help{
 		{
 			Name: "DeletionInProgress", Verdict: "Keep",
@@ -62,7 +62,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "InsufficientMembers", Verdict: "Refuse",
-			Meaning: "The pruner can reach the agents on no more than half of the Ready Nodes. The pruner might be cut off by a network partition, so an unreachable agent does not show that its node has failed.",
+			Meaning: "The pruner cannot reach the agents on a majority of the Ready Nodes. The pruner itself might be cut off by a network partition, so it cannot tell which nodes have failed.",
 			Advice:  "Restore network connectivity between the agents. To find the cause, check the `unstale_gossip_problems_total` metric and the logs of the agents.",
 		},
 		{
@@ -72,7 +72,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "BelowThreshold", Verdict: "Keep",
-			Meaning: "The pruner has not yet observed the Node in its current condition for long enough to add the taint, remove the taint or delete the Node. The message shows how long it waits.",
+			Meaning: "Before the pruner taints, untaints or deletes a Node, it must observe the Node in the same condition for a minimum time. That time has not passed yet. The message shows how long the pruner waits.",
 		},
 		{
 			Name: "ReportUnavailable", Verdict: "Refuse",
@@ -81,7 +81,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "TooFewEtcdMembers", Verdict: "Refuse",
-			Meaning: "Fewer Nodes with the label `node-role.kubernetes.io/etcd` are Ready than `prune.minReadyEtcdMembers` requires.",
+			Meaning: "The number of Ready Nodes with the label `node-role.kubernetes.io/etcd` is less than `prune.minReadyEtcdMembers`.",
 			Advice:  "Restore the etcd Nodes. If your cluster does not use this label, set `prune.minReadyEtcdMembers: 0`.",
 		},
 		{
@@ -110,12 +110,12 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "MachineExists", Verdict: "Refuse",
-			Meaning: "The Node's machine still exists, and unstale does not know that deleting the Node would terminate it. The message names the object that represents the machine.",
+			Meaning: "The Node's machine still exists, so it might be running. The pruner never taints such a Node, and deletes it only if the deletion is known to terminate the machine. The message names the object that represents the machine.",
 			Advice:  "Repair, replace or delete the machine.",
 		},
 		{
 			Name: "MachineUnconfirmed", Verdict: "Refuse",
-			Meaning: "The pruner cannot confirm that the Node's machine was deleted. For a Node that is still running, it cannot confirm that deleting the Node would terminate the machine.",
+			Meaning: "The pruner cannot confirm that the Node's machine was deleted. If the Node is running and matches `prune.unhealthyConditions`, this reason instead means that the pruner cannot confirm that deleting the Node would terminate the machine.",
 			Advice:  "Resolve the error shown in the message, or delete the Node manually.",
 		},
 		{
@@ -126,7 +126,7 @@ var nodeHelp = HelpSection{
 		{
 			Name: "NoInfrastructure", Verdict: "Refuse",
 			Meaning: "The pruner found no object that represents the Node's machine. Both `taint.confirm: Infrastructure` and `prune.unhealthyConditions` require such an object.",
-			Advice:  "Use the `infrastructure` setting to specify which resource represents your machines. To taint Nodes without one, set `taint.confirm: Label`.",
+			Advice:  "Use the `infrastructure` setting to specify which resource represents your machines. To taint Nodes that have no such resource, set `taint.confirm: Label`.",
 		},
 		{
 			Name: "UnknownTimeoutExceeded", Verdict: "Taint",
