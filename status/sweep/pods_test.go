@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"testing"
 
@@ -93,7 +94,7 @@ func TestLivenessSource(t *testing.T) {
 	// Most nodes are named after the state of their pod, or after the way in which an unscheduled pod refers to them.
 	kept := []string{"running", "pending", "terminating", "daemonset", "selector", "affinity"}
 	// live-0 and live-1 are the only existing Nodes. live-0 has the pod "anchor", and live-1 only an unselected pod.
-	items := append(kept, "live-0", "live-1", "succeeded", "failed", "gone")
+	items := slices.Concat(kept, []string{"live-0", "live-1", "succeeded", "failed", "gone"})
 	forEntriesAndObjects(t, liveNodes(2), items, func(f *fixture) {
 		f.followPods()
 
