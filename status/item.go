@@ -57,8 +57,8 @@ const (
 	PathWithNodeNames
 )
 
-// Observe records that the path holds an entry. node is the entry's node name, or empty if it has none. The usage
-// never decreases.
+// Observe records that the path holds an entry. node is the entry's node name, or empty if it has none. Once an entry
+// with a node name was observed, entries without one no longer change u.
 func (u *PathUsage) Observe(node string) {
 	if node != "" {
 		*u = PathWithNodeNames

@@ -49,7 +49,8 @@ func entryRules(t *Target) []kube.Rule {
 	rules := []kube.Rule{read}
 
 	if hasNames && t.FixedKeys() == nil {
-		// The named resources must be found with a list. That needs its own rule, because resourceNames cannot restrict it.
+		// Without a namespace, or with a label selector, the named resources must be found with a list. That needs its
+		// own rule, because resourceNames cannot restrict it.
 		rules = append(rules, kube.Allow(t.Namespace, group, resource, "list"))
 	}
 	if t.Mode == Enforce {

@@ -168,6 +168,7 @@ func (t *TargetReport) Remaining() (total, stale int) {
 	for _, n := range t.Omitted {
 		total += n
 	}
+	// A finding with the verdict Keep is never removed, so all of them are part of total.
 	return total, total - t.Count(verdict.Keep)
 }
 

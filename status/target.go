@@ -143,21 +143,29 @@ func (t *Target) Complete() error {
 	t.GracePeriod = cmp.Or(t.GracePeriod, DefaultGracePeriod)
 	t.MaxStale = cmp.Or(t.MaxStale, DefaultMaxStale)
 	t.MaxRemovals = cmp.Or(t.MaxRemovals, DefaultMaxRemovals)
-	if t.Mode != Enforce || t.Objects != nil && t.Objects.ReportOnly {
+	isReportOnly := t.Objects != nil && t.Objects.ReportOnly
+	if t.Mode != Enforce || isReportOnly {
 		t.Mode = Report
 	}
+
 	var pathErrs field.ErrorList
 	for i := range t.Paths {
 		pathErrs = append(pathErrs, t.Paths[i].Validate(field.NewPath("Paths").Index(i))...)
 	}
 	deletionErrs := t.ValidateDeletion(nil)
+	// One patch removes the entries at all paths, so the paths cannot mix, for example, status and metadata.
+	hasMixedPaths := slices.ContainsFunc(t.Paths, func(p document.EntryPath) bool {
+		return len(p.Path) == 0 || p.Path[0] != t.Paths[0].Path[0]
+	})
+	hasNegativeDeleteRate := t.Objects != nil && t.Objects.DeletesPerSecond < 0
+
 	var problem string
 	switch {
 	case t.Resource.Version == "" || t.Resource.Resource == "":
 		problem = "Resource needs a version and a resource name"
 	case (len(t.Paths) == 0) == (t.Objects == nil):
 		problem = "exactly one of Paths and Objects must be set"
-	case slices.ContainsFunc(t.Paths, func(p document.EntryPath) bool { return len(p.Path) == 0 || p.Path[0] != t.Paths[0].Path[0] }):
+	case hasMixedPaths:
 		problem = "all Paths must start with the same field"
 	case len(pathErrs) > 0:
 		problem = pathErrs.ToAggregate().Error()
@@ -167,7 +175,7 @@ func (t *Target) Complete() error {
 		problem = "Objects needs a valid NodeName and does not support Names"
 	case t.LivenessSource != nil && t.LivenessSource.LabelSelector == "":
 		problem = "LivenessSource needs a label selector"
-	case t.GracePeriod < 0 || t.MaxStale < 0 || t.MaxRemovals < 0 || t.Objects != nil && t.Objects.DeletesPerSecond < 0:
+	case t.GracePeriod < 0 || t.MaxStale < 0 || t.MaxRemovals < 0 || hasNegativeDeleteRate:
 		problem = "durations and limits must not be negative"
 	default:
 		return nil

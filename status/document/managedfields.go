@@ -32,7 +32,7 @@ func ParseFieldSet(entry *metav1.ManagedFieldsEntry) FieldSet {
 	return set
 }
 
-// At returns the subtree at path, or nil if there is none.
+// At returns the subtree at path, or nil if there is none. In managedFields, the key of a field is "f:" and its name.
 func (s FieldSet) At(path FieldPath) FieldSet {
 	for _, segment := range path {
 		s = s["f:"+segment]
@@ -40,7 +40,7 @@ func (s FieldSet) At(path FieldPath) FieldSet {
 	return s
 }
 
-// Insert adds path to the set and returns its subtree.
+// Insert adds path to the set, as nested "f:NAME" keys, and returns its subtree.
 func (s FieldSet) Insert(path FieldPath) FieldSet {
 	for _, segment := range path {
 		if s["f:"+segment] == nil {
@@ -52,8 +52,10 @@ func (s FieldSet) Insert(path FieldPath) FieldSet {
 }
 
 // Elements returns, for each entry, the key of s that refers to it, or "" if there is none. s must be the subtree of
-// the entries' map or list. A map entry is matched by its key. A list item is matched by its key fields if the list has
-// any (listType=map), and otherwise by its whole value (listType=set).
+// the entries' map or list. The keys have one of the forms that managedFields uses:
+//   - "f:KEY" for a map entry;
+//   - "k:JSON", with the item's key fields, for an item of a list that has key fields (listType=map);
+//   - "v:JSON", with the whole item, for an item of any other list (listType=set).
 func (s FieldSet) Elements(entries []Entry) []string {
 	byCanonicalForm := s.listElementsByCanonicalForm()
 	keyFieldSets := s.listKeyFields()

@@ -125,7 +125,8 @@ func checkMetadataPattern(pattern *regexp.Regexp) string {
 
 // splitPattern returns the literal text around the capture group, or false unless the pattern has the form
 // ^PREFIX(GROUP)SUFFIX$. It inspects the syntax tree, because the text of ^a|(b)$ and (?m)^a(b)$ also looks anchored.
-// With this form, each node has only one name that matches, which lets an admission policy count nodes.
+// With this form, only one finalizer or key matches for each node, so an admission policy can count the affected
+// nodes by counting the removed finalizers or keys.
 func splitPattern(pattern *regexp.Regexp) (prefix, suffix string, ok bool) {
 	re, err := syntax.Parse(pattern.String(), syntax.Perl)
 	if err != nil || re.Op != syntax.OpConcat || pattern.NumSubexp() != 1 {

@@ -24,28 +24,36 @@ func TestValidateMetadataPattern(t *testing.T) {
 		`^([^/]{1,54})-deleted$`:         valid,
 		`^a\.x-k8s\.io/(?P<node>a|b)-c$`: valid,
 
-		`example\.com/(.+)$`:         form,
-		`^example\.com/(.+)`:         form,
-		`^example\.com/(.+)\$`:       form,
-		`^example.com/(.+)$`:         form,
-		`^example\.com/x|(.+)$`:      form,
-		`^example\.com/(.+)$|^.*$`:   form,
-		`^(?:example\.com/|)(.+)$`:   form,
-		`^(?:example\.com/)?(.+)$`:   form,
-		`^example\.com/(.+)?$`:       form,
-		`^example\.com/(.+)-.*$`:     form,
-		`^example\.com/(.+)-(.+)$`:   form,
-		`^example\.com/node$`:        form,
-		`(?m)^example\.com/(.+)$`:    form,
-		`^example\.com/(.+)(?m)$`:    form,
-		`(?i)^example\.com/(.+)$`:    form,
-		`^(.+)$`:                     literal,
-		`^(example\.com/.+)$`:        literal,
-		`^(.+)-a$`:                   literal,
-		`^(.+)-protection$`:          reserved,
-		`^foreground(.+)$`:           reserved,
-		`^orp(.+)$`:                  reserved,
-		`^(.+)-completed$`:           reserved,
+		// An anchor is missing, or escaped.
+		`example\.com/(.+)$`:   form,
+		`^example\.com/(.+)`:   form,
+		`^example\.com/(.+)\$`: form,
+		// The text around the group is not purely literal: it has a wildcard, an alternative or an optional part.
+		`^example.com/(.+)$`:       form,
+		`^example\.com/x|(.+)$`:    form,
+		`^example\.com/(.+)$|^.*$`: form,
+		`^(?:example\.com/|)(.+)$`: form,
+		`^(?:example\.com/)?(.+)$`: form,
+		`^example\.com/(.+)?$`:     form,
+		`^example\.com/(.+)-.*$`:   form,
+		// There is not exactly one group.
+		`^example\.com/(.+)-(.+)$`: form,
+		`^example\.com/node$`:      form,
+		// A flag weakens an anchor or the literal text.
+		`(?m)^example\.com/(.+)$`: form,
+		`^example\.com/(.+)(?m)$`: form,
+		`(?i)^example\.com/(.+)$`: form,
+
+		`^(.+)$`:              literal,
+		`^(example\.com/.+)$`: literal,
+		`^(.+)-a$`:            literal,
+
+		// These match kubernetes.io/pv-protection, foregroundDeletion, orphan and pv.kubernetes.io/bind-completed.
+		`^(.+)-protection$`: reserved,
+		`^foreground(.+)$`:  reserved,
+		`^orp(.+)$`:         reserved,
+		`^(.+)-completed$`:  reserved,
+		// These match none of wellKnownNames, but are in a reserved domain.
 		`^new\.kubernetes\.io/(.+)$`: reserved,
 		`^(.+)\.k8s\.io/new$`:        reserved,
 	} {
@@ -165,12 +173,14 @@ func TestMetadataEntries(t *testing.T) {
 			want:     []entry{{node: "n1"}},
 		},
 		{
+			// Both keys match the pattern, but the kubernetes.io domain belongs to Kubernetes.
 			name:     "reserved key",
 			path:     EntryPath{Path: mustParsePath(LabelsPath), Pattern: regexp.MustCompile(`^(.+)/ready$`)},
 			metadata: `"labels":{"n1/ready":"","a.kubernetes.io/ready":""}`,
 			want:     []entry{{node: "n1"}},
 		},
 		{
+			// k8s.io and kubernetes.io are reserved. x-k8s.io only looks similar, so it is taken as a node name.
 			name:     "reserved finalizer",
 			path:     EntryPath{Path: mustParsePath(FinalizersPath), Pattern: regexp.MustCompile(`^(.+)/ready$`)},
 			metadata: `"finalizers":["k8s.io/ready","a.kubernetes.io/ready","x-k8s.io/ready"]`,
@@ -189,6 +199,7 @@ func TestMetadataEntries(t *testing.T) {
 			want:     []entry{{node: long, truncated: true}},
 		},
 		{
+			// The suffix is padding that takes the value past TruncatedLabelLength.
 			name:     "long label value",
 			path:     EntryPath{Path: mustParsePath(LabelsPath), NodeField: entryValue, Keys: []string{"a"}},
 			metadata: `"labels":{"a":"` + long + `-bcdefgh"}`,

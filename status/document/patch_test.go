@@ -15,7 +15,8 @@ func mustParse(t *testing.T, json string, paths []EntryPath) *Resource {
 }
 
 // TestRemovalPatch verifies the exact bytes of the patch that removes all entries of a resource. It must test the UID
-// and the keep annotation first, and test each entry before removing it.
+// and the keep annotation first, and test each entry before removing it. A test for null asserts that an annotation,
+// or the whole map of annotations, is still missing.
 func TestRemovalPatch(t *testing.T) {
 	paths := []EntryPath{
 		{Path: mustParsePath("status.nodes")},
@@ -58,6 +59,7 @@ func TestRemovalPatch(t *testing.T) {
 			},
 		},
 		{
+			// This resource and the next have no entries, so their patches hold only the two initial tests.
 			name: "unrelated annotations",
 			json: `{"metadata":{"name":"r","uid":"u","annotations":{"x":"y"}}}`,
 			wantOps: []string{

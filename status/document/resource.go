@@ -185,6 +185,7 @@ func (p *EntryPath) NodeName(key *string, entry json.RawMessage) string {
 
 // nodeText returns the text that holds an entry's node name, before p.Pattern is applied. That is the value at
 // p.NodeField if it is set, and otherwise the map key or the list item. It returns "" if that is missing or not a string.
+// key is nil for a list item.
 func (p *EntryPath) nodeText(key *string, entry json.RawMessage) string {
 	if key != nil && p.NodeField == nil {
 		return *key
@@ -193,7 +194,8 @@ func (p *EntryPath) nodeText(key *string, entry json.RawMessage) string {
 }
 
 // mayBeTruncated reports whether the writer of an entry may have truncated or hashed the node name to fit a length
-// limit of the API server. Such limits apply to finalizers, label and annotation keys, and label values.
+// limit of the API server. Such limits apply to finalizers, label and annotation keys, and label values. key is nil for
+// a list item.
 func (p *EntryPath) mayBeTruncated(key *string, entry json.RawMessage) bool {
 	switch {
 	case !p.inMetadata():

@@ -26,7 +26,8 @@ func mustParsePath(text string) FieldPath {
 }
 
 // TestParseResource verifies that entries are found in each supported layout, with their node name, their position
-// and their unmodified JSON. An entry without a node name is still returned.
+// and their unmodified JSON. An entry without a node name is still returned. The entries of a map are sorted by
+// their key, not by their node name.
 func TestParseResource(t *testing.T) {
 	type entry struct {
 		pathIndex int

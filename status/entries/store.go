@@ -258,7 +258,7 @@ func (s *Store) removalPatch(resource *document.Resource, nodes []string) []byte
 }
 
 // undoRecords returns one undo record for each item, which holds the position, value and field manager of the item's
-// entries. The items must belong to one resource, and entries must hold the entries of all of them.
+// entries. The items must belong to one resource. The caller passes the entries of all items in a single slice.
 func (s *Store) undoRecords(items []*status.Item, entries []document.Entry) []status.UndoRecord {
 	managers := items[0].Resource.FieldManagers(s.target.Paths, entries)
 	byNode := map[string][]status.RemovedEntry{}

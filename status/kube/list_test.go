@@ -44,6 +44,7 @@ func TestEachAcceptsLists(t *testing.T) {
 		{name: "no list metadata", body: `{"kind":"NodeList",` + testItems + `}`, want: []string{"a", "b"}},
 		{name: "kind after items", body: `{` + testItems + `,"metadata":{},"kind":"PartialObjectMetadataList"}`, want: []string{"a", "b"}},
 		{name: "null items", body: `{"kind":"PartialObjectMetadataList","items":null}`},
+		// listNodeNames returns ErrStop for the name "stop".
 		{name: "callback stops at the second item", body: strings.Replace(testPage, `"b"`, `"stop"`, 1), want: []string{"a"}},
 	}
 	for _, test := range tests {
@@ -60,13 +61,14 @@ func TestEachAcceptsLists(t *testing.T) {
 // TestEachRejectsInvalidLists verifies that a 200 response that is not a valid list is an error, not an empty list.
 func TestEachRejectsInvalidLists(t *testing.T) {
 	for name, body := range map[string]string{
-		"empty":                   ``,
-		"HTML":                    `<html>`,
-		"no kind":                 `{"items":[]}`,
-		"wrong kind":              `{"kind":"Status","items":[]}`,
-		"items is an object":      `{"kind":"NodeList","items":{}}`,
-		"null item":               `{"kind":"NodeList","items":[null]}`,
-		"item without UID":        `{"kind":"NodeList","items":[{"metadata":{"name":"a"}}]}`,
+		"empty":              ``,
+		"HTML":               `<html>`,
+		"no kind":            `{"items":[]}`,
+		"wrong kind":         `{"kind":"Status","items":[]}`,
+		"items is an object": `{"kind":"NodeList","items":{}}`,
+		"null item":          `{"kind":"NodeList","items":[null]}`,
+		"item without UID":   `{"kind":"NodeList","items":[{"metadata":{"name":"a"}}]}`,
+		// testPage is valid and has a continue token, but the server also returns it as the next page.
 		"repeated continue token": testPage,
 	} {
 		client := newFakeClient(t, respond(http.StatusOK, body))

@@ -30,9 +30,10 @@ func NewAgentSource(client *kube.Client, tracker *Tracker, reportName string) *A
 	return &AgentSource{client: client, tracker: tracker, reportName: reportName}
 }
 
-// Refresh makes the agents that are listed in SweepReports the Tracker's members, and returns the reports that have a
-// recent heartbeat. If a report is outdated or unreadable, it also returns an error, and the agents from earlier calls
-// remain members. They also remain if there is no report, which is not an error.
+// Refresh tells the Tracker which agents are running according to the SweepReports, because a running agent keeps the
+// entries of its node alive. It returns the reports that have a recent heartbeat. If a report is outdated or unreadable,
+// it also returns an error, and the agents from earlier calls still count as running. They also do if there is no
+// report, which is not an error.
 func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepReport, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -52,7 +53,7 @@ func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepRepor
 
 	a.failed = err != nil
 	if a.failed || len(reports) == 0 {
-		// A missing or outdated report does not show that an agent has stopped, so keep the earlier members.
+		// A missing or outdated report does not show that an agent has stopped, so keep the earlier agents.
 		agents = agents.Union(a.agents)
 	}
 	joinedOrLeft := agents.SymmetricDifference(a.agents)
@@ -70,7 +71,10 @@ func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepRepor
 // readReportsLocked reads the SweepReports, and retries after errors other than a 4xx response. If the last refresh
 // failed too, the cause is probably not transient, so it makes only one attempt. The caller must hold a.mu.
 func (a *AgentSource) readReportsLocked(ctx context.Context) ([]*v1alpha1.SweepReport, error) {
-	shouldRetry := func(err error) bool { return !a.failed && kube.IsAmbiguous(err) }
+	shouldRetry := func(err error) bool {
+		mayBeTransient := kube.IsAmbiguous(err) // true for any error but a 4xx response
+		return !a.failed && mayBeTransient
+	}
 	var reports []*v1alpha1.SweepReport
 	err := retry.OnError(retry.DefaultBackoff, shouldRetry, func() (err error) {
 		reports, err = a.client.FindReports(ctx, a.reportName)

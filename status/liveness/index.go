@@ -52,12 +52,15 @@ func (x *index) set(key string, update record) {
 		r = &record{}
 		x.records[key] = r
 	}
-	if len(update.names) > 0 && len(r.names) > maxFormerNames+len(update.names) {
+	// An update without names only marks a deletion, and must leave the record's names intact.
+	hasTooManyNames := len(r.names) > maxFormerNames+len(update.names)
+	if len(update.names) > 0 && hasTooManyNames {
 		r.names = []string{r.ownName()}
 		x.rebuild()
 		r = x.records[key] // rebuild replaced the record
 	}
 
+	// x.stable counts the records that are both live and stable. Replace this record's share of that count.
 	if r.live && r.stable {
 		x.stable--
 	}

@@ -12,6 +12,7 @@ func TestIndexBoundsFormerNames(t *testing.T) {
 	for i := range 1000 {
 		x.set("n1", record{names: []string{"n1", fmt.Sprint("host-", i)}, live: true, stable: true})
 	}
+	// The bound leaves room for the current names. Dropping names rebuilds the index, which must still count the Node once.
 	if len(x.byName) > 2*maxFormerNames || x.stable != 1 {
 		t.Errorf("got %d names and %d stable records, want at most %d and exactly 1", len(x.byName), x.stable, 2*maxFormerNames)
 	}

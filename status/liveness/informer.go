@@ -77,6 +77,7 @@ func (i *informer) run(ctx context.Context) {
 // listThenWatch opts out of streaming lists, so that an open watch always implies a populated cache.
 type listThenWatch struct{ *cache.ListWatch }
 
+// IsWatchListSemanticsUnSupported tells the Reflector to send a list and then a watch, rather than a streaming list.
 func (listThenWatch) IsWatchListSemanticsUnSupported() bool { return true }
 
 // load populates the index with a single list from api, without starting a watch. If that fails, errLocked reports the
@@ -94,8 +95,8 @@ func (i *informer) load(ctx context.Context, api cache.ListerWithContext) {
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
 	i.requestErr = err
-	i.usableAt = time.Now()
-	i.static = true
+	i.usableAt = time.Now() // there is no watch to wait for
+	i.static = true         // nothing keeps the index current, so Confirm must fail
 }
 
 // listFunc binds list to api.
@@ -195,10 +196,17 @@ func (i *informer) errLocked() error {
 
 // Add, Update, Delete, Replace and Resync implement cache.ReflectorStore.
 
-func (i *informer) Add(obj any) error    { return i.applyEvent(obj, true) }
+// Add records a created object as live. The Reflector calls it.
+func (i *informer) Add(obj any) error { return i.applyEvent(obj, true) }
+
+// Update records a modified object as live. The Reflector calls it.
 func (i *informer) Update(obj any) error { return i.applyEvent(obj, true) }
+
+// Delete records an object as no longer live. The Reflector calls it.
 func (i *informer) Delete(obj any) error { return i.applyEvent(obj, false) }
-func (i *informer) Resync() error        { return nil }
+
+// Resync does nothing. The Reflector's store interface requires it, but no resync period is set.
+func (i *informer) Resync() error { return nil }
 
 // Replace applies a full list to the index. Objects that are missing from the list are recorded as deleted.
 func (i *informer) Replace(objs []any, _ string) error {
@@ -212,7 +220,7 @@ func (i *informer) Replace(objs []any, _ string) error {
 	i.syncEpoch = i.tracker.nextEpochLocked()
 	i.relisted = true
 
-	// Mark every object as deleted, and then revive the listed ones.
+	// Mark every object as deleted, and then revive the listed ones. A record keeps its names when it is updated.
 	for key, r := range i.index.records {
 		if r.live {
 			i.index.set(key, i.tracker.stampLocked(record{live: false}))
@@ -231,8 +239,8 @@ func (i *informer) Replace(objs []any, _ string) error {
 func (i *informer) applyEvent(obj any, live bool) error {
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
-	// A cache without stable records is not trusted (see errLocked). Grace periods restart when that ends, and entries
-	// that were kept because of it must be checked again.
+	// A cache without any Node, or any scheduled and non-terminating pod, is not trusted (see errLocked). This event may
+	// end that state, so restart the grace periods and have the entries that were kept in the meantime checked again.
 	wasEmpty := i.index.stable == 0
 	if wasEmpty {
 		i.syncEpoch = i.tracker.nextEpochLocked()

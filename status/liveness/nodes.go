@@ -71,7 +71,8 @@ func (a nodeAPI) WatchWithContext(ctx context.Context, opts metav1.ListOptions) 
 	return w, nil
 }
 
-// toRecord returns the record for a Node, which keeps both its name and the value of its hostname label alive.
+// toRecord returns the record for a Node, which keeps both its name and the value of its hostname label alive. A Node
+// is always stable, which means that it counts as evidence that the cache is not empty by mistake.
 func (nodeAPI) toRecord(obj any) (record, error) {
 	node, err := meta.Accessor(obj)
 	if err != nil {

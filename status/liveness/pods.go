@@ -83,7 +83,9 @@ func (podAPI) toRecord(obj any) (record, error) {
 		}
 		// The pod's own name counts because some resources are keyed by it.
 		names := append([]string{pod.Name}, nodeNames(&pod.Spec)...)
-		return record{names: names, stable: pod.Spec.NodeName != "" && pod.DeletionTimestamp == nil}, nil
+		// The cache is trusted only while it holds a stable pod: one that is scheduled and not terminating.
+		stable := pod.Spec.NodeName != "" && pod.DeletionTimestamp == nil
+		return record{names: names, stable: stable}, nil
 	}
 	return record{}, fmt.Errorf("unexpected object of type %T", obj)
 }

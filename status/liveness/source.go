@@ -65,9 +65,12 @@ func (s *Source) Lookup(name string) Observation {
 
 	node := t.nodes.index.find(name)
 	hasLiveNode := node != nil && node.live
+	// The cache has no Node addresses, so an IP that matches no Node's name could still belong to any Node. That is not a
+	// concern if all Nodes are named after their IP.
+	ambiguousIP := !hasLiveNode && isIP(name) && !t.nodesNamedByIPLocked()
 	o := Observation{
 		Known:       node != nil,
-		AmbiguousIP: !hasLiveNode && isIP(name) && !t.nodesNamedByIPLocked(),
+		AmbiguousIP: ambiguousIP,
 		Epoch:       max(t.nodes.syncEpoch, s.informer.syncEpoch),
 		Err:         s.errLocked(),
 	}
@@ -235,6 +238,7 @@ func (s *Source) ConfirmMany(ctx context.Context, names []string, maxAge, budget
 		}
 	}
 
+	// A list of Nodes says nothing about pods, and pays off only for many names. Without a watch, nothing may be confirmed.
 	if !s.followsPods() && len(pending) > maxSingleReads && s.isWatching() {
 		timeout := cmp.Or(budget, s.tracker.client.Timeout())
 		listed := s.listNodes(ctx, timeout)
@@ -249,7 +253,7 @@ func (s *Source) ConfirmMany(ctx context.Context, names []string, maxAge, budget
 
 	var unconfirmed []string
 	for _, name := range names {
-		if results[name].Time.IsZero() {
+		if results[name].Time.IsZero() { // name has no result yet
 			unconfirmed = append(unconfirmed, name)
 		}
 	}
@@ -330,9 +334,10 @@ func (s *Source) namesToRead(name string) []string {
 	return names
 }
 
-// recordMissedObject records that a request found objectName, which keeps name alive, before the watch reported it.
-// That restarts the grace periods of both names. The record is not marked as live, because the watch keys its records
-// by name and UID, and so would never mark this one as deleted.
+// recordMissedObject records that a request for objectName found a Node or pod that the watch has not reported yet.
+// name is the name that was being confirmed: either objectName or an alias of it. The record restarts the grace periods
+// of both. It is not marked as live, because the watch keys its records by name and UID, and so would never mark this
+// one as deleted.
 func (s *Source) recordMissedObject(objectName, name string) {
 	s.tracker.mu.Lock()
 	defer s.tracker.mu.Unlock()

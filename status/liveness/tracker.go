@@ -78,7 +78,7 @@ func (t *Tracker) Run(ctx context.Context) {
 	}
 }
 
-// pruneDeletions forgets the Nodes, pods and members that have been gone for longer than the retention period.
+// pruneDeletions forgets the Nodes, pods and agents that have been gone for longer than the retention period.
 func (t *Tracker) pruneDeletions() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

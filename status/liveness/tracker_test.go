@@ -17,6 +17,7 @@ import (
 // hangingWatch lists one Node and never responds to a watch.
 type hangingWatch struct{}
 
+// RoundTrip blocks a watch until it is canceled, and answers any other request with a list of one Node.
 func (hangingWatch) RoundTrip(req *http.Request) (*http.Response, error) {
 	if req.URL.Query().Has("watch") {
 		<-req.Context().Done()

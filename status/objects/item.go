@@ -36,17 +36,19 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 	}
 	value := nodeField(s.field, obj, raw)
 	node := truncateName(document.FirstGroup(s.target.Objects.NodeName.Pattern, value))
+	// The writer of a label may have shortened a long node name to fit the limit for label values.
+	mayBeTruncated := s.nodeLabel() != "" && len(value) >= document.TruncatedLabelLength
 	item := &status.Item{
 		ID:        obj.Namespace + "/" + obj.Name,
 		Node:      node,
-		Truncated: s.nodeLabel() != "" && len(value) >= document.TruncatedLabelLength,
+		Truncated: mayBeTruncated,
 		Object: &corev1.ObjectReference{
 			Namespace:       obj.Namespace,
 			Name:            obj.Name,
 			UID:             obj.UID,
 			ResourceVersion: obj.ResourceVersion,
 		},
-		Paths:      []string{""},
+		Paths:      []string{""}, // the empty path stands for the whole object
 		Size:       1,
 		Hash:       sha256.Sum256([]byte(string(obj.UID) + " " + obj.ResourceVersion + " " + node)),
 		Protection: checkProtection(obj, s.target.Objects),

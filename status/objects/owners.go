@@ -162,8 +162,9 @@ func (c *ownerChecker) exists(ctx context.Context, owner ownerRef) (bool, error)
 	return string(obj.UID) == owner.uid, nil
 }
 
-// resolveOwner uses discovery to turn an owner reference into a reference for a request. An owner reference that is
-// invalid or names an uninstalled kind affects only its own object, so that error leaves the target in the state OK.
+// resolveOwner uses discovery to turn an owner reference into a reference for a request. It returns an error if the
+// owner reference is invalid or names an uninstalled kind. That affects only one object and must not mark the whole
+// target as failed, so such an error carries the target state status.OK.
 func (c *ownerChecker) resolveOwner(ctx context.Context, owner ownerRef) (kube.Ref, error) {
 	gv, err := schema.ParseGroupVersion(owner.apiVersion)
 	if err != nil || slices.ContainsFunc([]string{gv.Group, gv.Version, owner.name}, isInvalidSegment) {

@@ -40,7 +40,8 @@ func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.D
 	}
 
 	value, annotated := obj.Annotations[settings.KeepAnnotation]
-	if annotated && (settings.KeepValue == "" || value == settings.KeepValue) {
+	valueMatches := settings.KeepValue == "" || value == settings.KeepValue // without a KeepValue, any value matches
+	if annotated && valueMatches {
 		message := fmt.Sprintf("the annotation %s: %.100q matches keepIf", settings.KeepAnnotation, value)
 		return verdict.Keep.Because(verdict.KeepIfMatched, message)
 	}
@@ -53,7 +54,8 @@ func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.D
 	return verdict.Decision{}
 }
 
-// deploymentTool returns the name of the tool that manages the object, or "". Flux precedes Helm because it uses Helm.
+// deploymentTool returns the name of the tool that manages the object, or "". It checks for Flux before Helm, because
+// an object that Flux installs from a chart also has Helm's annotations.
 func deploymentTool(obj *metav1.ObjectMeta) string {
 	// Argo CD can also track objects by app.kubernetes.io/instance. Many operators set that label too, so those objects
 	// are recognized by their field manager instead.
@@ -82,8 +84,8 @@ func mayHoldNodeLeases(t *status.Target) bool {
 }
 
 // checkNodeLease inspects the JSON of a Lease in kube-node-lease, a namespace that components other than kubelets use
-// too. If no kubelet wrote the Lease, it returns a decision to keep it. Otherwise, it returns when the Lease expires,
-// which is the zero time if it was never renewed.
+// too. It returns a decision to keep a Lease that no kubelet wrote: one whose holder differs from its name, or that was
+// renewed but has no duration. Otherwise, it returns when the Lease expires, or the zero time if it was never renewed.
 func checkNodeLease(raw json.RawMessage) (expiry time.Time, keep verdict.Decision) {
 	var lease coordinationv1.Lease
 	err := json.Unmarshal(raw, &lease)

@@ -106,7 +106,8 @@ func (s *Store) Read(
 // find a node name outside the metadata, or the expiry of a Lease. Otherwise, list requests only metadata, and raw is nil.
 func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *metav1.ObjectMeta, raw json.RawMessage) error) error {
 	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
-	if s.field[0] == "metadata" && !mayHoldNodeLeases(&s.target) {
+	nodeNameInMetadata := s.field[0] == "metadata"
+	if nodeNameInMetadata && !mayHoldNodeLeases(&s.target) {
 		return kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
 			return fn(&obj.ObjectMeta, nil)
 		})
@@ -182,7 +183,8 @@ deleteLoop:
 		case err != nil:
 			outcomes[item.ID] = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			errs = append(errs, err)
-			// Throttling and an uninstalled resource affect the remaining objects too.
+			// Throttling affects the remaining objects too. So does a 404 here: a missing object was handled above, so it
+			// suggests that the resource type was uninstalled.
 			affectsAll := apierrors.IsTooManyRequests(err) || apierrors.IsNotFound(err)
 			if affectsAll || len(errs) == maxDeleteFailures {
 				break deleteLoop

@@ -36,7 +36,8 @@ func parseItem(field document.FieldPath, raw string) (*status.Item, error) {
 const objectPrefix = `{"metadata": {"namespace": "ns", "name": "o", "uid": "u", "resourceVersion": "7"`
 
 // TestNewItem verifies that the node name is read from each supported field, and that finalizers, a deletion timestamp
-// and the target's keep annotation protect an object.
+// and the target's keep annotation protect an object. objectPrefix opens the metadata of the object "o" in the
+// namespace "ns", and each case completes that JSON.
 func TestNewItem(t *testing.T) {
 	tests := []struct {
 		name           string
@@ -102,8 +103,10 @@ func TestNewItem(t *testing.T) {
 // FuzzObject verifies that every object that newItem accepts has a name, and the UID and resourceVersion that its
 // deletion uses as preconditions.
 func FuzzObject(f *testing.F) {
+	// Each seed is an object and the field that holds its node name. The first two are valid.
 	f.Add(objectPrefix+`, "ownerReferences": [{"kind": "Node"}]}, "spec": {"nodeName": "n"}}`, "spec.nodeName")
 	f.Add(objectPrefix+`, "annotations": {"a": "b"}}}`, "metadata.annotations.a")
+	// These lack the UID, the resourceVersion, or everything.
 	f.Add(`{"metadata": {"name": "o", "resourceVersion": "7"}}`, "metadata.name")
 	f.Add(`{"metadata": {"name": "o", "uid": "u"}}`, "metadata.name")
 	f.Add(`{}`, "metadata.name")
@@ -125,6 +128,7 @@ func FuzzObject(f *testing.F) {
 // TestSelectNodes verifies that the objects of given nodes are listed with selectors if the node name is in a label or
 // in the object's name, and with a full list otherwise.
 func TestSelectNodes(t *testing.T) {
+	// Every case asks for the nodes a, b and tooLongForLabel. A label value has at most 63 characters.
 	tooLongForLabel := strings.Repeat("n", 64)
 	tests := []struct {
 		name          string
@@ -132,6 +136,7 @@ func TestSelectNodes(t *testing.T) {
 		wantSelectors []string
 		wantFullList  bool
 	}{
+		// The selector omits tooLongForLabel: no object can have that label value, and it would invalidate the selector.
 		{name: "label", field: "metadata.labels.e/l", wantSelectors: []string{"e/l in (a,b)"}},
 		{
 			name:          "name",

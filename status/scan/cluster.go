@@ -157,8 +157,8 @@ func newSearch(ctx context.Context, client *kube.Client, opts Options, listNodes
 	return s, nil
 }
 
-// recordSkipped records the parts of a scan that are not attempted as not checked: the heuristic search if there are
-// too few Nodes, and each target whose resource is not installed.
+// recordSkipped adds the parts that a scan does not attempt to its list of what was not checked: the heuristic search if
+// there are too few Nodes, and each target whose resource is not installed.
 func (s *search) recordSkipped() {
 	if !s.nodes.supportDiscovery() {
 		s.addNotChecked("custom resources without a target", fmt.Errorf("discovery needs at least %d Nodes", minExistingNodes))
@@ -261,9 +261,10 @@ func (s *search) isCovered(resource kube.APIResource, location *Location) bool {
 	return false
 }
 
-// selectsObjectsOf reports whether a target is certain to select all objects in scope that have a location.
-// location.Object is empty if there are several such objects, so a target that is narrower than the scope qualifies only
-// for a location in a single object.
+// selectsObjectsOf reports whether a target is certain to select every scanned object in which the location was found.
+// That is so if the target has the same namespace and label selector as the scan, and is not limited to certain names.
+// A target with a narrower namespace or with names qualifies only if the location is in a single object that it selects:
+// for several objects, location.Object is empty.
 func (s *search) selectsObjectsOf(target *status.Target, location *Location) bool {
 	isObjectNamespace := target.Namespace != "" && target.Namespace == location.Object.Namespace
 	coversNamespace := target.Namespace == s.Namespace || isObjectNamespace

@@ -88,8 +88,9 @@ func (s *scanner) newFinalizerLocation(around affixes, liveFinalizers sets.Set[s
 			continue
 		}
 		if _, exists := s.nodes[name]; !exists {
-			// The finalizer names an existing Node with other text around it, or the name is an ordinary word.
-			if liveFinalizers.Has(finalizer) || !s.hasRequiredDigit(name) {
+			belongsToExistingNode := liveFinalizers.Has(finalizer) // but with other text around the Node's name
+			isOrdinaryWord := !s.hasRequiredDigit(name)
+			if belongsToExistingNode || isOrdinaryWord {
 				location.Unrelated = append(location.Unrelated, finalizer)
 				continue
 			}

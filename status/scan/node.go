@@ -185,7 +185,7 @@ func (m *nameMatcher) searchObject(resource kube.APIResource, obj *unstructured.
 // isDiscoverableField reports whether a path from findFields is in a part of an object that Find reads: the finalizers,
 // or a map or list in the status.
 func isDiscoverableField(path string) bool {
-	inStatusMapOrList := strings.HasPrefix(path, "status") && strings.Contains(path, "[")
+	inStatusMapOrList := strings.HasPrefix(path, "status") && strings.Contains(path, "[") // as in [key] or [0]
 	return inStatusMapOrList || strings.HasPrefix(path, document.FinalizersPath)
 }
 
@@ -212,7 +212,8 @@ func (m *nameMatcher) matches(text string) bool {
 		return false
 	}
 
-	// Replace the longer names with a separator that no name contains, and check whether the name still occurs.
+	// m.longer holds the Node names that contain the name, such as n1-gpu for n1. Replace them with a separator that no
+	// name contains, and check whether the name still occurs.
 	const placeholder = "\x00"
 	for _, other := range m.longer {
 		for i := indexWord(text, other); i >= 0; i = indexWord(text, other) {

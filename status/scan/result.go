@@ -49,7 +49,8 @@ type Finding struct {
 	HasStatus bool `json:"hasStatus"`
 }
 
-// compareFindings defines the order of Result.Findings: by group, then most stale entries first, then by location.
+// compareFindings defines the order of Result.Findings: first those of targets, then discovered ones, then uncertain
+// ones. Within each group, the most stale entries come first, and ties are sorted by location.
 func compareFindings(a, b Finding) int {
 	return cmp.Or(
 		cmp.Compare(a.sortGroup(), b.sortGroup()),

@@ -113,8 +113,9 @@ func (s *scanner) recordObjectName(obj *object, objectName types.NamespacedName)
 	}
 }
 
-// mayBePerNodeRecord reports whether the object could merely hold the state of one node. Objects with finalizers, or
-// with owners other than a Node, DaemonSet or Namespace, usually represent machines, which outlive their Nodes.
+// mayBePerNodeRecord reports whether the object could be a record of one node's state, which is useless once that Node
+// is deleted. Objects with finalizers, or with owners other than a Node, DaemonSet or Namespace, do not qualify: they
+// usually represent machines, which outlive their Nodes.
 func (o *object) mayBePerNodeRecord() bool {
 	for _, owner := range o.Metadata.OwnerReferences {
 		if !slices.Contains([]string{"Node", "DaemonSet", "Namespace"}, owner.Kind) {
@@ -151,8 +152,8 @@ func (s *scanner) walk(value any, path statusPath, objectName types.NamespacedNa
 	}
 }
 
-// walkMap records the keys of a map as possible node names, and walks its values. The values of all keys that are data
-// share the path segment "*".
+// walkMap records the keys of a map as possible node names, and walks its values. A key is either an API field name or
+// data, such as the name of a node or an image. The values of all data keys share the path segment "*".
 func (s *scanner) walkMap(values map[string]any, path statusPath, objectName types.NamespacedName) {
 	// Below a key that is data, a map describes a single entry, so its keys are not entries themselves.
 	if !path.belowData {
@@ -230,10 +231,11 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 		}
 
 		if isNode {
+			// For classify, note whether this list names a Node twice, and whether an existing Node looks like a spare machine.
 			stats.repeated = stats.repeated || seenNodes.Has(e.name)
 			stats.spareNodes = stats.spareNodes || hasSpareState(e.value)
 			seenNodes.Insert(e.name)
-		} else if stats.entries[e.name] == 0 {
+		} else if stats.entries[e.name] == 0 { // the first entry with this name
 			s.countUnknownName(stats, e)
 		}
 		stats.entries[e.name]++
@@ -241,7 +243,9 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 	}
 }
 
-// countUnknownName updates the statistics of a location for the first entry with a name that no Node has.
+// countUnknownName counts a name that no Node has, given its first entry at a location. It also counts two signs that the
+// name is not that of a deleted node: it does not resemble the names of the Nodes, or else its entry describes a spare
+// machine (see spareStates).
 func (s *scanner) countUnknownName(stats *nameStats, e entry) {
 	s.tracked++
 	stats.unknown++
@@ -320,7 +324,7 @@ func (s *scanner) locations() []Location {
 			continue
 		}
 		ambiguous, isPlacement := s.checkSiblingFields(key)
-		if isPlacement {
+		if isPlacement { // the list holds workloads, not one entry per node
 			continue
 		}
 

@@ -133,6 +133,7 @@ func TestLocations(t *testing.T) {
 			},
 			want: []locationSummary{{Path: "status.nodes", Existing: 2, Entries: 4, Stale: []string{"gone1"}}},
 		},
+		// img:1 and img:2 are data rather than API field names, so their lists form one location, with "*" in its path.
 		"lists below data keys": {
 			objects: []testObject{{status: `{"failures": {"img:1": [{"node": "n1"}], "img:2": [{"node": "n2"}]}}`}},
 			want:    []locationSummary{{Path: "status.failures.*", NodeField: "node", Existing: 2, Entries: 2, Object: "object-0"}},
@@ -152,18 +153,23 @@ func TestLocations(t *testing.T) {
 		"mostly unrelated names": {
 			objects: []testObject{{status: `{"a": ["n1", "n2", "x", "y", "z"]}`}},
 		},
+		// A list that names a Node twice describes workloads.
 		"workload placement": {
 			objects: []testObject{{status: `{"a": [{"node": "n1"}, {"node": "n2"}, {"node": "n1"}]}`}},
 		},
+		// "default" is a Node, but could match by accident because it has no digit. That leaves only n1.
 		"common word as Node name": {
 			objects: []testObject{{status: `{"a": ["default", "n1"]}`}, {status: `{"a": ["default"]}`}},
 		},
+		// x-1 is not an API field name, so its value is a single entry, whose keys are not searched.
 		"map below a data key": {
 			objects: []testObject{{status: `{"nodes": {"x-1": {"n1": {}, "n2": {}}}}`}},
 		},
+		// "was" alone looks per-node, but "on" names a Node twice, so the items are workloads.
 		"placement in a sibling field": {
 			objects: []testObject{{status: `{"a": [{"on": "n1", "was": "n2"}, {"on": "n1", "was": "n3"}]}`}},
 		},
+		// Finalizers, an owner such as a MachineSet, or being older than the Node suggest that an object is a machine.
 		"objects with finalizers": {
 			objects: []testObject{{name: "n1", finalizers: []string{"f"}}, {name: "n2", finalizers: []string{"f"}}},
 		},
@@ -235,6 +241,7 @@ func TestMostlyStaleLocations(t *testing.T) {
 			wantPath:    "status.nodes",
 			wantEntries: 503,
 		},
+		// The objects are named after nodes, and the four lost-# have no Node.
 		"4 of 7 objects": {
 			objects: slices.Concat(
 				expandObjects(testObject{name: "lost-#"}, 1, 4),
@@ -242,16 +249,19 @@ func TestMostlyStaleLocations(t *testing.T) {
 			wantPath:    objectNamesPath,
 			wantEntries: 7,
 		},
+		// The 100 names of old.pool resemble no Node, but the 500 deleted workers outnumber them.
 		"a deleted pool with other names": {
 			objects:     objectWithEntries(`{"nodes": [%s]}`, expand(`"old.pool.#"`, 1, 100), expand(`"worker-#"`, 1, 503)),
 			wantPath:    "status.nodes",
 			wantEntries: 603,
 		},
+		// "Available" suggests a spare machine, but not if the existing Nodes have that state too.
 		"live and deleted nodes are available": {
 			objects:     objectWithEntries(`{"nodes": {%s}}`, expand(`"worker-#": "Available"`, 1, 50)),
 			wantPath:    "status.nodes",
 			wantEntries: 50,
 		},
+		// The states differ, but "Failed" does not suggest a spare machine.
 		"deleted nodes are failed": {
 			objects: objectWithEntries(`{"nodes": {%s}}`,
 				expand(`"worker-#": "Ready"`, 1, 3),
@@ -272,11 +282,14 @@ func TestMostlyStaleLocations(t *testing.T) {
 	}
 
 	for name, objects := range map[string][]testObject{
+		// Only 2 of the 10 Nodes of cpu-pool are listed. Per-node entries would cover at least half of the pool.
 		"few of the similar Nodes": objectWithEntries(`{"a": [%s]}`, expand(`"cpu-pool-#"`, 9, 50)),
+		// Most of the names without a Node, the 50 a.b.#, do not resemble the name of any Node.
 		"other names differ": objectWithEntries(`{"a": [%s]}`,
 			expand(`"worker-#"`, 1, 3),
 			expand(`"web-7d9f8-#"`, 1, 9),
 			expand(`"a.b.#"`, 1, 50)),
+		// The rest list machines, as shown by their age, their finalizers, or a spare state on those without a Node.
 		"inventory that is older than its Nodes": expandObjects(testObject{name: "worker-#", predatesNodes: true}, 1, 50),
 		"inventory with finalizers": expandObjects(
 			testObject{name: "worker-#", finalizers: []string{"example.com/deprovision"}}, 1, 50),
@@ -313,37 +326,44 @@ func TestFinalizerLocations(t *testing.T) {
 			finalizers: []string{"node-1-done", "node-2-done", "node-3-done", "in-use"},
 			want:       &locationSummary{Pattern: "^(.+)-done$", Existing: 2, Entries: 3, Stale: []string{"node-3"}},
 		},
+		// The first finalizer also contains node-1, but must count for node-1-gpu.
 		"longest Node name": {
 			finalizers: []string{"a.io/f-node-1-gpu", "a.io/f-node-2", "a.io/f-node-3"},
 			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"node-3"}},
 		},
+		// Uncertain because the stale names outnumber the existing ones.
 		"mostly stale": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-node-3", "a.io/f-node-4", "a.io/f-node-5"},
 			want: &locationSummary{
 				Pattern: prefixPattern, Existing: 2, Entries: 5, Stale: []string{"node-3", "node-4", "node-5"}, Uncertain: true,
 			},
 		},
+		// The pattern would also match "cleanup", which, unlike the Node names, has no digit.
 		"ordinary finalizer": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-cleanup"},
 			want: &locationSummary{
 				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"a.io/f-cleanup"}, Uncertain: true,
 			},
 		},
+		// The pattern would extract "b-node-2" from a finalizer that belongs to the existing node-2.
 		"longer prefix, live": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-b-node-2"},
 			want: &locationSummary{
 				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"a.io/f-b-node-2"}, Uncertain: true,
 			},
 		},
+		// "v2" has a digit, but lacks the dash of the Node names.
 		"another naming scheme": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-v2"},
 			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"v2"}, Uncertain: true},
 		},
+		// A name at the length limit may be the hashed name of an existing Node.
 		"possibly hashed": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-" + longName},
 			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{longName}, Uncertain: true},
 		},
 
+		// A pattern requires two existing Nodes with the same text around their names, set off by separators.
 		"one existing Node only": {finalizers: []string{"a.io/f-node-1", "a.io/f-node-3"}},
 		"different prefixes":     {finalizers: []string{"a.io/f-node-1", "b.io/f-node-2"}},
 		"inside other words":     {finalizers: []string{"a.io/xnode-1", "a.io/xnode-2", "a.io/node-10", "a.io/node-20"}},
@@ -361,10 +381,11 @@ func TestFinalizerLocations(t *testing.T) {
 }
 
 // TestScannerMemoryIsBounded verifies that the scanner stops tracking the names at a location once too many of them
-// resemble no Node, and that distinct data keys do not each become a location.
+// resemble no Node, and that map keys that are not API field names do not each become a location.
 func TestScannerMemoryIsBounded(t *testing.T) {
 	const (
-		// Each object adds a new name at two locations, and each of them is abandoned soon after dissimilarMargin names.
+		// Each object adds a new name at two locations: the key k-# to status, and image:# to status.images. Each location
+		// is abandoned soon after dissimilarMargin names.
 		maxNames = 3 * dissimilarMargin
 		// The locations are the object names, status and status.images. The bound allows for one more.
 		maxStats = 4
@@ -400,9 +421,10 @@ func readSampleStatuses(t *testing.T) []sampleStatus {
 }
 
 // TestNoFalsePositives verifies that the statuses of unrelated projects yield no locations with any Node naming scheme.
+// Where a sample status mentions a node, it has one of the placeholders NODE1, NODE2 and NODE3.
 func TestNoFalsePositives(t *testing.T) {
 	samples := readSampleStatuses(t)
-	if len(samples) < 40 {
+	if len(samples) < 40 { // guards against passing because the file was parsed incorrectly
 		t.Errorf("read %d kinds from the test data, want at least 40", len(samples))
 	}
 

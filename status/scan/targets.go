@@ -18,7 +18,8 @@ import (
 // notStaleReasons holds the reasons for keeping an entry that is live, or is not known to belong to a node.
 var notStaleReasons = sets.New(verdict.NodeExists, verdict.PodExists, verdict.NoNodeName, verdict.UnknownName, verdict.NotNodeLease)
 
-// IsBlocked reports whether an entry or object is kept although its node is gone.
+// IsBlocked reports whether an entry or object is kept although its node is gone, for example because of a finalizer. It
+// is false if the reason to keep it is that its node or pod exists, or that it does not belong to a known node.
 func IsBlocked(f *verdict.Finding) bool {
 	return f.Verdict == verdict.Keep && !notStaleReasons.Has(f.Reason)
 }
@@ -96,8 +97,10 @@ func classifyEntry(item *verdict.Finding, target *status.Target, source *livenes
 	if observation.Err != nil {
 		return entryNotStale // the cache is not current, so the entry may be live
 	}
-	// A reason such as a finalizer or an annotation hides UnknownName, so check again whether the name is a node's.
-	if !target.Trusted && !observation.Known && !observation.Member {
+	// Unless the target is trusted, a name counts as a node's only if a Node has had it or a running agent has it. A sweep
+	// reports UnknownName otherwise, but a reason such as a finalizer takes precedence, so repeat that check here.
+	isKnownNodeName := observation.Known || observation.Member
+	if !target.Trusted && !isKnownNodeName {
 		return entryUnverified
 	}
 	return entryBlocked

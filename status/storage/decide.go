@@ -83,9 +83,9 @@ func decideVolume(v *volume, nodes *nodeIndex) (verdict.Decision, []string) {
 	return verdict.Keep.Because(verdict.PinnedToDeletedNode, message), sets.List(deleted)
 }
 
-// matches reports whether the Node satisfies a volume's node affinity. It omits the Node's name, as the scheduler does
-// through CheckNodeAffinity in k8s.io/component-helpers/storage/volume. That function is not called here because its
-// package links every built-in API group.
+// matches reports whether the Node satisfies a volume's node affinity. Only its labels are matched, not its name, because
+// the scheduler does the same in CheckNodeAffinity of k8s.io/component-helpers/storage/volume. That function is not
+// called here because its package links every built-in API group.
 func (n *node) matches(selector *nodeaffinity.NodeSelector) bool {
 	return selector.Match(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Labels: n.labels}})
 }

@@ -15,7 +15,12 @@ import (
 // case without wantReason must not be reported.
 func TestDecideVolume(t *testing.T) {
 	const hostname, zone = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
-	// The labels of the existing Nodes, by name. The nodes gone, g1, g2 and g3 do not exist.
+	// The labels of the existing Nodes, by name. The nodes gone, g1, g2 and g3 do not exist. A label identifies a node
+	// if it is well known, like the hostname, or if its value is always the Node's name:
+	//   - csi.example.com/node identifies a node.
+	//   - edge.example.com/zone does not, although it holds the Node's name, because it is a zone.
+	//   - pool does not, because it is n1 on n2 as well.
+	//   - id does not, because its values are unique but are not Node names.
 	nodes := map[string]map[string]string{
 		"n1": {hostname: "n1", zone: "a", "csi.example.com/node": "n1", "pool": "n1", "id": "17", "edge.example.com/zone": "n1"},
 		"n2": {hostname: "rack7", zone: "a", "pool": "n1", "id": "18"},
@@ -75,22 +80,26 @@ func TestDecideVolume(t *testing.T) {
 			wantReason: verdict.PinnedToDeletedNode,
 			wantNodes:  []string{"gone"},
 		},
+		// No Node has this label, but it is one of knownNodeKeys.
 		"last node of a known driver": {
 			terms:      term(in("topology.topolvm.io/node", "gone")),
 			wantReason: verdict.PinnedToDeletedNode,
 			wantNodes:  []string{"gone"},
 		},
 
+		// In the remaining cases, n2 exists but does not match. Here, it lacks the label.
 		"driver label is missing": {
 			terms:      term(in("csi.example.com/node", "n2")),
 			wantReason: verdict.NodeAffinityMismatch,
 			wantNodes:  []string{"n2"},
 		},
+		// The hostname of n2 is now rack7.
 		"hostname has changed": {
 			terms:      term(in(hostname, "n2")),
 			wantReason: verdict.NodeAffinityMismatch,
 			wantNodes:  []string{"n2"},
 		},
+		// rack7 is n2, which is in zone a.
 		"zone has changed": {
 			terms:      term(in(hostname, "gone, rack7"), in(zone, "b")),
 			wantReason: verdict.NodeAffinityMismatch,

@@ -57,12 +57,14 @@ func listResource[T any](ctx context.Context, client *kube.Client, resource kube
 	return ListResult{Resource: resource, Err: err}
 }
 
+// addAttachment records a VolumeAttachment. It never fails; the error result makes it a callback for listResource.
 func (inv *Inventory) addAttachment(a *attachment) error {
 	inv.attachments = append(inv.attachments, a)
 	return nil
 }
 
-// addVolume records a volume, and has the Nodes indexed by the label keys that its node affinity uses.
+// addVolume records a volume, and has the Nodes indexed by the label keys that its node affinity uses. It never
+// fails; the error result makes it a callback for listResource.
 func (inv *Inventory) addVolume(v *volume) error {
 	if required := v.Spec.NodeAffinity.Required; required != nil {
 		inv.nodes.trackKeys(required)
@@ -71,7 +73,8 @@ func (inv *Inventory) addVolume(v *volume) error {
 	return nil
 }
 
-// addClaim records a claim if it waits for a volume on a selected node. No other claim can be reported.
+// addClaim records a claim if it waits for a volume on a selected node. No other claim can be reported. It never
+// fails; the error result makes it a callback for listResource.
 func (inv *Inventory) addClaim(c *claim) error {
 	if c.awaitsProvisioning() {
 		inv.claims = append(inv.claims, c)

@@ -57,7 +57,7 @@ func (x *nodeIndex) add(name string, labels map[string]string) {
 		nodeLabel := label{key: key, value: value}
 		x.byLabel[nodeLabel] = append(x.byLabel[nodeLabel], n)
 
-		// A single Node with another value disqualifies the key for good.
+		// Track whether the label holds the Node's name on every Node that has it. Once false, that must stay false.
 		if value != name {
 			x.holdsName[key] = false
 		} else if _, seen := x.holdsName[key]; !seen {

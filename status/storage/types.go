@@ -31,7 +31,8 @@ type Finding struct {
 	HelpURL string `json:"helpURL"`
 }
 
-// NodesDeleted reports whether f.Nodes lists deleted nodes. For NodeAffinityMismatch, it lists existing Nodes instead.
+// NodesDeleted reports whether f.Nodes lists deleted nodes. It does for every reason but NodeAffinityMismatch, for which
+// it lists existing Nodes whose labels do not match.
 func (f *Finding) NodesDeleted() bool { return f.Reason != verdict.NodeAffinityMismatch }
 
 // DependsOn reports whether the object depends on the named node. A volume may identify a deleted node by its hostname

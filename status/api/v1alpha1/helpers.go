@@ -57,8 +57,10 @@ func (s State) WorseThan(other State) bool {
 	return slices.Index(statesBySeverity, s) > slices.Index(statesBySeverity, other)
 }
 
-// Failed reports whether the target could not be read or written: the state is Invalid, Unavailable or Forbidden.
+// Failed reports whether the target could not be read or written. Those are the states that are more severe than
+// TooManyStale: Invalid, Unavailable and Forbidden.
 func (s State) Failed() bool { return s.WorseThan(TooManyStale) }
 
-// NeedsAttention reports whether the target failed, or its removals are on hold because it exceeds maxStale.
+// NeedsAttention reports whether the target failed, or its removals are on hold because it exceeds maxStale. Those are
+// the states that are more severe than Pending.
 func (s State) NeedsAttention() bool { return s.WorseThan(Pending) }
