@@ -76,15 +76,21 @@ func (s *Source) Lookup(name string) Observation {
 	}
 
 	if s.followsPods() {
-		// Pods refer to a Node by its exact name. No pod matches an alias, so an alias stays alive as long as its Node.
-		if node != nil && node.ownName() != name {
-			o.Node = o.addRecord(node)
+		// With pods as the liveness source, a Node alone does not keep its exact name alive. An alias, such as the
+		// hostname label, is different: no pod can match it, so it stays alive as long as its Node.
+		isAlias := node != nil && node.ownName() != name
+		if isAlias {
+			o.Node = node.liveName()
+			o.addHistory(node)
 		}
-		o.Pod = o.addRecord(s.informer.index.find(name))
+		pod := s.informer.index.find(name)
+		o.Pod = pod.liveName()
+		o.addHistory(pod)
 		return o
 	}
 
-	o.Node = o.addRecord(node)
+	o.Node = node.liveName()
+	o.addHistory(node)
 	if o.Node != "" {
 		return o
 	}
@@ -96,20 +102,24 @@ func (s *Source) Lookup(name string) Observation {
 	return o
 }
 
-// addRecord advances o.Epoch to the last change of a Node or pod, and o.LastSeen to its deletion if it was deleted. It
-// returns the name of the Node or pod if it exists, and "" if it was deleted or r is nil.
-func (o *Observation) addRecord(r *record) (liveName string) {
+// addHistory advances o.Epoch to the last change of a Node or pod. If the Node or pod was deleted, addHistory also
+// advances o.LastSeen to the time of the deletion. It does nothing if r is nil.
+func (o *Observation) addHistory(r *record) {
 	if r == nil {
-		return ""
+		return
 	}
 	o.Epoch = max(o.Epoch, r.epoch)
-	if r.live {
-		return r.ownName()
-	}
-	if r.updated.After(o.LastSeen) {
+	if !r.live && r.updated.After(o.LastSeen) {
 		o.LastSeen = r.updated
 	}
-	return ""
+}
+
+// liveName returns the name of the Node or pod, or "" if it was deleted or r is nil.
+func (r *record) liveName() string {
+	if r == nil || !r.live {
+		return ""
+	}
+	return r.ownName()
 }
 
 // followsPods reports whether the target's entries are kept alive by selected pods, rather than by Nodes.

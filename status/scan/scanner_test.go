@@ -404,9 +404,10 @@ func TestScannerMemoryIsBounded(t *testing.T) {
 }
 
 // sampleStatus is the status of a custom resource without per-node entries. NODE1 to NODE3 stand for existing Nodes.
-type sampleStatus struct{ kind, status string }
+type sampleStatus struct{ origin, status string }
 
-// readSampleStatuses parses testdata/others.txt, in which a line holds a project, a kind and a status in JSON.
+// readSampleStatuses parses testdata/others.txt, in which a line holds an origin (a project and a kind), followed by a
+// status in JSON.
 func readSampleStatuses(t *testing.T) []sampleStatus {
 	t.Helper()
 	var samples []sampleStatus
@@ -415,7 +416,7 @@ func readSampleStatuses(t *testing.T) []sampleStatus {
 		if strings.HasPrefix(line, "#") || start < 0 {
 			continue
 		}
-		samples = append(samples, sampleStatus{kind: line[:start], status: line[start:]})
+		samples = append(samples, sampleStatus{origin: strings.TrimSpace(line[:start]), status: line[start:]})
 	}
 	return samples
 }
@@ -445,7 +446,7 @@ func TestNoFalsePositives(t *testing.T) {
 				// Scan two objects, so that their statistics are combined.
 				obj := testObject{status: replacer.Replace(sample.status)}
 				if got := scanObjects(t, newNodes(names...), obj, obj); len(got) > 0 {
-					t.Errorf("%s: got locations %+v, want none", sample.kind, got)
+					t.Errorf("%s: got locations %+v, want none", sample.origin, got)
 				}
 			}
 		})

@@ -83,8 +83,10 @@ func (c *cluster) getReport(ctx context.Context) (*v1alpha1.SweepReportStatus, e
 		return nil, fmt.Errorf("get the SweepReport: %w", err)
 	}
 	var report v1alpha1.SweepReport
-	err = runtime.DefaultUnstructuredConverter.FromUnstructured(object.Object, &report)
-	return &report.Status, err
+	if err := runtime.DefaultUnstructuredConverter.FromUnstructured(object.Object, &report); err != nil {
+		return nil, fmt.Errorf("decode the SweepReport: %w", err)
+	}
+	return &report.Status, nil
 }
 
 // waitForReport polls the SweepReport until check returns nil.
