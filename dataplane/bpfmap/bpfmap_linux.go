@@ -52,9 +52,10 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 	return dataplane.JoinErrors(errs)
 }
 
-// readMap is Read for a single map. It looks up keys directly if they can be computed from the IPs in filter, and scans the
-// map otherwise. If the map is readable but its entries cannot be removed, readMap visits the entries and also returns an
-// error. With an empty filter, it only checks the state of the map.
+// readMap is Read for a single map. It looks up the keys directly if it can compute them from the filter's IPs.
+// Otherwise, it scans the map. With an empty filter, readMap only checks the state of the map.
+//
+// If the map is readable but not writable, readMap visits the entries and also returns an error.
 func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) *dataplane.TableError {
 	m, writeErr, tableErr := t.openToRead(pin)
@@ -179,8 +180,8 @@ func isOnBPFFS(path string) (bool, error) {
 	return stat.Type == unix.BPF_FS_MAGIC, nil
 }
 
-// openMap opens a pinned map read-write. The mode matters for diagnosing a failure: opening a pinned BPF link read-only
-// fails with a generic EINVAL instead of an error about the object's type.
+// openMap opens a pinned map read-write. This mode also gives a better error if the pin is a BPF link: the error names
+// the wrong object type, whereas a read-only open fails with a generic EINVAL.
 func (t *Table) openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
 	m, err := ebpf.LoadPinnedMap(pin, nil)
 	if err != nil {
@@ -275,8 +276,10 @@ func (t *Table) newReadError(pin string, err error) *dataplane.TableError {
 	return tableErrorf(dataplane.StateUnavailable, "read map %s: %v; will retry", pin, err)
 }
 
-// directKeys returns the keys for the IPs in filter. It returns false if the map must be scanned instead: filter is
-// nil, the IP does not determine the key, or the map is a trie, where a lookup is a longest prefix match.
+// directKeys returns the map keys for the filter's IPs. It returns false if the caller must scan the map instead:
+//   - The filter is nil.
+//   - An IP does not determine the whole key.
+//   - The map is a trie, where a lookup is a longest prefix match.
 func (t *Table) directKeys(m *ebpf.Map, filter *dataplane.IPFilter) ([][]byte, bool) {
 	size := int(m.KeySize())
 	// canBuildKey also rules out tries, because their keys include a prefix length.
@@ -334,8 +337,9 @@ func (t *Table) scanMap(ctx context.Context, m *ebpf.Map, pin string, filter *da
 // scanFunc iterates over m and calls fn with the raw key and value of each entry.
 type scanFunc func(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error
 
-// scanBuffered collects the entries that match filter, and calls visit once per key after scan has completed. If
-// concurrent writes interrupt the scan, it starts over, for at most maxScanAttempts attempts in total.
+// scanBuffered runs the given scan function and buffers the entries that match the filter. After a complete scan,
+// scanBuffered calls visit once per key. If concurrent writes interrupt the scan, scanBuffered starts over. It makes at
+// most maxScanAttempts attempts.
 func (t *Table) scanBuffered(ctx context.Context, m *ebpf.Map, pin string, filter *dataplane.IPFilter, scan scanFunc,
 	visit func(dataplane.Entry)) error {
 	for range maxScanAttempts {
@@ -357,7 +361,9 @@ func (t *Table) scanBuffered(ctx context.Context, m *ebpf.Map, pin string, filte
 	return dataplane.ErrDumpInterrupted
 }
 
-// newMatcher returns a callback for a scanFunc that passes the entries that match filter to visit.
+// newMatcher returns the callback that a scanFunc calls for each raw key and value. The callback skips a key unless the
+// filter matches an IP in the key. For a match, the callback builds an Entry and calls visit. pin becomes the Entry's
+// Table field.
 func (t *Table) newMatcher(pin string, filter *dataplane.IPFilter, visit func(dataplane.Entry)) func(key, value []byte) {
 	return func(key, value []byte) {
 		if !t.Layout.mayMatch(key, filter) {
@@ -554,8 +560,9 @@ func (t *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
 	return errors.Join(errs...)
 }
 
-// forEachEntry calls fn with the index of each entry and the map that it belongs to. Each map is opened and validated
-// only once. If that fails, fn is still called for the map's entries, with a non-nil tableErr, and must not use m.
+// forEachEntry calls fn once per entry, with the entry's map and the entry's index in entries. It opens and validates
+// each map only once. If a map cannot be opened or is invalid, forEachEntry still calls fn for that map's entries. In
+// that case, tableErr is non-nil and fn must not use m.
 func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i int, tableErr *dataplane.TableError)) {
 	indexesByPin := map[string][]int{}
 	for i := range entries {

@@ -596,8 +596,8 @@ func TestBatchGrowsToFitBucket(t *testing.T) {
 	}
 }
 
-// TestNewerEntryIsNeverMissing checks that an entry that was updated after Read remains visible to concurrent lookups
-// while Remove is called with its outdated value.
+// TestNewerEntryIsNeverMissing calls Remove with an outdated value, as if the entry had changed after Read. Concurrent
+// lookups must always find the entry.
 func TestNewerEntryIsNeverMissing(t *testing.T) {
 	const lookups = 100000
 	key, oldValue, newValue := []byte{10, 0, 0, 1}, u32(1), u32(2)
@@ -630,8 +630,9 @@ func TestNewerEntryIsNeverMissing(t *testing.T) {
 	}
 }
 
-// TestUpdateDuringRemoval checks that an update racing with the deletion is not lost. A writer flips an entry between a
-// live and a stale value until it is deleted. Only the stale value may be removed, so it must be the last one written.
+// TestUpdateDuringRemoval checks that a removal does not lose a concurrent update. A writer flips an entry between a
+// live and a stale value until the entry is deleted. Only the stale value may be removed, so the writer's last
+// successful update must have written the stale value.
 func TestUpdateDuringRemoval(t *testing.T) {
 	const liveValue, staleValue = 0, 1
 	pin := filepath.Join(framework.NewBPFFS(t), "m")
@@ -666,8 +667,8 @@ func TestUpdateDuringRemoval(t *testing.T) {
 	}
 }
 
-// TestMapReplacedAfterRead checks that Remove and Restore fail if the pin now refers to a map with other key and value
-// sizes than the one that the entries were read from.
+// TestMapReplacedAfterRead checks that Remove and Restore fail if another map has taken over the pin since Read. The
+// new map has different key and value sizes.
 func TestMapReplacedAfterRead(t *testing.T) {
 	pin := filepath.Join(framework.NewBPFFS(t), "m")
 	newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 8, ValueSize: 8})
@@ -683,8 +684,8 @@ func TestMapReplacedAfterRead(t *testing.T) {
 	}
 }
 
-// TestLargeMap checks that a scan that spans many batches finds all entries of an IP and tells owners from peers, and that
-// Remove deletes only the given entries.
+// TestLargeMap scans a map that needs many batches. The scan must find all entries of an IP, and must tell owners from
+// peers. Remove must then delete only the given entries.
 func TestLargeMap(t *testing.T) {
 	const (
 		total           = 100000
@@ -751,7 +752,7 @@ func TestMapConcurrentWriter(t *testing.T) {
 }
 
 // testConcurrentWriter checks that Read never misses an entry while a writer deletes and adds other entries. A scan may
-// report that it was interrupted, as long as it returns no entries and some scan succeeds.
+// be interrupted, but must then return no entries. At least one scan must succeed.
 func testConcurrentWriter(t *testing.T, mapType ebpf.MapType) {
 	const (
 		otherEntries   = 5000 // entries that the filter does not match
@@ -760,7 +761,7 @@ func testConcurrentWriter(t *testing.T, mapType ebpf.MapType) {
 	)
 	// A key is a prefix length, an IPv4 address and padding, which is valid for both map types.
 	newKey := func(ip netip.Addr) []byte { return slices.Concat(u32(32), ip.AsSlice(), make([]byte, 4)) }
-	// These IPs start at 10.1.10.0, so they differ from stableIP, which always exists, and staleIP, which is removed.
+	// stableIP always exists, and the test keeps removing staleIP. The other IPs start at 10.1.10.0 to avoid both.
 	otherKey := func(i int) []byte { return newKey(netip.AddrFrom4([4]byte{10, 1, byte(10 + i/256), byte(i)})) }
 	stableIP, staleIP := testutil.IP("10.1.0.1"), testutil.IP("10.1.0.2")
 

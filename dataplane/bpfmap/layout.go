@@ -89,8 +89,9 @@ const (
 	uint32Size = 4
 )
 
-// checkSizes returns an error for the first field that is invalid or does not fit in a map with the given key and value
-// sizes, in bytes. Once it has passed, the other methods can index keys and values without checking their length.
+// checkSizes checks the layout against a map's key size and value size, in bytes. It returns an error for the first
+// field that is invalid or does not fit. After a successful check, the other methods can index keys and values without
+// checking their length.
 func (l *Layout) checkSizes(keySize, valueSize int) error {
 	for i := range l.IPFields {
 		if err := l.IPFields[i].validate(keySize); err != nil {
@@ -226,8 +227,9 @@ func (f *IPField) matchIPv4(key []byte, filter *dataplane.IPFilter) (netip.Addr,
 	return netip.AddrFrom4(ipv4), isZero(padding)
 }
 
-// matchIPv6 returns the address in a 16-byte field, if it matches filter. An IPv4-mapped address is returned as IPv4,
-// unless the key's family byte declares it to be IPv6, in which case it is not a valid pod IP and does not match.
+// matchIPv6 returns the address in a 16-byte field, if the filter matches the address. matchIPv6 converts an
+// IPv4-mapped address to IPv4. If the field has a family byte, an IPv4-mapped address never matches: the byte declares
+// the address to be IPv6, so it is not a valid pod IP.
 func (f *IPField) matchIPv6(key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
 	ip := netip.AddrFrom16([ipv6Size]byte(key[f.Offset:]))
 	if ip.Is4In6() && f.Family != nil {
@@ -237,7 +239,8 @@ func (f *IPField) matchIPv6(key []byte, filter *dataplane.IPFilter) (netip.Addr,
 	return ip, filter.Has(ip)
 }
 
-// isSubnetKey reports whether key has a prefix length other than that of a host entry for ip, which was read from f.
+// isSubnetKey reports whether the prefix length in key differs from the prefix length of a single host. ip is the
+// address in field f of the key. The field and the address determine how many bits a single host has.
 func (l *Layout) isSubnetKey(f *IPField, key []byte, ip netip.Addr) bool {
 	if l.PrefixLength == nil {
 		return false
@@ -286,7 +289,8 @@ func (l *Layout) newEntry(table string, ip netip.Addr, role Role, key, value []b
 	return e
 }
 
-// matchEntry returns the integer that k locates in an entry, and whether it protects the entry.
+// matchEntry reads the integer that k describes from an entry's key or value. ok is true if that integer marks the
+// entry as protected.
 func (k *KeepBits) matchEntry(key, value []byte) (number uint64, ok bool) {
 	part := key
 	if k.In == InValue {

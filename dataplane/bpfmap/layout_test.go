@@ -189,8 +189,8 @@ func TestLayoutNewEntry(t *testing.T) {
 	})
 }
 
-// referenceFindIPs is a naive reference implementation of findIP. It returns all host IPs in key, in field order, split
-// into those of RoleOwner fields and the rest.
+// referenceFindIPs is a naive reference implementation of findIP. It returns all host IPs in key, in field order. The
+// IPs of RoleOwner fields go into owners, and all other IPs go into peers.
 func referenceFindIPs(l *Layout, key []byte) (owners, peers []netip.Addr) {
 	for _, field := range l.IPFields {
 		ip, hostBits, ok := referenceDecodeIP(field, key)
@@ -212,8 +212,8 @@ func referenceFindIPs(l *Layout, key []byte) (owners, peers []netip.Addr) {
 	return owners, peers
 }
 
-// referenceDecodeIP is a naive decoder for the IP in a field of key. hostBits is the prefix length, excluding BaseBits, at
-// which a trie key stands for exactly that IP. It returns false if the field is not a valid encoding of an IP.
+// referenceDecodeIP is a naive decoder for the IP in a field of key. hostBits is the prefix length of a trie key for
+// that single IP, excluding BaseBits. ok is false if the field does not encode a valid IP.
 func referenceDecodeIP(field IPField, key []byte) (ip netip.Addr, hostBits int, ok bool) {
 	raw := key[field.Offset : field.Offset+field.Size]
 	if field.Size == 4 {
@@ -291,8 +291,10 @@ func FuzzLayout(f *testing.F) {
 	})
 }
 
-// checkFindIP checks that findIP agrees with referenceFindIPs, that each IP in key matches a filter for that IP, and that
-// building an entry does not panic.
+// checkFindIP checks three properties of a layout and a key:
+//   - findIP agrees with referenceFindIPs.
+//   - A filter for any one IP in the key matches the key.
+//   - newEntry does not panic.
 func checkFindIP(t *testing.T, layout *Layout, key, value []byte) {
 	t.Helper()
 	owners, peers := referenceFindIPs(layout, key)

@@ -165,8 +165,8 @@ func parseStart(b []byte) (time.Time, error) {
 	return start, err
 }
 
-// matchIP returns the source IP of the original tuple if it matches filter, or else that of the reply tuple. The two
-// sources are the real endpoints of the connection, even under NAT. The unspecified address never matches.
+// matchIP returns the first source IP that matches the filter. It tries the original tuple, and then the reply tuple.
+// The two sources are the real endpoints of the connection, even under NAT. The unspecified address never matches.
 func (f *flow) matchIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 	for _, source := range [][]byte{f.original.source, f.reply.source} {
 		// Fast path: reject an IPv4 address without converting it.
@@ -212,8 +212,8 @@ func formatProtocol(n byte) string {
 	return "protocol " + strconv.Itoa(int(n))
 }
 
-// newEntry builds the Entry for a flow that matched ip. Its Key is the address family byte, followed by keyAttrs, which
-// is the result of extractKey.
+// newEntry builds the Entry for a flow that matched ip. The Entry's Key is the address family byte, followed by
+// keyAttrs. keyAttrs comes from extractKey, and identifies the flow in a later delete request.
 func (f *flow) newEntry(ip netip.Addr, family byte, keyAttrs []byte) dataplane.Entry {
 	return dataplane.Entry{
 		Table:      TargetName,

@@ -118,8 +118,8 @@ func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	return live, nil
 }
 
-// getSandboxLocked returns the status of a listed sandbox from the cache if the sandbox's state is unchanged, and otherwise from
-// fetchSandbox. The caller must hold c.mu.
+// getSandboxLocked returns the status of a listed sandbox. It uses the cache if the sandbox's state is unchanged.
+// Otherwise, it calls fetchSandbox. The caller must hold c.mu.
 func (c *Client) getSandboxLocked(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
 	cached, found := c.cache[item.Id]
 	if found && cached.state == item.State {
@@ -128,8 +128,9 @@ func (c *Client) getSandboxLocked(ctx context.Context, item *cri.PodSandbox) (sa
 	return c.fetchSandbox(ctx, item)
 }
 
-// fetchSandbox gets the status of a listed sandbox from the runtime. A sandbox that has been removed since it was listed is
-// returned as stopped and without IPs. cacheable is true only if the IPs cannot change without a change of state.
+// fetchSandbox gets the status of a listed sandbox from the runtime. If the sandbox no longer exists, fetchSandbox
+// reports it as stopped and without IPs. cacheable is true only if the IPs will stay the same until the sandbox changes
+// state.
 func (c *Client) fetchSandbox(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
 	metadata := item.GetMetadata()
 	sandbox.Pod = podip.PodRef{Namespace: metadata.GetNamespace(), Name: metadata.GetName(), UID: metadata.GetUid()}

@@ -181,8 +181,8 @@ const (
 	nodeNetwork = cri.NamespaceMode_NODE
 )
 
-// TestCRISandboxes verifies that Sandboxes returns the sandboxes that are ready or have IPs, with normalized IPs, and without
-// the IPs of host-network sandboxes.
+// TestCRISandboxes verifies that Sandboxes returns the sandboxes that are ready or have IPs. The IPs must be
+// normalized. A host-network sandbox must have no IPs.
 func TestCRISandboxes(t *testing.T) {
 	f, c := newFakeCRI(t)
 	expectSandboxes(t, c)
@@ -251,8 +251,8 @@ func TestCRICachesStatus(t *testing.T) {
 	}
 }
 
-// TestCRISandboxChangesAfterList verifies that a sandbox that is removed or stopped between ListPodSandbox and PodSandboxStatus
-// is left out, and that this does not hide a later sandbox with the same ID.
+// TestCRISandboxChangesAfterList removes or stops a sandbox between ListPodSandbox and PodSandboxStatus. Sandboxes must
+// omit that sandbox, but must still return a later sandbox with the same ID.
 func TestCRISandboxChangesAfterList(t *testing.T) {
 	f, c := newFakeCRI(t)
 	removeSandbox := func(id string) { delete(f.sandboxes, id) }

@@ -34,8 +34,8 @@ const ACLTargetName = "hns"
 // probeEndpointID is the nil GUID. It matches no endpoint and is used to check that HNS responds.
 const probeEndpointID = "00000000-0000-0000-0000-000000000000"
 
-// Read calls visit for each network policy ACL on the endpoints that match filter. It first retries any restores that
-// failed earlier, and returns an error if one fails again, so that the caller keeps retrying.
+// Read calls visit for each network policy ACL on the endpoints that match the filter. Read first retries any restores
+// that failed earlier. If a restore fails again, Read returns an error, so that the caller keeps retrying.
 func (t *ACLTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	var restoreErr error
 	for id, policies := range t.pendingRestore {
@@ -168,9 +168,9 @@ func (t *ACLTable) Remove(ctx context.Context, entries []dataplane.Entry) []data
 	return outcomes
 }
 
-// removePolicies removes policies from one endpoint, and returns one outcome per element of toDelete. If the endpoint was
-// deleted or its policies have changed since Read, it removes nothing, and reports each policy as a Conflict if it still
-// exists, or else as NotFound.
+// removePolicies removes policies from one endpoint, and returns one outcome per element of toDelete. It removes
+// nothing if the endpoint was deleted or changed since Read. In that case, the outcome is Conflict for a policy that
+// still exists, and NotFound for any other policy.
 func (t *ACLTable) removePolicies(ctx context.Context, id string, toDelete []Policy) []dataplane.Outcome {
 	current, exists, err := t.getPolicies(ctx, id)
 	if err != nil {
@@ -194,8 +194,9 @@ func (t *ACLTable) removePolicies(ctx context.Context, id string, toDelete []Pol
 	return outcomes
 }
 
-// replacePolicies sets the policies of an endpoint to current minus toDelete, and reads them back to verify the result.
-// If the update fails, it restores any other policies that were lost. It returns one outcome per element of toDelete.
+// replacePolicies removes the policies in toDelete from an endpoint, and returns one outcome per element of toDelete.
+// current must list all policies of the endpoint, because the update replaces the whole list. replacePolicies reads the
+// list back to verify the result. If a failed update has dropped other policies, replacePolicies restores them.
 func (t *ACLTable) replacePolicies(ctx context.Context, id string, current, toDelete []Policy) []dataplane.Outcome {
 	toKeep := subtractPolicies(current, toDelete)
 	updateErr := t.Client.mutate(ctx, "remove stale policies from endpoint "+id, func(s Service) error {
@@ -228,7 +229,8 @@ func (t *ACLTable) replacePolicies(ctx context.Context, id string, current, toDe
 	return outcomes
 }
 
-// subtractPolicies returns a copy of policies with one occurrence of each element of exclude removed.
+// subtractPolicies returns a copy of policies without the excluded policies. Each element of exclude removes at most
+// one occurrence.
 func subtractPolicies(policies, exclude []Policy) []Policy {
 	toKeep := slices.Clone(policies)
 	for _, p := range exclude {
@@ -250,8 +252,8 @@ func (t *ACLTable) Restore(ctx context.Context, entries []dataplane.Entry) error
 	return errors.Join(errs...)
 }
 
-// restorePolicies ensures that an endpoint has the given policies, and those whose restore failed earlier. On failure,
-// it records all of them in pendingRestore, which the next Read retries.
+// restorePolicies ensures that an endpoint has the given policies. It also retries the endpoint's earlier failed
+// restores. On failure, it records both groups of policies in pendingRestore, so that the next Read retries them.
 func (t *ACLTable) restorePolicies(ctx context.Context, id string, policies []Policy) error {
 	wanted := subtractPolicies(t.pendingRestore[id], policies) // avoid adding a policy twice
 	wanted = append(wanted, policies...)
@@ -267,7 +269,7 @@ func (t *ACLTable) restorePolicies(ctx context.Context, id string, policies []Po
 	return nil
 }
 
-// addMissingPolicies adds the policies in wanted that an endpoint lacks. It does nothing if the endpoint was deleted.
+// addMissingPolicies adds each wanted policy that the endpoint lacks. It does nothing if the endpoint was deleted.
 func (t *ACLTable) addMissingPolicies(ctx context.Context, id string, wanted []Policy) error {
 	current, exists, err := t.getPolicies(ctx, id)
 	if err != nil {

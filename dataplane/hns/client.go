@@ -78,9 +78,11 @@ func (c *Client) mutate(ctx context.Context, op string, fn func(Service) error) 
 	return err
 }
 
-// callHNS runs call in a goroutine and waits until it returns, timeout expires or ctx is canceled. HNS calls cannot be
-// canceled, so a call that times out keeps running, and further calls fail immediately until it returns. c is nil on
-// platforms without HNS. Errors are of type *dataplane.TableError, and op describes the call in their message.
+// callHNS runs the given function in a goroutine, and waits for the result. It stops waiting when the timeout expires
+// or ctx is canceled. An HNS call cannot be canceled, so the abandoned call keeps running. Until that call returns,
+// further calls fail immediately.
+//
+// c is nil on platforms without HNS. Errors are of type *dataplane.TableError. op names the call in error messages.
 func callHNS[T any](ctx context.Context, c *Client, timeout time.Duration, op string,
 	call func(Service) (T, error)) (T, error) {
 	var zero T

@@ -86,8 +86,8 @@ func (t OrphanTable) deleteEndpoint(ctx context.Context, id string) dataplane.Ou
 // Restore returns dataplane.ErrRecreated, because every new pod gets a new endpoint.
 func (OrphanTable) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }
 
-// listOrphans returns the unattached endpoints. It uses CallTimeout rather than ListTimeout because Remove also calls
-// it, and must finish during shutdown.
+// listOrphans returns the unattached endpoints. It uses CallTimeout rather than ListTimeout, because Remove calls
+// listOrphans and must finish during shutdown.
 func (t OrphanTable) listOrphans(ctx context.Context) ([]Endpoint, error) {
 	return callHNS(ctx, t.Client, CallTimeout, "list unattached endpoints", Service.Orphans)
 }

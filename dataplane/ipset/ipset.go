@@ -193,14 +193,16 @@ func parseIP(b []byte) ([]byte, error) {
 	}
 }
 
-// isSubnet reports whether the first IP of the entry has a prefix length that does not stand for a single host.
+// isSubnet reports whether the entry's first IP has a prefix length that covers more than one host.
 func (m *member) isSubnet() bool {
 	hostBits := 8 * len(m.ip)
 	return m.cidr != nil && int(m.cidr[0]) != hostBits
 }
 
-// matchHostIP returns the first IP of the entry if it matches filter. Subnets, the unspecified address and nomatch
-// entries, which exclude an IP from the set, never match.
+// matchHostIP returns the entry's first IP if the filter matches that IP. These entries never match:
+//   - a subnet
+//   - the unspecified address
+//   - a nomatch entry, which excludes an IP from the set
 func (m *member) matchHostIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 	isNoMatch := m.flags&ipsetFlagNoMatch != 0
 	if m.isSubnet() || isNoMatch {
@@ -267,8 +269,8 @@ func (m *member) formatPort() string {
 	}
 }
 
-// splitAttrs copies the attributes of a dumped entry into key, which identifies the entry in a request, and value, which
-// holds its extensions, such as the timeout and counters. data must have been validated by parseMember.
+// splitAttrs copies the attributes of a dumped entry into two parts. key identifies the entry in a request. value holds
+// the entry's extensions, such as the timeout and counters. data must have been validated by parseMember.
 func splitAttrs(data []byte) (key, value []byte) {
 	_ = nfnetlink.ForEachAttr(data, func(kind uint16, _, raw []byte) error { // validated by parseMember
 		switch {
@@ -323,8 +325,9 @@ func newEntriesRequest(set string, entries [][]byte) []byte {
 	return nfnetlink.AppendAttr(request, ipsetAttrADT|nfnetlink.AttrNested, batch)
 }
 
-// parseErrorLineNo returns the line number of the failed entry from the request echoed in an NLMSG_ERROR payload. It
-// returns false if the payload is malformed or the kernel did not attribute the error to an entry.
+// parseErrorLineNo returns the line number of the entry that made a request fail. payload is the body of an NLMSG_ERROR
+// message, in which the kernel echoes the request. parseErrorLineNo returns false if the payload is malformed or names
+// no entry.
 func parseErrorLineNo(payload []byte) (int, bool) {
 	// The attributes follow the errno and the headers of the echoed request.
 	const sizeofErrno, sizeofNlmsghdr = 4, 16

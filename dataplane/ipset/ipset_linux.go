@@ -140,8 +140,8 @@ func groupBySet(entries []dataplane.Entry) map[string][]int {
 	return indexesBySet
 }
 
-// removeFromSet deletes the entries at the given indexes, which all belong to set, unless they have changed since Read.
-// It stores the result for entries[i] in outcomes[i].
+// removeFromSet deletes entries[i] for each i in indexes, and stores the result in outcomes[i]. All of these entries
+// must belong to the named set. removeFromSet skips the entries that filterUnchanged rejects.
 func (c *ipsetConn) removeFromSet(ctx context.Context, set string, entries []dataplane.Entry, indexes []int,
 	outcomes []dataplane.Outcome) {
 	unchanged, err := c.filterUnchanged(ctx, set, entries, indexes, outcomes)
@@ -156,8 +156,8 @@ func (c *ipsetConn) removeFromSet(ctx context.Context, set string, entries []dat
 	}
 }
 
-// deleteBatch deletes the entries at the indexes in pending from set, and stores the result for entries[i] in
-// outcomes[i]. The kernel aborts a request at the first missing entry, so the entries after that one are sent again.
+// deleteBatch deletes entries[i] from the named set for each i in pending, and stores the result in outcomes[i]. The
+// kernel aborts a request at the first missing entry, so deleteBatch sends the remaining entries again.
 func (c *ipsetConn) deleteBatch(ctx context.Context, set string, entries []dataplane.Entry, pending []int,
 	outcomes []dataplane.Outcome) {
 	for len(pending) > 0 {
@@ -194,11 +194,11 @@ func (c *ipsetConn) deleteBatch(ctx context.Context, set string, entries []datap
 	}
 }
 
-// filterUnchanged returns the subset of indexes whose entries are safe to delete from set.
+// filterUnchanged returns the indexes of the entries that are safe to delete from the named set.
 //
-// A delete ignores the nomatch flag, so it would also remove a nomatch entry that has replaced the one that Read saw. If
-// the set supports that flag, it is therefore read again, and each entry that is no longer a regular member gets a
-// Conflict in outcomes.
+// A nomatch entry may have replaced a regular entry since Read. A delete ignores the nomatch flag, and would remove the
+// new entry. filterUnchanged therefore reads the set again if the set supports the flag. If entries[i] is no longer a
+// regular member, filterUnchanged sets outcomes[i] to Conflict.
 func (c *ipsetConn) filterUnchanged(ctx context.Context, set string, entries []dataplane.Entry, indexes []int,
 	outcomes []dataplane.Outcome) ([]int, error) {
 	supportsNoMatch := slices.ContainsFunc(indexes, func(i int) bool { return mayBeNoMatch(entries[i].Key) })
@@ -398,8 +398,8 @@ func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, e
 	return done, ipsetError(ack.Errno())
 }
 
-// isAbsent reports whether the set definitely lacks e. A false result does not prove that e is present, because
-// IPSET_CMD_TEST also matches a subnet that contains the IP.
+// isAbsent reports whether e is definitely missing from its set. A false result does not prove that e is present,
+// because IPSET_CMD_TEST also matches a subnet that contains the IP.
 func (c *ipsetConn) isAbsent(ctx context.Context, e *dataplane.Entry) bool {
 	body := nfnetlink.AppendAttr(newRequest(e.Table), ipsetAttrData|nfnetlink.AttrNested, e.Key)
 	ack, err := c.Request(ctx, nfnetlink.MessageType(ipsetSubsystem, ipsetCmdTest), 0, body)

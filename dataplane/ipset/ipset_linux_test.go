@@ -135,8 +135,8 @@ func TestIPSetTypes(t *testing.T) {
 	}
 }
 
-// TestIPSetExtensions checks that Restore brings back the timeout, counters, comment and skbinfo of a removed member, but
-// does not overwrite those of a member that was added again in the meantime.
+// TestIPSetExtensions checks that Restore brings back the timeout, counters, comment and skbinfo of a removed member.
+// If the member was added again in the meantime, Restore must keep the new values.
 func TestIPSetExtensions(t *testing.T) {
 	testutil.EnterNetNS(t)
 	runIPSet(t, `
@@ -180,8 +180,8 @@ add a 10.0.0.0/24
 	}
 }
 
-// TestIPSetsChangeBeforeRemoval checks the outcome of removing 10.0.0.1 from set "a" if the set is modified between Read
-// and Remove, and that no other member is deleted.
+// TestIPSetsChangeBeforeRemoval modifies set "a" between Read and Remove. It checks the outcome of removing 10.0.0.1.
+// Remove must not delete any other member.
 func TestIPSetsChangeBeforeRemoval(t *testing.T) {
 	const hashIPSet = "create a hash:ip\nadd a 10.0.0.1\n"
 	tests := []struct {

@@ -256,8 +256,11 @@ func FuzzParseSetMessage(f *testing.F) {
 	})
 }
 
-// checkMember checks that m, which was parsed from data, has a normalized IP, respects a filter, can be formatted, and has
-// a key that parses to the same IP and port.
+// checkMember checks four properties of m, which was parsed from data:
+//   - The IP is normalized.
+//   - A filter matches m only if the filter contains the IP.
+//   - format does not panic.
+//   - The key that splitAttrs extracts from data parses to the same IP and port.
 func checkMember(t *testing.T, m member, data []byte) {
 	t.Helper()
 	if ip, isHost := m.matchHostIP(nil); isHost {

@@ -44,8 +44,8 @@ func (Table) Read(_ context.Context, filter *dataplane.IPFilter, visit func(data
 	return nil
 }
 
-// neighborEntry converts n to an Entry. It returns false if n must not be removed, which is the case unless it is a resolved
-// unicast neighbor that the kernel learned by itself and that has no special flags.
+// neighborEntry converts n to an Entry. It returns false if n must not be removed. A removable neighbor is unicast, is
+// resolved, was learned by the kernel itself, and has no special flags.
 func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
 	ip, ok := netip.AddrFromSlice(n.IP)
 	ip = ip.Unmap()
@@ -72,8 +72,8 @@ func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
 	}, true
 }
 
-// newTableError converts the netlink error of the named operation to a TableError. The netlink package's error for an
-// interrupted dump is replaced with the one that all tables use.
+// newTableError converts the netlink error of the named operation to a TableError. It replaces
+// netlink.ErrDumpInterrupted with dataplane.ErrDumpInterrupted, which all tables use.
 func newTableError(op string, err error) *dataplane.TableError {
 	if errors.Is(err, netlink.ErrDumpInterrupted) {
 		err = dataplane.ErrDumpInterrupted

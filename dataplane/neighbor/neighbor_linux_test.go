@@ -72,8 +72,8 @@ func expectReadIPs(t *testing.T, want ...string) {
 	}
 }
 
-// expectKernelIPs checks that the kernel's neighbors on link have exactly the IPs in want, which must be sorted. It considers
-// only private IPs, and ignores neighbors in state FAILED, which is how a deleted neighbor can linger.
+// expectKernelIPs checks that the kernel's neighbors on link have exactly the wanted IPs. want must be sorted. Only
+// private IPs count. Neighbors in state FAILED do not count, because a deleted neighbor can linger in that state.
 func expectKernelIPs(t *testing.T, link netlink.Link, want ...string) {
 	t.Helper()
 	neighbors, err := netlink.NeighList(link.Attrs().Index, netlink.FAMILY_ALL)

@@ -59,8 +59,8 @@ func (p *Pod) NeedsIP() bool {
 // IP there. It exceeds the 4 minutes that the kubelet allows by default for creating a sandbox.
 const pendingAnnotationTTL = 5 * time.Minute
 
-// HasAnnotatedIP is like HasIP, but checks the pod's annotations. The annotations of a Pending pod are ignored from 5
-// minutes after its start time, or after its creation if it has not started.
+// HasAnnotatedIP is like HasIP, but checks the pod's annotations. The annotations of a Pending pod expire 5 minutes
+// after the pod started. If the pod has not started, the 5 minutes count from its creation.
 func (p *Pod) HasAnnotatedIP(ip netip.Addr, now time.Time) bool {
 	since := p.Created
 	if p.Started.After(since) {
@@ -78,8 +78,9 @@ func (p *Pod) HasLostSandbox() bool {
 	return p.Phase == PodRunning && p.SandboxLost && len(p.IPs) > 0
 }
 
-// ipsUnknown reports whether status.podIPs is empty although the pod may still have IPs. That is the case in phases Pending and
-// Unknown, unless the pod is terminating. In all other cases, an empty list means that the pod has released its IPs.
+// ipsUnknown reports whether status.podIPs is empty although the pod may still have IPs. This happens to a pod that is
+// in phase Pending or Unknown and is not terminating. For any other pod, an empty list means that the pod has released
+// its IPs.
 func (p *Pod) ipsUnknown() bool {
 	return len(p.IPs) == 0 && !p.Terminating && p.Phase != PodRunning && !p.IsTerminal()
 }

@@ -28,8 +28,8 @@ type Release struct {
 	NotBefore time.Time
 }
 
-// ReadyAt returns the later of two times: gracePeriod after the release, and NotBefore, by which the containers of a
-// force-deleted pod must have stopped.
+// ReadyAt returns the later of r.Since plus gracePeriod, and r.NotBefore. The containers of a force-deleted pod may
+// keep running until r.NotBefore.
 func (r *Release) ReadyAt(gracePeriod time.Duration) time.Time {
 	if at := r.Since.Add(gracePeriod); at.After(r.NotBefore) {
 		return at
@@ -37,9 +37,9 @@ func (r *Release) ReadyAt(gracePeriod time.Duration) time.Time {
 	return r.NotBefore
 }
 
-// DueAt returns the earliest time at which the IP's entries may be removed. That is gracePeriod after the release, and no
-// sooner than the containers of a force-deleted pod must have stopped. If hasRuntime is true, the second wait is skipped,
-// because the container runtime can report whether the sandbox still exists.
+// DueAt returns the earliest time at which the IP's entries may be removed. DueAt always waits for gracePeriod after
+// the release. If hasRuntime is false, DueAt also waits until r.NotBefore, because the containers of a force-deleted
+// pod may still be running. If hasRuntime is true, the caller can ask the container runtime instead.
 func (r *Release) DueAt(gracePeriod time.Duration, hasRuntime bool) time.Time {
 	if hasRuntime {
 		return r.Since.Add(gracePeriod)
@@ -108,8 +108,8 @@ func NewTracker(checkpoint Checkpoint) *Tracker {
 	return t
 }
 
-// Checkpoint returns the state to persist, which is a record for each pod that has IPs, sorted by UID. It resets Changed, so the
-// caller must save the result or call MarkChanged.
+// Checkpoint returns the state to persist: one record for each pod that has IPs, sorted by UID. Checkpoint resets
+// Changed, so the caller must save the result or call MarkChanged.
 func (t *Tracker) Checkpoint(bootID string) Checkpoint {
 	t.changed = false
 	checkpoint := Checkpoint{BootID: bootID}
@@ -144,8 +144,8 @@ func (tracked *trackedPod) toRecord() PodRecord {
 // Changed reports whether the state may have changed since the last Checkpoint.
 func (t *Tracker) Changed() bool { return t.changed }
 
-// Update records the current state of a pod, and releases the IPs that it no longer holds. If the pod replaces an older one with
-// the same name, the older one is treated as deleted. Late updates for a deleted or replaced pod are ignored.
+// Update records the current state of a pod, and releases the IPs that the pod no longer holds. If an older pod has the
+// same name, Update treats the older pod as deleted. Update ignores late updates for a deleted or replaced pod.
 func (t *Tracker) Update(p Pod, now time.Time) {
 	tracked := t.pods[p.UID]
 	if tracked != nil && tracked.deleted {
@@ -162,6 +162,7 @@ func (t *Tracker) Update(p Pod, now time.Time) {
 	}
 	tracked.observeStatus(p, now)
 
+	// An older, force-deleted pod cannot be using an IP that p holds, so stop waiting for the older pod.
 	for _, ip := range p.IPs {
 		state := tracked.ips[ip]
 		holdsIP := state != nil && state.release == nil
@@ -172,16 +173,16 @@ func (t *Tracker) Update(p Pod, now time.Time) {
 	t.changed = true
 }
 
-// resolveNameReuse handles tracked pods that have the same name as p but another UID. Two such pods cannot exist at once, so the
-// older one is recorded as deleted. It returns true if that is p. Pods that were created in the same second are both kept,
-// because their order is unknown.
+// resolveNameReuse looks for tracked pods that have the same name as p but another UID. Two such pods cannot exist at
+// once, so resolveNameReuse records the older pod as deleted. It returns true if p is the older pod. It keeps both pods
+// if they were created in the same second, because their order is unknown.
 func (t *Tracker) resolveNameReuse(p *Pod, now time.Time) (replaced bool) {
 	for uid, other := range t.pods {
 		sameName := other.Namespace == p.Namespace && other.Name == p.Name
 		if !sameName || uid == p.UID || other.deleted {
 			continue
 		}
-		// A checkpointed pod has no creation time, but it was observed before the restart, and p after it.
+		// A checkpointed pod has no creation time. It counts as older, because it was observed before the restart.
 		if other.fromCheckpoint || other.Created.Before(p.Created) {
 			t.Delete(uid, now)
 		} else if p.Created.Before(other.Created) {
@@ -192,17 +193,20 @@ func (t *Tracker) resolveNameReuse(p *Pod, now time.Time) (replaced bool) {
 	return false
 }
 
-// expediteReleases is called when a pod that was created at holderCreated holds ip. If an older, force-deleted pod released
-// the same IP, its containers can no longer be using it. Its release is then replaced by one that does not wait for them,
-// which triggers another sweep of the IP's entries.
+// expediteReleases stops waiting for the containers of force-deleted pods that used ip. Call it when a live pod holds
+// ip. The live pod proves that the containers of an older pod no longer use the IP.
+//
+// holderCreated is the creation time of the live pod. expediteReleases skips any deleted pod that is not older, because
+// the live pod's status may then be outdated.
 func (t *Tracker) expediteReleases(ip netip.Addr, holderCreated, now time.Time) {
 	for _, tracked := range t.pods {
 		state := tracked.ips[ip]
 		if !tracked.deleted || state == nil {
 			continue
 		}
-		// Every IP of a deleted pod has a release.
+		// Every IP of a deleted pod has a release. NotBefore is in the future only after a force deletion.
 		waitingForContainers := state.release.NotBefore.After(now)
+		// Only a newer holder proves that the containers have stopped. Renew the release to trigger another sweep.
 		if waitingForContainers && tracked.Created.Before(holderCreated) {
 			state.renewRelease()
 			state.release.NotBefore = now
@@ -210,8 +214,8 @@ func (t *Tracker) expediteReleases(ip netip.Addr, holderCreated, now time.Time) 
 	}
 }
 
-// observeStatus stores p as the pod's latest state. It records the IPs that the pod holds, and releases those that it no longer
-// holds.
+// observeStatus stores p as the pod's latest state. It records the IPs that the pod holds, and releases the IPs that
+// the pod no longer holds.
 func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	seenBefore := tracked.UID != ""
 	wasActive := seenBefore && !tracked.IsTerminal()
@@ -224,8 +228,8 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	case p.IsTerminal() && wasActive:
 		tracked.observeFinish(now)
 	case p.IsTerminal():
-		// The pod finished before this update, and its status keeps listing IPs that may have been reused since. Release only
-		// the IPs that are already tracked.
+		// The pod finished before this update. Its status still lists IPs that other pods may have reused, so release
+		// only the IPs that are already tracked.
 		for ip := range tracked.ips {
 			tracked.releaseIP(ip, verdict.PodFinished, now, now)
 		}
@@ -243,8 +247,8 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	}
 }
 
-// observeFinish releases all IPs of a pod that has just entered a terminal phase. Earlier releases are renewed, which triggers
-// another sweep for the entries that were kept while the pod was active.
+// observeFinish releases all IPs of a pod that has just entered a terminal phase. It also renews the pod's earlier
+// releases. An earlier sweep may have kept entries because the pod was still active, so those IPs need another sweep.
 func (tracked *trackedPod) observeFinish(now time.Time) {
 	// A short-lived pod may first report its IP in a terminal phase.
 	for i, ip := range tracked.IPs {
@@ -259,8 +263,9 @@ func (tracked *trackedPod) observeFinish(now time.Time) {
 	}
 }
 
-// observeIP records that status.podIPs lists ip, in the first position if isFirst is true. This cancels an earlier release of the
-// IP. However, if the pod has lost its sandbox, the status is outdated, and the IP is released with reason SandboxLost instead.
+// observeIP records that status.podIPs lists ip. isFirst says whether ip comes first in that list.
+//   - If the pod has a sandbox, observeIP cancels any earlier release of ip.
+//   - If the pod has lost its sandbox, the list is outdated, so observeIP releases ip with reason SandboxLost.
 func (tracked *trackedPod) observeIP(ip netip.Addr, isFirst bool, now time.Time) {
 	state := tracked.ips[ip]
 	if state == nil {
@@ -286,8 +291,8 @@ func (tracked *trackedPod) observeIP(ip netip.Addr, isFirst bool, now time.Time)
 	}
 }
 
-// releaseIP records that the pod no longer holds ip, which must be in tracked.ips. An existing release is kept, unless its reason
-// is SandboxLost, which applies only while a running pod's status still lists the IP.
+// releaseIP records that the pod no longer holds ip, which must be in tracked.ips. releaseIP keeps an existing release,
+// but replaces a SandboxLost release. That reason applies only while a running pod's status still lists the IP.
 func (tracked *trackedPod) releaseIP(ip netip.Addr, reason verdict.Reason, now, notBefore time.Time) {
 	state := tracked.ips[ip]
 	if state.release == nil || state.release.Reason == verdict.SandboxLost {
@@ -308,16 +313,17 @@ func (tracked *trackedPod) newRelease(ip netip.Addr, reason verdict.Reason, now,
 	}
 }
 
-// renewRelease makes the IP get swept again, so that the entries that were kept while the pod was active are re-evaluated. It
-// replaces the release with a copy, which counts as a new release because releases are compared by pointer. The caller may then
-// modify the copy, whereas a sweep in progress may still be reading the original.
+// renewRelease triggers another sweep of the IP, because an earlier sweep may have kept entries while the pod was
+// active. It replaces the release with a copy. Releases are compared by pointer, so the copy counts as a new release.
+// The caller may modify the copy. A sweep in progress may still be reading the original.
 func (state *trackedIP) renewRelease() {
 	renewed := *state.release
 	state.release = &renewed
 }
 
-// Delete records the deletion of a pod and releases all its IPs. Unless its containers were observed terminated, it assumes a
-// force deletion and sets NotBefore to allow for their shutdown. It ignores a pod that is unknown or already deleted.
+// Delete records the deletion of a pod and releases all of the pod's IPs. If the pod's containers may still be running,
+// Delete assumes a force deletion, and sets NotBefore to give the containers time to stop. Delete ignores a pod that is
+// unknown or already deleted.
 func (t *Tracker) Delete(uid string, now time.Time) {
 	tracked := t.pods[uid]
 	if tracked == nil || tracked.deleted {
@@ -342,7 +348,7 @@ func (t *Tracker) Delete(uid string, now time.Time) {
 	t.changed = true
 }
 
-// MarkSynced records that the initial pod list is complete. Checkpointed pods that were not in it are treated as
+// MarkSynced records that the initial pod list is complete. It treats each checkpointed pod that the list omitted as
 // deleted.
 func (t *Tracker) MarkSynced(now time.Time) {
 	for uid, tracked := range t.pods {
@@ -352,9 +358,9 @@ func (t *Tracker) MarkSynced(now time.Time) {
 	}
 }
 
-// Done stops tracking a release that needs no further sweeps. It does nothing if the release has since been canceled or replaced
-// by a newer one. It also ignores SandboxLost releases, which the next update would recreate; they last until the pod's status
-// changes.
+// Done stops tracking a release that needs no further sweeps. It does nothing in two cases:
+//   - The release has since been canceled or replaced.
+//   - The reason is SandboxLost. The next update would recreate such a release until the pod's status changes.
 func (t *Tracker) Done(r *Release) {
 	if r.Reason == verdict.SandboxLost {
 		return
@@ -442,9 +448,9 @@ func (tracked *trackedPod) unreleasedIPs() []netip.Addr {
 	return ips
 }
 
-// IsRelevantUpdate reports whether a pod update can affect which IPs the pod holds, or which NetworkPolicies select it. Most
-// updates, such as probe results and restart counts, cannot. For a pending pod that has no IPs yet, only its identity and the IPs
-// in its annotations are relevant.
+// IsRelevantUpdate reports whether a pod update can affect which IPs the pod holds, or which NetworkPolicies select the
+// pod. Most updates are irrelevant, such as probe results and restart counts. While a pending pod has no IPs yet, only
+// changes to the pod's identity or annotated IPs are relevant.
 func IsRelevantUpdate(before, after Pod) bool {
 	switch {
 	case before.UID != after.UID:
@@ -466,8 +472,8 @@ func IsRelevantUpdate(before, after Pod) bool {
 		!slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
 }
 
-// Overrides reports whether r takes precedence over the status of p, which still lists the released IP. That is the case if r
-// records that p lost its sandbox, and p has not got a new one since.
+// Overrides reports whether r takes precedence over the status of p, which still lists the released IP. r takes
+// precedence if it records that p lost its sandbox, and p still has no new sandbox.
 func (r *Release) Overrides(p *Pod) bool {
 	return r.Reason == verdict.SandboxLost && p.UID == r.Pod.UID && p.HasLostSandbox()
 }

@@ -67,8 +67,8 @@ func runTranscript(t *testing.T, script string) {
 	}
 }
 
-// step runs one line of a script, given the words before its arrow. It returns the output of the pods command, and for any other
-// command the resulting changes to the releases.
+// step runs one line of a script. words holds the part of the line before the arrow. For the "pods" command, step
+// returns the list of pods. For any other command, step returns the changes to the releases.
 func (tr *transcript) step(words []string) string {
 	if clockStep, ok := strings.CutPrefix(words[0], "+"); ok {
 		elapsed := testutil.Must(time.ParseDuration(clockStep))
@@ -176,10 +176,13 @@ func newPod(uid, spec string) podip.Pod {
 	return testutil.ParsePod(uid, strings.Fields(spec))
 }
 
-// TestTrackerReleases verifies that pod status transitions release the expected IPs. Each case is a script with one command
-// per line; see transcript. "update A run 10.0.0.1" reports pod A as running with that IP, and "+1s" advances the clock. An
-// arrow precedes the expected result; a line without one must change no release. "not before 1m0s" is the wait for the
-// containers of a force-deleted pod: its grace period, 30s by default, plus 30s to kill them.
+// TestTrackerReleases verifies that pod status transitions release the expected IPs.
+//
+// Each case is a script with one command per line; see transcript:
+//   - "update A run 10.0.0.1" reports pod A as running with that IP. "update A run" reports that A has no IP.
+//   - "+1s" advances the clock.
+//   - The expected result follows an arrow. A line without an arrow must change no release.
+//   - "not before 1m0s" is the wait for a force-deleted pod: a default grace period of 30s, plus 30s to kill it.
 func TestTrackerReleases(t *testing.T) {
 	for name, script := range map[string]string{
 		// A host-network pod lists the node's IP, so no transition releases it.
@@ -207,12 +210,12 @@ func TestTrackerReleases(t *testing.T) {
 			update A run 10.0.0.1
 			update A run terminating 10.0.0.1
 			pods → A 10.0.0.1`,
-		// The IP is tracked even if the pod was already terminating when it was first seen.
+		// The pod is already terminating when first seen. Its IP is still tracked, so omitting the IP releases it.
 		"first observed terminating": `
 			update A run terminating 10.0.0.1
 			+1s update A run terminating → released A 10.0.0.1 IPReleased`,
-		// The IP is released once when it leaves the status. The release is canceled when it returns, and repeated when it
-		// leaves again.
+		// "update A run" omits the IP, which releases it once. The return of the IP cancels the release. Omitting the
+		// IP again creates a new release.
 		"running pod drops its IP": `
 			update A run 10.0.0.1
 			+3s update A run → released A 10.0.0.1 IPReleased
@@ -233,7 +236,7 @@ func TestTrackerReleases(t *testing.T) {
 			+1s update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+1s update A run sandboxlost 10.0.0.1
 			pods → A 10.0.0.1`,
-		// The new sandbox cancels the release.
+		// The last update omits "sandboxlost", so the pod has a new sandbox. That cancels the release.
 		"sandbox recreated with the same IP": `
 			update A run 10.0.0.1
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
@@ -299,7 +302,7 @@ func TestTrackerReleases(t *testing.T) {
 			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m15s,
 				released A 10.0.0.2 (secondary) PodNotFound not before 1m15s
 			+3s update B run created=2s 10.0.0.1 → released A 10.0.0.1 PodNotFound since 3s ago`,
-		// B was created before A, so its status may be outdated and does not end the wait.
+		// B was created before A, so B's status may be outdated. B's update does not end the wait.
 		"force-deleted, IP reported by an older pod": `
 			update A run created=9s 10.0.0.1
 			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m0s
@@ -328,10 +331,13 @@ func TestTrackerReleases(t *testing.T) {
 	}
 }
 
-// TestTrackerEdgeCases verifies that the Tracker handles out-of-order events, name and IP reuse, and secondary IPs. Each case
-// is a script with one command per line; see transcript. "update A run 10.0.0.1" reports pod A as running with that IP, and
-// "+1s" advances the clock. An arrow precedes the expected result; a line without one must change no release. "not before
-// 1m0s" is the wait for the containers of a force-deleted pod: its grace period, 30s by default, plus 30s to kill them.
+// TestTrackerEdgeCases verifies that the Tracker handles out-of-order events, name and IP reuse, and secondary IPs.
+//
+// Each case is a script with one command per line; see transcript:
+//   - "update A run 10.0.0.1" reports pod A as running with that IP. "update A run" reports that A has no IP.
+//   - "+1s" advances the clock.
+//   - The expected result follows an arrow. A line without an arrow must change no release.
+//   - "not before 1m0s" is the wait for a force-deleted pod: a default grace period of 30s, plus 30s to kill it.
 func TestTrackerEdgeCases(t *testing.T) {
 	for name, script := range map[string]string{
 		// B keeps the IP (azure-container-networking#562, felix#1966, antrea#3467).
@@ -340,14 +346,14 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update B run 10.0.0.1
 			delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 			pods → B 10.0.0.1`,
-		// B takes A's name, which implies that A was deleted. It also takes A's IP, so there is no wait. A's delete event
-		// changes nothing.
+		// B takes A's name, which implies that A was deleted. B also takes A's IP, so the release has no wait. A's
+		// delete event changes nothing.
 		"name reused, late delete": `
 			update A name=a run 10.0.0.1
 			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodNotFound
 			+1s delete A
 			pods → B 10.0.0.1`,
-		// A is older than B, which has its name, so all events for A are ignored.
+		// B has A's name and is newer, so the Tracker ignores all events for A.
 		"name reused, late update of unknown pod": `
 			update B name=a created=5s run 10.0.0.1
 			update A name=a run 10.0.0.1
@@ -383,7 +389,7 @@ func TestTrackerEdgeCases(t *testing.T) {
 		// There is nothing to release.
 		"delete of unknown pod": `
 			delete A`,
-		// The IP moves from A to B and back. Its return cancels A's release, but not B's.
+		// The IP moves from A to B and back to A. The return cancels A's release, but not B's.
 		"IP moves between pods": `
 			update A run 10.0.0.1
 			+1s update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
@@ -399,8 +405,8 @@ func TestTrackerEdgeCases(t *testing.T) {
 			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s,
 				released A fd00::1 (secondary) IPReleased since 3s ago not before 1m0s,
 				released A fd00::2 (secondary) PodNotFound not before 1m0s`,
-		// fd00::1 moves to the first position, but is still released as secondary, even after a restart. The next pod would
-		// hold it as a secondary IP, which the API server cannot look up.
+		// fd00::1 moves to the first position, but still counts as secondary, even after a restart. The next pod would
+		// hold fd00::1 as a secondary IP, and the API server cannot look up pods by a secondary IP.
 		"IP remains secondary after the primary is released": `
 			update A run 10.0.0.1 fd00::1
 			update A run fd00::1 → released A 10.0.0.1 IPReleased
@@ -421,7 +427,8 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update A run 10.0.0.1
 			update A run fd00::1 10.0.0.1
 			update A run fd00::1 → released A 10.0.0.1 (secondary) IPReleased`,
-		// fd00::1 moves to the second position, so its release is replaced, once, by one that is marked secondary.
+		// fd00::1 moves to the second position, so a secondary release replaces its release. Repeating the update
+		// changes nothing.
 		"IP becomes secondary while the sandbox is lost": `
 			update A run sandboxlost fd00::1 → released A fd00::1 SandboxLost
 			+1s update A run sandboxlost 10.0.0.1 fd00::1 → released A 10.0.0.1 SandboxLost,
@@ -449,7 +456,7 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			update A pending
 			pods → A 10.0.0.2`,
-		// The containers may still hold the IP that the status omits.
+		// The second update omits the IP. The containers may still use the IP, so the deletion adds a wait.
 		"IP briefly cleared, then force-deleted": `
 			update A run 10.0.0.1
 			update A run → released A 10.0.0.1 IPReleased
@@ -471,11 +478,15 @@ func TestTrackerEdgeCases(t *testing.T) {
 	}
 }
 
-// TestTrackerCheckpoint verifies that IPs that are released while the agent is down are detected after a restart. Each case is
-// a script with one command per line; see transcript. "update A run 10.0.0.1" reports pod A as running with that IP, and "+1s"
-// advances the clock. An arrow precedes the expected result; a line without one must change no release. "restart" reloads the
-// Tracker from its checkpoint, and "synced" ends the initial pod list. "not before 1m0s" is the wait for the containers of a
-// force-deleted pod: its grace period, 30s by default, plus 30s to kill them.
+// TestTrackerCheckpoint verifies that a restarted Tracker detects the IPs that pods released while the agent was down.
+//
+// Each case is a script with one command per line; see transcript:
+//   - "update A run 10.0.0.1" reports pod A as running with that IP. "update A run" reports that A has no IP.
+//   - "+1s" advances the clock.
+//   - "restart" reloads the Tracker from its checkpoint.
+//   - "synced" ends the initial pod list. A pod that has had no update since "restart" counts as deleted.
+//   - The expected result follows an arrow. A line without an arrow must change no release.
+//   - "not before 1m0s" is the wait for a force-deleted pod: a default grace period of 30s, plus 30s to kill it.
 func TestTrackerCheckpoint(t *testing.T) {
 	for name, script := range map[string]string{
 		// A still has its IP after the restart, so nothing is released.
@@ -485,7 +496,7 @@ func TestTrackerCheckpoint(t *testing.T) {
 			update A run 10.0.0.1
 			synced
 			pods → A 10.0.0.1`,
-		// A is missing from the initial list. The wait is its checkpointed grace period of 90s, plus 30s.
+		// A gets no update after the restart, so it counts as deleted. The wait is A's grace period of 90s, plus 30s.
 		"pod deleted": `
 			update A run grace=90s 10.0.0.1 fd00::1
 			+1h restart
@@ -527,19 +538,19 @@ func TestTrackerCheckpoint(t *testing.T) {
 			update A pending
 			synced
 			pods → A 10.0.0.1`,
-		// B has A's name, which shows that A was deleted before the initial list is complete.
+		// B has A's name. The Tracker therefore treats A as deleted without waiting for "synced".
 		"name reused": `
 			update A name=a run 10.0.0.1
 			restart
 			update B name=a created=5s run 10.0.0.2 → released A 10.0.0.1 PodNotFound not before 1m0s
 			synced`,
-		// B replaces A despite its earlier creation time, because it was observed after the restart.
+		// B has the earlier creation time, but still replaces A because B was observed after the restart.
 		"name reused after the clock stepped back": `
 			update A name=a created=5s run 10.0.0.1
 			restart
 			update B name=a run 10.0.0.2 → released A 10.0.0.1 PodNotFound not before 1m0s
 			synced`,
-		// A is missing from the initial list, so it releases the IP although B now holds it.
+		// A gets no update after the restart, so it counts as deleted. A releases the IP although B now holds it.
 		"IP reused": `
 			update A run 10.0.0.1
 			restart
@@ -587,9 +598,13 @@ func TestTrackerCheckpoint(t *testing.T) {
 	}
 }
 
-// TestTrackerDone verifies that Done completes only the given release. Each case is a script with one command per line; see
-// transcript. "update A run 10.0.0.1" reports pod A as running with that IP, and "+1s" advances the clock. An arrow precedes
-// the expected result; a line without one must change no release. "cleared" means that a release is no longer tracked.
+// TestTrackerDone verifies that Done completes only the given release.
+//
+// Each case is a script with one command per line; see transcript:
+//   - "update A run 10.0.0.1" reports pod A as running with that IP. "update A run" reports that A has no IP.
+//   - "+1s" advances the clock.
+//   - The expected result follows an arrow. A line without an arrow must change no release.
+//   - "cleared" means that the Tracker no longer has the release.
 func TestTrackerDone(t *testing.T) {
 	for name, script := range map[string]string{
 		// Once both releases are completed, Prune forgets the pod, so an update with its UID is accepted again.
@@ -635,7 +650,7 @@ func TestTrackerDone(t *testing.T) {
 			t.Errorf("got releases %v after an outdated Done, want one PodNotFound", releases)
 		}
 
-		// Nor must it complete the new release.
+		// Calling Done with the outdated release must not complete the new release either.
 		tracker.Done(outdated)
 		if len(tracker.Releases()) != 1 {
 			t.Error("an outdated Done completed the current release")

@@ -104,7 +104,8 @@ type candidateOptions struct {
 	gracePeriod time.Duration
 }
 
-// startCandidates starts a process for each node that competes for a Lease. It does not wait for a leader.
+// startCandidates starts a process for each node. The processes compete for a Lease. startCandidates does not wait for
+// a leader.
 func (r *runner) startCandidates(ctx context.Context, kubeconfig string, nodes []string, opts candidateOptions) (daemonGroup, error) {
 	binary, err := r.buildBinary(ctx, candidatePackage)
 	if err != nil {

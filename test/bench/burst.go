@@ -76,8 +76,8 @@ func (c *cluster) measureBurst(ctx context.Context, audit auditLog, b burst) (re
 	return result, err
 }
 
-// countPendingAt returns how many keys of all objects remained to be written at time t, for a burst that was triggered
-// at start.
+// countPendingAt returns how many keys were still unwritten at time t, summed over all objects. It ignores the
+// revisions up to start, which is when the burst was triggered.
 func (b burst) countPendingAt(start, t time.Time) int {
 	pending := 0
 	for _, history := range b.histories {
@@ -86,8 +86,9 @@ func (b burst) countPendingAt(start, t time.Time) int {
 	return pending
 }
 
-// waitForWrites waits until burstCheckpoint after lastEvent, the time of the last event that makes a client write. It
-// then waits for as long as keys remain to be written, up to b.timeout after lastEvent. It fails only if ctx is done.
+// waitForWrites waits until the burst's keys are written. It waits at least burstCheckpoint, and then gives up once
+// b.timeout has passed. Both durations count from lastEvent, the last event that makes a client write. waitForWrites
+// fails only if ctx is done.
 func (b burst) waitForWrites(ctx context.Context, start, lastEvent time.Time) error {
 	checkpoint := lastEvent.Add(burstCheckpoint)
 	if err := sleep(ctx, time.Until(checkpoint)); err != nil {
@@ -101,9 +102,9 @@ func (b burst) waitForWrites(ctx context.Context, start, lastEvent time.Time) er
 	return nil
 }
 
-// summarizeRevisions computes a result from the revisions that were observed between start and end. It leaves the patch
-// counts and the server's memory unset. lastEvent is the time of the last event that makes a client write, such as the
-// last SIGTERM. The times in the result count from there.
+// summarizeRevisions computes a result from the revisions that were observed between start and end. The times in the
+// result count from lastEvent. That is the last event that makes a client write, such as the last SIGTERM. The caller
+// must fill in the patch counts and the server's memory.
 func (b burst) summarizeRevisions(start, lastEvent, end time.Time) burstResult {
 	result := burstResult{
 		keysLeftAtCheckpoint: b.countPendingAt(start, lastEvent.Add(burstCheckpoint)),

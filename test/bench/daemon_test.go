@@ -32,8 +32,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// startTestDaemon starts the test binary as a daemon that writes log to its standard error, and waits until it has done
-// so. The daemon is killed when the test ends.
+// startTestDaemon starts the test binary as a daemon. The daemon writes the given log text to its standard error, and
+// startTestDaemon waits for that output. The daemon is killed when the test ends.
 func startTestDaemon(ctx context.Context, t *testing.T, name, log string) *daemon {
 	t.Helper()
 	t.Setenv(daemonEnv, log)
@@ -54,8 +54,8 @@ func startTestDaemon(ctx context.Context, t *testing.T, name, log string) *daemo
 	return d
 }
 
-// TestFindOwner verifies that findOwner and waitForOwner return a daemon only if it is the only one whose log says that
-// it owns resources. It also verifies that findOwner fails once a daemon has exited.
+// TestFindOwner verifies that findOwner and waitForOwner return a daemon only if no other daemon's log claims
+// ownership. It also verifies that findOwner fails once a daemon has exited.
 func TestFindOwner(t *testing.T) {
 	owner := startTestDaemon(t.Context(), t, "owner", ownerLine)
 	standby := startTestDaemon(t.Context(), t, "standby", nonOwnerLine)

@@ -83,9 +83,9 @@ func (r *runner) timeLeaseFailover(ctx context.Context, c *cluster, nodes []stri
 	})
 }
 
-// timeFailover creates a policy, calls start, and waits until one of the daemons is elected to clean up the policy. It
-// then adds a stale key and kills that daemon. It returns the seconds until another daemon has removed the key, minus
-// the grace period.
+// timeFailover measures how long a stale key remains after its owner is killed. It creates a policy, and calls the
+// start function to launch the daemons. Once a daemon is elected to clean up the policy, timeFailover adds a stale key
+// and kills that daemon. The result is the seconds until another daemon has removed the key, minus the grace period.
 func (c *cluster) timeFailover(
 	ctx context.Context, policy string, nodes []string, start func() (daemonGroup, error),
 ) (float64, error) {

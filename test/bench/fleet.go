@@ -151,10 +151,11 @@ func (f *fleetFixture) startAllAgents(ctx context.Context) error {
 	return nil
 }
 
-// waitForStableElection waits until the SweepReport is Ready and the set of active agents, those that are elected to
-// clean up, has stopped changing. Only active agents watch Nodes, and a newly elected one starts its watch after
-// settleTime. The set is therefore stable once exactly activeAgents watches are open, and no new one has been opened
-// for settleTime plus a margin.
+// waitForStableElection waits until the SweepReport is Ready and the set of active agents has stopped changing. An
+// active agent is an agent that is elected to clean up.
+//
+// Only active agents watch Nodes, and a newly elected agent starts its watch after settleTime. The set is therefore
+// stable once exactly activeAgents watches are open, and no watch has been opened for settleTime plus a margin.
 func (f *fleetFixture) waitForStableElection(ctx context.Context) error {
 	f.logf("waiting for a stable election")
 	if err := f.waitForReady(ctx, len(f.nodes), f.gracePeriod); err != nil {

@@ -97,8 +97,9 @@ func (s gossipScenario) run(ctx context.Context, r *runner) error {
 	return f.measurePartition(ctx)
 }
 
-// measureIdleCost records the traffic per member over gossipTrafficWindow, and the memory per member at its end.
-// memoryBefore is the result of readLiveMemory from before the members were started.
+// measureIdleCost records the traffic per member over gossipTrafficWindow, and then the memory per member. It subtracts
+// memoryBefore, so that only the members' memory counts. Pass the result of readLiveMemory from before the members
+// started.
 func (f *gossipFixture) measureIdleCost(ctx context.Context, memoryBefore int64) error {
 	members := float64(len(f.members))
 	sentBefore := f.network.BytesSent()
@@ -228,8 +229,8 @@ func (f *gossipFixture) waitForConvergence(ctx context.Context, names []string) 
 	return time.Since(start), err
 }
 
-// timeDetection calls depart, which must make the named member crash or leave. It returns one sample for every other
-// member: the seconds until that member no longer lists the departed one.
+// timeDetection calls depart, which must make the named member crash or leave. It returns one sample per remaining
+// member. A sample is the seconds until that member stops listing the departed member.
 func (f *gossipFixture) timeDetection(ctx context.Context, name string, depart func()) (samples, error) {
 	pending := sets.KeySet(f.members).Delete(name)
 	var times samples

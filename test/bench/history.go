@@ -144,9 +144,9 @@ func (h *objectHistory) addRevision(data json.RawMessage, observedAt time.Time) 
 	return nil
 }
 
-// countChanges fills in how many keys of rev were added, changed and removed since the previous revision, whose entries
-// are in h.entries. It also counts the keys by the configuration hash in their entries. h.configs caches these hashes,
-// so that only added and changed entries need to be decoded.
+// countChanges compares rev with the previous revision's entries in h.entries. It stores the numbers of added, changed
+// and removed keys in rev. It also counts the keys per configuration hash. h.configs caches the hash of each key, so
+// countChanges decodes only added and changed entries.
 func (h *objectHistory) countChanges(rev *revision) error {
 	for key, entry := range rev.entries {
 		previous, existed := h.entries[key]

@@ -42,8 +42,8 @@ func (r *runner) idleWindow() time.Duration {
 	return max(v1alpha1.HeartbeatInterval/time.Duration(r.scale), idleSweepInterval)
 }
 
-// measureIdle compares the API requests, CPU time and memory of idle agents with those of the same number of Lease
-// candidates, over the same period.
+// measureIdle compares idle agents with the same number of Lease candidates. It measures the API requests, CPU time and
+// memory of both groups over the same period.
 func measureIdle(ctx context.Context, r *runner) (err error) {
 	c, audit, err := r.startAuditedCluster(ctx)
 	if err != nil {

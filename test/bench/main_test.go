@@ -86,8 +86,9 @@ func TestCommandLine(t *testing.T) {
 	}
 }
 
-// TestOnlyCorrectnessGoalsSetExitStatus verifies that the command fails if any run of unstale leaves keys behind, but
-// not if the baseline does or a performance goal is missed. The metrics must be written in every case.
+// TestOnlyCorrectnessGoalsSetExitStatus verifies that the command fails if any run of unstale leaves keys behind. The
+// command must succeed if only the baseline leaves keys behind, or if unstale only misses a performance goal. The
+// command must write the metrics in every case.
 func TestOnlyCorrectnessGoalsSetExitStatus(t *testing.T) {
 	original := benchmarks
 	t.Cleanup(func() { benchmarks = original })

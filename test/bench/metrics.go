@@ -97,9 +97,10 @@ func (m *metric) ratio() (ratio float64, ok bool) {
 	return m.values.median() / baseline, true
 }
 
-// checkGoal describes the metric's goal, such as "<= 5 ms" or "<= 1.2x", and reports whether it is met. A correctness
-// goal is checked against the worst run, and any other against the median. A goal for the ratio is missed if there is
-// no baseline. Without a goal, the description is empty and met is false.
+// checkGoal describes the metric's goal, such as "<= 5 ms" or "<= 1.2x", and reports whether the goal is met.
+//   - A correctness goal applies to the worst run. Any other goal applies to the median.
+//   - A ratio goal is missed if the metric has no baseline.
+//   - If the metric has no goal, the description is empty and met is false.
 func (m *metric) checkGoal() (goal string, met bool) {
 	switch {
 	case m.limit != nil:

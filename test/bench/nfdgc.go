@@ -94,7 +94,7 @@ func measureNFDGC(ctx context.Context, r *runner) (err error) {
 	unstaleTraffic := c.unstaleProxy.readTraffic()
 	baselineTraffic := c.baselineProxy.readTraffic()
 
-	// Recreate Nodes from the middle of the list, which are in neither of those groups.
+	// Recreate Nodes from the middle of the list, which the previous step did not delete.
 	recreated := nodes[nfdNodes/2 : nfdNodes/2+nfdRecreatedNodes]
 	lost, baselineLost, err := c.countObjectsLostByRecreation(ctx, recreated)
 	if err != nil {
@@ -104,7 +104,7 @@ func measureNFDGC(ctx context.Context, r *runner) (err error) {
 	addMetric := func(name, unit string, value, baseline float64) {
 		r.addMetric("nfd-gc/"+name, unit, value).withBaseline("nfd-gc", baseline)
 	}
-	// The times are in the order of deletion, so those of the Nodes with an agent come first.
+	// The times are in the order of deletion, so the Nodes that had an agent come first.
 	addMetric("timeWithAgent", "s", slices.Max(times[:nfdDeletedNodes]), slices.Max(baselineTimes[:nfdDeletedNodes]))
 	addMetric("timeWithoutAgent", "s", slices.Max(times[nfdDeletedNodes:]), slices.Max(baselineTimes[nfdDeletedNodes:]))
 	addMetric("requests", "requests", float64(unstaleTraffic.requests.total()), float64(baselineTraffic.requests.total()))
@@ -126,9 +126,9 @@ func killNonOwners(agents daemonGroup, owner *daemon, count int) []string {
 	return nodes
 }
 
-// countObjectsLostByRecreation deletes the Nodes and immediately creates them again. After two grace periods, it
-// returns how many copies and how many originals of their NodeFeatures have been deleted, although they should have
-// been kept. unstale cleans up the copies, and nfd-gc the originals.
+// countObjectsLostByRecreation deletes the Nodes and immediately creates them again. Their NodeFeatures should survive.
+// After two grace periods, it returns how many copies unstale has wrongly deleted, and how many originals nfd-gc has
+// wrongly deleted.
 func (c *cluster) countObjectsLostByRecreation(ctx context.Context, nodes []string) (copies, originals int, err error) {
 	deleteErr := c.deleteNodes(ctx, nodes...)
 	createErr := c.createNodes(ctx, nodes...)
@@ -170,9 +170,9 @@ func (c *cluster) copyNodeFeatures(ctx context.Context) error {
 	return nil
 }
 
-// timeCopyAndOriginalDeletions deletes the Nodes one by one. For each, it returns the seconds from the last Node
-// deletion until the copy of its NodeFeature is deleted, and until the original is. unstale deletes the copies, and
-// nfd-gc the originals.
+// timeCopyAndOriginalDeletions deletes the Nodes one by one, and times the cleanup of their NodeFeatures. It returns
+// two samples per Node: the seconds until unstale deletes the copy, and the seconds until nfd-gc deletes the original.
+// All times count from the last Node deletion.
 func (c *cluster) timeCopyAndOriginalDeletions(ctx context.Context, nodes []string) (copies, originals samples, err error) {
 	for _, node := range nodes {
 		if err := c.deleteNodes(ctx, node); err != nil {

@@ -64,8 +64,8 @@ var objectsBenchmarks = []benchmark{
 	},
 }
 
-// startNodeFeatureCluster starts a control plane with Nodes for the live names, and a NodeFeature with the given number
-// of features for each live and each stale name. The caller must close the cluster.
+// startNodeFeatureCluster starts a control plane. Each live name gets a Node and a NodeFeature. Each stale name gets
+// only a NodeFeature. Every NodeFeature has the given number of features. The caller must close the cluster.
 func (r *runner) startNodeFeatureCluster(ctx context.Context, live, stale []string, features int) (_ *cluster, err error) {
 	c, err := r.startCluster(ctx)
 	if err != nil {
@@ -105,7 +105,7 @@ func (c *cluster) createNodeFeature(ctx context.Context, node string, features i
 		elements[name] = strings.Repeat("x", 40) // only the size matters
 	}
 	attributes := map[string]any{"all": map[string]any{"elements": elements}}
-	// The DaemonSet does not exist. An owner that all nodes share does not keep unstale from deleting the object.
+	// The owning DaemonSet does not exist. All nodes share this owner, so unstale may still delete the object.
 	owner := map[string]any{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "nfd-worker", "uid": "1"}
 	object := &unstructured.Unstructured{Object: map[string]any{
 		"apiVersion": "nfd.k8s-sigs.io/v1alpha1",
@@ -166,7 +166,8 @@ type objectAgentOptions struct {
 	maxRemovals int           // defaults to defaultMaxRemovals
 }
 
-// startObjectAgents starts an agent for each node that cleans up NodeFeatures, through the cluster's unstaleProxy.
+// startObjectAgents starts an agent for each node. The agents clean up NodeFeatures, and connect through the cluster's
+// unstaleProxy.
 func (r *runner) startObjectAgents(ctx context.Context, c *cluster, nodes []string, opts objectAgentOptions) (daemonGroup, error) {
 	group := cmp.Or(opts.group, apiserver.NodeFeatures.Group)
 	target := map[string]any{
@@ -346,8 +347,9 @@ func measureObjectsMemory(ctx context.Context, r *runner) error {
 // group of one, and the proxy through which it connects.
 type startCleanerFunc func(*cluster) (daemonGroup, proxy, error)
 
-// measureLargeDeletion creates a cluster with large objects, and measures a process from its start until it has sent a
-// DELETE for each stale one. It then verifies that exactly the live objects remain.
+// measureLargeDeletion creates a cluster with large objects, and calls the start function to launch a cleaner. It
+// measures the cleaner until the cleaner has sent a DELETE for each stale object. It then verifies that exactly the
+// live objects remain.
 func (r *runner) measureLargeDeletion(ctx context.Context, live, stale []string, start startCleanerFunc) (_ measurement, err error) {
 	c, err := r.startNodeFeatureCluster(ctx, live, stale, largeObjectFeatures)
 	if err != nil {
@@ -424,8 +426,9 @@ func measureObjectsDeparture(ctx context.Context, r *runner) (err error) {
 	return c.verifyNodeFeatures(ctx, live)
 }
 
-// timeAgentDeparture starts agents on the nodes, kills one other than the agent that is elected to clean up, and deletes
-// the killed agent's Node. It returns the name of that Node and the time until its NodeFeature was deleted.
+// timeAgentDeparture starts an agent on each node, and waits until an owner is elected to clean up. It then kills
+// another agent, and deletes the killed agent's Node. It returns the Node's name, and the time until the Node's
+// NodeFeature was deleted.
 func (r *runner) timeAgentDeparture(
 	ctx context.Context, c *cluster, nodes []string,
 ) (deleted string, elapsed time.Duration, err error) {

@@ -114,8 +114,8 @@ func (f *podFixture) releaseIP(ctx context.Context, pod int) error {
 	return f.patchStatus(ctx, pod, `"podIP": null, "podIPs": null`)
 }
 
-// startAgent starts the Node's agent and waits until it has applied its configuration. kernel holds fields of the
-// kernel section of that configuration. If it is nil, the agent has no kernel tables.
+// startAgent starts the Node's agent and waits until the agent has applied its configuration. kernel holds fields for
+// the "kernel" section of that configuration. If kernel is nil, the agent has no kernel tables.
 func (f *podFixture) startAgent(ctx context.Context, kernel map[string]any, presets ...string) (*daemon, error) {
 	fields := map[string]any{"http": map[string]any{"debugAddress": "", "metricsAddress": metricsAddress}}
 	if len(presets) > 0 {

@@ -41,8 +41,9 @@ var podsBenchmark = benchmark{
 	run: measurePods,
 }
 
-// measurePods measures an agent that removes the BPF map entries of pods that have lost their IP: its latency, its
-// memory with a large map, and how many pod updates it has to act on. Each step starts its own agent and map.
+// measurePods measures an agent that removes a pod's BPF map entries after the pod loses its IP. It records the agent's
+// latency, the agent's memory with a large map, and the number of relevant pod updates. Each step uses a new agent and
+// a new map.
 func measurePods(ctx context.Context, r *runner) (err error) {
 	dir, unmount, err := r.mountBPFFS()
 	if err != nil {
@@ -217,7 +218,7 @@ func (f *podFixture) updateOtherPods(ctx context.Context) {
 	}
 }
 
-// measureMemory compares the peak RSS of an agent that scans a large map with that of one without kernel tables.
+// measureMemory compares the peak RSS of two agents. One agent scans a large map, and the other has no kernel tables.
 func (f *podFixture) measureMemory(ctx context.Context, pinPath string) error {
 	peaks, baseline := make(samples, f.runs), make(samples, f.runs)
 	for run := range f.runs {
@@ -242,10 +243,11 @@ func (f *podFixture) measureMemory(ctx context.Context, pinPath string) error {
 	return nil
 }
 
-// measurePeakRSS starts an agent, takes the IP away from a pod so that the agent scans its kernel tables, and returns
-// the agent's peak RSS in bytes. It then assigns the IP again for the next run. kernel holds the fields of the agent's
-// kernel configuration, or is nil for an agent without kernel tables. To prove that the scan took place, an agent with
-// tables must log a removal. One without them must log none.
+// measurePeakRSS starts an agent, makes it scan its kernel tables, and returns the agent's peak RSS in bytes. To
+// trigger the scan, measurePeakRSS takes the IP away from a pod. It gives the IP back for the next run.
+//
+// kernel holds the fields of the agent's kernel configuration. An agent with tables must log a removal, which proves
+// that the scan took place. If kernel is nil, the agent has no tables and must log no removal.
 func (f *podFixture) measurePeakRSS(ctx context.Context, kernel map[string]any) (float64, error) {
 	const (
 		pod       = podsPerNode - 1 // still has its IP after measureRemovalLatency
@@ -280,8 +282,8 @@ func (f *podFixture) measurePeakRSS(ctx context.Context, kernel map[string]any) 
 	return float64(peak), errors.Join(exitErr, assignErr)
 }
 
-// measureChurn creates and deletes many pods. It records how many pod updates the agent received, and how many of them
-// were relevant, which means that it passed them on to the code that cleans up kernel tables.
+// measureChurn creates and deletes many pods. It records how many pod updates the agent received, and how many updates
+// were relevant. An update is relevant if the agent passes it on to the code that cleans up kernel tables.
 func (f *podFixture) measureChurn(ctx context.Context, pinPath string) error {
 	m, err := newPodMap(pinPath, mapEntriesPerPod)
 	if err != nil {

@@ -78,10 +78,10 @@ func interruptOnCancel(cmd *exec.Cmd) {
 	cmd.WaitDelay = killDelay
 }
 
-// trackPeakRSS polls the peak RSS of a process until stop is called, which returns it in bytes. It can miss growth in
-// the last 5 ms before the process exits.
+// trackPeakRSS polls the peak RSS of a process. The returned function stops the polling and returns the peak in bytes.
+// The polling can miss growth in the last 5 ms before the process exits.
 //
-// ru_maxrss is no alternative: a child inherits the value of its parent, which is large for this command.
+// ru_maxrss would be wrong here: a child inherits the value of its parent, and this command's value is large.
 func trackPeakRSS(pid int) (stop func() int64) {
 	return trackMax(5*time.Millisecond, func() int64 { return readPeakRSS(pid) })
 }

@@ -130,9 +130,10 @@ type resourcesResult struct {
 	audit         resourcesAudit
 }
 
-// waitForResourcesCleanup polls the SweepReport until it shows that the agents have removed all stale keys. It returns
-// the time from deletedAt until the report first accounted for all of these keys, as either stale or removed. That
-// time is also valid with an error, and is 0 if the report never got that far.
+// waitForResourcesCleanup polls the SweepReport until the report shows that the agents have removed all stale keys.
+//
+// firstSweep is the time from deletedAt until the report first counted every such key as stale or removed. firstSweep
+// is 0 if the report never did. It is valid even if err is non-nil.
 func (r *runner) waitForResourcesCleanup(
 	ctx context.Context, f *resourcesFixture, agents daemonGroup, deletedAt time.Time,
 ) (firstSweep time.Duration, err error) {
@@ -169,8 +170,8 @@ type resourcesAudit struct {
 	timeToLastPatch       time.Duration // from the deletion until the last patch completed; 0 if there was none
 }
 
-// summarizeResourcesAudit reads the agents' requests since deletedAt, when the Nodes were deleted, from the audit log.
-// It counts them by class, and finds out how often and when the objects were patched.
+// summarizeResourcesAudit reads the agents' requests from the audit log. It starts at deletedAt, when the Nodes were
+// deleted. It counts the requests by class, and records how often and when the agents patched the objects.
 func summarizeResourcesAudit(audit auditLog, deletedAt time.Time, gracePeriod time.Duration) (resourcesAudit, error) {
 	var summary resourcesAudit
 	patchesByResource := map[string]int{}
@@ -226,8 +227,8 @@ func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resource
 	// At any scale, at most a third of the keys are stale, which stays below the agents' maxStale limit.
 	keysPerObject := max(r.scaled(resourcesKeys), 3*resourcesStale)
 	nodeCount := max(r.scaled(resourcesNodes), keysPerObject)
-	// The first names get no Node, and are for the baseline to remove. As many Nodes are deleted later, which leaves
-	// the agents the same number of keys to remove.
+	// The extra names get no Node, and the baseline removes their keys. The benchmark later deletes as many Nodes, so
+	// the agents and the baseline remove the same number of keys.
 	names := nodeNames(resourcesStale + nodeCount)
 	extra, nodes := names[:resourcesStale], names[resourcesStale:]
 	f := &resourcesFixture{
@@ -286,9 +287,9 @@ func (f *resourcesFixture) setKeys(ctx context.Context, i int, keys []string, va
 	return f.rest.Patch(types.MergePatchType).AbsPath(f.objectPath(i), "status").Body(patch).Do(ctx).Error()
 }
 
-// runBaseline removes the extra keys, which exist only for this purpose, with one GET and one PATCH per object. It uses
-// as many workers as all active agents have together. It is a lower bound: it decodes no response, checks no Node, and
-// sets no precondition.
+// runBaseline removes the keys in f.extra, which exist only for the baseline. It sends one GET and one PATCH per
+// object, with as many workers as all active agents have together. Its duration is a lower bound, because it decodes no
+// response, checks no Node, and sets no precondition.
 func (f *resourcesFixture) runBaseline(ctx context.Context) error {
 	return parallelize(ctx, activeAgents*agentWorkers, len(f.objects), func(ctx context.Context, i int) error {
 		if err := f.rest.Get().AbsPath(f.objectPath(i)).Do(ctx).Error(); err != nil {

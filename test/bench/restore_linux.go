@@ -200,8 +200,8 @@ func (f *podFixture) sampleRestores(ctx context.Context, ns *framework.NetNS) (e
 	return nil
 }
 
-// timeRestore assigns a pod its IP again. It returns the milliseconds from the start of that request until the IP is in
-// all of the agent's sets, and until it is in all of the baseline's.
+// timeRestore gives a pod its IP back. It returns the milliseconds until all of the agent's sets contain the IP, and
+// the milliseconds until all of the baseline's sets do. Both times count from the start of the request.
 func (f *podFixture) timeRestore(ctx context.Context, ns *framework.NetNS, pod int) (millis, baselineMillis float64, err error) {
 	start := time.Now()
 	timeUntilInSets := func(sets []string) (float64, error) {

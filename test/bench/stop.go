@@ -91,8 +91,8 @@ func (s stopScenario) spread(agents int) time.Duration {
 	return time.Second
 }
 
-// run measures the scenario on a new control plane for each run, and records the metrics together with those of a
-// baseline in which every client patches its own key.
+// run measures the scenario, with a new control plane for each run. It records the metrics next to a baseline, in which
+// every client patches its own key.
 func (s stopScenario) run(ctx context.Context, r *runner) error {
 	var runs []burstResult
 	for run := range r.runs {
@@ -169,8 +169,9 @@ func (s stopScenario) runOnce(ctx context.Context, r *runner) (result burstResul
 	return result, nil
 }
 
-// newStopBurst returns a burst that stops the agents. Each must remove its key from the SweepReport and from the policy.
-// If s.ownerDies is set, the agent that maintains the SweepReport is killed instead, and its key is not waited for.
+// newStopBurst returns a burst that stops the agents. Each agent must remove its key from the SweepReport and from the
+// policy. If s.ownerDies is set, the burst kills the agent that maintains the SweepReport instead of stopping it. The
+// burst does not wait for the killed agent's key.
 func (s stopScenario) newStopBurst(ctx context.Context, f *fleetFixture) (burst, error) {
 	toStop := slices.Clone(f.nodes)
 	spread := s.spread(len(f.nodes))
@@ -207,8 +208,8 @@ func (s stopScenario) newStopBurst(ctx context.Context, f *fleetFixture) (burst,
 		return time.Now(), errors.Join(playErr, suspendErr)
 	}
 	countRemainingKeys := func(revisions []revision) int {
-		// This is called for the SweepReport and for the policy. If the object has no new revision yet, it still has a key
-		// for every node. So has the initial SweepReport, which can therefore stand in for either object.
+		// The burst calls this function for the SweepReport and for the policy. Until its first new revision, either
+		// object has a key for every node. The initial SweepReport has the same keys, so it can stand in for both.
 		latest := lastOr(revisions, initial)
 		remaining := sets.KeySet(latest.entries).Intersection(sets.New(toStop...))
 		return len(remaining)
@@ -222,9 +223,9 @@ func (s stopScenario) newStopBurst(ctx context.Context, f *fleetFixture) (burst,
 	}, nil
 }
 
-// newConfigureBurst returns a burst that changes the configuration of all agents. Each must then update its key in the
-// SweepReport, so a key is pending while it is missing or reports the old configuration. The burst's times count from
-// when the last agent has reloaded its configuration.
+// newConfigureBurst returns a burst that changes the configuration of all agents. Each agent must then update its key
+// in the SweepReport. A key is pending while it is missing or shows the old configuration. The burst's times count from
+// the last agent's reload.
 func newConfigureBurst(ctx context.Context, f *fleetFixture) (burst, error) {
 	initial, err := f.reportHistory.latest()
 	if err != nil {
@@ -247,8 +248,8 @@ func newConfigureBurst(ctx context.Context, f *fleetFixture) (burst, error) {
 	}, nil
 }
 
-// reconfigureAgents changes the sweep interval of all agents. It returns the time at which all of them had logged that
-// they applied the new configuration.
+// reconfigureAgents changes the sweep interval of all agents. It waits until every agent has logged that it applied the
+// new configuration, and returns the time at which the wait ended.
 func (f *fleetFixture) reconfigureAgents(ctx context.Context) (time.Time, error) {
 	wantApplied := f.fleet.LogCount(agentfleet.AppliedMessage) + len(f.nodes)
 	// Any change to the configuration will do, so the value is arbitrary.

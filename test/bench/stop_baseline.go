@@ -76,8 +76,8 @@ func (r *runner) runSelfPatching(ctx context.Context, opts selfPatchOptions) (re
 	})
 }
 
-// sendPatches patches keys[i] with clients[i], evenly spaced over o.spread. It waits for all requests to complete or
-// time out, and returns the time at which the last one was scheduled to be sent.
+// sendPatches patches keys[i] with clients[i]. It spaces the requests evenly over o.spread, and waits until all
+// requests complete or time out. It returns the time at which the last request was due to be sent.
 func (o selfPatchOptions) sendPatches(ctx context.Context, clients []dynamic.ResourceInterface, keys []string) (time.Time, error) {
 	value := `{"generation": 4}` // differs from newPolicyEntry, so that the patch changes the entry
 	if o.remove {

@@ -96,8 +96,8 @@ func (f *fleetFixture) rollingUpdate(ctx context.Context) error {
 	return nil
 }
 
-// restartAgents stops the agents of the given nodes, starts new ones podStartTime after they have exited, and waits
-// until those are ready.
+// restartAgents stops the agents of the given nodes. Once the old agents have exited, it waits for podStartTime and
+// starts new agents. It returns when the new agents are ready.
 func (f *fleetFixture) restartAgents(ctx context.Context, nodes []string) error {
 	// Each new agent logs AppliedMessage when it has applied its configuration.
 	wantReady := f.fleet.LogCount(agentfleet.AppliedMessage) + len(nodes)
@@ -193,8 +193,8 @@ func (r *runner) startCandidatesInOneProcess(ctx context.Context, kubeconfig str
 	return daemonGroup{process}, nil
 }
 
-// addIdleRequestsMetric counts the fleet's requests between start and end, and records their total with that of the
-// Lease candidates as the baseline. It returns the fleet's requests.
+// addIdleRequestsMetric counts the fleet's requests between start and end, records the total, and returns the counts.
+// The metric's baseline is the total of candidateRequests, the requests that the Lease candidates sent.
 func (f *fleetFixture) addIdleRequestsMetric(start, end time.Time, candidateRequests requestCounts) (requestCounts, error) {
 	requests, err := f.audit.countRequests(agentfleet.UserAgent, start, end)
 	if err != nil {

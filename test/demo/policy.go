@@ -149,8 +149,8 @@ func (c *cluster) waitForRemoval(ctx context.Context, nodes ...string) error {
 	return nil
 }
 
-// waitForOwner waits until the SweepReport shows a removal from the policy and exactly one owner, which is the agent that
-// was elected to clean up the policy. It returns the name of the owner's node.
+// waitForOwner waits until the SweepReport shows a removal from the policy and exactly one owner. The owner is the
+// agent that was elected to clean up the policy. waitForOwner returns the name of the owner's node.
 func (c *cluster) waitForOwner(ctx context.Context) (string, error) {
 	var owner string
 	err := c.waitForReport(ctx, func(report *v1alpha1.SweepReportStatus) error {
@@ -164,8 +164,8 @@ func (c *cluster) waitForOwner(ctx context.Context) (string, error) {
 	return owner, err
 }
 
-// policyOwners returns the nodes whose agents own the policy according to the SweepReport. It returns nil until the report
-// shows a removal, because a report from before that may predate the last election.
+// policyOwners returns the nodes whose agents own the policy according to the SweepReport. It returns nil until the
+// report shows a removal, because an earlier report may predate the last election.
 func policyOwners(report *v1alpha1.SweepReportStatus) []string {
 	target := report.Target(policyTarget)
 	if target == nil || target.Removed == 0 {

@@ -186,9 +186,9 @@ func (d *demo) showGracefulShutdown(ctx context.Context, monitor *safetyMonitor,
 	return d.cluster.waitForRemoval(ctx, node)
 }
 
-// showNodeFailure kills the agents on two nodes, and deletes both Nodes. One of them, owner, runs the agent that is
-// elected to clean up the policy. It waits until both entries are removed, and verifies that another agent has taken
-// over as the owner.
+// showNodeFailure kills the agents on two nodes, and deletes both Nodes. The owner argument names the node whose agent
+// is elected to clean up the policy. showNodeFailure waits until both entries are removed, and verifies that another
+// agent has become the owner.
 func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node, owner string) error {
 	printStep("Simulate a power failure on %s and on the owner, %s", node, owner)
 	printLine("Both agents receive SIGKILL and both Nodes are deleted. Gossip detects the failures in about 10s.")

@@ -50,8 +50,8 @@ func (c *Conn) Close() { c.socket.Close() }
 // MessageType returns the netlink message type for a command of a netfilter subsystem.
 func MessageType(subsystem, command uint16) uint16 { return subsystem<<8 | command }
 
-// Send sends a request without waiting for the response, and returns its sequence number. msgType is a result of MessageType,
-// and body starts with a struct nfgenmsg.
+// Send sends a request without waiting for the response, and returns the request's sequence number. Use MessageType to
+// build msgType. body must start with a struct nfgenmsg.
 func (c *Conn) Send(msgType, flags uint16, body []byte) (seq uint32, err error) {
 	request := nl.NewNetlinkRequest(int(msgType), int(flags))
 	request.RawData = body
@@ -124,8 +124,9 @@ func (m *Message) Errno() unix.Errno {
 	return unix.Errno(-negatedErrno)
 }
 
-// TableError converts an error from operation op to a table state with a troubleshooting hint. If the kernel lacks the
-// subsystem, the hint is unsupportedFormat, formatted with err. Pass "" for a subsystem that is always available.
+// TableError converts an error from operation op to a table state with a troubleshooting hint. unsupportedFormat is the
+// hint for a kernel that lacks the subsystem. It must have one formatting verb, which receives err. Pass "" for a
+// subsystem that is always available.
 func TableError(op, unsupportedFormat string, err error) *dataplane.TableError {
 	switch {
 	case errors.Is(err, unix.EPERM):
@@ -194,7 +195,8 @@ func (d *dumpState) handleMessage(m Message) (last bool, err error) {
 	return false, nil
 }
 
-// finalError returns nil if the dump was complete and consistent. err is the result of Receive.
+// finalError returns nil if the dump was complete and consistent. err is the result of Receive, and takes precedence
+// over the failures that handleMessage saved.
 func (d *dumpState) finalError(err error) error {
 	switch {
 	case err != nil:
