@@ -142,8 +142,9 @@ func New(opts Options) (*Agent, error) {
 	return a, nil
 }
 
-// newLoggers returns the agent's two loggers. log drops entries below opts.LogLevel. auditLog ignores that level, so
-// that the records of removals are not filtered out.
+// newLoggers returns the agent's two loggers:
+//   - log drops entries below opts.LogLevel.
+//   - auditLog ignores opts.LogLevel, so that the records of removals are not filtered out.
 func newLoggers(opts Options) (log, auditLog *zap.Logger) {
 	baseLog := cmp.Or(opts.Log, zap.NewNop())
 	auditLog = baseLog.With(zap.String("node", opts.Node))
@@ -172,8 +173,10 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 // start starts the components in dependency order: the HTTP servers, gossip, and then everything that needs the member
-// list. It blocks until the API server has responded and gossip is ready, and returns nil early if ctx is done. In every
-// case, the caller must call shutdown to stop the components that were started.
+// list. Each component joins one of the given stages, which determines when shutdown stops the component.
+//
+// start blocks until the API server has responded and gossip is ready. It returns nil early if ctx is done. The caller
+// must always call shutdown afterward, even on an error.
 func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 	// Serve HTTP first, so that the health checks can report which phase the agent is in.
 	cfg := a.config.Load()
@@ -200,7 +203,7 @@ func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 	if err != nil {
 		return err
 	}
-	// Advertise the first configuration before joining, which saves a metadata update when it is applied.
+	// Advertise the first configuration before joining. applyConfig then has no metadata change to broadcast.
 	const firstGeneration, rejected = 1, false
 	a.cluster.SetConfig(cfg.Hash(), firstGeneration, rejected)
 	events := telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events"))
@@ -258,8 +261,9 @@ func (a *Agent) buildComponents(events record.EventRecorder) {
 // reportName returns the name of the SweepReport in the current configuration, or "" if there is none.
 func (a *Agent) reportName() string { return a.config.Load().Report.Name }
 
-// newElector creates the Elector. Its roster, which is the list of agents that should exist, comes from the agents'
-// Service if one is configured, and from the SweepReport otherwise. Only a Service can verify that members are agent pods.
+// newElector creates the Elector. The Elector needs a roster: the list of agents that should exist. If a Service is
+// configured for the agents, that Service provides the roster. Otherwise, the SweepReport does. Only a Service lets the
+// Elector verify that members are agent pods.
 func (a *Agent) newElector() *election.Elector {
 	roster := election.ReportRoster(a.client, a.reportName)
 	service := a.config.Load().Gossip.Service
@@ -315,7 +319,8 @@ func (a *Agent) newCleanupService() *selfcleanup.Service {
 	})
 }
 
-// undoLog returns the log in which entries are recorded before they are removed, so that they can be restored.
+// undoLog returns the log that records each entry before its removal. The records make it possible to restore the
+// entries.
 func (a *Agent) undoLog() status.UndoLog {
 	return status.UndoLog{
 		ClusterUID: a.clusterUID,
@@ -324,9 +329,9 @@ func (a *Agent) undoLog() status.UndoLog {
 	}
 }
 
-// waitForClusterUID returns the UID of the kube-system namespace, which keeps the gossip of different clusters apart.
-// It retries with backoff until the API server responds, and logs an error only if it differs from the previous one. It
-// returns false if ctx is done first.
+// waitForClusterUID returns the UID of the kube-system namespace. Gossip uses this UID to keep different clusters
+// apart. waitForClusterUID retries with backoff until the request succeeds, and returns false if ctx is done first. It
+// does not log the same error twice in a row.
 func (a *Agent) waitForClusterUID(ctx context.Context) (types.UID, bool) {
 	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Jitter: 0.2, Steps: 10, Cap: 30 * time.Second}
 	lastErr := ""
@@ -348,8 +353,9 @@ func (a *Agent) waitForClusterUID(ctx context.Context) (types.UID, bool) {
 	}
 }
 
-// newCluster creates this agent's gossip member, without starting it. The member finds its peers through the agents'
-// Service, or else from the static list in cfg. label identifies the Kubernetes cluster.
+// newCluster creates this agent's gossip member, without starting it. The member finds peers through the agents'
+// Service, or else in the static list cfg.Peers. The label identifies the Kubernetes cluster; members with different
+// labels reject each other.
 func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, error) {
 	bind, advertise, err := gossipAddresses(cfg, a.opts.API.Host, os.Getenv)
 	if err != nil {

@@ -19,8 +19,9 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// TestRemovesOnlyStaleKeys verifies that the agents remove the keys of nodes that do not exist and keep all others,
-// including when a deleted node's agent shuts down or was the owner.
+// TestRemovesOnlyStaleKeys verifies that the agents remove the keys of nonexistent nodes, and keep all other keys. It
+// also covers two deleted Nodes: the agent of the first shuts down, and the agent of the second is the owner and
+// crashes.
 func TestRemovesOnlyStaleKeys(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes := f.createNodes(4) // the last one has no agent
@@ -127,7 +128,7 @@ func TestUntrustedTargetSurvivesRollout(t *testing.T) {
 	f.server.DeleteNode(t, deleted)
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return len(s.PendingNodes) > 0 })
 
-	// The agents restart with a short grace period. They remove that key, but not the one that never was a Node.
+	// The agents restart with a short grace period. They remove the deleted Node's key, and keep the key "not-a-node".
 	f.stopAgents(agents...)
 	f.assertPatches(0)
 	f.options = "gracePeriod: 1s\nsweepInterval: 1h"

@@ -118,7 +118,8 @@ func writeFile(t *testing.T, path, content string) {
 	}
 }
 
-// waitFor polls until condition returns true, and fails the test on a timeout. description completes "waiting for".
+// waitFor polls until the condition returns true, and fails the test on a timeout. The failure message uses the
+// description to say what the test was waiting for.
 func (f *fixture) waitFor(description string, condition func() bool) {
 	f.Helper()
 	apiserver.Eventually(f.T, description, func() error {
@@ -171,9 +172,9 @@ func (f *fixture) createWidget(name string, keys ...string) {
 	f.server.Apply(f, f.namespace, fmt.Sprintf(manifest, f.resource.Group, name, statusWithKeys(keys)))
 }
 
-// createWidgetsPerOwner creates perOwner Widgets for each of the given agents, all with the given keys. A hash of a
-// Widget's name determines which agent owns it, so this tries names until each agent has its share. It returns the
-// owner of each Widget by the Widget's name.
+// createWidgetsPerOwner creates Widgets with the given keys, such that each agent owns perOwner of them. A hash of the
+// Widget's name determines the owner, so the function tries names until each agent has its share. The result maps each
+// Widget's name to its owner.
 func (f *fixture) createWidgetsPerOwner(agents []string, perOwner int, keys ...string) map[string]string {
 	f.Helper()
 	ownerByWidget := map[string]string{}
@@ -276,8 +277,8 @@ func (f *fixture) newAgent(name string) *testAgent {
 	return a
 }
 
-// writeConfig writes the fixture's configuration, followed by the given lines, to the agent's file. A running agent
-// reloads it. Unless the options or the lines say otherwise, mode is Enforce and maxStale is 100%.
+// writeConfig writes the fixture's configuration to the agent's file, and appends the given lines. A running agent
+// reloads the file. mode defaults to Enforce and maxStale to 100%; f.options or the lines can override both.
 func (a *testAgent) writeConfig(lines ...string) {
 	f := a.f
 	f.Helper()
@@ -317,8 +318,11 @@ func (a *testAgent) waitForFirstSweep(target string) {
 	a.f.waitFor("the first sweep", func() bool { return a.agent.recorder.Status(target) != nil })
 }
 
-// start runs the agent in the background until it is stopped or the test ends. It writes a configuration file if there
-// is none. At the end of the test, it prints the agent's log after a failure, and checks the log for duplicate fields.
+// start runs the agent in the background until the agent is stopped or the test ends. The overrides modify the default
+// Options. start writes a configuration file if there is none.
+//
+// When the test ends, a cleanup checks the agent's log for duplicate fields. The cleanup also prints the log if the
+// test failed.
 func (a *testAgent) start(overrides ...func(*Options)) {
 	f := a.f
 	f.Helper()
@@ -443,8 +447,8 @@ func (a *testAgent) stop() error {
 	return a.waitForExit()
 }
 
-// kill simulates SIGKILL. It cuts the agent off from the API server and from gossip before it stops it, so that the
-// shutdown has no visible effect. It then clears the proxy's fault, so that the agent can be started again.
+// kill simulates SIGKILL. It first cuts the agent off from the API server and from gossip, so that the shutdown has no
+// visible effect. After the agent has stopped, kill clears the proxy's fault to allow a restart.
 func (a *testAgent) kill() {
 	a.disconnectAPI()
 	if a.hasStarted() {
@@ -518,8 +522,8 @@ func (f *fixture) stopAgents(agents ...*testAgent) {
 	}
 }
 
-// waitForMembers waits until each running agent sees the given number of eligible gossip members, including itself, and
-// has updated its election state to match them. It fails the test at once if an agent exits.
+// waitForMembers waits until each running agent sees the given number of eligible gossip members, including itself. The
+// agent's election state must also match those members. The test fails at once if an agent exits.
 func (f *fixture) waitForMembers(count int) {
 	f.Helper()
 	for _, a := range f.agents {
@@ -538,11 +542,13 @@ func (f *fixture) waitForMembers(count int) {
 // hasExited reports whether Run has returned a result that waitForExit has not yet received.
 func (a *testAgent) hasExited() bool { return len(a.result) > 0 }
 
-// checkElectionSettled returns an error unless the agent sees wantEligible members that can be elected, and its
-// election state matches the current ranking of those members.
+// checkElectionSettled returns an error unless all of the following hold:
+//   - The agent sees wantEligible eligible members.
+//   - The agent's election state matches the current ranking of the members.
+//   - Every member has been running for a grace period.
 //
-// The election prefers members that have been running for a grace period, so the ranking can change until then. With
-// several members, it therefore also requires all of them to be that old, unless the period is too long to wait for.
+// The last condition exists because the election prefers members of that age, so the ranking can change until then. The
+// condition does not apply if there is only one member, or if the grace period is too long to wait for.
 func (a *testAgent) checkElectionSettled(wantEligible int) error {
 	if !a.hasStarted() {
 		return errors.New("not started")
@@ -587,8 +593,8 @@ func (f *fixture) ownersOf(target string) []*testAgent {
 	return owners
 }
 
-// ownsTarget reports whether the agent considers itself the owner of the named target. Owners are elected per resource,
-// so if the configuration lists the target's resources by name, it checks the first of them.
+// ownsTarget reports whether the agent considers itself the owner of the named target. Owners are elected per resource.
+// If the configuration lists the target's resources by name, ownsTarget checks only the first resource.
 func (a *testAgent) ownsTarget(name string) bool {
 	for _, target := range a.agent.config.Load().targets {
 		if target.Name != name {
@@ -692,7 +698,8 @@ func (f *fixture) assertNoSweepWarnings() {
 	}
 }
 
-// dropPackets drops the gossip traffic that the rule selects, until it is replaced or healNetwork is called.
+// dropPackets drops the gossip traffic that the rule selects. The rule applies until the next call to dropPackets or
+// healNetwork.
 func (f *fixture) dropPackets(rule dropRule) { f.packetLoss.Store(&rule) }
 
 // partition blocks gossip between the group and all other agents.

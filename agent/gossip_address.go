@@ -17,8 +17,11 @@ import (
 // hostIPEnv is set to status.hostIP in the agent's pod.
 const hostIPEnv = "HOST_IP"
 
-// gossipAddresses returns the IPs to bind and to advertise. An unset advertise address defaults to the bind address,
-// unless that is a wildcard. Any address that remains unset defaults to the node's IP. apiServer is a rest.Config.Host.
+// gossipAddresses returns the IPs to bind and to advertise. Unset addresses get these defaults:
+//   - The advertise address defaults to the configured bind address, unless the bind address is a wildcard.
+//   - Any address that is still unset defaults to the node's IP.
+//
+// nodeAddress uses apiServer (a rest.Config.Host) and getenv to find the node's IP.
 func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) string) (bind, advertise string, err error) {
 	bind, advertise = cfg.BindAddress, cfg.AdvertiseAddress
 	if advertise == "" && isSpecificIP(bind) {

@@ -24,9 +24,10 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// inNetworkNamespace lets a test run in its own network namespace. In the original process, it reruns the test in a
-// child process that has one, reports the child's failure if any, and returns false; the caller must then return. In the
-// child, it returns true.
+// inNetworkNamespace lets a test run in its own network namespace:
+//   - In the original process, it reruns the test in a child process with a new namespace, and returns false. The
+//     caller must then return. A failure of the child fails the test.
+//   - In the child process, it returns true.
 func inNetworkNamespace(t *testing.T) bool {
 	t.Helper()
 	const envVar = "UNSTALE_TEST_NETNS"
@@ -145,8 +146,10 @@ func (f *kernelFixture) waitForConnections(description string, want ...string) {
 	})
 }
 
-// TestKernelConnections verifies that the connections and neighbors of a released IP are removed, except for the TCP
-// connections of a terminating pod and the connections of the next pod with that IP.
+// TestKernelConnections verifies that the agent removes the connections and neighbor entries of a released IP. The
+// agent must keep two kinds of connections:
+//   - the TCP connections of a terminating pod
+//   - the connections of the next pod with the same IP
 func TestKernelConnections(t *testing.T) {
 	if !inNetworkNamespace(t) {
 		return
@@ -169,7 +172,8 @@ func TestKernelConnections(t *testing.T) {
 	f.start()
 	f.waitForJournal(released, live, terminating, reused)
 
-	// Add the connections only now that the agent has enabled conntrack timestamps. Those to port 53 are inbound.
+	// Add the connections after the agent has started, because the agent enables conntrack timestamps. The connections
+	// to port 53 are inbound.
 	addConnection(t, tcp, f.podAddress(released, 4000), peer)
 	addConnection(t, udp, "192.0.2.1:4000", f.podAddress(released, 53))
 	addConnection(t, tcp, f.podAddress(live, 4000), peer)
@@ -196,8 +200,8 @@ func TestKernelConnections(t *testing.T) {
 	f.waitForConnections("removal for released IPs", liveTCP, liveUDP, terminatingTCP, predecessorTCP)
 	f.waitForDecision(conntrack.TargetName, terminating, verdict.PodTerminating)
 
-	// A new pod reuses an IP, and only the connection that is older than that pod is removed. A start time has a
-	// resolution of one second, so the pod starts more than a second after the old connection.
+	// A new pod reuses an IP. The agent removes only the connection that is older than the new pod. A pod's start time
+	// has a resolution of one second, so start the pod more than a second after the old connection.
 	started := time.Now().Add(2 * time.Second).Truncate(time.Second)
 	f.createPod("successor", reused)
 	f.patchStatus("successor", fmt.Sprintf(`"startTime": %q`, started.UTC().Format(time.RFC3339)))

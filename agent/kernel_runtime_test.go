@@ -76,11 +76,13 @@ func (f *runtimeFixture) waitForLog(message string) {
 	f.waitFor("log message "+message, func() bool { return f.logs.FilterMessageSnippet(message).Len() > 0 })
 }
 
-// TestKernelChecksRuntime verifies that the entry of a released IP is kept while the container runtime has the pod's
-// sandbox, or is unavailable. It is removed once the sandbox has stopped, or the runtime is no longer configured.
+// TestKernelChecksRuntime verifies that the agent keeps the entry of a released IP in two cases:
+//   - The container runtime still has the pod's sandbox. The agent removes the entry once the sandbox has stopped.
+//   - The runtime is unavailable. The agent removes the entry once the configuration has no runtime endpoint.
 func TestKernelChecksRuntime(t *testing.T) {
 	f := newRuntimeFixture(t)
-	// Each pod is named for how it releases its IP: by a forced deletion, by a status update, or last of all.
+	// Each pod is named for the way it releases its IP. "forced" is force-deleted, and "cleared" loses the IP in a
+	// status update. "last" keeps its IP until the runtime is unavailable.
 	forcedIP := f.runPod("forced")
 	clearedIP := f.runPod("cleared")
 	lastIP := f.runPod("last")
@@ -101,7 +103,7 @@ func TestKernelChecksRuntime(t *testing.T) {
 	f.stopSandbox("cleared")
 	f.waitForEntries(nodeTable.name, lastIP)
 
-	// Let the agent finish with the second IP while the runtime is still available.
+	// Let the agent finish with clearedIP while the runtime is still available.
 	hasClearedIP := func(r podip.Release) bool { return r.IP == f.podIP(clearedIP) }
 	f.waitFor("the release to complete", func() bool { return !slices.ContainsFunc(f.pendingReleases(), hasClearedIP) })
 

@@ -186,13 +186,15 @@ func (f *kernelFixture) clearPodIP(name string) {
 	f.patchStatus(name, `"podIP": null, "podIPs": null`)
 }
 
-// setSandboxReady sets the pod condition with which the kubelet reports whether the pod has a working sandbox.
+// setSandboxReady sets the status of the pod's PodReadyToStartContainers condition. The kubelet uses this condition to
+// report whether the pod has a working sandbox.
 func (f *kernelFixture) setSandboxReady(name, value string) {
 	f.Helper()
 	f.patchStatus(name, fmt.Sprintf(`"conditions": [{"type": "PodReadyToStartContainers", "status": %q}]`, value))
 }
 
-// patchStatus merges fields, the members of a JSON object without its braces, into a pod's status.
+// patchStatus merges a JSON fragment into the named pod's status. The fields argument is a JSON object without the
+// outer braces.
 func (f *kernelFixture) patchStatus(name, fields string) {
 	f.Helper()
 	f.server.PatchStatus(f.T, apiserver.Pods, f.namespace, name, `{"status": {`+fields+`}}`)
@@ -214,8 +216,9 @@ func (f *kernelFixture) deletePodWithGracePeriod(name string, seconds int64) {
 	}
 }
 
-// waitForSync waits until the agent has processed all earlier pod updates, so that a test can assert that an entry was
-// not removed. It creates a marker pod, releases its IP, and waits until the agent has removed that IP from the table.
+// waitForSync waits until the agent has processed all earlier pod updates. A test can then assert that an entry was not
+// removed. waitForSync creates a marker pod, releases the marker's IP, and waits until the agent has removed that IP
+// from the table.
 func (f *kernelFixture) waitForSync(table string) {
 	f.Helper()
 	name := apiserver.Unique("marker")
@@ -245,8 +248,8 @@ func (f *kernelFixture) addEntry(table string, n byte) {
 	}
 }
 
-// waitForJournal waits until the agent has saved the given IPs in its journal file, and would therefore detect their
-// release after a restart. hosts are the last bytes of the IPs.
+// waitForJournal waits until the agent has saved the given IPs in its journal file. From then on, the agent detects a
+// release of those IPs even across a restart. Each value in hosts is the last byte of an IP.
 func (f *kernelFixture) waitForJournal(hosts ...byte) {
 	f.Helper()
 	apiserver.Eventually(f.T, "the journal to list the IPs", func() error {
@@ -383,8 +386,9 @@ func TestKernelSandboxLost(t *testing.T) {
 	f.expectEntries(nodeTable.name, lostIP, recoveredIP)
 }
 
-// TestKernelIPReuse verifies that the entry of a released IP is kept if another pod has that IP, regardless of the order
-// of the pod updates, unless the new pod uses the host network.
+// TestKernelIPReuse verifies that the agent keeps the entry of a released IP if another pod has that IP. The order of
+// the pod updates must not matter. A new pod on the host network is the exception: such a pod does not protect the
+// entry.
 func TestKernelIPReuse(t *testing.T) {
 	// The last byte of each IP.
 	const (
@@ -402,19 +406,19 @@ func TestKernelIPReuse(t *testing.T) {
 	f.start()
 	f.waitForJournal(overlappingIP, sameNameIP, reassignedIP, hostNetworkIP)
 
-	// One IP appears in the status of the next pod before the previous pod releases it.
+	// Pod b gets overlappingIP before pod a releases the IP.
 	f.createPod("b", overlappingIP)
 	f.clearPodIP("a")
 	f.waitForDecision(nodeTable.name, overlappingIP, verdict.IPInUse)
 	f.patchStatus("a", containerTerminated)
 	f.deletePod("a")
 
-	// The second IP goes to a new pod with the same name.
+	// sameNameIP goes to a new pod with the same name.
 	f.patchStatus("same-name", containerTerminated)
 	f.deletePod("same-name")
 	f.createPod("same-name", sameNameIP)
 
-	// While the agent is down, the third IP goes to another pod, and the fourth to a pod on the host network.
+	// While the agent is down, reassignedIP goes to another pod, and hostNetworkIP goes to a pod on the host network.
 	f.kill()
 	f.clearPodIP("restart")
 	f.createPod("successor", reassignedIP)
@@ -428,7 +432,7 @@ status: {phase: Running, podIP: %s, podIPs: [{ip: %[2]s}]}
 	f.start()
 	f.waitForDecision(nodeTable.name, reassignedIP, verdict.IPInUse)
 
-	// Only the entry of the fourth IP is removed, because a hostNetwork pod does not protect an IP.
+	// Only the entry of hostNetworkIP is removed, because a hostNetwork pod does not protect an IP.
 	f.waitForSync(nodeTable.name)
 	f.expectEntries(nodeTable.name, overlappingIP, sameNameIP, reassignedIP)
 }
@@ -444,9 +448,9 @@ func (f *kernelFixture) waitUntilIdle() {
 	})
 }
 
-// TestKernelJournal releases an IP while the agent is down. After a restart, the agent knows about that IP only from
-// its journal, so it must remove the entry if the journal is intact, and keep it if the journal is corrupt. The journal
-// is a file in kernel.stateDir that lists the IPs of the node's pods.
+// TestKernelJournal releases an IP while the agent is down. The restarted agent knows about the IP only from the
+// journal, a file in kernel.stateDir that lists the IPs of the node's pods. If the journal is intact, the agent must
+// remove the IP's entry. If the journal is corrupt, the agent must keep the entry.
 func TestKernelJournal(t *testing.T) {
 	const releasedIP, liveIP = 1, 2 // the last byte of each IP
 	// releaseWhileDown returns a fixture in which the agent was killed, and a pod then released its IP.
@@ -495,14 +499,14 @@ func TestKernelForceDelete(t *testing.T) {
 	f.start()
 	f.waitForJournal(ip)
 
-	// Delete the pod while its container is running. Each waitForSync lasts until the agent has removed the entry of
-	// another pod, which takes a grace period, so the entry outlasts two grace periods.
+	// Force-delete the pod while its container is running: deletePod uses no grace period. Each waitForSync takes one
+	// grace period of the agent, so the entry must outlast two of those.
 	f.deletePod("forced")
 	f.waitForSync(nodeTable.name)
 	f.waitForSync(nodeTable.name)
 	f.expectEntries(nodeTable.name, ip)
 
-	// Its removal is postponed by at least the time that the agent allows the kubelet to kill the containers.
+	// The agent postpones the removal by at least killTimeout, to give the kubelet time to kill the containers.
 	const killTimeout = 30 * time.Second
 	isPostponed := func(r podip.Release) bool { return r.IP == f.podIP(ip) && r.NotBefore.Sub(r.Since) >= killTimeout }
 	if pending := f.pendingReleases(); !slices.ContainsFunc(pending, isPostponed) {
@@ -515,8 +519,8 @@ func (f *kernelFixture) pendingReleases() []podip.Release {
 	return f.agent.config.Load().kernel.Pending()
 }
 
-// TestKernelClusterScope verifies that a table with the scope Cluster keeps a released IP that a pod on another node
-// now has, whereas a table with the scope Node does not.
+// TestKernelClusterScope moves an IP to a pod on another node. A table with the scope Cluster must keep the IP's entry.
+// A table with the scope Node must remove the entry.
 func TestKernelClusterScope(t *testing.T) {
 	const movedIP, unusedIP = 1, 2 // the last byte of each IP
 	f := newKernelFixture(t, kernelTable{name: "cluster", options: "scope: Cluster"})
@@ -536,8 +540,8 @@ func TestKernelClusterScope(t *testing.T) {
 	f.waitForEntries(nodeTable.name) // empty
 }
 
-// TestKernelModes verifies that IPs that are released in Report mode, or while the configuration has no kernel section,
-// are scrubbed after a change to Enforce.
+// TestKernelModes releases one IP in Report mode, and another IP while the configuration has no kernel section. The
+// agent must remove each IP's entry after a change to Enforce mode.
 func TestKernelModes(t *testing.T) {
 	const firstIP, secondIP = 1, 2 // the last byte of each IP
 	f := newKernelFixture(t)
@@ -570,8 +574,8 @@ func TestKernelModes(t *testing.T) {
 	f.waitForEntries(nodeTable.name) // empty
 }
 
-// TestKernelUnconfirmed verifies that an entry is kept while the agent cannot list pods to confirm that no pod has the
-// IP, and is removed once it can.
+// TestKernelUnconfirmed verifies that the agent keeps the entry of a released IP while listing pods fails. The agent
+// needs the list to confirm that no pod has the IP. Once the list succeeds, the agent must remove the entry.
 func TestKernelUnconfirmed(t *testing.T) {
 	const ip = 1 // the last byte of the IP
 	f := newKernelFixture(t)

@@ -16,13 +16,13 @@ func TestIsolatedAgentRemovesNothing(t *testing.T) {
 	nodes, agents := f.startCluster(4)
 	f.waitForReportedAgents(nodes...)
 
-	// The SweepReport lists four agents, of which the isolated one now sees only itself.
+	// Isolate the owner. The owner then sees only itself, while the SweepReport lists four agents.
 	isolated := f.waitForOwner("shared")
 	f.partition(isolated)
 	f.waitFor("the minority check", func() bool { return isolated.state().Minority })
 
-	// Delete the Node of an agent in the majority. Only gossip membership protects its key now, so the isolated agent,
-	// which cannot see that member, would consider the key stale.
+	// Delete the Node of an agent in the majority. Only gossip membership protects that agent's key now. The isolated
+	// agent cannot see the member, and would consider the key stale.
 	f.server.DeleteNode(t, without(agents, isolated)[0].name)
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
@@ -190,24 +190,28 @@ func TestNewIsolatedAgentRemovesNothing(t *testing.T) {
 	testNewIsolatedAgent(t, clusterSize)
 }
 
-// TestAgentWithoutNodeBreaksTie isolates a new agent from a cluster of two, one of which has lost its Node. Counting
-// only agents with a Node, the new agent sees one out of two, which is a tie. It must also count the running agent
-// without a Node, conclude that it is in a minority, and remove nothing.
+// TestAgentWithoutNodeBreaksTie verifies that a running agent without a Node counts in the majority check. The test
+// isolates a new agent from a cluster of two agents. One of those two has lost its Node. If only agents with a Node
+// counted, the new agent would see one out of two, which is a tie. The new agent must instead conclude that it is in a
+// minority, and remove nothing.
 func TestAgentWithoutNodeBreaksTie(t *testing.T) {
 	const clusterSize = 2
 	testNewIsolatedAgent(t, clusterSize)
 }
 
-// testNewIsolatedAgent starts a cluster of the given size, deletes the Node of one running agent, and adds an agent that
-// cannot reach the cluster. The new agent must learn from the SweepReport that it is in a minority. It must stay ready,
-// but neither watch Nodes nor remove the key of the deleted Node.
+// testNewIsolatedAgent starts a cluster of the given size, and deletes the Node of one running agent. It then adds a
+// new agent that cannot reach the cluster. The new agent must:
+//   - learn from the SweepReport that it is in a minority
+//   - stay ready
+//   - neither watch Nodes nor remove the key of the deleted Node
 func testNewIsolatedAgent(t *testing.T, size int) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
 	nodes, _ := f.startCluster(size)
 	f.waitForReportedAgents(nodes...)
 
-	// Only gossip membership protects this key now, so an agent that cannot see the member would consider it stale.
+	// Once the Node is deleted, only gossip membership protects the key nodes[0]. An agent that cannot see that member
+	// would consider the key stale.
 	f.server.DeleteNode(t, nodes[0])
 
 	isolated := f.newAgent(f.createNode())

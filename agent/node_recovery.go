@@ -14,8 +14,8 @@ import (
 // recoveryDelay postpones a new pruner's first sweep, in case it has just started and does not see all members yet.
 const recoveryDelay = 10 * time.Second
 
-// runRecoveryWhilePruner runs node recovery whenever this agent is the pruner, which is the one agent that is elected to
-// taint and delete failed Nodes. It returns when ctx is done.
+// runRecoveryWhilePruner runs node recovery whenever this agent is the elected pruner. The pruner is the one agent that
+// taints and deletes failed Nodes. runRecoveryWhilePruner returns when ctx is done.
 func (a *Agent) runRecoveryWhilePruner(ctx context.Context, cfg *appliedConfig) {
 	// Subscribe before being elected, so that the changes include the departure of the previous pruner.
 	memberChanges := a.cluster.Subscribe()
@@ -25,9 +25,9 @@ func (a *Agent) runRecoveryWhilePruner(ctx context.Context, cfg *appliedConfig) 
 	a.elector.RunWhile(ctx, isPruner, func(ctx context.Context) { a.runRecovery(ctx, cfg, memberChanges) })
 }
 
-// runRecovery taints and deletes failed Nodes until ctx is done. It is called each time this agent is elected as the
-// pruner, the one agent that runs node recovery. It starts without the previous pruner's observations, and inherits only
-// status.recovery in the SweepReport.
+// runRecovery taints and deletes failed Nodes until ctx is done. It runs each time this agent is elected as the pruner.
+// A new pruner does not inherit the previous pruner's observations, only status.recovery in the SweepReport.
+// memberChanges reports departures from gossip, which can trigger an earlier sweep.
 func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChanges *gossip.Subscription) {
 	defer a.setTargetStatus(noderecovery.Target, nil)
 

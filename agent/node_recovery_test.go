@@ -49,9 +49,9 @@ func (a *testAgent) assertSingleRecoveryAction(action string) {
 	framework.Equal(t, recoveryActionSample.FindAllString(metrics, -1), []string{want})
 }
 
-// TestNodeRecovery verifies that node recovery survives a failover: one pruner taints a failed Node, and its successor
-// deletes it. The test is slow, because each pruner first observes the Node's Lease for a minute. A pruner is an agent
-// with the role that may taint and delete Nodes; one of them is elected at a time.
+// TestNodeRecovery verifies that node recovery survives a failover. A pruner is an agent whose role allows it to taint
+// and delete Nodes. One pruner is elected at a time. The first pruner taints a failed Node, and the second pruner
+// deletes that Node. The test is slow, because each pruner first observes the Node's Lease for a minute.
 func TestNodeRecovery(t *testing.T) {
 	t.Parallel()
 	// Recovery depends on all Nodes, so it needs its own server.
@@ -89,7 +89,8 @@ nodeRecovery:
 	elected.kill()
 	f.setNodeReady(elected.name, "False") // with Unknown, recovery would treat this Node as failed too
 
-	// Its successor deletes that Node, but leaves alone the unready Node whose agent is running.
+	// The successor deletes the Node "failed". It leaves the unready Node "running" alone, because that Node's agent is
+	// running.
 	f.waitForEvent("default", "failed", "NodeDeleted")
 	framework.Equal(t, f.server.Exists(t, apiserver.Nodes, "", "failed"), false)
 	successor.assertSingleRecoveryAction("Prune")
@@ -121,7 +122,8 @@ func TestReportModeInterruptsRecovery(t *testing.T) {
 	f.createReport()
 	a := f.newAgent(f.createNode())
 
-	// Block the lists of complete Nodes, which only recovery sends. Other components list only metadata.
+	// Block the requests that list full Node objects. Only recovery sends such requests; the other components list only
+	// metadata.
 	var recoveryLists atomic.Int32
 	a.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		metadataOnly := strings.Contains(r.Header.Get("Accept"), "PartialObjectMetadata")
@@ -134,7 +136,8 @@ func TestReportModeInterruptsRecovery(t *testing.T) {
 	a.start(asPruner)
 	f.waitFor("the first list", func() bool { return recoveryLists.Load() > 0 })
 
-	// The new mode is applied while the first list still hangs, so there has been no second one.
+	// The agent applies the new mode while the first list still hangs. A second list would mean that the first had
+	// timed out.
 	a.writeConfig("mode: Report")
 	a.waitForMode(status.Report)
 	framework.Equal(t, recoveryLists.Load(), 1)

@@ -67,14 +67,15 @@ func TestDeletesOnlyStaleObjects(t *testing.T) {
 	f.startAgents(nodes...)
 	f.waitForGadgets(nodes...)
 
-	// The owner crashes, and its Node is deleted. The next owner deletes its Gadget.
+	// The owner crashes, and its Node is deleted. The next owner deletes the crashed owner's Gadget.
 	owner := f.waitForOwner("gadgets")
 	owner.kill()
 	f.server.DeleteNode(t, owner.name)
 	nodes = without(nodes, owner.name)
 	f.waitForGadgets(nodes...)
 
-	// That owner shuts down, but its Node remains. The last agent keeps its Gadget, and deletes a new stale one.
+	// The second owner shuts down, but its Node remains. The last agent keeps that node's Gadget, and deletes a new
+	// stale Gadget.
 	f.stopAgents(f.waitForOwner("gadgets"))
 	f.createGadgets("stale-2")
 	f.waitForGadgets(nodes...)
@@ -126,11 +127,12 @@ func TestObjectsOfDeletedNodeAreListedByLabel(t *testing.T) {
 	f.server.DeleteNode(t, nodes[3])
 	f.waitForGadgets(nodes[:3]...)
 
-	// So is an object that is created after the Node's deletion.
+	// An object that is created after the Node's deletion is deleted too.
 	f.createGadgets(nodes[3])
 	f.waitForGadgets(nodes[:3]...)
 
-	// Every list selected the deleted Node, unless the test was so slow that the periodic full list came up.
+	// Every LIST request must select the deleted Node by label. Skip the check if the test was slow enough to reach the
+	// periodic full list.
 	const fullListInterval = 12 * interval // see resyncsPerFullList in agent/controller
 	for _, r := range a.proxy.Matching("LIST gadgets." + f.crd.Group) {
 		selectsDeletedNode := strings.Contains(r.Query.Get("labelSelector"), nodes[3])

@@ -76,9 +76,9 @@ func TestResourcesAreSpreadOverOwners(t *testing.T) {
 	}
 }
 
-// TestOnlyActiveAgentsWatchNodes verifies that only the two active agents out of four watch Nodes, before and after one
-// of them is replaced, and that the inactive agents send no requests at all. Active agents are those that are elected
-// to own resources; activeAgents sets their number.
+// TestOnlyActiveAgentsWatchNodes verifies that only active agents watch Nodes, even after an active agent is replaced.
+// Inactive agents must send no requests at all. An agent is active if it is elected to own resources. The setting
+// activeAgents makes two of the four agents active.
 func TestOnlyActiveAgentsWatchNodes(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s\nactiveAgents: 2")
 	f.startCluster(4)
@@ -93,8 +93,8 @@ func TestOnlyActiveAgentsWatchNodes(t *testing.T) {
 	f.assertIdleRequests()
 }
 
-// waitForNodeWatches checks that wantActive agents are active, and waits until they, and no others, have an open watch
-// on Nodes. It returns their names.
+// waitForNodeWatches checks that the number of active agents is wantActive. It then waits until exactly the active
+// agents have an open watch on Nodes, and returns their names.
 func (f *fixture) waitForNodeWatches(wantActive int) []string {
 	f.Helper()
 	active := f.waitForOwner("shared").state().Active
@@ -186,7 +186,8 @@ func TestFailoverOnLogFailure(t *testing.T) {
 	nodes := f.createNodes(2)
 	f.createWidget("shared", nodes...)
 
-	// The owner is not known in advance, so give both agents a log that fails once failing points to that agent.
+	// The owner is not known in advance, so give both agents a log that can fail. Storing an agent in the variable
+	// failing breaks that agent's log.
 	var failing atomic.Pointer[testAgent]
 	for _, a := range []*testAgent{f.newAgent(nodes[0]), f.newAgent(nodes[1])} {
 		logErr := func() error {
@@ -196,7 +197,8 @@ func TestFailoverOnLogFailure(t *testing.T) {
 			return nil
 		}
 		a.start(func(o *Options) {
-			// Fail the readiness check, and the checks before (err) and after (verify) a write of undo records.
+			// LogFailed fails the readiness check. LogVerifier fails the two checks around a write of undo records: err
+			// before the write, and verify after it.
 			o.LogFailed = logErr
 			o.LogVerifier = func() (verify func() error, err error) { return logErr, logErr() }
 		})
@@ -270,8 +272,8 @@ func TestNewOwnerRestartsGracePeriod(t *testing.T) {
 	f.addKeys("stale")
 	f.waitFor("the first grace period", hasSentPatch)
 
-	// Kill the owner, and record in lastUnowned the latest time at which the resource had no owner. The new grace
-	// period cannot have started before that.
+	// Kill the owner. lastUnowned tracks the last time at which the resource had no owner. The new grace period cannot
+	// start before that time.
 	lastUnowned := time.Now()
 	owner.kill()
 	f.waitFor("the next owner", func() bool {
@@ -314,7 +316,7 @@ func TestUnavailableTargetDoesNotAffectOthers(t *testing.T) {
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
 
-	// The Elector replaces its State on every change, so an equal pointer shows that there was none.
+	// The Elector replaces its State on every change, so an equal pointer shows that the election did not change.
 	for a, before := range statesBefore {
 		if a.state() != before {
 			t.Errorf("the election on %s changed from %+v to %+v", a.name, before, a.state())
@@ -343,8 +345,8 @@ func TestConcurrentOwners(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
-// TestUnverifiedMemberOwnsNothing verifies that a gossip member that is not in the EndpointSlices of the agents' Service
-// is not elected, even if it has the gossip key and would rank first.
+// TestUnverifiedMemberOwnsNothing verifies that the election excludes an unverified gossip member, even if the member
+// has the gossip key and would rank first. A member is unverified if the EndpointSlices of the agents' Service omit it.
 func TestUnverifiedMemberOwnsNothing(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.service = "agents"
@@ -354,8 +356,8 @@ func TestUnverifiedMemberOwnsNothing(t *testing.T) {
 	unverified := f.newAgent(nodes[0])
 	verified := f.newAgent(nodes[1])
 
-	// The API server rejects loopback endpoints, so create the slice with a placeholder, and serve the agents a copy of
-	// the list that has the real address.
+	// The API server rejects loopback endpoints, so create the EndpointSlice with a placeholder IP. The proxies then
+	// serve the agents a copy of the list with the real IP. The slice lists only the verified agent.
 	const placeholderIP = "192.0.2.1"
 	f.server.Apply(t, f.namespace, fmt.Sprintf(`apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
@@ -378,6 +380,7 @@ endpoints: [{nodeName: %s, addresses: [%s]}]
 
 	// The verified agent has excluded the other one from the election.
 	framework.Equal(t, verified.state().Active, []string{verified.name})
-	// The unverified agent counts both as active: it is missing from the EndpointSlices, so it does not rely on them.
+	// The unverified agent still counts both agents as active. An agent ignores the EndpointSlices if they omit that
+	// agent.
 	framework.Equal(t, len(unverified.state().Active), 2)
 }

@@ -15,8 +15,8 @@ const (
 	phaseStopping = "stopping"
 )
 
-// setPhase sets the reason why the agent is not ready, or clears it with phaseRunning. Once the phase is phaseStopping,
-// it no longer changes, so that a concurrent reload cannot make the agent ready again.
+// setPhase sets the agent's phase. Every phase except phaseRunning is a reason why the agent is not ready.
+// phaseStopping is final, so that a concurrent reload cannot make the agent ready again.
 func (a *Agent) setPhase(phase string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -69,8 +69,8 @@ func (a *Agent) conditions() []server.Condition {
 // checkHealth returns an error if the agent cannot write undo records, or cannot get or watch Nodes. The Elector calls it
 // to decide whether this agent may own resources.
 func (a *Agent) checkHealth(ctx context.Context) error {
-	// Begin fails if the log is known to be unwritable. Nothing is written here, so there is nothing to verify
-	// afterward.
+	// Begin fails if the log is known to be unwritable. Discard the verification function that Begin returns, because
+	// this check writes no records.
 	if _, err := a.opts.LogVerifier.Begin(); err != nil {
 		return err
 	}
@@ -83,9 +83,12 @@ func (a *Agent) checkHealth(ctx context.Context) error {
 	return kube.Explain(err, status.NodeRules()...)
 }
 
-// checkNodeWatch returns the error of the controller's Node watch. A failed watch makes the agent ineligible, which
-// stops the controller. From then on, this function probes the API server until a watch succeeds. Otherwise, the agent
-// would become eligible again as soon as its controller had stopped.
+// checkNodeWatch returns an error if the agent cannot watch Nodes. Normally, it returns the error of the controller's
+// Node watch.
+//
+// A failed watch makes the agent ineligible, which stops the controller. The agent must stay ineligible until watches
+// work again. checkNodeWatch therefore remembers the failure in a.watchFailed, and probes the API server until a watch
+// succeeds.
 func (a *Agent) checkNodeWatch(ctx context.Context) error {
 	var err error
 	if ctrl := a.controller.Load(); ctrl != nil {

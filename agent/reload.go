@@ -32,8 +32,8 @@ type appliedConfig struct {
 	kernel     *kernel.Cleaner
 }
 
-// isApplied reports whether the agent has finished starting and has applied this configuration. Until then, the
-// components that start creates, such as the gossip member and the Elector, may not exist.
+// isApplied reports whether the agent has finished starting and has applied this configuration. Until then, components
+// such as the gossip member and the Elector may not exist.
 func (c *appliedConfig) isApplied() bool { return c.generation > 0 }
 
 // targetNames lists the targets that have an elected owner. That includes node recovery, but not the kernel tables,
@@ -49,8 +49,8 @@ func (c *appliedConfig) targetNames() []string {
 	return names
 }
 
-// clearOnStopTargets returns the targets from which this agent's entries are removed when it shuts down: those that
-// set clearOnStop and are in Enforce mode.
+// clearOnStopTargets returns the targets that set clearOnStop and are in Enforce mode. When this agent shuts down, its
+// entries are removed from these targets.
 func (c *appliedConfig) clearOnStopTargets() []status.Target {
 	var targets []status.Target
 	for i, entries := range c.Entries {
@@ -105,8 +105,9 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 	return nil
 }
 
-// applyConfig makes next the current configuration, publishes it in metrics and gossip, and marks the agent as started.
-// The caller stops the components of the previous configuration first, and starts those of the new one afterward.
+// applyConfig switches the agent to the configuration in next. It publishes the configuration in metrics and gossip,
+// and marks the agent as started. The caller must stop the old configuration's components before the call, and start
+// the new configuration's components afterward.
 func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	previous := a.config.Load()
 	cleaner, err := a.newKernelCleaner(previous, next)
@@ -143,9 +144,10 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	return cfg, nil
 }
 
-// newKernelCleaner creates the Cleaner for the kernel section of next. If a reload removes that section while there are
-// tombstones (records of removed entries that a later pod may need), the new Cleaner keeps restoring those entries, but
-// removes nothing.
+// newKernelCleaner creates the Cleaner for the kernel section of the next configuration.
+//
+// A reload may remove the kernel section while the previous Cleaner still has tombstones. A tombstone records a removed
+// entry that a later pod may need. In that case, the new Cleaner keeps restoring those entries, but removes nothing.
 func (a *Agent) newKernelCleaner(previous *appliedConfig, next *config.Config) (*kernel.Cleaner, error) {
 	kernelCfg := next.Kernel
 	if kernelCfg == nil && previous.kernel != nil {
@@ -172,8 +174,8 @@ func (a *Agent) newKernelCleaner(previous *appliedConfig, next *config.Config) (
 	})
 }
 
-// setConfigError publishes why the configuration file was rejected in the readiness conditions, the metrics and gossip.
-// err is nil if the file is in use.
+// setConfigError publishes that the configuration file was rejected with err. It updates the readiness conditions, the
+// metrics and the gossip metadata. A nil err clears the rejection.
 func (a *Agent) setConfigError(err error) {
 	a.mu.Lock()
 	a.configErr = err
@@ -197,7 +199,8 @@ type reloader struct {
 	lastErr    string         // empty if the file was valid
 }
 
-// waitForChange returns the next configuration that differs from current, or current if ctx is done first.
+// waitForChange polls the file until it yields a new configuration, and returns that configuration. If ctx is done
+// first, waitForChange returns the current configuration.
 func (r *reloader) waitForChange(ctx context.Context, current *config.Config) *config.Config {
 	for kube.Sleep(ctx, r.interval) == nil {
 		next := r.poll(current)
@@ -211,8 +214,10 @@ func (r *reloader) waitForChange(ctx context.Context, current *config.Config) *c
 	return current
 }
 
-// poll reads the file once, and returns the configuration to apply. It returns nil if the file is invalid, has not
-// changed since the last poll, or differs from current only in fields that require a restart.
+// poll reads the file once, and returns the configuration to apply. It returns nil if the file:
+//   - is invalid
+//   - has not changed since the last poll
+//   - differs from the current configuration only in fields that require a restart
 func (r *reloader) poll(current *config.Config) *config.Config {
 	loaded, err := config.Load(r.file)
 	if err != nil {
@@ -238,8 +243,8 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 	return nil
 }
 
-// rejectFile records that the file could not be loaded. It logs and reports the error unless the previous poll failed
-// with the same one.
+// rejectFile records that loading the file failed with err. It logs the error and calls r.onError, unless the previous
+// poll failed with the same error. The log entry names the current configuration, which stays in use.
 func (r *reloader) rejectFile(current *config.Config, err error) {
 	r.lastLoaded = nil // so that poll notices if the last valid file is restored
 	if err.Error() == r.lastErr {
@@ -250,8 +255,8 @@ func (r *reloader) rejectFile(current *config.Config, err error) {
 	r.onError(err)
 }
 
-// keepImmutableFields returns a copy of loaded in which the fields that require a restart have their values from
-// current. It logs a warning if the file changes them.
+// keepImmutableFields returns a copy of the loaded configuration. Some fields can change only with a restart, so the
+// copy takes those fields from the current configuration. A warning is logged if the file changes such a field.
 func (r *reloader) keepImmutableFields(loaded, current *config.Config) *config.Config {
 	next := *loaded
 	if !reflect.DeepEqual(next.Gossip, current.Gossip) || !reflect.DeepEqual(next.HTTP, current.HTTP) {

@@ -28,9 +28,10 @@ func newTestReloader(t *testing.T, options string) (*reloader, *config.Config) {
 	return r, cfg
 }
 
-// TestReload changes the configuration file step by step, and verifies that each change has at most one outcome:
-// "applied" followed by the new gracePeriod, "rejected", or "reverted" if a rejected file is replaced by one that
-// equals the configuration in use.
+// TestReload changes the configuration file step by step. Each step must cause at most one of these events:
+//   - "applied", followed by the new gracePeriod: the file yields a new configuration.
+//   - "rejected": the file is invalid or missing.
+//   - "reverted": after a rejection, the file matches the configuration in use again.
 func TestReload(t *testing.T) {
 	r, current := newTestReloader(t, "")
 	var events []string

@@ -69,8 +69,8 @@ type shutdownStages struct {
 	failed chan error
 }
 
-// newStages returns empty stages. Their contexts are independent of the one passed to Run, so that shutdown can stop
-// them one at a time.
+// newStages returns empty stages. Each stage has its own context, independent of the context of Agent.Run. This lets
+// shutdown stop the stages one at a time.
 func newStages() *shutdownStages {
 	ctx := context.Background()
 	return &shutdownStages{
@@ -81,8 +81,8 @@ func newStages() *shutdownStages {
 	}
 }
 
-// fatal wraps a component whose failure must shut the agent down. The returned function calls run and sends its error
-// to s.failed, unless the component was being stopped.
+// fatal wraps a component's run function, so that a failure shuts the agent down. The wrapper prefixes the error with
+// the component's name, and sends the error to s.failed. It ignores the error if the component was being stopped.
 func (s *shutdownStages) fatal(name string, run func(context.Context) error) func(context.Context) {
 	return func(ctx context.Context) {
 		err := run(ctx)
@@ -96,8 +96,9 @@ func (s *shutdownStages) fatal(name string, run func(context.Context) error) fun
 	}
 }
 
-// shutdown makes the agent unready, has this node's entries cleared, and stops all components. It runs every step, even
-// if an earlier one fails. It returns an *EntriesLeftError if the entries were not cleared, and only logs other errors.
+// shutdown makes the agent unready, asks the owners to clear this node's entries, and stops all components. Every step
+// runs, even if an earlier step fails. shutdown returns an *EntriesLeftError if the entries were not cleared. Other
+// errors are only logged.
 func (a *Agent) shutdown(stages *shutdownStages) error {
 	a.setPhase(phaseStopping)
 	a.log.Info("shutting down; a second signal exits immediately", zap.Duration("timeout", StopTimeout))
@@ -113,14 +114,18 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 	if a.cluster != nil {
 		_ = a.runStep("leave gossip", leaveGossipTimeout, a.leaveGossip)
 	}
-	// The first step may have timed out while a kernel removal was in progress, so wait for the same stage again.
+	// "stop sweeping" may have timed out during a kernel removal, so wait for stages.work again.
 	_ = a.runStep("finish kernel removals", finishRemovalsTimeout, stages.work.stop)
 	_ = a.runStep("close HTTP", closeHTTPTimeout, stages.base.stop)
 	return cleanupErr
 }
 
-// runCleanupSteps has this node's entries cleared, saves the history of deleted nodes in the SweepReport, and then keeps
-// serving other agents that are shutting down. It returns an *EntriesLeftError if the first of these steps fails.
+// runCleanupSteps runs three steps of the shutdown:
+//  1. Ask the owners to clear this node's entries.
+//  2. Save the history of deleted nodes in the SweepReport.
+//  3. Keep serving other agents that are shutting down.
+//
+// It returns an *EntriesLeftError if the first step fails.
 func (a *Agent) runCleanupSteps(cfg *appliedConfig) error {
 	// Serving other agents gets whatever time the first two steps leave unused.
 	serveDeadline := time.Now().Add(a.opts.clearTimeout + serveMargin)

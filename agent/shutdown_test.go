@@ -183,7 +183,8 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 		t.Errorf("got %v, want an EntriesLeftError", err)
 	}
 
-	// The duplicates replaced the original agent in the fixture. Restore it, so that waitForSweeps counts its requests.
+	// The duplicates replaced the original agent in f.agents. Restore the original, so that waitForSweeps counts the
+	// original's requests.
 	f.agents[nodes[0]] = agents[0]
 	f.waitForSweeps()
 	f.assertKeys(nodes...)
@@ -237,8 +238,8 @@ func TestShutdownBeforeStartup(t *testing.T) {
 	f.stopAgents(a)
 }
 
-// TestReportOwnerCrashesDuringShutdown verifies that stopping agents get their keys removed from the SweepReport even if
-// the agent that writes the report crashes while it serves them.
+// TestReportOwnerCrashesDuringShutdown kills the owner of the SweepReport while the owner is removing the keys of
+// stopping agents. Those keys must still be removed from the report.
 func TestReportOwnerCrashesDuringShutdown(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 2s")
 	f.createReport()
@@ -260,9 +261,12 @@ func TestReportOwnerCrashesDuringShutdown(t *testing.T) {
 	f.assertReportedAgents(owner.name)
 }
 
-// TestEntrySurvivesNodeReregistration verifies that an agent keeps its node's entry if the entry has an old UID and
-// timestamp, and if the Node is deleted just before the agent stops. A Node can be deleted and registered again while the
-// writer of its entry keeps running, so neither shows that the entry is stale.
+// TestEntrySurvivesNodeReregistration verifies that an agent keeps its node's entry in two cases:
+//   - The entry has an old UID and timestamp.
+//   - The Node is deleted just before the agent stops.
+//
+// Neither case shows that the entry is stale. A Node can be deleted and registered again while the entry's writer keeps
+// running.
 func TestEntrySurvivesNodeReregistration(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes := f.createNodes(2)
@@ -297,8 +301,8 @@ func TestNoGoroutineLeaks(t *testing.T) {
 	apiserver.Eventually(t, "all goroutines to exit", func() error { return checkNoGoroutines(nodes) })
 }
 
-// checkNoGoroutines returns an error with the stack of a goroutine that belongs to one of the named agents, if there is
-// any. It recognizes them by the profiler label that testAgent.start sets.
+// checkNoGoroutines returns an error if any of the named agents still has a goroutine. The error contains the
+// goroutine's stack. An agent's goroutines carry a profiler label from testAgent.start.
 func checkNoGoroutines(agents []string) error {
 	const textWithLabels = 1 // the debug argument of WriteTo
 	var profile strings.Builder
@@ -320,7 +324,7 @@ func checkNoGoroutines(agents []string) error {
 }
 
 // TestShutdownSavesPendingNodes verifies that a stopping agent writes the names of recently deleted Nodes to the
-// SweepReport, so that the next owner knows that they were node names.
+// SweepReport. The next owner needs this list to recognize those keys as node names.
 func TestShutdownSavesPendingNodes(t *testing.T) {
 	f := newFixture(t)
 	f.createReport()

@@ -19,8 +19,8 @@ import (
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// view returns the data sources of the debug endpoint. The endpoint is served before the other components exist, so the
-// sources use those components only once a configuration has been applied.
+// view returns the data sources of the debug endpoint. The endpoint starts serving before the other components exist. A
+// source must therefore not use those components until a configuration has been applied.
 func (a *Agent) view() *server.View {
 	return &server.View{
 		Node:        a.opts.Node,
@@ -96,10 +96,12 @@ func (a *Agent) owners() []server.Owner {
 	return owners
 }
 
-// listTargetOwners returns the owner of each resource of a target. ctrl is nil unless this agent is active, that is,
-// elected to own resources. The resources are known if the configuration names them, or if ctrl has listed them. An
-// inactive agent that does not know them returns one item with a wildcard key for each active agent, because any of
-// those may own some.
+// listTargetOwners returns the owner of each resource of a target, according to the election state. The names of the
+// resources come from the configuration, or else from the resources that ctrl has listed.
+//
+// ctrl is nil on an inactive agent (an agent that is not elected to own resources). An inactive agent may therefore not
+// know the resources. In that case, any active agent could be an owner, so the result has one wildcard item for each
+// active agent.
 func listTargetOwners(target *status.Target, state *election.State, ctrl *controller.Controller) []server.Owner {
 	keys := target.FixedKeys()
 	if keys == nil && ctrl != nil {
@@ -133,8 +135,8 @@ func listTargetOwners(target *status.Target, state *election.State, ctrl *contro
 	return owners
 }
 
-// targets returns all configured targets with their owners and results. It combines this agent's own results with those
-// that the other owners have written to the SweepReport. The list is empty until the first configuration is applied.
+// targets returns all configured targets with their owners and results. This agent's results come from its last sweeps.
+// The results of other owners come from the SweepReport. The list is empty until the first configuration is applied.
 func (a *Agent) targets() []server.Target {
 	cfg := a.config.Load()
 	if !cfg.isApplied() {
@@ -163,7 +165,7 @@ func (a *Agent) targets() []server.Target {
 	return targets
 }
 
-// describeElectedTargets returns the targets that have an elected owner, without their owners and results.
+// describeElectedTargets describes the targets that have an elected owner. The caller fills in the owners and results.
 func describeElectedTargets(cfg *appliedConfig) []server.Target {
 	targets := []server.Target{}
 	for _, target := range cfg.targets {
@@ -186,7 +188,8 @@ func describeElectedTargets(cfg *appliedConfig) []server.Target {
 	return targets
 }
 
-// describeKernelTargets returns the kernel tables that are configured for this OS, without their owners and results.
+// describeKernelTargets describes the kernel tables that are configured for this OS. The caller fills in the owners and
+// results.
 func describeKernelTargets(cfg *appliedConfig) []server.Target {
 	if cfg.Kernel == nil {
 		return nil
@@ -207,8 +210,8 @@ func describeKernelTargets(cfg *appliedConfig) []server.Target {
 	return targets
 }
 
-// countTombstones returns the number of tombstones (removed kernel entries that can still be restored) by target, or nil
-// if kernel cleanup is off.
+// countTombstones returns the number of tombstones for each target, or nil if kernel cleanup is off. A tombstone
+// records a removed kernel entry that can still be restored.
 func (a *Agent) countTombstones() map[string]int {
 	if cleaner := a.config.Load().kernel; cleaner != nil {
 		return cleaner.Tombstones()

@@ -10,8 +10,9 @@ import (
 // publishRetryInterval is the delay between attempts to publish changed metadata.
 const publishRetryInterval = 50 * time.Millisecond
 
-// runAnnouncer broadcasts metadata changes. After a name conflict it also re-announces this member periodically,
-// because peers accept a new address only once the old one has been dead for DeadNodeReclaimTime.
+// runAnnouncer broadcasts metadata changes until ctx is canceled. For a while after a name conflict, it also
+// re-announces this member once per reclaimTime (memberlist's DeadNodeReclaimTime). Peers accept a new address for a
+// name only after the old address has been dead for that long.
 func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist, reclaimTime time.Duration) {
 	ticker := time.NewTicker(reclaimTime)
 	defer ticker.Stop()
@@ -29,12 +30,12 @@ func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist,
 	}
 }
 
-// publishMetadata announces the local metadata until memberlist has accepted it, or ctx is canceled. One attempt is not
-// enough, because memberlist drops an update that races with a refutation, the message by which a member denies that it
-// has failed.
+// publishMetadata announces the local metadata repeatedly, until memberlist accepts the update or ctx is canceled. One
+// attempt is not enough, because memberlist drops an update that races with a refutation. A refutation is a member's
+// announcement that it has not failed.
 func (c *Cluster) publishMetadata(ctx context.Context, list *memberlist.Memberlist) {
 	for {
-		// memberlist reports an accepted update to the cache, as it does for any other member.
+		// The local member's entry in the cache changes only when memberlist has accepted the update.
 		local, ok := c.cache.getMember(c.config.Name)
 		if ok && local.Metadata == c.metadata() {
 			return

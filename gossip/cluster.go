@@ -80,7 +80,8 @@ func New(cfg Config) (*Cluster, error) {
 		lastID:   rand.Uint64(), // avoids matching responses meant for a previous process on this node
 		meta: Metadata{
 			Role: cfg.Role,
-			// Truncate as encode does, because publishMetadata compares this value with the decoded one.
+			// Metadata.encode truncates the version. Truncate it here too, because publishMetadata waits until the
+			// decoded metadata equals c.meta.
 			Version:     truncate(cfg.Version, maxVersionSize),
 			Incarnation: uint64(cfg.StartTime.UnixNano()),
 		},
@@ -113,7 +114,7 @@ func (c *Cluster) Run(ctx context.Context) error {
 	c.startWorker(func() { c.runAnnouncer(workerCtx, list, listConfig.DeadNodeReclaimTime) })
 	c.startWorker(func() { c.watchKeys(workerCtx) })
 
-	// The task runner stops after the workers, so that it still writes the log lines of the shutdown.
+	// Stop the task runner after the workers, so that the log lines of the shutdown still get written.
 	stopTasks := make(chan struct{})
 	var taskRunner sync.WaitGroup
 	taskRunner.Go(func() { c.runTasks(stopTasks) })
@@ -145,7 +146,7 @@ func (c *Cluster) waitForStop(ctx context.Context) {
 		if err := c.stop(LeaveTimeout); err != nil {
 			c.log.Warn("leave broadcast did not complete; peers will detect the departure by probing", zap.Error(err))
 		}
-		// If a concurrent Leave came first, stop returned at once, and that Leave may still be broadcasting.
+		// A concurrent Leave may have called c.stop first, and may still be broadcasting. Wait for that Leave.
 		<-c.quit
 	case <-c.quit: // closed by stop, on behalf of Leave or Close
 	}
@@ -186,8 +187,8 @@ func (c *Cluster) start(cfg *memberlist.Config) (*memberlist.Memberlist, error) 
 	return list, nil
 }
 
-// createMemberlist starts the configured transport, wraps it with encryption, and starts memberlist on top of it. It
-// also returns the address that peers connect to, whose port may have been selected by the transport.
+// createMemberlist starts memberlist on an encrypted version of the configured transport. It also returns the address
+// that peers connect to. If the configured port is 0, the transport selects the port of that address.
 func (c *Cluster) createMemberlist(cfg *memberlist.Config) (*memberlist.Memberlist, netip.AddrPort, error) {
 	inner, err := c.config.Transport(cfg)
 	if err != nil {
@@ -210,8 +211,9 @@ func advertisedAddress(cfg *memberlist.Config) netip.AddrPort {
 	return netip.AddrPortFrom(ip.Unmap(), uint16(cfg.AdvertisePort))
 }
 
-// startWorker runs f in a goroutine that Run waits for. Workers can still be started during a graceful leave, which sends
-// the last responses. Before Run and after the leave, it returns false and does not run f.
+// startWorker runs f in a new goroutine. Run waits for that goroutine before returning. If the cluster has not started
+// or has already stopped, startWorker returns false and does not run f. A cluster that is still leaving accepts
+// workers, because workers send the last responses.
 func (c *Cluster) startWorker(f func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -235,9 +237,10 @@ func (c *Cluster) getMemberlist() (*memberlist.Memberlist, error) {
 // noLeaveBroadcast is the timeout that makes stop skip the leave broadcast.
 const noLeaveBroadcast time.Duration = 0
 
-// stop signals Run to return. Unless leaveTimeout is noLeaveBroadcast, it first waits briefly for pending responses and
-// broadcasts that this member is leaving; it returns an error if that broadcast fails. Only the first call has an effect,
-// because memberlist panics on Leave after Shutdown.
+// stop signals Run to return. Only the first call has an effect, because memberlist panics on Leave after Shutdown.
+//
+// Unless leaveTimeout is noLeaveBroadcast, stop first leaves gracefully: it waits briefly for pending responses, and
+// then broadcasts that this member is leaving. It returns an error if the broadcast fails.
 func (c *Cluster) stop(leaveTimeout time.Duration) error {
 	list, wasRunning := c.markStopping()
 	if !wasRunning {
@@ -271,8 +274,9 @@ func (c *Cluster) markStopping() (list *memberlist.Memberlist, wasRunning bool) 
 // responseDrainTimeout limits how long a leaving member waits for in-flight requests.
 const responseDrainTimeout = 500 * time.Millisecond
 
-// drainResponses waits until the responses to all inbound requests have been sent, or the timeout expires. Each request
-// holds a slot of the inflight semaphore until then, so it acquires every slot, and releases them again before it returns.
+// drainResponses waits until this member has sent the responses to all inbound requests, or the timeout expires. Each
+// request holds a slot of the c.inflight semaphore until its response is sent. drainResponses therefore waits by
+// acquiring every slot. It releases the slots before returning.
 func (c *Cluster) drainResponses(timeout time.Duration) {
 	acquired := 0
 	defer func() {
@@ -334,8 +338,8 @@ func (c *Cluster) Member(name string) (Member, bool) { return c.cache.getMember(
 // Subscribe returns a subscription to membership changes. Current members are reported as joined.
 func (c *Cluster) Subscribe() *Subscription { return c.cache.subscribe() }
 
-// SetForbiddenTargets tells the other members for which targets the API server recently responded to this member with
-// a 403, so that the election can skip it for them. mask is the new value of Metadata.ForbiddenTargets.
+// SetForbiddenTargets advertises a bit mask of the targets for which this member recently got a 403 from the API
+// server. The election can then skip this member for those targets.
 func (c *Cluster) SetForbiddenTargets(mask uint32) {
 	c.updateMetadata(func(m *Metadata) { m.ForbiddenTargets = mask })
 }
@@ -345,8 +349,10 @@ func (c *Cluster) SetEligible(eligible bool) {
 	c.updateMetadata(func(m *Metadata) { m.Eligible = eligible })
 }
 
-// SetConfig tells the other members which configuration this member runs: a prefix of its hash, the number of
-// configurations that the process has applied, and whether the last reload was rejected.
+// SetConfig tells the other members which configuration this member runs:
+//   - hash is a prefix of the configuration's hash.
+//   - generation is the number of configurations that the process has applied.
+//   - rejected is true if the last reload was rejected.
 func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected bool) {
 	c.updateMetadata(func(m *Metadata) {
 		m.ConfigHash = hash
@@ -355,7 +361,7 @@ func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected bool) {
 	})
 }
 
-// updateMetadata applies mutate to the local metadata, and schedules a broadcast if that changed it.
+// updateMetadata calls mutate on the local metadata. If the metadata has changed, updateMetadata schedules a broadcast.
 func (c *Cluster) updateMetadata(mutate func(*Metadata)) {
 	c.mu.Lock()
 	before := c.meta

@@ -217,7 +217,7 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 		slow.enqueueTask(func() {})
 	}
 
-	// Requests to its handler, which never responds, time out.
+	// Requests to the slow member time out, because the handler never responds.
 	for range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 		if err := a.Call(ctx, "slow", "test", ""); !errors.Is(err, context.DeadlineExceeded) {
@@ -226,7 +226,7 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 		cancel()
 	}
 
-	// It still notices another member that joins and leaves repeatedly.
+	// The slow member still notices b, which joins and leaves repeatedly.
 	for range 3 {
 		b := f.start(f.newConfig("b"))
 		waitForMembers(t, "a b slow", a, slow)
@@ -262,8 +262,8 @@ func (c blockingCore) Write(zapcore.Entry, []zapcore.Field) error {
 	return nil
 }
 
-// Check selects every entry for Write, except the startup message. Run logs that one synchronously, so blocking it would
-// keep the member from starting.
+// Check passes every entry to Write, which blocks. The exception is the startup message: Run logs that message
+// synchronously, so the member would never start.
 func (c blockingCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
 	if entry.LoggerName == "" && strings.HasPrefix(entry.Message, "gossip is running") {
 		return checked
@@ -355,8 +355,8 @@ func checkStopped(t *testing.T, c *Cluster, livePeer string) {
 	c.Stats()
 }
 
-// TestMetadataChangeDuringSlowLeave verifies that changing metadata during a long Leave does not panic. memberlist panics
-// on an update after it has dropped the departed local member from its own list.
+// TestMetadataChangeDuringSlowLeave verifies that changing metadata during a long Leave does not panic. During a long
+// Leave, memberlist drops the local member from the member list. From then on, memberlist panics on any update.
 func TestMetadataChangeDuringSlowLeave(t *testing.T) {
 	f := newFixture(t)
 	cfg := f.newConfig("a")

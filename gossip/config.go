@@ -127,8 +127,8 @@ func (cfg *Config) validate() error {
 	return errors.Join(errs...)
 }
 
-// validateAddresses checks that BindAddress and AdvertiseAddress are IPs, and that the latter is not a wildcard such as
-// 0.0.0.0. It returns only the first error, because AdvertiseAddress is often a copy of BindAddress.
+// validateAddresses checks that BindAddress and AdvertiseAddress are IPs. AdvertiseAddress must not be a wildcard such
+// as 0.0.0.0. Only the first error is returned, because AdvertiseAddress is often a copy of BindAddress.
 func (cfg *Config) validateAddresses() error {
 	if _, err := netip.ParseAddr(cfg.BindAddress); err != nil {
 		return fmt.Errorf("bindAddress: %q is not an IP address", cfg.BindAddress)
@@ -153,7 +153,8 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	cfg.AdvertisePort = c.config.Port
 	cfg.Logger = newLogger(c.log, c.problems, c.enqueueTask)
 
-	// The delegates are views of c, which keep memberlist's callbacks out of Cluster's exported methods.
+	// Each delegate is c converted to another type. This keeps memberlist's callbacks out of Cluster's exported
+	// methods.
 	cfg.Delegate = (*delegate)(c)
 	cfg.Events = (*eventDelegate)(c)
 	cfg.Conflict = (*conflictDelegate)(c)

@@ -27,7 +27,7 @@ func (c *Cluster) enqueueTask(f func()) {
 	}
 }
 
-// runTasks runs queued tasks until stop is closed and the queue is empty.
+// runTasks runs queued tasks. Once the stop channel is closed, runTasks finishes the remaining tasks and returns.
 func (c *Cluster) runTasks(stop <-chan struct{}) {
 	for {
 		select {
@@ -76,8 +76,8 @@ func (e *eventDelegate) NotifyLeave(n *memberlist.Node) {
 	}
 }
 
-// toMember converts a memberlist node to a Member. If the node's metadata is invalid, it logs a rate-limited warning and
-// leaves Metadata empty, so that the member counts as live but is not eligible to own keys.
+// toMember converts a memberlist node to a Member. If the node's metadata is invalid, toMember logs a rate-limited
+// warning and leaves Metadata empty. Such a member counts as live, but is not eligible to own keys.
 func (c *Cluster) toMember(node *memberlist.Node) Member {
 	ip, _ := netip.AddrFromSlice(node.Addr)
 	metadata, err := decodeMetadata(node.Meta)
@@ -121,8 +121,10 @@ const maxNameDots = 16
 // aliveDelegate implements memberlist.AliveDelegate.
 type aliveDelegate Cluster
 
-// NotifyAlive is called for each announcement that a member is alive, which memberlist ignores if an error is returned.
-// It rejects members with an invalid name or protocol version, and new members beyond maxKnownMembers.
+// NotifyAlive vets each announcement that a member is alive. memberlist ignores the announcement if NotifyAlive returns
+// an error. NotifyAlive rejects:
+//   - a member with an invalid name or an incompatible protocol version
+//   - a new member, if the cache already knows maxKnownMembers
 func (d *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
 	// A single incompatible member would make every push/pull fail memberlist's protocol check.
 	if !hasCompatibleProtocol(member) {
@@ -149,8 +151,9 @@ func hasCompatibleProtocol(member *memberlist.Node) bool {
 	return supportsVersion && usesVersion && usesUnversionedDelegate
 }
 
-// isValidName reports whether name is a DNS-1123 subdomain with at most maxNameDots dots. It avoids apimachinery's
-// regexp, which took 7% of the CPU time of a cold start: memberlist calls NotifyAlive even for duplicate messages.
+// isValidName reports whether name is a DNS-1123 subdomain with at most maxNameDots dots. It must be fast, because
+// memberlist calls NotifyAlive even for duplicate messages. apimachinery's regexp took 7% of the CPU time of a cold
+// start.
 func isValidName(name string) bool {
 	if len(name) > maxNameLength || strings.Count(name, ".") > maxNameDots {
 		return false
@@ -181,8 +184,8 @@ func isValidLabel(label string) bool {
 // conflictDelegate implements memberlist.ConflictDelegate, which is called when two addresses claim one name.
 type conflictDelegate Cluster
 
-// NotifyConflict records a NameConflict problem. If the contested name is the local one, it also stores the time, which
-// HasNameConflict and runAnnouncer read.
+// NotifyConflict records a NameConflict problem when two addresses claim the same name. If that name is the local
+// member's, NotifyConflict also stores the time of the conflict for HasNameConflict and runAnnouncer.
 func (d *conflictDelegate) NotifyConflict(existing, other *memberlist.Node) {
 	c := (*Cluster)(d)
 	current := c.toMember(existing)

@@ -127,8 +127,9 @@ func (f *fixture) newConfig(name string) Config {
 // transportFactory is the type of Config.Transport.
 type transportFactory = func(*memberlist.Config) (memberlist.NodeAwareTransport, error)
 
-// newTransport returns a Config.Transport for the member at ip. It applies tune to memberlist's configuration, and opens
-// real sockets that are subject to the fixture's network faults.
+// newTransport returns a Config.Transport for the member at the given IP. The transport opens real sockets, and is
+// subject to the fixture's network faults. The tune callback adjusts memberlist's configuration before the sockets
+// open.
 func (f *fixture) newTransport(ip string, tune func(*memberlist.Config)) transportFactory {
 	return func(m *memberlist.Config) (memberlist.NodeAwareTransport, error) {
 		tune(m)
@@ -140,8 +141,8 @@ func (f *fixture) newTransport(ip string, tune func(*memberlist.Config)) transpo
 	}
 }
 
-// start runs a member until the test ends, waits for its first join attempt, and adds it to the peers. The setups are
-// called before Run.
+// start runs a member until the test ends. It calls the setup functions before Run. It then waits for the member's
+// first join attempt, and adds the member to the fixture's peers.
 func (f *fixture) start(cfg Config, setups ...func(*Cluster)) *testMember {
 	f.t.Helper()
 	member := f.startUnlisted(cfg, setups...)
@@ -159,7 +160,8 @@ func (f *fixture) startAll(names ...string) []*testMember {
 	return members
 }
 
-// handleTestMethod is a setup for start that makes every request for the method "test" succeed.
+// handleTestMethod registers a handler for the method "test". The handler always succeeds. Tests pass handleTestMethod
+// to fixture.start as a setup function.
 func handleTestMethod(c *Cluster) {
 	c.Handle("test", func(_ Request, respond func(error)) { respond(nil) })
 }
@@ -227,7 +229,7 @@ func waitForMembers(t *testing.T, want string, observers ...*testMember) {
 	}
 }
 
-// checkError verifies that err contains the text want, or that it is nil if want is empty.
+// checkError verifies that the text of err contains the substring want. An empty substring means that err must be nil.
 func checkError(t *testing.T, err error, want string) {
 	t.Helper()
 	if want == "" {
@@ -244,7 +246,8 @@ func checkError(t *testing.T, err error, want string) {
 // testTimeout is long enough for a heavily loaded machine.
 const testTimeout = 90 * time.Second
 
-// eventually polls check until it returns true, and fails with its message after testTimeout.
+// eventually polls the check function until the function returns true. After testTimeout, eventually fails the test
+// with the function's last message.
 func eventually(t *testing.T, check func() (bool, string)) {
 	t.Helper()
 	deadline := time.NewTimer(testTimeout)
@@ -335,7 +338,8 @@ func (n *networkFaults) heal() {
 	n.noUDP, n.noTCP = false, false
 }
 
-// dropFunc returns the function that decides which of the traffic from sourceIP is dropped.
+// dropFunc returns a filter for the traffic from sourceIP. The filter returns true if a current fault blocks the
+// traffic.
 func (n *networkFaults) dropFunc(sourceIP string) memnet.DropFunc {
 	source := netip.MustParseAddr(sourceIP)
 	return func(network string, destination netip.Addr) bool {

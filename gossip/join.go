@@ -17,11 +17,14 @@ import (
 	"github.com/unstale/unstale/gossip/transport"
 )
 
-// runJoinLoop joins peers until ctx is canceled. It retries with exponential backoff until it has seen another member.
-// From then on, it attempts a rejoin with some probability in every RejoinInterval. Rejoining heals partitions, because
-// memberlist never contacts a member again once it has forgotten it as dead.
+// runJoinLoop joins peers until ctx is canceled. It has two phases:
+//   - Until it has seen another member, it retries with exponential backoff.
+//   - From then on, it may attempt a rejoin once per RejoinInterval; see rejoinProbability.
 //
-// The loop also closes c.ready after its first attempt, and expires old departures.
+// Rejoins heal partitions. memberlist alone cannot, because it eventually forgets a dead member and never contacts that
+// member again.
+//
+// The loop also closes c.ready after the first attempt, and expires old departures.
 func (c *Cluster) runJoinLoop(ctx context.Context) {
 	markReady := sync.OnceFunc(func() { close(c.ready) })
 	backoff := min(initialJoinBackoff, c.config.RejoinInterval)
@@ -58,8 +61,9 @@ func addJitter(d time.Duration) time.Duration {
 	return shortest + rand.N(spread+1) // rand.N panics on 0
 }
 
-// rejoinProbability returns the probability that this member attempts a rejoin in one RejoinInterval. Unless it is
-// configured, it shrinks as the cluster grows, so that all members together make about rejoinsPerInterval attempts.
+// rejoinProbability returns the probability that this member attempts a rejoin in one RejoinInterval.
+// Config.RejoinProbability takes precedence if set. The default shrinks as the number of members grows, so that the
+// whole cluster makes about rejoinsPerInterval attempts per interval.
 func (c *Cluster) rejoinProbability(members int) float64 {
 	if c.config.RejoinProbability > 0 {
 		return c.config.RejoinProbability
@@ -67,9 +71,10 @@ func (c *Cluster) rejoinProbability(members int) float64 {
 	return min(1, rejoinsPerInterval/float64(max(members, 1)))
 }
 
-// rejoin joins peers that are not members, and repeats the join after refuteDelay. After a partition, each side lists
-// the other as dead. The first join makes members announce that they are alive, but those announcements spread only
-// within each side. The second join carries them across.
+// rejoin heals a partition. It joins peers that are not members, waits for refuteDelay, and joins the same peers again.
+// Two joins are needed, because each side of a partition lists the other side as dead. The first join makes the members
+// announce that they are alive. Those announcements spread only within each side. The second join carries the
+// announcements to the other side.
 func (c *Cluster) rejoin(ctx context.Context) {
 	joined := c.joinPeers(ctx)
 	if len(joined) == 0 {
@@ -88,9 +93,10 @@ func (c *Cluster) rejoin(ctx context.Context) {
 	}
 }
 
-// joinPeers looks up the peers, contacts up to maxJoinPeers random ones that are not members yet, and returns the addresses
-// that it joined. It records a JoinFailed problem if the lookup fails, or if errors leave this member alone. Failures
-// after ctx is canceled are not recorded.
+// joinPeers tries to join up to maxJoinPeers random peers that are not members yet. It returns the addresses of the
+// successful joins. Unless ctx is canceled, it records a JoinFailed problem in two cases:
+//   - The lookup of the peers fails.
+//   - Every attempt fails, and this member knows no other live member.
 func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 	list, err := c.getMemberlist()
 	if c.config.Peers == nil || err != nil {
@@ -138,8 +144,9 @@ func pickRandomPeers(peers []netip.AddrPort, n int) []netip.AddrPort {
 	return peers[:min(len(peers), n)]
 }
 
-// resolveNewPeers resolves host:port peers and returns the distinct addresses that are not in known. It skips peers
-// that fail to parse or resolve, and returns the last such error with the partial result.
+// resolveNewPeers resolves host:port peers to distinct addresses. The result omits the addresses in the set named
+// known. If a peer fails to parse or resolve, resolveNewPeers continues with the other peers. It returns the last such
+// error together with the partial result.
 func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string,
 	known map[netip.AddrPort]bool) ([]netip.AddrPort, error) {
 	var found []netip.AddrPort

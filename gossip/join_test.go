@@ -70,8 +70,8 @@ func TestAllRestartAtOnce(t *testing.T) {
 	wg.Wait()
 	waitForMembers(t, "n1 n2 n3 n4 n5", restarted...)
 
-	// The names alone could be left over from before the crash. Each member must also list the new incarnation of every
-	// other member, which identifies its new process.
+	// The names alone could be left over from before the crash. An incarnation identifies a process, so each member
+	// must also list the new incarnation of every other member.
 	for _, observer := range restarted {
 		for _, member := range restarted {
 			name := member.config.Name
@@ -137,15 +137,15 @@ func TestRejoinAfterPartition(t *testing.T) {
 	waitForMembers(t, "a b", a, b)
 	waitForMembers(t, "c d", c, d)
 
-	// Make the sides reconnect unevenly. A metadata update is newer than the other side's record that b is dead, so
-	// that side accepts b at the first contact, whereas a must first announce that it is alive.
+	// Make the sides reconnect unevenly. Update b's metadata, so that b's state is newer than the record of b's death
+	// on c and d. Those two then accept b at the first contact. They accept a only after a announces that it is alive.
 	b.SetEligible(true)
 	eventually(t, func() (bool, string) {
 		got, _ := a.Member("b")
 		return got.Eligible, "a has not received b's update"
 	})
 
-	// Let the remaining gossip die down, which cannot be observed, so that it does not cross the healed network.
+	// Let the remaining gossip die down, so that none of it crosses the healed network. There is no event to wait for.
 	time.Sleep(quietPeriod)
 	f.net.heal()
 
@@ -210,7 +210,7 @@ func TestRejoinProbability(t *testing.T) {
 // TestResolveNewPeers verifies that known and duplicate addresses are skipped, and that an invalid peer is reported without
 // hiding the valid ones.
 func TestResolveNewPeers(t *testing.T) {
-	// The address of an existing member, in every case.
+	// Every test case has one existing member, at this address.
 	known := map[netip.AddrPort]bool{netip.MustParseAddrPort("10.0.0.1:7947"): true}
 	// This resolver finds only names in the hosts file, such as localhost.
 	noDNS := &net.Resolver{

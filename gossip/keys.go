@@ -33,9 +33,11 @@ func GenerateKey() string {
 	return base64.StdEncoding.EncodeToString(key)
 }
 
-// ParseKeys parses a key file. Each line holds a random token, whose SHA-256 hash is the key. Blank lines and lines
-// starting with # are ignored. It fails if there is no token, or if one is too short, contains whitespace or is repeated.
-// Errors never contain key material.
+// ParseKeys parses a key file. Each line holds a random token. The key is the SHA-256 hash of the token. Blank lines
+// and lines starting with # are ignored.
+//
+// The file must have at least one token. Each token must be unique, have at least minKeyLength characters, and contain
+// no whitespace. Errors never contain key material.
 func ParseKeys(data []byte) (Keys, error) {
 	var keys Keys
 	lineNumber := 0
@@ -70,8 +72,8 @@ func ParseKeys(data []byte) (Keys, error) {
 var errNoKeyFile = errors.New(
 	"no keyFile: generate a key with `unstale keygen`, distribute it to all agents, and set gossip.keyFile; on a trusted network, you can set gossip.insecure: true instead")
 
-// CheckKeys returns an error if New would reject these values of Config.KeyFile and Config.Insecure. A key file must be
-// valid even in insecure mode, and only insecure mode works without one.
+// CheckKeys validates the values of Config.KeyFile and Config.Insecure by the same rules as New. A key file is required
+// unless insecure is true. If a key file is given, it must be valid even in insecure mode.
 func CheckKeys(file string, insecure bool) error {
 	if file == "" {
 		if insecure {
@@ -96,8 +98,9 @@ func LoadKeys(path string) (Keys, error) {
 	return keys, nil
 }
 
-// Hash returns a fingerprint of the key set and its primary key, for tracking a rotation. It ignores the order of the
-// secondary keys, and is safe to publish. It is never 0, which denotes a member without a key file.
+// Hash returns a fingerprint for tracking a key rotation. The fingerprint depends on the set of keys and on which key
+// is primary, but not on the order of the secondary keys. It is safe to publish. Hash never returns 0, because 0
+// denotes a member without a key file.
 func (k Keys) Hash() uint32 {
 	secondary := slices.Clone(k.list[1:])
 	slices.SortFunc(secondary, bytes.Compare)
@@ -167,8 +170,8 @@ func (c *Cluster) applyKeys(keys Keys) {
 	c.updateMetadata(func(m *Metadata) { m.KeySet = hash })
 }
 
-// recordKeyReload stores the result of reading the key file for Stats; nil clears the previous error. It logs an error
-// only if it differs from the previous one, so that a broken file is not reported on every poll.
+// recordKeyReload stores the error from reading the key file, so that Stats can report it. A nil err clears the
+// previous error. An unchanged error is not logged again, so a broken file does not cause a warning on every poll.
 func (c *Cluster) recordKeyReload(err error) {
 	errText := ""
 	if err != nil {

@@ -184,8 +184,9 @@ func TestKeyRotation(t *testing.T) {
 	}
 }
 
-// rollOutKeys replaces the key file of one member at a time, like a rolling update. After each, it waits until all members
-// see the new key set, and until load has completed enough requests to exercise that state.
+// rollOutKeys writes the given keys to the key file of one member at a time, like a rolling update. After each write,
+// it waits until all members see the new key set. It also waits until the request load has completed enough requests to
+// exercise that state.
 func rollOutKeys(t *testing.T, members []*testMember, load *requestLoad, keys ...string) {
 	t.Helper()
 	const minRequests = 20
@@ -211,8 +212,8 @@ type requestLoad struct {
 	senders   sync.WaitGroup
 }
 
-// startRequestLoad makes each member call the method "test" on all members in turn, until stop is called. Any error fails
-// the test.
+// startRequestLoad makes each member call the method "test" on all members in turn. The calls continue until
+// requestLoad.stop. Any error fails the test.
 func startRequestLoad(t *testing.T, members []*testMember) *requestLoad {
 	ctx, cancel := context.WithCancel(t.Context())
 	callCtx := context.WithoutCancel(ctx) // stopping must not fail the requests in flight

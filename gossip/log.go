@@ -17,8 +17,9 @@ type logAdapter struct {
 	enqueue  func(func())
 }
 
-// newLogger returns a logger for memberlist.Config that forwards to logger, and reports the problems that it recognizes
-// to problems. Each line is processed in a function passed to enqueue, which must not block.
+// newLogger returns the logger for memberlist.Config. The result forwards memberlist's lines to the given zap logger.
+// If a line indicates a Problem, the problemRecorder records it. Each line becomes a task, and the enqueue callback
+// schedules that task. The callback must not block.
 func newLogger(logger *zap.Logger, problems *problemRecorder, enqueue func(func())) *log.Logger {
 	return log.New(&logAdapter{log: logger, problems: problems, enqueue: enqueue}, "", 0)
 }
@@ -36,8 +37,8 @@ func (a *logAdapter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// handleLine records any Problem that a memberlist log line indicates, and forwards the line to zap. Above the debug
-// level, a line is dropped if a similar one was logged within logInterval.
+// handleLine forwards a memberlist log line to zap. If the line indicates a Problem, handleLine also records that
+// Problem. Lines above the debug level are rate-limited: similar lines appear at most once per logInterval.
 func (a *logAdapter) handleLine(line string) {
 	level, text := parseLine(line)
 	problem, peer, isProblem := classifyLogLine(text)
@@ -45,8 +46,8 @@ func (a *logAdapter) handleLine(line string) {
 		a.problems.record(problem, peer)
 	}
 
-	// Problems get their own warning with advice, so the original line is only a detail. That includes name conflicts,
-	// which NotifyConflict records.
+	// Each problem gets its own warning with advice, so demote the original line. NotifyConflict logs the warning for a
+	// "Conflicting address".
 	if isProblem || strings.HasPrefix(text, "Conflicting address") {
 		level = zapcore.DebugLevel
 	}

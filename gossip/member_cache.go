@@ -42,16 +42,16 @@ func newMemberCache() *memberCache {
 	}
 }
 
-// searchLocked returns the index of the named member in mc.alive and true, or the index at which to insert it and false.
-// The caller must hold mc.mu.
+// searchLocked looks up the named member in mc.alive. It returns the member's index and true. If the member is missing,
+// it returns the insertion index and false. The caller must hold mc.mu.
 func (mc *memberCache) searchLocked(name string) (int, bool) {
 	return slices.BinarySearchFunc(mc.alive, name, func(m *Member, name string) int {
 		return strings.Compare(m.Name, name)
 	})
 }
 
-// addMember adds or replaces a live member, forgets its earlier departure, and reports it to subscribers as joined. The
-// cache keeps m, so the caller must not modify it afterward.
+// addMember adds or replaces a live member, and reports the join to the subscribers. The cache forgets any earlier
+// departure of the member. The cache keeps the pointer m, so the caller must not modify the member afterward.
 func (mc *memberCache) addMember(m *Member) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -67,8 +67,8 @@ func (mc *memberCache) addMember(m *Member) {
 	}
 }
 
-// updateMember replaces a live member and signals subscribers, without reporting it as joined or departed. It returns
-// false and does nothing if the member is not live.
+// updateMember replaces a live member and signals the subscribers. The subscribers see neither a join nor a departure.
+// If the member is not live, updateMember does nothing and returns false.
 func (mc *memberCache) updateMember(m *Member) bool {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -83,8 +83,8 @@ func (mc *memberCache) updateMember(m *Member) bool {
 	return true
 }
 
-// removeMember records that a live member has left or failed, keeps its last address, and reports it to subscribers as
-// departed. It does nothing if the member is not live.
+// removeMember records that a live member has left or failed, and reports the departure to the subscribers. The cache
+// keeps the member's last address. removeMember does nothing if the member is not live.
 func (mc *memberCache) removeMember(name string, now time.Time) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()

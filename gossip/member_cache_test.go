@@ -7,8 +7,10 @@ import (
 	"time"
 )
 
-// TestMemberCache verifies that subscribers are signaled about joins, departures and metadata updates until they are
-// closed, that the cache lists only live members, and that the addresses of departed members expire.
+// TestMemberCache verifies that:
+//   - an open subscription is signaled about joins, departures and metadata updates
+//   - the cache lists only live members
+//   - the addresses of departed members expire
 func TestMemberCache(t *testing.T) {
 	cache := newMemberCache()
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
@@ -48,7 +50,8 @@ func TestMemberCache(t *testing.T) {
 		t.Errorf("got live addresses %v, want only %v", got, newAddressB)
 	}
 
-	// The address of a is kept until departureTTL has elapsed. That of b does not expire, because b has returned.
+	// The cache keeps a's address until departureTTL has elapsed. It keeps b's address for longer, because b has
+	// returned.
 	for _, elapsed := range []time.Duration{0, departureTTL} {
 		cache.expireDepartures(now.Add(elapsed))
 		if address, found := cache.lastAddress("a"); !found || address != addressA {

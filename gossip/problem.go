@@ -107,8 +107,9 @@ func newProblemRecorder(log *zap.Logger) *problemRecorder {
 	}
 }
 
-// record counts a problem, and logs its warning at most once per warnInterval and host. peer is an address, a member
-// name, or empty if the problem has no particular peer.
+// record counts a problem and logs the problem's warning. Each combination of problem and host gets at most one warning
+// per warnInterval. The peer argument is an address or a member name. It is empty if the problem concerns no particular
+// peer.
 func (r *problemRecorder) record(problem Problem, peer string, extraFields ...zap.Field) {
 	r.mu.Lock()
 	r.counts[problem]++
@@ -128,8 +129,10 @@ func (r *problemRecorder) record(problem Problem, peer string, extraFields ...za
 	r.log.Warn(problemMessages[problem], fields...)
 }
 
-// allowLog reports whether the message identified by key may be logged now, and if so records the time. It returns false
-// if the key was logged within interval, or if maxWarnings distinct keys were logged within warnInterval.
+// allowLog rate-limits log messages by key. If a message may be logged now, allowLog records the time and returns true.
+// It returns false in two cases:
+//   - The same key was logged less than the given interval ago.
+//   - maxWarnings distinct keys were logged within the last warnInterval.
 func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
 	now := r.now()
 	r.mu.Lock()

@@ -14,8 +14,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// TestClassifyLogLine verifies which memberlist log lines indicate a problem and with which peer, and that every problem
-// has a warning message.
+// TestClassifyLogLine verifies the problem and the peer that classifyLogLine finds in each memberlist log line. It also
+// verifies that every problem has a warning message.
 func TestClassifyLogLine(t *testing.T) {
 	tests := []struct {
 		line        string
@@ -151,8 +151,9 @@ func TestWarningsAreRateLimited(t *testing.T) {
 	}
 }
 
-// TestWrapListenError verifies that the listen errors of Linux and Windows (those that end with a period) get advice,
-// that an unknown error gets none, and that the result always wraps its cause.
+// TestWrapListenError verifies that wrapListenError adds advice to known listen errors, and to no others. The result
+// must always wrap the cause. The causes that end with a period come from Windows, and the other known causes from
+// Linux.
 func TestWrapListenError(t *testing.T) {
 	tests := []struct {
 		cause string
@@ -228,7 +229,7 @@ func (m *testMember) waitForJoinError(substrings ...string) {
 }
 
 // waitForProblemFromLoopback waits until the member reports a problem, and verifies that the peer in the warning is a
-// loopback address. It cannot be more specific, because outbound connections do not use a member's own IP.
+// loopback address. The exact address is unknown, because outbound connections do not use a member's own IP.
 func (m *testMember) waitForProblemFromLoopback(problem Problem) {
 	m.t.Helper()
 	warning := m.waitForProblem(problem)

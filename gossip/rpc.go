@@ -86,9 +86,11 @@ func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 	return nil
 }
 
-// sendRequest sends a request to the member at the given address, and returns the result of its handler. It fails if the
-// request cannot be sent, if the cluster stops, or if ctx or requestTimeout expires first. A request to the local member
-// is handled without using the network.
+// sendRequest sends a request to the member at the given address, and returns the result of that member's handler. A
+// request to the local member bypasses the network. sendRequest fails if:
+//   - the request cannot be sent
+//   - the cluster stops
+//   - ctx or requestTimeout expires before the response arrives
 func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.AddrPort, method, payload string) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -120,8 +122,8 @@ func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.Addr
 	}
 }
 
-// registerRequest builds a request with a new ID, and records it as pending so that handleResponse can find it. The
-// caller must call unregisterRequest when it stops waiting.
+// registerRequest builds a request with a new ID. It adds the request to c.pending, where handleResponse looks it up.
+// After waiting for the response, the caller must call unregisterRequest.
 func (c *Cluster) registerRequest(to, method, payload string) (message, pendingRequest) {
 	pending := pendingRequest{to: to, result: make(chan error, 1)}
 
@@ -148,8 +150,9 @@ func (c *Cluster) unregisterRequest(id uint64) {
 	delete(c.pending, id)
 }
 
-// sendMessage sends m over TCP in the background. If it returns true, done is called exactly once, with the error from
-// encoding or sending m, or nil. If the cluster is not running, it returns false and does not call done.
+// sendMessage sends m over TCP in the background, and returns true. The callback done runs exactly once. It receives
+// the encoding or send error, or nil on success. If the cluster is not running, sendMessage returns false and never
+// calls done.
 func (c *Cluster) sendMessage(m message, address netip.AddrPort, done func(error)) (running bool) {
 	list, err := c.getMemberlist()
 	if err != nil {
@@ -189,8 +192,10 @@ func decodeMessage(data []byte) (message, error) {
 	return m, err
 }
 
-// handleMessage decodes an inbound message, and dispatches it as a request or a response. It does not block. Invalid
-// messages and requests beyond maxInflightRequests are counted and dropped without a response.
+// handleMessage decodes an inbound message, and dispatches it as a request or a response. It does not block. It counts
+// and drops the following without responding:
+//   - an invalid message
+//   - a request that arrives while maxInflightRequests others are in flight
 func (c *Cluster) handleMessage(data []byte) {
 	m, err := decodeMessage(data)
 	if err != nil || m.Version != messageVersion || m.From == "" {
@@ -211,8 +216,9 @@ func (c *Cluster) handleMessage(data []byte) {
 	}
 }
 
-// recordInvalidMessage counts an invalid message of size bytes, and queues a rate-limited warning. err is nil if the
-// message could be parsed, but has an unknown version or no sender.
+// recordInvalidMessage counts an invalid message, and queues a rate-limited warning. The warning includes the message's
+// size in bytes, its version, and the decoding error err. err is nil if decoding succeeded, but the version is unknown
+// or the sender is missing.
 func (c *Cluster) recordInvalidMessage(size, version int, err error) {
 	c.stats.invalid.Add(1)
 	c.enqueueTask(func() {
@@ -222,8 +228,9 @@ func (c *Cluster) recordInvalidMessage(size, version int, err error) {
 	})
 }
 
-// sendResponse sends a handler's result to the sender of a request, unless the sender's address is unknown. It releases
-// the request's slot in the inflight semaphore once the response has been sent, or cannot be sent.
+// sendResponse sends a handler's result to the sender of a request. It sends nothing if the sender's address is
+// unknown. The request holds a slot of the c.inflight semaphore. sendResponse releases the slot once the response has
+// been sent, or cannot be sent.
 func (c *Cluster) sendResponse(request message, handlerErr error) {
 	releaseSlot := func() { <-c.inflight }
 
@@ -244,7 +251,8 @@ func (c *Cluster) sendResponse(request message, handlerErr error) {
 	}
 }
 
-// handleRequest passes a request to its handler. It answers pings itself, and rejects requests for another member or an
+// handleRequest passes the request m to the handler of its method. The callback respond receives the result.
+// handleRequest answers a ping directly. It responds with an error if m is addressed to another member or has an
 // unknown method.
 func (c *Cluster) handleRequest(m message, respond func(error)) {
 	handler := c.handlers[m.Method]
@@ -263,8 +271,8 @@ func (c *Cluster) handleRequest(m message, respond func(error)) {
 	}
 }
 
-// handleResponse completes the pending request that has the response's ID. It ignores a response that matches no request,
-// or is addressed to another member.
+// handleResponse completes the pending request with the same ID as the response. It ignores the response if no such
+// request exists, or if the response is addressed to another member.
 func (c *Cluster) handleResponse(response message) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -273,7 +281,8 @@ func (c *Cluster) handleResponse(response message) {
 		return
 	}
 
-	// Only the recipient can report success. An error may also come from a member that now has the recipient's IP.
+	// Accept success only from the request's recipient. Accept an error from any member, because another member may
+	// have taken over the recipient's IP.
 	switch {
 	case response.Error != "":
 		request.complete(errors.New("remote error: " + response.Error))

@@ -85,8 +85,8 @@ func TestCall(t *testing.T) {
 	if got := b.Stats(); got.Received != 5 || got.Rejected != 1 || got.Invalid != 0 {
 		t.Errorf("got recipient stats %+v, want 5 received, 1 rejected and 0 invalid", got)
 	}
-	// Sent counts the two successful requests from a. Failed counts its two handler errors, the oversized payload and
-	// the unknown method, but not the unknown member, to which a never tried to send anything.
+	// Sent counts a's two successful requests. Failed counts the two handler errors, the oversized payload and the
+	// unknown method. The request to the unknown member does not count, because Call never tried to send it.
 	if got := a.Stats(); got.Sent != 2 || got.Failed != 4 {
 		t.Errorf("got sender stats %+v, want 2 sent and 4 failed", got)
 	}
@@ -104,7 +104,8 @@ func TestNoResponse(t *testing.T) {
 	b := f.start(f.newConfig("b"), handleTestMethod)
 	waitForMembers(t, "a b", a, b)
 
-	// Overload b by taking all of its request slots. Return them at the end, so that its shutdown does not wait for them.
+	// Overload b by taking all of its request slots. Release the slots at the end, because b's shutdown would wait for
+	// them.
 	for range maxInflightRequests {
 		b.inflight <- struct{}{}
 	}
@@ -169,7 +170,7 @@ func TestInvalidMessages(t *testing.T) {
 	}
 }
 
-// TestLeaveDrainsResponses verifies that a member that starts to leave while it handles a request still sends the
+// TestLeaveDrainsResponses makes a member start to leave while it handles a request. The member must still send the
 // response, so that the requester does not have to time out.
 func TestLeaveDrainsResponses(t *testing.T) {
 	f := newFixtureWithoutProbes(t)

@@ -71,8 +71,8 @@ func (t *socketTransport) DialTimeout(addr string, timeout time.Duration) (net.C
 	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
-// DialAddressTimeout opens a TCP connection that expires after streamTimeout, and tracks it so that Shutdown can close it.
-// It returns ErrNotRunning after Shutdown.
+// DialAddressTimeout opens a TCP connection that expires after streamTimeout. The transport tracks the connection, so
+// that Shutdown can close it. After Shutdown, DialAddressTimeout returns ErrNotRunning.
 func (t *socketTransport) DialAddressTimeout(address memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if t.dialCtx.Err() != nil {
 		return nil, ErrNotRunning
@@ -126,7 +126,8 @@ func (c *trackedConn) Close() error {
 
 // wrapListenError wraps a listen error with the address and, for the common causes, the setting that fixes it.
 func wrapListenError(address string, err error) error {
-	// memberlist does not wrap errors, so match their text. Where there are two, they are for Linux and Windows.
+	// memberlist does not wrap errors, so match the text. A case with two strings lists the Linux text first and the
+	// Windows text second.
 	var advice string
 	switch text := err.Error(); {
 	case containsAny(text, "address already in use", "Only one usage of each socket address"):

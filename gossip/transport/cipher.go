@@ -44,8 +44,8 @@ var (
 	errUnknownFormat = errors.New("unknown message format")
 )
 
-// NewCipher returns a Cipher for a cluster label; see SetKeys. If keys is empty, it derives a key from the label, which
-// keeps the wire format but provides no security.
+// NewCipher returns a Cipher for a cluster label. SetKeys describes the keys. If there are no keys, NewCipher derives a
+// key from the label. The derived key preserves the wire format, but provides no security.
 func NewCipher(label string, keys [][]byte) *Cipher {
 	hash := sha256.Sum256([]byte(label))
 	c := &Cipher{label: [labelSize]byte(hash[:])}
@@ -87,8 +87,8 @@ func (c *Cipher) newHeader(kind byte, capacity int) []byte {
 	return append(header, c.label[:]...)
 }
 
-// Seal encrypts data with the first key. The result consists of the header, which is authenticated but not encrypted, a
-// random nonce, the ciphertext and the tag. kind is KindPacket or KindStream.
+// Seal encrypts data with the first key. kind is KindPacket or KindStream. The result consists of a header, a random
+// nonce, the ciphertext and the tag. The header is authenticated but not encrypted.
 func (c *Cipher) Seal(kind byte, data []byte) []byte {
 	header := c.newHeader(kind, len(data)+Overhead)
 	primaryKey := (*c.keys.Load())[0]
@@ -96,9 +96,13 @@ func (c *Cipher) Seal(kind byte, data []byte) []byte {
 	return primaryKey.Seal(header, nil, data, header)
 }
 
-// Open authenticates and decrypts a message that Seal produced for the same kind, trying each key in turn. It returns
-// ErrWrongLabel for a message from another cluster, and ErrWrongKey if no key fits. On a stream, it also returns these
-// errors if the message is the peer's rejection of the local label or key.
+// Open authenticates and decrypts a message from Seal, trying each key in turn. kind must be the same as in the call to
+// Seal. Open returns:
+//   - ErrWrongLabel if the message comes from another cluster
+//   - ErrWrongKey if no key fits
+//
+// On a stream, the peer may send a rejection of the local label or key instead of a message. Open returns the same two
+// errors for such a rejection.
 func (c *Cipher) Open(kind byte, sealed []byte) ([]byte, error) {
 	isRejection := kind == KindStream && len(sealed) == headerSize && sealed[0] == kindRejection
 	isEncrypted := len(sealed) >= Overhead && sealed[0] == kind

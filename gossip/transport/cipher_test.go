@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// FuzzOpen verifies that a message cannot be forged without the key. Only one plaintext is ever sealed, so any input that
-// Open accepts must decrypt to it.
+// FuzzOpen verifies that a message cannot be forged without the key. The test seals only one plaintext. If Open accepts
+// an input, the result must therefore be that plaintext.
 func FuzzOpen(f *testing.F) {
 	c := NewCipher("cluster", nil)
 	// Fuzz workers are separate processes that share their inputs, so the plaintext must be the same in each.

@@ -149,8 +149,8 @@ func (r *reader) readCompound() {
 		length := lengths.readUint(compoundLengthSize)
 		body := r.readBytes(length)
 
-		// Parse the message with a reader of its own, so that it cannot extend beyond its length. That reader inherits
-		// the error if the body was truncated.
+		// Give each message a separate reader, so that parsing cannot run past the message's length. Copy r.err, which
+		// is set if the body was truncated.
 		inner := reader{rest: body, err: r.err}
 		kind := inner.readUint(1)
 		inner.readPacketMessage(kind)
@@ -175,8 +175,8 @@ func (r *reader) readPushPull(header streamHeader) {
 	}
 }
 
-// readPacketMessage consumes the body of a message of the given type. It fails unless the type is one of the probe and
-// membership messages, whose body is a single map.
+// readPacketMessage consumes the body of a probe or membership message. The body is a single map. kind is the message
+// type; any other type makes the reader fail.
 func (r *reader) readPacketMessage(kind uint64) {
 	switch kind {
 	case pingMsg, indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, nackMsg:
@@ -193,9 +193,9 @@ type streamHeader struct {
 	userMsgLen   uint64 // bytes of payload in a user message
 }
 
-// readMap consumes a MessagePack fixmap (github.com/msgpack/msgpack/blob/master/spec.md) of scalars, and returns the
-// streamHeader fields that it contains. It fails on a duplicate key, and on a key or value above maxFieldSize. It is on
-// the hot path and must not allocate.
+// readMap consumes a MessagePack fixmap of scalars (github.com/msgpack/msgpack/blob/master/spec.md). If the map has any
+// fields of streamHeader, readMap returns their values. It fails on a duplicate key, and on a key or value above
+// maxFieldSize. readMap is on the hot path and must not allocate.
 func (r *reader) readMap() (header streamHeader) {
 	// The first byte of a fixmap is 0x80 plus the number of fields, which is at most 15.
 	const fixmapPrefix, maxFields = 0x80, 0x0f
@@ -228,9 +228,11 @@ func (r *reader) readMap() (header streamHeader) {
 	return header
 }
 
-// readScalar consumes a MessagePack scalar. It returns a string or binary value as data, and an integer as number, with
-// the bits of a signed one read as unsigned. Nil, booleans and negative fixints yield neither. It fails on arrays, maps,
-// floats and extensions.
+// readScalar consumes a MessagePack scalar. The result depends on the scalar's type:
+//   - A string or a binary value is returned in data.
+//   - An integer is returned in number. The bits of a signed integer are read as unsigned.
+//   - Nil, a boolean or a negative fixint leaves both results zero.
+//   - An array, a map, a float or an extension makes the reader fail.
 func (r *reader) readScalar() (data []byte, number uint64) {
 	format := r.readUint(1)
 	switch {
@@ -255,8 +257,8 @@ func (r *reader) readScalar() (data []byte, number uint64) {
 	return nil, 0
 }
 
-// readSizedUint reads the integer that follows a MessagePack format byte. The formats of one type are consecutive, and the
-// integer doubles in size with each of them, starting from one byte at oneByteFormat.
+// readSizedUint reads the integer that follows a MessagePack format byte. The format determines the integer's size: one
+// byte for oneByteFormat, two bytes for oneByteFormat+1, four bytes for oneByteFormat+2, and so on.
 func (r *reader) readSizedUint(format, oneByteFormat uint64) uint64 {
 	return r.readUint(1 << (format - oneByteFormat))
 }

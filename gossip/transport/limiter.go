@@ -43,8 +43,8 @@ func newStreamLimiter(capacity, hostShare int) *streamLimiter {
 	return l
 }
 
-// admit starts tracking a new connection and reserves bytes for it. It may block or evict other streams. If the limiter
-// is closed, it closes conn and returns nil.
+// admit starts tracking conn, and reserves the given number of bytes for the new stream. admit may block or evict other
+// streams. If the limiter is closed, admit closes conn and returns nil.
 func (l *streamLimiter) admit(conn net.Conn, bytes int) *inboundStream {
 	s := &inboundStream{Conn: conn, limiter: l, host: conn.RemoteAddr().String()}
 	if host, _, err := net.SplitHostPort(s.host); err == nil {
@@ -68,8 +68,9 @@ func (s *inboundStream) grow(bytes int) bool {
 	return s.limiter.reserveLocked(s, bytes)
 }
 
-// reserveLocked reserves bytes for s, evicting other streams or waiting until they fit. It returns false if s or the
-// limiter was closed, in which case s is closed. The caller must hold l.mu, which is released while waiting.
+// reserveLocked reserves the given number of bytes for s. Until the bytes fit, it evicts other streams or waits. If s
+// or the limiter is closed, reserveLocked returns false and leaves s closed. The caller must hold l.mu, which is
+// released while waiting.
 func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 	for !s.closed && !l.closed && l.used+bytes > l.capacity {
 		victim, delay := l.selectVictimLocked(s)
@@ -107,10 +108,13 @@ func (l *streamLimiter) waitForCapacityLocked(timeout time.Duration) {
 	l.freed.Wait()
 }
 
-// selectVictimLocked returns the stream to evict to make room for requester, or nil if there is none. The victim is the
-// oldest unauthenticated stream of the host whose unauthenticated streams reserve the most bytes. If that host is within
-// hostShare, delay is the rest of the victim's evictionDelay. If delay is not positive, the victim can be evicted at once.
-// The caller must hold l.mu.
+// selectVictimLocked returns a stream to evict, so that the requester stream can get more memory. It returns nil if no
+// stream is evictable. The caller must hold l.mu.
+//
+// Only unauthenticated streams count. selectVictimLocked finds the host with the most reserved bytes, and picks that
+// host's oldest stream. The caller must wait for the returned delay before evicting the victim:
+//   - If the host exceeds l.hostShare, the delay is zero.
+//   - Otherwise, the delay lasts until the victim is evictionDelay old. It is negative for an older victim.
 func (l *streamLimiter) selectVictimLocked(requester *inboundStream) (victim *inboundStream, delay time.Duration) {
 	isEvictable := func(s *inboundStream) bool {
 		return !s.authenticated && s != requester && s.reserved > 0

@@ -51,8 +51,8 @@ const (
 	readTimeout = 2 * time.Second
 )
 
-// New wraps inner and starts receiving until Shutdown. onReject is called for each rejected message, possibly
-// concurrently, and must not block.
+// New returns a Transport that encrypts the traffic of the inner transport. The Transport receives messages from now
+// until Shutdown. It calls onReject for each rejected message, possibly concurrently. onReject must not block.
 func New(inner memberlist.NodeAwareTransport, cipher *Cipher, onReject func(net.Addr, error)) *Transport {
 	t := &Transport{
 		NodeAwareTransport: inner,
@@ -76,9 +76,10 @@ func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 // StreamCh returns the inbound streams whose request has been validated.
 func (t *Transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// Shutdown closes the inbound streams and the inner transport, and waits for all goroutines. receivePackets and
-// acceptStreams keep running until innerStopped is closed, because the inner transport cannot shut down while its
-// listeners are blocked on sending to them.
+// Shutdown closes the inbound streams and the inner transport, and waits for all goroutines.
+//
+// The inner transport cannot shut down while its listeners are blocked on a channel send. receivePackets and
+// acceptStreams therefore keep draining the channels until t.innerStopped is closed.
 func (t *Transport) Shutdown() error {
 	var err error
 	t.stopOnce.Do(func() {
@@ -127,9 +128,9 @@ func (t *Transport) openPacket(sealed []byte) ([]byte, error) {
 	return data, nil
 }
 
-// acceptStreams starts a goroutine for each inbound stream, until the inner transport has shut down. While the limiter
-// is full it accepts no further streams, which applies backpressure to the peers. The limiter is a memory budget for
-// all inbound streams, of which each new one reserves streamCost bytes.
+// acceptStreams starts a goroutine for each inbound stream, until the inner transport has shut down. t.limiter holds
+// the memory budget for all inbound streams. Each new stream reserves streamCost bytes of that budget. While the budget
+// is exhausted, acceptStreams blocks, which applies backpressure to the peers.
 func (t *Transport) acceptStreams() {
 	for {
 		select {
@@ -144,8 +145,8 @@ func (t *Transport) acceptStreams() {
 	}
 }
 
-// handleStream reads and validates the request of an inbound stream, and passes the stream to memberlist, which then
-// owns it. It closes the stream instead if the request is invalid or the transport is shutting down.
+// handleStream reads and validates the request of an inbound stream. It then hands the stream over to memberlist. If
+// the request is invalid or the transport is shutting down, handleStream closes the stream instead.
 func (t *Transport) handleStream(stream *inboundStream) {
 	request, err := t.readRequest(stream)
 	if err != nil {
@@ -155,8 +156,8 @@ func (t *Transport) handleStream(stream *inboundStream) {
 	}
 	conn := &encryptedConn{Conn: stream, transport: t, unread: request, received: true}
 
-	// A push/pull is an exchange of all members. Its response is large, so only a few are served at a time: wait for a
-	// slot of the pushPulls semaphore, and hold it until the stream is closed.
+	// A push/pull is an exchange of all members. The response is large, so the t.pushPulls semaphore limits how many
+	// run at a time. Wait for a slot, and hold the slot until the stream is closed.
 	if messageType := request[0]; messageType == pushPullMsg {
 		select {
 		case t.pushPulls <- struct{}{}:
@@ -210,8 +211,9 @@ func encodeFrame(message []byte) []byte {
 	return append(frame, message...)
 }
 
-// readMessage reads one length-prefixed message and decrypts it. Before it buffers a message above smallMessageSize, it
-// calls reserve with the memory that it needs, and returns net.ErrClosed if reserve returns false.
+// readMessage reads and decrypts one length-prefixed message. A message above smallMessageSize needs extra memory, so
+// readMessage first requests that memory from the reserve callback. If the callback returns false, readMessage returns
+// net.ErrClosed.
 func (t *Transport) readMessage(stream io.Reader, reserve func(bytes int) bool) ([]byte, error) {
 	var length [frameHeaderSize]byte
 	if _, err := io.ReadFull(stream, length[:]); err != nil {
@@ -294,8 +296,8 @@ func (c *encryptedConn) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// Read returns the plaintext of the peer's only message, followed by io.EOF. On an inbound stream, that message has
-// already been received. On an outbound stream, the first call waits for it.
+// Read returns the plaintext of the peer's only message, followed by io.EOF. On an inbound stream, the transport has
+// already received the message. On an outbound stream, the first Read waits for the message.
 func (c *encryptedConn) Read(data []byte) (int, error) {
 	if !c.received {
 		c.received = true

@@ -19,8 +19,8 @@ func (l fakeListener) PacketCh() <-chan *memberlist.Packet { return nil }
 func (l fakeListener) StreamCh() <-chan net.Conn           { return l.streams }
 func (l fakeListener) Shutdown() error                     { return nil }
 
-// connect opens a stream from a distinct IP for each host number, and returns the client's end. It blocks until the
-// stream is accepted.
+// connect opens a stream to the listener, and returns the client's end. Each host number maps to a distinct source IP.
+// connect blocks until the stream is accepted.
 func (l fakeListener) connect(host int) net.Conn {
 	client, server := net.Pipe()
 	ip := net.IPv4(10, 0, byte(host>>8), byte(host))
@@ -67,8 +67,8 @@ func TestBurstFromManyHostsIsNotEvicted(t *testing.T) {
 	})
 }
 
-// TestIdleStreamsFromManyHostsAreEvicted verifies that an attacker with one idle stream on each of many IPs delays a
-// member's request by less than readTimeout, which shows that the streams are evicted before they time out.
+// TestIdleStreamsFromManyHostsAreEvicted verifies that the transport evicts idle streams before they time out. An
+// attacker opens one idle stream from each of many IPs. A member's request must still arrive in less than readTimeout.
 func TestIdleStreamsFromManyHostsAreEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const backlog = 4096 // Linux's default net.core.somaxconn
