@@ -16,15 +16,16 @@ import (
 	"github.com/unstale/unstale/status/sweep"
 )
 
-// runControllerWhileActive runs a controller whenever this agent is in the active set, which consists of the few agents
-// that are elected to watch Nodes and sweep targets. It returns when ctx is done.
+// runControllerWhileActive runs a controller whenever this agent is in the active set, until ctx is done. The active
+// set is the few agents elected to watch Nodes and sweep targets.
 func (a *Agent) runControllerWhileActive(ctx context.Context, cfg *appliedConfig) {
 	isActive := func(state *election.State) bool { return state.IsActive }
 	a.elector.RunWhile(ctx, isActive, func(ctx context.Context) { a.runController(ctx, cfg) })
 }
 
-// runController runs a new controller until ctx is done, and notifies it of changes to the gossip members and to the
-// election. It is called each time this agent becomes active. Before it returns, it withdraws this agent's results.
+// runController runs a new controller until ctx is done. It is called each time this agent becomes active. It forwards
+// membership and election changes to the controller. Before returning, it withdraws this agent's target statuses from
+// telemetry and the SweepReport.
 func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 	ctrl, err := a.newController(cfg)
 	if err != nil {
@@ -75,8 +76,8 @@ func (a *Agent) newController(cfg *appliedConfig) (*controller.Controller, error
 	return controller.New(a.client, opts, cfg.targets...)
 }
 
-// syncMembers passes the pending membership changes to the controller, which keeps the entries of nodes whose agent is
-// running. It looks up the current state of each member, because the changes are not ordered.
+// syncMembers passes the pending membership changes to the controller. The controller needs them to keep the entries of
+// running agents. The changes are not ordered, so syncMembers looks up the current state of each changed member.
 func (a *Agent) syncMembers(ctrl *controller.Controller, memberChanges *gossip.Subscription) {
 	changes := memberChanges.Drain()
 	for _, name := range slices.Concat(changes.Joined, changes.Departed) {
@@ -85,8 +86,8 @@ func (a *Agent) syncMembers(ctrl *controller.Controller, memberChanges *gossip.S
 	}
 }
 
-// recordResult passes the result of a reconcile to telemetry, the SweepReport and the Elector. After a failure, the
-// Elector checks whether this agent is still healthy, so that another one can take over.
+// recordResult passes the result of a reconcile to telemetry, the SweepReport and the Elector. After a failure, it asks
+// the Elector to recheck this agent's health, so that another agent can take over if necessary.
 func (a *Agent) recordResult(target *status.Target, previous, current *sweep.Result, elapsed time.Duration) {
 	a.recorder.RecordReconcile(previous, current, elapsed)
 	a.reporter.AddRemoved(target.Name, current.Report.Removed())
@@ -119,6 +120,7 @@ func (a *Agent) isNodeDeleted(name string) bool {
 	}
 	nodes := ctrl.Tracker().Source(nil) // without a pod selector, the source tracks Nodes
 	observation := nodes.Lookup(name)
-	// observation.Node is empty if no Node matches, and names a different Node if name is only one of its aliases.
+	// observation.Node is empty if no Node matches. If name is only an alias of some Node, observation.Node holds that
+	// Node's real name. In both cases, no Node has this name.
 	return observation.Err == nil && observation.Node != name
 }

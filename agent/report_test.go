@@ -23,7 +23,8 @@ import (
 // patchReportClass is the apiserver.Class of a write to the SweepReport.
 const patchReportClass = "PATCH sweepreports.unstale.dev/status"
 
-// createReport creates or recreates the fixture's SweepReport. Agents use it if their configuration is written afterward.
+// createReport creates or recreates the fixture's SweepReport. An agent uses the report only if the agent's
+// configuration is written after the first call.
 func (f *fixture) createReport() {
 	f.Helper()
 	f.server.Install(f, deploy.SweepReportCRD)
@@ -54,7 +55,7 @@ func (f *fixture) waitForReport(condition func(*v1alpha1.SweepReportStatus) bool
 	})
 }
 
-// waitForTarget waits until the SweepReport has a status for the named target that satisfies condition.
+// waitForTarget waits until the SweepReport lists the named target, and condition returns true for the target's status.
 func (f *fixture) waitForTarget(name string, condition func(*v1alpha1.TargetStatus) bool) {
 	f.Helper()
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
@@ -134,7 +135,7 @@ func TestSweepReport(t *testing.T) {
 	want.Applied = false
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
-	// Each agent's key is removed from the report when it stops, despite transient errors. The Widget is not affected.
+	// When an agent stops, its key leaves the report despite transient errors. The Widget keeps its keys.
 	for _, a := range agents {
 		a.failReportPatches(
 			apiserver.StatusFault(http.StatusConflict, metav1.StatusReasonConflict, "modified"),
@@ -183,7 +184,7 @@ func TestCrashedAgentKeepsKeysUntilNodeIsDeleted(t *testing.T) {
 	nodes, agents := f.startCluster(3)
 	f.waitForReportedAgents(nodes...)
 
-	// Restart the agent first. Its clean shutdown must not make the later crash look like one.
+	// Restart the agent first. The other agents must not mistake the later crash for another clean shutdown.
 	f.stopAgents(agents[0])
 	agents[0].start()
 	f.waitForMembers(3)

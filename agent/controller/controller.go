@@ -150,12 +150,12 @@ func (c *Controller) Tracker() *liveness.Tracker { return c.tracker }
 // Resync schedules all owned resources for reconciliation. It never blocks.
 func (c *Controller) Resync() { notify(c.resync) }
 
-// Rebalance makes the Controller call Options.Owns again. It then reconciles the resources that it has gained, and
-// discards the state of those that it has lost. Rebalance never blocks.
+// Rebalance makes the Controller call Options.Owns again for each resource. The Controller reconciles newly owned
+// resources, and discards the state of lost resources. Rebalance never blocks.
 func (c *Controller) Rebalance() { notify(c.rebalance) }
 
-// Keys returns the sorted resources of the named target as last listed, including those of other owners. It returns nil
-// if the target is unknown or has not been listed yet.
+// Keys returns the sorted keys from the last successful list of the named target. They include the resources of other
+// owners. Keys returns nil if the target is unknown or has not been listed yet.
 func (c *Controller) Keys(name string) []types.NamespacedName {
 	i := slices.IndexFunc(c.targets, func(t *target) bool { return t.Target().Name == name })
 	if i < 0 {
@@ -186,8 +186,8 @@ func (c *Controller) Run(ctx context.Context) {
 	c.handleNotifications(ctx, q)
 }
 
-// handleNotifications publishes changed statuses and serves calls to Rebalance, at most once per debounce interval, until
-// ctx is done.
+// handleNotifications publishes changed statuses and serves calls to Rebalance until ctx is done. It handles at most
+// one notification per debounce interval.
 func (c *Controller) handleNotifications(ctx context.Context, q queue) {
 	for kube.Sleep(ctx, debounce) == nil {
 		for _, t := range c.targets {
@@ -204,12 +204,12 @@ func (c *Controller) handleNotifications(ctx context.Context, q queue) {
 	}
 }
 
-// handleDeletions requests a resync whenever entries may have become stale, for example after a Node deletion, until ctx
-// is done.
+// handleDeletions requests a resync whenever entries may have become stale, for example after a Node deletion. It
+// returns when ctx is done.
 //
-// In a target that is not trusted, a key is removed only if it is known to have named a Node. If there is such a target,
-// the names of deleted Nodes are recorded in the history right away, because the resource's next owner may not have
-// observed those Nodes.
+// If any target is untrusted, handleDeletions also records the names of deleted Nodes in the history right away. An
+// untrusted target loses a key only if the key is known to have named a Node. The next owner of a resource may never
+// have seen that Node, and then depends on the history.
 func (c *Controller) handleDeletions(ctx context.Context) {
 	hasUntrustedTarget := slices.ContainsFunc(c.targets, func(t *target) bool { return !t.Target().Trusted })
 	nodes := c.tracker.Source(nil) // without a pod selector, the source tracks Nodes
@@ -232,8 +232,8 @@ func (c *Controller) handleDeletions(ctx context.Context) {
 	}
 }
 
-// runResyncs enqueues a list of every target at startup, once per resync interval, and after calls to Resync, until ctx is
-// done. The latter are coalesced and rate-limited.
+// runResyncs enqueues a list request for every target at startup, once per resync interval, and after calls to Resync.
+// Calls to Resync are coalesced and rate-limited. runResyncs returns when ctx is done.
 func (c *Controller) runResyncs(ctx context.Context, q queue) {
 	triggerInterval := c.triggerInterval()
 	limiter := rate.NewLimiter(rate.Every(triggerInterval), triggerBurst)
@@ -262,9 +262,8 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 	}
 }
 
-// triggerInterval returns the interval of the rate limiter for calls to Resync, which applies after a burst of
-// triggerBurst resyncs. It is the smallest of maxTriggerInterval, the resync interval, and half of the shortest grace
-// period.
+// triggerInterval returns the minimum time between the resyncs that Resync triggers. The limit applies after a burst of
+// triggerBurst resyncs.
 func (c *Controller) triggerInterval() time.Duration {
 	interval := min(maxTriggerInterval, c.opts.ResyncInterval)
 	for _, t := range c.targets {
@@ -281,8 +280,8 @@ func jitterInterval(interval time.Duration) time.Duration {
 
 // runWorker processes requests until ctx is done or the queue shuts down.
 //
-// Writes have a fixed deadline, so if concurrent writes slow the API server down, all of them can time out indefinitely.
-// Therefore, a worker pauses after a timeout, unless it is the primary one.
+// Writes have a fixed deadline. If concurrent writes slow the API server down, every write can keep timing out. To
+// reduce the load, a worker pauses after a timeout. The primary worker (isPrimary) never pauses.
 func (c *Controller) runWorker(ctx context.Context, q queue, isPrimary bool) {
 	for ctx.Err() == nil {
 		req, shutdown := q.Get()
@@ -298,8 +297,8 @@ func (c *Controller) runWorker(ctx context.Context, q queue, isPrimary bool) {
 	}
 }
 
-// processRequest lists a target or reconciles one of its resources, and returns the resulting state. It requeues the
-// request with backoff if the state is Unavailable, and after a delay if the result asks for one.
+// processRequest lists a target or reconciles one resource, and returns the resulting state. If the state is
+// Unavailable, it requeues req with backoff. If the result sets RequeueAfter, it requeues req after that delay.
 func (c *Controller) processRequest(ctx context.Context, q queue, req request) status.State {
 	defer q.Done(req)
 	var result sweep.Result
@@ -327,8 +326,8 @@ func (c *Controller) processRequest(ctx context.Context, q queue, req request) s
 	return result.Report.State
 }
 
-// listKeys lists the resources of a target, stores their keys, and returns the result of the list. It keeps the previous
-// keys if the list fails.
+// listKeys lists the resources of a target and stores their keys in t.keys. If the list fails, the previous keys
+// remain. It returns the result of the list.
 func (c *Controller) listKeys(ctx context.Context, t *target) sweep.Result {
 	start := time.Now()
 	keys, result := t.Keys(ctx)
@@ -341,8 +340,8 @@ func (c *Controller) listKeys(ctx context.Context, t *target) sweep.Result {
 	}
 	t.mu.Unlock()
 
-	// OnResult normally receives the results of reconciles, but none follow a failed or empty list. Every Controller
-	// reports its own failure. Only the owner of the target as a whole reports that there are no resources.
+	// No reconcile follows a failed or empty list, so pass the result of the list itself to OnResult. Every Controller
+	// reports its own failure. Only the owner of wholeTarget reports an empty list.
 	if failed || (len(keys) == 0 && c.owns(t, wholeTarget)) {
 		c.reportResult(ctx, t, nil, &result, start)
 	}
@@ -359,8 +358,10 @@ const (
 	changedAndOwnedKeys
 )
 
-// enqueueKeys enqueues the resources of a target that the Controller has gained or lost and, if selection is
-// changedAndOwnedKeys, all others that it owns. A lost resource is enqueued so that a worker discards its state.
+// enqueueKeys enqueues these resources of a target:
+//   - Resources that the Controller has gained.
+//   - Resources that the Controller has lost, so that a worker discards their state.
+//   - All other owned resources, if selection is changedAndOwnedKeys.
 func (c *Controller) enqueueKeys(q queue, t *target, selection keySelection) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -377,8 +378,9 @@ func (c *Controller) enqueueKeys(q queue, t *target, selection keySelection) {
 	}
 }
 
-// reconcileKey reconciles one resource, and reports, stores and returns the result. If the resource no longer exists or
-// has another owner, it discards the resource's state instead, and returns an empty result.
+// reconcileKey reconciles one resource. It passes the result to OnResult, stores the result in t.results, and returns
+// it. If the resource no longer exists or has another owner, reconcileKey only discards the resource's state and
+// returns an empty result.
 func (c *Controller) reconcileKey(ctx context.Context, t *target, key types.NamespacedName) sweep.Result {
 	var previous *sweep.Result
 	t.mu.Lock()
@@ -408,8 +410,8 @@ func (c *Controller) reconcileKey(ctx context.Context, t *target, key types.Name
 	return result
 }
 
-// reportResult calls OnResult, if it is set. Once ctx is done, a result is likely to reflect only the cancellation, so it
-// is dropped unless it includes removals.
+// reportResult passes a result to OnResult, if that callback is set. Once ctx is done, it drops results without
+// removals, because they probably reflect only the cancellation.
 func (c *Controller) reportResult(ctx context.Context, t *target, previous, current *sweep.Result, start time.Time) {
 	if c.opts.OnResult == nil {
 		return
@@ -461,7 +463,8 @@ func (c *Controller) takeStatus(t *target) (merged *TargetStatus, publish bool) 
 		merged.Owned++
 	}
 
-	// If the target has no resources, or they have never been listed, the owner of the target as a whole reports on it.
+	// Total is 0 if the target has no resources, or if no list has succeeded yet. In that case, the owner of
+	// wholeTarget publishes the status.
 	ownsEmptyTarget := merged.Total == 0 && c.owns(t, wholeTarget)
 	if merged.Owned == 0 && !ownsEmptyTarget {
 		return nil, true

@@ -94,8 +94,8 @@ func getKeys(t *testing.T) []string {
 	return slices.Sorted(maps.Keys(nodes))
 }
 
-// TestZeroOptions verifies that a Controller with default options removes the key "deleted", which has no Node, from the
-// Widget that newClient creates, and keeps the key "live".
+// TestZeroOptions verifies that a Controller works with default options. newClient creates a Widget with two keys. The
+// Controller must remove "deleted", which has no Node, and keep "live".
 func TestZeroOptions(t *testing.T) {
 	startController(t, controller.Options{}, newTarget(status.Enforce))
 	apiserver.Eventually(t, "the removal", func() error {
@@ -106,8 +106,8 @@ func TestZeroOptions(t *testing.T) {
 	})
 }
 
-// TestUnsetModeNeverWrites verifies that a target without a mode keeps a stale entry, even after its grace period. The
-// stale entry is the key "deleted" of the Widget that newClient creates.
+// TestUnsetModeNeverWrites verifies that a target without a mode keeps a stale entry, even after the grace period.
+// newClient creates the stale entry: the Widget key "deleted".
 func TestUnsetModeNeverWrites(t *testing.T) {
 	const unsetMode status.Mode = ""
 	var expired atomic.Int64
@@ -140,9 +140,9 @@ func TestNewRejectsInvalidInput(t *testing.T) {
 	}
 }
 
-// TestNonOwnerRecordsDeletedNodes verifies that a Controller with an untrusted target records the name of a deleted Node,
-// even if it owns nothing. The owner of a resource can fail together with its Node, and its successor may not have
-// observed that Node.
+// TestNonOwnerRecordsDeletedNodes verifies that a Controller records the name of a deleted Node even if the Controller
+// owns nothing. An untrusted target needs that record: an owner can fail together with its Node, and the next owner may
+// never have seen that Node.
 func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
 	target := newTarget(status.Enforce)
 	target.Trusted = false // a key is removed only if it is known to have named a Node
@@ -170,8 +170,8 @@ func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
 	})
 }
 
-// TestOverloadedServerGetsFewerWrites verifies that the Controller removes all stale entries even if the API server
-// completes a patch only when no other patch overlaps it. That requires workers to pause after a timeout.
+// TestOverloadedServerGetsFewerWrites verifies that workers pause after a timeout. The API server completes a patch
+// only if no other patch overlaps it. The Controller must still remove all stale entries.
 func TestOverloadedServerGetsFewerWrites(t *testing.T) {
 	const widgets = 8 // two for each worker, with one stale entry each
 	cfg := newClient().Config()
@@ -216,8 +216,8 @@ type overloadedTransport struct {
 	patches atomic.Int64 // the number of patches in flight
 }
 
-// RoundTrip delays each patch. If another patch is then in flight, it hangs until the request is canceled. Other requests
-// pass through.
+// RoundTrip simulates an overloaded API server. It delays each patch. If another patch is in flight after the delay,
+// RoundTrip blocks until the request is canceled. Other requests pass through.
 func (o *overloadedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if req.Method == http.MethodPatch {
 		o.patches.Add(1)

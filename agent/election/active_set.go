@@ -57,8 +57,9 @@ type State struct {
 	forbidden []uint32 // gossip.Metadata.ForbiddenTargets for each element of Active
 }
 
-// Owner returns the agent that owns a resource, or "" if the active set is empty. It skips agents that recently got a 403
-// for the target. If all of them did, one agent owns the whole target, so that only it decides when access is restored.
+// Owner returns the agent that owns a resource, or "" if the active set is empty. It skips agents that recently got a
+// 403 for the target. If every active agent got a 403, one agent owns the whole target. That agent alone then decides
+// when access is restored.
 func (s *State) Owner(target *status.Target, name types.NamespacedName) string {
 	permitted := s.permittedAgents(target.Name)
 	if len(permitted) == 0 {
@@ -71,13 +72,14 @@ func (s *State) Owner(target *status.Target, name types.NamespacedName) string {
 // ReportOwner returns the owner of the SweepReport, or "" if the active set is empty.
 func (s *State) ReportOwner() string { return gossip.Owner(s.Active, ReportKey) }
 
-// HandedOver reports whether some, but not all, active agents are skipped because they may not access the target.
+// HandedOver reports whether some active agents have handed the target over to others after a 403. It returns false if
+// every active agent got a 403.
 func (s *State) HandedOver(target string) bool {
 	permitted := len(s.permittedAgents(target))
 	return permitted > 0 && permitted < len(s.Active)
 }
 
-// permittedAgents returns the active agents that have not recently been forbidden to access the target.
+// permittedAgents returns the active agents that have no recent 403 for the target.
 func (s *State) permittedAgents(target string) []string {
 	var names []string
 	// s.forbidden[i] has a bit for each target that s.Active[i] may not access.
@@ -96,18 +98,20 @@ func targetBit(target string) uint32 {
 	return 1 << (hash % 32)
 }
 
-// elect returns the active set, which has up to size agents in rank order, and the pruner, which performs node recovery.
-// The pruner is "" if no member can take that role. A member with the pruner role can also be in the active set. Members
-// that started after cutoff are considered only if there are no older candidates.
+// elect returns the active set and the pruner:
+//   - The active set holds at most size agents, in rank order. It can include members with the pruner role.
+//   - The pruner performs node recovery. It is "" if no member can take that role.
+//
+// Members that started after cutoff are considered only if there are no older candidates.
 func elect(members []*gossip.Member, size int, cutoff time.Time) (active []string, pruner string) {
 	activeCandidates := selectCandidates(members, cutoff, gossip.RoleAgent, gossip.RolePruner)
 	prunerCandidates := selectCandidates(members, cutoff, gossip.RolePruner)
 	return gossip.Rank(activeCandidates, activeSetKey, size), gossip.Owner(prunerCandidates, PrunerKey)
 }
 
-// selectCandidates returns the names of the eligible members that have one of the roles. Members that started after
-// cutoff are returned only if there are no older ones, because an agent in a crash loop would never complete a grace
-// period.
+// selectCandidates returns the names of the eligible members that have one of the given roles. It prefers established
+// members, because an agent in a crash loop would never complete a grace period. Members that started after cutoff are
+// returned only if there is no established candidate.
 func selectCandidates(members []*gossip.Member, cutoff time.Time, roles ...gossip.Role) []string {
 	var established, recent []string
 	for _, m := range members {

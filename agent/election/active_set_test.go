@@ -108,8 +108,8 @@ func TestElect(t *testing.T) {
 	}
 }
 
-// TestOwner verifies that a target's resources are spread over the active agents that may access it, and that a single
-// agent owns all of them if none may.
+// TestOwner verifies that a target's resources are spread over the active agents with access to the target. If no agent
+// has access, a single agent owns all resources.
 func TestOwner(t *testing.T) {
 	const resources = 50 // enough for every possible owner to get one
 	target := &status.Target{Name: "widgets", Resource: widgets}
@@ -153,9 +153,9 @@ func TestOwner(t *testing.T) {
 	}
 }
 
-// TestMinority verifies that the members a and b are a minority only if they are fewer than half of the expected agents. A
-// member does not count if it is not expected, or if its IP differs from that of its endpoint. Cases without endpoints
-// skip the comparison of IPs.
+// TestMinority verifies the majority check for the members a and b. They are a minority only if they make up fewer than
+// half of the expected agents. A member counts only if it is expected and its IP matches its endpoint. Cases without
+// endpoints do not compare IPs.
 func TestMinority(t *testing.T) {
 	members := []*gossip.Member{
 		{Name: "a", Address: netip.MustParseAddrPort("10.0.0.1:7947")},

@@ -109,8 +109,8 @@ func (e *Elector) Watch() (*State, <-chan struct{}) {
 	return e.state, e.changed
 }
 
-// RunWhile calls run whenever condition becomes true, and cancels its context when it becomes false. Calls to run never
-// overlap. RunWhile returns once ctx is done and run has returned.
+// RunWhile calls the function run each time that condition becomes true. When condition becomes false, RunWhile cancels
+// the context of that call. The calls never overlap. RunWhile returns once ctx is done and the last call has returned.
 func (e *Elector) RunWhile(ctx context.Context, condition func(*State) bool, run func(context.Context)) {
 	conditionLost := func(state *State) bool { return !condition(state) }
 	for {
@@ -140,8 +140,9 @@ func (e *Elector) waitForState(ctx context.Context, condition func(*State) bool)
 	}
 }
 
-// Ranking elects the active set from the current members, and returns it together with the remaining verified members.
-// Those are in rank order, eligible ones first. It does not require Run to be running, so it can be used during shutdown.
+// Ranking runs an election among the verified members. It returns the active set and the remaining members. The
+// remaining members are in rank order, with all eligible members first. Ranking does not depend on Run, so it works
+// during shutdown.
 func (e *Elector) Ranking() (active, others []string) {
 	settings := e.opts.Settings()
 	members := e.VerifiedMembers()
@@ -174,17 +175,18 @@ func (e *Elector) VerifiedMembers() []*gossip.Member {
 // Recheck requests an early eligibility check, for example after a request has failed. It never blocks.
 func (e *Elector) Recheck() { e.checker.requested.Store(true) }
 
-// ObserveAccess records whether a reconcile of the target got a 403. If it did, this agent advertises the target as
-// forbidden for a while, so that the other active agents take it over. This agent keeps its other targets.
+// ObserveAccess records whether a reconcile of the target got a 403. After a 403, this agent advertises the target as
+// forbidden for a while, so that the other active agents take the target over. This agent keeps its other targets.
 //
-// A reconcile without a 403 matters only once that time has passed. It then schedules the end of the restriction.
+// A reconcile without a 403 has no effect during that period. After that period, such a reconcile schedules the end of
+// the restriction.
 func (e *Elector) ObserveAccess(target *status.Target, forbidden bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	now := time.Now()
 	if forbidden {
-		// The target passes from one active agent to the next, and each may wait a grace period before its first write
-		// gets a 403 too. This record must last until all of them have tried.
+		// The target passes from one active agent to the next. Each agent may wait a grace period before its first
+		// write gets a 403 too. This record must last until every active agent has tried.
 		ttl := forbiddenTTL + time.Duration(len(e.state.Active))*target.GracePeriod
 		e.forbidden[target.Name] = forbiddenTarget{expires: now.Add(ttl)}
 		return
@@ -198,14 +200,15 @@ func (e *Elector) ObserveAccess(target *status.Target, forbidden bool) {
 	}
 }
 
-// forbiddenMask returns the targets for which this agent recently got a 403, as the bit mask for
-// gossip.Metadata.ForbiddenTargets. It deletes the records that have expired. If a target is forbidden to all active
-// agents, its record expires only after a successful reconcile, so that ownership does not keep moving between them.
+// forbiddenMask returns the bit mask for gossip.Metadata.ForbiddenTargets. The mask has a bit for each target with a
+// recent 403 on this agent. forbiddenMask also deletes expired records from e.forbidden.
 func (e *Elector) forbiddenMask(now time.Time) uint32 {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	var mask uint32
 	for target, record := range e.forbidden {
+		// If every active agent got a 403, keep the record until a reconcile succeeds. Otherwise, ownership would keep
+		// moving between the agents.
 		mayExpire := record.recovered || len(e.state.permittedAgents(target)) > 0
 		if mayExpire && now.After(record.expires) {
 			delete(e.forbidden, target)
@@ -237,7 +240,8 @@ func (e *Elector) Run(ctx context.Context) {
 }
 
 // debounceDelay returns the minimum time between two elections. Each election hashes the names of all members, so the
-// delay grows with their number, unless this agent has a role (see isRanked) and must react quickly.
+// delay grows with the cluster. An elected agent (see isRanked) must react quickly, so it always uses the shortest
+// delay.
 func (e *Elector) debounceDelay() time.Duration {
 	if e.isRanked() {
 		return debounce
@@ -246,13 +250,12 @@ func (e *Elector) debounceDelay() time.Duration {
 	return max(debounce, time.Duration(members)*debouncePerMember)
 }
 
-// isRanked reports whether the last election placed this agent in the active set or made it the pruner. If the agent drops
-// out of the active set while it is working (State.IsActive), isRanked stays true for up to SettleTime.
+// isRanked reports whether the last election placed this agent in the active set or made it the pruner. A working agent
+// (State.IsActive) stays ranked for up to SettleTime after it drops out of the active set.
 func (e *Elector) isRanked() bool { return !e.rankedSince.IsZero() }
 
-// sync runs the election once, checks this agent's eligibility if it is time to, and publishes the resulting State. This
-// agent takes up a role only after it has been elected for the settle time and has passed a check. sync returns the time
-// until it should be called again.
+// sync runs the election once, checks this agent's eligibility if a check is due, and publishes the resulting State. It
+// returns the delay until the next sync.
 func (e *Elector) sync(ctx context.Context) time.Duration {
 	now := time.Now()
 	settings := e.opts.Settings()
@@ -267,10 +270,12 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 		member, _ := e.opts.Cluster.Member(name)
 		state.forbidden = append(state.forbidden, member.ForbiddenTargets)
 	}
+	// settled is true once this agent has been in the active set, or been the pruner, for SettleTime.
 	active, settled := e.updateRank(state, now)
 
-	// The roster may be out of date if it should list the agents' pods but does not, or if an election that includes the
-	// members that it omits has a different outcome.
+	// The roster may be outdated in two cases:
+	//   - VerifyMembers is set, but the roster has no endpoints.
+	//   - The roster omits some members, and those members would change the outcome of the election.
 	rosterOutdated := e.opts.VerifyMembers && c.roster.Load().Endpoints == nil
 	if len(verified) < len(members) {
 		unverifiedActive, unverifiedPruner := elect(members, settings.ActiveAgents, cutoff)
@@ -278,6 +283,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	}
 	checked := c.sync(ctx, members, settled, rosterOutdated)
 	eligible := c.err == nil
+	// Advertise the outcome through gossip, because the other agents need it for their own elections.
 	e.opts.Cluster.SetEligible(eligible)
 	e.opts.Cluster.SetForbiddenTargets(e.forbiddenMask(now))
 
@@ -296,9 +302,10 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	return idleTick
 }
 
-// updateRank records this agent's position in the outcome of an election. active is true if the agent is in the active
-// set, or dropped out of it less than SettleTime ago while it was working (State.IsActive). settled is true if it has been
-// active or the pruner for at least SettleTime.
+// updateRank records this agent's position in the outcome of an election. It returns two values:
+//   - active is true if the agent is in the active set. A working agent (State.IsActive) also counts as active for
+//     SettleTime after it drops out.
+//   - settled is true if the agent has been active, or been the pruner, for at least SettleTime.
 func (e *Elector) updateRank(state *State, now time.Time) (active, settled bool) {
 	if slices.Contains(state.Active, e.opts.Node) {
 		e.lastActive = now
@@ -318,8 +325,8 @@ func (e *Elector) updateRank(state *State, now time.Time) (active, settled bool)
 	return active, now.Sub(e.rankedSince) >= e.opts.SettleTime
 }
 
-// anyReachesMinAgeSoon reports whether a member that started after cutoff, and is therefore too recent to be elected, will
-// be old enough within idleTick.
+// anyReachesMinAgeSoon reports whether any member is too young to be elected now, but will be old enough within
+// idleTick. A member is too young if it started after cutoff.
 func anyReachesMinAgeSoon(members []*gossip.Member, cutoff time.Time) bool {
 	nextCutoff := cutoff.Add(idleTick)
 	return slices.ContainsFunc(members, func(m *gossip.Member) bool {

@@ -33,8 +33,8 @@ const (
 
 var errMinority = errors.New("this agent is in a minority")
 
-// slowInterval is the longest time between the checks of an agent that owns nothing. It grows with the cluster, so that
-// all such agents together perform about one check per second.
+// slowInterval returns the longest time between the checks of an agent that owns nothing. The interval grows with the
+// cluster, so that all such agents together perform about one check per second.
 func slowInterval(agents int) time.Duration {
 	return max(minSlowInterval, time.Duration(agents)*time.Second)
 }
@@ -62,9 +62,11 @@ type checker struct {
 	unverified   sets.Set[Endpoint]   // members that have been logged as unverified
 }
 
-// sync runs a check if the check interval has passed, and the agent is either settled or ineligible. settled is true once
-// the agent has been in the active set, or been the pruner, for SettleTime (see Elector.updateRank). Any other agent only
-// keeps its roster up to date. sync reports whether it ran a check or reloaded the roster.
+// sync runs a check or reloads the roster when one is due, and reports whether it did:
+//   - A settled or ineligible agent runs a check once per check interval.
+//   - Any other agent only keeps its roster up to date.
+//
+// An agent is settled once it has been in the active set, or been the pruner, for SettleTime (see Elector.updateRank).
 func (c *checker) sync(ctx context.Context, members []*gossip.Member, settled, rosterOutdated bool) bool {
 	now := time.Now()
 	if !settled {
@@ -82,10 +84,11 @@ func (c *checker) sync(ctx context.Context, members []*gossip.Member, settled, r
 	return true
 }
 
-// refreshRoster reloads an outdated roster (the agents that the API server knows about) on an agent that runs no checks,
-// and reports whether it did. Such agents need the roster too, because otherwise gossip members that are not agent pods
-// could fill the active set unnoticed. The first reload is delayed by a random time, so that the agents do not all send
-// their requests at once.
+// refreshRoster reloads an outdated roster (the agents that the API server knows about), and reports whether it did. It
+// serves agents that run no checks. Without a current roster, such an agent would not notice if members other than
+// agent pods filled the active set.
+//
+// The first reload waits for a random time, so that the agents do not all send their requests at once.
 func (c *checker) refreshRoster(ctx context.Context, now time.Time, memberCount int, rosterOutdated bool) bool {
 	interval := slowInterval(memberCount)
 	switch {
@@ -151,8 +154,8 @@ func (c *checker) checkEligibility(ctx context.Context) {
 	}
 
 	c.failures++
-	// A change of owner restarts grace periods and lists all Nodes. An eligible agent therefore stays eligible after a
-	// single failure, and while the API server is overloaded, unless it is in a minority.
+	// A change of owner is costly: the new owner restarts grace periods and lists all Nodes. An eligible agent
+	// therefore tolerates a single failure, and any number of 429s. It never tolerates being in a minority.
 	tolerable := c.failures == 1 || apierrors.IsTooManyRequests(err)
 	wasEligible := c.err == nil
 	if wasEligible && tolerable && !inMinority {
@@ -162,9 +165,11 @@ func (c *checker) checkEligibility(ctx context.Context) {
 	c.increaseBackoff(len(members), expected)
 }
 
-// canReuseRoster reports whether a check can skip loading the roster. It can if the agent has already passed a check,
-// loaded the roster less than minCheckInterval ago, and is not in a minority. Such an early check typically follows a
-// failed request, and needs only the health check.
+// canReuseRoster reports whether a check can skip loading the roster. A check that comes early typically follows a
+// failed request, and needs only the health check. All of these must hold:
+//   - The agent has already passed a check.
+//   - The agent is not in a minority.
+//   - The roster is younger than minCheckInterval.
 func (c *checker) canReuseRoster() bool {
 	_, inMinority := c.roster.Load().missingAgents(c.opts.Cluster.Members())
 	return c.passed && !inMinority && time.Since(c.rosterTime) < minCheckInterval
@@ -180,12 +185,13 @@ func (c *checker) markPassed() {
 	c.failures = 0
 }
 
-// markIneligible records that the last check failed with err. If the agent was eligible until now, it logs the change, and
-// resets the backoff unless the previous failure was recent.
+// markIneligible records a failed check, which makes the agent ineligible. If the agent was eligible until now,
+// markIneligible logs the change. It also resets the backoff if the agent had stayed eligible for backoffReset.
 func (c *checker) markIneligible(err error) {
 	if c.err == nil {
 		c.opts.Logger.Warn("agent is ineligible and owns no resources", zap.Error(err))
-		// The agent remained ineligible for up to c.backoff after its last failure, so that time does not count.
+		// After its last failure, the agent remained ineligible for up to c.backoff. That time does not count toward
+		// backoffReset.
 		if c.lastCheck.Sub(c.lastFailure) >= c.backoff+backoffReset {
 			c.backoff = 0
 		}
@@ -195,13 +201,13 @@ func (c *checker) markIneligible(err error) {
 	c.lastFailure = c.lastCheck
 }
 
-// increaseBackoff doubles the time between the checks of an ineligible agent, within bounds that depend on the number of
-// gossip members and of expected agents.
+// increaseBackoff doubles the time between the checks of an ineligible agent. The bounds of the backoff depend on two
+// counts: the gossip members and the expected agents.
 func (c *checker) increaseBackoff(members, expected int) {
 	minBackoff := retryInterval
 	if errors.Is(c.err, errMinority) {
-		// Each network partition elects its own agents, which all send checks to the API server. To limit that load, wait
-		// a second per partition. Their number is estimated by assuming that all have the size of this one.
+		// Each network partition elects its own agents, and they all send checks to the API server. To limit that load,
+		// wait one second per partition. To estimate the number of partitions, assume that all are equally large.
 		partitions := expected / max(members, 1)
 		minBackoff = time.Duration(partitions) * time.Second
 	}
@@ -209,7 +215,8 @@ func (c *checker) increaseBackoff(members, expected int) {
 	c.backoff = min(max(2*c.backoff, minBackoff), maxBackoff)
 }
 
-// loadRoster reloads the roster, and logs the gossip members that it does not list. It keeps the previous roster on error.
+// loadRoster reloads the roster, and logs the gossip members that are missing from the new roster. On error, the
+// previous roster remains.
 func (c *checker) loadRoster(ctx context.Context) error {
 	members := c.opts.Cluster.Members()
 	roster, err := c.opts.Roster(ctx, namesOf(members))
@@ -217,8 +224,8 @@ func (c *checker) loadRoster(ctx context.Context) error {
 		return err
 	}
 
-	// If this agent is not listed, either the EndpointSlices lag or agents advertise other IPs than those of their pods.
-	// In both cases, the endpoints cannot be used to verify members.
+	// If the endpoints omit this agent, they cannot verify other members either. Either the EndpointSlices lag, or the
+	// agents do not advertise their pod IPs. A nil set disables verification.
 	self, _ := c.opts.Cluster.Member(c.opts.Node)
 	if !roster.Endpoints.Has(endpointOf(&self)) {
 		roster.Endpoints = nil
@@ -229,8 +236,8 @@ func (c *checker) loadRoster(ctx context.Context) error {
 	return nil
 }
 
-// logUnverifiedMembers logs a warning for each member that is not one of the roster's endpoints, unless the previous
-// roster did not list it either. It logs nothing if roster.Endpoints is nil, which disables verification.
+// logUnverifiedMembers logs a warning for each member that is missing from roster.Endpoints. It skips members that were
+// already unverified in the previous call. It logs nothing if roster.Endpoints is nil, which disables verification.
 func (c *checker) logUnverifiedMembers(roster *Roster, members []*gossip.Member) {
 	unverified := sets.New[Endpoint]()
 	for _, m := range members {
@@ -248,9 +255,11 @@ func (c *checker) logUnverifiedMembers(roster *Roster, members []*gossip.Member)
 	c.unverified = unverified
 }
 
-// setEligibility fills in the fields of state that the SweepReport's conditions are derived from. For an ineligible agent,
-// these are the reason and whether it is the fallback reporter. For an eligible agent that is settled, which means that it
-// has been in the active set or been the pruner for SettleTime, it is the list of unreachable agents.
+// setEligibility fills in the fields of state that determine the SweepReport's conditions:
+//   - An ineligible agent sets Ineligible, Minority and IsFallbackReporter.
+//   - An eligible, settled agent sets Unreachable.
+//
+// An agent is settled once it has been in the active set, or been the pruner, for SettleTime.
 func (c *checker) setEligibility(state *State, members []*gossip.Member, settled bool) {
 	switch {
 	case c.err != nil:
@@ -265,9 +274,9 @@ func (c *checker) setEligibility(state *State, members []*gossip.Member, settled
 	}
 }
 
-// isFallbackReporter reports whether this ineligible agent is the one to update the SweepReport if no eligible agent does.
-// That is the highest-ranked verified member. In a minority, it is the highest-ranked of all expected agents, so that
-// not every partition has a reporter.
+// isFallbackReporter reports whether this ineligible agent should update the SweepReport when no eligible agent does.
+// Normally, the highest-ranked verified member has that role. In a minority, the ranking covers all expected agents
+// instead, so that the partitions do not each choose their own reporter.
 func (c *checker) isFallbackReporter(members []*gossip.Member) bool {
 	roster := c.roster.Load()
 	var agents []string
@@ -279,8 +288,8 @@ func (c *checker) isFallbackReporter(members []*gossip.Member) bool {
 	return gossip.Owner(agents, activeSetKey) == c.opts.Node
 }
 
-// trackMissingAgents records since when each expected agent has been missing from members. It returns the sorted names of
-// the agents that have been missing for at least unreachableAfter.
+// trackMissingAgents records when each expected agent went missing from the gossip members. It returns the sorted names
+// of the agents that have been missing for at least unreachableAfter.
 func (c *checker) trackMissingAgents(members []*gossip.Member) (unreachable []string) {
 	now := time.Now()
 	missing, _ := c.roster.Load().missingAgents(members)

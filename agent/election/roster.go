@@ -42,8 +42,8 @@ type Roster struct {
 // RosterFunc loads the Roster. members lists the names of the current gossip members.
 type RosterFunc func(ctx context.Context, members []string) (Roster, error)
 
-// verify returns the members whose name and IP match an agent pod. It returns all members if the roster has no endpoints
-// to compare them with. It does not modify members.
+// verify returns the members whose name and IP match an agent pod. If r.Endpoints is nil, it returns all members. It
+// does not modify the given slice.
 func (r *Roster) verify(members []*gossip.Member) []*gossip.Member {
 	if r.Endpoints == nil {
 		return members
@@ -76,8 +76,8 @@ func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc
 	}
 }
 
-// addEndpoints adds the agent pods in slice to the roster, ignoring endpoints without a node. An agent is expected to be
-// reachable if its pod is serving and is not terminating.
+// addEndpoints adds the agent pods of an EndpointSlice to r.Endpoints. If a pod is serving and is not terminating, its
+// node is also added to r.Expected. Endpoints without a node are ignored.
 func (r *Roster) addEndpoints(slice *discoveryv1.EndpointSlice) {
 	for _, endpoint := range slice.Endpoints {
 		if endpoint.NodeName == nil {
@@ -88,7 +88,7 @@ func (r *Roster) addEndpoints(slice *discoveryv1.EndpointSlice) {
 			r.Endpoints.Insert(Endpoint{Node: node, IP: ip})
 		}
 
-		// The Ready condition is always true, because the Service publishes unready addresses.
+		// Use Serving instead of Ready. Ready is always true, because the Service publishes unready addresses.
 		serving := ptr.Deref(endpoint.Conditions.Serving, true)
 		terminating := ptr.Deref(endpoint.Conditions.Terminating, false)
 		if serving && !terminating {
@@ -97,11 +97,11 @@ func (r *Roster) addEndpoints(slice *discoveryv1.EndpointSlice) {
 	}
 }
 
-// ReportRoster returns a RosterFunc for installations with static peers, which derives the expected agents from the
-// SweepReport. reportName may return "" if there is no report.
+// ReportRoster returns a RosterFunc that derives the expected agents from the SweepReport. Installations with static
+// peers use it. reportName returns "" if no report is configured.
 //
-// If the report does not exist, may not be read or has no recent heartbeat, the roster is empty, which skips the majority
-// check.
+// The roster is empty if the report is missing, is forbidden to this agent, or has no recent heartbeat. An empty roster
+// skips the majority check.
 func ReportRoster(client *kube.Client, reportName func() string) RosterFunc {
 	return func(ctx context.Context, members []string) (Roster, error) {
 		name := reportName()
@@ -125,8 +125,9 @@ func ReportRoster(client *kube.Client, reportName func() string) RosterFunc {
 	}
 }
 
-// listExpectedAgents returns the current members, plus the agents in the SweepReport whose Node exists. It lists Nodes
-// only if a reported agent is not a member.
+// listExpectedAgents returns the agents that the majority check expects: all members, and each reported agent whose
+// Node exists. The set reported holds the agents that the SweepReport lists. Nodes are listed only if some reported
+// agent is not a member.
 func listExpectedAgents(ctx context.Context, client *kube.Client, members []string, reported sets.Set[string]) (sets.Set[string], error) {
 	expected := sets.New(members...)
 	nonMembers := reported.Difference(expected)
@@ -142,18 +143,20 @@ func listExpectedAgents(ctx context.Context, client *kube.Client, members []stri
 		return nil
 	})
 
-	// If exactly half of the agents are members, also expect those whose Node is deleted. They may be running on the other
-	// side of a partition, where their membership protects their entries. A tie passes the majority check, so any such agent
-	// puts this side in a minority.
+	// A tie passes the majority check. So if exactly half of the expected agents are members, also expect the reported
+	// agents whose Node is deleted. Such an agent may still run on the other side of a partition, where its membership
+	// protects its entries. Counting the agent puts this side in a minority.
 	if len(expected) == 2*len(members) {
 		expected = expected.Union(nonMembers)
 	}
 	return expected, err
 }
 
-// ServicePeers returns host:port addresses to join, from the first non-empty EndpointSlice of the address family. It
-// uses the port named "gossip", or else defaultPort. It fails if the Service has no slice of that family, but not if all
-// such slices are empty.
+// ServicePeers returns host:port addresses to join. It takes them from the first non-empty EndpointSlice of the address
+// family. It uses the port named "gossip", or else defaultPort.
+//
+// ServicePeers fails if the Service has no slice of that family. If all slices of that family are empty, it returns no
+// peers and no error.
 func ServicePeers(
 	ctx context.Context, client *kube.Client, service types.NamespacedName, family discoveryv1.AddressType, defaultPort int,
 ) ([]string, error) {

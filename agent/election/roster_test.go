@@ -149,8 +149,8 @@ func TestServicePeersReadsOneSlice(t *testing.T) {
 	}
 }
 
-// TestServicePeersDualStack verifies that ServicePeers skips the slices of the other address family, whose endpoints are
-// unreachable and may be listed first. The slices have no ports, so the peers have defaultGossipPort, which is 7947.
+// TestServicePeersDualStack verifies that ServicePeers skips the slices of the other address family. Those slices may
+// be listed first, but their endpoints are unreachable. No slice has ports, so the peers get defaultGossipPort (7947).
 func TestServicePeersDualStack(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
@@ -177,7 +177,7 @@ func TestServicePeersDualStack(t *testing.T) {
 	assertPeers(discoveryv1.AddressTypeIPv6, []string{"[2001:db8::1]:7947"})
 }
 
-// TestServicePeersErrors verifies that errors name the Service that has no slices, or the RBAC rule that is missing.
+// TestServicePeersErrors verifies that an error names its cause: the Service without slices, or the missing RBAC rule.
 func TestServicePeersErrors(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
@@ -194,8 +194,9 @@ func TestServicePeersErrors(t *testing.T) {
 	})
 }
 
-// TestServiceRoster verifies that only serving endpoints that are not terminating are expected, and that a member is
-// verified by the node name and IP of its endpoint, even if that is unready.
+// TestServiceRoster verifies two rules of the roster:
+//   - An agent is expected only if its endpoint is serving and is not terminating.
+//   - A member is verified if its name and IP match an endpoint, even an unready endpoint.
 func TestServiceRoster(t *testing.T) {
 	server := apiserver.Shared(t)
 	service := types.NamespacedName{Namespace: server.Namespace(t), Name: "gossip"}

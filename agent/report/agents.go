@@ -34,9 +34,11 @@ const (
 	clearRetryDelay = time.Second
 )
 
-// ClearAgents removes the keys of agents that are shutting down from status.nodes. incarnations maps their node names to
-// the values that identify their processes. Any agent can call it, regardless of the election. It retries if the API
-// server is busy, and succeeds if the report does not exist.
+// ClearAgents removes the keys of stopping agents from status.nodes. The map incarnations holds the node name and
+// incarnation of each such agent. An incarnation identifies one agent process.
+//
+// Any agent can call ClearAgents, regardless of the election. ClearAgents retries if the API server is busy. It
+// succeeds if the report does not exist.
 func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint64) error {
 	name := r.opts.Settings().Name
 	if name == "" {
@@ -69,8 +71,9 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 	return err
 }
 
-// markStopped remembers the agents that are shutting down, so that their keys are not added back while they are still
-// gossip members. It also forgets earlier ones that have since left or restarted.
+// markStopped records agents that are shutting down in r.stopped. They remain gossip members for a while, and the
+// record keeps a sync from adding their keys back. markStopped also deletes the records of agents that have since left
+// or restarted.
 func (r *Reporter) markStopped(incarnations map[string]uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -81,8 +84,8 @@ func (r *Reporter) markStopped(incarnations map[string]uint64) {
 	maps.Copy(r.stopped, incarnations)
 }
 
-// isServerBusy reports whether err is a transient failure of the API server. Any other agent would get it too, so a retry
-// is more useful than handing the request to another agent.
+// isServerBusy reports whether err is a transient failure of the API server. Other agents would get the same error, so
+// a retry is more useful than handing the request to another agent.
 func isServerBusy(err error) bool {
 	return apierrors.IsTooManyRequests(err) ||
 		apierrors.IsServiceUnavailable(err) ||
@@ -91,9 +94,9 @@ func isServerBusy(err error) bool {
 		apierrors.IsTimeout(err)
 }
 
-// confirmNewAgents asks each gossip member that is an agent pod, but has no key in status.nodes, whether it is running,
-// and returns those that are. Membership alone is not enough: another agent may have just cleared the key of a member that
-// is stopping.
+// confirmNewAgents returns the new members that confirm that they are running. A member is new if it is an agent pod
+// without a key in status.nodes. Membership alone is not enough: the member may be stopping, and another agent may have
+// just cleared its key.
 func (r *Reporter) confirmNewAgents(ctx context.Context, in *syncInput) sets.Set[string] {
 	var keys map[string]v1alpha1.AgentStatus
 	if in.previous != nil {
@@ -112,8 +115,8 @@ func (r *Reporter) confirmNewAgents(ctx context.Context, in *syncInput) sets.Set
 	return r.filterRunning(ctx, newMembers)
 }
 
-// filterRunning asks the members in parallel whether they are running, and returns the names of those that confirm it
-// within confirmTimeout. It reorders members.
+// filterRunning asks the given members in parallel whether they are running. It returns the names of the members that
+// confirm within confirmTimeout. It shuffles the given slice in place.
 func (r *Reporter) filterRunning(ctx context.Context, members []*gossip.Member) sets.Set[string] {
 	// Shuffle, so that the same unresponsive members do not use up the timeout in every sync.
 	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
@@ -134,14 +137,16 @@ func (r *Reporter) filterRunning(ctx context.Context, members []*gossip.Member) 
 	return running
 }
 
-// setAgents reconciles status.nodes with the gossip members. It updates the keys of members, adds those of new members
-// that have confirmed that they are running, and removes those of agents that have stopped or have been absent for too long.
+// setAgents reconciles status.nodes with the gossip members:
+//   - It updates the existing keys of members.
+//   - It adds a key for each new member that has confirmed that it is running (in.running).
+//   - It removes the key of each agent that has stopped or has been absent for too long.
 func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	agents := map[string]v1alpha1.AgentStatus{}
 	for _, m := range r.opts.Cluster.Members() {
-		// An incarnation identifies one process. r.stopped holds those whose keys this agent has cleared.
+		// An incarnation identifies one agent process. r.stopped lists the processes whose keys this agent has cleared.
 		if r.stopped[m.Name] == m.Incarnation {
 			continue // the member is shutting down
 		}
@@ -161,11 +166,12 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	s.Nodes = agents
 }
 
-// keepAbsentAgentsLocked copies the keys of agents that are no longer members from s.Nodes to agents, until their absence
-// times out. It skips agents that are known to have shut down. The caller must hold r.mu.
+// keepAbsentAgentsLocked preserves the keys of absent agents, which are in s.Nodes but are no longer gossip members. It
+// copies each such key into the map agents, until the absence times out. It skips agents that are known to have shut
+// down. The caller must hold r.mu.
 func (r *Reporter) keepAbsentAgentsLocked(agents map[string]v1alpha1.AgentStatus, s *v1alpha1.SweepReportStatus, in *syncInput) {
-	// Keep no absent agents from a report without a recent heartbeat. Otherwise, the next heartbeat would make the majority
-	// check expect them, which could put this agent in a minority.
+	// If the report has no recent heartbeat, drop all absent agents. Otherwise, the majority check would expect those
+	// agents after the next heartbeat, and could put this agent in a minority.
 	if !s.IsFresh(in.now) {
 		r.absentSince = nil
 		return
@@ -180,7 +186,7 @@ func (r *Reporter) keepAbsentAgentsLocked(agents map[string]v1alpha1.AgentStatus
 		}
 
 		timeout := absentTimeout
-		// Even if the Node is deleted, wait briefly. If this agent is the one that is cut off, it needs time to notice.
+		// Wait briefly even if the Node is deleted. This agent may itself be cut off, and needs time to notice that.
 		if r.opts.NodeDeleted(name) {
 			timeout = min(deletedTimeout, in.SweepInterval)
 		}

@@ -19,9 +19,12 @@ const (
 	maxListedNames = 5
 )
 
-// setConditions sets Ready and Degraded, which share a reason and message. The report is Ready if there is no problem. It
-// is Degraded if there is a problem other than waiting for a sweep or a heartbeat. isReporter is true if this agent sends
-// the report's heartbeat.
+// setConditions sets the conditions Ready and Degraded, which share a reason and a message:
+//   - Without a problem, the report is Ready.
+//   - While the report only waits for a sweep or a heartbeat, it is neither Ready nor Degraded.
+//   - With any other problem, the report is Degraded.
+//
+// isReporter is true if this agent sends the report's heartbeat.
 func setConditions(s *v1alpha1.SweepReportStatus, in *syncInput, isReporter bool) {
 	// The time during which no agent was running does not count toward pendingTimeout.
 	var notReadyFor time.Duration
@@ -92,9 +95,9 @@ func describeSweeps(s *v1alpha1.SweepReportStatus, in *syncInput, notReadyFor ti
 	return v1alpha1.ReasonAsExpected, "all targets are swept"
 }
 
-// electionProblem returns the reason and message for an unhealthy election, or empty strings if it is healthy. Agents see
-// gossip differently, so only the reporter, which sends the heartbeat, uses its own state. Any other agent repeats what the
-// reporter last wrote to the Degraded condition.
+// electionProblem returns the reason and message for an unhealthy election, or empty strings for a healthy election.
+// Each agent has a different view of gossip, so only the reporter (the agent that sends the heartbeat) uses its own
+// state. Any other agent repeats what the reporter last wrote to the Degraded condition.
 func electionProblem(s *v1alpha1.SweepReportStatus, state *election.State, isReporter bool) (reason, message string) {
 	if !isReporter {
 		current := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionDegraded)
@@ -116,7 +119,7 @@ func electionProblem(s *v1alpha1.SweepReportStatus, state *election.State, isRep
 	return "", ""
 }
 
-// isElectionReason reports whether the reason of a condition is one that electionProblem returns.
+// isElectionReason reports whether a condition's reason describes a problem with the election (see electionProblem).
 func isElectionReason(reason string) bool {
 	return reason == v1alpha1.ReasonAgentsUnreachable || reason == v1alpha1.ReasonNoEligibleAgents
 }

@@ -94,8 +94,8 @@ func New(opts Options) *Reporter {
 	}
 }
 
-// SetStatus sets this agent's row for a target, which is its item in status.targets[].owners, or deletes the row if s is
-// nil. It never blocks: Run writes the change later.
+// SetStatus sets this agent's row for a target. A row is an item of status.targets[].owners. If s is nil, SetStatus
+// deletes the row. It never blocks: Run writes the change later.
 func (r *Reporter) SetStatus(target string, s *controller.TargetStatus) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -174,9 +174,10 @@ type syncInput struct {
 	running     sets.Set[string]                // members that have confirmed that their key may be added
 }
 
-// sync updates the report if it differs from the desired status, or has not been read for a while. updated is true if it
-// did so successfully, even if the report turned out to need no patch. An agent without a role in the election updates
-// the report only to add its removals.
+// sync updates the report if the status needs a change, or if the last update is no longer recent. The result updated
+// is true after a successful update, even if the report turned out to need no patch.
+//
+// An agent without a role in the election updates the report only when it has removals to add.
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
 	in := r.newSyncInput(state, settings)
 	if in.Name == "" {
@@ -208,8 +209,8 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	return true, nil
 }
 
-// newSyncInput takes a snapshot of the Reporter's state. If this agent does not own the report, it also resets the timers
-// of absent agents, so that they start over if it becomes the owner again.
+// newSyncInput takes a snapshot of the Reporter's state. If this agent does not own the report, newSyncInput also
+// resets the timers of absent agents. The timers then start over if this agent becomes the owner again.
 func (r *Reporter) newSyncInput(state *election.State, settings Settings) *syncInput {
 	now := time.Now()
 	isOwner := state.IsActive && state.ReportOwner() == r.opts.Node
@@ -231,8 +232,8 @@ func (r *Reporter) newSyncInput(state *election.State, settings Settings) *syncI
 	}
 }
 
-// hasRecentReport reports whether in.previous is recent enough to stand in for the report on the API server. The report is
-// not watched, so reading it again periodically is the only way to notice, and repair, changes by others.
+// hasRecentReport reports whether in.previous is recent enough to stand in for the report on the API server. Agents do
+// not watch the report. They must read it periodically to notice and repair changes by other clients.
 func (in *syncInput) hasRecentReport() bool {
 	if in.previous == nil || in.previous.Name != in.Name {
 		return false
@@ -244,8 +245,8 @@ func (in *syncInput) hasRecentReport() bool {
 	return in.previousAge < maxAge
 }
 
-// subtractWrittenRemovals subtracts the counts that an update has written from the pending ones. Removals that were added
-// during the update remain pending.
+// subtractWrittenRemovals subtracts the removal counts that an update has written from the pending counts in r.removed.
+// Removals that were added during the update remain pending.
 func (r *Reporter) subtractWrittenRemovals(written map[string]int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -257,11 +258,13 @@ func (r *Reporter) subtractWrittenRemovals(written map[string]int64) {
 	}
 }
 
-// applyStatus sets the parts of the status that this agent is responsible for:
-//   - Every agent sets its own rows (its items in status.targets[].owners) and removal counts, and recomputes the totals.
+// applyStatus sets the parts of the status that this agent is responsible for. The parts depend on the agent's roles:
+//   - Every agent sets its own rows (its items in status.targets[].owners), adds its removals, and recomputes the
+//     totals.
 //   - An active agent merges status.pendingNodes with its history of deleted nodes, in both directions.
 //   - The owner of the report sets status.nodes.
-//   - The reporter, which is normally the owner, sends the heartbeat and drops the rows of former owners.
+//   - The reporter sends the heartbeat and drops the rows of former owners. The reporter is normally the report's
+//     owner.
 //   - The reporter, the active agents and the pruner set the conditions.
 func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	s := &report.Status
@@ -301,7 +304,8 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 }
 
 // isReporter reports whether this agent sends the report's heartbeat. The owner of the report always does. The fallback
-// reporter, an ineligible agent that explains why there is no owner, does so only while no other agent sends heartbeats.
+// reporter does only while no other agent sends heartbeats. The fallback reporter is an ineligible agent, and its job
+// is to explain why the report has no owner.
 func (r *Reporter) isReporter(s *v1alpha1.SweepReportStatus, in *syncInput) bool {
 	if in.isOwner {
 		return true
@@ -310,14 +314,14 @@ func (r *Reporter) isReporter(s *v1alpha1.SweepReportStatus, in *syncInput) bool
 	return in.state.IsFallbackReporter && !hasOtherReporter
 }
 
-// heartbeatAge returns the time between the last heartbeat and now. It is an absolute value, so that a heartbeat from a
-// clock that is far ahead does not count as recent.
+// heartbeatAge returns the absolute time between the last heartbeat and now. A heartbeat from a clock that is far ahead
+// therefore does not count as recent.
 func heartbeatAge(s *v1alpha1.SweepReportStatus, now time.Time) time.Duration {
 	return now.Sub(s.LastHeartbeatTime.Time).Abs()
 }
 
-// updateReport reads the report from the API server, applies mutate, patches any difference, and caches the result. mutate
-// is called again after a conflict. Calls are serialized.
+// updateReport reads the report from the API server, calls mutate on it, and patches any difference. After a conflict,
+// it calls mutate again. It caches the resulting report. Only one updateReport runs at a time.
 func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
 	if err := r.writing.Acquire(ctx, 1); err != nil {
 		return err
@@ -339,8 +343,9 @@ func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v
 	return nil
 }
 
-// FlushHistory writes this agent's history of deleted nodes to status.pendingNodes, unless the last update already
-// included all of it. It is called on shutdown, because this may be the last agent that has the history.
+// FlushHistory writes this agent's history of deleted nodes to status.pendingNodes. It skips the write if the last
+// update already included the whole history. An agent calls it on shutdown, because it may be the last agent that has
+// the history.
 func (r *Reporter) FlushHistory(ctx context.Context) error {
 	r.mu.Lock()
 	written := statusOf(r.latest).PendingNodes
@@ -357,8 +362,9 @@ func (r *Reporter) FlushHistory(ctx context.Context) error {
 	})
 }
 
-// Get returns the status of the report, and reads it from the API server if the cached one is older than cacheTTL. If the
-// report cannot be read, it returns the last known status, which may be empty. The caller must not modify it.
+// Get returns the status of the report. It reads the report from the API server if the cached copy is older than
+// cacheTTL. If that read fails, Get returns the last known status, which may be empty. The caller must not modify the
+// result.
 func (r *Reporter) Get(ctx context.Context) *v1alpha1.SweepReportStatus {
 	r.mu.Lock()
 	report := r.cached

@@ -27,10 +27,10 @@ const (
 	rowRefreshInterval = 15 * time.Minute
 )
 
-// newRow converts one owner's results for a target to its row, which is an item of status.targets[].owners.
+// newRow converts one owner's results for a target into a row, which is an item of status.targets[].owners.
 func newRow(node string, s *controller.TargetStatus) v1alpha1.OwnerStatus {
-	// Each owner lists a share of maxStaleNames that is proportional to its share of the resources, but no
-	// fewer than minStaleNames.
+	// The owners split maxStaleNames in proportion to the resources that they own. Each owner may list at least
+	// minStaleNames names.
 	share := maxStaleNames * s.Owned / max(s.Total, 1)
 	limit := max(minStaleNames, share)
 	staleNames := listStaleNames(&s.Report)
@@ -74,7 +74,7 @@ func listStaleNames(report *status.TargetReport) []string {
 	return sets.List(names)
 }
 
-// truncateMessage limits message to maxMessageLength runes, the last of which is an ellipsis if it was too long.
+// truncateMessage limits a message to maxMessageLength runes. A truncated message ends in an ellipsis.
 func truncateMessage(message string) string {
 	runes := []rune(message) // also replaces invalid UTF-8
 	if len(runes) > maxMessageLength {
@@ -83,8 +83,10 @@ func truncateMessage(message string) string {
 	return string(runes)
 }
 
-// setRows writes one agent's results to status.targets. It adds the targets that are missing, adds the agent's new removals
-// to their counts, and sets or deletes the agent's row in each target's list of owners.
+// setRows writes the results of the agent on the given node to status.targets:
+//   - It adds missing targets.
+//   - It adds the agent's new removals to each target's count.
+//   - It sets the agent's row in each target that the agent owns, and deletes the row from all other targets.
 func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 	// A target that is no longer configured can still have removals to report.
 	targetNames := sets.KeySet(in.removed).Insert(in.Targets...)
@@ -109,7 +111,8 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 	}
 }
 
-// setRow adds or replaces the row of a node, unless the existing one is up to date. It keeps the rows sorted by name.
+// setRow adds or replaces the node's row in target.Owners, unless the existing row is up to date. It keeps the rows
+// sorted by name.
 func setRow(target *v1alpha1.TargetStatus, node string, row v1alpha1.OwnerStatus) {
 	for _, current := range target.Owners {
 		if isUpToDate(current, row) { // also compares the names, so only the row of the same node can match
@@ -133,9 +136,9 @@ func isUpToDate(current, desired v1alpha1.OwnerStatus) bool {
 	return age < rowRefreshInterval && equality.Semantic.DeepEqual(current, desired)
 }
 
-// dropFormerOwners removes the rows of agents that are neither in the active set nor the pruner. It then removes the targets
-// that this agent's configuration does not have, unless they still have a row: during a rollout, other agents may have a
-// different configuration.
+// dropFormerOwners removes the rows of agents that are neither in the active set nor the pruner. It then removes each
+// target that has no rows and is not in this agent's configuration. A target with rows stays, because other agents may
+// have a different configuration during a rollout.
 func dropFormerOwners(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	isFormerOwner := func(row v1alpha1.OwnerStatus) bool {
 		return !slices.Contains(in.state.Active, row.Name) && row.Name != in.state.Pruner
@@ -149,8 +152,8 @@ func dropFormerOwners(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	})
 }
 
-// sumTargets derives the summary of each target from the rows of its owners. A target is Pending unless recent rows cover
-// all of its resources, or a row has a worse state.
+// sumTargets derives the summary of each target from the rows of the target's owners. If recent rows do not cover all
+// resources of a target, the target becomes Pending. A state worse than Pending takes precedence.
 func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	// An owner rewrites its row about once per SweepInterval + rowRefreshInterval. A row is recent for twice that long.
 	cutoff := in.now.Add(-2 * (in.SweepInterval + rowRefreshInterval))
@@ -165,8 +168,12 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	}
 }
 
-// sumRows combines the rows of a target's owners. It adds up their counts, and takes the oldest sweep time, the worst
-// state, and the first message that comes with that state. The mode is Enforce if any owner enforces.
+// sumRows combines the rows of a target's owners into one summary:
+//   - The counts are added up.
+//   - The sweep time is the oldest of all rows.
+//   - The state is the worst of all rows.
+//   - The message is the first non-empty message among the rows with that state.
+//   - The mode is Enforce if any row has that mode.
 func sumRows(rows []v1alpha1.OwnerStatus) v1alpha1.SweepSummary {
 	var sum v1alpha1.SweepSummary
 	for _, row := range rows {
@@ -187,8 +194,10 @@ func sumRows(rows []v1alpha1.OwnerStatus) v1alpha1.SweepSummary {
 	return sum
 }
 
-// isPartlySwept reports whether the rows that were swept after cutoff cover fewer resources than the target has, or there
-// are no such rows. Owners list the resources at different times, so their totals can differ. The smallest one counts.
+// isPartlySwept reports whether the recent rows cover fewer resources than the target has. A row is recent if its last
+// sweep was after cutoff. Without a recent row, the result is true.
+//
+// Owners list the resources at different times, so their totals can differ. isPartlySwept uses the smallest total.
 func isPartlySwept(rows []v1alpha1.OwnerStatus, cutoff time.Time) bool {
 	var swept int64
 	total := int64(math.MaxInt64) // without a recent row, this makes the result true
@@ -201,9 +210,11 @@ func isPartlySwept(rows []v1alpha1.OwnerStatus, cutoff time.Time) bool {
 	return swept < total
 }
 
-// sumTotals derives the top-level counts and mode from the targets and agents. A problem is a target that needs attention,
-// or an agent that rejected its configuration. The mode is Enforce if any target or kernel table is enforced, and Report if
-// all targets are in that mode. Otherwise, such as before a target's first sweep, the mode is left as it is.
+// sumTotals derives the top-level counts and mode from the targets and agents. s.Problems counts the targets that need
+// attention and the agents that rejected their configuration. s.Mode is set as follows:
+//   - It becomes Enforce if any target or kernel table is enforced.
+//   - Otherwise, it becomes Report if all targets are in Report mode.
+//   - Otherwise, it stays unchanged, for example before a target's first sweep.
 func sumTotals(s *v1alpha1.SweepReportStatus) {
 	s.Stale = 0
 	s.Removed = 0

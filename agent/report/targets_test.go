@@ -19,8 +19,8 @@ var testTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
 type rows = []v1alpha1.OwnerStatus
 
-// testRow returns the row of an owner in Report mode that swept one of two resources, age before testTime. It found ten
-// entries, one of them stale.
+// testRow returns the row of an owner in Report mode. The owner swept one of two resources, and found ten entries. One
+// entry is stale. The sweep time is testTime minus age.
 func testRow(node string, state status.State, age time.Duration) v1alpha1.OwnerStatus {
 	return v1alpha1.OwnerStatus{
 		Name:           node,
@@ -102,8 +102,8 @@ func TestNewRowLimitsStaleNames(t *testing.T) {
 	}
 }
 
-// TestSetRows verifies when agent "a" rewrites its row in a target that it owns. In every case, it must also add its
-// removals to that target's count, and delete its row from a target that it no longer owns.
+// TestSetRows verifies when agent "a" rewrites its row in the target "owned". In every case, the agent must also add
+// its removals to that target's count, and delete its row from the target "released".
 func TestSetRows(t *testing.T) {
 	desired := testRow("a", status.OK, 0)
 	recent := testRow("a", status.OK, time.Minute)
@@ -123,6 +123,7 @@ func TestSetRows(t *testing.T) {
 				{Name: "owned", Removed: 1, Owners: tc.before},
 				{Name: "released", Owners: rows{desired, otherAgent}},
 			}}
+			// The input has no row for "released", which means that the agent no longer owns that target.
 			setRows(s, "a", &syncInput{
 				now:     testTime,
 				rows:    map[string]v1alpha1.OwnerStatus{"owned": desired},
@@ -136,9 +137,9 @@ func TestSetRows(t *testing.T) {
 	}
 }
 
-// TestSumTargets verifies the summary of a target with two resources. Each row covers one of them, so the target is
-// Pending unless it has two recent rows or a worse state. Each row adds ten entries, one of them stale, even if it is
-// outdated.
+// TestSumTargets verifies the summary of a target with two resources. Each row covers one resource, so the target is
+// Pending unless two rows are recent or a row has a worse state. Every row, even an outdated row, adds 10 to Entries
+// and 1 to Stale.
 func TestSumTargets(t *testing.T) {
 	healthy := testRow("a", status.OK, 0)
 	enforced := testRow("b", status.OK, 0)
@@ -205,8 +206,8 @@ func TestSumTotals(t *testing.T) {
 	framework.Equal(t, s.Problems, 2) // agent b and the forbidden target
 }
 
-// TestModeFollowsTargets verifies that the report's mode is Enforce while any owner removes entries, and Report if none
-// does. The mode in the reporter's own configuration applies only if the targets do not decide the matter.
+// TestModeFollowsTargets verifies the report's mode. The mode is Enforce if any target or kernel table is enforced, and
+// Report if all targets are in Report mode. In all other cases, the reporter's configured mode applies.
 func TestModeFollowsTargets(t *testing.T) {
 	const notSwept status.Mode = "" // a target has no mode until an owner has written a row
 	for name, tc := range map[string]struct {

@@ -41,14 +41,15 @@ type clearRequest struct {
 	Active []string `json:"active,omitempty"`
 }
 
-// covers reports whether the request applies to a resource, which is the case if r.Owner owns it among r.Active.
+// covers reports whether the request applies to a resource. That is the case if an election among r.Active assigns the
+// resource to r.Owner.
 func (r *clearRequest) covers(target *status.Target, resource types.NamespacedName) bool {
 	key := election.Key(target.Resource, resource)
 	return gossip.Owner(r.Active, key) == r.Owner
 }
 
-// mayCoverAny reports whether the request may apply to a resource of the target. It returns false only if the target
-// names all of its resources, and r.Owner owns none of them.
+// mayCoverAny reports whether the request may apply to any resource of the target. It returns false only if the target
+// has a fixed list of resources, and r.Owner owns none of those resources.
 func (r *clearRequest) mayCoverAny(target *status.Target) bool {
 	keys := target.FixedKeys()
 	if keys == nil {
@@ -89,9 +90,11 @@ func IsRunning(ctx context.Context, cluster *gossip.Cluster, name string) bool {
 	return cluster.Call(ctx, name, methodRunning, "") == nil
 }
 
-// ClearSelf asks the owners to clear this node's entries from all targets with clearOnStop and, if hasReport is set, from
-// the SweepReport. The requests run concurrently. It waits for all of them, and returns an error if any entries may
-// remain. From this call on, IsRunning is false for this agent.
+// ClearSelf asks the owners to clear this node's entries from all targets with clearOnStop. If hasReport is set, it
+// also asks for this node's key to be removed from the SweepReport. ClearSelf sends the requests concurrently and waits
+// for all responses. It returns an error if any entries may remain.
+//
+// From this call on, IsRunning is false for this agent.
 func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	s.stopping.Store(true)
 	active, others := s.opts.Elector.Ranking()
@@ -123,8 +126,8 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	return group.Wait()
 }
 
-// clearOwnReportKey has this node's key removed from the SweepReport. It tries the report's owner first, then the other
-// active agents in the order in which they would succeed it, and then the remaining members.
+// clearOwnReportKey asks a member to remove this node's key from the SweepReport. It tries the report's owner first,
+// then the other active agents in their order of succession, and then the remaining members.
 func (s *Service) clearOwnReportKey(ctx context.Context, active, others []string) error {
 	ctx, cancel := context.WithTimeout(ctx, s.opts.Timeouts.ReportTotal)
 	defer cancel()
@@ -140,8 +143,8 @@ func (s *Service) timeoutFor(target string) time.Duration {
 	return s.opts.Timeouts.TargetOwner
 }
 
-// cancelIfUnreachable pings a member until ctx is done, and calls cancel if it does not respond. This distinguishes a
-// crashed owner from a busy one much sooner than gossip does, which leaves its successor time for the writes.
+// cancelIfUnreachable pings a member until ctx is done, and calls cancel if the member does not respond. Pings tell a
+// crashed owner from a busy owner much sooner than gossip does. The next recipient then still has time for the writes.
 func (s *Service) cancelIfUnreachable(ctx context.Context, member string, cancel context.CancelFunc) {
 	delay := s.opts.Timeouts.FirstPingDelay
 	for kube.Sleep(ctx, delay) == nil {
@@ -152,8 +155,8 @@ func (s *Service) cancelIfUnreachable(ctx context.Context, member string, cancel
 	}
 }
 
-// sendRequest sends req to one member after another, until one succeeds or ctx is done. If none succeeds, it returns the
-// last error.
+// sendRequest sends req to each of the members in turn, until a call succeeds or ctx is done. If no call succeeds, it
+// returns the last error.
 func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string) error {
 	payload, err := json.Marshal(req)
 	if err != nil {
@@ -183,9 +186,9 @@ func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []s
 	return fmt.Errorf("clear this node's entries in %s: %w", description, err)
 }
 
-// callWithTimeout sends an encoded clearRequest to one member, and gives up in time to try another one. Clearing a target
-// has a longer timeout than clearing the SweepReport (reportTarget), so a request for a target is also canceled if the
-// member stops responding to pings.
+// callWithTimeout sends an encoded clearRequest to one member, and gives up in time to try another member. A request
+// for a target has a longer timeout than a request for the SweepReport (reportTarget). It is therefore also canceled as
+// soon as the member stops responding to pings.
 func (s *Service) callWithTimeout(ctx context.Context, member, target, payload string) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeoutFor(target))
 	defer cancel()

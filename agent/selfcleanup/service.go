@@ -76,8 +76,8 @@ func (s *Service) handleRunning(_ gossip.Request, respond func(error)) {
 	respond(nil)
 }
 
-// handleClear serves a request to clear the sender's entries. It rejects the request if the entries may belong to another
-// process than the sender. Otherwise, it queues the request, and serveBatch responds later.
+// handleClear serves a request to clear the sender's entries. It rejects the request if the entries may belong to a
+// different agent process on the sender's node. Otherwise, it queues the request, and serveBatch responds later.
 func (s *Service) handleClear(call gossip.Request, respond func(error)) {
 	req := &pendingRequest{node: call.From, incarnation: call.Incarnation, respond: respond}
 	err := json.Unmarshal([]byte(call.Payload), &req.clearRequest)
@@ -106,9 +106,11 @@ func (s *Service) enqueueRequest(req *pendingRequest) {
 	s.queue.Add(req.Target)
 }
 
-// isCurrent reports whether the process that sent req is still a member. If it is not, the entries may belong to a new
-// agent on the same node. A false result is recorded in req and is final, so that a request whose entries were skipped
-// fails even if its sender rejoins.
+// isCurrent reports whether the process that sent req is still a member. If that process has left, the entries may
+// belong to a new agent on the same node.
+//
+// Once isCurrent returns false for a request, it always does (see req.expired). clearTarget may have skipped the
+// request's entries, so the request must fail even if the sender rejoins.
 func (s *Service) isCurrent(req *pendingRequest) bool {
 	member, ok := s.opts.Cluster.Member(req.node)
 	if !ok || member.Incarnation != req.incarnation {
@@ -117,7 +119,8 @@ func (s *Service) isCurrent(req *pendingRequest) bool {
 	return !req.expired.Load()
 }
 
-// Run serves requests until ctx is done. Targets are served concurrently, each one batch at a time.
+// Run serves requests until ctx is done. It serves different targets concurrently, but only one batch per target at a
+// time.
 func (s *Service) Run(ctx context.Context) {
 	context.AfterFunc(ctx, s.queue.ShutDown)
 	var wg sync.WaitGroup
@@ -131,8 +134,8 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// processTarget waits briefly for more requests, and serves them as one batch. It then delays marking the target as done,
-// which keeps the queue from starting the target's next batch before batchInterval has passed.
+// processTarget waits briefly for more requests, and then serves all of the target's requests as one batch. It calls
+// queue.Done only after batchInterval has passed. That keeps the queue from starting the target's next batch earlier.
 func (s *Service) processTarget(ctx context.Context, target string) {
 	defer s.queue.Done(target)
 	nextBatchTime := time.Now().Add(batchInterval)
@@ -192,8 +195,10 @@ func (s *Service) clearReportKeys(ctx context.Context, batch []*pendingRequest) 
 	return s.opts.ClearReport(ctx, incarnations)
 }
 
-// clearTarget removes the entries of the requesting nodes from the named target. It removes an entry only if a request
-// from its node covers the resource, and the sender of that request is still a member at that moment.
+// clearTarget removes the entries of the requesting nodes from the named target. It removes a node's entry only if both
+// of these hold:
+//   - A request from that node covers the entry's resource.
+//   - The sender of that request is still a member at the time of the removal.
 func (s *Service) clearTarget(ctx context.Context, name string, batch []*pendingRequest) error {
 	targets := s.opts.Targets()
 	i := slices.IndexFunc(targets, func(t status.Target) bool { return t.Name == name })
@@ -219,7 +224,7 @@ func (s *Service) clearTarget(ctx context.Context, name string, batch []*pending
 	return err
 }
 
-// WaitUntilQuiet blocks until all requests have been served and none has arrived from another agent for a second. It
+// WaitUntilQuiet blocks until all requests have been served and no other agent has sent a request for quietPeriod. It
 // returns an error if ctx is done first.
 func (s *Service) WaitUntilQuiet(ctx context.Context) error {
 	const immediate = true

@@ -70,8 +70,8 @@ func NewAuthorizer(client *kube.Client, log *zap.Logger) *Authorizer {
 	}
 }
 
-// withAuth returns a handler that passes only authorized requests on to handler. Health checks are exempt, because the
-// kubelet sends no token.
+// withAuth wraps a handler so that only authorized requests reach it. Health checks are exempt, because the kubelet
+// sends no token.
 func (a *Authorizer) withAuth(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isProbePath(r.URL.Path) {
@@ -92,8 +92,11 @@ func (a *Authorizer) withAuth(handler http.Handler) http.Handler {
 }
 
 // authorize decides whether the request's bearer token may get the request's path. It asks the API server only if no
-// result is cached. The result's code is 200 if the request is allowed, 401 if the token is missing or invalid, 403 if
-// its user lacks the permission, and 503 if the review could not be completed.
+// result is cached. The result has one of these codes:
+//   - 200: the request is allowed.
+//   - 401: the token is missing or invalid.
+//   - 403: the token's user lacks the permission.
+//   - 503: the review could not be completed.
 func (a *Authorizer) authorize(r *http.Request) authResult {
 	token, ok := parseBearerToken(r)
 	if !ok {
@@ -117,8 +120,9 @@ func parseBearerToken(r *http.Request) (string, bool) {
 	return token, strings.EqualFold(scheme, "Bearer") && token != ""
 }
 
-// reviewAndCache waits until fewer than maxReviews reviews are running, has the API server review the token for the
-// request's path, and caches the result under key. A timeout or an API error yields a 503, which is not cached.
+// reviewAndCache asks the API server whether the token may get the request's path, and caches the result under key. At
+// most maxReviews reviews run at a time, so the call may have to wait. A timeout or an API error yields a 503, which is
+// not cached.
 func (a *Authorizer) reviewAndCache(r *http.Request, token string, key authCacheKey) authResult {
 	ctx, cancel := context.WithTimeout(r.Context(), reviewTimeout)
 	defer cancel()
@@ -170,7 +174,8 @@ func (a *Authorizer) getCached(key authCacheKey) (authResult, bool) {
 	return result, ok && time.Now().Before(result.expires)
 }
 
-// addToCache stores a result. If the cache is full, it evicts denials and expired results, or failing that, everything.
+// addToCache stores a result. If the cache is full, it first evicts denials and expired results. If that frees no
+// space, it clears the cache.
 func (a *Authorizer) addToCache(key authCacheKey, result authResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -187,8 +192,9 @@ func (a *Authorizer) addToCache(key authCacheKey, result authResult) {
 	a.cache[key] = result
 }
 
-// review authenticates the token with a TokenReview, and then checks with a SubjectAccessReview that its user may get
-// the path. A denial is returned as a result with the code 401 or 403. An error means that an API request failed.
+// review asks the API server whether the token may get the path. A TokenReview identifies the user, and a
+// SubjectAccessReview checks the user's permission. A denial is a result with the code 401 or 403. An error means that
+// an API request failed.
 func (a *Authorizer) review(ctx context.Context, token, path string) (authResult, error) {
 	tokenReview := authenticationv1.TokenReview{
 		TypeMeta: metav1.TypeMeta{APIVersion: "authentication.k8s.io/v1", Kind: "TokenReview"},
@@ -232,8 +238,8 @@ func newAccessReview(user authenticationv1.UserInfo, path string) authorizationv
 	}
 }
 
-// createReview sends review, a pointer to a TokenReview or a SubjectAccessReview, to the API server. It decodes the
-// response into the same object, which fills in its status.
+// createReview sends a review to the API server, and decodes the response into the same object. That fills in the
+// review's status. The object must be a pointer to a TokenReview or a SubjectAccessReview.
 func (a *Authorizer) createReview(ctx context.Context, resource schema.GroupVersionResource, review any) error {
 	request, err := json.Marshal(review)
 	if err != nil {

@@ -37,7 +37,8 @@ func newTLSFixture(t *testing.T, api *rest.Config) *tlsFixture {
 	v := newSampleView(t)
 	v.Conditions = func() []Condition { return []Condition{{Name: "started", OK: true, Message: "a warning"}} }
 
-	// The debug server requires tokens because its address is not loopback, and the metrics server because of SecureMetrics.
+	// The debug server requires tokens because its address is not loopback. The metrics server requires tokens because
+	// SecureMetrics is set.
 	opts := newOptions(config.HTTP{DebugAddress: "0.0.0.0:0", MetricsAddress: "127.0.0.1:0", SecureMetrics: true}, v)
 	opts.Authorizer = NewAuthorizer(newClient(t, api), zap.NewNop())
 	servers := mustListen(t, opts)
@@ -218,8 +219,8 @@ func TestAuthCacheIsBounded(t *testing.T) {
 		}
 	}
 
-	// Denials evict only other denials.
-	// overfillCache sets only the first two bytes of a key, so it overwrites neither this key nor the expired one below.
+	// Denials evict only other denials. overfillCache sets only the first two bytes of a key, so it cannot overwrite
+	// the keys reader and expired.
 	reader := authCacheKey{1, 2, 3, 4}
 	a.addToCache(reader, allowed)
 	overfillCache(denied)
@@ -244,8 +245,10 @@ func TestAuthCacheIsBounded(t *testing.T) {
 	}
 }
 
-// TestAuthorizerWithAPIServer verifies the response to a ServiceAccount token as first the agent, and then the
-// ServiceAccount, is granted its RBAC permissions.
+// TestAuthorizerWithAPIServer verifies the responses to a ServiceAccount token in three stages:
+//   - Neither the agent nor the ServiceAccount has permissions.
+//   - The agent may create reviews.
+//   - The ServiceAccount may also get the debug paths.
 func TestAuthorizerWithAPIServer(t *testing.T) {
 	server := apiserver.Shared(t)
 	agentUser := apiserver.Unique("agent")

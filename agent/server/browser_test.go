@@ -32,7 +32,8 @@ func TestPageInBrowser(t *testing.T) {
 	b := startBrowser(t)
 	testPageLayout(t, b)
 
-	// The remaining subtests use a server whose count of removals they can raise, and whose requests they can fail.
+	// The remaining subtests share a server. They set extraRemovals to raise its count of removals, and set failing to
+	// make it reject requests.
 	var extraRemovals atomic.Int64
 	var failing atomic.Bool
 	v := newLargeView(100, 120) // has 1 stale entry and 334 removals

@@ -61,9 +61,9 @@ func (p *certificateProvider) load() (*tls.Certificate, error) {
 	return &pair, nil
 }
 
-// getCertificate implements tls.Config.GetCertificate. If the certificate comes from files, it reads them again at most
-// once per certificateReloadInterval. If that fails, it keeps the previous certificate, and logs the error unless it is
-// a repeat.
+// getCertificate implements tls.Config.GetCertificate. If the certificate comes from files, it reloads the files at
+// most once per certificateReloadInterval. If a reload fails, the previous certificate stays in use. A repeated error
+// is logged only once.
 func (p *certificateProvider) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -44,8 +44,8 @@ func (v *View) newHeader(kind string) debugHeader {
 // allParameters lists the query parameters that a Query can hold.
 var allParameters = []string{"target", "key", "reason", "limit"}
 
-// registerDebugAPI adds the JSON endpoints under /debug to mux. Each list endpoint is registered with the kind of its
-// response, the function that lists its items, its maximum limit and the query parameters that it accepts.
+// registerDebugAPI adds the JSON endpoints under /debug to mux. See newListHandler for the arguments of each list
+// endpoint.
 func registerDebugAPI(mux *http.ServeMux, v *View) {
 	mux.HandleFunc("/debug/status", v.serveStatus)
 	mux.Handle("/debug/members", newListHandler(v, "Members", v.listMembers, maxItems, "key", "limit"))
@@ -69,8 +69,8 @@ func (v *View) serveStatus(w http.ResponseWriter, r *http.Request) {
 // listFunc returns the items that match a query, and the number of matches that its limit omitted.
 type listFunc[T any] func(Query) (items []T, more int)
 
-// newListHandler returns a handler that responds with a debugList of the given kind. It accepts only the given query
-// parameters, and a limit of at most maxLimit.
+// newListHandler returns a handler that responds with a debugList of the given kind. The handler calls list to get the
+// items. It rejects query parameters other than the given names, and a "limit" above maxLimit.
 func newListHandler[T any](v *View, kind string, list listFunc[T], maxLimit int, parameters ...string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		q, err := parseQuery(r.URL.RawQuery, maxLimit, parameters...)
@@ -95,18 +95,18 @@ func (v *View) listMembers(q Query) ([]Member, int) {
 	return filterItems(v.Members(), q.Limit, func(m *Member) bool { return matches(q.Key, m.Name) })
 }
 
-// listOwners returns the owners of the resources that match the query's target and key.
+// listOwners returns the election keys and their owners, filtered by q.Target and q.Key.
 func (v *View) listOwners(q Query) ([]Owner, int) {
 	return filterItems(v.Owners(), q.Limit, func(o *Owner) bool {
 		return matches(q.Target, o.Target) && matches(q.Key, o.Key)
 	})
 }
 
-// listTargets returns the targets that match the query, each with only its matching findings, and the number of
-// findings that the limit omitted. The limit applies to the findings of all targets together.
-//
-// If the query has neither a key nor a reason, all findings match except those about ordinary live state (see
-// IsRoutine). Otherwise, a target is omitted if it has no finding to return and this agent knows all of its findings.
+// listTargets returns the targets that match q.Target. Each target includes only its matching findings. q.Limit applies
+// to the findings of all targets together, and more counts the findings beyond the limit.
+//   - Without q.Key and q.Reason, all findings match except those about ordinary live state (see IsRoutine).
+//   - With q.Key or q.Reason, a target with no findings to return is omitted. The exception is a target that has other
+//     owners or awaits its first sweep.
 func (v *View) listTargets(q Query) (targets []Target, more int) {
 	unfiltered := q.Key == "" && q.Reason == ""
 	include := func(f *verdict.Finding) bool {
@@ -150,9 +150,10 @@ func (v *View) listRecovery(q Query) ([]Target, int) {
 	return v.listTargets(q)
 }
 
-// listReleasedIPs returns the IPs that pods on this node have released and that match the query. The query's key is
-// compared with the IP. In addition, one of the IP's kernel tables must match the query's target and reason. If the
-// query has no target, it is enough that its reason matches the reason why the pod released the IP.
+// listReleasedIPs returns the IPs that pods on this node have released, filtered by q. If q.Key is set, the IP must
+// equal q.Key. In addition, one of these must hold:
+//   - One of the IP's kernel tables matches both q.Target and q.Reason.
+//   - q.Target is empty, and q.Reason matches the reason for the release.
 func (v *View) listReleasedIPs(q Query) ([]kernel.ReleasedIP, int) {
 	matchesTable := func(table kernel.ReleasedIPTable) bool {
 		return matches(q.Target, table.Target) && matches(q.Reason, table.Reason)

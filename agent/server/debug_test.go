@@ -114,8 +114,8 @@ func newSampleOwners() []Owner {
 	}
 }
 
-// newSampleTargets returns a target for each of newSampleOwners, as seen by the agent on n1. That agent has its own
-// results for the two targets that it owns. For the others, it has only the SweepReport.
+// newSampleTargets returns a target for each item of newSampleOwners, as seen by the agent on n1. That agent owns two
+// targets and has local results for them. For the other targets, it has only the SweepReport.
 func newSampleTargets(now time.Time) []Target {
 	reported := &v1alpha1.TargetStatus{Owners: []v1alpha1.OwnerStatus{{
 		Name:       "n2",
@@ -230,8 +230,9 @@ func newSampleReleasedIPs(now time.Time) []kernel.ReleasedIP {
 	return history.All([]podip.Release{pending})
 }
 
-// addSampleDecisions records one removed and one kept entry. Their time is not in UTC and one message needs escaping,
-// so that the golden file covers both.
+// addSampleDecisions records one removed entry and one kept entry. The decisions have a non-UTC time, so that the
+// golden file covers the conversion to UTC. One message has special characters, so that the golden file covers
+// escaping.
 func addSampleDecisions(decisions *DecisionLog, now time.Time) {
 	localTime := now.In(time.FixedZone("elsewhere", 3600))
 	decisions.Add(localTime, "nri", "ns", "default", []verdict.Finding{

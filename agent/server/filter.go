@@ -8,9 +8,13 @@ import (
 	"strings"
 )
 
-// filterRequests returns a handler that passes only GET and HEAD requests for canonical paths on to handler, and marks
-// all responses as uncacheable. On a loopback address, where the debug server needs no token, it also rejects DNS names
-// in the Host header. Otherwise, a web page could read the endpoints by pointing its own name at 127.0.0.1 (DNS rebinding).
+// filterRequests wraps a handler. It marks all responses as uncacheable, and rejects these requests:
+//   - A request with a method other than GET or HEAD.
+//   - A request for a path that is not canonical.
+//   - A request on a loopback address with a DNS name other than localhost in the Host header.
+//
+// The last rule prevents DNS rebinding. The debug server needs no token on loopback, so a web page could read the
+// endpoints by pointing its own name at 127.0.0.1.
 func filterRequests(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
@@ -55,8 +59,8 @@ func onLoopback(r *http.Request) bool {
 	return local == nil || isLoopback(local)
 }
 
-// isLoopback reports whether a is a loopback address. It returns true if a is not an IP address with a port, which is
-// never the case for the TCP listeners that Listen creates.
+// isLoopback reports whether the address is a loopback address. An address that does not parse as IP:port counts as
+// loopback. The TCP listeners that Listen creates never have such an address.
 func isLoopback(a net.Addr) bool {
 	address, err := netip.ParseAddrPort(a.String())
 	return err != nil || address.Addr().Unmap().IsLoopback()

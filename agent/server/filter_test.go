@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestOnLoopback verifies which local addresses of a request count as loopback. An unknown address does.
+// TestOnLoopback verifies which local addresses of a request count as loopback. An unknown address counts as loopback.
 func TestOnLoopback(t *testing.T) {
 	for local, want := range map[string]bool{
 		"127.0.0.1:9810":          true,
@@ -34,8 +34,11 @@ func TestOnLoopback(t *testing.T) {
 	}
 }
 
-// FuzzHTTP checks that no request causes a server error, bypasses filterRequests, or is echoed at length, and that no
-// response allows cross-origin reads or serves HTML without the content security policy.
+// FuzzHTTP checks these properties for arbitrary requests:
+//   - No request causes a server error or bypasses filterRequests.
+//   - No error response echoes the request at length.
+//   - No response allows cross-origin reads.
+//   - Every HTML response has the content security policy.
 func FuzzHTTP(f *testing.F) {
 	for _, kind := range debugEndpoints {
 		f.Add("GET", "/debug/"+kind, "target=a&key=b&reason=c&limit=2", "localhost:9810")

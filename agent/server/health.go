@@ -13,7 +13,8 @@ func serveHealthz(w http.ResponseWriter, _ *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-// serveReadyz responds with 503 if any readiness condition fails. The parameter verbose also lists those that pass.
+// serveReadyz responds with 503 if any readiness condition fails. With the query parameter "verbose", the response also
+// lists the conditions that pass.
 func (v *View) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	conditions := v.Conditions()
 	if !onLoopback(r) { // do not reveal details to unauthenticated remote clients

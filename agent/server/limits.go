@@ -36,11 +36,11 @@ func (c *connTracker) connContext(ctx context.Context, conn net.Conn) context.Co
 	return context.WithValue(ctx, connectionKey{}, conn)
 }
 
-// onStateChange implements http.Server.ConnState. It tracks the open connections and the time at which each became
-// idle, and closes one if a new connection exceeds maxConnections.
+// onStateChange implements http.Server.ConnState. It tracks the open connections, and when each became idle. If a new
+// connection exceeds maxConnections, it evicts a connection.
 //
-// It ignores StateActive. A connection counts as active only once limitRequests has admitted its request, so a client
-// that never completes its headers can still be evicted.
+// onStateChange ignores StateActive. A connection counts as active only once limitRequests has admitted its request. A
+// client that never completes its headers can therefore still be evicted.
 func (c *connTracker) onStateChange(conn net.Conn, state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -93,8 +93,8 @@ func (c *connTracker) findLongestIdleLocked() net.Conn {
 	return oldest
 }
 
-// limitRequests returns a handler that responds with 503 while maxRequests requests are active, and otherwise calls
-// handler. Health checks are always admitted.
+// limitRequests wraps a handler with a limit on active requests. While maxRequests requests are active, further
+// requests get a 503. Health checks are always admitted.
 func (c *connTracker) limitRequests(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, _ := r.Context().Value(connectionKey{}).(net.Conn)
@@ -106,8 +106,8 @@ func (c *connTracker) limitRequests(handler http.Handler) http.Handler {
 	})
 }
 
-// tryActivate admits a request on conn and marks conn as active, which protects it from eviction until it is idle again.
-// It returns false if maxRequests connections are already active, unless the request is a health probe.
+// tryActivate admits a request and marks conn as active. An active connection cannot be evicted. If maxRequests
+// connections are already active, tryActivate returns false instead. Health checks (probe) are always admitted.
 func (c *connTracker) tryActivate(conn net.Conn, probe bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -58,8 +58,8 @@ func TestConnectionFlood(t *testing.T) {
 	}
 }
 
-// TestLimitConcurrency sends one request more than the limit to a handler that blocks. That request must time out with
-// a 503, and the others must succeed once the handler is unblocked.
+// TestLimitConcurrency sends limit+1 requests to a handler that blocks. The excess request must time out with a 503.
+// The other requests must succeed once the handler is unblocked.
 func TestLimitConcurrency(t *testing.T) {
 	const limit = 2
 	unblock := make(chan struct{})
@@ -86,8 +86,8 @@ func TestLimitConcurrency(t *testing.T) {
 	}
 }
 
-// TestActiveConnectionIsNotEvicted verifies that the tracker evicts the oldest idle connection, and spares an even
-// older one that is serving a request.
+// TestActiveConnectionIsNotEvicted verifies that the tracker evicts the oldest idle connection. An even older
+// connection is serving a request, and must stay open.
 func TestActiveConnectionIsNotEvicted(t *testing.T) {
 	tracker := &connTracker{}
 	openConn := func() net.Conn {

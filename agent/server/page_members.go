@@ -32,8 +32,8 @@ type memberRow struct {
 	DepartedAt timestamp
 }
 
-// newMemberSection builds the page's section about gossip members. Its counts and its list of names cover the whole
-// cluster. Its table holds the members that have a warning or, during a search, those that match the term.
+// newMemberSection builds the page's section about gossip members. The counts and the list of names cover the whole
+// cluster. The table holds the members that have a warning. During a search, it holds the matching members instead.
 func newMemberSection(members []Member, term searchTerm, now time.Time) memberSection {
 	alive := 0
 	aliveByVersion := map[string]int{}
@@ -74,8 +74,8 @@ func newMemberSection(members []Member, term searchTerm, now time.Time) memberSe
 	}
 }
 
-// memberWarning returns the warning that the page shows for m, or "" if m is healthy. alive is the number of live
-// members, of which aliveWithSameKeys have the same gossip keys as m.
+// memberWarning returns the warning that the page shows for m, or "" if m is healthy. The argument alive counts all
+// live members. aliveWithSameKeys counts the live members that have the same gossip keys as m.
 func memberWarning(m *Member, aliveWithSameKeys, alive int) string {
 	switch {
 	case m.State != MemberAlive:
@@ -97,8 +97,9 @@ func (r *memberRow) belongsInTable(term searchTerm) bool {
 	return term.matches(r.Name, r.Address, r.Version)
 }
 
-// commonDomain returns the part of the members' names from the first dot on, such as ".ec2.internal". It returns "" if
-// there are fewer than two members, or if not all names end in it.
+// commonDomain returns the domain that all members' names share, such as ".ec2.internal". The domain starts at the
+// first dot of the first member's name. The result is "" if there are fewer than two members, or if some name lacks
+// that suffix.
 func commonDomain(members []Member) string {
 	if len(members) < 2 {
 		return ""

@@ -82,8 +82,10 @@ func (p *page) HasResults() bool {
 		len(p.Decisions.Items) > 0
 }
 
-// newReleasedIPRows builds the table of the IPs that pods on this node have released. An IP is listed if the search
-// term matches the IP, its pod, the reason for its release, or the name or reason of one of its kernel tables.
+// newReleasedIPRows builds the table of the IPs that pods on this node have released. It lists an IP if the search term
+// matches any of these:
+//   - The IP, its pod, or the reason for the release.
+//   - The name or the reason of one of the IP's kernel tables.
 func newReleasedIPRows(released []kernel.ReleasedIP, term searchTerm, now time.Time) truncated[releasedIPRow] {
 	matchesTable := func(table kernel.ReleasedIPTable) bool { return term.matches(table.Target, table.Reason) }
 
@@ -97,7 +99,8 @@ func newReleasedIPRows(released []kernel.ReleasedIP, term searchTerm, now time.T
 	return truncate(rows, term.rowLimit(maxRecentRows))
 }
 
-// newDecisionRows builds the table of recent decisions from those that match the search term, in the given order.
+// newDecisionRows builds the table of recent decisions. It lists the decisions that match the search term, in the given
+// order.
 func newDecisionRows(decisions []DecisionRecord, term searchTerm, now time.Time) truncated[decisionRow] {
 	var rows []decisionRow
 	for _, d := range decisions {

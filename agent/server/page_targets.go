@@ -46,8 +46,8 @@ type findingRow struct {
 	ReportOnly bool      // the verdict would be carried out in Enforce mode
 }
 
-// addTargets fills the page's tables of targets, kernel tables and findings, in the order of displayRank. A target is
-// listed if it matches the search term, or if one of its findings or recent removals does.
+// addTargets fills the page's tables of targets, kernel tables and findings, in the order of displayRank. It lists a
+// target if the search term matches the target itself, a finding of the target, or a recent removal from the target.
 func (p *page) addTargets(targets []Target, decisions []DecisionRecord, term searchTerm, now time.Time) {
 	targets = slices.Clone(targets)
 	slices.SortStableFunc(targets, func(a, b Target) int { return cmp.Compare(displayRank(&a), displayRank(&b)) })
@@ -94,8 +94,8 @@ func displayRank(t *Target) int {
 	}
 }
 
-// newTargetRow builds the table row of t. Of the stale names that other agents reported, the row shows those that match
-// the search term, or all of them if the term matches the target's name.
+// newTargetRow builds the table row of t. The row lists the stale names from other agents (t.StaleNames) that match the
+// search term. If the term matches the target's name, all stale names match.
 func newTargetRow(t *Target, term searchTerm, now time.Time) targetRow {
 	var staleNames []string
 	for _, name := range t.StaleNames {
@@ -113,8 +113,9 @@ func newTargetRow(t *Target, term searchTerm, now time.Time) targetRow {
 	}
 }
 
-// newFindingGroup builds the findings table of t from the findings that selectFindings returns, starting with the
-// oldest grace period. The counts by reason also cover the findings that do not fit in the table.
+// newFindingGroup builds the findings table of t. selectFindings chooses the findings, based on term and targetMatched.
+// The finding with the oldest grace period comes first. The counts by reason include the findings that do not fit in
+// the table.
 func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Time) findingGroup {
 	selected := selectFindings(t, term, targetMatched)
 	slices.SortStableFunc(selected, func(a, b resourceFinding) int {
@@ -145,9 +146,12 @@ type resourceFinding struct {
 	resource *status.ResourceReport
 }
 
-// selectFindings returns the findings of t that match the search. If the target itself matched, as every target does
-// outside a search, it also returns all findings except those about ordinary live state (see IsRoutine). It never
-// returns the findings of removed entries.
+// selectFindings returns the findings of t that the page shows:
+//   - During a search, the findings that match the term.
+//   - If targetMatched is set, all findings except those about ordinary live state (see IsRoutine).
+//
+// targetMatched means that the term matches the target itself. It is always true outside a search. The findings of
+// removed entries are never returned.
 func selectFindings(t *Target, term searchTerm, targetMatched bool) []resourceFinding {
 	searching := term != ""
 	var selected []resourceFinding
@@ -185,8 +189,8 @@ func isAction(v verdict.Verdict) bool {
 	return v != verdict.Keep && v != verdict.Wait && v != noderecovery.Refuse
 }
 
-// newRemovedRows returns rows for the latest removals from t that match the search term, up to maxRemovedRows.
-// decisions must be sorted newest first.
+// newRemovedRows returns rows for the latest removals from t. It includes only removals that match the search term, and
+// at most maxRemovedRows. The given decisions must be sorted newest first.
 func newRemovedRows(t *Target, decisions []DecisionRecord, term searchTerm, now time.Time) []findingRow {
 	var rows []findingRow
 	for i := range decisions {
@@ -206,8 +210,11 @@ func newRemovedRows(t *Target, decisions []DecisionRecord, term searchTerm, now 
 	return rows
 }
 
-// newFindingRow returns the row of a finding. If the finding's grace period has started, the row shows its progress:
-// how much time is left, how long ago it ended, or how long it took until the entry was removed at removedAt.
+// newFindingRow returns the row of a finding. Once the finding's grace period has started, the row shows one of these:
+//   - The time left in the grace period.
+//   - The time since the grace period ended.
+//   - For a removed entry, the time from the start of the grace period to removedAt.
+//
 // removedAt is ignored unless f.Removed is set.
 func newFindingRow(f *verdict.Finding, gracePeriod time.Duration, removedAt, now time.Time) findingRow {
 	row := findingRow{Finding: *f, FirstSeen: timestamp{time: f.Since, now: now}}

@@ -65,8 +65,10 @@ func newLargeView(members, entries int) *View {
 	return v
 }
 
-// newLargeTargets returns the targets of a large view. Node 0 owns a target with the given number of entries, of which
-// one in 100 is stale, as well as a failing target and a kernel table. Nodes 1 to 19 own one more target each.
+// newLargeTargets returns the targets of a large view. Nodes 1 to 19 own one target each. Node 0 owns these:
+//   - A target with the given number of entries. One entry in 100 is stale.
+//   - A failing target.
+//   - A kernel table.
 func newLargeTargets(entries int, now time.Time) []Target {
 	self := nodeName(0)
 	minute := metav1.Duration{Duration: time.Minute}
@@ -282,8 +284,9 @@ func validateMarkup(t *testing.T, path string, body io.Reader) (links []string, 
 	}
 }
 
-// TestPageLinks crawls the status page, and validates the markup of every page that it reaches. Except for the links to
-// the reference of reasons, every link must be relative, so that it works behind a proxy, and must resolve.
+// TestPageLinks crawls the status page, and validates the markup of every page that it reaches. Every link must
+// resolve. Every link must also be relative, so that the page works behind a proxy. Links to the documentation of
+// reasons are exempt.
 func TestPageLinks(t *testing.T) {
 	const members = 100
 	v := newLargeView(members, 120)
@@ -318,8 +321,9 @@ func TestPageLinks(t *testing.T) {
 	}
 }
 
-// resolveLinks returns the request URIs of the links on the page at path, except for links to the reference of reasons.
-// It fails the test if a link is not relative, or has a fragment that is not in anchors.
+// resolveLinks returns the request URIs of the given links. It skips links to the documentation of reasons
+// (reasonsURL). It fails the test if a link is not relative, or if a link's fragment is missing from the set anchors.
+// Failure messages use path to name the page.
 func resolveLinks(t *testing.T, path string, links []string, anchors sets.Set[string]) []string {
 	t.Helper()
 	root := &url.URL{Path: "/"}
@@ -353,9 +357,12 @@ func TestPageLinksToReasons(t *testing.T) {
 
 // TestPageSearch verifies which text the page of a large view shows, and which it omits, for various search terms.
 func TestPageSearch(t *testing.T) {
-	// The view has 10,000 entries: 100 in their grace period, 10 unconfirmed, such as that of node 51, and the rest live,
-	// such as that of node 21. Node N is named ip-10-0-0-N.<domain>, and its agent has the IP 10.0.0.N. newLargeTargets
-	// defines the 334 removals and the owner of resource-14, and newLargeReleasedIPs the released IPs.
+	// The view has 10,000 entries: 100 are in their grace period, 10 are unconfirmed, and the rest are live. Node 51
+	// has an unconfirmed entry, and node 21 has a live entry. Node N is named ip-10-0-0-N.<domain>, and its agent has
+	// the IP 10.0.0.N.
+	//
+	// newLargeTargets defines the 334 removals and the owner of resource-14. newLargeReleasedIPs defines the released
+	// IPs.
 	v := newLargeView(1000, 10000)
 	for _, test := range []struct {
 		name, term string
@@ -403,8 +410,8 @@ func TestPageSearch(t *testing.T) {
 	}
 }
 
-// TestPageSizeIsBounded verifies that the page for 1,000 members stays under 200 KiB, and that five times the members
-// and ten times the entries add at most 2 KiB.
+// TestPageSizeIsBounded verifies that the page for 1,000 members stays under 200 KiB. With five times as many members
+// and ten times as many entries, the page may grow by at most 2 KiB.
 func TestPageSizeIsBounded(t *testing.T) {
 	const kiB = 1024
 	small := mustGet(t, newLargeView(1000, 10000), "/").Body.Len()
@@ -457,8 +464,8 @@ func TestPageInReportMode(t *testing.T) {
 	}
 }
 
-// newHostileView returns a view in which every string that comes from the cluster or from other agents contains text.
-// It has a row for each table of the page.
+// newHostileView returns a view with the given text embedded in every untrusted string. A string is untrusted if it
+// comes from the cluster or from another agent. The view has a row for each table of the page.
 func newHostileView(text string) *View {
 	now := time.Now()
 	// Two distinct values fill all fields. A search for "n"+text matches both.

@@ -52,9 +52,10 @@ type Options struct {
 }
 
 // Listen binds the addresses of the debug server and the metrics server, so that conflicts are detected at startup. A
-// server without an address is disabled. Run serves and releases the addresses. If Listen fails, none remains bound.
+// server without an address is disabled. Call Run to start serving; Run also releases the addresses. If Listen fails,
+// no address remains bound.
 //
-// The debug server requires TLS and a bearer token unless it listens on loopback. The metrics server requires them if
+// The debug server requires TLS and a bearer token unless it listens on loopback. The metrics server requires both if
 // SecureMetrics is set.
 func Listen(o Options) (*Servers, error) {
 	s := &Servers{}
@@ -78,8 +79,9 @@ func Listen(o Options) (*Servers, error) {
 
 func isNotLoopback(a net.Addr) bool { return !isLoopback(a) }
 
-// listen binds address and adds a server for it. field names the address in error messages. If needsAuth returns true
-// for the bound address, the server requires TLS and a bearer token.
+// listen binds an address and adds a server for it to s.servers. Error messages refer to the address by field, the name
+// of its configuration field. If needsAuth returns true for the bound address, the server requires TLS and a bearer
+// token.
 func (s *Servers) listen(field, address string, handler http.Handler, o Options, needsAuth func(net.Addr) bool) error {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
@@ -105,8 +107,8 @@ func (s *Servers) listen(field, address string, handler http.Handler, o Options,
 	return nil
 }
 
-// newLimitedServer returns a server for handler that filters requests, has timeouts, and limits the number of
-// connections and concurrent requests.
+// newLimitedServer returns a server that passes requests through filterRequests to handler. The server has timeouts,
+// and limits the number of connections and concurrent requests.
 func newLimitedServer(handler http.Handler, logger *zap.Logger) *http.Server {
 	conns := &connTracker{}
 	handler = filterRequests(handler)

@@ -338,8 +338,8 @@ func TestHTTPTimeouts(t *testing.T) {
 	}
 }
 
-// TestRunShutsDownGracefully verifies that a shutdown lets a slow request finish, aborts one that never would, and
-// leaves the port closed.
+// TestRunShutsDownGracefully verifies that a shutdown lets a slow request finish, aborts an endless request, and leaves
+// the port closed.
 func TestRunShutsDownGracefully(t *testing.T) {
 	started := make(chan struct{}, 2)
 	finishSlow := make(chan struct{})
@@ -407,8 +407,8 @@ func getInBackground(url string) <-chan string {
 	return result
 }
 
-// TestRunStopsIfOneServerFails closes the listener of the metrics server, and verifies that Run returns an error that
-// names it instead of continuing with the debug server alone.
+// TestRunStopsIfOneServerFails closes the listener of the metrics server. Run must return an error that names the
+// metrics server, instead of continuing with the debug server alone.
 func TestRunStopsIfOneServerFails(t *testing.T) {
 	servers := mustListen(t, newOptions(loopbackConfig, newEmptyView("n1")))
 	servers.servers[metricsIndex].listener.Close()

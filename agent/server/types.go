@@ -117,11 +117,12 @@ type Target struct {
 	HasOtherOwners bool `json:"-"` // another agent owns part of the target
 }
 
-// SetResults fills in the state, the message and the counts of t, as seen by the agent on node. Several agents can each
-// own some of a target's resources, so it combines two sources, either of which may be nil: local is this agent's last
-// sweep, and reported is the target's status in the SweepReport, which has a row for each owner.
+// SetResults fills in the state, the message and the counts of t. The argument node names this agent's node. t.Mode and
+// t.Owners must already be set.
 //
-// t.Mode and t.Owners must already be set.
+// Several agents can each own some of a target's resources, so SetResults combines two sources. Either may be nil:
+//   - local holds the results of this agent's last sweep.
+//   - reported is the target's status in the SweepReport, which has a row for each owner.
 func (t *Target) SetResults(node string, local *controller.TargetStatus, reported *v1alpha1.TargetStatus) {
 	otherOwners := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
 	t.HasOtherOwners = len(otherOwners) > 0
@@ -151,8 +152,8 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 	}
 }
 
-// setLocalResults copies the results of this agent's last sweep into t. If the sweep has no message of its own, and
-// only Report mode kept it from removing entries, the message says so.
+// setLocalResults copies the results of this agent's last sweep into t. If Report mode prevented a removal, t.Message
+// explains that, unless the sweep has a message of its own.
 func (t *Target) setLocalResults(local *controller.TargetStatus) {
 	t.State = string(local.Report.State)
 	t.Message = local.Report.Message
@@ -165,8 +166,8 @@ func (t *Target) setLocalResults(local *controller.TargetStatus) {
 	}
 }
 
-// addOwnerResults merges another agent's row of the SweepReport into t. The counts and the stale names are added, and
-// the worse of the two states wins. The row's sweep time is used only if t has none yet.
+// addOwnerResults merges another agent's row of the SweepReport into t. It adds the row's counts and stale names, and
+// keeps the worse of the two states. It uses the row's sweep time only if t.LastSweep is unset.
 func (t *Target) addOwnerResults(row *v1alpha1.OwnerStatus) {
 	if row.State.WorseThan(status.State(t.State)) {
 		t.State = string(row.State)

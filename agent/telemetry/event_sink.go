@@ -18,8 +18,8 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// StartEvents starts a client-go event broadcaster that runs until ctx is done, and returns its recorder. Events are best
-// effort: those still queued then are dropped.
+// StartEvents starts a client-go event broadcaster and returns its recorder. The broadcaster runs until ctx is done.
+// Events are best effort: the broadcaster drops any queued Events when it stops.
 func StartEvents(ctx context.Context, client *kube.Client, node string, log *zap.Logger) record.EventRecorder {
 	// Silence client-go's own logging. The sink logs failures instead, without repeating them.
 	ctx = kube.WithoutLogging(ctx)
@@ -91,8 +91,8 @@ func (s *eventSink) writeEvent(event *corev1.Event, send writeFunc) (*corev1.Eve
 	return written, err
 }
 
-// logFailure logs the first failure with each status reason. It ignores failures during shutdown, and NotFound, which means
-// that the Event has expired. The broadcaster then recreates it.
+// logFailure logs the first failure for each status reason. It ignores failures during shutdown. It also ignores
+// NotFound, which means that the Event has expired. The broadcaster recreates an expired Event.
 func (s *eventSink) logFailure(event *corev1.Event, err error) {
 	reason := apierrors.ReasonForError(err)
 	if s.logged.Has(reason) || apierrors.IsNotFound(err) || s.ctx.Err() != nil {

@@ -21,8 +21,8 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// startTestEvents starts an event broadcaster for the node n1 that writes through the proxy. It returns a function that emits
-// a Warning Event for object, and the entries that the sink logs.
+// startTestEvents starts an event broadcaster for the node n1. The broadcaster writes through the proxy. The returned
+// function emits a Warning Event for the given object. The returned logs collect the sink's log entries.
 func startTestEvents(
 	t *testing.T, proxy *apiserver.Proxy, object corev1.ObjectReference,
 ) (emit func(message string), logs *observer.ObservedLogs) {
@@ -93,8 +93,10 @@ func TestEventsAreWrittenAndCounted(t *testing.T) {
 	}
 }
 
-// TestEventFailuresAreLoggedOncePerReason fails three Events for two different reasons. It verifies that two failures are
-// logged, that the entry for Forbidden names the missing RBAC rule, and that a fourth Event is still written.
+// TestEventFailuresAreLoggedOncePerReason fails three Events for two different reasons. It verifies that:
+//   - The sink logs only two failures.
+//   - The log entry for Forbidden names the missing RBAC rule.
+//   - The sink still writes a fourth Event.
 func TestEventFailuresAreLoggedOncePerReason(t *testing.T) {
 	forbidden := apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden,
 		`User "u" cannot create resource "events" in API group "" in the namespace "default"`)

@@ -32,9 +32,13 @@ func (r *Recorder) emitChanges(report *status.TargetReport, resource *status.Res
 	}
 }
 
-// emitSweepChanges reports the changed findings of one resource of an entries or objects target. It emits an Event for a
-// deleted object, one Event for all removed entries together, and a warning for each agent that runs without a Node. It does
-// not log removals, because their undo records are already in the log.
+// emitSweepChanges reports the changed findings of one resource. The resource belongs to a target of kind entries or
+// objects. emitSweepChanges emits:
+//   - An Event for a deleted object.
+//   - One Event for all removed entries together.
+//   - A Warning Event and a log entry for each agent that runs without a Node.
+//
+// It does not log removals, because their undo records are already in the log.
 func (r *Recorder) emitSweepChanges(
 	log *zap.Logger, report *status.TargetReport, object corev1.ObjectReference, changes []verdict.Finding,
 ) {
@@ -73,8 +77,11 @@ var recoveryEvents = map[verdict.Verdict]struct{ reason, message string }{
 	noderecovery.Prune:   {reason: "NodeDeleted", message: "deleted the Node"},
 }
 
-// emitRecovery records the metric and Event for a node recovery action that was carried out, or for one that a safety check
-// refused. It also logs a refusal. It ignores all other findings.
+// emitRecovery updates a metric and emits an Event for two kinds of node recovery findings:
+//   - An action was carried out (finding.Done).
+//   - A safety check refused an action. emitRecovery also logs the refusal.
+//
+// It ignores all other findings.
 func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, finding verdict.Finding) {
 	switch {
 	case finding.Done:
@@ -90,8 +97,8 @@ func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, fi
 	}
 }
 
-// removalMessage returns the message of the Event for removed entries. It lists as many keys as fit in maxEventKeys and
-// maxEventKeysLength, but at least one, and counts the rest.
+// removalMessage returns the message of the Event for removed entries. The message lists at most maxEventKeys keys,
+// with a total length of at most maxEventKeysLength. It always lists the first key, and counts the omitted keys.
 func removalMessage(target string, keys []string) string {
 	listed := keys[:min(len(keys), maxEventKeys)]
 	for len(listed) > 1 && len(strings.Join(listed, "")) > maxEventKeysLength {

@@ -35,7 +35,8 @@ type Metrics struct {
 	durations                                                           *prometheus.HistogramVec
 }
 
-// NewMetrics creates a registry with the Go runtime and process metrics, and those of an agent with the given version.
+// NewMetrics creates a registry with the agent's metrics and the Go runtime and process metrics. The version becomes a
+// label of unstale_build_info.
 func NewMetrics(version string) *Metrics {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -140,9 +141,9 @@ func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxConcurrentScrapes})
 }
 
-// SetConfig records a successful reload, deletes the series of targets that are no longer configured, and initializes those
-// of the configured ones. Every agent exports series for every target, so that an alert can detect a target that no agent
-// sweeps.
+// SetConfig records a successful reload. It initializes the series of each configured target, and deletes the series of
+// targets that are no longer configured. Every agent exports series for every target, so that an alert can detect when
+// no agent sweeps a target.
 func (m *Metrics) SetConfig(generation int64, targets []string, interval time.Duration) {
 	m.reloads.WithLabelValues("success").Inc()
 	m.SetConfigError(nil)
@@ -165,8 +166,8 @@ func (m *Metrics) SetConfig(generation int64, targets []string, interval time.Du
 	m.targets = targets
 }
 
-// SetConfigError records whether the configuration file is in use. A non-nil err means that it was rejected, and counts as
-// a failed reload.
+// SetConfigError records whether the configuration file is in use. A non-nil err means that the file was rejected. Each
+// call with an error counts as a failed reload.
 func (m *Metrics) SetConfigError(err error) {
 	if err != nil {
 		m.reloads.WithLabelValues("failure").Inc()

@@ -43,7 +43,7 @@ func filterSamples(text, prefix string) []string {
 	return lines
 }
 
-// assertSamples scrapes m, and verifies that the lines that start with prefix are exactly want, in order.
+// assertSamples scrapes m and selects the lines with the given prefix. Those lines must equal want, in order.
 func assertSamples(t *testing.T, m *Metrics, prefix string, want ...string) {
 	t.Helper()
 	if got := filterSamples(scrape(t, m), prefix); !slices.Equal(got, want) {
@@ -191,8 +191,8 @@ func TestCountersAccumulate(t *testing.T) {
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
 }
 
-// TestTargetSeries verifies that a target's gauges exist while this agent owns part of it, and that its counters exist while
-// it is configured.
+// TestTargetSeries verifies the lifetime of a target's series. The gauges exist while this agent owns part of the
+// target. The counters exist while the target is configured.
 func TestTargetSeries(t *testing.T) {
 	m := NewMetrics("v1.2.3")
 	r := newTestRecorder(m, nil)
@@ -218,7 +218,7 @@ func TestTargetSeries(t *testing.T) {
 	assertSamples(t, m, "unstale_entries", `unstale_entries{target="nfd"} 5`)
 	assertSamples(t, m, "unstale_stale_entries", `unstale_stale_entries{target="nfd"} 3`)
 
-	// Removing nri from the configuration deletes its remaining series, and none of those of nfd.
+	// Removing nri from the configuration deletes the remaining nri series. The nfd series stay.
 	m.SetConfig(2, []string{"nfd"}, time.Minute)
 	text := scrape(t, m)
 	if strings.Contains(text, `target="nri"`) {
@@ -238,8 +238,8 @@ type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// TestAPIRequestsAreCounted verifies that requests are counted by RBAC verb and status code, and that the error of a request
-// without a response is passed on.
+// TestAPIRequestsAreCounted verifies that requests are counted by RBAC verb and status code. If a request gets no
+// response, the caller must receive the original error.
 func TestAPIRequestsAreCounted(t *testing.T) {
 	// DELETE requests fail without a response. All others get the status code 418.
 	m := NewMetrics("v1.2.3")

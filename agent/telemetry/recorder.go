@@ -65,8 +65,9 @@ type reportedReason struct {
 	time   time.Time
 }
 
-// keyOf returns the key of a finding in a target of the given kind. For a kernel target, it includes the time at which a
-// pod released the IP, so that a later release of the same IP is reported again.
+// keyOf returns the key that identifies a finding across sweeps. The argument kind is the kind of the finding's target.
+// For a kernel target, the key includes the time at which a pod released the IP. A later release of the same IP is
+// therefore reported again.
 func keyOf(kind string, resource *status.ResourceReport, f *verdict.Finding) findingKey {
 	key := findingKey{namespace: resource.Namespace, name: resource.Name, key: f.Key, path: f.Path}
 	if kind == kernel.Kind {
@@ -84,8 +85,8 @@ func NewRecorder(opts Options) *Recorder {
 	}
 }
 
-// RecordReconcile updates the metrics for the reconcile of one resource, and reports the findings that have changed since
-// previous. previous is the last result for the same resource, or nil.
+// RecordReconcile records the reconcile of one resource. It updates the metrics, and reports the findings that differ
+// from the previous result. The argument previous is the last result for the same resource, or nil.
 func (r *Recorder) RecordReconcile(previous, current *sweep.Result, elapsed time.Duration) {
 	before := findingSet{}
 	if previous != nil {
@@ -107,8 +108,8 @@ func (r *Recorder) RecordCleared(report *status.TargetReport) {
 	r.reportChanges(report, nil)
 }
 
-// RecordSweep updates the metrics for a sweep of a kernel target or of the Nodes, and reports the findings that have changed
-// since the previous call for that target. Calls for one target must not be concurrent.
+// RecordSweep records a sweep of a kernel target or a node recovery sweep. It updates the metrics, and reports the
+// findings that have changed since the previous call for the same target. Calls for one target must not be concurrent.
 func (r *Recorder) RecordSweep(report *status.TargetReport, elapsed time.Duration) {
 	r.opts.Metrics.observeSweep(report, elapsed)
 
@@ -151,8 +152,8 @@ func (r *Recorder) Status(target string) *controller.TargetStatus {
 	return r.statuses[target]
 }
 
-// SetStatus stores the status of a target, updates its gauges, and reports changes of ownership and state. current is nil if
-// this agent owns no part of the target, which deletes the target's gauges.
+// SetStatus stores the status of a target, updates the target's gauges, and reports changes of ownership and state. If
+// current is nil, this agent owns no part of the target, and SetStatus deletes the gauges.
 func (r *Recorder) SetStatus(target string, current *controller.TargetStatus) {
 	previous := r.swapStatus(target, current)
 	if previous == nil {
@@ -219,8 +220,9 @@ func (r *Recorder) reportStateChange(log *zap.Logger, target string, previous, c
 	}
 }
 
-// reportChanges passes the findings that have changed since before to the decision log, the log and Events. It ignores
-// routine findings, such as the entry of an existing Node. It returns the findings to compare the next report with.
+// reportChanges passes changed findings to the decision log, the log and Events. To detect changes, it compares the
+// report with the set before, which holds the earlier findings. It returns the set for the next comparison. It ignores
+// routine findings, such as the entry of an existing Node.
 func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet) findingSet {
 	now := time.Now()
 	after := findingSet{}
@@ -257,8 +259,10 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 	return after
 }
 
-// shouldReport returns true if a finding has a different reason than when it was last reported, records a removal or an
-// action on a Node, or is a refused node recovery that has not been reported for a while. last is zero for a new finding.
+// shouldReport returns true in any of these cases:
+//   - The finding's reason differs from the last reported reason. For a new finding, last is the zero value.
+//   - The finding records a removal (Removed) or an action on a Node (Done).
+//   - The finding is a refused node recovery, and was last reported at least refusalRepeatInterval ago.
 func shouldReport(finding *verdict.Finding, last reportedReason, now time.Time) bool {
 	if finding.Reason != last.reason || finding.Removed || finding.Done {
 		return true

@@ -18,7 +18,8 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// newTestRecorder returns a Recorder that sends its Events to events as "TYPE REASON MESSAGE", or drops them if that is nil.
+// newTestRecorder returns a Recorder that sends each Event to the given channel as "TYPE REASON MESSAGE". If the
+// channel is nil, the Recorder drops Events.
 func newTestRecorder(m *Metrics, events chan string) *Recorder {
 	return NewRecorder(Options{
 		Metrics:    m,
@@ -29,8 +30,8 @@ func newTestRecorder(m *Metrics, events chan string) *Recorder {
 	})
 }
 
-// TestReconcileEmitsEventsOnce verifies that a warning and a removal each cause one Event, and that a second reconcile with
-// the same warning causes no more.
+// TestReconcileEmitsEventsOnce verifies that a warning and a removal each cause one Event. A second reconcile repeats
+// the warning, and must cause no further Event.
 func TestReconcileEmitsEventsOnce(t *testing.T) {
 	events := make(chan string, 10)
 	r := newTestRecorder(NewMetrics("test"), events)
