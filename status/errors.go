@@ -44,9 +44,11 @@ func StateOf(err error) State {
 	return Unavailable
 }
 
-// DiagnoseNotServed explains a 404 that does not name a missing object, which suggests that the target's resource type
-// is not served. It consults discovery and returns the error of CheckServed. If CheckServed finds no problem, or err
-// is any other error or nil, it returns err.
+// DiagnoseNotServed replaces a 404 for the target's resource type with the cause that CheckServed finds in discovery.
+// It returns err unchanged if:
+//   - err is nil or not a 404;
+//   - the 404 names a missing object;
+//   - CheckServed finds no problem.
 func DiagnoseNotServed(ctx context.Context, client *kube.Client, t *Target, err error) error {
 	is404 := apierrors.IsNotFound(err)
 	isObjectMissing := kube.IsNotFound(err)

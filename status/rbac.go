@@ -49,8 +49,8 @@ func entryRules(t *Target) []kube.Rule {
 	rules := []kube.Rule{read}
 
 	if hasNames && t.FixedKeys() == nil {
-		// Without a namespace, or with a label selector, the named resources must be found with a list. That needs its
-		// own rule, because resourceNames cannot restrict it.
+		// If the target has no namespace, or has a label selector, only a list can find the named resources. The list
+		// needs its own rule, because resourceNames cannot restrict a list.
 		rules = append(rules, kube.Allow(t.Namespace, group, resource, "list"))
 	}
 	if t.Mode == Enforce {

@@ -89,8 +89,8 @@ func (t *Target) NewReport() TargetReport {
 	}
 }
 
-// AddMessage sets the report's state if state is worse than the current one, and adds message unless it is empty or a
-// duplicate. The Message field then joins the first maxMessages messages and counts the rest.
+// AddMessage adds a message to the report, unless the message is empty or a duplicate. It also raises t.State if the
+// given state is worse. t.Message shows the first maxMessages messages and counts the rest.
 func (t *TargetReport) AddMessage(state State, message string) {
 	position := len(t.messages)
 	if state.WorseThan(t.State) {
@@ -157,8 +157,8 @@ func (t *TargetReport) Count(v verdict.Verdict) int {
 	return count
 }
 
-// Remaining returns the number of findings that were not removed, including omitted ones, and how many of them are
-// stale. A finding is stale unless its verdict is Keep.
+// Remaining counts the findings that were not removed, including omitted findings. It returns their total number, and
+// the number that are stale. A finding is stale unless its verdict is Keep.
 func (t *TargetReport) Remaining() (total, stale int) {
 	for f := range t.Findings() {
 		if !f.Removed {

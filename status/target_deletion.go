@@ -58,8 +58,8 @@ func (t *Target) validateIgnoreOwnerKinds(fldPath *field.Path) field.ErrorList {
 	return allErrs
 }
 
-// requiresLabelValue reports whether a label selector is valid and has an = or in requirement. Unlike one that only
-// excludes labels, such a selector cannot match objects that its author did not know about.
+// requiresLabelValue reports whether a label selector is valid and requires a label value, with the operator "=" or
+// "in". A selector that only excludes labels could match objects that the selector's author did not know about.
 func requiresLabelValue(selector string) bool {
 	requirements, err := labels.ParseToRequirements(selector)
 	if err != nil {

@@ -80,8 +80,8 @@ func (s FieldSet) Elements(entries []Entry) []string {
 	return elements
 }
 
-// listElementsByCanonicalForm returns the "k:JSON" and "v:JSON" keys of s, indexed by the same key with canonical JSON.
-// That allows a list item to be looked up regardless of how its JSON is formatted.
+// listElementsByCanonicalForm returns a map from the canonical form of each "k:JSON" and "v:JSON" key of s to the
+// original key. The map finds a list item regardless of how the item's JSON is formatted.
 func (s FieldSet) listElementsByCanonicalForm() map[string]string {
 	elements := map[string]string{}
 	for element := range s {

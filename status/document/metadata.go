@@ -59,10 +59,13 @@ func (p *EntryPath) IsFinalizers() bool { return p.inMetadata() && p.Path.String
 
 func (p *EntryPath) inMetadata() bool { return len(p.Path) > 0 && p.Path[0] == "metadata" }
 
-// Validate checks that a path in the metadata selects only the entries of one writer, because many controllers share
-// an object's labels, annotations and finalizers. If node names are in the values of labels or annotations, the path
-// must list their Keys. If they are in keys or finalizers, it needs a strict Pattern. Any path outside the metadata is
-// valid unless it has Keys. The errors refer to children of fldPath, which may be nil.
+// Validate checks that a path in the metadata selects only the entries of one writer, because many controllers share an
+// object's labels, annotations and finalizers. The rules depend on where the node names are:
+//   - In the values of labels or annotations: the path must list the Keys.
+//   - In label keys, annotation keys or finalizers: the path needs a strict Pattern.
+//   - Outside the metadata: the path must not have Keys.
+//
+// The errors refer to children of fldPath, which may be nil.
 func (p *EntryPath) Validate(fldPath *field.Path) field.ErrorList {
 	path := p.Path.String()
 	isMetadataMap := path == AnnotationsPath || path == LabelsPath
@@ -123,10 +126,11 @@ func checkMetadataPattern(pattern *regexp.Regexp) string {
 	return ""
 }
 
-// splitPattern returns the literal text around the capture group, or false unless the pattern has the form
-// ^PREFIX(GROUP)SUFFIX$. It inspects the syntax tree, because the text of ^a|(b)$ and (?m)^a(b)$ also looks anchored.
-// With this form, only one finalizer or key matches for each node, so an admission policy can count the affected
-// nodes by counting the removed finalizers or keys.
+// splitPattern returns the literal text before and after the capture group of a pattern. It returns false unless the
+// pattern has the form ^PREFIX(GROUP)SUFFIX$. With this form, only one finalizer or key matches for each node. An
+// admission policy can then count the affected nodes by counting the removed finalizers or keys.
+//
+// splitPattern inspects the syntax tree, because patterns such as ^a|(b)$ and (?m)^a(b)$ only look anchored.
 func splitPattern(pattern *regexp.Regexp) (prefix, suffix string, ok bool) {
 	re, err := syntax.Parse(pattern.String(), syntax.Perl)
 	if err != nil || re.Op != syntax.OpConcat || pattern.NumSubexp() != 1 {

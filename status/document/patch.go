@@ -31,9 +31,10 @@ func Add(path string, value json.RawMessage) Operation {
 // Remove returns an operation that removes the value at path.
 func Remove(path string) Operation { return Operation{Op: "remove", Path: path} }
 
-// RemovalPatch returns a JSON Patch that removes entries from r. Its test operations make the API server reject it with
-// 422 if the UID, the keep annotation or any of the entries has changed since r was read, or if removing finalizers
-// could now delete the resource unexpectedly.
+// RemovalPatch returns a JSON Patch that removes the given entries from r. The patch includes test operations, so the
+// API server rejects the patch with 422 if:
+//   - the UID, the keep annotation or one of the entries has changed since r was read; or
+//   - removing finalizers could now delete the resource unexpectedly.
 func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 	ops := make([]Operation, 0, 2+2*len(entries))
 	ops = append(ops, Test("/metadata/uid", Quote(r.UID)), testKeepAnnotation(r))
@@ -55,7 +56,8 @@ func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 }
 
 // testKeepAnnotation returns an operation that fails if the keep annotation has changed. A test for null matches a
-// missing field only if its parent exists, so for a resource without annotations it tests the parent.
+// missing field only if the field's parent exists. If the resource has no annotations, the operation therefore tests
+// metadata.annotations itself.
 func testKeepAnnotation(r *Resource) Operation {
 	switch {
 	case !r.annotated:

@@ -183,9 +183,9 @@ func (p *EntryPath) NodeName(key *string, entry json.RawMessage) string {
 	return FirstGroup(p.Pattern, text)
 }
 
-// nodeText returns the text that holds an entry's node name, before p.Pattern is applied. That is the value at
-// p.NodeField if it is set, and otherwise the map key or the list item. It returns "" if that is missing or not a string.
-// key is nil for a list item.
+// nodeText returns the text that holds an entry's node name, before p.Pattern is applied. If p.NodeField is set, the
+// text is the value of that field. Otherwise, the text is the map key or the list item. nodeText returns "" if the
+// value is missing or not a string. The key is nil for a list item.
 func (p *EntryPath) nodeText(key *string, entry json.RawMessage) string {
 	if key != nil && p.NodeField == nil {
 		return *key

@@ -38,8 +38,9 @@ func NewStore(client *kube.Client, target status.Target, undo status.UndoLog) *S
 	return &Store{client: client, target: target, undo: undo.ForTarget(target.Name)}
 }
 
-// Keys returns the namespace and name of each of the target's resources. If the configuration determines them, they are
-// returned without a list request, and need not exist. It fails if the API server does not serve the resource type.
+// Keys returns the namespace and name of each of the target's resources. If the target has FixedKeys, Keys returns
+// those without a list request, even if the resources do not exist. Keys fails if the API server does not serve the
+// resource type.
 func (s *Store) Keys(ctx context.Context) ([]types.NamespacedName, error) {
 	if !s.served.Load() {
 		if err := status.CheckServed(ctx, s.client, &s.target); err != nil {
@@ -233,8 +234,9 @@ func (s *Store) resolveFailure(ctx context.Context, before *document.Resource, n
 		return false, patchErr
 
 	case apierrors.IsInvalid(patchErr):
-		// The API server responds with 422 both to a failed test operation and to a rejected result. If the current
-		// resource yields the same patch, none of the tested values has changed, so it was the result.
+		// The API server responds with 422 both when a test operation fails and when it rejects the patched resource.
+		// If the current resource yields the same patch, no tested value has changed, so the API server must have
+		// rejected the patched resource.
 		after, err := s.getResource(ctx, before.NamespacedName)
 		if err != nil {
 			return false, err
@@ -257,8 +259,8 @@ func (s *Store) removalPatch(resource *document.Resource, nodes []string) []byte
 	return document.Encode(document.RemovalPatch(resource, s.target.Paths, entries))
 }
 
-// undoRecords returns one undo record for each item, which holds the position, value and field manager of the item's
-// entries. The items must belong to one resource. The caller passes the entries of all items in a single slice.
+// undoRecords returns one undo record for each item. A record holds the position, value and field manager of each of
+// the item's entries. The items must belong to one resource. The entries argument holds the entries of all items.
 func (s *Store) undoRecords(items []*status.Item, entries []document.Entry) []status.UndoRecord {
 	managers := items[0].Resource.FieldManagers(s.target.Paths, entries)
 	byNode := map[string][]status.RemovedEntry{}

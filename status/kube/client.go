@@ -125,8 +125,8 @@ func (r Ref) String() string {
 	return s
 }
 
-// newRequest returns a request for the collection that ref belongs to; it does not set the name. References can come
-// from untrusted owner references, so every path segment is validated, either here or by client-go.
+// newRequest returns a request for the collection that contains ref. The request does not include ref.Name. References
+// can come from untrusted owner references, so every path segment is validated, either here or by client-go.
 func (c *Client) newRequest(method string, ref Ref) (*rest.Request, error) {
 	if ref.Resource.Resource == "" { // the name would take its place and address a collection
 		return nil, errors.New("resource must not be empty")
@@ -264,8 +264,8 @@ func (c *Client) Patch(ctx context.Context, ref Ref, subresource string, patchTy
 	return err
 }
 
-// Delete deletes an object if it has the given UID and resourceVersion, and its dependents in the background. Like
-// Patch, it makes one attempt.
+// Delete deletes an object only if the object has the given UID and resourceVersion. Dependents are deleted in the
+// background. Like Patch, Delete makes one attempt.
 func (c *Client) Delete(ctx context.Context, ref Ref, uid types.UID, resourceVersion string) error {
 	body, err := json.Marshal(metav1.DeleteOptions{
 		TypeMeta:          metav1.TypeMeta{APIVersion: "v1", Kind: "DeleteOptions"},

@@ -23,8 +23,8 @@ func (e notFoundError) Unwrap() error { return e.error }
 // Unlike apierrors.IsNotFound, it is false for a 404 from a proxy or for a resource that is not served.
 func IsNotFound(err error) bool { return errors.As(err, &notFoundError{}) }
 
-// wrapError adds the verb and object to an error, and marks it for IsNotFound if the response names that object. It
-// returns nil if err is nil.
+// wrapError adds the verb and the object to an error. If the response is a NotFound for exactly that object, the result
+// satisfies IsNotFound. wrapError returns nil if err is nil.
 func wrapError(verb string, ref Ref, err error) error {
 	if err == nil {
 		return nil
@@ -70,8 +70,8 @@ func is4xx(code int32) bool {
 }
 
 // IsDenied reports whether authorization, admission or validation rejected a request. Webhooks can use any 4xx code, so
-// it accepts all except those for bad credentials, missing or expired data, and throttling. A failed precondition is
-// also a 4xx, so callers must rule that out first.
+// every 4xx counts except for bad credentials (401), missing or expired data (404, 410) and throttling (429). A failed
+// precondition is also a 4xx, so callers must check for a failed precondition first.
 func IsDenied(err error) bool {
 	switch code := serverStatus(err).Code; code {
 	case http.StatusUnauthorized, http.StatusNotFound, http.StatusGone, http.StatusTooManyRequests:
@@ -102,9 +102,11 @@ type explainedError struct {
 func (e *explainedError) Error() string { return e.message }
 func (e *explainedError) Unwrap() error { return e.cause }
 
-// Explain adds a remedy to the message of a client-go error if one is known. Otherwise, or if err is nil or already
-// has a remedy, it returns err. For an authorization failure it names the missing RBAC rule: the first of rules that
-// allows the request, or else a rule for exactly that request.
+// Explain adds a remedy to the message of a client-go error. It returns err unchanged if err is nil, already has a
+// remedy, or has no known remedy.
+//
+// For an authorization failure, the remedy names the missing RBAC rule. Explain picks the first of the given rules that
+// allows the request. If none does, Explain builds a rule for exactly that request.
 func Explain(err error, rules ...Rule) error {
 	if err == nil {
 		return nil
@@ -129,8 +131,9 @@ func Explain(err error, rules ...Rule) error {
 	return &explainedError{message: message, cause: err}
 }
 
-// describeMissingRule rewrites the API server's message for an authorization failure so that it names the RBAC rule to
-// add, preferring one of rules. It returns "" for any other message.
+// describeMissingRule turns the API server's message for an authorization failure into a message that names the RBAC
+// rule to add. It prefers the first of the given rules that allows the request. It returns "" if serverMessage is not
+// about an authorization failure.
 func describeMissingRule(serverMessage string, rules []Rule) string {
 	match := forbiddenPattern.FindStringSubmatch(serverMessage)
 	if match == nil {

@@ -42,9 +42,11 @@ func (c *Client) GetReport(ctx context.Context, name string) (*v1alpha1.SweepRep
 	return report, nil
 }
 
-// FindReports returns the SweepReport with the given name, or all of them if name is empty. The result is empty if
-// there is no such report or its CRD is missing. A user who may not list reports gets the one with the default name, or
-// an error if that does not exist.
+// FindReports returns the SweepReport with the given name, or all SweepReports if the name is empty. The result is
+// empty if no report matches or the CRD is missing.
+//
+// If listing the reports is forbidden, FindReports gets the report with the default name instead. It returns an error
+// if that report does not exist.
 func (c *Client) FindReports(ctx context.Context, name string) ([]*v1alpha1.SweepReport, error) {
 	if name != "" {
 		return c.findReportByName(ctx, name)
@@ -105,8 +107,8 @@ func (c *Client) UpdateReportStatus(
 	return updated, nil
 }
 
-// patchReportStatus changes the status of a SweepReport from that of before to that of after, unless they are equal. It
-// returns a Conflict error if the report has been modified since before was read.
+// patchReportStatus patches a SweepReport from before.Status to after.Status. It sends nothing if the two are equal. It
+// returns a Conflict error if the report no longer has before.ResourceVersion.
 func (c *Client) patchReportStatus(ctx context.Context, name string, before, after *v1alpha1.SweepReport) error {
 	patch, err := statusPatch(before, after)
 	if err != nil {
@@ -125,7 +127,7 @@ func (c *Client) patchReportStatus(ctx context.Context, name string, before, aft
 	return err
 }
 
-// hasStatus reads a SweepReport and reports whether its status equals that of want. It returns false if the read fails.
+// hasStatus reads a SweepReport and reports whether its status equals want.Status. It returns false if the read fails.
 func (c *Client) hasStatus(ctx context.Context, want *v1alpha1.SweepReport) bool {
 	current, err := c.GetReport(ctx, want.Name)
 	if err != nil {

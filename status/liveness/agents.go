@@ -30,10 +30,12 @@ func NewAgentSource(client *kube.Client, tracker *Tracker, reportName string) *A
 	return &AgentSource{client: client, tracker: tracker, reportName: reportName}
 }
 
-// Refresh tells the Tracker which agents are running according to the SweepReports, because a running agent keeps the
-// entries of its node alive. It returns the reports that have a recent heartbeat. If a report is outdated or unreadable,
-// it also returns an error, and the agents from earlier calls still count as running. They also do if there is no
-// report, which is not an error.
+// Refresh reads the SweepReports and tells the Tracker which agents are running. A running agent keeps the entries of
+// its node alive. Refresh returns the reports that have a recent heartbeat.
+//
+// The agents from earlier calls still count as running in two cases:
+//   - A report is outdated or unreadable. Refresh also returns an error.
+//   - There is no report. That is not an error.
 func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepReport, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

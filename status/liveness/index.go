@@ -44,8 +44,9 @@ func newIndex() *index {
 	return &index{records: map[string]*record{}, byName: map[string][]*record{}, byAlias: map[string][]*record{}}
 }
 
-// set creates or updates the record with the given key. The names in update are added to the record's earlier names,
-// which entries may still use. If the record has accumulated too many names, the earlier ones are dropped first.
+// set creates or updates the record with the given key. It adds update.names to the record's earlier names, because
+// entries may still use an earlier name. If the record has accumulated too many names, set first drops all but the
+// record's own name.
 func (x *index) set(key string, update record) {
 	r := x.records[key]
 	if r == nil {
@@ -76,8 +77,8 @@ func (x *index) set(key string, update record) {
 	}
 }
 
-// addName makes r findable by name, by its short forms and by its truncated forms. It ignores an empty name, and one
-// that r already has.
+// addName indexes r under a name, and under the short and truncated forms of that name. It does nothing if the name is
+// empty or r already has the name.
 func (x *index) addName(r *record, name string) {
 	if name == "" || slices.Contains(r.names, name) {
 		return
@@ -95,7 +96,8 @@ func (x *index) addName(r *record, name string) {
 // rebuild recreates all records and the lookup maps. No deletion precedes the zero time, so no record is dropped.
 func (x *index) rebuild() { x.prune(time.Time{}) }
 
-// find returns a live record that name identifies, or else the most recently deleted one, or else nil.
+// find returns a live record that matches the name. If no match is live, find returns the most recently deleted match.
+// It returns nil if nothing matches.
 func (x *index) find(name string) *record {
 	var latest *record
 	for r := range x.matches(name) {
@@ -144,7 +146,8 @@ func (x *index) matches(name string) iter.Seq[*record] {
 	}
 }
 
-// prune drops the records that were deleted before cutoff, by rebuilding the index from copies of the others.
+// prune drops the records of Nodes, pods or members that were deleted before the cutoff. It rebuilds the index from
+// copies of the remaining records.
 func (x *index) prune(cutoff time.Time) {
 	records := x.records
 	*x = *newIndex()

@@ -99,15 +99,15 @@ func (i *informer) load(ctx context.Context, api cache.ListerWithContext) {
 	i.static = true         // nothing keeps the index current, so Confirm must fail
 }
 
-// listFunc binds list to api.
+// listFunc returns a function that calls i.list with the given API.
 func (i *informer) listFunc(api cache.ListerWithContext) cache.ListWithContextFunc {
 	return func(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
 		return i.list(ctx, api, opts)
 	}
 }
 
-// list returns one page of a consistent list, and records a failure for errLocked. It uses only the continue token of
-// opts, because the resourceVersion that a Reflector sets would allow the API server to return arbitrarily old data.
+// list returns one page of a consistent list. On failure, it records the error for errLocked. list ignores all options
+// but opts.Continue: with the resourceVersion that a Reflector sets, the API server could return arbitrarily old data.
 func (i *informer) list(ctx context.Context, api cache.ListerWithContext, opts metav1.ListOptions) (runtime.Object, error) {
 	ctx, cancel := context.WithTimeout(ctx, i.tracker.client.Timeout())
 	defer cancel()
@@ -130,8 +130,10 @@ func (i *informer) list(ctx context.Context, api cache.ListerWithContext, opts m
 	return list, err
 }
 
-// watch opens a watch, and records either its error or the time from which the cache can be trusted. That is at once
-// for a watch that follows a list, and after resumeDelay for a resumed watch, which must first replay missed events.
+// watch opens a watch. On failure, it records the error for errLocked. On success, it sets usableAt, the time from
+// which the cache can be trusted:
+//   - A watch that follows a list is trusted at once.
+//   - A resumed watch is trusted after resumeDelay, because it must first replay missed events.
 func (i *informer) watch(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
 	w, err := i.api.WatchWithContext(ctx, opts)
 	i.tracker.mu.Lock()
@@ -179,9 +181,12 @@ func (i *informer) recordWatchEnd() {
 	i.usableAt = time.Time{}
 }
 
-// errLocked returns nil if a name that is missing from the cache can be considered absent. It returns an error if a
-// request failed, the watch is not current, or the cache has no Node or scheduled, non-terminating pod at all. The
-// caller must hold tracker.mu.
+// errLocked returns nil if a name that is missing from the cache can be considered absent. It returns an error if:
+//   - a request failed;
+//   - the watch is not current; or
+//   - the cache has no stable record, that is, no Node or no scheduled, non-terminating pod.
+//
+// The caller must hold tracker.mu.
 func (i *informer) errLocked() error {
 	switch {
 	case i.requestErr != nil:
@@ -239,8 +244,9 @@ func (i *informer) Replace(objs []any, _ string) error {
 func (i *informer) applyEvent(obj any, live bool) error {
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
-	// A cache without any Node, or any scheduled and non-terminating pod, is not trusted (see errLocked). This event may
-	// end that state, so restart the grace periods and have the entries that were kept in the meantime checked again.
+	// The cache is not trusted while it has no stable record, that is, no Node or no scheduled, non-terminating pod
+	// (see errLocked). This event may add the first stable record. Advancing syncEpoch restarts the grace periods, and
+	// notify triggers a new check of the entries that were kept in the meantime.
 	wasEmpty := i.index.stable == 0
 	if wasEmpty {
 		i.syncEpoch = i.tracker.nextEpochLocked()

@@ -71,8 +71,8 @@ func (a nodeAPI) WatchWithContext(ctx context.Context, opts metav1.ListOptions) 
 	return w, nil
 }
 
-// toRecord returns the record for a Node, which keeps both its name and the value of its hostname label alive. A Node
-// is always stable, which means that it counts as evidence that the cache is not empty by mistake.
+// toRecord returns the record for a Node. The record keeps two names alive: the Node's name and its hostname label. The
+// cache is trusted only while it holds a stable record, and every Node counts as stable.
 func (nodeAPI) toRecord(obj any) (record, error) {
 	node, err := meta.Accessor(obj)
 	if err != nil {

@@ -90,8 +90,9 @@ func (podAPI) toRecord(obj any) (record, error) {
 	return record{}, fmt.Errorf("unexpected object of type %T", obj)
 }
 
-// nodeNames returns the node of a scheduled pod. For an unscheduled pod, it returns the nodes that its node selector or
-// required node affinity names, by name or hostname label. The result may include an empty string.
+// nodeNames returns the nodes that a pod runs on or waits for. For a scheduled pod, that is spec.nodeName. For an
+// unscheduled pod, it is every Node name and hostname in the node selector and the required node affinity. The result
+// may include an empty string.
 func nodeNames(spec *corev1.PodSpec) []string {
 	if spec.NodeName != "" {
 		return []string{spec.NodeName}

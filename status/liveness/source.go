@@ -135,8 +135,8 @@ func (t *Tracker) nodesNamedByIPLocked() bool {
 	return true
 }
 
-// errLocked returns an error if the cache of Nodes, or that of the target's pods, cannot be trusted to show that a name
-// is absent. The caller must hold tracker.mu.
+// errLocked returns an error if the cache of Nodes or the cache of the target's pods cannot prove that a name is
+// absent. The caller must hold tracker.mu.
 func (s *Source) errLocked() error {
 	return cmp.Or(s.tracker.nodes.errLocked(), s.informer.errLocked())
 }
@@ -156,8 +156,9 @@ func (s *Source) WaitForSync(ctx context.Context) error {
 	return cacheErr
 }
 
-// DeletedSince returns the names of the Nodes or pods that were deleted after epoch, an earlier result of Epoch. For a
-// pod, it includes the name of its node. complete is false if deletions may have been missed, for example in a relist.
+// DeletedSince returns the names of the Nodes or pods that were deleted after the given epoch, an earlier result of
+// Epoch. For a pod, the names include the pod's node. The second result is false if the cache may have missed
+// deletions, for example in a relist.
 func (s *Source) DeletedSince(epoch uint64) (names []string, complete bool) {
 	s.tracker.mu.RLock()
 	defer s.tracker.mu.RUnlock()
@@ -187,10 +188,11 @@ type Confirmation struct {
 	epoch uint64
 }
 
-// Confirm asks the API server, in parallel, whether each name is absent, and returns the results by name. It reuses
-// confirmations up to maxAge old. After maxConfirmFailures names have failed, the remaining ones get the first error
-// without a request. If budget is positive, it starts no request after that much time, and the remaining names are
-// missing from the result.
+// Confirm asks the API server, in parallel, whether each name is absent, and returns the results by name. It sends no
+// request for a name in these cases:
+//   - The name has a confirmation that is less than maxAge old. Confirm reuses that confirmation.
+//   - maxConfirmFailures names have already failed. The name gets the first error.
+//   - The budget is positive and has elapsed. The name is missing from the result.
 func (s *Source) Confirm(ctx context.Context, names []string, maxAge, budget time.Duration) map[string]Confirmation {
 	results := &confirmResults{byName: make(map[string]Confirmation, len(names))}
 	start := time.Now()
@@ -234,8 +236,9 @@ func (r *confirmResults) giveUpErr() error {
 	return r.failures[0]
 }
 
-// ConfirmMany is like Confirm, but verifies a large number of Nodes with one consistent list. Names that the list does
-// not show to be absent, including all of them if it fails or exceeds the budget, are passed to Confirm.
+// ConfirmMany is like Confirm, but checks a large number of Nodes with one consistent list. It falls back to Confirm
+// for each name that the list does not prove absent. If the list fails or exceeds the budget, the fallback covers all
+// names.
 func (s *Source) ConfirmMany(ctx context.Context, names []string, maxAge, budget time.Duration) map[string]Confirmation {
 	results := map[string]Confirmation{}
 	pending := map[string]Confirmation{} // the result for each name if the list shows that it is absent
@@ -289,9 +292,10 @@ func (s *Source) isWatching() bool {
 	return !s.informer.static
 }
 
-// prepareConfirmation must be called before asking the API server whether name is absent. It returns an earlier
-// confirmation and true if that is less than maxAge old and the name has shown no sign of life since. Otherwise, it
-// returns false, and the Confirmation to use if a request that starts now finds the name absent.
+// prepareConfirmation must be called before asking the API server whether a name is absent. It returns one of:
+//   - an earlier confirmation and true, if the confirmation is less than maxAge old and the name has shown no sign of
+//     life since;
+//   - a new Confirmation and false. The new Confirmation is valid only after a request finds the name absent.
 func (s *Source) prepareConfirmation(name string, maxAge time.Duration) (result Confirmation, isCached bool) {
 	result = Confirmation{Time: s.tracker.clock.Now(), epoch: s.Lookup(name).Epoch}
 	value, _ := s.informer.confirmations.Get(name)
@@ -302,8 +306,9 @@ func (s *Source) prepareConfirmation(name string, maxAge time.Duration) (result 
 	return result, false
 }
 
-// confirmName asks the API server whether name is absent in all of its forms, unless a confirmation up to maxAge old
-// can be reused. The result has an error if a request fails or one of the forms exists.
+// confirmName asks the API server whether a name and its other forms (see namesToRead) are all absent. It reuses an
+// earlier confirmation that is less than maxAge old. The result has an error if a request fails or one of the forms
+// exists.
 func (s *Source) confirmName(ctx context.Context, name string, maxAge time.Duration) Confirmation {
 	result, cached := s.prepareConfirmation(name, maxAge)
 	if cached {
@@ -328,8 +333,11 @@ func (s *Source) confirmName(ctx context.Context, name string, maxAge time.Durat
 	return result
 }
 
-// namesToRead returns name and the other names under which its node could exist. For an alias of a cached Node, that is
-// the Node's own name. If the cache has no such Node, it could register under any short form of a domain name.
+// namesToRead returns the names that a live read must check to confirm that a node is absent. The result starts with
+// the given name, and may have more:
+//   - If the name is an alias of a cached Node, the result includes the Node's own name.
+//   - If the name matches no cached Node and is not an IP address, the result includes the short forms of the name. The
+//     node could register under any short form.
 func (s *Source) namesToRead(name string) []string {
 	s.tracker.mu.RLock()
 	defer s.tracker.mu.RUnlock()
@@ -344,10 +352,12 @@ func (s *Source) namesToRead(name string) []string {
 	return names
 }
 
-// recordMissedObject records that a request for objectName found a Node or pod that the watch has not reported yet.
-// name is the name that was being confirmed: either objectName or an alias of it. The record restarts the grace periods
-// of both. It is not marked as live, because the watch keys its records by name and UID, and so would never mark this
-// one as deleted.
+// recordMissedObject records that a live read found a Node or pod that the watch has not reported yet. The read
+// requested objectName in order to confirm the absence of the second name, which is objectName or an alias. The record
+// restarts the grace periods for both names.
+//
+// The record is not marked as live, because nothing would ever mark it as deleted: the watch keys its records by name
+// and UID, but this record's key is only the name.
 func (s *Source) recordMissedObject(objectName, name string) {
 	s.tracker.mu.Lock()
 	defer s.tracker.mu.Unlock()

@@ -93,9 +93,9 @@ func (t *Tracker) pruneDeletions() {
 // without Run. Errors are reported by Source.Lookup and Source.WaitForSync.
 func (t *Tracker) Load(ctx context.Context) { t.LoadAndVisit(ctx, nil) }
 
-// LoadAndVisit is like Load, but also passes the metadata of each Node to visit, unless that is nil. The Tracker keeps
-// little more than the names, so this saves a second list for a caller that needs labels or timestamps. If WatchErr
-// returns an error afterward, visit may have missed Nodes.
+// LoadAndVisit is like Load, but also calls visit with the metadata of each Node. visit may be nil. The Tracker keeps
+// little more than the names, so a caller that needs labels or timestamps would otherwise have to list the Nodes again.
+// If WatchErr returns an error afterward, visit may have missed Nodes.
 func (t *Tracker) LoadAndVisit(ctx context.Context, visit func(*metav1.PartialObjectMetadata)) {
 	for _, inf := range t.pods {
 		inf.load(ctx, inf.api)

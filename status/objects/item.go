@@ -77,8 +77,9 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 	return item, nil
 }
 
-// protectingOwners returns the owners whose existence keeps an object from being deleted. It excludes the object's own
-// Node, whose liveness is checked anyway, and owners that all nodes share, which exist long after a node is deleted.
+// protectingOwners returns the owners that protect an object for as long as they exist. It leaves out:
+//   - the object's own Node, because the sweep checks that Node anyway;
+//   - owners that all nodes share, because those exist long after a node is deleted.
 func (s *Store) protectingOwners(obj *metav1.ObjectMeta, node string) []ownerRef {
 	var owners []ownerRef
 	for _, ref := range obj.OwnerReferences {

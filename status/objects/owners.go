@@ -94,8 +94,11 @@ func (c *ownerChecker) checkCached(owners []ownerRef) verdict.Decision {
 	return verdict.Decision{}
 }
 
-// check returns the zero Decision if all owners are confirmed to be deleted, and otherwise a decision to keep the
-// object. If an owner cannot be read, it also returns the error, unless a report-only target merely lacks permission.
+// check returns a decision to keep an object, unless all of the object's owners are confirmed to be deleted. In that
+// case, it returns the zero Decision.
+//
+// If an owner cannot be read, check also returns the error. The exception is a 403 for a report-only target, where
+// check assumes that the owner exists.
 func (c *ownerChecker) check(ctx context.Context, owners []ownerRef) (verdict.Decision, error) {
 	for _, owner := range owners {
 		exists, err := c.existsCached(ctx, owner)
@@ -135,8 +138,10 @@ func (c *ownerChecker) existsCached(ctx context.Context, owner ownerRef) (bool, 
 	return exists, nil
 }
 
-// exists asks the API server whether an object with the owner's name and UID exists. After a 403, or maxOwnerFailures
-// consecutive failures, for owners of the same kind and namespace, it returns the last error until reset is called.
+// exists asks the API server whether an object with the owner's name and UID exists.
+//
+// Failures are counted for each kind and namespace of owners. After one 403 or maxOwnerFailures consecutive failures,
+// exists stops reading such owners, and returns the last error until reset is called.
 func (c *ownerChecker) exists(ctx context.Context, owner ownerRef) (bool, error) {
 	ref, err := c.resolveOwner(ctx, owner)
 	if err != nil {
@@ -162,9 +167,9 @@ func (c *ownerChecker) exists(ctx context.Context, owner ownerRef) (bool, error)
 	return string(obj.UID) == owner.uid, nil
 }
 
-// resolveOwner uses discovery to turn an owner reference into a reference for a request. It returns an error if the
-// owner reference is invalid or names an uninstalled kind. That affects only one object and must not mark the whole
-// target as failed, so such an error carries the target state status.OK.
+// resolveOwner uses discovery to turn an owner reference into a kube.Ref for a request. It returns an error if the
+// owner reference is invalid or names an uninstalled kind. Such an error affects only one object, so the error carries
+// the state status.OK and does not fail the whole target.
 func (c *ownerChecker) resolveOwner(ctx context.Context, owner ownerRef) (kube.Ref, error) {
 	gv, err := schema.ParseGroupVersion(owner.apiVersion)
 	if err != nil || slices.ContainsFunc([]string{gv.Group, gv.Version, owner.name}, isInvalidSegment) {

@@ -83,9 +83,13 @@ func mayHoldNodeLeases(t *status.Target) bool {
 	return isLeases && coversNamespace
 }
 
-// checkNodeLease inspects the JSON of a Lease in kube-node-lease, a namespace that components other than kubelets use
-// too. It returns a decision to keep a Lease that no kubelet wrote: one whose holder differs from its name, or that was
-// renewed but has no duration. Otherwise, it returns when the Lease expires, or the zero time if it was never renewed.
+// checkNodeLease returns when a kubelet's Lease expires, or the zero time if the Lease was never renewed. raw is the
+// JSON of a Lease in kube-node-lease.
+//
+// Other components use that namespace too, so checkNodeLease returns a decision to keep any Lease that no kubelet
+// wrote. There are two signs of such a Lease:
+//   - The holder differs from the name of the Lease.
+//   - The Lease was renewed, but has no duration.
 func checkNodeLease(raw json.RawMessage) (expiry time.Time, keep verdict.Decision) {
 	var lease coordinationv1.Lease
 	err := json.Unmarshal(raw, &lease)

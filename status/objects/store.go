@@ -73,11 +73,13 @@ func (s *Store) Keys(context.Context) ([]types.NamespacedName, error) {
 	return []types.NamespacedName{{}}, nil
 }
 
-// Read calls visit for each object. If nodes is not nil, it may read only the objects of those nodes: even the metadata
-// of 5,000 objects can take hundreds of megabytes because of managedFields.
+// Read calls visit for each object of the target. If the nodes argument is not nil, Read may skip the objects of all
+// other nodes. Skipping matters because managedFields can inflate even the metadata of 5,000 objects to hundreds of
+// megabytes.
 func (s *Store) Read(
 	ctx context.Context, _ types.NamespacedName, nodes sets.Set[string], visit func(*status.Item),
 ) (status.ReadInfo, error) {
+	// Let this read retry the owner lookups that failed after the previous read.
 	s.owners.reset()
 	selectors, partial := s.selectNodes(nodes)
 	if !partial {
@@ -102,8 +104,9 @@ func (s *Store) Read(
 	return status.ReadInfo{Partial: partial, PathUsage: []status.PathUsage{usage}}, nil
 }
 
-// list calls fn with the metadata and JSON of each of the target's objects that match opts. The JSON is needed only to
-// find a node name outside the metadata, or the expiry of a Lease. Otherwise, list requests only metadata, and raw is nil.
+// list lists the target's objects that match opts, and calls fn with the metadata and the JSON of each object. The JSON
+// is needed only for a node name outside the metadata, or for the expiry of a Lease. For other targets, list requests
+// only the metadata, and passes nil as the JSON.
 func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *metav1.ObjectMeta, raw json.RawMessage) error) error {
 	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
 	nodeNameInMetadata := s.field[0] == "metadata"
@@ -121,9 +124,11 @@ func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *
 	})
 }
 
-// selectNodes returns the options for a series of list requests that together return the objects of the given nodes.
-// It returns false if one full list must be used instead: nodes is nil, the API server cannot filter by the field that
-// holds the node name, or more than maxSelectors requests would be needed.
+// selectNodes returns the options for a series of list requests. Together, the requests return the objects of the given
+// nodes. selectNodes returns false if the caller must list all objects instead, because:
+//   - the set of nodes is nil;
+//   - the API server cannot filter by the field that holds the node name; or
+//   - the series would exceed maxSelectors requests.
 func (s *Store) selectNodes(nodes sets.Set[string]) (selectors []metav1.ListOptions, ok bool) {
 	// With a pattern, the node name is only a part of the field's value, which a selector cannot match.
 	if nodes == nil || s.target.Objects.NodeName.Pattern != nil {
@@ -157,8 +162,8 @@ func (s *Store) selectNodes(nodes sets.Set[string]) (selectors []metav1.ListOpti
 }
 
 // Remove deletes the objects of a batch one at a time, at the target's delete rate and with UID and resourceVersion
-// preconditions. It returns the outcome for each item ID, and the first error. An item has no outcome if it was skipped,
-// because it ran out of time or earlier deletions failed.
+// preconditions. It returns the outcome for each item ID, and the first error. A skipped item has no outcome. Remove
+// skips an item if the item's time has run out, or if earlier failures have ended the batch.
 func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verdict.Decision, error) {
 	s.setKind(ctx, batch.Items)
 	outcomes := map[string]verdict.Decision{}
@@ -183,8 +188,8 @@ deleteLoop:
 		case err != nil:
 			outcomes[item.ID] = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			errs = append(errs, err)
-			// Throttling affects the remaining objects too. So does a 404 here: a missing object was handled above, so it
-			// suggests that the resource type was uninstalled.
+			// Throttling affects the remaining objects too, and so does a 404. A missing object was handled above, so a
+			// 404 here suggests that the resource type was uninstalled.
 			affectsAll := apierrors.IsTooManyRequests(err) || apierrors.IsNotFound(err)
 			if affectsAll || len(errs) == maxDeleteFailures {
 				break deleteLoop
@@ -195,8 +200,9 @@ deleteLoop:
 	return outcomes, status.DiagnoseNotServed(ctx, s.client, &s.target, firstErr)
 }
 
-// setKind completes the references of items so that Events can refer to them. A metadata-only list omits the kind. If
-// discovery fails, the kind stays empty and no Events are recorded for this batch.
+// setKind sets the API version and kind in each item's object reference, so that Events can refer to the objects. A
+// metadata-only list omits the kind, so setKind gets it from discovery. If discovery fails, the kind stays empty and no
+// Events are recorded for this batch.
 func (s *Store) setKind(ctx context.Context, items []*status.Item) {
 	if s.kind == "" {
 		s.kind = s.discoverKind(ctx)
@@ -229,8 +235,9 @@ func isPreconditionFailure(err error) bool {
 	return apierrors.IsConflict(err) && strings.Contains(err.Error(), "precondition")
 }
 
-// delete writes the undo record for one object, deletes the object, and reports whether it did. It returns false and no
-// error if the confirmation that the object's node is gone became too old before the request could be sent.
+// delete writes the undo record for one object, and then deletes the object. It reports whether the object was deleted.
+// If the confirmation of the node's absence has become too old, delete sends no DELETE request, and returns false and
+// no error.
 func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Item) (bool, error) {
 	obj := item.Object
 	ref := kube.Ref{Resource: s.target.Resource, Namespace: obj.Namespace, Name: obj.Name}

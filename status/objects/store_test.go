@@ -100,8 +100,8 @@ func TestNewItem(t *testing.T) {
 	}
 }
 
-// FuzzObject verifies that every object that newItem accepts has a name, and the UID and resourceVersion that its
-// deletion uses as preconditions.
+// FuzzObject verifies that newItem accepts only objects that have a name, a UID and a resourceVersion. A deletion uses
+// the last two as preconditions.
 func FuzzObject(f *testing.F) {
 	// Each seed is an object and the field that holds its node name. The first two are valid.
 	f.Add(objectPrefix+`, "ownerReferences": [{"kind": "Node"}]}, "spec": {"nodeName": "n"}}`, "spec.nodeName")

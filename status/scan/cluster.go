@@ -79,9 +79,11 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 	return result, ctx.Err()
 }
 
-// scanResource returns a finding for each location with stale entries that it discovers in a resource, and for each of
-// the resource's targets that has stale or unverified entries. It adds the names of deleted nodes to deletedNodes. It
-// fails only if a target is invalid.
+// scanResource returns the findings for one resource:
+//   - one for each discovered location that has stale entries;
+//   - one for each of the resource's targets that has stale or unverified entries.
+//
+// It adds the names of deleted nodes to deletedNodes. It fails only if a target is invalid.
 func (s *search) scanResource(ctx context.Context, resource kube.APIResource, deletedNodes sets.Set[string]) ([]Finding, error) {
 	var findings []Finding
 	for _, location := range s.discoverLocations(ctx, resource) {
@@ -129,9 +131,10 @@ type search struct {
 	notChecked []NotChecked
 }
 
-// newSearch lists the storage objects and then the Nodes. In this order, a node that joins in the meantime cannot
-// appear deleted. It records the API groups whose discovery failed, and cluster-scoped resources if the scope excludes
-// them, as not checked.
+// newSearch prepares a scan by listing the storage objects and then the Nodes. In this order, a node that joins in the
+// meantime cannot appear deleted. The search starts with these recorded as not checked:
+//   - API groups whose discovery failed;
+//   - cluster-scoped resources, if the scan is limited to a namespace.
 func newSearch(ctx context.Context, client *kube.Client, opts Options, listNodes nodeLister) (*search, error) {
 	inventory := storage.Read(ctx, client, opts.Namespace, opts.LabelSelector)
 	nodes, err := collectNodes(ctx, listNodes, inventory.AddNode)
@@ -212,9 +215,11 @@ func isThirdParty(resource kube.APIResource) bool {
 	return resource.IsCustom() && resource.Group != v1alpha1.SweepReports.Group
 }
 
-// discoverLocations searches a third-party resource heuristically, and records whether it was read completely. It returns
-// the locations that have names without a Node, except those that a target covers. It does not read a resource that is
-// built in or out of scope, or any resource if there are too few Nodes to recognize their names.
+// discoverLocations searches a third-party resource heuristically, and returns the locations with stale names. It
+// leaves out the locations that a target covers. It records in the coverage whether the resource was read completely.
+//
+// discoverLocations reads nothing if the resource is built in or out of scope, or if the cluster has too few Nodes to
+// recognize node names.
 func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource) []Location {
 	if !s.nodes.supportDiscovery() {
 		return nil
@@ -245,8 +250,8 @@ func (s *search) discoverLocations(ctx context.Context, resource kube.APIResourc
 	return uncovered
 }
 
-// isCovered reports whether a target covers a location in all objects that have it. A partly covered location counts
-// as not covered, because reporting entries twice is better than missing them.
+// isCovered reports whether one target covers a location in every object that has the location. A partly covered
+// location counts as not covered, because reporting entries twice is better than missing them.
 func (s *search) isCovered(resource kube.APIResource, location *Location) bool {
 	for i := range s.Targets {
 		target := &s.Targets[i]
@@ -261,10 +266,11 @@ func (s *search) isCovered(resource kube.APIResource, location *Location) bool {
 	return false
 }
 
-// selectsObjectsOf reports whether a target is certain to select every scanned object in which the location was found.
-// That is so if the target has the same namespace and label selector as the scan, and is not limited to certain names.
-// A target with a narrower namespace or with names qualifies only if the location is in a single object that it selects:
-// for several objects, location.Object is empty.
+// selectsObjectsOf reports whether a target is certain to select every scanned object that has the location. The target
+// must have the same label selector as the scan, and one of these must be true:
+//   - The target has the same namespace as the scan, and is not limited to certain names.
+//   - The location is in a single object, and the target selects that object. For several objects, location.Object is
+//     empty.
 func (s *search) selectsObjectsOf(target *status.Target, location *Location) bool {
 	isObjectNamespace := target.Namespace != "" && target.Namespace == location.Object.Namespace
 	coversNamespace := target.Namespace == s.Namespace || isObjectNamespace

@@ -26,8 +26,9 @@ func (s *scanner) recordFinalizers(objectName types.NamespacedName, finalizers [
 	}
 }
 
-// finalizerLocations returns a location for each prefix and suffix that surround the names of at least minExistingNodes
-// existing Nodes in the recorded finalizers. For example, a.io/f-node-1 and a.io/f-node-2 yield the prefix a.io/f-.
+// finalizerLocations returns a location for each pattern of per-node finalizers. A pattern is the prefix and suffix
+// around a Node name. For example, a.io/f-node-1 and a.io/f-node-2 yield the prefix a.io/f-. A pattern counts only if
+// it occurs with at least minExistingNodes existing Nodes.
 func (s *scanner) finalizerLocations() []Location {
 	liveFinalizers := sets.New[string]()
 	nodeCounts := map[affixes]int{}
@@ -74,11 +75,14 @@ func (a affixes) extractName(finalizer string) (name string, ok bool) {
 	return name, hasPrefix && hasSuffix && isValidNodeName(name)
 }
 
-// newFinalizerLocation returns the location of the finalizers that have the given text around a name. liveFinalizers
-// holds all finalizers that contain the name of an existing Node.
+// newFinalizerLocation returns the location of the finalizers that have the given prefix and suffix around a name.
+// liveFinalizers holds all finalizers that contain the name of an existing Node. A live finalizer never counts as
+// stale.
 //
-// The location is uncertain if a stale name may not be that of a deleted node, if the same text also surrounds other
-// words, or if most names are stale.
+// The location is uncertain if:
+//   - a stale name may not belong to a deleted node;
+//   - the prefix and suffix also surround words that are not node names; or
+//   - most names are stale.
 func (s *scanner) newFinalizerLocation(around affixes, liveFinalizers sets.Set[string]) Location {
 	location := Location{Path: document.FinalizersPath, Prefix: around.prefix, Suffix: around.suffix, entries: map[string]int{}}
 	var total occurrences

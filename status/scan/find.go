@@ -49,8 +49,8 @@ func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
 	return collectNodes(ctx, listFromAPI(client), func(*metav1.PartialObjectMetadata) {})
 }
 
-// collectNodes returns the Nodes that listNodes finds, and also passes each to visit. It returns an error if there are
-// none.
+// collectNodes calls listNodes and returns the listed Nodes. It also calls visit for each Node. An empty list is an
+// error.
 func collectNodes(ctx context.Context, listNodes nodeLister, visit nodeVisitor) (Nodes, error) {
 	nodes := Nodes{}
 	err := listNodes(ctx, func(node *metav1.PartialObjectMetadata) {
@@ -67,8 +67,10 @@ func collectNodes(ctx context.Context, listNodes nodeLister, visit nodeVisitor) 
 }
 
 // Find lists a resource and returns the locations that appear to hold node names: maps and lists in the status,
-// finalizers, or the names of the objects. complete is false if it stopped reading after 64 MiB, or because the resource
-// has too many distinct names. The locations then describe only the objects that it read.
+// finalizers, or the names of the objects.
+//
+// Find stops early after 64 MiB, or if the resource has too many distinct names. It then returns complete=false, and
+// the locations describe only the objects read so far.
 func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource,
 	scope Scope) (locations []Location, complete bool, err error) {
 	s := newScanner(nodes)

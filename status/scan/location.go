@@ -75,8 +75,9 @@ func (l *Location) HasValidPattern() bool {
 	return len(path.Validate(nil)) == 0
 }
 
-// isSelectedBy reports whether a target's path selects all stale entries of the location: it must be the same path, and
-// its pattern, if any, must match each of them. A target does not report the entries that its pattern skips.
+// isSelectedBy reports whether a target's path selects all stale entries of the location. The two paths must be equal.
+// If the target's path has a pattern, the pattern must also match every stale entry, because a target does not report
+// entries that do not match.
 func (l *Location) isSelectedBy(path document.EntryPath) bool {
 	if path.Path.String() != l.Path {
 		return false

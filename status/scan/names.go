@@ -56,9 +56,9 @@ func (n *nodeNames) resemblesNode(text string) bool {
 	return n.hasRequiredDigit(text) && n.shapes[shapeOf(text)] > 0 && isValidNodeName(text)
 }
 
-// coversHalfOfSimilarNodes reports whether the keys of entriesByName include at least half of the Nodes in the node pools
-// that they draw from. Nodes count as one pool if their names have the same shape (see shapeOf). Other pools are ignored,
-// because a DaemonSet often runs in only some of them.
+// coversHalfOfSimilarNodes reports whether entriesByName has a key for at least half of the Nodes in the relevant node
+// pools. A pool consists of the Nodes whose names have the same shape (see shapeOf). A pool is relevant if at least one
+// of its Nodes is a key. Other pools are ignored, because a DaemonSet often runs in only some pools.
 func (n *nodeNames) coversHalfOfSimilarNodes(entriesByName map[string]int) bool {
 	includedNodes := 0
 	shapes := sets.New[string]()

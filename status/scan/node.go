@@ -65,9 +65,12 @@ type NodeResult struct {
 	Coverage
 }
 
-// Node searches custom resources, storage and Deployments for a node's name. Unlike the heuristic search of Cluster, it
-// returns every occurrence, except those that are already explained: by a finding for the node in reports, which are
-// the results of the targets, or by NodeResult.Storage. It fails if the Nodes cannot be listed or ctx is done.
+// Node searches custom resources, storage and Deployments for a node's name. Unlike the heuristic search of Cluster,
+// Node returns every occurrence that is not reported elsewhere. An occurrence is reported elsewhere if:
+//   - one of the given target reports has a finding for the node at that path; or
+//   - NodeResult.Storage has a finding for the object.
+//
+// Node fails if the Nodes cannot be listed or ctx is done.
 func Node(ctx context.Context, client *kube.Client, name string, reports []status.TargetReport, opts Options) (*NodeResult, error) {
 	s, err := newSearch(ctx, client, opts, listFromAPI(client))
 	if err != nil {
@@ -113,7 +116,8 @@ func hasStorageFinding(findings []storage.Finding, reference Reference) bool {
 // pathsByObject maps the qualifiedName of an object to field paths in it. An empty path stands for the whole object.
 type pathsByObject map[string][]document.FieldPath
 
-// explainedPaths returns the paths in a resource's objects at which the targets already have a finding for a node.
+// explainedPaths returns, for each object of a resource, the paths at which the target reports already have a finding
+// for the given node. The search for the node's name skips those paths.
 func explainedPaths(reports []status.TargetReport, resource kube.APIResource, node string) pathsByObject {
 	paths := pathsByObject{}
 	for _, report := range reports {
@@ -135,8 +139,9 @@ func explainedPaths(reports []status.TargetReport, resource kube.APIResource, no
 	return paths
 }
 
-// findReferences lists a resource, and returns the objects that contain the matcher's name outside the explained paths.
-// After an error, it returns the references found so far.
+// findReferences lists a resource, and returns the objects that contain the matcher's node name. It ignores the paths
+// in the explained argument, where a target has already reported the node. After an error, it returns the references
+// found so far.
 func (s *search) findReferences(ctx context.Context, resource kube.APIResource, matcher *nameMatcher,
 	explained pathsByObject) ([]Reference, error) {
 	var references []Reference
@@ -159,8 +164,9 @@ func (s *search) findReferences(ctx context.Context, resource kube.APIResource, 
 	return references, err
 }
 
-// searchObject returns a reference with the fields of obj that contain the name, or false if there are none. It first
-// removes ignoredFields and the explained paths from obj.
+// searchObject returns a reference that lists the fields of obj that contain m.name. It returns false if no field does.
+// Before searching, it modifies obj by removing ignoredFields and the explained paths, where a target has already
+// reported the node.
 func (m *nameMatcher) searchObject(resource kube.APIResource, obj *unstructured.Unstructured,
 	explained pathsByObject) (Reference, bool) {
 	reference := Reference{Resource: resource.String(), Namespace: obj.GetNamespace(), Name: obj.GetName()}
@@ -212,8 +218,8 @@ func (m *nameMatcher) matches(text string) bool {
 		return false
 	}
 
-	// m.longer holds the Node names that contain the name, such as n1-gpu for n1. Replace them with a separator that no
-	// name contains, and check whether the name still occurs.
+	// m.longer holds the Node names that contain m.name, such as n1-gpu for n1. Blank out those longer names, and check
+	// whether m.name still occurs. The placeholder acts as a separator, and is not part of any name.
 	const placeholder = "\x00"
 	for _, other := range m.longer {
 		for i := indexWord(text, other); i >= 0; i = indexWord(text, other) {
@@ -223,8 +229,8 @@ func (m *nameMatcher) matches(text string) bool {
 	return indexWord(text, m.name) >= 0
 }
 
-// findFields returns the paths of the map keys and strings in a JSON value that contain the name. It does not search
-// the value of a key that matches. path is the path of value, or nil for the root.
+// findFields searches a JSON value for m.name, and returns the paths of the matching map keys and strings. It does not
+// search below a matching key. The path argument locates the value within its object, and is nil for the root.
 func (m *nameMatcher) findFields(value any, path *field.Path) []string {
 	var paths []string
 	switch value := value.(type) {

@@ -44,7 +44,8 @@ type occurrences struct {
 	object types.NamespacedName // empty if there are several objects
 }
 
-// add records count more entries in an object. Once entries were added for different objects, o.object stays empty.
+// add counts additional entries that were found in the named object. o.object names the only object with entries, and
+// stays empty once a second object has entries.
 func (o *occurrences) add(count int, objectName types.NamespacedName) {
 	if o.count == 0 {
 		o.object = objectName
@@ -100,8 +101,9 @@ func (s *scanner) addObject(obj *object) {
 	s.walk(obj.Status, statusPath{text: "status"}, objectName)
 }
 
-// recordObjectName records the name of an object as a possible node name. It also counts the object if it is older than
-// the Node of that name, which suggests that it represents the machine rather than state of the Node.
+// recordObjectName records the name of an object as a possible node name. An object that is older than the Node of the
+// same name is also counted in nameStats.older. Such an object probably represents the machine, not the state of the
+// Node.
 func (s *scanner) recordObjectName(obj *object, objectName types.NamespacedName) {
 	key := locationKey{path: objectNamesPath}
 	s.recordNames(key, objectName, []entry{{name: objectName.Name, value: obj.Status}})
@@ -113,9 +115,9 @@ func (s *scanner) recordObjectName(obj *object, objectName types.NamespacedName)
 	}
 }
 
-// mayBePerNodeRecord reports whether the object could be a record of one node's state, which is useless once that Node
-// is deleted. Objects with finalizers, or with owners other than a Node, DaemonSet or Namespace, do not qualify: they
-// usually represent machines, which outlive their Nodes.
+// mayBePerNodeRecord reports whether the object could record the state of one node, and so become useless when that
+// Node is deleted. An object does not qualify if it has finalizers, or an owner other than a Node, DaemonSet or
+// Namespace. Such objects usually represent machines, and machines outlive their Nodes.
 func (o *object) mayBePerNodeRecord() bool {
 	for _, owner := range o.Metadata.OwnerReferences {
 		if !slices.Contains([]string{"Node", "DaemonSet", "Namespace"}, owner.Kind) {
@@ -173,9 +175,11 @@ func (s *scanner) walkMap(values map[string]any, path statusPath, objectName typ
 	}
 }
 
-// collectStrings adds each string in a list item to entriesByField, under its dotted path within the item, such as
-// nodeRef.name. value is the part of item at the path field; to start, pass the item itself and "". Nested lists, and
-// keys that are not API field names, are skipped.
+// collectStrings adds each string in a list item to entriesByField. The map key is the string's dotted path within the
+// item, such as nodeRef.name. Nested lists, and keys that are not API field names, are skipped.
+//
+// The value and field arguments track the recursion: they are the current part of the item and its path. To start, pass
+// the item itself and "".
 func collectStrings(item, value any, field string, entriesByField map[string][]entry) {
 	switch value := value.(type) {
 	case string:
@@ -243,9 +247,10 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 	}
 }
 
-// countUnknownName counts a name that no Node has, given its first entry at a location. It also counts two signs that the
-// name is not that of a deleted node: it does not resemble the names of the Nodes, or else its entry describes a spare
-// machine (see spareStates).
+// countUnknownName counts a name that no Node has. e is the name's first entry at a location. Two signs suggest that
+// the name does not belong to a deleted node, and the first sign that applies is counted too:
+//   - stats.dissimilar: the name does not resemble the names of the Nodes.
+//   - stats.spare: the entry describes a spare machine (see spareStates).
 func (s *scanner) countUnknownName(stats *nameStats, e entry) {
 	s.tracked++
 	stats.unknown++
@@ -261,9 +266,11 @@ func (s *scanner) isAbandoned(stats *nameStats) bool {
 	return stats.dissimilar > len(s.nodes)+dissimilarMargin
 }
 
-// checkSiblingFields inspects the other fields of the items of the list at key. ambiguous is true if one of them also
-// holds Node names. isPlacement is true if such a field names a Node twice in one list, which indicates that the items
-// are workloads that were placed on nodes, rather than one entry per node.
+// checkSiblingFields inspects the other fields of the same list items. The key identifies the list and the field to
+// leave out. The results are:
+//   - ambiguous: another field also holds Node names.
+//   - isPlacement: another field names the same Node twice in one list. The items are then workloads that were placed
+//     on nodes, not one entry per node.
 func (s *scanner) checkSiblingFields(key locationKey) (ambiguous, isPlacement bool) {
 	for other, stats := range s.stats {
 		isSibling := other.path == key.path && other.field != key.field
@@ -287,9 +294,10 @@ const (
 	likelyPerNode
 )
 
-// classify judges from its statistics whether a location holds one entry per node. It is likelyPerNode if at least half
-// of the names are existing Nodes, and possiblyPerNode if fewer are but most of the others look like deleted nodes. Lists
-// of workloads and inventories of machines are notPerNode.
+// classify judges from a location's statistics whether the location holds one entry per node:
+//   - likelyPerNode: at least half of the names are existing Nodes.
+//   - possiblyPerNode: fewer names are existing Nodes, but most of the other names look like deleted nodes.
+//   - notPerNode: anything else, including lists of workloads and inventories of machines.
 func (s *scanner) classify(stats *nameStats) confidence {
 	existing := stats.existingNodes()
 	mostPredateTheirNodes := 2*stats.older > existing

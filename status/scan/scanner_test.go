@@ -218,7 +218,8 @@ func expandObjects(template testObject, first, last int) []testObject {
 	return objects
 }
 
-// objectWithEntries returns a single object. Its status is format, with %s replaced by the comma-separated entries.
+// objectWithEntries returns a slice with one object. The object's status is the format string, with %s replaced by the
+// comma-separated entries.
 func objectWithEntries(format string, entries ...[]string) []testObject {
 	joined := strings.Join(slices.Concat(entries...), ", ")
 	return []testObject{{status: fmt.Sprintf(format, joined)}}

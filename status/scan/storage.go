@@ -10,9 +10,10 @@ import (
 // allNodes is the argument of checkStorage that selects the findings of every node.
 const allNodes = ""
 
-// checkStorage returns the storage findings that depend on a node, or on any node for allNodes, along with their Pending
-// pods. It records which lists succeeded. It can be called only once per search, because it discards the inventory.
+// checkStorage returns the storage findings that depend on the given node, along with their Pending pods. Pass allNodes
+// to get all findings. checkStorage discards the inventory, so a search can call it only once.
 func (s *search) checkStorage(ctx context.Context, node string) []storage.Finding {
+	// Record which storage resources could be listed, for the coverage of the scan.
 	for _, list := range s.storage.Lists {
 		s.recordRead(list.Resource, MethodStorage, list.Err)
 	}

@@ -18,8 +18,8 @@ import (
 // notStaleReasons holds the reasons for keeping an entry that is live, or is not known to belong to a node.
 var notStaleReasons = sets.New(verdict.NodeExists, verdict.PodExists, verdict.NoNodeName, verdict.UnknownName, verdict.NotNodeLease)
 
-// IsBlocked reports whether an entry or object is kept although its node is gone, for example because of a finalizer. It
-// is false if the reason to keep it is that its node or pod exists, or that it does not belong to a known node.
+// IsBlocked reports whether an entry or object is kept although its node is gone, for example because of a finalizer.
+// An entry is not blocked if it is kept because its node or pod exists, or because it belongs to no known node.
 func IsBlocked(f *verdict.Finding) bool {
 	return f.Verdict == verdict.Keep && !notStaleReasons.Has(f.Reason)
 }
@@ -63,7 +63,8 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, resou
 			entriesInStaleObjects += len(resourceReport.Findings)
 		}
 	}
-	// For a target of entries, the location names only the objects with stale entries, so the total must cover the same.
+	// For a target of entries, the location names only the objects with stale entries. The total must therefore count
+	// only the entries of those objects.
 	if target.Objects == nil && len(staleObjects) > 0 {
 		summary.Entries = entriesInStaleObjects
 	}
@@ -81,8 +82,8 @@ const (
 	entryStale                        // it is stale and not blocked
 )
 
-// classifyEntry returns the state of an entry or object, given the verdict that a sweep reached for it. source is the
-// liveness source of the target.
+// classifyEntry returns the state of an entry or object, given the verdict that a sweep reached for it. For a blocked
+// entry, classifyEntry asks the target's liveness source whether the name is known to be a node name.
 func classifyEntry(item *verdict.Finding, target *status.Target, source *liveness.Source) entryState {
 	switch {
 	case item.Reason == verdict.UnknownName:
@@ -97,8 +98,9 @@ func classifyEntry(item *verdict.Finding, target *status.Target, source *livenes
 	if observation.Err != nil {
 		return entryNotStale // the cache is not current, so the entry may be live
 	}
-	// Unless the target is trusted, a name counts as a node's only if a Node has had it or a running agent has it. A sweep
-	// reports UnknownName otherwise, but a reason such as a finalizer takes precedence, so repeat that check here.
+	// For an untrusted target, a name is a node name only if a Node has had the name or a running agent has it. A sweep
+	// reports other names as UnknownName, but a reason such as a finalizer takes precedence and hides UnknownName. So
+	// repeat the check here.
 	isKnownNodeName := observation.Known || observation.Member
 	if !target.Trusted && !isKnownNodeName {
 		return entryUnverified
@@ -143,7 +145,8 @@ func errorFromReport(report *status.TargetReport) error {
 	case status.Forbidden:
 		return errors.New(ReasonForbidden)
 	default:
-		// This includes NotInstalled. The resource was discovered, so that means that only another version is served.
+		// This includes NotInstalled. Discovery found the resource, so NotInstalled means that the API server serves
+		// only other versions.
 		return errors.New(report.Message)
 	}
 }

@@ -42,12 +42,13 @@ func decideClaim(c *claim, nodes *nodeIndex) verdict.Decision {
 	return verdict.Keep.Because(verdict.SelectedNodeDeleted, "the claim is unbound")
 }
 
-// decideVolume returns the decision to report a volume whose node affinity names individual nodes but matches no Node,
-// and noFinding for any other volume. A volume of a zone or node pool is never reported, because those can be scaled to
-// zero.
+// decideVolume returns the decision to report a volume whose node affinity names individual nodes but matches no Node.
+// It returns noFinding for any other volume. A volume of a zone or node pool is never reported, because a zone or pool
+// can be scaled to zero.
 //
-// If some of the named nodes exist but have other labels, the reason is NodeAffinityMismatch, and their names are
-// returned. Otherwise, the reason is PinnedToDeletedNode, and the names of the deleted nodes are returned.
+// The returned node names depend on the reason:
+//   - NodeAffinityMismatch: some of the named nodes exist, but have other labels. The result lists those Nodes.
+//   - PinnedToDeletedNode: none of the named nodes exists. The result lists the deleted nodes.
 func decideVolume(v *volume, nodes *nodeIndex) (verdict.Decision, []string) {
 	required := v.Spec.NodeAffinity.Required
 	if required == nil || len(required.NodeSelectorTerms) == 0 {
@@ -83,16 +84,16 @@ func decideVolume(v *volume, nodes *nodeIndex) (verdict.Decision, []string) {
 	return verdict.Keep.Because(verdict.PinnedToDeletedNode, message), sets.List(deleted)
 }
 
-// matches reports whether the Node satisfies a volume's node affinity. Only its labels are matched, not its name, because
-// the scheduler does the same in CheckNodeAffinity of k8s.io/component-helpers/storage/volume. That function is not
-// called here because its package links every built-in API group.
+// matches reports whether the Node satisfies a volume's node affinity. It considers only the Node's labels and not the
+// Node's name, as the scheduler does in CheckNodeAffinity of k8s.io/component-helpers/storage/volume. Importing that
+// package would link every built-in API group.
 func (n *node) matches(selector *nodeaffinity.NodeSelector) bool {
 	return selector.Match(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Labels: n.labels}})
 }
 
-// pinnedNodes returns the individual nodes that a term is limited to, each as the label or name that identifies it. They
-// come from the first In requirement on a label such as the hostname, or else on metadata.name. It returns nil if there
-// is no such requirement.
+// pinnedNodes returns the individual nodes that a term is limited to. Each result is the label or name that identifies
+// one node. pinnedNodes uses the first In requirement on a label that identifies a node, such as the hostname. It falls
+// back to the first In requirement on metadata.name, and returns nil if the term has neither.
 func pinnedNodes(term *corev1.NodeSelectorTerm, nodes *nodeIndex) []label {
 	for _, requirement := range term.MatchExpressions {
 		if requirement.Operator == corev1.NodeSelectorOpIn && nodes.identifiesNode(requirement.Key) {

@@ -125,8 +125,8 @@ func TestDecideVolume(t *testing.T) {
 	}
 }
 
-// TestDependsOn verifies that a finding for the node n1 matches that exact name, and that only the finding of a pinned
-// volume also matches a fully qualified name with the hostname n1.
+// TestDependsOn verifies which names match a finding for the node n1. The exact name always matches. A fully qualified
+// name such as n1.example.com matches only if the finding is about a pinned volume.
 func TestDependsOn(t *testing.T) {
 	for _, tc := range []struct {
 		reason verdict.Reason

@@ -57,24 +57,24 @@ func listResource[T any](ctx context.Context, client *kube.Client, resource kube
 	return ListResult{Resource: resource, Err: err}
 }
 
-// addAttachment records a VolumeAttachment. It never fails; the error result makes it a callback for listResource.
+// addAttachment records a VolumeAttachment. It never fails, and returns an error only to fit listResource.
 func (inv *Inventory) addAttachment(a *attachment) error {
 	inv.attachments = append(inv.attachments, a)
 	return nil
 }
 
-// addVolume records a volume, and has the Nodes indexed by the label keys that its node affinity uses. It never
-// fails; the error result makes it a callback for listResource.
+// addVolume records a volume. It never fails, and returns an error only to fit listResource.
 func (inv *Inventory) addVolume(v *volume) error {
 	if required := v.Spec.NodeAffinity.Required; required != nil {
+		// The index keeps only the Node labels with tracked keys, and the volume's affinity must be matched later.
 		inv.nodes.trackKeys(required)
 	}
 	inv.volumes = append(inv.volumes, v)
 	return nil
 }
 
-// addClaim records a claim if it waits for a volume on a selected node. No other claim can be reported. It never
-// fails; the error result makes it a callback for listResource.
+// addClaim records a claim if the claim waits for a volume on a selected node. No other claim can be reported. addClaim
+// never fails, and returns an error only to fit listResource.
 func (inv *Inventory) addClaim(c *claim) error {
 	if c.awaitsProvisioning() {
 		inv.claims = append(inv.claims, c)
@@ -127,8 +127,8 @@ func (inv *Inventory) Evaluate() []Finding {
 	return findings
 }
 
-// appendFinding completes a finding with the reason and message of a decision and a link to their documentation, and
-// appends it. If the decision is noFinding, it returns findings unchanged.
+// appendFinding appends a finding to the slice, after setting its Reason, Message and HelpURL from the decision. If the
+// decision is noFinding, appendFinding returns the slice unchanged.
 func appendFinding(findings []Finding, decision verdict.Decision, finding Finding) []Finding {
 	if decision == noFinding {
 		return findings
@@ -139,8 +139,9 @@ func appendFinding(findings []Finding, decision verdict.Decision, finding Findin
 	return append(findings, finding)
 }
 
-// AddPendingPods lists the Pending pods in a namespace, or in all namespaces if it is empty, and adds each to the
-// PendingPods of the findings whose claim it uses. It sends no request unless a finding has a claim.
+// AddPendingPods sets the PendingPods of each finding to the Pending pods that use the finding's claim. It lists the
+// pods in the given namespace, or in all namespaces if the namespace is empty. It sends no request unless a finding has
+// a claim.
 func AddPendingPods(ctx context.Context, client *kube.Client, namespace string, findings []Finding) error {
 	byClaim := map[string][]*Finding{}
 	for i := range findings {

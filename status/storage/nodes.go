@@ -43,8 +43,8 @@ func (x *nodeIndex) trackKeys(selector *corev1.NodeSelector) {
 	}
 }
 
-// add indexes an existing Node by its name, and by each of its labels whose key was passed to trackKeys or is the
-// hostname. It drops all other labels.
+// add indexes an existing Node by its name and its labels. It keeps only the hostname label and the labels whose keys
+// trackKeys has registered.
 func (x *nodeIndex) add(name string, labels map[string]string) {
 	n := &node{name: name, labels: map[string]string{}}
 	x.byLabel[label{key: nameKey, value: name}] = []*node{n}
@@ -57,7 +57,8 @@ func (x *nodeIndex) add(name string, labels map[string]string) {
 		nodeLabel := label{key: key, value: value}
 		x.byLabel[nodeLabel] = append(x.byLabel[nodeLabel], n)
 
-		// Track whether the label holds the Node's name on every Node that has it. Once false, that must stay false.
+		// holdsName[key] is true only if the label's value is the Node's name on every Node with the label. One
+		// mismatch therefore makes it false for good.
 		if value != name {
 			x.holdsName[key] = false
 		} else if _, seen := x.holdsName[key]; !seen {
@@ -71,16 +72,16 @@ func (x *nodeIndex) exists(name string) bool {
 	return len(x.byLabel[label{key: nameKey, value: name}]) > 0
 }
 
-// identifiesNode reports whether each value of a label key stands for one node. That is true for knownNodeKeys, and for
-// a key that holds the Node's name on every Node that has it. A zone or region never qualifies, even if it is named
-// after its only node.
+// identifiesNode reports whether each value of a label key stands for one node. A key qualifies if it is in
+// knownNodeKeys, or if the label's value is always the name of the labeled Node. A zone or region never qualifies, even
+// if it is named after its only node.
 func (x *nodeIndex) identifiesNode(key string) bool {
 	isZoneOrRegion := strings.HasSuffix(key, "zone") || strings.HasSuffix(key, "region")
 	return knownNodeKeys.Has(key) || (x.holdsName[key] && !isZoneOrRegion)
 }
 
-// lookup returns the Nodes that have a label. If there are none, it falls back to the Node whose name is the label's
-// value, and then to those with that hostname, so that a Node that merely lacks the label does not appear deleted.
+// lookup returns the Nodes that have the label l. A Node that merely lacks the label must not appear deleted. If no
+// Node has the label, lookup therefore tries l.value as a Node name, and then as a hostname.
 func (x *nodeIndex) lookup(l label) []*node {
 	for _, key := range []string{l.key, nameKey, corev1.LabelHostname} {
 		if nodes := x.byLabel[label{key: key, value: l.value}]; len(nodes) > 0 {

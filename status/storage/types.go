@@ -31,12 +31,13 @@ type Finding struct {
 	HelpURL string `json:"helpURL"`
 }
 
-// NodesDeleted reports whether f.Nodes lists deleted nodes. It does for every reason but NodeAffinityMismatch, for which
-// it lists existing Nodes whose labels do not match.
+// NodesDeleted reports whether f.Nodes lists deleted nodes. The only exception is the reason NodeAffinityMismatch,
+// where f.Nodes lists existing Nodes whose labels do not match.
 func (f *Finding) NodesDeleted() bool { return f.Reason != verdict.NodeAffinityMismatch }
 
-// DependsOn reports whether the object depends on the named node. A volume may identify a deleted node by its hostname
-// label, which can no longer be looked up, so the first segment of a fully qualified name also matches such a volume.
+// DependsOn reports whether the finding's object depends on the named node. For a pinned volume, the first segment of a
+// fully qualified name also matches. Such a volume may identify its node by the hostname label, and the labels of a
+// deleted Node can no longer be looked up.
 func (f *Finding) DependsOn(name string) bool {
 	if slices.Contains(f.Nodes, name) {
 		return true
@@ -86,7 +87,7 @@ type volume struct {
 }
 
 // boundClaim returns the claim of a Bound volume as NAMESPACE/NAME, and "" for any other volume. The phase matters
-// because a Released volume still refers to its deleted claim, whose name a new claim may have reused.
+// because a Released volume still refers to its deleted claim, and a new claim may have the same name.
 func (v *volume) boundClaim() string {
 	if v.Status.Phase != corev1.VolumeBound || v.Spec.ClaimRef.Name == "" {
 		return ""

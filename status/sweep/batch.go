@@ -28,9 +28,9 @@ const (
 	maxBacklogAge = 5 * time.Minute
 )
 
-// selectBatch returns the items to remove in this reconcile, chosen from those whose grace period has expired. A batch
-// is limited both in items and in entries, because one item can consist of many entries. Items that do not fit are
-// marked as deferred. An item that is too large for any batch is kept and reported as an error.
+// selectBatch chooses the items to remove in this reconcile from the items whose grace period has expired. A batch is
+// limited both in items and in entries, because one item can consist of many entries. An item that does not fit is
+// marked as deferred (batchFull). An item that is too large for any batch is kept and reported as an error.
 func (r *run) selectBatch(expired []*item) []*item {
 	maxItems := r.maxBatchItems()
 	entriesLeft := status.MaxRemovalsLimit
@@ -67,8 +67,8 @@ func (r *run) maxBatchItems() int {
 	return min(r.target.MaxRemovals, deleteSecondsPerBatch*deletesPerSecond)
 }
 
-// confirmBatch checks with the API server once more that the nodes of the items are absent, and returns a batch of the
-// items for which that is the case. The batch allows the store to write only within writeWindow of that check.
+// confirmBatch asks the API server once more whether the nodes of the items are absent. It returns a batch of the items
+// whose nodes are confirmed absent. The batch allows the store to write only within writeWindow of the confirmation.
 func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 	confirmed, confirmations := r.confirmAbsence(ctx, items, maxFinalConfirmationAge, confirmBudget)
 	batch := status.Batch{
@@ -83,9 +83,12 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 	return batch
 }
 
-// timeLeftToWrite returns the time within which the removal of an item must complete, given when the absence of its
-// node was confirmed. It returns zero, which forbids the write, if the write would probably time out, the watch is
-// failing, or the node may have returned.
+// timeLeftToWrite returns how much time remains to complete the removal of an item. The removal must complete within
+// writeWindow of confirmedAt, when the API server confirmed the absence of the item's node. A result of zero forbids
+// the write. The result is zero if:
+//   - so little time remains that the write would probably time out;
+//   - the watch is failing; or
+//   - the node may have returned.
 func (r *run) timeLeftToWrite(it *status.Item, confirmedAt time.Time) time.Duration {
 	timeLeft := writeWindow - r.now().Sub(confirmedAt)
 	observation := r.source.Lookup(it.Node)
@@ -99,8 +102,8 @@ func (r *run) timeLeftToWrite(it *status.Item, confirmedAt time.Time) time.Durat
 	return timeLeft
 }
 
-// recordOutcomes applies the return values of Store.Remove to the items whose grace period has expired, which include
-// those of the batch. It also sets the earliest time of the next batch.
+// recordOutcomes updates the items with the results of Store.Remove, and sets the earliest time of the next batch. The
+// first argument holds all items whose grace period has expired, whether or not they were in the batch.
 func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decision, err error) {
 	r.addError(err)
 	r.hasOutcomes = len(outcomes) > 0
@@ -145,8 +148,8 @@ func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decisi
 	}
 }
 
-// markRemoved records that an item was removed and discards its grace period. It counts the removal, so that the item
-// waits longer if it is recreated.
+// markRemoved records that an item was removed, and discards the item's grace period. It also counts the removal in
+// r.removals, so that a recreated item gets a longer grace period.
 func (r *run) markRemoved(it *item, now time.Time) {
 	it.removed = true
 	key := r.itemKeyOf(it)
@@ -195,8 +198,8 @@ func (r *run) scheduleBacklog(expired []*item) {
 	failed := r.result.Report.State.Failed()
 	untilNextBatch := r.state.nextBatch.Sub(r.now())
 
-	// After a failure, retries are normally left to the caller's backoff. But as long as batches get through to
-	// individual items, they continue, so that a few failing items do not delay those that were never tried.
+	// After a failure, retries are normally left to the caller's backoff. But batches continue as long as they reach
+	// individual items, so that a few failing items do not delay the items that were never tried.
 	reachesUntriedItems := progress.untried > 0 && (r.hasOutcomes || untilNextBatch > 0)
 	hasNextBatch := (progress.deferred > 0 && !failed) || reachesUntriedItems
 	// Removals free memory for the stale items that the read could only count.
@@ -209,14 +212,15 @@ func (r *run) scheduleBacklog(expired []*item) {
 		r.result.requeueAfter(retryDelay)
 	}
 
-	// Deleting an object leaves the preconditions of other objects valid, which is not true of the entries of one
-	// resource. Any outcome other than removed or deferred calls for a new list.
+	// Only a list of objects can be reused. Deleting an object leaves the preconditions of other objects valid, but
+	// removing entries changes the resource that holds the other entries. Any outcome other than removed or deferred
+	// calls for a new list.
 	isRecentObjectList := r.target.Objects != nil && r.now().Sub(r.snapshot.time) < maxBacklogAge
 	allRemovedOrDeferred := progress.removed+progress.deferred == len(expired)
 	if hasNextBatch && isRecentObjectList && allRemovedOrDeferred {
 		r.state.backlog = r.snapshot.toBacklog()
 	} else if r.snapshot.reused && !failed {
-		// The backlog is used up. List again, because it lacks the objects of nodes that were deleted since its read.
+		// The backlog is used up. List again, because more Nodes may have been deleted since the backlog was read.
 		r.result.requeueAfter(retryDelay)
 	}
 }

@@ -119,8 +119,8 @@ func (c *keyClearer) clearAll(ctx context.Context) error {
 	}
 }
 
-// clearBatch reads the key, removes one batch of the nodes' unprotected items, and adds the removed items to c.cleared.
-// If such items remain although no request failed, it returns errClearIncomplete.
+// clearBatch removes one batch of the unprotected items that c.nodes have under c.key, and adds the removed items to
+// c.cleared. It returns errClearIncomplete if unprotected items remain although no request failed.
 func (c *keyClearer) clearBatch(ctx context.Context) error {
 	var items []*status.Item
 	totalEntries := 0
@@ -152,8 +152,8 @@ func (c *keyClearer) clearBatch(ctx context.Context) error {
 	return err
 }
 
-// newBatch returns a batch with the first item, and as many of the following ones as the limits on items and entries
-// allow. The batch consults the filter again immediately before the write.
+// newBatch returns a batch of as many items as the limits on items and entries allow. The batch always includes the
+// first item. Immediately before the write, the batch calls c.mayClear again, in case the agent has restarted.
 func (c *keyClearer) newBatch(items []*status.Item) status.Batch {
 	batch := status.Batch{
 		Reason: verdict.AgentStopped,

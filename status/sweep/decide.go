@@ -62,11 +62,11 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	return verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
 }
 
-// guardLastFinalizer takes the stale items of one resource, and returns those that may be removed.
+// guardLastFinalizer takes the stale items of one resource, and returns the items that may be removed.
 //
-// Removing all finalizers of a terminating resource deletes it. Unless the target allows that, the last stale item with
-// a finalizer is marked as kept and left out of the result. That choice depends only on the order of the items, so a
-// plan and every batch agree on it.
+// Removing all finalizers of a terminating resource deletes the resource. Unless the target sets RemoveLastFinalizer,
+// guardLastFinalizer prevents that deletion by keeping the last stale item that has a finalizer. The choice depends
+// only on the order of the items, so a plan and every batch keep the same item.
 func guardLastFinalizer(target *status.Target, stale []*item) []*item {
 	if len(stale) == 0 || !target.RemovesFinalizers() {
 		return stale
@@ -110,8 +110,9 @@ func unconfirmed(err error) verdict.Decision {
 // batchFull is the decision for a stale item that is left to a later reconcile.
 var batchFull = verdict.Wait.Because(verdict.BatchFull, "deferred to a later batch")
 
-// exceedsMaxStale reports whether the stale items make up more than the target's MaxStale percent of the stale and live
-// items. Fewer than minHeldItems never do, so that deleting a few nodes of a small cluster causes no delay.
+// exceedsMaxStale reports whether more than target.MaxStale percent of the items are stale. The arguments are the
+// numbers of stale and live items. The limit applies only if at least minHeldItems items are stale, so that deleting a
+// few nodes of a small cluster causes no delay.
 func exceedsMaxStale(target *status.Target, stale, live int) bool {
 	return stale >= minHeldItems && stale*100 > target.MaxStale*(stale+live)
 }

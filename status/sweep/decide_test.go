@@ -248,8 +248,8 @@ type reconcileStep struct {
 	confirmed bool // a live read would confirm that the node is absent
 }
 
-// randomNext returns a step less than 40s later. One in four live reads fails. In one step out of twelve, the item is
-// modified, and in another, its node has briefly existed.
+// randomNext returns a random step that follows s by less than 40s. Its live read fails with a probability of 1/4. With
+// a probability of 1/12 each, the item is modified (new hash) or the node has briefly existed (new epoch).
 func (s reconcileStep) randomNext(rng *rand.Rand) reconcileStep {
 	s.time = s.time.Add(time.Duration(rng.IntN(40)) * time.Second)
 	s.confirmed = rng.IntN(4) > 0
@@ -262,8 +262,10 @@ func (s reconcileStep) randomNext(rng *rand.Rand) reconcileStep {
 	return s
 }
 
-// expiredInModel reports whether an item may be removed at the last of the steps. That is the case if its maxStale hold
-// has ended, a live read confirmed it at least a grace period ago, and its hash and epoch have not changed since.
+// expiredInModel reports whether an item may be removed at the last step. All of these must be true:
+//   - The maxStale hold has ended.
+//   - A live read confirmed the absence of the item's node at least a grace period ago.
+//   - The hash and the epoch have not changed since that read.
 func expiredInModel(steps []reconcileStep, holdEnd time.Time) bool {
 	current := steps[len(steps)-1]
 	if current.time.Before(holdEnd) {

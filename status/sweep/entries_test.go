@@ -162,8 +162,8 @@ func TestKeepAnnotation(t *testing.T) {
 
 // TestWriteBetweenReadAndPatch lets another client write immediately before the first patch reaches the API server. The
 // patch must fail if that write affects the entries to remove, and succeed otherwise. A failed patch is not an error,
-// and the next reconcile removes whatever is still stale and unchanged. The entry "new" has no Node either, but the test
-// ends before its grace period does.
+// and the next reconcile removes whatever is still stale and unchanged. The entry "new" has no Node either, but remains
+// because the test ends within the entry's grace period.
 func TestWriteBetweenReadAndPatch(t *testing.T) {
 	const twoStaleEntries = `{nodes: {live-0: 1, gone: 1, gone-b: 1}}`
 	for name, tc := range map[string]struct {
@@ -458,8 +458,8 @@ func TestUnreadableResources(t *testing.T) {
 		f.applyWidget(name, `{nodes: {live-0: 1}}`)
 	}
 
-	// After maxFailedResources server errors, the last broken Widget and the default one are skipped. That makes six
-	// messages, one for the skipped resources and one for each error, of which the report shows three.
+	// After maxFailedResources server errors, the sweep skips the last broken Widget and the default Widget. There are
+	// six messages: one for the skipped resources, and one for each error. The report shows three.
 	f.proxy.SetFault(apiserver.On(getWidget, serverError))
 	f.expectState(f.sweep(), status.Unavailable, "2 more resources were not tried", "; and 3 more")
 	f.expectRequests(getWidget, maxFailedResources)

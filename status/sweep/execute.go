@@ -125,8 +125,9 @@ type execution struct {
 	giveUpAt time.Time               // when to stop waiting for pending items
 }
 
-// startGracePeriods confirms with the API server that the nodes of the approved items are absent, starts their grace
-// periods, and records in e.graceEnd when the last one ends. Unlike Reconcile, it never writes, however long it takes.
+// startGracePeriods starts the grace periods of the approved items, after the API server has confirmed that their nodes
+// are absent. It sets e.graceEnd to the end of the last grace period. Unlike Reconcile, startGracePeriods never removes
+// an item, even if a grace period expires in the meantime.
 func (e *execution) startGracePeriods(ctx context.Context) {
 	if len(e.approved) == 0 {
 		return
@@ -149,8 +150,9 @@ func (e *execution) startGracePeriods(ctx context.Context) {
 	})
 }
 
-// removeApproved reconciles all keys repeatedly, until no approved item is waiting, ctx is done, or the next pass would
-// start after e.giveUpAt. It sets e.report to the removals of all passes plus the other findings of the last one.
+// removeApproved removes the approved items, in repeated passes over all keys. It stops when no approved item is
+// waiting, ctx is done, or the next pass would start after e.giveUpAt. Afterward, e.report holds the removals of all
+// passes and the other findings of the last pass.
 func (e *execution) removeApproved(ctx context.Context) {
 	e.resetIdleTimeout()
 	for ctx.Err() == nil {

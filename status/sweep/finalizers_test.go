@@ -40,8 +40,8 @@ func newFinalizerFixture(t *testing.T, finalizers ...string) *fixture {
 	return f
 }
 
-// setFinalizers replaces the finalizers of the default Widget. A name with a slash is used as it is. Any other is a node
-// name, to which finalizerPrefix is added.
+// setFinalizers replaces the finalizers of the default Widget. A name with a slash is a complete finalizer. Any other
+// name is a node name, and gets finalizerPrefix.
 func (f *fixture) setFinalizers(names ...string) {
 	var finalizers []string
 	for _, name := range names {
@@ -262,8 +262,8 @@ func TestFinalizersChangeBetweenReadAndPatch(t *testing.T) {
 	}
 }
 
-// TestLiveFinalizerIsRemovedBetweenBatches verifies that an approved finalizer is kept if it has become the last one by
-// the time of its batch.
+// TestLiveFinalizerIsRemovedBetweenBatches verifies that Execute keeps an approved finalizer that has become the
+// resource's last finalizer since the approval.
 func TestLiveFinalizerIsRemovedBetweenBatches(t *testing.T) {
 	f := newFinalizerFixture(t, "a", "b", "c", "live-0")
 	f.terminate()

@@ -133,7 +133,7 @@ func newFixture(t *testing.T, nodes []string, statusYAML string) *fixture {
 // liveNodes returns the n names live-0, live-1 and so on.
 func liveNodes(n int) []string { return numbered("live-%d", n) }
 
-// itemsFor returns its arguments. It labels the items argument of forEntriesAndObjects.
+// itemsFor returns its arguments. It exists to make the item list recognizable in calls of forEntriesAndObjects.
 func itemsFor(nodes ...string) []string { return nodes }
 
 func must[T any](value T, err error) T {
@@ -252,8 +252,8 @@ func (f *fixture) stallWatches() {
 	f.Cleanup(f.watchGate.Unlock)
 }
 
-// newClient returns a client that connects through the proxy, as f.user if that is set. It has no rate limit, and
-// stallWatches applies to it.
+// newClient returns a client without a rate limit that connects through the proxy. If f.user is set, the client acts as
+// that user. stallWatches can stall the client's watches.
 func (f *fixture) newClient() *kube.Client {
 	cfg := f.proxy.Config()
 	if f.user != "" {
@@ -341,8 +341,9 @@ func (f *fixture) waitFor(description string, condition func() bool) {
 	})
 }
 
-// awaitEvent calls write, which must cause one watch event, and waits until the Tracker has processed that event, as
-// shown by an increase of its epoch. If no Tracker has been started yet, it only calls write.
+// awaitEvent calls write, and waits until the Tracker has processed the resulting watch event. write must cause one
+// event. The Tracker's epoch increases with each event. If no Tracker has been started yet, awaitEvent only calls
+// write.
 func (f *fixture) awaitEvent(write func()) {
 	f.Helper()
 	if f.tracker == nil {
@@ -510,8 +511,8 @@ func (f *fixture) expectNoWrites() {
 	}
 }
 
-// forEntriesAndObjects runs test twice: against a target of entries, and against a target of objects.
-// Each time, the given Nodes exist, and there is one entry or object for each name in items.
+// forEntriesAndObjects runs the test function twice: against a target of entries, and against a target of objects. Each
+// fixture has the given Nodes, and one entry or object for each of the given item names.
 func forEntriesAndObjects(t *testing.T, nodes, items []string, test func(*fixture)) {
 	t.Run("entries", func(t *testing.T) {
 		f := newFixture(t, nodes, statusWithKeys(items))

@@ -35,9 +35,11 @@ type removalCount struct {
 	last  time.Time
 }
 
-// updateCandidates brings the key's candidates, which track the grace period of each stale item, up to date with this
-// read. It creates a candidate for each newly stale item, and discards those of items that are no longer stale. It also
-// cancels the grace period of items that were modified, or whose node may have existed since the last reconcile.
+// updateCandidates brings the key's candidates up to date with this read. A candidate tracks the grace period of one
+// stale item. updateCandidates:
+//   - creates a candidate for each newly stale item;
+//   - discards the candidate of an item that is no longer stale;
+//   - cancels the grace period if the item was modified, or if the node may have existed since the last reconcile.
 func (r *run) updateCandidates(stale []*item) {
 	// An item that is stale at the first evaluation may have become stale while another agent owned the key.
 	// applyHold uses this to continue a maxStale hold that the other agent started.
@@ -69,8 +71,8 @@ func (r *run) updateCandidates(stale []*item) {
 	}
 }
 
-// applyHold delays the removal of the stale items by HoldDuration if their share exceeds the target's maxStale, and
-// reports the state TooManyStale during that time. Once started, such a hold continues even if the share drops.
+// applyHold delays the removal of the stale items by HoldDuration if their share exceeds the target's maxStale. During
+// this hold, the report has the state TooManyStale. A started hold continues even if the share drops.
 func (r *run) applyHold(stale []*item) {
 	now := r.now()
 	staleCount, liveCount := r.snapshot.stale, r.snapshot.live
@@ -100,14 +102,16 @@ func (r *run) hasActiveHold(it *item, now time.Time) bool {
 	if now.Before(it.candidate.holdEnd) {
 		return true
 	}
-	// The History records holds by node, so it does not say which resource exceeded maxStale. An item that was already
-	// stale when this Reconciler first read the key therefore continues any hold of its node, unless there is no limit.
+	// The History records holds by node, and does not say which resource exceeded maxStale. An inherited item therefore
+	// continues any hold of its node, unless the target has no maxStale limit. An item is inherited if it was already
+	// stale when this Reconciler first read the key.
 	mayInheritHold := it.candidate.inherited && r.target.MaxStale < unlimitedMaxStale
 	return mayInheritHold && r.opts.History.isHeld(&r.target, it.Node, now)
 }
 
-// updateHoldEnd starts or continues the maxStale hold of an item, and records it in the History. The hold counts from
-// the earliest start that the item or the History has recorded since the node was last seen, or else from now.
+// updateHoldEnd starts or continues the maxStale hold of an item, and records the hold in the History. The hold counts
+// from the earliest start that the item or the History has recorded since the node was last seen. If neither has such a
+// start, the hold starts now.
 func (r *run) updateHoldEnd(it *item, now time.Time) {
 	start := now
 	if previousEnd := it.candidate.holdEnd; !previousEnd.IsZero() {
@@ -134,9 +138,12 @@ func (r *run) startGracePeriods(ctx context.Context, stale []*item) {
 	}
 }
 
-// confirmAbsence checks with the API server that the nodes of the items are absent. It returns the items for which that
-// is the case, and the results by node name. For each of the other items, it updates the decision to explain why not.
-// Earlier results are reused for up to maxAge. A positive budget limits how long the checks of further nodes are started.
+// confirmAbsence asks the API server whether the nodes of the items are absent. It returns the items whose nodes are
+// confirmed absent, and the results by node name. Every other item gets a decision that explains why it is not
+// confirmed.
+//
+// confirmAbsence reuses confirmations that are less than maxAge old. If the budget is positive, no further check starts
+// after that much time.
 func (r *run) confirmAbsence(
 	ctx context.Context, items []*item, maxAge, budget time.Duration,
 ) ([]*item, map[string]liveness.Confirmation) {
@@ -196,8 +203,8 @@ func sortByLastFailure(items []*item) {
 	slices.SortStableFunc(items, func(a, b *item) int { return a.candidate.lastFailure.Compare(b.candidate.lastFailure) })
 }
 
-// filterExpired returns the stale items whose grace period and maxStale hold have both expired. It marks those that are
-// still within either as waiting, and requests a reconcile for when the first of them expires.
+// filterExpired returns the stale items whose grace period and maxStale hold have both expired. An item that still has
+// time left is marked as waiting. filterExpired requests a reconcile for the end of the shortest wait.
 func (r *run) filterExpired(stale []*item) []*item {
 	var expired []*item
 	for _, it := range stale {

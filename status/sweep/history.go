@@ -41,7 +41,7 @@ type History struct {
 type historyKey struct{ target, node string }
 
 // newRecord returns an empty record for a node. Targets that follow Nodes share one record for each node. A target with
-// a LivenessSource gets its own, because its items become stale when its pods are deleted.
+// a LivenessSource gets a separate record, because that target's items become stale when pods are deleted.
 func newRecord(target *status.Target, node string) v1alpha1.PendingNode {
 	if target.LivenessSource != nil {
 		return v1alpha1.PendingNode{Name: node, Target: target.Name}
@@ -56,15 +56,16 @@ func keyOf(record v1alpha1.PendingNode) historyKey {
 // timestamp truncates t to the precision of the API, so that records compare equal after a round trip.
 func timestamp(t time.Time) metav1.Time { return metav1.NewTime(t.UTC().Truncate(time.Second)) }
 
-// observe updates the record of the item's node with what the cache knows about it, and reports whether the cache or the
-// History has ever seen a Node with that name. It stores a record only if another agent would need it: to learn that a
-// missing name was once a Node, or that the node has existed since its maxStale hold started.
+// observe reports whether the cache or the History has ever seen a Node with the item's node name. o is what the cache
+// knows about the name. observe updates the node's record only if another agent would need one of these facts:
+//   - A name that is now absent once belonged to a Node.
+//   - The node has existed since its maxStale hold started.
 func (h *History) observe(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) bool {
 	update := newRecord(target, item.Node)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	current := h.records[keyOf(update)]
-	// A target with a LivenessSource has its own record, but also learns names from the one that other targets share.
+	// A target with a LivenessSource has its own record, but also learns known names from the shared record.
 	shared := h.records[historyKey{node: item.Node}]
 	known := o.Known || current.Known || shared.Known
 
@@ -78,8 +79,9 @@ func (h *History) observe(target *status.Target, item *status.Item, o liveness.O
 	return known
 }
 
-// lastSeenAfterHoldStart returns when a node was last seen, if that was after its maxStale hold started. Storing the
-// result as LastSeenTime cancels the hold. It returns the zero time if there is no hold, or if the hold remains valid.
+// lastSeenAfterHoldStart detects a node that returned after its maxStale hold started, and returns when the node was
+// last seen. Storing the result as LastSeenTime cancels the hold. The result is the zero time if there is no hold, or
+// if the hold remains valid.
 func lastSeenAfterHoldStart(holdStart metav1.Time, o liveness.Observation, now time.Time) metav1.Time {
 	if holdStart.IsZero() {
 		return metav1.Time{}
@@ -89,8 +91,8 @@ func lastSeenAfterHoldStart(holdStart metav1.Time, o liveness.Observation, now t
 	if existsNow {
 		lastSeen = now
 	} else if lastSeen.Sub(holdStart.Time) <= writeWindow {
-		// The node was last seen before the hold started, or only just after. Agents observe the same deletion at slightly
-		// different times, so the latter does not mean that the node returned.
+		// The node was last seen before the hold started, or only just after. A small delay does not mean that the node
+		// returned, because agents observe the same deletion at slightly different times.
 		return metav1.Time{}
 	}
 	// The result must be later than the start of the hold even after truncation to seconds.
@@ -106,8 +108,9 @@ func (h *History) AddKnown(names []string, now time.Time) {
 	}
 }
 
-// recordHold records that a node's maxStale hold started at start, or when the node was last seen if that is later. It
-// returns the start that applies, which is earlier if the History already has an older hold that is still valid.
+// recordHold records the start of a node's maxStale hold, and returns the start that applies:
+//   - If the History already has an older hold that is still valid, the older start applies.
+//   - Otherwise, the given start applies, or the time when the node was last seen if that is later.
 func (h *History) recordHold(target *status.Target, node string, start, now time.Time) time.Time {
 	update := newRecord(target, node)
 	h.mu.Lock()
@@ -130,8 +133,9 @@ func (h *History) isHeld(target *status.Target, node string, now time.Time) bool
 	return !holdStart.IsZero() && now.Sub(holdStart.Time) < HoldDuration
 }
 
-// updateLocked merges update into the record of the same node, and returns the result. It sets LastUpdateTime if the
-// record has changed, and also every historyRenewal, so that a record in use does not expire. The caller must hold h.mu.
+// updateLocked merges an update into the stored record of the same node, and returns the merged record. It sets
+// LastUpdateTime if the record has changed. It also renews LastUpdateTime every historyRenewal, so that a record in use
+// does not expire. The caller must hold h.mu.
 func (h *History) updateLocked(update v1alpha1.PendingNode, now time.Time) v1alpha1.PendingNode {
 	current := h.records[keyOf(update)]
 	record := mergeRecords(update, current)
@@ -154,9 +158,11 @@ func (h *History) storeLocked(record v1alpha1.PendingNode) {
 	}
 }
 
-// Merge adds the records of a SweepReport to the History, except those with times too far in the future, and drops
-// expired records. It returns the records to write back, limited to as many as fit in a SweepReport. learned is true if
-// a name became known or the start of a hold changed, either of which can change a decision.
+// Merge adds the persisted records of a SweepReport to the History. It ignores records with times too far in the
+// future, and drops expired records.
+//
+// Merge returns the records to write back, limited to as many as fit in a SweepReport. The second result is true if a
+// name became known or the start of a hold changed. Either can change a decision.
 func (h *History) Merge(persisted []v1alpha1.PendingNode, now time.Time) (records []v1alpha1.PendingNode, learned bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -190,8 +196,8 @@ func hasFutureTime(record v1alpha1.PendingNode, now time.Time) bool {
 	return newest.Sub(now) >= maxClockSkew
 }
 
-// compareByPriority orders the records that are most important to persist first. Those are the most recent holds, because
-// losing one could remove entries early, and then the most recently updated records. Names break ties.
+// compareByPriority sorts the records that are most important to persist first. The most recent holds come first,
+// because losing a hold could remove entries early. The most recently updated records come next. Names break ties.
 func compareByPriority(a, b v1alpha1.PendingNode) int {
 	return cmp.Or(
 		b.HoldStartTime.Compare(a.HoldStartTime.Time),
@@ -213,8 +219,10 @@ func truncateRecords(records []v1alpha1.PendingNode) []v1alpha1.PendingNode {
 	return records
 }
 
-// mergeRecords combines two records for the same node. The name is known if either record has it as known, and the later
-// LastSeenTime and LastUpdateTime win. Of the holds that did not start before the node was last seen, the earlier wins.
+// mergeRecords combines two records for the same node:
+//   - Known is true if it is true in either record.
+//   - The later LastSeenTime and the later LastUpdateTime win.
+//   - The earlier HoldStartTime wins. A hold that started before the merged LastSeenTime is ignored.
 func mergeRecords(a, b v1alpha1.PendingNode) v1alpha1.PendingNode {
 	merged := v1alpha1.PendingNode{
 		Name:           a.Name,

@@ -13,8 +13,8 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-// changeOwner simulates another agent taking over the target. It starts a new Reconciler, which receives only the records
-// of the previous one's History, after a round trip through JSON as in a SweepReport.
+// changeOwner simulates another agent taking over the target. It starts a new Reconciler, which receives only the
+// History records of the previous Reconciler. The records pass through JSON, as they would in a SweepReport.
 func (f *fixture) changeOwner() {
 	f.Helper()
 	encoded := must(json.Marshal(f.historyRecords()))
@@ -91,8 +91,8 @@ func TestHoldSurvivesOwnerChanges(t *testing.T) {
 	})
 }
 
-// TestSecondMassDeletionGetsFullHold verifies that Nodes that are deleted late in the maxStale hold of an earlier mass
-// deletion get a full hour of their own, even after a change of owner.
+// TestSecondMassDeletionGetsFullHold deletes more Nodes late in the maxStale hold of an earlier mass deletion. The
+// entries of those Nodes must be held for a full hour of their own, even after another agent takes over the target.
 func TestSecondMassDeletionGetsFullHold(t *testing.T) {
 	nodes := liveNodes(11)
 	firstGroup, secondGroup := nodes[1:6], nodes[6:] // live-0 is never deleted
@@ -119,8 +119,8 @@ func TestSecondMassDeletionGetsFullHold(t *testing.T) {
 			f.expectState(f.sweep(), status.TooManyStale)
 			outdatedRecords := f.historyRecords()
 
-			// The second follows shortly before that hold ends. The new owner also receives the records of the first
-			// hold, which must not shorten the second.
+			// The second mass deletion follows shortly before the first hold ends. The new owner also receives the
+			// records of the first hold. Those records must not shorten the second hold.
 			f.clock.Step(50 * time.Minute)
 			deleteAgain(f)
 			f.changeOwner()

@@ -143,8 +143,8 @@ func TestMemberProtectsItems(t *testing.T) {
 func (f *fixture) agentJoins(node string)  { f.tracker.SetMember(node, true) }
 func (f *fixture) agentLeaves(node string) { f.tracker.SetMember(node, false) }
 
-// TestMemberDoesNotMakeNameKnown verifies that an untrusted target does not take a name for a node name just because a
-// gossip member had it.
+// TestMemberDoesNotMakeNameKnown verifies that an untrusted target keeps the item of a name that only a gossip member
+// has had. The test never creates a Node named "default".
 func TestMemberDoesNotMakeNameKnown(t *testing.T) {
 	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "default"), func(f *fixture) {
 		f.target.Trusted = false
@@ -360,8 +360,8 @@ func TestIncompleteNodeList(t *testing.T) {
 	}
 }
 
-// paginate limits the first page of each list of a class to one item, and injects fault into the later pages. If fault
-// is nil, those pages are served normally.
+// paginate forces lists of the given request class onto several pages, by limiting the first page to one item. It
+// injects the fault into the later pages. A nil fault serves those pages normally.
 func paginate(class string, fault *apiserver.Fault) apiserver.FaultFunc {
 	return func(r *http.Request) *apiserver.Fault {
 		if apiserver.Class(r) != class {

@@ -210,8 +210,8 @@ func TestIgnoreOwnerKinds(t *testing.T) {
 	f.expectRemaining("cluster", "finalizer", "live-0", "second-owner", "unselected")
 }
 
-// TestReportOnlyTargetToleratesForbiddenOwner verifies that a report-only target assumes that an owner exists, instead of
-// failing, if reading it is forbidden. The RBAC rules of a target cover only owners that are pods.
+// TestReportOnlyTargetToleratesForbiddenOwner verifies that a report-only target does not fail if it may not read an
+// owner. The target assumes that the owner exists. The RBAC rules of a target cover only owners that are pods.
 func TestReportOnlyTargetToleratesForbiddenOwner(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
 	f.target.Objects.ReportOnly = true
@@ -262,8 +262,10 @@ func TestOwnersAreCached(t *testing.T) {
 	f.expectFindings(f.sweepAfter(time.Hour), wantWait("owned", verdict.GracePeriodActive))
 }
 
-// TestUnreadableOwners verifies that objects are kept while their owners cannot be read, that the failing requests are
-// limited, and that objects with owners of another kind are removed in the meantime.
+// TestUnreadableOwners verifies that, while the owners of one kind cannot be read, a sweep:
+//   - keeps the objects of those owners;
+//   - limits the number of failing requests;
+//   - still removes objects whose owners have another kind.
 func TestUnreadableOwners(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
 	ownedBySecrets := numbered("gone-%d", 7)
@@ -430,8 +432,8 @@ func TestUndeletableObjectsDoNotStarveOthers(t *testing.T) {
 	f.expectRemaining(denied...)
 }
 
-// TestNodeDeletedDuringBacklog verifies that the object of a Node that is deleted between two batches is removed too,
-// although those batches reuse a list from when the Node existed.
+// TestNodeDeletedDuringBacklog deletes a Node between two batches. The Node's object must be removed too, although the
+// batches reuse a list that predates the deletion.
 func TestNodeDeletedDuringBacklog(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(2), "gone-a", "gone-b", "live-0", "live-1")
 	f.target.MaxRemovals = 1
@@ -616,8 +618,9 @@ spec: {features: {attributes: {all: {elements: {large: %[3]s}}}}}
 	f.expectRemaining("live-0")
 }
 
-// TestClusterScopedObjects verifies that an existing Namespace does not keep a cluster-scoped object that it owns. An
-// object that a pod owns is kept without a request, because the owner reference does not say which namespace to read.
+// TestClusterScopedObjects verifies how two kinds of owners affect a cluster-scoped object:
+//   - An existing Namespace does not keep the object.
+//   - A pod keeps the object. The pod is not read, because the owner reference does not name the pod's namespace.
 func TestClusterScopedObjects(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
 	f.server.Install(t, apiserver.NodeResourceTopologyCRD)

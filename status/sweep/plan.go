@@ -38,7 +38,8 @@ type plannedTarget struct {
 // approvedItems maps the items that may be removed to the hash that they had in the plan.
 type approvedItems map[itemKey][sha256.Size]byte
 
-// NewPlan returns an empty plan. The tracker must be running, or loaded if the plan will not be executed.
+// NewPlan returns an empty plan. Executing the plan requires a running tracker (Tracker.Run). For a plan that is only
+// displayed, Tracker.Load is enough.
 func NewPlan(client *kube.Client, tracker *liveness.Tracker) *Plan {
 	return &Plan{Reports: []status.TargetReport{}, client: client, tracker: tracker}
 }
@@ -80,8 +81,8 @@ func (p *Plan) lastTargetUnavailable() bool {
 	return len(p.Reports) > 0 && p.Reports[len(p.Reports)-1].State == status.Unavailable
 }
 
-// addStaleItems plans the removal of one resource's stale items, unless the target is in Report mode. If they
-// exceed maxStale, it also records the resource in overLimit.
+// addStaleItems plans the removal of one resource's stale items. If the items exceed maxStale, it also adds a warning
+// to t.overLimit. It does nothing if the target is in Report mode.
 func (t *plannedTarget) addStaleItems(r *run, stale []*item) {
 	if t.Mode != status.Enforce {
 		return
@@ -100,8 +101,8 @@ func (t *plannedTarget) addStaleItems(r *run, stale []*item) {
 	}
 }
 
-// retryUnavailable calls pass until its result has a state other than Unavailable, the retries of unavailableBackoff are
-// used up, or ctx is done. It returns the last result.
+// retryUnavailable calls the pass function repeatedly while the result has the state Unavailable. It gives up when
+// unavailableBackoff is exhausted or ctx is done. It returns the last result.
 func retryUnavailable(ctx context.Context, pass func() Result) Result {
 	backoff := unavailableBackoff
 	for {
@@ -118,8 +119,9 @@ func retryUnavailable(ctx context.Context, pass func() Result) Result {
 // Size returns the number of entries and objects that the plan removes.
 func (p *Plan) Size() int { return p.Entries + p.Objects }
 
-// filterApproved returns the stale items that are part of the approved plan and have not changed since, and marks the
-// others as NotApproved. If the Reconciler is not executing a plan, it returns all items. It reuses the array of stale.
+// filterApproved returns the stale items that are in the approved plan and have not changed since the approval. It
+// marks the other items as NotApproved. If the Reconciler is not executing a plan, filterApproved returns all items.
+// The result overwrites the input slice.
 func (r *run) filterApproved(stale []*item) []*item {
 	if !r.onlyApproved {
 		return stale

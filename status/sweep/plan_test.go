@@ -85,9 +85,9 @@ func TestApprovalCoversOneRemoval(t *testing.T) {
 	f.expectRemaining("gone-a", "live-0")
 }
 
-// TestLargePlanIsConfirmedByList verifies that a large plan confirms the absence of its nodes with a list, and falls back
-// to a GET for each name if the list fails or is empty. Either way, it must protect the entry of a Node that returns
-// during the grace period without the watch reporting it.
+// TestLargePlanIsConfirmedByList verifies that a large plan confirms the absence of its nodes with a list. If the list
+// fails or is empty, the plan must fall back to a GET for each name. In every case, the Node "returned" registers
+// during the grace period, unnoticed by the watch, and its entry must be kept.
 func TestLargePlanIsConfirmedByList(t *testing.T) {
 	const staleNodes = 150 // a list is used for more than 100 names
 	for name, listFault := range map[string]*apiserver.Fault{
@@ -186,8 +186,8 @@ func (m *planModel) verifyRemovals() {
 	m.approved = m.approved.Difference(removed)
 }
 
-// verifyAndMutate verifies the removals so far, and then makes up to three changes. A third of them write an item, which
-// revokes its approval. The others create or delete a Node.
+// verifyAndMutate verifies the removals so far, and then makes up to three random changes. One change in three writes
+// an item, which revokes the item's approval. The other changes create or delete a Node.
 func (m *planModel) verifyAndMutate() {
 	m.verifyRemovals()
 	for range m.rng.IntN(4) {

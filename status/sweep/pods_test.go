@@ -21,8 +21,8 @@ import (
 
 var writerLabels = map[string]string{"app": "writer"}
 
-// followPods makes pods with the label app=writer the target's liveness source, in place of Nodes. It also creates such
-// a pod, "anchor", on live-0, because nothing is removed while the selector matches no pod.
+// followPods makes the pods with the label app=writer the target's liveness source, in place of Nodes. Nothing is
+// removed while the selector matches no pod, so followPods also creates the matching pod "anchor" on live-0.
 func (f *fixture) followPods() {
 	f.target.LivenessSource = &status.PodSelector{Namespace: f.target.Namespace, LabelSelector: "app=writer"}
 	f.createPod("anchor", "nodeName: live-0")
@@ -193,8 +193,8 @@ func TestUnscheduledPodAppearsDuringRemoval(t *testing.T) {
 	})
 }
 
-// TestUntrustedTargetWithPods verifies that an untrusted target removes an entry without a pod only if its name is known
-// to be that of a Node.
+// TestUntrustedTargetWithPods verifies that an untrusted target removes only entries that are named after a known Node.
+// Neither live-1 nor "unknown" has a pod, but only live-1 is a Node.
 func TestUntrustedTargetWithPods(t *testing.T) {
 	f := newFixture(t, liveNodes(2), `{nodes: {live-0: 1, live-1: 1, unknown: 1}}`)
 	f.followPods()

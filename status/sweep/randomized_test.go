@@ -89,8 +89,9 @@ func (s *simulator) advanceClock() {
 	s.clock.Step(time.Duration(s.rng.IntN(maxSeconds)) * time.Second)
 }
 
-// run verifies that items are removed only after a grace period without a write or a live node, and that all stale items
-// are removed eventually.
+// run sweeps repeatedly while the cluster changes at random. It verifies that:
+//   - an item is removed only after a full grace period in which the item was not written and its node was not alive;
+//   - all stale items are removed eventually.
 func (s *simulator) run() {
 	s.start()
 
@@ -116,10 +117,11 @@ func (s *simulator) run() {
 	}
 }
 
-// expectSafeRemovals calls sweep, and verifies for each item that it removed that the item was not written, and its node
-// was not alive, during the preceding grace period. It then forgets those items.
+// expectSafeRemovals calls the sweep function, and checks each removed item. During the preceding grace period, the
+// item must not have been written, and its node must not have been alive. The simulator then forgets the removed items.
 func (s *simulator) expectSafeRemovals(sweep func()) {
-	// Use the state of the nodes before the sweep. A node that returns during it may do so after the last check.
+	// Use the state of the nodes before the sweep. A node that returns during the sweep may return after the sweep's
+	// last liveness check, so the removal is not an error.
 	s.mu.Lock()
 	alive := maps.Clone(s.alive)
 	lastAlive := maps.Clone(s.lastAlive)

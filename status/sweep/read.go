@@ -67,7 +67,7 @@ type fullList struct {
 }
 
 // read reads and classifies the items of the run's key, and stores them in r.snapshot. If the previous reconcile left a
-// backlog of objects, it uses that instead of sending a request.
+// backlog of objects, the backlog becomes the snapshot, and no request is sent.
 func (r *run) read(ctx context.Context) error {
 	syncErr := r.source.WaitForSync(ctx)
 	if r.state.backlog != nil {
@@ -109,8 +109,8 @@ func (r *run) read(ctx context.Context) error {
 		r.addError(syncErr)
 	}
 
-	// A partial read takes its totals from the summary of the last full list. A complete read replaces that summary, or
-	// clears it, which makes the next read complete too.
+	// A partial read takes its totals from the summary of the last full list. A complete read replaces or clears the
+	// summary. Without a summary, the next read is complete too.
 	switch {
 	case info.Partial:
 		r.countUnreadItems()
@@ -129,8 +129,9 @@ func (s *snapshot) sortAndDeduplicate() {
 	s.items = slices.CompactFunc(s.items, func(a, b *item) bool { return a.ID == b.ID })
 }
 
-// newRetentionFilter returns a function that decides, for each item of one read, whether to keep it in memory or only to
-// count it. Unless AllFindings is set, live items are only counted, and other items are retained up to the memory limits.
+// newRetentionFilter returns a filter for the items of one read. The filter returns true to keep an item in memory, and
+// false to only count the item. With AllFindings, the filter keeps every item. Otherwise, it only counts live items,
+// and keeps other items up to the memory limits.
 func (r *run) newRetentionFilter() func(*item) bool {
 	// This key may use the part of the target's limit that other keys have left, within the bounds for one key.
 	usedByOtherKeys := int(r.retained.Load()) - r.state.retained
@@ -163,8 +164,8 @@ func (r *run) evaluate(it *item) {
 	it.decision = classify(&r.target, it.Item, it.observation, now)
 }
 
-// findStale returns the items of the snapshot that are stale, and that neither a blocker (see checkBlockers) nor the rule
-// for the last finalizer protects. It reports an error for items that cannot be classified.
+// findStale returns the stale items of the snapshot. It leaves out the items that checkBlockers or guardLastFinalizer
+// keeps. If an item cannot be classified, findStale adds an error to the report.
 func (r *run) findStale(ctx context.Context) []*item {
 	var stale []*item
 	for _, it := range r.snapshot.items {
@@ -188,8 +189,8 @@ func (r *run) findStale(ctx context.Context) []*item {
 	return guardLastFinalizer(&r.target, stale)
 }
 
-// checkBlockers reports whether a stale item must be kept for now, for example because one of its owners exists. If so,
-// it updates the item's decision, and stops counting the item toward maxStale.
+// checkBlockers reports whether a stale item must be kept for now, for example because one of its owners exists. A
+// blocked item gets the decision to keep it, and no longer counts toward maxStale.
 func (r *run) checkBlockers(ctx context.Context, it *item) bool {
 	if it.CheckBlockers == nil {
 		return false
@@ -226,7 +227,7 @@ func (s *snapshot) count(it *item) {
 	}
 }
 
-// countAs counts the item in the given class, instead of the class in which it was counted before.
+// countAs moves the item from its previous class to the given class, and updates s.live and s.stale accordingly.
 func (s *snapshot) countAs(it *item, class countClass) {
 	switch it.countedAs {
 	case countedLive:
@@ -243,8 +244,8 @@ func (s *snapshot) countAs(it *item, class countClass) {
 	it.countedAs = class
 }
 
-// omit counts findings that are not kept in memory, by verdict and reason. The findings of a stale item count as
-// deferred to a later batch, because this reconcile cannot remove it.
+// omit adds a number of findings to the counts of findings that are not kept in memory. The counts are by verdict and
+// reason. This reconcile cannot remove an omitted item, so a Remove decision counts as deferred (batchFull).
 func (s *snapshot) omit(decision verdict.Decision, findings int) {
 	if decision.Verdict == verdict.Remove {
 		decision = batchFull
@@ -260,9 +261,10 @@ func (s *snapshot) hasOmittedStaleItems() bool {
 	return s.omitted[verdict.Decision{Verdict: verdict.Wait, Reason: verdict.BatchFull}] > 0
 }
 
-// add counts an object in the summary, and reports whether later reads can still be limited to the names of deleted
-// nodes. They cannot if the object refers to its Node by an alias, which a selector for the Node's name would miss, or
-// if there are too many absent nodes to remember.
+// add counts an object in the summary of a full list. It reports whether later reads can still be partial, that is,
+// list only the objects of deleted nodes. The result is false if:
+//   - the object refers to its Node by an alias, which a selector for the Node's name would miss; or
+//   - there are too many absent nodes to remember.
 func (l *fullList) add(it *item) bool {
 	if it.Node == "" {
 		l.unnamed++
@@ -283,9 +285,9 @@ func (l *fullList) add(it *item) bool {
 	return len(l.absent) <= maxItemsPerKey
 }
 
-// nodesToRead returns the nodes whose objects the next read must list: those that were absent at the last full list, and
-// those that were deleted since. It returns nil, which means all items, if there is no recent full list or if the watch
-// may have missed a deletion.
+// nodesToRead returns the nodes whose objects the next read must list: the nodes that were absent at the last full
+// list, and the nodes that were deleted since. A nil result means that the read must list all items. The result is nil
+// if there is no recent full list, or if the watch may have missed a deletion.
 func (r *run) nodesToRead() sets.Set[string] {
 	list := r.state.fullList
 	if list == nil || r.now().Sub(list.time) >= r.opts.FullListInterval {
@@ -298,8 +300,8 @@ func (r *run) nodesToRead() sets.Set[string] {
 	return list.absent.Union(sets.New(deleted...))
 }
 
-// countUnreadItems adds the objects that a partial read skipped to the snapshot's counts, so that the report and the
-// maxStale limit still cover the whole target. It takes their number from the last full list, and counts them as kept.
+// countUnreadItems counts the objects that a partial read skipped as kept, so that the report and the maxStale limit
+// still cover the whole target. The number of skipped objects is derived from the last full list.
 func (r *run) countUnreadItems() {
 	snap, list := r.snapshot, r.state.fullList
 	unread := max(0, list.named-snap.entries)

@@ -211,8 +211,9 @@ func (r *Reconciler) Plan(ctx context.Context) status.TargetReport {
 	return r.inspect(ctx, func(*run, []*item) {}).Report
 }
 
-// inspect reads and classifies the items of each key, calls visit with the stale ones, and returns the merged result. It
-// removes nothing. Each run gets a temporary keyState, so the grace periods of the Reconciler are not affected.
+// inspect reads and classifies the items of each key, and returns the merged result. It calls visit with the stale
+// items of each key that it could read. inspect removes nothing. Each run gets a temporary keyState, so the grace
+// periods of the Reconciler are not affected.
 func (r *Reconciler) inspect(ctx context.Context, visit func(*run, []*item)) Result {
 	return r.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
 		run := r.newRun(key, &keyState{})
@@ -281,9 +282,9 @@ func (r *run) abort(err error) Result {
 	return r.result
 }
 
-// finish updates the target's count of items held in memory, and returns the result. In Report mode, it adds a message
-// that explains why stale items were not removed.
+// finish ends a run and returns its result. In Report mode, the result explains why stale items were not removed.
 func (r *run) finish() Result {
+	// Update the number of items that the target holds in memory. Later reads use it to enforce the memory limit.
 	retained := len(r.state.candidates)
 	r.retained.Add(int64(retained - r.state.retained))
 	r.state.retained = retained

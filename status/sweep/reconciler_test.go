@@ -369,7 +369,7 @@ func (f *fixture) expectNoItemState() {
 }
 
 // TestNoStateForLiveItems verifies that live items are only counted, so that they use no memory between sweeps. The
-// target is untrusted, because the History records node names for such targets.
+// test uses an untrusted target, because the History records node names for such targets.
 func TestNoStateForLiveItems(t *testing.T) {
 	forEntriesAndObjects(t, liveNodes(3), liveNodes(3), func(f *fixture) {
 		f.target.Trusted = false
@@ -380,8 +380,8 @@ func TestNoStateForLiveItems(t *testing.T) {
 	})
 }
 
-// TestNoStateForDeletedResources verifies that the grace periods of a resource are discarded when it is deleted. A target
-// without names notices that in a list, and a target with names gets NotFound.
+// TestNoStateForDeletedResources verifies that deleting a resource discards the grace periods of its entries. A target
+// without names notices the deletion in a list. A target with names gets NotFound.
 func TestNoStateForDeletedResources(t *testing.T) {
 	f := newFixture(t, liveNodes(1), noWidget)
 	for _, names := range [][]string{nil, {"default"}} {
@@ -426,8 +426,8 @@ func (s fakeStore) Remove(_ context.Context, batch status.Batch) (map[string]ver
 	return outcomes, nil
 }
 
-// newFakeStore returns a store with the given number of keys. Each has one item of live-0, followed by staleItems items
-// of a node that does not exist.
+// newFakeStore returns a store with the given number of keys. Each key has one item for live-0, followed by the given
+// number of stale items for the nonexistent node "gone".
 func newFakeStore(keys, staleItems int) fakeStore {
 	store := fakeStore{}
 	for _, name := range numbered("w%d", keys) {

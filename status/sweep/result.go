@@ -53,7 +53,8 @@ func (r *Result) addError(target *status.Target, err error) {
 	r.Report.AddMessage(status.StateOf(err), explained.Error())
 }
 
-// Merge combines results for different keys of a target, and points out paths that match nothing in any of them.
+// Merge combines the results for different keys of a target. If a configured path matches nothing under any key, Merge
+// adds a hint to the report.
 func Merge(target *status.Target, results []*Result) Result {
 	merged := Result{Report: target.NewReport()}
 	for _, result := range results {

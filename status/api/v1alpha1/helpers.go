@@ -40,7 +40,8 @@ func (s *SweepReportStatus) Target(name string) *TargetStatus {
 	return nil
 }
 
-// StaleNames returns the stale names that any of the agents that sweep the target reports, sorted and without duplicates.
+// StaleNames returns the stale names from all of the target's owners, sorted and without duplicates. An owner is an
+// agent that sweeps the target.
 func (t *TargetStatus) StaleNames() []string {
 	names := sets.New[string]()
 	for _, owner := range t.Owners {
