@@ -11,9 +11,11 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// findLocalClaim returns a possible owner of e on this node, or nil. In order of precedence, it checks host interfaces, pod
-// statuses, sandboxes, routes and pod annotations. It ignores the status and annotations of a pod if releases records that
-// the pod lost its sandbox, because they may still list the old IP.
+// findLocalClaim returns a possible owner of e on this node, or nil. In order of precedence, it checks host interfaces,
+// pod statuses, sandboxes, routes and pod annotations.
+//
+// The given releases identify the pods that lost their sandbox. findLocalClaim ignores the status and annotations of
+// those pods, because both may still list the old IP.
 func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
 	if claim := live.findHostClaim(e); claim != nil {
 		return claim
@@ -41,8 +43,11 @@ func (live *liveState) findHostClaim(e *dataplane.Entry) *Claim {
 	return nil
 }
 
-// findPodClaims returns the oldest pod whose status lists one of the entry's IPs, and the first pod whose annotations do. Either
-// may be nil. It skips pods that the entry's NetworkPolicy does not select, and pods that lost their sandbox according to releases.
+// findPodClaims looks for pods that list one of the entry's IPs. statusClaim is the oldest pod with the IP in its
+// status. annotationClaim is the first pod with the IP in an annotation. Either may be nil. Two kinds of pods do not
+// count:
+//   - A pod that the entry's NetworkPolicy does not select.
+//   - A pod that lost its sandbox, if one of the given releases records the loss.
 func (live *liveState) findPodClaims(e *dataplane.Entry, releases []*podip.Release) (statusClaim, annotationClaim *Claim) {
 	for i := range live.pods {
 		pod := &live.pods[i]
@@ -86,8 +91,8 @@ func (live *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {
 	return e.AnyIP(func(ip netip.Addr) bool { return p.HasAnnotatedIP(ip, live.at) })
 }
 
-// findHolders returns the pods whose status shows an IP of the entry, except those that lost their sandbox. It returns nil
-// if the container runtime reports that a ready sandbox of any other pod has the IP, because the statuses are then outdated.
+// findHolders returns the pods whose status shows an IP of the entry, except pods that lost their sandbox. If the ready
+// sandbox of some other pod has the IP, the statuses are outdated, and findHolders returns nil.
 func (live *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
 	for i := range live.pods {
 		pod := &live.pods[i]
@@ -117,8 +122,8 @@ func (live *liveState) checkPodsWithoutIP() string {
 	return ""
 }
 
-// mayOwnEntry reports whether a pod that has the entry's IP may also own the entry. That is always so, unless a NetworkPolicy
-// produced the entry and is known not to select the pod.
+// mayOwnEntry reports whether a pod with the entry's IP may also own the entry. The result is false only if a
+// NetworkPolicy produced the entry, and that policy is known not to select the pod.
 func (live *liveState) mayOwnEntry(pod podip.PodRef, e *dataplane.Entry) bool {
 	if e.Policy == "" {
 		return true
@@ -146,9 +151,11 @@ func (live *liveState) isTerminating(r *podip.Release) bool {
 	})
 }
 
-// verifyRuntime checks that the configured container runtime is the one that the kubelet uses. The wrong runtime would make
-// every IP look unused. It returns true if a running pod has a sandbox, and an error if pods are running but none has one. If
-// no pod is running, there is nothing to compare, and it returns false without an error.
+// verifyRuntime checks that the kubelet uses the configured container runtime. The wrong runtime would make every IP
+// look unused. It returns:
+//   - True if a running pod has a sandbox.
+//   - False and an error if pods are running, but none has a sandbox.
+//   - False and no error if no pod is running, because there is nothing to compare.
 func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
 	running := 0
 	for i := range pods {
@@ -169,8 +176,8 @@ func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
 	return false, nil
 }
 
-// mayHaveSandbox reports whether the pod that released the IP may still have a sandbox. It errs toward true if verifyRuntime
-// could not confirm that the kubelet uses this runtime.
+// mayHaveSandbox reports whether the pod that released the IP may still have a sandbox. The result is always true if
+// verifyRuntime could not confirm that the kubelet uses this runtime.
 func (live *liveState) mayHaveSandbox(release *podip.Release) bool {
 	if !live.runtimeVerified {
 		return true
@@ -178,14 +185,15 @@ func (live *liveState) mayHaveSandbox(release *podip.Release) bool {
 	return slices.ContainsFunc(live.sandboxes, func(s podip.Sandbox) bool { return s.Pod.UID == release.Pod.UID })
 }
 
-// hasSandboxLossRelease reports whether one of releases records that p lost its sandbox, and p has not got a new one since. If
-// so, the IP that p's status still lists is no longer p's.
+// hasSandboxLossRelease reports whether p lost its sandbox according to one of the given releases, and still has no new
+// sandbox. If so, p no longer owns the IP in its status.
 func hasSandboxLossRelease(releases []*podip.Release, p *podip.Pod) bool {
 	return slices.ContainsFunc(releases, func(r *podip.Release) bool { return r.Overrides(p) })
 }
 
-// matchesPolicyNamespace reports whether the NetworkPolicy that produced e may be in the pod's namespace, which it must be to
-// select the pod. It returns true if e has no policy. A match is not proof: "a-b-c" may be in namespace "a" or "a-b".
+// matchesPolicyNamespace reports whether e's NetworkPolicy may be in the pod's namespace. A policy selects only pods in
+// its own namespace. A match is not proof: policy "a-b-c" may be in namespace "a" or "a-b". The result is true if e has
+// no policy.
 func matchesPolicyNamespace(e *dataplane.Entry, pod podip.PodRef) bool {
 	return e.Policy == "" || strings.HasPrefix(e.Policy, policyID(pod.Namespace, ""))
 }

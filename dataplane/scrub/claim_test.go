@@ -13,9 +13,9 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
-// TestScrubKeepsClaimedEntries verifies that the entry of a released IP is kept if the IP may have another owner, or if an
-// error prevents a safe removal. In each case, pod A has released 10.0.0.1, and setup adds the obstacle. If the obstacle is
-// temporary, the entry must be removed after resolve clears it.
+// TestScrubKeepsClaimedEntries verifies that the Scrubber keeps the entry of a released IP if the IP may have another
+// owner, or if an error prevents a safe removal. In each case, pod A has released 10.0.0.1, and the setup function adds
+// an obstacle. The resolve function clears a temporary obstacle, and the Scrubber must then remove the entry.
 func TestScrubKeepsClaimedEntries(t *testing.T) {
 	errInjected := errors.New("injected error")
 	unavailableRecorder := func() (func() error, error) { return nil, errInjected }
@@ -306,11 +306,12 @@ func newInterfaceEntry(index uint32) dataplane.Entry {
 	return e
 }
 
-// TestScrubOldIPOfLiveInterface verifies that an interface protects only its pod's current IP (cilium#29571), unless a
-// pending pod may be about to receive the old one.
+// TestScrubOldIPOfLiveInterface verifies that an existing interface protects only the entry for its pod's current IP
+// (cilium#29571). The entry for an old IP also stays while a pending pod may still get that IP.
 func TestScrubOldIPOfLiveInterface(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
+		// The entries for 10.0.0.1 and 10.0.0.2 refer to the same interface.
 		current := newEntry("t", "10.0.0.2")
 		current.Interface = existingInterface
 		f.tables["t"].add(newInterfaceEntry(existingInterface), current)
@@ -328,8 +329,8 @@ func TestScrubOldIPOfLiveInterface(t *testing.T) {
 	})
 }
 
-// TestScrubIgnoresIrrelevantClaims verifies that the entry of a released IP is removed in situations that resemble an
-// obstacle but are not one, such as a finished pod that still lists the IP. In each case, pod A has released 10.0.0.1.
+// TestScrubIgnoresIrrelevantClaims verifies that the Scrubber removes the entry of a released IP despite an apparent
+// obstacle. For example, a finished pod may still list the IP. In each case, pod A has released 10.0.0.1.
 func TestScrubIgnoresIrrelevantClaims(t *testing.T) {
 	for name, test := range map[string]struct {
 		target     targetSpec
@@ -341,7 +342,7 @@ func TestScrubIgnoresIrrelevantClaims(t *testing.T) {
 			setup:      func(f *fixture) { f.setAPIPods("B succeeded annotated=10.0.0.1 10.0.0.1") },
 			wantReason: "IPReleased",
 		},
-		// The status of a hostNetwork pod shows the node's IP, and the host does not have this one.
+		// A hostNetwork pod only reports the node's IP, and no host interface has 10.0.0.1.
 		"hostNetwork pod lists IP": {
 			target:     targetSpec{name: "t"},
 			setup:      func(f *fixture) { f.setAPIPods("B host run 10.0.0.1") },
@@ -411,8 +412,11 @@ func TestScrubIgnoresIrrelevantClaims(t *testing.T) {
 	}
 }
 
-// TestScrubClusterTable verifies that a cluster-scoped table keeps an IP that a pod on another node has reused, and
-// secondary IPs, which the API server cannot look up. A node-scoped table loses all of them.
+// TestScrubClusterTable verifies that a cluster-scoped table keeps two kinds of released IPs:
+//   - An IP that a pod on another node has reused.
+//   - A secondary IP, because the API server cannot look up pods by secondary IP.
+//
+// A node-scoped table keeps neither kind.
 func TestScrubClusterTable(t *testing.T) {
 	targets := []targetSpec{
 		{name: "all", clusterScope: true},
@@ -536,8 +540,7 @@ func TestScrubLimitsClusterQueries(t *testing.T) {
 	})
 }
 
-// TestScrubMultipleReleases verifies that if two pods release the same IP in turn, its entry is kept until the waiting
-// periods of both have ended.
+// TestScrubMultipleReleases verifies that the Scrubber waits for both pods if two pods release the same IP in turn.
 func TestScrubMultipleReleases(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
@@ -551,8 +554,8 @@ func TestScrubMultipleReleases(t *testing.T) {
 		f.wait(5 * time.Second)
 		f.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
 
-		// The entry is kept until B's termination grace period plus 30s has passed, of which 5s already have. The Scrubber
-		// does not poll in the meantime, apart from checking the tables every five minutes.
+		// Pod B's containers may run for 10m30s after the deletion, and 5s have passed. Until then, the Scrubber keeps
+		// the entry and runs only the table check every five minutes.
 		f.drainSweepTimes()
 		f.wait(10*time.Minute + 25*time.Second - time.Nanosecond)
 		f.expectEntries("t", "10.0.0.1")
@@ -564,12 +567,13 @@ func TestScrubMultipleReleases(t *testing.T) {
 	})
 }
 
-// TestScrubMostConservativeVerdict verifies that if two pods have released the same IP, and either release calls for keeping
-// the entry, it is kept. The order of the releases must not matter.
+// TestScrubMostConservativeVerdict verifies that the Scrubber keeps an entry if two pods have released its IP and
+// either release forbids the removal. The order of the releases must not matter.
 func TestScrubMostConservativeVerdict(t *testing.T) {
 	uids := []string{"A", "B"}
 
-	// The IP was the primary IP of one pod, which would allow a removal, and a secondary IP of the other.
+	// fd00::1 is the primary IP of one pod, and the secondary IP of the other pod. Only the release of a primary IP
+	// allows a removal.
 	for _, dualStackUID := range uids {
 		t.Run("secondary IP of "+dualStackUID, func(t *testing.T) {
 			withTargets(t, []targetSpec{{name: "all", clusterScope: true}}, func(f *fixture) {
@@ -621,9 +625,12 @@ func TestScrubMostConservativeVerdict(t *testing.T) {
 	}
 }
 
-// TestScrubConnections verifies that a connection of a reused IP is removed only if it started before every pod that now has
-// the IP (calico#4152, cilium#48288), and that a TCP connection is kept while the releasing pod is terminating. In each
-// case, pod A has released 10.0.0.1.
+// TestScrubConnections verifies two rules for connections:
+//   - If the IP was reused, the Scrubber removes only a connection that started before every pod that now has the IP
+//     (calico#4152, cilium#48288).
+//   - The Scrubber keeps a TCP connection while the releasing pod is terminating.
+//
+// In each case, pod A has released 10.0.0.1.
 func TestScrubConnections(t *testing.T) {
 	for name, test := range map[string]struct {
 		connectionStart time.Duration // relative to testutil.Epoch, like a pod's "started="
@@ -737,8 +744,8 @@ func TestScrubConnections(t *testing.T) {
 	}
 }
 
-// TestScrubConnectionsOfDeletedPod verifies that a terminating pod's connections are removed on deletion, even if it
-// never reaches a terminal phase.
+// TestScrubConnectionsOfDeletedPod verifies that the Scrubber removes a terminating pod's connections when the pod is
+// deleted, even if the pod never reaches a terminal phase.
 func TestScrubConnectionsOfDeletedPod(t *testing.T) {
 	withTargets(t, []targetSpec{{name: "t", clusterScope: true}}, func(f *fixture) {
 		e := newEntry("t", "10.0.0.1")

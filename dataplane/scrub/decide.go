@@ -162,9 +162,9 @@ func (e *Evidence) isInterfaceDeleted() bool {
 	return e.Entry.Interface != 0 && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
 }
 
-// podClaim returns the owner of the IP if it was found through a pod's status, and nil otherwise. An owner on this node takes
-// precedence over one on another node. Owners found through an annotation or a sandbox do not count, because they have no
-// start time to compare a connection with.
+// podClaim returns the IP's owner if a pod status revealed that owner, and nil otherwise. An owner on this node takes
+// precedence over an owner on another node. A claim from an annotation or a sandbox does not count, because such a
+// claim has no start time to compare with a connection's.
 func (e *Evidence) podClaim() *Claim {
 	switch {
 	case e.Claim == nil:
@@ -179,8 +179,8 @@ func (e *Evidence) podClaim() *Claim {
 // precision.
 const startMargin = time.Second
 
-// decideByAge decides on a connection whose IP now belongs to another pod, which claim describes. The connection is stale only
-// if it started before that pod did. It is kept if either start time is unknown.
+// decideByAge decides on a connection whose IP has a new owner. The claim describes that pod. The connection is stale
+// only if it started before the pod did. If either start time is unknown, the verdict is Keep.
 func decideByAge(connection dataplane.Connection, claim Claim) verdict.Decision {
 	if connection.Started.IsZero() {
 		return verdict.Keep.Because(verdict.AgeUnknown, fmt.Sprintf(

@@ -692,8 +692,8 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-// TestDecideOrder verifies the precedence of the rules of Decide. It starts with evidence that many rules match. Each step
-// checks which rule wins, and then changes the evidence so that the next one does.
+// TestDecideOrder verifies the precedence of Decide's rules. The initial evidence matches many rules. Each step checks
+// which rule wins, and then changes the evidence so that the next rule wins.
 func TestDecideOrder(t *testing.T) {
 	e := staleEvidence()
 	e.Entry.Protected = "flags"
@@ -971,8 +971,8 @@ func referenceShouldRemove(e Evidence) bool {
 	return queriesSucceeded && !isHostIP && referenceHasNoOwner(e)
 }
 
-// referenceHasNoOwner reports whether the live queries show that the entry belongs to no current user of its IP. Either the
-// IP is unused, or the entry cannot be that of its new owner.
+// referenceHasNoOwner reports whether the live queries show that no current user of the IP owns the entry. Either the
+// IP is unused, or the entry cannot belong to the IP's new owner.
 func referenceHasNoOwner(e Evidence) bool {
 	ipInUse := e.Claim != nil || e.RemoteClaim != nil
 	hasInterface := e.Entry.Interface != 0
@@ -989,8 +989,8 @@ func referenceHasNoOwner(e Evidence) bool {
 		return connection != nil && referencePredatesOwner(e)
 	}
 
-	// No user of the IP was found. That is not enough if other nodes could not be searched for a secondary IP, if the entry's
-	// interface may still be using it, or if the entry is an ACL, whose endpoint is still attached.
+	// The queries found no user of the IP. The entry must still stay in three cases: the IP is secondary and may be on
+	// another node, the entry's interface may still use the IP, or the entry is an ACL on an attached endpoint.
 	lookupComplete := e.Scope == ScopeNode || e.Release.Primary
 	keptByInterface := hasInterface && !interfaceDeleted && e.InterfaceOwner == ""
 	return lookupComplete && !keptByInterface && e.Entry.Policy == ""

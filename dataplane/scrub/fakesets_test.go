@@ -71,7 +71,7 @@ func (f *fakeSets) has(set, member string) bool {
 	return f.sets[set] != nil && f.sets[set].members[member]
 }
 
-// Read calls visit for each member of any set whose IP matches filter.
+// Read passes the members of all sets to the visit function. It skips IPs that the filter does not match.
 func (f *fakeSets) Read(_ context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

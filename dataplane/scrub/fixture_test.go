@@ -61,8 +61,9 @@ type fakeCluster struct {
 	afterResponse func(request string) // called without mu once the response is computed
 }
 
-// listPods records a request, and returns the pods that satisfy match in UID order, or the injected error. It runs the
-// afterResponse hook before it returns, so a change that the hook makes is not part of the response.
+// listPods records a request and returns the pods that the match function accepts, in UID order. If an error is
+// injected, listPods returns that error instead. The afterResponse hook runs after the response is computed, so the
+// response does not reflect the hook's changes.
 func (c *fakeCluster) listPods(request string, pods map[string]podip.Pod, match func(*podip.Pod) bool) ([]podip.Pod, error) {
 	c.mu.Lock()
 	c.requests = append(c.requests, request)
@@ -606,9 +607,10 @@ func (f *fixture) lastFinding(target, text string) (Finding, bool) {
 	return Finding{}, false
 }
 
-// expectFinding checks and returns the latest sweep's finding for an entry. want is the verdict and the reason, such as
-// "Keep IPInUse". It ends in ", removed" if that sweep must have removed the entry, and is empty if there must be no
-// finding.
+// expectFinding checks and returns the latest sweep's finding for an entry. The want argument has one of three forms:
+//   - "Keep IPInUse": a verdict and a reason.
+//   - "Remove IPReleased, removed": the same, and the sweep must have removed the entry.
+//   - "": the sweep must have no finding for the entry.
 func (f *fixture) expectFinding(target, text, want string) Finding {
 	f.Helper()
 	finding, found := f.lastFinding(target, text)

@@ -49,7 +49,8 @@ func TestHNSErrors(t *testing.T) {
 				recovered := make(chan struct{})
 				service.beforeEachCall(func(string) error { return test.inject(recovered) })
 
-				// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL stale.
+				// Pod A releases its IP ("A run" lists none). A pod in another namespace gets the IP, so the ACL is
+				// stale.
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A run", otherNamespacePod)
 				f.wait(gracePeriod + hns.ListTimeout + time.Second)
@@ -86,8 +87,8 @@ func TestHNSRemovalRaces(t *testing.T) {
 			wantCalls: []string{"list", "list E", "replace E", "list E"},
 		},
 		{
-			// The endpoint has changed since it was listed, so it is not updated. A retry removes both ACLs, because the new
-			// one is from pod A's namespace too.
+			// The endpoint changed after the list, so the first sweep skips the update. The new ACL is from pod A's
+			// namespace too, so the retry removes both ACLs.
 			name:         "writer adds an ACL",
 			injectBefore: "list E",
 			inject: func(service *fakeHNS) error {
@@ -164,7 +165,8 @@ func TestHNSRemovalRaces(t *testing.T) {
 					return test.inject(service)
 				})
 
-				// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL stale.
+				// Pod A releases its IP ("A run" lists none). A pod in another namespace gets the IP, so the ACL is
+				// stale.
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A run", otherNamespacePod)
 				f.wait(gracePeriod + time.Second)
@@ -178,11 +180,12 @@ func TestHNSRemovalRaces(t *testing.T) {
 	}
 }
 
-// TestHNSRestore verifies that if another pod takes the IP during a removal, only the ACLs that select it are restored.
+// TestHNSRestore verifies that if a pod takes the IP during a removal, the Scrubber restores only the ACLs whose
+// NetworkPolicy selects that pod.
 func TestHNSRestore(t *testing.T) {
 	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL, "azure-acl-ns-both")}
 	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
-		// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACLs of A's namespace stale.
+		// Pod A releases its IP ("A run" lists none). A pod in another namespace gets the IP, so both ACLs are stale.
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run", otherNamespacePod)
 
@@ -214,7 +217,8 @@ func TestHNSSlowCalls(t *testing.T) {
 				endpoints = append(endpoints, newEndpoint(fmt.Sprint("E", i), fmt.Sprint("10.0.0.", i+1), webACL))
 			}
 			withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
-				// Each IP moves to a pod in another namespace, which makes the ACL on its endpoint stale.
+				// Each A pod releases its IP (the second spec lists none) to an N pod in another namespace. Every ACL
+				// is then stale.
 				for i, e := range endpoints {
 					f.updatePods(fmt.Sprintf("A%d run %s", i, e.IPs[0]))
 					f.updatePods(fmt.Sprintf("A%d run", i), fmt.Sprintf("N%d run namespace=other %s", i, e.IPs[0]))
@@ -265,7 +269,7 @@ func TestHNSSlowList(t *testing.T) {
 			return nil
 		})
 
-		// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL stale.
+		// Pod A releases its IP ("A run" lists none). A pod in another namespace gets the IP, so the ACL is stale.
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run", otherNamespacePod)
 		f.wait(2 * time.Minute)
@@ -301,7 +305,8 @@ func TestHNSRestoreRetry(t *testing.T) {
 			withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 				f.setPolicies("B", "web") // the NetworkPolicy of webACL selects pod B
 
-				// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL stale.
+				// Pod A releases its IP ("A run" lists none). A pod in another namespace gets the IP, so the ACL is
+				// stale.
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A run", otherNamespacePod)
 
@@ -327,12 +332,12 @@ func TestHNSRestoreRetry(t *testing.T) {
 	}
 }
 
-// TestHNSPartialUpdateOfUnreadableEndpoint verifies that if a failed update drops all policies of an endpoint, and the
-// endpoint cannot even be read afterward, every policy except the stale ACL is restored once HNS recovers.
+// TestHNSPartialUpdateOfUnreadableEndpoint simulates a failed update that drops all policies of an endpoint. Reading
+// the endpoint then fails too. Once HNS recovers, the Scrubber must restore every policy except the stale ACL.
 func TestHNSPartialUpdateOfUnreadableEndpoint(t *testing.T) {
 	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL, "azure-acl-other-db")}
 	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
-		// Pod A releases its IP, and a pod in another namespace gets it. That makes the ACL of A's namespace stale.
+		// Pod A releases its IP ("A run" lists none). A pod in another namespace gets the IP, so webACL is stale.
 		f.updatePods("A run 10.0.0.1", "A run", otherNamespacePod)
 
 		// The update fails partway, and every call after it fails outright.
@@ -354,12 +359,12 @@ func TestHNSPartialUpdateOfUnreadableEndpoint(t *testing.T) {
 	})
 }
 
-// TestHNSSuccessorSkipsBackoff verifies that an ACL is reevaluated as soon as a new pod reports its IP, even if the Scrubber
-// has been backing off for a long time because no pod had the IP.
+// TestHNSSuccessorSkipsBackoff verifies that the Scrubber reevaluates an ACL as soon as a new pod reports the
+// endpoint's IP. The Scrubber must not wait for the long backoff that built up while no pod had the IP.
 func TestHNSSuccessorSkipsBackoff(t *testing.T) {
 	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
 	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
-		// Pod A gets the IP and releases it. The ACL is kept while no other pod has the IP.
+		// Pod A gets the IP and releases it ("A run" lists no IP). The ACL stays while no other pod has the IP.
 		f.updatePods("A run 10.0.0.1", "A run")
 		f.wait(time.Hour)
 		service.expectACLs(t, "E", webACL)

@@ -64,7 +64,7 @@ func TestHNSOrphanDeletion(t *testing.T) {
 			wantFinding:   "",
 		},
 		{
-			// Pod A itself is now waiting for an IP, and may get the same one again.
+			// "A run" lists no IP. Pod A is now waiting for an IP, and may get 10.0.0.1 again.
 			name:          "pod running without an IP",
 			podUpdates:    []string{"A run"},
 			wantEndpoints: []string{"E", "other"},
@@ -161,6 +161,7 @@ func TestHNSOrphanDeletionRaces(t *testing.T) {
 			endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1")}
 			withOrphans(t, endpoints, func(f *fixture, service *fakeHNS) {
 				f.updatePods("A run 10.0.0.1")
+				// Pod A fails, which releases the endpoint's IP.
 				f.updatePods("A failed")
 				service.beforeEachCall(func(call string) error {
 					service.mu.Lock()

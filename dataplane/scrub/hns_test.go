@@ -75,8 +75,11 @@ func (f *fakeHNS) recordCall(call string) error {
 	return before(call)
 }
 
-// Endpoints returns a copy of the endpoint with the given ID, or of all attached endpoints if id is empty. These calls are
-// recorded as "list ID" and "list", and a check that HNS responds as "list none".
+// Endpoints returns a copy of the endpoint with the given ID, or of all attached endpoints if id is empty. It records
+// the call as:
+//   - "list ID" for one endpoint.
+//   - "list" for all endpoints.
+//   - "list none" for probeEndpointID, which only checks that HNS responds.
 func (f *fakeHNS) Endpoints(id string) ([]hns.Endpoint, error) {
 	call := "list " + id
 	switch id {
@@ -119,8 +122,9 @@ func (f *fakeHNS) Delete(id string) error {
 	return err
 }
 
-// updatePolicies records a call, and replaces the policies of an endpoint with the result of change, even if change also
-// returns an error. change runs with f.mu held. It is an error if the endpoint does not exist.
+// updatePolicies records a call and passes an endpoint's policies to the change function, with f.mu held. The result
+// replaces the policies, even if the function also returns an error. updatePolicies fails if the endpoint does not
+// exist.
 func (f *fakeHNS) updatePolicies(call, id string, change func([]hns.Policy) ([]hns.Policy, error)) error {
 	if err := f.recordCall(call + " " + id); err != nil {
 		return err
@@ -172,7 +176,7 @@ func (f *fakeHNS) expectCalls(t *testing.T, want ...string) {
 	}
 }
 
-// countCalls returns the number of calls that equal call.
+// countCalls returns how often the given call occurs in the list.
 func countCalls(calls []string, call string) int {
 	count := 0
 	for _, c := range calls {
@@ -247,8 +251,8 @@ func aclIDs(policies []string) []string {
 	return ids
 }
 
-// TestHNSACLRemoval verifies that after pod A releases its IP, the attached endpoint with that IP keeps an ACL until the IP
-// belongs to a new pod, the successor, that the ACL's NetworkPolicy does not select.
+// TestHNSACLRemoval verifies when the Scrubber removes an ACL from an attached endpoint after pod A releases the
+// endpoint's IP. A new pod, the successor, must have the IP, and the ACL's NetworkPolicy must not select the successor.
 func TestHNSACLRemoval(t *testing.T) {
 	for _, test := range []struct {
 		name         string
@@ -266,7 +270,8 @@ func TestHNSACLRemoval(t *testing.T) {
 			wantRequests: []string{nodePodsRequest},
 		},
 		{
-			// Only an ACL from pod A's namespace can have been A's. The namespace "nsx" merely starts with the same letters.
+			// Pod A can have owned only the ACLs of its own namespace, "ns". The namespace "nsx" merely shares a
+			// prefix.
 			name:         "ACLs of other namespaces are kept",
 			acls:         []string{"ns-web", "third-web", "nsx-web"},
 			podUpdates:   []string{"A run", otherNamespacePod},
@@ -304,8 +309,8 @@ func TestHNSACLRemoval(t *testing.T) {
 			wantRequests: []string{nodePodsRequest, "policies of b"},
 		},
 		{
-			// In this case and the next, the ACL may be that of policy "a-web" in pod A's namespace, or of policy "web" in pod
-			// B's.
+			// In this case and the next, "ns-a-web" can mean policy "a-web" in pod A's namespace "ns", or policy "web"
+			// in pod B's namespace "ns-a".
 			name:         "ambiguous namespace, same policy",
 			acls:         []string{"ns-a-web"},
 			podUpdates:   []string{"A run", "B run 10.0.0.1 namespace=ns-a"},
@@ -365,8 +370,10 @@ func TestHNSACLRemoval(t *testing.T) {
 	}
 }
 
-// TestHNSAgentRestarts verifies that agent restarts do not affect the outcome: the endpoint keeps its ACLs if there is
-// no successor, and otherwise keeps only the ACLs that select the successor (azure-container-networking#1729).
+// TestHNSAgentRestarts verifies that agent restarts do not change which ACLs an endpoint keeps
+// (azure-container-networking#1729). The successor is the next pod with the endpoint's IP. Without a successor, the
+// endpoint keeps all ACLs. With a successor, the endpoint keeps only the ACLs whose NetworkPolicy selects the
+// successor.
 func TestHNSAgentRestarts(t *testing.T) {
 	releaseIP := hnsStep{updatePod: "A run"}                                         // pod A's status no longer lists the IP
 	startSuccessor := hnsStep{updatePod: "B run 10.0.0.1", addACL: "azure-acl-ns-b"} // pod B gets the IP, and an ACL for policy "b"
@@ -498,7 +505,8 @@ func TestHNSManyEndpoints(t *testing.T) {
 	affected := endpoints[:reusedIPs]
 	unaffected := endpoints[reusedIPs:]
 	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
-		// The IPs of the affected endpoints move to pods in another namespace, which makes their ACLs stale.
+		// Each A pod releases its IP (the second spec lists none) to an N pod in another namespace. The ACLs of the
+		// affected endpoints are then stale.
 		for i, e := range affected {
 			f.updatePods(fmt.Sprintf("A%d run %s", i, e.IPs[0]))
 		}
@@ -533,21 +541,21 @@ func TestHNSManyEndpoints(t *testing.T) {
 	})
 }
 
-// TestHNSDualStack verifies that a pod keeps its ACLs while it holds either IP. They are removed once it has released
-// both and an unselected successor holds one.
+// TestHNSDualStack verifies that an endpoint keeps its ACL while its pod holds either of two IPs. The Scrubber removes
+// the ACL after the pod releases both IPs and a pod in another namespace gets one of the IPs.
 func TestHNSDualStack(t *testing.T) {
 	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1 fd00::1", webACL)}
 	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 		f.updatePods("A run 10.0.0.1 fd00::1")
 		f.setPolicies("A", "web")
 
-		// Pod A releases only its IPv4 address.
+		// The spec omits 10.0.0.1, so pod A releases only its IPv4 address.
 		f.updatePods("A run fd00::1")
 		f.wait(gracePeriod + time.Second)
 		service.expectACLs(t, "E", webACL)
 		f.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep IPInUse")
 
-		// It releases the other IP too, and a pod in another namespace gets the IPv4 address.
+		// Pod A releases fd00::1 too ("A run" lists no IP). A pod in another namespace gets the IPv4 address.
 		f.updatePods("A run", otherNamespacePod)
 		f.wait(time.Minute)
 		service.expectACLs(t, "E")
@@ -561,7 +569,7 @@ func TestHNSPolicyLookupError(t *testing.T) {
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run", "B run 10.0.0.1") // pod A releases its IP, and pod B gets it
 
-		// Pod B remains in the Scrubber's cache, but the API server no longer has it, so listing its policies fails.
+		// Pod B stays in the Scrubber's cache but leaves the API server, so listing pod B's policies fails.
 		f.deleteAPIPods("B")
 		f.wait(gracePeriod + time.Second)
 		finding := f.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep Unconfirmed")
@@ -590,7 +598,8 @@ func TestHNSPlan(t *testing.T) {
 		Scope:  ScopeNode,
 	}}
 
-	// Pod B has taken over the IP of pod A, and only the policy "both" selects it. The IP of pod C was never released.
+	// Pod A has released its IP ("A run" lists none) to pod B. Only the policy "both" selects pod B. Pod C's IP was
+	// never released.
 	journal := newCheckpoint("A run 10.0.0.1")
 	pods := newSnapshot([]string{"A run", "B run 10.0.0.1", "C run 10.0.0.2"}, nil)
 	var requests []string

@@ -481,8 +481,9 @@ func TestJournalQuarantineOverwrites(t *testing.T) {
 	}
 }
 
-// TestJournalMaxSize verifies that a journal with podip.MaxReleases released IPs and 1,000 live pods, all with the longest
-// names that Kubernetes allows, uses at most half of the size limit and can be loaded.
+// TestJournalMaxSize verifies that a worst-case journal uses at most half of the size limit and can be loaded. That
+// journal has podip.MaxReleases released IPs and 1,000 live pods. Every pod has the longest name that Kubernetes
+// allows.
 func TestJournalMaxSize(t *testing.T) {
 	checkpoint := podip.Checkpoint{BootID: "b"}
 	ipv4 := testutil.IP("10.0.0.0")

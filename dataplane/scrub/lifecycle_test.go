@@ -41,9 +41,10 @@ func (f *fixture) unblockJournalSaves() {
 	testutil.NoError(f.T, os.Remove(filepath.Join(f.dir, "journal.new")))
 }
 
-// TestScrubShutdown verifies that cancellation finishes the removal in progress and starts no new ones. It stops successive
-// agents at different stages of the same sweep, which covers table "t" and then table "u". Each new agent finds pod A running
-// without the IP that the journal lists for it.
+// TestScrubShutdown verifies that a canceled Scrubber finishes the removal in progress and starts no other removal. The
+// sweep covers table "t" and then table "u". The test stops a series of agents, each at a different stage of that
+// sweep. Each new agent starts with "A run", which lists no IP, and so finds that pod A has released the IP in the
+// journal.
 func TestScrubShutdown(t *testing.T) {
 	withTargets(t, []targetSpec{{name: "t"}, {name: "u"}}, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
@@ -222,7 +223,7 @@ func TestScrubAfterCrash(t *testing.T) {
 				testutil.NoError(t, os.WriteFile(file, beforeShutdown, 0o600))
 				test.changeJournal(t, file)
 
-				// The next agent finds that pod A has released its IP, and that pod D was deleted.
+				// The next agent finds that pod D was deleted, and that pod A has released its IP: "A run" lists no IP.
 				f.deleteAPIPods("D")
 				f.start()
 				f.updatePods("A run", "B run 10.0.0.2")

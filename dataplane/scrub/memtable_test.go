@@ -130,8 +130,9 @@ func (m *memTable) String() string {
 	return b.String()
 }
 
-// beginCall marks the start of a Table method, and fails the test if another one is in progress. It then runs hook, unless
-// that is nil, and returns its error. The caller must call the returned function when the method ends, even after an error.
+// beginCall marks the start of a Table method, and fails the test if another method is in progress. It then runs the
+// hook, if any, and returns the hook's error. The caller must call the returned function when the method ends, even
+// after an error.
 func (m *memTable) beginCall(ctx context.Context, hook func(context.Context) error) (func(), error) {
 	if m.busy.Add(1) > 1 {
 		m.t.Errorf("%s: concurrent Table method calls", m.name)
@@ -143,8 +144,8 @@ func (m *memTable) beginCall(ctx context.Context, hook func(context.Context) err
 	return done, hook(ctx)
 }
 
-// Read calls visit for each entry that matches filter, in sorted order. An error from beforeRead prevents the visits,
-// whereas readErr is returned after them.
+// Read passes each entry to the visit function, in sorted order. It skips IPs that the filter does not match. If the
+// beforeRead hook fails, Read visits nothing. If readErr is set, Read returns that error after the visits.
 func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	done, err := m.beginCall(ctx, m.beforeRead)
 	defer done()

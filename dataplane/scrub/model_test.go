@@ -150,9 +150,11 @@ type ownershipReplay struct {
 	seenActive       bool // the agent has definitely seen the pod before it finished
 }
 
-// newOwnershipReplay returns a replay that starts from what the journal holds about a pod, which may be nothing. A pod is in
-// the journal only if an earlier agent saw it before it finished. This agent is sure to know that only if the journal cannot
-// have dropped all of the pod's IPs.
+// newOwnershipReplay returns a replay of one pod's ownership of ip. The replay starts from the pod's saved state, which
+// may be empty.
+//
+// A pod in the journal proves that an earlier agent saw the pod active. The journal may have dropped released IPs,
+// though. The current agent is sure to have that proof only if at least one saved IP is marked certain.
 func newOwnershipReplay(saved savedPod, ip netip.Addr) *ownershipReplay {
 	replay := &ownershipReplay{
 		ip:               ip,
@@ -289,8 +291,8 @@ func (m *model) ownerships(ip netip.Addr, gracePeriod time.Duration) map[string]
 	return byUID
 }
 
-// reusedAt returns when ip was first observed in use by a pod that was created after createdAfter. It ignores events before
-// notBefore, and returns the zero time if there is no such pod.
+// reusedAt returns when the agent first observed a newer pod using ip, or the zero time if the agent never did. A pod
+// is newer if it was created after createdAfter. Events before notBefore do not count.
 func (m *model) reusedAt(ip netip.Addr, createdAfter, notBefore time.Time) (first time.Time) {
 	for _, p := range m.pods {
 		for _, event := range p.events {
@@ -427,8 +429,8 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 	return ""
 }
 
-// waitReason returns why a pod's release of an IP, or the loss of its sandbox, does not allow removals from t now. It returns
-// "" if it does.
+// waitReason returns why the agent must not remove an IP's entries from target t yet, or "" if the agent need not wait.
+// The state argument describes how the pod with the given UID released the IP or lost its sandbox.
 func (actual *actualState) waitReason(t *Target, uid string, state ownership, gracePeriod time.Duration) string {
 	containersMayRun := actual.now.Before(state.until)
 	switch {
@@ -444,8 +446,9 @@ func (actual *actualState) waitReason(t *Target, uid string, state ownership, gr
 	return ""
 }
 
-// describeUser describes a pod or sandbox that uses ip and that the agent's live queries would find, even if it has not
-// observed it yet. It returns "" if there is none. observed holds the ownerships of ip by pod UID.
+// describeUser describes a pod or sandbox that uses ip, or returns "" if there is none. It covers every user that the
+// agent's live queries would find, including users that the pod watch has not delivered yet. The observed map holds the
+// agent's view of ip by pod UID, and shows which sandbox losses the agent knows about.
 func (actual *actualState) describeUser(ip netip.Addr, scope Scope, observed map[string]ownership) string {
 	const pendingAnnotationTTL = 5 * time.Minute // how long the annotations of a Pending pod protect an IP
 

@@ -46,9 +46,11 @@ func (s *Snapshot) ListPoliciesForPod(ctx context.Context, pod podip.PodRef) ([]
 	return s.Policies(ctx, pod)
 }
 
-// Plan performs a dry run. It reads all entries of the targets, and returns the decision that each would get once all grace
-// periods have expired. It finds the released IPs by comparing journal, the pod IPs that the agent last saved, with the current
-// pods. It is safe to call while that agent is running.
+// Plan performs a dry run. It reads all entries of the targets, and returns the decision that each entry would get
+// after all grace periods have expired. Plan is safe to call while the agent is running.
+//
+// The journal argument holds the pod IPs that the agent last saved. Plan compares those IPs with the current pods to
+// find the released IPs.
 func Plan(
 	ctx context.Context, targets []Target, journal podip.Checkpoint, pods *Snapshot,
 	host func() (dataplane.HostState, error), gracePeriod time.Duration, now time.Time,

@@ -176,8 +176,11 @@ func (sim *policySim) run(stats *connectionStats) error {
 	return nil
 }
 
-// step makes one random change and lets up to two grace periods pass. Out of 12 steps, on average one recovers the writer, two
-// make it fail if it is not dead already, one restarts the agent, and the others change a pod.
+// step makes one random change and lets up to two grace periods pass. On average, out of 12 steps:
+//   - One recovers the writer.
+//   - Two make the writer lag or die, unless the writer is already dead.
+//   - One restarts the agent.
+//   - The rest change a pod.
 func (sim *policySim) step() {
 	action := sim.rand.IntN(12)
 	switch {
@@ -207,8 +210,8 @@ func (sim *policySim) restartAgent() {
 	}
 }
 
-// changePod picks a random IP. If the IP is free, it assigns it to a new or waiting pod. Otherwise the pod that holds it is
-// relabeled or releases it. The change is then delivered to the Scrubber and the writer.
+// changePod makes a random change to a random IP. A free IP goes to a new or waiting pod. If a pod holds the IP, that
+// pod changes its labels or releases the IP. changePod then notifies the Scrubber and the writer.
 func (sim *policySim) changePod() {
 	ip := fmt.Sprint("10.0.0.", 1+sim.rand.IntN(4))
 	randomPod := simPod{
@@ -287,8 +290,8 @@ func (sim *policySim) notifyWriter(pod simPod) {
 	}
 }
 
-// recoverWriter makes the writer healthy, and lets it process its queue. A dead writer first rebuilds its sets, and a resyncing
-// writer does so every time.
+// recoverWriter makes the writer healthy and processes the writer's queue. If the writer was dead or is a resyncing
+// writer, recoverWriter rebuilds the sets first.
 func (sim *policySim) recoverWriter() {
 	if sim.writerState == writerDead || !sim.caching {
 		sim.resetWriter()
@@ -319,9 +322,9 @@ func (sim *policySim) resetWriter() {
 	}
 }
 
-// syncPod applies a pod update to the sets as NPM does. Its cache records one owning pod for each member. If a pod needs a
-// member that is already cached, it only becomes the owner, and the kernel is not updated. A member is deleted only when its
-// owner leaves the set.
+// syncPod applies a pod update to the sets as Azure NPM does. NPM's cache records one owning pod for each member. If a
+// pod needs a member that is already cached, NPM changes the owner but does not update the kernel. NPM deletes a member
+// only when the owner leaves the set.
 func (sim *policySim) syncPod(pod simPod) {
 	old := sim.writerPods[pod.uid]
 	sim.writerPods[pod.uid] = pod
@@ -364,9 +367,11 @@ type termMatcher func(pod simPod, term string) bool
 // matchesTerm is a termMatcher that looks up the pod's IP in the term's set, as the kernel does.
 func (f *fakeSets) matchesTerm(pod simPod, term string) bool { return f.has(npmSet(term), pod.ip) }
 
-// evaluatePolicies reports whether the policies allow a connection. They do if one of them explicitly allows it according to
-// matches, or if none of them selects the destination according to isolates. A policy allows connections to the pods that match
-// its target, from those that match its peer but not its exception. No pod matches an empty exception.
+// evaluatePolicies reports whether the policies allow a connection from src to dst. The connection is allowed in two
+// cases:
+//   - For some policy, dst matches the target, and src matches the peer but not the exception. The matches function
+//     evaluates these terms. No pod matches an empty exception.
+//   - No policy targets dst. The isolates function evaluates the targets for this case.
 func (sim *policySim) evaluatePolicies(src, dst simPod, matches, isolates termMatcher) bool {
 	isolated := false
 	for _, p := range sim.policies {
@@ -462,8 +467,9 @@ func (sim *policySim) checkConnection(src, dst simPod, stats *connectionStats) e
 		return nil
 	}
 
-	// Scrubbing made the result wrong. The guarantees allow that if a stale entry had been hiding an error that a caching
-	// writer made during an outage, or if a connection of a reused IP is blocked until a resyncing writer's next sync.
+	// Scrubbing made the result wrong. The guarantees allow two exceptions. First, a caching writer made an error
+	// during an outage, and a stale entry was hiding that error. Second, a reused IP stays blocked until a resyncing
+	// writer's next sync.
 	misprogrammed := sim.isMisprogrammed(src) || sim.isMisprogrammed(dst)
 	ipReused := sim.hasDifferentPredecessor(src) || sim.hasDifferentPredecessor(dst)
 	switch {

@@ -55,7 +55,7 @@ type ipQuery struct {
 	ruleEntries   []ruleEntry       // entries to evaluate membership rules for
 }
 
-// add records the queries that are required to decide on entry e of the target, in addition to those already recorded for e.IP.
+// add records the queries needed to decide on the target's entry e. It keeps the queries already recorded for e.IP.
 func (q ipQueries) add(target *Target, e dataplane.Entry) {
 	query := q[e.IP]
 	if target.Scope == ScopeCluster {
@@ -162,7 +162,8 @@ func (sw *sweep) findInterfaceOwners(ctx context.Context) {
 	}
 }
 
-// hasEntryKeptByInterface reports whether any entry refers to an existing interface, although no pod in podByIP has its IP.
+// hasEntryKeptByInterface reports whether some entry refers to an existing interface, but has an IP that no pod uses.
+// podByIP holds the IPs that pods use.
 func (sw *sweep) hasEntryKeptByInterface(podByIP map[netip.Addr]string) bool {
 	for i := range sw.tables {
 		for _, e := range sw.tables[i].entries {
@@ -245,9 +246,12 @@ func (s *sources) fetchNodeState(ctx context.Context, live *liveState, cachedPod
 	return nil
 }
 
-// fetchRemoteClaim searches all nodes for a pod that uses ip, and records the oldest one in live.remoteClaims, or the error in
-// live.remoteErrors. releases are the releases of ip on this node. The search is expensive, so it is skipped for a secondary IP,
-// which the API server cannot look up, and for an IP that has an owner on this node.
+// fetchRemoteClaim searches all nodes for pods that use ip. It records the oldest pod in live.remoteClaims, or the
+// error in live.remoteErrors. It skips the search in two cases:
+//   - The IP is secondary, so the API server cannot look it up.
+//   - The IP has an owner on this node, so the expensive search is unnecessary.
+//
+// The given releases of ip show whether the IP is secondary, and which pods to ignore because they lost their sandbox.
 func (s *sources) fetchRemoteClaim(ctx context.Context, live *liveState, ip netip.Addr, releases []*podip.Release) {
 	if !allPrimary(releases) {
 		return
@@ -272,9 +276,10 @@ func (s *sources) fetchRemoteClaim(ctx context.Context, live *liveState, ip neti
 	}
 }
 
-// fetchPolicies finds the pods that may own one of entries, which NetworkPolicies produced for ip. It records the policies that
-// select each such pod in live.policies, and any error in live.policyErrors. No request is made for a pod that has a different
-// IP or is outside the policies' namespaces.
+// fetchPolicies lists the NetworkPolicies that select each possible owner of the given entries. All entries are for ip
+// and come from NetworkPolicies. A possible owner is in the namespace of an entry's policy, and lists one of that
+// entry's IPs in its status or annotations. fetchPolicies records the results in live.policies, and any error in
+// live.policyErrors.
 func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
 	for i := range live.pods {
 		pod := &live.pods[i]
@@ -304,9 +309,9 @@ func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.A
 	}
 }
 
-// fetchTruncatedPods handles the pods that use ip and have too many labels or ports to cache. It gets each one from the API
-// server, and records in live.excluded which of the entries' sets the pod does not belong in. Without this, a pod could stay
-// in the sets of the IP's previous pod by making its labels too large to cache.
+// fetchTruncatedPods gets the pods with ip from the API server if they have too many labels or ports to cache. For each
+// such pod and each entry, live.excluded records whether the pod is outside the entry's set. Otherwise, a pod could use
+// oversized labels to stay in the sets of the IP's previous pod.
 func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip netip.Addr, entries []ruleEntry) {
 	holders := live.findHolders(&entries[0].Entry) // all entries have the same IP, so any of them will do
 	seen := map[string]bool{}                      // a pod can be both listed and cached
@@ -322,7 +327,7 @@ func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip ne
 			continue
 		}
 
-		// Limit the cache to the entries' sets, because the pod belongs in very many.
+		// The pod belongs in very many sets, so cache only the entries' sets.
 		cache := membershipCache{sets: map[string]bool{}}
 		for _, e := range entries {
 			cache.sets[e.Table] = true

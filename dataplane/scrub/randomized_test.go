@@ -109,11 +109,11 @@ func (sim *simulator) clearFaults() {
 	}
 }
 
-// checkRemainingEntries checks that the CIDR entries are intact, and that no entry remains that the model allows the agent to
-// remove and that the agent cannot have missed.
+// checkRemainingEntries checks that the CIDR entries are intact and that no stale entry remains. An entry counts as
+// stale if the model allows the removal and the agent cannot have missed the entry.
 func (sim *simulator) checkRemainingEntries() {
-	// The agent may remove the entry of an existing interface that has had another IP, but it is not required to. Without the
-	// history of their IPs, the model keeps the entries of all existing interfaces.
+	// If an existing interface has had another IP, the agent may remove the interface's entry but does not have to.
+	// Clearing interfaceIPs makes the model keep the entries of all existing interfaces.
 	actual := sim.actualState
 	actual.interfaceIPs = nil
 
@@ -190,9 +190,10 @@ func (sim *simulator) isAnnotatedByPendingPod(ip netip.Addr) bool {
 	return false
 }
 
-// mustRemoveReason explains why the agent must have removed e by now, assuming that the model allows its removal. It returns
-// "" if the agent may have missed e, because the entry was written after the agent had finished with the IP, or because the IP
-// had another owner when the agent checked.
+// mustRemoveReason explains why the agent must have removed e by now. It assumes that the model allows the removal. It
+// returns "" if the agent may have missed e, for example because:
+//   - The writer added e after the agent had finished with the IP.
+//   - The IP had another owner when the agent checked.
 func (sim *simulator) mustRemoveReason(target *Target, table *simTable, e dataplane.Entry) string {
 	ownerships := sim.model.ownerships(e.IP, simGracePeriod)
 	for _, state := range ownerships {
@@ -231,8 +232,11 @@ func (sim *simulator) wasWrittenInTime(table *simTable, e dataplane.Entry, relea
 	return !sim.hadErrors && scrubbedSinceRelease && writtenAt.Before(scrubbedAt.Add(simGracePeriod))
 }
 
-// hadOtherOwner reports whether ip has had an owner since the pod with the given UID released it or lost its sandbox. Neither
-// the pod's leftover sandbox nor the continued loss of its sandbox counts. Remote owners count only with ScopeCluster.
+// hadOtherOwner reports whether ip has had an owner since release.since. At that time, the pod with the given UID
+// released the IP or lost its sandbox. These do not count as owners:
+//   - The pod's leftover sandbox.
+//   - The pod itself, while the same sandbox loss continues.
+//   - Remote pods, unless the scope is ScopeCluster.
 func (sim *simulator) hadOtherOwner(ip netip.Addr, scope Scope, uid string, release ownership) bool {
 	if scope == ScopeCluster && sim.lastHeldRemotely[ip].After(release.since) {
 		return true
@@ -251,8 +255,9 @@ func (sim *simulator) hadOtherOwner(ip netip.Addr, scope Scope, uid string, rele
 	return false
 }
 
-// lostInterfaceInTime reports whether the interface of e was deleted before the given release allowed removals. The entry is
-// then stale even if another pod has its IP. It returns false if the node ever had the IP, because that protects any entry.
+// lostInterfaceInTime reports whether e's interface was deleted before the release allowed removals. The entry is then
+// stale even if another pod has the IP. The result is false if the node ever had the IP, because a host IP protects
+// every entry.
 func (sim *simulator) lostInterfaceInTime(e dataplane.Entry, release ownership) bool {
 	deletedAt, deleted := sim.interfaceDeletedAt[e.Interface]
 	_, heldByNode := sim.lastHeld[e.IP][nodeOwner]

@@ -173,9 +173,11 @@ func (s *Scrubber) snapshotTracker() ([]podip.Pod, map[netip.Addr][]*podip.Relea
 // verifyTimeout bounds the live queries that follow a removal.
 const verifyTimeout = 3 * time.Second
 
-// verifyRemovals repeats the live queries after a removal, and restores the entries that are no longer confirmed stale. A pod
-// that acquired the IP during the removal may rely on the old entry. attempted includes failed removals, because they may have
-// taken effect anyway. The findings are updated in place.
+// verifyRemovals repeats the live queries after a removal, and restores the entries that are no longer confirmed stale.
+// A pod that acquired the IP during the removal may rely on the old entry.
+//
+// The attempted list includes failed removals, because a failed removal may still have taken effect. verifyRemovals
+// updates the findings in place.
 func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 	if len(attempted) == 0 {
 		return

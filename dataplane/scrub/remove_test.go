@@ -136,8 +136,8 @@ func TestScrubRetriesRestoredEntry(t *testing.T) {
 		f.tables["t"].add(newInterfaceEntry(deletedInterface))
 		f.releaseIPsOf("A")
 
-		// Pod B reuses the IP, but the entry is stale because its interface was deleted. B releases the IP during the removal,
-		// which starts a new grace period.
+		// Pod B reuses the IP, but the entry is stale because the entry's interface is gone. Pod B then releases the IP
+		// during the removal, which starts a new grace period.
 		f.updatePods("B run 10.0.0.1")
 		f.tables["t"].beforeRemove = func(context.Context) error {
 			f.releaseIPsOf("B")
@@ -221,8 +221,8 @@ func TestScrubNewerEntryLost(t *testing.T) {
 	})
 }
 
-// TestScrubRecreatedEntry verifies that it is not a restore failure if a table does not restore an entry because it is
-// recreated on demand, as a connection is.
+// TestScrubRecreatedEntry verifies that ErrRecreated does not count as a failed restore. A table returns that error for
+// an entry that is recreated on demand, such as a connection.
 func TestScrubRecreatedEntry(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
@@ -373,7 +373,8 @@ func TestScrubRemovesReaddedEntry(t *testing.T) {
 	})
 }
 
-// TestScrubAlreadyRemoved verifies that an entry that its writer removes first is not reported as removed.
+// TestScrubAlreadyRemoved verifies that the Scrubber does not report an entry as removed if the writer removed the
+// entry first.
 func TestScrubAlreadyRemoved(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")

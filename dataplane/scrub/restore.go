@@ -43,8 +43,8 @@ func (s *Scrubber) Tombstones() map[string]int {
 	return counts
 }
 
-// runOnSignal calls reconcile after each signal until ctx is canceled. reconcile returns whether it succeeded. If it did not, it
-// is called again after restoreRetryInterval, or at the next signal if that comes first.
+// runOnSignal calls the reconcile function after each signal until ctx is canceled. If the function returns false,
+// runOnSignal retries after restoreRetryInterval or at the next signal, whichever comes first.
 func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(context.Context) bool) {
 	var retry <-chan time.Time
 	for {
@@ -63,9 +63,11 @@ func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(co
 	}
 }
 
-// restoreFromCache adds removed set members back for the pods in the cache that need them, even for targets in Report mode. It
-// returns false if it needs to be retried. It runs on its own goroutine and makes no API requests, so that a slow sweep or API
-// server cannot leave a pod unprotected. Afterward, it wakes recheckHolders for the cases that the cache cannot decide.
+// restoreFromCache restores the set members that the cached pods need, even for targets in Report mode. It returns
+// false to request a retry. Afterward, it wakes recheckHolders for the cases that the cache cannot decide.
+//
+// restoreFromCache runs on its own goroutine and makes no API requests. A slow sweep or API server therefore cannot
+// leave a pod unprotected.
 func (s *Scrubber) restoreFromCache(ctx context.Context) bool {
 	defer notify(s.recheckNeeded)
 	if s.tombstones.isEmpty() {
@@ -105,8 +107,9 @@ func (s *Scrubber) restoreForHolders(ctx context.Context, holders map[netip.Addr
 	return allRestored
 }
 
-// findRestorableMembers returns, by IP, the tombstones whose member is still removed and is needed by one of the pods in holders.
-// In the returned copies, Pod is set to that pod.
+// findRestorableMembers returns the tombstones to restore, by IP. A tombstone qualifies if its member is still removed,
+// and a pod with the IP belongs in the set. The holders map gives the pods that use each IP. In each returned copy, Pod
+// names the pod that needs the member.
 func findRestorableMembers(tombstones []tombstone, holders map[netip.Addr][]*podip.Pod) map[netip.Addr][]tombstone {
 	cache := newMembershipCache(tombstones)
 	byIP := map[netip.Addr][]tombstone{}
@@ -122,8 +125,8 @@ func findRestorableMembers(tombstones []tombstone, holders map[netip.Addr][]*pod
 	return byIP
 }
 
-// restoreBatch adds the tombstones' members back to their sets, even if ctx is canceled, and reports each attempt. It returns
-// false if any attempt failed.
+// restoreBatch adds the tombstones' members back to their sets and reports each attempt. It ignores cancellation of
+// ctx. It returns false if any attempt failed.
 func (s *Scrubber) restoreBatch(ctx context.Context, batch []tombstone) bool {
 	errorsByID := s.tombstones.restore(context.WithoutCancel(ctx), tombstoneIDs(batch))
 	allRestored := true
@@ -210,9 +213,9 @@ func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 	}
 }
 
-// restoreForUnreportedIPs restores set members for pods that have a sandbox, but whose status does not show its IP yet. It
-// returns those pods by IP, and the caller passes the result as previous to the next call. Only IPs that appear in two
-// consecutive calls are restored, which gives a lagging pod watch time to catch up.
+// restoreForUnreportedIPs restores set members for pods whose sandbox has an IP that the pod status does not show yet.
+// It returns those pods by IP. The caller passes the result to the next call as the previous argument. An IP must
+// appear in two consecutive calls to be restored, which gives a lagging pod watch time to catch up.
 func (s *Scrubber) restoreForUnreportedIPs(ctx context.Context, previous map[netip.Addr][]*podip.Pod) map[netip.Addr][]*podip.Pod {
 	tombstones := slices.DeleteFunc(s.tombstones.list(), func(t tombstone) bool { return t.Restored })
 	if len(tombstones) == 0 {
@@ -255,12 +258,12 @@ func awaitsSandbox(pod podip.Pod) bool {
 	return pod.NeedsIP() || (!pod.HostNetwork && pod.HasLostSandbox())
 }
 
-// inferHolders works out which pods use the IPs that no pod status shows yet, from sandboxes and host routes, and returns the
-// pods by IP.
+// inferHolders returns, by IP, the pods that use an IP that no pod status shows yet. It infers those pods from
+// sandboxes and host routes.
 //
-// A sandbox names its pod, but a route does not, so a route is assumed to belong to the pod that released its IP. If no
-// sandboxes are known and a pod that awaits one matches no route, that pod may have been given any of the routed IPs. The
-// assumption is then unsafe, and the result is nil.
+// A sandbox names its pod. A route does not, so inferHolders attributes a route to the pod that released the IP. That
+// guess is unsafe if no sandboxes are known and some waiting pod matches no route, because that pod may have any of the
+// routed IPs. inferHolders then returns nil.
 func inferHolders(
 	tombstones []tombstone, pods []podip.Pod, host dataplane.HostState, sandboxes []podip.Sandbox,
 ) map[netip.Addr][]*podip.Pod {
@@ -284,7 +287,9 @@ func inferHolders(
 	return inferred
 }
 
-// inferPodIPs returns the IPs of the pod's ready sandboxes, and the IPs that the pod released earlier and that have a host route.
+// inferPodIPs returns the IPs that the pod appears to use:
+//   - The IPs of the pod's ready sandboxes.
+//   - Each IP that has a host route and a tombstone that names the pod.
 func inferPodIPs(pod *podip.Pod, tombstones []tombstone, host dataplane.HostState, sandboxes []podip.Sandbox) []netip.Addr {
 	var ips []netip.Addr
 	for _, sandbox := range sandboxes {

@@ -13,9 +13,10 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// recheckHolders gets pods from the API server when the cache is not enough to decide whether their IP belongs in a set, and
-// then restores or removes the set member. This is needed for a pod with too many labels or ports to cache, and for a pod
-// that no longer appears to belong in a set that its IP was restored to. It returns false if it needs to be retried.
+// recheckHolders restores or removes the set members that the cache alone cannot decide on. It returns false to request
+// a retry. It gets a pod from the API server in two cases:
+//   - The pod has too many labels or ports to cache.
+//   - The pod's IP was restored to a set, but the cached pod no longer belongs in that set.
 func (s *Scrubber) recheckHolders(ctx context.Context) bool {
 	if s.tombstones.isEmpty() {
 		s.rechecked = nil
@@ -73,8 +74,11 @@ func (r recheckInput) equal(other recheckInput) bool {
 	return slices.Equal(r.identities, other.identities) && r.tombstones == other.tombstones && r.revocable == other.revocable
 }
 
-// recheckIP gets the cached pods, which all use one IP, from the API server. It restores the IP to the sets that the pods belong
-// in. revocable lists the members that the cache says should be removed again; it removes those that the API server confirms.
+// recheckIP corrects the set members of one IP. The cached argument lists the cached pods with that IP. recheckIP gets
+// those pods from the API server, and then:
+//   - Restores the IP to the sets that the pods belong in.
+//   - Removes each member in the revocable list, if the API server confirms that none of the pods belongs in the set.
+//
 // It logs any failure and returns false.
 func (s *Scrubber) recheckIP(ctx context.Context, cached []*podip.Pod, revocable []tombstone, targets []Target) bool {
 	logFailure := func(err error) {
@@ -111,9 +115,13 @@ func (s *Scrubber) refreshHolders(ctx context.Context, cached []*podip.Pod) (map
 	return holdersByIP(pods), nil
 }
 
-// findRevocableMembers returns the tombstones of restored members that should be removed again: the target is enforced, and the
-// IP is in use, but not by a pod that belongs in the set. The table's writer may not know about a restored member, and would then
-// never remove it. In the returned copies, Pod is set to a pod that uses the IP.
+// findRevocableMembers returns the tombstones of restored members that the Scrubber should remove again. The table's
+// writer may not know about a restored member, and would then never remove it. A member qualifies if all of these hold:
+//   - The target is enforced.
+//   - At least one pod uses the IP, according to the holders map.
+//   - None of those pods belongs in the set.
+//
+// In each returned copy, Pod names a pod that uses the IP.
 func findRevocableMembers(tombstones []tombstone, targets []Target, holders map[netip.Addr][]*podip.Pod) []tombstone {
 	cache := newMembershipCache(tombstones)
 	var revocable []tombstone

@@ -40,7 +40,8 @@ func TestRuntimeConfirmsSandboxRemoval(t *testing.T) {
 		f.wait(gracePeriod)
 		f.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
 
-		// A's sandbox is removed. The next retry removes the entry, without waiting for the termination grace period.
+		// The new list omits pod A's sandbox. The next retry removes the entry, without waiting for the termination
+		// grace period.
 		r.setSandboxes("B 10.0.0.2")
 		f.wait(initialBackoff)
 		f.expectFinding("t", "10.0.0.1", "Remove PodNotFound, removed")
@@ -48,8 +49,8 @@ func TestRuntimeConfirmsSandboxRemoval(t *testing.T) {
 	})
 }
 
-// TestRuntimeLateEntry verifies that the Scrubber tracks the IP of a force-deleted pod for as long as its containers may
-// run, so that it also removes an entry that is added after the first sweep.
+// TestRuntimeLateEntry verifies that the Scrubber removes an entry that appears after the first sweep. The Scrubber
+// must track the IP of a force-deleted pod for as long as the pod's containers may run.
 func TestRuntimeLateEntry(t *testing.T) {
 	withRuntime(t, func(f *fixture, r *fakeRuntime) {
 		f.updatePods("A run 10.0.0.1")
@@ -62,6 +63,7 @@ func TestRuntimeLateEntry(t *testing.T) {
 		// An entry appears later. It is removed a minute after the deletion: the pod's termination grace period of 30s plus
 		// 30s.
 		f.tables["t"].put("10.0.0.1")
+		// Without arguments, setSandboxes removes pod A's sandbox.
 		r.setSandboxes()
 		f.wait(45 * time.Second)
 		f.expectNoEntries("t")
@@ -106,15 +108,15 @@ func TestRuntimeSandboxHoldsIP(t *testing.T) {
 			t.Errorf("got %q, want %q", finding.Message, want)
 		}
 
-		// The sandbox is removed.
+		// Without arguments, setSandboxes removes pod A's sandbox.
 		r.setSandboxes()
 		f.wait(5 * time.Minute)
 		f.expectNoEntries("t")
 	})
 }
 
-// TestRuntimeClaims verifies that an entry is kept while a sandbox has its IP, even though the API server shows that pod A
-// has released it.
+// TestRuntimeClaims verifies that the Scrubber keeps an entry while a sandbox has the entry's IP, even though the API
+// server shows that pod A has released the IP.
 func TestRuntimeClaims(t *testing.T) {
 	for name, test := range map[string]struct {
 		podUpdate string // new state of pod A ("A run" has no IP); empty to delete it
@@ -125,7 +127,8 @@ func TestRuntimeClaims(t *testing.T) {
 		"sandbox outlives finished pod": {podUpdate: "A succeeded 10.0.0.1", sandbox: "A 10.0.0.1"},
 		"IP reused":                     {podUpdate: "A run", sandbox: "B 10.0.0.1"},
 		"IP reused as secondary":        {podUpdate: "A run", sandbox: "B fd00::9 10.0.0.1"},
-		// The sandbox of a static pod does not have the UID of its mirror pod in the API server.
+		// A static pod's sandbox and its mirror pod in the API server have different UIDs. This case has no podUpdate,
+		// so pod A is deleted.
 		"static pod with a different UID": {sandbox: "0123 10.0.0.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -227,6 +230,7 @@ func TestRuntimeRecheck(t *testing.T) {
 // TestRuntimeDisabled verifies that the termination grace period applies while no runtime is configured.
 func TestRuntimeDisabled(t *testing.T) {
 	withRuntime(t, func(f *fixture, r *fakeRuntime) {
+		// The test never gives pod A a sandbox.
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
 		f.deletePods("A")
@@ -258,7 +262,7 @@ func TestPlanQueriesRuntime(t *testing.T) {
 		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2")},
 	}}}
 
-	// The fake runtime always has a sandbox for pod Z. Plan trusts the runtime only if it has one for a running pod.
+	// Plan trusts the runtime only if a running pod has a sandbox there. The fake runtime always has pod Z's sandbox.
 	r := &fakeRuntime{}
 	snapshot := &Snapshot{Node: []podip.Pod{parsePodSpec("Z host run")}, Runtime: r}
 

@@ -43,9 +43,9 @@ type scheduleEntry struct {
 
 func newSchedule() *schedule { return &schedule{entries: map[*podip.Release]*scheduleEntry{}} }
 
-// update makes the schedule match releases: it adds the new ones, which it also returns, and drops those that are no longer
-// listed. A new release is first swept when its entries may be removed. The exception is a lost sandbox, which is swept
-// immediately so that it is reported.
+// update makes the schedule match the given releases. It adds and returns the new releases, and drops the releases that
+// are no longer listed. The first sweep of a release is due when the entries may be removed. A sandbox loss is due
+// immediately, so that the sweep reports the loss.
 func (s *schedule) update(releases []*podip.Release, gracePeriod time.Duration) (added []*podip.Release) {
 	current := make(map[*podip.Release]bool, len(releases))
 	for _, release := range releases {
@@ -78,8 +78,9 @@ func (s *schedule) makeAllDue(now time.Time) {
 	}
 }
 
-// skipBackoff schedules those of ips that are backing off after a failure to be swept now. It is called when a pod reports the
-// IPs in its status. Their entries may have been kept because an unidentified sandbox had the IP, and can now be decided.
+// skipBackoff makes each of the given IPs due now if the IP is backing off after a failure. UpdatePod calls it with the
+// IPs in a pod's status. An earlier sweep may have kept the entries because an unidentified sandbox had the IP. Now
+// that the pod is known, a sweep can decide.
 func (s *schedule) skipBackoff(ips []netip.Addr, now time.Time) {
 	for r, e := range s.entries {
 		if e.failureBackoff > 0 && slices.Contains(ips, r.IP) {
@@ -129,8 +130,8 @@ func (s *schedule) dueIPs(releases []*podip.Release, now time.Time, limit int) m
 	return selected
 }
 
-// startCooldown delays the next sweep in proportion to took, the duration of the one that just finished, so that pod churn does
-// not cause continuous table reads.
+// startCooldown delays the next sweep so that pod churn does not cause continuous table reads. The delay is
+// proportional to the took argument, which is the duration of the last sweep.
 func (s *schedule) startCooldown(now time.Time, took time.Duration) {
 	minInterval := minCooldown
 	if s.batchFull { // pace bulk removals so that an operator can intervene
@@ -153,9 +154,11 @@ type sweepResult struct {
 	kept    bool // an entry was kept for a reason that may be temporary
 }
 
-// reschedule sets when to sweep a released IP again, given the result of the sweep that started at now. It returns true if the
-// release needs no further sweeps. removableAt is the time from which the IP's entries may be removed, taking all releases of
-// the IP into account. A release that is not in the schedule is ignored.
+// reschedule sets the time of a release's next sweep, based on the result of the last sweep. It returns true if the
+// release needs no further sweeps. It ignores a release that is not in the schedule.
+//
+// The now argument is the start time of the last sweep. removableAt is the earliest time at which all releases of the
+// IP allow a removal.
 func (s *schedule) reschedule(
 	release *podip.Release, result sweepResult, removableAt, now time.Time, gracePeriod time.Duration,
 ) (done bool) {

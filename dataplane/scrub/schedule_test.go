@@ -330,7 +330,7 @@ func TestScheduleReschedule(t *testing.T) {
 		})
 	}
 
-	// After a sweep that comes too early to remove entries, the next one is scheduled for the earliest time that can.
+	// If a sweep runs too early to remove entries, the next sweep runs as soon as removal is allowed.
 	t.Run("containers may still run", func(t *testing.T) {
 		for _, result := range []sweepResult{{}, {waiting: true}, {kept: true}} {
 			for _, reason := range []verdict.Reason{verdict.IPReleased, verdict.SandboxLost} {

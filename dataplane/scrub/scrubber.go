@@ -245,8 +245,8 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 // saveInterval rate-limits journal writes on nodes with high pod churn.
 const saveInterval = 200 * time.Millisecond
 
-// runJournalWriter saves the journal when it has changed, at most once per saveInterval, until ctx is canceled. lastErr is
-// passed to saveJournal.
+// runJournalWriter saves the journal after each change, at most once per saveInterval, until ctx is canceled. lastErr
+// remembers the last write error, so that a repeated error is logged only once.
 func (s *Scrubber) runJournalWriter(ctx context.Context, lastErr *string) {
 	for {
 		select {
@@ -262,8 +262,9 @@ func (s *Scrubber) runJournalWriter(ctx context.Context, lastErr *string) {
 	}
 }
 
-// saveJournal writes the tombstones and the pod checkpoint to disk, each only if it has changed. A failed write is logged, and
-// is retried by the next call. lastErr carries the checkpoint's last write error between calls, so that it is logged only once.
+// saveJournal writes the tombstones and the pod checkpoint to disk, each only if it has changed. It logs a failed
+// write, and the next call retries the write. lastErr remembers the checkpoint's last write error, so that saveJournal
+// does not log the same error repeatedly.
 func (s *Scrubber) saveJournal(lastErr *string) {
 	if err := s.tombstones.flush(); err != nil {
 		s.Log.Warn("failed to save tombstones", zap.Error(err))
@@ -323,8 +324,8 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	s.OnReports(reports, s.Now().Sub(sw.now))
 }
 
-// startSweep returns a sweep of the IPs that are due now, along with the targets and cached pods at the same instant. It also
-// prunes the tracker, and postpones the periodic check of table states, which every sweep performs.
+// startSweep returns a sweep of the IPs that are due now, and a snapshot of the targets and cached pods. It prunes the
+// tracker first. Every sweep checks the table states, so startSweep also postpones the periodic check.
 func (s *Scrubber) startSweep() (sw *sweep, targets []Target, cachedPods []podip.Pod) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -348,8 +349,8 @@ func (s *Scrubber) startSweep() (sw *sweep, targets []Target, cachedPods []podip
 	return sw, s.targets, s.tracker.Pods()
 }
 
-// scheduleNext decides when to sweep each IP of a finished sweep again, based on the findings in reports. A release that
-// needs no further sweeps is removed from the tracker.
+// scheduleNext uses the findings of a finished sweep to decide when to sweep each IP again. It drops a release from the
+// tracker if the release needs no further sweeps.
 func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	results := map[netip.Addr]sweepResult{}
 	readFailed := false

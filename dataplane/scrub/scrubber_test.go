@@ -36,7 +36,8 @@ func TestScrubAfterGracePeriod(t *testing.T) {
 		f.wait(time.Hour)
 		f.expectEntries("t", "10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "10.0.0.3", "192.168.0.1", "fd00::1")
 
-		// Pod A releases its IPv4 address. The entries are removed from the enforced tables after exactly 10s.
+		// The spec omits 10.0.0.1, so pod A releases that IP. The enforced tables lose the IP's entries exactly 10s
+		// later.
 		f.updatePods("A run fd00::1")
 		f.drainSweepTimes()
 		f.wait(gracePeriod - time.Nanosecond)
@@ -172,7 +173,8 @@ func TestScrubSandboxLost(t *testing.T) {
 		f.expectFinding("scrub", "10.0.0.1", "Wait SandboxLost")
 		f.expectFinding("both", "10.0.0.1", "Wait SandboxLost")
 
-		// B and C recover within the grace period, so only A's entry is removed, and only from the enforced table that opts in.
+		// Pods B and C recover within the grace period: their specs omit "sandboxlost". Only pod A's entry is removed,
+		// and only from table "scrub".
 		f.wait(5 * time.Second)
 		f.updatePods("B run 10.0.0.2")
 		f.setAPIPods("C run 10.0.0.3") // recovered, but the watch lags
@@ -196,14 +198,14 @@ func TestScrubSandboxLost(t *testing.T) {
 	})
 }
 
-// TestScrubSandboxLostSharedIP verifies that an IP is scrubbed only after the sandbox loss of every holder was
-// observed.
+// TestScrubSandboxLostSharedIP verifies that the Scrubber removes a shared IP only after it has observed that every pod
+// with the IP lost its sandbox.
 func TestScrubSandboxLostSharedIP(t *testing.T) {
 	withTargets(t, []targetSpec{{name: "t", scrubOnSandboxLoss: true}}, func(f *fixture) {
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
 
-		// Each IP is in the status of two pods, and all four have lost their sandboxes. The Scrubber has observed that for both
-		// pods with 10.0.0.2, but for only one with 10.0.0.1.
+		// Pods A and B list 10.0.0.1, and pods C and D list 10.0.0.2. All four pods have lost their sandboxes. The
+		// Scrubber has not observed pod B yet.
 		f.updatePods("A run sandboxlost 10.0.0.1", "C run sandboxlost 10.0.0.2", "D run sandboxlost 10.0.0.2")
 		f.setAPIPods("B run sandboxlost 10.0.0.1") // not observed yet
 		f.wait(gracePeriod)
@@ -219,7 +221,7 @@ func TestScrubSandboxLostInCluster(t *testing.T) {
 	withTargets(t, []targetSpec{{name: "t", clusterScope: true, scrubOnSandboxLoss: true}}, func(f *fixture) {
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
 
-		// Pods A and B lose their sandboxes. B's IP is also in the status of a pod on another node, which counts as its owner
+		// Pods A and B lose their sandboxes. Pod X on another node also lists pod B's IP. Pod X counts as the owner
 		// even though it has lost its sandbox too.
 		f.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2")
 		f.setRemotePod("X run sandboxlost 10.0.0.2")
@@ -296,7 +298,7 @@ func TestScrubModes(t *testing.T) {
 		synctest.Wait()
 		f.expectEntries("t", "10.0.0.2")
 
-		// Switching back to Report mode one second before B's entry would be removed keeps it.
+		// Switch back to Report mode one second before the removal is due. Pod B's entry must stay.
 		f.deletePods("B")
 		f.wait(59 * time.Second)            // of the 60s for which the containers of a force-deleted pod may run
 		f.targets = slices.Clone(f.targets) // the Scrubber still uses the old slice
@@ -499,7 +501,7 @@ func TestScrubTooManyReleases(t *testing.T) {
 		f.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
 		f.wait(recheckInterval)
 
-		// The oldest releases are those of 10.0.0.1 by pod ns/p0, and of 10.0.0.2 by pod ns/p1.
+		// The Scrubber drops the two oldest releases: 10.0.0.1 (pod ns/p0) and 10.0.0.2 (pod ns/p1).
 		dropped := f.logs.FilterMessageSnippet("dropping the oldest").All()
 		if len(dropped) != 2 {
 			t.Fatalf("got logs %v, want two dropped releases", dropped)
@@ -551,8 +553,8 @@ func TestScrubUnderLoad(t *testing.T) {
 	})
 }
 
-// rewriteEntries simulates a busy writer until ctx is canceled. In every table, it keeps rewriting the entry of ip, checks that
-// it is present, and adds and removes entries for five of its ports in rotation.
+// rewriteEntries simulates a busy writer until ctx is canceled. In every table, it repeatedly rewrites the entry for ip
+// and checks that the entry exists. It also adds and removes entries for five ports of ip in rotation.
 func (f *fixture) rewriteEntries(ctx context.Context, ip string) {
 	const ports = 5
 	for i := 0; ctx.Err() == nil; i++ {

@@ -26,7 +26,7 @@ type op struct {
 // hasBit reports whether the given bit of the variant is set. Ops use the bits as independent coin flips.
 func (o op) hasBit(bit int) bool { return o.variant>>bit&1 != 0 }
 
-// usesHostNetwork reports whether a pod that the op creates uses the host network, which one in 16 does.
+// usesHostNetwork reports whether the op's new pod uses the host network. One pod in 16 does.
 func (o op) usesHostNetwork() bool { return o.variant%16 == 15 }
 
 // GoString formats the op for rapid's failure output.
@@ -256,7 +256,7 @@ func (sim *simulator) newPod(o op) podip.Pod {
 	}
 }
 
-// writePodEntries adds the pod's IPs to a random subset of the tables: to the ith table if bit i of o's variant is set.
+// writePodEntries adds the pod's IPs to a random subset of the tables. Bit i of o.variant selects table i.
 func (sim *simulator) writePodEntries(p podip.Pod, o op) {
 	for i, table := range sim.tables {
 		if !o.hasBit(i) {
@@ -340,8 +340,8 @@ func (sim *simulator) runPod(o op) {
 	}
 }
 
-// makePodPending creates a pod in phase Pending, or returns an existing one to that phase and clears its IPs. It ignores an
-// existing pod that has finished or uses the host network.
+// makePodPending creates a pod in phase Pending. If the pod already exists, makePodPending resets the phase to Pending
+// and clears the IPs. It ignores an existing pod that has finished or uses the host network.
 func (sim *simulator) makePodPending(o op) {
 	p, exists := sim.findPod(o.pod)
 	switch {
@@ -594,8 +594,8 @@ func (sim *simulator) toggleAPIServer() {
 	}
 }
 
-// toggleWatchLag makes the pod watch of a running agent fall behind, or stop lagging. It then catches up, unless the API server
-// is down.
+// toggleWatchLag starts or ends a lag in the running agent's pod watch. When the lag ends, the watch catches up, unless
+// the API server is down.
 func (sim *simulator) toggleWatchLag() {
 	agentRunning := sim.agent != nil
 	sim.watchLagging = agentRunning && !sim.watchLagging
@@ -663,8 +663,8 @@ func (sim *simulator) queueMidSweepOp(o op) {
 	sim.tracef("queued for sweep stage %q: %s pod=%d addr=%d variant=%d", stage, queued.kind, o.pod, o.addr, o.variant)
 }
 
-// runWriter adds, modifies or removes an entry independently of pod events, as a table's writer might. If the table's entries
-// refer to interfaces, a new entry refers to that of any current or former pod.
+// runWriter adds, modifies or removes an entry independently of pod events, as a table's writer might. In a table with
+// interfaces, a new entry refers to the interface of a random current or former pod.
 func (sim *simulator) runWriter(o op) {
 	table := sim.tables[sim.tableIndex(o)]
 	ip := simIPv4s[o.addr]

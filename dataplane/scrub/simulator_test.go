@@ -107,8 +107,8 @@ type simTable struct {
 	mustRestore   map[string]string    // entries that the sweep must restore, with the reason
 }
 
-// setReadFailure makes reads fail with err before they return any entry. nil clears the error. Either way, a read first applies
-// the ops that are queued for it.
+// setReadFailure makes reads fail with err before they return any entry. A nil err clears the failure. Every read first
+// applies the ops queued for stageRead.
 func (t *simTable) setReadFailure(err error) {
 	t.beforeRead = func(context.Context) error {
 		t.sim.runMidSweepOps(stageRead)
@@ -129,9 +129,9 @@ func (t *simTable) put(e dataplane.Entry) {
 	t.sim.interfaceIPs[e.Interface][e.IP] = true
 }
 
-// Remove removes entries and checks each removal against the model. An entry that the model keeps is not an error yet,
-// because its IP may have come into use after the agent's last check. It is recorded in mustRestore, and the sweep must
-// restore it.
+// Remove removes entries and checks each removal against the model. Removing an entry that the model keeps is not an
+// error yet, because the IP may have come into use after the agent's last check. Remove records such an entry in
+// mustRestore, and the sweep must restore the entry.
 func (t *simTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	sim := t.sim
 	outcomes := t.memTable.Remove(ctx, entries)
@@ -218,8 +218,8 @@ func newSimulator(rt *rapid.T, dir string, stats *simStats) *simulator {
 	return sim
 }
 
-// addRandomTable adds a table and its target, with randomly drawn options. The table's hooks apply the ops that are queued for
-// each stage of a sweep.
+// addRandomTable adds a table and its target, with random options. At each stage of a sweep, the table's hooks apply
+// the ops queued for that stage.
 func (sim *simulator) addRandomTable() {
 	index := len(sim.tables)
 	name := fmt.Sprint("t", index)
@@ -295,9 +295,9 @@ func (sim *simulator) runMidSweepOps(stage sweepStage) {
 	}
 }
 
-// ListNodePods implements Cluster. It computes its response first, and then applies the ops that are queued for stageQuery, so
-// that the agent acts on an outdated list. It does not apply them after the list that follows a removal, because that is the
-// agent's last chance to notice a change.
+// ListNodePods implements Cluster. It computes the response before it applies the ops queued for stageQuery, so the
+// agent acts on an outdated list. The list that follows a removal applies no ops, because that list is the agent's last
+// chance to notice a change.
 func (sim *simulator) ListNodePods(context.Context) ([]podip.Pod, error) {
 	pods := slices.Collect(maps.Values(sim.localPods))
 	wasDown := sim.apiDown
@@ -356,8 +356,8 @@ func (sim *simulator) Host() (dataplane.HostState, error) {
 	return dataplane.HostState{IPs: maps.Clone(sim.host.IPs), Interfaces: maps.Clone(sim.host.Interfaces)}, nil
 }
 
-// recordOwners records that the current owners of each IP hold it at sim.now. It must be called whenever the owners or the time
-// change, so that mustRemoveReason can tell whether an IP has been unused since its release.
+// recordOwners records the owners of each IP at sim.now. mustRemoveReason uses this history to tell whether an IP has
+// been unused since its release. Call recordOwners whenever the owners or the time change.
 func (sim *simulator) recordOwners() {
 	for _, ip := range slices.Concat(simIPv4s, simIPv6s) {
 		sim.recordLocalOwners(ip)
@@ -365,8 +365,10 @@ func (sim *simulator) recordOwners() {
 	}
 }
 
-// recordLocalOwners records the owners of ip on this node: pods that hold it, actually or in the agent's view, sandboxes that
-// the agent can see, and the node itself.
+// recordLocalOwners records the owners of ip on this node:
+//   - Pods that hold the IP, in reality or in the agent's view.
+//   - Sandboxes with the IP, if the agent has a container runtime.
+//   - The node itself.
 func (sim *simulator) recordLocalOwners(ip netip.Addr) {
 	for uid, p := range sim.localPods {
 		if !p.HasIP(ip) {

@@ -69,8 +69,8 @@ func (t *tableScan) state() (dataplane.TableState, string) {
 	return dataplane.StateUnavailable, t.err.Error()
 }
 
-// report returns a TargetReport with the table's state but no findings. Its message is the read error if there was one, or
-// else the reason why the target is report-only, if it is.
+// report returns a TargetReport with the table's state but no findings. The message is the read error, if any.
+// Otherwise, the message of a report-only target explains why the target is report-only.
 func (t *tableScan) report() TargetReport {
 	r := TargetReport{Target: t.target.Name}
 	r.State, r.Message = t.state()
@@ -112,9 +112,10 @@ func (sw *sweep) buildFinding(target *Target, e dataplane.Entry) Finding {
 	return finding
 }
 
-// decideEntry returns the decision on an entry, and the release that it is based on. Several pods may have released the IP in
-// turn, and the entry may belong to any of them, so each release is evaluated and the most conservative decision wins. If no
-// pod that may have owned the entry released the IP, the entry is kept and the returned release is nil.
+// decideEntry returns the decision on an entry, and the release behind that decision. Several pods may have released
+// the IP in turn, and any of those pods may have owned the entry. decideEntry therefore evaluates each release and
+// picks the most conservative decision. If no release applies to the entry, the verdict is Keep and the returned
+// release is nil.
 func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decision, *podip.Release) {
 	releases := sw.releasesFor(&e)
 	if len(releases) == 0 {
@@ -147,8 +148,8 @@ func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decisio
 	return safestDecision, decidingRelease
 }
 
-// releasesFor returns the releases of e.IP by pods that may have owned e. If a NetworkPolicy produced the entry, that excludes
-// pods in other namespaces. The caller must not modify the result.
+// releasesFor returns the releases of e.IP by pods that may have owned e. If a NetworkPolicy produced e, only pods in
+// the policy's namespace qualify. The caller must not modify the result.
 func (sw *sweep) releasesFor(e *dataplane.Entry) []*podip.Release {
 	if e.Policy == "" {
 		return sw.releases[e.IP]
@@ -239,9 +240,11 @@ func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
 	}
 }
 
-// addTombstoneEvidence fills in the evidence for a set member that this agent would have to restore for a later pod. That
-// works only if the IP stays on this node, and if it is known which pods belong in the set. rule is the target's membership
-// rule, or empty if it has none. With a rule, it also detects that the IP's new pod does not belong in the set.
+// addTombstoneEvidence fills in the evidence for a set member that the agent would have to restore for a later pod. A
+// restore works only if the IP stays on this node and the agent knows which pods belong in the set.
+//
+// The rule argument is the target's membership rule, and may be empty. With a rule, addTombstoneEvidence also sets
+// NonMember if the IP's new pod does not belong in the set.
 func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 	e := &evidence.Entry
 	evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError, sw.identityErrors[e.IP])

@@ -43,9 +43,9 @@ type tombstone struct {
 	Value      []byte     `json:"value,omitempty"`
 }
 
-// newTombstone returns the record that is needed to restore the finding's entry after its removal. releases are all releases of
-// the entry's IP. If the target has no membership rule, the tombstone remembers the labels of each pod that released the IP, so
-// that the entry can be restored for a pod with the same labels.
+// newTombstone returns the record that the Scrubber needs to restore the finding's entry after a removal. The caller
+// passes all releases of the entry's IP. If the target has no membership rule, the tombstone stores a hash of each
+// releasing pod's namespace and labels. The Scrubber later restores the entry for a pod with the same hash.
 func newTombstone(target *Target, f *Finding, releases []*podip.Release) tombstone {
 	t := tombstone{
 		Target:     target.Name,
@@ -88,8 +88,9 @@ func (t *tombstone) entry() dataplane.Entry {
 	return dataplane.Entry{Table: t.Set, Generation: t.Generation, IP: t.IP, Text: t.Text, Key: t.Key, Value: t.Value}
 }
 
-// matches reports whether pod, which now uses the tombstone's IP, belongs in the set. The membership rule decides if there is
-// one. Otherwise, the pod must be the one that released the IP, or have the same namespace and labels as a pod that did.
+// matches reports whether the pod belongs in the tombstone's set. The pod must be a current user of the tombstone's IP.
+// If the tombstone has a membership rule, the rule decides. Otherwise, the pod must be t.Pod, or have the same
+// namespace and labels as a pod that released the IP.
 func (t *tombstone) matches(pod *podip.Pod, cache *membershipCache) bool {
 	if t.Membership != "" {
 		entry := t.entry()
@@ -98,15 +99,16 @@ func (t *tombstone) matches(pod *podip.Pod, cache *membershipCache) bool {
 	return pod.UID == t.Pod.UID || slices.Contains(t.LabelHashes, labelsHash(pod.Identity))
 }
 
-// isObsolete reports whether the tombstone is no longer needed, given whether its member is currently in the kernel's set.
+// isObsolete reports whether the tombstone is no longer needed. The presence argument says whether the kernel's set
+// currently has the member.
 func (t *tombstone) isObsolete(presence dataplane.Presence) bool {
 	switch presence {
 	case dataplane.Present:
-		// With a membership rule, the tombstone is kept so that the member can be removed again if its pod stops belonging in
-		// the set. Without one, the writer's next resync takes care of that.
+		// With a membership rule, keep the tombstone. The Scrubber needs it to remove the member again if the pod stops
+		// belonging in the set. Without a rule, the writer's next resync removes such a member.
 		return t.Membership == ""
 	case dataplane.Absent:
-		// If the member had been restored, the writer has deleted it since, and so knows that it is missing.
+		// A restored member is absent only if the writer deleted it. The writer then knows that the member is missing.
 		return t.Restored
 	default:
 		// The set was destroyed or rebuilt.

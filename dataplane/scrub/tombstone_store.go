@@ -75,7 +75,7 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 		result := outcomes[i].Result
 		switch {
 		case result == dataplane.NotFound, result == dataplane.Conflict:
-			// This call did not remove the member. Keep an earlier tombstone, because a concurrent removal may have.
+			// This call did not remove the member, but a concurrent call may have. Keep any earlier tombstone.
 			delete(s.items, t.id())
 			if earlier, ok := previous[t.id()]; ok {
 				s.items[t.id()] = earlier
@@ -122,8 +122,8 @@ func (s *tombstoneStore) restore(ctx context.Context, ids []string) map[string]e
 	return errorsByID
 }
 
-// observeLocked updates the store with the knowledge of whether the tombstone's member is in its set. It drops the tombstone if
-// it is no longer needed, and otherwise marks it as restored if the member is present. The caller must hold s.mu.
+// observeLocked records whether the tombstone's member is in its set. It drops an obsolete tombstone. Otherwise, it
+// marks the tombstone as restored if the member is present. The caller must hold s.mu.
 func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence) {
 	switch {
 	case t.isObsolete(presence):

@@ -35,8 +35,9 @@ var oversizedLabel = "label=x:" + strings.Repeat("x", 5000)
 // npmSet returns the kernel name of an Azure NPM set in the current naming scheme, as opposed to the legacy one.
 func npmSet(name string) string { return azureNPMSetNames(name)[0] }
 
-// withSets runs test in a synctest bubble, with a Scrubber that enforces f.sets as the cluster-scoped target "sets". The
-// sets are initially empty, and have the given writer.
+// withSets runs test with a started Scrubber in a synctest bubble. The Scrubber enforces one cluster-scoped target,
+// "sets". The target's table is f.sets, which starts out empty. The writer argument tells the Scrubber how the owner of
+// the sets behaves.
 func withSets(t *testing.T, writer Writer, test func(*fixture)) {
 	// Prefer tmpfs, because fsync would dominate the run time of the randomized test.
 	dir, err := os.MkdirTemp("/dev/shm", "unstale")
@@ -71,7 +72,7 @@ const (
 // webSets lists all three sets of pod A.
 var webSets = []string{namespaceSet, appKeySet, appWebSet}
 
-// addWebPod starts pod A and adds it to its sets.
+// addWebPod starts pod A with webIP and the label app=web. It then adds webIP to webSets, as the writer would.
 func (f *fixture) addWebPod() {
 	f.updatePods(webPod)
 	for _, set := range webSets {
@@ -79,14 +80,17 @@ func (f *fixture) addWebPod() {
 	}
 }
 
-// releaseWebIP makes pod A release its IP but keep its labels, and waits until the grace period has passed.
+// releaseWebIP makes pod A release webIP, and waits until the grace period has passed.
 func (f *fixture) releaseWebIP() {
+	// The spec omits the IP, which releases it. Pod A keeps running and keeps its label.
 	f.updatePods("A run label=app:web")
 	f.wait(f.gracePeriod + time.Second)
 }
 
-// withWebIPRemoved runs test after pod A has released its IP, and the Scrubber has removed the IP from all of the pod's sets
-// and saved tombstones for them.
+// withWebIPRemoved runs test after these steps:
+//   - Pod A, labeled app=web, starts with webIP and joins webSets.
+//   - Pod A releases webIP, but keeps running.
+//   - The Scrubber saves a tombstone for each of the three sets, and removes webIP from the sets.
 func withWebIPRemoved(t *testing.T, writer Writer, test func(*fixture)) {
 	withSets(t, writer, func(f *fixture) {
 		f.addWebPod()
@@ -96,8 +100,8 @@ func withWebIPRemoved(t *testing.T, writer Writer, test func(*fixture)) {
 	})
 }
 
-// expectSets checks which of webSets contain webIP. It lets the Scrubber finish its current work first, but does not advance
-// the clock.
+// expectSets checks that webIP is in the wanted sets, and in no other of webSets. It first lets the Scrubber finish its
+// current work, without advancing the clock.
 func (f *fixture) expectSets(want ...string) {
 	f.Helper()
 	synctest.Wait()
@@ -118,7 +122,8 @@ func (f *fixture) expectNoSets() {
 	f.expectSets()
 }
 
-// useSandbox configures a container runtime that has the given sandbox. See parseSandboxSpec for the format.
+// useSandbox gives the Scrubber a container runtime with one sandbox in addition to pod Z's. For example, the spec "A
+// 10.0.0.1" means that pod A's sandbox has 10.0.0.1. See parseSandboxSpec.
 func (f *fixture) useSandbox(spec string) {
 	f.runtime = &fakeRuntime{}
 	f.runtime.setSandboxes(spec)
@@ -164,9 +169,11 @@ func TestAzureNPMMembership(t *testing.T) {
 	}
 }
 
-// TestRestoreForSuccessor verifies which sets the IP is restored to when a pod gets it. With a membership rule, those are all
-// sets that the pod belongs in. Without one, the pod must be pod A or have the same namespace and labels. Pod A had the
-// namespace "ns" and the label app=web.
+// TestRestoreForSuccessor verifies which sets the Scrubber restores when a pod gets a removed IP. Pod A, in namespace
+// "ns" with the label app=web, had the IP before. The result depends on the writer:
+//   - With a membership rule, the Scrubber restores each set that the new pod belongs in.
+//   - Without a rule, the Scrubber restores all sets or none. The new pod must be pod A, or have pod A's namespace and
+//     labels.
 func TestRestoreForSuccessor(t *testing.T) {
 	for _, tc := range []struct {
 		name            string
@@ -187,14 +194,14 @@ func TestRestoreForSuccessor(t *testing.T) {
 			wantWithoutRule: webSets,
 		},
 		{
-			// Pod B belongs in all of A's sets, but only a rule can tell, because its labels are not identical.
+			// Pod B belongs in all of pod A's sets. The two pods' labels differ, so only a rule can tell.
 			name:            "additional label",
 			pod:             "B run 10.0.0.1 label=app:web label=v:2",
 			wantWithRule:    webSets,
 			wantWithoutRule: nil,
 		},
 		{
-			// Pod B's labels are too large to cache, so they are read from the API server. They include app=db.
+			// Pod B's labels are too large to cache. The Scrubber reads them from the API server and finds app=db.
 			name:            "oversized labels",
 			pod:             "B run 10.0.0.1 label=app:db " + oversizedLabel,
 			wantWithRule:    []string{namespaceSet, appKeySet},
@@ -213,7 +220,7 @@ func TestRestoreForSuccessor(t *testing.T) {
 			wantWithoutRule: nil,
 		},
 		{
-			// Any pod can forge an annotation, so it does not show that the pod has the IP.
+			// Pod B lists the IP in an annotation, but not in its status. Any pod can forge an annotation.
 			name:            "annotation only",
 			pod:             "B pending annotated=10.0.0.1 label=app:web",
 			wantWithRule:    nil,
@@ -233,10 +240,12 @@ func TestRestoreForSuccessor(t *testing.T) {
 				withWebIPRemoved(t, writer, func(f *fixture) {
 					f.updatePods(tc.pod)
 					f.expectSets(want...)
+					// Pruning the tombstones must not change the result.
 					f.wait(2 * pruneInterval)
 					f.expectSets(want...)
 
-					// Whichever pod had the IP in between, a later pod with A's labels is in all of the sets.
+					// The tombstones must outlast the pod in between. Pod C has pod A's label, so it gets all of the
+					// sets.
 					f.deletePods("A", "B")
 					f.updatePods("C run 10.0.0.1 label=app:web")
 					f.expectSets(webSets...)
@@ -246,8 +255,8 @@ func TestRestoreForSuccessor(t *testing.T) {
 	}
 }
 
-// TestRestoreAfterRestart verifies that a restarted agent restores members from the saved tombstones, even if their target
-// is no longer enforced or configured, or the journal of pod IPs was lost.
+// TestRestoreAfterRestart verifies that a restarted agent restores set members from the saved tombstones. The restore
+// must also work if the target is now in Report mode, if the target is gone, or if the pod checkpoint is lost.
 func TestRestoreAfterRestart(t *testing.T) {
 	for name, reconfigure := range map[string]func(*fixture){
 		"unchanged":       func(*fixture) {},
@@ -267,11 +276,12 @@ func TestRestoreAfterRestart(t *testing.T) {
 	}
 }
 
-// TestTombstonesAreSavedBeforeRemoval verifies that the tombstones are on disk by the time their members are removed, and
-// that they are ignored after a reboot.
+// TestTombstonesAreSavedBeforeRemoval verifies that the Scrubber writes the tombstones to disk before it removes the
+// set members. It also verifies that the saved tombstones are ignored after a reboot.
 func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		var saved map[string]tombstone
+		// Read the file just before the members are removed.
 		f.sets.onRemove = func() { saved = testutil.Must(f.Journal.loadTombstones(f.BootID)) }
 		f.addWebPod()
 		f.releaseWebIP()
@@ -279,14 +289,15 @@ func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
 		if len(saved) != len(webSets) {
 			t.Errorf("journal had %d tombstones at the time of the removal, want %d", len(saved), len(webSets))
 		}
+		// A different boot ID simulates a reboot.
 		if got := testutil.Must(f.Journal.loadTombstones("next boot")); len(got) != 0 {
 			t.Errorf("tombstones survived a reboot: %v", got)
 		}
 	})
 }
 
-// TestSetMembersAreKept verifies that a released IP stays in its sets if it may still be in use, or if the Scrubber could not
-// restore it later. In each case, setup adds the obstacle, and then pod A releases its IP.
+// TestSetMembersAreKept verifies that a released IP stays in its sets if the IP may still be in use, or if the Scrubber
+// could not restore the IP later. In each case, the setup function adds an obstacle, and then pod A releases its IP.
 func TestSetMembersAreKept(t *testing.T) {
 	for _, tc := range []struct {
 		name        string
@@ -309,20 +320,22 @@ func TestSetMembersAreKept(t *testing.T) {
 			setup:       func(f *fixture) { f.api.cidrErr = errors.New("forbidden") },
 		},
 		{
-			// The writer never adds a member again, and without a membership rule, neither could the Scrubber.
+			// The writer never re-adds a member. Without a membership rule, the Scrubber cannot restore the member
+			// either.
 			name:        "report-only",
 			wantFinding: "Keep ReportOnly",
 			wantState:   dataplane.StateOK,
 			setup:       func(f *fixture) { f.targets[0].Writer.Membership = "" },
 		},
 		{
-			// With this writer, members are restored for pods with pod A's labels, but those are too large to cache. The update
-			// also takes A's IP out of its status.
+			// resyncingWriter has no membership rule, so a later restore would compare a pod's labels with pod A's. Pod
+			// A's labels are too large to cache.
 			name:        "oversized labels",
 			wantFinding: "Keep Unattributed",
 			wantState:   dataplane.StateOK,
 			setup: func(f *fixture) {
 				f.targets[0].Writer = resyncingWriter
+				// The spec omits the IP, so this update also releases it.
 				f.updatePods("A run label=app:web " + oversizedLabel)
 			},
 		},
@@ -363,11 +376,12 @@ func TestSetMembersAreKept(t *testing.T) {
 	}
 }
 
-// TestForeignSetsAndIPsAreKept verifies that a released IP is kept in a set that its pod did not belong in, and in any set
-// if the IP is outside the node's pod CIDR.
+// TestForeignSetsAndIPsAreKept verifies that the Scrubber keeps a released IP in two cases:
+//   - The IP is in a set that the releasing pod did not belong in.
+//   - The IP is outside the node's pod CIDR.
 func TestForeignSetsAndIPsAreKept(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
-		// Pod A's IP is in the set for a label that it does not have. Pod B's IP is in the right set, but is outside the pod
+		// Pod A has no labels, but its IP is in a label's set. Pod B's IP is in the right set, but outside the pod
 		// CIDR.
 		f.sets.addMember(npmSet("podlabel-other"), "10.0.0.1")
 		f.sets.addMember(npmSet(namespaceSet), "10.9.0.1") // the pod CIDR is 10.0.0.0/24
@@ -379,9 +393,9 @@ func TestForeignSetsAndIPsAreKept(t *testing.T) {
 	})
 }
 
-// TestIPReusedWithinGracePeriod verifies the sets of an IP that a pod with another label value gets before the grace period
-// ends. With a membership rule, the IP is removed from the one set that the new pod does not belong in. Without a rule, it
-// stays in all of them.
+// TestIPReusedWithinGracePeriod verifies which sets keep an IP that moves from pod A (app=web) to pod B (app=other)
+// before the grace period ends. With a membership rule, the IP leaves only the set for app=web. Without a rule, the IP
+// stays in all sets.
 func TestIPReusedWithinGracePeriod(t *testing.T) {
 	wantByWriter := map[Writer][]string{
 		npmWriter:       {namespaceSet, appKeySet}, // has a membership rule
@@ -391,22 +405,22 @@ func TestIPReusedWithinGracePeriod(t *testing.T) {
 		withSets(t, writer, func(f *fixture) {
 			f.addWebPod()
 
-			// Pod B, labeled app=other, has the IP and a route to it by the time pod A, labeled app=web, releases it.
+			// Pod B gets the IP and a host route. Only then does pod A's status drop the IP.
 			f.routeWebIP("veth0")
 			f.updatePods("B run 10.0.0.1 label=app:other")
 			f.releaseWebIP()
 			f.expectSets(want...)
 
-			// Once it is relabeled, pod B belongs in all sets.
+			// Pod B's label changes to app=web, so pod B now belongs in all sets.
 			f.updatePods("B run 10.0.0.1 label=app:web")
 			f.expectSets(webSets...)
 		})
 	}
 }
 
-// TestRestoredMemberIsRevokedAfterRelabel verifies that, even after a restart, an enforcing agent removes a restored member
-// once the API server confirms that the pod's labels no longer match the set. Pod A's label changes from app=web to app=db, so
-// it no longer belongs in the set for app=web.
+// TestRestoredMemberIsRevokedAfterRelabel verifies that the agent removes a restored member again when the pod stops
+// belonging in the set. Pod A's label changes from app=web to app=db after a restart of the agent. The agent must be in
+// Enforce mode, and the API server must confirm the new label.
 func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
@@ -418,7 +432,7 @@ func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			withWebIPRemoved(t, npmWriter, func(f *fixture) {
-				// Pod A gets its IP back, which restores its members. Then the agent restarts.
+				// Pod A gets its IP back, and the Scrubber restores the members. Then the agent restarts.
 				f.wait(time.Minute)
 				f.updatePods(webPod)
 				f.expectSets(webSets...)
@@ -439,8 +453,9 @@ func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
 	}
 }
 
-// TestRestoreBeforeStatusShowsIP verifies that members are restored for a pod whose status does not show the IP yet, if a
-// sandbox or a host route reveals which pod has it. In each case, pod A has released the IP and is still running.
+// TestRestoreBeforeStatusShowsIP verifies that the Scrubber restores set members before any pod status shows the IP. A
+// sandbox or a host route must reveal which pod has the IP. In each case, pod A has released the IP and is still
+// running.
 func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
@@ -448,7 +463,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 		setup    func(*fixture)
 	}{
 		{
-			// Pod A is the only pod without an IP, so the route must be that of its new sandbox.
+			// Pod A is the only pod without an IP, so the route must lead to pod A's new sandbox.
 			name:     "route",
 			wantSets: webSets,
 			setup:    func(f *fixture) { f.routeWebIP("veth0") },
@@ -463,7 +478,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 			},
 		},
 		{
-			// Pod B's status shows the IP. It shares only its namespace with pod A.
+			// Pod B's status shows the IP. Pod B is in pod A's namespace, but has no labels.
 			name:     "route is another pod's",
 			wantSets: []string{namespaceSet},
 			setup: func(f *fixture) {
@@ -472,7 +487,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 			},
 		},
 		{
-			// Although pod B is waiting for an IP too, the container runtime shows that pod A's sandbox has this one.
+			// Pod B is waiting for an IP too, but the container runtime shows that pod A's sandbox has webIP.
 			name:     "sandbox",
 			wantSets: webSets,
 			setup: func(f *fixture) {
@@ -481,7 +496,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 			},
 		},
 		{
-			// Pod A's status still lists the IP of a sandbox that it has lost. Its new sandbox has the released IP.
+			// Pod A's status lists 10.0.0.9, the IP of a lost sandbox. Pod A's new sandbox has webIP.
 			name:     "status shows the previous IP",
 			wantSets: webSets,
 			setup: func(f *fixture) {
@@ -500,7 +515,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 			},
 		},
 		{
-			// Pod B's sandbox has the IP. That pod shares only its namespace with pod A.
+			// Pod B's sandbox has the IP. Pod B is in pod A's namespace, but has no labels.
 			name:     "sandbox of another pod",
 			wantSets: []string{namespaceSet},
 			setup: func(f *fixture) {
@@ -519,10 +534,10 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 	}
 }
 
-// TestObsoleteTombstonesAreDropped verifies that a tombstone no longer awaits a restore, in memory or in the journal, once
-// the writer has added its member again or has replaced its set. Each case starts with three tombstones.
+// TestObsoleteTombstonesAreDropped verifies that a tombstone stops waiting for a restore once the writer re-adds the
+// member or replaces the set. The test checks both the memory and the journal. Each case starts with three tombstones.
 func TestObsoleteTombstonesAreDropped(t *testing.T) {
-	// swapSets destroys all sets, and recreates the namespace's set with only another pod's IP in it.
+	// swapSets destroys all sets and recreates the namespace's set. The new set holds only another pod's IP.
 	swapSets := func(f *fixture) {
 		f.sets.destroyAll()
 		f.sets.addMember(npmSet(namespaceSet), "10.0.0.2")
@@ -534,7 +549,7 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 		wantTombstones int // that still await a restore
 	}{
 		{
-			// Only the tombstone of that one member is affected.
+			// The tombstones for the other two sets keep waiting.
 			name:           "member added again",
 			writer:         npmWriter,
 			change:         func(f *fixture) { f.sets.addMember(npmSet(namespaceSet), webIP) },
@@ -565,7 +580,8 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 				tc.change(f)
 				f.wait(pruneInterval)
 
-				// A tombstone whose member is back in its set may stay in the journal, but it is marked as restored.
+				// Count only the tombstones that still wait. The journal may also keep a tombstone that is marked as
+				// restored.
 				saved := testutil.Must(f.Journal.loadTombstones(f.BootID))
 				maps.DeleteFunc(saved, func(_ string, t tombstone) bool { return t.Restored })
 				got := f.Tombstones()["sets"]
@@ -578,8 +594,8 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 	}
 }
 
-// TestFailedRestoreIsReportedAndRetried verifies that each failed restore is passed to OnRestore, and is retried after
-// restoreRetryInterval.
+// TestFailedRestoreIsReportedAndRetried verifies that the Scrubber passes each failed restore to OnRestore, and retries
+// after restoreRetryInterval.
 func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	withWebIPRemoved(t, npmWriter, func(f *fixture) {
 		f.sets.setRestoreErr(errors.New("set is full"))
@@ -595,8 +611,8 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	})
 }
 
-// TestCorruptTombstonesAreReported verifies that an agent that starts with a corrupt tombstones file quarantines it, and
-// reports that as a failed restore.
+// TestCorruptTombstonesAreReported verifies that a starting agent quarantines a corrupt tombstones file. The agent must
+// report the lost tombstones as one failed restore.
 func TestCorruptTombstonesAreReported(t *testing.T) {
 	withWebIPRemoved(t, npmWriter, func(f *fixture) {
 		f.shutDown()
@@ -613,12 +629,12 @@ func TestCorruptTombstonesAreReported(t *testing.T) {
 	})
 }
 
-// TestRestoreDoesNotWaitForSweep blocks the API request that a sweep sends after its removal, and verifies that
-// members are restored in the meantime.
+// TestRestoreDoesNotWaitForSweep verifies that the Scrubber restores set members while a sweep is blocked.
 func TestRestoreDoesNotWaitForSweep(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		unblock := make(chan struct{})
 		defer close(unblock)
+		// A sweep queries the API server again after a removal. Block that query until the test ends.
 		f.sets.onRemove = func() { f.onResponse(func(string) { <-unblock }) }
 		f.addWebPod()
 		f.releaseWebIP()
@@ -630,8 +646,8 @@ func TestRestoreDoesNotWaitForSweep(t *testing.T) {
 	})
 }
 
-// TestPendingPodAnnotationExpires verifies that a pending pod that lists an IP in an annotation protects the IP's members
-// only for a limited time after its creation.
+// TestPendingPodAnnotationExpires verifies that the annotation of a pending pod keeps an IP in its sets only for a
+// limited time after the pod's creation.
 func TestPendingPodAnnotationExpires(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.addWebPod()
@@ -648,18 +664,19 @@ func TestPendingPodAnnotationExpires(t *testing.T) {
 	})
 }
 
-// TestPaddedLabelsDoNotKeepPredecessorsSets verifies that a pod cannot stay in the sets of its IP's previous pod by making
-// its labels too large to cache.
+// TestPaddedLabelsDoNotKeepPredecessorsSets verifies that labels too large to cache do not let a pod inherit the sets
+// of the IP's previous pod.
 func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.addWebPod()
 
-		// Pod B takes over the IP with the label app=other and an oversized one. The IP must leave the set for app=web.
+		// Pod B takes over the IP. Its labels are app=other and an oversized label, so the IP must leave the set for
+		// app=web.
 		f.updatePods("B run 10.0.0.1 label=app:other " + oversizedLabel)
 		f.releaseWebIP()
 		f.expectSets(namespaceSet, appKeySet)
 
-		// The oversized pod must not cause API requests when other pods change.
+		// An update of the unrelated pod C must not make the Scrubber fetch pod B again.
 		f.wait(time.Minute)
 		f.onResponse(func(request string) { t.Errorf("update of an unrelated pod caused request %q", request) })
 		f.updatePods("C run 10.0.0.3")
@@ -667,30 +684,33 @@ func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
 	})
 }
 
-// TestSandboxOverridesStaleStatusOfAnotherPod verifies that an IP stays in pod A's sets while A's sandbox has it, even
-// though the API server shows the IP in the status of a pod in another namespace.
+// TestSandboxOverridesStaleStatusOfAnotherPod verifies that an IP stays in pod A's sets while pod A's sandbox has the
+// IP. The pod statuses wrongly show that the IP has moved to pod B.
 func TestSandboxOverridesStaleStatusOfAnotherPod(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.useSandbox("A 10.0.0.1") // the container runtime reports that pod A's sandbox has the IP
 		f.addWebPod()
+		// Pod B has another namespace and no labels, so it belongs in none of pod A's sets.
 		f.updatePods("B run 10.0.0.1 namespace=other")
 		f.releaseWebIP()
 		f.expectSets(webSets...)
 	})
 }
 
-// TestRevocationSurvivesCrashAfterRestore simulates a crash before a restore is saved in the journal. The next agent must
-// still remove the restored member that the relabeled pod no longer belongs in.
+// TestRevocationSurvivesCrashAfterRestore simulates an agent that restores set members, but crashes before it saves
+// that fact. The pod's label then changes. The next agent must still remove the pod's IP from the set for the old
+// label.
 func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
 	withWebIPRemoved(t, npmWriter, func(f *fixture) {
-		// Keep a copy of the saved tombstones. Then pod A gets its IP back, which restores its members.
+		// Copy the saved tombstones while the members are still removed. Then pod A gets its IP back, and the Scrubber
+		// restores the members.
 		f.wait(time.Minute)
 		beforeRestore := testutil.Must(f.Journal.loadTombstones(f.BootID))
 		f.updatePods(webPod)
 		f.expectSets(webSets...)
 
-		// Replace the saved tombstones with those from before the restore, and change the label from app=web to
-		// app=db while the agent is down. The IP must leave only the set for app=web.
+		// Simulate the crash by putting the old tombstones back. While the agent is down, pod A's label changes from
+		// app=web to app=db. The IP must leave only the set for app=web.
 		f.shutDown()
 		testutil.NoError(t, f.Journal.saveTombstones(f.BootID, beforeRestore))
 		f.updatePods("A run 10.0.0.1 label=app:db")
@@ -700,8 +720,9 @@ func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
 	})
 }
 
-// TestLaggingWatchDoesNotFlapMembers verifies that a restored member is removed again only if the cache and the API server
-// agree that the pod does not belong in that set. Otherwise the Scrubber would remove and restore it in a loop.
+// TestLaggingWatchDoesNotFlapMembers verifies that the Scrubber removes a restored member again only if the cache and
+// the API server agree that the pod does not belong in the set. Otherwise, the Scrubber would remove and restore the
+// member in a loop.
 func TestLaggingWatchDoesNotFlapMembers(t *testing.T) {
 	withWebIPRemoved(t, npmWriter, func(f *fixture) {
 		f.wait(time.Minute)
@@ -709,24 +730,26 @@ func TestLaggingWatchDoesNotFlapMembers(t *testing.T) {
 		f.updatePods(webPod) // pod A gets its IP back
 		f.expectSets(webSets...)
 
-		// According to the API server, the pod does not belong in its namespace's set. According to the cache, it does not
-		// belong in its label's set.
+		// The two sources rule out different sets. The API server shows another namespace, and the cache shows another
+		// label.
 		f.setAPIPods("A run 10.0.0.1 label=app:web namespace=other")
 		f.setCachedPod("A run 10.0.0.1 label=app:db")
 		f.wait(time.Minute) // the onRemove hook fails the test on any removal
 	})
 }
 
-// TestSetReplacedDuringRemoval verifies that if a set is replaced between the read and the removal, the member that was
-// removed from the new set is still restored. The writer recreates only one of the three sets, so only that member can be.
+// TestSetReplacedDuringRemoval verifies that the Scrubber can restore a member even if the writer replaced the set
+// between the read and the removal.
 func TestSetReplacedDuringRemoval(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
+		// Just before the removal, the writer destroys all three sets and recreates only the namespace's set.
 		f.sets.onRemove = func() {
 			f.sets.destroyAll()
 			f.sets.addMember(npmSet(namespaceSet), webIP)
 		}
 		f.addWebPod()
 		f.releaseWebIP()
+		// Pruning must keep the tombstone for the new set.
 		f.wait(pruneInterval)
 		f.expectNoSets()
 
@@ -738,17 +761,17 @@ func TestSetReplacedDuringRemoval(t *testing.T) {
 // TestPodsWithFewMembersAreRestoredFirst verifies that a pod with many labels does not delay the restore for another pod.
 func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
 	withWebIPRemoved(t, npmWriter, func(f *fixture) {
-		// webIP has three tombstones. Give 10.0.0.2 a hundred, by having pod B, which has that many labels,
-		// get the IP and release it.
+		// webIP has three tombstones. Create 100 tombstones for 10.0.0.2, one for each label of pod B.
 		manyLabels := ""
 		for i := range 100 {
 			manyLabels += fmt.Sprint(" label=k", i)
 			f.sets.addMember(npmSet(fmt.Sprint("podlabel-k", i)), "10.0.0.2")
 		}
+		// Pod B gets 10.0.0.2. The second spec omits the IP, which releases it.
 		f.updatePods("B run 10.0.0.2"+manyLabels, "B run"+manyLabels)
 		f.wait(time.Minute)
 
-		// New pods get both IPs at once, and need their members. The pod with many labels is listed first.
+		// Pods C and D get the two IPs at once. Pod C comes first in the list, but needs more members than pod D.
 		pods := []podip.Pod{
 			parsePodSpec("C run 10.0.0.2" + manyLabels),
 			parsePodSpec("D run 10.0.0.1 label=app:web"),
@@ -762,13 +785,14 @@ func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
 	})
 }
 
-// TestRepeatedRemovalKeepsTombstones verifies that a second attempt to remove members, which finds them already missing,
-// does not discard the tombstones of the first.
+// TestRepeatedRemovalKeepsTombstones verifies that removing the same set members twice keeps the tombstones of the
+// first removal.
 func TestRepeatedRemovalKeepsTombstones(t *testing.T) {
 	withWebIPRemoved(t, npmWriter, func(f *fixture) {
+		// The second removal finds that the members are already missing.
 		testutil.Must(f.removeWithTombstones(t.Context(), f.tombstones.list()))
 
-		// When pod A gets its IP back, all of its members are still restored.
+		// Pod A gets its IP back. The restore shows that the tombstones still exist.
 		f.updatePods(webPod)
 		f.expectSets(webSets...)
 	})

@@ -41,9 +41,9 @@ func (t *Target) ReportOnlyReason() string {
 	return t.Writer.ReportOnlyReason(restorable)
 }
 
-// ReportOnlyReason explains why a table with this writer cannot be scrubbed safely. It returns "" if it can. Removing an entry
-// is safe only if the next pod with the same IP gets the entry back, either from the writer or from the Scrubber. restorable
-// indicates that the Scrubber is able to add it back, because the table implements SetStore.
+// ReportOnlyReason explains why a table with this writer cannot be scrubbed safely, or returns "" if scrubbing is safe.
+// Removing an entry is safe only if the writer or the Scrubber gives the entry back to the next pod with the same IP.
+// The restorable argument is true if the table implements SetStore, which lets the Scrubber add entries back.
 func (w Writer) ReportOnlyReason(restorable bool) string {
 	switch {
 	case w.Contents == ContentsCIDRs:
