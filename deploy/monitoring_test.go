@@ -219,8 +219,10 @@ var (
 	templateLabelPattern = regexp.MustCompile(`\{\{ ?(?:\$labels\.)?(\w+) ?\}\}`)
 )
 
-// checkExpression verifies that each metric in expr is documented and has the labels that the query filters or groups
-// by, and that the template refers only to labels that the query groups by.
+// checkExpression verifies the metrics and labels that expr uses:
+//   - Each metric is documented, which means that labelsByMetric lists the metric.
+//   - Each metric has the labels that the query filters or groups by.
+//   - The template refers only to labels that the query groups by.
 func checkExpression(t *testing.T, expr expression, labelsByMetric map[string][]string) {
 	t.Helper()
 	var groupingLabels []string

@@ -40,7 +40,8 @@ func TestDocumentedMakeTargetsExist(t *testing.T) {
 	}
 }
 
-// TestConfigurationExamplesAreValid validates each YAML block that is a configuration file, or Helm values that contain one.
+// TestConfigurationExamplesAreValid validates the agent configurations in the documentation's YAML blocks. A block can
+// hold a configuration file, or Helm values with a config value.
 func TestConfigurationExamplesAreValid(t *testing.T) {
 	validated := 0
 	for path, markdown := range framework.ReadMarkdownFiles(t, repoRoot) {
@@ -86,7 +87,8 @@ func extractConfiguration(text string) ([]byte, error) {
 	return yaml.Marshal(example)
 }
 
-// TestHelmValuesAreDocumented verifies that the reference lists each value in values.yaml, or a value that contains it.
+// TestHelmValuesAreDocumented verifies that the reference lists each value in values.yaml. A listed map covers all of
+// its nested values.
 func TestHelmValuesAreDocumented(t *testing.T) {
 	reference := framework.ReadFile(t, "reference/helm-values.md")
 	valuesYAML := framework.ReadFile(t, filepath.Join(repoRoot, "deploy/chart/unstale/values.yaml"))
@@ -99,8 +101,9 @@ func TestHelmValuesAreDocumented(t *testing.T) {
 	}
 }
 
-// findUndocumentedValues returns the dotted names of the values that reference does not mention. A mention of a map
-// covers all values in it. prefix is the name of the enclosing map and a dot, or empty at the top level.
+// findUndocumentedValues returns the dotted names of the values that the reference page does not mention. A mention of
+// a map covers all of its nested values. prefix starts each name: it is empty at the top level, and "image." for the
+// values nested under image.
 func findUndocumentedValues(reference, prefix string, values map[string]any) []string {
 	var missing []string
 	for key, value := range values {

@@ -59,8 +59,9 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// checkLinks reports the broken relative links in the document source, and returns the files that it links to. A link
-// to a directory counts as a link to its README.md. documents maps the path of each Markdown file to its content.
+// checkLinks reports the broken relative links in one document, and returns the files that the document links to.
+// source is the document's path. The documents map holds the content of each Markdown file by path. A link to a
+// directory counts as a link to the directory's README.md.
 func checkLinks(t *testing.T, documents map[string]string, source string) (targets []string) {
 	t.Helper()
 	for _, match := range linkPattern.FindAllStringSubmatch(documents[source], -1) {

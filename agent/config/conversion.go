@@ -24,8 +24,8 @@ func (c *Config) StatusTargets() []status.Target {
 	return targets
 }
 
-// TargetNames returns the names of all entry, object, ipset and BPF map targets, including those from presets, and of
-// the node recovery target if it is configured.
+// TargetNames returns the names of all entry, object, ipset and BPF map targets, including the targets of presets. If
+// node recovery is configured, the result also has the name of the node recovery target.
 func (c *Config) TargetNames() []string {
 	var names []string
 	for _, target := range c.namedTargets() {
@@ -88,7 +88,7 @@ func (c *Config) convertObjectTarget(target *ObjectTarget) status.Target {
 			DeletesPerSecond: target.DeletesPerSecond,
 			DeleteManaged:    target.DeleteManaged,
 			IgnoreOwnerKinds: convertOwnerKinds(target.IgnoreOwnerKinds),
-			// Unlike Mode below, this ignores the top-level mode: it marks a target that is never enforced.
+			// ReportOnly marks a target that is never enforced. Unlike Mode below, it ignores the top-level mode.
 			ReportOnly: target.Mode == status.Report,
 		},
 		Trusted:        target.Trusted,
@@ -131,7 +131,8 @@ func convertEntryPath(path EntryPath) document.EntryPath {
 		Keys:    path.Keys,
 	}
 	if path.NodeField == nodeFieldSelf {
-		// An empty NodeField selects the entry's value, whereas nil selects the default, such as the key in a map.
+		// An empty, non-nil NodeField selects the entry's value. A nil NodeField selects the default, such as the key
+		// in a map.
 		converted.NodeField = document.FieldPath{}
 	} else {
 		converted.NodeField = mustParseFieldPath(path.NodeField)

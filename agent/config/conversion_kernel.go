@@ -17,8 +17,10 @@ import (
 // Targets returns the targets of a validated configuration for the given GOOS: the ipsets, the BPF maps, and the
 // enabled built-in tables of that OS. globalMode is the top-level mode of the configuration.
 //
-// A target is enforced if kernel.mode is Enforce, it can be scrubbed safely, and neither its own mode nor globalMode is
-// Report. An unset mode does not prevent enforcement.
+// A target is enforced only if all of the following hold:
+//   - kernel.mode is Enforce.
+//   - Neither the target's own mode nor globalMode is Report. Either may be unset.
+//   - The target can be scrubbed safely.
 func (c *Kernel) Targets(globalMode status.Mode, goos string) []scrub.Target {
 	kernelEnforced := c.Mode == status.Enforce && globalMode != status.Report
 
@@ -87,8 +89,8 @@ func (c *Kernel) builtinTables(goos string) []configuredTable {
 	return tables
 }
 
-// newBuiltinTable returns a built-in table. Its writer is PerSandbox, which means that a new pod gets new entries, so
-// removed entries never have to be restored.
+// newBuiltinTable returns a built-in table with the writer behavior PerSandbox. Such a writer creates new entries for
+// each new pod, so removed entries never have to be restored.
 func newBuiltinTable(name string, table dataplane.Table, scope scrub.Scope, mode status.Mode) configuredTable {
 	target := scrub.Target{Name: name, Table: table, Scope: scope, Writer: scrub.Writer{Behavior: scrub.PerSandbox}}
 	return configuredTable{target: target, mode: mode}
@@ -122,8 +124,8 @@ func (c *IPSet) writer() scrub.Writer {
 	return scrub.Writer{Behavior: c.Writer, Contents: c.Contents, Membership: c.Membership}
 }
 
-// writer describes the component, such as a CNI plugin, that writes the entries of the maps. If the file declares no
-// writer but the entries name their pod's interface, it assumes PerSandbox.
+// writer describes the component, such as a CNI plugin, that writes the entries of the maps. The behavior defaults to
+// PerSandbox if OwnerInterface is set, which means that each entry names its pod's interface.
 func (c *BPFMap) writer() scrub.Writer {
 	w := scrub.Writer{Behavior: c.Writer, Contents: c.Contents}
 	if w.Behavior == "" && c.OwnerInterface != nil {
@@ -140,7 +142,7 @@ func (c *IPSet) ReportOnlyReason() string {
 
 // ReportOnlyReason explains why the maps cannot be scrubbed safely. It returns "" if they can.
 func (c *BPFMap) ReportOnlyReason() string {
-	// unstale never adds a removed entry back to a BPF map, because its saved value may be outdated by then.
+	// unstale never adds a removed entry back to a BPF map, because the entry's saved value may be outdated by then.
 	const restorable = false
 	return c.writer().ReportOnlyReason(restorable)
 }

@@ -48,9 +48,9 @@ func (s kernelTargetSummary) enforced() kernelTargetSummary {
 	return s
 }
 
-// TestKernelTargetsOnLinux verifies which tables become targets on Linux, and how the top-level mode, the kernel mode
-// and a table's mode combine.
-// A table is enforced only if kernel.mode, which defaults to Report, is Enforce, and neither of the other two is Report.
+// TestKernelTargetsOnLinux verifies which tables become targets on Linux, and in which mode. Enforcement requires
+// kernel.mode to be Enforce; the default is Report. Report as the top-level mode or as the table's mode turns
+// enforcement off.
 func TestKernelTargetsOnLinux(t *testing.T) {
 	const customTables = `
   ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox, onSandboxLoss: Scrub}]
@@ -174,8 +174,8 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
 	framework.Equal(t, maps.PinPath, "/x/*")
 }
 
-// TestKernelPresetsEnforceOnlySafeTables verifies that kernel.mode Enforce applies only to the built-in tables and to
-// the preset's table that can be scrubbed safely.
+// TestKernelPresetsEnforceOnlySafeTables verifies which tables are enforced if kernel.mode is Enforce: the built-in
+// tables, and the one table of each preset that is safe to scrub.
 func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
 	// The only table of each preset that can be scrubbed safely.
 	enforceable := map[string]string{
@@ -210,8 +210,8 @@ func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
 	}
 }
 
-// TestReportOnlyTablesRejectEnforce verifies which descriptions of a writer allow a table to be enforced. Any other
-// table stays in Report mode, and is invalid if it asks for Enforce.
+// TestReportOnlyTablesRejectEnforce verifies which writer settings allow a table to be enforced. With any other
+// settings, the table stays in Report mode, and an explicit Enforce on the table is an error.
 func TestReportOnlyTablesRejectEnforce(t *testing.T) {
 	// These are formats for a list with one table. Their argument holds additional fields of the table.
 	const (
@@ -224,7 +224,8 @@ func TestReportOnlyTablesRejectEnforce(t *testing.T) {
 		format, fields string
 		enforceable    bool
 	}{
-		// An ipset is enforceable if its writer recreates the entries for each sandbox, unless they may be CIDR rules.
+		// An ipset is enforceable if its writer recreates the entries for each sandbox, unless the entries may be CIDR
+		// rules.
 		{format: sets}, // no writer is declared
 		{format: sets, fields: "writer: PerSandbox", enforceable: true},
 		{format: sets, fields: "writer: PerSandbox, contents: CIDRs"},

@@ -60,8 +60,8 @@ func durationOrZero(d *metav1.Duration) time.Duration {
 	return d.Duration
 }
 
-// newClientFactory returns a function that reads the kubeconfig file on each call and creates a client from it. If
-// kubeconfig is empty it returns nil, which selects the agent's own cluster.
+// newClientFactory returns a function that creates a client from a kubeconfig file. The function reads the file on each
+// call. If the kubeconfig path is empty, newClientFactory returns nil, which selects the agent's own cluster.
 func newClientFactory(kubeconfig, userAgent string) func() (*kube.Client, error) {
 	if kubeconfig == "" {
 		return nil

@@ -55,8 +55,8 @@ entries:
 	}})
 }
 
-// TestMetadataTarget verifies the conversion of the fields that apply only to paths in the metadata:
-// removeLastFinalizer, and keys, which lists the labels or annotations whose value is a node name.
+// TestMetadataTarget verifies the conversion of the two fields that apply only to paths in the metadata:
+// removeLastFinalizer and keys. The keys field lists the labels or annotations whose value is a node name.
 func TestMetadataTarget(t *testing.T) {
 	cfg := mustParse(t, `
 entries:
@@ -73,8 +73,8 @@ entries:
 	framework.Equal(t, labelsPath.Keys, []string{"holder"})
 }
 
-// TestTargetGracePeriodOverridesTopLevel verifies that entry and object targets use their own grace period, while a
-// preset's target, which has none, inherits the top-level one.
+// TestTargetGracePeriodOverridesTopLevel verifies that entry and object targets use their own grace period. The
+// preset's target sets no grace period, so it must inherit the top-level gracePeriod.
 func TestTargetGracePeriodOverridesTopLevel(t *testing.T) {
 	targets := mustParse(t, `
 gracePeriod: 90s

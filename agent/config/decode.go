@@ -97,9 +97,9 @@ func normalizeObject(obj map[string]any, t reflect.Type, fldPath *field.Path) fi
 	return allErrs
 }
 
-// normalizeValue checks that value can be decoded into t, and applies normalizeObject to every object within it. It
-// modifies maps and lists in place, and returns value along with the errors of its descendants. If value itself has the
-// wrong type, it returns nil and that error.
+// normalizeValue checks that a value can be decoded into t, and applies normalizeObject to every nested object. It
+// modifies maps and lists in place. It returns the value and the errors of the nested values. If the value itself has
+// the wrong type, normalizeValue returns nil and a type error.
 func normalizeValue(value any, t reflect.Type, fldPath *field.Path) (any, field.ErrorList) {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
@@ -130,8 +130,8 @@ func normalizeMap(obj map[string]any, valueType reflect.Type, fldPath *field.Pat
 	return allErrs
 }
 
-// normalizeList applies normalizeValue to each item of list, and reports null items. An item of the wrong type is set to
-// null instead of being removed, so that errors about later items have the same indexes as in the file.
+// normalizeList applies normalizeValue to each item of a list, and reports null items. It replaces an item of the wrong
+// type with null. Removing the item would shift the indexes in the errors about later items.
 func normalizeList(list []any, itemType reflect.Type, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	for i, item := range list {
@@ -167,8 +167,8 @@ func canDecode(value any, t reflect.Type) bool {
 	return kjson.UnmarshalCaseSensitivePreserveInts(data, into) == nil
 }
 
-// newTypeError returns the error for a value that cannot be decoded into t. It describes t as a user would write it in
-// the file, instead of naming the Go type.
+// newTypeError returns the error for a value that cannot be decoded into t. The message describes the expected value in
+// the user's terms, such as "a list", instead of naming the Go type.
 func newTypeError(fldPath *field.Path, value any, t reflect.Type) *field.Error {
 	var want string
 	switch {

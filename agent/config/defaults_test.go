@@ -162,8 +162,8 @@ func TestNullEqualsOmittedField(t *testing.T) {
 	}
 }
 
-// TestInvalidZeroValueIsNotDefaulted verifies that an explicit zero value that is out of range causes an error at its
-// path, instead of being replaced with the default.
+// TestInvalidZeroValueIsNotDefaulted sets fields to a zero value that is out of range. Parse must report an error at
+// the field's path, instead of applying the default.
 func TestInvalidZeroValueIsNotDefaulted(t *testing.T) {
 	for _, test := range []struct{ body, path string }{
 		{body: "maxRemovals: 0", path: "maxRemovals"},

@@ -60,7 +60,7 @@ func readFile(path string) ([]byte, error) {
 func Parse(data []byte) (*Config, error) {
 	cfg, decodeErrs, err := decode(data)
 	if err != nil {
-		// A YAML error can have many lines that quote the file, so it is limited and escaped like the field errors.
+		// A YAML error can have many lines that quote the file, so limit and escape the lines as for field errors.
 		return nil, joinErrorLines(strings.Split(err.Error(), "\n"))
 	}
 	if errs := validateTypeMeta(cfg); len(errs) > 0 {
@@ -77,8 +77,8 @@ func Parse(data []byte) (*Config, error) {
 	return cfg, nil
 }
 
-// mergeErrors concatenates the two lists. It omits the validation errors at or under a field that failed to decode,
-// because validation saw a zero value there instead of the value in the file.
+// mergeErrors concatenates the decoding errors and the validation errors. It omits a validation error if the same field
+// or one of its ancestors failed to decode. Validation saw a zero value there instead of the value in the file.
 func mergeErrors(decodeErrs, validationErrs field.ErrorList) field.ErrorList {
 	undecoded := sets.New[string]()
 	for _, err := range decodeErrs {
@@ -106,8 +106,8 @@ func hasPathOrAncestor(paths sets.Set[string], path string) bool {
 	return paths.Has(path)
 }
 
-// joinFieldErrors returns an error with one line per field error. Unlike ErrorList.ToAggregate, which returns a single
-// line, it stays readable when there are many.
+// joinFieldErrors returns an error with one line per field error, so that a long list stays readable.
+// ErrorList.ToAggregate would put all errors on a single line.
 func joinFieldErrors(errs field.ErrorList) error {
 	lines := make([]string, len(errs))
 	for i, err := range errs {
@@ -116,8 +116,8 @@ func joinFieldErrors(errs field.ErrorList) error {
 	return joinErrorLines(lines)
 }
 
-// joinErrorLines returns an error with the given lines. It limits their number and length, and escapes control
-// characters.
+// joinErrorLines joins the given lines into one error. It limits the number and the length of the lines, and escapes
+// control characters.
 func joinErrorLines(lines []string) error {
 	var out []string
 	for _, line := range lines[:min(len(lines), maxErrorLines)] {
@@ -125,7 +125,7 @@ func joinErrorLines(lines []string) error {
 			line = strconv.Quote(line)
 		}
 		if len(line) > maxErrorLineLength {
-			// The cut may split a multi-byte character, whose remains ToValidUTF8 drops.
+			// The cut may split a multi-byte character. ToValidUTF8 drops the leftover bytes.
 			line = strings.ToValidUTF8(line[:maxErrorLineLength], "") + "..."
 		}
 		out = append(out, line)

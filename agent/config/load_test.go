@@ -40,7 +40,8 @@ func mustParse(t *testing.T, body string) *Config {
 	return cfg
 }
 
-// assertSingleError checks that header followed by body is rejected with exactly one error, which starts with prefix.
+// assertSingleError parses a file that consists of the standard header and the given body. It expects exactly one
+// error, with the given prefix.
 func assertSingleError(t *testing.T, body, prefix string) {
 	t.Helper()
 	_, err := Parse([]byte(header + body))
@@ -175,16 +176,17 @@ func TestJSONRoundTrip(t *testing.T) {
 	}
 }
 
-// TestHash verifies the format of the hash, and that it changes with the effective configuration but not with the way
-// in which the file expresses it.
+// TestHash verifies the format of the hash. It also verifies that the hash depends only on the effective configuration,
+// and not on how the file is written.
 func TestHash(t *testing.T) {
 	defaultHash := mustParse(t, "").Hash()
 	if text := defaultHash.String(); len(text) != 12 || strings.Trim(text, "0123456789abcdef") != "" {
 		t.Errorf("hash = %q, want 12 hexadecimal digits", text)
 	}
 
-	// The values state whether the body has the same hash as an empty configuration. gracePeriod defaults to 1m and
-	// maxRemovals to 50. mode has no default: unlike Report, an unset mode allows kernel tables to be enforced.
+	// Each map value states whether the body has the same hash as an empty configuration. gracePeriod defaults to 1m,
+	// and maxRemovals defaults to 50. mode has no default: unlike Report, an unset mode allows kernel tables to be
+	// enforced.
 	for body, wantEqual := range map[string]bool{
 		"# a comment":                       true,
 		"gracePeriod: 1m":                   true,

@@ -78,8 +78,9 @@ func loadPreset(name string) (Preset, bool) {
 	return preset, true
 }
 
-// parsePresetHeader returns the paragraphs of the comment at the top of a preset file, each as a single line. The
-// third is optional, and has the form "Checked against REVISIONS." Only its REVISIONS part is returned.
+// parsePresetHeader splits the comment at the top of a preset file into its paragraphs, and returns each paragraph as a
+// single line. The optional third paragraph has the form "Checked against REVISIONS." checkedAgainst holds only the
+// REVISIONS part.
 func parsePresetHeader(text string) (summary, origin, checkedAgainst string) {
 	const paragraphBreak = "\n#\n"
 	header, _, _ := strings.Cut(text, "\napiVersion:")
@@ -95,9 +96,10 @@ func joinCommentLines(comment string) string {
 	return strings.ReplaceAll(comment, "\n# ", " ")
 }
 
-// addPresets inserts the targets of cfg.Presets before the targets of cfg. A preset's target is skipped if cfg defines
-// a target of the same name. It returns errors for repeated or unknown presets, and for presets that define different
-// targets of the same name.
+// addPresets reads each preset in cfg.Presets with the load function, and inserts the preset's targets before cfg's own
+// targets. It skips a preset's target if cfg has a target of the same name. It returns an error for:
+//   - a repeated or unknown preset;
+//   - two presets that define different targets of the same name.
 func addPresets(cfg *Config, load func(name string) (Preset, bool)) field.ErrorList {
 	merger := newPresetMerger(cfg)
 	var allErrs field.ErrorList
@@ -147,7 +149,7 @@ type presetTarget struct {
 	target any
 }
 
-// newPresetMerger returns a merger in which the targets of cfg override those of presets.
+// newPresetMerger returns a merger that skips a preset's target if cfg has a target of the same name.
 func newPresetMerger(cfg *Config) *presetMerger {
 	merger := &presetMerger{overridden: sets.New[string](), added: map[string]presetTarget{}}
 	for _, target := range cfg.namedTargets() {
@@ -177,8 +179,9 @@ func (m *presetMerger) addPreset(presetName string, preset *Preset, fldPath *fie
 	return allErrs
 }
 
-// mergeTarget appends a preset's target to list, which is one of the lists of m, unless the file or an earlier preset
-// already has a target of that name. It returns an error at fldPath if the earlier preset defines it differently.
+// mergeTarget appends a preset's target to *list, which is one of the target lists in m. It skips the target if the
+// file or an earlier preset already uses the target's name. If the earlier preset defines the target differently,
+// mergeTarget also returns an error at fldPath.
 func mergeTarget[T any](m *presetMerger, list *[]T, presetName, targetName string, target T, fldPath *field.Path) field.ErrorList {
 	if m.overridden.Has(targetName) {
 		return nil

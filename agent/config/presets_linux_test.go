@@ -51,7 +51,8 @@ func pinTestMap(t *testing.T, path string, mapType ebpf.MapType, entries []mapEn
 	}
 }
 
-// describeEntry returns the IP of an entry, followed by "protected" if it must be kept, or else by its interface, if any.
+// describeEntry formats an entry as "IP protected" if the entry must be kept, as "IP interface=N" if the entry has an
+// interface, and otherwise as "IP".
 func describeEntry(entry dataplane.Entry) string {
 	switch {
 	case entry.Protected != "":

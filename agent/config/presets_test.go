@@ -12,8 +12,8 @@ import (
 // untrustedPresets lists the presets whose resources also contain names that are not node names.
 var untrustedPresets = []string{"calico-ipam", "ovn-kubernetes"}
 
-// TestPresetsAreValid verifies that every preset file can be loaded, is documented and has targets, and that its entry
-// and object targets are trusted unless the preset is in untrustedPresets.
+// TestPresetsAreValid verifies that every preset file can be loaded, is documented and has targets. A preset's entry
+// and object targets must be trusted, unless untrustedPresets lists the preset.
 func TestPresetsAreValid(t *testing.T) {
 	presets := Presets()
 	framework.Equal(t, len(presets), len(mustGlob(t, "presets/*.yaml")))
@@ -77,8 +77,8 @@ func TestPresetsSetOnlyTargets(t *testing.T) {
 	}
 }
 
-// TestKuredPresetMatchesOnlySingleLocks verifies that the pattern extracts a node name only from a lock that one node
-// holds. A manual lock and a list of locks must not match, so that they are never removed.
+// TestKuredPresetMatchesOnlySingleLocks verifies that the pattern extracts a node name only from a single node's lock.
+// A manual lock and a list of locks must not match, so that they are never removed.
 func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 	target := mustParse(t, "presets: [kured]").StatusTargets()[0]
 	pattern := target.Paths[0].Pattern
@@ -106,8 +106,8 @@ func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 }
 
 // TestSecurityProfilesPresetSkipsShortenedNames verifies that a finalizer with a shortened node name does not match.
-// The operator shortens long names to 55 characters. Such a name equals that of no Node, but could belong to a live
-// one.
+// The operator shortens long names to 55 characters. No Node has the shortened name, so the finalizer of a live Node
+// would look stale.
 func TestSecurityProfilesPresetSkipsShortenedNames(t *testing.T) {
 	const longName = "worker-1.general-purpose.europe-west4-a.c.example-project.internal"
 	for _, target := range mustParse(t, "presets: [security-profiles-operator]").StatusTargets() {
@@ -139,9 +139,9 @@ func TestPresetTargetsPrecedeCustomTargets(t *testing.T) {
 	framework.Equal(t, entryTargetNames(cfg), want)
 }
 
-// TestCustomTargetOverridesPreset verifies that a target in the file replaces a preset's target of the same name,
-// whatever its kind.
-// nfd-feature-groups is the only entry target of the nfd preset, and calico-pods is the only ipset of the calico preset.
+// TestCustomTargetOverridesPreset verifies that a target in the file replaces a preset's target of the same name, even
+// if the two targets are of different kinds. nfd-feature-groups is the only entry target of the nfd preset, and
+// calico-pods is the only ipset of the calico preset.
 func TestCustomTargetOverridesPreset(t *testing.T) {
 	t.Run("same kind", func(t *testing.T) {
 		cfg := mustParse(t, "presets: [nfd]\n"+entryTargetConfig("name: nfd-feature-groups, paths: [{path: status.nodes}]"))

@@ -70,8 +70,8 @@ func validateConfig(cfg *Config) field.ErrorList {
 	return allErrs
 }
 
-// validateGossip checks the addresses and the port, and rejects settings that exclude each other: insecure with
-// keyFile, and service with peers.
+// validateGossip checks the addresses and the port. It also rejects two combinations of settings: "insecure" together
+// with "keyFile", and "service" together with "peers".
 func validateGossip(gossip *Gossip, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateOptionalIP(gossip.BindAddress, fldPath.Child("bindAddress")),
@@ -257,7 +257,8 @@ func validateOptionalEnum[T ~string](value T, fldPath *field.Path, supported ...
 	return validateEnum(value, fldPath, supported...)
 }
 
-// validateName checks that name is set and passes check, which is a function such as validation.IsDNS1123Label.
+// validateName rejects an empty name, and reports each problem that the check function finds in the name. An example of
+// such a function is validation.IsDNS1123Label.
 func validateName(name string, check func(string) []string, fldPath *field.Path) field.ErrorList {
 	if name == "" {
 		return field.ErrorList{field.Required(fldPath, "")}

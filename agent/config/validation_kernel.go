@@ -114,8 +114,8 @@ func validateWriter(writer scrub.Writer, fldPath *field.Path) field.ErrorList {
 	return allErrs
 }
 
-// validateTableMode validates the optional mode of a table. reportOnlyReason explains why the table cannot be scrubbed
-// safely, and is empty if it can. If it is set, an explicit Enforce is rejected.
+// validateTableMode validates the optional mode of a table. It rejects an explicit Enforce for a table that cannot be
+// scrubbed safely. reportOnlyReason is the explanation for that error, or "" for a table that is safe to scrub.
 func validateTableMode(mode status.Mode, reportOnlyReason string, fldPath *field.Path) field.ErrorList {
 	if mode == status.Enforce && reportOnlyReason != "" {
 		detail := fmt.Sprintf("the table is report-only: %s; see docs/concepts/kernel-tables.md", reportOnlyReason)
@@ -185,8 +185,8 @@ func validateMapProperties(props MapProperties, fldPath *field.Path) field.Error
 	return allErrs
 }
 
-// validateOffset checks that size bytes at offset fit in a map key or value of totalSize bytes. If totalSize is 0, it
-// is unknown, and only a negative offset is rejected.
+// validateOffset checks that a field with the given offset and size fits in a map key or value of totalSize bytes. A
+// totalSize of 0 means that the size is unknown. validateOffset then rejects only a negative offset.
 func validateOffset(offset, size, totalSize int, fldPath *field.Path) field.ErrorList {
 	if totalSize > 0 && offset > totalSize-size {
 		detail := fmt.Sprintf("the %d-byte field at this offset does not fit in %d bytes", size, totalSize)
@@ -195,8 +195,8 @@ func validateOffset(offset, size, totalSize int, fldPath *field.Path) field.Erro
 	return validateNonNegative(offset, fldPath)
 }
 
-// validateIPField checks the role and the size of an IP in a map key, and that it fits in a key of keySize bytes.
-// keySize is 0 if it is unknown.
+// validateIPField checks the role and the size of an IP in a map key. The IP must fit in a key of keySize bytes. A
+// keySize of 0 means that the size is unknown.
 func validateIPField(ip IPField, keySize int, fldPath *field.Path) field.ErrorList {
 	allErrs := validateEnum(ip.Role, fldPath.Child("role"), bpfmap.RoleOwner, bpfmap.RoleSource, bpfmap.RoleDestination)
 	if ip.Size != net.IPv4len && ip.Size != net.IPv6len {
@@ -210,8 +210,8 @@ func validateIPField(ip IPField, keySize int, fldPath *field.Path) field.ErrorLi
 	return allErrs
 }
 
-// validateIPFamily checks ip.Family, which locates the byte of the key that tells IPv4 and IPv6 apart. The byte must be
-// within the key but outside the IP, and must have a different value for each family.
+// validateIPFamily checks ip.Family. That field locates the family byte, which tells IPv4 and IPv6 apart. The byte must
+// be within the key but outside the IP, and must have a different value for each family.
 func validateIPFamily(ip IPField, keySize int, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	family := ip.Family
@@ -256,7 +256,8 @@ func validatePrefixLength(m *BPFMap, fldPath *field.Path) field.ErrorList {
 		allErrs = append(allErrs, field.Forbidden(fldPath, "must not be set with more than one item in ipFields"))
 	}
 
-	// If the size of the key is known, the prefix of a single IP must fit in the part that follows the prefix length.
+	// The key starts with the prefix length. If the key size is known, the rest of the key must be large enough for the
+	// prefix of a single IP.
 	if len(m.IPFields) == 1 && m.Expect.KeySize > 0 {
 		keyBits := 8 * (m.Expect.KeySize - prefixLengthSize)
 		singleIPBits := prefix.BaseBits + 8*m.IPFields[0].Size
@@ -268,8 +269,11 @@ func validatePrefixLength(m *BPFMap, fldPath *field.Path) field.ErrorList {
 	return allErrs
 }
 
-// validateKeepBits checks a keepIf rule, which protects the entries in which a masked integer has a given value. The
-// integer must fit in the map's key or value, the mask must fit in the integer, and the rule must be able to match.
+// validateKeepBits checks a keepIf rule. Such a rule reads an integer from each entry, and protects the entry if the
+// masked integer has a given value. The requirements are:
+//   - The integer fits in the map's key or value.
+//   - The mask is not 0, and fits in the integer.
+//   - keep.Equals has no bits outside the mask, because the rule could then never match.
 func validateKeepBits(keep KeepBits, props MapProperties, fldPath *field.Path) field.ErrorList {
 	allErrs := validateEnum(keep.In, fldPath.Child("in"), bpfmap.InKey, bpfmap.InValue)
 	if !slices.Contains([]int{1, 2, 4, 8}, keep.Size) {

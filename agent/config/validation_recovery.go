@@ -12,8 +12,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
-// validateNodeRecovery checks the taint and prune policies and the infrastructure sources. If both delays are set, the
-// delay for deleting a Node must be longer than that for tainting it. The names of the sources must be unique.
+// validateNodeRecovery checks the taint and prune policies and the infrastructure sources. If both delays are set,
+// prune.after must be longer than taint.after. The names of the sources must be unique.
 func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateTaintPolicy(&recovery.Taint, fldPath.Child("taint")),
@@ -51,8 +51,8 @@ func validateTaintPolicy(taint *TaintPolicy, fldPath *field.Path) field.ErrorLis
 	return allErrs
 }
 
-// validatePrunePolicy checks the settings for deleting Nodes. Deletion is disabled unless after is set, so
-// unhealthyConditions requires it.
+// validatePrunePolicy checks the settings for deleting Nodes. prune.unhealthyConditions requires prune.after, because
+// deletion is disabled without prune.after.
 func validatePrunePolicy(prune *PrunePolicy, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateConditionDuration(prune.After, fldPath.Child("after")),
@@ -70,8 +70,8 @@ func validatePrunePolicy(prune *PrunePolicy, fldPath *field.Path) field.ErrorLis
 	return allErrs
 }
 
-// validateUnhealthyCondition checks that a condition has a type, a status and a duration, and that it is not
-// Ready=Unknown, whose duration is prune.after.
+// validateUnhealthyCondition checks that a condition has a type, a status and a duration. It rejects Ready=Unknown,
+// because prune.after already sets the duration for that condition.
 func validateUnhealthyCondition(condition UnhealthyCondition, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateName(condition.Type, validation.IsQualifiedName, fldPath.Child("type")),
@@ -101,8 +101,8 @@ func validateConditionDuration(d *metav1.Duration, fldPath *field.Path) field.Er
 	return nil
 }
 
-// validateInfrastructureSource checks a resource whose objects represent the machines of Nodes. It must match them to
-// Nodes either by provider ID or by annotation.
+// validateInfrastructureSource checks an infrastructure source, which is a resource with one object per machine. The
+// source must match its objects to Nodes either by provider ID or by annotation, but not both.
 func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.Path) field.ErrorList {
 	match := source.Match
 	matchPath := fldPath.Child("match")

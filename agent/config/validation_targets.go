@@ -105,7 +105,8 @@ func validateEntryDeletion(target *EntryTarget, fldPath *field.Path) field.Error
 	converted := status.Target{
 		Resource:            target.Resource.GroupVersionResource(),
 		RemoveLastFinalizer: target.RemoveLastFinalizer,
-		// Check the target as if it were enforced, so that removeLastFinalizer on a storage resource is rejected in any mode.
+		// Use Enforce regardless of the target's mode, so that removeLastFinalizer on a storage resource is always
+		// rejected.
 		Mode: status.Enforce,
 	}
 	for _, item := range target.Paths {
@@ -118,7 +119,7 @@ func validateEntryDeletion(target *EntryTarget, fldPath *field.Path) field.Error
 }
 
 // validateResourceNames checks that the names are valid and distinct. An omitted or null list selects every resource.
-// An empty list is rejected, because its author would expect it to select none.
+// An empty list is an error, because the user would expect an empty list to select nothing.
 func validateResourceNames(names []string, fldPath *field.Path) field.ErrorList {
 	if names != nil && len(names) == 0 {
 		return field.ErrorList{field.Invalid(fldPath, names, "must not be empty; omit the field to select all resources")}
@@ -136,8 +137,8 @@ func validateResourceNames(names []string, fldPath *field.Path) field.ErrorList 
 	return allErrs
 }
 
-// validateEntryPaths checks that there is at least one path, that each is valid, and that one patch can update all of
-// them.
+// validateEntryPaths checks the paths of an entry target. There must be at least one path, each path must be valid, and
+// a single patch must be able to update all paths.
 func validateEntryPaths(paths []EntryPath, fldPath *field.Path) field.ErrorList {
 	if len(paths) == 0 {
 		return field.ErrorList{field.Required(fldPath, "must have at least one item, such as {path: status.nodes}")}
@@ -172,7 +173,8 @@ func validateEntryPaths(paths []EntryPath, fldPath *field.Path) field.ErrorList 
 	return allErrs
 }
 
-// parseEntryPath parses EntryPath.Path, and checks that entries may be removed from that part of a resource.
+// parseEntryPath parses the text of EntryPath.Path. It accepts only the parts of a resource from which unstale may
+// remove entries: the labels, the annotations, the finalizers, and any path under status.
 func parseEntryPath(text string, fldPath *field.Path) (document.FieldPath, *field.Error) {
 	if text == "" {
 		return nil, field.Required(fldPath, "")
@@ -190,8 +192,8 @@ func parseEntryPath(text string, fldPath *field.Path) (document.FieldPath, *fiel
 	return path, nil
 }
 
-// findPathConflict explains why path cannot be patched together with the other paths, or returns "" if it can.
-// Overlapping paths would remove an entry twice, which fails the patch.
+// findPathConflict explains why one patch cannot update both the given path and the other paths. It returns "" if there
+// is no conflict. For example, overlapping paths would remove an entry twice, which fails the patch.
 func findPathConflict(path document.FieldPath, others []document.FieldPath) string {
 	for _, other := range others {
 		if path[0] != other[0] { // the first segment is either status or metadata
@@ -222,8 +224,8 @@ func validateNodeNamePattern(pattern string, fldPath *field.Path) field.ErrorLis
 	return nil
 }
 
-// validateLivenessSource checks that at most one source is set, and that a pods source has a valid namespace and a
-// non-empty label selector. The node source has no fields to check.
+// validateLivenessSource checks that at most one of source.Node and source.Pods is set. source.Pods must have a
+// non-empty label selector, and its optional namespace must be valid. source.Node has no fields to check.
 func validateLivenessSource(source LivenessSource, fldPath *field.Path) field.ErrorList {
 	if source.Pods == nil {
 		return nil
@@ -303,7 +305,8 @@ func validateOwnerKinds(owners []OwnerKind, fldPath *field.Path) field.ErrorList
 	return allErrs
 }
 
-// validateNodeNameSource checks that exactly one of label, name and field is set and valid, and that the pattern is valid.
+// validateNodeNameSource checks that exactly one of source.Label, source.Name and source.Field is set. It also
+// validates the chosen value and the optional source.Pattern.
 func validateNodeNameSource(source NodeNameSource, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	numSources := 0
@@ -327,7 +330,8 @@ func validateNodeNameSource(source NodeNameSource, fldPath *field.Path) field.Er
 	return append(allErrs, validateNodeNamePattern(source.Pattern, fldPath.Child("pattern"))...)
 }
 
-// validateNodeNameField checks that text is the path of a field from which an object target can read a node name.
+// validateNodeNameField checks the field path in an object target's nodeName.field. The path must be well-formed, and
+// must lead to a field that can hold a node name.
 func validateNodeNameField(text string, fldPath *field.Path) field.ErrorList {
 	path, err := document.ParseFieldPath(text)
 	if err != nil {

@@ -128,7 +128,8 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 			path: "entries[0].removeLastFinalizer",
 			body: entryTargetConfig("name: a, paths: [{path: status.nodes}], removeLastFinalizer: true"),
 		},
-		// A path in the metadata needs a pattern that does not match every entry, or keys if it has a nodeField.
+		// A path in the metadata needs a pattern that does not match every entry. Labels and annotations with a
+		// nodeField need the keys field instead.
 		{path: "entries[0].paths[0].pattern", body: entryTargetConfig("name: a, paths: [{path: metadata.finalizers}]")},
 		{
 			path: "entries[0].paths[0].pattern",

@@ -66,8 +66,8 @@ func checkYAMLNode(node *yamlv3.Node) error {
 	return nil
 }
 
-// isYAMLString reports whether node is a string in both YAML 1.1 and YAML 1.2. The parser of node follows YAML 1.2, where
-// an unquoted word such as "on" is a string, but YAML 1.1 reads it as a boolean.
+// isYAMLString reports whether a YAML node is a string in both YAML 1.1 and YAML 1.2. The node's tag follows YAML 1.2,
+// which reads an unquoted word such as "on" as a string. YAML 1.1 reads such a word as a boolean.
 func isYAMLString(node *yamlv3.Node) bool {
 	unquoted := node.Style == 0
 	isYAML11Bool := unquoted && yaml11Bool.MatchString(node.Value)

@@ -19,9 +19,9 @@ type PodEvent struct {
 	Reason, Message string
 }
 
-// PodEvents returns the Events that report removed entries, sorted by pod UID. There is one per pod, IP and reason for
-// releasing the IP. Only the reasons IPReleased and SandboxLost get an Event; the others apply to pods that have finished
-// or were deleted.
+// PodEvents returns the Events that report removed entries, sorted by pod UID. It returns one Event for each
+// combination of pod, IP and release reason. Only the release reasons IPReleased and SandboxLost get an Event. With any
+// other reason, the pod has finished or was deleted.
 func PodEvents(reports []scrub.TargetReport) []PodEvent {
 	type release struct {
 		pod    podip.PodRef
@@ -59,7 +59,8 @@ func PodEvents(reports []scrub.TargetReport) []PodEvent {
 // reasonRestoreFailed is the reason of the Warning Event for a failed restore.
 const reasonRestoreFailed = "RestoreFailed"
 
-// recordRestore counts a restore. If it failed, it emits an Event on the pod, or on the Node if the pod is unknown.
+// recordRestore counts an attempt to restore an entry. If the attempt failed, recordRestore emits an Event on the pod,
+// or on the Node if the pod is unknown.
 func (c *Cleaner) recordRestore(r scrub.Restoration) {
 	c.Metrics.ObserveRestore(r)
 	if r.Err == nil {
@@ -67,7 +68,7 @@ func (c *Cleaner) recordRestore(r scrub.Restoration) {
 	}
 	object := podReference(r.Pod)
 	if r.Pod.UID == "" {
-		// Like the kubelet, use the Node's name as its UID, which is what "kubectl describe node" looks for.
+		// Use the Node's name as its UID, as the kubelet does. "kubectl describe node" looks for Events with that UID.
 		object = corev1.ObjectReference{APIVersion: "v1", Kind: "Node", Name: c.Node, UID: types.UID(c.Node)}
 	}
 	c.Warn(object, reasonRestoreFailed, fmt.Sprintf(

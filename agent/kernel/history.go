@@ -60,7 +60,7 @@ func newReleasedIP(ip netip.Addr, pod podip.PodRef, since time.Time, reason verd
 }
 
 // Add records the results of a sweep. Removed counts accumulate across sweeps. Kept counts describe the current state,
-// so they are replaced, but only by a sweep that read the whole table.
+// so a sweep replaces them. A sweep that read only part of a table leaves the kept counts unchanged.
 func (h *ReleaseHistory) Add(reports []scrub.TargetReport) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -69,9 +69,9 @@ func (h *ReleaseHistory) Add(reports []scrub.TargetReport) {
 	}
 }
 
-// addReportLocked is Add for the results of one target. The caller must hold h.mu.
+// addReportLocked records the sweep results of one target, as described for Add. The caller must hold h.mu.
 func (h *ReleaseHistory) addReportLocked(report *scrub.TargetReport) {
-	// A partial read may omit existing entries, so only a complete one can replace the kept counts.
+	// A partial read may omit existing entries, so only a complete read can replace the kept counts.
 	readWholeTable := report.State == dataplane.StateOK
 	if readWholeTable {
 		for key, release := range h.releases {
@@ -94,8 +94,8 @@ func (h *ReleaseHistory) addReportLocked(report *scrub.TargetReport) {
 	}
 }
 
-// getOrCreateLocked returns the record for the release of f's IP, and creates it if necessary. If the history is full,
-// that evicts the oldest record. The caller must hold h.mu.
+// getOrCreateLocked returns the record of the IP release that the finding belongs to. It creates a missing record, and
+// evicts the oldest record if the history is full. The caller must hold h.mu.
 func (h *ReleaseHistory) getOrCreateLocked(f *scrub.Finding) *ReleasedIP {
 	key := newReleaseKey(f.IP, f.Pod, f.Since)
 	if existing, ok := h.releases[key]; ok {
@@ -129,8 +129,8 @@ func (r *ReleasedIP) resetKept(target string) {
 	})
 }
 
-// addFinding counts f as removed or kept in the row for its target and reason, which it adds if necessary. The row keeps
-// the message of the latest finding.
+// addFinding counts a finding as removed or kept. Each combination of target and reason has its own row in r.Tables,
+// and addFinding adds a missing row. The row keeps the message of the latest finding.
 func (r *ReleasedIP) addFinding(target string, f *scrub.Finding) {
 	i := slices.IndexFunc(r.Tables, func(row ReleasedIPTable) bool {
 		return row.Target == target && row.Reason == string(f.Reason)
@@ -148,8 +148,9 @@ func (r *ReleasedIP) addFinding(target string, f *scrub.Finding) {
 	}
 }
 
-// All returns a copy of the history, newest first. It contains the recorded releases that have removed or kept entries,
-// and every release in pending, which the scrubber is still working on. The latter are marked as Pending.
+// All returns a copy of the history, newest first. The result contains:
+//   - each recorded release that has removed or kept entries;
+//   - each of the given pending releases, marked as Pending. The scrubber is still working on these releases.
 func (h *ReleaseHistory) All(pending []podip.Release) []ReleasedIP {
 	releases := h.copyNonEmpty()
 	for _, p := range pending {

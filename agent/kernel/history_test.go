@@ -14,8 +14,9 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// sweepReports returns the result of sweeping one IP that a deleted pod released at since. The first findings are removed
-// entries with the reason PodNotFound, and the rest are kept entries with the reason InterfaceExists.
+// sweepReports returns the reports of a sweep for one IP. A deleted pod released the IP at the given time. The first
+// counts.removed findings are removed entries with the reason PodNotFound. The remaining counts.kept findings are kept
+// entries with the reason InterfaceExists.
 func sweepReports(ipText string, since time.Time, counts entryCounts) []scrub.TargetReport {
 	ip := netip.MustParseAddr(ipText)
 	report := scrub.TargetReport{Target: "pods", State: dataplane.StateOK, SweptIPs: map[netip.Addr]bool{ip: true}}

@@ -87,10 +87,12 @@ func (c *Cleaner) Run(ctx context.Context) {
 	_ = backoff.DelayFunc().Until(ctx, immediate, sliding, attempt) // fails only on cancellation
 }
 
-// RestoreOnlyConfig returns the configuration to use when a reload removes the kernel section. It has no tables, so a
-// Cleaner that runs with it removes nothing, but still restores the entries that c removed when they are needed again.
-// It returns nil if c has no tombstones, that is, no removed entries that may have to be restored. Call it after Run has
-// returned.
+// RestoreOnlyConfig returns the configuration to use when a reload removes the kernel section. That configuration has
+// no tables, so the next Cleaner removes nothing. The next Cleaner still restores the entries that c removed, once a
+// pod needs them again.
+//
+// RestoreOnlyConfig returns nil if c has no tombstones. A tombstone is a removed entry that may have to be restored.
+// Call RestoreOnlyConfig after Run has returned.
 func (c *Cleaner) RestoreOnlyConfig() *config.Kernel {
 	if len(c.Tombstones()) == 0 {
 		return nil
@@ -137,8 +139,8 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	return nil
 }
 
-// newScrubber creates a Scrubber that keeps its journal in the state directory and reports to c's callbacks and metrics.
-// It has no tables until configureScrubber is called.
+// newScrubber creates a Scrubber that keeps its journal in the state directory and reports to c's callbacks and
+// metrics. The Scrubber has no tables until configureScrubber is called.
 func (c *Cleaner) newScrubber() (*scrub.Scrubber, error) {
 	bootID, err := dataplane.BootID()
 	if err != nil {
@@ -165,8 +167,8 @@ func (c *Cleaner) newScrubber() (*scrub.Scrubber, error) {
 	return scrubber, nil
 }
 
-// newPodHandler returns a handler that forwards pod events to scrubber. It counts every update in the metrics, but drops
-// those that cannot affect a decision of the scrubber.
+// newPodHandler returns a handler that forwards pod events to the scrubber. The handler counts every update in the
+// metrics, but forwards only the updates that can affect a decision of the scrubber.
 func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
 	onUpdate := func(oldPod, newPod *watchedPod) {
 		if oldPod == nil { // an add event
@@ -222,11 +224,11 @@ func (c *Cleaner) setScrubber(scrubber *scrub.Scrubber) {
 	c.scrubber = scrubber
 }
 
-// newWatchErrorHandler returns a handler that logs watch errors. It logs the same error again only if the informer has
-// reached a new resource version in between.
+// newWatchErrorHandler returns a handler that logs watch errors. The handler logs the same error again only if the
+// informer has reached a new resource version in between.
 //
-// A failing watch is only a warning: a stale cache delays restores, but the scrubber confirms each removal with a direct
-// API request.
+// A failing watch is only a warning. A stale cache delays restores, but cannot cause a wrong removal, because the
+// scrubber confirms each removal with a direct API request.
 func (c *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
 	var lastMessage, lastVersion string
 	return func(ctx context.Context, reflector *cache.Reflector, err error) {
@@ -249,8 +251,9 @@ func isNormalWatchEnd(err error) bool {
 	return errors.Is(err, io.EOF) || apierrors.IsResourceExpired(err) || apierrors.IsGone(err)
 }
 
-// configureScrubber applies the configuration to scrubber and enables conntrack timestamps if conntrack is enforced. It
-// returns the container runtime client, which the caller must close, or nil if no endpoint is configured.
+// configureScrubber applies the configuration to the scrubber. If the conntrack table is enforced, it also enables
+// conntrack timestamps. It returns the container runtime client, or nil if no endpoint is configured. The caller must
+// close the client.
 func (c *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime, error) {
 	cfg := c.Config
 	client, err := newContainerRuntime(cfg.RuntimeEndpoint, c.Log)
@@ -274,8 +277,9 @@ func (c *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime
 	return client, nil
 }
 
-// enableConntrackTimestamps makes the kernel record when each connection starts. Once an IP is reused, that is what tells
-// the previous pod's connections from the new pod's. A failure is only logged, because such connections are then kept.
+// enableConntrackTimestamps makes the kernel record when each connection starts. Once an IP is reused, the start time
+// tells the previous pod's connections from the new pod's connections. A failure is safe, and is only logged: without
+// timestamps, the scrubber keeps the connections of reused IPs.
 func (c *Cleaner) enableConntrackTimestamps() {
 	changed, err := conntrack.EnableTimestamps()
 	switch {

@@ -62,7 +62,8 @@ func (m *Metrics) ObserveRelease(reason verdict.Reason) {
 	m.released.WithLabelValues(string(reason)).Inc()
 }
 
-// ObserveRemovals counts the entries removed by a sweep, and records the time since the release of each one's IP.
+// ObserveRemovals counts the entries that a sweep removed. For each removed entry, it also records how long ago the
+// entry's IP was released.
 func (m *Metrics) ObserveRemovals(reports []scrub.TargetReport, now time.Time) {
 	for i := range reports {
 		for _, f := range reports[i].Findings {
@@ -94,8 +95,9 @@ type keptCollector struct {
 	desc         *prometheus.Desc
 }
 
-// NewKeptCollector returns a collector for the number of kernel table entries that are kept although a pod has released
-// their IP. It calls listReleases on each scrape.
+// NewKeptCollector returns a collector for the number of kept entries. A kept entry remains in a kernel table although
+// a pod has released its IP. On each scrape, the collector sums the kept counts that listReleases reports for pending
+// releases.
 func NewKeptCollector(listReleases func() []ReleasedIP) prometheus.Collector {
 	desc := prometheus.NewDesc("unstale_kernel_kept_entries",
 		"Kernel table entries currently kept for IPs released on this node, by reason.",
@@ -132,8 +134,8 @@ func (m *Metrics) ObservePodUpdate(relevant, hasIP bool) {
 	m.updates.WithLabelValues(strconv.FormatBool(relevant), strconv.FormatBool(hasIP)).Inc()
 }
 
-// NewTombstoneCollector returns a collector for the number of tombstones, that is, removed entries that may still have to
-// be restored. It calls count on each scrape to get that number by target name.
+// NewTombstoneCollector returns a collector for the number of tombstones. A tombstone is a removed entry that may still
+// have to be restored. On each scrape, the collector calls the count function to get the numbers by target name.
 func NewTombstoneCollector(count func() map[string]int) prometheus.Collector {
 	desc := prometheus.NewDesc("unstale_kernel_tombstones",
 		"Removed kernel table entries that may still have to be restored.", []string{"target"}, nil)

@@ -115,8 +115,8 @@ func (c *podClient) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Po
 	return c.listPods(ctx, fields.OneTermEqualSelector("status.podIP", ip.String()))
 }
 
-// getPod reads a pod from the API server. Unlike a cached or listed pod, the result has all labels and named ports in its
-// Identity, however large they are. It fails if the pod has been deleted, or replaced by another of the same name.
+// getPod reads a pod from the API server. The result's Identity has all labels and named ports, whereas a cached or
+// listed pod has a size limit. getPod fails if the pod has been deleted, or replaced by a pod with the same name.
 func (c *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
 	var object corev1.Pod
 	objectRef := kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name}
@@ -132,8 +132,9 @@ func (c *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, er
 	return pod, nil
 }
 
-// PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs. If kernel.nodeLocalIPs is set, no
-// pod IP is ever reused on another node, so it instead returns prefixes that cover every IP, without reading the Node.
+// PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs. The setting kernel.nodeLocalIPs declares that
+// no pod IP is ever reused on another node. With that setting, PodCIDRs returns prefixes that cover every IP, and does
+// not read the Node.
 func (c *podClient) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
 	if c.nodeLocalIPs {
 		return []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, nil
@@ -165,8 +166,9 @@ type watchedPod struct {
 	pod               podip.Pod
 }
 
-// newInformer creates an informer that stores the node's pods as *watchedPod. Wait on the returned registration's
-// HasSynced: the informer's own HasSynced can return true before h has received the initial list.
+// newInformer creates an informer that stores the node's pods as *watchedPod and sends their events to the handler.
+// Callers must wait for HasSynced of the returned registration. The informer's own HasSynced can return true before the
+// handler has received the initial list.
 func (c *podClient) newInformer(h podHandler) (cache.SharedInformer, cache.ResourceEventHandlerRegistration, error) {
 	const noResync = 0
 	onThisNode := fields.OneTermEqualSelector("spec.nodeName", c.node)
@@ -210,8 +212,8 @@ func (c *podClient) trimPod(object any) (any, error) {
 // and the kubelet recreates it within 90s (the default syncFrequency of 1m plus up to 50% jitter).
 const mirrorPodGracePeriod = 2 * time.Minute
 
-// convertPod extracts the fields of p that determine which IPs it owns, and until when. annotationKeys are the keys of
-// the annotations that hold pod IPs.
+// convertPod extracts the fields of p that determine which IPs the pod owns, and until when. It also reads pod IPs from
+// the annotations that annotationKeys names.
 func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
 	sandboxStatus := sandboxConditionStatus(p)
 	pod := podip.Pod{
@@ -230,8 +232,8 @@ func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
 		pod.Started = p.Status.StartTime.Time
 	}
 
-	// CNI plugins set the default annotations before the kubelet reports the same IP in the status. Once the status is
-	// current, ignore them, because the pod's creator can put any IP in an annotation.
+	// CNI plugins set the default annotations before the kubelet reports the same IP in the status. Ignore the default
+	// annotations once the status is current, because the pod's creator can put any IP in an annotation.
 	statusIsCurrent := sandboxStatus == corev1.ConditionTrue && len(pod.IPs) > 0
 	if statusIsCurrent {
 		annotationKeys = slices.DeleteFunc(slices.Clone(annotationKeys), func(key string) bool {

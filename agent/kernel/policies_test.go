@@ -30,8 +30,8 @@ func listPolicies(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]str
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// TestListPoliciesForPod checks that only policies in the pod's namespace with a matching selector are returned, and that
-// the call fails for a pod that no longer exists.
+// TestListPoliciesForPod checks that the result has only the policies that are in the pod's namespace and select the
+// pod. The call must fail for a pod that no longer exists.
 func TestListPoliciesForPod(t *testing.T) {
 	const policyFormat = `apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

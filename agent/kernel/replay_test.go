@@ -107,8 +107,8 @@ func (t *replayTable) Read(_ context.Context, filter *dataplane.IPFilter, visit 
 	return nil
 }
 
-// Remove implements dataplane.Table. It deletes entries whose owner has not changed since Read, and counts a deletion as
-// unsafe if a ready sandbox has the IP.
+// Remove implements dataplane.Table. It deletes an entry only if the entry's owner has not changed since Read. A
+// deletion counts as unsafe if a ready sandbox has the entry's IP.
 func (t *replayTable) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -140,8 +140,8 @@ func (t *replayTable) Restore(_ context.Context, entries []dataplane.Entry) erro
 	return nil
 }
 
-// recordDecisions is the scrubber's OnReports callback. It appends a line to the transcript for each entry whose decision
-// differs from the previous one for its IP.
+// recordDecisions is the scrubber's OnReports callback. It appends a line to the transcript whenever a table's decision
+// for an IP changes.
 func (r *replay) recordDecisions(reports []scrub.TargetReport, _ time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -381,9 +381,10 @@ func readRecording(t *testing.T, path string) []node.Event {
 	return recording
 }
 
-// TestKubeletRecordings replays sandbox crashes, network failures and pod deletions captured by test/tools/record, with
-// and without access to the container runtime. An entry must be kept while a sandbox holds its IP and removed afterward.
-// Use -update to rewrite the transcripts in testdata/kubelet.
+// TestKubeletRecordings replays sandbox crashes, network failures and pod deletions that test/tools/record captured.
+// Each recording runs with and without access to the container runtime. The scrubber must keep an entry while a sandbox
+// holds the entry's IP, and must remove the entry afterward. Use -update to rewrite the transcripts in
+// testdata/kubelet.
 func TestKubeletRecordings(t *testing.T) {
 	const minRecordings = 14 // guards against a glob that silently misses files
 	files, err := filepath.Glob("testdata/kubelet/*.jsonl")

@@ -11,8 +11,8 @@ import (
 // Kind is the kind of kernel targets in reports.
 const Kind = "kernel"
 
-// LogFinding logs the verdict for a kernel table entry. It logs a warning if the entry is kept although its pod has lost
-// its sandbox.
+// LogFinding logs the verdict for a kernel table entry. The message is a warning if the entry remains after its pod has
+// lost the sandbox.
 func LogFinding(log *zap.Logger, table string, f verdict.Finding) {
 	fields := []zap.Field{
 		zap.String("table", table),
@@ -32,8 +32,8 @@ func LogFinding(log *zap.Logger, table string, f verdict.Finding) {
 	}
 }
 
-// Report converts r to the report format shared by all targets. Each set or map that has findings becomes a resource.
-// The key of a finding is the IP, and its path is the text of the entry.
+// Report converts a scrubber report to the format that all targets share. Each set or map with findings becomes a
+// resource. Each finding gets the IP as its Key, and the text of the entry as its Path.
 func Report(r *scrub.TargetReport) status.TargetReport {
 	report := status.TargetReport{
 		Target:    r.Target,

@@ -50,7 +50,8 @@ func (r *containerRuntime) Sandboxes(ctx context.Context) ([]podip.Sandbox, erro
 	return sandboxes, err
 }
 
-// logAvailability logs err unless it repeats the previous error, and logs the first success after a failure.
+// logAvailability logs changes in the availability of the container runtime. err is the result of the latest request.
+// logAvailability logs each error that differs from the previous error, and the first success after a failure.
 func (r *containerRuntime) logAvailability(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		return // the caller gave up, which says nothing about the runtime
@@ -79,9 +80,9 @@ func (s runtimeSnapshot) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	return s.sandboxes, s.err
 }
 
-// snapshotRuntime lists the sandboxes once, and returns a scrub.Runtime that always gives that result. If the list fails,
-// the error is part of the snapshot, and is returned by its Sandboxes method. snapshotRuntime returns nil, nil if no
-// endpoint is configured.
+// snapshotRuntime lists the sandboxes once, and returns a scrub.Runtime whose Sandboxes method always repeats that
+// result. A failure to list the sandboxes is part of the result, so only Sandboxes returns that error. snapshotRuntime
+// returns nil, nil if no endpoint is configured.
 func snapshotRuntime(ctx context.Context, cfg *config.Kernel) (scrub.Runtime, error) {
 	if cfg.RuntimeEndpoint == "" {
 		return nil, nil

@@ -48,8 +48,8 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	return v, nil
 }
 
-// loadJournal reads the agent's journal from stateDir. It returns an empty journal if it was written before the last
-// boot, because kernel tables do not survive a reboot.
+// loadJournal reads the agent's journal from stateDir. If the journal predates the last boot, loadJournal returns an
+// empty journal, because kernel tables do not survive a reboot.
 func loadJournal(stateDir string) (podip.Checkpoint, error) {
 	journal, err := scrub.JournalDir(stateDir).Load()
 	if err != nil {

@@ -79,8 +79,9 @@ func reportOnlyTables(cfg *config.Kernel) (names []string) {
 	return names
 }
 
-// detectionGroup returns the API group whose presence shows that a cluster needs the preset, or "" if there is none.
-// That is usually the group of the first target, provided that the target is a custom resource.
+// detectionGroup returns the API group that the chart uses to detect the preset: a cluster that serves the group needs
+// the preset. That is usually the group of the first target, if that target is a custom resource. detectionGroup
+// returns "" if the preset cannot be detected.
 func detectionGroup(p *config.Preset) string {
 	switch p.Name {
 	case "kubernetes": // applies to every cluster, so use a group that every cluster serves

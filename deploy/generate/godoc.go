@@ -59,8 +59,8 @@ func (types goTypes) addDeclarations(file *ast.File) {
 	}
 }
 
-// describeStructs returns a Markdown section for each of the named structs, each followed by the structs that its fields
-// refer to. It fails if a field has no comment.
+// describeStructs returns a Markdown section for each of the named structs. It also describes the structs that their
+// fields refer to, in depth-first order. It fails if a field has no comment.
 func (types goTypes) describeStructs(names []string) (string, error) {
 	var text strings.Builder
 	var errs []error
@@ -115,8 +115,9 @@ type goField struct {
 	expr     ast.Expr // the field's type
 }
 
-// jsonFields returns the serialized fields of a struct in package pkg, including those of inlined embedded structs. If
-// some of the struct's own fields have no comment, it returns all fields and an error that names those.
+// jsonFields returns the serialized fields of a struct in package pkg, including the fields of inlined embedded
+// structs. The error names each of the struct's own fields that has no comment. In that case, jsonFields still returns
+// all fields.
 func (types goTypes) jsonFields(pkg string, structType *ast.StructType) ([]goField, error) {
 	var fields []goField
 	var errs []error
@@ -174,8 +175,8 @@ func jsonTagName(field *ast.Field) string {
 	return name
 }
 
-// findSharedComment returns the comment of the last of the earlier fields that mentions goName, or "" if none does.
-// This lets one comment, such as "Min and Max are ...", document several fields.
+// findSharedComment searches the comments of the earlier fields, from last to first, for a mention of goName. It
+// returns the first such comment, or "". This lets one comment, such as "Min and Max are ...", document several fields.
 func findSharedComment(earlier []goField, goName string) string {
 	mention := regexp.MustCompile(`\b` + goName + `\b`)
 	for _, field := range slices.Backward(earlier) {
@@ -197,9 +198,9 @@ func typeName(pkg string, expr ast.Expr) string {
 	return ""
 }
 
-// describeType returns the Markdown for the type of a field in package pkg. If the type is a named struct, or a
-// pointer, slice or map of one, it also returns the qualified name of that struct. Unrecognized types are described as
-// strings.
+// describeType returns the Markdown for the type of a field in package pkg. It describes unrecognized types as strings.
+// structName is the qualified name of the named struct that the type refers to, either directly or through pointers,
+// slices and maps. structName is empty if there is no such struct.
 func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structName string) {
 	switch e := expr.(type) {
 	case *ast.StarExpr:
@@ -243,7 +244,7 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structNa
 var markerPattern = regexp.MustCompile(`(?m)^\+\w.*$`)
 
 // formatComment turns a doc comment into a single line for a Markdown table. It drops controller-gen markers, and
-// replaces the Go names of fields with their JSON names.
+// replaces the Go names of the given fields with their JSON names. It skips a field whose Go name equals structName.
 func formatComment(doc, structName string, fields []goField) string {
 	text := markerPattern.ReplaceAllString(doc, "")
 	text = strings.Join(strings.Fields(text), " ")

@@ -76,14 +76,15 @@ func (s ruleSets) addTargetRules() {
 	}
 }
 
-// addLivenessSourceRules adds the rules that a target needs in addition if it uses pods as its liveness source.
+// addLivenessSourceRules adds the extra rules that a target needs if its liveness source is pods.
 func (s ruleSets) addLivenessSourceRules() {
 	target := newPlaceholderTarget(status.Report)
 	// The additional rules are the same for every kind of target, so any kind will do.
 	target.Objects = &status.Objects{}
 	baseCount := len(status.Rules(target))
 
-	// status.Rules appends the rules of the liveness source to the others.
+	// status.Rules puts the rules of the liveness source last, so skipping the first baseCount rules leaves only the
+	// extra rules.
 	target.LivenessSource = &status.PodSelector{Namespace: "NAMESPACE"}
 	s.add("livenessSource pods", status.Rules(target)[baseCount:])
 }
@@ -99,7 +100,7 @@ func newPlaceholderTarget(mode status.Mode) *status.Target {
 // addRecoveryRules adds the rules for each combination of node recovery options, with keys such as
 // "nodeRecovery Enforce taint prune".
 func (s ruleSets) addRecoveryRules() {
-	// The rules depend only on whether an action is enabled, which any positive duration does.
+	// The rules depend only on whether an action is enabled. Any positive duration enables an action.
 	disabledAndEnabled := []time.Duration{0, time.Second}
 	for _, mode := range []status.Mode{status.Enforce, status.Report} {
 		for _, taintAfter := range disabledAndEnabled {
@@ -111,8 +112,9 @@ func (s ruleSets) addRecoveryRules() {
 	}
 }
 
-// addRecoveryPolicyRules adds two sets of rules for one mode and policy: one for Cluster API in the local cluster, and
-// one with the key suffix " externalClusterAPI" for Cluster API in another cluster.
+// addRecoveryPolicyRules adds two sets of rules for the given mode and policy. The first set applies if Cluster API
+// runs in the local cluster. The second set applies if Cluster API runs in another cluster, and its key ends in "
+// externalClusterAPI".
 func (s ruleSets) addRecoveryPolicyRules(mode status.Mode, policy noderecovery.Policy) {
 	key := "nodeRecovery " + string(mode)
 	if policy.TaintAfter > 0 {
@@ -129,13 +131,14 @@ func (s ruleSets) addRecoveryPolicyRules(mode status.Mode, policy noderecovery.P
 	s.add(key+" externalClusterAPI", noderecovery.Rules(&opts))
 }
 
-// addInfrastructureRules adds the rules that node recovery needs in addition for an infrastructure source.
+// addInfrastructureRules adds the extra rules that node recovery needs for an infrastructure source.
 func (s ruleSets) addInfrastructureRules() {
-	// Sources get rules only if an action is enabled, which any positive duration does.
+	// Sources get rules only if an action is enabled. Any positive PruneAfter enables pruning.
 	opts := noderecovery.Options{Mode: status.Report, Policy: noderecovery.Policy{PruneAfter: time.Second}}
 	baseCount := len(noderecovery.Rules(&opts))
 
-	// noderecovery.Rules appends the rules of the sources to the others.
+	// noderecovery.Rules puts the rules of the sources last, so skipping the first baseCount rules leaves only the
+	// extra rules.
 	source := noderecovery.InfrastructureSource{Namespace: "NAMESPACE"}
 	source.Resource.Group = "GROUP"
 	source.Resource.Resource = "RESOURCE"

@@ -49,7 +49,8 @@ func writeHelpIndex(page *strings.Builder, section verdict.HelpSection) {
 	}
 }
 
-// writeHelp writes the meaning of a reason or state within one section, and the advice if there is any.
+// writeHelp writes the meaning of a reason or state, followed by any advice. sectionTitle labels the meaning, because a
+// name can have a different meaning in each section.
 func writeHelp(page *strings.Builder, sectionTitle string, help verdict.Help) {
 	fmt.Fprintf(page, "\n%s\n", wrap(fmt.Sprintf("**%s%s:** %s", sectionTitle, verdictSuffix(help), help.Meaning)))
 	if help.Advice != "" {

@@ -51,7 +51,7 @@ status: {nodes: {%s}}
 		b.Run("patch by another user "+variant, func(b *testing.B) { c.measureRequest(b, removeStale, c.Config()) })
 	}
 
-	// The policies are in effect for as long as the entry of a live node cannot be removed.
+	// The policies take effect asynchronously. The denial of removeLive shows that they are in effect.
 	removeLive.waitUntilForbidden(b, agent, "ValidatingAdmissionPolicy")
 	measureAll("with policies")
 

@@ -55,7 +55,7 @@ func TestDeletePolicyMatchesLabelSelector(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// The first set never matches, so its denial shows that the policy is in effect for the others.
+		// The first label set matches no selector. Its denial shows that the policy is in effect for the other sets.
 		for j, set := range labelSets {
 			t.Run(text+"/"+set.String(), func(t *testing.T) {
 				name := fmt.Sprint("gear-", j)

@@ -109,8 +109,8 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 	c.CreateNode(t, nodes.healthy, optIn)
 	c.CreateNode(t, nodes.controlPlane, map[string]string{"unstale.dev/removable": "true", "node-role.kubernetes.io/control-plane": ""})
 
-	// For cleanup, a node is live as long as its Node exists, even if it is not Ready. nodes.live and
-	// nodes.controlPlane get the same status as nodes.unknown, so that only their labels protect them from a pruner.
+	// nodes.live and nodes.controlPlane get the same failed status as nodes.unknown, so that only their labels protect
+	// them from a pruner. For cleanup, nodes.live still counts as live, because its Node exists.
 	ready := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
 	notReady := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "Unknown"}}}
 	c.SetStatus(t, apiserver.Nodes, "", nodes.healthy, ready)
@@ -126,8 +126,8 @@ func TestStolenToken(t *testing.T) {
 	c := installChart(t, apiserver.Shared(t), testValues(basePresets, metadataTargets+strictPolicies))
 	nodes := createTestNodes(t, c)
 	namespace := c.Namespace(t)
-	// tooManyNodes is the denial for removing more than maxRemovals (3) nodes from a list with duplicates. From
-	// Kubernetes 1.33, the policy indexes lists by node name, so the denial is the error about a duplicate key.
+	// tooManyNodes is the expected denial if a request removes more than maxRemovals (3) nodes from a list with
+	// duplicates. From Kubernetes 1.33, the policy indexes lists by node name, and fails on the duplicate key.
 	tooManyNodes := deniedByDuplicateKey
 	if c.Version(t).Minor() < 33 {
 		tooManyNodes = "more than 3 nodes"
@@ -143,8 +143,8 @@ func TestStolenToken(t *testing.T) {
 	pruner := c.serviceAccountConfig(t, "unstale-pruner", nodes.self)
 	unboundAgent := c.serviceAccountConfig(t, "unstale", "")
 	unboundPruner := c.serviceAccountConfig(t, "unstale-pruner", "")
-	// A token that is not bound to a pod cannot write anything. It gets the same denials, except that the policy
-	// rejects it before counting the removed nodes.
+	// A token that is not bound to a pod cannot write anything. It gets the same denials as a bound token, except for
+	// tooManyNodes: the policy rejects an unbound token before it counts the removed nodes.
 	unboundDenial := func(result string) string {
 		if result == tooManyNodes {
 			return deniedByPolicy
@@ -165,8 +165,8 @@ func TestStolenToken(t *testing.T) {
 	t.Run("other users can remove status.recovery", func(t *testing.T) { testRecoveryCanBeReset(t, c, pruner) })
 }
 
-// deniedFirst returns the attempts that both roles are denied, followed by the rest. Policies take effect asynchronously,
-// so an allowed request only proves something after a denial has shown that they are in effect.
+// deniedFirst reorders the attempts, so that those denied to both agents and pruners come first. Policies take effect
+// asynchronously. An allowed request proves nothing until a denial has shown that the policies are in effect.
 func deniedFirst(attempts []attempt) []attempt {
 	var denied, rest []attempt
 	for _, a := range attempts {
@@ -223,8 +223,9 @@ metadata: {name: four}
 status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
 `
 
-// prepareEntryAttempts creates Widgets, and returns the attempts to modify their entries. maxRemovals is 3. tooManyNodes
-// is the denial for removing more nodes than that from a list with duplicates, which depends on the Kubernetes version.
+// prepareEntryAttempts creates Widgets, and returns the attempts to modify their entries. The chart's maxRemovals is 3.
+// tooManyNodes is the expected denial for removing more nodes from a list with duplicates. That denial depends on the
+// Kubernetes version.
 func prepareEntryAttempts(t *testing.T, c *cluster, namespace string, nodes testNodes, tooManyNodes string) []attempt {
 	t.Helper()
 	self, live, deleted := nodes.self, nodes.live, nodes.deleted
@@ -454,8 +455,8 @@ spec: {}
 	}
 }
 
-// nodeAttempts returns the attempts to modify and delete Nodes. Only a pruner may, and only if the Node has failed, is
-// opted in, and is not part of the control plane.
+// nodeAttempts returns the attempts to modify and delete Nodes. Only a pruner may taint or delete a Node. The Node must
+// have failed, must be opted in, and must not be part of the control plane.
 func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
 	t.Helper()
 	const nodesPath = "/api/v1/nodes/"
@@ -602,8 +603,8 @@ func patchReportStatus(t *testing.T, client dynamic.Interface, patch string) {
 	}
 }
 
-// testReportIsProtected verifies that not even a cluster admin can add, remove or change the fields of the SweepReport
-// that agents write.
+// testReportIsProtected verifies that only agents can write their status fields of the SweepReport. Not even a cluster
+// admin may add, remove or change these fields.
 func testReportIsProtected(t *testing.T, c *cluster, agent *rest.Config) {
 	agentClient, err := dynamic.NewForConfig(agent)
 	if err != nil {

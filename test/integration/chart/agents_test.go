@@ -26,8 +26,8 @@ import (
 	"github.com/unstale/unstale/test/integration/presets"
 )
 
-// writeAgentConfig writes the chart's agent configuration to a file, and returns its path. So that agents can run in
-// this process, it substitutes a temporary gossip key and disables the HTTP endpoints.
+// writeAgentConfig writes the chart's agent configuration to a file, and returns the file's path. It substitutes a
+// temporary gossip key and disables the HTTP endpoints, so that agents can run in this process.
 func (c *cluster) writeAgentConfig(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -54,8 +54,8 @@ func (c *cluster) writeAgentConfig(t *testing.T) string {
 	return file
 }
 
-// readPath returns the API path that an agent reads for a target: the object if the target names exactly one in a
-// namespace, and otherwise the collection.
+// readPath returns the API path that an agent reads for a target. That is the path of a single object if the target has
+// a namespace and exactly one name. Otherwise, it is the path of the collection.
 func readPath(target *status.Target) string {
 	gvr := target.Resource
 	prefix := "/apis/" + gvr.Group + "/" + gvr.Version
@@ -84,8 +84,9 @@ func (c *cluster) agentReadPaths(t *testing.T) []string {
 	return paths
 }
 
-// startAgents starts in-process agents with the chart's configuration and pod-bound tokens: an agent on the first node,
-// and a pruner on the optional second. stop shuts them down, and fails the test if one failed or was denied a request.
+// startAgents starts in-process agents with the chart's configuration and pod-bound tokens. The first node gets a
+// regular agent. The optional second node gets a pruner. The returned function shuts the agents down, and fails the
+// test if an agent failed or was denied a request.
 func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 	t.Helper()
 	core, logs := observer.New(zap.InfoLevel)
@@ -141,8 +142,8 @@ func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 	}
 }
 
-// gossipOnLoopback makes an agent listen on ip and join the given peers. Peer discovery still runs, to exercise its RBAC
-// rule, but its addresses are ignored because EndpointSlices cannot hold loopback IPs.
+// gossipOnLoopback makes an agent listen on the given IP and join the given peers. Peer discovery still runs, in order
+// to exercise its RBAC rule. The discovered addresses are ignored, because EndpointSlices cannot hold loopback IPs.
 func gossipOnLoopback(cfg *gossip.Config, ip string, peers ...string) {
 	cfg.BindAddress = ip
 	cfg.AdvertiseAddress = ip
@@ -164,8 +165,9 @@ func assertNoDenials(t *testing.T, logs *observer.ObservedLogs) {
 	}
 }
 
-// createCustomTargetState creates state for the given nodes in each target that does not come from a preset: one object
-// per node for a target of objects, and otherwise one object named "shared" with entries for all nodes.
+// createCustomTargetState creates state for the given nodes in each target that does not come from a preset:
+//   - An object target gets one object per node.
+//   - An entry target gets one object named "shared", with entries for all nodes.
 func (c *cluster) createCustomTargetState(t *testing.T, nodes ...string) {
 	t.Helper()
 	// joinPerNode repeats template for each node, with the node's name in place of NODE.
@@ -205,9 +207,11 @@ func (c *cluster) createCustomTargetState(t *testing.T, nodes ...string) {
 	}
 }
 
-// objectsMentioning returns the JSON of the targets' objects that still mention node. It ignores what the agents are not
-// expected to remove: resources with a target in Report mode, targets whose grace period outlasts the test, and objects
-// that the test data marks as kept.
+// objectsMentioning returns the JSON of the targets' objects that still mention the given node. It ignores the state
+// that the agents are not expected to remove:
+//   - resources that have a target in Report mode;
+//   - targets whose grace period outlasts the test;
+//   - objects that the test data marks as kept.
 func (c *cluster) objectsMentioning(t *testing.T, node string) []string {
 	t.Helper()
 	reportOnly := map[schema.GroupVersionResource]bool{}
@@ -264,7 +268,7 @@ func testAgentsWork(t *testing.T, extraValues string) {
 	nodesWithState := slices.Concat(presets.LiveNodes, []string{presets.DeletedNode})
 	c.CreateNodes(t, slices.Concat(agentNodes, nodesWithState)...)
 	for _, node := range presets.LiveNodes {
-		// Two of extraTargets consider a node live only while it has a pod with this label.
+		// Two targets in extraTargets consider a node live only while the node has a pod with this label.
 		c.CreatePod(t, c.Namespace(t), "p", node, map[string]string{"with": "pods"})
 	}
 	c.createCustomTargetState(t, nodesWithState...)
@@ -303,9 +307,10 @@ func testAgentsWork(t *testing.T, extraValues string) {
 	}
 }
 
-// checkReportIsComplete returns an error unless the SweepReport is Ready, shows every target as OK, and shows that the
-// agents on the given nodes have applied their configuration. A target whose API is too new for the server must be
-// NotInstalled instead.
+// checkReportIsComplete returns an error unless the SweepReport shows all of the following:
+//   - Every target is OK, or NotInstalled if the target's API is too new for the server.
+//   - The agents on the given nodes have applied their configuration.
+//   - The Ready condition is true.
 func (c *cluster) checkReportIsComplete(t *testing.T, agentNodes []string) error {
 	var report v1alpha1.SweepReport
 	if err := json.Unmarshal(c.GetJSON(t, reportPath), &report); err != nil {

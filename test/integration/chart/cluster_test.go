@@ -59,8 +59,9 @@ type cluster struct {
 	config  *config.Config
 }
 
-// installChart renders the chart with values and applies it to server, along with the CRDs of its targets. Sequential
-// tests may share a server if they use the same values and run no agents, which sweep all namespaces.
+// installChart renders the chart with the given values. It applies the result and the CRDs of the targets to the
+// server. Sequential tests may share a server if they use the same values and run no agents. Agents would sweep the
+// namespaces of the other tests too.
 func installChart(t testing.TB, server *apiserver.Server, values string) *cluster {
 	t.Helper()
 	c := &cluster{Server: server}
@@ -157,7 +158,8 @@ func patchRequest(path, patch string) dryRunRequest {
 	return dryRunRequest{method: http.MethodPatch, path: path, body: patch}
 }
 
-// deleteRequest returns a DELETE request. options is empty, or a result of deleteOptions.
+// deleteRequest returns a DELETE request. options becomes the request body, and is either empty or a result of
+// deleteOptions.
 func deleteRequest(path, options string) dryRunRequest {
 	return dryRunRequest{method: http.MethodDelete, path: path, body: options}
 }

@@ -67,8 +67,8 @@ func TestCronJobManifests(t *testing.T) {
 		t.Errorf("got tolerations %v and priority class %q, want neither", pod.Tolerations, pod.PriorityClassName)
 	}
 
-	// Every target must be on the command line, and the deadline must leave room for three of its grace periods. A
-	// sweep waits for one, and for up to two more if it restarts.
+	// Every target must be on the command line. The deadline must leave room for three grace periods of each target: a
+	// sweep waits for one grace period, and for up to two more if the sweep restarts.
 	for _, target := range parseAgentConfig(t, objects).StatusTargets() {
 		if !slices.Contains(pod.Containers[0].Args, target.Name) {
 			t.Errorf("the arguments %q do not name the target %s", pod.Containers[0].Args, target.Name)
@@ -168,9 +168,9 @@ config:
   - {name: gears, resource: {group: chart.test, version: v1, resource: gears}, nodeName: {name: {}}, trusted: true}
 ` + strictPolicies
 
-// TestCronJob runs the command of the CronJob with the token of its pod, in a namespace that enforces the restricted
-// Pod Security Standard. The Job must remove nothing in Report mode, and exactly the state of deleted nodes in Enforce
-// mode. Its log must be enough to undo that.
+// TestCronJob runs the CronJob's command with the token of the CronJob's pod. The namespace enforces the restricted Pod
+// Security Standard. The Job must remove nothing in Report mode, and exactly the state of deleted nodes in Enforce
+// mode. The Job's log must be enough to undo the removals.
 func TestCronJob(t *testing.T) {
 	server := apiserver.Start(t)
 	// There are more deleted nodes than the maxRemovals of 2 in cronJobValues, so one request cannot remove them all.
@@ -208,8 +208,8 @@ func TestCronJob(t *testing.T) {
 	c.assertNodesWithState(t, all)
 }
 
-// enforceRestrictedPodSecurity applies the restricted Pod Security Standard to the chart's namespace. It waits until
-// that is in effect, which shows in the rejection of an agent's pod.
+// enforceRestrictedPodSecurity applies the restricted Pod Security Standard to the chart's namespace. The standard
+// takes effect asynchronously, so the method waits until the API server rejects an agent's pod.
 func (c *cluster) enforceRestrictedPodSecurity(t *testing.T) {
 	t.Helper()
 	c.Apply(t, "", `apiVersion: v1
@@ -234,8 +234,8 @@ type job struct {
 	api        *rest.Config // has the pod's token
 }
 
-// newJob creates the CronJob's pod on node, waits until its token can read the targets, and prepares its command to run
-// outside a container.
+// newJob creates the CronJob's pod on the given node, and waits until the pod's token can read the targets. The
+// returned job runs the pod's command outside a container.
 func (c *cluster) newJob(t *testing.T, node string) *job {
 	t.Helper()
 	spec := findCronJob(t, c.objects).Spec.JobTemplate.Spec.Template.Spec

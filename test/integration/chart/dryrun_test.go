@@ -37,8 +37,8 @@ config:
   presets: [nri-plugins, nfd, node-readiness, kubernetes, calico, cilium]
 ` + allTargetKindsConfig
 
-// testDryRun verifies that the API server accepts the static manifests and the chart with various values, and that the
-// rendered agent configuration is valid.
+// testDryRun verifies that the API server accepts the static manifests, and the chart's output for various values. It
+// also validates the agent configuration in each output.
 func testDryRun(t *testing.T, s *apiserver.Server) {
 	s.Install(t, deploy.SweepReportCRD)
 	createNamespaces(t, s, "unstale")

@@ -67,7 +67,8 @@ func TestInstall(t *testing.T) {
 		return notes
 	}
 
-	// Install the release. The test server has no token controller, so populate the gossip key's Secret here.
+	// Install the release. The test server has no token controller to fill in the gossip key's Secret, so the test does
+	// that itself.
 	if _, err := runHelm(t, s, "unstale", "install", "unstale", chart, "--create-namespace"); err != nil {
 		t.Fatal(err)
 	}

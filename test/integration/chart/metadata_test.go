@@ -59,8 +59,8 @@ func finalizersPatch(t *testing.T, finalizers []string) string {
 	return fmt.Sprintf(`{"metadata":{"finalizers":%s}}`, list)
 }
 
-// manyNodeFinalizers returns the finalizers of as many nodes as in falcosecurity/falco-operator#377. Before Kubernetes
-// 1.33, the policies are limited to shorter lists, so it returns fewer.
+// manyNodeFinalizers returns one finalizer for each of 5,526 nodes, the number in falcosecurity/falco-operator#377. It
+// returns only 900 before Kubernetes 1.33, where the policies are limited to shorter lists.
 func manyNodeFinalizers(t *testing.T, c *cluster) []string {
 	count := 5526
 	if c.Version(t).Minor() < 33 {
@@ -73,8 +73,8 @@ func manyNodeFinalizers(t *testing.T, c *cluster) []string {
 	return finalizers
 }
 
-// createGizmos creates the Gizmos of testMetadataPolicies. They have the same labels and annotations, and differ in
-// their finalizers and in whether they are terminating. The one named "large" gets the given finalizers.
+// createGizmos creates the Gizmos of testMetadataPolicies. All Gizmos have the same labels and annotations. They differ
+// in their finalizers and in whether they are terminating. The Gizmo named "large" gets largeFinalizers.
 func createGizmos(t *testing.T, c *cluster, namespace string, largeFinalizers []string) {
 	t.Helper()
 	const manifest = `apiVersion: chart.test/v1
@@ -117,9 +117,9 @@ spec: {a: 1}
 	}
 }
 
-// testMetadataPolicies verifies that the token of an agent on node can remove only the finalizers, labels and
-// annotations that metadataTargets select. It must not complete a deletion by removing an object's last finalizer,
-// unless the target opts in.
+// testMetadataPolicies verifies that an agent's token can remove only the finalizers, labels and annotations that
+// metadataTargets selects. Removing an object's last finalizer completes a deletion, so that must also require the
+// target's opt-in. The token is bound to a pod on the given node.
 func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	namespace := c.Namespace(t)
 	largeFinalizers := append(manyNodeFinalizers(t, c), otherFinalizer)
@@ -130,7 +130,8 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	patch := func(gizmo, body string) dryRunRequest {
 		return patchRequest("/apis/chart.test/v1/namespaces/"+namespace+"/gizmos/"+gizmo, body)
 	}
-	// setFinalizers takes the finalizers that remain. createGizmos lists those that each Gizmo starts with.
+	// setFinalizers replaces a Gizmo's finalizers, so each case removes the finalizers that it does NOT list. See
+	// createGizmos for the initial finalizers of each Gizmo.
 	setFinalizers := func(gizmo string, finalizers ...string) dryRunRequest {
 		return patch(gizmo, finalizersPatch(t, finalizers))
 	}
@@ -265,8 +266,8 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	}
 
 	t.Run("remove another writer's finalizer from a large list", func(t *testing.T) {
-		// When its fast check fails, the policy tries a quadratic one that is meant for lists with duplicates. That can
-		// exceed the CEL cost budget, which also denies the request, so accept any denial by the policy.
+		// If the policy's fast check fails, the policy tries a quadratic check that is meant for lists with duplicates.
+		// The quadratic check can exceed the CEL cost budget, which also denies the request. Accept either denial.
 		otherFinalizerPath := fmt.Sprintf("/metadata/finalizers/%d", len(largeFinalizers)-1)
 		request := patch("large", "["+removeOps(otherFinalizerPath)+"]")
 		code, text := request.send(t, agent)

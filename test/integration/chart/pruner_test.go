@@ -100,8 +100,8 @@ func TestPruner(t *testing.T) {
 	})
 }
 
-// TestTaintSelectorWithEmptyValue verifies that a selector for a label without a value, such as a node role, does not
-// admit Nodes that lack the label.
+// TestTaintSelectorWithEmptyValue uses a nodeSelector with an empty label value, as is common for node roles. The
+// admission policy must not let a pruner taint a Node that lacks the label.
 func TestTaintSelectorWithEmptyValue(t *testing.T) {
 	t.Parallel()
 	const label = "node-role.kubernetes.io/worker"

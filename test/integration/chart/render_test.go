@@ -77,8 +77,8 @@ func parseAgentConfig(t testing.TB, objects []*unstructured.Unstructured) *confi
 	return cfg
 }
 
-// assertRejected verifies that rendering the chart with values and the Helm flags in args fails with an error that
-// contains wantErr.
+// assertRejected renders the chart with the given values, and expects an error that contains wantErr. args are
+// additional Helm flags.
 func assertRejected(t *testing.T, wantErr, values string, args ...string) {
 	t.Helper()
 	_, err := Template(t, values, args...)
@@ -136,7 +136,8 @@ func isRole(obj *unstructured.Unstructured) bool {
 	return obj.GetKind() == "Role" || obj.GetKind() == "ClusterRole"
 }
 
-// assertPermissions verifies that got holds exactly the permissions that rules grant. desc prefixes the error message.
+// assertPermissions verifies that the chart's permissions (got) equal the permissions that the code requires (rules).
+// desc prefixes the error message.
 func assertPermissions(t testing.TB, desc string, got permissions, rules []kube.Rule) {
 	t.Helper()
 	want := permissions{}
@@ -430,8 +431,8 @@ func TestRuntimeSocketMount(t *testing.T) {
 	}
 }
 
-// TestUntaintJobAvoidsFailedNodes verifies that the uninstall Job inherits the agents' tolerations for specific taints,
-// but not their wildcard toleration, which would let it be scheduled on a failed Node.
+// TestUntaintJobAvoidsFailedNodes verifies that the uninstall Job inherits the agents' tolerations for specific taints.
+// The Job must not inherit the wildcard toleration, or its pod could be scheduled on a failed Node.
 func TestUntaintJobAvoidsFailedNodes(t *testing.T) {
 	objects := renderObjects(t, "config: {nodeRecovery: {}}\ntolerations: [{operator: Exists}, {key: a, operator: Exists}]")
 	untaintJobs := objectsOfKind[batchv1.Job](t, objects, "Job")
@@ -501,7 +502,8 @@ func TestOneAgentPerNode(t *testing.T) {
 	}
 }
 
-// TestAffinity verifies that the user's affinity narrows the nodes of each DaemonSet, and that pruners keep their own.
+// TestAffinity verifies that the user's affinity narrows the nodes of each workload. Pruners must also keep the chart's
+// affinity for pruner.nodeLabels.
 func TestAffinity(t *testing.T) {
 	// The user requires the label a or b. Pruners also require the label master or etcd.
 	const affinity = `
@@ -674,8 +676,8 @@ func TestProbes(t *testing.T) {
 	}
 }
 
-// TestPerNodePoliciesFailOpen verifies that missing params cannot block requests. The API server resolves params before
-// it checks the user, so a failure would affect every client.
+// TestPerNodePoliciesFailOpen verifies that an admission policy does not block requests if its params (the Nodes) are
+// missing. The API server resolves params before it checks the user, so a failure would affect every client.
 func TestPerNodePoliciesFailOpen(t *testing.T) {
 	perNodePolicies := 0
 	for _, obj := range renderObjects(t, testValues(basePresets, "")) {
@@ -769,8 +771,8 @@ func TestPresetDetection(t *testing.T) {
 	}
 }
 
-// TestUnsetModeGrantsNoWritePermissions verifies that a null mode results in the RBAC rules of Report mode, which is
-// what agents default to.
+// TestUnsetModeGrantsNoWritePermissions verifies that a null mode results in the RBAC rules of Report mode. Agents also
+// default to Report mode.
 func TestUnsetModeGrantsNoWritePermissions(t *testing.T) {
 	renderRules := func(mode string) string {
 		var rules []any

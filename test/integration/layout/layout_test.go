@@ -13,7 +13,7 @@ import (
 const repoRoot = "../../.."
 
 // findFiles returns the paths of the repository's files whose base name matches one of the patterns. It fails the test
-// if there are fewer than ten, so that a wrong root cannot make a test pass without checking anything.
+// if fewer than ten files match. Otherwise, a wrong repoRoot could let a test pass without checking anything.
 func findFiles(t *testing.T, patterns ...string) []string {
 	t.Helper()
 	var found []string
@@ -51,8 +51,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// TestNamedFilesExist verifies that each Go file that a doc.go or a contributor document mentions exists, relative to
-// either the document or the repository root.
+// TestNamedFilesExist verifies that doc.go files and contributor documents mention only Go files that exist. A path may
+// be relative to the document or to the repository root.
 func TestNamedFilesExist(t *testing.T) {
 	goFile := regexp.MustCompile(`[\w/.]+\.go\b`)
 	for _, document := range findFiles(t, "doc.go", "ARCHITECTURE.md", "CONTRIBUTING.md") {
@@ -66,8 +66,8 @@ func TestNamedFilesExist(t *testing.T) {
 	}
 }
 
-// TestNamedTestsExist verifies that each test or fuzz target that the documents cite in backticks is declared somewhere
-// in the repository.
+// TestNamedTestsExist verifies that the documents cite only tests and fuzz targets that exist. A citation is a name in
+// backticks.
 func TestNamedTestsExist(t *testing.T) {
 	var sources strings.Builder
 	for _, path := range findFiles(t, "*_test.go") {

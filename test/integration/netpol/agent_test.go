@@ -86,7 +86,8 @@ func startAgent(n *node, m mode, preset string) *agent {
 }
 
 // writeConfig atomically replaces the configuration file. preset is a comma-separated list, and may be empty. The file
-// has a kernel section in mode m, unless m is noKernelSection. a.sweeps records which is the case, for waitForSweep.
+// has a kernel section in mode m, unless m is noKernelSection. writeConfig sets a.sweeps to tell waitForSweep whether
+// the file has a kernel section.
 func (a *agent) writeConfig(m mode, preset string) {
 	a.t.Helper()
 	kernel := ""
@@ -107,8 +108,8 @@ func (a *agent) reloadConfig(m mode, preset string) {
 	a.waitForMetric("unstale_config_generation", 2)
 }
 
-// startProcess starts the agent in the node's network namespace. If the node has its own BPF file system, the agent
-// also gets a mount namespace in which that is /sys/fs/bpf.
+// startProcess starts the agent in the node's network namespace. If the node has its own BPF file system, startProcess
+// mounts that file system at /sys/fs/bpf, in a separate mount namespace for the agent.
 func (a *agent) startProcess() {
 	a.t.Helper()
 	n := a.node
@@ -131,8 +132,8 @@ func (a *agent) killProcess() {
 	}
 }
 
-// whileSuspended calls fn while the process is stopped. The agent then observes all of fn's changes within one grace
-// period, however long fn takes.
+// whileSuspended suspends the agent's process, calls fn, and resumes the process. The agent then observes all of fn's
+// changes within one grace period, however long fn takes.
 func (a *agent) whileSuspended(fn func()) {
 	a.t.Helper()
 	must(a.t, a.cmd.Process.Signal(syscall.SIGSTOP))
@@ -140,8 +141,8 @@ func (a *agent) whileSuspended(fn func()) {
 	must(a.t, a.cmd.Process.Signal(syscall.SIGCONT))
 }
 
-// waitForPodSync waits until the agent has observed all previous pod changes. It creates a marker pod and waits for it to
-// appear in the journal, which works because the watch delivers events in order. It returns the marker pod.
+// waitForPodSync waits until the agent has observed all previous pod changes. It creates and returns a marker pod, and
+// waits for the marker to appear in the journal. The watch delivers events in order, so the agent sees the marker last.
 func (a *agent) waitForPodSync() *pod {
 	a.t.Helper()
 	marker := a.node.createPod(markerApp, a.node.allocateIP())
@@ -162,11 +163,12 @@ func (a *agent) waitForPodSync() *pod {
 // markerApp labels the pods that only serve to synchronize with the agent. Writers ignore them.
 const markerApp = "marker"
 
-// waitForSweep waits until the agent has swept all previously released IPs, even if it removed nothing. If the
-// configuration has no kernel section, it only waits until the agent has observed the pod changes.
+// waitForSweep waits until the agent has swept all previously released IPs, even if the agent removed nothing. If the
+// configuration has no kernel section, waitForSweep only waits until the agent has observed the pod changes.
 //
-// It releases a marker pod's IP and waits for the verdict on a conntrack entry of that IP. The agent sweeps IPs in the
-// order of their release, and publishes verdicts at the end of a sweep.
+// waitForSweep releases a marker pod's IP, and waits for the verdict on a conntrack entry of that IP. That verdict
+// proves that the earlier IPs are done: the agent sweeps IPs in release order, and publishes verdicts when a sweep
+// ends.
 func (a *agent) waitForSweep() {
 	a.t.Helper()
 	marker := a.waitForPodSync()
@@ -216,7 +218,7 @@ func (a *agent) waitForReason(ip netip.Addr, reason string) {
 	})
 }
 
-// waitForMetric waits until the sum of all series that start with prefix reaches minimum.
+// waitForMetric sums the values of all series with the given prefix, and waits until the sum reaches the given minimum.
 func (a *agent) waitForMetric(prefix string, minimum float64) {
 	a.t.Helper()
 	apiserver.Eventually(a.t, prefix, func() error {

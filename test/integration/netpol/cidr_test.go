@@ -16,8 +16,9 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// testDenyRuleSurvivesReuse checks that a rule that denies a /32 outlives the pod with that IP. Such a rule does not
-// depend on pods, so a healthy writer does not update it.
+// testDenyRuleSurvivesReuse installs a deny rule for a pod's IP (a /32) with installRule, and then deletes the pod. An
+// agent with the given preset must keep the rule. Such a rule does not depend on pods, so even a healthy writer does
+// not update it.
 func testDenyRuleSurvivesReuse(t *testing.T, preset string, installRule func(n *node, denied netip.Addr)) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		n := newNode(t)
@@ -53,8 +54,8 @@ func TestCalicoNetworkSetSurvivesReuse(t *testing.T) {
 	})
 }
 
-// TestAWSIPBlockExceptionSurvivesReuse verifies that the aws-network-policy preset keeps the BPF map entry for an
-// ipBlock exception that equals a released IP.
+// TestAWSIPBlockExceptionSurvivesReuse verifies that the aws-network-policy preset keeps the BPF map entry of an
+// ipBlock exception, even after a pod has released the same IP.
 func TestAWSIPBlockExceptionSurvivesReuse(t *testing.T) {
 	testDenyRuleSurvivesReuse(t, "aws-network-policy", installIPBlock)
 }
@@ -62,8 +63,8 @@ func TestAWSIPBlockExceptionSurvivesReuse(t *testing.T) {
 // Values of the policy map, and return values of the program. The iptables bpf match treats nonzero as a match.
 const bpfAllow, bpfDeny = 0, 1
 
-// installIPBlock enforces ipBlock {cidr: 10.0.0.0/8, except: [denied/32]} with an LPM trie that has the AWS network
-// policy agent's pin path and key layout.
+// installIPBlock installs a policy that allows traffic from 10.0.0.0/8, except from the denied IP. The policy reads an
+// LPM trie with the same pin path and key layout as the maps of the AWS network policy agent.
 func installIPBlock(n *node, denied netip.Addr) {
 	t := n.t
 	n.bpffs = framework.NewBPFFS(t)
@@ -82,7 +83,7 @@ func installIPBlock(n *node, denied netip.Addr) {
 	must(t, trie.Put(key{PrefixLength: 8, IP: [4]byte{10, 0, 0, 0}}, uint32(bpfAllow)))
 	must(t, trie.Put(key{PrefixLength: 32, IP: denied.As4()}, uint32(bpfDeny)))
 
-	// The rule matches if the program returns a value other than zero, which it does for bpfDeny.
+	// The iptables rule matches if the program returns a nonzero value, such as bpfDeny.
 	program := loadLookupProgram(t, trie)
 	defer program.Close()
 	pin := filepath.Join(n.bpffs, "ingress")

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestLiveSandboxKeepsServiceConnection verifies that the agent keeps the conntrack entries of pods whose status loses
-// its IP while their sandbox is still running, so that their connection through a Service survives.
+// TestLiveSandboxKeepsServiceConnection clears the IPs in the status of two pods while their sandboxes keep running.
+// The agent must keep the pods' conntrack entries, so that their connection through a Service survives.
 func TestLiveSandboxKeepsServiceConnection(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		n := newNode(t)
@@ -30,7 +30,8 @@ func TestLiveSandboxKeepsServiceConnection(t *testing.T) {
 		defer conn.Close()
 		must(t, roundTrip(conn))
 
-		// Without its conntrack entry, the connection is balanced to the second endpoint, which resets it.
+		// Point the Service at the second endpoint, so that a lost conntrack entry becomes visible: the packets would
+		// then go to secondDB, which resets the connection.
 		selectEndpoint(secondDB)
 		web.setStatus("Running", withoutIP)
 		db.setStatus("Running", withoutIP)

@@ -74,8 +74,9 @@ func newNode(t *testing.T) *node {
 	return n
 }
 
-// enableForwarding makes the node forward established connections, and pass new ones through the empty chain POLICY.
-// Rules block a packet by jumping to DENY, which rejects it, so that no test has to wait for a timeout.
+// enableForwarding makes the node forward established connections, and pass new connections through the empty chain
+// POLICY. A rule blocks a packet by jumping to the chain DENY. That chain rejects the packet instead of dropping it, so
+// that no test has to wait for a timeout.
 func (n *node) enableForwarding() {
 	n.t.Helper()
 	n.applyRules("filter", ":POLICY -", ":DENY -",
@@ -131,8 +132,8 @@ func (n *node) hasMember(set string, ip netip.Addr) bool {
 	return slices.Contains(strings.Fields(dump), ip.String())
 }
 
-// waitForMember waits until an ipset does or does not contain ip. A timeout is not fatal, so that the test also reports
-// the effect on traffic.
+// waitForMember waits until an ipset contains the IP (want is true) or lacks the IP (want is false). A timeout is not
+// fatal, so that the test also reports the effect on traffic.
 func (n *node) waitForMember(set string, ip netip.Addr, want bool) {
 	n.t.Helper()
 	done := func(context.Context) (bool, error) {

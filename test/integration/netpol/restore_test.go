@@ -12,9 +12,9 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// TestRestoreAfterDisruption verifies that the agent still restores the set members that it removed if it is restarted
-// or reconfigured before their IPs are reused. The writer is down, so the policy only works for the new pods if the
-// agent does.
+// TestRestoreAfterDisruption restarts or reconfigures the agent after it has removed set members. The agent must still
+// restore those members when new pods reuse the IPs. The writer is down, so the policy works for the new pods only if
+// the agent restores the members.
 func TestRestoreAfterDisruption(t *testing.T) {
 	t.Parallel()
 	// Each disruption calls reuseIPs once, to start the successors of the deleted pods.
@@ -69,8 +69,8 @@ func TestRestoreAfterDisruption(t *testing.T) {
 	}
 }
 
-// TestRestoredMemberFollowsLabels verifies that the agent keeps a set member that it restored in line with the pod's
-// labels, because the writer does not know about that member.
+// TestRestoredMemberFollowsLabels verifies that the agent removes and adds a restored set member as the pod's labels
+// change. The writer does not know about the member, so only the agent can maintain it.
 func TestRestoredMemberFollowsLabels(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
@@ -95,15 +95,16 @@ func TestRestoredMemberFollowsLabels(t *testing.T) {
 	})
 }
 
-// TestFailedRestoreIsReportedAndRetried verifies that the agent reports a set member that it cannot restore, with a
-// metric and an Event on the pod, and restores it once that is possible.
+// TestFailedRestoreIsReportedAndRetried makes the restore of a set member fail. The agent must report the failure with
+// a metric and an Event on the pod. The agent must then restore the member once the set has room.
 func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, enforce, azureNPM)
 	f.writer.crash()
 	f.deletePod(f.web)
 	f.waitForScrub(f.web)
-	// The agent keeps a tombstone for each removed member, from which it can restore the member. web was in three sets.
+	// The agent keeps a tombstone for each removed member, in order to restore the member later. The web pod was in
+	// three sets.
 	const members = 3 // ns-NAMESPACE, podlabel-app and podlabel-app:web
 	f.agent.waitForMetric(`unstale_kernel_tombstones{target="npm-pods"}`, members)
 

@@ -125,7 +125,8 @@ func startUDPEcho(ctx context.Context) error {
 	return nil
 }
 
-// dialEcho connects from the pod to the echo server at ip. The type of source selects TCP or UDP.
+// dialEcho connects from the pod to the echo server at the given IP. The source address selects the protocol: a
+// *net.TCPAddr selects TCP, and a *net.UDPAddr selects UDP.
 func (p *pod) dialEcho(source net.Addr, ip netip.Addr) (net.Conn, error) {
 	dialer := &net.Dialer{LocalAddr: source, Timeout: ioTimeout, KeepAlive: -1} // no keep-alive probes
 	return dialInNamespace(p.netns, dialer, source.Network(), netip.AddrPortFrom(ip, echoPort).String())
@@ -161,7 +162,8 @@ const (
 	blocked outcome = "blocked"
 )
 
-// blockedOnlyInEnforce is the expected outcome of traffic that a stale entry lets through.
+// blockedOnlyInEnforce returns the expected outcome for traffic that only a stale entry would let through. In Enforce
+// mode, the agent removes the entry, so the traffic is blocked.
 func blockedOnlyInEnforce(m mode) outcome {
 	if m == enforce {
 		return blocked
@@ -169,8 +171,9 @@ func blockedOnlyInEnforce(m mode) outcome {
 	return allowed
 }
 
-// sendProbe sends one byte to another pod's echo server, over TCP or UDP depending on the type of source. It returns
-// allowed if the byte is echoed, and blocked if the packet is rejected. Any other error fails the test.
+// sendProbe sends one byte to another pod's echo server. The type of the source address selects TCP or UDP. sendProbe
+// returns the outcome allowed if the byte is echoed, and the outcome blocked if the packet is rejected. Any other error
+// fails the test.
 func (p *pod) sendProbe(source net.Addr, to *pod) outcome {
 	p.node.t.Helper()
 	conn, err := p.dialEcho(source, to.ip)

@@ -14,7 +14,8 @@ type fixture struct {
 	web, db, other *pod
 }
 
-// newFixture starts the writer of product p, the three pods, and an agent in mode m, and checks that the policy works.
+// newFixture starts the writer of product p, the pods web, db and other, and an agent in mode m. It then checks that
+// only web can connect to db.
 func newFixture(t *testing.T, m mode, p product) *fixture {
 	t.Helper()
 	n := newNode(t)
@@ -37,15 +38,16 @@ func runWithBothWriters(t *testing.T, test func(*testing.T, *fixture)) {
 	}
 }
 
-// expectPolicyHolds checks that web can connect to db, and that other cannot.
+// expectPolicyHolds checks that the web pod can connect to the db pod, and that the pod f.other cannot.
 func (f *fixture) expectPolicyHolds() {
 	f.t.Helper()
 	expectTCP(f.t, f.web, f.db, allowed)
 	expectTCP(f.t, f.other, f.db, blocked)
 }
 
-// waitForScrub waits for a sweep, and checks that the IPs of the given web and db pods were removed in Enforce mode
-// only. Without this check, an agent that does nothing would pass most tests.
+// waitForScrub waits for a sweep, and then checks the ipsets of the given web and db pods. The pods' IPs must be gone
+// in Enforce mode, and must remain in Report mode. Without this check, an agent that does nothing would pass most
+// tests.
 func (f *fixture) waitForScrub(pods ...*pod) {
 	f.t.Helper()
 	f.agent.waitForSweep()
@@ -56,8 +58,8 @@ func (f *fixture) waitForScrub(pods ...*pod) {
 	}
 }
 
-// waitForRestore waits until web and db are in the sets that the policy matches. It then waits for a sweep, which must
-// not remove them again.
+// waitForRestore waits until the IPs of web and db are in the policy's ipsets. It then waits for a sweep, which must
+// not remove the IPs again.
 func (f *fixture) waitForRestore() {
 	f.t.Helper()
 	for set, p := range map[string]*pod{f.product.webSet: f.web, f.product.dbSet: f.db} {
@@ -69,8 +71,8 @@ func (f *fixture) waitForRestore() {
 	f.agent.waitForSweep()
 }
 
-// testPodRegainsIP recreates a pod's sandbox with the same IP while the writer lags, so that the writer sees no change and
-// only the agent can restore the pod's set members.
+// testPodRegainsIP recreates a pod's sandbox with the same IP while the writer lags. The writer never sees the pod
+// without its IP, so only the agent can restore the pod's set members.
 func testPodRegainsIP(f *fixture, p *pod) {
 	f.writer.startLagging()
 	p.stopSandbox()
@@ -100,8 +102,8 @@ func TestAllowedPodRegainsIP(t *testing.T) {
 	})
 }
 
-// TestLiveSandboxKeepsMembers verifies that the agent keeps the set members of pods whose status loses its IP while
-// their sandbox is still running.
+// TestLiveSandboxKeepsMembers clears the IPs in the status of two pods while their sandboxes keep running. The agent
+// must keep the pods' set members. The writer lags, so that only the agent could remove the members.
 func TestLiveSandboxKeepsMembers(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
@@ -113,9 +115,9 @@ func TestLiveSandboxKeepsMembers(t *testing.T) {
 	})
 }
 
-// TestSuccessorOfFailedPodIsProtected verifies that the policy protects a pod that reuses the IP of a failed one. Even
-// a healthy NPM ignores a pod that fails without an IP. It still considers the set member present, and does not add it
-// for the next pod with that IP, so the agent must restore it.
+// TestSuccessorOfFailedPodIsProtected verifies that the policy protects a pod that reuses the IP of a failed pod. Even
+// a healthy NPM ignores a pod that fails without an IP. NPM therefore keeps the set member in its cache, and does not
+// add the member for the next pod with that IP. The agent must restore the member.
 func TestSuccessorOfFailedPodIsProtected(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)
@@ -130,7 +132,7 @@ func TestSuccessorOfFailedPodIsProtected(t *testing.T) {
 }
 
 // TestSuccessorIsAllowedWhileWriterIsDown verifies that the agent restores a removed set member when another web pod
-// gets the IP, so that scrubbing does not block traffic that the stale member would have allowed.
+// gets the IP. Otherwise, the removal would block legitimate traffic until the writer is back.
 func TestSuccessorIsAllowedWhileWriterIsDown(t *testing.T) {
 	runWithBothWriters(t, func(_ *testing.T, f *fixture) {
 		f.writer.crash()
@@ -148,8 +150,8 @@ func TestSuccessorIsAllowedWhileWriterIsDown(t *testing.T) {
 	})
 }
 
-// TestUnrelatedSuccessorIsBlocked verifies that in Enforce mode, a pod that reuses web's IP while the writer is down
-// does not inherit its access to db.
+// TestUnrelatedSuccessorIsBlocked gives web's IP to an unrelated pod while the writer is down. In Enforce mode, the new
+// pod must not inherit web's access to db.
 func TestUnrelatedSuccessorIsBlocked(t *testing.T) {
 	runWithBothWriters(t, func(t *testing.T, f *fixture) {
 		f.writer.crash()
@@ -160,7 +162,7 @@ func TestUnrelatedSuccessorIsBlocked(t *testing.T) {
 		f.agent.waitForSweep()
 		expectTCP(t, unrelated, f.db, blockedOnlyInEnforce(f.mode))
 
-		// The agent still remembers the removed member, and restores it when a web pod gets the IP after that.
+		// The agent still remembers the removed member, and must restore the member when a web pod gets the IP next.
 		f.deletePod(unrelated)
 		f.web = f.runPod("web", f.web.ip)
 		f.waitForRestore()
@@ -168,8 +170,8 @@ func TestUnrelatedSuccessorIsBlocked(t *testing.T) {
 	})
 }
 
-// TestReuseWithinGracePeriod verifies that if IPs are reused before the agent has swept them, it removes only the set
-// members that do not match the new pod.
+// TestReuseWithinGracePeriod reuses IPs before the agent has swept them. The agent must remove only the set members
+// that do not match the new pods.
 func TestReuseWithinGracePeriod(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)

@@ -49,7 +49,7 @@ type writer struct {
 	paused bool
 }
 
-// startWriter installs the policy with b, and subscribes to the node's pod changes.
+// startWriter installs the policy through the given backend, and returns a writer that receives the node's pod changes.
 func startWriter(n *node, b backend) *writer {
 	w := &writer{backend: b, dirty: map[*pod]bool{}}
 	b.resetState()
@@ -57,7 +57,8 @@ func startWriter(n *node, b backend) *writer {
 	return w
 }
 
-// enqueuePod records that a pod has changed, and syncs it at once unless the writer is lagging or has crashed.
+// enqueuePod records that a pod has changed. It syncs the pod at once, unless the writer is paused by startLagging or
+// crash.
 func (w *writer) enqueuePod(p *pod) {
 	if p.app == markerApp {
 		return // marker pods only serve to synchronize with the agent
@@ -137,8 +138,8 @@ func (b *cachingBackend) resetState() {
 	b.node.applyRules("filter", "-F POLICY", toDB+" "+fromWeb+" -j ACCEPT", toDB+" -j DENY")
 }
 
-// syncPod removes the pod's IP from the sets that no longer select the pod, and adds it to those that do. It does not
-// add a member that is already in the cache, even if that member is missing from the kernel.
+// syncPod adds the pod's IP to the sets that select the pod, and removes the IP from all other sets. It skips a member
+// that is already in the cache (b.owners), even if that member is missing from the kernel.
 func (b *cachingBackend) syncPod(p *pod) {
 	if !p.deleted && !p.statusHasIP && p.phase != "Running" {
 		return // NPM's needSync ignores a pod that has no IP and is not running.
@@ -192,8 +193,8 @@ func (b *resyncingBackend) syncPod(p *pod) {
 	b.syncAll()
 }
 
-// syncAll rebuilds both sets and all rules. The rules accept traffic from the set of web pods to the set of db pods, and
-// deny all other traffic to the IP of each db pod.
+// syncAll rebuilds both sets and all rules. The rules accept traffic from web pods to db pods, based on the sets. The
+// rules deny all other traffic to each db pod, based on the pod's IP.
 func (b *resyncingBackend) syncAll() {
 	b.node.applyIPSets(slices.Concat(
 		b.rebuildCommands(kubeRouterSources, "web"),
@@ -212,7 +213,7 @@ func (b *resyncingBackend) syncAll() {
 	b.node.applyRules("filter", rules...)
 }
 
-// rebuildCommands returns the ipset commands that atomically replace the members of set with the IPs of an app's pods.
+// rebuildCommands returns the ipset commands that atomically refill the named set with the IPs of an app's pods.
 // "timeout 0" means that members never expire.
 func (b *resyncingBackend) rebuildCommands(set, app string) []string {
 	commands := []string{"create " + set + " hash:ip timeout 0", "create TMP-SET hash:ip timeout 0"}

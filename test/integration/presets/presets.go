@@ -33,8 +33,8 @@ var LiveNodes = []string{"worker-1", "worker-2"}
 // KeptNames lists LiveNodes, and the names in the test data that appear in the same fields but are not node names.
 var KeptNames = append([]string{"global", "load-balancer", "template-of-nodes-to-come", "of-no-node"}, LiveNodes...)
 
-// Names returns the names of the presets that have test data, which are those with targets in the API server. The
-// presets for kernel tables have tests of their own.
+// Names returns the names of the presets with entry or object targets. Each of these presets has test data. The presets
+// for kernel tables have separate tests.
 func Names() []string {
 	var names []string
 	for _, preset := range config.Presets() {
@@ -87,8 +87,9 @@ var (
 	uidPlaceholder = regexp.MustCompile(`UID_OF_\w+`)
 )
 
-// Apply creates the CRDs and objects of a preset, and the namespaces that the objects refer to. In an owner reference,
-// UID_OF_Kind stands for the UID of the preceding object of that kind.
+// Apply creates the CRDs and objects in a preset's test data, and the namespaces that the objects refer to. Owner
+// references use the placeholder UID_OF_<Kind>. Apply replaces the placeholder with the UID of the most recently
+// created object of that kind.
 func Apply(t testing.TB, server *apiserver.Server, preset string) {
 	t.Helper()
 	Install(t, server, preset)
@@ -139,8 +140,8 @@ func Dump(t testing.TB, server *apiserver.Server, targets []status.Target) strin
 	return dump.String()
 }
 
-// Count returns how often name occurs in text without a letter, digit or underscore after it. So worker-1 is not
-// counted in worker-10, but is in my-worker-1.
+// Count returns the number of occurrences of a name in the text. It skips an occurrence that is followed by a letter, a
+// digit or an underscore. For example, it counts worker-1 in "my-worker-1", but not in "worker-10".
 func Count(text, name string) int {
 	pattern := regexp.MustCompile(regexp.QuoteMeta(name) + `\b`)
 	return len(pattern.FindAllString(text, -1))

@@ -41,7 +41,8 @@ type fixture struct {
 	clock       *clocktesting.FakeClock
 }
 
-// loadTargets returns the targets of a preset, as an agent in Enforce mode loads them. Some are in Report mode regardless.
+// loadTargets returns the targets of a preset, as an agent in Enforce mode loads them. A target is still in Report mode
+// if the preset says so.
 func loadTargets(t *testing.T, preset string) []status.Target {
 	t.Helper()
 	text := fmt.Sprintf("apiVersion: %s\nkind: %s\nmode: Enforce\npresets: [%s]", config.APIVersion, config.Kind, preset)
@@ -83,7 +84,8 @@ func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture 
 	return f
 }
 
-// waitForNode waits until the informer has observed the creation of DeletedNode or, if exists is false, its deletion.
+// waitForNode waits until the informer has observed that DeletedNode exists (exists is true) or is gone (exists is
+// false).
 func (f *fixture) waitForNode(t *testing.T, exists bool) {
 	t.Helper()
 	apiserver.Eventually(t, "the Node informer to be current", func() error {
@@ -95,9 +97,11 @@ func (f *fixture) waitForNode(t *testing.T, exists bool) {
 	})
 }
 
-// testPreset sweeps a preset's test data before and after the deletion of a Node. Before, no entry may be stale. After,
-// targets in Enforce mode must remove the Node's state, those in Report mode must only report it, and the state of live
-// nodes must remain.
+// testPreset sweeps a preset's test data before and after it deletes DeletedNode. No entry may be stale before the
+// deletion. After the deletion:
+//   - Targets in Enforce mode must remove the Node's state.
+//   - Targets in Report mode must only report the Node's state.
+//   - The state of live nodes must remain.
 func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 	server.CreateNodes(t, DeletedNode)
 	Apply(t, server, preset)
@@ -160,8 +164,8 @@ func (f *fixture) sweepPastGracePeriod(t *testing.T) sweepResults {
 	return results
 }
 
-// add records one sweep of a target. Removals accumulate over all sweeps, whereas the stale count covers only the
-// latest one, and only DeletedNode. An object that is only kept because its owner still exists counts as stale.
+// add records one sweep of a target. The removed count accumulates over all sweeps. The stale count covers only the
+// latest sweep, and only DeletedNode. An object also counts as stale if it is kept only because its owner exists.
 func (r sweepResults) add(report *status.TargetReport) {
 	r.removed[report.Target] += report.Removed()
 	r.stale[report.Target] = 0
@@ -178,8 +182,9 @@ func (r sweepResults) add(report *status.TargetReport) {
 	}
 }
 
-// checkTargetResults verifies that each target in Enforce mode has removed something and left nothing stale, and that
-// each target in Report mode has found something stale and removed nothing. It returns the number of the latter.
+// checkTargetResults verifies the sweep results of each target, and returns the number of targets in Report mode.
+//   - A target in Enforce mode must have removed something, and left nothing stale.
+//   - A target in Report mode must have found something stale, and removed nothing.
 func checkTargetResults(t *testing.T, targets []status.Target, results sweepResults) (reportOnly int) {
 	t.Helper()
 	for _, target := range targets {
@@ -199,9 +204,11 @@ func checkTargetResults(t *testing.T, targets []status.Target, results sweepResu
 	return reportOnly
 }
 
-// checkKeptObjects verifies that each object with KeptAnnotation is unchanged, and was reported with the reason in that
-// annotation. The annotation is "Unselected" for an object that must not be reported at all. before and after are
-// results of Dump. It returns after without those objects.
+// checkKeptObjects verifies that each object with KeptAnnotation is unchanged. It compares two results of Dump, taken
+// before and after the sweeps. It returns the second dump without the annotated objects.
+//
+// The annotation's value is the expected reason, and "Unselected" means that the object must not be reported at all.
+// The reasons map holds the reported reason of each object, by namespace/name.
 func checkKeptObjects(t *testing.T, before, after string, reasons map[string]verdict.Reason) string {
 	t.Helper()
 	for line := range strings.Lines(before) {
@@ -234,8 +241,8 @@ func TestReregisteredNodeKeepsObjects(t *testing.T) {
 	f := newFixture(t, server, "nfd")
 	before := Count(Dump(t, server, f.targets), DeletedNode)
 
-	// Each time, the last sweep without the Node comes 40 seconds into the one-minute grace period. The absences must
-	// not add up.
+	// Delete and recreate the Node five times. Each absence spans 40 seconds of sweeps, which is less than the
+	// one-minute grace period. The absences must not add up.
 	for range 5 {
 		server.DeleteNode(t, DeletedNode)
 		f.waitForNode(t, false)

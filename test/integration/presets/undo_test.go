@@ -38,7 +38,7 @@ func TestUndoRestoresEveryPreset(t *testing.T) {
 	}
 }
 
-// testUndo sweeps a preset's test data, and verifies that undo restores it and that a second undo changes nothing.
+// testUndo sweeps a preset's test data, and verifies that undo restores the data. A second undo must change nothing.
 func testUndo(t *testing.T, server *apiserver.Server, preset string) {
 	Apply(t, server, preset)
 	targets := loadTargets(t, preset)
@@ -80,8 +80,8 @@ func testUndo(t *testing.T, server *apiserver.Server, preset string) {
 	}
 }
 
-// sweepWithUndoFile sweeps the targets as "unstale sweep" does, and returns the undo file. It shortens their grace
-// periods, and trusts them because it never sees DeletedNode as a Node.
+// sweepWithUndoFile sweeps the targets as "unstale sweep" does, and returns the undo file. It shortens the grace
+// periods to save time. It marks the targets as trusted, because the sweep never sees DeletedNode as a Node.
 func sweepWithUndoFile(t *testing.T, client *kube.Client, clusterUID types.UID, targets []status.Target) *bytes.Buffer {
 	t.Helper()
 	tracker := liveness.NewTracker(client, nil, targets...)

@@ -91,8 +91,8 @@ type apiServer struct {
 	onRemove       func(req request, node string, injected fault) // called for each entry that a patch removes
 }
 
-// newAPIServer returns a server with an empty SweepReport. It returns with mu locked, which the test goroutine holds
-// until it calls close.
+// newAPIServer returns a server with an empty SweepReport. It returns with mu locked. The test goroutine holds mu until
+// the test calls close.
 func newAPIServer(t *testing.T) *apiServer {
 	s := &apiServer{
 		T:         t,
@@ -228,8 +228,8 @@ func (c *connection) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// newResponse converts the results of handle to an HTTP response. A StatusError becomes a response with its status
-// code. Any other error stands for a network failure, and is returned as is.
+// newResponse converts the return values of connection.handle to an HTTP response. A StatusError becomes a response
+// with that error's status code. Any other error stands for a network failure, and is returned as is.
 func newResponse(r *http.Request, result any, err error) (*http.Response, error) {
 	resp := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Request: r}
 	if statusErr, ok := errors.AsType[*apierrors.StatusError](err); ok {
@@ -247,8 +247,8 @@ func newResponse(r *http.Request, result any, err error) (*http.Response, error)
 	return resp, nil
 }
 
-// handle counts a request, applies the fault that the inject hook chooses for it, and serves it. It returns an event
-// stream for a watch, and JSON otherwise. The caller must hold mu, which is released while the request is delayed.
+// handle counts and serves a request. The inject hook can choose a fault to apply to the request. handle returns an
+// event stream for a watch, and JSON otherwise. The caller must hold mu. handle releases mu during a delay.
 func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 	s := c.server
 	req := parseRequest(c.client, r)
@@ -284,7 +284,7 @@ func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 }
 
 // serve returns the response to a request that is not a watch. It fails the test if the fake does not implement the
-// request. injected is only passed on to the onRemove hook.
+// request. serve does not apply the injected fault, but passes the fault on to the onRemove hook.
 func (s *apiServer) serve(req request, body []byte, injected fault) (any, error) {
 	list := func(items any) object {
 		return object{
@@ -328,7 +328,8 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	return nil, apierrors.NewBadRequest("not implemented")
 }
 
-// patchWidget applies a JSON Patch, and calls onRemove for each entry that it removes.
+// patchWidget applies a JSON Patch, and calls the onRemove hook for each removed entry. It passes the injected fault on
+// to that hook.
 func (s *apiServer) patchWidget(req request, body []byte, injected fault) error {
 	patch, err := jsonpatch.DecodePatch(body)
 	if err != nil {

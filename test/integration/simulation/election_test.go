@@ -41,9 +41,9 @@ func TestOnlyActiveSetWatchesAndOwns(t *testing.T) {
 	})
 }
 
-// TestUnverifiedMembersOwnNothing verifies that gossip members without an endpoint cannot displace the agents, even if
-// they outrank them and would fill the active set. They join as soon as the agents start, so no agent considers itself
-// active until it has read the EndpointSlices.
+// TestUnverifiedMembersOwnNothing verifies that unverified gossip members, which have no endpoint, cannot displace the
+// agents. The five unverified members outrank the agents, and would fill the active set. They join as soon as the
+// agents start, so no agent considers itself active before it has read the EndpointSlices.
 func TestUnverifiedMembersOwnNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := rankedNodes(3)
@@ -69,8 +69,8 @@ func TestUnverifiedMembersDoNotInterruptOwners(t *testing.T) {
 		clear(f.requests)
 		f.addStaleEntries("deleted")
 
-		// The seven joins take just over one grace period, so the entries are only gone if no join has restarted it. An
-		// agent that restarted its Node watch would list Nodes again.
+		// The seven joins take just over one grace period. The entries are therefore gone only if no join has restarted
+		// the grace period. The absence of Node lists shows that no agent has restarted its Node watch.
 		for _, name := range outrankingNames(nodes, 7) {
 			f.join(name, nil)
 			f.consistently(9*time.Second, f.isReady, f.isOwnedBy(nodes...), f.hasRequests("list nodes", 0))
@@ -79,8 +79,8 @@ func TestUnverifiedMembersDoNotInterruptOwners(t *testing.T) {
 	})
 }
 
-// TestBlockedGossipPort verifies that agents that cannot reach each other report that, but remove nothing and put
-// almost no load on the API server. Each of them is a minority of one.
+// TestBlockedGossipPort runs agents that cannot reach each other, so each agent is a minority of one. The agents must
+// report the problem, remove nothing, and put almost no load on the API server.
 func TestBlockedGossipPort(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		for _, node := range rankedNodes(7) {
@@ -99,8 +99,8 @@ func TestBlockedGossipPort(t *testing.T) {
 	})
 }
 
-// TestMinorityPartition verifies that the majority takes over all widgets during a partition, and that the minority
-// becomes active again once it heals.
+// TestMinorityPartition verifies that the majority takes over all widgets during a partition. The agents in the
+// minority must become active again once the partition heals.
 func TestMinorityPartition(t *testing.T) {
 	for name, staticPeers := range map[string]bool{"Service": false, "static peers": true} {
 		t.Run(name, func(t *testing.T) {
@@ -123,9 +123,9 @@ func TestMinorityPartition(t *testing.T) {
 	}
 }
 
-// TestUnreadyAndTerminatingEndpointsAreNotExpected verifies that pods that are unready or terminating do not count
-// toward the number of agents that should be reachable. The test has four such pods and one agent. If they counted, the
-// agent would see only one of five expected members, conclude that it is in a minority, and not sweep.
+// TestUnreadyAndTerminatingEndpointsAreNotExpected verifies that an agent does not expect unready or terminating pods
+// to be reachable. The test has four such pods and one agent. If the agent counted those pods, it would see only one of
+// five expected members. It would then conclude that it is in a minority, and not sweep.
 func TestUnreadyAndTerminatingEndpointsAreNotExpected(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		for i := range 2 {
@@ -151,8 +151,8 @@ func TestTargetWithoutOwnerIsDegraded(t *testing.T) {
 	})
 }
 
-// TestAllAgentsForbiddenToReadNodes verifies that the agents do not sweep, and report why, while they lack any one of
-// the permissions to read Nodes.
+// TestAllAgentsForbiddenToReadNodes denies all agents one of the permissions to get, list and watch Nodes. The agents
+// must not sweep, and the SweepReport must show why.
 func TestAllAgentsForbiddenToReadNodes(t *testing.T) {
 	for _, action := range []string{"get nodes", "list nodes", "watch nodes"} {
 		t.Run(action, func(t *testing.T) {
@@ -173,13 +173,14 @@ func TestAllAgentsForbiddenToReadNodes(t *testing.T) {
 }
 
 // TestForbiddenAgentYieldsTarget verifies that another agent removes the stale entries if a widget's owner is forbidden
-// to patch it, and that the failure is reported for a while.
+// to patch widgets. The SweepReport must show the failure for a while.
 func TestForbiddenAgentYieldsTarget(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
 		f.injectOn("patch widgets", fault{err: errForbidden}, widgetOwner(nodes, "widget-0"))
 		f.addStaleEntries("deleted")
-		// The owner gets the 403 after one grace period and gives up the target. Its successor waits for another one.
+		// The owner gets the 403 after one grace period and gives up the target. The next owner waits for a second
+		// grace period.
 		f.eventually(2*gracePeriod+30*time.Second, f.hasNoEntries("deleted"), f.isDegraded(v1alpha1.ReasonTargetFailed))
 
 		// The agent forgets the 403 after ten minutes plus a few grace periods.
@@ -187,8 +188,8 @@ func TestForbiddenAgentYieldsTarget(t *testing.T) {
 	})
 }
 
-// TestTargetForbiddenToAllAgentsSettles verifies that ownership stops moving between agents if all of them are
-// forbidden to patch widgets. Only one widget needs a write, so reconciles of the others keep succeeding.
+// TestTargetForbiddenToAllAgentsSettles verifies that ownership stops moving between agents if no agent may patch
+// widgets. Only one widget needs a write, so the reconciles of the other widgets keep succeeding.
 func TestTargetForbiddenToAllAgentsSettles(t *testing.T) {
 	// An agent gives up a target for somewhat over ten minutes after a 403. Try a shorter and a longer sweep interval.
 	for _, interval := range []string{"5m", "20m"} {
@@ -213,8 +214,8 @@ func TestTargetForbiddenToAllAgentsSettles(t *testing.T) {
 	}
 }
 
-// TestCrashLoopingAgentOwnsNothing verifies that the highest-ranked agent takes no widgets from the others while it
-// keeps crashing. Each of its runs is shorter than the grace period, so it would never remove anything.
+// TestCrashLoopingAgentOwnsNothing verifies that a crash-looping agent takes no widgets from the other agents, even
+// with the highest rank. Each of its runs is shorter than the grace period, so the agent would never remove anything.
 func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := rankedNodes(4)
@@ -234,9 +235,11 @@ func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 	})
 }
 
-// TestHoldSurvivesOwnerChanges verifies that restarts neither shorten nor extend the hour for which removals are
-// postponed when more entries are stale than maxStale allows. New owners must learn from the SweepReport when that hour
-// started and, because the target is not trusted, that the names were once Nodes.
+// TestHoldSurvivesOwnerChanges verifies that agent restarts neither shorten nor extend a hold. A hold postpones
+// removals for an hour when more entries are stale than maxStale allows. A new owner must learn two facts from the
+// SweepReport:
+//   - when the hold started;
+//   - that the stale names were once Nodes, which matters because the target is not trusted.
 func TestHoldSurvivesOwnerChanges(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(2)

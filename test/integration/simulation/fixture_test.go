@@ -156,8 +156,8 @@ entries:
 	return cfg.Hash().String()
 }
 
-// start starts an agent on each node, and advances the clock briefly to let them start up. The agents tell their peers
-// that they have been running for age, which matters because the election avoids recently started agents.
+// start starts an agent on each node, and advances the clock briefly to let the agents start up. age is the uptime that
+// the agents advertise to their peers. The election avoids agents with a short uptime.
 func (f *fixture) start(age time.Duration, nodes ...string) {
 	for _, node := range nodes {
 		f.startAgent(age, node)
@@ -165,8 +165,8 @@ func (f *fixture) start(age time.Duration, nodes ...string) {
 	f.advance(100 * time.Millisecond)
 }
 
-// startAgent runs one agent in the background. It first creates the Node, its entries and its endpoint if they are
-// missing. The agent tells its peers that it has been running for age.
+// startAgent runs one agent in the background. It first creates the Node, the Node's entries and the agent's endpoint
+// if they are missing. age is the uptime that the agent advertises to its peers.
 func (f *fixture) startAgent(age time.Duration, node string) {
 	f.tracef("starting %s with age %s", node, age)
 	f.addNodes(node)
@@ -226,8 +226,8 @@ func (f *fixture) startCluster(n int) []string {
 	return rankedNodes(n)
 }
 
-// peers returns the gossip addresses of all endpoints. It is a discovery function for gossip.Config, and so is called
-// without mu held.
+// peers returns the gossip addresses of all endpoints. It serves as gossip.Config.Peers. Gossip calls it without
+// holding mu, so peers takes the lock itself.
 func (f *fixture) peers(context.Context) ([]string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -255,8 +255,8 @@ func (f *fixture) stop(nodes ...string) (err error) {
 	return err
 }
 
-// stopCleanly stops agents, and fails the test unless they exit without an error and their keys in the SweepReport's
-// status.nodes are gone by then. The keys must exist beforehand, or the check would prove nothing.
+// stopCleanly stops the agents on the given nodes. Each agent must exit without an error, and its key in the
+// SweepReport's status.nodes must be gone by then. The keys must exist beforehand, or the check would prove nothing.
 func (f *fixture) stopCleanly(nodes ...string) {
 	f.Helper()
 	if !sets.KeySet(f.report.Status.Nodes).HasAll(nodes...) {
@@ -270,8 +270,8 @@ func (f *fixture) stopCleanly(nodes ...string) {
 	}
 }
 
-// kill cuts agents off from the API server and from gossip, so that they cannot clean up, as after SIGKILL. Their
-// endpoints remain.
+// kill simulates SIGKILL. It cuts the agents off from the API server and from gossip, so that they cannot clean up. The
+// agents' endpoints remain.
 func (f *fixture) kill(nodes ...string) {
 	f.tracef("killing %v", nodes)
 	for _, node := range nodes {
@@ -282,8 +282,8 @@ func (f *fixture) kill(nodes ...string) {
 	}
 }
 
-// join adds a gossip member that is not an agent and has no endpoint. It advertises itself as eligible for the active
-// set, but does no work, and responds to every request with response.
+// join adds a gossip member that is not an agent and has no endpoint. The member advertises itself as eligible for the
+// active set, but does no work. It answers every request with the given response, where nil means success.
 func (f *fixture) join(name string, response error) *gossip.Cluster {
 	f.lastIP = f.lastIP.Next()
 	member, err := gossip.New(gossip.Config{
@@ -362,7 +362,7 @@ func (f *fixture) consistently(d time.Duration, conditions ...condition) {
 	}
 }
 
-// compare returns an error that names subject unless got and want are semantically equal.
+// compare returns an error unless got and want are semantically equal. The error message starts with the given subject.
 func compare[T any](subject string, got, want T) error {
 	if equality.Semantic.DeepEqual(got, want) {
 		return nil
@@ -396,7 +396,7 @@ func (f *fixture) isDegraded(reason string) condition {
 }
 
 // listsAgents holds if the SweepReport's status.nodes has the expected status for each running agent, and no other
-// keys. A key that is left over from a stopped agent is ignored if its node is in tolerated.
+// keys. The tolerated nodes are an exception: each may still have a key after its agent has stopped.
 func (f *fixture) listsAgents(tolerated ...string) condition {
 	return func() error {
 		got := maps.Clone(f.report.Status.Nodes)
@@ -411,7 +411,7 @@ func (f *fixture) listsAgents(tolerated ...string) condition {
 	}
 }
 
-// owners returns the number of resources of each owner, according to the report.
+// owners returns how many resources each agent owns, according to the SweepReport.
 func (f *fixture) owners() map[string]int64 {
 	owners := map[string]int64{}
 	for _, target := range f.report.Status.Targets {
@@ -422,13 +422,13 @@ func (f *fixture) owners() map[string]int64 {
 	return owners
 }
 
-// hasOwners holds if, according to the SweepReport, each agent owns the number of widgets in want.
+// hasOwners holds if the SweepReport shows the expected number of widgets for each owner. want is keyed by agent name.
 func (f *fixture) hasOwners(want map[string]int64) condition {
 	return func() error { return compare("owners", f.owners(), want) }
 }
 
-// isOwnedBy holds if, according to the SweepReport, each agent owns as many widgets as the election assigns to it when
-// the given agents are the active set.
+// isOwnedBy holds if the given agents own the widgets. It computes how many widgets the election assigns to each agent
+// of that active set, and compares these numbers with the SweepReport.
 func (f *fixture) isOwnedBy(active ...string) condition {
 	want := map[string]int64{}
 	for name := range f.widgets {
@@ -456,8 +456,8 @@ func (f *fixture) isWatchedBy(nodes ...string) condition {
 	}
 }
 
-// hasRequests holds if the API server has received exactly want requests with the action since f.requests was last
-// cleared.
+// hasRequests holds if the API server has received exactly the wanted number of requests with the given action. Tests
+// restart the count by clearing f.requests.
 func (f *fixture) hasRequests(action string, want int) condition {
 	return func() error { return compare(action, f.requests[action], want) }
 }

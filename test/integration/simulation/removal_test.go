@@ -205,8 +205,8 @@ func (s *simulator) close() {
 	s.apiServer.close()
 }
 
-// step injects one random event. The width of each range of n is the weight of its event. If the chosen machine is in
-// the wrong state for an event, the next applicable case runs instead.
+// step injects one random event. Each case of the switch covers a range of n, and a wider range makes the event more
+// likely. If the chosen machine is in the wrong state for an event, the next applicable case runs instead.
 func (s *simulator) step() {
 	names := sortedKeys(s.machines)
 	m := s.machines[pick(s.rng, names)]
@@ -267,9 +267,9 @@ func (s *simulator) failMachine(m *machine) {
 	s.after(randomDuration(s.rng, 5*time.Minute), func() { s.setNodeExists(m, m.alive) })
 }
 
-// repartition chooses again which running agents an owner sees as gossip members, which starts or ends a partition. A
-// partition affects only a fixed group of about half of the machines, those named node-5 or later in string order. Each
-// of their agents is reachable with a probability of one half.
+// repartition starts or ends a partition for one owner. It randomly decides which running agents the owner sees as
+// gossip members. Only the machines whose names sort at or after "node-5" can be cut off, which is about half of the
+// machines. Each of their agents is reachable with a probability of one half.
 func (s *simulator) repartition(o *owner) {
 	for _, name := range sortedKeys(s.machines) {
 		reachable := s.machines[name].hasAgent
@@ -310,8 +310,8 @@ func (s *simulator) bootMachine(name string) {
 	s.setAgent(m, name != "node-0")
 }
 
-// setNodeExists creates or deletes a machine's Node. If that is a change, it records it in the machine's timeline, and
-// resets each running owner's count of removals for the node.
+// setNodeExists creates or deletes a machine's Node, and records the change in the machine's timeline. A change also
+// resets each running owner's count of removals for the node, so that checkRemoval expects no backoff.
 func (s *simulator) setNodeExists(m *machine, exists bool) {
 	changed := s.setNode(m.name, exists)
 	if changed {
@@ -346,8 +346,8 @@ func (s *simulator) setAgent(m *machine, running bool) {
 	}
 }
 
-// setMember tells an owner that a node's agent has joined or left gossip, and records when. It does nothing if the
-// owner already has that view.
+// setMember tells an owner that a node's agent has joined or left gossip, and records the time of the change for
+// checkRemoval. It does nothing if the owner already has that view.
 func (s *simulator) setMember(o *owner, name string, alive bool) {
 	if o.members[name].exists() != alive {
 		o.members[name] = o.members[name].toggled()
@@ -355,8 +355,8 @@ func (s *simulator) setMember(o *owner, name string, alive bool) {
 	}
 }
 
-// writeEntry writes a machine's entry. An existing entry, or one that was never written, gets a new value. An entry
-// that was removed is recreated with its last value.
+// writeEntry writes a machine's entry. If the entry was removed, writeEntry recreates the entry with its last value.
+// Otherwise, the entry gets a new value.
 func (s *simulator) writeEntry(m *machine) {
 	_, exists := s.widget.Status.Nodes[m.name]
 	neverWritten := m.value == 0
@@ -383,7 +383,7 @@ func (s *simulator) stallWatch(o *owner, d time.Duration) {
 	}
 }
 
-// saveOrRestore takes an etcd snapshot if there is none, and otherwise restores it.
+// saveOrRestore takes an etcd snapshot. If a snapshot already exists, saveOrRestore restores that snapshot instead.
 func (s *simulator) saveOrRestore() {
 	if s.backup == nil {
 		s.backup = &backup{nodes: sets.KeySet(s.nodes), entries: maps.Clone(s.widget.Status.Nodes)}
@@ -392,9 +392,9 @@ func (s *simulator) saveOrRestore() {
 	s.restoreBackup()
 }
 
-// restoreBackup resets the Nodes and the saved entries to the snapshot, and discards it. Like "etcdutl snapshot restore
-// --bump-revision --mark-compacted", it forces all clients to relist. Within ten minutes, each Node again exists only
-// if its machine is alive.
+// restoreBackup resets the Nodes and the saved entries to the snapshot, and discards the snapshot. It forces all
+// clients to relist, as "etcdutl snapshot restore --bump-revision --mark-compacted" does. Within ten minutes, the Nodes
+// match the machines again: a Node exists only if its machine is alive.
 func (s *simulator) restoreBackup() {
 	s.tracef("etcd restored")
 	s.dropWatches()
@@ -407,8 +407,8 @@ func (s *simulator) restoreBackup() {
 		if !saved {
 			continue
 		}
-		// An owner may not have seen any of the values since the snapshot, so the restore does not count as a
-		// modification. It counts as a write only if it brings back a removed entry.
+		// The restore does not count as a modification, because an owner may have missed every value since the
+		// snapshot. The restore counts as a write only if it brings back a removed entry.
 		m.value = value
 		m.written = time.Time{}
 		m.modified = time.Time{}
@@ -421,8 +421,8 @@ func (s *simulator) restoreBackup() {
 	s.backup = nil
 }
 
-// startOwner starts a controller that sweeps the widget regardless of any other owner. It initially sees all running
-// agents as gossip members.
+// startOwner starts a controller that sweeps the widget regardless of any other owner. The controller initially sees
+// all running agents as gossip members.
 func (s *simulator) startOwner() {
 	conn := &connection{server: s.apiServer, client: fmt.Sprint("owner-", len(s.owners))}
 	client, err := kube.NewClient(conn.config(), "simulation")
@@ -471,8 +471,8 @@ func (s *simulator) startOwner() {
 	go o.Run(ctx)
 }
 
-// checkRemoval fails the test unless the removal rule permits removing the node's entry now. It also records the
-// removal, which lengthens the backoff that the next removal of the same entry must respect.
+// checkRemoval fails the test unless the removal rule permits removing the named node's entry now. It also records the
+// removal, so that the next removal of the same entry must respect a longer backoff.
 func (s *simulator) checkRemoval(req request, name string, injected fault) {
 	m := s.machines[name]
 	o := s.owners[req.client]
@@ -489,8 +489,8 @@ func (s *simulator) checkRemoval(req request, name string, injected fault) {
 
 	graceStart := now.Add(-gracePeriod)
 	finalRead := now.Add(-writeWindow) // the earliest possible time of the final live read
-	// watchedUntil is the time up to which the owner must know about all Node events. A client cannot detect a stalled
-	// watch, so only live reads cover the time since a stall started.
+	// The owner must know about all Node events up to watchedUntil. A client cannot detect a stalled watch, so only
+	// live reads cover the time since a stall started.
 	watchedUntil := finalRead
 	for _, stall := range o.stalls {
 		if stall.overlaps(finalRead, watchedUntil) {
@@ -498,7 +498,8 @@ func (s *simulator) checkRemoval(req request, name string, injected fault) {
 		}
 	}
 
-	// The Node must have been absent for the whole grace period, which live reads confirmed at both ends.
+	// The Node must have been absent for the whole grace period. Live reads must have confirmed the absence at both
+	// ends of that period.
 	reads := o.notFound[name]
 	expect(!m.node.overlaps(graceStart, watchedUntil), "its Node existed during the grace period")
 	expect(len(reads) > 0 && !reads[0].After(graceStart), "no live read started the grace period")
@@ -510,8 +511,8 @@ func (s *simulator) checkRemoval(req request, name string, injected fault) {
 	expect(!m.modified.After(graceStart), "it was modified during the grace period")
 	expect(o.undo[name].After(finalRead), "no undo record was written")
 
-	// The grace period doubles each time that an owner removes the same entry. This only binds the owner that removed
-	// it last: any other may not have noticed that the entry was removed and then recreated with the same value.
+	// The grace period doubles each time that an owner removes the same entry. Only the last remover must respect this
+	// backoff. Another owner may not have noticed that the entry was removed and then recreated with the same value.
 	if m.lastRemover == o {
 		backoff := gracePeriod << o.removals[name]
 		expect(now.Sub(m.written) >= backoff, "the backoff for a recreated entry has not expired")
@@ -520,7 +521,8 @@ func (s *simulator) checkRemoval(req request, name string, injected fault) {
 	s.removed++
 	m.lastRemover = o
 	o.removals[name]++
-	// The owner may not count this removal if it gets no response, or if it is about to learn that the Node was back.
+	// The owner might not count this removal if the response is lost, or if the owner is about to learn that the Node
+	// was back. Do not require a backoff in these cases.
 	if injected.loseResponse || m.node.overlaps(watchedUntil, now) {
 		m.lastRemover = nil
 		o.removals[name] = 0

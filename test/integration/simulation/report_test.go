@@ -28,8 +28,8 @@ func TestRandomizedReport(t *testing.T) {
 		nodes := numbered("node", 7)
 		f.start(0, nodes[:5]...)
 
-		// Disrupt the agents while one request in 20 fails, and about as many lose their response. The order of
-		// requests is not deterministic, so the hook uses the global generator to leave the sequence of rng intact.
+		// Disrupt the agents while one request in 20 fails, and about as many lose their response. The hook uses the
+		// global generator, because requests arrive in a nondeterministic order and would disturb the sequence of rng.
 		f.inject = func(request) fault {
 			if rand.N(20) == 0 {
 				return fault{err: apierrors.NewServiceUnavailable("injected")}
@@ -49,6 +49,7 @@ func TestRandomizedReport(t *testing.T) {
 		f.eventually(5*time.Minute, f.listsAgents(toleratedKeys...))
 
 		// A leftover key expires after an hour, and a new owner starts that hour again. Only some seeds wait that long.
+		// listsAgents gets no arguments here, so it tolerates no leftover keys.
 		if seed%12 == 0 {
 			f.eventually(130*time.Minute, f.listsAgents())
 		}
@@ -74,9 +75,12 @@ func (f *fixture) reflectsConfigurations() error {
 	return f.isReady()
 }
 
-// disruptAgents injects one random event: an agent starts, terminates, crash-loops or gets a new configuration, or a
-// partition starts or heals. nodes lists all nodes, with or without an agent. step must differ between calls, so that
-// each new configuration does too.
+// disruptAgents injects one random event:
+//   - An agent starts, terminates, crash-loops or gets a new configuration.
+//   - A partition starts or heals.
+//
+// The nodes argument lists all nodes, with or without an agent. The step argument makes each new configuration unique,
+// so it must differ between calls.
 func (f *fixture) disruptAgents(rng *rand.Rand, nodes []string, step int) {
 	running := pick(rng, sortedKeys(f.agents))
 	other := pick(rng, nodes)
@@ -119,8 +123,8 @@ func (f *fixture) stopOrKill(rng *rand.Rand, node string) {
 	delete(f.endpoints, node)
 }
 
-// reconfigure rewrites an agent's configuration file with extra YAML fields, and updates the status that is expected
-// of the agent. If the file is invalid, the agent must keep its previous configuration and report it as not applied.
+// reconfigure rewrites an agent's configuration file with extra YAML fields, and updates the agent's expected status.
+// If the file is invalid, the agent must keep its previous configuration and report Applied as false.
 func (f *fixture) reconfigure(node, extra string) {
 	want := &f.agents[node].want
 	hash := f.writeConfig(node, extra)
@@ -132,8 +136,8 @@ func (f *fixture) reconfigure(node, extra string) {
 	f.advance(30 * time.Second) // the agent must load this file before the next one is written
 }
 
-// TestIdleAgentsWriteOnlyHeartbeats verifies that the only write in an idle cluster is one heartbeat per minute to the
-// SweepReport, and that inactive agents only list EndpointSlices.
+// TestIdleAgentsWriteOnlyHeartbeats verifies the requests in an idle cluster. The only write must be one heartbeat per
+// minute to the SweepReport. Inactive agents must do nothing but list EndpointSlices.
 func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(7)
@@ -173,8 +177,8 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 	})
 }
 
-// TestKeysOfKilledAgents verifies that a killed agent's key leaves the SweepReport within minutes if its Node is deleted,
-// and otherwise after an hour.
+// TestKeysOfKilledAgents verifies when a killed agent's key leaves the SweepReport: within minutes if the agent's Node
+// is deleted, and otherwise after an hour.
 func TestKeysOfKilledAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
@@ -194,8 +198,8 @@ func TestKeysOfKilledAgents(t *testing.T) {
 }
 
 // TestEditedReportIsRepaired verifies that the agents repair an overwritten SweepReport without waiting for the sweep
-// interval. They must drop a target that is no longer configured, even if its timestamps are in the future because its
-// owner's clock was ahead.
+// interval. The agents must drop the target "former", which is no longer configured. That target has timestamps in the
+// future, as if its owner's clock had been ahead.
 func TestEditedReportIsRepaired(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.extraConfig = "sweepInterval: 24h"

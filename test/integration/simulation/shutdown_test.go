@@ -13,8 +13,8 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// TestShutdownOfAllAgents verifies that agents that all stop at once clear their entries and their keys in the
-// SweepReport, and do not leave the report Ready.
+// TestShutdownOfAllAgents stops all agents at once. The agents must clear their entries in the widgets and their keys
+// in the SweepReport. The SweepReport must no longer be Ready afterward.
 func TestShutdownOfAllAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
@@ -27,15 +27,16 @@ func TestShutdownOfAllAgents(t *testing.T) {
 	})
 }
 
-// TestShutdownWaitsForBusyOwner verifies that stopping agents wait for an owner that is slow but making progress,
-// instead of asking a second agent to write. It is a small-scale version of 1,000 agents that stop at once, whose
-// entries take 20 consecutive patches.
+// TestShutdownWaitsForBusyOwner verifies that stopping agents wait for an owner that is slow but making progress. They
+// must not ask a second agent to write. The test is a small-scale model of 1,000 agents that stop at once. Clearing the
+// entries of that many agents takes 20 consecutive patches.
 func TestShutdownWaitsForBusyOwner(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
 		nodes := f.startCluster(8)
 
-		// Make each entry take a patch of its own, and each patch take three seconds.
+		// With maxRemovals: 1, each entry needs a separate patch. The injected fault delays each patch by three
+		// seconds.
 		for _, node := range nodes {
 			f.writeConfig(node, "maxRemovals: 1")
 		}
@@ -50,9 +51,8 @@ func TestShutdownWaitsForBusyOwner(t *testing.T) {
 	})
 }
 
-// TestShutdownAfterOwnerCrash verifies that a stopping agent, which asks the owner of a widget to clear its entry,
-// turns to another agent if that owner crashes after accepting the request. It must not wait for the full timeout of
-// 32s.
+// TestShutdownAfterOwnerCrash crashes a widget's owner after the owner has accepted a request to clear the entry of a
+// stopping agent. The stopping agent must turn to another agent without waiting for the full timeout of 32s.
 func TestShutdownAfterOwnerCrash(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
@@ -72,8 +72,8 @@ func TestShutdownAfterOwnerCrash(t *testing.T) {
 	})
 }
 
-// TestShutdownInMinority verifies that an agent that is cut off from all others still has its key cleared from the
-// SweepReport when it stops.
+// TestShutdownInMinority stops an agent that is cut off from all other agents. The agent's key must still be cleared
+// from the SweepReport.
 func TestShutdownInMinority(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
@@ -84,8 +84,8 @@ func TestShutdownInMinority(t *testing.T) {
 	})
 }
 
-// TestShutdownAmongRecentlyStartedAgents verifies that a recently started agent has its key cleared from the
-// SweepReport on shutdown, even if the only active agent has just failed.
+// TestShutdownAmongRecentlyStartedAgents stops a recently started agent just after the only active agent has failed.
+// The stopping agent's key must still be cleared from the SweepReport.
 func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.start(time.Hour, "old")
@@ -98,8 +98,8 @@ func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
 	})
 }
 
-// TestNonOwnerClearsKey verifies that a stopping agent's key in the SweepReport's status.nodes is cleared although the
-// owner of the report is too slow. The stopping agent must then ask the next agent in the ranking.
+// TestNonOwnerClearsKey stops an agent while the owner of the SweepReport is too slow to respond. The stopping agent
+// must then ask the next agent in the ranking to clear its key in status.nodes.
 func TestNonOwnerClearsKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
@@ -108,14 +108,14 @@ func TestNonOwnerClearsKey(t *testing.T) {
 		f.injectOn("get sweepreports", fault{delay: 30 * time.Second}, owner)
 		f.stopCleanly(stopping)
 
-		// The owner must not write the key again once it has caught up.
+		// The slow owner must not write the key again after it has caught up.
 		f.inject = nil
 		f.consistently(2*time.Minute, f.listsAgents())
 	})
 }
 
-// TestStoppingMemberGetsNoKey verifies that the SweepReport gets no key for a gossip member that is shutting down. An
-// agent remains a member for a while after another agent has cleared its key, which must not come back.
+// TestStoppingMemberGetsNoKey verifies that the SweepReport gets no key for a gossip member that is shutting down. A
+// stopping agent remains a member for a while after its key was cleared. The key must not come back during that time.
 func TestStoppingMemberGetsNoKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.staticPeers = true // with a Service, the member would be unverified, because it has no endpoint
@@ -128,8 +128,8 @@ func TestStoppingMemberGetsNoKey(t *testing.T) {
 	})
 }
 
-// TestLateRequestClearsNothing verifies that a slow owner does not act on a request to clear entries after the
-// requester has exited. By then, the entries may have been written again.
+// TestLateRequestClearsNothing verifies that a slow owner does not clear the entries of a stopping agent after that
+// agent has exited. By then, the entries may have been written again.
 func TestLateRequestClearsNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
@@ -137,8 +137,8 @@ func TestLateRequestClearsNothing(t *testing.T) {
 		slow := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
 		stopping := nodes[(slow+2)%len(nodes)] // not the slow owner
 
-		// Each of the slow owner's requests takes 14s, just under the client's timeout. The stopping agent gives an
-		// owner 32s, so it gives up during the third request, which reads the widget.
+		// Each API request of the slow owner takes 14s, just under the client's timeout. The stopping agent waits 32s
+		// for an owner. It therefore gives up during the owner's third request, which reads the widget.
 		f.inject = func(req request) fault {
 			if req.client == nodes[slow] && slices.Contains([]string{"discover", "list widgets", "get widgets"}, req.action) {
 				return fault{delay: kube.RequestTimeout - time.Second}

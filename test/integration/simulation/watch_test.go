@@ -91,7 +91,8 @@ func (s *apiServer) openWatches() []*nodeWatch {
 }
 
 // watchNodes starts a watch that first replays the events after the requested resourceVersion. If that revision has
-// been compacted, the watch delivers only an error event. It ends after timeoutSeconds, or an hour by default.
+// been compacted, the watch delivers only an error event. The watch ends after the request's timeoutSeconds, which
+// defaults to an hour.
 func (s *apiServer) watchNodes(client string, r *http.Request) *nodeWatch {
 	from, _ := strconv.Atoi(r.URL.Query().Get("resourceVersion"))
 	seconds, _ := strconv.Atoi(r.URL.Query().Get("timeoutSeconds"))

@@ -211,8 +211,9 @@ func (f *fixture) waitForPolicies(log *logBuffer, n int, policies ...string) {
 	})
 }
 
-// TestAgentRemovesStaleACLs verifies that a pod's ACLs are removed from an endpoint once another pod reuses its IP, even if
-// that happens while the agent is down. All other endpoints and policies must be left unchanged.
+// TestAgentRemovesStaleACLs verifies that the agent removes a pod's ACLs from an endpoint once another pod reuses the
+// IP. That must also work if the IP is reused while the agent is down. All other endpoints and policies must remain
+// unchanged.
 func TestAgentRemovesStaleACLs(t *testing.T) {
 	f := newFixture(t)
 	f.server.Apply(t, f.namespace, `apiVersion: networking.k8s.io/v1
@@ -221,7 +222,8 @@ metadata: {name: db}
 spec: {podSelector: {matchLabels: {app: db}}}
 `)
 
-	// The NetworkPolicy web does not exist, so it selects none of the pods. Only endpoints 1 and 2 may lose its ACL.
+	// The test creates no NetworkPolicy named web, so the ACL of web applies to none of the pods. Only endpoints 1 and
+	// 2 may lose that ACL.
 	f.addEndpoint(1, "10.1.0.1", attachedSharing, natPolicy, f.newACL("web"))
 	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), natPolicy)
 	f.addEndpoint(3, "10.1.0.3", attachedSharing, natPolicy, f.newACL("web"))
@@ -245,7 +247,8 @@ spec: {podSelector: {matchLabels: {app: db}}}
 		t.Errorf("listing failed because an endpoint was deleted concurrently; agent log:\n%s", log)
 	}
 
-	// The IP of endpoint 2 is reused while the agent is down. The ACL of db selects the new pod, and must remain.
+	// The IP of endpoint 2 is reused while the agent is down. The NetworkPolicy db selects the new pod, so its ACL must
+	// remain.
 	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), natPolicy, f.newACL("db"))
 	f.setPodIP("c", "10.1.0.2", map[string]string{"app": "db"})
 	f.setPodIP("b", "", nil)
@@ -291,8 +294,8 @@ func TestAgentRetriesAfterAccessDenied(t *testing.T) {
 	stop()
 }
 
-// TestAgentDeletesOrphans verifies that deleteOrphanEndpoints deletes the detached endpoint of a finished pod, but keeps
-// attached endpoints and endpoints whose IP no pod has released.
+// TestAgentDeletesOrphans verifies that deleteOrphanEndpoints deletes the detached endpoint of a finished pod. The
+// agent must keep an endpoint if the endpoint is attached, or if no pod has released its IP.
 func TestAgentDeletesOrphans(t *testing.T) {
 	f := newFixture(t)
 	f.addEndpoint(1, "10.3.0.1", detached, natPolicy)

@@ -32,8 +32,8 @@ func main() {
 	}
 }
 
-// run tests the mutants whose name or test package contains filter, and prints the outcome of each. It returns an error
-// if any of them is not caught.
+// run tests the selected mutants, and prints the outcome of each. A mutant is selected if its name or its test package
+// contains the filter string. run returns an error if a test does not catch its mutant.
 func run(filter string) error {
 	var selected []mutant
 	for _, m := range mutants {

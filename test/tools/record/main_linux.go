@@ -48,8 +48,8 @@ func main() {
 	}
 }
 
-// run starts a single-node cluster and records the named scenarios, or all of them if names is empty. kubelet is the
-// path of the kubelet binary, which is built if the path is empty.
+// run starts a single-node cluster, and writes a recording of each named scenario to outputDir. An empty names list
+// selects all scenarios. kubelet is the path of the kubelet binary. If that path is empty, run builds a kubelet.
 func run(ctx context.Context, outputDir, kubelet string, names []string) (err error) {
 	if kubelet == "" {
 		kubelet, err = buildKubelet(ctx)

@@ -125,7 +125,8 @@ func removeManifest(name string) step {
 	}
 }
 
-// waitUntil polls condition until it returns true or waitTimeout expires. condition is called with r.mu held.
+// waitUntil polls the condition function until the function returns true or waitTimeout expires. It holds r.mu during
+// each call. description completes the error message "wait until ...".
 func (r *recorder) waitUntil(ctx context.Context, description string, condition func() bool) error {
 	err := wait.PollUntilContextTimeout(ctx, 50*time.Millisecond, waitTimeout, true, func(context.Context) (bool, error) {
 		r.mu.Lock()
@@ -165,7 +166,7 @@ func waitForDeletion(name string) step {
 	}
 }
 
-// waitForNewIP waits until a pod has a different IP than it had when the step started. The pod must exist by then.
+// waitForNewIP returns a step that waits until a pod's IP changes. The pod must already exist when the step starts.
 func waitForNewIP(name string) step {
 	return func(ctx context.Context, r *recorder) error {
 		r.mu.Lock()
