@@ -96,16 +96,18 @@ type UndoLog struct {
 	Save func(...UndoRecord) error
 }
 
-// ForTarget returns a copy of u whose Logger is non-nil and names the target.
+// ForTarget returns a copy of u that adds the target's name to each log entry. The copy's Logger is never nil.
 func (u UndoLog) ForTarget(name string) UndoLog {
 	u.Logger = cmp.Or(u.Logger, zap.NewNop()).With(zap.String("target", name))
 	return u
 }
 
-// Write sets the type, cluster UID and time of the records for one request, logs them, and passes them to Save if it is
-// set. If it returns an error, the caller must not send the request. u must be the result of ForTarget.
+// Write preserves the undo records for one request, before the caller sends that request. It sets each record's type,
+// cluster UID and time, and logs the record. If u.Save is set, Write also passes the records to u.Save. The caller must
+// not send the request if Write returns an error. The receiver must come from ForTarget.
 func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
-	// The log may be the only copy of the records, so check that it is writable, and afterward that no write failed.
+	// The log may be the only copy of the records. Begin checks that the log is writable, and verify later checks that
+	// no write failed.
 	verify, err := u.Verifier.Begin()
 	if err != nil {
 		return err

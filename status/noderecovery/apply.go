@@ -47,26 +47,31 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 		}
 		r.recordFinding(a.index, outcome{Decision: d, applied: applied})
 
-		// List again soon after a write, because another action may follow. Do the same after a conflict, but only the
-		// first time, since it may be a permanent rejection by an admission policy.
+		// List again soon after a write, because another action may follow. Also list again after a conflict, which has
+		// the reason Modified. Do so only for the Node's first refusal, because an admission policy may reject the
+		// write forever.
 		name := r.nodes[a.index].Name
 		isFirstConflict := d.Reason == verdict.Modified && r.observations.lastRefused(name).IsZero()
 		if applied || isFirstConflict {
 			r.listBefore(r.Now())
 		}
-		// Let other Nodes go first next time, unless this one only has to wait for the prune interval.
+		// Recording a refusal lets other Nodes go first next time. A rate-limited Node keeps its place, because it only
+		// has to wait for the prune interval.
 		if !applied && d.Reason != RateLimited {
 			r.observations.recordRefusal(name, r.Now())
 		}
 	}
 }
 
-// revalidateAction repeats a decision with live reads, and updates the Node in r.nodes. Before an Unknown Node is tainted
-// or deleted, it also pings the Node's agent and reads its Lease again. It returns the original decision and true if the
-// action may proceed, and otherwise a decision that explains why not.
+// revalidateAction reads the Node again, stores the Node in r.nodes, and repeats the decision. Before the taint or
+// deletion of an Unknown Node, it also pings the Node's agent and rereads the Node's Lease.
+//
+// If the action may proceed, revalidateAction returns the original decision and true. Otherwise, it returns a decision
+// that explains why not, and false.
 func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
 	name := r.nodes[a.index].Name
-	// The other actions, an untaint or the deletion for an unhealthy condition, are for Nodes that are running.
+	// Only an Unknown Node needs the ping and the Lease check. An untaint, or a deletion for an unhealthy condition,
+	// applies to a Node that is known to be running.
 	nodeIsUnknown := a.decision.Reason == UnknownTimeoutExceeded
 	if nodeIsUnknown && r.Members != nil {
 		responded := r.Members.Ping(ctx, name)
@@ -105,8 +110,8 @@ func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
 	return a.decision, true
 }
 
-// refreshEvidence updates the parts of e, the evidence for r.nodes[i], that are available without requests. They reflect
-// the earlier actions of this run, such as a deletion that started a new prune interval.
+// refreshEvidence updates e, the evidence for r.nodes[i], without sending requests. The update picks up the effects of
+// this run's earlier actions. For example, an earlier deletion starts a new prune interval.
 func (r *run) refreshEvidence(e *Evidence, i int) {
 	current := r.cachedEvidence(i)
 	e.Node = current.Node
@@ -120,8 +125,8 @@ func (r *run) refreshEvidence(e *Evidence, i int) {
 	e.ServerNow = current.ServerNow
 }
 
-// applyDecision logs a revalidated decision and taints, untaints or deletes the Node. It returns d and true if the write
-// succeeded, and otherwise a decision that explains why not.
+// applyDecision logs the revalidated decision d, and then taints, untaints or deletes the Node. If the write succeeds,
+// applyDecision returns d and true. Otherwise, it returns a decision that explains the failure, and false.
 func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (Decision, bool) {
 	if d.Verdict == Prune {
 		refusal, recorded := r.recordDeletion(ctx)
@@ -186,9 +191,9 @@ func (r *run) writeNode(ctx context.Context, node *NodeView, v verdict.Verdict) 
 	return err
 }
 
-// recordDeletion writes the time of an upcoming deletion to the SweepReport, so that agents that run node recovery
-// concurrently delete at most one Node per prune interval. It returns true on success. If recovery is paused or the write
-// fails, it returns a refusal and false.
+// recordDeletion writes the time of an upcoming deletion to the SweepReport. Several agents may run node recovery at
+// once, and this record limits them to a total of one deletion per prune interval. recordDeletion returns true on
+// success. It returns a refusal and false if recovery is paused or the write fails.
 func (r *run) recordDeletion(ctx context.Context) (Decision, bool) {
 	next := r.state
 	next.LastDeletionTime = metav1.NewMicroTime(r.serverNow().Truncate(time.Microsecond))
@@ -211,8 +216,8 @@ func notApplied(err error) Decision {
 	return newDecision(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
 }
 
-// wasApplied reads the Node to determine whether a write took effect although no response confirmed it. v is the
-// attempted action, and prev is the Node before the write. It returns false if it cannot tell.
+// wasApplied reads the Node to determine whether an unconfirmed write took effect. The verdict v names the attempted
+// action, and prev is the Node before the write. wasApplied returns false if it cannot tell.
 func (r *run) wasApplied(ctx context.Context, v verdict.Verdict, prev *NodeView) bool {
 	current, err := getNode(ctx, r.client, prev.Name, nil)
 	if v == Prune {

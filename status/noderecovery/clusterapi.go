@@ -62,8 +62,11 @@ type machine struct {
 }
 
 // checkMachine determines whether the Node's machine exists according to Cluster API. It follows the Node's annotations
-// to its Machine, and from there to the infrastructure object, which it remembers in case the Machine is deleted first.
-// Any failure makes the result inconclusive. allNodes is used to verify the management cluster if the Machine is missing.
+// to the Machine, and the Machine's infrastructureRef to the infrastructure object. It remembers the infrastructureRef,
+// because the Machine may be deleted first. Any failure makes the result inconclusive.
+//
+// If the Machine is missing, checkMachine reads the Machines of other Nodes in allNodes to verify that it is asking the
+// right management cluster.
 func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes []NodeView) machineStatus {
 	key, err := machineKey(n)
 	if err != nil {
@@ -98,9 +101,9 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes
 	return i.checkExistingMachine(ctx, client, key, &m)
 }
 
-// checkDeletedMachine returns the result for a Machine that no longer exists. If the Machine's infrastructure object is
-// known from an earlier check, that object decides. Otherwise the machine counts as deleted, because Cluster API finalizes
-// a Machine only after its infrastructure.
+// checkDeletedMachine determines whether a machine exists after its Machine object was deleted. If an earlier check
+// saved the Machine's infrastructureRef, checkDeletedMachine reads the infrastructure object. Otherwise, the machine
+// counts as deleted, because Cluster API deletes the infrastructure before it finalizes the Machine.
 func (i *infrastructure) checkDeletedMachine(ctx context.Context, client *kube.Client, key types.NamespacedName) machineStatus {
 	ref, known := i.refs[key]
 	if !known {
@@ -110,8 +113,8 @@ func (i *infrastructure) checkDeletedMachine(ctx context.Context, client *kube.C
 	return i.checkInfrastructureRef(ctx, client, key, ref, machineDeleting)
 }
 
-// checkExistingMachine resolves the infrastructureRef of Machine m, remembers it in i.refs, and checks whether the object
-// that it refers to exists.
+// checkExistingMachine checks whether the infrastructure object of Machine m exists. It saves the Machine's
+// infrastructureRef in i.refs, so that later checks can find the object after the Machine is deleted.
 func (i *infrastructure) checkExistingMachine(ctx context.Context, client *kube.Client, key types.NamespacedName,
 	m *machine) machineStatus {
 	specRef := m.Spec.InfrastructureRef
@@ -148,9 +151,11 @@ func (i *infrastructure) checkExistingMachine(ctx context.Context, client *kube.
 	return i.checkInfrastructureRef(ctx, client, key, ref, machineDeleting)
 }
 
-// checkInfrastructureRef reads ref, the infrastructure object of the Machine named key, to determine whether the machine
-// exists. machineDeleting is true if the Machine is terminating or deleted. NotFound confirms a deletion only in that case,
-// or if the object was observed before. Otherwise the object may not have been created yet.
+// checkInfrastructureRef determines whether a machine exists by reading the infrastructure object that ref names. The
+// key identifies the object's Machine. machineDeleting is true if that Machine is terminating or deleted.
+//
+// A missing infrastructure object may not have been created yet. NotFound therefore confirms a deletion only if
+// machineDeleting is true, or if an earlier check saw the object (ref.seen).
 func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kube.Client, key types.NamespacedName,
 	ref infrastructureRef, machineDeleting bool) machineStatus {
 	description := fmt.Sprintf("infrastructure %s %s of Machine %s", ref.kind, ref.name, key)
@@ -174,6 +179,7 @@ func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kub
 		return cannotConfirm("%s: %v", description, i.machines.recordError(err))
 	}
 
+	// Remember that the object exists, so that a later NotFound confirms its deletion.
 	ref.seen = true
 	i.refs[key] = ref
 	if machineDeleting {
@@ -193,9 +199,11 @@ func machineKey(n *NodeView) (types.NamespacedName, error) {
 	return key, nil
 }
 
-// verifyManagementCluster reports whether the cluster holds the Machine of another Ready Node. If it does not, a NotFound
-// for the Machine named missing may mean that the client points at the wrong cluster. It skips Nodes that are not Ready,
-// whose Machines may have been deleted too, and reads at most maxClusterProbes Machines.
+// verifyManagementCluster reports whether the client points at the right management cluster. The caller got NotFound
+// for one Machine, the missing argument, and the wrong cluster would give the same response.
+//
+// The proof is the Machine of another Ready Node in allNodes. Other Nodes are skipped, because their Machines may have
+// been deleted too. verifyManagementCluster reads at most maxClusterProbes Machines.
 func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *kube.Client,
 	resource schema.GroupVersionResource, missing types.NamespacedName, allNodes []NodeView) bool {
 	tried := 0

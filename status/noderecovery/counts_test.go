@@ -6,8 +6,10 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// Terminating and unready Nodes do not count as Ready etcd members, and zones are scoped to their region. removeNode
-// subtracts a Node from the counts of the cluster and of its zone.
+// TestCountNodes verifies three rules:
+//   - A terminating or unready Node does not count as a Ready etcd member.
+//   - Zones with the same name in different regions are different zones.
+//   - removeNode subtracts a Node from both the cluster's counts and the zone's counts.
 func TestCountNodes(t *testing.T) {
 	newNode := func(ready corev1.ConditionStatus, labels ...string) NodeView {
 		return NodeView{Ready: ready, Labels: parseLabels(labels)}

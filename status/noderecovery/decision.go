@@ -128,9 +128,11 @@ func Decide(e Evidence) Decision {
 	return d
 }
 
-// decideTaintOrPrune chooses between tainting and deleting an Unknown Node. A taint that can be applied now always wins. If
-// only one of the actions applies to the Node, its decision is returned. If both apply, the decision for the taint is
-// returned while the Node is below the threshold for deletion, and otherwise the decision for the deletion.
+// decideTaintOrPrune chooses between tainting and deleting an Unknown Node. The first matching case wins:
+//   - If the taint can be applied now, it returns the taint decision.
+//   - If only one action applies to the Node, it returns the decision for that action.
+//   - If the Node is below the threshold for deletion, it returns the taint decision.
+//   - Otherwise, it returns the deletion decision.
 func (e *Evidence) decideTaintOrPrune() Decision {
 	taint := e.decideTaint()
 	prune := e.decidePrune()
@@ -151,17 +153,17 @@ func (e *Evidence) decideTaintOrPrune() Decision {
 	}
 }
 
-// Precheck returns the result of Decide and true if that result depends only on the Node and its agent. Otherwise it
-// returns false, and the caller must gather the remaining evidence and call Decide.
+// Precheck tries to decide from the Node and its agent alone. If it can, it returns the same decision as Decide, and
+// true. If it returns false, the caller must gather the remaining evidence and call Decide.
 func Precheck(e Evidence) (Decision, bool) {
 	d, decided := e.checkNodeState()
 	// The decision is not final for a running Node with an unhealthy condition, which may have to be deleted.
 	return d, decided && !e.needsReplacement(d)
 }
 
-// checkNodeState handles the cases that can be decided from the Node and its agent alone, and returns the decision and
-// true. It returns false if the Node may have to be tainted or deleted: it is Unknown, opted in and not exempt, and its
-// agent is not running.
+// checkNodeState tries to decide from the Node and its agent alone. If it can, it returns the decision and true. It
+// returns false if the Node may need a taint or deletion. Such a Node is Unknown, has opted in, is not exempt, and has
+// no running agent.
 func (e *Evidence) checkNodeState() (Decision, bool) {
 	node := &e.Node
 	exemption, exempt := e.checkExemptions()
@@ -250,7 +252,7 @@ func (e *Evidence) decideTaint() Decision {
 	if d, refused := e.checkCommonGuards("tainted", e.Policy.TaintAfter); refused {
 		return d
 	}
-	// Despite its name, this state describes a machine that still exists: only deleting the Node terminates it.
+	// InfrastructureDeletedWithNode means that the machine still exists. Only deleting the Node terminates the machine.
 	if e.Infrastructure == InfrastructureDeletedWithNode {
 		return newDecision(Refuse, MachineExists, "its machine may be running until the Node is deleted: %s",
 			e.InfrastructureMessage)
@@ -268,9 +270,12 @@ func (e *Evidence) decideTaint() Decision {
 	return newDecision(Taint, UnknownTimeoutExceeded, "Unknown for %s", e.readyAge().Round(time.Second))
 }
 
-// decidePrune decides whether to delete an Unknown Node. In addition to the guards that it shares with the taint, deletion
-// requires that PruneInterval has passed since the last one, and that either no volume is attached or a finalizer
-// terminates the machine. It returns notApplicable if deletion is disabled or the Node has not opted in.
+// decidePrune decides whether to delete an Unknown Node. It returns notApplicable if deletion is disabled or the Node
+// has not opted in. A deletion requires all of the following:
+//   - The guards in checkCommonGuards pass.
+//   - A finalizer terminates the machine, if the state is InfrastructureDeletedWithNode. In any other state, the Node
+//     has no attached volume.
+//   - PruneInterval has passed since the last deletion.
 func (e *Evidence) decidePrune() Decision {
 	if !e.mayPrune() {
 		return notApplicable

@@ -41,9 +41,9 @@ func firstMatch(tables ...[]modelRow) modelRow {
 // out all labels and limits, so that it shares no helpers or constants with the code under test.
 type model Evidence
 
-// decide returns the row that Decide must agree with. The Ready condition decides, except for a running, opted-in Node
-// with an unhealthy condition, which may be deleted so that its machine is replaced. A deletion in progress and the
-// removal of the taint take precedence over that.
+// decide returns the row that Decide must agree with. Normally, the Ready condition determines the row. The exception
+// is a running, opted-in Node with an unhealthy condition: deleting such a Node replaces its machine. The exception
+// does not apply if the Node is terminating or is due for an untaint.
 func (m *model) decide() modelRow {
 	row := m.decideByReadiness()
 	kubeletRunning := m.Node.Ready == "True" || m.Node.Ready == "False"
@@ -92,7 +92,8 @@ func (m *model) decideTaintOrPrune() modelRow {
 		return m.decidePrune()
 	}
 
-	// Both actions are enabled. The taint goes first, but its refusal is reported only while deletion is below its threshold.
+	// Both actions are enabled, and the taint goes first. If the taint is blocked, report the reason only until the
+	// Node reaches the threshold for deletion.
 	taint := m.decideTaint()
 	prune := m.decidePrune()
 	if taint.verdict == Taint || prune.reason == BelowThreshold {
@@ -116,7 +117,8 @@ func (m *model) decideTaint() modelRow {
 
 // decidePrune returns Prune for an Unknown Node, or the first guard that blocks it.
 func (m *model) decidePrune() modelRow {
-	// Such a machine needs a Node finalizer to terminate it. That also detaches its volumes, so they do not matter.
+	// In this state, a Node finalizer must terminate the machine. Termination also detaches the volumes, so attached
+	// volumes do not block the deletion.
 	machineRunsUntilNodeDeleted := m.Infrastructure == InfrastructureDeletedWithNode
 	return firstMatch(m.commonGuards(m.Policy.PruneAfter), []modelRow{
 		refuseIf(machineRunsUntilNodeDeleted && !m.hasTerminationFinalizer(), MachineExists),
@@ -218,8 +220,8 @@ func (m *model) pruneIntervalGuard() modelRow {
 	return row
 }
 
-// waitFor returns a row that matches while the age of a condition is below the threshold. Its notBefore is the end of the
-// wait, or zero if the API server's time is unknown.
+// waitFor returns a row that matches while a condition's age is below the threshold. The row's notBefore is the end of
+// the wait, or zero if the API server's time is unknown.
 func (m *model) waitFor(age, threshold time.Duration) modelRow {
 	row := keepIf(age < threshold, BelowThreshold)
 	if !m.ServerNow.IsZero() {
@@ -230,7 +232,8 @@ func (m *model) waitFor(age, threshold time.Duration) modelRow {
 
 func (m *model) readyAge() time.Duration { return m.cappedAge(m.Node.ReadySince, m.Observed) }
 
-// cappedAge returns the time since a condition's last transition, but at most observed and at least zero.
+// cappedAge returns the time since a condition's last transition. The result is never negative, and never exceeds the
+// observed duration.
 func (m *model) cappedAge(transition time.Time, observed time.Duration) time.Duration {
 	age := m.ServerNow.Sub(transition)
 	if observed < age {
@@ -372,8 +375,8 @@ func (m *model) taintInvariants() []invariant {
 	}
 }
 
-// pruneInvariants returns the invariants for deleting a Node, in addition to commonInvariants. The threshold that must have
-// elapsed is that of the unhealthy condition if a running machine is replaced, and otherwise PruneAfter.
+// pruneInvariants returns the invariants for deleting a Node, in addition to commonInvariants. If the deletion replaces
+// a running machine, the unhealthy condition's threshold must have elapsed. Otherwise, PruneAfter must have elapsed.
 func (m *model) pruneInvariants(d Decision) []invariant {
 	volumesMayBeAttached := len(m.Volumes) > 0 || m.VolumesError != ""
 	recentDeletion := !m.LastDeletionTime.IsZero() && m.ServerNow.Sub(m.LastDeletionTime) < m.Policy.PruneInterval
@@ -397,8 +400,8 @@ func (m *model) pruneInvariants(d Decision) []invariant {
 	)
 }
 
-// readyHasLasted reports whether the Ready condition has been unchanged for the threshold, both as observed and according to
-// its lastTransitionTime.
+// readyHasLasted reports whether the Ready condition has been unchanged for at least the threshold. Both the observed
+// time and the condition's lastTransitionTime must show this.
 func (m *model) readyHasLasted(threshold time.Duration) bool {
 	return m.Observed >= threshold && !m.ServerNow.Before(m.Node.ReadySince.Add(threshold))
 }
@@ -487,8 +490,8 @@ func (g generator) randomPolicy() Policy {
 	return policy
 }
 
-// randomNode returns a Node that is usually Unknown, without the times of its conditions. policyLabel is the policy's opt-in
-// label.
+// randomNode returns a Node that is usually Unknown. It leaves the times of the conditions unset. The Node may get
+// policyLabel, the label that opts a Node in to recovery.
 func (g generator) randomNode(policyLabel string) NodeView {
 	node := NodeView{
 		Name:            "node-1",
@@ -546,8 +549,9 @@ func (g generator) randomNode(policyLabel string) NodeView {
 	return node
 }
 
-// setConditionTimes sets the age of the Ready condition and its observed time, each near a threshold. One in three Nodes
-// also gets an unhealthy condition, and a new Ready status so that it is usually running.
+// setConditionTimes sets the age and the observed time of the Ready condition, each to a value near a threshold. It
+// also gives one in three Nodes an unhealthy condition. Those Nodes get a new Ready status, which usually shows a
+// running kubelet.
 func (g generator) setConditionTimes(e *Evidence) {
 	node := &e.Node
 	// A minute is the delay before the taint is removed. An hour exceeds every threshold, and is twice as likely.

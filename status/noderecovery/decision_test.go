@@ -50,8 +50,8 @@ func enableOnlyTaint(e *Evidence) {
 	e.Infrastructure = InfrastructureDeleted
 }
 
-// setDeletedWithNode gives the Node a machine that still exists, and a finalizer that terminates it when the Node is
-// deleted.
+// setDeletedWithNode gives the Node a machine that still exists. It also adds the finalizer that terminates the machine
+// when the Node is deleted.
 func setDeletedWithNode(e *Evidence) {
 	e.Infrastructure = InfrastructureDeletedWithNode
 	e.InfrastructureGroup = "karpenter.sh"
@@ -59,8 +59,8 @@ func setDeletedWithNode(e *Evidence) {
 	e.Node.Finalizers = []string{"wrangler.cattle.io/node", "karpenter.sh/termination"}
 }
 
-// setUnhealthy makes the Node Ready, with an unhealthy condition that has exceeded its threshold and a machine that is
-// terminated when the Node is deleted.
+// setUnhealthy makes the Node Ready, and gives the Node an unhealthy condition that is past its threshold. It also
+// calls setDeletedWithNode, so deleting the Node terminates the machine.
 func setUnhealthy(e *Evidence) {
 	setDeletedWithNode(e)
 	e.Node.Ready = corev1.ConditionTrue
@@ -69,12 +69,13 @@ func setUnhealthy(e *Evidence) {
 	e.UnhealthyObserved = 30 * time.Minute
 }
 
-// TestDecideNode verifies the verdict, reason and message that Decide returns. Each case modifies prunableEvidence, which
-// by itself results in Prune. Together, the cases must cover every reason that is declared in decision.go.
+// TestDecideNode verifies the verdict, reason and message that Decide returns. Together, the cases must cover every
+// reason in decision.go. Each case modifies prunableEvidence, which by itself results in Prune:
+//   - One of ten Nodes is unhealthy, and maxUnhealthy is 40%.
+//   - The Node has opted in, has been Unknown for an hour, and has no infrastructure object.
+//   - The policy deletes a Node after ten minutes, and at most one Node per minute. It does not taint Nodes.
 //
-// In prunableEvidence, one of ten Nodes is unhealthy, and maxUnhealthy is 40%. The Node has no infrastructure object, and
-// is deleted after ten minutes, at most one per minute. DeletedWithNode stands for a machine that still exists, and is
-// terminated when its Node is deleted.
+// In the case names, DeletedWithNode means that the machine still exists, and that deleting the Node terminates it.
 func TestDecideNode(t *testing.T) {
 	ownTaint := corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: "unstale", Effect: corev1.TaintEffectNoExecute}
 	operatorTaint := corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: "nodeshutdown", Effect: corev1.TaintEffectNoExecute}
@@ -133,8 +134,8 @@ func TestDecideNode(t *testing.T) {
 			wantReason:  UnknownTimeoutExceeded,
 		},
 		{
-			// Without an infrastructure object, nothing confirms the taint. That refusal is reported until the deletion is
-			// due, as it is in the next case.
+			// The Node has no infrastructure object, so Decide refuses the taint. Decide reports that refusal until the
+			// deletion is due. In the next case, the deletion is due.
 			name: "taint unconfirmed, deletion below threshold",
 			change: func(e *Evidence) {
 				e.Policy.TaintAfter = 2 * time.Minute
@@ -780,7 +781,8 @@ func TestDecideNode(t *testing.T) {
 	}
 }
 
-// A decision to wait reports the end of the wait by the API server's clock, unless that clock is unknown.
+// TestDecideNotBefore verifies that a decision to wait sets NotBefore to the end of the wait, on the API server's
+// clock. NotBefore must be zero if the server's time is unknown.
 func TestDecideNotBefore(t *testing.T) {
 	e := prunableEvidence()
 	e.Observed = 4 * time.Minute // of the ten that PruneAfter requires

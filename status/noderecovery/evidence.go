@@ -40,8 +40,9 @@ type Evidence struct {
 	Counts                ClusterCounts
 }
 
-// readyAge returns how long the Ready condition has had its current status. The result is capped at the time for which
-// this agent has observed that status, so that neither clock skew nor an outage can inflate it. It is never negative.
+// readyAge returns how long the Ready condition has had its current status. The result never exceeds e.Observed, the
+// time that this agent has observed the status. Clock skew or an outage therefore cannot inflate the age. The result is
+// never negative.
 func (e *Evidence) readyAge() time.Duration {
 	sinceTransition := e.ServerNow.Sub(e.Node.ReadySince)
 	return max(min(sinceTransition, e.Observed), 0)
@@ -53,7 +54,7 @@ func (e *Evidence) unhealthyAge() time.Duration {
 	return max(min(sinceTransition, e.UnhealthyObserved), 0)
 }
 
-// serverTimeAfter returns the API server's time after d, or zero if its clock is unknown.
+// serverTimeAfter returns the API server's current time plus d. It returns zero if the server's time is unknown.
 func (e *Evidence) serverTimeAfter(d time.Duration) time.Time {
 	if e.ServerNow.IsZero() {
 		return time.Time{}
@@ -80,8 +81,8 @@ func (r *run) cachedEvidence(i int) Evidence {
 
 	if r.Members != nil && node.Ready != corev1.ConditionTrue {
 		e.AgentAlive = r.Members.Alive(node.Name)
-		// If Alive is false because the agent left a moment ago, its Node's wait must restart before Observed is computed.
-		// Fetching the departures after Alive guarantees that they include that one.
+		// The agent may have left a moment ago. Its Node's wait must then restart before Observed is computed below.
+		// Fetch the departures after the call to Alive, so that they include every departure that Alive saw.
 		r.observeDepartures()
 	}
 
@@ -94,9 +95,10 @@ func (r *run) cachedEvidence(i int) Evidence {
 	return e
 }
 
-// gatherEvidence returns the evidence for r.nodes[i], including the parts that require requests: the Lease, the
-// infrastructure and the VolumeAttachments. To limit the load, it sends these requests only if watched is true, which
-// means that the Node's Lease is being polled. A dry run ignores watched, and sends them if they can lead to an action.
+// gatherEvidence returns the evidence for r.nodes[i]. The Lease, the infrastructure and the VolumeAttachments require
+// requests. To limit the load, gatherEvidence sends these requests only in some cases:
+//   - A normal run sends them if the watched argument is true, which means that the Node's Lease is being polled.
+//   - A dry run sends them if the responses can lead to a taint or deletion.
 func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence {
 	e := r.cachedEvidence(i)
 	node := &r.nodes[i]
@@ -129,8 +131,9 @@ func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 	return e
 }
 
-// addLeaseEvidence reads the Lease of e.Node and stores its state in e. A dry run only verifies that the Lease can be
-// read. If the API server is unreachable or overloaded, the waiting period of every Node starts over.
+// addLeaseEvidence reads the Lease of e.Node and stores the Lease's state in e. A dry run only verifies that the Lease
+// is readable. If the API server is unreachable or overloaded, addLeaseEvidence restarts the waiting period of every
+// Node.
 func (r *run) addLeaseEvidence(ctx context.Context, e *Evidence) {
 	if err := r.pollLease(ctx, e.Node.Name); err != nil {
 		e.Lease = LeaseUnknown
@@ -148,8 +151,9 @@ func (r *run) addLeaseEvidence(ctx context.Context, e *Evidence) {
 	}
 }
 
-// mayLeadToAction reports whether any result of the infrastructure check would get the Node tainted or deleted. It calls
-// Decide with the two most permissive results. If neither leads to an action, the check is not worth its requests.
+// mayLeadToAction reports whether an infrastructure check could get the Node tainted or deleted. If not, the caller can
+// save the requests for that check. To find out, mayLeadToAction calls Decide with the two most permissive
+// infrastructure states.
 func mayLeadToAction(e Evidence) bool {
 	// Assume that the Node has the finalizer that InfrastructureDeletedWithNode requires.
 	e.Node.Finalizers = []string{"example.com/termination"}

@@ -85,9 +85,9 @@ const (
 	actionApplied = "applied"
 )
 
-// newFixture creates a cluster of seven Ready Nodes, the etcd members cp-0 to cp-2 and the workers worker-0 to worker-3,
-// and a Recovery (the "pruner") on cp-0. The pruner deletes opted-in Nodes that have been Unknown for ten minutes, and
-// does not taint them.
+// newFixture creates a cluster of seven Ready Nodes: the etcd members cp-0 to cp-2, and the workers worker-0 to
+// worker-3. A Recovery, called the "pruner", runs on cp-0. The pruner deletes an opted-in Node after the Node has been
+// Unknown for ten minutes. Tainting is disabled.
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{
@@ -146,8 +146,8 @@ func (f *fixture) restart() {
 	f.recovery = f.newRecovery()
 }
 
-// newRecovery returns a Recovery that uses the fake clock and sends its requests through the proxy, as f.user if that is
-// set. Its log replaces f.logs.
+// newRecovery returns a Recovery that uses the fake clock and sends its requests through the proxy. If f.user is set,
+// the requests impersonate that user. newRecovery also points f.logs at the new Recovery's log.
 func (f *fixture) newRecovery() *Recovery {
 	f.Helper()
 	config := f.proxy.Config()
@@ -192,8 +192,8 @@ func (f *fixture) freezeServerClock(next http.RoundTripper) http.RoundTripper {
 	})
 }
 
-// createNode creates a Node whose Ready condition has the given status and age, or is missing if ready is empty. Labels
-// have the form key=value. Only a Ready Node gets a live agent.
+// createNode creates a Node whose Ready condition has the given status and age. An empty status omits the condition.
+// Each label has the form key=value. Only a Ready Node gets a live agent.
 func (f *fixture) createNode(name string, ready corev1.ConditionStatus, age time.Duration, labels ...string) {
 	f.Helper()
 	f.server.CreateNode(f, name, parseLabels(labels))
@@ -282,8 +282,9 @@ func (f *fixture) countExisting(names []string) int {
 	return count
 }
 
-// advance moves the fake clock forward by d. It calls Reconcile once at the start, and then at every time that the pruner
-// asks for. It appends each report to f.reports and returns the last one, which is empty if the Nodes were not listed.
+// advance moves the fake clock forward by d. It calls Reconcile at the start, and again at each time that Recovery.Next
+// returns. It appends the report of each Node list to f.reports. It returns the last of these reports, or an empty
+// report if no list was due.
 func (f *fixture) advance(d time.Duration) status.TargetReport {
 	f.Helper()
 	var last status.TargetReport
@@ -308,8 +309,8 @@ func (f *fixture) advance(d time.Duration) status.TargetReport {
 	}
 }
 
-// reconcileUntil calls Reconcile at every time that the pruner asks for, until done returns true, and returns the report of
-// the last call. It gives up after 100 calls.
+// reconcileUntil calls Reconcile repeatedly until the done function returns true, and returns the last report. Between
+// calls, it moves the fake clock to the time that Recovery.Next returns. It gives up after 100 calls.
 func (f *fixture) reconcileUntil(done func() bool) status.TargetReport {
 	var report status.TargetReport
 	for range 100 {
@@ -397,8 +398,8 @@ func (f *fixture) patchState(value string) {
 	f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report, `{"status": {"recovery": `+value+`}}`)
 }
 
-// expirePruneInterval backdates the last deletion by the fixture's prune interval of one minute. The interval never expires
-// by itself, because it is measured on the API server's clock, which is frozen.
+// expirePruneInterval ends the prune interval by setting the time of the last deletion to one minute ago. The interval
+// never ends by itself, because the fixture freezes the API server's clock.
 func (f *fixture) expirePruneInterval() {
 	f.Helper()
 	lastDeletion := f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)

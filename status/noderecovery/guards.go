@@ -24,9 +24,11 @@ func (e *Evidence) checkExemptions() (Decision, bool) {
 	return Decision{}, false
 }
 
-// checkCommonGuards evaluates the checks that apply to both tainting and deleting an Unknown Node. It returns the decision
-// of the first check that blocks the action and true, or false if all pass. threshold is how long the Node must have
-// been Unknown, and action is "tainted" or "deleted", for use in messages.
+// checkCommonGuards runs the checks that guard both the taint and the deletion of an Unknown Node. If a check blocks
+// the action, checkCommonGuards returns that check's decision and true. It returns false if all checks pass.
+//
+// The action argument, "tainted" or "deleted", appears in messages. The Node must have been Unknown for the given
+// threshold.
 func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (Decision, bool) {
 	if d, refused := e.checkGossipMajority(); refused {
 		return d, true
@@ -96,8 +98,9 @@ func (e *Evidence) checkClusterGuards() (Decision, bool) {
 	return Decision{}, false
 }
 
-// checkGossipMajority returns a refusal and true unless the agents of more than half of the Ready Nodes are live gossip
-// members. It passes if no Node is Ready, which checkClusterGuards refuses with a more precise reason.
+// checkGossipMajority returns a refusal and true if at most half of the Ready Nodes have a live agent in the gossip
+// cluster. The check passes if no Node is Ready, because checkClusterGuards refuses that case with a more precise
+// reason.
 func (e *Evidence) checkGossipMajority() (Decision, bool) {
 	ready := e.Counts.Total - e.Counts.Unhealthy
 	if ready > 0 && 2*e.Counts.ReadyMembers <= ready {
@@ -119,9 +122,10 @@ func (e *Evidence) checkZone() (Decision, bool) {
 	return Decision{}, false
 }
 
-// checkFinalizer returns a refusal and true unless the Node has a finalizer of the controller that manages its machine.
-// It is called for a machine that should be terminated when its Node is deleted (InfrastructureDeletedWithNode). Without
-// the finalizer, the Node could disappear while the machine keeps running.
+// checkFinalizer guards a machine in the state InfrastructureDeletedWithNode. The controller of such a machine
+// terminates the machine when the Node is deleted, and needs a Node finalizer to do so. checkFinalizer returns a
+// refusal and true if the Node lacks that finalizer, because the Node could then disappear while the machine keeps
+// running.
 func (e *Evidence) checkFinalizer() (Decision, bool) {
 	if e.Node.hasFinalizerOf(e.InfrastructureGroup) {
 		return Decision{}, false

@@ -73,8 +73,8 @@ func (c *connection) reset() {
 	c.err = nil
 }
 
-// getClient returns the client, creating it on first use. Once that has failed, or recordError has found the cluster
-// unreachable, it returns that error until the next reset.
+// getClient returns the client, and creates the client on first use. If the creation fails, or if recordError finds the
+// cluster unreachable, getClient keeps returning that error until the next reset.
 func (c *connection) getClient() (*kube.Client, error) {
 	if c.client == nil && c.err == nil {
 		c.client, c.err = c.open()
@@ -82,8 +82,9 @@ func (c *connection) getClient() (*kube.Client, error) {
 	return c.client, c.err
 }
 
-// recordError returns err. If err indicates an unreachable cluster, it also makes getClient fail with it until the next
-// reset, so that the checks of other Nodes do not each wait for a timeout.
+// recordError returns err unchanged. If err indicates an unreachable cluster, recordError also stores err, and
+// getClient returns err until the next reset. The checks of other Nodes then fail at once instead of each waiting for a
+// timeout.
 func (c *connection) recordError(err error) error {
 	if isUnreachable(err) {
 		c.err = err
@@ -125,8 +126,10 @@ func newInfrastructure(local *kube.Client, openManagement func() (*kube.Client, 
 	return i
 }
 
-// refresh prepares for a Node list. It resets the connections, verifies that a remote management cluster serves Machines,
-// and lists the objects of all sources, so that their later deletion can be detected. It returns a message for each failure.
+// refresh prepares for a Node list, and returns a message for each step that fails:
+//   - It resets the connections.
+//   - If the management cluster is remote, it verifies that the cluster serves Machines.
+//   - It lists the objects of each source, so that the source can later detect their deletion.
 func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 	i.machines.reset()
 	if i.remote {
@@ -143,8 +146,8 @@ func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 	return problems
 }
 
-// matchNodes updates the tracked objects after a Node list. It forgets the infrastructureRef of each Machine that no Node
-// refers to anymore, and has each source match the objects that refresh listed with the Nodes.
+// matchNodes updates the tracked objects after a Node list. It drops the cached infrastructureRef of each Machine that
+// no longer has a Node. It then passes the Nodes to each source, and the source matches its listed objects with them.
 func (i *infrastructure) matchNodes(nodes []NodeView) {
 	machines := map[types.NamespacedName]bool{}
 	for k := range nodes {
@@ -166,9 +169,11 @@ var statesByCaution = []InfrastructureState{
 	InfrastructureDeleted,
 }
 
-// checkNode determines whether the Node's machine exists, according to Cluster API and all sources. If they disagree,
-// the most conservative result wins. The state is InfrastructureNone if none of them has an object for the Node. allNodes
-// is used to verify the management cluster, which must hold the Machine of another Node.
+// checkNode determines whether the Node's machine exists. It asks Cluster API and every source, and returns the most
+// cautious answer. The state is InfrastructureNone if neither Cluster API nor any source has an object for the Node.
+//
+// If the Node's Machine is missing, checkNode reads the Machines of other Nodes in allNodes to verify that it is asking
+// the right management cluster.
 func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, allNodes []NodeView) machineStatus {
 	var results []machineStatus
 	if n.Annotations[machineAnnotation] != "" {

@@ -55,7 +55,7 @@ func (s *source) refresh(ctx context.Context) {
 	}
 	s.listErr = s.recordError(err)
 
-	// Finding the cause can take further requests, which need a client and a live context.
+	// explainListError may send more requests to find the cause, so it needs a client and a live context.
 	if err != nil && client != nil && ctx.Err() == nil {
 		s.listErr = s.explainListError(ctx, client, err)
 	}
@@ -110,8 +110,9 @@ func (s *InfrastructureSource) rule() kube.Rule {
 	return kube.Allow(s.Namespace, s.Resource.Group, s.Resource.Resource, "get", "list")
 }
 
-// matchNodes consumes the last list of objects. It adds the ones that belong to a Node to s.seen, so that their later
-// deletion can be recognized, and forgets earlier ones whose Node no longer exists. It does nothing if the list failed.
+// matchNodes matches s.listed, the last list of objects, with the Nodes, and then discards that list. It adds each
+// object that belongs to a Node to s.seen, so that the source can later recognize the object's deletion. It removes an
+// object from s.seen once no Node refers to the object. matchNodes does nothing if the list failed.
 func (s *source) matchNodes(nodes []NodeView) {
 	if s.listErr != nil {
 		return
@@ -205,11 +206,14 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 	return s.checkExistingObject(n, name, body)
 }
 
-// checkMissingObject interprets a NotFound for a Node's object. It confirms that the machine was deleted only if the object
-// was observed before and the client still points at the same cluster. Otherwise the result is inconclusive.
+// checkMissingObject interprets a NotFound response for a Node's object. The machine counts as deleted only if all of
+// the following hold. Otherwise, the result is inconclusive.
+//   - The source does not set DeletedWithNode.
+//   - The source has observed the object before.
+//   - The client still points at the same cluster.
 func (s *source) checkMissingObject(ctx context.Context, client *kube.Client, name types.NamespacedName) machineStatus {
-	// An object of such a source is normally deleted after its Node. If it is gone first, it may have been force-deleted
-	// while the machine is running.
+	// With DeletedWithNode, an object normally outlives its Node. If the object is gone first, someone may have
+	// force-deleted the object while the machine is still running.
 	if s.DeletedWithNode {
 		return cannotConfirm("%s %s not found, although it should outlive the Node", s.Name, name)
 	}
@@ -222,14 +226,16 @@ func (s *source) checkMissingObject(ctx context.Context, client *kube.Client, na
 	return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("%s %s was deleted", s.Name, name)}
 }
 
-// checkExistingObject interprets body, the JSON of a Node's object. If the object still represents the Node's machine, it
-// is recorded in s.seen and the machine exists. Otherwise the result is inconclusive.
+// checkExistingObject interprets the JSON body of a Node's object. If the object still represents the Node's machine,
+// checkExistingObject records the object in s.seen and reports that the machine exists. Otherwise, the result is
+// inconclusive.
 func (s *source) checkExistingObject(n *NodeView, name types.NamespacedName, body json.RawMessage) machineStatus {
 	object, err := s.parseObject(body)
 	if err != nil {
 		return cannotConfirm("%s %s: %v", s.Name, name, err)
 	}
-	// An annotation only names the object, so without a provider ID, the UID shows whether it is still the same machine.
+	// Check that the object still represents the same machine. A source that matches by annotation has no provider ID
+	// to compare, so compare the object's UID instead.
 	if s.matchesByProviderID() {
 		if object.providerID != n.ProviderID {
 			return cannotConfirm("%s %s now refers to another machine, %q", s.Name, name, object.providerID)
@@ -274,15 +280,16 @@ func (s *source) objectFromAnnotation(n *NodeView) (key types.NamespacedName, fo
 	return types.NamespacedName{Namespace: namespace, Name: name}, true, nil
 }
 
-// objectFromProviderID returns the name of the most recently observed object that has the Node's provider ID. If there is
-// none, found is false, and the error is non-nil if the Node may have an object nevertheless.
+// objectFromProviderID returns the name of the object that has the Node's provider ID. If several observed objects have
+// that ID, the most recently observed object wins. If none does, the result found is false. The error is then non-nil
+// if the last list does not prove that the Node has no object.
 func (s *source) objectFromProviderID(n *NodeView) (name types.NamespacedName, found bool, err error) {
 	if n.ProviderID == "" {
 		return types.NamespacedName{}, false, nil
 	}
 
-	// Several objects match if the provider ID has moved from one to another. A generation is the sequence number of a
-	// list.
+	// Several objects match if the provider ID has moved between objects. Generations number the source's lists, so the
+	// highest lastGeneration marks the most recently observed object.
 	latestGeneration := 0
 	for seenName, o := range s.seen {
 		if o.providerID != n.ProviderID {
@@ -300,8 +307,8 @@ func (s *source) objectFromProviderID(n *NodeView) (name types.NamespacedName, f
 	return name, true, nil
 }
 
-// verifyNoObject is called for a Node whose provider ID matches no observed object. It returns nil if the source really has
-// no object for the Node, and otherwise an error that explains why the last list does not prove that.
+// verifyNoObject handles a Node whose provider ID matches no observed object. It returns nil if the last list proves
+// that the source has no object for the Node. Otherwise, the error explains why the list is inconclusive.
 func (s *source) verifyNoObject(n *NodeView) error {
 	switch {
 	case s.listErr != nil:
@@ -316,15 +323,18 @@ func (s *source) verifyNoObject(n *NodeView) error {
 	return nil
 }
 
-// verifyCluster rules out that a NotFound came from the wrong cluster, for example after a kubeconfig change. It
-// reports whether another object that was listed together with the missing one still exists with the same UID. It reads at
-// most maxClusterProbes objects.
+// verifyCluster reports whether the client still points at the cluster that held the missing object. A kubeconfig
+// change, for example, could make a NotFound come from the wrong cluster.
+//
+// The proof is a second object that was listed together with the missing object, and that still exists with the same
+// UID. verifyCluster reads at most maxClusterProbes objects.
 func (s *source) verifyCluster(ctx context.Context, client *kube.Client, missing types.NamespacedName) bool {
 	tried := 0
 	for name, other := range s.seen {
 		// A generation is the sequence number of a list of the source's objects.
 		inLatestList := other.lastGeneration >= s.generation
-		// An object that first appeared after the missing one was last seen could be from the wrong cluster itself.
+		// Skip an object that first appeared after the missing object was last seen. The newer object could itself be
+		// from the wrong cluster.
 		listedWithMissing := other.firstGeneration <= s.seen[missing].lastGeneration
 		if name == missing || !inLatestList || !listedWithMissing {
 			continue

@@ -26,9 +26,11 @@ type capiFixture struct {
 	contract        string // Cluster API version that determines the format of infrastructureRef
 }
 
-// newCAPIFixture returns a fixture in which the failed Node dead has the Machine m-dead with the infrastructure object
-// i-dead, and the Ready Node worker-0 has m-live with i-live. Nodes are deleted after five minutes. contract is the Cluster
-// API version whose format the Machines use for infrastructureRef.
+// newCAPIFixture returns a fixture whose pruner deletes Nodes after five minutes. Two Nodes have Cluster API objects:
+//   - The failed Node "dead" has the Machine m-dead and the infrastructure object i-dead.
+//   - The Ready Node "worker-0" has the Machine m-live and the infrastructure object i-live.
+//
+// The contract argument is a Cluster API version. It selects the format of each Machine's infrastructureRef.
 func newCAPIFixture(t *testing.T, contract string) *capiFixture {
 	t.Helper()
 	versions := []string{"v1beta1", "v1beta2"}
@@ -92,7 +94,8 @@ metadata:
 `, node, removableLabel, machineAnnotation, machineName, namespaceAnnotation, f.namespace)
 }
 
-// startDeletion deletes an object, whose finalizer leaves it terminating until forceDelete.
+// startDeletion deletes an object. The object's finalizer keeps the object terminating until the test calls
+// forceDelete.
 func (f *capiFixture) startDeletion(crd apiserver.CRD, name string) {
 	f.Helper()
 	client := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace)
@@ -112,10 +115,10 @@ func (f *capiFixture) forceDelete(crd apiserver.CRD, name string) {
 	_ = client.Delete(context.Background(), name, metav1.DeleteOptions{})
 }
 
-// The Node is kept until its Machine's infrastructure is deleted.
+// TestClusterAPIDeletionOrder verifies that the pruner keeps a Node until the Node's infrastructure object is gone.
 //
-// The failed Node dead has the Machine m-dead with the infrastructure object i-dead, and is due for deletion after five
-// minutes.
+// The failed Node "dead" is due for deletion after five minutes. It has the Machine m-dead and the infrastructure
+// object i-dead.
 func TestClusterAPIDeletionOrder(t *testing.T) {
 	for _, contract := range []string{"v1beta1", "v1beta2"} {
 		t.Run(contract, func(t *testing.T) {
@@ -142,11 +145,12 @@ func TestClusterAPIDeletionOrder(t *testing.T) {
 	}
 }
 
-// TestClusterAPIConfirmation verifies which states of a Node's Machine and infrastructure object confirm that its machine
-// was deleted. A change that is made after the first reconcile affects objects that the pruner has already observed.
+// TestClusterAPIConfirmation verifies which states of a Node's Machine and infrastructure object confirm that the
+// machine was deleted. The pruner first observes the objects during the first reconcile. If a case calls forceDelete
+// before that reconcile, the pruner never sees the object.
 //
-// The failed Node dead has the Machine m-dead with the infrastructure object i-dead, and is due for deletion after five
-// minutes. The objects m-live and i-live belong to a Ready Node.
+// The failed Node "dead" is due for deletion after five minutes. It has the Machine m-dead and the infrastructure
+// object i-dead. The objects m-live and i-live belong to a Ready Node.
 func TestClusterAPIConfirmation(t *testing.T) {
 	for name, test := range map[string]struct {
 		before      func(*capiFixture) // runs before the first reconcile
@@ -183,8 +187,8 @@ func TestClusterAPIConfirmation(t *testing.T) {
 			want:        "Refuse/MachineExists",
 			wantMessage: "still exists",
 		},
-		// The pruner verifies the management cluster by reading the Machines of a few other Nodes. Those of Unknown Nodes
-		// are missing here, and must not use up these attempts.
+		// To verify the management cluster, the pruner reads at most maxClusterProbes Machines of other Nodes. This
+		// case adds that many Unknown Nodes, but does not create their Machines. These Nodes must not use up the reads.
 		"Machines of other Unknown Nodes deleted": {
 			before: func(f *capiFixture) {
 				for i := range maxClusterProbes {
@@ -279,10 +283,11 @@ func TestClusterAPIConfirmation(t *testing.T) {
 	}
 }
 
-// Losing the race against the Machine controller is not an error.
+// TestClusterAPIDeletesNodeFirst verifies that the pruner reports no error if the Machine controller deletes the Node
+// first.
 //
-// The failed Node dead has the Machine m-dead with the infrastructure object i-dead, and is due for deletion after five
-// minutes.
+// The failed Node "dead" is due for deletion after five minutes. It has the Machine m-dead and the infrastructure
+// object i-dead.
 func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1")
 	f.startDeletion(f.machines, "m-dead")
@@ -307,7 +312,8 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	}
 }
 
-// An unreachable management cluster is not evidence that a machine was deleted.
+// TestManagementClusterUnreachable verifies that an unreachable management cluster does not count as evidence of a
+// deleted machine.
 func TestManagementClusterUnreachable(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1") // includes the failed Node dead, which has a Machine
 
@@ -328,8 +334,8 @@ func TestManagementClusterUnreachable(t *testing.T) {
 	}
 }
 
-// An unreachable management cluster receives only one request per Node list, and does not delay the deletion of Nodes
-// that have no Machine.
+// TestManagementClusterFailsFast verifies that the pruner sends only one request per Node list to an unreachable
+// management cluster. The outage must not delay the deletion of a Node without a Machine.
 func TestManagementClusterFailsFast(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1") // includes the failed Node dead, which has a Machine
 	f.options.Policy.MaxUnhealthy = 100
@@ -401,8 +407,8 @@ func (h *hostFixture) applyHost(name, providerID string) {
 
 func (h *hostFixture) deleteHost(name string) { h.server.Delete(h, h.crd.GVR(), h.namespace, name) }
 
-// linkNode opts a Node in to recovery, and gives it the provider ID x://NODE and an annotation that refers to a Host as
-// hostRef.
+// linkNode opts a Node in to recovery, and links the Node to a Host in two ways. It sets the provider ID x://NODE, and
+// it sets the annotation example.com/host to hostRef, the Host's namespace/name.
 func (h *hostFixture) linkNode(node, hostRef string) {
 	h.Helper()
 	h.applyf("", `
@@ -413,7 +419,8 @@ spec: {providerID: "x://%s"}
 `, node, removableLabel, hostRef, node)
 }
 
-// addNodeFinalizer gives the Node dead a finalizer of the Host's controller, until the test ends.
+// addNodeFinalizer adds the finalizer of the Host's controller to the Node "dead". It removes the finalizer when the
+// test ends.
 func (h *hostFixture) addNodeFinalizer() {
 	h.mergePatch(kube.Nodes, "dead", `{"metadata": {"finalizers": ["example.com/termination"]}}`)
 	h.Cleanup(func() {
@@ -436,9 +443,9 @@ func (h *hostFixture) sourceByProviderID() InfrastructureSource {
 	}
 }
 
-// TestInfrastructureSources verifies when the objects of an infrastructure source allow a Node to be tainted or deleted.
-// Each case starts with a Host for the failed Node dead, and another for the Ready Node worker-0. Deleting both Hosts
-// simulates a client that now points at another cluster.
+// TestInfrastructureSources verifies when the objects of an infrastructure source allow a Node to be tainted or
+// deleted. Each case starts with two Hosts: deadHost for the failed Node "dead", and liveHost for the Ready Node
+// "worker-0". A case deletes both Hosts to simulate a client that now points at another cluster.
 func TestInfrastructureSources(t *testing.T) {
 	byProviderID := (*hostFixture).sourceByProviderID
 	byAnnotation := func(h *hostFixture) InfrastructureSource {
@@ -501,8 +508,8 @@ func TestInfrastructureSources(t *testing.T) {
 			},
 			want: "Refuse/MachineExists",
 		},
-		// A Host that was never observed means that the Node has no infrastructure object. That allows the deletion, but
-		// not the taint in the next case.
+		// The Host is deleted before the first reconcile, so the Node appears to have no infrastructure object. Such a
+		// Node may be deleted. The next case shows that it may not be tainted.
 		"by providerID, no matching object": {
 			source: byProviderID,
 			before: func(h *hostFixture) { h.deleteHost(deadHost) },
@@ -659,8 +666,9 @@ func TestInfrastructureSources(t *testing.T) {
 	}
 }
 
-// A Node is deleted exactly once although its NodeClaim still exists. Karpenter then terminates the machine, finalizes
-// the Node, and finalizes the NodeClaim last.
+// TestKarpenterDeletionOrder verifies that the pruner deletes a Node exactly once while the Node's NodeClaim still
+// exists. After the deletion, Karpenter terminates the machine, finalizes the Node, and finalizes the NodeClaim, in
+// that order.
 func TestKarpenterDeletionOrder(t *testing.T) {
 	f := newFixture(t)
 	claims := apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}

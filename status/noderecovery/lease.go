@@ -20,8 +20,8 @@ const (
 	LeaseUnknown                   // the read failed
 )
 
-// pollLeases reads the Leases of the watched Nodes between two Node lists, and schedules an early list if one was
-// renewed. It discards all observations if the API server or most agents are unreachable.
+// pollLeases reads the Leases of the watched Nodes. It runs between Node lists, and schedules an early list if a Lease
+// was renewed. If the API server or at least half of the agents are unreachable, pollLeases discards all observations.
 func (r *Recovery) pollLeases(ctx context.Context) {
 	if r.inMinority() {
 		r.resetObservations("too few agents are reachable")
@@ -48,8 +48,8 @@ func (r *Recovery) pollLeases(ctx context.Context) {
 // missingLeaseVersion is the version that is recorded for a Lease that does not exist.
 const missingLeaseVersion = "none"
 
-// pollLease reads a Node's Lease and records its UID and resourceVersion, so that a renewal can be detected. A missing Lease
-// is not an error: it counts as unchanged for as long as it is missing.
+// pollLease reads a Node's Lease. It records the Lease's UID and resourceVersion, so that the next poll can detect a
+// renewal. A missing Lease is not an error, and counts as unchanged while it stays missing.
 func (r *Recovery) pollLease(ctx context.Context, name string) error {
 	ref := kube.Ref{Resource: leases, Namespace: corev1.NamespaceNodeLease, Name: name}
 	var lease *metav1.PartialObjectMetadata

@@ -35,8 +35,9 @@ type NodeView struct {
 	UnhealthyHeartbeat         time.Time // lastHeartbeatTime of Unhealthy; may be zero
 }
 
-// hasFinalizerOf reports whether the Node has a finalizer whose domain is the API group, a parent domain of it or a
-// subdomain of it. For example, karpenter.sh matches karpenter.sh/termination. An empty group matches nothing.
+// hasFinalizerOf reports whether the Node has a finalizer that belongs to an API group. The finalizer's domain must be
+// the group, a parent domain of the group, or a subdomain of the group. For example, the group karpenter.sh matches the
+// finalizer karpenter.sh/termination. An empty group matches nothing.
 func (n *NodeView) hasFinalizerOf(group string) bool {
 	if group == "" {
 		return false
@@ -112,8 +113,11 @@ func (n *NodeView) isEtcdMember() bool {
 	return ok && value != "false"
 }
 
-// newNodeView converts a Node. unhealthy lists the policy's unhealthy conditions. If the Node has several of them, the view
-// holds the one that reaches its threshold first. It fails if the Node lacks a field that the preconditions of a write need.
+// newNodeView converts a Node to a NodeView. It fails if the Node lacks a name, UID or resourceVersion, because writes
+// need these fields.
+//
+// The unhealthy argument holds the policy's unhealthy conditions. If the Node has several of these conditions,
+// NodeView.Unhealthy is the condition that reaches its threshold first.
 func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
 	if node.Name == "" || node.UID == "" || node.ResourceVersion == "" {
 		return NodeView{}, errors.New("a Node has no name, UID or resourceVersion")
@@ -152,7 +156,8 @@ func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
 	return view, nil
 }
 
-// getNode reads a Node from the API server. unhealthy lists the conditions that NodeView.Unhealthy is chosen from.
+// getNode reads a Node from the API server. The unhealthy argument holds the policy's unhealthy conditions; if the Node
+// has one of these conditions, getNode sets NodeView.Unhealthy.
 func getNode(ctx context.Context, c *kube.Client, name string, unhealthy []Condition) (NodeView, error) {
 	var node corev1.Node
 	if err := getObject(ctx, c, nodeRef(name), &node); err != nil {
@@ -161,8 +166,9 @@ func getNode(ctx context.Context, c *kube.Client, name string, unhealthy []Condi
 	return newNodeView(&node, unhealthy)
 }
 
-// listNodes returns all Nodes, retrying once after a transient error. It never returns a partial list. unhealthy lists the
-// conditions that NodeView.Unhealthy is chosen from.
+// listNodes returns all Nodes, and never a partial list. It retries once after a transient error. The unhealthy
+// argument holds the policy's unhealthy conditions; if a Node has one of these conditions, listNodes sets
+// NodeView.Unhealthy.
 func listNodes(ctx context.Context, c *kube.Client, unhealthy []Condition) ([]NodeView, error) {
 	var nodes []NodeView
 	appendNode := func(node *corev1.Node) error {

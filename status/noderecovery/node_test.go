@@ -18,8 +18,8 @@ func parseNodeView(text string) (NodeView, error) {
 	return newNodeView(&node, nil)
 }
 
-// Every Node that parses has a name, UID and resourceVersion, can be counted, and leads to a decision that satisfies
-// the safety invariants.
+// FuzzNodeView verifies that every successfully parsed Node has a name, UID and resourceVersion. The decision for the
+// Node must satisfy the safety invariants. Counting the Node must not panic.
 func FuzzNodeView(f *testing.F) {
 	const removableNode = `{"kind": "Node",
 		"metadata": {"name": "a", "uid": "u", "resourceVersion": "1", "labels": {"unstale.dev/removable": "true"}},

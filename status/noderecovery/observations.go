@@ -29,9 +29,10 @@ type observation struct {
 	leaseChanged bool      // the Lease has been renewed since the first read
 }
 
-// observeNodes records a complete list of Nodes, and forgets the Nodes that are not in it. The observation of a Node starts
-// over at now if the Node is new, or if its UID or Ready condition has changed. A change of only its unhealthy condition
-// restarts only the time for that condition.
+// observeNodes records a complete list of Nodes, and forgets all unlisted Nodes. Changes restart a Node's timers at the
+// given time:
+//   - A new Node, a new UID or a changed Ready condition restarts the Node's whole observation.
+//   - A changed unhealthy condition restarts only the timer for that condition.
 func (o *observations) observeNodes(nodes []NodeView, now time.Time) {
 	byNode := make(map[string]*observation, len(nodes))
 	for i := range nodes {
@@ -73,9 +74,9 @@ func (o *observation) matchesUnhealthy(n *NodeView) bool {
 // reset discards all observations.
 func (o *observations) reset() { o.byNode = nil }
 
-// observeAlive records that the Node's agent or kubelet is running. Unless the Node is Ready, the wait before it is
-// tainted or deleted starts over. A machine can keep running for hours after its kubelet fails, and that time must not
-// count.
+// observeAlive records that the Node's agent or kubelet is running. If the Node is not Ready, this restarts the wait
+// before a taint or deletion. A machine can keep running for hours after its kubelet fails, and those hours must not
+// count toward the wait.
 func (o *observations) observeAlive(name string, now time.Time) {
 	if node := o.byNode[name]; node != nil && node.ready != corev1.ConditionTrue {
 		node.since = now
@@ -89,7 +90,8 @@ func (o *observations) recordRefusal(name string, now time.Time) {
 	}
 }
 
-// lastRefused returns the time of the last refusal, or zero.
+// lastRefused returns when an action on the named Node was last refused or failed. It returns zero if no refusal is
+// recorded.
 func (o *observations) lastRefused(name string) time.Time {
 	if node := o.byNode[name]; node != nil {
 		return node.refused
@@ -113,8 +115,9 @@ func (o *observations) unhealthyFor(name string, now time.Time) time.Duration {
 	return 0
 }
 
-// observeLease records the version of a Node's Lease, which must be non-empty and change with each renewal. A renewal
-// shows that the kubelet is running, so it is also passed to observeAlive. Nodes that were not in the last list are ignored.
+// observeLease records the version of a Node's Lease. The version must be non-empty, and must change with each renewal.
+// A renewal shows that the kubelet is running, so observeLease then calls observeAlive to restart the Node's wait.
+// observeLease ignores Nodes that were not in the last list.
 func (o *observations) observeLease(name, version string, now time.Time) {
 	node := o.byNode[name]
 	if node == nil || node.leaseVersion == version {

@@ -11,9 +11,11 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// Any sign that a Node's agent or kubelet is running restarts the ten minutes before the Node is deleted. In each case,
-// the Node has been Unknown for half an hour while its agent was alive. The case's function then stops the agent, and
-// returns shortly after the last sign of activity. The Node must still exist 8 minutes later, and be gone after 16.
+// TestAgentOrKubeletActivityRestartsThreshold verifies that any sign of a running agent or kubelet restarts the
+// ten-minute wait before a deletion. Each case has three steps:
+//   - The Node is Unknown for half an hour while its agent is alive.
+//   - The case's function stops the agent, and returns shortly after the last sign of activity.
+//   - The Node must still exist 8 minutes later, and must be gone after 16 minutes.
 func TestAgentOrKubeletActivityRestartsThreshold(t *testing.T) {
 	for name, lastActivity := range map[string]func(*fixture){
 		"agent stops": func(f *fixture) { f.members.depart("dead") },
@@ -56,15 +58,15 @@ func TestAgentOrKubeletActivityRestartsThreshold(t *testing.T) {
 	}
 }
 
-// An agent that departs while the Nodes are being listed restarts the timer of its Node.
+// TestAgentDepartsDuringList verifies that a Node's wait restarts if the Node's agent departs during a Node list.
 func TestAgentDepartsDuringList(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.PruneAfter = 2 * time.Minute
 	f.restart()
 	f.createFailedNode("dead")
 
-	// Wait until the Lease is idle, which takes a minute, but stay below the threshold. Then the agent rejoins, and is all
-	// that blocks the deletion when the threshold passes.
+	// Wait until the Lease is idle, which takes a minute, but stay below the threshold. Then let the agent rejoin. Once
+	// the threshold passes, only the live agent blocks the deletion.
 	f.advance(100 * time.Second)
 	f.members.alive["dead"] = true
 	f.advance(10 * time.Minute)
@@ -85,8 +87,8 @@ func TestAgentDepartsDuringList(t *testing.T) {
 	}
 }
 
-// An API server outage or a gossip partition restarts the ten minutes before a Node is deleted, whether the pruner notices
-// it while polling Leases or while listing Nodes.
+// TestOutageRestartsThreshold verifies that an API server outage or a gossip partition restarts the ten-minute wait
+// before a deletion. The pruner may notice the outage while it polls Leases, or while it lists Nodes.
 func TestOutageRestartsThreshold(t *testing.T) {
 	const nodeList = "LIST nodes"
 	clearFault := func(f *fixture) { f.proxy.SetFault(nil) }
@@ -157,8 +159,8 @@ func TestOutageRestartsThreshold(t *testing.T) {
 	}
 }
 
-// TestObservations verifies which events restart the time for which a Node counts as observed, and when its Lease counts as
-// pending, changed or idle. The first argument of each helper is the current time, in seconds since the start.
+// TestObservations verifies which events restart a Node's observed time. It also verifies when the Node's Lease counts
+// as pending, changed or idle. The first argument of each helper is the current time, in seconds since the start.
 func TestObservations(t *testing.T) {
 	var tracker observations
 	at := func(seconds int) time.Time { return testTime.Add(time.Duration(seconds) * time.Second) }

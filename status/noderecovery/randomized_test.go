@@ -30,8 +30,8 @@ type simulation struct {
 	transitions int // number of changes to a Ready condition
 }
 
-// Two independent pruners observe random failures on a real API server. They never delete a Node whose machine exists,
-// and eventually delete all other Nodes.
+// TestRandomMachineFailures runs two independent pruners against a real API server, and injects random failures. The
+// pruners must never delete a Node whose machine exists. They must eventually delete every Node whose machine is gone.
 func TestRandomMachineFailures(t *testing.T) {
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -113,8 +113,9 @@ spec: {providerID: "x://%s"}
 	s.transitionNode(m, corev1.ConditionTrue)
 }
 
-// transitionNode sets the Ready condition of the machine's Node. Its lastTransitionTime is unique, so that the pruners
-// notice every transition. It is about two hours ago, so that the threshold has passed by the API server's frozen clock.
+// transitionNode sets the Ready condition of the machine's Node. Each call uses a different lastTransitionTime, so that
+// the pruners notice every transition. The API server's clock is frozen, so transitionNode backdates that time by about
+// two hours, which exceeds the threshold.
 func (s *simulation) transitionNode(m *simulatedMachine, ready corev1.ConditionStatus) {
 	s.transitions++
 	age := 2*time.Hour - time.Duration(s.transitions)*time.Second

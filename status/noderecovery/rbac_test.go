@@ -15,7 +15,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// The RBAC rules allow a pruner to taint and delete Nodes. A pruner without them reports the missing rule.
+// TestRecoveryRules verifies that the RBAC rules allow a pruner to taint and delete Nodes. A pruner without permissions
+// must report the missing rule.
 func TestRecoveryRules(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta2").fixture
 	f.enableTaintAndPruneAfter(5 * time.Minute)
@@ -35,8 +36,8 @@ func TestRecoveryRules(t *testing.T) {
 	f.server.Grant(t, f.user, rules...)
 	f.restart()
 
-	// The user can taint a Node after two minutes, read the Machine of Node dead and its infrastructure, which still
-	// exist, and delete a Node after five minutes.
+	// The user can taint the Node "plain" after two minutes, and delete it after five. The user can also read the
+	// Machine and the infrastructure object of the Node "dead". Both objects exist, so the pruner keeps that Node.
 	report := f.advance(130 * time.Second)
 	f.expectDecision(report, "plain", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "dead", "Refuse/MachineExists")
@@ -58,7 +59,8 @@ func TestRecoveryRules(t *testing.T) {
 	}
 }
 
-// Rules returns only the rules that the options require.
+// TestRulesAreMinimal verifies that Rules returns only the rules that the options require. A case without a want field
+// expects no rules.
 func TestRulesAreMinimal(t *testing.T) {
 	newRule := func(namespace, group, resource string, verbs ...string) kube.Rule {
 		policyRule := rbacv1.PolicyRule{APIGroups: []string{group}, Resources: []string{resource}, Verbs: verbs}
@@ -87,8 +89,8 @@ func TestRulesAreMinimal(t *testing.T) {
 				newRule("", "infrastructure.cluster.x-k8s.io", "*", "get"),
 			},
 		},
-		// Objects in another cluster are read with that cluster's credentials, so only the source in namespace a needs a
-		// rule.
+		// The pruner reads another cluster with that cluster's credentials. Only the local source, which is in
+		// namespace "a", needs a rule.
 		"prune, with Machines and one source in another cluster": {
 			options: Options{
 				Mode:     status.Enforce,

@@ -90,13 +90,14 @@ func (r *run) observeCluster(ctx context.Context) bool {
 
 // scheduleNextList records that a Node list starts at r.startTime, and schedules the next periodic one.
 func (r *run) scheduleNextList() {
-	// This list shows the effect of departures that are old enough, so they need no list of their own.
+	// A departure triggers a list after departureDelay. This list already covers the departures that are at least that
+	// old, so forget them.
 	maps.DeleteFunc(r.departed, func(_ string, departedAt time.Time) bool {
 		return r.startTime.Sub(departedAt) >= departureDelay
 	})
 	r.lastList = r.startTime
 
-	// Jitter adds up to 2/9 of its argument, so 90% of Interval becomes Interval ±10%.
+	// The result is Interval ±10%: Jitter starts at 90% of Interval, and adds up to 2/9 of that value.
 	interval := wait.Jitter(r.Interval*9/10, 2.0/9)
 	r.listDeadline = r.startTime.Add(interval)
 }
@@ -174,9 +175,9 @@ func (r *run) decideAll(ctx context.Context) {
 	}
 }
 
-// sortCandidates sorts the Nodes that may need recovery by priority. candidates holds their indexes in r.nodes. The least
-// recently refused Nodes come first, so that blocked Nodes cannot starve the rest. Ties go to the Node whose Ready
-// condition is oldest.
+// sortCandidates sorts the candidates by priority. A candidate is the index in r.nodes of a Node that may need
+// recovery. The least recently refused Node comes first, so that blocked Nodes cannot starve the other Nodes. The Node
+// with the oldest Ready condition wins a tie.
 func (r *run) sortCandidates(candidates []int) {
 	slices.SortStableFunc(candidates, func(i, j int) int {
 		a, b := &r.nodes[i], &r.nodes[j]
@@ -186,8 +187,8 @@ func (r *run) sortCandidates(candidates []int) {
 	})
 }
 
-// watchCandidates selects the Nodes whose Leases are polled until the next list: the first maxWatched of candidates, which
-// holds indexes into r.nodes. A dry run selects none.
+// watchCandidates sets r.watched to the first maxWatched candidates. Each candidate is an index into r.nodes. Reconcile
+// polls the Leases of the watched Nodes until the next list. A dry run watches no Nodes.
 func (r *run) watchCandidates(candidates []int) {
 	r.watched = nil
 	if r.dryRun {
@@ -228,8 +229,8 @@ func (r *run) recordFinding(i int, result outcome) {
 	r.report.Resources[i] = report
 }
 
-// scheduleRecheck schedules a Node list for the end of the wait, if the decision for r.nodes[i] is to wait for a threshold,
-// the prune interval or an idle Lease.
+// scheduleRecheck schedules a Node list for the time when r.nodes[i] stops waiting. The decision d may make the Node
+// wait for a threshold, for the prune interval, or for an idle Lease. Other decisions schedule nothing.
 func (r *run) scheduleRecheck(i int, d Decision) {
 	if d.Reason == LeaseObservationPending {
 		observed := r.observations.byNode[r.nodes[i].Name]
@@ -245,7 +246,7 @@ func (r *run) scheduleRecheck(i int, d Decision) {
 	}
 
 	if !d.NotBefore.IsZero() {
-		// NotBefore is on the API server's clock, and lists are scheduled on the local one.
+		// NotBefore uses the API server's clock. Convert it to the local clock, which schedules the lists.
 		now := r.Now()
 		remaining := d.NotBefore.Sub(r.serverNow())
 		r.listBefore(now.Add(remaining))

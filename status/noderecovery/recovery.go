@@ -146,9 +146,12 @@ func (r *Recovery) Next() time.Time {
 	return nextList
 }
 
-// nextList returns when the Nodes should be listed next. That is the scheduled time or, if it is earlier, departureDelay
-// after an agent left the gossip cluster, when its Node may have become Unknown. The result is at least minListInterval
-// after the previous list. As a side effect, nextList forgets the departures of agents that have rejoined.
+// nextList returns when to list the Nodes next. It picks the earlier of two times:
+//   - The scheduled time, r.listDeadline.
+//   - departureDelay after an agent left the gossip cluster. By then, the agent's Node may have become Unknown.
+//
+// The result is at least minListInterval after the previous list. As a side effect, nextList forgets the departures of
+// agents that have rejoined.
 func (r *Recovery) nextList() time.Time {
 	next := r.listDeadline
 	for name, departedAt := range r.departed {
@@ -168,9 +171,9 @@ func (r *Recovery) nextList() time.Time {
 	return next
 }
 
-// observeDepartures records the agents that have left the gossip cluster since the last call, so that nextList can
-// schedule an early list. Their machines were running until now, so the wait before their Nodes are tainted or deleted
-// starts over.
+// observeDepartures records the agents that have left the gossip cluster since the last call. nextList uses these
+// records to schedule an early list. A departed agent's machine was running until now, so observeDepartures also
+// restarts the wait before that Node is tainted or deleted.
 func (r *Recovery) observeDepartures() {
 	if r.Members == nil {
 		return
@@ -200,9 +203,9 @@ func (r *Recovery) resetObservations(reason string) {
 	r.observations.reset()
 }
 
-// Reconcile does the work that is scheduled for the current time. If it is time to list the Nodes, it evaluates all of
-// them, applies the decisions, and returns a report and true. Otherwise it only polls the watched Leases and returns
-// false.
+// Reconcile does the work that is due now:
+//   - If a Node list is due, Reconcile evaluates all Nodes, applies the decisions, and returns a report and true.
+//   - Otherwise, Reconcile only polls the watched Leases, and returns false.
 func (r *Recovery) Reconcile(ctx context.Context) (status.TargetReport, bool) {
 	r.observeDepartures()
 	now := r.Now()
@@ -229,9 +232,9 @@ func (r *Recovery) Plan(ctx context.Context) status.TargetReport {
 	return run.reconcileNodes(ctx)
 }
 
-// inMinority reports whether at most half of the healthy Nodes have an agent that is a live gossip member. This agent may
-// then be cut off from the rest of the cluster, so the absence of another agent says nothing about its machine. It returns
-// false if no healthy Node is known, as before the first list.
+// inMinority reports whether at most half of the healthy Nodes have a live agent in the gossip cluster. This agent may
+// then be cut off from the other agents, so a missing agent does not indicate a failed machine. inMinority returns
+// false if it knows of no healthy Node, for example before the first list.
 func (r *Recovery) inMinority() bool {
 	return len(r.healthyNodes) > 0 && 2*r.countMembers(r.healthyNodes) <= len(r.healthyNodes)
 }

@@ -19,8 +19,9 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// Only Nodes that have opted in and have been Unknown long enough are deleted, and never control plane Nodes or the
-// pruner's own Node. The deletion has preconditions that protect a re-registered Node.
+// TestPruneEligibleNodes verifies that the pruner deletes only opted-in Nodes that have been Unknown long enough. The
+// pruner must never delete a control plane Node or its own Node. The delete request must have preconditions, which
+// protect a re-registered Node.
 func TestPruneEligibleNodes(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
@@ -73,7 +74,7 @@ func TestPruneEligibleNodes(t *testing.T) {
 		t.Error("the Node was deleted before the observation period ended")
 	}
 
-	// After the ten minutes, only Node dead is deleted.
+	// After the ten minutes, the pruner deletes only the Node "dead".
 	report = f.advance(90 * time.Second)
 	for name, want := range map[string]string{
 		"not-labeled":   "Refuse/NotOptedIn",
@@ -119,8 +120,8 @@ func TestPruneEligibleNodes(t *testing.T) {
 	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/LocalNode")
 }
 
-// TestPruneGuards verifies which conditions block the deletion of a Node, and the reported reason. Each case starts with
-// the fixture's seven Ready Nodes and the Node dead, which is Unknown and has opted in.
+// TestPruneGuards verifies which conditions block the deletion of a Node, and which reason the pruner reports. Each
+// case starts with the fixture's seven Ready Nodes and the Node "dead", which is Unknown and has opted in.
 func TestPruneGuards(t *testing.T) {
 	createLease := func(f *fixture) { f.renewLease("dead", "2026-01-01T00:00:00.000000Z") }
 	renewLease := func(f *fixture) { f.renewLease("dead", "2026-01-01T00:10:00.000000Z") }
@@ -356,8 +357,8 @@ func TestPruneGuards(t *testing.T) {
 	}
 }
 
-// The prune interval and the limit on unhealthy Nodes apply across restarts. Deleted Nodes count as unhealthy until the
-// cluster has been stable for an hour.
+// TestDeletionLimits verifies that the prune interval and the limit on unhealthy Nodes apply across restarts. Deleted
+// Nodes count as unhealthy until the cluster has been stable for an hour.
 func TestDeletionLimits(t *testing.T) {
 	f := newFixture(t)
 	failed := []string{"dead-0", "dead-1", "dead-2"}
@@ -423,7 +424,8 @@ func TestDeletionLimits(t *testing.T) {
 	}
 }
 
-// Two independent pruners together delete at most one Node per prune interval, even if they race.
+// TestTwoPruners verifies that two independent pruners delete a total of at most one Node per prune interval, even if
+// they race.
 func TestTwoPruners(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaintAndPruneAfter(5 * time.Minute)
@@ -453,8 +455,8 @@ func TestTwoPruners(t *testing.T) {
 		t.Errorf("got %d deletions within the prune interval, want 1", deleted)
 	}
 
-	// Allow another deletion. The other pruner runs just before the first one records its deletion in the SweepReport, so
-	// both have read the state before either writes it.
+	// Allow another deletion, and make a Node list due for both pruners. The other pruner runs just before the first
+	// pruner records its deletion in the SweepReport. Both pruners therefore read the state before either writes it.
 	f.patchState(`{"lastDeletionTime": null}`)
 	f.recovery.listBefore(f.now)
 	other.listBefore(f.now)
@@ -486,7 +488,8 @@ func TestTwoPruners(t *testing.T) {
 	}
 }
 
-// Report mode and Plan both report the actions that would be taken, and send only GET requests.
+// TestReportModeAndPlanWriteNothing verifies that Report mode and Plan report the actions that Enforce mode would take.
+// Both must send only GET requests.
 func TestReportModeAndPlanWriteNothing(t *testing.T) {
 	f := newFixture(t)
 	f.options.Mode = status.Report
@@ -531,7 +534,8 @@ func TestReportModeAndPlanWriteNothing(t *testing.T) {
 	}
 }
 
-// The paused annotation blocks a deletion until it is removed, even if it is added after the decision.
+// TestPaused verifies that the paused annotation blocks a deletion for as long as the annotation is present. This must
+// hold even if the annotation appears after the decision.
 func TestPaused(t *testing.T) {
 	f := newFixture(t)
 	f.createFailedNode("dead")
@@ -566,8 +570,8 @@ func TestPaused(t *testing.T) {
 	}
 }
 
-// In any mode other than Enforce, including an empty or misspelled one, the pruner reports a taint, a deletion and an
-// untaint without applying them, and its RBAC rules are read-only.
+// TestOnlyEnforceModeWrites verifies that the pruner writes nothing in Report mode, or if the mode is empty or
+// misspelled. The pruner must still report a taint, a deletion and an untaint. Its RBAC rules must be read-only.
 func TestOnlyEnforceModeWrites(t *testing.T) {
 	f := newFixture(t)
 	f.createFailedNode("dead")
@@ -597,15 +601,17 @@ func TestOnlyEnforceModeWrites(t *testing.T) {
 	}
 }
 
-// If more Nodes are blocked than the pruner can poll Leases for (maxWatched), it still deletes an eligible Node, and does
-// not list Nodes more often.
+// TestBlockedNodesAreRotated verifies that blocked Nodes do not starve an eligible Node. The pruner polls the Leases of
+// at most maxWatched Nodes, and the test blocks more Nodes than that. The blocked Nodes must not cause extra Node lists
+// either.
 func TestBlockedNodesAreRotated(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
 	f.options.Policy.PruneAfter = 2 * time.Minute
 	f.restart()
 
-	// The Nodes that are blocked by a volume have been Unknown for longer than Node dead, so they are watched first.
+	// A volume blocks each of these Nodes. They have been Unknown for longer than the Node "dead", so the pruner
+	// watches them first.
 	for i := range maxWatched + 2 {
 		name := fmt.Sprint("attached-", i)
 		f.createNode(name, "Unknown", 2*time.Hour, optInLabel)
@@ -629,7 +635,8 @@ func TestBlockedNodesAreRotated(t *testing.T) {
 	}
 }
 
-// A Node whose deletion is denied loses its priority, so that the next prune interval is used for another Node.
+// TestDeniedDeletionDoesNotStarveNodes verifies that a Node loses its priority when the API server denies the Node's
+// deletion. The pruner must use the next prune interval for another Node.
 func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 	f := newFixture(t)
 	f.createNode("refused", "Unknown", 2*time.Hour, optInLabel)
@@ -641,13 +648,13 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 		return nil
 	})
 
-	// Node refused has been Unknown for longer, so it goes first. The denied attempt uses up the prune interval.
+	// The Node "refused" has been Unknown for longer, so it goes first. The denied attempt uses up the prune interval.
 	f.advance(11 * time.Minute)
 	if n := len(f.proxy.Matching("DELETE nodes")); n != 1 || !f.nodeExists("dead") {
 		t.Errorf("got %d deletions (Node dead exists: %t), want only the denied one", n, f.nodeExists("dead"))
 	}
 
-	// In the next interval, Node dead goes first.
+	// In the next interval, the Node "dead" goes first.
 	f.expirePruneInterval()
 	f.advance(6 * time.Minute)
 	if f.nodeExists("dead") {
@@ -658,8 +665,8 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 	}
 }
 
-// When an agent leaves the gossip cluster, the Nodes are listed a minute later, unless the agent has rejoined by then,
-// as in a rolling update.
+// TestDepartures verifies that the pruner lists the Nodes a minute after an agent leaves the gossip cluster. The pruner
+// must skip that list if the agent has rejoined by then, as in a rolling update.
 func TestDepartures(t *testing.T) {
 	f := newFixture(t)
 	f.advance(10 * time.Second) // performs the first list; the test ends before the next periodic one
@@ -687,8 +694,8 @@ func TestDepartures(t *testing.T) {
 	advanceAndExpectLists(time.Minute, 0)
 }
 
-// No Node is deleted while the recovery state in the SweepReport is uncertain or invalid, and a write of that state whose
-// outcome is unknown is not repeated.
+// TestUnavailableState verifies that the pruner deletes no Node while the recovery state in the SweepReport is
+// uncertain or invalid. If the outcome of a write to that state is unknown, the pruner must not repeat the write.
 func TestUnavailableState(t *testing.T) {
 	f := newFixture(t)
 	f.createFailedNode("dead")
@@ -730,7 +737,8 @@ func TestUnavailableState(t *testing.T) {
 	}
 }
 
-// Plan evaluates every failed Node, even if there are more than a running pruner polls Leases for (maxWatched).
+// TestPlanIgnoresWatchLimit verifies that Plan evaluates every failed Node. A running pruner polls the Leases of at
+// most maxWatched Nodes, but that limit must not apply to Plan.
 func TestPlanIgnoresWatchLimit(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
@@ -756,8 +764,8 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 	}
 }
 
-// A write to a Node counts as applied only if it took effect, whether or not its response arrives. A rejected write is
-// not retried in a tight loop.
+// TestAmbiguousNodeWrites verifies that a Node write counts as applied only if the write took effect, whether or not a
+// response arrives. The pruner must not retry a rejected write in a tight loop.
 func TestAmbiguousNodeWrites(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaintAndPruneAfter(time.Hour)

@@ -24,8 +24,9 @@ func (c *serverClock) wrapTransport(next http.RoundTripper, now func() time.Time
 	})
 }
 
-// observeDate updates the offset from a response's Date header, assuming that the server generated it halfway between the
-// local times sent and received. A missing or invalid header makes the server's time unknown.
+// observeDate updates the clock's offset from a response's Date header. The arguments sent and received are the local
+// start and end times of the request. observeDate assumes that the server wrote the header halfway between these times.
+// A missing or invalid header makes the server's time unknown.
 func (c *serverClock) observeDate(date string, sent, received time.Time) {
 	serverTime, err := http.ParseTime(date)
 	if err != nil {

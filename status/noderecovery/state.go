@@ -56,17 +56,20 @@ var errStateChanged = errors.New("another pruner modified status.recovery of the
 
 var errPaused = errors.New("node recovery is paused")
 
-// writeState replaces status.recovery of the SweepReport with next, as a compare-and-swap. It returns errStateChanged if
-// the current value differs from expected, and errPaused if next records a deletion while recovery is paused. It also
-// updates r.paused from the report's annotations.
+// writeState changes status.recovery of the SweepReport from the expected state to the next state, as a
+// compare-and-swap. It skips the write in two cases:
+//   - The next state records a deletion while recovery is paused. The error is errPaused.
+//   - The stored state differs from the expected state. The error is errStateChanged.
+//
+// As a side effect, writeState updates r.paused from the report's annotations.
 func (r *Recovery) writeState(ctx context.Context, expected, next v1alpha1.RecoveryStatus) error {
 	// Keep this short: a deletion that follows is based on evidence gathered before the call.
 	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
 	defer cancel()
 
 	recordsDeletion := !next.LastDeletionTime.Equal(&expected.LastDeletionTime)
-	// The callback cannot return an error. It skips the write by leaving the report unmodified, and the reason is
-	// determined afterward.
+	// The callback cannot return an error, so it skips the write by leaving the report unmodified. The switch below
+	// turns the reason for the skip into an error.
 	changed := false
 	_, err := r.client.UpdateReportStatus(ctx, r.Report, func(report *v1alpha1.SweepReport) {
 		r.observePause(report)
@@ -93,10 +96,12 @@ func equalStates(a, b v1alpha1.RecoveryStatus) bool {
 	return a.HighWaterMark == b.HighWaterMark && a.LastDeletionTime.Equal(&b.LastDeletionTime)
 }
 
-// syncState brings the recovery state, which is stored in the SweepReport, up to date. It reads the state if refresh is
-// set or the last read or write failed, and then updates the high-water mark, the largest number of Nodes seen. stable
-// means that no Node may need recovery, which eventually allows that mark to be lowered. syncState does nothing if the
-// policy neither taints nor deletes Nodes.
+// syncState brings the recovery state in the SweepReport up to date. It does nothing if the policy neither taints nor
+// deletes Nodes. Otherwise, it takes two steps:
+//   - It reads the state if the refresh argument is true, or if the last read or write failed.
+//   - It updates the high-water mark, which is the largest number of Nodes seen.
+//
+// The stable argument is true if no Node may need recovery. Only a stable cluster can lower the high-water mark.
 func (r *run) syncState(ctx context.Context, refresh, stable bool) {
 	if !r.Policy.enablesRecovery() {
 		return
@@ -116,12 +121,12 @@ func (r *run) syncState(ctx context.Context, refresh, stable bool) {
 	r.updateHighWaterMark(ctx, stable)
 }
 
-// updateHighWaterMark maintains the largest number of Nodes seen, from which checkClusterGuards derives how many Nodes
-// were deleted. The mark rises immediately. It is lowered to the current number only after stable has been true for
-// stablePeriod.
+// updateHighWaterMark maintains the high-water mark, which is the largest number of Nodes seen. checkClusterGuards uses
+// the mark to count deleted Nodes. The mark rises immediately. It drops to the current number of Nodes only after the
+// cluster has been stable for stablePeriod.
 //
-// stable means that no Node may need recovery. Nodes that are not opted in do not count, because they can be unhealthy for
-// months.
+// The stable argument is true if no Node may need recovery. Nodes that have not opted in do not affect stability,
+// because they can be unhealthy for months.
 func (r *run) updateHighWaterMark(ctx context.Context, stable bool) {
 	switch {
 	case !stable:
@@ -146,9 +151,9 @@ func (r *run) updateHighWaterMark(ctx context.Context, stable bool) {
 	r.updateState(ctx, next)
 }
 
-// updateState writes next to the SweepReport and reports whether it succeeded. A failure sets r.stateError, which blocks
-// all taints and deletions until the next run has read the state again. A write that is skipped because recovery is paused
-// returns false without setting r.stateError.
+// updateState stores the state next in the SweepReport, and reports whether the write succeeded. A failure sets
+// r.stateError, which blocks all taints and deletions until a later run reads the state again. A pause is not a
+// failure: if a pause prevents the write, updateState returns false and leaves r.stateError unchanged.
 func (r *run) updateState(ctx context.Context, next v1alpha1.RecoveryStatus) bool {
 	err := r.writeState(ctx, r.state, next)
 	if err == nil {

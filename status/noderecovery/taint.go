@@ -65,8 +65,8 @@ func patchNode(ctx context.Context, c *kube.Client, name string, ops []document.
 	return c.Patch(ctx, nodeRef(name), "", types.JSONPatchType, document.Encode(ops))
 }
 
-// UntaintAll removes unstale's taint from all Nodes regardless of their conditions, and returns their names. It
-// continues after a failure and joins the errors.
+// UntaintAll removes unstale's taint from all Nodes, whatever their conditions are. It returns the names of the Nodes
+// that it untainted. It continues after a failure, and returns the joined errors.
 func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, err error) {
 	nodes, err := listNodes(ctx, client, nil)
 	if err != nil {
@@ -85,9 +85,9 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 	return untainted, errors.Join(failures...)
 }
 
-// untaintWithRetry removes unstale's taint from a Node, and reports whether the Node had it. After each attempt, it reads
-// the Node again to find out whether the taint is gone. It gives up after a permanent error, or after
-// maxUntaintAttempts. A Node that turns out to be deleted when it is read again counts as untainted.
+// untaintWithRetry removes unstale's taint from a Node, and reports whether the Node had the taint. After each attempt,
+// it rereads the Node to check that the taint is gone. If that read returns NotFound, the Node counts as untainted.
+// untaintWithRetry gives up after a permanent error, or after maxUntaintAttempts.
 func untaintWithRetry(ctx context.Context, c *kube.Client, n NodeView) (hadTaint bool, err error) {
 	for attempt := 1; n.hasOwnTaint(); attempt++ {
 		hadTaint = true

@@ -14,7 +14,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// The taint is appended, and removed after a minute of readiness even if tainting has been disabled.
+// TestTaintAndUntaint verifies that the pruner appends its taint to a failed Node. The pruner must remove the taint
+// after the Node has been Ready for a minute, even if tainting has been disabled since.
 func TestTaintAndUntaint(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaintWithoutPrune()
@@ -25,8 +26,8 @@ func TestTaintAndUntaint(t *testing.T) {
 	f.setTaints("operator-tainted",
 		`{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}`)
 
-	// After two minutes, the taint is added after existing taints, unless an operator has already marked the Node as out
-	// of service. A Node that is already tainted has no action left, which is reported as RecoveryDisabled.
+	// After two minutes, the pruner appends its taint to the existing taints. It skips a Node that an operator has
+	// marked as out of service. A tainted Node has no action left, so its reason is RecoveryDisabled.
 	report := f.advance(121 * time.Second)
 	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "operator-tainted", "Keep/RecoveryDisabled")
@@ -65,7 +66,8 @@ func TestTaintAndUntaint(t *testing.T) {
 	}
 }
 
-// Once the Node list is too old to act on (see maxListAge), the remaining actions wait for the next list.
+// TestExpiredListDefersActions verifies that the pruner stops acting once the Node list is older than maxListAge. The
+// remaining actions must wait for the next list.
 func TestExpiredListDefersActions(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaintWithoutPrune()
@@ -97,8 +99,8 @@ func TestExpiredListDefersActions(t *testing.T) {
 	}
 }
 
-// When a tainted Node renews its Lease, the Nodes are listed and the taint is removed without waiting for the next
-// periodic list.
+// TestLeaseRenewalTriggersUntaint verifies that the pruner lists the Nodes early when a tainted Node renews its Lease.
+// The pruner must remove the taint without waiting for the next periodic list.
 func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 	f := newFixture(t)
 	f.options.Interval = 24 * time.Hour
@@ -123,7 +125,8 @@ func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 	}
 }
 
-// The taint and the deletion happen after separate Node lists, possibly by different pruners.
+// TestTaintThenPrune verifies that a Node list separates a Node's taint from its deletion. A different pruner may
+// perform the deletion.
 func TestTaintThenPrune(t *testing.T) {
 	const pruneAfter = 3 * time.Minute
 	f := newFixture(t)
@@ -178,8 +181,8 @@ func TestTaintThenPrune(t *testing.T) {
 	}
 }
 
-// A write to the Node between the last read and the patch makes the patch fail. A retry preserves the other writer's
-// taint.
+// TestTaintConflict verifies that the taint patch fails if another writer modifies the Node after the pruner's last
+// read. A retry must preserve the other writer's taint.
 func TestTaintConflict(t *testing.T) {
 	tests := map[string]struct {
 		concurrentWrite      func(*fixture) // runs just before the first patch
@@ -235,7 +238,8 @@ func TestTaintConflict(t *testing.T) {
 	}
 }
 
-// UntaintAll removes only unstale's taint, even with concurrent writers, and continues after a Node fails.
+// TestUntaintAll verifies that UntaintAll removes only unstale's taint, even with concurrent writers. An error for one
+// Node must not stop UntaintAll.
 func TestUntaintAll(t *testing.T) {
 	f := newFixture(t)
 	f.setTaints("worker-0", ownTaintJSON)
@@ -291,7 +295,8 @@ func TestUntaintAll(t *testing.T) {
 	}
 }
 
-// UntaintAll names the Node in its result or its error, even if the Node cannot be read again after the patch.
+// TestUntaintAllNamesUnreadableNodes verifies the case in which UntaintAll cannot reread a Node after the patch. Either
+// the result or the error must still name the Node.
 func TestUntaintAllNamesUnreadableNodes(t *testing.T) {
 	f := newFixture(t)
 	f.setTaints("worker-0", ownTaintJSON)
@@ -317,12 +322,14 @@ func TestUntaintAllNamesUnreadableNodes(t *testing.T) {
 	}
 }
 
-// UntaintAll gives up on a Node whose taint is added again after each successful patch.
+// TestUntaintAllGivesUpIfTaintReturns verifies that UntaintAll gives up if another writer adds the taint again after
+// each successful patch.
 func TestUntaintAllGivesUpIfTaintReturns(t *testing.T) {
 	f := newFixture(t)
 	f.setTaints("worker-0", ownTaintJSON)
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-		// The taint eventually stays off, so that a missing limit fails the test instead of hanging it.
+		// Add the taint again before UntaintAll rereads the Node. Stop after maxUntaintAttempts, so that a missing
+		// limit fails the test instead of hanging it.
 		if isNodeRequest(r, "GET nodes", "worker-0") && len(f.proxy.Matching("PATCH nodes")) <= maxUntaintAttempts {
 			f.setTaints("worker-0", ownTaintJSON)
 		}

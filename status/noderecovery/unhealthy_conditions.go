@@ -23,11 +23,12 @@ func (c Condition) String() string { return fmt.Sprintf("%s=%s", c.Type, c.Statu
 // every 5 minutes.
 const maxHeartbeatAge = time.Hour
 
-// needsReplacement reports whether the Node may have to be deleted because it has one of the policy's unhealthy
-// conditions. If so, the result of decideUnhealthy replaces d, the decision that is based on the Ready condition.
+// needsReplacement reports whether the Node may have to be deleted for one of the policy's unhealthy conditions. The
+// argument d is the decision for the Ready condition alone. If needsReplacement returns true, decideUnhealthy overrides
+// d.
 //
-// The Node must be opted in, and its kubelet must be running, because the conditions of an Unknown Node are no longer
-// updated. A deletion in progress and the removal of the taint take precedence.
+// The Node must have opted in. Its kubelet must be running, because nothing updates the conditions of an Unknown Node.
+// A deletion in progress or an untaint takes precedence over the replacement.
 func (e *Evidence) needsReplacement(d Decision) bool {
 	n := &e.Node
 	isUnhealthy := n.Unhealthy != Condition{}
@@ -37,8 +38,10 @@ func (e *Evidence) needsReplacement(d Decision) bool {
 }
 
 // decideUnhealthy returns the decision for a running Node that has one of the policy's unhealthy conditions. It returns
-// Prune only if the condition is still being reported and has lasted long enough, all guards pass, and deleting the Node
-// also terminates its machine.
+// Prune only if all of the following hold:
+//   - The condition is still being reported, and has lasted long enough.
+//   - All guards pass.
+//   - Deleting the Node also terminates the Node's machine.
 func (e *Evidence) decideUnhealthy() Decision {
 	if d, exempt := e.checkExemptions(); exempt {
 		return d
@@ -68,8 +71,8 @@ func (e *Evidence) decideUnhealthy() Decision {
 		return d
 	}
 	if e.Lease == LeasePending {
-		// The Lease itself is irrelevant for a running Node. But it is also pending if gatherEvidence sent no requests,
-		// and the unchecked infrastructure must not be reported as missing.
+		// The Lease does not matter for a running Node. However, LeasePending can also mean that gatherEvidence sent no
+		// requests. The infrastructure is then unchecked, and the next check would wrongly report it as missing.
 		return newDecision(verdict.Keep, LeaseObservationPending, "%s; waiting for a second observation", summary)
 	}
 	if d, refused := e.checkMachineTermination(summary); refused {

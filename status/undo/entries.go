@@ -109,8 +109,9 @@ type entriesDiff struct {
 	createdParents sets.Set[string]     // JSON pointers of the empty maps and lists that the operations add
 }
 
-// diffEntries compares changes with the current content of their resource. raw and readErr are the result of reading
-// it. All changes must be for the same object and subresource. diffEntries performs no I/O.
+// diffEntries compares the changes with the current content of their resource. It performs no I/O: the caller reads the
+// resource, and passes the JSON as raw and the error as readErr. All changes must be for the same object and
+// subresource.
 func diffEntries(raw []byte, readErr error, changes []*Change) *entriesDiff {
 	d := &entriesDiff{
 		errs:           map[*Change]error{},
@@ -135,8 +136,9 @@ func diffEntries(raw []byte, readErr error, changes []*Change) *entriesDiff {
 	return d
 }
 
-// decodeResourceMetadata returns the metadata of a resource, given the result of reading it. It fails if the read failed,
-// or if the resource is no longer the one with wantUID, from which the entries were removed.
+// decodeResourceMetadata returns the metadata in raw, the JSON of a resource. It fails if readErr, the error from
+// reading the resource, is not nil. It also fails if the resource's UID is not wantUID, because the entries were then
+// removed from an earlier object with the same name.
 func decodeResourceMetadata(raw []byte, readErr error, wantUID types.UID) (metav1.ObjectMeta, error) {
 	if kube.IsNotFound(readErr) {
 		return metav1.ObjectMeta{}, errResourceDeleted
@@ -162,8 +164,9 @@ func (d *entriesDiff) setError(changes []*Change, err error) {
 	}
 }
 
-// diffPath compares one map or list in the resource with the changes for it, which must all have the same path. It
-// records the result for each change in d, and appends the operations that add the missing entries.
+// diffPath compares one map or list in the raw resource with the changes, which must all have the same path. It records
+// each change's missing entries, ownership transfers or error in d. It also appends the patch operations that add the
+// missing entries to d.operations.
 func (d *entriesDiff) diffPath(raw []byte, changes []*Change) {
 	path := findPath(changes[0].newestSource().target, changes[0].Path).Path
 	current, err := parseContainer(raw, path)
@@ -172,7 +175,7 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*Change) {
 		return
 	}
 
-	// Handle the newest change first. If two nodes had the same key at different times, the later one gets it.
+	// Handle the newest change first. If two nodes had the same key at different times, the later node gets the key.
 	slices.SortStableFunc(changes, func(a, b *Change) int { return b.newestSource().Time.Compare(a.newestSource().Time) })
 	var restorable []*Change
 	var allMissing []recordedEntry
@@ -204,9 +207,9 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*Change) {
 	}
 }
 
-// createParents appends operations that create the map or list at path, and the maps above it, where they are missing or
-// null. A writer may have omitted them once they were empty. The operations test the resourceVersion, because they would
-// overwrite a field that was added in the meantime.
+// createParents appends operations that create the map or list at the path, and its parent maps, if they are missing or
+// null. A writer may have dropped these fields when they became empty. The operations test the resourceVersion, so that
+// they cannot overwrite a field that another writer has just added.
 func (d *entriesDiff) createParents(raw []byte, path document.FieldPath, current *container) {
 	for length := 1; length <= len(path); length++ {
 		parent := path[:length]
@@ -235,8 +238,9 @@ func (d *entriesDiff) addMapEntries(path document.FieldPath, entries []recordedE
 	}
 }
 
-// addListItems appends operations that insert entries at their recorded indexes into the list at path, which currently
-// has the given length. The operations test the resourceVersion, because JSON Patch cannot test that an item is absent.
+// addListItems appends operations that insert the entries into the list at the path. Each entry goes to its recorded
+// index, but never beyond the list's current length. The operations test the resourceVersion, because JSON Patch cannot
+// test that an item is absent.
 func (d *entriesDiff) addListItems(path document.FieldPath, entries []recordedEntry, length int) {
 	// Reverse the removals: the newest first, and within one removal the lowest index first. That restores the original
 	// order, unless the list has changed in other ways.
@@ -303,9 +307,11 @@ func parseContainer(raw []byte, path document.FieldPath) (*container, error) {
 	return nil, &document.LayoutError{Path: path, Text: "is neither a map nor a list"}
 }
 
-// findMissing returns the entries of a change that the container lacks. It remembers them as added, so that a later
-// change does not add them again. It fails if the entries do not fit the type of the container, or if the container has
-// different entries for the same keys or node.
+// findMissing returns the change's entries that the container lacks. It marks these entries as added, so that a later
+// change does not add them again. It fails in these cases:
+//   - The change has a map entry but the container is a list, or the reverse.
+//   - The change mixes map entries and list items.
+//   - The container has different entries for the same keys or for the same node.
 func (c *container) findMissing(change *Change) ([]recordedEntry, error) {
 	entries, _ := change.recordedEntries()
 	wantMap := entries[0].isMapEntry()
@@ -325,7 +331,7 @@ func (c *container) findMissing(change *Change) ([]recordedEntry, error) {
 }
 
 // findMissingKeys implements findMissing for a map. It fails if a key exists with another value, or if another change
-// already adds it.
+// already adds the key.
 func (c *container) findMissingKeys(entries []recordedEntry) ([]recordedEntry, error) {
 	var missing []recordedEntry
 	for _, entry := range entries {
@@ -346,9 +352,9 @@ func (c *container) findMissingKeys(entries []recordedEntry) ([]recordedEntry, e
 	return missing, nil
 }
 
-// findMissingItems implements findMissing for a list. Items are compared by value, and an item that was recorded twice
-// must be present twice. It fails if the list has an item for the node that was not recorded, because the node's items
-// have then been rewritten since the removal.
+// findMissingItems implements findMissing for a list. It compares items by value. An item that was recorded twice must
+// be present twice. findMissingItems fails if the list has an unrecorded item for the node, because someone has then
+// rewritten the node's items since the removal.
 func (c *container) findMissingItems(change *Change, entries []recordedEntry) ([]recordedEntry, error) {
 	presentCopies := map[string]int{}
 	for _, index := range c.itemsOf(change) {
@@ -377,8 +383,9 @@ func (c *container) findMissingItems(change *Change, entries []recordedEntry) ([
 	return missing, nil
 }
 
-// itemsOf returns the sorted indexes of the list items that belong to the node of a change. Each target has its own way
-// to extract the node name from an item, so an item counts if any target of the change attributes it to the node.
+// itemsOf returns the sorted indexes of the list items that belong to the change's node. The change's records can come
+// from several targets, and each target extracts node names in its own way. An item counts if any of these targets
+// attributes the item to the node.
 func (c *container) itemsOf(change *Change) []int {
 	indexes := sets.New[int]()
 	for _, record := range change.sources {
@@ -403,9 +410,11 @@ func (c *container) indexItemsByNode(path *document.EntryPath) map[string][]int 
 	return byNode
 }
 
-// updatePlan records the result of the diff in a change, for the user to review. The change fails if it cannot be
-// restored, and becomes Unchanged if it needs no write. Otherwise it stays Pending, and lists the entries that Apply
-// would add, or the field managers that it would restore.
+// updatePlan copies the result of the diff into a change, for the user to review. The change ends in one of three
+// states:
+//   - Failed, if the change cannot be restored.
+//   - Unchanged, if the change needs no write.
+//   - Pending otherwise. The change then lists the entries or field managers that Apply would restore.
 func (d *entriesDiff) updatePlan(c *Change) {
 	switch {
 	case d.errs[c] != nil:
@@ -430,8 +439,8 @@ func (d *entriesDiff) updatePlan(c *Change) {
 	}
 }
 
-// updateStates marks changes as Restored or Failed if they need no further write, and returns those that are still
-// pending. A change fails if it would add an entry that the user has not reviewed.
+// updateStates marks each finished change as Restored or Failed, and returns the changes that still need a write. A
+// change fails if it would add an entry outside of c.planned, because the user has not reviewed that entry.
 func (d *entriesDiff) updateStates(changes []*Change) (pending []*Change) {
 	for _, c := range changes {
 		unplanned := func(entry recordedEntry) bool { return !c.planned.Has(entry.RemovedEntry) }
@@ -449,9 +458,9 @@ func (d *entriesDiff) updateStates(changes []*Change) (pending []*Change) {
 	return pending
 }
 
-// nextPatch returns the next JSON Patch for the changes, and the subresource to send it to. The patch adds a batch of
-// missing entries or, once none are missing, restores their field managers. It applies only to the object with the
-// recorded UID.
+// nextPatch returns the next JSON Patch for the changes, and the subresource that must receive the patch. While entries
+// are missing, the patch adds a batch of entries. After that, the patch restores the entries' field managers. Every
+// patch tests the object's UID, so that it cannot modify a recreated object.
 func (d *entriesDiff) nextPatch(changes []*Change) (subresource string, patch []byte) {
 	var operations []document.Operation
 	if len(d.operations) > 0 {
@@ -480,9 +489,10 @@ func (d *entriesDiff) remainingWork(changes []*Change) int {
 // a result that violates the schema as Invalid.
 func isTestFailure(err error) bool { return apierrors.IsInvalid(err) || apierrors.IsConflict(err) }
 
-// restoreEntries reads and patches one resource until a read shows that the changes are complete, and marks each change as
-// Restored or Failed. It retries with backoff after a conflict. If the API server rejects the content of a patch, it
-// bisects the changes, so that one invalid entry does not block the others.
+// restoreEntries restores the changes for one resource, and marks each change as Restored or Failed. It alternates
+// between reading and patching the resource until a read shows that nothing is missing. After a conflict, it retries
+// with backoff. If the API server rejects the content of a patch, restoreEntries bisects the changes, so that one
+// invalid entry does not block the other changes.
 func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change) {
 	ref := changes[0].Object.Ref()
 	backoff := conflictBackoff
@@ -504,15 +514,16 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 			diff = diffEntries(raw, nil, changes)
 		}
 
-		// The API server can accept a write and then prune its content. Repeating that write would never end.
+		// The API server can accept a write but drop the written fields. Stop if the last successful write left the
+		// same amount of work, because repeating the write would never end.
 		work := diff.remainingWork(changes)
 		if work == workBeforeWrite {
 			failAll(changes, errNotStored)
 			return
 		}
 
-		// Invalid can mean that a test operation lost a race. But if a new read leads to the same patch, its tests still
-		// hold, so the API server has rejected the content.
+		// Invalid has two causes: a test operation lost a race, or the API server rejected the content. If a new read
+		// yields the same patch, the test operations still hold, so the content is the cause.
 		subresource, patch := diff.nextPatch(changes)
 		if apierrors.IsInvalid(lastPatchErr) && bytes.Equal(patch, lastPatch) {
 			bisectRejectedChanges(ctx, client, changes, lastPatchErr)
@@ -536,8 +547,8 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 	}
 }
 
-// bisectRejectedChanges handles changes whose combined patch the API server has rejected with err. It restores each half
-// separately. A single change must be the invalid one, so it fails with err.
+// bisectRejectedChanges isolates an invalid change after the API server has rejected the combined patch with err. It
+// restores each half of the changes separately. If only one change is left, that change is invalid and fails with err.
 func bisectRejectedChanges(ctx context.Context, client *kube.Client, changes []*Change, err error) {
 	if len(changes) == 1 {
 		changes[0].fail(err)

@@ -36,7 +36,8 @@ func Create(name string) (*Writer, error) {
 	return &Writer{out: file, file: file}, nil
 }
 
-// syncDirectory makes a new file in the directory survive a crash. It ignores errors, because not all platforms support it.
+// syncDirectory flushes a directory to disk, so that a new file in the directory survives a crash. It ignores errors,
+// because some platforms cannot sync directories.
 func syncDirectory(path string) {
 	dir, err := os.Open(path)
 	if err != nil {
@@ -46,8 +47,8 @@ func syncDirectory(path string) {
 	_ = dir.Sync()
 }
 
-// Write appends records and syncs them to disk. A failure, such as a full disk, does not affect earlier or later
-// records: the failed write is discarded if possible, and otherwise the next write starts on a new line.
+// Write appends the records and syncs them to disk. A failure, such as a full disk, does not affect earlier or later
+// records. Write discards the bytes of a failed write if possible. Otherwise, the next call starts a new line.
 func (w *Writer) Write(records ...status.UndoRecord) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -94,7 +95,8 @@ func (w *Writer) truncateLocked() bool {
 	return err == nil
 }
 
-// syncRegularFile flushes out to disk if it is a regular file. It does nothing for a pipe, a terminal or any other writer.
+// syncRegularFile flushes the writer to disk if the writer is a regular file. It does nothing for a pipe, a terminal or
+// any other writer.
 func syncRegularFile(out io.Writer) error {
 	file, ok := out.(interface {
 		Stat() (os.FileInfo, error)
@@ -136,8 +138,9 @@ func (w *Writer) Close() error {
 	return nil
 }
 
-// Read parses an undo file or a log. It ignores unrelated lines and prefixes such as timestamps. malformed has an error
-// for each line that appears to hold a record but cannot be decoded. err is set only if reading fails.
+// Read returns the undo records in an undo file or a log. It ignores unrelated lines, and line prefixes such as
+// timestamps. If a line appears to hold a record but cannot be decoded, Read adds an error to the malformed list and
+// continues. The err result is non-nil only if reading fails.
 func Read(in io.Reader) (records []status.UndoRecord, malformed []error, err error) {
 	reader := bufio.NewReader(in)
 	for lineNumber := 1; ; lineNumber++ {

@@ -22,9 +22,12 @@ type ownershipTransfer struct {
 	manager string             // name of the original manager
 }
 
-// findTransfers returns, for each change, the entries at path that must be returned to their original field manager:
-// those that undo's field manager currently owns, and that were written with server-side apply before their removal. The
-// changes must be for the same object, subresource and path.
+// findTransfers returns the ownership transfers that each change needs. A transfer returns an entry at the path to its
+// original field manager. An entry needs a transfer if both of the following hold:
+//   - Undo's field manager owns the entry now.
+//   - The original manager wrote the entry with server-side apply.
+//
+// All changes must be for the same object, subresource and path.
 func findTransfers(managedFields []metav1.ManagedFieldsEntry, path document.FieldPath, changes []*Change) map[*Change][]ownershipTransfer {
 	if len(changes) == 0 {
 		return nil
@@ -84,8 +87,8 @@ func indexOfManager(
 	})
 }
 
-// transferOperations returns JSON Patch operations that replace the object's managedFields with a version in which the
-// transfers of the changes have been made, provided that the object is unchanged. There must be at least one transfer.
+// transferOperations returns the JSON Patch operations that make the changes' ownership transfers. The operations test
+// the object's resourceVersion, and then replace all of managedFields. There must be at least one transfer.
 func transferOperations(metadata *metav1.ObjectMeta, changes []*Change, transfers map[*Change][]ownershipTransfer) []document.Operation {
 	editor := newManagedFieldsEditor(metadata.ManagedFields, changes[0].subresource())
 	for _, c := range changes {
@@ -131,8 +134,9 @@ func (e *managedFieldsEditor) transfer(t ownershipTransfer) {
 	pruneEmpty(undoFields, t.path)
 }
 
-// appliedFields returns the editable set of fields that a manager owns through server-side apply. It adds an entry for
-// the manager if there is none, as after the manager's last field was removed.
+// appliedFields returns the fields that a manager owns through server-side apply. The caller may edit the set. If the
+// manager has no entry in managedFields, appliedFields adds an entry. A manager loses its entry when its last field is
+// removed.
 func (e *managedFieldsEditor) appliedFields(manager string) document.FieldSet {
 	undoEntry := e.managers[e.undoIndex]
 	index := indexOfManager(e.managers, manager, metav1.ManagedFieldsOperationApply, undoEntry.Subresource)
@@ -151,8 +155,8 @@ func (e *managedFieldsEditor) appliedFields(manager string) document.FieldSet {
 	return e.fieldSets[index]
 }
 
-// finish returns the edited managedFields, without undo's entry if it owns nothing anymore. The editor must not be used
-// afterward.
+// finish returns the edited managedFields. It drops the entry of undo's field manager if that manager no longer owns
+// any field. The editor must not be used afterward.
 func (e *managedFieldsEditor) finish() []metav1.ManagedFieldsEntry {
 	for index, fields := range e.fieldSets {
 		e.managers[index].FieldsV1 = &metav1.FieldsV1{}
@@ -164,8 +168,8 @@ func (e *managedFieldsEditor) finish() []metav1.ManagedFieldsEntry {
 	return e.managers
 }
 
-// pruneEmpty removes the field at path from the set if it has no children left, and then does the same for each of its
-// parents. In a FieldSet, a field without children would mean ownership of the field itself.
+// pruneEmpty removes the field at the path from the set if the field has no children. It repeats this for each parent
+// of the field. An empty field must not remain, because a FieldSet would treat it as ownership of the field itself.
 func pruneEmpty(set document.FieldSet, path document.FieldPath) {
 	for i := len(path); i > 0; i-- {
 		subtree := set.At(path[:i])

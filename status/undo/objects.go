@@ -76,7 +76,7 @@ func removeJobState(job *unstructured.Unstructured) {
 	}
 }
 
-// isIncomplete reports whether obj was created for the change, and its restoration has not finished.
+// isIncomplete reports whether undo created obj for the change, but has not finished restoring obj.
 func isIncomplete(c *Change, obj *unstructured.Unstructured) bool {
 	return obj.GetAnnotations()[restoringAnnotation] == string(c.Object.UID)
 }
@@ -87,9 +87,9 @@ func (c *Change) savedObject() *unstructured.Unstructured {
 	return obj
 }
 
-// evaluateObject compares a deleted object with the cluster, and records the result in its change for the user to review.
-// raw and readErr are the result of reading the object by name. If the change stays Pending, it gets the manifest that
-// Apply would create.
+// evaluateObject compares a deleted object with the cluster, and records the result in the change for the user to
+// review. The caller reads the object by name, and passes the JSON as raw and the error as readErr. If the change stays
+// Pending, evaluateObject sets c.Manifest to the object that Apply would create.
 func evaluateObject(c *Change, raw []byte, readErr error) {
 	saved := c.savedObject()
 	want := withoutGeneratedFields(saved)
@@ -108,16 +108,19 @@ func evaluateObject(c *Change, raw []byte, readErr error) {
 			c.addNote(fmt.Sprintf("the field manager %q is restored", entry.Manager))
 		}
 	}
-	// If several objects with this name were deleted, only the last one is restored. Tell the user about the others.
+	// If several objects with this name were deleted, undo restores only the last object. Tell the user about the older
+	// objects.
 	isOlderIncarnation := func(s source) bool { return s.Object.UID != c.Object.UID }
 	if slices.ContainsFunc(c.sources, isOlderIncarnation) {
 		c.addNote(noteSuperseded)
 	}
 }
 
-// evaluateExistingObject sets the state of a change whose object name is in use. The change stays Pending if an earlier
-// run did not finish restoring that object. It is Unchanged if the object was never deleted, or already has the wanted
-// content. Any other object is a conflict.
+// evaluateExistingObject sets the state of a change if an object with the same name already exists. The raw argument is
+// the existing object's JSON, and want is the object that undo would create. The change ends in one of three states:
+//   - Pending, if an earlier run created the object but did not finish restoring it.
+//   - Unchanged, if the object was never deleted or already has the wanted content.
+//   - Failed otherwise, because a different object has the name.
 func evaluateExistingObject(c *Change, raw []byte, want *unstructured.Unstructured) {
 	current, err := decodeObject(raw)
 	switch {
@@ -147,8 +150,9 @@ func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
 	}
 	if statusErr != nil {
 		statusErr = fmt.Errorf("the object was created, but its status was not restored: %w", statusErr)
-		// Leave the annotation, so that another run can retry. That is pointless if a controller has written a new
-		// status, so in that case finish the restoration, and report the error afterward.
+		// Return early and leave restoringAnnotation, so that another run can retry. The exception is
+		// errStatusConflict: a controller has written a new status, so a retry is pointless. Finish the restoration in
+		// that case, and report the error afterward.
 		if !errors.Is(statusErr, errStatusConflict) {
 			return statusErr
 		}
@@ -160,8 +164,9 @@ func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
 	return statusErr
 }
 
-// createIncomplete creates the object of a change, with restoringAnnotation. An existing object is not an error, because
-// an interrupted run may have created it. patchIncomplete checks that.
+// createIncomplete creates the change's object, and marks the object as incomplete with restoringAnnotation. An
+// existing object is not an error, because an interrupted run may have created the object. patchIncomplete later checks
+// the annotation to tell such an object from an unrelated one.
 func createIncomplete(ctx context.Context, client *kube.Client, c *Change) error {
 	obj := (&unstructured.Unstructured{Object: c.Manifest}).DeepCopy()
 	annotations := obj.GetAnnotations()
@@ -183,9 +188,9 @@ func createIncomplete(ctx context.Context, client *kube.Client, c *Change) error
 // operationsFunc returns the JSON Patch operations for one step of restoring an object, given its current content.
 type operationsFunc func(c *Change, current *unstructured.Unstructured) ([]document.Operation, error)
 
-// statusOperations returns the operations that restore the saved status, or none if the object already has it. They are
-// needed because a create request ignores the status if that is a subresource. It fails if a controller has written a
-// status since.
+// statusOperations returns the patch operations that restore the saved status. The status needs its own patch, because
+// a create request ignores a status subresource. statusOperations returns no operations if the object already has the
+// saved status. It fails if a controller has written a status since undo created the object.
 func statusOperations(c *Change, current *unstructured.Unstructured) ([]document.Operation, error) {
 	savedStatus := c.Manifest["status"]
 	if savedStatus == nil || equality.Semantic.DeepEqual(savedStatus, current.Object["status"]) {
@@ -200,8 +205,8 @@ func statusOperations(c *Change, current *unstructured.Unstructured) ([]document
 	return []document.Operation{document.Add("/status", mustMarshal(savedStatus))}, nil
 }
 
-// metadataOperations returns the operations that finish a restoration. They remove restoringAnnotation, and restore the
-// saved managedFields unless another manager has written to the object since it was created.
+// metadataOperations returns the patch operations that finish a restoration. The operations remove restoringAnnotation.
+// They also restore the saved managedFields, unless another manager has written to the object since undo created it.
 func metadataOperations(c *Change, current *unstructured.Unstructured) ([]document.Operation, error) {
 	annotation := document.Pointer(document.FieldPath{"metadata", "annotations", restoringAnnotation})
 	operations := []document.Operation{document.Remove(annotation)}
@@ -218,9 +223,9 @@ func otherManagers(obj *unstructured.Unstructured) []metav1.ManagedFieldsEntry {
 	return slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 }
 
-// patchIncomplete patches the object that createIncomplete created for the change. It reads the object, and applies the
-// operations that build returns for it, if any, with a resourceVersion precondition. It retries on conflict. It returns
-// errObjectConflict if the object with that name was not created for this change.
+// patchIncomplete patches the object that createIncomplete created for the change. It reads the object, and calls the
+// build function to get the patch operations. It sends the operations, if any, with a resourceVersion precondition, and
+// retries on conflict. It returns errObjectConflict if the existing object was not created for this change.
 func patchIncomplete(ctx context.Context, client *kube.Client, c *Change, subresource string, build operationsFunc) error {
 	return retry.OnError(retry.DefaultBackoff, isTestFailure, func() error {
 		current := &unstructured.Unstructured{}

@@ -77,8 +77,8 @@ func (c *Change) newestSource() source { return c.sources[0] }
 // subresource returns the subresource to which the change's entries are written, or "" for the main resource.
 func (c *Change) subresource() string { return c.newestSource().target.Subresource() }
 
-// addSource appends a record, which must not be newer than the existing sources. It does nothing if that record was the
-// last one added, as happens when a record has several entries at one path.
+// addSource appends a record to c.sources. The record must not be newer than the existing sources. addSource ignores a
+// repeat of the last record. Repeats occur when a record has several entries at one path.
 func (c *Change) addSource(s source) {
 	alreadyAdded := len(c.sources) > 0 && c.sources[len(c.sources)-1].UndoRecord == s.UndoRecord
 	if !alreadyAdded {
@@ -193,9 +193,11 @@ type changeKey struct {
 	refusal string // why the record is invalid; empty for a valid one
 }
 
-// collectChanges validates the records and merges them into a sorted list of changes, without reading the cluster. Valid
-// records yield a Pending change for each object, and for each node's entries at one path. Invalid records yield a Failed
-// change for each combination of object, node and error.
+// collectChanges validates the records and merges them into a sorted list of changes. It does not read the cluster. The
+// list has:
+//   - One Pending change for each deleted object.
+//   - One Pending change for each combination of object, path and node that lost entries.
+//   - One Failed change for each combination of object, node and error among the invalid records.
 func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
 	changes := map[changeKey]*Change{}
 	for _, record := range newestFirst(records) {
@@ -217,11 +219,12 @@ func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
 	return slices.SortedFunc(maps.Values(changes), compareChanges)
 }
 
-// changeKeys returns the keys of the changes that a valid record belongs to: one for a deleted object, or one for each
-// removed entry. Entries at the same path have the same key.
+// changeKeys returns the keys of the changes that a valid record contributes to. A record of a deleted object yields
+// one key. Any other record yields one key per removed entry, and entries at the same path yield equal keys.
 func changeKeys(record *status.UndoRecord, target *status.Target) []changeKey {
 	if target.Objects != nil {
-		// Only one object with this name can be restored, so all of its incarnations share a change.
+		// Undo can restore only one object per name. Clear the UID, so that all deleted objects with this name share
+		// one change.
 		object := record.Object
 		object.UID = ""
 		return []changeKey{{object: object}}

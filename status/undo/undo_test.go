@@ -498,8 +498,8 @@ func FuzzUndo(f *testing.F) {
 	})
 }
 
-// checkObjectIsInTarget verifies that the object that a change would create belongs to the target "objects" of
-// testOptions, which selects the gadgets in the namespace ns that have the label app=a and are named after their node.
+// checkObjectIsInTarget verifies that the change would create an object that the target "objects" in testOptions
+// selects. The object must be a gadget in the namespace "ns", have the label app=a, and be named after its node.
 func checkObjectIsInTarget(t *testing.T, c *Change) {
 	t.Helper()
 	obj := withoutGeneratedFields(c.savedObject())
@@ -511,8 +511,9 @@ func checkObjectIsInTarget(t *testing.T, c *Change) {
 	}
 }
 
-// withManagedFields returns the resource with two field managers. The manager "live" owns the live map entry. Undo's
-// manager owns the key of mapRecord, the list, and status.phase, which is outside of all targets.
+// withManagedFields returns the resource with two field managers:
+//   - The manager "live" owns the key "live" in status.map.
+//   - Undo's manager owns mapRecord's key in status.map, status.list and status.phase. No target covers status.phase.
 func withManagedFields(resource []byte) []byte {
 	newEntry := func(manager, operation, fields string) any {
 		return map[string]any{
@@ -532,8 +533,10 @@ func withManagedFields(resource []byte) []byte {
 	return mustMarshal(obj.Object)
 }
 
-// checkTransfers verifies that restoring the field managers of the changes writes only managedFields, and moves neither
-// a field of another manager, nor a field that undo owns outside of the targets' paths.
+// checkTransfers verifies the patch that restores the changes' field managers. The patch must write only managedFields.
+// Two fields from withManagedFields must keep their owners:
+//   - status.map.live, which another manager owns.
+//   - status.phase, which undo owns but no target covers.
 func checkTransfers(t *testing.T, resource []byte, changes []*Change) {
 	t.Helper()
 	diff := diffEntries(withManagedFields(resource), nil, changes)
@@ -563,10 +566,11 @@ func checkTransfers(t *testing.T, resource []byte, changes []*Change) {
 	}
 }
 
-// withoutAdditions returns the canonical JSON of FuzzUndo's resource, without the entries that undo may have added. Those
-// are all entries that belong to a node, except for the original map key "live" and the original list item "live-1".
+// withoutAdditions returns the canonical JSON of FuzzUndo's resource, without the entries that undo may have added. It
+// removes every entry that belongs to a node, except the original map key "live" and the original list item "live-1".
 //
-// A map entry belongs to a node if it has a "node" field, and a list item if it matches listItemPattern.
+// A map entry belongs to a node if the entry has a "node" field. A list item belongs to a node if the item matches
+// listItemPattern.
 func withoutAdditions(t *testing.T, raw []byte) string {
 	t.Helper()
 	obj, err := decodeObject(raw)

@@ -30,8 +30,8 @@ var (
 	errNoCreate   = errors.New("restoring an object requires --create-objects; do not use that flag with a log: agents never log manifests, so a manifest in a log is forged")
 )
 
-// validateRecord returns the target that allows all writes of a record, or an error if the record must be refused. The
-// target name in the record is untrusted, so it only breaks ties between targets that allow the writes.
+// validateRecord returns a target that allows all of the record's writes. It returns an error if the record must be
+// refused. The record's own target name is untrusted, so that name only breaks a tie between several such targets.
 func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, error) {
 	if record.ClusterUID != opts.ClusterUID {
 		return nil, fmt.Errorf("the record is from another cluster: its cluster UID is %.40q, not %q", record.ClusterUID, opts.ClusterUID)
@@ -105,7 +105,8 @@ func isTooDeep(value json.RawMessage) bool {
 }
 
 // allowsRecord reports whether a sweep of the target could have produced the record. The target must cover the record's
-// object, and must allow its manifest or all of its entries, depending on the kind of the target.
+// object. A target that deletes objects must also allow the record's manifest. Any other target must allow each of the
+// record's entries.
 func allowsRecord(target *status.Target, record *status.UndoRecord) bool {
 	ref := record.Object.Ref()
 	namespaceMatches := target.Namespace == "" || ref.Namespace == target.Namespace
@@ -147,11 +148,14 @@ func findPath(target *status.Target, path string) *document.EntryPath {
 	return nil
 }
 
-// allowsManifest reports whether the record's manifest is an object that the target selects, and whether it really is the
-// object, and belongs to the node, that the record names.
+// allowsManifest reports whether the target allows undo to create the record's manifest. All of the following must
+// hold:
+//   - The manifest matches the target's API version and label selector.
+//   - The manifest has the same namespace, name and UID as record.Object.
+//   - The manifest belongs to record.Node.
 func allowsManifest(target *status.Target, record *status.UndoRecord) bool {
-	// Check the manifest after decoding and encoding it, because that is the form that is sent. The input may have
-	// duplicate keys, which a map and a struct would decode differently.
+	// Undo sends the manifest after decoding and re-encoding it, so check that form. The input may have duplicate keys,
+	// and a map and a struct decode duplicate keys differently.
 	obj, err := decodeObject(record.Manifest)
 	if err != nil {
 		return false

@@ -40,8 +40,9 @@ func (c *cluster) upgrade(t testing.TB, tag string) {
 	c.waitForAgents(t)
 }
 
-// TestDaemonSetDeletion verifies that agents that all stop at once remove their own keys from the SweepReport. The nodes'
-// keys in the shared policy must remain, because other programs write them and the Nodes still exist.
+// TestDaemonSetDeletion stops all agents at once, and verifies that each agent removes its own key from the
+// SweepReport. The nodes' keys in the shared policy must remain, because other programs write those keys and the Nodes
+// still exist.
 func TestDaemonSetDeletion(t *testing.T) {
 	c := useCluster(t)
 	c.installed = false // the next test reinstalls the chart
@@ -55,8 +56,8 @@ func TestDaemonSetDeletion(t *testing.T) {
 	c.waitForKeys(t, "the policy to have a key for each node", c.machines...)
 }
 
-// TestRollingUpdates upgrades the agents ten times while the writers keep updating the nodes' state. The cleanup that
-// useCluster registers verifies that none of that state was removed.
+// TestRollingUpdates verifies that ten upgrades of the agents remove no live state. The writers keep updating the
+// nodes' state meanwhile. The assertion is in the cleanup function that useCluster registers.
 func TestRollingUpdates(t *testing.T) {
 	c := useCluster(t)
 	start := time.Now()

@@ -173,8 +173,8 @@ func (c *cluster) startControllers(t testing.TB) {
 	startProcess(t, "kube-scheduler", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0")
 }
 
-// startProcess starts a binary in the background and logs its output to a file. It is killed with the tests' PID
-// namespace.
+// startProcess starts a binary in the background, and writes its output to a log file. The process needs no cleanup,
+// because it dies with the tests' PID namespace.
 func startProcess(t testing.TB, name string, args ...string) {
 	t.Helper()
 	log, err := os.Create(filepath.Join(os.TempDir(), name+".log"))
@@ -189,7 +189,8 @@ func startProcess(t testing.TB, name string, args ...string) {
 	}
 }
 
-// forwardTCP proxies connections from one address to another. It replaces kube-proxy for the kubernetes Service.
+// forwardTCP listens on the "from" address, and proxies each connection to the "to" address. It replaces kube-proxy for
+// the kubernetes Service.
 func forwardTCP(t testing.TB, from, to string) {
 	t.Helper()
 	listener, err := net.Listen("tcp", from)
@@ -207,8 +208,8 @@ func forwardTCP(t testing.TB, from, to string) {
 	}()
 }
 
-// forwardConn copies data in both directions between client and a new connection to address. When either side closes its
-// connection, it closes the other.
+// forwardConn dials the address, and copies data in both directions between the client and the new connection. When
+// either connection closes, forwardConn closes the other connection.
 func forwardConn(client net.Conn, address string) {
 	defer client.Close()
 	server, err := net.Dial("tcp", address)

@@ -79,8 +79,8 @@ const (
 	configRejected = false
 )
 
-// waitForConfigStatus waits until every agent reports that it has applied the latest configuration, or that it has
-// rejected it, depending on wantApplied.
+// waitForConfigStatus waits until every agent has applied the latest configuration. If wantApplied is false, it waits
+// until every agent has rejected the configuration instead.
 func (c *cluster) waitForConfigStatus(t testing.TB, description string, wantApplied bool) {
 	t.Helper()
 	const resyncInterval = 20 * time.Second

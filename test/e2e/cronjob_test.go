@@ -15,8 +15,10 @@ import (
 	"github.com/unstale/unstale/status/undo"
 )
 
-// TestCronJob verifies that the chart's CronJob runs in a namespace that enforces the restricted Pod Security Standard,
-// removes the state of a deleted node, and logs an undo record, from which the state can be restored, for each removal.
+// TestCronJob verifies that the chart's CronJob:
+//   - Runs in a namespace that enforces the restricted Pod Security Standard.
+//   - Removes the state of a deleted node.
+//   - Logs an undo record for each removal, so that the state can be restored.
 func TestCronJob(t *testing.T) {
 	c := useCluster(t)
 	const namespace = "restricted"

@@ -85,8 +85,9 @@ func (m *machine) checkMemberCount(want int) error {
 	return nil
 }
 
-// pendingReleases asks the machine's agent for the IPs that a pod has given up, and whose entries may remain in the kernel
-// tables. For each such IP, it returns the reason why the pod lost it, such as SandboxLost. pod has the form NAMESPACE/NAME.
+// pendingReleases returns the reason, such as SandboxLost, for each of the pod's pending releases on this machine. A
+// release is pending if the pod has given up an IP, but the kernel tables may still have entries for that IP. The pod
+// argument has the form NAMESPACE/NAME.
 func (m *machine) pendingReleases(pod string) (reasons []string, err error) {
 	var released struct{ Items []kernel.ReleasedIP }
 	if err := m.getDebug("released-ips", &released); err != nil {

@@ -30,8 +30,8 @@ type tables struct {
 	endpoints *ebpf.Map
 }
 
-// newTables creates the empty ipsets "scrubbed" and "kept" and the empty BPF map "endpoints" on the machine. The names and
-// the pin path are those that the Helm values tell the agent to clean. The BPF map is removed when the test ends.
+// newTables creates three empty tables on the machine: the ipsets "scrubbed" and "kept", and the BPF map "endpoints".
+// The Helm values tell the agent to clean these tables. newTables removes the BPF map when the test ends.
 func newTables(t testing.TB, m *machine) *tables {
 	t.Helper()
 	for _, set := range []string{"scrubbed", "kept"} {
@@ -96,7 +96,8 @@ func (k *tables) tablesWith(t testing.TB, ip netip.Addr) []string {
 	return append(names, "endpoints")
 }
 
-// waitForEntries waits until exactly the tables in want contain the IP. want must be in the order of tablesWith.
+// waitForEntries waits until the wanted tables contain the IP, and no other table does. The names in want must be in
+// the order that tablesWith returns.
 func (k *tables) waitForEntries(t testing.TB, description string, ip netip.Addr, want []string) {
 	t.Helper()
 	waitFor(t, description, func() error {
@@ -171,8 +172,9 @@ func (m *machine) waitForConntrackTimestamps(t testing.TB) {
 	})
 }
 
-// TestSandboxLoss verifies that when a pod loses its sandbox, its entries are removed only from the tables with
-// onSandboxLoss: Scrub, and that the entries of the next pod with the same IP are kept.
+// TestSandboxLoss verifies the cleanup after a pod loses its sandbox. The agent must remove the pod's entries only from
+// the tables that have onSandboxLoss: Scrub. When a second pod reuses the IP, the agent must keep the second pod's
+// entries.
 func TestSandboxLoss(t *testing.T) {
 	c := useCluster(t)
 	m := c.machines[1]
@@ -195,8 +197,8 @@ func TestSandboxLoss(t *testing.T) {
 		return nil
 	})
 
-	// killSandbox has blocked IP allocation. Once that is reverted, the first pod gets a new sandbox with another IP. A
-	// second pod then reuses the original IP, because runPod assigns the lowest free one.
+	// killSandbox has blocked IP allocation. EnableNetwork unblocks it, so the first pod gets a new sandbox with
+	// another IP. A second pod then reuses the original IP, because runPod assigns the lowest free IP.
 	if err := m.containerd.EnableNetwork(); err != nil {
 		t.Fatal(err)
 	}
@@ -208,7 +210,8 @@ func TestSandboxLoss(t *testing.T) {
 	}
 	kernelTables.add(t, secondIP)
 
-	// Deleting the first pod must remove the entries of its new IP, but not those of the IP that the second pod now has.
+	// Delete the first pod. The agent must remove the entries for newIP. It must keep the entries for the original IP,
+	// which now belongs to the second pod.
 	c.kubectl(t, "delete", "pod", "first")
 	kernelTables.waitForEntries(t, "the entries of the deleted pod to be removed", newIP, nil)
 	waitFor(t, "the agent to finish with the first pod's IPs", func() error {

@@ -32,7 +32,8 @@ type machine struct {
 
 func (m *machine) name() string { return fmt.Sprintf("node-%d", m.number) }
 
-// ip returns the machine's IP, in the subnet of controlPlaneIP. The offset of 10 keeps the two apart.
+// ip returns the machine's IP, which is in the same subnet as controlPlaneIP. The offset of 10 avoids a collision with
+// controlPlaneIP.
 func (m *machine) ip() string { return fmt.Sprintf("172.31.0.%d", 10+m.number) }
 
 func (m *machine) isPoweredOn() bool { return m.containerd != nil }
@@ -95,15 +96,15 @@ func (m *machine) start(t testing.TB) {
 // configureHost attaches the machine to the cluster's bridge, routes its pod CIDR to it, and mounts its BPF file system.
 func (m *machine) configureHost(t testing.TB) {
 	t.Helper()
-	// On the control plane's side, create a veth pair whose other end is the machine's eth0, and attach it to the bridge
-	// "nodes". Each boot uses a new name, so that it cannot collide with the pair of the previous boot.
+	// Create a veth pair. One end becomes the machine's eth0, and the other end joins the control plane's bridge
+	// "nodes". Each boot uses a new name, which avoids a collision with the previous boot's pair.
 	veth := fmt.Sprintf("node%d-%d", m.number, m.starts)
 	runCommand(t, exec.Command("ip", "link", "add", veth, "type", "veth", "peer", "name", "eth0", "netns", m.containerd.PID()))
 	runCommand(t, exec.Command("ip", "link", "set", veth, "master", "nodes", "up"))
 	runCommand(t, exec.Command("ip", "route", "replace", m.podCIDR(), "via", m.ip()))
 
-	// Inside the machine, configure eth0. The BPF mount is shared, because the agent's pod mounts it with HostToContainer
-	// propagation.
+	// Inside the machine, configure eth0 and mount the BPF file system. The mount must be shared, because the agent's
+	// pod uses HostToContainer propagation.
 	machineScript := fmt.Sprintf(`ip link set lo up
 ip address add %s/24 dev eth0
 ip link set eth0 up
@@ -218,8 +219,8 @@ func (m *machine) isolateFromAPIServer(t testing.TB) {
 	runCommand(t, exec.Command("ip", "neighbor", "replace", m.ip(), "lladdr", blackholeMAC, "dev", "nodes", "nud", "permanent"))
 }
 
-// reconnect reverts isolateFromPeers and isolateFromAPIServer. Both drop traffic with permanent neighbor (ARP) entries that
-// point to blackholeMAC, so it deletes those entries.
+// reconnect reverts isolateFromPeers and isolateFromAPIServer. Those functions drop traffic by adding permanent
+// neighbor (ARP) entries that point to blackholeMAC. reconnect deletes the entries.
 func (m *machine) reconnect(t testing.TB) {
 	t.Helper()
 	if !m.isolated {

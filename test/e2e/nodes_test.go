@@ -16,8 +16,9 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// TestNodeDeletion verifies that the state of a node is removed after its Node is deleted, and not before. One node is
-// drained and deleted while its machine keeps running. The other loses power, and is deleted later.
+// TestNodeDeletion verifies that the agents remove a node's state after its Node is deleted, and not before. The test
+// drains and deletes one Node while the machine keeps running. A second machine loses power, and the test deletes that
+// Node later.
 func TestNodeDeletion(t *testing.T) {
 	c := useCluster(t)
 	drained, dead := c.machines[1], c.machines[2]
@@ -28,8 +29,8 @@ func TestNodeDeletion(t *testing.T) {
 	c.writers.allowRemoval(t, drained)
 	c.kubectl(t, "delete", "node", drained.name())
 
-	// The dead machine's Node still exists, so its state must be kept, including its agent's key in the SweepReport. The
-	// next call of allowRemoval checks the rest of that state.
+	// The dead machine's Node still exists, so the node's state must remain. Check the agent's key in the SweepReport
+	// here. The call of allowRemoval below checks the policy key and the objects.
 	dead.waitForUnknown(t)
 	if c.reportedAgents(t)[dead.name()] == nil {
 		t.Error("the agent's key was removed before its Node was deleted")

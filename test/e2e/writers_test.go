@@ -104,8 +104,9 @@ func newWriters(t testing.TB, c *cluster) *writers {
 	return w
 }
 
-// start writes the machine's key and objects, and keeps updating the key. From then on, their removal counts as a
-// violation, until allowRemoval is called. It does nothing if the machine's writer is running.
+// start starts the machine's writer, unless the writer is already running. The writer creates the machine's key and
+// objects, and keeps updating the key. Removing the key or the objects counts as a violation until the test calls
+// allowRemoval.
 func (w *writers) start(t testing.TB, m *machine) {
 	t.Helper()
 	w.mu.Lock()
@@ -251,8 +252,9 @@ func (w *writers) watchPolicy() {
 	}
 }
 
-// checkWatchEvents passes each policy from a watch that started at version to checkPolicy, until the watch ends or fails.
-// It returns the resourceVersion at which to resume, or "" if that version has expired.
+// checkWatchEvents calls checkPolicy for each event, until the watch ends or fails. It returns the resourceVersion at
+// which to resume, or "" if the resourceVersion has expired. The version argument is the start of the watch, and serves
+// as the resume point until an event arrives.
 func (w *writers) checkWatchEvents(watcher watch.Interface, version string) string {
 	for event := range watcher.ResultChan() {
 		policy, ok := event.Object.(*unstructured.Unstructured)
@@ -269,8 +271,8 @@ func (w *writers) checkWatchEvents(watcher watch.Interface, version string) stri
 	return version
 }
 
-// checkPolicy records a violation for each node whose key is missing from this version of the policy, although the node's
-// state must not be removed. It also records the version in w.seen, for checkCurrentState.
+// checkPolicy records a violation for each node in w.protected whose key is missing from this version of the policy. It
+// also stores the version in w.seen, so that checkCurrentState can tell when the watch has caught up.
 func (w *writers) checkPolicy(policy *unstructured.Unstructured) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -285,9 +287,9 @@ func (w *writers) checkPolicy(policy *unstructured.Unstructured) {
 	}
 }
 
-// checkCurrentState brings w.violations, the list of wrongly removed state, up to date. It waits until watchPolicy has
-// checked the keys in the current version of the policy. It then records a violation for each missing object of a node
-// whose state must not be removed.
+// checkCurrentState adds all wrongly removed state to w.violations. For keys, it waits until watchPolicy has checked
+// the current version of the policy. For objects, it reads the objects of each node in w.protected, and records a
+// violation for each missing object.
 func (w *writers) checkCurrentState(t testing.TB) {
 	t.Helper()
 	latest := resourceVersion(w.getPolicy(t))
@@ -317,8 +319,8 @@ func resourceVersion(obj *unstructured.Unstructured) uint64 {
 	return version
 }
 
-// verify fails the test if the state of a node was removed while it was protected, which is from start until allowRemoval.
-// It then discards the violations, so that they do not also fail the next test.
+// verify fails the test if the state of a protected node was removed. A node is protected from the call of start until
+// the call of allowRemoval. verify then discards the violations, so that they do not also fail the next test.
 func (w *writers) verify(t testing.TB) {
 	t.Helper()
 	w.checkCurrentState(t)

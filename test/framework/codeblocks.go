@@ -47,8 +47,11 @@ func FindCommands(markdown string) []string {
 	return commands
 }
 
-// findBlockCommands returns every line of a shell block, or the lines of a console block that start with a prompt; its
-// other lines are output. A line that ends in a backslash is joined with the next one. Other languages have no commands.
+// findBlockCommands returns the commands in a code block. It first joins each line that ends in a backslash with the
+// next line. The block's language determines which lines are commands:
+//   - In a shell block, every line is a command.
+//   - In a console block, the lines that start with a prompt are commands. The other lines are output.
+//   - Other languages have no commands.
 func findBlockCommands(block CodeBlock) []string {
 	joined := strings.ReplaceAll(block.Text, "\\\n", " ")
 

@@ -37,9 +37,9 @@ func AssertGolden(t testing.TB, file, got string) {
 	}
 }
 
-// ReadMarkdownFiles returns the contents of the documentation files, keyed by their paths relative to root, which is
-// the root of the repository. It fails the test if it finds implausibly few, so that a wrong root cannot make a check
-// of the documentation pass.
+// ReadMarkdownFiles returns the contents of the documentation files under the repository's root directory. The keys are
+// paths relative to that directory. ReadMarkdownFiles fails the test if it finds implausibly few files, because a wrong
+// directory would otherwise make documentation checks pass.
 func ReadMarkdownFiles(t testing.TB, root string) map[string]string {
 	t.Helper()
 	const minFiles = 25

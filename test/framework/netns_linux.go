@@ -40,8 +40,8 @@ func NewNetNS() (*NetNS, error) {
 
 // serveCalls runs the functions that are passed to Do on a single thread, until Close.
 func (ns *NetNS) serveCalls() {
-	// NewNetNS moves this thread into the namespace. It is never unlocked, so that the runtime does not run other
-	// goroutines there.
+	// NewNetNS moves this thread into the namespace. Never unlock the thread, or the runtime could run other goroutines
+	// in the namespace.
 	runtime.LockOSThread()
 	for {
 		select {
@@ -89,7 +89,7 @@ func (ns *NetNS) Forward(serverURL string) error {
 	})
 }
 
-// proxyConns forwards each connection that listener accepts to address, until the listener is closed.
+// proxyConns accepts connections until the listener is closed. It forwards each connection to the address.
 func proxyConns(listener net.Listener, address string) {
 	for {
 		conn, err := listener.Accept()

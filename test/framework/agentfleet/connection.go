@@ -21,8 +21,8 @@ type apiConnection struct {
 	closed bool       // set by close
 }
 
-// newAPIConnection returns a connection to the API server of baseConfig. Clients that are built from its config have no
-// client-side rate limit, and their requests are counted in stats.
+// newAPIConnection returns a connection to the API server in baseConfig. Build clients from the connection's config
+// field. These clients have no client-side rate limit, and report their requests to the stats recorder.
 func newAPIConnection(baseConfig *rest.Config, stats *statsRecorder) (*apiConnection, error) {
 	c := &apiConnection{}
 	transportConfig := rest.CopyConfig(baseConfig)

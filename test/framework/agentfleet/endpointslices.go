@@ -83,8 +83,8 @@ func (s *service) runWorker() {
 	}
 }
 
-// close stops the worker and waits for it. The EndpointSlices are not deleted. It does nothing on a nil service, which
-// stands for static peers.
+// close stops the worker, and waits for the worker to exit. It leaves the EndpointSlices in place. A Fleet with static
+// peers has a nil service, so close does nothing if s is nil.
 func (s *service) close() {
 	if s != nil {
 		s.queue.ShutDown()
@@ -92,8 +92,8 @@ func (s *service) close() {
 	}
 }
 
-// setPhase records the phase of an agent's pod, and schedules an update of its EndpointSlice. It does nothing on a nil
-// service, which stands for static peers.
+// setPhase records the phase of an agent's pod, and schedules an update of the pod's EndpointSlice. A Fleet with static
+// peers has a nil service, so setPhase does nothing if s is nil.
 func (s *service) setPhase(agentNumber int, node string, phase podPhase) {
 	if s == nil {
 		return
@@ -113,8 +113,8 @@ func (s *service) setPhase(agentNumber int, node string, phase podPhase) {
 	s.queue.AddAfter(sliceIndex, sliceDelay)
 }
 
-// writeSlice creates or overwrites the EndpointSlice NAME-INDEX, where NAME is that of the Service. The endpoints reflect
-// the current phases of the pods that listEndpoints assigns to that slice.
+// writeSlice creates or overwrites the Service's EndpointSlice with the given index. The slice is named SERVICE-INDEX.
+// Its endpoints reflect the current phases of its pods.
 func (s *service) writeSlice(index int) error {
 	slice := &discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4, Endpoints: s.listEndpoints(index)}
 	slice.SetGroupVersionKind(discoveryv1.SchemeGroupVersion.WithKind("EndpointSlice"))

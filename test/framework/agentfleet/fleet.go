@@ -172,7 +172,8 @@ func (f *Fleet) startAgent(node string) error {
 }
 
 // newAgent creates an agent that reaches the API server through conn, gossips on the Fleet's network, and logs to the
-// Fleet's recorder. Its simulated pod becomes ready when it logs AppliedMessage.
+// Fleet's recorder. The number determines the agent's IP. The agent's simulated pod becomes ready when the agent logs
+// AppliedMessage.
 func (f *Fleet) newAgent(node string, number int, conn *apiConnection) (*agent.Agent, error) {
 	markPodReady := func(entry zapcore.Entry) error {
 		if entry.Message == AppliedMessage {
@@ -202,8 +203,9 @@ func (f *Fleet) newAgent(node string, number int, conn *apiConnection) (*agent.A
 	})
 }
 
-// listPeers returns the gossip addresses of running agents, for a Fleet without a Service. It returns at most as many as
-// fit in one EndpointSlice, because a joining agent would read only one slice of a Service.
+// listPeers returns the gossip addresses of running agents. A Fleet without a Service uses it for peer discovery.
+// listPeers returns at most endpointsPerSlice addresses, because a joining agent would read only one EndpointSlice of a
+// real Service.
 func (f *Fleet) listPeers(context.Context) ([]string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

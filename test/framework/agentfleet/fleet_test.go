@@ -19,8 +19,8 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// newTestFleet returns a Fleet whose SweepReport and Service have the given name. It is closed when the test ends, and
-// logs its summary and warnings if the test has failed.
+// newTestFleet returns a Fleet whose SweepReport and Service have the given name. A cleanup function closes the Fleet.
+// If the test has failed, the cleanup function also logs the Fleet's summary and warnings.
 func newTestFleet(t *testing.T, api *rest.Config, name string) *Fleet {
 	t.Helper()
 	fleet, err := New(Options{

@@ -54,8 +54,9 @@ func (c *recordingCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry
 	return checked
 }
 
-// Write counts the entry's message. It also keeps a warning or error with its fields, dropping the oldest one beyond
-// maxWarnings. It ignores the entry if the agent was disconnected, because a killed process would not have logged it.
+// Write counts the entry's message. For a warning or error, it also stores the message and fields, and keeps only the
+// newest maxWarnings. Write ignores the entries of a disconnected agent, because a killed process would not log
+// anything.
 func (c *recordingCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
 	if c.conn.isClosed() {
 		return nil

@@ -107,7 +107,8 @@ func (f *Fleet) Play(ctx context.Context, script ...Event) error {
 	return errors.Join(errs...)
 }
 
-// runStep applies the action of a step's event to the step's node, or to the whole Fleet for Configure.
+// runStep performs one step of a script. The Configure action applies to the whole Fleet. Every other action applies to
+// the step's node.
 func (f *Fleet) runStep(ctx context.Context, s step) error {
 	switch s.event.Action {
 	case Start:

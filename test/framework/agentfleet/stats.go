@@ -53,7 +53,7 @@ func (r *statsRecorder) recordWatchClosed() {
 	r.current.OpenWatches--
 }
 
-// recordFirstSliceList counts an agent that has listed all EndpointSlices for the first time.
+// recordFirstSliceList increments Stats.FirstRosterLoads, which counts each agent's first list of all EndpointSlices.
 func (r *statsRecorder) recordFirstSliceList() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -67,8 +67,9 @@ type countingTransport struct {
 	firstSliceList sync.Once
 }
 
-// RoundTrip forwards a request, and records it if it is the agent's first list of all EndpointSlices, or a Node watch. A
-// watch counts as open until its response body is closed.
+// RoundTrip forwards a request. It counts two kinds of requests:
+//   - The agent's first list of all EndpointSlices.
+//   - Node watches. A watch counts as open until its response body is closed.
 func (t *countingTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	query := req.URL.Query()
 	// An agent that joins the gossip also lists EndpointSlices, but with limit=1, and stops once it has found peers.

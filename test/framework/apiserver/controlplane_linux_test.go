@@ -274,8 +274,9 @@ func TestStopAndRestart(t *testing.T) {
 // crashEnv selects how TestCrashHelper ends: "panic", "fail" or "hang".
 const crashEnv = "UNSTALE_TEST_CRASH"
 
-// TestCrashHelper is the child process of TestServerExitsWithTestProcess. It starts a control plane, prints its PID and
-// directory for the parent, and ends in the way that the variable crashEnv selects. Without that variable, it does nothing.
+// TestCrashHelper is the child process of TestServerExitsWithTestProcess. It starts a control plane, and prints the
+// server's PID and directory for the parent. The environment variable crashEnv then selects how the child ends. Without
+// that variable, the test does nothing.
 func TestCrashHelper(t *testing.T) {
 	mode := os.Getenv(crashEnv)
 	if mode == "" {
@@ -293,16 +294,17 @@ func TestCrashHelper(t *testing.T) {
 	}
 }
 
-// TestServerExitsWithTestProcess verifies that neither the API server nor its data directory is leaked when a test process
-// panics, is killed or fails. A crashed process cannot remove its directory, so the next one must do that.
+// TestServerExitsWithTestProcess verifies that a test process leaks neither the API server nor the data directory when
+// the process panics, is killed or fails. A crashed process cannot remove its own directory, so the next test process
+// must remove the directory.
 func TestServerExitsWithTestProcess(t *testing.T) {
 	framework.SkipIfShort(t, "requires an API server")
 	t.Parallel()
 	tempDir := t.TempDir() // otherwise concurrent tests would remove the leaked directories
 
 	var previousDir string
-	// Run three test processes in turn. The first panics and the second hangs until it is killed, so each leaves its
-	// directory to the next. The third merely fails.
+	// Run three test processes in turn. The first panics, and the second hangs until it is killed. Each of these two
+	// leaves its directory for the next process to remove. The third process fails without crashing.
 	for _, mode := range []string{"panic", "hang", "fail"} {
 		pid, dir := runCrashHelper(t, mode, tempDir)
 		Eventually(t, mode+": the control plane to exit", func() error {
@@ -325,9 +327,11 @@ func TestServerExitsWithTestProcess(t *testing.T) {
 	}
 }
 
-// runCrashHelper runs TestCrashHelper in a child process with tempDir as its TMPDIR, and waits for it to fail. mode selects
-// how the child ends: it panics ("panic"), reports a test error ("fail"), or blocks until this function kills it ("hang").
-// It returns the PID and the data directory of the API server that the child started.
+// runCrashHelper runs TestCrashHelper in a child process, and waits for the child to fail. It returns the PID and the
+// data directory of the child's API server. The child uses tempDir as its TMPDIR. The mode selects how the child ends:
+//   - "panic": the child panics.
+//   - "fail": the child reports a test error.
+//   - "hang": the child blocks until runCrashHelper kills it.
 func runCrashHelper(t *testing.T, mode, tempDir string) (serverPID int, dataDir string) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestCrashHelper$")

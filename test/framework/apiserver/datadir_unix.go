@@ -67,8 +67,8 @@ func removeLockedDir(dir string, lock *os.File) error {
 	return errors.Join(removeErr, lock.Close())
 }
 
-// lockFile creates a file and locks it. how holds the flags of flock, such as syscall.LOCK_EX. Closing the file releases
-// the lock.
+// lockFile creates a file and locks it. The how argument holds the flags for flock, such as syscall.LOCK_EX. Closing
+// the file releases the lock.
 func lockFile(path string, how int) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {

@@ -35,8 +35,8 @@ var reserveSubnet = sync.OnceValue(func() subnetReservation {
 
 // LoopbackIP returns an IP in 127.0.0.0/8 that is unique across all calls in all running test processes.
 func LoopbackIP() string {
-	// This process has reserved 127.N.0.0/16, by listening on 127.N.0.1. The last two octets count the calls. Both start
-	// at 1, which skips that IP and the addresses that end in 0.
+	// This process has reserved 127.N.0.0/16 by listening on 127.N.0.1. The last two octets count the calls. Both
+	// octets start at 1, which skips 127.N.0.1 and all addresses that end in 0.
 	const ipsPerBlock = 250
 	n := allocatedIPs.Add(1)
 	thirdOctet := 1 + n/ipsPerBlock

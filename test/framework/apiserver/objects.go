@@ -49,8 +49,8 @@ func replaceInvalidRune(r rune) rune {
 	return '-'
 }
 
-// Namespace creates a unique namespace with a default ServiceAccount, which pods require, and returns its name. The
-// namespace is never deleted.
+// Namespace creates a unique namespace, and returns the namespace's name. It also creates the default ServiceAccount,
+// which pods require. The namespace is never deleted.
 func (s *Server) Namespace(t testing.TB) string {
 	t.Helper()
 	name := Unique(t.Name())
@@ -396,8 +396,8 @@ func (s *Server) CreatePod(t testing.TB, namespace, name, node string,
 	return out
 }
 
-// Install applies the CRDs in a manifest, and waits until they are established and exactly their served versions can be
-// listed. Tests may install the same CRD repeatedly and concurrently.
+// Install applies the CRDs in a manifest. It waits until each CRD is established, each served version can be listed,
+// and each unserved version returns 404. Tests may install the same CRD repeatedly and concurrently.
 func (s *Server) Install(t testing.TB, manifest string) {
 	t.Helper()
 	for _, crd := range s.Apply(t, "", manifest) {
@@ -447,7 +447,8 @@ func (s *Server) Uninstall(t testing.TB, gvr schema.GroupVersionResource) {
 	s.waitForListStatus(t, gvr, http.StatusNotFound)
 }
 
-// waitForListStatus waits until listing the resource returns the HTTP status want, and discovery is consistent with it.
+// waitForListStatus waits until a list of the resource returns the wanted HTTP status. It also waits for discovery,
+// which must include the resource exactly if the wanted status is 200.
 func (s *Server) waitForListStatus(t testing.TB, gvr schema.GroupVersionResource, want int) {
 	t.Helper()
 	path := "/apis/" + gvr.GroupVersion().String() + "/" + gvr.Resource + "?limit=1"

@@ -44,8 +44,8 @@ func findBinary() (string, error) {
 	return path, nil
 }
 
-// findInParents returns the path of name in the working directory or its closest parent that has it. Tests run in their
-// package's directory.
+// findInParents looks for the named file in the working directory, and then in each parent directory. It returns the
+// path of the first match. The search is needed because each test runs in its own package's directory.
 func findInParents(name string) (string, error) {
 	start, err := os.Getwd()
 	if err != nil {
@@ -99,8 +99,9 @@ func startProcess(binary string, args []string, logFile string) (*process, error
 	return p, nil
 }
 
-// runOnLockedThread runs cmd, and sends the errors of Start and Wait to the channels. Linux sends the parent-death
-// signal when the thread that created the child exits, so that thread must outlive the child.
+// runOnLockedThread runs cmd. It sends the error of cmd.Start to the started channel, and the error of cmd.Wait to the
+// result channel. The thread that creates the child must outlive the child, because Linux sends the parent-death signal
+// when that thread exits.
 func runOnLockedThread(cmd *exec.Cmd, started, result chan<- error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -135,8 +136,9 @@ func (p *process) waitForFile(path string, timeout time.Duration) error {
 // is signaled within a second of its start.
 const stopTimeout = 15 * time.Second
 
-// stop shuts the process down and waits for it. It returns an error if the process had already exited or exits with an
-// error. After stopTimeout it kills the process, which is not an error, because etcd's data survives that.
+// stop shuts the process down and waits for the exit. It returns an error if the process had already exited, or if the
+// process exits with an error. After stopTimeout, stop kills the process. A kill is not an error, because etcd's data
+// survives it.
 func (p *process) stop() error {
 	select {
 	case <-p.exited:

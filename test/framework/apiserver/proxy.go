@@ -89,8 +89,8 @@ func NewProxy(upstream *rest.Config) (*Proxy, error) {
 // discardLog silences net/http, which would otherwise log every aborted connection.
 var discardLog = log.New(io.Discard, "", 0)
 
-// newReverseProxy returns a handler that forwards requests to target with the credentials of transport, and applies the
-// Fault in each request's context to the response.
+// newReverseProxy returns a handler that forwards requests to the target URL. The transport supplies the credentials.
+// The handler applies the Fault from each request's context to the response.
 func newReverseProxy(target *url.URL, transport http.RoundTripper) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {

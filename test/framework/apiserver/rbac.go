@@ -66,8 +66,8 @@ func (s *Server) Token(t testing.TB, namespace, serviceAccount string, pod *unst
 	return config
 }
 
-// Grant gives user the rules cluster-wide, and waits until they take effect. The returned function revokes them and
-// also waits.
+// Grant grants the rules to the user cluster-wide, and waits until the rules take effect. The returned function revokes
+// the rules, and waits until they no longer apply.
 func (s *Server) Grant(t testing.TB, user string, rules ...rbacv1.PolicyRule) (revoke func()) {
 	t.Helper()
 	if len(rules) == 0 {
@@ -97,7 +97,7 @@ func (s *Server) Grant(t testing.TB, user string, rules ...rbacv1.PolicyRule) (r
 	}
 }
 
-// WaitForNodeAccess blocks until user is authorized to use verb on Nodes. Call it after applying a ClusterRole and its
+// WaitForNodeAccess blocks until the user may perform the verb on Nodes. Call it after applying a ClusterRole and its
 // binding, because the authorizer observes RBAC objects asynchronously.
 func (s *Server) WaitForNodeAccess(t testing.TB, user, verb string) {
 	t.Helper()
@@ -111,7 +111,8 @@ const (
 	accessDenied  = false
 )
 
-// waitForAccess blocks until the authorizer's decision for user and rule equals wantAllowed.
+// waitForAccess blocks until the authorizer allows the user a request that the rule covers. If wantAllowed is false, it
+// blocks until the authorizer denies that request instead.
 func (s *Server) waitForAccess(t testing.TB, user string, rule rbacv1.PolicyRule, wantAllowed bool) {
 	t.Helper()
 	Eventually(t, fmt.Sprintf("the authorization of %s to be %t", user, wantAllowed), func() error {

@@ -85,10 +85,11 @@ func (s *Server) startAndConnect(port int) error {
 	return s.createClients()
 }
 
-// startControlPlane starts the binary and waits until it is ready. If it does not become ready, it is killed.
+// startControlPlane starts the control plane, and waits until the control plane is ready. It kills a control plane that
+// does not become ready.
 func (s *Server) startControlPlane(port int) error {
-	// The binary signals readiness by writing the kubeconfig, so remove the one from a previous run. The binary does that
-	// too, but waitForFile could see the old file first and mistake it for readiness.
+	// The binary signals readiness by writing the kubeconfig, so remove any kubeconfig from a previous run. The binary
+	// also removes the old file, but waitForFile could see the file first and mistake it for readiness.
 	if err := os.Remove(s.Kubeconfig); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -17,9 +17,11 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// TestControlPlaneSources verifies the order in which build.sh tries its sources of etcd and kube-apiserver, and that it
-// skips those without the requested version. Each source offers stub binaries that print the source's name. The other tests
-// in this package run the real binaries.
+// TestControlPlaneSources verifies the order in which build.sh tries its sources of etcd and kube-apiserver. The script
+// must skip a source that lacks the requested version. Each source offers stub binaries, and the etcd stub prints the
+// source's name. A case disables the first source by leaving the assets field empty.
+//
+// The other tests in this package run the real binaries.
 func TestControlPlaneSources(t *testing.T) {
 	framework.SkipIfShort(t, "builds the envtest downloader")
 	t.Parallel()
@@ -132,7 +134,8 @@ func runWithEnv(t *testing.T, env []string, name string, args ...string) (string
 	return strings.TrimSpace(string(out)), err
 }
 
-// seedBuildCache links the binaries in dir into the cache that env selects, so that a build from source compiles nothing.
+// seedBuildCache links the binaries in dir into the build cache, so that a build from source compiles nothing. The
+// environment variables in env select the cache.
 func seedBuildCache(t *testing.T, env []string, dir string) {
 	t.Helper()
 	for _, binary := range []string{"etcd", "kube-apiserver"} {
@@ -146,8 +149,8 @@ func seedBuildCache(t *testing.T, env []string, dir string) {
 	}
 }
 
-// writeStubBinaries returns a directory with stubs of etcd and kube-apiserver. kube-apiserver prints version. etcd prints
-// source, a label from which a test can tell where build.sh got its binaries.
+// writeStubBinaries returns a directory with stubs of etcd and kube-apiserver. The kube-apiserver stub prints the given
+// version. The etcd stub prints the given source label, so that a test can tell where build.sh got its binaries.
 func writeStubBinaries(t *testing.T, source, version string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -161,8 +164,8 @@ func writeScript(t *testing.T, path, body string) {
 	writeExecutable(t, path, []byte("#!/bin/sh\n"+body+"\n"))
 }
 
-// writeExecutable writes an executable file, and blocks forks while it is open. Otherwise, a child of a parallel test
-// could inherit the descriptor, and executing the file would fail with ETXTBSY (golang/go#22315).
+// writeExecutable writes an executable file. It blocks forks while the file is open. Otherwise, the child process of a
+// parallel test could inherit the descriptor, and executing the file would fail with ETXTBSY (golang/go#22315).
 func writeExecutable(t *testing.T, path string, data []byte) {
 	t.Helper()
 	syscall.ForkLock.RLock()

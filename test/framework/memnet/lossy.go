@@ -18,7 +18,8 @@ type lossyTransport struct {
 	drop DropFunc
 }
 
-// NewLossyTransport wraps inner, and drops the outgoing traffic that drop selects.
+// NewLossyTransport wraps the inner transport. The wrapper discards outgoing traffic whenever the drop function returns
+// true.
 func NewLossyTransport(inner memberlist.NodeAwareTransport, drop DropFunc) memberlist.NodeAwareTransport {
 	return &lossyTransport{NodeAwareTransport: inner, drop: drop}
 }

@@ -71,8 +71,8 @@ func NewContainerd(t testing.TB, opts Options) *Containerd {
 	return c
 }
 
-// StartContainerd starts containerd and imports Image. It keeps its files in dir, which must exist and be short enough to
-// hold a Unix socket. The caller must call Close.
+// StartContainerd starts containerd and imports Image. containerd keeps its files in dir. That directory must exist,
+// and its path must be short enough for a Unix socket. The caller must call Close.
 func StartContainerd(dir string, opts Options) (*Containerd, error) {
 	c := &Containerd{
 		Socket:  filepath.Join(dir, "host", nodeSocket),
@@ -155,8 +155,8 @@ for dir in run var/lib var/log; do
 done
 exec containerd --config "$0/config.toml"`
 
-// start runs containerd in new PID and mount namespaces, and in a new network namespace unless HostNetwork is set. It
-// waits until containerd responds, and kills it if it does not.
+// start runs containerd in new PID and mount namespaces. Unless HostNetwork is set, containerd also gets a new network
+// namespace. start waits until containerd responds, and kills containerd if no response arrives.
 func (c *Containerd) start() error {
 	attr := &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS}
 	if !c.HostNetwork {

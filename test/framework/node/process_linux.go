@@ -18,8 +18,9 @@ type process struct {
 	exited  chan struct{}
 }
 
-// startProcess starts the command in args and appends its output to logFile. name identifies the process in errors. It
-// sets the parent-death signal in attr, so that the kernel kills the process when the test process exits.
+// startProcess starts the command in args, and appends the command's output to logFile. Errors refer to the process by
+// the given name. startProcess sets the parent-death signal in attr, so that the kernel kills the process when the test
+// process exits.
 func startProcess(name, logFile string, attr *syscall.SysProcAttr, args ...string) (*process, error) {
 	out, err := os.OpenFile(logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
