@@ -74,12 +74,12 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 		if err != nil {
 			return err
 		}
-		// Replace standard error, so that the error with which the command exits goes to the file too.
+		// Replace standard error, so that the command's final error also goes to the file.
 		cmd.Root().SetErr(file)
 	}
 	logOutput := &checkedWriter{out: cmd.ErrOrStderr()}
-	// Undo records are logged at info level and must never be dropped, so this logger always accepts that level. If the
-	// user has chosen a higher one, the agent applies it to its other log entries.
+	// Undo records use the info level and must never be dropped, so this logger always accepts that level. The agent
+	// applies a higher --log-level only to its other log entries.
 	log := newLogger(logOutput, o.logFormat, min(level, zap.InfoLevel))
 
 	restConfig, err := o.restConfig(logOutput)
@@ -117,8 +117,8 @@ func (o *agentOptions) effectiveLogLevel(cmd *cobra.Command) (zapcore.Level, err
 	return zapcore.ParseLevel(o.logLevel)
 }
 
-// runAgent runs the agent until it fails or ctx is canceled, and translates the result into an exit code. If the agent
-// is still running agent.StopTimeout after the cancellation, runAgent exits the process.
+// runAgent runs the agent until the agent fails or ctx is canceled. The returned error carries the exit code. If the
+// agent does not stop within agent.StopTimeout of the cancellation, runAgent exits the process.
 func runAgent(ctx context.Context, nodeAgent *agent.Agent, log *zap.Logger) error {
 	context.AfterFunc(ctx, func() {
 		// A shutdown only exceeds StopTimeout if it is stuck, for example writing its log to a full pipe.

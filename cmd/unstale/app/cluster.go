@@ -39,9 +39,10 @@ type cluster struct {
 // uncoveredResourceFunc returns the targets for an argument that names a resource without a preset, or an error.
 type uncoveredResourceFunc func(*cluster, kube.APIResource) ([]status.Target, error)
 
-// connect loads the configuration, creates a client, and selects the targets that args name, or all targets if args is
-// empty. It calls onUncovered for each argument that names a resource without a preset, so onUncovered may be nil if
-// there are no arguments. Call loadTracker or startTracker before evaluating the targets.
+// connect loads the configuration, creates a client, and selects the targets. The arguments name the targets; without
+// arguments, connect selects all targets. If an argument names a resource without a preset, connect calls onUncovered
+// to get the targets for that resource. onUncovered may be nil if there are no arguments. Call loadTracker or
+// startTracker before evaluating the targets.
 func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered uncoveredResourceFunc) (*cluster, error) {
 	cfg, err := o.loadConfig()
 	if err != nil {
@@ -92,8 +93,9 @@ func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, e
 	return c.agents.Refresh(ctx)
 }
 
-// loadTracker populates the tracker once, without a watch, which is enough for a command that removes nothing. It
-// returns the SweepReports that have a recent heartbeat. A failure to read them becomes a warning.
+// loadTracker populates the tracker once, without starting watches. That is enough for a command that removes nothing.
+// loadTracker returns the SweepReports that have a recent heartbeat. If it cannot read the SweepReports, it adds a
+// warning.
 func (c *cluster) loadTracker(ctx context.Context) []*v1alpha1.SweepReport {
 	c.tracker.Load(ctx)
 	reports, err := c.refreshAgents(ctx)
@@ -101,9 +103,9 @@ func (c *cluster) loadTracker(ctx context.Context) []*v1alpha1.SweepReport {
 	return reports
 }
 
-// startTracker runs the tracker's watches until stop is called, and waits up to one request timeout for their caches to
-// sync. It fails only if a watch is forbidden. Other errors may be transient, so they are left to the reports of the
-// affected targets.
+// startTracker starts the tracker's watches, and waits up to one request timeout for the caches to sync. Call the
+// returned function to stop the watches. startTracker fails only if a watch is forbidden. Other errors may be
+// transient, so they appear later in the reports of the affected targets.
 func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -180,8 +182,8 @@ func (c *cluster) newHint(description, subcommand string, args ...string) printe
 	return printer.Hint{Description: description, Command: c.opts.suggestCommand(c.cmd, subcommand, args...)}
 }
 
-// checkReports returns an error that names each target whose result is incomplete, either because the target could not
-// be read or written, or because the absence of a node could not be confirmed. It returns nil if there is none.
+// checkReports returns an error that names each target with an incomplete result, or nil if all results are complete. A
+// result is incomplete if the target could not be read or written, or if the absence of a node could not be confirmed.
 func checkReports(reports []status.TargetReport) error {
 	isUnconfirmed := func(f verdict.Finding) bool { return f.Reason == verdict.Unconfirmed }
 
@@ -200,7 +202,7 @@ func checkReports(reports []status.TargetReport) error {
 	return fmt.Errorf("the result is incomplete: %s", strings.Join(problems, ", "))
 }
 
-// hasFinding reports whether any finding in the report satisfies match.
+// hasFinding reports whether the match function returns true for any finding in the report.
 func hasFinding(report *status.TargetReport, match func(verdict.Finding) bool) bool {
 	for f := range report.Findings() {
 		if match(f) {

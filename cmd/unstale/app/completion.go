@@ -26,15 +26,15 @@ func registerCompletion(cmd *cobra.Command, flag string, complete cobra.Completi
 	}
 }
 
-// filterCompletions returns the candidates that start with prefix, and a directive that keeps the shell from offering
-// file names. It modifies the slice.
+// filterCompletions returns the candidates that start with the prefix. It also returns a directive that stops the shell
+// from offering file names. It modifies the candidates slice.
 func filterCompletions(candidates []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	matches := slices.DeleteFunc(candidates, func(candidate string) bool { return !strings.HasPrefix(candidate, prefix) })
 	return matches, cobra.ShellCompDirectiveNoFileComp
 }
 
-// queryCompletions returns the completion candidates that query finds in the cluster within completionTimeout.
-// Completion is best effort, so it returns none if no cluster is configured.
+// queryCompletions calls the query function to read completion candidates from the cluster. The query times out after
+// completionTimeout. Completion is best effort, so queryCompletions returns nil if no cluster is configured.
 func (o *globalOptions) queryCompletions(cmd *cobra.Command, query func(context.Context, *kube.Client) []string) []string {
 	ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 	defer cancel()
@@ -72,8 +72,8 @@ func (o *globalOptions) completeNamespaces(cmd *cobra.Command, _ []string, prefi
 	return filterCompletions(names, prefix)
 }
 
-// completeNodes offers existing Nodes, and the deleted ones that agents report as stale. If the user has typed a
-// resource type, as in "node/wor", each candidate starts with it too.
+// completeNodes offers the existing Nodes, and the deleted nodes that agents report as stale. If the user has typed a
+// resource type, as in "node/wor", completeNodes prepends that type to each candidate.
 func (o *globalOptions) completeNodes(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	typePrefix := ""
 	if resource, _, ok := strings.Cut(prefix, "/"); ok {
@@ -90,8 +90,8 @@ func (o *globalOptions) completeNodes(cmd *cobra.Command, _ []string, prefix str
 	return filterCompletions(candidates, prefix)
 }
 
-// listExistingAndStaleNodes returns the sorted union of the names of all Nodes and the names that any SweepReport lists
-// as stale. It ignores errors.
+// listExistingAndStaleNodes returns the names of all Nodes, plus the stale names in all SweepReports. The result is
+// sorted and has no duplicates. Errors are ignored.
 func listExistingAndStaleNodes(ctx context.Context, client *kube.Client) []string {
 	names := sets.New(listNames(ctx, client, kube.Nodes)...)
 	reports, _ := client.FindReports(ctx, "")

@@ -40,9 +40,12 @@ func (w *writeOptions) promptInput(cmd *cobra.Command) io.Reader {
 	return cmd.InOrStdin()
 }
 
-// planOutput returns the stream and the format in which to print the plan. In a dry run, the plan is the command's
-// result, so it goes to standard output in the requested format. Otherwise, it is text for the user to review. That text
-// goes to standard error if standard output is needed for other data, or if the user would not see it there.
+// planOutput returns the stream and the format in which to print the plan.
+//
+// In a dry run, the plan is the command's result, so it goes to standard output in the requested format. Otherwise, the
+// plan is text for the user to review. The text goes to standard error instead of standard output in two cases:
+//   - Standard output carries other data.
+//   - Standard output is redirected, so the user would not see the plan before the prompt.
 func (w *writeOptions) planOutput(cmd *cobra.Command) (io.Writer, printer.Format) {
 	if w.isDryRun() {
 		return cmd.OutOrStdout(), w.output

@@ -19,8 +19,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// installCRD applies the output of "unstale crd" to the shared server. The SweepReport has a fixed name, so it is
-// deleted when the test ends, and callers must not be parallel tests.
+// installCRD applies the output of "unstale crd" to the shared server. It deletes the SweepReport when the test ends.
+// The calling test must not be parallel, because the SweepReport has a fixed name.
 func installCRD(t *testing.T) *apiserver.Server {
 	t.Helper()
 	r := runCLI(t, "crd").expect(t, exitOK)

@@ -15,8 +15,9 @@ import (
 // selectionFlags lists the flags that select targets. A suggested command inherits those that it supports.
 var selectionFlags = []string{"config", "all-namespaces", "selector", "trusted"}
 
-// suggestCommand returns a shell command that runs a subcommand against the same cluster and targets as cmd. It
-// names the context and the kubeconfig even if the user did not, because the defaults may differ when it is pasted.
+// suggestCommand returns a shell command that runs a subcommand against the same cluster and targets as cmd. The result
+// names the context and the kubeconfig even if the user did not. The user may paste the command into a shell with other
+// defaults.
 func (o *globalOptions) suggestCommand(cmd *cobra.Command, subcommand string, args ...string) string {
 	program := cmd.Root().DisplayName()
 	words := append([]string{subcommand}, args...)
@@ -42,8 +43,9 @@ func (o *globalOptions) suggestCommand(cmd *cobra.Command, subcommand string, ar
 	return program + " " + strings.Join(words, " ")
 }
 
-// inheritedFlags returns, as command-line arguments, the flags that the user passed to cmd and that a suggested
-// subcommand must repeat: all connection flags, and the selectionFlags that the subcommand supports.
+// inheritedFlags returns the flags of cmd that a suggested subcommand must repeat, formatted as command-line arguments.
+// It considers only flags that the user has set. It includes every connection flag, and each of the selectionFlags that
+// the subcommand supports.
 func (o *globalOptions) inheritedFlags(cmd *cobra.Command, subcommand string) []string {
 	suggested, _, _ := cmd.Root().Find([]string{subcommand})
 	var args []string

@@ -57,9 +57,9 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 	return printer.Manifests(cmd.OutOrStdout(), output, text)
 }
 
-// generateConfig searches the objects of a resource for node names, and returns a configuration file with targets for
-// the locations that have them. A location is a map, a list, or the names of the objects themselves. It fails if it
-// finds no location that a target can cover.
+// generateConfig searches the objects of a resource for node names, and returns a configuration file. The file has
+// targets for the locations that hold node names. A location is a map, a list, or the names of the objects themselves.
+// generateConfig fails if it finds no location that a target can cover.
 func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIResource, scope scan.Scope) (string, error) {
 	if !scope.Includes(resource) {
 		return "", usageErrorf("%s is cluster-scoped; omit --namespace", resource)
@@ -83,7 +83,7 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 
 	liveNodes := tracker.Source(nil) // without a pod selector, names are looked up among the Nodes
 	for i := range locations {
-		// A name without a Node is not stale if it is another name for an existing one, such as its hostname.
+		// An alias of an existing Node, such as its hostname, is not stale.
 		locations[i].ExcludeAliases(liveNodes)
 		if !complete { // the unread objects may hold names that are not node names
 			locations[i].Uncertain = true
@@ -164,8 +164,8 @@ func (g *generatedTargets) addLocation(resource kube.APIResource, location *scan
 	g.entries[name] += formatEntryPath(location)
 }
 
-// formatTargetHeader returns the YAML of the fields that all targets have. The target is trusted unless it is uncertain
-// whether all names at the location are node names.
+// formatTargetHeader returns the YAML of the fields that all targets have. It adds "trusted: true" unless the location
+// is uncertain. An uncertain location may hold names that are not node names.
 func formatTargetHeader(name string, resource kube.APIResource, location *scan.Location) string {
 	text := "- name: " + name + "\n"
 	text += fmt.Sprintf("  resource: {group: %s, version: %s, resource: %s}\n", resource.Group, resource.Version, resource.Resource)
@@ -175,7 +175,7 @@ func formatTargetHeader(name string, resource kube.APIResource, location *scan.L
 	return text
 }
 
-// formatEntryPath returns the YAML of the item in a target's paths that covers the location.
+// formatEntryPath returns the YAML list item that adds the location to a target's paths.
 func formatEntryPath(location *scan.Location) string {
 	text := "  - path: " + location.Path + "\n"
 	if location.NodeField != "" {
@@ -187,8 +187,9 @@ func formatEntryPath(location *scan.Location) string {
 	return text
 }
 
-// targetNameFor returns the name of the target for a location, such as "gpupools-status". Locations in the status get
-// the same name, and so share a target. Uncertain locations get a separate name, because their target is not trusted.
+// targetNameFor returns the name of the target for a location, such as "gpupools-status". All locations in the status
+// get the same name, so that they share a target. An uncertain location gets the suffix "-uncertain", because it needs
+// a separate, untrusted target.
 func targetNameFor(resource kube.APIResource, location *scan.Location) string {
 	name := resource.Resource
 	if location.Path == document.FinalizersPath {
@@ -202,8 +203,8 @@ func targetNameFor(resource kube.APIResource, location *scan.Location) string {
 	return name
 }
 
-// formatTargets returns a top-level YAML field that lists the targets in the order of their names, or "" if there are
-// none. targets maps each name to the YAML of its list item.
+// formatTargets returns a top-level YAML field that lists the targets, sorted by name. It returns "" if there are no
+// targets. The map holds the YAML list item of each target, keyed by target name.
 func formatTargets(field string, targets map[string]string) string {
 	if len(targets) == 0 {
 		return ""
@@ -215,8 +216,8 @@ func formatTargets(field string, targets map[string]string) string {
 	return text
 }
 
-// writeLocationComment writes a YAML comment that says how many names at a location are existing Nodes, and lists the
-// names that the user must review before sweeping it.
+// writeLocationComment writes a YAML comment about a location. The comment counts the names that belong to existing
+// Nodes. It also lists the names that the user must review before a sweep.
 func writeLocationComment(w io.Writer, location *scan.Location) {
 	path := cmp.Or(location.Path, "metadata.name")
 	totalNames := location.Existing + len(location.Stale)

@@ -75,7 +75,8 @@ func (o *kernelOptions) runPlan(cmd *cobra.Command, presets []string) error {
 	return o.printPlan(cmd, plan)
 }
 
-// loadConfig returns the configuration in --config, or one that consists of the presets. Exactly one must be given.
+// loadConfig loads the file in --config, or builds a configuration from the named presets. The user must pass either
+// --config or presets, but not both.
 func (o *kernelOptions) loadConfig(presets []string) (*config.Config, error) {
 	switch {
 	case o.configFile != "" && len(presets) == 0:

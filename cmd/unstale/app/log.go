@@ -97,9 +97,9 @@ func (c *checkedWriter) failureCount() (failures int, lastFailure error) {
 	return c.failures, c.lastFailure
 }
 
-// newVerifier returns a status.LogVerifier for log, which must write to c. The agent uses it to make sure that the undo
-// record of a removal was logged before it removes anything. A failed write cannot be attributed to one removal, so it
-// fails all removals that are in progress.
+// newVerifier returns a status.LogVerifier for a logger that writes to c. Before each removal, the agent uses the
+// verifier to confirm that the undo record reached the log. The verifier cannot tell which removal a failed write
+// belongs to, so one failed write fails all removals in progress.
 func (c *checkedWriter) newVerifier(log *zap.Logger) status.LogVerifier {
 	return func() (func() error, error) {
 		if err := c.checkWritable(log); err != nil {
@@ -118,8 +118,8 @@ func (c *checkedWriter) newVerifier(log *zap.Logger) status.LogVerifier {
 	}
 }
 
-// checkWritable returns nil if the last write succeeded. Otherwise, it logs a warning to find out whether the output
-// has recovered, and returns the result of that write. log must write to c.
+// checkWritable returns an error if the log output is failing. If the last write failed, checkWritable logs a warning
+// to probe the output, and returns the result of that probe. The logger must write to c.
 func (c *checkedWriter) checkWritable(log *zap.Logger) error {
 	err := c.lastWriteErr()
 	if err == nil {

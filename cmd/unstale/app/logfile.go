@@ -37,8 +37,8 @@ func (l logFile) Write(p []byte) (int, error) {
 		return n, err
 	}
 
-	// Nothing was written, as after a failed rotation, so bypass lumberjack. Closing it makes its next write reopen the
-	// file. Otherwise, it could continue from its old offset and overwrite p.
+	// lumberjack wrote nothing, as happens after a failed rotation, so append to the file directly. Close lumberjack
+	// first to make it reopen the file. Otherwise, its next write could start at the old offset and overwrite p.
 	_ = l.Close()
 	return appendToFile(l.Filename, p)
 }

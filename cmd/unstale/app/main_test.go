@@ -217,14 +217,14 @@ status:
 	return f
 }
 
-// configure writes the fixture's configuration file. It sets a grace period of one second and the name of the fixture's
-// SweepReport, followed by text.
+// configure writes the fixture's configuration file. The file sets a grace period of one second, names the fixture's
+// SweepReport, and ends with the given text.
 func (f *fixture) configure(text string) {
 	f.config = writeFile(f.T, fmt.Sprintf("%sgracePeriod: 1s\nreport: {name: %s}\n%s\n", configHeader, f.namespace, text))
 }
 
-// policyTarget returns a YAML list item that configures the target "nri" for the fixture's policy. fields has
-// additional fields of the target, in YAML flow style.
+// policyTarget returns a YAML list item that configures the target "nri" for the fixture's policy. The fields argument
+// adds further target fields, in YAML flow style.
 func (f *fixture) policyTarget(fields string) string {
 	const resource = "{group: config.nri, version: v1alpha1, resource: topologyawarepolicies}"
 	const format = "- {name: nri, resource: %s, namespace: %s, names: [default], paths: [{path: status.nodes}], %s}"
@@ -238,14 +238,14 @@ func (f *fixture) installWidgets() apiserver.CRD {
 	return crd
 }
 
-// widgetTarget returns a YAML list item that configures a target for Widgets. The target is trusted, so every name in
-// it counts as a node name. fields has its remaining fields, in YAML flow style.
+// widgetTarget returns a YAML list item that configures a target for Widgets. The target is trusted, so every name
+// counts as a node name. The fields argument adds further target fields, in YAML flow style.
 func widgetTarget(crd apiserver.CRD, name, fields string) string {
 	const format = "- {name: %s, resource: {group: %s, version: v1, resource: widgets}, trusted: true, %s}\n"
 	return fmt.Sprintf(format, name, crd.Group, fields)
 }
 
-// applyWidget applies a Widget. fields has its top-level fields other than metadata, in YAML.
+// applyWidget applies a Widget. The fields argument holds the top-level fields other than metadata, in YAML.
 func (f *fixture) applyWidget(crd apiserver.CRD, name, fields string) {
 	f.Helper()
 	f.applyWidgetWithMetadata(crd, name, "", fields)
@@ -343,8 +343,8 @@ func (f *fixture) createReport() {
 	f.server.Apply(f.T, "", fmt.Sprintf("{apiVersion: unstale.dev/v1alpha1, kind: SweepReport, metadata: {name: %s}}", f.namespace))
 }
 
-// setReport writes the fixture's SweepReport. It lists one agent, which runs on agentNode, a heartbeat of the given
-// age, and targets as the elements of status.targets.
+// setReport writes the fixture's SweepReport. The report lists one agent, which runs on agentNode. The last heartbeat
+// is heartbeatAge old. The remaining arguments become the elements of status.targets.
 func (f *fixture) setReport(agentNode string, heartbeatAge time.Duration, targets ...any) {
 	f.Helper()
 	f.createReport()
@@ -363,8 +363,10 @@ var variableText = map[string]*regexp.Regexp{
 	"GROUP": regexp.MustCompile(`group-\d+\.example\.com`),
 }
 
-// normalize replaces the parts of the output that differ between runs: the patterns in variableText with their
-// placeholders, the fixture's Nodes with n0 and n1, and its namespace with NAMESPACE.
+// normalize replaces the parts of the output that differ between runs:
+//   - Each match of a pattern in variableText becomes that pattern's placeholder.
+//   - The names of the fixture's Nodes become n0 and n1.
+//   - The fixture's namespace becomes NAMESPACE.
 func (f *fixture) normalize(text string) string {
 	for replacement, pattern := range variableText {
 		text = pattern.ReplaceAllString(text, replacement)

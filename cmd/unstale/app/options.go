@@ -114,8 +114,8 @@ func (o *globalOptions) contextName() string {
 	return cmp.Or(o.overrides.CurrentContext, raw.CurrentContext)
 }
 
-// newHeader returns the header for output about the cluster at host. It identifies the cluster by the name of the
-// context, and adds host if that name alone is missing or would be misleading.
+// newHeader returns the header for a result of the given kind. The header identifies the cluster by its context name.
+// It also shows the host if there is no context, or if --server or --cluster overrides the context's cluster.
 func (o *globalOptions) newHeader(kind, host string) printer.Header {
 	name := o.contextName()
 	clusterOverridden := o.overrides.ClusterInfo.Server != "" || o.overrides.Context.Cluster != ""

@@ -33,7 +33,8 @@ func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
 	cmd.Flags().BoolVar(showAll, "all", false, "Also list live entries. JSON and YAML always include them")
 }
 
-// printPlan prints a plan. It returns an error if the plan is incomplete, or if it needs attention and --exit-code is set.
+// printPlan prints a plan. It returns an error if the plan is incomplete. With --exit-code, it also returns an error if
+// a target needs attention.
 func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) error {
 	plan.ShowAll = o.showAll
 	if err := plan.Print(cmd.OutOrStdout(), cmd.ErrOrStderr(), o.output); err != nil {
@@ -48,8 +49,10 @@ func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) er
 	return nil
 }
 
-// needsAttention reports whether a target makes --exit-code fail. That is the case if something would be removed, if
-// node recovery would taint or delete a Node, or if the state of a deleted node is kept without the user asking for it.
+// needsAttention reports whether a target makes --exit-code fail. A target needs attention in these cases:
+//   - A sweep would remove something.
+//   - Node recovery would taint or delete a Node.
+//   - Something blocks the removal of a deleted node's state. The keep annotation and keepIf do not count.
 func needsAttention(report status.TargetReport) bool {
 	actions := report.Count(verdict.Remove) + report.Count(noderecovery.Taint) + report.Count(noderecovery.Prune)
 	if actions > 0 {
@@ -118,8 +121,13 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	return out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 }
 
-// planHints suggests the commands to run after plan was called with args. reports holds the reports of the plan, and
-// that of node recovery if there is one.
+// planHints suggests the commands to run after the plan command:
+//   - init, for each resource that has no preset;
+//   - sweep, if the plan has removals and no resource needs init;
+//   - presets --rbac, if a report is Forbidden.
+//
+// The sweep hint repeats args, the arguments of the plan command. The reports slice must hold plan.Reports, plus the
+// node recovery report if there is one.
 func (c *cluster) planHints(plan *sweep.Plan, reports []status.TargetReport, args []string) []printer.Hint {
 	var hints []printer.Hint
 	for _, resource := range c.uncovered {
@@ -141,8 +149,8 @@ func (c *cluster) planHints(plan *sweep.Plan, reports []status.TargetReport, arg
 	return hints
 }
 
-// discoverTargets searches a resource without a preset for node names, and returns the targets that the init command
-// would generate for it. The user has not reviewed them, so none is trusted.
+// discoverTargets returns targets for a resource that has no preset. It searches the resource for node names, and
+// generates the same targets as the init command. The targets are not trusted, because the user has not reviewed them.
 func (c *cluster) discoverTargets(resource kube.APIResource) ([]status.Target, error) {
 	text, err := generateConfig(c.cmd.Context(), c.client, resource, c.opts.scope())
 	if err != nil {

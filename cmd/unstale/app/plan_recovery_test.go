@@ -37,8 +37,8 @@ func newRecoveryFixture(t *testing.T) *recoveryFixture {
 	return f
 }
 
-// configurePrune writes a configuration that deletes Nodes after the given time, with the limits on etcd members and
-// unhealthy Nodes disabled. fields is appended to nodeRecovery.
+// configurePrune writes a configuration with the given value for prune.after. It disables the limits on etcd members
+// and unhealthy Nodes. The fields argument adds further nodeRecovery fields, in YAML flow style.
 func (f *recoveryFixture) configurePrune(after, fields string) {
 	f.Helper()
 	const format = "nodeRecovery: {prune: {after: %s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}, %s}\n"

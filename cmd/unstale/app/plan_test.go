@@ -76,7 +76,7 @@ func TestNodeListIsForbidden(t *testing.T) {
 // TestOnlySweepRequiresWatch verifies that the read-only commands work without permission to watch Nodes or pods, and
 // that sweep reports the missing RBAC rule before it reads a target.
 func TestOnlySweepRequiresWatch(t *testing.T) {
-	// Each case forbids watching one resource. The value has the verbs of the rule that sweep must ask for.
+	// Each key is the resource that the user may not watch. Each value lists the verbs that sweep's error must request.
 	for resource, verbs := range map[string]string{"nodes": `["get", "list", "watch"]`, "pods": `["list", "watch"]`} {
 		t.Run(resource, func(t *testing.T) {
 			f := newFixture(t)

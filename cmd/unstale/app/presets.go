@@ -63,8 +63,12 @@ func (o *presetsOptions) run(cmd *cobra.Command, args []string) error {
 	return printer.Manifests(cmd.OutOrStdout(), o.output, manifests)
 }
 
-// buildManifests returns the YAML of the read-only role, of the named preset's roles, or of the named preset itself,
-// depending on the flags. It returns a usage error if the flags and the argument do not fit together.
+// buildManifests returns the YAML that the flags select:
+//   - with --rbac and --read-only, one read-only role for all presets;
+//   - with --rbac, the roles for the named preset;
+//   - otherwise, the named preset.
+//
+// It returns a usage error if the flags and the argument do not fit together.
 func (o *presetsOptions) buildManifests(args []string) (string, error) {
 	if o.readOnly {
 		if !o.rbac || len(args) > 0 {
@@ -113,7 +117,8 @@ func presetForTarget(target string) (config.Preset, bool) {
 	return firstPreset(func(p config.Preset) bool { return slices.Contains(targetNames(p), target) })
 }
 
-// firstPreset returns the first built-in preset that satisfies match, and whether there is one.
+// firstPreset returns the first built-in preset for which the match function returns true. The second result is false
+// if no preset matches.
 func firstPreset(match func(config.Preset) bool) (config.Preset, bool) {
 	for _, preset := range builtinPresets() {
 		if match(preset) {
@@ -156,8 +161,8 @@ func newPresetList() *printer.PresetList {
 	return list
 }
 
-// presetRoles returns the manifests of the roles that sweeping a preset requires: a ClusterRole, and a Role for each
-// namespace that a target is limited to.
+// presetRoles returns the manifests of the roles that a user needs to sweep a preset. Cluster-wide rules go into a
+// ClusterRole. If a target is limited to a namespace, its rules go into a Role in that namespace.
 func presetRoles(name string) (string, error) {
 	cfg, err := presetConfig(name)
 	if err != nil {

@@ -55,7 +55,8 @@ func execute(ctx context.Context, build BuildInfo, argv []string) int {
 
 	root := newRootCommand(build, program)
 	root.SetArgs(args)
-	// cobra's errors have no type that marks a usage error, but it runs this hook only if the command line is valid.
+	// cobra has no error type for usage errors. Detect them with this hook, which runs only if the command line is
+	// valid.
 	commandLineValid := false
 	root.PersistentPreRun = func(*cobra.Command, []string) { commandLineValid = true }
 
@@ -88,9 +89,9 @@ func printError(w io.Writer, err error) {
 	}
 }
 
-// contextWithSignals returns a context that the first signal cancels. Its cause is an *exitError with the exit code for
-// that signal. A second signal exits the process explicitly, because the default action of a signal has no effect on
-// PID 1 in a container.
+// contextWithSignals returns a context that is canceled on the first signal. The context's cause is an *exitError with
+// the exit code for that signal. The second signal calls os.Exit, because the default action of a signal has no effect
+// on PID 1 in a container.
 //
 // On Windows, Ctrl-C and Ctrl-Break are os.Interrupt. Closing the console or shutting down is SIGTERM.
 func contextWithSignals(signals <-chan os.Signal) context.Context {
@@ -129,8 +130,8 @@ func usageErrorf(format string, args ...any) error {
 	return &exitError{code: exitUsage, cause: fmt.Errorf(format, args...)}
 }
 
-// newRootCommand returns the command tree. program is the name of the binary, which determines whether it runs as a
-// kubectl plugin.
+// newRootCommand returns the command tree. The program argument is the name of the binary. If that name starts with
+// "kubectl", the help and the hints show the command as a kubectl plugin.
 func newRootCommand(build BuildInfo, program string) *cobra.Command {
 	o := &globalOptions{build: build}
 	root := newScanCommand(o)

@@ -75,8 +75,8 @@ func checkCoverage(coverage *scan.Coverage) error {
 	return nil
 }
 
-// argumentFor returns the command-line argument that selects a target. That is the name of its preset, or the target's
-// own name if --config is set.
+// argumentFor returns the command-line argument that selects a target. With --config, the argument is the target's
+// name. Otherwise, it is the name of the target's preset.
 func (c *cluster) argumentFor(target string) string {
 	if preset, ok := presetForTarget(target); ok && c.opts.configFile == "" {
 		return preset.Name
@@ -111,7 +111,8 @@ func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
 	return append(hints, c.newHint("Explain the entries of one node", "why", "NODE"))
 }
 
-// discoveredResourceHints suggests running plan once for each resource that has node names but no target.
+// discoveredResourceHints suggests the plan command for the findings that no target covers. It returns one hint per
+// resource.
 func (c *cluster) discoveredResourceHints(findings []scan.Finding) []printer.Hint {
 	var hints []printer.Hint
 	seen := sets.New[string]()
@@ -126,7 +127,8 @@ func (c *cluster) discoveredResourceHints(findings []scan.Finding) []printer.Hin
 	return hints
 }
 
-// reportOnlyHints suggests reading each preset that has stale entries, but only reports them instead of removing them.
+// reportOnlyHints suggests the presets command for each preset that has stale entries in a report-only target. The
+// output of that command explains why the preset does not remove the entries.
 func (c *cluster) reportOnlyHints(findings []scan.Finding) []printer.Hint {
 	presets := sets.New[string]()
 	for _, f := range findings {

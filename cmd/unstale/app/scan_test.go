@@ -58,8 +58,8 @@ func TestScan(t *testing.T) {
 
 	t.Run("blocked objects", func(t *testing.T) { testBlockedObjects(t, server, live[0], deleted[0]) })
 
-	// The names in the state of this preset can also be zones, so the scan does not count one that it has never seen as
-	// a Node.
+	// This preset's state can hold zone names as well as node names. The scan therefore counts only names that it has
+	// seen as Nodes.
 	presets.Apply(t, server, "ovn-kubernetes")
 	f.runWithPresets().expect(t, exitOK, "Not counted, because the name was never observed as a Node")
 }
@@ -205,8 +205,8 @@ func (f *scanFixture) checkWhy() {
 	f.runWithPresets("why", "nonesuch").expect(f.T, exitOK, "in 0 targets and 0 other objects")
 }
 
-// checkInit verifies that for each discovered resource, init generates a configuration that finds the entries of both
-// deleted nodes.
+// checkInit runs init for each discovered resource. Each generated configuration must find the entries of both deleted
+// nodes.
 func (f *scanFixture) checkInit() {
 	expectGolden(f.T, "init.yaml", f.runWithPresets("init", "volumesets.acme.io").expect(f.T, exitOK).stdout)
 	for _, args := range [][]string{{"init", "volumesets"}, {"init", "gpupools"}, {"init", "meshs", "-o", "json"}} {
@@ -261,8 +261,10 @@ func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted st
 
 var longhornNodes = apiserver.CRD{Group: "longhorn.io", Plural: "nodes", Kind: "Node", Versions: []string{"v1beta2"}}
 
-// applyBlockedObjects creates three objects for each node that a sweep cannot delete: a LinstorSatellite with an owner
-// and a finalizer, an SriovNetworkNodeState with an owner, and a Longhorn Node with a finalizer.
+// applyBlockedObjects creates three objects per node. A sweep cannot delete any of these objects:
+//   - The LinstorSatellite has an owner and a finalizer.
+//   - The SriovNetworkNodeState has an owner.
+//   - The Longhorn Node has a finalizer.
 func applyBlockedObjects(t *testing.T, server *apiserver.Server, nodes ...string) {
 	t.Helper()
 	for _, crd := range []apiserver.CRD{
@@ -360,9 +362,9 @@ func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 	f.run("plan", "--trusted").expect(t, exitOK, "Keep NodeExists 3, Remove NodeNotFound 500")
 }
 
-// TestDiscoveryOfMostlyStaleObjects verifies that objects that are named after nodes are reported as uncertain once
-// most of them are stale, and are then deleted only with --trusted. An inventory of machines, whose status differs for
-// those without a Node, is not reported.
+// TestDiscoveryOfMostlyStaleObjects verifies the discovery of objects that are named after nodes. Once most of the
+// objects are stale, the scan reports them as uncertain, and a sweep deletes them only with --trusted. The scan must
+// not report an inventory of machines, in which machines without a Node have a different status.
 func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
 	f := newFixture(t)
 	live, deleted := f.createPool(3, 4)
@@ -450,8 +452,8 @@ func TestDiscoveryExcludesAliases(t *testing.T) {
 	runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "7 of 8 names")
 }
 
-// TestScanReportsWhatTargetsMiss verifies that a target does not hide stale entries of its resource that it fails to
-// cover.
+// TestScanReportsWhatTargetsMiss verifies that the scan reports stale entries that a target misses, even though the
+// target is configured for the same resource.
 func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
@@ -473,8 +475,8 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	}
 }
 
-// TestScanTotalMatchesLocation verifies that a row that names one resource does not count the entries of the target's
-// other resources.
+// TestScanTotalMatchesLocation verifies the TOTAL column of a row that names one Widget. The total must not include the
+// entries of the target's other Widgets.
 func TestScanTotalMatchesLocation(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()

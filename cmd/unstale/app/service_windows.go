@@ -10,8 +10,8 @@ import (
 	"github.com/unstale/unstale/agent"
 )
 
-// runAsService calls run and returns its exit code. If the service manager started the process, it translates a stop
-// request into SIGTERM.
+// runAsService calls the run function and returns the exit code. If the service manager started the process,
+// runAsService sends SIGTERM to the signals channel when the manager requests a stop.
 func runAsService(signals chan<- os.Signal, run func() int) int {
 	if isService, err := svc.IsWindowsService(); err != nil || !isService {
 		return run()
@@ -31,8 +31,8 @@ type service struct {
 	exitCode int
 }
 
-// Execute calls run, and answers the service manager's requests until run returns. A request to stop or shut down is
-// delivered as SIGTERM. The exit code of run is reported as a service-specific one, because it is not a Win32 error code.
+// Execute calls s.run, and answers the service manager's requests until s.run returns. It delivers a Stop or Shutdown
+// request as SIGTERM. It marks the exit code as service-specific, because that code is not a Win32 error code.
 func (s *service) Execute(_ []string, requests <-chan svc.ChangeRequest, statuses chan<- svc.Status) (serviceSpecific bool, exitCode uint32) {
 	done := make(chan struct{})
 	go func() {

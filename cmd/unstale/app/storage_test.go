@@ -20,8 +20,9 @@ import (
 
 var volumeAttachments = schema.GroupVersionResource{Group: "storage.k8s.io", Version: "v1", Resource: "volumeattachments"}
 
-// applyStorage creates the storage of the deleted nodes lost-1 and lost-2, next to similar storage that is usable. It
-// returns a label selector for it, because other tests share the cluster-scoped resources.
+// applyStorage creates storage for the deleted nodes lost-1 and lost-2, and similar storage that is still usable. It
+// returns a label selector that matches all of these objects. Tests need the selector because they share the
+// cluster-scoped resources.
 func (f *fixture) applyStorage() (selector string) {
 	live := apiserver.Unique("node")
 	hostname := apiserver.Unique("rack")
@@ -32,8 +33,8 @@ func (f *fixture) applyStorage() (selector string) {
 	return "test=" + f.namespace
 }
 
-// applyLabeled applies an object with the label that applyStorage's selector matches. metadata and fields are
-// additional metadata and top-level fields, in YAML flow style.
+// applyLabeled applies an object, and labels it so that the selector from applyStorage matches. The last two arguments
+// add metadata fields and top-level fields, in YAML flow style.
 func (f *fixture) applyLabeled(apiVersion, kind, name, metadata, fields string) {
 	f.Helper()
 	const format = "{apiVersion: %s, kind: %s, metadata: {name: %s, labels: {test: %s}, %s}, %s}"
@@ -162,17 +163,17 @@ func TestStorageIsReported(t *testing.T) {
 	// With a namespace, only claims are reported.
 	framework.Equal(t, f.summarizeStorage(runScan("-n", f.namespace).Storage), "job-data[job]")
 
-	// why shows the storage of one node.
+	// The why command shows the storage of one node.
 	var why printer.Why
 	f.run("why", "lost-1", "-l", selector, "-o", "json").expect(t, exitOK).decode(t, &why)
 	framework.Equal(t, f.summarizeStorage(why.Storage), "disk[web] local[db-1]")
 
-	// For a name without storage, it does not even list pods.
+	// If the node has no storage, the why command does not even list pods.
 	f.proxy.Reset()
 	f.run("why", f.nodes[0]+"0", "-l", selector).expect(t, exitOK).expectAbsent(t, "storage object")
 	framework.Equal(t, len(f.proxy.Matching("LIST pods")), 0)
 
-	// It also reports the volume "unlabeled", whose Node exists.
+	// The why command also reports the volume "unlabeled", although its Node exists.
 	f.run("why", f.nodes[0], "-l", selector).expect(t, exitOK, "NodeAffinityMismatch")
 
 	// If a resource cannot be listed, the scan says so and reports the rest.

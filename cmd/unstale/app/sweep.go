@@ -142,8 +142,8 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	return o.confirmAndExecute(c, plan)
 }
 
-// rejectUncoveredResource is the uncoveredResourceFunc of the sweep command. A sweep never removes anything from a
-// discovered location that the user has not reviewed, so it returns an error that suggests the init command.
+// rejectUncoveredResource returns an error that suggests the init command. The sweep command calls it for a resource
+// without a preset, because the user must review a discovered location before a sweep removes anything there.
 func (c *cluster) rejectUncoveredResource(resource kube.APIResource) ([]status.Target, error) {
 	initCommand := c.opts.suggestCommand(c.cmd, "init", resource.String())
 	return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s",
@@ -179,10 +179,10 @@ func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan) error {
 	return o.printResult(c.cmd, result)
 }
 
-// buildAndPrintPlan evaluates the selected targets, prints the plan and returns it. If args names no targets, the plan
-// leaves out those with a long grace period, and the output suggests how to sweep them separately.
+// buildAndPrintPlan evaluates the selected targets, prints the plan and returns it. If the command has no arguments,
+// the plan omits the targets with a long grace period. The output then suggests a separate sweep for those targets.
 func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan, error) {
-	// A target that only uses the configuration's default grace period is never skipped, however long that is.
+	// Never skip a target that uses the configuration's default grace period, even if the default is long.
 	maxGracePeriod := max(longGracePeriod, c.cfg.GracePeriod.Duration)
 	var included, skipped []status.Target
 	for _, target := range c.targets {
@@ -209,8 +209,8 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan
 	return plan, printer.Print(out, format, printed)
 }
 
-// skippedTargetHints evaluates the targets that a sweep leaves out because of their long grace period. It suggests a
-// separate sweep for each one that has stale items or could not be read.
+// skippedTargetHints suggests a separate sweep for each skipped target that has stale items or cannot be read. A sweep
+// skips targets with a long grace period, so this function evaluates those targets itself.
 func (c *cluster) skippedTargetHints(skipped []status.Target) ([]printer.Hint, error) {
 	plan, err := c.buildPlan(c.cmd.Context(), skipped)
 	if err != nil {
@@ -247,8 +247,9 @@ func confirmationQuestion(plan *sweep.Plan, contextName string) string {
 	return fmt.Sprintf("Remove %s from context %s?", strings.Join(items, " and "), document.Printable(contextName))
 }
 
-// executePlan waits for the grace period and removes the approved items, saving each to the undo file first. It records
-// the outcome in result, including the failures of single targets. An error means that nothing was removed.
+// executePlan waits for the grace period and removes the approved items. It saves each item to the undo file before the
+// removal. It stores the outcome in the result argument, including failures of individual targets. If executePlan
+// returns an error, nothing was removed.
 func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID types.UID, result *printer.Sweep) error {
 	undoWriter, undoFile, err := o.createUndoFile(c.cmd)
 	if err != nil {
@@ -365,8 +366,9 @@ func (r *sweepRun) reportRemovals(report *status.TargetReport) {
 	}
 }
 
-// recordDeletionEvents creates an Event for each deleted object in a report. It is synchronous, because client-go's
-// broadcaster drops its queue when the process exits. After the first failure, it warns and creates no more Events.
+// recordDeletionEvents creates an Event for each deleted object in a report. It creates the Events synchronously,
+// because client-go's broadcaster drops queued Events when the process exits. After the first failure, it prints a
+// warning and creates no more Events.
 func (r *sweepRun) recordDeletionEvents(report *status.TargetReport) {
 	// The objects are already deleted, so record that even if the user has interrupted the sweep.
 	ctx := context.WithoutCancel(r.cluster.cmd.Context())
@@ -388,8 +390,12 @@ func (r *sweepRun) recordDeletionEvents(report *status.TargetReport) {
 	}
 }
 
-// printResult prints the result. It returns an error if the sweep was interrupted, if a target is incomplete, or if some
-// items are still waiting for their grace period. Items that were skipped for lack of approval are not errors.
+// printResult prints the result of a sweep. It returns an error in these cases:
+//   - The sweep was interrupted.
+//   - The result of a target is incomplete.
+//   - Some items are still waiting for their grace period.
+//
+// Skipping an item that the user did not approve is not an error.
 func (o *sweepOptions) printResult(cmd *cobra.Command, result *printer.Sweep) error {
 	out := cmd.OutOrStdout()
 	if o.stdoutReserved {

@@ -200,8 +200,8 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "Skipped")
 }
 
-// TestSweepCanBeRepeatedAfterKill kills a sweep at different requests. A second sweep must finish the job, and if the
-// first one got as far as a write, its undo file must restore all entries.
+// TestSweepCanBeRepeatedAfterKill kills a sweep at different requests. A second sweep must finish the job. If the
+// killed sweep attempted a write, its undo file must restore all entries.
 func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
 	killBeforeRequest := func(kill func()) *apiserver.Fault {
 		return &apiserver.Fault{Before: func(*http.Request) { kill() }, Drop: true}
@@ -405,8 +405,8 @@ func TestSweepObjects(t *testing.T) {
 	framework.Equal(t, f.widgetNames(crd), "gone-finalizer n0")
 }
 
-// TestSweepDeletesOnlyExpiredNodeLeases verifies that the kubernetes preset deletes a Lease in kube-node-lease only if
-// it has expired and its holder has the same name, as in a kubelet's Lease.
+// TestSweepDeletesOnlyExpiredNodeLeases verifies that the kubernetes preset deletes only expired kubelet Leases in
+// kube-node-lease. In a kubelet's Lease, the holder equals the name of the Lease.
 func TestSweepDeletesOnlyExpiredNodeLeases(t *testing.T) {
 	f := newFixture(t)
 	leases := schema.GroupVersionResource{Group: "coordination.k8s.io", Version: "v1", Resource: "leases"}

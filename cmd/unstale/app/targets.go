@@ -57,8 +57,8 @@ func (o *targetOptions) scope() scan.Scope {
 	return scan.Scope{Namespace: o.overrides.Context.Namespace, LabelSelector: o.labelSelector}
 }
 
-// loadConfig loads --config, or returns all presets if it is not set. Unlike for an agent, the mode defaults to
-// Enforce, because the user confirms each sweep.
+// loadConfig loads the file in --config. Without that flag, it returns a configuration with all presets. The mode
+// defaults to Enforce, because the user confirms each sweep. Agents have a different default.
 func (o *targetOptions) loadConfig() (cfg *config.Config, err error) {
 	if o.configFile == "" {
 		cfg, err = presetConfig(presetNames()...)
@@ -88,8 +88,8 @@ func (a *apiResources) find(target *status.Target) (kube.APIResource, bool) {
 	return kube.APIResource{}, false
 }
 
-// resolve returns the resource that a command-line argument names. If there is none, the error suggests the most
-// similar name among the resources and alternatives.
+// resolve returns the resource that a command-line argument names. If no resource matches, the error suggests the most
+// similar name. The alternatives are extra names to consider for that suggestion, such as preset names.
 func (a *apiResources) resolve(name string, alternatives []string) (kube.APIResource, error) {
 	for _, r := range a.served {
 		if r.HasName(name) {
@@ -129,9 +129,11 @@ func discoverResource(ctx context.Context, client *kube.Client, name string) (ku
 	return api.resolve(name, nil)
 }
 
-// selectTargets sets c.targets to the targets that the arguments name, restricted to --namespace and --selector. Without
-// arguments, it selects all targets of --config, or else the presets whose resources are installed. A target outside
-// the namespace is left out, with a warning if the user named it.
+// selectTargets sets c.targets to the targets that the arguments name. Without arguments, it selects all targets of
+// --config. Without --config either, it selects the presets whose resources are installed.
+//
+// It restricts each target to --namespace and --selector, and skips targets outside the namespace. It warns about a
+// skipped target only if the user named that target.
 func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc) error {
 	if _, err := labels.Parse(c.opts.labelSelector); err != nil {
 		return usageErrorf("invalid --selector: %w", err)
@@ -182,8 +184,9 @@ func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc
 	return nil
 }
 
-// checkNamespaceExists returns a usage error if a namespace is given and the API server reports that it does not exist.
-// It ignores other errors, because a user who is limited to the namespace may not be allowed to get it.
+// checkNamespaceExists returns a usage error if the API server reports that the namespace does not exist. It accepts an
+// empty name. It ignores other errors, because a user with access to only one namespace may not be allowed to get the
+// Namespace object.
 func (c *cluster) checkNamespaceExists(namespace string) error {
 	if namespace == "" {
 		return nil
@@ -220,9 +223,11 @@ func (c *cluster) resolveArguments(args []string, onUncovered uncoveredResourceF
 	return targets, nil
 }
 
-// resolveArgument returns the configured targets that an argument names. It tries the argument as the name of a target
-// or a preset, and then as the name of an API resource. A resource without a target is an error if --config is set.
-// Otherwise, it is added to c.uncovered, and onUncovered determines the result.
+// resolveArgument returns the configured targets that an argument names. It first tries the argument as the name of a
+// target or a preset, and then as the name of an API resource.
+//
+// If no target covers that resource and --config is set, resolveArgument fails. Without --config, it adds the resource
+// to c.uncovered and returns the result of onUncovered.
 func (c *cluster) resolveArgument(arg string, configured []status.Target, onUncovered uncoveredResourceFunc) ([]status.Target, error) {
 	preset, isPreset := findPreset(arg)
 	matches := filterTargets(configured, func(t *status.Target) bool {
@@ -262,7 +267,7 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target, onUnco
 	return onUncovered(c, resource)
 }
 
-// filterTargets returns a new slice with the targets that satisfy match.
+// filterTargets returns a new slice with the targets for which the match function returns true.
 func filterTargets(targets []status.Target, match func(*status.Target) bool) []status.Target {
 	var matches []status.Target
 	for _, target := range targets {

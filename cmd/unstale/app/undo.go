@@ -56,8 +56,8 @@ The exit code is 1 if anything could not be restored.`,
 	return cmd
 }
 
-// run reads the undo records in the file that the argument names, compares those that the flags select with the
-// cluster, and restores what is missing.
+// run restores removed items from the undo records in the file args[0]. It filters the records by the flags, compares
+// the records with the cluster, and restores what is missing.
 func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	file := args[0]
 	cfg, err := o.loadConfig()
@@ -101,8 +101,8 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 }
 
 // confirmAndApply prints the plan, with a warning for each malformed input line. Unless this is a dry run, it then asks
-// for confirmation, applies the plan and prints the outcome. If the user declines, it returns nil. Otherwise, it fails
-// if any change or malformed line cannot be restored.
+// for confirmation, applies the plan and prints the outcome. It returns nil if the user declines. Otherwise, it returns
+// an error if a change cannot be restored or an input line is malformed.
 func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, header printer.Header, malformed []error) error {
 	for _, err := range malformed {
 		header.Warnings = append(header.Warnings, err.Error())
@@ -131,7 +131,7 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, heade
 		plan.Apply(cmd.Context())
 	}
 
-	// Outside a dry run, the plan was printed as text, so JSON or YAML is still due even if there was nothing to apply.
+	// Outside a dry run, the plan above was text. Print the requested JSON or YAML now, even if nothing was applied.
 	needsStructuredResult := !o.isDryRun() && o.output.IsStructured()
 	if shouldApply || needsStructuredResult {
 		if err := printer.Print(cmd.OutOrStdout(), o.output, result); err != nil {
@@ -178,9 +178,9 @@ func (o *undoOptions) filterRecords(cmd *cobra.Command, client *kube.Client, rec
 	}), nil
 }
 
-// restorableTargets returns the targets that may have removed something, and that undo may therefore write to. It
-// excludes a target that is in Report mode because its preset defines it so. It includes a target that the user has set
-// to Report, because that is the first step after an incident.
+// restorableTargets returns the targets that undo may write to. It excludes targets that their preset defines as
+// report-only, because those never remove anything. It keeps targets that the user has switched to Report mode, because
+// that switch is the first step after an incident.
 func restorableTargets(cfg *config.Config) []status.Target {
 	return slices.DeleteFunc(cfg.StatusTargets(), func(t status.Target) bool {
 		return t.Mode == status.Report && isReportOnlyInPreset(t.Name)

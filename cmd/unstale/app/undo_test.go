@@ -137,8 +137,8 @@ func TestUndoFiltersAndConflicts(t *testing.T) {
 	framework.Equal(t, generation, 2)
 }
 
-// TestUndoDoesNotOverwriteConcurrentWrite verifies that undo keeps an entry that is written between its read and its
-// patch, and still restores the others.
+// TestUndoDoesNotOverwriteConcurrentWrite writes an entry after undo reads the policy and before undo patches it. Undo
+// must keep that entry, and still restore the other entries.
 func TestUndoDoesNotOverwriteConcurrentWrite(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
@@ -379,8 +379,9 @@ func TestUndoReportsPrunedEntries(t *testing.T) {
 	f.run("undo", f.writeRecords(record), "--yes").expect(t, exitFailed, "did not store it")
 }
 
-// TestUndoIsolatesInvalidEntry verifies that a record that violates the CRD's schema does not block the other records
-// for the same resource, and that the newest record for a key wins.
+// TestUndoIsolatesInvalidEntry verifies two rules:
+//   - A record that violates the CRD's schema does not block other records for the same resource.
+//   - If several records have the same key, the newest record wins.
 func TestUndoIsolatesInvalidEntry(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
@@ -399,9 +400,8 @@ func TestUndoIsolatesInvalidEntry(t *testing.T) {
 	f.expectKeys(allKeys)
 }
 
-// TestUndoKeepsStatusWrittenByController verifies that undo does not overwrite the status that a controller writes
-// right after the object is recreated. It must still remove the annotation with which it marks an unfinished
-// restoration.
+// TestUndoKeepsStatusWrittenByController lets a controller write the status right after undo recreates an object. Undo
+// must not overwrite that status. Undo must still remove its own annotation, which marks the restoration as unfinished.
 func TestUndoKeepsStatusWrittenByController(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()

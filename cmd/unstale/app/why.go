@@ -101,9 +101,9 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 	return checkCoverage(&found.Coverage)
 }
 
-// uncheckedTargets returns the targets that may have entries, but could not be read: those that failed, and those whose
-// resource is served only in another version. reports must be in the order of c.targets, and API discovery must have
-// succeeded.
+// uncheckedTargets returns the targets that may have entries but could not be read. A target qualifies if it failed, or
+// if the cluster serves its resource only in another version. The reports must be in the same order as c.targets. API
+// discovery must have succeeded.
 func (c *cluster) uncheckedTargets(reports []status.TargetReport) []scan.NotChecked {
 	api, _ := c.discover() // returns the cached result
 	var unchecked []scan.NotChecked
@@ -117,8 +117,9 @@ func (c *cluster) uncheckedTargets(reports []status.TargetReport) []scan.NotChec
 	return unchecked
 }
 
-// whyHints suggests a sweep of the targets from which the node's entries can be removed, and the init command for the
-// first resource that has the name in a location that init can discover.
+// whyHints suggests up to two commands:
+//   - sweep, for the targets that have removable entries of the node;
+//   - init, for the first resource in why.References that init can discover.
 func (c *cluster) whyHints(why *printer.Why) []printer.Hint {
 	var removable []string
 	for _, target := range why.Targets {
@@ -145,8 +146,8 @@ func hasRemovableItems(report *status.TargetReport) bool {
 	return report.Mode == status.Enforce && report.Count(verdict.Remove) > 0
 }
 
-// explainTargets returns the findings for a node in each target that has any. For a target with removable items, it adds
-// whether the agents are going to remove them.
+// explainTargets returns a node's findings, grouped by target. It omits targets that have no finding for the node. If a
+// target has removable items, explainTargets uses the SweepReports to predict whether the agents will remove the items.
 func explainTargets(reports []status.TargetReport, node string, sweepReports []*v1alpha1.SweepReport) []printer.WhyTarget {
 	targets := []printer.WhyTarget{} // not nil, so that JSON has an empty list
 	for _, report := range reports {
@@ -162,8 +163,8 @@ func explainTargets(reports []status.TargetReport, node string, sweepReports []*
 	return targets
 }
 
-// explainTarget reduces a copy of a report to the findings for one node. It adds advice for each reason to keep an entry
-// that the user can act on.
+// explainTarget returns a copy of the report that has only the findings for one node. It adds the advice for each Keep
+// reason, if that reason has any.
 func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
 	isOtherNode := func(f verdict.Finding) bool { return f.Key != node }
 	target := printer.WhyTarget{TargetReport: report}
@@ -186,9 +187,9 @@ func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
 	return target
 }
 
-// agentOutlook predicts whether the agents are going to remove a node's stale items from the planned target, and if not,
-// why. The first SweepReport that has running agents and includes the target decides. The reports must have a recent
-// heartbeat.
+// agentOutlook predicts whether the agents will remove a node's stale items from a target, and explains the prediction.
+// The planned report names the target and holds the items. agentOutlook consults the first SweepReport that has running
+// agents and includes the target. Every SweepReport passed in must have a recent heartbeat.
 func agentOutlook(reports []*v1alpha1.SweepReport, planned *status.TargetReport, node string, now time.Time) *printer.AgentOutlook {
 	message := "no running agent was found"
 	for _, report := range reports {
@@ -208,8 +209,8 @@ func agentOutlook(reports []*v1alpha1.SweepReport, planned *status.TargetReport,
 	return &printer.AgentOutlook{Message: message}
 }
 
-// removalObstacle returns why the agents of a SweepReport are not going to remove a node's stale items, or "" if nothing
-// is known to prevent that. The SweepReport must include the planned target.
+// removalObstacle explains why the agents will not remove a node's stale items from a target. It returns "" if it finds
+// no obstacle. The planned report names the target and holds the items. The SweepReport must include that target.
 func removalObstacle(report *v1alpha1.SweepReportStatus, planned *status.TargetReport, node string, now time.Time) string {
 	target := report.Target(planned.Target)
 	// A Pending target has not been swept yet, so its state is the more useful explanation.
@@ -238,8 +239,8 @@ func removalObstacle(report *v1alpha1.SweepReportStatus, planned *status.TargetR
 	return ""
 }
 
-// maxStaleHoldEnd reports whether the agents are delaying the removal of a node's items from a target because maxStale
-// was exceeded, and if so, until when.
+// maxStaleHoldEnd returns the end of the maxStale hold on a node's items in a target. During a hold, the agents delay
+// the removal because maxStale was exceeded. The second result is false if no hold is active.
 func maxStaleHoldEnd(report *v1alpha1.SweepReportStatus, target, node string, now time.Time) (end time.Time, held bool) {
 	for _, pending := range report.PendingNodes {
 		appliesToTarget := pending.Target == "" || pending.Target == target // a record without a target is shared
@@ -251,8 +252,9 @@ func maxStaleHoldEnd(report *v1alpha1.SweepReportStatus, target, node string, no
 	return time.Time{}, false
 }
 
-// isListedAsStale reports whether the agents list any of a node's planned items among the stale names of the target.
-// They list entries by the name of their node, and objects by their own NAME or NAMESPACE/NAME.
+// isListedAsStale reports whether the agents consider any of the node's items in a target stale. The planned report
+// holds the items, and the target status holds the agents' list of stale names. That list identifies an entry by its
+// node name, and an object by NAME or NAMESPACE/NAME.
 func isListedAsStale(target *v1alpha1.TargetStatus, planned *status.TargetReport, node string) bool {
 	staleNames := sets.New(target.StaleNames()...)
 	if staleNames.Has(node) {

@@ -81,8 +81,10 @@ func deletesObjects(target status.TargetReport) bool {
 	return target.Kind == status.KindObjects && target.Mode == status.Enforce && target.Count(verdict.Remove) > 0
 }
 
-// writeSummaries writes a line for each target. To keep the output short, the targets that are not installed share a
-// line, as do those without objects, and an error that several targets have is printed only once.
+// writeSummaries writes a line for each target. It shortens the output in three ways:
+//   - Targets that are not installed share one line.
+//   - Targets without objects share one line.
+//   - If several targets have the same error, only the first target shows the message.
 func writeSummaries(out *Buffer, targets []status.TargetReport) {
 	var notInstalled []status.TargetReport
 	var withoutObjects []string
@@ -178,8 +180,8 @@ type findingGroup struct {
 	explanation string
 }
 
-// writeFindings lists the findings of a target that isListed accepts. It writes a heading for each location, below it
-// each combination of verdict and explanation, and below that the names. Each level is in order of first appearance.
+// writeFindings lists the findings of a target. It skips a finding if isListed returns false. The list has three
+// levels, each in order of first appearance: the location, the verdict with its explanation, and the names.
 func writeFindings(out *Buffer, target *status.TargetReport, isListed findingFilter) {
 	var locations []string
 	groupsByLocation := map[string][]findingGroup{}
@@ -220,9 +222,9 @@ func explainFinding(target *status.TargetReport, f *verdict.Finding) string {
 	return explanation
 }
 
-// locateFinding returns the heading under which a finding is listed, and its name in that list. All objects of a target
-// share a heading, and are listed by their own names. Entries are listed by their keys, such as node names, under the
-// resource and path that hold them.
+// locateFinding returns the heading and the name under which the plan lists a finding:
+//   - For an object, the heading names the target, and the name is the object's name.
+//   - For an entry, the heading names the resource and the path. The name is the entry's key, such as a node name.
 func locateFinding(target *status.TargetReport, resource *status.ResourceReport, f *verdict.Finding) (location, name string) {
 	if target.Kind == status.KindObjects {
 		location = fmt.Sprintf("Objects of %s (target %s)", target.Resource, target.Target)
@@ -241,8 +243,8 @@ func locateFinding(target *status.TargetReport, resource *status.ResourceReport,
 	return location, Quote(f.Key)
 }
 
-// writeNameList writes an indented list of names, which must not be empty. A short list has one name per line. A list of
-// more than maxSingleNames has as many names on each line as fit the output.
+// writeNameList writes an indented list with one name per line. If there are more than maxSingleNames names, it fills
+// each line up to the output width instead. The list must not be empty.
 func writeNameList(out *Buffer, names []string) {
 	const indent, separator = "    ", "  "
 	shareLines := len(names) > maxSingleNames
@@ -301,8 +303,10 @@ func (p *Plan) writeNames(out *Buffer) {
 	}
 }
 
-// verdictOf returns the word to print for a finding: "Removed" if a sweep has removed the item, "Skipped" if a sweep
-// kept it because it was not in the approved plan, and otherwise its verdict.
+// verdictOf returns the word to print for a finding:
+//   - "Removed" if a sweep has removed the item;
+//   - "Skipped" if the item was not in the approved plan;
+//   - otherwise, the finding's verdict.
 func verdictOf(f *verdict.Finding) string {
 	switch {
 	case f.Removed:

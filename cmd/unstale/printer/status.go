@@ -55,7 +55,8 @@ func NewStatus(header Header, report *v1alpha1.SweepReport, now time.Time) *Stat
 	return &Status{Header: header, Name: report.Name, Health: health, Report: reportStatus, now: now}
 }
 
-// evaluateHealth returns the health of a report. Its conditions count only if it has a recent heartbeat and agents.
+// evaluateHealth returns the health of a report. It consults the conditions only if the report has a recent heartbeat
+// and lists at least one agent.
 func evaluateHealth(report *v1alpha1.SweepReportStatus, now time.Time) Health {
 	switch {
 	case report.LastHeartbeatTime.IsZero():
@@ -155,7 +156,7 @@ func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 	return text
 }
 
-// formatAge returns how long before now t was, or "-" if t is zero.
+// formatAge returns the time elapsed since t, such as "5s ago". It returns "-" if t is zero.
 func formatAge(t, now time.Time) string {
 	if t.IsZero() {
 		return "-"

@@ -9,8 +9,8 @@ import (
 // maxStorageFindings limits the objects that a scan lists for each reason.
 const maxStorageFindings = 10
 
-// writeStorage writes the storage objects that need manual action, grouped by reason, with up to limit objects in each
-// group. findings must be sorted by reason.
+// writeStorage writes the storage objects that need manual action, grouped by reason. The limit caps the number of
+// objects listed per group. The findings must be sorted by reason.
 func writeStorage(out *Buffer, findings []storage.Finding, limit int) {
 	if len(findings) > 0 {
 		out.Printf("Found %s that you must resolve manually. unstale never deletes storage.\n", Count(len(findings), "storage object"))
@@ -25,7 +25,8 @@ func writeStorage(out *Buffer, findings []storage.Finding, limit int) {
 	}
 }
 
-// writeStorageGroup writes the reason that the findings share, up to limit of them, and what to do about them.
+// writeStorageGroup writes a group of findings that have the same reason. It writes the meaning of the reason, the
+// findings, and the next step. The limit caps the number of findings listed.
 func writeStorageGroup(out *Buffer, findings []storage.Finding, limit int) {
 	first := &findings[0]
 	help := verdict.LookupHelp(string(first.Reason))
@@ -40,8 +41,8 @@ func writeStorageGroup(out *Buffer, findings []storage.Finding, limit int) {
 	out.Printf("  Next step: %s\n  See %s\n", help.Advice, first.HelpURL)
 }
 
-// writeStorageFinding describes one storage object. It adds the related PersistentVolumeClaim, unless that is the object
-// itself, and the pods that are pending because of it.
+// writeStorageFinding describes one storage object. It also names the related PersistentVolumeClaim, unless the object
+// is that claim. Last, it lists the pods that the object keeps Pending.
 func writeStorageFinding(out *Buffer, f *storage.Finding) {
 	name := qualifiedName(f.Namespace, f.Name)
 	out.Printf("  %s %s (node %s): %s\n", f.Kind, document.Printable(name), joinNames(f.Nodes), document.Printable(f.Message))

@@ -68,8 +68,8 @@ func plannedRemovals(plan *status.TargetReport) sets.Set[findingID] {
 	return removals
 }
 
-// writeDeviations lists the stale items that were skipped because they were not approved, and the planned removals whose
-// verdict has changed. It reports whether there were any.
+// writeDeviations lists the findings in which a sweep deviated from its plan, and reports whether it listed any. A
+// deviation is a stale item that the user did not approve, or a planned removal whose verdict has changed.
 func writeDeviations(out *Buffer, result *status.TargetReport, planned sets.Set[findingID]) bool {
 	lengthBefore := out.Len()
 	writeFindings(out, result, func(resource *status.ResourceReport, f *verdict.Finding) bool {

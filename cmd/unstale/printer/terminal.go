@@ -55,7 +55,8 @@ var verdictColors = map[string]string{
 	"Keep":    ansiGreen,
 }
 
-// colorize returns the verdict in its color. It returns it unchanged if it has no color, or if colors are disabled.
+// colorize wraps a verdict in the escape codes for its color. It returns the plain verdict if the verdict has no color,
+// or if colors are disabled.
 func (b *Buffer) colorize(verdict string) string {
 	color, hasColor := verdictColors[verdict]
 	if !b.Color || !hasColor {
@@ -93,8 +94,8 @@ func (p *Progress) Status(format string, args ...any) {
 	p.visible = true
 }
 
-// Update replaces the status line on a terminal. For any other output, such as a log, it prints a permanent line
-// instead, unless the last one was printed less than logInterval ago.
+// Update shows progress. On a terminal, it replaces the status line. On any other output, such as a log, it prints a
+// permanent line, but only if logInterval has passed since the previous line.
 func (p *Progress) Update(format string, args ...any) {
 	if IsTerminal(p.out) {
 		p.Status(format, args...)

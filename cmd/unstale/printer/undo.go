@@ -32,8 +32,8 @@ func (u *Undo) WriteText(out *Buffer) {
 	out.Printf("%d to restore, %d unchanged, %d cannot be restored.\n", counts[undo.Pending], counts[undo.Unchanged], counts[undo.Failed])
 }
 
-// writeChanges writes the pending changes as a diff, in which consecutive changes to the same location share a heading.
-// It mentions a change that needs no write only if it has a message for the user.
+// writeChanges writes the pending changes as a diff. Consecutive changes to the same location share a heading. A change
+// in the Unchanged state appears only if it has a message for the user.
 func writeChanges(out *Buffer, changes []*undo.Change) {
 	currentHeading := ""
 	for _, change := range changes {
@@ -52,7 +52,8 @@ func writeChanges(out *Buffer, changes []*undo.Change) {
 	}
 }
 
-// changeHeading names the object that a change creates, or the object and path to which it adds entries.
+// changeHeading returns the diff heading for a change. The heading names the object. If the change adds entries, the
+// heading also names their path.
 func changeHeading(change *undo.Change) string {
 	if change.Path == "" {
 		return fmt.Sprintf("Create %s:", describeObject(change.Object))

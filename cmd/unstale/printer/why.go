@@ -42,8 +42,11 @@ type AgentOutlook struct {
 	Message    string `json:"message"`
 }
 
-// WriteText writes whether the Node exists, its findings in each target, the storage and other objects that refer to it,
-// and what was and was not searched.
+// WriteText writes these sections:
+//   - whether the Node exists;
+//   - the node's findings in each target;
+//   - the storage and the other objects that refer to the node;
+//   - what was and was not searched.
 func (w *Why) WriteText(out *Buffer) {
 	w.writeContext(out)
 	if w.NodeCreated.IsZero() {
