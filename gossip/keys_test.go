@@ -189,7 +189,7 @@ func TestKeyRotation(t *testing.T) {
 // exercise that state.
 func rollOutKeys(t *testing.T, members []*testMember, load *requestLoad, keys ...string) {
 	t.Helper()
-	const minRequests = 20
+	const minRequests = 21
 	wantKeySet := mustParseKeys(t, keys...).Hash()
 	for _, updated := range members {
 		name := updated.config.Name
@@ -199,7 +199,10 @@ func rollOutKeys(t *testing.T, members []*testMember, load *requestLoad, keys ..
 			eventually(t, func() (bool, string) {
 				got, _ := observer.Member(name)
 				requests := load.completed.Load() - requestsBefore
-				return got.KeySet == wantKeySet && requests > minRequests, "the new key set has not propagated from " + name
+				if got.KeySet != wantKeySet {
+					return false, fmt.Sprintf("%s has not seen the new key set of %s", observer.config.Name, name)
+				}
+				return requests >= minRequests, fmt.Sprintf("only %d requests completed since %s was updated", requests, name)
 			})
 		}
 	}

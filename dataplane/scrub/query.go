@@ -216,8 +216,11 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 	return live
 }
 
-// fetchNodeState reads the host's network, the sandboxes and the node's pods into live, and stops at the first error. It adds
-// cachedPods to the listed pods, so that an IP counts as in use if either source shows it.
+// fetchNodeState reads the host's network, the sandboxes and the node's pods into live. If a container runtime is
+// configured, it then compares the sandboxes with the pods, to verify that the kubelet uses that runtime. It stops at the
+// first error, which includes a runtime that has none of the running pods.
+//
+// It adds cachedPods to the listed pods, so that an IP counts as in use if either source shows it.
 func (s *sources) fetchNodeState(ctx context.Context, live *liveState, cachedPods []podip.Pod) error {
 	var err error
 	live.network, err = s.host()

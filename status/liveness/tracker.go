@@ -162,8 +162,9 @@ func (t *Tracker) WatchErr() error {
 	return nil
 }
 
-// Source returns the Source for entries that follow the selected pods, or Nodes if selector is nil. It returns nil
-// if no target passed to NewTracker has that selector.
+// Source returns the Source that decides whether the entries of a target are alive. selector is the target's
+// LivenessSource. If it is nil, an entry lives as long as its Node. Otherwise, an entry lives as long as a selected pod
+// is on its node. Source returns nil if no target passed to NewTracker has that selector.
 func (t *Tracker) Source(selector *status.PodSelector) *Source {
 	if selector == nil {
 		return &Source{tracker: t, informer: t.nodes}

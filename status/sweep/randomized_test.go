@@ -48,12 +48,12 @@ func newSimulator(f *fixture, seed uint64) *simulator {
 	}
 }
 
-// mutateOneTimeIn changes a random node with a probability of 1/n. It either toggles whether the node is alive, or writes
-// an item for it.
-func (s *simulator) mutateOneTimeIn(n int) {
+// mutateWithProbability changes a random node with a probability between 0 and 1. It either toggles whether the node is
+// alive, or writes an item for the node.
+func (s *simulator) mutateWithProbability(probability float64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.rng.IntN(n) > 0 {
+	if s.rng.Float64() >= probability {
 		return
 	}
 	s.serial++
@@ -97,11 +97,11 @@ func (s *simulator) run() {
 
 	// Change the cluster before every sweep, and around some of the sweep's requests.
 	s.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{
-		Before: func(*http.Request) { s.mutateOneTimeIn(8) },
-		After:  func(*http.Request, int) { s.mutateOneTimeIn(8) },
+		Before: func(*http.Request) { s.mutateWithProbability(1.0 / 8) },
+		After:  func(*http.Request, int) { s.mutateWithProbability(1.0 / 8) },
 	}))
 	for range simulatedSweeps {
-		s.mutateOneTimeIn(1)
+		s.mutateWithProbability(1)
 		s.advanceClock()
 		s.expectSafeRemovals(func() { s.sweep() })
 	}

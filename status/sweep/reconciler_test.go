@@ -413,7 +413,7 @@ func (s fakeStore) Read(
 	return status.ReadInfo{}, nil
 }
 
-// Remove drops the items that the batch still allows to be removed. All items of a batch belong to one key.
+// Remove deletes each item of the batch whose write deadline has not passed. All items of a batch belong to one key.
 func (s fakeStore) Remove(_ context.Context, batch status.Batch) (map[string]verdict.Decision, error) {
 	outcomes := map[string]verdict.Decision{}
 	for _, it := range batch.Items {
@@ -422,7 +422,7 @@ func (s fakeStore) Remove(_ context.Context, batch status.Batch) (map[string]ver
 		}
 	}
 	key := types.NamespacedName{Name: batch.Items[0].Object.Name}
-	s[key] = slices.DeleteFunc(s[key], func(it *status.Item) bool { return outcomes[it.ID].Verdict != "" })
+	s[key] = slices.DeleteFunc(s[key], func(it *status.Item) bool { return outcomes[it.ID].Verdict == verdict.Remove })
 	return outcomes, nil
 }
 

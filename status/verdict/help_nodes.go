@@ -152,7 +152,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "UnhealthyTimeoutExceeded", Verdict: "Prune",
-			Meaning: "The Node is running, but it has had one of the conditions in `prune.unhealthyConditions` for the configured time. Deleting the Node terminates its machine.",
+			Meaning: "The Node is running, but it has had one of the conditions in `prune.unhealthyConditions` for the configured time. The pruner deletes the Node. It does so only if the infrastructure source sets `deletedWithNode` and the Node has a finalizer, through which the machine's controller then terminates the machine.",
 		},
 		{
 			Name: "Modified", Verdict: "Keep",

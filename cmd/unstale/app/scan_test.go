@@ -441,12 +441,12 @@ func TestDiscoveryExcludesAliases(t *testing.T) {
 	f.server.CreateNodes(t, other)
 	crd := f.installWidgets()
 
-	// After four Node names come three aliases: a hostname label, a name cut to 45 characters (a prefix counts from
-	// 40), and an IP, which could belong to any Node.
+	// After four Node names come three aliases: a hostname label, a truncated name, and an IP, which could belong to any
+	// Node. A truncated name is recognized if it keeps at least the first 40 characters of a Node's name.
 	names := []string{f.nodes[0], f.nodes[1], long, other, hostname, long[:45], "192.0.2.1", "gone-1"}
 	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join(names, ", ")+"]}")
 
-	// Only gone-1 is stale.
+	// Only gone-1 is stale, so the row for the Widget has 1 in the STALE column and 8 in the TOTAL column.
 	runCLI(t, "-n", f.namespace, "--kubeconfig", f.kubeconfig).
 		expect(t, exitOK, "7 of 8 names are existing Nodes", "1      8  Widget")
 	runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "7 of 8 names")

@@ -99,9 +99,10 @@ func TestNodeWithoutAgentIsCleanedAfterGracePeriod(t *testing.T) {
 // interval is a period of time. end is zero while it lasts.
 type interval struct{ start, end time.Time }
 
-// overlaps reports whether the interval starts before to and ends after from, or has not ended.
-func (i interval) overlaps(from, to time.Time) bool {
-	return i.start.Before(to) && (i.end.IsZero() || i.end.After(from))
+// overlaps reports whether any part of the interval lies within the given period.
+func (i interval) overlaps(periodStart, periodEnd time.Time) bool {
+	ongoing := i.end.IsZero()
+	return i.start.Before(periodEnd) && (ongoing || i.end.After(periodStart))
 }
 
 // timeline lists the intervals in which something existed.
