@@ -2,8 +2,8 @@
 # $XDG_CACHE_HOME/unstale or ~/.cache/unstale.
 
 .DEFAULT_GOAL := help
-.PHONY: help build licenses image chart release demo test test-race test-norace test-compat test-dockerfile test-windows \
-	test-release e2e lint generate screenshots bench mutants fuzz cover controlplane clean
+.PHONY: help build licenses image chart release demo test test-race test-norace test-chart test-integration test-scale \
+	test-compat test-dockerfile test-windows test-release e2e lint generate screenshots bench mutants fuzz cover controlplane clean
 
 # --abbrev is fixed because git's default depends on the size of the clone, and builds must be reproducible.
 VERSION := $(shell git describe --tags --always --dirty --abbrev=12 2>/dev/null || echo dev)
@@ -48,6 +48,7 @@ RACE = -race
 RACE_PACKAGES = agent agent/controller agent/kernel agent/server dataplane/cri dataplane/scrub gossip gossip/transport status/liveness status/noderecovery status/sweep
 # -count=1 disables the test cache, which misses files that only a subprocess reads, such as the chart's templates.
 TEST_FLAGS = -count=1 -timeout 25m $(KERNEL_TAGS) $(ARGS)
+HALF_OF_CPUS = $$((($$(getconf _NPROCESSORS_ONLN) + 1) / 2))
 space := $(subst ,, )
 comma := ,
 
@@ -95,19 +96,29 @@ test: controlplane ## Run the unit and integration tests (ARGS is passed to go t
 	test/tools/preflight.sh promtool || skip "the alert and dashboard tests"; \
 	test/tools/preflight.sh chromium || skip "the browser test"; \
 	test/tools/preflight.sh root && test/tools/preflight.sh $(KERNEL_TOOLS) || skip "the kernel tests" KERNEL_TAGS=; \
-	echo "Running the tests. This takes about 8 minutes on 2 cores, plus compilation." >&2; \
-	$(MAKE_COMMAND) --no-print-directory --jobs=2 test-race test-norace $$overrides
+	echo "Running the tests. This takes about 10 minutes on 2 cores, plus compilation." >&2; \
+	$(MAKE_COMMAND) --no-print-directory --jobs=2 test-race test-norace test-chart test-integration $$overrides && \
+	$(MAKE_COMMAND) --no-print-directory test-scale $$overrides
 
-# The two halves run concurrently. Each package starts its own API servers, so more parallelism starves them of CPU.
+# Two of these four groups run at a time. Each package starts its own API servers, so more parallelism starves them of CPU.
 test-race:
 	@$(TEST_ENV) CGO_ENABLED=$(if $(RACE),1,0) go test $(RACE) $(TEST_FLAGS) $(addprefix ./,$(RACE_PACKAGES))
 
-# The agent's scale tests are too slow for the race detector, and are tagged !race.
-# Their names must match the -run pattern below. dataplane/scrub runs all of its seeds only without the race detector.
 test-norace:
-	@$(TEST_ENV) go test -p $$((($$(getconf _NPROCESSORS_ONLN) + 1) / 2)) $(TEST_FLAGS) $$(go list ./... | grep -vE '/unstale/($(subst $(space),|,$(RACE_PACKAGES)))$$')
-	@$(if $(RACE),$(TEST_ENV) go test -run 'Scale' $(TEST_FLAGS) ./agent)
+	@$(TEST_ENV) go test -p $(HALF_OF_CPUS) $(TEST_FLAGS) $$(go list ./... | grep -v /test/integration/ | grep -vE '/unstale/($(subst $(space),|,$(RACE_PACKAGES)))$$')
+
+test-chart:
+	@$(TEST_ENV) go test $(TEST_FLAGS) ./test/integration/chart
+
+# dataplane/scrub runs all of its seeds only without the race detector.
+test-integration:
+	@$(TEST_ENV) go test -p $(HALF_OF_CPUS) $(TEST_FLAGS) $$(go list ./test/integration/... | grep -v '/chart$$')
 	@$(if $(RACE),$(TEST_ENV) go test -run 'TestRandomized|TestEnforceIsNoWorse' $(TEST_FLAGS) ./dataplane/scrub)
+
+# The agent's scale tests are too slow for the race detector, and are tagged !race. Their names must match the -run
+# pattern below. They run after all other tests, because they need both CPUs.
+test-scale:
+	@$(if $(RACE),$(TEST_ENV) go test -run 'Scale' $(TEST_FLAGS) ./agent)
 
 test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34
 	@test/tools/preflight.sh go
