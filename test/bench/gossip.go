@@ -218,7 +218,12 @@ func (f *gossipFixture) memberNames() []string { return slices.Sorted(maps.Keys(
 func (f *gossipFixture) waitForConvergence(ctx context.Context, names []string) (time.Duration, error) {
 	start := time.Now()
 	condition := fmt.Sprintf("%d members converge", len(names))
+	lastLogged := start
 	err := pollUntil(ctx, condition, gossipTimeout, 100*time.Millisecond, func() (bool, error) {
+		if time.Since(lastLogged) >= progressInterval {
+			f.logConvergence(names)
+			lastLogged = time.Now()
+		}
 		for _, name := range names {
 			if f.members[name].Stats().Members != len(names) {
 				return false, nil
@@ -227,6 +232,28 @@ func (f *gossipFixture) waitForConvergence(ctx context.Context, names []string) 
 		return true, nil
 	})
 	return time.Since(start), err
+}
+
+// logConvergence logs how far the named members are from converging. Members that see a departure although all are
+// running have timed out on probes, which indicates that the CPUs are overloaded.
+func (f *gossipFixture) logConvergence(names []string) {
+	var converged, withDepartures, unhealthy int
+	smallestView := len(names)
+	for _, name := range names {
+		stats := f.members[name].Stats()
+		smallestView = min(smallestView, stats.Members)
+		if stats.Members == len(names) {
+			converged++
+		}
+		if stats.Health > 0 {
+			unhealthy++
+		}
+		if len(f.members[name].Departures()) > 0 {
+			withDepartures++
+		}
+	}
+	f.logf("%d of %d members have converged; the smallest view has %d members; %d see departures; %d have failed probes",
+		converged, len(names), smallestView, withDepartures, unhealthy)
 }
 
 // timeDetection calls depart, which must make the named member crash or leave. It returns one sample per remaining
