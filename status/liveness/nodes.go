@@ -52,7 +52,7 @@ func (a nodeAPI) ListWithContext(ctx context.Context, opts metav1.ListOptions) (
 	// Drop the other metadata now, because the Reflector keeps all pages in memory until the list is complete.
 	for i, node := range list.Items {
 		if a.visit != nil {
-			a.visit(&node)
+			a.visit(&list.Items[i])
 		}
 		list.Items[i].ObjectMeta = metav1.ObjectMeta{
 			Name:   node.Name,
