@@ -1077,7 +1077,7 @@ rook:
       node: {}
     mode: Enforce
     name: rook-node-daemons
-    namespace: rook-ceph
+    namespace: ""
     nodeName:
       field: ""
       label: node_name
