@@ -158,9 +158,9 @@ func splitPattern(pattern *regexp.Regexp) (prefix, suffix string, ok bool) {
 	return prefix, suffix, true
 }
 
-// isNearQualifiedNameLimit reports whether the name part of a finalizer or key, which follows the optional "prefix/",
+// IsNearQualifiedNameLimit reports whether the name part of a finalizer or key, which follows the optional "prefix/",
 // is at or just below its limit of 63 characters.
-func isNearQualifiedNameLimit(qualifiedName string) bool {
+func IsNearQualifiedNameLimit(qualifiedName string) bool {
 	_, name, hasPrefix := strings.Cut(qualifiedName, "/")
 	if !hasPrefix {
 		name = qualifiedName

@@ -201,7 +201,7 @@ func (p *EntryPath) mayBeTruncated(key *string, entry json.RawMessage) bool {
 	case !p.inMetadata():
 		return false
 	case p.NodeField == nil: // the name is in a finalizer or a key
-		return isNearQualifiedNameLimit(p.nodeText(key, entry))
+		return IsNearQualifiedNameLimit(p.nodeText(key, entry))
 	case p.Path.String() == LabelsPath: // the name is in a label value
 		return len(entry) >= TruncatedLabelLength // counting the JSON quotes errs toward keeping the entry
 	default:

@@ -42,6 +42,8 @@ type Options struct {
 	Tracker *liveness.Tracker
 	// OnResource is optionally called before the resource at the given index is read.
 	OnResource func(index int)
+	// OnTargetHint is optionally called for a target that was read completely, but that appears to be misconfigured.
+	OnTargetHint func(target, hint string)
 }
 
 // Cluster evaluates the targets and storage, and searches all other custom resources. A resource that cannot be read is
@@ -80,37 +82,45 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 }
 
 // scanResource returns the findings for one resource:
-//   - one for each discovered location that has stale entries;
-//   - one for each of the resource's targets that has stale or unverified entries.
+//   - one for each of the resource's targets that has stale or unverified entries;
+//   - one for each discovered location with stale entries that no target has evaluated.
 //
 // It adds the names of deleted nodes to deletedNodes. It fails only if a target is invalid.
 func (s *search) scanResource(ctx context.Context, resource kube.APIResource, deletedNodes sets.Set[string]) ([]Finding, error) {
 	var findings []Finding
-	for _, location := range s.discoverLocations(ctx, resource) {
+	var evaluations []*evaluation
+	for _, target := range s.Targets {
+		if target.Resource.GroupResource() != resource.GroupResource() {
+			continue
+		}
+		report, err := s.planTarget(ctx, target, resource)
+		if err != nil {
+			return nil, err
+		}
+		evaluations = append(evaluations, newEvaluation(target, &report, s.nodes))
+		finding := s.summarizeReport(target, resource, &report, deletedNodes)
+		if finding.Stale > 0 || finding.Unverified > 0 {
+			findings = append(findings, finding)
+		}
+	}
+
+	for _, location := range s.discoverLocations(ctx, resource, evaluations) {
+		names := location.Existing + len(location.Stale)
+		location.excludeEvaluated(evaluations)
+		if len(location.Stale) == 0 {
+			continue
+		}
 		deletedNodes.Insert(location.Stale...)
 		findings = append(findings, Finding{
 			Resource:      resource.String(),
 			Location:      location.Describe(resource),
 			Entries:       location.Entries,
 			Stale:         location.StaleEntries,
-			Names:         location.Existing + len(location.Stale),
+			Names:         names,
 			ExistingNames: location.Existing,
 			Uncertain:     location.Uncertain,
 			HasStatus:     resource.HasStatus,
 		})
-	}
-
-	for _, target := range s.Targets {
-		if target.Resource.GroupResource() != resource.GroupResource() {
-			continue
-		}
-		finding, err := s.evaluateTarget(ctx, target, resource, deletedNodes)
-		if err != nil {
-			return nil, err
-		}
-		if finding.Stale > 0 || finding.Unverified > 0 {
-			findings = append(findings, finding)
-		}
 	}
 	return findings, nil
 }
@@ -119,6 +129,7 @@ func (s *search) scanResource(ctx context.Context, resource kube.APIResource, de
 var scanExclusions = []string{
 	"other built-in resources, such as Pods, ConfigMaps and Endpoints",
 	"spec, labels and annotations, unless a target covers them",
+	"lists within list items, and the fields of per-node objects that a target covers",
 }
 
 // search holds the state that is shared by the resources of one scan.
@@ -176,14 +187,14 @@ func (s *search) recordSkipped() {
 	}
 }
 
-// recordRead records a resource as checked by the given method, or as not checked if err is not nil. It ignores
-// duplicates.
-func (s *search) recordRead(resource kube.APIResource, method Method, err error) {
+// recordRead records a resource as checked by the given method, or as not checked if err is not nil. namespace is the
+// namespace that was read, or "" for all namespaces. It ignores duplicates.
+func (s *search) recordRead(resource kube.APIResource, namespace string, method Method, err error) {
 	if err != nil {
 		s.addNotChecked(resource.Kind, err)
 		return
 	}
-	checked := Checked{Resource: resource.String(), Method: method}
+	checked := Checked{Resource: resource.String(), Namespace: namespace, Method: method}
 	if !slices.Contains(s.checked, checked) {
 		s.checked = append(s.checked, checked)
 	}
@@ -215,65 +226,33 @@ func isThirdParty(resource kube.APIResource) bool {
 	return resource.IsCustom() && resource.Group != v1alpha1.SweepReports.Group
 }
 
-// discoverLocations searches a third-party resource heuristically, and returns the locations with stale names. It
-// leaves out the locations that a target covers. It records in the coverage whether the resource was read completely.
+// discoverLocations searches a third-party resource heuristically, and returns the locations that appear to hold node
+// names. It records in the coverage whether the resource was checked completely.
 //
-// discoverLocations reads nothing if the resource is built in or out of scope, or if the cluster has too few Nodes to
-// recognize node names.
-func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource) []Location {
-	if !s.nodes.supportDiscovery() {
+// discoverLocations reads nothing in these cases:
+//   - The cluster has too few Nodes to recognize node names.
+//   - The resource is built in, or out of scope.
+//   - One of the evaluations has attributed every object to a node. Per-node objects can be numerous and large.
+func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource, evaluations []*evaluation) []Location {
+	if !s.nodes.supportDiscovery() || !isThirdParty(resource) || !s.Includes(resource) {
 		return nil
 	}
-	if !isThirdParty(resource) || !s.Includes(resource) {
-		return nil
-	}
-	// Skip a resource whose objects a target covers, because per-node objects can be numerous and large.
-	allObjects := &Location{Path: objectNamesPath}
-	if s.isCovered(resource, allObjects) {
+	if slices.ContainsFunc(evaluations, func(e *evaluation) bool { return e.coversAllObjects(s.Scope) }) {
 		return nil
 	}
 
-	locations, complete, err := Find(ctx, s.client, s.nodes, resource, s.Scope)
-	if err == nil && !complete {
+	found, err := Find(ctx, s.client, s.nodes, resource, s.Scope)
+	if err == nil && !found.Complete {
 		err = errors.New("too large to read completely")
 	}
-	s.recordRead(resource, MethodDiscovery, err)
+	s.recordRead(resource, s.Namespace, MethodDiscovery, err)
+	if found.HasShortenedFinalizers {
+		s.addNotChecked(resource.Kind, errors.New("finalizers that may hold a truncated or hashed node name"))
+	}
 
 	nodeSource := s.Tracker.Source(nil) // without a pod selector, the source tracks Nodes
-	var uncovered []Location
-	for _, location := range locations {
-		location.ExcludeAliases(nodeSource)
-		if len(location.Stale) > 0 && !s.isCovered(resource, &location) {
-			uncovered = append(uncovered, location)
-		}
+	for i := range found.Locations {
+		found.Locations[i].ExcludeAliases(nodeSource)
 	}
-	return uncovered
-}
-
-// isCovered reports whether one target covers a location in every object that has the location. A partly covered
-// location counts as not covered, because reporting entries twice is better than missing them.
-func (s *search) isCovered(resource kube.APIResource, location *Location) bool {
-	for i := range s.Targets {
-		target := &s.Targets[i]
-		if target.Resource.GroupResource() != resource.GroupResource() || !s.selectsObjectsOf(target, location) {
-			continue
-		}
-		// A target of objects covers every location within them.
-		if target.Objects != nil || slices.ContainsFunc(target.Paths, location.isSelectedBy) {
-			return true
-		}
-	}
-	return false
-}
-
-// selectsObjectsOf reports whether a target is certain to select every scanned object that has the location. The target
-// must have the same label selector as the scan, and one of these must be true:
-//   - The target has the same namespace as the scan, and is not limited to certain names.
-//   - The location is in a single object, and the target selects that object. For several objects, location.Object is
-//     empty.
-func (s *search) selectsObjectsOf(target *status.Target, location *Location) bool {
-	isObjectNamespace := target.Namespace != "" && target.Namespace == location.Object.Namespace
-	coversNamespace := target.Namespace == s.Namespace || isObjectNamespace
-	coversName := len(target.Names) == 0 || slices.Contains(target.Names, location.Object.Name)
-	return coversNamespace && coversName && target.LabelSelector == s.LabelSelector
+	return found.Locations
 }

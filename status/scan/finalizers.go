@@ -48,6 +48,19 @@ func (s *scanner) finalizerLocations() []Location {
 	return locations
 }
 
+// hasShortenedFinalizers reports whether any finalizer is at the length limit, and contains no name of an existing Node.
+func (s *scanner) hasShortenedFinalizers() bool {
+	for finalizer := range s.finalizers {
+		if !document.IsNearQualifiedNameLimit(finalizer) {
+			continue
+		}
+		if _, namesNode := s.cutNodeName(finalizer); !namesNode {
+			return true
+		}
+	}
+	return false
+}
+
 // cutNodeName finds the longest name of an existing Node that a finalizer contains between separators, and returns the
 // text around it. ok is false if there is no such name.
 func (s *scanner) cutNodeName(finalizer string) (around affixes, ok bool) {

@@ -66,20 +66,27 @@ func collectNodes(ctx context.Context, listNodes nodeLister, visit nodeVisitor) 
 	return nodes, nil
 }
 
+// FindResult is the result of Find.
+type FindResult struct {
+	// Locations lists the fields that appear to hold node names, sorted by path.
+	Locations []Location
+	// Complete is false if Find stopped early. Locations then describes only the objects that were read.
+	Complete bool
+	// HasShortenedFinalizers is true if a finalizer is at the length limit and names no existing Node. It may hold a
+	// truncated or hashed node name, which Find cannot attribute to a node.
+	HasShortenedFinalizers bool
+}
+
 // Find lists a resource and returns the locations that appear to hold node names: maps and lists in the status,
-// finalizers, or the names of the objects.
-//
-// Find stops early after 64 MiB, or if the resource has too many distinct names. It then returns complete=false, and
-// the locations describe only the objects read so far.
-func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource,
-	scope Scope) (locations []Location, complete bool, err error) {
+// finalizers, or the names of the objects. It stops early after 64 MiB, or if the resource has too many distinct names.
+func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource, scope Scope) (FindResult, error) {
 	s := newScanner(nodes)
 	bytesRead := 0
-	complete = true
+	complete := true
 
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: scope.Namespace}
 	opts := metav1.ListOptions{LabelSelector: scope.LabelSelector, Limit: pageSize}
-	err = kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error {
+	err := kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error {
 		bytesRead += len(*raw)
 		if bytesRead > maxBytesPerResource || s.tracked > maxTrackedNames {
 			complete = false
@@ -93,7 +100,7 @@ func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.A
 		return nil
 	})
 	if err != nil {
-		return nil, false, err
+		return FindResult{}, err
 	}
-	return s.locations(), complete, nil
+	return FindResult{Locations: s.locations(), Complete: complete, HasShortenedFinalizers: s.hasShortenedFinalizers()}, nil
 }

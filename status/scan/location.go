@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -75,19 +76,23 @@ func (l *Location) HasValidPattern() bool {
 	return len(path.Validate(nil)) == 0
 }
 
-// isSelectedBy reports whether a target's path selects all stale entries of the location. The two paths must be equal.
-// If the target's path has a pattern, the pattern must also match every stale entry, because a target does not report
-// entries that do not match.
-func (l *Location) isSelectedBy(path document.EntryPath) bool {
-	if path.Path.String() != l.Path {
-		return false
-	}
+// excludeEvaluated removes the entries that targets have evaluated from l.Stale and l.StaleEntries, so that a scan counts
+// each entry once. A name stays in l.Stale if the targets have missed any of its entries.
+func (l *Location) excludeEvaluated(evaluations []*evaluation) {
+	var missedNames []string
 	for _, name := range l.Stale {
-		if document.FirstGroup(path.Pattern, l.Prefix+name+l.Suffix) == "" {
-			return false
+		objects := sets.New[string]() // several targets may have evaluated the same object
+		for _, e := range evaluations {
+			objects.Insert(e.objectsWithEntry(l, name)...)
+		}
+
+		evaluated := min(len(objects), l.entries[name])
+		l.StaleEntries -= evaluated
+		if evaluated < l.entries[name] {
+			missedNames = append(missedNames, name)
 		}
 	}
-	return true
+	l.Stale = missedNames
 }
 
 // ExcludeAliases removes the names that may identify an existing Node from l.Stale, and counts them as existing. Such

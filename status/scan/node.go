@@ -81,15 +81,17 @@ func Node(ctx context.Context, client *kube.Client, name string, reports []statu
 
 	matcher := newNameMatcher(name, s.nodes)
 	for _, resource := range opts.Resources {
-		if hasSuccessfulReport(reports, resource) {
-			s.recordRead(resource, MethodTarget, nil)
+		for _, target := range opts.Targets {
+			if target.Resource.GroupResource() == resource.GroupResource() && hasSuccessfulReport(reports, target.Name) {
+				s.recordRead(resource, target.Namespace, MethodTarget, nil)
+			}
 		}
 		isSearched := isThirdParty(resource) || isSearchedBuiltIn(resource.GroupResource())
 		if !isSearched || !s.Includes(resource) {
 			continue
 		}
 		references, err := s.findReferences(ctx, resource, matcher, explainedPaths(reports, resource, name))
-		s.recordRead(resource, MethodSearch, err)
+		s.recordRead(resource, s.Namespace, MethodSearch, err)
 		result.References = append(result.References, references...)
 	}
 
@@ -99,10 +101,10 @@ func Node(ctx context.Context, client *kube.Client, name string, reports []statu
 	return result, ctx.Err()
 }
 
-// hasSuccessfulReport reports whether at least one target of a resource was evaluated completely.
-func hasSuccessfulReport(reports []status.TargetReport, resource kube.APIResource) bool {
+// hasSuccessfulReport reports whether the named target was evaluated completely.
+func hasSuccessfulReport(reports []status.TargetReport, target string) bool {
 	return slices.ContainsFunc(reports, func(report status.TargetReport) bool {
-		return report.Resource == resource.GroupResource() && report.State == status.OK
+		return report.Target == target && report.State == status.OK
 	})
 }
 

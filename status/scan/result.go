@@ -114,7 +114,9 @@ const (
 type Checked struct {
 	// Resource is the plural name and the API group.
 	Resource string `json:"resource"`
-	Method   Method `json:"method"`
+	// Namespace is set if only one namespace was read, because the scan or a target is limited to it.
+	Namespace string `json:"namespace,omitempty"`
+	Method    Method `json:"method"`
 }
 
 // NotChecked identifies a kind, an API group or a class of resources that was skipped or could not be read completely.

@@ -24,18 +24,27 @@ func IsBlocked(f *verdict.Finding) bool {
 	return f.Verdict == verdict.Keep && !notStaleReasons.Has(f.Reason)
 }
 
-// evaluateTarget plans a sweep of a target without writing anything, and returns a finding that counts its entries. It
-// adds the names of the target's deleted nodes to deletedNodes. It fails only if the target is invalid; a failed read is
-// recorded as not checked.
-func (s *search) evaluateTarget(ctx context.Context, target status.Target, resource kube.APIResource,
-	deletedNodes sets.Set[string]) (Finding, error) {
+// planTarget evaluates a target without writing anything, and returns a report with all of its findings. It fails only
+// if the target is invalid; a failed read is recorded as not checked.
+func (s *search) planTarget(ctx context.Context, target status.Target, resource kube.APIResource) (status.TargetReport, error) {
 	reconciler, err := sweep.NewReconciler(s.client, s.Tracker, target, sweep.Options{AllFindings: true})
 	if err != nil {
-		return Finding{}, err
+		return status.TargetReport{}, err
 	}
 	report := reconciler.Plan(ctx)
-	s.recordRead(resource, MethodTarget, errorFromReport(&report))
+	s.recordRead(resource, target.Namespace, MethodTarget, errorFromReport(&report))
 
+	hasHint := report.State == status.OK && report.Message != ""
+	if hasHint && s.OnTargetHint != nil {
+		s.OnTargetHint(target.Name, report.Message)
+	}
+	return report, nil
+}
+
+// summarizeReport returns a finding that counts the entries in a target's report. It adds the names of the target's
+// deleted nodes to deletedNodes.
+func (s *search) summarizeReport(target status.Target, resource kube.APIResource, report *status.TargetReport,
+	deletedNodes sets.Set[string]) Finding {
 	summary := Finding{
 		Target:     target.Name,
 		Resource:   resource.String(),
@@ -69,7 +78,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, resou
 		summary.Entries = entriesInStaleObjects
 	}
 	summary.Location = describeTarget(&target, resource, staleObjects)
-	return summary, nil
+	return summary
 }
 
 // entryState determines how an entry or object of a target is counted in a Finding.

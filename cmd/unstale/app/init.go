@@ -68,10 +68,11 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 	if err != nil {
 		return "", err
 	}
-	locations, complete, err := scan.Find(ctx, client, nodes, resource, scope)
+	found, err := scan.Find(ctx, client, nodes, resource, scope)
 	if err != nil {
 		return "", kube.Explain(err)
 	}
+	locations := found.Locations
 	if len(locations) == 0 {
 		return "", fmt.Errorf("no per-node entries were found in %s; discovery needs at least two existing Nodes in one location, among names that resemble theirs; to find a specific node, use the why command", resource)
 	}
@@ -85,7 +86,7 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 	for i := range locations {
 		// An alias of an existing Node, such as its hostname, is not stale.
 		locations[i].ExcludeAliases(liveNodes)
-		if !complete { // the unread objects may hold names that are not node names
+		if !found.Complete { // the unread objects may hold names that are not node names
 			locations[i].Uncertain = true
 		}
 	}

@@ -50,6 +50,12 @@ func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error 
 	opts.OnResource = func(i int) {
 		c.progress.Status("Reading resource %d of %d: %s", i+1, len(opts.Resources), opts.Resources[i])
 	}
+	opts.OnTargetHint = func(target, hint string) {
+		// The paths of a preset are known to be right. They are empty until the product has written per-node state.
+		if !c.isPresetTarget(target) {
+			c.addWarning(fmt.Errorf("target %s: %s", target, hint))
+		}
+	}
 	result, err := scan.Cluster(cmd.Context(), c.client, opts)
 	c.progress.Clear()
 	if err != nil {
@@ -84,6 +90,12 @@ func (c *cluster) argumentFor(target string) string {
 	return target
 }
 
+// isPresetTarget reports whether the named target comes from a preset, rather than from the user's configuration.
+func (c *cluster) isPresetTarget(target string) bool {
+	preset, ok := presetForTarget(target)
+	return ok && slices.Contains(c.cfg.Presets, preset.Name)
+}
+
 // scanHints suggests the commands to run next, given the result of a scan. It suggests none if the scan found nothing.
 func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
 	if len(result.Findings) == 0 && len(result.Storage) == 0 {
@@ -100,6 +112,9 @@ func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
 	hasTarget := func(f scan.Finding) bool { return f.Target != "" }
 	if slices.ContainsFunc(result.Findings, hasTarget) {
 		hints = append(hints, c.newHint("List the entries of presets and targets, with reasons", "plan"))
+	}
+	if slices.ContainsFunc(result.Findings, func(f scan.Finding) bool { return f.Unverified > 0 }) {
+		hints = append(hints, c.newHint("If the unverified names are node names, list what a sweep would remove", "plan", "--trusted"))
 	}
 	isRemovable := func(f scan.Finding) bool {
 		unblocked := f.Stale - f.Blocked // Blocked counts the stale entries that a sweep would keep

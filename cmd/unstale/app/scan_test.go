@@ -45,7 +45,8 @@ func TestScan(t *testing.T) {
 	f.runWithPresets().expect(t, exitOK, "Not checked (discovery needs at least 2 Nodes)")
 	server.CreateNodes(t, live[1:]...)
 	f.runWithPresets().
-		expect(t, exitOK, "8 nodes", "No stale entries were found", "Never searched: ").
+		expect(t, exitOK, "8 nodes", "No stale entries were found", "Never searched: lists within list items",
+			"Checked in one namespace only: daemonsets.apps in kube-system, jobs.batch in trivy-system").
 		expectAbsent(t, "Not checked")
 
 	f.applyPresetResources()
@@ -61,7 +62,7 @@ func TestScan(t *testing.T) {
 	// This preset's state can hold zone names as well as node names. The scan therefore counts only names that it has
 	// seen as Nodes.
 	presets.Apply(t, server, "ovn-kubernetes")
-	f.runWithPresets().expect(t, exitOK, "Not counted, because the name was never observed as a Node")
+	f.runWithPresets().expect(t, exitOK, "Unverified, because the name was never observed as a Node")
 }
 
 // scanFixture is the cluster of TestScan.
@@ -322,7 +323,9 @@ func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
 	target := widgetTarget(crd, "widgets", "nodeName: {name: {}}")
 	f.configure("objects:\n" + strings.Replace(target, "trusted: true", "trusted: false", 1))
 	f.applyWidgetWithMetadata(crd, "default-settings", "finalizers: [example.com/in-use]", "")
-	f.run("-n", f.namespace).expect(t, exitOK, "No stale entries", "Not counted").expectAbsent(t, "deleted node", "Blocked by")
+	f.run("-n", f.namespace).
+		expect(t, exitOK, "Found 1 entry that may be stale", "Unverified, because").
+		expectAbsent(t, "deleted node", "Blocked by", "No stale entries")
 }
 
 // createPool generates the given numbers of live and deleted node names, and creates Nodes for the live ones. The names
@@ -359,6 +362,9 @@ func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 	// The configuration from init mentions even the last deleted node, but does not trust the names.
 	f.config = writeFile(t, runCLI(t, "init", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, deleted[499]).stdout)
 	f.run("plan").expect(t, exitOK, "Keep UnknownName 500").expectAbsent(t, "Remove ")
+	f.run("-n", f.namespace).
+		expect(t, exitOK, "Found 500 entries that may be stale", "unstale plan --trusted").
+		expectAbsent(t, "No stale entries")
 	f.run("plan", "--trusted").expect(t, exitOK, "Keep NodeExists 3, Remove NodeNotFound 500")
 }
 
@@ -473,6 +479,65 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	for _, args := range [][]string{nil, {"why", "gone-1"}} {
 		f.run(append(args, "-n", f.namespace)...).expect(t, exitOK, "Not checked (version v2 of")
 	}
+}
+
+// TestScanReportsEntriesOfMisconfiguredTarget verifies that a target that looks for the node name in the wrong place
+// causes a warning, and does not hide stale state from discovery.
+func TestScanReportsEntriesOfMisconfiguredTarget(t *testing.T) {
+	f := newFixture(t)
+	live, deleted := f.createPool(2, 1)
+	nodes := slices.Concat(live, deleted)
+	shared := f.installWidgets()
+	f.applyWidget(shared, "shared", "status: {nodes: ["+repeatForNodes("{name: NODE}", ", ", nodes)+"]}")
+	perNode := f.installWidgets()
+	for _, node := range nodes {
+		f.applyWidget(perNode, node, "")
+	}
+
+	// The list items have no field "node", and the objects have no label "node".
+	f.configure("entries:\n" + widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: node}]") +
+		"objects:\n" + widgetTarget(perNode, "objects", "nodeName: {label: node}"))
+	f.run("-n", f.namespace).expect(t, exitOK,
+		"1 deleted node left 2 entries behind:",
+		"Widget "+f.namespace+"/shared, status.nodes",
+		"Widget objects",
+		"target list: no entry of status.nodes names a node",
+		"target objects: no object names a node")
+
+	// Once the targets are right, they report the same two entries, and discovery does not repeat them.
+	f.configure("entries:\n" + widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: name}]") +
+		"objects:\n" + widgetTarget(perNode, "objects", "nodeName: {name: {}}"))
+	f.run("-n", f.namespace).
+		expect(t, exitOK, "1 deleted node left 2 entries behind:").
+		expectAbsent(t, "(discovered)", "Warning")
+}
+
+// TestScanCountsPartlyCoveredEntriesOnce verifies the total if a target selects only one of two Widgets that have an
+// entry of the same deleted node.
+func TestScanCountsPartlyCoveredEntriesOnce(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	for _, name := range []string{"selected", "other"} {
+		f.applyWidget(crd, name, fmt.Sprintf("status: {nodes: {%s: 1, %s: 1, gone-1: 1}}", f.nodes[0], f.nodes[1]))
+	}
+	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [selected]"))
+	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
+}
+
+// TestScanReportsShortenedFinalizersAsNotChecked verifies that the scan mentions a finalizer that it cannot attribute to
+// a node, because its writer has cut the node name to fit the limit of 63 characters.
+func TestScanReportsShortenedFinalizersAsNotChecked(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.configure("")
+	const notChecked = "Not checked (finalizers that may hold a truncated or hashed node name): Widget"
+
+	f.applyWidgetWithMetadata(crd, "short", "finalizers: ["+f.nodes[0]+"-deleted]", "")
+	f.run("-n", f.namespace).expect(t, exitOK).expectAbsent(t, notChecked)
+
+	const longName = "worker-1.general-purpose.europe-west4-a.c.example-project.internal"
+	f.applyWidgetWithMetadata(crd, "long", "finalizers: ["+longName[:55]+"-deleted]", "")
+	f.run("-n", f.namespace).expect(t, exitOK, notChecked)
 }
 
 // TestScanTotalMatchesLocation verifies the TOTAL column of a row that names one Widget. The total must not include the

@@ -4,7 +4,10 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"unicode/utf8"
+
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/scan"
@@ -33,12 +36,16 @@ func (s *Scan) WriteText(out *Buffer) {
 	out.Printf("Checked %s against %s. Nothing was changed.\n", Count(s.ResourceTypes, "resource type"), Count(s.Nodes, "node"))
 
 	withStaleEntries := slices.DeleteFunc(slices.Clone(s.Findings), func(f scan.Finding) bool { return f.Stale == 0 })
-	// Do not call the cluster clean if nothing could be checked, or if storage findings follow.
-	isClean := len(withStaleEntries) == 0 && s.ResourceTypes > 0 && len(s.Storage) == 0
+	unverified := 0
+	for _, f := range s.Findings {
+		unverified += f.Unverified
+	}
 	switch {
 	case len(withStaleEntries) > 0:
 		s.writeStaleEntries(out, withStaleEntries)
-	case isClean:
+	case unverified > 0:
+		out.Printf("Found %s that may be stale, but could not be verified.\n", Count(unverified, "entry"))
+	case s.ResourceTypes > 0 && len(s.Storage) == 0: // something was checked, and no storage findings follow
 		out.Printf("No stale entries were found in the resources that were checked.\n")
 	}
 	s.writeBlockers(out)
@@ -51,10 +58,10 @@ func (s *Scan) WriteText(out *Buffer) {
 	for _, f := range s.Findings {
 		if f.Unverified > 0 {
 			entries := Count(f.Unverified, "entry")
-			out.Printf("Not counted, because the name was never observed as a Node: %s in %s.\n", entries, f.Resource)
+			out.Printf("Unverified, because the name was never observed as a Node: %s in %s.\n", entries, f.Resource)
 		}
 	}
-	writeCoverage(out, &s.Coverage)
+	writeCoverage(out, &s.Coverage, s.Namespace)
 	s.writeWarnings(out)
 	writeHints(out, s.Hints)
 }
@@ -140,21 +147,49 @@ var methodDescriptions = []struct {
 	{scan.MethodSearch, "search in metadata, spec and status"},
 }
 
-// writeCoverage writes what was checked, what could not be checked, and what is never searched.
-func writeCoverage(out *Buffer, coverage *scan.Coverage) {
-	resourcesByMethod := map[scan.Method]int{}
-	for _, checked := range coverage.Checked {
-		resourcesByMethod[checked.Method]++
-	}
+// writeCoverage writes what was checked, what could not be checked, and what is never searched. namespace is the
+// namespace to which the user limited the command, if any.
+func writeCoverage(out *Buffer, coverage *scan.Coverage, namespace string) {
 	for _, description := range methodDescriptions {
-		if count := resourcesByMethod[description.method]; count > 0 {
-			out.Printf("Checked (%s): %s\n", description.text, Count(count, "resource type"))
+		resources := sets.New[string]()
+		for _, checked := range coverage.Checked {
+			if checked.Method == description.method {
+				resources.Insert(checked.Resource)
+			}
 		}
+		if len(resources) > 0 {
+			out.Printf("Checked (%s): %s\n", description.text, Count(len(resources), "resource type"))
+		}
+	}
+	if namespace == "" {
+		writeNamespacedChecks(out, coverage.Checked)
 	}
 
 	writeNotChecked(out, coverage.NotChecked)
 	for _, exclusion := range coverage.NeverSearched {
 		out.Printf("Never searched: %s\n", exclusion)
+	}
+}
+
+// writeNamespacedChecks lists the resources that targets have checked only in certain namespaces. It leaves out a
+// resource that was also checked in all namespaces.
+func writeNamespacedChecks(out *Buffer, checks []scan.Checked) {
+	checkedEverywhere := sets.New[string]()
+	for _, checked := range checks {
+		if checked.Namespace == "" {
+			checkedEverywhere.Insert(checked.Resource)
+		}
+	}
+
+	var limited []string
+	for _, checked := range checks {
+		if !checkedEverywhere.Has(checked.Resource) {
+			limited = append(limited, checked.Resource+" in "+checked.Namespace)
+		}
+	}
+	if len(limited) > 0 {
+		slices.Sort(limited)
+		out.Printf("Checked in one namespace only: %s\n", strings.Join(limited, ", "))
 	}
 }
 
