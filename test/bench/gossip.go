@@ -84,7 +84,12 @@ func (s gossipScenario) run(ctx context.Context, r *runner) error {
 		return err
 	}
 
-	r.logf("converged after %s; measuring traffic for %s", elapsed.Round(time.Second), gossipTrafficWindow)
+	r.logf("converged after %s", elapsed.Round(time.Second))
+	if err := f.waitForIdleNetwork(ctx); err != nil {
+		return err
+	}
+
+	r.logf("measuring traffic for %s", gossipTrafficWindow)
 	if err := f.measureIdleCost(ctx, memoryBefore); err != nil {
 		return err
 	}
@@ -95,6 +100,22 @@ func (s gossipScenario) run(ctx context.Context, r *runner) error {
 		return nil // detecting a partition would take many minutes
 	}
 	return f.measurePartition(ctx)
+}
+
+// waitForIdleNetwork waits until the members send little more than probes. After converging, they still retransmit the
+// broadcasts of the cold start. That traffic can saturate the CPUs, and would distort every measurement.
+func (f *gossipFixture) waitForIdleNetwork(ctx context.Context) error {
+	// An idle member sends one ping and one ack per probe interval, which is one second without a slowdown.
+	idleRate := 2 / float64(f.network.ProbeSlowdown)
+	return pollUntil(ctx, "the network is idle", gossipTimeout, time.Millisecond, func() (bool, error) {
+		sentBefore := f.network.PacketsSent()
+		if err := sleep(ctx, progressInterval); err != nil {
+			return false, err
+		}
+		rate := float64(f.network.PacketsSent()-sentBefore) / progressInterval.Seconds() / float64(len(f.members))
+		f.logf("each member sends %.1f packets per second; probes account for %.1f", rate, idleRate)
+		return rate < 1.5*idleRate, nil
+	})
 }
 
 // measureIdleCost records the traffic per member over gossipTrafficWindow, and then the memory per member. It subtracts

@@ -38,8 +38,9 @@ type Network struct {
 	// gossip down to the available CPU. Otherwise, 1,000 members can starve other goroutines for tens of seconds.
 	MaxInFlight int
 
-	inFlight  chan struct{} // semaphore for MaxInFlight; created with the first host
-	bytesSent atomic.Int64
+	inFlight    chan struct{} // semaphore for MaxInFlight; created with the first host
+	bytesSent   atomic.Int64
+	packetsSent atomic.Int64
 
 	mu          sync.RWMutex              // guards the following fields
 	hosts       map[netip.AddrPort]*host  // running members
@@ -119,6 +120,9 @@ func (n *Network) Heal() { n.Partition() }
 
 // BytesSent returns the total size of all packets and stream writes so far.
 func (n *Network) BytesSent() int64 { return n.bytesSent.Load() }
+
+// PacketsSent returns the number of packets so far. It does not include stream writes.
+func (n *Network) PacketsSent() int64 { return n.packetsSent.Load() }
 
 // host implements memberlist.NodeAwareTransport for one member.
 type host struct {
@@ -219,6 +223,7 @@ func (h *host) WriteToAddress(data []byte, a memberlist.Address) (time.Time, err
 		return now, err
 	}
 	h.network.bytesSent.Add(int64(len(data)))
+	h.network.packetsSent.Add(1)
 	packet := &memberlist.Packet{Buf: bytes.Clone(data), From: net.UDPAddrFromAddrPort(h.address)}
 
 	limited := h.network.MaxInFlight > 0
