@@ -37,3 +37,21 @@ func TestScaleIdleRequests(t *testing.T) {
 	f.stopAgents(agents...)
 	f.assertReportedAgents()
 }
+
+// TestScaleManyResources verifies that every resource is cleaned although the target has over 30,000 entries, which
+// exceeds the number of items that an agent keeps in memory.
+func TestScaleManyResources(t *testing.T) {
+	const nodeCount, agentCount, widgetsPerAgent = 200, 3, 50
+	f := newFixtureOn(t, apiserver.Shared(t), "gracePeriod: 1s\nsweepInterval: 1h")
+	f.target = "trusted: true" // without names, the target covers all Widgets
+	nodes := f.createNodes(nodeCount)
+	f.createWidgetsPerOwner(nodes[:agentCount], widgetsPerAgent, append(nodes, "deleted-node")...)
+
+	agents := f.startAgents(nodes[:agentCount]...)
+	f.waitForKeys(nodes...)
+	for _, a := range agents {
+		if a.patchCount() == 0 {
+			t.Errorf("%s cleaned no Widget", a.name)
+		}
+	}
+}

@@ -26,21 +26,24 @@ func Example() {
 		Trusted:     true, // every key is a node name
 		GracePeriod: time.Second,
 	}
-	opts := controller.Options{
-		OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
-			if removed := result.Report.Removed(); removed > 0 {
-				fmt.Println("removed", removed)
-				stop() // a real program keeps running
-			}
-		},
-	}
-
 	client := newClient() // see kube.NewClient
-	c, err := controller.New(client, opts, target)
+	c, err := controller.New(client, stopAfterRemoval(stop), target)
 	if err != nil {
-		log.Print(err)
-		return
+		log.Panic(err)
 	}
 	c.Run(ctx)
 	// Output: removed 1
+}
+
+// stopAfterRemoval returns options that end the example after the first removal. A real program keeps running, and can
+// pass controller.Options{}.
+func stopAfterRemoval(stop context.CancelFunc) controller.Options {
+	return controller.Options{
+		OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
+			if removed := result.Report.Removed(); removed > 0 {
+				fmt.Println("removed", removed)
+				stop()
+			}
+		},
+	}
 }
