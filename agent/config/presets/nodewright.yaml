@@ -3,8 +3,8 @@
 #
 # Written by the NodeWright operator. Cleaned up by the operator in releases since July 2025 (NVIDIA/nodewright#59).
 #
-# Checked against NVIDIA/nodewright@71ca22b (2026-05-01) for Skyhooks, and only the API types at
-# NVIDIA/nodewright@8c59135 for NodeWrights.
+# Checked against NVIDIA/nodewright@71ca22b (2026-05-01) for Skyhooks, and for NodeWrights, the API types at
+# NVIDIA/nodewright@8c59135 and the code that writes their status at NVIDIA/nodewright@5f33c2a.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 # A node's rollout order is its position in nodePriority plus nodeOrderOffset. The operator increments the offset for

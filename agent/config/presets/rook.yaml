@@ -1,4 +1,5 @@
 # Rook exporter and crash collector Deployments of deleted nodes, whose pods stay Pending. OSDs are never selected.
+# Agents require the CephCluster in rook-ceph.
 #
 # Written by the Rook operator for each node that runs Ceph pods. Exporters are cleaned up once after the operator
 # starts; crash collectors are not cleaned up (rook/rook#14265).
@@ -6,10 +7,10 @@
 # Checked against rook/rook@d0c3b9c (2026-08-21).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-# The target covers all namespaces, because a CephCluster can be in any of them. Its selector matches only Rook's labels.
 objects:
 - name: rook-node-daemons
   resource: {group: apps, version: v1, resource: deployments}
+  namespace: rook-ceph
   labelSelector: app in (rook-ceph-exporter,rook-ceph-crashcollector)
   nodeName: {label: node_name}
   ignoreOwnerKinds:

@@ -1,5 +1,5 @@
-# Trivy node collector Jobs that wait for a deleted node and block all later node scans. Requires Trivy Operator in
-# trivy-system.
+# Trivy node collector Jobs that wait for a deleted node and block all later node scans. Agents require Trivy Operator
+# in trivy-system.
 #
 # Written by Trivy Operator for each node that it scans. Cleaned up by the operator after 5 minutes since version 0.18
 # (aquasecurity/trivy-operator#1660). Its node reports are owned by the Node and deleted with it.

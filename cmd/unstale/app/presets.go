@@ -132,8 +132,16 @@ func unknownPresetError(name string) error {
 	return usageErrorf("unknown preset %q; the presets are: %s", name, strings.Join(presetNames(), ", "))
 }
 
+// anyNamespaceTargets lists the preset targets whose label selector alone identifies a product's objects. Their namespace
+// only limits the permissions of agents, so the CLI ignores it, and finds the product wherever it is installed.
+//
+// Do not add a target that relies on its namespace. For example, a Lease belongs to a node only in kube-node-lease.
+var anyNamespaceTargets = sets.New("rook-node-daemons", "trivy-node-collectors")
+
 // presetConfig returns the configuration of a file that lists only the named presets. Repeated names are ignored, and
 // an unknown name is a usage error.
+//
+// Unlike in a file, the anyNamespaceTargets cover all namespaces.
 func presetConfig(names ...string) (*config.Config, error) {
 	for _, name := range names {
 		if _, ok := findPreset(name); !ok {
@@ -150,7 +158,17 @@ func presetConfig(names ...string) (*config.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	return config.Parse(text)
+	cfg, err := config.Parse(text)
+	if err != nil {
+		return nil, err
+	}
+
+	for i := range cfg.Objects {
+		if anyNamespaceTargets.Has(cfg.Objects[i].Name) {
+			cfg.Objects[i].Namespace = ""
+		}
+	}
+	return cfg, nil
 }
 
 func newPresetList() *printer.PresetList {

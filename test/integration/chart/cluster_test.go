@@ -69,7 +69,7 @@ func installChart(t testing.TB, server *apiserver.Server, values string) *cluste
 	c.config = parseAgentConfig(t, c.objects)
 
 	c.installCRDs(t)
-	createNamespaces(t, server, "unstale", "kube-node-lease", "trivy-system")
+	createNamespaces(t, server, "unstale", "kube-node-lease", "trivy-system", "rook-ceph")
 	for _, obj := range c.objects {
 		if _, isHook := obj.GetAnnotations()["helm.sh/hook"]; isHook {
 			continue // hooks are not part of an installed release

@@ -35,7 +35,7 @@ func installPrerequisites(t *testing.T, s *apiserver.Server) {
 	s.Install(t, podMonitors.YAML()+"---\n"+prometheusRules.YAML())
 	// The chart creates Roles in the namespaces of its targets. "here", "x" and "metal" come from allTargetKindsConfig,
 	// and the others from presets.
-	createNamespaces(t, s, "kube-node-lease", "here", "x", "metal", "trivy-system")
+	createNamespaces(t, s, "kube-node-lease", "here", "x", "metal", "trivy-system", "rook-ceph")
 }
 
 // runHelm runs a Helm command against the server, and returns its output. For an install or upgrade, the output

@@ -1077,7 +1077,7 @@ rook:
       node: {}
     mode: Enforce
     name: rook-node-daemons
-    namespace: ""
+    namespace: rook-ceph
     nodeName:
       field: ""
       label: node_name

@@ -15,13 +15,13 @@ spec:
 ---
 apiVersion: ceph.rook.io/v1
 kind: CephCluster
-metadata: {name: store, namespace: storage}
+metadata: {name: store, namespace: rook-ceph}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: rook-ceph-exporter-worker-1
-  namespace: storage
+  namespace: rook-ceph
   labels: {app: rook-ceph-exporter, node_name: worker-1}
   ownerReferences: [{apiVersion: ceph.rook.io/v1, kind: CephCluster, name: store, uid: UID_OF_CephCluster, controller: true}]
 spec: {selector: {matchLabels: {app: rook-ceph-exporter}}, template: {metadata: {labels: {app: rook-ceph-exporter}}, spec: {nodeSelector: {kubernetes.io/hostname: worker-1}, containers: [{name: ceph, image: ceph}]}}}
@@ -30,7 +30,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: rook-ceph-exporter-worker-2
-  namespace: storage
+  namespace: rook-ceph
   labels: {app: rook-ceph-exporter, node_name: worker-2}
   ownerReferences: [{apiVersion: ceph.rook.io/v1, kind: CephCluster, name: store, uid: UID_OF_CephCluster, controller: true}]
 spec: {selector: {matchLabels: {app: rook-ceph-exporter}}, template: {metadata: {labels: {app: rook-ceph-exporter}}, spec: {nodeSelector: {kubernetes.io/hostname: worker-2}, containers: [{name: ceph, image: ceph}]}}}
@@ -39,7 +39,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: rook-ceph-exporter-worker-10
-  namespace: storage
+  namespace: rook-ceph
   labels: {app: rook-ceph-exporter, node_name: worker-10}
   ownerReferences: [{apiVersion: ceph.rook.io/v1, kind: CephCluster, name: store, uid: UID_OF_CephCluster, controller: true}]
 spec: {selector: {matchLabels: {app: rook-ceph-exporter}}, template: {metadata: {labels: {app: rook-ceph-exporter}}, spec: {nodeSelector: {kubernetes.io/hostname: worker-10}, containers: [{name: ceph, image: ceph}]}}}
@@ -48,7 +48,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: rook-ceph-crashcollector-worker-1
-  namespace: storage
+  namespace: rook-ceph
   labels: {app: rook-ceph-crashcollector, node_name: worker-1}
   ownerReferences: [{apiVersion: ceph.rook.io/v1, kind: CephCluster, name: store, uid: UID_OF_CephCluster, controller: true}]
 spec: {selector: {matchLabels: {app: rook-ceph-crashcollector}}, template: {metadata: {labels: {app: rook-ceph-crashcollector}}, spec: {nodeSelector: {kubernetes.io/hostname: worker-1}, containers: [{name: ceph, image: ceph}]}}}
@@ -57,7 +57,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: rook-ceph-crashcollector-worker-2
-  namespace: storage
+  namespace: rook-ceph
   labels: {app: rook-ceph-crashcollector, node_name: worker-2}
   ownerReferences: [{apiVersion: ceph.rook.io/v1, kind: CephCluster, name: store, uid: UID_OF_CephCluster, controller: true}]
 spec: {selector: {matchLabels: {app: rook-ceph-crashcollector}}, template: {metadata: {labels: {app: rook-ceph-crashcollector}}, spec: {nodeSelector: {kubernetes.io/hostname: worker-2}, containers: [{name: ceph, image: ceph}]}}}
@@ -66,7 +66,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: rook-ceph-crashcollector-worker-10
-  namespace: storage
+  namespace: rook-ceph
   labels: {app: rook-ceph-crashcollector, node_name: worker-10}
   ownerReferences: [{apiVersion: ceph.rook.io/v1, kind: CephCluster, name: store, uid: UID_OF_CephCluster, controller: true}]
 spec: {selector: {matchLabels: {app: rook-ceph-crashcollector}}, template: {metadata: {labels: {app: rook-ceph-crashcollector}}, spec: {nodeSelector: {kubernetes.io/hostname: worker-10}, containers: [{name: ceph, image: ceph}]}}}
@@ -76,7 +76,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: rook-ceph-osd-4
-  namespace: storage
+  namespace: rook-ceph
   labels: {app: rook-ceph-osd, node_name: worker-10}
   ownerReferences: [{apiVersion: ceph.rook.io/v1, kind: CephCluster, name: store, uid: UID_OF_CephCluster, controller: true}]
   annotations: {test.unstale.dev/kept: Unselected}
@@ -87,7 +87,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: rook-ceph-exporter-held
-  namespace: storage
+  namespace: rook-ceph
   labels: {app: rook-ceph-exporter, node_name: worker-10}
   ownerReferences: [{apiVersion: ceph.rook.io/v1, kind: CephCluster, name: store, uid: UID_OF_CephCluster, controller: true}]
   annotations: {test.unstale.dev/kept: HasFinalizers}
