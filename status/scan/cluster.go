@@ -30,6 +30,11 @@ func (s Scope) Includes(resource kube.APIResource) bool {
 	return s.Namespace == "" || resource.Namespaced
 }
 
+// isSelectedBy reports whether a target selects every object of its resource that is in scope.
+func (s Scope) isSelectedBy(target *status.Target) bool {
+	return target.Namespace == s.Namespace && target.LabelSelector == s.LabelSelector && len(target.Names) == 0
+}
+
 // Options configures a scan of the cluster.
 type Options struct {
 	Scope
@@ -187,14 +192,27 @@ func (s *search) recordSkipped() {
 	}
 }
 
-// recordRead records a resource as checked by the given method, or as not checked if err is not nil. namespace is the
-// namespace that was read, or "" for all namespaces. It ignores duplicates.
-func (s *search) recordRead(resource kube.APIResource, namespace string, method Method, err error) {
+// recordRead records a resource as checked by the given method, or as not checked if err is not nil.
+func (s *search) recordRead(resource kube.APIResource, method Method, err error) {
 	if err != nil {
 		s.addNotChecked(resource.Kind, err)
 		return
 	}
-	checked := Checked{Resource: resource.String(), Namespace: namespace, Method: method}
+	s.addChecked(Checked{Resource: resource.String(), Method: method})
+}
+
+// recordTargetRead records that a target has checked a resource, or the part of the resource that it selects.
+func (s *search) recordTargetRead(resource kube.APIResource, target *status.Target) {
+	checked := Checked{Resource: resource.String(), Method: MethodTarget}
+	if !s.isSelectedBy(target) {
+		checked.Partial = true
+		checked.Namespace = target.Namespace
+	}
+	s.addChecked(checked)
+}
+
+// addChecked adds to the list of checked resources. It ignores duplicates.
+func (s *search) addChecked(checked Checked) {
 	if !slices.Contains(s.checked, checked) {
 		s.checked = append(s.checked, checked)
 	}
@@ -245,7 +263,7 @@ func (s *search) discoverLocations(ctx context.Context, resource kube.APIResourc
 	if err == nil && !found.Complete {
 		err = errors.New("too large to read completely")
 	}
-	s.recordRead(resource, s.Namespace, MethodDiscovery, err)
+	s.recordRead(resource, MethodDiscovery, err)
 	if found.HasShortenedFinalizers {
 		s.addNotChecked(resource.Kind, errors.New("finalizers that may hold a truncated or hashed node name"))
 	}

@@ -44,8 +44,7 @@ func newEvaluation(target status.Target, report *status.TargetReport, nodes Node
 
 // coversAllObjects reports whether the target has attributed every object within scope to a node.
 func (e *evaluation) coversAllObjects(scope Scope) bool {
-	selectsAll := e.target.Namespace == scope.Namespace && e.target.LabelSelector == scope.LabelSelector && len(e.target.Names) == 0
-	return e.target.Objects != nil && selectsAll && e.complete
+	return e.target.Objects != nil && scope.isSelectedBy(&e.target) && e.complete
 }
 
 // objectsWithEntry returns the qualified names of the objects in which the target has evaluated the entry of the given

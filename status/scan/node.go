@@ -83,7 +83,7 @@ func Node(ctx context.Context, client *kube.Client, name string, reports []statu
 	for _, resource := range opts.Resources {
 		for _, target := range opts.Targets {
 			if target.Resource.GroupResource() == resource.GroupResource() && hasSuccessfulReport(reports, target.Name) {
-				s.recordRead(resource, target.Namespace, MethodTarget, nil)
+				s.recordTargetRead(resource, &target)
 			}
 		}
 		isSearched := isThirdParty(resource) || isSearchedBuiltIn(resource.GroupResource())
@@ -91,7 +91,7 @@ func Node(ctx context.Context, client *kube.Client, name string, reports []statu
 			continue
 		}
 		references, err := s.findReferences(ctx, resource, matcher, explainedPaths(reports, resource, name))
-		s.recordRead(resource, s.Namespace, MethodSearch, err)
+		s.recordRead(resource, MethodSearch, err)
 		result.References = append(result.References, references...)
 	}
 

@@ -110,13 +110,15 @@ const (
 	MethodSearch    Method = "Search"    // all fields were searched for one name
 )
 
-// Checked identifies a resource that was read completely. A resource can be checked by several methods.
+// Checked identifies a resource that was read without errors. A resource can be checked by several methods.
 type Checked struct {
 	// Resource is the plural name and the API group.
 	Resource string `json:"resource"`
-	// Namespace is set if only one namespace was read, because the scan or a target is limited to it.
+	Method   Method `json:"method"`
+	// Partial is true if a target selected only some of the objects in scope, by namespace, label or name.
+	Partial bool `json:"partial,omitempty"`
+	// Namespace is the namespace of that target, if it has one.
 	Namespace string `json:"namespace,omitempty"`
-	Method    Method `json:"method"`
 }
 
 // NotChecked identifies a kind, an API group or a class of resources that was skipped or could not be read completely.

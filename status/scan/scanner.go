@@ -127,8 +127,9 @@ func (o *object) mayBePerNodeRecord() bool {
 	return len(o.Metadata.Finalizers) == 0
 }
 
-// fieldName matches API field names. Other map keys are data, such as node, image or zone names.
-var fieldName = regexp.MustCompile(`^[a-z][A-Za-z]*$`)
+// fieldName matches API field names. Other map keys are data, such as node, image or zone names. A key with a digit is a
+// field name only if it is in camel case: ipv4Nodes is a field, but node1 is data.
+var fieldName = regexp.MustCompile(`^[a-z]([a-z]*|[a-z0-9]*[A-Z][A-Za-z0-9]*)$`)
 
 // statusPath is the position of a value in the status of an object.
 type statusPath struct {
@@ -224,7 +225,7 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 		s.stats[key] = stats
 	}
 
-	seenNodes := sets.New[string]()
+	seen := sets.New[string]()
 	for _, e := range entries {
 		_, exists := s.nodes[e.name]
 		isNode := s.isNode(e.name)
@@ -234,11 +235,15 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 			continue
 		}
 
+		// As for a target, all items of one name in a list count as a single entry.
+		if seen.Has(e.name) {
+			stats.repeated = stats.repeated || isNode
+			continue
+		}
+		seen.Insert(e.name)
+
 		if isNode {
-			// For classify, note whether this list names a Node twice, and whether an existing Node looks like a spare machine.
-			stats.repeated = stats.repeated || seenNodes.Has(e.name)
 			stats.spareNodes = stats.spareNodes || hasSpareState(e.value)
-			seenNodes.Insert(e.name)
 		} else if stats.entries[e.name] == 0 { // the first entry with this name
 			s.countUnknownName(stats, e)
 		}

@@ -15,7 +15,7 @@ const allNodes = ""
 func (s *search) checkStorage(ctx context.Context, node string) []storage.Finding {
 	// Record which storage resources could be listed, for the coverage of the scan.
 	for _, list := range s.storage.Lists {
-		s.recordRead(list.Resource, s.Namespace, MethodStorage, list.Err)
+		s.recordRead(list.Resource, MethodStorage, list.Err)
 	}
 
 	findings := s.storage.Evaluate()

@@ -32,10 +32,13 @@ func (s *search) planTarget(ctx context.Context, target status.Target, resource 
 		return status.TargetReport{}, err
 	}
 	report := reconciler.Plan(ctx)
-	s.recordRead(resource, target.Namespace, MethodTarget, errorFromReport(&report))
+	if err := errorFromReport(&report); err != nil {
+		s.addNotChecked(resource.Kind, err)
+		return report, nil
+	}
 
-	hasHint := report.State == status.OK && report.Message != ""
-	if hasHint && s.OnTargetHint != nil {
+	s.recordTargetRead(resource, &target)
+	if report.Message != "" && s.OnTargetHint != nil {
 		s.OnTargetHint(target.Name, report.Message)
 	}
 	return report, nil

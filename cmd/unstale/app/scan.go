@@ -9,6 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/scan"
 )
 
@@ -50,11 +51,9 @@ func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error 
 	opts.OnResource = func(i int) {
 		c.progress.Status("Reading resource %d of %d: %s", i+1, len(opts.Resources), opts.Resources[i])
 	}
-	opts.OnTargetHint = func(target, hint string) {
-		// The paths of a preset are known to be right. They are empty until the product has written per-node state.
-		if !c.isPresetTarget(target) {
-			c.addWarning(fmt.Errorf("target %s: %s", target, hint))
-		}
+	// Without --config, all targets are presets. Their paths are right, but empty until the product writes per-node state.
+	if o.configFile != "" {
+		opts.OnTargetHint = func(target, hint string) { c.addWarning(fmt.Errorf("target %s: %s", target, hint)) }
 	}
 	result, err := scan.Cluster(cmd.Context(), c.client, opts)
 	c.progress.Clear()
@@ -90,31 +89,18 @@ func (c *cluster) argumentFor(target string) string {
 	return target
 }
 
-// isPresetTarget reports whether the named target comes from a preset, rather than from the user's configuration.
-func (c *cluster) isPresetTarget(target string) bool {
-	preset, ok := presetForTarget(target)
-	return ok && slices.Contains(c.cfg.Presets, preset.Name)
-}
-
 // scanHints suggests the commands to run next, given the result of a scan. It suggests none if the scan found nothing.
 func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
 	if len(result.Findings) == 0 && len(result.Storage) == 0 {
 		return nil
 	}
 
-	var hints []printer.Hint
-	// With --config, plan accepts only the file's targets, so it cannot review a discovered resource.
-	if c.opts.configFile == "" {
-		hints = append(hints, c.discoveredResourceHints(result.Findings)...)
-	}
+	hints := c.discoveredResourceHints(result.Findings)
 	hints = append(hints, c.reportOnlyHints(result.Findings)...)
 
 	hasTarget := func(f scan.Finding) bool { return f.Target != "" }
 	if slices.ContainsFunc(result.Findings, hasTarget) {
 		hints = append(hints, c.newHint("List the entries of presets and targets, with reasons", "plan"))
-	}
-	if slices.ContainsFunc(result.Findings, func(f scan.Finding) bool { return f.Unverified > 0 }) {
-		hints = append(hints, c.newHint("If the unverified names are node names, list what a sweep would remove", "plan", "--trusted"))
 	}
 	isRemovable := func(f scan.Finding) bool {
 		unblocked := f.Stale - f.Blocked // Blocked counts the stale entries that a sweep would keep
@@ -126,8 +112,7 @@ func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
 	return append(hints, c.newHint("Explain the entries of one node", "why", "NODE"))
 }
 
-// discoveredResourceHints suggests the plan command for the findings that no target covers. It returns one hint per
-// resource.
+// discoveredResourceHints suggests how to review the findings that no target covers. It returns one hint per resource.
 func (c *cluster) discoveredResourceHints(findings []scan.Finding) []printer.Hint {
 	var hints []printer.Hint
 	seen := sets.New[string]()
@@ -137,7 +122,14 @@ func (c *cluster) discoveredResourceHints(findings []scan.Finding) []printer.Hin
 		}
 		seen.Insert(f.Resource)
 		description := fmt.Sprintf("Review %s, where %d of %d names are existing Nodes", f.Resource, f.ExistingNames, f.Names)
-		hints = append(hints, c.newHint(description, "plan", f.Resource))
+
+		// The plan command discovers entries only without --config, and only in a resource that has no target.
+		hasTarget := slices.ContainsFunc(c.targets, func(t status.Target) bool { return t.Resource.GroupResource().String() == f.Resource })
+		subcommand := "plan"
+		if hasTarget || c.opts.configFile != "" {
+			subcommand = "init"
+		}
+		hints = append(hints, c.newHint(description, subcommand, f.Resource))
 	}
 	return hints
 }

@@ -46,7 +46,7 @@ func TestScan(t *testing.T) {
 	server.CreateNodes(t, live[1:]...)
 	f.runWithPresets().
 		expect(t, exitOK, "8 nodes", "No stale entries were found", "Never searched: lists within list items",
-			"Checked in one namespace only: daemonsets.apps in kube-system, jobs.batch in trivy-system").
+			"Checked in part ", "daemonsets.apps in kube-system, deployments.apps, ", "leases.coordination.k8s.io in kube-node-lease").
 		expectAbsent(t, "Not checked")
 
 	f.applyPresetResources()
@@ -59,11 +59,28 @@ func TestScan(t *testing.T) {
 
 	t.Run("blocked objects", func(t *testing.T) { testBlockedObjects(t, server, live[0], deleted[0]) })
 
+	// The rook preset names the namespace rook-ceph, but the CLI finds the exporters in any namespace.
+	server.Apply(t, "default", fmt.Sprintf(rookExporterYAML, deleted[0]))
+	f.runWithPresets().expect(t, exitOK, "1      1  Deployment objects")
+	f.runWithPresets("plan", "rook").expect(t, exitOK, "Remove NodeNotFound 1")
+
 	// This preset's state can hold zone names as well as node names. The scan therefore counts only names that it has
 	// seen as Nodes.
 	presets.Apply(t, server, "ovn-kubernetes")
 	f.runWithPresets().expect(t, exitOK, "Unverified, because the name was never observed as a Node")
 }
+
+// rookExporterYAML is a Rook exporter, with a %s verb for the name of its node.
+const rookExporterYAML = `
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: exporter, labels: {app: rook-ceph-exporter, node_name: %s}}
+spec:
+  selector: {matchLabels: {app: rook-ceph-exporter}}
+  template:
+    metadata: {labels: {app: rook-ceph-exporter}}
+    spec: {containers: [{name: exporter, image: none}]}
+`
 
 // scanFixture is the cluster of TestScan.
 type scanFixture struct {
@@ -363,7 +380,7 @@ func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 	f.config = writeFile(t, runCLI(t, "init", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, deleted[499]).stdout)
 	f.run("plan").expect(t, exitOK, "Keep UnknownName 500").expectAbsent(t, "Remove ")
 	f.run("-n", f.namespace).
-		expect(t, exitOK, "Found 500 entries that may be stale", "unstale plan --trusted").
+		expect(t, exitOK, "Found 500 entries that may be stale").
 		expectAbsent(t, "No stale entries")
 	f.run("plan", "--trusted").expect(t, exitOK, "Keep NodeExists 3, Remove NodeNotFound 500")
 }
@@ -502,7 +519,8 @@ func TestScanReportsEntriesOfMisconfiguredTarget(t *testing.T) {
 		"Widget "+f.namespace+"/shared, status.nodes",
 		"Widget objects",
 		"target list: no entry of status.nodes names a node",
-		"target objects: no object names a node")
+		"target objects: no object names a node",
+		"unstale init widgets."+shared.Group)
 
 	// Once the targets are right, they report the same two entries, and discovery does not repeat them.
 	f.configure("entries:\n" + widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: name}]") +
@@ -522,6 +540,19 @@ func TestScanCountsPartlyCoveredEntriesOnce(t *testing.T) {
 	}
 	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [selected]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
+}
+
+// TestScanCountsRepeatedNameOnce verifies that a list that names a deleted node twice has one stale entry, with and
+// without a target. The list's field name has a digit, which must not make discovery mistake it for data.
+func TestScanCountsRepeatedNameOnce(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.applyWidget(crd, "shared", fmt.Sprintf("status: {ipv4Nodes: [%s, %s, gone-1, gone-1]}", f.nodes[0], f.nodes[1]))
+
+	f.configure("")
+	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:", "shared, status.ipv4Nodes")
+	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.ipv4Nodes}]"))
+	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:").expectAbsent(t, "(discovered)")
 }
 
 // TestScanReportsShortenedFinalizersAsNotChecked verifies that the scan mentions a finalizer that it cannot attribute to

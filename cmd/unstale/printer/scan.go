@@ -61,7 +61,7 @@ func (s *Scan) WriteText(out *Buffer) {
 			out.Printf("Unverified, because the name was never observed as a Node: %s in %s.\n", entries, f.Resource)
 		}
 	}
-	writeCoverage(out, &s.Coverage, s.Namespace)
+	writeCoverage(out, &s.Coverage)
 	s.writeWarnings(out)
 	writeHints(out, s.Hints)
 }
@@ -147,9 +147,8 @@ var methodDescriptions = []struct {
 	{scan.MethodSearch, "search in metadata, spec and status"},
 }
 
-// writeCoverage writes what was checked, what could not be checked, and what is never searched. namespace is the
-// namespace to which the user limited the command, if any.
-func writeCoverage(out *Buffer, coverage *scan.Coverage, namespace string) {
+// writeCoverage writes what was checked, what could not be checked, and what is never searched.
+func writeCoverage(out *Buffer, coverage *scan.Coverage) {
 	for _, description := range methodDescriptions {
 		resources := sets.New[string]()
 		for _, checked := range coverage.Checked {
@@ -161,35 +160,37 @@ func writeCoverage(out *Buffer, coverage *scan.Coverage, namespace string) {
 			out.Printf("Checked (%s): %s\n", description.text, Count(len(resources), "resource type"))
 		}
 	}
-	if namespace == "" {
-		writeNamespacedChecks(out, coverage.Checked)
-	}
 
+	writePartialChecks(out, coverage.Checked)
 	writeNotChecked(out, coverage.NotChecked)
 	for _, exclusion := range coverage.NeverSearched {
 		out.Printf("Never searched: %s\n", exclusion)
 	}
 }
 
-// writeNamespacedChecks lists the resources that targets have checked only in certain namespaces. It leaves out a
-// resource that was also checked in all namespaces.
-func writeNamespacedChecks(out *Buffer, checks []scan.Checked) {
-	checkedEverywhere := sets.New[string]()
+// writePartialChecks lists the resources of which targets have selected only some objects. It leaves out a resource
+// that another target or method has checked in full.
+func writePartialChecks(out *Buffer, checks []scan.Checked) {
+	checkedInFull := sets.New[string]()
 	for _, checked := range checks {
-		if checked.Namespace == "" {
-			checkedEverywhere.Insert(checked.Resource)
+		if !checked.Partial {
+			checkedInFull.Insert(checked.Resource)
 		}
 	}
 
-	var limited []string
+	partial := sets.New[string]()
 	for _, checked := range checks {
-		if !checkedEverywhere.Has(checked.Resource) {
-			limited = append(limited, checked.Resource+" in "+checked.Namespace)
+		if checkedInFull.Has(checked.Resource) {
+			continue
 		}
+		description := checked.Resource
+		if checked.Namespace != "" {
+			description += " in " + checked.Namespace
+		}
+		partial.Insert(description)
 	}
-	if len(limited) > 0 {
-		slices.Sort(limited)
-		out.Printf("Checked in one namespace only: %s\n", strings.Join(limited, ", "))
+	if len(partial) > 0 {
+		out.Printf("Checked in part (only the objects that a target selects): %s\n", strings.Join(sets.List(partial), ", "))
 	}
 }
 

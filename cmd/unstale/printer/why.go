@@ -72,7 +72,7 @@ func (w *Why) WriteText(out *Buffer) {
 
 	otherObjects := len(w.Storage) + len(w.References)
 	out.Printf("Found the name in %s and %s.\n", Count(len(w.Targets), "target"), Count(otherObjects, "other object"))
-	writeCoverage(out, &w.Coverage, w.Namespace)
+	writeCoverage(out, &w.Coverage)
 	w.writeWarnings(out)
 	writeHints(out, w.Hints)
 }
