@@ -1,0 +1,201 @@
+package bpfmap
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+
+	"github.com/unstale/unstale/dataplane"
+)
+
+// mapTypes lists the supported map types.
+var mapTypes = map[ebpf.MapType]MapType{ebpf.Hash: MapHash, ebpf.LRUHash: MapLRUHash, ebpf.LPMTrie: MapLPMTrie}
+
+// openToRead opens a map read-write, or read-only if writing is forbidden. In the latter case, writeErr explains why
+// entries cannot be removed. openErr is set if the map cannot be opened at all.
+func (t *Table) openToRead(pin string) (m *ebpf.Map, writeErr, openErr *dataplane.TableError) {
+	m, readWriteErr := t.openMap(pin)
+	if readWriteErr == nil {
+		return m, nil, nil
+	}
+	if readWriteErr.State != dataplane.StateForbidden {
+		return nil, nil, readWriteErr
+	}
+
+	m, err := ebpf.LoadPinnedMap(pin, &ebpf.LoadPinOptions{ReadOnly: true})
+	if err != nil {
+		// Report the first error, which already says how to grant access.
+		return nil, nil, readWriteErr
+	}
+	return m, readWriteErr, nil
+}
+
+// tableErrorf returns a TableError with a formatted message.
+func tableErrorf(state dataplane.TableState, format string, args ...any) *dataplane.TableError {
+	return &dataplane.TableError{State: state, Message: fmt.Sprintf(format, args...)}
+}
+
+// resolvePins expands PinPath to the paths of existing pins. It returns an error if there are none.
+func (t *Table) resolvePins() ([]string, *dataplane.TableError) {
+	if !t.isGlob() {
+		_, err := os.Stat(t.PinPath)
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
+			return nil, t.diagnoseMissingPin()
+		}
+		return []string{t.PinPath}, nil // openMap reports any other error
+	}
+
+	pins, err := filepath.Glob(t.PinPath)
+	if err != nil {
+		return nil, tableErrorf(dataplane.StateInvalid, "find maps %s: %v; check the pin path", t.PinPath, err)
+	}
+	// The glob may also match directories.
+	pins = slices.DeleteFunc(pins, isDirectory)
+	if len(pins) == 0 {
+		return nil, t.diagnoseMissingPin()
+	}
+	return pins, nil
+}
+
+func (t *Table) isGlob() bool { return strings.ContainsAny(t.PinPath, `*?[\`) }
+
+func isDirectory(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
+}
+
+// isPermissionDenied reports whether opening dir is forbidden. filepath.Glob silently ignores this error.
+func isPermissionDenied(dir string) bool {
+	f, err := os.Open(dir)
+	if err == nil {
+		f.Close()
+	}
+	return errors.Is(err, fs.ErrPermission)
+}
+
+// diagnoseMissingPin explains why PinPath matched no map. It inspects the closest existing parent directory to tell
+// whether the BPF file system is not mounted, the directory cannot be listed, or the map just does not exist.
+func (t *Table) diagnoseMissingPin() *dataplane.TableError {
+	dir := filepath.Dir(t.PinPath)
+	onBPFFS, err := isOnBPFFS(dir)
+	for err != nil && dir != "/" && dir != "." {
+		dir = filepath.Dir(dir)
+		onBPFFS, err = isOnBPFFS(dir)
+	}
+
+	foundParent := err == nil
+	if foundParent && !onBPFFS {
+		return tableErrorf(dataplane.StateNotInstalled,
+			"map %s not found: no BPF file system at %s; mount it into the pod or wait for the network plugin to start",
+			t.PinPath, dir)
+	}
+	if foundParent && t.isGlob() && isPermissionDenied(dir) {
+		return tableErrorf(dataplane.StateForbidden,
+			"find maps %s: permission denied for %s; grant the agent read access to the directory", t.PinPath, dir)
+	}
+	return tableErrorf(dataplane.StateNotInstalled,
+		"map %s not found; the network plugin may not be running on this node", t.PinPath)
+}
+
+// isOnBPFFS reports whether path is on a BPF file system. It fails if path does not exist or is not accessible.
+func isOnBPFFS(path string) (bool, error) {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(path, &stat); err != nil {
+		return false, err
+	}
+	return stat.Type == unix.BPF_FS_MAGIC, nil
+}
+
+// openMap opens a pinned map read-write. This mode also gives a better error if the pin is a BPF link: the error names
+// the wrong object type, whereas a read-only open fails with a generic EINVAL.
+func (t *Table) openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
+	m, err := ebpf.LoadPinnedMap(pin, nil)
+	if err != nil {
+		return nil, diagnoseOpenError(pin, err)
+	}
+	return m, nil
+}
+
+// diagnoseOpenError converts an error from opening pin read-write to a TableError that names the likely cause.
+func diagnoseOpenError(pin string, err error) *dataplane.TableError {
+	if errors.Is(err, fs.ErrNotExist) { // unpinned since resolvePins
+		return tableErrorf(dataplane.StateNotInstalled, "map %s no longer exists", pin)
+	}
+
+	onBPFFS, statErr := isOnBPFFS(pin)
+	switch {
+	case statErr == nil && !onBPFFS:
+		return tableErrorf(dataplane.StateInvalid, "open map %s: file is not on a BPF file system; check the pin path", pin)
+	case isDirectory(pin):
+		return tableErrorf(dataplane.StateInvalid, "open map %s: path is a directory; check the pin path", pin)
+	case errors.Is(err, unix.EROFS):
+		return tableErrorf(dataplane.StateForbidden,
+			"open map %s for writing: %v; mount the BPF file system read-write to allow removals", pin, err)
+	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EACCES):
+		return tableErrorf(dataplane.StateForbidden,
+			"open map %s for writing: %v; the agent needs CAP_BPF (CAP_SYS_ADMIN before Linux 5.8) and access to the file",
+			pin, err)
+	case strings.Contains(err.Error(), "is not a Map"): // cilium/ebpf has no sentinel error for this
+		return tableErrorf(dataplane.StateInvalid, "open map %s: pinned object is not a map; check the pin path", pin)
+	default:
+		return tableErrorf(dataplane.StateUnavailable, "open map %s: %v", pin, err)
+	}
+}
+
+// validateMap returns an error unless m has a supported type, has the properties in Layout.Expect, and has keys and
+// values that are large enough for the fields of the layout.
+func (t *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
+	mismatch := func(property string, got, want any) *dataplane.TableError {
+		return tableErrorf(dataplane.StateInvalid,
+			"skipping map %s: its %s is %v, expected %v; check that the layout matches the network plugin version",
+			pin, property, got, want)
+	}
+
+	mapType, supported := mapTypes[m.Type()]
+	keySize, valueSize := int(m.KeySize()), int(m.ValueSize())
+	want := t.Layout.Expect // zero values match any map
+	switch {
+	case !supported:
+		return mismatch("type", m.Type(), "Hash, LRUHash or LPMTrie")
+	case want.Type != "" && want.Type != mapType:
+		return mismatch("type", mapType, want.Type)
+	case mapType == MapLPMTrie && t.Layout.PrefixLength == nil:
+		return mismatch("type", mapType, "Hash or LRUHash because prefixLength is not set")
+	case want.KeySize != 0 && want.KeySize != keySize:
+		return mismatch("key size", keySize, want.KeySize)
+	case want.ValueSize != 0 && want.ValueSize != valueSize:
+		return mismatch("value size", valueSize, want.ValueSize)
+	}
+
+	if want.Name != "" {
+		info, err := m.Info()
+		if err != nil {
+			return t.newReadError(pin, err)
+		}
+		if info.Name != want.Name {
+			return mismatch("name", info.Name, want.Name)
+		}
+	}
+
+	if err := t.Layout.checkSizes(keySize, valueSize); err != nil {
+		return tableErrorf(dataplane.StateInvalid, "skipping map %s: %v", pin, err)
+	}
+	return nil
+}
+
+// checkFrozen returns a StateForbidden error if m is frozen, that is, read-only for user space. If the map's info is
+// unavailable, it assumes that m is not frozen.
+func checkFrozen(pin string, m *ebpf.Map) *dataplane.TableError {
+	info, err := m.Info()
+	if err == nil && info.Frozen() {
+		return tableErrorf(dataplane.StateForbidden, "map %s is frozen: entries cannot be removed", pin)
+	}
+	return nil
+}

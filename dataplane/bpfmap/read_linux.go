@@ -1,0 +1,149 @@
+package bpfmap
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+
+	"github.com/unstale/unstale/dataplane"
+)
+
+// Read calls visit for each entry that matches filter. A failure in one map does not prevent reading the remaining
+// maps. Errors are of type *dataplane.TableError.
+func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	pins, tableErr := t.resolvePins()
+	if tableErr != nil {
+		return tableErr
+	}
+	var errs []*dataplane.TableError
+	for _, pin := range pins {
+		if err := t.readMap(ctx, pin, filter, visit); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	return dataplane.JoinErrors(errs)
+}
+
+// readMap is Read for a single map. It looks up the keys directly if it can compute them from the filter's IPs.
+// Otherwise, it scans the map. With an empty filter, readMap only checks the state of the map.
+//
+// If the map is readable but not writable, readMap visits the entries and also returns an error.
+func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter,
+	visit func(dataplane.Entry)) *dataplane.TableError {
+	m, writeErr, tableErr := t.openToRead(pin)
+	if tableErr != nil {
+		return tableErr
+	}
+	defer m.Close()
+	if tableErr := t.validateMap(pin, m); tableErr != nil {
+		return tableErr
+	}
+
+	var err error
+	keys, canLookUp := t.directKeys(m, filter)
+	switch {
+	case canLookUp:
+		err = t.lookupKeys(m, pin, keys, visit)
+	case !filter.Empty():
+		err = t.scanMap(ctx, m, pin, filter, visit)
+	}
+	if err != nil {
+		return t.newReadError(pin, err)
+	}
+
+	if writeErr != nil {
+		return writeErr
+	}
+	return checkFrozen(pin, m)
+}
+
+// newReadError converts an error from reading an open map to a TableError. Anything but EPERM is considered temporary.
+func (t *Table) newReadError(pin string, err error) *dataplane.TableError {
+	if errors.Is(err, unix.EPERM) {
+		return tableErrorf(dataplane.StateForbidden,
+			"read map %s: %v; the agent needs CAP_BPF and read access to the map", pin, err)
+	}
+	return tableErrorf(dataplane.StateUnavailable, "read map %s: %v; will retry", pin, err)
+}
+
+// directKeys returns the map keys for the filter's IPs. It returns false if the caller must scan the map instead:
+//   - The filter is nil.
+//   - An IP does not determine the whole key.
+//   - The map is a trie, where a lookup is a longest prefix match.
+func (t *Table) directKeys(m *ebpf.Map, filter *dataplane.IPFilter) ([][]byte, bool) {
+	size := int(m.KeySize())
+	// canBuildKey also rules out tries, because their keys include a prefix length.
+	if filter == nil || !t.Layout.canBuildKey(size) {
+		return nil, false
+	}
+	var keys [][]byte
+	for ip := range filter.All() {
+		if key := t.Layout.buildKey(ip, size); key != nil {
+			keys = append(keys, key)
+		}
+	}
+	return keys, true
+}
+
+// lookupKeys calls visit for each of the keys that exists in m.
+func (t *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(dataplane.Entry)) error {
+	value := make([]byte, m.ValueSize())
+	for _, key := range keys {
+		err := m.Lookup(key, value)
+		if errors.Is(err, ebpf.ErrKeyNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		// No filter is needed, because the keys were built from the wanted IPs.
+		if ip, role, ok := t.Layout.findIP(key, nil); ok {
+			visit(t.Layout.newEntry(pin, ip, role, key, value))
+		}
+	}
+	return nil
+}
+
+// buildKey returns the key for an IP, or nil if the IP does not determine the key or does not fit the layout.
+func (l *Layout) buildKey(ip netip.Addr, keySize int) []byte {
+	if !l.canBuildKey(keySize) {
+		return nil
+	}
+
+	f := &l.IPFields[0] // canBuildKey ensures that this is the only field
+	key := make([]byte, keySize)
+	switch {
+	case f.Family != nil && ip.Is4():
+		ipv4 := ip.As4()
+		copy(key[f.Offset:], ipv4[:])
+		key[f.Family.Offset] = f.Family.IPv4
+	case f.Family != nil:
+		ipv6 := ip.As16()
+		copy(key[f.Offset:], ipv6[:])
+		key[f.Family.Offset] = f.Family.IPv6
+	case f.Size == ipv4Size && ip.Is4():
+		ipv4 := ip.As4()
+		copy(key[f.Offset:], ipv4[:])
+	default: // without a family, canBuildKey allows only a 4-byte field, which cannot hold an IPv6 address
+		return nil
+	}
+	return key
+}
+
+// canBuildKey reports whether a key consists only of one IP and an optional family byte, so that it can be computed
+// from the IP.
+func (l *Layout) canBuildKey(keySize int) bool {
+	if len(l.IPFields) != 1 || l.PrefixLength != nil {
+		return false
+	}
+
+	field := &l.IPFields[0]
+	if field.Family != nil {
+		return keySize == field.Size+familySize
+	}
+	// A 16-byte field without a family does not qualify, because the layout does not say how it stores an IPv4 address.
+	return field.Size == ipv4Size && keySize == ipv4Size
+}

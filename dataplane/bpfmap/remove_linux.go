@@ -1,0 +1,135 @@
+package bpfmap
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/cilium/ebpf"
+
+	"github.com/unstale/unstale/dataplane"
+)
+
+// Remove deletes entries whose value is unchanged since Read and returns one outcome per entry. It relies on the
+// syscall result, because rescanning a large map would cost more than the removal.
+func (t *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+	outcomes := make([]dataplane.Outcome, len(entries))
+	t.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
+		if tableErr != nil {
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: tableErr}
+			return
+		}
+		outcomes[i] = t.removeUnchanged(m, &entries[i])
+	})
+	return outcomes
+}
+
+// removeUnchanged deletes an entry if it still has the value that Read saw, and returns Conflict otherwise.
+//
+// BPF has no conditional delete, so an update can slip in between the comparison and the deletion. In that case, the new
+// value is restored. The race cannot be detected for tries or before Linux 5.14.
+func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outcome {
+	// Compare before deleting. An updated entry may belong to a live pod, so it must not disappear even briefly, and
+	// restoring it could fail if the map fills up.
+	//
+	// In a trie, Lookup returns the longest matching prefix. That is the entry itself if it still exists, but may otherwise be
+	// a subnet that covers it. The subnet is safe, because Delete requires an exact match.
+	value := make([]byte, m.ValueSize())
+	err := m.Lookup(e.Key, value)
+	switch {
+	case errors.Is(err, ebpf.ErrKeyNotExist):
+		return dataplane.Outcome{Result: dataplane.NotFound}
+	case err != nil:
+		return failedOutcome(e, err)
+	case !bytes.Equal(value, e.Value):
+		return dataplane.Outcome{Result: dataplane.Conflict}
+	}
+
+	if m.Type() == ebpf.LPMTrie { // tries do not support LookupAndDelete
+		return deleteOutcome(e, m.Delete(e.Key))
+	}
+	// LookupAndDelete is atomic, so it detects a write that followed the lookup above.
+	err = m.LookupAndDelete(e.Key, value)
+	if errors.Is(err, ebpf.ErrNotSupported) { // before Linux 5.14
+		return deleteOutcome(e, m.Delete(e.Key))
+	}
+	deletedNewerValue := err == nil && !bytes.Equal(value, e.Value)
+	if !deletedNewerValue {
+		return deleteOutcome(e, err)
+	}
+
+	// Report Conflict even if the restore fails: after Failed, the caller might restore the stale value.
+	outcome := dataplane.Outcome{Result: dataplane.Conflict}
+	if err := addIfAbsent(m, e.Key, value); err != nil {
+		outcome.Err = fmt.Errorf("map %s: entry %s changed to value %x during removal and could not be restored: %w",
+			e.Table, e.Text, value, err)
+	}
+	return outcome
+}
+
+// addIfAbsent adds an entry to m. If the key already exists, it keeps the existing value and returns nil.
+func addIfAbsent(m *ebpf.Map, key, value []byte) error {
+	err := m.Update(key, value, ebpf.UpdateNoExist)
+	if errors.Is(err, ebpf.ErrKeyExist) {
+		return nil
+	}
+	return err
+}
+
+func failedOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
+	return dataplane.Outcome{Result: dataplane.Failed,
+		Err: fmt.Errorf("delete entry %s from map %s: %w", e.Text, e.Table, err)}
+}
+
+// deleteOutcome converts the result of a delete syscall to an Outcome.
+func deleteOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
+	switch {
+	case err == nil:
+		return dataplane.Outcome{Result: dataplane.Removed}
+	case errors.Is(err, ebpf.ErrKeyNotExist):
+		return dataplane.Outcome{Result: dataplane.NotFound}
+	}
+	return failedOutcome(e, err)
+}
+
+// Restore re-adds entries. Existing keys are not overwritten.
+func (t *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
+	var errs []error
+	t.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
+		if tableErr != nil {
+			errs = append(errs, tableErr)
+			return
+		}
+		e := &entries[i]
+		if err := addIfAbsent(m, e.Key, e.Value); err != nil {
+			errs = append(errs, fmt.Errorf("restore entry %s to map %s: %w", e.Text, e.Table, err))
+		}
+	})
+	return errors.Join(errs...)
+}
+
+// forEachEntry calls fn once per entry, with the entry's map and the entry's index in entries. It opens and validates
+// each map only once. If a map cannot be opened or is invalid, forEachEntry still calls fn for that map's entries. In
+// that case, tableErr is non-nil and fn must not use m.
+func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i int, tableErr *dataplane.TableError)) {
+	indexesByPin := map[string][]int{}
+	for i := range entries {
+		pin := entries[i].Table
+		indexesByPin[pin] = append(indexesByPin[pin], i)
+	}
+
+	for pin, indexes := range indexesByPin {
+		m, tableErr := t.openMap(pin)
+		if tableErr == nil {
+			// The pin may refer to a different map than it did during Read.
+			tableErr = t.validateMap(pin, m)
+		}
+		for _, i := range indexes {
+			fn(m, i, tableErr)
+		}
+		if m != nil {
+			m.Close()
+		}
+	}
+}
