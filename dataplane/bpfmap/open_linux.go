@@ -20,8 +20,8 @@ var mapTypes = map[ebpf.MapType]MapType{ebpf.Hash: MapHash, ebpf.LRUHash: MapLRU
 
 // openToRead opens a map read-write, or read-only if writing is forbidden. In the latter case, writeErr explains why
 // entries cannot be removed. openErr is set if the map cannot be opened at all.
-func (t *Table) openToRead(pin string) (m *ebpf.Map, writeErr, openErr *dataplane.TableError) {
-	m, readWriteErr := t.openMap(pin)
+func openToRead(pin string) (m *ebpf.Map, writeErr, openErr *dataplane.TableError) {
+	m, readWriteErr := openMap(pin)
 	if readWriteErr == nil {
 		return m, nil, nil
 	}
@@ -115,7 +115,7 @@ func isOnBPFFS(path string) (bool, error) {
 
 // openMap opens a pinned map read-write. This mode also gives a better error if the pin is a BPF link: the error names
 // the wrong object type, whereas a read-only open fails with a generic EINVAL.
-func (t *Table) openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
+func openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
 	m, err := ebpf.LoadPinnedMap(pin, nil)
 	if err != nil {
 		return nil, diagnoseOpenError(pin, err)
@@ -177,7 +177,7 @@ func (t *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
 	if want.Name != "" {
 		info, err := m.Info()
 		if err != nil {
-			return t.newReadError(pin, err)
+			return newReadError(pin, err)
 		}
 		if info.Name != want.Name {
 			return mismatch("name", info.Name, want.Name)

@@ -33,7 +33,7 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 // If the map is readable but not writable, readMap visits the entries and also returns an error.
 func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) *dataplane.TableError {
-	m, writeErr, tableErr := t.openToRead(pin)
+	m, writeErr, tableErr := openToRead(pin)
 	if tableErr != nil {
 		return tableErr
 	}
@@ -51,7 +51,7 @@ func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFil
 		err = t.scanMap(ctx, m, pin, filter, visit)
 	}
 	if err != nil {
-		return t.newReadError(pin, err)
+		return newReadError(pin, err)
 	}
 
 	if writeErr != nil {
@@ -61,7 +61,7 @@ func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFil
 }
 
 // newReadError converts an error from reading an open map to a TableError. Anything but EPERM is considered temporary.
-func (t *Table) newReadError(pin string, err error) *dataplane.TableError {
+func newReadError(pin string, err error) *dataplane.TableError {
 	if errors.Is(err, unix.EPERM) {
 		return tableErrorf(dataplane.StateForbidden,
 			"read map %s: %v; the agent needs CAP_BPF and read access to the map", pin, err)

@@ -120,7 +120,7 @@ func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i i
 	}
 
 	for pin, indexes := range indexesByPin {
-		m, tableErr := t.openMap(pin)
+		m, tableErr := openMap(pin)
 		if tableErr == nil {
 			// The pin may refer to a different map than it did during Read.
 			tableErr = t.validateMap(pin, m)
