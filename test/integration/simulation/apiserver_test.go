@@ -18,6 +18,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
@@ -70,7 +71,7 @@ type fault struct {
 // apiServer is a fake API server for Nodes, widgets, one EndpointSlice and one SweepReport.
 type apiServer struct {
 	*testing.T
-	// mu guards all simulation state. The test goroutine holds it except in unlocked, so test code needs no locking.
+	// mu guards all simulation state. See withAPIServer.
 	mu    sync.Mutex
 	trace []string
 
@@ -91,8 +92,7 @@ type apiServer struct {
 	onRemove       func(req request, node string, injected fault) // called for each entry that a patch removes
 }
 
-// newAPIServer returns a server with an empty SweepReport. It returns with mu locked. The test goroutine holds mu until
-// the test calls close.
+// newAPIServer returns a server with an empty SweepReport.
 func newAPIServer(t *testing.T) *apiServer {
 	s := &apiServer{
 		T:         t,
@@ -102,14 +102,21 @@ func newAPIServer(t *testing.T) *apiServer {
 		requests:  map[string]int{},
 	}
 	s.report.ObjectMeta = s.newMeta("", "unstale")
-	s.mu.Lock()
 	return s
 }
 
-// close releases mu, and advances the fake clock so that the remaining timers expire and their goroutines exit.
-func (s *apiServer) close() {
-	s.mu.Unlock()
-	time.Sleep(time.Minute)
+// withAPIServer runs test with a new server in a synctest bubble. It holds the server's lock during the call, so the
+// test can read and change the server's state directly. Client requests need the same lock, and are served only while
+// the test releases it by calling advance or unlocked.
+func withAPIServer(t *testing.T, test func(*apiServer)) {
+	synctest.Test(t, func(t *testing.T) {
+		defer time.Sleep(time.Minute) // on the fake clock, so that the remaining timers expire and their goroutines exit
+
+		s := newAPIServer(t)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		test(s)
+	})
 }
 
 // tracef records an event with its simulated time. logTrace prints the events if the test fails.
@@ -131,7 +138,7 @@ func (s *apiServer) unlocked(fn func()) {
 	fn()
 }
 
-// advance runs the simulation for d.
+// advance releases mu and lets d pass on the fake clock. The caller must hold mu.
 func (s *apiServer) advance(d time.Duration) { s.unlocked(func() { time.Sleep(d) }) }
 
 // after calls fn with mu held once d has elapsed.
@@ -278,9 +285,12 @@ func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 	if injected.loseResponse {
 		return nil, errLost
 	}
+	if err != nil {
+		return nil, err
+	}
 
 	// Encode the result while mu is held, because it points into the server's state.
-	return json.RawMessage(mustMarshal(result)), err
+	return json.RawMessage(mustMarshal(result)), nil
 }
 
 // serve returns the response to a request that is not a watch. It fails the test if the fake does not implement the
@@ -338,12 +348,12 @@ func (s *apiServer) patchWidget(req request, body []byte, injected fault) error 
 	}
 
 	current := s.widgets[req.name]
-	patched := &widget{}
 	content, err := patch.Apply(mustMarshal(current))
 	if err != nil { // the real response does not say which operation failed
 		return apierrors.NewGenericServerResponse(http.StatusUnprocessableEntity, "", schema.GroupResource{}, "", "", 0, false)
 	}
-	if err := json.Unmarshal(content, patched); err != nil {
+	var patched widget
+	if err := json.Unmarshal(content, &patched); err != nil {
 		return err
 	}
 

@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -62,11 +61,11 @@ type process struct {
 }
 
 // newFixture returns a cluster with six empty widgets, and no Nodes or agents. The caller must close it.
-func newFixture(t *testing.T) *fixture {
+func newFixture(server *apiServer) *fixture {
 	f := &fixture{
-		apiServer: newAPIServer(t),
+		apiServer: server,
 		network:   &memnet.Network{Delay: latency},
-		dir:       t.TempDir(),
+		dir:       server.TempDir(),
 		agents:    map[string]*process{},
 		lastIP:    netip.MustParseAddr("10.0.0.0"),
 	}
@@ -76,10 +75,10 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// runScenario runs test with a new fixture in a synctest bubble.
+// runScenario runs test with a new fixture. See withAPIServer for the clock and the locking rules.
 func runScenario(t *testing.T, test func(*fixture)) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t)
+	withAPIServer(t, func(server *apiServer) {
+		f := newFixture(server)
 		defer f.close()
 		test(f)
 	})
@@ -93,7 +92,6 @@ func (f *fixture) close() {
 	for _, member := range f.members {
 		f.unlocked(member.Close)
 	}
-	f.apiServer.close()
 }
 
 // rankedNodes returns n node names in the order of their rank for the active set.

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/go-logr/logr"
@@ -31,19 +30,17 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// forEachSeed runs test once for each seed from 0 to seeds-1, as a subtest in its own synctest bubble. The environment
-// variable UNSTALE_SEEDS overrides the number of seeds.
-func forEachSeed(t *testing.T, seeds int, test func(t *testing.T, seed int, rng *rand.Rand)) {
+// forEachSeed runs test once for each seed from 0 to seeds-1, as a subtest with its own server (see withAPIServer). The
+// environment variable UNSTALE_SEEDS overrides the number of seeds.
+func forEachSeed(t *testing.T, seeds int, test func(server *apiServer, seed int, rng *rand.Rand)) {
 	framework.SkipIfShort(t, "long randomized test")
 	if n, err := strconv.Atoi(os.Getenv("UNSTALE_SEEDS")); err == nil {
 		seeds = n
 	}
 	for seed := range seeds {
 		t.Run(strconv.Itoa(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				rng := rand.New(rand.NewPCG(uint64(seed), 0))
-				test(t, seed, rng)
-			})
+			rng := rand.New(rand.NewPCG(uint64(seed), 0))
+			withAPIServer(t, func(server *apiServer) { test(server, seed, rng) })
 		})
 	}
 }

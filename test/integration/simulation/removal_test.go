@@ -28,9 +28,9 @@ const writeWindow = 6*time.Second + 2*latency
 // agents fail, gossip is partitioned, watches drop and lag, and the API server is down, slow or restored from a backup.
 // Writers do not renew their entries. checkRemoval verifies each removal against the removal rule.
 func TestRandomizedRemovals(t *testing.T) {
-	forEachSeed(t, 10, func(t *testing.T, seed int, rng *rand.Rand) {
+	forEachSeed(t, 10, func(server *apiServer, seed int, rng *rand.Rand) {
 		trusted := seed%2 == 0
-		s := newSimulator(t, rng, trusted)
+		s := newSimulator(server, rng, trusted)
 		defer s.close()
 		if !s.trusted {
 			// An untrusted target may contain keys that are not node names. checkRemoval fails if this one is removed.
@@ -47,7 +47,7 @@ func TestRandomizedRemovals(t *testing.T) {
 		for end := time.Now().Add(3 * time.Hour); time.Now().Before(end); {
 			s.step()
 			s.advance(randomDuration(rng, 20*time.Second))
-			if t.Failed() {
+			if s.Failed() {
 				return
 			}
 		}
@@ -66,11 +66,11 @@ func TestRandomizedRemovals(t *testing.T) {
 		// as a Node.
 		for name := range s.widget.Status.Nodes {
 			if s.trusted && !s.machines[name].alive {
-				t.Errorf("the stale entry of %s was not removed", name)
+				s.Errorf("the stale entry of %s was not removed", name)
 			}
 		}
 		if s.removed == 0 {
-			t.Error("no entry was removed")
+			s.Error("no entry was removed")
 		}
 	})
 }
@@ -78,10 +78,10 @@ func TestRandomizedRemovals(t *testing.T) {
 // TestNodeWithoutAgentIsCleanedAfterGracePeriod verifies that the entry of a node that never ran an agent is removed
 // within seconds of the end of its grace period, regardless of when the Node is deleted.
 func TestNodeWithoutAgentIsCleanedAfterGracePeriod(t *testing.T) {
-	forEachSeed(t, 20, func(t *testing.T, seed int, rng *rand.Rand) {
+	forEachSeed(t, 20, func(server *apiServer, seed int, rng *rand.Rand) {
 		// The owner sees the Node before its deletion, so the result must not depend on whether the target is trusted.
 		trusted := seed%2 == 0
-		s := newSimulator(t, rng, trusted)
+		s := newSimulator(server, rng, trusted)
 		defer s.close()
 		s.bootMachine("node-0") // boots without an agent
 		s.bootMachine("node-1")
@@ -91,7 +91,7 @@ func TestNodeWithoutAgentIsCleanedAfterGracePeriod(t *testing.T) {
 		s.setNodeExists(s.machines["node-0"], false)
 		s.advance(gracePeriod + 3*time.Second)
 		if got := sortedKeys(s.widget.Status.Nodes); !slices.Equal(got, []string{"node-1"}) {
-			t.Errorf("got entries %v, want only node-1", got)
+			s.Errorf("got entries %v, want only node-1", got)
 		}
 	})
 }
@@ -171,9 +171,9 @@ type simulator struct {
 
 // newSimulator returns a simulator with an empty widget, and no machines or owners. trusted sets the target's Trusted
 // field. The caller must close the simulator.
-func newSimulator(t *testing.T, rng *rand.Rand, trusted bool) *simulator {
+func newSimulator(server *apiServer, rng *rand.Rand, trusted bool) *simulator {
 	s := &simulator{
-		apiServer: newAPIServer(t),
+		apiServer: server,
 		rng:       rng,
 		trusted:   trusted,
 		machines:  map[string]*machine{},
@@ -203,7 +203,6 @@ func (s *simulator) close() {
 	for _, o := range s.running {
 		o.stop()
 	}
-	s.apiServer.close()
 }
 
 // step injects one random event. Each case of the switch covers a range of n, and a wider range makes the event more

@@ -20,8 +20,8 @@ import (
 // TestRandomizedReport verifies that the SweepReport converges within minutes after any sequence of agent, network and
 // API server failures.
 func TestRandomizedReport(t *testing.T) {
-	forEachSeed(t, 12, func(t *testing.T, seed int, rng *rand.Rand) {
-		f := newFixture(t)
+	forEachSeed(t, 12, func(server *apiServer, seed int, rng *rand.Rand) {
+		f := newFixture(server)
 		defer f.close()
 		f.staticPeers = seed%2 == 1
 		f.extraConfig = "sweepInterval: 1m"
