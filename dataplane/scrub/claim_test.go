@@ -107,11 +107,9 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 		},
 		// hostNetwork pods can put the node's IP in a pod set (antrea#3078).
 		{
-			name:   "host IP",
-			target: targetSpec{name: "t"},
-			setup: func(f *fixture) {
-				f.addHostIP("10.0.0.1", "eth1")
-			},
+			name:        "host IP",
+			target:      targetSpec{name: "t"},
+			setup:       func(f *fixture) { f.addHostIP("10.0.0.1", "eth1") },
 			wantFinding: "Keep HostIP",
 			wantMessage: "eth1",
 		},
@@ -198,16 +196,12 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 			resolve:     func(f *fixture) { f.setAPIError(nil) },
 		},
 		{
-			name:   "IP lookup error",
-			target: targetSpec{name: "t", clusterScope: true},
-			setup: func(f *fixture) {
-				f.api.errByIP[testutil.IP("10.0.0.1")] = errInjected
-			},
+			name:        "IP lookup error",
+			target:      targetSpec{name: "t", clusterScope: true},
+			setup:       func(f *fixture) { f.api.errByIP[testutil.IP("10.0.0.1")] = errInjected },
 			wantFinding: "Keep Unconfirmed",
 			wantMessage: "injected error",
-			resolve: func(f *fixture) {
-				delete(f.api.errByIP, testutil.IP("10.0.0.1"))
-			},
+			resolve:     func(f *fixture) { delete(f.api.errByIP, testutil.IP("10.0.0.1")) },
 		},
 		{
 			name:        "host state error",
@@ -215,9 +209,7 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 			setup:       func(f *fixture) { f.setHostError(errInjected) },
 			wantFinding: "Keep Unconfirmed",
 			wantMessage: "injected error",
-			resolve: func(f *fixture) {
-				f.setHostError(nil)
-			},
+			resolve:     func(f *fixture) { f.setHostError(nil) },
 		},
 		{
 			name:        "log unavailable",
@@ -225,21 +217,15 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 			setup:       func(f *fixture) { f.setRecorder(unavailableRecorder) },
 			wantFinding: "Keep Unconfirmed",
 			wantMessage: "not removed: failed to log the removal: injected error",
-			resolve: func(f *fixture) {
-				f.setRecorder(workingRecorder)
-			},
+			resolve:     func(f *fixture) { f.setRecorder(workingRecorder) },
 		},
 		{
-			name:   "log write error",
-			target: targetSpec{name: "t"},
-			setup: func(f *fixture) {
-				f.setRecorder(failedWriteRecorder)
-			},
+			name:        "log write error",
+			target:      targetSpec{name: "t"},
+			setup:       func(f *fixture) { f.setRecorder(failedWriteRecorder) },
 			wantFinding: "Keep Unconfirmed",
 			wantMessage: "not removed: failed to log the removal: injected error",
-			resolve: func(f *fixture) {
-				f.setRecorder(workingRecorder)
-			},
+			resolve:     func(f *fixture) { f.setRecorder(workingRecorder) },
 		},
 		{
 			name:        "removal error",
@@ -356,10 +342,8 @@ func TestScrubIgnoresIrrelevantClaims(t *testing.T) {
 		},
 		// The Recorder, which verifies that removals are logged, is optional.
 		"no recorder": {
-			target: targetSpec{name: "t"},
-			setup: func(f *fixture) {
-				f.Recorder = nil
-			},
+			target:     targetSpec{name: "t"},
+			setup:      func(f *fixture) { f.Recorder = nil },
 			wantReason: "IPReleased",
 		},
 		"finished remote pod lists IP": {

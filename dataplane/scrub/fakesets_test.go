@@ -43,6 +43,13 @@ func (f *fakeSets) ensureSetLocked(name string) *fakeSet {
 	return f.sets[name]
 }
 
+// createSet creates an empty set, unless the set exists.
+func (f *fakeSets) createSet(name string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.ensureSetLocked(name)
+}
+
 // addMember adds a member to a set, and creates the set if needed.
 func (f *fakeSets) addMember(set, member string) {
 	f.mu.Lock()
@@ -50,11 +57,11 @@ func (f *fakeSets) addMember(set, member string) {
 	f.ensureSetLocked(set).members[member] = true
 }
 
-// deleteMember deletes a member from a set. If the set does not exist, it is created empty.
+// deleteMember deletes a member from a set, which must exist.
 func (f *fakeSets) deleteMember(set, member string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	delete(f.ensureSetLocked(set).members, member)
+	delete(f.sets[set].members, member)
 }
 
 // destroyAll deletes every set, as a writer does before it rebuilds them.

@@ -1,7 +1,6 @@
 package scrub
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +27,9 @@ const gracePeriod = 10 * time.Second
 
 // nodePodsRequest is the name under which fakeCluster records a list of this node's pods.
 const nodePodsRequest = "node"
+
+// policiesRequest returns the name under which fakeCluster records a list of the NetworkPolicies of a pod.
+func policiesRequest(podName string) string { return "policies of " + podName }
 
 // parsePodSpec builds a pod from its UID followed by the tokens of testutil.ParsePod. For example, "A run 10.0.0.1" is a
 // running pod with UID A, the name ns/a and one IP, and "A run" is the same pod with no IP in its status.
@@ -61,12 +63,12 @@ type fakeCluster struct {
 	afterResponse func(request string) // called without mu once the response is computed
 }
 
-// listPods records a request and returns the pods that the match function accepts, in UID order. If an error is
-// injected, listPods returns that error instead. The afterResponse hook runs after the response is computed, so the
-// response does not reflect the hook's changes.
-func (c *fakeCluster) listPods(request string, pods map[string]podip.Pod, match func(*podip.Pod) bool) ([]podip.Pod, error) {
+// listPods appends requestName to c.requests, and returns the pods that the match function accepts, in UID order. If an
+// error is injected, listPods returns that error instead. The afterResponse hook runs after the response is computed, so
+// the response does not reflect the hook's changes.
+func (c *fakeCluster) listPods(requestName string, pods map[string]podip.Pod, match func(*podip.Pod) bool) ([]podip.Pod, error) {
 	c.mu.Lock()
-	c.requests = append(c.requests, request)
+	c.requests = append(c.requests, requestName)
 	err := c.err
 	afterResponse := c.afterResponse
 	var found []podip.Pod
@@ -78,7 +80,7 @@ func (c *fakeCluster) listPods(request string, pods map[string]podip.Pod, match 
 	c.mu.Unlock()
 
 	if afterResponse != nil {
-		afterResponse(request)
+		afterResponse(requestName)
 	}
 	if err != nil {
 		return nil, err
@@ -99,27 +101,39 @@ func (c *fakeCluster) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Po
 	c.mu.Unlock()
 
 	hasPrimaryIP := func(p *podip.Pod) bool { return len(p.IPs) > 0 && p.IPs[0] == ip }
-	pods, listErr := c.listPods(ip.String(), allPods, hasPrimaryIP)
-	return pods, errors.Join(injectedErr, listErr)
+	pods, err := c.listPods(ip.String(), allPods, hasPrimaryIP)
+	if injectedErr != nil {
+		return nil, injectedErr
+	}
+	return pods, err
 }
 
 // ListPoliciesForPod returns the NetworkPolicies that select a local pod. It fails if the pod does not exist.
 func (c *fakeCluster) ListPoliciesForPod(_ context.Context, pod podip.PodRef) ([]string, error) {
-	found, err := c.listPods("policies of "+pod.Name, c.localPods, func(p *podip.Pod) bool { return p.UID == pod.UID })
+	if _, err := c.findLocalPod(policiesRequest(pod.Name), pod.UID); err != nil {
+		return nil, err
+	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err == nil && len(found) == 0 {
-		err = errors.New("no such pod")
-	}
-	return c.policies[pod.UID], err
+	return c.policies[pod.UID], nil
 }
 
-// getPod returns a local pod. It fails if an error is injected or the pod does not exist.
-func (c *fakeCluster) getPod(_ context.Context, ref podip.PodRef) (podip.Pod, error) {
-	pods, err := c.listPods("get "+ref.Name, c.localPods, func(p *podip.Pod) bool { return p.UID == ref.UID })
+// getPod implements Options.GetPod.
+func (c *fakeCluster) getPod(_ context.Context, pod podip.PodRef) (podip.Pod, error) {
+	requestName := "get " + pod.Name
+	return c.findLocalPod(requestName, pod.UID)
+}
+
+// findLocalPod appends requestName to c.requests, and returns the local pod with the given UID. It fails if an error is
+// injected or the pod does not exist.
+func (c *fakeCluster) findLocalPod(requestName, uid string) (podip.Pod, error) {
+	pods, err := c.listPods(requestName, c.localPods, func(p *podip.Pod) bool { return p.UID == uid })
+	if err != nil {
+		return podip.Pod{}, err
+	}
 	if len(pods) == 0 {
-		return podip.Pod{}, cmp.Or(err, errors.New("pod not found"))
+		return podip.Pod{}, errors.New("no such pod")
 	}
 	return pods[0], nil
 }
@@ -127,7 +141,10 @@ func (c *fakeCluster) getPod(_ context.Context, ref podip.PodRef) (podip.Pod, er
 func (c *fakeCluster) PodCIDRs(context.Context) ([]netip.Prefix, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}, c.cidrErr
+	if c.cidrErr != nil {
+		return nil, c.cidrErr
+	}
+	return []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}, nil
 }
 
 // fakeRuntime is a fake container runtime. It is safe for concurrent use.
@@ -356,16 +373,18 @@ func (f *fixture) startWithPods(pods []podip.Pod) {
 	f.configure()
 }
 
-// readHost implements Options.Host. It returns a copy of the host state, and the injected error if there is one.
+// readHost implements Options.Host. It returns a copy of the host state, or the injected error if there is one.
 func (f *fixture) readHost() (dataplane.HostState, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	host := dataplane.HostState{
+	if f.hostErr != nil {
+		return dataplane.HostState{}, f.hostErr
+	}
+	return dataplane.HostState{
 		IPs:        maps.Clone(f.host.IPs),
 		Interfaces: maps.Clone(f.host.Interfaces),
 		Routes:     f.host.Routes,
-	}
-	return host, f.hostErr
+	}, nil
 }
 
 // callRecorder implements Options.Recorder by calling f.recorder, which a test can replace while the Scrubber runs.

@@ -79,14 +79,14 @@ func (f *fakeHNS) recordCall(call string) error {
 // the call as:
 //   - "list ID" for one endpoint.
 //   - "list" for all endpoints.
-//   - "list none" for probeEndpointID, which only checks that HNS responds.
+//   - "probe" for probeEndpointID, which only checks that HNS responds.
 func (f *fakeHNS) Endpoints(id string) ([]hns.Endpoint, error) {
 	call := "list " + id
 	switch id {
 	case "":
 		call = "list"
 	case probeEndpointID:
-		call = "list none"
+		call = "probe"
 	}
 	if err := f.recordCall(call); err != nil {
 		return nil, err
@@ -105,21 +105,23 @@ func (f *fakeHNS) Endpoints(id string) ([]hns.Endpoint, error) {
 }
 
 func (f *fakeHNS) Orphans() ([]hns.Endpoint, error) {
-	err := f.recordCall("list orphans")
+	if err := f.recordCall("list orphans"); err != nil {
+		return nil, err
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.Clone(f.orphans), err
+	return slices.Clone(f.orphans), nil
 }
 
 // Delete deletes an orphaned endpoint, unless the before hook fails the call.
 func (f *fakeHNS) Delete(id string) error {
-	err := f.recordCall("delete " + id)
+	if err := f.recordCall("delete " + id); err != nil {
+		return err
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err == nil {
-		f.orphans = slices.DeleteFunc(f.orphans, func(e hns.Endpoint) bool { return e.ID == id })
-	}
-	return err
+	f.orphans = slices.DeleteFunc(f.orphans, func(e hns.Endpoint) bool { return e.ID == id })
+	return nil
 }
 
 // updatePolicies records a call and passes an endpoint's policies to the change function, with f.mu held. The result
@@ -291,14 +293,14 @@ func TestHNSACLRemoval(t *testing.T) {
 			podUpdates:   []string{"A run", "B run 10.0.0.1"},
 			policiesOfB:  []string{"all", "deny"},
 			wantACLs:     []string{"ns-deny", "ns-all"},
-			wantRequests: []string{nodePodsRequest, "policies of b", nodePodsRequest, "policies of b"},
+			wantRequests: []string{nodePodsRequest, policiesRequest("b"), nodePodsRequest, policiesRequest("b")},
 		},
 		{
 			name:         "successor selected by no policy",
 			acls:         []string{"ns-web"},
 			podUpdates:   []string{"A run", "B run 10.0.0.1"},
 			wantACLs:     nil,
-			wantRequests: []string{nodePodsRequest, "policies of b", nodePodsRequest, "policies of b"},
+			wantRequests: []string{nodePodsRequest, policiesRequest("b"), nodePodsRequest, policiesRequest("b")},
 		},
 		{
 			name:         "successor selected by the same policy",
@@ -306,7 +308,7 @@ func TestHNSACLRemoval(t *testing.T) {
 			podUpdates:   []string{"A run", "B run 10.0.0.1"},
 			policiesOfB:  []string{"web"},
 			wantACLs:     []string{"ns-web"},
-			wantRequests: []string{nodePodsRequest, "policies of b"},
+			wantRequests: []string{nodePodsRequest, policiesRequest("b")},
 		},
 		{
 			// In this case and the next, "ns-a-web" can mean policy "a-web" in pod A's namespace "ns", or policy "web"
@@ -316,7 +318,7 @@ func TestHNSACLRemoval(t *testing.T) {
 			podUpdates:   []string{"A run", "B run 10.0.0.1 namespace=ns-a"},
 			policiesOfB:  []string{"web"},
 			wantACLs:     []string{"ns-a-web"},
-			wantRequests: []string{nodePodsRequest, "policies of b"},
+			wantRequests: []string{nodePodsRequest, policiesRequest("b")},
 		},
 		{
 			name:         "ambiguous namespace, different policy",
@@ -324,7 +326,7 @@ func TestHNSACLRemoval(t *testing.T) {
 			podUpdates:   []string{"A run", "B run 10.0.0.1 namespace=ns-a"},
 			policiesOfB:  []string{"b"},
 			wantACLs:     nil,
-			wantRequests: []string{nodePodsRequest, "policies of b", nodePodsRequest, "policies of b"},
+			wantRequests: []string{nodePodsRequest, policiesRequest("b"), nodePodsRequest, policiesRequest("b")},
 		},
 		{
 			name:         "pod still holds the IP",
@@ -339,7 +341,7 @@ func TestHNSACLRemoval(t *testing.T) {
 			podUpdates:   []string{"A run", "B run annotated=10.0.0.1"},
 			policiesOfB:  []string{"web"},
 			wantACLs:     []string{"ns-web"},
-			wantRequests: []string{nodePodsRequest, "policies of b"},
+			wantRequests: []string{nodePodsRequest, policiesRequest("b")},
 		},
 		{
 			name:         "pod finished without a successor",
@@ -530,12 +532,12 @@ func TestHNSManyEndpoints(t *testing.T) {
 			service.expectACLs(t, e.ID, webACL)
 		}
 
-		// An idle Scrubber only checks that HNS responds, which fakeHNS records as "list none".
+		// An idle Scrubber only checks that HNS responds.
 		f.wait(time.Hour)
 		service.drainCalls()
 		f.wait(time.Hour)
 		calls = service.drainCalls()
-		if countCalls(calls, "list none") != len(calls) {
+		if countCalls(calls, "probe") != len(calls) {
 			t.Errorf("unexpected HNS calls: %q", calls)
 		}
 	})

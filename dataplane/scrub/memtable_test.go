@@ -23,11 +23,11 @@ type memTable struct {
 	name string
 	busy atomic.Int32 // number of calls in progress
 
-	mu         sync.Mutex
-	entries    map[string]dataplane.Entry // by Text
-	cidrs      map[string]bool            // CIDR entries, which Read skips
-	readErr    error                      // returned by Read after reporting entries
-	removeErrs map[string]error           // entries whose removal fails
+	mu           sync.Mutex
+	entries      map[string]dataplane.Entry // by Text
+	cidrs        map[string]bool            // CIDR entries, which Read skips
+	errAfterRead error                      // returned by Read after reporting entries
+	removeErrs   map[string]error           // entries whose removal fails
 
 	// The hooks are optional. They run without mu, so they may modify the table. An error from a hook fails the call.
 	beforeRead    func(context.Context) error
@@ -88,10 +88,10 @@ func (m *memTable) modifyValue(text string) {
 	}
 }
 
-func (m *memTable) setReadErr(err error) {
+func (m *memTable) setErrAfterRead(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.readErr = err
+	m.errAfterRead = err
 }
 
 func (m *memTable) has(text string) bool {
@@ -130,26 +130,29 @@ func (m *memTable) String() string {
 	return b.String()
 }
 
-// beginCall marks the start of a Table method, and fails the test if another method is in progress. It then runs the
-// hook, if any, and returns the hook's error. The caller must call the returned function when the method ends, even
-// after an error.
-func (m *memTable) beginCall(ctx context.Context, hook func(context.Context) error) (func(), error) {
+// beginCall marks the start of a Table method, and fails the test if another one is in progress.
+func (m *memTable) beginCall() {
 	if m.busy.Add(1) > 1 {
 		m.t.Errorf("%s: concurrent Table method calls", m.name)
 	}
-	done := func() { m.busy.Add(-1) }
+}
+
+func (m *memTable) endCall() { m.busy.Add(-1) }
+
+// runHook calls hook unless it is nil.
+func runHook(ctx context.Context, hook func(context.Context) error) error {
 	if hook == nil {
-		return done, nil
+		return nil
 	}
-	return done, hook(ctx)
+	return hook(ctx)
 }
 
 // Read passes each entry to the visit function, in sorted order. It skips IPs that the filter does not match. If the
-// beforeRead hook fails, Read visits nothing. If readErr is set, Read returns that error after the visits.
+// beforeRead hook fails, Read visits nothing. If errAfterRead is set, Read returns that error after the visits.
 func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
-	done, err := m.beginCall(ctx, m.beforeRead)
-	defer done()
-	if err != nil {
+	m.beginCall()
+	defer m.endCall()
+	if err := runHook(ctx, m.beforeRead); err != nil {
 		return err
 	}
 
@@ -160,24 +163,22 @@ func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit f
 			visit(e)
 		}
 	}
-	return m.readErr
+	return m.errAfterRead
 }
 
 // Remove removes the entries between the beforeRemove and afterRemove hooks. If beforeRemove fails, so does every removal.
 func (m *memTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
-	done, hookErr := m.beginCall(ctx, m.beforeRemove)
-	defer done()
+	m.beginCall()
+	defer m.endCall()
 
-	m.mu.Lock()
 	var outcomes []dataplane.Outcome
-	for _, e := range entries {
-		if hookErr != nil {
-			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Failed, Err: hookErr})
-		} else {
-			outcomes = append(outcomes, m.removeEntryLocked(e))
+	if err := runHook(ctx, m.beforeRemove); err != nil {
+		outcomes = slices.Repeat([]dataplane.Outcome{{Result: dataplane.Failed, Err: err}}, len(entries))
+	} else {
+		for _, e := range entries {
+			outcomes = append(outcomes, m.removeEntry(e))
 		}
 	}
-	m.mu.Unlock()
 
 	if m.afterRemove != nil {
 		m.afterRemove()
@@ -185,9 +186,10 @@ func (m *memTable) Remove(ctx context.Context, entries []dataplane.Entry) []data
 	return outcomes
 }
 
-// removeEntryLocked deletes an entry, unless an error is injected for it or its value has changed since it was read. The
-// caller must hold m.mu.
-func (m *memTable) removeEntryLocked(e dataplane.Entry) dataplane.Outcome {
+// removeEntry deletes an entry, unless an error is injected for it or its value has changed since it was read.
+func (m *memTable) removeEntry(e dataplane.Entry) dataplane.Outcome {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if err := m.removeErrs[e.Text]; err != nil {
 		return dataplane.Outcome{Result: dataplane.Failed, Err: err}
 	}
@@ -204,9 +206,9 @@ func (m *memTable) removeEntryLocked(e dataplane.Entry) dataplane.Outcome {
 
 // Restore adds the entries back. It does not overwrite an entry that exists.
 func (m *memTable) Restore(ctx context.Context, entries []dataplane.Entry) error {
-	done, err := m.beginCall(ctx, m.beforeRestore)
-	defer done()
-	if err != nil {
+	m.beginCall()
+	defer m.endCall()
+	if err := runHook(ctx, m.beforeRestore); err != nil {
 		return err
 	}
 

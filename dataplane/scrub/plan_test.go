@@ -79,7 +79,7 @@ func TestPlan(t *testing.T) {
 	protected := newEntry("t", "10.0.0.1,tcp:53")
 	protected.Protected = "host flag is set"
 	f.tables["t"].add(protected)
-	f.tables["bad"].setReadErr(&dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_BPF"})
+	f.tables["bad"].setErrAfterRead(&dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_BPF"})
 	f.tables["away"].beforeRead = func(context.Context) error {
 		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: "no such set"}
 	}

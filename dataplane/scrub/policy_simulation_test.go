@@ -62,12 +62,13 @@ const (
 // ipsetMember is an IP in the set of a selector term.
 type ipsetMember struct{ term, ip string }
 
-// policySim runs one writer against two copies of the kernel's sets. The Scrubber enforces fixture.sets, and never touches
-// control, which therefore shows what Report mode would leave.
+// policySim runs one writer against two copies of the kernel's sets, and lets the Scrubber work on only one of them.
 type policySim struct {
 	*fixture
+	scrubbed   *fakeSets // the Scrubber's target, which shows the result of Enforce mode
+	unscrubbed *fakeSets // changed only by the writer, which shows the result of Report mode
+
 	rand     *rand.Rand
-	control  *fakeSets
 	policies []simPolicy
 	pods     []simPod // live pods
 	nextUID  int
@@ -133,7 +134,8 @@ func newPolicySim(f *fixture, seed uint64, outages bool) *policySim {
 	sim := &policySim{
 		fixture:     f,
 		rand:        rand.New(rand.NewPCG(seed, 0)),
-		control:     newFakeSets(),
+		scrubbed:    f.sets,
+		unscrubbed:  newFakeSets(),
 		caching:     f.targets[0].Writer.Behavior == Caching,
 		outages:     outages,
 		writerState: writerDead, // makes recoverWriter create the sets
@@ -306,11 +308,11 @@ func (sim *policySim) recoverWriter() {
 // resetWriter replaces all sets with empty ones, clears the writer's cache, and queues every live pod.
 func (sim *policySim) resetWriter() {
 	sim.wait(0) // a real writer swaps its sets atomically, so let the Scrubber finish its current work first
-	sim.sets.destroyAll()
-	sim.control.destroyAll()
+	sim.scrubbed.destroyAll()
+	sim.unscrubbed.destroyAll()
 	for _, term := range simTerms {
-		// Deleting any IP from a fake set that does not exist creates the set, empty.
-		sim.deleteMember(ipsetMember{term: term, ip: "10.0.0.1"})
+		sim.scrubbed.createSet(npmSet(term))
+		sim.unscrubbed.createSet(npmSet(term))
 	}
 
 	sim.writerPods = map[string]simPod{}
@@ -351,14 +353,14 @@ func (sim *policySim) syncPod(pod simPod) {
 
 // addMember adds a member to both copies of the sets.
 func (sim *policySim) addMember(member ipsetMember) {
-	sim.sets.addMember(npmSet(member.term), member.ip)
-	sim.control.addMember(npmSet(member.term), member.ip)
+	sim.scrubbed.addMember(npmSet(member.term), member.ip)
+	sim.unscrubbed.addMember(npmSet(member.term), member.ip)
 }
 
 // deleteMember deletes a member from both copies of the sets.
 func (sim *policySim) deleteMember(member ipsetMember) {
-	sim.sets.deleteMember(npmSet(member.term), member.ip)
-	sim.control.deleteMember(npmSet(member.term), member.ip)
+	sim.scrubbed.deleteMember(npmSet(member.term), member.ip)
+	sim.unscrubbed.deleteMember(npmSet(member.term), member.ip)
 }
 
 // termMatcher reports whether a pod counts as matching a selector term.
@@ -396,17 +398,18 @@ func (sim *policySim) kernelAllows(sets *fakeSets, src, dst simPod) bool {
 	if !sim.caching {
 		// A resyncing writer, like kube-router, decides which pods are isolated at each sync, and does not use sets for that.
 		// Scrubbing cannot affect it, so use the unscrubbed copy.
-		isolates = sim.control.matchesTerm
+		isolates = sim.unscrubbed.matchesTerm
 	}
 	return sim.evaluatePolicies(src, dst, sets.matchesTerm, isolates)
 }
 
-// isMisprogrammed reports whether one of the pod's set memberships is wrong both with and without scrubbing. A stale entry
-// may then produce the right verdict by coincidence.
+// isMisprogrammed reports whether the pod is missing from a set, or wrongly in a set, both with and without scrubbing.
+// That is the writer's error, but a stale entry can hide it. For example, the writer has not added the pod to the set
+// that isolates it, but the IP is still in a set that isolated its previous pod. Scrubbing then exposes the error.
 func (sim *policySim) isMisprogrammed(pod simPod) bool {
 	return slices.ContainsFunc(simTerms, func(term string) bool {
 		want := pod.matches(term)
-		return sim.control.matchesTerm(pod, term) != want && sim.sets.matchesTerm(pod, term) != want
+		return sim.unscrubbed.matchesTerm(pod, term) != want && sim.scrubbed.matchesTerm(pod, term) != want
 	})
 }
 
@@ -445,7 +448,7 @@ func (sim *policySim) checkConnections(stats *connectionStats) error {
 func (sim *policySim) checkMemberships(pod simPod) error {
 	for _, term := range simTerms {
 		want := pod.matches(term)
-		if sim.control.matchesTerm(pod, term) == want && sim.sets.matchesTerm(pod, term) != want {
+		if sim.unscrubbed.matchesTerm(pod, term) == want && sim.scrubbed.matchesTerm(pod, term) != want {
 			return fmt.Errorf("membership of %v in %s is wrong only in Enforce", pod, term)
 		}
 	}
@@ -456,13 +459,13 @@ func (sim *policySim) checkMemberships(pod simPod) error {
 // the connection is handled correctly only without scrubbing, and neither exception in the guarantees applies.
 func (sim *policySim) checkConnection(src, dst simPod, stats *connectionStats) error {
 	wantAllowed := sim.shouldAllow(src, dst)
-	reportCorrect := sim.kernelAllows(sim.control, src, dst) == wantAllowed
-	enforceCorrect := sim.kernelAllows(sim.sets, src, dst) == wantAllowed
-	if reportCorrect == enforceCorrect {
+	correctUnscrubbed := sim.kernelAllows(sim.unscrubbed, src, dst) == wantAllowed
+	correctScrubbed := sim.kernelAllows(sim.scrubbed, src, dst) == wantAllowed
+	if correctUnscrubbed == correctScrubbed {
 		stats.unchanged++
 		return nil
 	}
-	if enforceCorrect {
+	if correctScrubbed {
 		stats.fixed++
 		return nil
 	}

@@ -98,7 +98,7 @@ func (sim *simulator) clearFaults() {
 		sim.applyOp(op{kind: opRemoveSandbox})
 	}
 	for _, table := range sim.tables {
-		table.setReadErr(nil)
+		table.setErrAfterRead(nil)
 		table.beforeRead = nil
 	}
 	if sim.apiDown {

@@ -162,11 +162,15 @@ func (s *Scrubber) revokeMembers(ctx context.Context, tombstones []tombstone) er
 	}
 
 	outcomes, err := s.removeWithTombstones(ctx, tombstones)
+	if err != nil {
+		return err
+	}
+	var errs []error
 	for i, outcome := range outcomes {
 		if outcome.Result == dataplane.Removed && s.OnRevoke != nil {
 			s.OnRevoke(tombstones[i].Target)
 		}
-		err = errors.Join(err, outcome.Err)
+		errs = append(errs, outcome.Err)
 	}
-	return err
+	return errors.Join(errs...)
 }

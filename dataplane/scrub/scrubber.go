@@ -49,8 +49,9 @@ type Scrubber struct {
 	recheckNeeded   chan struct{} // recheckHolders
 	restoreNeeded   chan struct{} // restoreFromCache
 
-	tombstones tombstoneStore
-	rechecked  map[netip.Addr]recheckInput // used only by recheckHolders
+	tombstones  tombstoneStore
+	rechecked   map[netip.Addr]recheckInput // used only by recheckHolders
+	lastSaveErr string                      // used only by saveJournal, to log a repeated error only once
 
 	mu          sync.Mutex
 	tracker     *podip.Tracker // guarded by mu
@@ -105,11 +106,14 @@ func (s *Scrubber) loadCheckpoint() (podip.Checkpoint, error) {
 		s.Log.Error("ignoring corrupt journal; entries of previously released IPs are only reported", zap.Error(err))
 		return podip.Checkpoint{}, corrupt.quarantine()
 	}
+	if err != nil {
+		return podip.Checkpoint{}, err
+	}
 	if checkpoint.BootID != "" && checkpoint.BootID != s.BootID {
 		s.Log.Info("ignoring journal from a previous boot", zap.Int("pods", len(checkpoint.Pods)))
 		return podip.Checkpoint{}, nil
 	}
-	return checkpoint, err
+	return checkpoint, nil
 }
 
 // Configure replaces the configuration and triggers a sweep of all released IPs. gracePeriod is the delay between the release
@@ -179,14 +183,13 @@ func (s *Scrubber) Releases() []podip.Release {
 // canceled, it waits for the workers and saves the journal one last time. It must be called only once.
 func (s *Scrubber) Run(ctx context.Context) {
 	var workers sync.WaitGroup
-	var lastSaveErr string
-	workers.Go(func() { s.runJournalWriter(ctx, &lastSaveErr) })
+	workers.Go(func() { s.runJournalWriter(ctx) })
 	workers.Go(func() { runOnSignal(ctx, s.restoreNeeded, s.restoreFromCache) })
 	workers.Go(func() { runOnSignal(ctx, s.recheckNeeded, s.recheckHolders) })
 	workers.Go(func() { s.runTombstoneMaintenance(ctx) })
 
 	// Deferred calls run in reverse order, so the last save happens after the workers have stopped.
-	defer s.saveJournal(&lastSaveErr)
+	defer s.saveJournal()
 	defer workers.Wait()
 
 	s.runSweepLoop(ctx)
@@ -245,15 +248,14 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 // saveInterval rate-limits journal writes on nodes with high pod churn.
 const saveInterval = 200 * time.Millisecond
 
-// runJournalWriter saves the journal after each change, at most once per saveInterval, until ctx is canceled. lastErr
-// remembers the last write error, so that a repeated error is logged only once.
-func (s *Scrubber) runJournalWriter(ctx context.Context, lastErr *string) {
+// runJournalWriter saves the journal after each change, at most once per saveInterval, until ctx is canceled.
+func (s *Scrubber) runJournalWriter(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-s.saveNeeded:
-			s.saveJournal(lastErr)
+			s.saveJournal()
 		}
 		select {
 		case <-ctx.Done():
@@ -263,9 +265,8 @@ func (s *Scrubber) runJournalWriter(ctx context.Context, lastErr *string) {
 }
 
 // saveJournal writes the tombstones and the pod checkpoint to disk, each only if it has changed. It logs a failed
-// write, and the next call retries the write. lastErr remembers the checkpoint's last write error, so that saveJournal
-// does not log the same error repeatedly.
-func (s *Scrubber) saveJournal(lastErr *string) {
+// write, and the next call retries the write.
+func (s *Scrubber) saveJournal() {
 	if err := s.tombstones.flush(); err != nil {
 		s.Log.Warn("failed to save tombstones", zap.Error(err))
 	}
@@ -281,11 +282,11 @@ func (s *Scrubber) saveJournal(lastErr *string) {
 
 	err := s.Journal.Save(checkpoint)
 	if err == nil {
-		*lastErr = ""
+		s.lastSaveErr = ""
 		return
 	}
-	if err.Error() != *lastErr {
-		*lastErr = err.Error()
+	if err.Error() != s.lastSaveErr {
+		s.lastSaveErr = err.Error()
 		s.Log.Error("failed to save journal; IPs released while the agent is down will be missed", zap.Error(err))
 	}
 	s.mu.Lock()

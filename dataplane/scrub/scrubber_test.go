@@ -154,7 +154,7 @@ func TestScrubSandboxLost(t *testing.T) {
 	targets := []targetSpec{
 		{name: "t"}, // does not opt in
 		{name: "scrub", scrubOnSandboxLoss: true},
-		{name: "both", scrubOnSandboxLoss: true, reportMode: true}, // opts in, but is in Report mode
+		{name: "report", scrubOnSandboxLoss: true, reportMode: true},
 	}
 	withTargets(t, targets, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
@@ -171,7 +171,7 @@ func TestScrubSandboxLost(t *testing.T) {
 		f.expectNoRequests()
 		f.expectFinding("t", "10.0.0.1", "Keep SandboxLost")
 		f.expectFinding("scrub", "10.0.0.1", "Wait SandboxLost")
-		f.expectFinding("both", "10.0.0.1", "Wait SandboxLost")
+		f.expectFinding("report", "10.0.0.1", "Wait SandboxLost")
 
 		// Pods B and C recover within the grace period: their specs omit "sandboxlost". Only pod A's entry is removed,
 		// and only from table "scrub".
@@ -184,9 +184,9 @@ func TestScrubSandboxLost(t *testing.T) {
 		f.expectEntries("scrub", "10.0.0.2", "10.0.0.3")
 		f.expectFinding("scrub", "10.0.0.1", "Remove SandboxLost, removed")
 		f.expectFinding("scrub", "10.0.0.3", "Keep IPInUse")
-		f.expectFinding("both", "10.0.0.1", "Remove SandboxLost")
+		f.expectFinding("report", "10.0.0.1", "Remove SandboxLost")
 		f.expectEntries("t", "10.0.0.1", "10.0.0.2", "10.0.0.3")
-		f.expectEntries("both", "10.0.0.1", "10.0.0.2", "10.0.0.3")
+		f.expectEntries("report", "10.0.0.1", "10.0.0.2", "10.0.0.3")
 
 		// A's release is tracked until its sandbox is back.
 		f.updatePods("C run 10.0.0.3")
@@ -439,7 +439,7 @@ func TestScrubTableStates(t *testing.T) {
 				f.tables["bad"].put("10.0.0.1", "10.0.0.2")
 
 				// Reading table "bad" returns its entries and then fails. The periodic check reports that.
-				f.tables["bad"].setReadErr(test.err)
+				f.tables["bad"].setErrAfterRead(test.err)
 				synctest.Wait()
 				f.wait(recheckInterval)
 				f.expectState("bad", test.wantState, test.wantMessage)
@@ -474,7 +474,7 @@ func TestScrubTableStates(t *testing.T) {
 
 				// Once the table recovers, its entry is removed and the Scrubber stops tracking the IP.
 				f.tables["bad"].beforeRead = nil
-				f.tables["bad"].setReadErr(nil)
+				f.tables["bad"].setErrAfterRead(nil)
 				f.wait(recheckInterval)
 				f.expectState("bad", dataplane.StateOK, "")
 				f.expectEntries("bad", "10.0.0.2")

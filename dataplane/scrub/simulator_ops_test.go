@@ -626,16 +626,16 @@ func (sim *simulator) setTableError(o op) {
 
 	sim.hadErrors = true
 	table := sim.tables[sim.tableIndex(o)]
-	table.setReadErr(nil)     // the error after the entries
-	table.setReadFailure(nil) // the immediate error
+	table.setErrAfterRead(nil)
+	table.setErrBeforeRead(nil)
 	switch (o.variant / 4) % 3 {
 	case 0:
 		sim.tracef("table %s recovered", table.name)
 	case 1:
-		table.setReadErr(err)
+		table.setErrAfterRead(err)
 		sim.tracef("table %s is %s after reporting entries", table.name, err.State)
 	case 2:
-		table.setReadFailure(err)
+		table.setErrBeforeRead(err)
 		sim.tracef("table %s is %s", table.name, err.State)
 	}
 }

@@ -107,9 +107,9 @@ type simTable struct {
 	mustRestore   map[string]string    // entries that the sweep must restore, with the reason
 }
 
-// setReadFailure makes reads fail with err before they return any entry. A nil err clears the failure. Every read first
+// setErrBeforeRead makes reads fail with err before they return any entry. A nil err clears the failure. Every read first
 // applies the ops queued for stageRead.
-func (t *simTable) setReadFailure(err error) {
+func (t *simTable) setErrBeforeRead(err error) {
 	t.beforeRead = func(context.Context) error {
 		t.sim.runMidSweepOps(stageRead)
 		return err
@@ -240,7 +240,7 @@ func (sim *simulator) addRandomTable() {
 		mustRestore:   map[string]string{},
 	}
 	table.cidrs[simCIDR] = true
-	table.setReadFailure(nil) // installs the hook for reads, without an error
+	table.setErrBeforeRead(nil) // installs the hook for reads, without an error
 	table.beforeRemove = func(context.Context) error {
 		sim.runMidSweepOps(stageBeforeRemove)
 		return nil
