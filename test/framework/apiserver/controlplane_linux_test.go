@@ -457,3 +457,14 @@ func TestMissingBinary(t *testing.T) {
 		t.Errorf("got error %v, want one that names %s", err, binaryEnv)
 	}
 }
+
+// TestLaunchWithoutPIDFile verifies that Launch returns an error if the control plane is ready but has no PID file.
+func TestLaunchWithoutPIDFile(t *testing.T) {
+	framework.SkipIfShort(t, "runs a shell script")
+	stub := filepath.Join(t.TempDir(), "controlplane")
+	writeScript(t, stub, `until [ "$1" = --kubeconfig ]; do shift; done; touch "$2"; exec sleep 60`)
+	t.Setenv(binaryEnv, stub)
+	if _, err := Launch(); err == nil || !strings.Contains(err.Error(), "read the API server's PID") {
+		t.Errorf("got error %v, want one about the PID", err)
+	}
+}

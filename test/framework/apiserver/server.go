@@ -143,7 +143,6 @@ func (s *Server) Close() error {
 	if s.process != nil {
 		err = s.process.stop()
 		s.process = nil
-		s.http.CloseIdleConnections()
 	}
 	return errors.Join(err, s.removeDir())
 }
