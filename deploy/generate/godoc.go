@@ -234,7 +234,7 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structNa
 		return "percentage", ""
 	case pkg + ".bool":
 		return "boolean", ""
-	case pkg + ".int", pkg + ".int32", pkg + ".int64", pkg + ".uint8", pkg + ".uint16", pkg + ".uint32":
+	case pkg + ".int", pkg + ".int32", pkg + ".int64", pkg + ".uint8", pkg + ".uint16", pkg + ".uint32", pkg + ".uint64":
 		return "integer", ""
 	}
 	return "string", ""
