@@ -68,8 +68,7 @@ func chartPresets() map[string]chartPreset {
 	return presets
 }
 
-// reportOnlyTables returns the names of the kernel tables that are only reported on Linux, even in Enforce mode,
-// because they cannot be scrubbed safely.
+// reportOnlyTables returns the names of the Linux kernel tables that cannot be scrubbed safely.
 func reportOnlyTables(cfg *config.Kernel) (names []string) {
 	for _, table := range cfg.Targets(status.Enforce, "linux") {
 		if table.ReportOnlyReason() != "" {

@@ -3,6 +3,9 @@ package main
 import (
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
@@ -10,6 +13,9 @@ import (
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 )
+
+// anyDelay enables a node recovery action. Its length does not affect the rules.
+var anyDelay = &metav1.Duration{Duration: time.Second}
 
 // rbacRule is an RBAC rule with an optional namespace. Without a namespace, it applies to the whole cluster.
 type rbacRule struct {
@@ -97,51 +103,51 @@ func newPlaceholderTarget(mode status.Mode) *status.Target {
 	return target
 }
 
-// addRecoveryRules adds the rules for each combination of node recovery options, with keys such as
-// "nodeRecovery Enforce taint prune".
+// addRecoveryRules adds the rules for each combination of mode and enabled node recovery actions.
 func (s ruleSets) addRecoveryRules() {
-	// The rules depend only on whether an action is enabled. Any positive duration enables an action.
-	disabledAndEnabled := []time.Duration{0, time.Second}
+	delays := []*metav1.Duration{nil, anyDelay} // an action without a delay is disabled
 	for _, mode := range []status.Mode{status.Enforce, status.Report} {
-		for _, taintAfter := range disabledAndEnabled {
-			for _, pruneAfter := range disabledAndEnabled {
-				policy := noderecovery.Policy{TaintAfter: taintAfter, PruneAfter: pruneAfter}
-				s.addRecoveryPolicyRules(mode, policy)
+		for _, taintAfter := range delays {
+			for _, pruneAfter := range delays {
+				s.addRecoveryPolicyRules(mode, config.NodeRecovery{
+					Taint: config.TaintPolicy{After: taintAfter},
+					Prune: config.PrunePolicy{After: pruneAfter},
+				})
 			}
 		}
 	}
 }
 
-// addRecoveryPolicyRules adds two sets of rules for the given mode and policy. The first set applies if Cluster API
-// runs in the local cluster. The second set applies if Cluster API runs in another cluster, and its key ends in "
-// externalClusterAPI".
-func (s ruleSets) addRecoveryPolicyRules(mode status.Mode, policy noderecovery.Policy) {
+// addRecoveryPolicyRules adds the rules of a nodeRecovery section under a key such as "nodeRecovery Enforce taint prune".
+// It also adds a variant for the same section with clusterAPI.kubeconfig set, which reads Machines from another cluster.
+func (s ruleSets) addRecoveryPolicyRules(mode status.Mode, recovery config.NodeRecovery) {
 	key := "nodeRecovery " + string(mode)
-	if policy.TaintAfter > 0 {
+	if recovery.Taint.After != nil {
 		key += " taint"
 	}
-	if policy.PruneAfter > 0 {
+	if recovery.Prune.After != nil {
 		key += " prune"
 	}
-	opts := noderecovery.Options{Mode: mode, Policy: policy}
-	s.add(key, noderecovery.Rules(&opts))
+	s.add(key, recoveryRules(mode, recovery))
 
-	// noderecovery.Rules only checks whether Machines is set.
-	opts.Machines = func() (*kube.Client, error) { return nil, nil }
-	s.add(key+" externalClusterAPI", noderecovery.Rules(&opts))
+	recovery.ClusterAPI.Kubeconfig = "KUBECONFIG" // the file is not read
+	s.add(key+" externalClusterAPI", recoveryRules(mode, recovery))
 }
 
 // addInfrastructureRules adds the extra rules that node recovery needs for an infrastructure source.
 func (s ruleSets) addInfrastructureRules() {
-	// Sources get rules only if an action is enabled. Any positive PruneAfter enables pruning.
-	opts := noderecovery.Options{Mode: status.Report, Policy: noderecovery.Policy{PruneAfter: time.Second}}
-	baseCount := len(noderecovery.Rules(&opts))
+	recovery := config.NodeRecovery{Prune: config.PrunePolicy{After: anyDelay}} // sources need an enabled action
+	baseCount := len(recoveryRules(status.Report, recovery))
 
-	// noderecovery.Rules puts the rules of the sources last, so skipping the first baseCount rules leaves only the
-	// extra rules.
-	source := noderecovery.InfrastructureSource{Namespace: "NAMESPACE"}
-	source.Resource.Group = "GROUP"
-	source.Resource.Resource = "RESOURCE"
-	opts.Infrastructure = []noderecovery.InfrastructureSource{source}
-	s.add("infrastructure", noderecovery.Rules(&opts)[baseCount:])
+	// The rules of the sources come last, so skipping the first baseCount rules leaves only the extra rules.
+	resource := config.Resource{Group: "GROUP", Resource: "RESOURCE"}
+	recovery.Infrastructure = []config.InfrastructureSource{{Namespace: "NAMESPACE", Resource: resource}}
+	s.add("infrastructure", recoveryRules(status.Report, recovery)[baseCount:])
+}
+
+// recoveryRules returns the rules that an agent needs for a nodeRecovery section.
+func recoveryRules(mode status.Mode, recovery config.NodeRecovery) []kube.Rule {
+	cfg := config.Config{Mode: mode, NodeRecovery: &recovery}
+	opts := cfg.RecoveryOptions("generate")
+	return noderecovery.Rules(&opts)
 }
