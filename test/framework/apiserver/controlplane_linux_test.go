@@ -187,15 +187,15 @@ func TestControlPlaneRunsUnprivileged(t *testing.T) {
 	}
 }
 
-// startCommand starts cmd as startProcess does, and returns a channel with the result of Wait.
+// startCommand starts cmd, and returns a channel that receives the result of cmd.Wait. It kills a command that runs for
+// too long, so that waiting for the result cannot hang the test.
 func startCommand(t *testing.T, cmd *exec.Cmd) <-chan error {
 	t.Helper()
-	started := make(chan error)
-	exited := make(chan error, 1)
-	go runOnLockedThread(cmd, started, exited)
-	if err := <-started; err != nil {
+	exited, err := startOnLockedThread(cmd)
+	if err != nil {
 		t.Fatal(err)
 	}
+	time.AfterFunc(startTimeout+stopTimeout, func() { cmd.Process.Kill() })
 	return exited
 }
 
@@ -408,7 +408,6 @@ type fatalRecorder struct {
 	message string
 }
 
-// Fatal records the message instead of failing the test. Like the real Fatal, it ends the calling goroutine.
 func (r *fatalRecorder) Fatal(args ...any) {
 	r.message = fmt.Sprint(args...)
 	runtime.Goexit()

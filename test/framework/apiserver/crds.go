@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"cmp"
 	_ "embed"
 	"fmt"
 	"slices"
@@ -106,12 +107,8 @@ spec:
 }
 
 func (c *CRD) setDefaults() {
-	if c.Plural == "" {
-		c.Plural = "widgets"
-	}
-	if c.Kind == "" {
-		c.Kind = "Widget"
-	}
+	c.Plural = cmp.Or(c.Plural, "widgets")
+	c.Kind = cmp.Or(c.Kind, "Widget")
 	if len(c.Versions) == 0 {
 		c.Versions = []string{"v1"}
 	}

@@ -31,9 +31,7 @@ func Unique(base string) string {
 	const maxPrefixLength = 50 // leaves room for the number within the 63 characters of a DNS label
 
 	prefix := strings.Map(replaceInvalidRune, strings.ToLower(base))
-	if len(prefix) > maxPrefixLength {
-		prefix = prefix[:maxPrefixLength]
-	}
+	prefix = prefix[:min(len(prefix), maxPrefixLength)]
 	prefix = strings.Trim(prefix, "-")
 	if prefix == "" {
 		prefix = "x" // a DNS label cannot start with the hyphen
@@ -170,12 +168,9 @@ func (s *Server) discoverResources(gv schema.GroupVersion) ([]metav1.APIResource
 	if gv.Group == "" {
 		path = "/api/" + gv.Version
 	}
-	status, body, err := s.get(path)
+	body, err := s.getWithStatus(path, http.StatusOK)
 	if err != nil {
 		return nil, err
-	}
-	if status != http.StatusOK {
-		return nil, fmt.Errorf("get %s: status %d: %s", path, status, body)
 	}
 	var list metav1.APIResourceList
 	if err := json.Unmarshal(body, &list); err != nil {
@@ -184,31 +179,30 @@ func (s *Server) discoverResources(gv schema.GroupVersion) ([]metav1.APIResource
 	return list.APIResources, nil
 }
 
-// get sends a GET request for a raw path.
-func (s *Server) get(path string) (status int, body []byte, err error) {
-	req, err := http.NewRequest(http.MethodGet, s.config.Host+path, nil)
+// getWithStatus returns the response body for a raw path. It fails unless the response has the wanted HTTP status.
+func (s *Server) getWithStatus(path string, want int) ([]byte, error) {
+	resp, err := s.http.Get(s.config.Host + path)
 	if err != nil {
-		return 0, nil, err
-	}
-	resp, err := s.http.Do(req)
-	if err != nil {
-		return 0, nil, err
+		return nil, err
 	}
 	defer resp.Body.Close()
-	body, err = io.ReadAll(resp.Body)
-	return resp.StatusCode, body, err
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return nil, fmt.Errorf("get %s: %w", path, err)
+	}
+	if resp.StatusCode != want {
+		return nil, fmt.Errorf("get %s: status %d: %s", path, resp.StatusCode, body)
+	}
+	return body, nil
 }
 
 // GetJSON returns the response body for a path such as /apis/config.nri/v1alpha1/topologyawarepolicies. Any status
 // other than 200 fails the test.
 func (s *Server) GetJSON(t testing.TB, path string) []byte {
 	t.Helper()
-	status, body, err := s.get(path)
+	body, err := s.getWithStatus(path, http.StatusOK)
 	if err != nil {
-		t.Fatalf("get %s: %v", path, err)
-	}
-	if status != http.StatusOK {
-		t.Fatalf("get %s: status %d: %s", path, status, body)
+		t.Fatal(err)
 	}
 	return body
 }
@@ -454,12 +448,8 @@ func (s *Server) waitForListStatus(t testing.TB, gvr schema.GroupVersionResource
 	path := "/apis/" + gvr.GroupVersion().String() + "/" + gvr.Resource + "?limit=1"
 	wantServed := want == http.StatusOK
 	Eventually(t, fmt.Sprintf("%s to return status %d", path, want), func() error {
-		status, body, err := s.get(path)
-		if err != nil {
+		if _, err := s.getWithStatus(path, want); err != nil {
 			return err
-		}
-		if status != want {
-			return fmt.Errorf("status %d: %s", status, body)
 		}
 		return s.checkDiscovery(gvr, wantServed)
 	})
@@ -480,7 +470,7 @@ func (s *Server) checkDiscovery(gvr schema.GroupVersionResource, wantServed bool
 	}
 
 	// The aggregator updates /apis asynchronously when a group version is added or removed.
-	_, groups, err := s.get("/apis")
+	groups, err := s.getWithStatus("/apis", http.StatusOK)
 	if err != nil {
 		return err
 	}

@@ -279,7 +279,7 @@ func TestCreatePod(t *testing.T) {
 		FieldSelector: "spec.nodeName=no-such-node,status.podIP=10.0.0.1,status.phase=Running",
 	})
 	if err != nil || len(list.Items) != 1 {
-		t.Errorf("got %d pods and error %v, want 1 pod", len(list.Items), err)
+		t.Errorf("got list %v and error %v, want 1 pod", list, err)
 	}
 	s.Delete(t, apiserver.Pods, ns, "p")
 }
@@ -294,10 +294,8 @@ func TestUniqueReturnsValidNames(t *testing.T) {
 		if seen[name] {
 			t.Errorf("Unique(%q) returned %q twice", base, name)
 		}
-		// Trimming the valid characters from both ends leaves a remainder only if there is an invalid one.
-		hasInvalidChars := strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") != ""
-		if len(name) > validation.DNS1123LabelMaxLength || hasInvalidChars || name[0] == '-' {
-			t.Errorf("Unique(%q) = %q, want a DNS label", base, name)
+		if problems := validation.IsDNS1123Label(name); len(problems) > 0 {
+			t.Errorf("Unique(%q) = %q, want a DNS label: %v", base, name, problems)
 		}
 		seen[name] = true
 	}

@@ -82,10 +82,7 @@ func startProcess(binary string, args []string, logFile string) (*process, error
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = childSysProcAttr()
 
-	started := make(chan error)
-	result := make(chan error, 1)
-	go runOnLockedThread(cmd, started, result)
-	err = <-started
+	result, err := startOnLockedThread(cmd)
 	log.Close() // the child has its own descriptor
 	if err != nil {
 		return nil, fmt.Errorf("start the test control plane: %w", err)
@@ -99,17 +96,21 @@ func startProcess(binary string, args []string, logFile string) (*process, error
 	return p, nil
 }
 
-// runOnLockedThread runs cmd. It sends the error of cmd.Start to the started channel, and the error of cmd.Wait to the
-// result channel. The thread that creates the child must outlive the child, because Linux sends the parent-death signal
-// when that thread exits.
-func runOnLockedThread(cmd *exec.Cmd, started, result chan<- error) {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	err := cmd.Start()
-	started <- err
-	if err == nil {
-		result <- cmd.Wait()
-	}
+// startOnLockedThread starts cmd, and returns a channel that receives the result of cmd.Wait. The thread that creates
+// the child must outlive the child, because Linux sends the parent-death signal when that thread exits.
+func startOnLockedThread(cmd *exec.Cmd) (<-chan error, error) {
+	started := make(chan error)
+	exited := make(chan error, 1)
+	go func() {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		err := cmd.Start()
+		started <- err
+		if err == nil {
+			exited <- cmd.Wait()
+		}
+	}()
+	return exited, <-started
 }
 
 // waitForFile waits until path exists. If the process exits first or the timeout expires, the error includes its log.

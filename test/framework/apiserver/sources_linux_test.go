@@ -1,7 +1,9 @@
 package apiserver
 
 import (
+	"context"
 	"crypto/sha512"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -57,7 +59,7 @@ func TestControlPlaneSources(t *testing.T) {
 		index      string // ENVTEST_INDEX
 		micromamba string // body of the stub script
 		wantSource string // the label that was passed to writeStubBinaries
-		wantErr    bool
+		wantErr    string
 	}{
 		"assets first": {
 			assets: assets, index: index.URL, micromamba: conda,
@@ -87,12 +89,12 @@ func TestControlPlaneSources(t *testing.T) {
 		// No source offers v1.3, which is also just a prefix. A build from source would need a patch release.
 		"minor version is not built": {
 			requested: "v1.3", assets: assets, index: index.URL, micromamba: conda,
-			wantErr: true,
+			wantErr: "No prebuilt Kubernetes v1.3 is available",
 		},
 		// The leading "v" is missing.
 		"invalid version is rejected": {
 			requested: "1.34", assets: assets, index: index.URL, micromamba: conda,
-			wantErr: true,
+			wantErr: "Invalid K8S=1.34",
 		},
 	}
 	for name, tc := range tests {
@@ -109,11 +111,14 @@ func TestControlPlaneSources(t *testing.T) {
 			seedBuildCache(t, env, compiled)
 
 			controlPlane, err := runWithEnv(t, env, "../../tools/controlplane/build.sh")
-			if (err != nil) != tc.wantErr {
-				t.Fatalf("build.sh: got error %v, want error: %t", err, tc.wantErr)
-			}
-			if tc.wantErr {
+			if tc.wantErr != "" {
+				if err == nil || !strings.Contains(err.Error(), tc.wantErr) {
+					t.Errorf("got error %v, want one with %q", err, tc.wantErr)
+				}
 				return
+			}
+			if err != nil {
+				t.Fatal(err)
 			}
 
 			etcd := filepath.Join(filepath.Dir(controlPlane), "etcd")
@@ -125,12 +130,14 @@ func TestControlPlaneSources(t *testing.T) {
 	}
 }
 
-// runWithEnv runs a command in the given environment, and returns its trimmed stdout. Its stderr goes to the test log.
+// runWithEnv runs a command in the given environment, and returns its trimmed stdout. An error includes its stderr.
 func runWithEnv(t *testing.T, env []string, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(t.Context(), name, args...)
 	cmd.Env = env
-	cmd.Stderr = t.Output()
 	out, err := cmd.Output()
+	if exitErr, ok := errors.AsType[*exec.ExitError](err); ok {
+		return "", fmt.Errorf("%s: %w: %s", name, err, exitErr.Stderr)
+	}
 	return strings.TrimSpace(string(out)), err
 }
 
@@ -185,20 +192,22 @@ func TestEnvtestDownloadTimesOut(t *testing.T) {
 	}
 	downloader := strings.TrimSpace(string(toolPath))
 
-	handlers := map[string]http.Handler{
-		"silent": newEndlessHandler(""),  // never sends a byte of the body
-		"slow":   newEndlessHandler("r"), // sends one arbitrary byte per second, and never finishes
+	tests := map[string]struct{ sentPerSecond, wantErr string }{
+		"silent": {sentPerSecond: "", wantErr: "i/o timeout"},
+		"slow":   {sentPerSecond: "x", wantErr: "download too slow"},
 	}
-	for name, handler := range handlers {
+	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			server := httptest.NewServer(handler)
+			server := httptest.NewServer(newEndlessHandler(tc.sentPerSecond))
 			t.Cleanup(server.Close)
 
-			cmd := exec.CommandContext(t.Context(), downloader, "--dir", t.TempDir(), "--version", "1.37", "--index", server.URL)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // kills a downloader that never gives up
+			defer cancel()
+			cmd := exec.CommandContext(ctx, downloader, "--dir", t.TempDir(), "--version", "1.37", "--index", server.URL)
 			out, err := cmd.CombinedOutput()
-			if err == nil || !strings.Contains(string(out), "unable to") {
-				t.Errorf("got error %v and %q, want a failure with an explanation", err, out)
+			if err == nil || !strings.Contains(string(out), tc.wantErr) {
+				t.Errorf("got error %v and output %q, want a failure with %q", err, out, tc.wantErr)
 			}
 		})
 	}
