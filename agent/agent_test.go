@@ -1,10 +1,12 @@
 package agent
 
 import (
+	"context"
 	"net/http"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -254,7 +256,9 @@ func TestWaitForClusterUID(t *testing.T) {
 			core, warnings := observer.New(zap.WarnLevel)
 			agent := &Agent{client: client, log: zap.New(core)}
 
-			uid, _ := agent.waitForClusterUID(t.Context())
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			uid, _ := agent.waitForClusterUID(ctx)
 			framework.Equal(t, uid, cluster.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
 			if warnings.Len() == 0 {
 				t.Error("the failure was not logged")

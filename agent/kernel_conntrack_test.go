@@ -106,23 +106,23 @@ func createVethPair(t *testing.T) int {
 	return veth.Index
 }
 
-// addNeighbor adds a neighbor entry for podIP(n) on an interface. state is one of the unix.NUD_* constants.
-func (f *kernelFixture) addNeighbor(linkIndex int, n byte, state int) {
+// addNeighbor adds a neighbor entry for podIP(lastByte) on an interface. state is one of the unix.NUD_* constants.
+func (f *kernelFixture) addNeighbor(linkIndex int, lastByte byte, state int) {
 	f.Helper()
 	entry := &netlink.Neigh{
 		LinkIndex:    linkIndex,
-		IP:           f.podIP(n).AsSlice(),
+		IP:           f.podIP(lastByte).AsSlice(),
 		State:        state,
-		HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, n},
+		HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, lastByte},
 	}
 	if err := netlink.NeighSet(entry); err != nil {
 		f.Fatal(err)
 	}
 }
 
-// podAddress returns podIP(n) with a port.
-func (f *kernelFixture) podAddress(n byte, port int) string {
-	return fmt.Sprintf("%s:%d", f.podIP(n), port)
+// podAddress returns podIP(lastByte) with a port.
+func (f *kernelFixture) podAddress(lastByte byte, port int) string {
+	return fmt.Sprintf("%s:%d", f.podIP(lastByte), port)
 }
 
 // waitForConnections waits until the conntrack entries of the fixture's pod IPs are exactly those in want, in any
@@ -181,8 +181,8 @@ func TestKernelConnections(t *testing.T) {
 	addConnection(t, tcp, f.podAddress(terminating, 4000), peer)
 	addConnection(t, udp, f.podAddress(terminating, 4000), peer)
 	addConnection(t, tcp, f.podAddress(reused, 4000), peer)
-	for _, n := range []byte{released, live, reused} {
-		f.addNeighbor(linkIndex, n, unix.NUD_REACHABLE)
+	for _, lastByte := range []byte{released, live, reused} {
+		f.addNeighbor(linkIndex, lastByte, unix.NUD_REACHABLE)
 	}
 	f.addNeighbor(linkIndex, terminating, unix.NUD_PERMANENT)
 

@@ -52,15 +52,15 @@ func (f *runtimeFixture) runPod(name string) byte {
 	if err != nil || !ip.Is4() {
 		f.Fatalf("got sandbox IPs %v, want an IPv4 address first", ips)
 	}
-	host := ip.As4()[3]
-	if ip != f.podIP(host) {
+	lastByte := ip.As4()[3]
+	if ip != f.podIP(lastByte) {
 		f.Fatalf("sandbox IP %s is outside the fixture's subnet", ip)
 	}
 
-	f.addEntries(host)
+	f.addEntries(lastByte)
 	f.patchStatus(name, `"phase": "Running", `+containerRunning)
-	f.setPodIP(name, host)
-	return host
+	f.setPodIP(name, lastByte)
+	return lastByte
 }
 
 func (f *runtimeFixture) stopSandbox(name string) {

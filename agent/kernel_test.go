@@ -99,15 +99,17 @@ func (f *kernelFixture) kernelConfig(mode string, tables ...kernelTable) string 
 	return text
 }
 
-// podIP returns the nth IP of the fixture's subnet.
-func (f *kernelFixture) podIP(n byte) netip.Addr { return netip.AddrFrom4([4]byte{10, f.subnet, 0, n}) }
+// podIP returns an IP in the fixture's subnet.
+func (f *kernelFixture) podIP(lastByte byte) netip.Addr {
+	return netip.AddrFrom4([4]byte{10, f.subnet, 0, lastByte})
+}
 
-// addEntries adds an entry for each IP to every table. Each of hosts is the last byte of an IP.
-func (f *kernelFixture) addEntries(hosts ...byte) {
+// addEntries adds an entry for each IP to every table.
+func (f *kernelFixture) addEntries(lastBytes ...byte) {
 	f.Helper()
 	for table := range f.maps {
-		for _, n := range hosts {
-			f.addEntry(table, n)
+		for _, lastByte := range lastBytes {
+			f.addEntry(table, lastByte)
 		}
 	}
 }
@@ -116,42 +118,42 @@ func (f *kernelFixture) addEntries(hosts ...byte) {
 // has the value that addEntry gave it.
 func (f *kernelFixture) listEntries(table string) []byte {
 	f.Helper()
-	var hosts []byte
+	var lastBytes []byte
 	var key, value []byte
 	entries := f.maps[table].Iterate()
 	for entries.Next(&key, &value) {
-		host := key[3]
-		if binary.NativeEndian.Uint32(value) != uint32(host) {
+		lastByte := key[3]
+		if binary.NativeEndian.Uint32(value) != uint32(lastByte) {
 			f.Errorf("entry %x has unexpected value %x", key, value)
 		}
-		hosts = append(hosts, host)
+		lastBytes = append(lastBytes, lastByte)
 	}
 	if err := entries.Err(); err != nil {
 		f.Fatal(err)
 	}
-	slices.Sort(hosts)
-	return hosts
+	slices.Sort(lastBytes)
+	return lastBytes
 }
 
-// expectEntries checks that a table holds exactly the given IPs now. hosts are the last bytes of the IPs, in ascending
-// order.
-func (f *kernelFixture) expectEntries(table string, hosts ...byte) {
+// expectEntries checks that a table holds exactly the given IPs now. lastBytes must be sorted.
+func (f *kernelFixture) expectEntries(table string, lastBytes ...byte) {
 	f.Helper()
-	if got := f.listEntries(table); !slices.Equal(got, hosts) {
-		f.Errorf("table %s has %v, want %v", table, got, hosts)
+	if err := f.diffEntries(table, lastBytes); err != nil {
+		f.Error(err)
 	}
 }
 
-// waitForEntries waits until a table holds exactly the given IPs, or is empty if there are none. hosts are the last
-// bytes of the IPs, in ascending order.
-func (f *kernelFixture) waitForEntries(table string, hosts ...byte) {
+// waitForEntries waits until a table holds exactly the given IPs, which may be none. lastBytes must be sorted.
+func (f *kernelFixture) waitForEntries(table string, lastBytes ...byte) {
 	f.Helper()
-	apiserver.Eventually(f.T, "table "+table, func() error {
-		if got := f.listEntries(table); !slices.Equal(got, hosts) {
-			return fmt.Errorf("table %s has %v, want %v", table, got, hosts)
-		}
-		return nil
-	})
+	apiserver.Eventually(f.T, "table "+table, func() error { return f.diffEntries(table, lastBytes) })
+}
+
+func (f *kernelFixture) diffEntries(table string, want []byte) error {
+	if got := f.listEntries(table); !slices.Equal(got, want) {
+		return fmt.Errorf("table %s has %v, want %v", table, got, want)
+	}
+	return nil
 }
 
 // Fields of a pod's status, for patchStatus.
@@ -160,24 +162,24 @@ const (
 	containerTerminated = `"containerStatuses": [{"name": "c", "image": "none", "imageID": "", "ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": 0}}}]`
 )
 
-// createPod creates a running pod on the agent's node, with the IP podIP(n).
-func (f *kernelFixture) createPod(name string, n byte) {
+// createPod creates a running pod on the agent's node, with the IP podIP(lastByte).
+func (f *kernelFixture) createPod(name string, lastByte byte) {
 	f.Helper()
-	f.createPodOn(f.name, name, n)
+	f.createPodOn(f.name, name, lastByte)
 }
 
-// createPodOn creates a running pod on the given node, with the IP podIP(n).
-func (f *kernelFixture) createPodOn(node, name string, n byte) {
+// createPodOn creates a running pod on the given node, with the IP podIP(lastByte).
+func (f *kernelFixture) createPodOn(node, name string, lastByte byte) {
 	f.Helper()
 	f.server.CreatePod(f.T, f.namespace, name, node, nil)
 	f.patchStatus(name, `"phase": "Running", `+containerRunning)
-	f.setPodIP(name, n)
+	f.setPodIP(name, lastByte)
 }
 
-// setPodIP sets the IP in a pod's status to podIP(n).
-func (f *kernelFixture) setPodIP(name string, n byte) {
+// setPodIP sets the IP in a pod's status to podIP(lastByte).
+func (f *kernelFixture) setPodIP(name string, lastByte byte) {
 	f.Helper()
-	f.patchStatus(name, fmt.Sprintf(`"podIP": "%s", "podIPs": [{"ip": "%[1]s"}]`, f.podIP(n)))
+	f.patchStatus(name, fmt.Sprintf(`"podIP": "%s", "podIPs": [{"ip": "%[1]s"}]`, f.podIP(lastByte)))
 }
 
 // clearPodIP removes the IP from a pod's status, which the agent treats as a release of that IP.
@@ -223,34 +225,33 @@ func (f *kernelFixture) waitForSync(table string) {
 	f.Helper()
 	name := apiserver.Unique("marker")
 	f.markers++
-	// The last byte of the marker's IP counts down from 254, because the tests use the low addresses.
-	n := 255 - f.markers
-	f.addEntry(table, n)
-	f.createPod(name, n)
-	f.waitForJournal(n)
+	lastByte := 255 - f.markers // counts down from 254, because the tests use the low addresses
+	f.addEntry(table, lastByte)
+	f.createPod(name, lastByte)
+	f.waitForJournal(lastByte)
 
 	f.clearPodIP(name)
 	apiserver.Eventually(f.T, "the removal of the marker's entry", func() error {
-		if slices.Contains(f.listEntries(table), n) {
+		if slices.Contains(f.listEntries(table), lastByte) {
 			return errors.New("the entry exists")
 		}
 		return nil
 	})
 }
 
-// addEntry adds an entry to a table, with podIP(n) as its key and n as its value.
-func (f *kernelFixture) addEntry(table string, n byte) {
+// addEntry adds an entry to a table, with podIP(lastByte) as its key and lastByte as its value.
+func (f *kernelFixture) addEntry(table string, lastByte byte) {
 	f.Helper()
-	key := f.podIP(n).AsSlice()
-	value := binary.NativeEndian.AppendUint32(nil, uint32(n))
+	key := f.podIP(lastByte).AsSlice()
+	value := binary.NativeEndian.AppendUint32(nil, uint32(lastByte))
 	if err := f.maps[table].Put(key, value); err != nil {
 		f.Fatal(err)
 	}
 }
 
 // waitForJournal waits until the agent has saved the given IPs in its journal file. From then on, the agent detects a
-// release of those IPs even across a restart. Each value in hosts is the last byte of an IP.
-func (f *kernelFixture) waitForJournal(hosts ...byte) {
+// release of those IPs even across a restart.
+func (f *kernelFixture) waitForJournal(lastBytes ...byte) {
 	f.Helper()
 	apiserver.Eventually(f.T, "the journal to list the IPs", func() error {
 		journal, err := scrub.JournalDir(f.stateDir).Load()
@@ -261,8 +262,8 @@ func (f *kernelFixture) waitForJournal(hosts ...byte) {
 		for _, p := range journal.Pods {
 			ips = append(ips, slices.Concat(p.PrimaryIPs, p.SecondaryIPs)...)
 		}
-		for _, n := range hosts {
-			if !slices.Contains(ips, f.podIP(n)) {
+		for _, lastByte := range lastBytes {
+			if !slices.Contains(ips, f.podIP(lastByte)) {
 				return fmt.Errorf("got %v", ips)
 			}
 		}
@@ -270,10 +271,10 @@ func (f *kernelFixture) waitForJournal(hosts ...byte) {
 	})
 }
 
-// waitForDecision waits until the agent has recorded a decision with the given reason about podIP(n) in a table.
-func (f *kernelFixture) waitForDecision(table string, n byte, reason verdict.Reason) {
+// waitForDecision waits until the agent has recorded a decision with the given reason about podIP(lastByte) in a table.
+func (f *kernelFixture) waitForDecision(table string, lastByte byte, reason verdict.Reason) {
 	f.Helper()
-	ip := f.podIP(n).String()
+	ip := f.podIP(lastByte).String()
 	apiserver.Eventually(f.T, "a decision", func() error {
 		decisions, _ := f.agent.decisions.Find(server.Query{Target: table, Key: ip, Limit: 1000})
 		for _, decision := range decisions {

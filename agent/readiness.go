@@ -9,7 +9,7 @@ import (
 	"github.com/unstale/unstale/status/liveness"
 )
 
-// A phase is the reason why the agent is not ready. Any other phase than these two describes a step of the startup.
+// The phases that follow the startup. Until then, the phase describes the current step, such as "starting".
 const (
 	phaseRunning  = ""
 	phaseStopping = "stopping"

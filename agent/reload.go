@@ -79,7 +79,7 @@ func (c *appliedConfig) reportSettings() report.Settings {
 // runConfigs runs the components that depend on the configuration, and restarts them whenever the file changes. It
 // returns when ctx is done, or with an error if a configuration cannot be applied.
 func (a *Agent) runConfigs(ctx context.Context) error {
-	watcher := &reloader{
+	configReloader := &reloader{
 		file:     a.opts.ConfigFile,
 		interval: a.opts.reloadInterval,
 		log:      a.log.Named("configuration"),
@@ -99,7 +99,7 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 			components.start(func(ctx context.Context) { a.runRecoveryWhilePruner(ctx, cfg) })
 		}
 
-		next = watcher.waitForChange(ctx, next)
+		next = configReloader.waitForChange(ctx, next)
 		_ = components.stop(context.Background()) // cannot fail, because this context never expires
 	}
 	return nil

@@ -129,13 +129,13 @@ func TestSweepReport(t *testing.T) {
 	want := v1alpha1.AgentStatus{ConfigHash: agents[0].agent.status().Config, Generation: 1, Applied: true}
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
-	// A rejected configuration is reported, and the agent's key keeps the previous hash and generation.
+	// A rejected configuration is reported, and status.nodes keeps the agent's previous hash and generation.
 	agents[0].writeConfig("mode: Invalid")
 	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonConfigurationRejected)
 	want.Applied = false
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
-	// When an agent stops, its key leaves the report despite transient errors. The Widget keeps its keys.
+	// A stopping agent is removed from status.nodes despite transient errors. The Widget keeps its keys.
 	for _, a := range agents {
 		a.failReportPatches(
 			apiserver.StatusFault(http.StatusConflict, metav1.StatusReasonConflict, "modified"),

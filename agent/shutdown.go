@@ -120,23 +120,19 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 	return cleanupErr
 }
 
-// runCleanupSteps runs three steps of the shutdown:
-//  1. Ask the owners to clear this node's entries.
-//  2. Save the history of deleted nodes in the SweepReport.
-//  3. Keep serving other agents that are shutting down.
-//
-// It returns an *EntriesLeftError if the first step fails.
+// runCleanupSteps asks the owners to clear this node's entries, flushes the history of deleted nodes to the SweepReport,
+// and then serves other agents that are shutting down. It returns an *EntriesLeftError if the entries were not cleared.
 func (a *Agent) runCleanupSteps(cfg *appliedConfig) error {
-	// Serving other agents gets whatever time the first two steps leave unused.
-	serveDeadline := time.Now().Add(a.opts.clearTimeout + serveMargin)
+	// The last step has no timeout of its own. It gets the time that the first two leave unused.
+	deadline := time.Now().Add(a.opts.clearTimeout + flushHistoryTimeout)
 	hasReport := cfg.Report.Name != ""
 
 	clearErr := a.runStep("clear own entries", a.opts.clearTimeout, func(ctx context.Context) error {
 		return a.cleanup.ClearSelf(ctx, hasReport)
 	})
 	// runStep logs the errors of these two steps, which do not affect the result.
-	_ = a.runStep("save pending nodes", serveMargin, a.reporter.FlushHistory)
-	_ = a.runStep("serve other agents", time.Until(serveDeadline), a.cleanup.WaitUntilQuiet)
+	_ = a.runStep("flush history", flushHistoryTimeout, a.reporter.FlushHistory)
+	_ = a.runStep("serve other agents", time.Until(deadline), a.cleanup.WaitUntilQuiet)
 
 	if clearErr != nil {
 		return &EntriesLeftError{cause: clearErr}

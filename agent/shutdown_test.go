@@ -72,7 +72,7 @@ func TestShutdownOrder(t *testing.T) {
 	a := f.startAgents(nodes[0])[0]
 	f.waitForReportedAgents(a.name)
 
-	// Inspect the agent at the moment at which it sends the patch that clears its key.
+	// Inspect the agent at the moment at which it sends the patch that clears its entry from the Widget.
 	agent := a.agent // stopAgents resets the field
 	inspectAgent := func(*http.Request) {
 		// This is the only agent, so one member means that it is still in the member list.
@@ -91,8 +91,8 @@ func TestShutdownOrder(t *testing.T) {
 	f.assertReportedAgents()
 }
 
-// TestClearOnStopReachesEveryOwner verifies that a stopping agent's key is cleared from every resource of a clearOnStop
-// target, when those resources have different owners.
+// TestClearOnStopReachesEveryOwner verifies that a stopping agent's entry is cleared from every resource of a
+// clearOnStop target, when those resources have different owners.
 func TestClearOnStopReachesEveryOwner(t *testing.T) {
 	const perOwner = 2 // Widgets
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1h")
@@ -113,7 +113,7 @@ func TestClearOnStopReachesEveryOwner(t *testing.T) {
 	f.assertKeys()
 }
 
-// TestClearOnStopInReportMode verifies that a stopping agent keeps its key if the agent or the target is in Report mode.
+// TestClearOnStopInReportMode verifies that a stopping agent keeps its entry if it or the target is in Report mode.
 func TestClearOnStopInReportMode(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -154,7 +154,7 @@ func TestClearOnStopFollowsRequestersMode(t *testing.T) {
 }
 
 // TestDuplicateAgentClearsNothing starts a second agent for a node that already has one. When the duplicate exits, it
-// must not clear the node's keys, which the original agent still needs.
+// must not clear the node's entries, which the original agent still needs.
 func TestDuplicateAgentClearsNothing(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.target += ", clearOnStop: true"
@@ -323,15 +323,15 @@ func checkNoGoroutines(agents []string) error {
 	return nil
 }
 
-// TestShutdownSavesPendingNodes verifies that a stopping agent writes the names of recently deleted Nodes to the
-// SweepReport. The next owner needs this list to recognize those keys as node names.
+// TestShutdownSavesPendingNodes verifies that a stopping agent flushes its history of deleted nodes to
+// status.pendingNodes of the SweepReport. The next owner needs it to recognize the names of Nodes that it never saw.
 func TestShutdownSavesPendingNodes(t *testing.T) {
 	f := newFixture(t)
 	f.createReport()
 	nodes, agents := f.startCluster(1)
 	f.waitForReportedAgents(nodes...)
 
-	// Add the name directly to the agent's history of Nodes, as if it had just seen that Node being deleted.
+	// Add the name directly to the agent's history, as if it had just seen that Node being deleted.
 	agents[0].agent.history.AddKnown([]string{"just-deleted"}, time.Now())
 	if err := agents[0].stop(); err != nil {
 		t.Fatal(err)

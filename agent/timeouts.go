@@ -31,11 +31,9 @@ const (
 	targetSuccessorFactor = 3
 
 	// The timeouts of the shutdown steps, in the order in which they run.
-	stopSweepingTimeout = 2 * time.Second
-	defaultClearTimeout = max(maxReportOwners, targetOwnerFactor+targetSuccessorFactor) * defaultOwnerTimeout
-	// serveMargin is shared by two steps: saving the pending nodes, and serving other agents that are shutting down.
-	// The second one can also use any part of the clear timeout that is left.
-	serveMargin           = 3 * time.Second
+	stopSweepingTimeout   = 2 * time.Second
+	defaultClearTimeout   = max(maxReportOwners, targetOwnerFactor+targetSuccessorFactor) * defaultOwnerTimeout
+	flushHistoryTimeout   = 3 * time.Second
 	stopReportingTimeout  = time.Second
 	leaveGossipTimeout    = gossip.LeaveTimeout + time.Second
 	finishRemovalsTimeout = time.Second
@@ -46,7 +44,7 @@ const (
 
 	// StopTimeout is the longest time that a shutdown takes: 56 seconds. It must stay below the DaemonSet's
 	// terminationGracePeriodSeconds, which is 60.
-	StopTimeout = stopSweepingTimeout + defaultClearTimeout + serveMargin + stopReportingTimeout +
+	StopTimeout = stopSweepingTimeout + defaultClearTimeout + flushHistoryTimeout + stopReportingTimeout +
 		leaveGossipTimeout + finishRemovalsTimeout + closeHTTPTimeout + stopSlack
 )
 

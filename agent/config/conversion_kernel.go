@@ -15,14 +15,14 @@ import (
 )
 
 // Targets returns the targets of a validated configuration for the given GOOS: the ipsets, the BPF maps, and the
-// enabled built-in tables of that OS. globalMode is the top-level mode of the configuration.
+// enabled built-in tables of that OS. topLevelMode is Config.Mode.
 //
 // A target is enforced only if all of the following hold:
 //   - kernel.mode is Enforce.
-//   - Neither the target's own mode nor globalMode is Report. Either may be unset.
+//   - Neither the target's own mode nor topLevelMode is Report. Either may be unset.
 //   - The target can be scrubbed safely.
-func (c *Kernel) Targets(globalMode status.Mode, goos string) []scrub.Target {
-	kernelEnforced := c.Mode == status.Enforce && globalMode != status.Report
+func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
+	kernelEnforced := c.Mode == status.Enforce && topLevelMode != status.Report
 
 	var targets []scrub.Target
 	for _, table := range slices.Concat(c.customTables(), c.builtinTables(goos)) {
@@ -43,26 +43,18 @@ type configuredTable struct {
 func (c *Kernel) customTables() []configuredTable {
 	var tables []configuredTable
 	for _, set := range c.IPSets {
-		target := scrub.Target{
-			Name:               set.Name,
-			Table:              set.newTable(),
-			Writer:             set.writer(),
-			Scope:              set.Scope,
-			ScrubOnSandboxLoss: set.OnSandboxLoss == SandboxLossScrub,
-		}
-		tables = append(tables, configuredTable{target: target, mode: set.Mode})
+		tables = append(tables, newCustomTable(set.Name, set.newTable(), set.writer(), set.Scope, set.OnSandboxLoss, set.Mode))
 	}
-	for _, bpfMap := range c.BPFMaps {
-		target := scrub.Target{
-			Name:               bpfMap.Name,
-			Table:              bpfMap.newTable(),
-			Writer:             bpfMap.writer(),
-			Scope:              bpfMap.Scope,
-			ScrubOnSandboxLoss: bpfMap.OnSandboxLoss == SandboxLossScrub,
-		}
-		tables = append(tables, configuredTable{target: target, mode: bpfMap.Mode})
+	for _, m := range c.BPFMaps {
+		tables = append(tables, newCustomTable(m.Name, m.newTable(), m.writer(), m.Scope, m.OnSandboxLoss, m.Mode))
 	}
 	return tables
+}
+
+func newCustomTable(name string, table dataplane.Table, writer scrub.Writer, scope scrub.Scope,
+	onLoss OnSandboxLoss, mode status.Mode) configuredTable {
+	target := scrub.Target{Name: name, Table: table, Writer: writer, Scope: scope, ScrubOnSandboxLoss: onLoss == SandboxLossScrub}
+	return configuredTable{target: target, mode: mode}
 }
 
 // builtinTables returns the enabled built-in tables: HNS on Windows, and the conntrack and neighbor tables elsewhere.

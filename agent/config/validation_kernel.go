@@ -75,7 +75,7 @@ func isAbsolutePath(file string) bool {
 	return path.IsAbs(file) || windowsAbsolutePath.MatchString(file)
 }
 
-// validateIPSet checks all fields of an ipset target that select its sets or control how they are scrubbed.
+// validateIPSet checks all fields of an ipset target except its name, which validateTargetNames checks.
 func validateIPSet(set *IPSet, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	if set.NamePattern == "" {

@@ -222,7 +222,7 @@ func (o *overloadedTransport) RoundTrip(req *http.Request) (*http.Response, erro
 	if req.Method == http.MethodPatch {
 		o.patches.Add(1)
 		defer o.patches.Add(-1)
-		time.Sleep(200 * time.Millisecond) // the duration of a patch
+		time.Sleep(200 * time.Millisecond) // real time must pass, so that the patches of concurrent workers overlap
 		if o.patches.Load() > 1 {
 			<-req.Context().Done()
 			return nil, req.Context().Err()
