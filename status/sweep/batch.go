@@ -18,12 +18,11 @@ const (
 	minWriteTime = 500 * time.Millisecond
 	// maxFinalConfirmationAge is how long the result of a live read can be reused as the final check before a write.
 	maxFinalConfirmationAge = time.Second
-	// confirmBudget is the time after which the check of no further node is started for a batch. Together with
-	// maxFinalConfirmationAge and kube.CheckTimeout, it normally leaves at least 1s of writeWindow. If the checks take
-	// longer, timeLeftToWrite prevents the write.
+	// confirmBudget is how long a batch keeps starting live reads. Together with maxFinalConfirmationAge and
+	// kube.CheckTimeout, it normally leaves at least 1s of writeWindow. Otherwise, timeLeftToWrite may prevent the write.
 	confirmBudget = 2 * time.Second
-	// deleteSecondsPerBatch sizes a batch of objects so that it fits in writeWindow at the target's delete rate.
-	deleteSecondsPerBatch = 3
+	// objectBatchDuration is how much of writeWindow a batch of objects may take at the target's delete rate.
+	objectBatchDuration = 3 * time.Second
 	// maxBacklogAge is how long one list of objects is used for successive batches. Preconditions make that safe.
 	maxBacklogAge = 5 * time.Minute
 )
@@ -55,16 +54,17 @@ func (r *run) selectBatch(expired []*item) []*item {
 	return batch
 }
 
-// maxBatchItems returns how many items may be removed now. It is zero during the interval between two batches.
+// maxBatchItems returns how many items may be removed now: none until the next batch is due, and then up to MaxRemovals.
+// Objects are deleted one at a time at a limited rate, so a batch of objects must also fit in objectBatchDuration.
 func (r *run) maxBatchItems() int {
 	if r.now().Before(r.state.nextBatch) {
 		return 0
 	}
 	if r.target.Objects == nil {
-		return r.target.MaxRemovals
+		return r.target.MaxRemovals // a single patch removes all entries of a batch, so no delete rate applies
 	}
 	deletesPerSecond := cmp.Or(r.target.Objects.DeletesPerSecond, status.DefaultDeletesPerSecond)
-	return min(r.target.MaxRemovals, deleteSecondsPerBatch*deletesPerSecond)
+	return min(r.target.MaxRemovals, deletesPerSecond*int(objectBatchDuration.Seconds()))
 }
 
 // confirmBatch asks the API server once more whether the nodes of the items are absent. It returns a batch of the items
@@ -102,8 +102,8 @@ func (r *run) timeLeftToWrite(it *status.Item, confirmedAt time.Time) time.Durat
 	return timeLeft
 }
 
-// recordOutcomes updates the items with the results of Store.Remove, and sets the earliest time of the next batch. The
-// first argument holds all items whose grace period has expired, whether or not they were in the batch.
+// recordOutcomes updates the items with the results of Store.Remove, and sets the earliest time of the next batch.
+// expired holds all items whose grace period has expired, whether or not they were in the batch.
 func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decision, err error) {
 	r.addError(err)
 	r.hasOutcomes = len(outcomes) > 0

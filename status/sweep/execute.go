@@ -82,7 +82,7 @@ func (p *Plan) Execute(ctx context.Context, opts ExecuteOptions) ([]status.Targe
 
 	var wg sync.WaitGroup
 	for _, e := range executions {
-		wg.Go(func() { e.startGracePeriods(ctx) })
+		wg.Go(func() { e.startAllGracePeriods(ctx) })
 	}
 	wg.Wait()
 
@@ -125,10 +125,10 @@ type execution struct {
 	giveUpAt time.Time               // when to stop waiting for pending items
 }
 
-// startGracePeriods starts the grace periods of the approved items, after the API server has confirmed that their nodes
-// are absent. It sets e.graceEnd to the end of the last grace period. Unlike Reconcile, startGracePeriods never removes
-// an item, even if a grace period expires in the meantime.
-func (e *execution) startGracePeriods(ctx context.Context) {
+// startAllGracePeriods starts the grace periods of the approved items under every key, after the API server has
+// confirmed that their nodes are absent. It sets e.graceEnd to the end of the last grace period. Unlike Reconcile, it
+// never removes an item, even if a grace period expires in the meantime.
+func (e *execution) startAllGracePeriods(ctx context.Context) {
 	if len(e.approved) == 0 {
 		return
 	}

@@ -121,12 +121,11 @@ func (p *Plan) Size() int { return p.Entries + p.Objects }
 
 // filterApproved returns the stale items that are in the approved plan and have not changed since the approval. It
 // marks the other items as NotApproved. If the Reconciler is not executing a plan, filterApproved returns all items.
-// The result overwrites the input slice.
 func (r *run) filterApproved(stale []*item) []*item {
 	if !r.onlyApproved {
 		return stale
 	}
-	approved := stale[:0]
+	var approved []*item
 	for _, it := range stale {
 		hash, ok := r.approved[r.itemKeyOf(it)]
 		switch {

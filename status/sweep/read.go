@@ -31,7 +31,7 @@ type item struct {
 	decision    verdict.Decision
 	candidate   *candidate // grace period state; nil unless the item is stale, or was before it became Unconfirmed
 	removed     bool
-	countedAs   countClass
+	class       countClass
 }
 
 // countClass is how an item counts toward the target's maxStale limit.
@@ -78,7 +78,7 @@ func (r *run) read(ctx context.Context) error {
 
 	snap := &snapshot{time: r.now(), omitted: map[verdict.Decision]int{}}
 	list := &fullList{time: snap.time, epoch: r.source.Epoch(), absent: sets.New[string]()}
-	allowsPartialReads := r.target.Objects != nil
+	allowsPartialReads := r.target.Objects != nil // entries share one resource, which is always read in full
 	shouldRetain := r.newRetentionFilter()
 	info, err := r.store.Read(ctx, r.key, r.nodesToRead(), func(stored *status.Item) {
 		it := &item{Item: stored}
@@ -135,11 +135,11 @@ func (s *snapshot) sortAndDeduplicate() {
 func (r *run) newRetentionFilter() func(*item) bool {
 	// This key may use the part of the target's limit that other keys have left, within the bounds for one key.
 	usedByOtherKeys := int(r.retained.Load()) - r.state.retained
-	maxStaleItems := min(max(maxItemsPerTarget-usedByOtherKeys, minItemsPerKey), maxItemsPerKey)
+	itemLimit := min(max(maxItemsPerTarget-usedByOtherKeys, minItemsPerKey), maxItemsPerKey)
 	// Items that already have a candidate are always retained, so their share is deducted up front.
 	capacityLeft := map[verdict.Verdict]int{
 		verdict.Keep:   maxKeptPerKey,
-		verdict.Remove: maxStaleItems - len(r.state.candidates),
+		verdict.Remove: itemLimit - len(r.state.candidates),
 	}
 	return func(it *item) bool {
 		switch {
@@ -229,7 +229,7 @@ func (s *snapshot) count(it *item) {
 
 // countAs moves the item from its previous class to the given class, and updates s.live and s.stale accordingly.
 func (s *snapshot) countAs(it *item, class countClass) {
-	switch it.countedAs {
+	switch it.class {
 	case countedLive:
 		s.live--
 	case countedStale:
@@ -241,7 +241,7 @@ func (s *snapshot) countAs(it *item, class countClass) {
 	case countedStale:
 		s.stale++
 	}
-	it.countedAs = class
+	it.class = class
 }
 
 // omit adds a number of findings to the counts of findings that are not kept in memory. The counts are by verdict and

@@ -25,7 +25,7 @@ const (
 	BatchInterval = 10 * time.Second
 	// retryDelay is the delay after a write was skipped or lost a race with another writer.
 	retryDelay = 200 * time.Millisecond
-	// maxRetries is the number of such attempts in a row after which the target is reported as Unavailable.
+	// maxRetries is the number of skipped or lost writes in a row after which the target is reported as Unavailable.
 	maxRetries = 3
 	// maxFailedResources is the number of unavailable resources after which Sweep and Plan skip the rest.
 	maxFailedResources = 5
@@ -123,7 +123,7 @@ func (r *Reconciler) Target() *status.Target { return &r.target }
 
 // Reconcile reads the items under key, determines which are stale, and removes at most one batch of those that have
 // been stale for a full grace period. A removal therefore takes at least two calls: one starts the grace period, and a
-// later one writes. The result reports any failure, and tells the caller when to reconcile again.
+// later one writes, if the mode is Enforce. The result reports any failure, and tells the caller when to reconcile again.
 func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) Result {
 	run := r.newRun(key, r.stateFor(key))
 
@@ -206,7 +206,7 @@ func (r *Reconciler) Sweep(ctx context.Context) Result {
 	return result
 }
 
-// Plan reports what would be removed if nothing changed for a grace period. It writes nothing and ignores maxStale.
+// Plan reports the items that would be removed if nothing changed for a grace period. It writes nothing and ignores maxStale.
 func (r *Reconciler) Plan(ctx context.Context) status.TargetReport {
 	return r.inspect(ctx, func(*run, []*item) {}).Report
 }
