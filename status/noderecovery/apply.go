@@ -2,6 +2,7 @@ package noderecovery
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"go.uber.org/zap"
@@ -182,8 +183,10 @@ func (r *run) writeNode(ctx context.Context, node *NodeView, v verdict.Verdict) 
 		err = taintNode(ctx, r.client, node, r.serverNow())
 	case Untaint:
 		err = untaintNode(ctx, r.client, node)
-	default:
+	case Prune:
 		err = deleteNode(ctx, r.client, node)
+	default:
+		return fmt.Errorf("the verdict %s is not an action", v)
 	}
 	if kube.IsAmbiguous(err) && r.wasApplied(ctx, v, node) {
 		return nil // only the response was lost

@@ -202,8 +202,8 @@ func machineKey(n *NodeView) (types.NamespacedName, error) {
 // verifyManagementCluster reports whether the client points at the right management cluster. The caller got NotFound
 // for one Machine, the missing argument, and the wrong cluster would give the same response.
 //
-// The proof is the Machine of another Ready Node in allNodes. Other Nodes are skipped, because their Machines may have
-// been deleted too. verifyManagementCluster reads at most maxClusterProbes Machines.
+// The proof is the Machine of another Ready Node in allNodes. Nodes that are not Ready are skipped, because their
+// Machines may have been deleted too. verifyManagementCluster reads at most maxClusterProbes Machines.
 func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *kube.Client,
 	resource schema.GroupVersionResource, missing types.NamespacedName, allNodes []NodeView) bool {
 	tried := 0

@@ -17,9 +17,9 @@ type ClusterCounts struct {
 
 // clusterSummary summarizes one list of Nodes.
 type clusterSummary struct {
-	counts     ClusterCounts
-	zones      map[string]zoneCounts // by NodeView.zone
-	readyNames []string              // names of the healthy Nodes
+	counts       ClusterCounts
+	zones        map[string]zoneCounts // by NodeView.zone
+	healthyNames []string              // names of the healthy Nodes
 }
 
 type zoneCounts struct{ total, unhealthy int }
@@ -38,7 +38,7 @@ func countNodes(nodes []NodeView) clusterSummary {
 			c.counts.Unhealthy++
 			zone.unhealthy++
 		} else {
-			c.readyNames = append(c.readyNames, n.Name)
+			c.healthyNames = append(c.healthyNames, n.Name)
 			if n.isEtcdMember() && !n.Terminating {
 				c.counts.ReadyEtcd++
 			}

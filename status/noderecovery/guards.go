@@ -80,8 +80,7 @@ func (e *Evidence) checkClusterGuards() (Decision, bool) {
 	switch {
 	case e.ReportError != "":
 		return newDecision(Refuse, ReportUnavailable,
-			"the recovery state in the SweepReport is unavailable: %s",
-			e.ReportError), true
+			"the recovery state in the SweepReport is unavailable: %s", e.ReportError), true
 	case counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
 		return newDecision(Refuse, TooFewEtcdMembers,
 			"%d Ready Nodes have the label %s, fewer than %d; if the cluster does not use this label, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0",

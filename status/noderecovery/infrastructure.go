@@ -82,9 +82,7 @@ func (c *connection) getClient() (*kube.Client, error) {
 	return c.client, c.err
 }
 
-// recordError returns err unchanged. If err indicates an unreachable cluster, recordError also stores err, and
-// getClient returns err until the next reset. The checks of other Nodes then fail at once instead of each waiting for a
-// timeout.
+// recordError returns err unchanged. If err indicates an unreachable cluster, getClient also returns it until the next reset.
 func (c *connection) recordError(err error) error {
 	if isUnreachable(err) {
 		c.err = err

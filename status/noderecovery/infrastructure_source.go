@@ -288,8 +288,7 @@ func (s *source) objectFromProviderID(n *NodeView) (name types.NamespacedName, f
 		return types.NamespacedName{}, false, nil
 	}
 
-	// Several objects match if the provider ID has moved between objects. Generations number the source's lists, so the
-	// highest lastGeneration marks the most recently observed object.
+	// Several objects match if the provider ID has moved. The highest lastGeneration marks the most recently observed one.
 	latestGeneration := 0
 	for seenName, o := range s.seen {
 		if o.providerID != n.ProviderID {

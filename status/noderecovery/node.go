@@ -156,8 +156,7 @@ func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
 	return view, nil
 }
 
-// getNode reads a Node from the API server. The unhealthy argument holds the policy's unhealthy conditions; if the Node
-// has one of these conditions, getNode sets NodeView.Unhealthy.
+// getNode reads a Node from the API server. It sets NodeView.Unhealthy if the Node has one of the unhealthy conditions.
 func getNode(ctx context.Context, c *kube.Client, name string, unhealthy []Condition) (NodeView, error) {
 	var node corev1.Node
 	if err := getObject(ctx, c, nodeRef(name), &node); err != nil {
@@ -166,9 +165,8 @@ func getNode(ctx context.Context, c *kube.Client, name string, unhealthy []Condi
 	return newNodeView(&node, unhealthy)
 }
 
-// listNodes returns all Nodes, and never a partial list. It retries once after a transient error. The unhealthy
-// argument holds the policy's unhealthy conditions; if a Node has one of these conditions, listNodes sets
-// NodeView.Unhealthy.
+// listNodes returns all Nodes, and never a partial list. It retries once after a transient error. It sets
+// NodeView.Unhealthy for each Node that has one of the unhealthy conditions.
 func listNodes(ctx context.Context, c *kube.Client, unhealthy []Condition) ([]NodeView, error) {
 	var nodes []NodeView
 	appendNode := func(node *corev1.Node) error {

@@ -14,13 +14,13 @@ type observations struct {
 
 // observation is the observed state of one Node.
 type observation struct {
-	uid            string
-	ready          corev1.ConditionStatus
-	readySince     time.Time // lastTransitionTime of Ready
-	since          time.Time // first observation of this state, or when the agent or kubelet was last seen running
-	unhealthy      Condition
-	unhealthySince time.Time // lastTransitionTime of unhealthy
-	unhealthySeen  time.Time // first observation of unhealthy
+	uid                 string
+	ready               corev1.ConditionStatus
+	readySince          time.Time // lastTransitionTime of Ready
+	readyObservedAt     time.Time // first observation of ready, or when the agent or kubelet was last seen running
+	unhealthy           Condition
+	unhealthySince      time.Time // lastTransitionTime of unhealthy
+	unhealthyObservedAt time.Time // first observation of unhealthy
 	// refused is when an action was last refused. The least recently refused Nodes are watched first.
 	refused time.Time
 
@@ -39,12 +39,12 @@ func (o *observations) observeNodes(nodes []NodeView, now time.Time) {
 		n := &nodes[i]
 		node := o.byNode[n.Name]
 		if node == nil || !node.matchesReady(n) {
-			node = &observation{uid: n.UID, ready: n.Ready, readySince: n.ReadySince, since: now}
+			node = &observation{uid: n.UID, ready: n.Ready, readySince: n.ReadySince, readyObservedAt: now}
 		}
 		if !node.matchesUnhealthy(n) {
 			node.unhealthy = n.Unhealthy
 			node.unhealthySince = n.UnhealthySince
-			node.unhealthySeen = now
+			node.unhealthyObservedAt = now
 		}
 		byNode[n.Name] = node
 	}
@@ -65,7 +65,7 @@ func (o *observation) matchesReady(n *NodeView) bool {
 
 // matchesUnhealthy reports whether the Node's unhealthy condition, or its absence, is the same as in this observation.
 func (o *observation) matchesUnhealthy(n *NodeView) bool {
-	if o.unhealthySeen.IsZero() { // nothing has been recorded yet
+	if o.unhealthyObservedAt.IsZero() { // nothing has been recorded yet
 		return false
 	}
 	return o.unhealthy == n.Unhealthy && o.unhealthySince.Equal(n.UnhealthySince)
@@ -79,7 +79,7 @@ func (o *observations) reset() { o.byNode = nil }
 // count toward the wait.
 func (o *observations) observeAlive(name string, now time.Time) {
 	if node := o.byNode[name]; node != nil && node.ready != corev1.ConditionTrue {
-		node.since = now
+		node.readyObservedAt = now
 	}
 }
 
@@ -102,7 +102,7 @@ func (o *observations) lastRefused(name string) time.Time {
 // observedFor returns how long the Node's Ready condition has been observed unchanged. observeAlive restarts this period.
 func (o *observations) observedFor(name string, now time.Time) time.Duration {
 	if node := o.byNode[name]; node != nil {
-		return now.Sub(node.since)
+		return now.Sub(node.readyObservedAt)
 	}
 	return 0
 }
@@ -110,7 +110,7 @@ func (o *observations) observedFor(name string, now time.Time) time.Duration {
 // unhealthyFor returns how long the current unhealthy condition has been observed. It is undefined for a healthy Node.
 func (o *observations) unhealthyFor(name string, now time.Time) time.Duration {
 	if node := o.byNode[name]; node != nil {
-		return now.Sub(node.unhealthySeen)
+		return now.Sub(node.unhealthyObservedAt)
 	}
 	return 0
 }

@@ -56,7 +56,7 @@ func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
 // observeCluster lists the infrastructure objects and the Nodes, updates the observations, and schedules the next list.
 // If the Nodes cannot be listed, it stops polling Leases, restarts the waiting period of every Node, and returns false.
 func (r *run) observeCluster(ctx context.Context) bool {
-	if r.Policy.TaintAfter > 0 || r.Policy.PruneAfter > 0 {
+	if r.Policy.enablesRecovery() {
 		// A remote cluster can be slow, so query it first to keep the Node list recent.
 		for _, problem := range r.infrastructure.refresh(ctx) {
 			r.report.AddMessage(status.Unavailable, problem)
@@ -80,7 +80,7 @@ func (r *run) observeCluster(ctx context.Context) bool {
 		r.resetObservations("too few agents are reachable")
 	}
 	// Thresholds are checked against the API server's clock, which is derived from the Date header of its responses.
-	if !r.clock.known {
+	if r.serverNow().IsZero() {
 		r.report.AddMessage(status.Unavailable,
 			"nothing is tainted or deleted, because the API server's responses have no Date header")
 	}
@@ -109,7 +109,7 @@ func (r *run) setNodes(nodes []NodeView) {
 	r.summary = countNodes(nodes)
 	r.infrastructure.matchNodes(nodes)
 	r.nodeCount = len(nodes)
-	r.healthyNodes = r.summary.readyNames
+	r.healthyNodes = r.summary.healthyNames
 	r.summary.counts.ReadyMembers = r.countMembers(r.healthyNodes)
 }
 

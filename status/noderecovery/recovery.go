@@ -127,12 +127,7 @@ func New(options Options, client *kube.Client, log *zap.Logger) *Recovery {
 }
 
 // serverNow returns the API server's time, or zero if it is unknown.
-func (r *Recovery) serverNow() time.Time {
-	if !r.clock.known {
-		return time.Time{}
-	}
-	return r.Now().Add(-r.clock.offset)
-}
+func (r *Recovery) serverNow() time.Time { return r.clock.serverTime(r.Now()) }
 
 // Next returns the time at which Reconcile should be called next: when the Nodes must be listed or the watched Leases
 // must be polled, whichever comes first. Call it again after a membership change.

@@ -2,17 +2,25 @@ package noderecovery
 
 import (
 	"net/http"
+	"sync/atomic"
 	"time"
 )
 
-// serverClock tracks how far the local clock is ahead of the API server's.
+// serverClock tracks how far the local clock is ahead of the API server's. It is safe for concurrent use.
 type serverClock struct {
-	offset time.Duration
-	known  bool
+	offset atomic.Pointer[time.Duration] // nil while the server's time is unknown
 }
 
-// wrapTransport returns a transport that updates the clock from the Date header of each response. now returns the local
-// time. The clock has no lock, so requests must not be concurrent.
+// serverTime converts a local time to the API server's time. It returns zero if the server's time is unknown.
+func (c *serverClock) serverTime(local time.Time) time.Time {
+	offset := c.offset.Load()
+	if offset == nil {
+		return time.Time{}
+	}
+	return local.Add(-*offset)
+}
+
+// wrapTransport returns a transport that updates the clock from each response's Date header. now returns the local time.
 func (c *serverClock) wrapTransport(next http.RoundTripper, now func() time.Time) http.RoundTripper {
 	return roundTripper(func(r *http.Request) (*http.Response, error) {
 		sent := now()
@@ -24,18 +32,17 @@ func (c *serverClock) wrapTransport(next http.RoundTripper, now func() time.Time
 	})
 }
 
-// observeDate updates the clock's offset from a response's Date header. The arguments sent and received are the local
-// start and end times of the request. observeDate assumes that the server wrote the header halfway between these times.
-// A missing or invalid header makes the server's time unknown.
+// observeDate updates the offset from a Date header, assuming that the server wrote the header halfway between the local
+// times sent and received. A missing or invalid header makes the server's time unknown.
 func (c *serverClock) observeDate(date string, sent, received time.Time) {
 	serverTime, err := http.ParseTime(date)
 	if err != nil {
-		c.known = false
+		c.offset.Store(nil)
 		return
 	}
 	midpoint := sent.Add(received.Sub(sent) / 2)
-	c.offset = midpoint.Sub(serverTime)
-	c.known = true
+	offset := midpoint.Sub(serverTime)
+	c.offset.Store(&offset)
 }
 
 // roundTripper adapts a function to http.RoundTripper.

@@ -45,9 +45,9 @@ func recoveryStatusOf(report *v1alpha1.SweepReport) v1alpha1.RecoveryStatus {
 }
 
 // observePause updates r.paused from the report's annotations.
-func (r *Recovery) observePause(s *v1alpha1.SweepReport) {
+func (r *Recovery) observePause(report *v1alpha1.SweepReport) {
 	r.paused = ""
-	if reason, ok := s.Annotations[PausedAnnotation]; ok {
+	if reason, ok := report.Annotations[PausedAnnotation]; ok {
 		r.paused = fmt.Sprintf("SweepReport %s has the annotation %s: %q", r.Report, PausedAnnotation, reason)
 	}
 }
