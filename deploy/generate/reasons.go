@@ -54,7 +54,7 @@ func writeHelpIndex(page *strings.Builder, section verdict.HelpSection) {
 func writeHelp(page *strings.Builder, sectionTitle string, help verdict.Help) {
 	fmt.Fprintf(page, "\n%s\n", wrap(fmt.Sprintf("**%s%s:** %s", sectionTitle, verdictSuffix(help), help.Meaning)))
 	if help.Advice != "" {
-		fmt.Fprintf(page, "\n%s\n", wrap("What to do: "+help.Advice))
+		fmt.Fprintf(page, "\n%s\n", wrap("Next step: "+help.Advice))
 	}
 }
 

@@ -13,7 +13,7 @@ type Help struct {
 	// Verdict is the verdict that accompanies the reason. It is empty for states.
 	Verdict string
 	Meaning string
-	// Advice tells the user what to do. It is empty if no action is needed.
+	// Advice is the next step for the user. It is empty if no action is needed.
 	Advice string
 }
 

@@ -20,7 +20,7 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "UnknownName", Verdict: "Keep",
-			Meaning: "The name is not a valid name for a Node, so unstale assumes that it refers to something else.",
+			Meaning: "The name is not a valid DNS subdomain name, so it cannot be the name of a Node.",
 		},
 		{
 			Name: "KeptByAnnotation", Verdict: "Keep",
@@ -29,17 +29,17 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "DeletionInProgress", Verdict: "Keep",
-			Meaning: "The object is already being deleted.",
+			Meaning: "The object is terminating: its `deletionTimestamp` is set.",
 			Advice:  "If the object is stuck in this state, check the controllers that are responsible for the finalizers listed in the message.",
 		},
 		{
 			Name: "HasFinalizers", Verdict: "Keep",
-			Meaning: "The object has finalizers, which means that a controller has work to do before the object can be deleted.",
+			Meaning: "The object has finalizers. unstale leaves its deletion to the controllers that added them.",
 			Advice:  "Check the controllers that are responsible for the finalizers listed in the message.",
 		},
 		{
 			Name: "KeepIfMatched", Verdict: "Keep",
-			Meaning: "The object has the annotation that the target's `keepIf` setting protects.",
+			Meaning: "An annotation of the object matches the target's `keepIf` setting.",
 			Advice:  "Wait for the object's controller to delete it. To let unstale delete it instead, remove the annotation.",
 		},
 		{
@@ -53,8 +53,8 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "OwnerExists", Verdict: "Keep",
-			Meaning: "An owner in the object's `ownerReferences` still exists, or the object has too many owners to check. If the target itself sets `mode: Report`, unstale also reports this reason when it does not have permission to read an owner.",
-			Advice:  "Find out why the owner's controller keeps the object, and remove the node through that controller. If the owner outlives nodes and never cleans up after them, add its kind to the target's `ignoreOwnerKinds`.",
+			Meaning: "An owner in the object's `ownerReferences` still exists, or the object has more than 16 owners to check. unstale ignores the object's own Node, DaemonSets and Namespaces as owners. If the target itself sets `mode: Report`, unstale also reports this reason when it does not have permission to read an owner.",
+			Advice:  "Remove the node through the owner's controller, so that the controller deletes the object. If the owner outlives nodes and never cleans up after them, add its kind to the target's `ignoreOwnerKinds`.",
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",
@@ -67,12 +67,12 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "AgentWithoutNode", Verdict: "Keep",
-			Meaning: "The Node has been missing for at least one grace period, but the unstale agent on that node is still running, so the machine is still on.",
+			Meaning: "The Node has been missing for at least one grace period, but the unstale agent on that node is still running. The machine has therefore not shut down.",
 			Advice:  "If the Node was deleted by mistake, restart the kubelet so that it registers the Node again. Otherwise, shut down the machine.",
 		},
 		{
 			Name: "UnknownName", Verdict: "Keep",
-			Meaning: "unstale cannot tell whether the name refers to a deleted Node. Either the name is an IP address that might belong to an existing Node, or unstale has never seen a Node with this name. A name that was never seen is kept if the target is not trusted, or if the name might have been truncated or hashed to fit a label or a finalizer.",
+			Meaning: "unstale cannot tell whether the name refers to a deleted Node. Either the name is an IP address that might belong to an existing Node, or unstale has never observed a Node with this name and the target is not trusted. Even in a trusted target, unstale keeps an unobserved name that might have been truncated or hashed to fit a label or a finalizer.",
 			Advice:  "If every name in the target is a node name, set `trusted: true` on the target. You must remove entries with IP addresses or truncated names manually.",
 		},
 		{
@@ -93,7 +93,7 @@ var entryHelp = HelpSection{
 		{
 			Name: "Modified", Verdict: "Wait",
 			Meaning: "The entry or object is stale, but it was modified recently, so its grace period has restarted.",
-			Advice:  "If this keeps happening, find the component that is still writing to it.",
+			Advice:  "If the grace period keeps restarting, stop the component that still updates the entry or object.",
 		},
 		{
 			Name: "GracePeriodActive", Verdict: "Wait",
@@ -101,7 +101,7 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "BatchFull", Verdict: "Wait",
-			Meaning: "The entry or object is stale, but it is not part of the current batch of removals. unstale handles it in a later batch.",
+			Meaning: "The entry or object is stale, but unstale deferred it to a later batch of removals. The usual cause is that `maxRemovals` or `deletesPerSecond` limits the size of a batch.",
 		},
 		{
 			Name: "NodeNotFound", Verdict: "Remove",

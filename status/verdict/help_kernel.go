@@ -12,7 +12,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "PeerOnly", Verdict: "Keep",
-			Meaning: "The released IP address appears in the entry only as the remote peer.",
+			Meaning: "The released IP address appears in the entry only as the remote peer, so the entry does not belong to the pod that released the address.",
 		},
 		{
 			Name: "Protected", Verdict: "Keep",
@@ -29,7 +29,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "TerminationPending", Verdict: "Wait",
-			Meaning: "The pod was deleted before the kubelet reported that its containers had terminated. The agent assumes that they can keep running for the pod's termination grace period plus 30 seconds.",
+			Meaning: "The pod was deleted before the kubelet reported that its containers had terminated. Without `kernel.runtimeEndpoint`, the agent cannot check whether they have stopped, so it waits for the pod's termination grace period plus 30 seconds.",
 		},
 		{
 			Name: "GracePeriodActive", Verdict: "Wait",
@@ -46,7 +46,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "SandboxRunning", Verdict: "Wait",
-			Meaning: "The pod was deleted, but its sandbox still exists. The agent also reports this reason if no pod is running on the node, because it then cannot verify that it is querying the container runtime that the kubelet uses.",
+			Meaning: "The pod was deleted before its containers had terminated, and the container runtime still lists its sandbox. The agent also waits if no pod is running on the node, because it then cannot verify that it is querying the kubelet's container runtime. This rule applies for at most the pod's termination grace period plus 30 seconds.",
 		},
 		{
 			Name: "HostIP", Verdict: "Keep",
@@ -88,7 +88,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "InterfaceExists", Verdict: "Keep",
-			Meaning: "The network interface of the entry still exists, and no other entry shows that its pod has a new IP address.",
+			Meaning: "The entry refers to a network interface that still exists, so a pod sandbox might be using the entry. This rule does not apply if a pod is known to use that interface with a different IP address.",
 		},
 		{
 			Name: "SecondaryIP", Verdict: "Keep",
@@ -117,12 +117,12 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "ReportOnly", Verdict: "Keep",
-			Meaning: "The entry appears to be stale, but the agent cannot safely remove entries from this table, so it only reports them.",
+			Meaning: "The entry is stale, but the agent only reports the entries of this table, because a removed entry might not be recreated for a pod or rule that needs it. The message gives the cause.",
 			Advice:  "If the entry affects traffic, restart the component that manages the table.",
 		},
 		{
 			Name: "Unattributed", Verdict: "Keep",
-			Meaning: "The agent cannot tell that the entry was added for the pod that released the IP address. Either the target's membership rule does not place that pod in the set, or the agent did not record the pod's labels.",
+			Meaning: "The agent cannot confirm that the entry was added for the pod that released the IP address. Either the target's membership rule does not place that pod in the set, or the agent did not record the pod's labels.",
 			Advice:  "If the entry affects traffic, restart the component that manages the table.",
 		},
 		{
@@ -132,8 +132,8 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "JournalFull", Verdict: "Keep",
-			Meaning: "Before it removes this entry, the agent must save a copy (a tombstone) so that it can restore the entry later. Its journal is full: it holds at most 10,240 tombstones.",
-			Advice:  "Restart the component that manages the table.",
+			Meaning: "Before it removes this entry, the agent must save a copy (a tombstone) so that it can restore the entry later. The agent cannot save the tombstone, because its journal has reached the size limit or the limit of 10,240 tombstones.",
+			Advice:  "Restart the component that manages the table. On Linux 5.11 and later, the agent then drops the tombstones of the sets that the component recreates.",
 		},
 		{
 			Name: "Modified", Verdict: "Wait",

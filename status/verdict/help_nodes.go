@@ -29,7 +29,7 @@ var nodeHelp = HelpSection{
 		{
 			Name: "NoReadyCondition", Verdict: "Refuse",
 			Meaning: "The Node has no Ready condition, so the pruner cannot tell whether it has failed.",
-			Advice:  "Find out why the kubelet has never reported the status of the Node.",
+			Advice:  "Check the kubelet's logs for errors in reporting the status of the Node.",
 		},
 		{
 			Name: "KeptByAnnotation", Verdict: "Refuse",
@@ -47,7 +47,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "NotOptedIn", Verdict: "Refuse",
-			Meaning: "The Node is not opted in to recovery. It does not have the label that `prune.label` specifies, or it does not match `taint.nodeSelector`.",
+			Meaning: "The Node is not opted in to recovery. The label that `prune.label` specifies is not set to `true` on the Node, or the Node does not match `taint.nodeSelector`.",
 			Advice:  "To allow recovery, add the labels named in the message to the Node.",
 		},
 		{
@@ -62,17 +62,17 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "InsufficientMembers", Verdict: "Refuse",
-			Meaning: "The pruner cannot reach the agents on a majority of the Ready Nodes. The pruner itself might be cut off by a network partition, so it cannot tell which nodes have failed.",
+			Meaning: "At most half of the Ready Nodes have an agent that the pruner can reach. A network partition might have isolated the pruner, so it cannot tell which nodes have failed.",
 			Advice:  "Restore network connectivity between the agents. To find the cause, check the `unstale_gossip_problems_total` metric and the logs of the agents.",
 		},
 		{
 			Name: "LeaseRenewed", Verdict: "Refuse",
 			Meaning: "The kubelet renewed the Node's Lease within the last minute, so the machine is running.",
-			Advice:  "Find out why the kubelet cannot update the status of the Node.",
+			Advice:  "Check the kubelet's logs for errors in updating the status of the Node.",
 		},
 		{
 			Name: "BelowThreshold", Verdict: "Keep",
-			Meaning: "Before the pruner taints, untaints or deletes a Node, it must observe the Node in the same condition for a minimum time. That time has not passed yet. The message shows how long the pruner waits.",
+			Meaning: "The pruner has not yet observed the Node's condition for the required time. That time is `taint.after` or `prune.after` for an Unknown Node, the configured time for a condition in `prune.unhealthyConditions`, and one minute to remove the taint from a Ready Node.",
 		},
 		{
 			Name: "ReportUnavailable", Verdict: "Refuse",
@@ -86,13 +86,13 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "NoReadyNodes", Verdict: "Refuse",
-			Meaning: "No Node in the cluster is Ready, which suggests that the control plane or the network has failed.",
-			Advice:  "Check the control plane and the network.",
+			Meaning: "Each Node in the cluster either is not Ready or matches `prune.unhealthyConditions`, which suggests that the control plane or the network has failed.",
+			Advice:  "Check that the control plane is healthy, and that the kubelets can reach the API server.",
 		},
 		{
 			Name: "TooManyUnhealthy", Verdict: "Refuse",
 			Meaning: "The share of Nodes that are unhealthy or deleted exceeds `prune.maxUnhealthy`. The share is relative to the largest size of the cluster that the pruner has recorded.",
-			Advice:  "Look for a cause that the failures have in common. If you scaled the cluster down on purpose, reset the recorded size by clearing `status.recovery` in the SweepReport.",
+			Advice:  "Check for a shared cause, such as a network or zone outage. If you scaled the cluster down on purpose, reset the recorded size by clearing `status.recovery` in the SweepReport.",
 		},
 		{
 			Name: "Paused", Verdict: "Refuse",
@@ -106,7 +106,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "LeaseObservationPending", Verdict: "Keep",
-			Meaning: "The pruner is waiting until it has seen the Node's Lease remain unchanged for one minute.",
+			Meaning: "The pruner has not yet observed the Node's Lease unchanged for one minute. It polls the Leases of at most 20 Nodes at a time, so a Node also has this reason while it waits for its turn. A running Node that matches `prune.unhealthyConditions` can have this reason too.",
 		},
 		{
 			Name: "MachineExists", Verdict: "Refuse",
@@ -120,8 +120,8 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "ZoneUnhealthy", Verdict: "Refuse",
-			Meaning: "Every Node in this zone is unhealthy, which suggests a network failure, and the pruner has not confirmed that the Node's machine was deleted.",
-			Advice:  "Check the zone and its network.",
+			Meaning: "The Node's zone has at least two Nodes and all of them are unhealthy, which suggests a network failure, and the pruner has not confirmed that the Node's machine was deleted.",
+			Advice:  "Check for an outage of the zone, and that its kubelets can reach the API server.",
 		},
 		{
 			Name: "NoInfrastructure", Verdict: "Refuse",
@@ -152,7 +152,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "UnhealthyTimeoutExceeded", Verdict: "Prune",
-			Meaning: "The Node is running, but it has had one of the conditions in `prune.unhealthyConditions` for the configured time. The pruner deletes the Node. It does so only if the infrastructure source sets `deletedWithNode` and the Node has a finalizer, through which the machine's controller then terminates the machine.",
+			Meaning: "The Node is running, but it has had one of the conditions in `prune.unhealthyConditions` for the configured time. The pruner deletes such a Node only if the deletion terminates the machine: the infrastructure source must set `deletedWithNode`, and the Node must have a finalizer of the machine's controller.",
 		},
 		{
 			Name: "Modified", Verdict: "Keep",

@@ -3,7 +3,7 @@ package verdict
 // stateHelp lists the values of v1alpha1.State in order of increasing severity.
 var stateHelp = HelpSection{
 	Title:       "Target states",
-	Description: "Each target is in one of the following states, which are listed from least to most severe. Every state except `OK` comes with a message that gives the details. `OK` has a message only if unstale noticed something unusual, such as a configured path that does not exist in any resource.",
+	Description: "Each target is in one of the following states, which are listed from least to most severe. Every state except `OK` comes with a message that gives the details. `OK` can have an informational message, for example if a configured path does not exist in any resource.",
 	Items: []Help{
 		{
 			Name:    "OK",
@@ -21,7 +21,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "TooManyStale",
-			Meaning: "The share of stale entries exceeds the target's `maxStale`. In case the Nodes were deleted by mistake, agents wait for one hour before they remove the entries.",
+			Meaning: "The share of stale entries exceeds the target's `maxStale`. Agents delay the removals for one hour, so that you can intervene if the Nodes were deleted by mistake.",
 			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries without waiting, run `unstale sweep`.",
 		},
 		{
