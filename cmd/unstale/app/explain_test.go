@@ -7,9 +7,9 @@ import "testing"
 func TestExplain(t *testing.T) {
 	runCLI(t, "explain", "NodeNotFound").
 		expect(t, exitOK, "Entries and objects (Remove):", "The Node was deleted.").
-		expectAbsent(t, "What to do")
+		expectAbsent(t, "Next step")
 	runCLI(t, "explain", "AgentRunning").
-		expect(t, exitOK, "Entries and objects (Keep):", "Nodes (Refuse):", "What to do: Repair the kubelet")
+		expect(t, exitOK, "Entries and objects (Keep):", "Nodes (Refuse):", "Next step: Repair the kubelet")
 	runCLI(t, "explain", "toomanystale").expect(t, exitOK, "TooManyStale\n", "Target states:")
 	runCLI(t, "explain").expect(t, exitOK, "Nodes:", "UnknownTimeoutExceeded", "NotInstalled")
 }

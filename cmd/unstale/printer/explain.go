@@ -53,7 +53,7 @@ func (l *ReasonList) writeDetails(out *Buffer) {
 		}
 		out.Printf("\n%s:\n  %s\n", heading, item.Meaning)
 		if item.Advice != "" {
-			out.Printf("  What to do: %s\n", item.Advice)
+			out.Printf("  Next step: %s\n", item.Advice)
 		}
 	}
 }
