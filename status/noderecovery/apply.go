@@ -54,7 +54,7 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 		name := r.nodes[a.index].Name
 		isFirstConflict := d.Reason == verdict.Modified && r.observations.lastRefused(name).IsZero()
 		if applied || isFirstConflict {
-			r.listBefore(r.Now())
+			r.scheduleListBy(r.Now())
 		}
 		// Recording a refusal lets other Nodes go first next time. A rate-limited Node keeps its place, because it only
 		// has to wait for the prune interval.
@@ -69,7 +69,7 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 //
 // If the action may proceed, revalidateAction returns the original decision and true. Otherwise, it returns a decision
 // that explains why not, and false.
-func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
+func (r *run) revalidateAction(ctx context.Context, a action) (result Decision, ok bool) {
 	name := r.nodes[a.index].Name
 	// Only an Unknown Node needs the ping and the Lease check. An untaint, or a deletion for an unhealthy condition,
 	// applies to a Node that is known to be running.
@@ -128,7 +128,7 @@ func (r *run) refreshEvidence(e *Evidence, i int) {
 
 // applyDecision logs the revalidated decision d, and then taints, untaints or deletes the Node. If the write succeeds,
 // applyDecision returns d and true. Otherwise, it returns a decision that explains the failure, and false.
-func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (Decision, bool) {
+func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (result Decision, ok bool) {
 	if d.Verdict == Prune {
 		refusal, recorded := r.recordDeletion(ctx)
 		if !recorded {
@@ -197,7 +197,7 @@ func (r *run) writeNode(ctx context.Context, node *NodeView, v verdict.Verdict) 
 // recordDeletion writes the time of an upcoming deletion to the SweepReport. Several agents may run node recovery at
 // once, and this record limits them to a total of one deletion per prune interval. recordDeletion returns true on
 // success. It returns a refusal and false if recovery is paused or the write fails.
-func (r *run) recordDeletion(ctx context.Context) (Decision, bool) {
+func (r *run) recordDeletion(ctx context.Context) (refusal Decision, ok bool) {
 	next := r.state
 	next.LastDeletionTime = metav1.NewMicroTime(r.serverNow().Truncate(time.Microsecond))
 	updated := r.updateState(ctx, next)

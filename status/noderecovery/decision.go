@@ -155,7 +155,7 @@ func (e *Evidence) decideTaintOrPrune() Decision {
 
 // Precheck tries to decide from the Node and its agent alone. If it can, it returns the same decision as Decide, and
 // true. If it returns false, the caller must gather the remaining evidence and call Decide.
-func Precheck(e Evidence) (Decision, bool) {
+func Precheck(e Evidence) (decision Decision, decided bool) {
 	d, decided := e.checkNodeState()
 	// The decision is not final for a running Node with an unhealthy condition, which may have to be deleted.
 	return d, decided && !e.needsReplacement(d)
@@ -164,7 +164,7 @@ func Precheck(e Evidence) (Decision, bool) {
 // checkNodeState tries to decide from the Node and its agent alone. If it can, it returns the decision and true. It
 // returns false if the Node may need a taint or deletion. Such a Node is Unknown, has opted in, is not exempt, and has
 // no running agent.
-func (e *Evidence) checkNodeState() (Decision, bool) {
+func (e *Evidence) checkNodeState() (decision Decision, decided bool) {
 	node := &e.Node
 	exemption, exempt := e.checkExemptions()
 	switch {

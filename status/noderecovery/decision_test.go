@@ -407,6 +407,18 @@ func TestDecideNode(t *testing.T) {
 			wantMessage: "injected error",
 		},
 		{
+			name:        "the Lease state is invalid",
+			change:      func(e *Evidence) { e.Lease = -1 },
+			wantVerdict: Refuse,
+			wantReason:  LeaseUnavailable,
+		},
+		{
+			name:        "the infrastructure state is invalid",
+			change:      func(e *Evidence) { e.Infrastructure = -1 },
+			wantVerdict: Refuse,
+			wantReason:  MachineUnconfirmed,
+		},
+		{
 			name: "the machine exists",
 			change: func(e *Evidence) {
 				e.Infrastructure = InfrastructureExists

@@ -11,7 +11,7 @@ import (
 
 // checkExemptions returns a refusal and true for the Nodes that are never tainted or deleted: opted-out Nodes, this
 // agent's own Node and control plane Nodes.
-func (e *Evidence) checkExemptions() (Decision, bool) {
+func (e *Evidence) checkExemptions() (refusal Decision, exempt bool) {
 	if marker := e.Node.optOutMarker(); marker != "" {
 		return newDecision(Refuse, verdict.KeptByAnnotation, "the Node is opted out by %s", marker), true
 	}
@@ -29,7 +29,7 @@ func (e *Evidence) checkExemptions() (Decision, bool) {
 //
 // The action argument, "tainted" or "deleted", appears in messages. The Node must have been Unknown for the given
 // threshold.
-func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (Decision, bool) {
+func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (refusal Decision, refused bool) {
 	if d, refused := e.checkGossipMajority(); refused {
 		return d, true
 	}
@@ -48,26 +48,27 @@ func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (De
 		return d, true
 	}
 	switch {
-	case e.Lease == LeaseUnknown:
-		return newDecision(Refuse, LeaseUnavailable, "cannot read its Lease: %s", e.LeaseError), true
 	case e.Lease == LeasePending:
 		return newDecision(verdict.Keep, LeaseObservationPending,
 			"waiting for its Lease to be unchanged for %s", leaseQuietPeriod), true
+	case e.Lease != LeaseIdle:
+		return newDecision(Refuse, LeaseUnavailable, "cannot read its Lease: %s", e.LeaseError), true
 	case e.Infrastructure == InfrastructureExists:
 		return newDecision(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureMessage), true
-	case e.Infrastructure == InfrastructureUnknown:
-		return newDecision(Refuse, MachineUnconfirmed,
-			"cannot confirm that its machine was deleted: %s", e.InfrastructureMessage), true
 	case e.Infrastructure == InfrastructureDeleted:
 		// The machine is confirmed deleted, so a network failure in its zone cannot be the cause.
 		return Decision{}, false
+	case e.Infrastructure == InfrastructureNone, e.Infrastructure == InfrastructureDeletedWithNode:
+		return e.checkZone()
+	default: // any other state is inconclusive
+		return newDecision(Refuse, MachineUnconfirmed,
+			"cannot confirm that its machine was deleted: %s", e.InfrastructureMessage), true
 	}
-	return e.checkZone()
 }
 
 // checkClusterGuards returns a refusal and true if the SweepReport is unavailable, etcd quorum is at risk, no Node is
 // Ready, too many Nodes are unhealthy, or recovery is paused.
-func (e *Evidence) checkClusterGuards() (Decision, bool) {
+func (e *Evidence) checkClusterGuards() (refusal Decision, refused bool) {
 	counts := &e.Counts
 	ready := counts.Total - counts.Unhealthy
 
@@ -100,7 +101,7 @@ func (e *Evidence) checkClusterGuards() (Decision, bool) {
 // checkGossipMajority returns a refusal and true if at most half of the Ready Nodes have a live agent in the gossip
 // cluster. The check passes if no Node is Ready, because checkClusterGuards refuses that case with a more precise
 // reason.
-func (e *Evidence) checkGossipMajority() (Decision, bool) {
+func (e *Evidence) checkGossipMajority() (refusal Decision, refused bool) {
 	ready := e.Counts.Total - e.Counts.Unhealthy
 	if ready > 0 && 2*e.Counts.ReadyMembers <= ready {
 		return newDecision(Refuse, InsufficientMembers,
@@ -112,7 +113,7 @@ func (e *Evidence) checkGossipMajority() (Decision, bool) {
 
 // checkZone returns a refusal and true if the Node's zone has at least two Nodes and all are unhealthy, which suggests a
 // network failure.
-func (e *Evidence) checkZone() (Decision, bool) {
+func (e *Evidence) checkZone() (refusal Decision, refused bool) {
 	total := e.Counts.ZoneTotal
 	if total > 1 && e.Counts.ZoneUnhealthy == total {
 		return newDecision(Refuse, ZoneUnhealthy,
@@ -125,7 +126,7 @@ func (e *Evidence) checkZone() (Decision, bool) {
 // terminates the machine when the Node is deleted, and needs a Node finalizer to do so. checkFinalizer returns a
 // refusal and true if the Node lacks that finalizer, because the Node could then disappear while the machine keeps
 // running.
-func (e *Evidence) checkFinalizer() (Decision, bool) {
+func (e *Evidence) checkFinalizer() (refusal Decision, refused bool) {
 	if e.Node.hasFinalizerOf(e.InfrastructureGroup) {
 		return Decision{}, false
 	}
@@ -135,7 +136,7 @@ func (e *Evidence) checkFinalizer() (Decision, bool) {
 }
 
 // checkPruneInterval returns a refusal and true if any Node was deleted less than PruneInterval ago.
-func (e *Evidence) checkPruneInterval() (Decision, bool) {
+func (e *Evidence) checkPruneInterval() (refusal Decision, refused bool) {
 	// A LastDeletionTime in the future indicates clock skew, and also blocks deletion.
 	notBefore := e.LastDeletionTime.Add(e.Policy.PruneInterval)
 	if e.LastDeletionTime.IsZero() || !e.ServerNow.Before(notBefore) {

@@ -20,10 +20,11 @@ const (
 	LeaseUnknown                   // the read failed
 )
 
-// pollLeases reads the Leases of the watched Nodes. It runs between Node lists, and schedules an early list if a Lease
-// was renewed. If the API server or at least half of the agents are unreachable, pollLeases discards all observations.
+// pollLeases reads the Leases of the watched Nodes between Node lists, and schedules an early list if one was renewed.
+// If a read fails with a transient error, pollLeases discards all observations and skips the remaining Leases.
 func (r *Recovery) pollLeases(ctx context.Context) {
 	if r.inMinority() {
+		// This agent may be partitioned. The reads below still run, but record nothing until the next Node list.
 		r.resetObservations("too few agents are reachable")
 	}
 	for _, name := range r.watched {
@@ -40,7 +41,7 @@ func (r *Recovery) pollLeases(ctx context.Context) {
 		after := r.observations.leaseState(name, r.Now())
 		if before != LeaseChanged && after == LeaseChanged {
 			// The kubelet has recovered, so the taint may need to be removed soon.
-			r.listBefore(r.Now().Add(leasePollInterval))
+			r.scheduleListBy(r.Now().Add(leasePollInterval))
 		}
 	}
 }

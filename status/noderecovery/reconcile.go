@@ -240,7 +240,7 @@ func (r *run) scheduleRecheck(i int, d Decision) {
 		// If the Lease has never been read, this time is in the past and the Node waits for the next periodic list.
 		idleAt := observed.leaseSince.Add(leaseQuietPeriod)
 		if r.Now().Before(idleAt) {
-			r.listBefore(idleAt)
+			r.scheduleListBy(idleAt)
 		}
 		return
 	}
@@ -249,6 +249,6 @@ func (r *run) scheduleRecheck(i int, d Decision) {
 		// NotBefore uses the API server's clock. Convert it to the local clock, which schedules the lists.
 		now := r.Now()
 		remaining := d.NotBefore.Sub(r.serverNow())
-		r.listBefore(now.Add(remaining))
+		r.scheduleListBy(now.Add(remaining))
 	}
 }

@@ -182,8 +182,8 @@ func (r *Recovery) observeDepartures() {
 // DelayStart delays the first list by d, to let gossip converge.
 func (r *Recovery) DelayStart(d time.Duration) { r.listDeadline = r.Now().Add(d) }
 
-// listBefore schedules a Node list for the given time, unless one is due earlier.
-func (r *Recovery) listBefore(at time.Time) {
+// scheduleListBy schedules a Node list for the given time, unless one is already scheduled earlier.
+func (r *Recovery) scheduleListBy(at time.Time) {
 	if at.Before(r.listDeadline) {
 		r.listDeadline = at
 	}

@@ -458,8 +458,8 @@ func TestTwoPruners(t *testing.T) {
 	// Allow another deletion, and make a Node list due for both pruners. The other pruner runs just before the first
 	// pruner records its deletion in the SweepReport. Both pruners therefore read the state before either writes it.
 	f.patchState(`{"lastDeletionTime": null}`)
-	f.recovery.listBefore(f.now)
-	other.listBefore(f.now)
+	f.recovery.scheduleListBy(f.now)
+	other.scheduleListBy(f.now)
 	f.now = f.now.Add(leasePollInterval)
 	raced := false
 	race := &apiserver.Fault{Before: func(*http.Request) {

@@ -86,19 +86,19 @@ func (e *Evidence) decideUnhealthy() Decision {
 
 // checkMachineTermination returns a refusal and true unless deleting the Node is known to terminate its machine. summary
 // describes the Node's unhealthy condition, for use in messages.
-func (e *Evidence) checkMachineTermination(summary string) (Decision, bool) {
+func (e *Evidence) checkMachineTermination(summary string) (refusal Decision, refused bool) {
 	switch e.Infrastructure {
 	case InfrastructureDeletedWithNode: // the machine exists, and a Node finalizer should terminate it
 		return e.checkFinalizer()
-	case InfrastructureUnknown, InfrastructureDeleted: // a deleted machine contradicts the running kubelet
-		return newDecision(Refuse, MachineUnconfirmed, "%s; cannot confirm that deleting the Node terminates its machine: %s",
-			summary, e.InfrastructureMessage), true
 	case InfrastructureNone:
 		return newDecision(Refuse, NoInfrastructure,
 			"%s; no known controller terminates its machine, so repair or replace it yourself", summary), true
-	default: // InfrastructureExists
+	case InfrastructureExists:
 		return newDecision(Refuse, MachineExists,
 			"%s; deleting the Node would not terminate its machine, so repair or replace it yourself: %s",
+			summary, e.InfrastructureMessage), true
+	default: // any other state is inconclusive, even InfrastructureDeleted, which contradicts the running kubelet
+		return newDecision(Refuse, MachineUnconfirmed, "%s; cannot confirm that deleting the Node terminates its machine: %s",
 			summary, e.InfrastructureMessage), true
 	}
 }
