@@ -18,23 +18,10 @@ import (
 // mapTypes lists the supported map types.
 var mapTypes = map[ebpf.MapType]MapType{ebpf.Hash: MapHash, ebpf.LRUHash: MapLRUHash, ebpf.LPMTrie: MapLPMTrie}
 
-// openToRead opens a map read-write, or read-only if writing is forbidden. In the latter case, writeErr explains why
-// entries cannot be removed. openErr is set if the map cannot be opened at all.
-func openToRead(pin string) (m *ebpf.Map, writeErr, openErr *dataplane.TableError) {
-	m, readWriteErr := openMap(pin)
-	if readWriteErr == nil {
-		return m, nil, nil
-	}
-	if readWriteErr.State != dataplane.StateForbidden {
-		return nil, nil, readWriteErr
-	}
-
-	m, err := ebpf.LoadPinnedMap(pin, &ebpf.LoadPinOptions{ReadOnly: true})
-	if err != nil {
-		// Report the first error, which already says how to grant access.
-		return nil, nil, readWriteErr
-	}
-	return m, readWriteErr, nil
+// isForbidden reports whether err is a TableError with the state StateForbidden.
+func isForbidden(err error) bool {
+	tableErr, ok := errors.AsType[*dataplane.TableError](err)
+	return ok && tableErr.State == dataplane.StateForbidden
 }
 
 // tableErrorf returns a TableError with a formatted message.
@@ -43,7 +30,7 @@ func tableErrorf(state dataplane.TableState, format string, args ...any) *datapl
 }
 
 // resolvePins expands PinPath to the paths of existing pins. It returns an error if there are none.
-func (t *Table) resolvePins() ([]string, *dataplane.TableError) {
+func (t *Table) resolvePins() ([]string, error) {
 	if !t.isGlob() {
 		_, err := os.Stat(t.PinPath)
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
@@ -82,7 +69,7 @@ func isPermissionDenied(dir string) bool {
 
 // diagnoseMissingPin explains why PinPath matched no map. It inspects the closest existing parent directory to tell
 // whether the BPF file system is not mounted, the directory cannot be listed, or the map just does not exist.
-func (t *Table) diagnoseMissingPin() *dataplane.TableError {
+func (t *Table) diagnoseMissingPin() error {
 	dir := filepath.Dir(t.PinPath)
 	onBPFFS, err := isOnBPFFS(dir)
 	for err != nil && dir != "/" && dir != "." {
@@ -115,7 +102,7 @@ func isOnBPFFS(path string) (bool, error) {
 
 // openMap opens a pinned map read-write. This mode also gives a better error if the pin is a BPF link: the error names
 // the wrong object type, whereas a read-only open fails with a generic EINVAL.
-func openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
+func openMap(pin string) (*ebpf.Map, error) {
 	m, err := ebpf.LoadPinnedMap(pin, nil)
 	if err != nil {
 		return nil, diagnoseOpenError(pin, err)
@@ -124,7 +111,7 @@ func openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
 }
 
 // diagnoseOpenError converts an error from opening pin read-write to a TableError that names the likely cause.
-func diagnoseOpenError(pin string, err error) *dataplane.TableError {
+func diagnoseOpenError(pin string, err error) error {
 	if errors.Is(err, fs.ErrNotExist) { // unpinned since resolvePins
 		return tableErrorf(dataplane.StateNotInstalled, "map %s no longer exists", pin)
 	}
@@ -151,8 +138,8 @@ func diagnoseOpenError(pin string, err error) *dataplane.TableError {
 
 // validateMap returns an error unless m has a supported type, has the properties in Layout.Expect, and has keys and
 // values that are large enough for the fields of the layout.
-func (t *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
-	mismatch := func(property string, got, want any) *dataplane.TableError {
+func (t *Table) validateMap(pin string, m *ebpf.Map) error {
+	mismatch := func(property string, got, want any) error {
 		return tableErrorf(dataplane.StateInvalid,
 			"skipping map %s: its %s is %v, expected %v; check that the layout matches the network plugin version",
 			pin, property, got, want)
@@ -177,7 +164,7 @@ func (t *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
 	if want.Name != "" {
 		info, err := m.Info()
 		if err != nil {
-			return newReadError(pin, err)
+			return toTableError(pin, err)
 		}
 		if info.Name != want.Name {
 			return mismatch("name", info.Name, want.Name)
@@ -192,7 +179,7 @@ func (t *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
 
 // checkFrozen returns a StateForbidden error if m is frozen, that is, read-only for user space. If the map's info is
 // unavailable, it assumes that m is not frozen.
-func checkFrozen(pin string, m *ebpf.Map) *dataplane.TableError {
+func checkFrozen(pin string, m *ebpf.Map) error {
 	info, err := m.Info()
 	if err == nil && info.Frozen() {
 		return tableErrorf(dataplane.StateForbidden, "map %s is frozen: entries cannot be removed", pin)

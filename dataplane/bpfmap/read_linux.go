@@ -14,54 +14,57 @@ import (
 // Read calls visit for each entry that matches filter. A failure in one map does not prevent reading the remaining
 // maps. Errors are of type *dataplane.TableError.
 func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
-	pins, tableErr := t.resolvePins()
-	if tableErr != nil {
-		return tableErr
+	pins, err := t.resolvePins()
+	if err != nil {
+		return err
 	}
 	var errs []*dataplane.TableError
 	for _, pin := range pins {
 		if err := t.readMap(ctx, pin, filter, visit); err != nil {
-			errs = append(errs, err)
+			errs = append(errs, toTableError(pin, err))
 		}
 	}
 	return dataplane.JoinErrors(errs)
 }
 
-// readMap is Read for a single map. It looks up the keys directly if it can compute them from the filter's IPs.
-// Otherwise, it scans the map. With an empty filter, readMap only checks the state of the map.
-//
-// If the map is readable but not writable, readMap visits the entries and also returns an error.
-func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter,
-	visit func(dataplane.Entry)) *dataplane.TableError {
-	m, writeErr, tableErr := openToRead(pin)
-	if tableErr != nil {
-		return tableErr
+// readMap is Read for a single map. It looks up the keys directly if it can compute them from the filter's IPs, and scans
+// the map otherwise. If the map is readable but not writable, readMap visits the entries and also returns an error.
+func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	var err error
+	m, openErr := openMap(pin)
+	if isForbidden(openErr) { // reading may still be allowed
+		m, err = ebpf.LoadPinnedMap(pin, &ebpf.LoadPinOptions{ReadOnly: true})
+		if err != nil {
+			return openErr // unlike err, it says how to grant access
+		}
+	} else if openErr != nil {
+		return openErr
 	}
 	defer m.Close()
-	if tableErr := t.validateMap(pin, m); tableErr != nil {
-		return tableErr
-	}
 
-	var err error
-	keys, canLookUp := t.directKeys(m, filter)
-	switch {
-	case canLookUp:
+	if err := t.validateMap(pin, m); err != nil {
+		return err
+	}
+	if keys, ok := t.directKeys(m, filter); ok {
 		err = t.lookupKeys(m, pin, keys, visit)
-	case !filter.Empty():
+	} else if !filter.Empty() {
 		err = t.scanMap(ctx, m, pin, filter, visit)
 	}
 	if err != nil {
-		return newReadError(pin, err)
+		return err
 	}
-
-	if writeErr != nil {
-		return writeErr
+	if openErr != nil { // the map was opened read-only
+		return openErr
 	}
 	return checkFrozen(pin, m)
 }
 
-// newReadError converts an error from reading an open map to a TableError. Anything but EPERM is considered temporary.
-func newReadError(pin string, err error) *dataplane.TableError {
+// toTableError returns err if it is a TableError. Any other error comes from reading an open map, and is considered
+// temporary unless it is EPERM.
+func toTableError(pin string, err error) *dataplane.TableError {
+	if tableErr, ok := errors.AsType[*dataplane.TableError](err); ok {
+		return tableErr
+	}
 	if errors.Is(err, unix.EPERM) {
 		return tableErrorf(dataplane.StateForbidden,
 			"read map %s: %v; the agent needs CAP_BPF and read access to the map", pin, err)

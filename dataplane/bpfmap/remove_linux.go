@@ -15,9 +15,9 @@ import (
 // syscall result, because rescanning a large map would cost more than the removal.
 func (t *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
-	t.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
-		if tableErr != nil {
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: tableErr}
+	t.forEachEntry(entries, func(m *ebpf.Map, i int, mapErr error) {
+		if mapErr != nil {
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: mapErr}
 			return
 		}
 		outcomes[i] = t.removeUnchanged(m, &entries[i])
@@ -96,9 +96,9 @@ func deleteOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
 // Restore re-adds entries. Existing keys are not overwritten.
 func (t *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
 	var errs []error
-	t.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
-		if tableErr != nil {
-			errs = append(errs, tableErr)
+	t.forEachEntry(entries, func(m *ebpf.Map, i int, mapErr error) {
+		if mapErr != nil {
+			errs = append(errs, mapErr)
 			return
 		}
 		e := &entries[i]
@@ -111,8 +111,8 @@ func (t *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
 
 // forEachEntry calls fn once per entry, with the entry's map and the entry's index in entries. It opens and validates
 // each map only once. If a map cannot be opened or is invalid, forEachEntry still calls fn for that map's entries. In
-// that case, tableErr is non-nil and fn must not use m.
-func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i int, tableErr *dataplane.TableError)) {
+// that case, mapErr is non-nil and fn must not use m.
+func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i int, mapErr error)) {
 	indexesByPin := map[string][]int{}
 	for i := range entries {
 		pin := entries[i].Table
@@ -120,13 +120,13 @@ func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i i
 	}
 
 	for pin, indexes := range indexesByPin {
-		m, tableErr := openMap(pin)
-		if tableErr == nil {
+		m, mapErr := openMap(pin)
+		if mapErr == nil {
 			// The pin may refer to a different map than it did during Read.
-			tableErr = t.validateMap(pin, m)
+			mapErr = t.validateMap(pin, m)
 		}
 		for _, i := range indexes {
-			fn(m, i, tableErr)
+			fn(m, i, mapErr)
 		}
 		if m != nil {
 			m.Close()
