@@ -96,34 +96,31 @@ func (a *Agent) owners() []server.Owner {
 	return owners
 }
 
-// listTargetOwners returns the owner of each resource of a target, according to the election state. The names of the
-// resources come from the configuration, or else from the resources that ctrl has listed.
+// listTargetOwners returns the agent that owns each resource of a target. The names of the resources come from the
+// configuration, or else from ctrl's last list. If there are no names, it returns one owner for the whole target.
 //
-// ctrl is nil on an inactive agent (an agent that is not elected to own resources). An inactive agent may therefore not
-// know the resources. In that case, any active agent could be an owner, so the result has one wildcard item for each
-// active agent.
+// ctrl is nil on an inactive agent (one that is not elected to own resources), which lists nothing. If that leaves the
+// names unknown, any active agent could be an owner, so the result has one wildcard item for each active agent.
 func listTargetOwners(target *status.Target, state *election.State, ctrl *controller.Controller) []server.Owner {
 	keys := target.FixedKeys()
-	if keys == nil && ctrl != nil {
+	if len(keys) == 0 && ctrl != nil {
 		keys = ctrl.Keys(target.Name)
 	}
 
-	// An objects target is owned as a whole, so its owner is known without a list.
-	var wholeTarget types.NamespacedName
-	keysUnknown := keys == nil && ctrl == nil && target.Objects == nil
-
 	var owners []server.Owner
-	if keysUnknown && len(state.Active) > 0 {
-		wildcard := election.Key(target.Resource, wholeTarget) + "/*"
+	namesUnknown := len(keys) == 0 && ctrl == nil
+	ownedPerResource := target.Objects == nil // a target that deletes whole objects has a single owner
+	if namesUnknown && ownedPerResource && len(state.Active) > 0 {
+		wildcard := election.Key(target.Resource, types.NamespacedName{}) + "/*" // GROUP/RESOURCE/*
 		for _, name := range state.Active {
 			owners = append(owners, server.Owner{Key: wildcard, Target: target.Name, Owner: name})
 		}
 		return owners
 	}
 
-	// Without individual resources, return one owner for the target as a whole.
 	if len(keys) == 0 {
-		keys = []types.NamespacedName{wholeTarget}
+		var wholeTarget types.NamespacedName // in the election, the empty name stands for the whole target
+		keys = append(keys, wholeTarget)
 	}
 	for _, key := range keys {
 		owners = append(owners, server.Owner{

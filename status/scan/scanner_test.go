@@ -96,14 +96,15 @@ func scanObjects(t *testing.T, nodes Nodes, objects ...testObject) []locationSum
 	return summaries
 }
 
-// TestLocations verifies which maps, lists and object names are recognized as per-node entries. A case without want must
-// yield no location.
+// TestLocations verifies which maps, lists and object names are recognized as per-node entries. Here, that takes at least
+// two existing Nodes, which must make up at least half of the names.
 func TestLocations(t *testing.T) {
 	nodes := newNodes("n1", "n2", "n3", "default")
-	for name, tc := range map[string]struct {
+	tests := map[string]struct {
 		objects []testObject
 		want    []locationSummary
 	}{
+		// Recognized: each of these cases yields one location.
 		"map keys": {
 			objects: []testObject{{namespace: "ns", name: "a", status: `{"nodes": {"n1": {}, "n2": {}, "gone1": {}}}`}},
 			want:    []locationSummary{{Path: "status.nodes", Existing: 2, Entries: 3, Stale: []string{"gone1"}, Object: "ns/a"}},
@@ -133,7 +134,7 @@ func TestLocations(t *testing.T) {
 			},
 			want: []locationSummary{{Path: "status.nodes", Existing: 2, Entries: 4, Stale: []string{"gone1"}}},
 		},
-		// img:1 and img:2 are data rather than API field names, so their lists form one location, with "*" in its path.
+		// A key that is not a lowercase or camelCase word, such as "img:1", is data. Such keys share the path segment "*".
 		"lists below data keys": {
 			objects: []testObject{{status: `{"failures": {"img:1": [{"node": "n1"}], "img:2": [{"node": "n2"}]}}`}},
 			want:    []locationSummary{{Path: "status.failures.*", NodeField: "node", Existing: 2, Entries: 2, Object: "object-0"}},
@@ -147,27 +148,31 @@ func TestLocations(t *testing.T) {
 			want:    []locationSummary{{Path: "status.a", Existing: 2, Entries: 4, Stale: []string{"x", "y"}, Object: "object-0"}},
 		},
 
+		// Not recognized: the remaining cases yield no location.
 		"one existing Node only": {
 			objects: []testObject{{status: `{"nodes": {"n1": {}}}`}},
 		},
 		"mostly unrelated names": {
 			objects: []testObject{{status: `{"a": ["n1", "n2", "x", "y", "z"]}`}},
 		},
-		// A list that names a Node twice describes workloads.
+		// Per-node state has one item per Node. A list that names a Node twice more likely records where workloads run.
 		"workload placement": {
 			objects: []testObject{{status: `{"a": [{"node": "n1"}, {"node": "n2"}, {"node": "n1"}]}`}},
 		},
-		// "default" is a Node, but could match by accident because it has no digit. That leaves only n1.
+		// If most Node names have a digit, one without, such as "default", may match by accident and does not count.
 		"common word as Node name": {
 			objects: []testObject{{status: `{"a": ["default", "n1"]}`}, {status: `{"a": ["default"]}`}},
 		},
-		// x-1 is not an API field name, so its value is a single entry, whose keys are not searched.
+		// The key "x-1" is data, so its value describes a single entry. The keys within an entry are not searched.
 		"map below a data key": {
 			objects: []testObject{{status: `{"nodes": {"x-1": {"n1": {}, "n2": {}}}}`}},
 		},
-		// "was" alone looks per-node, but "on" names a Node twice, so the items are workloads.
+		// The field previousNode looks per-node, but currentNode names n1 twice, which rules out the whole list.
 		"placement in a sibling field": {
-			objects: []testObject{{status: `{"a": [{"on": "n1", "was": "n2"}, {"on": "n1", "was": "n3"}]}`}},
+			objects: []testObject{{status: `{"a": [
+				{"currentNode": "n1", "previousNode": "n2"},
+				{"currentNode": "n1", "previousNode": "n3"}
+			]}`}},
 		},
 		// Finalizers, an owner such as a MachineSet, or being older than the Node suggest that an object is a machine.
 		"objects with finalizers": {
@@ -182,7 +187,8 @@ func TestLocations(t *testing.T) {
 		"missing or non-object status": {
 			objects: []testObject{{}, {status: `"Ready"`}, {status: `[["n1"], ["n2"]]`}, {status: `{"a": null}`}},
 		},
-	} {
+	}
+	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
 			framework.Equal(t, scanObjects(t, nodes, tc.objects...), tc.want)
 		})

@@ -120,7 +120,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "ZoneUnhealthy", Verdict: "Refuse",
-			Meaning: "The Node's zone has at least two Nodes and all of them are unhealthy, which suggests a network failure, and the pruner has not confirmed that the Node's machine was deleted.",
+			Meaning: "All Nodes in the Node's zone are unhealthy, which suggests a network failure. This check does not apply if the zone has only one Node, or if the pruner has confirmed that the Node's machine was deleted.",
 			Advice:  "Check for an outage of the zone, and that its kubelets can reach the API server.",
 		},
 		{
@@ -152,7 +152,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "UnhealthyTimeoutExceeded", Verdict: "Prune",
-			Meaning: "The Node is running, but it has had one of the conditions in `prune.unhealthyConditions` for the configured time. The pruner deletes such a Node only if the deletion terminates the machine: the infrastructure source must set `deletedWithNode`, and the Node must have a finalizer of the machine's controller.",
+			Meaning: "The Node is running, but it has had one of the conditions in `prune.unhealthyConditions` for the configured time. The pruner deletes such a Node only if the deletion terminates the machine. For that, the infrastructure source must set `deletedWithNode`, and the Node must have a finalizer of the machine's controller.",
 		},
 		{
 			Name: "Modified", Verdict: "Keep",

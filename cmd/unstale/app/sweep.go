@@ -271,7 +271,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	})
 	c.progress.Clear()
 	if closeErr := undoWriter.Close(); closeErr != nil {
-		c.progress.Println("Warning: %v", closeErr) // not fatal, because each record has already been synced
+		c.progress.Printf("Warning: %v", closeErr) // not fatal, because each record has already been synced
 	}
 	if err != nil {
 		return err
@@ -325,14 +325,14 @@ type sweepRun struct {
 func (r *sweepRun) refreshAgents(ctx context.Context) {
 	_, err := r.cluster.refreshAgents(ctx)
 	if err != nil && ctx.Err() == nil {
-		r.agentsWarning.Do(func() { r.cluster.progress.Println("Warning: %v", err) })
+		r.agentsWarning.Do(func() { r.cluster.progress.Printf("Warning: %v", err) })
 	}
 }
 
 // countDown shows the remaining seconds until the deadline. It returns at the deadline, or when ctx is done.
 func (r *sweepRun) countDown(ctx context.Context, deadline time.Time) {
 	progress := r.cluster.progress
-	progress.Println("Waiting for the grace period. Nothing is removed before %s. Press Ctrl-C to cancel.",
+	progress.Printf("Waiting for the grace period. Nothing is removed before %s. Press Ctrl-C to cancel.",
 		deadline.Format("15:04:05 MST"))
 	defer progress.Clear()
 
@@ -385,7 +385,7 @@ func (r *sweepRun) recordDeletionEvents(report *status.TargetReport) {
 		}
 		alreadyWarned := r.eventsFailed.Swap(true)
 		if !alreadyWarned {
-			r.cluster.progress.Println("Warning: deletions are not recorded as Events: %v", kube.Explain(err))
+			r.cluster.progress.Printf("Warning: deletions are not recorded as Events: %v", kube.Explain(err))
 		}
 	}
 }

@@ -106,12 +106,12 @@ func (p *Progress) Update(format string, args ...any) {
 	sinceLastLine := time.Since(p.lastLine)
 	p.mu.Unlock()
 	if sinceLastLine >= logInterval {
-		p.Println(format, args...)
+		p.Printf(format, args...)
 	}
 }
 
-// Println erases the status line and prints a permanent line.
-func (p *Progress) Println(format string, args ...any) {
+// Printf erases the status line and prints a permanent line. Like log.Printf, it ends the line with a newline.
+func (p *Progress) Printf(format string, args ...any) {
 	p.Clear()
 	p.mu.Lock()
 	defer p.mu.Unlock()
