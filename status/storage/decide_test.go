@@ -86,6 +86,12 @@ func TestDecideVolume(t *testing.T) {
 			wantReason: verdict.PinnedToDeletedNode,
 			wantNodes:  []string{"gone"},
 		},
+		// No Node has this label either, but its key ends in /node.
+		"last node of another driver": {
+			terms:      term(in("topology.hostpath.csi/node", "gone")),
+			wantReason: verdict.PinnedToDeletedNode,
+			wantNodes:  []string{"gone"},
+		},
 
 		// In the remaining cases, n2 exists but does not match. Here, it lacks the label.
 		"driver label is missing": {
