@@ -93,7 +93,7 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 // It adds the names of deleted nodes to deletedNodes. It fails only if a target is invalid.
 func (s *search) scanResource(ctx context.Context, resource kube.APIResource, deletedNodes sets.Set[string]) ([]Finding, error) {
 	var findings []Finding
-	var evaluations []*evaluation
+	var evaluated evaluations
 	for _, target := range s.Targets {
 		if target.Resource.GroupResource() != resource.GroupResource() {
 			continue
@@ -102,16 +102,16 @@ func (s *search) scanResource(ctx context.Context, resource kube.APIResource, de
 		if err != nil {
 			return nil, err
 		}
-		evaluations = append(evaluations, newEvaluation(target, &report, s.nodes))
+		evaluated = append(evaluated, newEvaluation(target, &report, s.nodes))
 		finding := s.summarizeReport(target, resource, &report, deletedNodes)
 		if finding.Stale > 0 || finding.Unverified > 0 {
 			findings = append(findings, finding)
 		}
 	}
 
-	for _, location := range s.discoverLocations(ctx, resource, evaluations) {
+	for _, location := range s.discoverLocations(ctx, resource, evaluated) {
 		names := location.Existing + len(location.Stale)
-		location.excludeEvaluated(evaluations)
+		location.excludeEvaluated()
 		if len(location.Stale) == 0 {
 			continue
 		}
@@ -134,7 +134,9 @@ func (s *search) scanResource(ctx context.Context, resource kube.APIResource, de
 var scanExclusions = []string{
 	"other built-in resources, such as Pods, ConfigMaps and Endpoints",
 	"spec, labels and annotations, unless a target covers them",
-	"lists within list items, and the fields of per-node objects that a target covers",
+	"lists within list items, maps within map entries, and the fields of per-node objects that a target covers",
+	"the names of objects that have finalizers or owners, unless a target covers them",
+	"volumes that are restricted to a zone, to a node pool, or by a driver's own node IDs",
 }
 
 // search holds the state that is shared by the resources of one scan.
@@ -150,7 +152,8 @@ type search struct {
 // newSearch prepares a scan by listing the storage objects and then the Nodes. In this order, a node that joins in the
 // meantime cannot appear deleted. The search starts with these recorded as not checked:
 //   - API groups whose discovery failed;
-//   - cluster-scoped resources, if the scan is limited to a namespace.
+//   - cluster-scoped resources, if the scan is limited to a namespace;
+//   - the objects that the scan's label selector excludes.
 func newSearch(ctx context.Context, client *kube.Client, opts Options, listNodes nodeLister) (*search, error) {
 	inventory := storage.Read(ctx, client, opts.Namespace, opts.LabelSelector)
 	nodes, err := collectNodes(ctx, listNodes, inventory.AddNode)
@@ -172,6 +175,9 @@ func newSearch(ctx context.Context, client *kube.Client, opts Options, listNodes
 	}
 	if opts.Namespace != "" {
 		s.addNotChecked("cluster-scoped resources", errors.New("outside the namespace"))
+	}
+	if opts.LabelSelector != "" {
+		s.addNotChecked("objects that do not match "+opts.LabelSelector, errors.New("outside the selector"))
 	}
 	return s, nil
 }
@@ -250,16 +256,18 @@ func isThirdParty(resource kube.APIResource) bool {
 // discoverLocations reads nothing in these cases:
 //   - The cluster has too few Nodes to recognize node names.
 //   - The resource is built in, or out of scope.
-//   - One of the evaluations has attributed every object to a node. Per-node objects can be numerous and large.
-func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource, evaluations []*evaluation) []Location {
+//   - A target has attributed every object to a node. Per-node objects can be numerous and large.
+func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource, evaluated evaluations) []Location {
 	if !s.nodes.supportDiscovery() || !isThirdParty(resource) || !s.Includes(resource) {
 		return nil
 	}
-	if slices.ContainsFunc(evaluations, func(e *evaluation) bool { return e.coversAllObjects(s.Scope) }) {
+	if slices.ContainsFunc(evaluated, func(e *evaluation) bool { return e.coversAllObjects(s.Scope) }) {
 		return nil
 	}
 
-	found, err := Find(ctx, s.client, s.nodes, resource, s.Scope)
+	resourceScanner := newScanner(s.nodes)
+	resourceScanner.evaluations = evaluated
+	found, err := resourceScanner.scan(ctx, s.client, resource, s.Scope)
 	if err == nil && !found.Complete {
 		err = errors.New("too large to read completely")
 	}

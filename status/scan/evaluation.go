@@ -1,45 +1,70 @@
 package scan
 
 import (
-	"slices"
+	"strings"
+
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // evaluation records the entries for which a target has reached a verdict. Discovery leaves out only those entries. The
 // target's configuration alone would be no evidence: a wrong path, nodeField or pattern would hide stale entries.
 type evaluation struct {
 	target status.Target
-	// complete is true if the target was read without errors, and it found a node name in every entry or object.
+	// complete is true if the target was read without errors, and has reached a verdict for every entry or object.
 	complete bool
-	// objects lists the qualified names of the objects that hold each entry. It omits the entries of existing Nodes.
-	objects map[entryKey][]string
+	// entries omits the entries of existing Nodes, which discovery never reports.
+	entries sets.Set[entryID]
 }
 
-// entryKey identifies the entries of one name at one Location.Path.
-type entryKey struct{ path, name string }
+// entryID identifies the entry of one name in one object. path has the format of Location.Path.
+type entryID struct {
+	object     types.NamespacedName
+	path, name string
+}
 
 // newEvaluation records the findings in a target's report, which must include all findings.
 func newEvaluation(target status.Target, report *status.TargetReport, nodes Nodes) *evaluation {
-	e := &evaluation{target: target, complete: report.State == status.OK, objects: map[entryKey][]string{}}
-	for _, object := range report.Resources {
-		for _, finding := range object.Findings {
-			if finding.Key == "" { // the target found no node name
+	e := &evaluation{target: target, complete: report.State == status.OK, entries: sets.New[entryID]()}
+	locationPaths := map[string]string{} // by Finding.Path
+	for _, path := range target.Paths {
+		locationPaths[path.Path.String()] = locationPathOf(path.Path)
+	}
+
+	for _, resource := range report.Resources {
+		objectName := types.NamespacedName{Namespace: resource.Namespace, Name: resource.Name}
+		for _, finding := range resource.Findings {
+			if finding.Reason == verdict.NoNodeName || finding.Reason == verdict.Unconfirmed {
 				e.complete = false
 				continue
 			}
-			key := entryKey{path: finding.Path, name: finding.Key}
+			id := entryID{object: objectName, path: locationPaths[finding.Path], name: finding.Key}
 			if target.Objects != nil {
 				// Discovery knows an object only by its own name, even if the target reads the node name from a label.
-				key = entryKey{path: objectNamesPath, name: object.Name}
+				id = entryID{object: objectName, path: objectNamesPath, name: resource.Name}
 			}
-			if _, exists := nodes[key.name]; !exists {
-				e.objects[key] = append(e.objects[key], qualifiedName(object.Namespace, object.Name))
+			if _, exists := nodes[id.name]; !exists {
+				e.entries.Insert(id)
 			}
 		}
 	}
 	return e
+}
+
+// locationPathOf returns the Location.Path under which discovery records the entries at a target's path.
+func locationPathOf(path document.FieldPath) string {
+	var segments []string
+	for _, segment := range path {
+		if !fieldName.MatchString(segment) {
+			segment = "*"
+		}
+		segments = append(segments, segment)
+	}
+	return strings.Join(segments, ".")
 }
 
 // coversAllObjects reports whether the target has attributed every object within scope to a node.
@@ -47,19 +72,36 @@ func (e *evaluation) coversAllObjects(scope Scope) bool {
 	return e.target.Objects != nil && scope.isSelectedBy(&e.target) && e.complete
 }
 
-// objectsWithEntry returns the qualified names of the objects in which the target has evaluated the entry of the given
-// name at a location.
-func (e *evaluation) objectsWithEntry(location *Location, name string) []string {
-	// An object can have several finalizers for one node, and a finding does not say which of them it is about.
-	if location.Path == document.FinalizersPath && !e.selectsFinalizer(location.Prefix+name+location.Suffix) {
-		return nil
+// evaluations holds the evaluations of all targets of one resource.
+type evaluations []*evaluation
+
+// hasEntry reports whether any target has evaluated the entry.
+func (all evaluations) hasEntry(id entryID) bool {
+	for _, e := range all {
+		if e.entries.Has(id) {
+			return true
+		}
 	}
-	return e.objects[entryKey{path: location.Path, name: name}]
+	return false
 }
 
-// selectsFinalizer reports whether one of the target's patterns matches the finalizer.
-func (e *evaluation) selectsFinalizer(finalizer string) bool {
-	return slices.ContainsFunc(e.target.Paths, func(path document.EntryPath) bool {
-		return path.IsFinalizers() && path.Pattern.MatchString(finalizer)
-	})
+// hasFinalizer reports whether any target has evaluated a finalizer of the named object.
+func (all evaluations) hasFinalizer(objectName types.NamespacedName, finalizer string) bool {
+	for _, e := range all {
+		node := nodeOfFinalizer(&e.target, finalizer)
+		if e.entries.Has(entryID{object: objectName, path: document.FinalizersPath, name: node}) {
+			return true
+		}
+	}
+	return false
+}
+
+// nodeOfFinalizer returns the node name that a target extracts from a finalizer, or "" if the target does not select it.
+func nodeOfFinalizer(target *status.Target, finalizer string) string {
+	for _, path := range target.Paths {
+		if path.IsFinalizers() {
+			return document.FirstGroup(path.Pattern, finalizer)
+		}
+	}
+	return ""
 }

@@ -14,15 +14,24 @@ import (
 // affixes holds the text before and after the node name in a finalizer.
 type affixes struct{ prefix, suffix string }
 
+// finalizerStats counts the objects that have one finalizer.
+type finalizerStats struct {
+	occurrences
+	evaluated int // number of objects in which a target has evaluated the finalizer
+}
+
 // recordFinalizers counts the finalizers of an object. finalizerLocations interprets them after all objects were read,
 // because only the finalizers of existing Nodes reveal which text surrounds a node name.
 func (s *scanner) recordFinalizers(objectName types.NamespacedName, finalizers []string) {
 	for _, finalizer := range finalizers {
 		if s.finalizers[finalizer] == nil {
-			s.finalizers[finalizer] = &occurrences{}
+			s.finalizers[finalizer] = &finalizerStats{}
 			s.tracked++
 		}
 		s.finalizers[finalizer].add(1, objectName)
+		if s.evaluations.hasFinalizer(objectName, finalizer) {
+			s.finalizers[finalizer].evaluated++
+		}
 	}
 }
 
@@ -97,7 +106,13 @@ func (a affixes) extractName(finalizer string) (name string, ok bool) {
 //   - the prefix and suffix also surround words that are not node names; or
 //   - most names are stale.
 func (s *scanner) newFinalizerLocation(around affixes, liveFinalizers sets.Set[string]) Location {
-	location := Location{Path: document.FinalizersPath, Prefix: around.prefix, Suffix: around.suffix, entries: map[string]int{}}
+	location := Location{
+		Path:      document.FinalizersPath,
+		Prefix:    around.prefix,
+		Suffix:    around.suffix,
+		entries:   map[string]int{},
+		evaluated: map[string]int{},
+	}
 	var total occurrences
 	for finalizer, found := range s.finalizers {
 		name, ok := around.extractName(finalizer)
@@ -118,6 +133,7 @@ func (s *scanner) newFinalizerLocation(around affixes, liveFinalizers sets.Set[s
 			}
 		}
 		location.entries[name] = found.count
+		location.evaluated[name] = found.evaluated
 		total.add(found.count, found.object)
 	}
 

@@ -80,7 +80,11 @@ type FindResult struct {
 // Find lists a resource and returns the locations that appear to hold node names: maps and lists in the status,
 // finalizers, or the names of the objects. It stops early after 64 MiB, or if the resource has too many distinct names.
 func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource, scope Scope) (FindResult, error) {
-	s := newScanner(nodes)
+	return newScanner(nodes).scan(ctx, client, resource, scope)
+}
+
+// scan adds the objects of a resource to the scanner, and returns the result as described for Find.
+func (s *scanner) scan(ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope) (FindResult, error) {
 	bytesRead := 0
 	complete := true
 

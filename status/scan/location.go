@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -40,7 +39,8 @@ type Location struct {
 	Stale        []string
 	StaleEntries int
 
-	entries map[string]int // number of entries by name
+	entries   map[string]int // number of entries by name
+	evaluated map[string]int // number of those entries that a target has evaluated
 }
 
 // countEntries sets Entries, Existing, Stale and StaleEntries by looking up each name of l.entries in nodes.
@@ -78,17 +78,11 @@ func (l *Location) HasValidPattern() bool {
 
 // excludeEvaluated removes the entries that targets have evaluated from l.Stale and l.StaleEntries, so that a scan counts
 // each entry once. A name stays in l.Stale if the targets have missed any of its entries.
-func (l *Location) excludeEvaluated(evaluations []*evaluation) {
+func (l *Location) excludeEvaluated() {
 	var missedNames []string
 	for _, name := range l.Stale {
-		objects := sets.New[string]() // several targets may have evaluated the same object
-		for _, e := range evaluations {
-			objects.Insert(e.objectsWithEntry(l, name)...)
-		}
-
-		evaluated := min(len(objects), l.entries[name])
-		l.StaleEntries -= evaluated
-		if evaluated < l.entries[name] {
+		l.StaleEntries -= l.evaluated[name]
+		if l.evaluated[name] < l.entries[name] {
 			missedNames = append(missedNames, name)
 		}
 	}
@@ -113,11 +107,15 @@ func (l *Location) ExcludeAliases(nodes *liveness.Source) {
 
 // Describe returns the objects and the path of a location in the resource, for display.
 func (l *Location) Describe(resource kube.APIResource) string {
+	path := l.Path
+	if l.Ambiguous { // another location has the same path
+		path += "[]." + l.NodeField
+	}
 	switch {
 	case l.Path == objectNamesPath:
 		return resource.Kind + " objects"
 	case l.Object.Name != "":
-		return fmt.Sprintf("%s %s, %s", resource.Kind, qualifiedName(l.Object.Namespace, l.Object.Name), l.Path)
+		return fmt.Sprintf("%s %s, %s", resource.Kind, qualifiedName(l.Object.Namespace, l.Object.Name), path)
 	}
-	return resource.Resource + ", " + l.Path
+	return resource.Resource + ", " + path
 }

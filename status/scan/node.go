@@ -158,7 +158,7 @@ func (s *search) findReferences(ctx context.Context, resource kube.APIResource, 
 		if err := json.Unmarshal(*raw, &obj.Object); err != nil {
 			return err
 		}
-		if reference, ok := matcher.searchObject(resource, &obj, explained); ok {
+		if reference, ok := matcher.searchObject(resource, &obj, explained, s.Targets); ok {
 			references = append(references, reference)
 		}
 		return nil
@@ -170,14 +170,18 @@ func (s *search) findReferences(ctx context.Context, resource kube.APIResource, 
 // Before searching, it modifies obj by removing ignoredFields and the explained paths, where a target has already
 // reported the node.
 func (m *nameMatcher) searchObject(resource kube.APIResource, obj *unstructured.Unstructured,
-	explained pathsByObject) (Reference, bool) {
+	explained pathsByObject, targets []status.Target) (Reference, bool) {
 	reference := Reference{Resource: resource.String(), Namespace: obj.GetNamespace(), Name: obj.GetName()}
 	objectName := qualifiedName(reference.Namespace, reference.Name)
 	for _, path := range slices.Concat(ignoredFields, explained[objectName]) {
 		if len(path) == 0 { // the whole object is explained
 			return Reference{}, false
 		}
-		unstructured.RemoveNestedField(obj.Object, path...)
+		if path.String() == document.FinalizersPath {
+			m.blankFinalizersOf(targets, resource, obj) // the finalizers of other controllers may name the node too
+		} else {
+			unstructured.RemoveNestedField(obj.Object, path...)
+		}
 	}
 
 	reference.Fields = m.findFields(obj.Object, nil)
@@ -188,6 +192,23 @@ func (m *nameMatcher) searchObject(resource kube.APIResource, obj *unstructured.
 	isNamedAfterNode := reference.Name == m.name
 	reference.Discoverable = resource.IsCustom() && (isNamedAfterNode || slices.ContainsFunc(reference.Fields, isDiscoverableField))
 	return reference, true
+}
+
+// blankFinalizersOf replaces each finalizer of obj that one of the targets attributes to m.name with "". The other
+// finalizers keep their indexes.
+func (m *nameMatcher) blankFinalizersOf(targets []status.Target, resource kube.APIResource, obj *unstructured.Unstructured) {
+	finalizers := obj.GetFinalizers()
+	for _, target := range targets {
+		if target.Resource.GroupResource() != resource.GroupResource() {
+			continue
+		}
+		for i, finalizer := range finalizers {
+			if nodeOfFinalizer(&target, finalizer) == m.name {
+				finalizers[i] = ""
+			}
+		}
+	}
+	obj.SetFinalizers(finalizers)
 }
 
 // isDiscoverableField reports whether a path from findFields is in a part of an object that Find reads: the finalizers,

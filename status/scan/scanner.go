@@ -14,6 +14,8 @@ import (
 const (
 	// minExistingNodes is the number of existing Nodes that a location must name. One match could be a coincidence.
 	minExistingNodes = 2
+	// conclusiveNodes is the number of existing Nodes from which a location need not cover half of their pool.
+	conclusiveNodes = 3
 	// maxLocations limits the fields tracked per resource. Real CRDs have up to 300.
 	maxLocations = 2000
 	// maxTrackedNames limits the names without a Node that are tracked per resource, at about 100 bytes each.
@@ -26,13 +28,14 @@ const (
 // scanner accumulates statistics for the objects of one resource.
 type scanner struct {
 	nodeNames
-	stats      map[locationKey]*nameStats
-	finalizers map[string]*occurrences
-	tracked    int // number of finalizers, and of names without a Node in stats
+	evaluations evaluations
+	stats       map[locationKey]*nameStats
+	finalizers  map[string]*finalizerStats
+	tracked     int // number of finalizers, and of names without a Node in stats
 }
 
 func newScanner(nodes Nodes) *scanner {
-	return &scanner{nodeNames: newNodeNames(nodes), stats: map[locationKey]*nameStats{}, finalizers: map[string]*occurrences{}}
+	return &scanner{nodeNames: newNodeNames(nodes), stats: map[locationKey]*nameStats{}, finalizers: map[string]*finalizerStats{}}
 }
 
 // locationKey holds the Path and NodeField of a Location.
@@ -59,6 +62,7 @@ func (o *occurrences) add(count int, objectName types.NamespacedName) {
 type nameStats struct {
 	occurrences
 	entries    map[string]int // count by name
+	evaluated  map[string]int // count by name of the entries that a target has evaluated
 	unknown    int            // number of distinct names without a Node
 	dissimilar int            // number of unknown names that do not resemble a Node's name
 	spare      int            // number of the other unknown names whose entry has one of spareStates
@@ -128,8 +132,8 @@ func (o *object) mayBePerNodeRecord() bool {
 }
 
 // fieldName matches API field names. Other map keys are data, such as node, image or zone names. A key with a digit is a
-// field name only if it is in camel case: ipv4Nodes is a field, but node1 is data.
-var fieldName = regexp.MustCompile(`^[a-z]([a-z]*|[a-z0-9]*[A-Z][A-Za-z0-9]*)$`)
+// field name only if it is in camel case or snake case: ipv4Nodes and ipv4_nodes are fields, but node1 is data.
+var fieldName = regexp.MustCompile(`^[a-z]([a-z]*|[a-z0-9]*[A-Z_]\w*)$`)
 
 // statusPath is the position of a value in the status of an object.
 type statusPath struct {
@@ -221,7 +225,7 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 		if len(s.stats) == maxLocations {
 			return
 		}
-		stats = &nameStats{entries: map[string]int{}}
+		stats = &nameStats{entries: map[string]int{}, evaluated: map[string]int{}}
 		s.stats[key] = stats
 	}
 
@@ -246,6 +250,9 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 			stats.spareNodes = stats.spareNodes || hasSpareState(e.value)
 		} else if stats.entries[e.name] == 0 { // the first entry with this name
 			s.countUnknownName(stats, e)
+		}
+		if s.evaluations.hasEntry(entryID{object: objectName, path: key.path, name: e.name}) {
+			stats.evaluated[e.name]++
 		}
 		stats.entries[e.name]++
 		stats.add(1, objectName)
@@ -322,7 +329,8 @@ func (s *scanner) classify(stats *nameStats) confidence {
 
 	// In a large leak, deleted nodes outnumber existing ones, so weaker evidence is accepted.
 	mostUnknownResembleNodes := 2*stats.dissimilar < stats.unknown
-	if mostUnknownResembleNodes && s.coversHalfOfSimilarNodes(stats.entries) {
+	namesEnoughNodes := existing >= conclusiveNodes || s.coversHalfOfSimilarNodes(stats.entries)
+	if mostUnknownResembleNodes && namesEnoughNodes {
 		return possiblyPerNode
 	}
 	return notPerNode
@@ -345,11 +353,14 @@ func (s *scanner) locations() []Location {
 			Path:      key.path,
 			NodeField: key.field,
 			Ambiguous: ambiguous,
-			Uncertain: likelihood == possiblyPerNode,
 			Object:    stats.object,
 			entries:   stats.entries,
+			evaluated: stats.evaluated,
 		}
 		location.countEntries(s.nodes)
+		// A word such as "default" or "total" is probably in use, so a target must not assume that it names a node.
+		isOrdinaryWord := func(name string) bool { return !s.hasRequiredDigit(name) }
+		location.Uncertain = likelihood == possiblyPerNode || slices.ContainsFunc(location.Stale, isOrdinaryWord)
 		locations = append(locations, location)
 	}
 

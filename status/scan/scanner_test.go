@@ -144,8 +144,8 @@ func TestLocations(t *testing.T) {
 			want:    []locationSummary{{Path: objectNamesPath, Existing: 2, Entries: 3, Stale: []string{"gone1"}}},
 		},
 		"exactly half are existing Nodes": {
-			objects: []testObject{{status: `{"a": ["n1", "n2", "x", "y"]}`}},
-			want:    []locationSummary{{Path: "status.a", Existing: 2, Entries: 4, Stale: []string{"x", "y"}, Object: "object-0"}},
+			objects: []testObject{{status: `{"a": ["n1", "n2", "x1", "y1"]}`}},
+			want:    []locationSummary{{Path: "status.a", Existing: 2, Entries: 4, Stale: []string{"x1", "y1"}, Object: "object-0"}},
 		},
 
 		// Not recognized: the remaining cases yield no location.
@@ -248,6 +248,16 @@ func TestMostlyStaleLocations(t *testing.T) {
 			wantPath:    "status.nodes",
 			wantEntries: 503,
 		},
+		"3 live and 500 deleted, in a pool of 10": {
+			objects:     objectWithEntries(`{"nodes": {%s}}`, expand(`"cpu-pool-#": {}`, 8, 510)),
+			wantPath:    "status.nodes",
+			wantEntries: 503,
+		},
+		"field name in snake case": {
+			objects:     objectWithEntries(`{"node_status": {%s}}`, expand(`"worker-#": {}`, 1, 7)),
+			wantPath:    "status.node_status",
+			wantEntries: 7,
+		},
 		// The objects are named after nodes, and the four lost-# have no Node.
 		"4 of 7 objects": {
 			objects: slices.Concat(
@@ -289,7 +299,7 @@ func TestMostlyStaleLocations(t *testing.T) {
 	}
 
 	for name, objects := range map[string][]testObject{
-		// Only 2 of the 10 Nodes of cpu-pool are listed. Per-node entries would cover at least half of the pool.
+		// Only 2 of the 10 Nodes of cpu-pool are listed. Per-node entries would name three, or half of the pool.
 		"few of the similar Nodes": objectWithEntries(`{"a": [%s]}`, expand(`"cpu-pool-#"`, 9, 50)),
 		// Most of the names without a Node, the 50 a.b.#, do not resemble the name of any Node.
 		"other names differ": objectWithEntries(`{"a": [%s]}`,

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -109,6 +110,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 		return err
 	}
 	c.warnings = append(c.warnings, plan.OverLimit...) // the resources that exceed maxStale
+	c.warnAboutOtherVersions(plan.Reports)
 
 	reports := plan.Reports
 	coversWholeCluster := len(args) == 0 && o.scope() == scan.Scope{}
@@ -119,6 +121,25 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 
 	hints := c.planHints(plan, reports, args)
 	return out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
+}
+
+// warnAboutOtherVersions adds a warning for each target whose resource is installed, but not in the target's version.
+// Such a target is reported as not installed, although it may have stale entries. The reports must be in the same order
+// as c.targets.
+func (c *cluster) warnAboutOtherVersions(reports []status.TargetReport) {
+	for i, report := range reports {
+		if report.State != status.NotInstalled {
+			continue
+		}
+		api, err := c.discover()
+		if err != nil {
+			c.addWarning(err)
+			return
+		}
+		if _, served := api.find(&c.targets[i]); served {
+			c.addWarning(fmt.Errorf("target %s was not checked: %s", report.Target, report.Message))
+		}
+	}
 }
 
 // planHints suggests the commands to run after the plan command:

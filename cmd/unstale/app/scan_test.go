@@ -440,6 +440,7 @@ func TestDiscoveryOfFinalizers(t *testing.T) {
 	f.configure("entries:\n" + widgetTarget(crd, "widgets",
 		`paths: [{path: metadata.finalizers, pattern: '^example\.org/(.+)-deleted$'}]`))
 	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
+	f.run("why", "gone-1", "-n", f.namespace).expect(t, exitOK, "metadata.finalizers[1]").expectAbsent(t, "metadata.finalizers[2]")
 
 	// init leaves out a pattern that is too loose, so the finalizers of this Widget survive the sweep.
 	f.applyWidgetWithMetadata(crd, "loose", fmt.Sprintf("finalizers: [%s-x, %s-x, gone-1-x]", f.nodes[0], f.nodes[1]), "")
@@ -496,6 +497,15 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	for _, args := range [][]string{nil, {"why", "gone-1"}} {
 		f.run(append(args, "-n", f.namespace)...).expect(t, exitOK, "Not checked (version v2 of")
 	}
+	f.run("plan").expect(t, exitOK, "target widgets was not checked: version v2 of")
+
+	// No pod matches the target's liveness source, so the target cannot confirm that gone-1 is stale.
+	f.configure("entries:\n" + widgetTarget(crd, "widgets",
+		"paths: [{path: status.nodes}], livenessSource: {pods: {namespace: "+f.namespace+", labelSelector: app=typo}}"))
+	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
+
+	// The scan's own selector excludes the Widget.
+	f.run("-n", f.namespace, "-l", "a=b").expect(t, exitOK, "Not checked (outside the selector): objects that do not match a=b")
 }
 
 // TestScanReportsEntriesOfMisconfiguredTarget verifies that a target that looks for the node name in the wrong place
@@ -553,6 +563,33 @@ func TestScanCountsRepeatedNameOnce(t *testing.T) {
 	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:", "shared, status.ipv4Nodes")
 	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.ipv4Nodes}]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:").expectAbsent(t, "(discovered)")
+}
+
+// TestScanCountsEntriesBelowDataKeyOnce verifies that discovery, which calls the list status.pools.*, recognizes the
+// entries of a target for status.pools[gpu-a].
+func TestScanCountsEntriesBelowDataKeyOnce(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.applyWidget(crd, "shared", fmt.Sprintf("status: {pools: {gpu-a: [%s, %s, gone-1]}}", f.nodes[0], f.nodes[1]))
+	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: 'status.pools[gpu-a]'}]"))
+	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:").expectAbsent(t, "(discovered)")
+}
+
+// TestInitDoesNotTrustOrdinaryWords verifies that a sweep with the configuration from init keeps an object named
+// "default", although all other objects are named after Nodes.
+func TestInitDoesNotTrustOrdinaryWords(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	live, _ := f.createPool(3, 0)
+	names := append([]string{"default"}, live...)
+	for _, name := range names {
+		f.applyWidget(crd, name, "")
+	}
+
+	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK).stdout
+	f.config = writeFile(t, config+"gracePeriod: 1s\n")
+	f.sweep().expect(t, exitOK)
+	framework.Equal(t, f.widgetNames(crd), strings.Join(names, " "))
 }
 
 // TestScanReportsShortenedFinalizersAsNotChecked verifies that the scan mentions a finalizer that it cannot attribute to

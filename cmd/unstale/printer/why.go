@@ -63,7 +63,7 @@ func (w *Why) WriteText(out *Buffer) {
 		out.Printf("\n")
 	}
 	if len(w.References) > 0 {
-		out.Printf("Other fields that contain the name, which a sweep does not change:\n")
+		out.Printf("Other fields that contain the name, which no target attributes to this node:\n")
 		for _, reference := range w.References {
 			out.Printf("  %s: %s\n", document.Printable(reference.Location), joinNames(reference.Fields))
 		}
