@@ -58,6 +58,7 @@ func TestDecideVolume(t *testing.T) {
 		"NotIn":                           {terms: term("{key: " + hostname + ", operator: NotIn, values: [gone]}")},
 		"invalid requirement":             {terms: term(in(hostname, "gone"), "{key: id, operator: Gt, values: [x]}")},
 		"existing name":                   {terms: byName("n2")},
+		"ID of an unknown driver":         {terms: term(in("other.example.com/node", "i-0abc"))},
 		"existing driver key":             {terms: term(in("csi.example.com/node", "n1"))},
 
 		"deleted node": {
@@ -86,7 +87,6 @@ func TestDecideVolume(t *testing.T) {
 			wantReason: verdict.PinnedToDeletedNode,
 			wantNodes:  []string{"gone"},
 		},
-		// No Node has this label either, but its key ends in /node.
 		"last node of another driver": {
 			terms:      term(in("topology.hostpath.csi/node", "gone")),
 			wantReason: verdict.PinnedToDeletedNode,

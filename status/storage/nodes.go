@@ -8,7 +8,13 @@ import (
 )
 
 // knownNodeKeys holds label keys that identify a node, even if no existing Node has the label.
-var knownNodeKeys = sets.New(corev1.LabelHostname, "topology.topolvm.io/node", "openebs.io/nodename")
+var knownNodeKeys = sets.New(
+	corev1.LabelHostname,
+	"local.csi.scylladb.com/node",
+	"openebs.io/nodename",
+	"topology.hostpath.csi/node",
+	"topology.topolvm.io/node",
+)
 
 // nameKey is the key under which the name of a Node is indexed, as if it were a label. No real label has an empty key.
 const nameKey = ""
@@ -72,22 +78,12 @@ func (x *nodeIndex) exists(name string) bool {
 	return len(x.byLabel[label{key: nameKey, value: name}]) > 0
 }
 
-// identifiesNode reports whether each value of a label key stands for one node. A key qualifies in these cases:
-//   - It is in knownNodeKeys.
-//   - Its value is the Node's name on every Node that has the label. A zone or region does not qualify, even if it is
-//     named after its only node.
-//   - No Node has the label, and the key ends in "/node", as in topology.hostpath.csi/node.
+// identifiesNode reports whether each value of a label key stands for one node. A key qualifies if it is in
+// knownNodeKeys, or if the label's value is always the name of the labeled Node. A zone or region never qualifies, even
+// if it is named after its only node.
 func (x *nodeIndex) identifiesNode(key string) bool {
-	holdsName, onSomeNode := x.holdsName[key]
-	switch {
-	case knownNodeKeys.Has(key):
-		return true
-	case onSomeNode:
-		isZoneOrRegion := strings.HasSuffix(key, "zone") || strings.HasSuffix(key, "region")
-		return holdsName && !isZoneOrRegion
-	default:
-		return strings.HasSuffix(key, "/node")
-	}
+	isZoneOrRegion := strings.HasSuffix(key, "zone") || strings.HasSuffix(key, "region")
+	return knownNodeKeys.Has(key) || (x.holdsName[key] && !isZoneOrRegion)
 }
 
 // lookup returns the Nodes that have the label l. A Node that merely lacks the label must not appear deleted. If no
