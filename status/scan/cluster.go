@@ -134,8 +134,10 @@ func (s *search) scanResource(ctx context.Context, resource kube.APIResource, de
 var scanExclusions = []string{
 	"other built-in resources, such as Pods, ConfigMaps and Endpoints",
 	"spec, labels and annotations, unless a target covers them",
-	"lists within list items, maps within map entries, and the fields of per-node objects that a target covers",
+	"node names in single fields, inside longer names, or nested in list items or map entries, unless a target covers them",
 	"the names of objects that have finalizers or owners, unless a target covers them",
+	"the status and finalizers of per-node objects that a target covers",
+	"locations that discovery does not recognize as per-node, such as one with fewer than two existing Nodes; try why NODE",
 	"volumes that are restricted to a zone, to a node pool, or by a driver's own node IDs",
 }
 

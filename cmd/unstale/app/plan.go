@@ -1,6 +1,8 @@
 package app
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -27,7 +29,7 @@ type planOutputOptions struct {
 func (o *planOutputOptions) addFlags(cmd *cobra.Command) {
 	addOutputFlag(cmd, &o.output, printer.Wide, printer.Name)
 	addShowAllFlag(cmd, &o.showAll)
-	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 if there is stale state, even if it is blocked or only reported")
+	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 if a target has stale state, even if it is blocked or the target is in Report mode")
 }
 
 func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
@@ -110,7 +112,6 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 		return err
 	}
 	c.warnings = append(c.warnings, plan.OverLimit...) // the resources that exceed maxStale
-	c.warnAboutOtherVersions(plan.Reports)
 
 	reports := plan.Reports
 	coversWholeCluster := len(args) == 0 && o.scope() == scan.Scope{}
@@ -120,26 +121,29 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 
 	hints := c.planHints(plan, reports, args)
-	return out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
+	printErr := out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
+
+	// An incomplete result takes precedence over --exit-code.
+	return cmp.Or(c.checkServedVersions(plan.Reports), printErr)
 }
 
-// warnAboutOtherVersions adds a warning for each target whose resource is installed, but not in the target's version.
-// Such a target is reported as not installed, although it may have stale entries. The reports must be in the same order
-// as c.targets.
-func (c *cluster) warnAboutOtherVersions(reports []status.TargetReport) {
+// checkServedVersions returns an error if a target's resource is installed, but not in the target's version. Such a target
+// is reported as not installed, although it may have stale entries. The reports must be in the same order as c.targets.
+func (c *cluster) checkServedVersions(reports []status.TargetReport) error {
+	var errs []error
 	for i, report := range reports {
 		if report.State != status.NotInstalled {
 			continue
 		}
 		api, err := c.discover()
 		if err != nil {
-			c.addWarning(err)
-			return
+			return err
 		}
 		if _, served := api.find(&c.targets[i]); served {
-			c.addWarning(fmt.Errorf("target %s was not checked: %s", report.Target, report.Message))
+			errs = append(errs, fmt.Errorf("target %s was not checked: %s", report.Target, report.Message))
 		}
 	}
+	return errors.Join(errs...)
 }
 
 // planHints suggests the commands to run after the plan command:

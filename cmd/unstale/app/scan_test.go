@@ -45,7 +45,7 @@ func TestScan(t *testing.T) {
 	f.runWithPresets().expect(t, exitOK, "Not checked (discovery needs at least 2 Nodes)")
 	server.CreateNodes(t, live[1:]...)
 	f.runWithPresets().
-		expect(t, exitOK, "8 nodes", "No stale entries were found", "Never searched: lists within list items",
+		expect(t, exitOK, "8 nodes", "No stale entries were found", "Never searched: node names in single fields",
 			"Checked in part ", "daemonsets.apps in kube-system, deployments.apps, ", "leases.coordination.k8s.io in kube-node-lease").
 		expectAbsent(t, "Not checked")
 
@@ -497,7 +497,7 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	for _, args := range [][]string{nil, {"why", "gone-1"}} {
 		f.run(append(args, "-n", f.namespace)...).expect(t, exitOK, "Not checked (version v2 of")
 	}
-	f.run("plan").expect(t, exitOK, "target widgets was not checked: version v2 of")
+	f.run("plan").expect(t, exitFailed, "target widgets was not checked: version v2 of")
 
 	// No pod matches the target's liveness source, so the target cannot confirm that gone-1 is stale.
 	f.configure("entries:\n" + widgetTarget(crd, "widgets",
