@@ -1,7 +1,7 @@
 // Command image builds the multi-architecture unstale image from prebuilt binaries, without a container engine.
 // "make image" runs it.
 //
-//	image -o FILE -name NAME -version VERSION -commit COMMIT -date DATE -licenses FILE ARCH=BINARY...
+//	image -o FILE -name NAME -version VERSION -commit COMMIT -date DATE -licenses FILE ARCH=PATH...
 package main
 
 import (
@@ -22,7 +22,7 @@ func main() {
 	}
 }
 
-// run parses the command line, and writes the image archive. Each positional argument has the form ARCH=BINARY.
+// run parses the command line, and writes the image archive. Each positional argument has the form ARCH=PATH.
 func run() error {
 	out := flag.String("o", "unstale-image.tar", "output `file`")
 	name := flag.String("name", "ghcr.io/unstale/unstale:dev", "fully qualified image `name`")
@@ -70,10 +70,13 @@ func newImage(name, version, commit, date string, binaries []string) (oci.Image,
 	}
 
 	if len(binaries) == 0 {
-		return image, errors.New("no binaries specified; pass at least one ARCH=BINARY argument")
+		return image, errors.New("no binaries specified; pass at least one ARCH=PATH argument")
 	}
 	for _, arg := range binaries {
-		architecture, path, _ := strings.Cut(arg, "=")
+		architecture, path, found := strings.Cut(arg, "=")
+		if !found {
+			return image, fmt.Errorf("argument %q must have the form ARCH=PATH", arg)
+		}
 		data, err := os.ReadFile(path)
 		if err != nil {
 			return image, fmt.Errorf("read the %s binary: %w", architecture, err)

@@ -62,6 +62,7 @@ func TestNewImageErrors(t *testing.T) {
 	}{
 		{date: "unknown", binaries: nil, want: "no binaries specified"},
 		{date: "unknown", binaries: []string{"amd64=/nowhere/unstale"}, want: "read the amd64 binary"},
+		{date: "unknown", binaries: []string{"bin/unstale"}, want: `"bin/unstale" must have the form ARCH=PATH`},
 		{date: "yesterday", binaries: []string{"amd64=/nowhere/unstale"}, want: "parse -date"},
 	} {
 		_, err := newImage("name", "version", "commit", test.date, test.binaries)
