@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -264,7 +265,7 @@ func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
 // TestSweepRetries verifies that a sweep recovers from one server error at any of its requests, and gives up after a
 // few attempts if the error persists.
 func TestSweepRetries(t *testing.T) {
-	unavailable := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "etcd is down")
+	serverError := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "etcd is down")
 	// The policy is read three times: for the plan, and at the start and the end of the grace period.
 	for _, tc := range []struct {
 		class string
@@ -280,26 +281,31 @@ func TestSweepRetries(t *testing.T) {
 		t.Run(fmt.Sprintf("%s #%d", tc.class, tc.nth), func(t *testing.T) {
 			f := newFixture(t)
 			seen := 0
+			var injected atomic.Bool
 			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == tc.class {
 					seen++
 					if seen == tc.nth {
-						return unavailable
+						injected.Store(true)
+						return serverError
 					}
 				}
 				return nil
 			})
 			f.sweep().expect(t, exitOK)
 			f.expectKeys(liveKeys)
+			if !injected.Load() {
+				t.Errorf("the fault was not injected: the sweep sent fewer than %d requests of this class", tc.nth)
+			}
 		})
 	}
 
 	t.Run("persistent failure", func(t *testing.T) {
 		f := newFixture(t)
-		f.proxy.SetFault(apiserver.On(patchPolicy, unavailable))
+		f.proxy.SetFault(apiserver.On(patchPolicy, serverError))
 		f.sweep().expect(t, exitFailed, "nri is Unavailable", "Removed 0 of 3")
-		if n := len(f.proxy.Matching(patchPolicy)); n > 4 { // the first attempt and three retries
-			t.Errorf("got %d attempts, want at most 4", n)
+		if n := len(f.proxy.Matching(patchPolicy)); n < 1 || n > 4 { // the first attempt and up to three retries
+			t.Errorf("got %d attempts, want 1 to 4", n)
 		}
 	})
 }
