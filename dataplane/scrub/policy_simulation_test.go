@@ -389,7 +389,11 @@ func (sim *policySim) evaluatePolicies(src, dst simPod, matches, isolates termMa
 
 // shouldAllow reports whether the policies allow a connection according to the pods' actual namespaces and labels.
 func (sim *policySim) shouldAllow(src, dst simPod) bool {
-	return sim.evaluatePolicies(src, dst, simPod.matches, simPod.matches)
+	// evaluatePolicies takes one matcher to decide whether a policy allows the connection, and another to decide whether
+	// dst is isolated. They can differ in kernelAllows. Here, both answers come from the pod itself.
+	matches := simPod.matches
+	isolates := simPod.matches
+	return sim.evaluatePolicies(src, dst, matches, isolates)
 }
 
 // kernelAllows reports whether a kernel with the given sets would allow a connection.

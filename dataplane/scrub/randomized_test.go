@@ -201,19 +201,32 @@ func (sim *simulator) mustRemoveReason(target *Target, table *simTable, e datapl
 			return "" // a secondary IP cannot be looked up
 		}
 		if state.unconfirmed {
-			return "" // the agent may consider the IP held
+			// The pod released the IP before the agent restarted, and no pod event has confirmed that since. The agent
+			// may believe that the pod still holds the IP, and would then keep all of the IP's entries.
+			return ""
 		}
 	}
 
-	// One release that the agent must have acted on is enough.
+	// One release that the agent must have acted on is enough. The loss of a sandbox counts as a release.
 	for _, uid := range slices.Sorted(maps.Keys(ownerships)) {
-		state := ownerships[uid]
-		if !state.certain || state.kind == ipHeld || !sim.wasWrittenInTime(table, e, state) {
+		if ownerships[uid].kind == ipHeld {
+			continue // this pod has not released the IP
+		}
+		release := ownerships[uid]
+		if !release.certain {
+			continue // the agent may not know about this release, for example because its journal has dropped the IP
+		}
+		if !sim.wasWrittenInTime(table, e, release) {
+			continue // the agent may have finished with this release before e was written
+		}
+
+		// If the IP got another owner, the agent may have kept e for that owner. The exception is an entry whose interface
+		// was already deleted when the agent checked, because such an entry cannot belong to the new owner.
+		mayBelongToOtherOwner := sim.hadOtherOwner(e.IP, target.Scope, uid, release) && !sim.lostInterfaceInTime(e, release)
+		if mayBelongToOtherOwner {
 			continue
 		}
-		if !sim.hadOtherOwner(e.IP, target.Scope, uid, state) || sim.lostInterfaceInTime(e, state) {
-			return fmt.Sprintf("ownership by pod %s is %q since %s", uid, state.kind, state.since.Sub(testutil.Epoch))
-		}
+		return fmt.Sprintf("ownership by pod %s is %q since %s", uid, release.kind, release.since.Sub(testutil.Epoch))
 	}
 	return ""
 }

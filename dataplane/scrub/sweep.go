@@ -240,11 +240,15 @@ func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
 	}
 }
 
-// addTombstoneEvidence fills in the evidence for a set member that the agent would have to restore for a later pod. A
-// restore works only if the IP stays on this node and the agent knows which pods belong in the set.
+// addTombstoneEvidence fills in the evidence for a set member whose removal would leave a tombstone. A tombstone is the
+// agent's record of a removed member. The agent uses it to restore the member if the IP goes to a pod that belongs in the
+// set, because the set's writer may not do so. addTombstoneEvidence sets these fields:
+//   - MayLeaveNode, if the IP is outside this node's pod CIDRs. A restore works only if the IP stays on this node.
+//   - Unattributed, if the agent cannot tell which pods to restore the member for.
+//   - NonMember, if rule shows that none of the pods that now hold the IP belongs in the set.
+//   - QueryError, unless it is already set, if a query that these checks depend on has failed.
 //
-// The rule argument is the target's membership rule, and may be empty. With a rule, addTombstoneEvidence also sets
-// NonMember if the IP's new pod does not belong in the set.
+// rule is the target's membership rule, which says which pods belong in a set. It may be empty.
 func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 	e := &evidence.Entry
 	evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError, sw.identityErrors[e.IP])
@@ -253,16 +257,18 @@ func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 	evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, containsIP)
 
 	if rule == "" {
-		// The member would be restored for pods with the old pod's namespace and labels, so those must be known.
+		// The member would be restored for pods with the same namespace and labels as the pod that released the IP, so
+		// those must be known.
 		evidence.Unattributed = !evidence.Release.Identity.IsComplete()
 		return
 	}
 
-	// If the rule does not explain why an old pod was in the set, it cannot be trusted to restore the member either.
+	// The rule must put at least one pod that released the IP in the set. Otherwise, it does not explain why the member
+	// exists, and cannot be trusted to restore it.
 	belongedInSet := func(release *podip.Release) bool { return sw.memberships.belongs(rule, release.Identity, e) }
 	evidence.Unattributed = !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
 
-	holders := sw.findHolders(e)
+	holders := sw.findHolders(e) // the pods that now hold the IP
 	mayBelong := func(pod *podip.Pod) bool { return sw.mayBelongInSet(pod, rule, e) }
 	if len(holders) > 0 && !slices.ContainsFunc(holders, mayBelong) {
 		evidence.NonMember = holders[0].PodRef.String()

@@ -170,7 +170,7 @@ func TestWriteBetweenReadAndPatch(t *testing.T) {
 		status      string
 		write       func(*fixture)
 		wantStatus  string // not checked if empty
-		wantPatches int    // 2 if the first patch fails and an unchanged stale entry remains, and otherwise 1
+		wantPatches int    // includes a failed patch; 2 if the next reconcile still has an entry to remove
 	}{
 		"entry modified": {
 			status:      twoStaleEntries,
@@ -220,12 +220,15 @@ func TestWriteBetweenReadAndPatch(t *testing.T) {
 			wantStatus:  `null`,
 			wantPatches: 1,
 		},
+		// The patch fails. The next reconcile sees the keep annotation, and sends no second patch.
 		"annotated": {
 			status:      oneStaleEntry,
 			write:       func(f *fixture) { f.setKeepAnnotation("true") },
 			wantStatus:  `{"nodes":{"gone":1,"live-0":1}}`,
 			wantPatches: 1,
 		},
+		// The patch fails because the object has a new UID. The new object's entry needs a grace period of its own.
+		// The test ends before that expires, so there is no second patch.
 		"recreated": {
 			status: oneStaleEntry,
 			write: func(f *fixture) {

@@ -3,7 +3,7 @@ package verdict
 // entryHelp follows the order of the rules in packages sweep and objects.
 var entryHelp = HelpSection{
 	Title:       "Entries and objects",
-	Description: "An entry is the data of one node inside a shared resource, such as a key in a status field. An object is an API object that belongs to one node. A target is the part of your configuration that selects them.\n\nunstale checks each entry or object against the following rules in order, and the first rule that matches determines the verdict. If a target sets `livenessSource`, unstale checks the selected pods instead of Nodes and agents.\n\nThe output of `unstale sweep` shows `Removed` for a completed removal, and `Skipped` for an entry or object with the reason `NotApproved`.",
+	Description: "An entry is the data of one node inside a shared resource, such as a key in a status field. An object is an API object that belongs to one node. A target is the part of your configuration that selects them.\n\nunstale checks each entry or object against the following rules in order, and the first rule that matches determines the verdict. If a target sets `livenessSource`, unstale checks the selected pods instead of Nodes and agents.\n\n`UnknownName` appears twice. The first rule applies to a name that is not a valid Node name. The second applies to a valid name that unstale cannot attribute to a deleted Node, such as a name that it has never observed as a Node in a target that is not trusted.\n\nThe output of `unstale sweep` shows `Removed` for a completed removal, and `Skipped` for an entry or object with the reason `NotApproved`.",
 	Items: []Help{
 		{
 			Name: "NoNodeName", Verdict: "Keep",

@@ -114,8 +114,8 @@ func TestNonOwnerClearsKey(t *testing.T) {
 	})
 }
 
-// TestStoppingMemberGetsNoKey verifies that the SweepReport gets no key for a gossip member that is shutting down. A
-// stopping agent remains a member for a while after its key was cleared. The key must not come back during that time.
+// TestStoppingMemberGetsNoKey verifies that a gossip member that is shutting down is not added to the SweepReport's
+// status.nodes. The test's member starts without a key there, like a stopping agent whose key has just been cleared.
 func TestStoppingMemberGetsNoKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.staticPeers = true // with a Service, the member would be unverified, because it has no endpoint
@@ -124,6 +124,8 @@ func TestStoppingMemberGetsNoKey(t *testing.T) {
 		// Imitate a stopping agent, which is not eligible for the active set and answers requests with an error.
 		stopping := f.join("stopping", errors.New("shutting down"))
 		stopping.SetEligible(false)
+
+		// status.nodes must have keys for the two running agents only. A key for "stopping" would fail listsAgents.
 		f.consistently(2*time.Minute, f.listsAgents())
 	})
 }
