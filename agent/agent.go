@@ -27,6 +27,7 @@ import (
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/agent/telemetry"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/sweep"
@@ -336,7 +337,7 @@ func (a *Agent) waitForClusterUID(ctx context.Context) (types.UID, bool) {
 	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Jitter: 0.2, Steps: 10, Cap: 30 * time.Second}
 	lastErr := ""
 	for {
-		attemptCtx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+		attemptCtx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 		uid, err := a.client.ClusterUID(attemptCtx)
 		cancel()
 		if err == nil {

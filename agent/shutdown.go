@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 // EntriesLeftError indicates that the agent shut down without clearing all of its node's entries.
@@ -148,7 +149,7 @@ func (a *Agent) leaveGossip(ctx context.Context) error {
 // runStep runs one shutdown step with a context that expires after timeout, and logs its outcome and duration. It
 // returns the step's error, which has already been logged.
 func (a *Agent) runStep(name string, timeout time.Duration, step func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), deadline.Of(timeout))
 	defer cancel()
 
 	start := time.Now()

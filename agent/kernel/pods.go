@@ -19,6 +19,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -84,7 +85,7 @@ func newWatchClient(restConfig *rest.Config, userAgent string) (*rest.RESTClient
 
 // listPods lists the pods that match selector, bypassing the informer cache.
 func (c *podClient) listPods(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
-	ctx, cancel := context.WithTimeout(ctx, podsTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(podsTimeout))
 	defer cancel()
 	var pods []podip.Pod
 	opts := metav1.ListOptions{FieldSelector: selector.String(), Limit: podsPageSize}
@@ -100,7 +101,7 @@ func (c *podClient) listPods(ctx context.Context, selector fields.Selector) ([]p
 
 // getObject reads an object into obj within kube.CheckTimeout.
 func (c *podClient) getObject(ctx context.Context, ref kube.Ref, obj any) error {
-	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	return c.api.Get(ctx, ref, obj)
 }

@@ -16,6 +16,7 @@ import (
 	"k8s.io/client-go/util/workqueue"
 
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -121,7 +122,7 @@ func (r *Reporter) filterRunning(ctx context.Context, members []*gossip.Member) 
 	// Shuffle, so that the same unresponsive members do not use up the timeout in every sync.
 	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
 
-	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(confirmTimeout))
 	defer cancel()
 	confirmed := make([]bool, len(members))
 	workqueue.ParallelizeUntil(ctx, confirmParallelism, len(members), func(i int) {

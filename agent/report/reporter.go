@@ -21,6 +21,7 @@ import (
 	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
@@ -376,7 +377,7 @@ func (r *Reporter) Get(ctx context.Context) *v1alpha1.SweepReportStatus {
 		return statusOf(report)
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	if current, err := r.opts.Client.GetReport(ctx, name); err == nil {
 		report = current

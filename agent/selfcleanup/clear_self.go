@@ -18,6 +18,7 @@ import (
 
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -129,7 +130,7 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 // clearOwnReportKey asks a member to remove this node's key from the SweepReport. It tries the report's owner first,
 // then the other active agents in their order of succession, and then the remaining members.
 func (s *Service) clearOwnReportKey(ctx context.Context, active, others []string) error {
-	ctx, cancel := context.WithTimeout(ctx, s.opts.Timeouts.ReportTotal)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(s.opts.Timeouts.ReportTotal))
 	defer cancel()
 	reportOwners := gossip.Rank(active, election.ReportKey, len(active))
 	return s.sendRequest(ctx, clearRequest{Target: reportTarget}, slices.Concat(reportOwners, others))
@@ -190,7 +191,7 @@ func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []s
 // for a target has a longer timeout than a request for the SweepReport (reportTarget). It is therefore also canceled as
 // soon as the member stops responding to pings.
 func (s *Service) callWithTimeout(ctx context.Context, member, target, payload string) error {
-	ctx, cancel := context.WithTimeout(ctx, s.timeoutFor(target))
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(s.timeoutFor(target)))
 	defer cancel()
 	if target != reportTarget {
 		go s.cancelIfUnreachable(ctx, member, cancel)

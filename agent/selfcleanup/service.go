@@ -16,6 +16,7 @@ import (
 	"k8s.io/client-go/util/workqueue"
 
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/sweep"
@@ -162,7 +163,7 @@ func (s *Service) takeBatch(target string) []*pendingRequest {
 
 // serveBatch clears the entries of all senders in batch from the target, and responds to each request.
 func (s *Service) serveBatch(ctx context.Context, target string, batch []*pendingRequest) {
-	ctx, cancel := context.WithTimeout(ctx, 2*s.timeoutFor(target)) // requesters have given up by then
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(2*s.timeoutFor(target))) // requesters have given up by then
 	defer cancel()
 
 	var err error

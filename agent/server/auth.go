@@ -17,6 +17,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -124,7 +125,7 @@ func parseBearerToken(r *http.Request) (string, bool) {
 // most maxReviews reviews run at a time, so the call may have to wait. A timeout or an API error yields a 503, which is
 // not cached.
 func (a *Authorizer) reviewAndCache(r *http.Request, token string, key authCacheKey) authResult {
-	ctx, cancel := context.WithTimeout(r.Context(), reviewTimeout)
+	ctx, cancel := context.WithTimeout(r.Context(), deadline.Of(reviewTimeout))
 	defer cancel()
 	select {
 	case a.reviews <- struct{}{}:
@@ -246,7 +247,7 @@ func (a *Authorizer) createReview(ctx context.Context, resource schema.GroupVers
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	response, err := a.client.CreateRaw(ctx, kube.Ref{Resource: resource}, request)
 	if err != nil {

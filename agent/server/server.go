@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 const (
@@ -170,7 +171,7 @@ func (s *Servers) Run(ctx context.Context) error {
 	}
 
 	// Shut the servers down in parallel. ctx may already be done, so the timeout must not inherit its cancellation.
-	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
+	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), deadline.Of(shutdownTimeout))
 	defer cancel()
 	for _, srv := range s.servers {
 		wg.Go(func() {

@@ -15,6 +15,7 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/record"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -78,7 +79,7 @@ func (s *eventSink) writeEvent(event *corev1.Event, send writeFunc) (*corev1.Eve
 	obj := &unstructured.Unstructured{Object: content}
 	obj.SetGroupVersionKind(corev1.SchemeGroupVersion.WithKind("Event"))
 
-	ctx, cancel := context.WithTimeout(s.ctx, kube.RequestTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, deadline.Of(kube.RequestTimeout))
 	defer cancel()
 	response, err := send(ctx, obj)
 	if err != nil {

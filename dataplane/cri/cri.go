@@ -16,6 +16,7 @@ import (
 	cri "k8s.io/cri-api/pkg/apis/runtime/v1"
 
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 const (
@@ -76,7 +77,7 @@ func (c *Client) Close() error { return c.conn.Close() }
 
 // Version returns the name and version of the runtime.
 func (c *Client) Version(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))
 	defer cancel()
 	v, err := c.client.Version(ctx, &cri.VersionRequest{})
 	if err != nil {
@@ -89,7 +90,7 @@ func (c *Client) Version(ctx context.Context) (string, error) {
 //
 // Fetching a sandbox's IPs takes an extra RPC, so the result is cached until the sandbox changes state.
 func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))
 	defer cancel()
 	list, err := c.client.ListPodSandbox(ctx, &cri.ListPodSandboxRequest{})
 	if err != nil {

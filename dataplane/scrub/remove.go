@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -183,7 +184,7 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 		return
 	}
 	// Verification must complete even during shutdown.
-	ctx, cancel := context.WithTimeout(context.Background(), verifyTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), deadline.Of(verifyTimeout))
 	defer cancel()
 	afterRemoval := s.repeatQueries(ctx, sw, t, attempted)
 

@@ -19,6 +19,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -193,7 +194,7 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 		log.Info("not removed: the liveness check is out of date")
 		return nil, nil
 	}
-	patchCtx, cancel := context.WithTimeout(ctx, timeout)
+	patchCtx, cancel := context.WithTimeout(ctx, deadline.Of(timeout))
 	defer cancel()
 	patchErr := s.client.Patch(patchCtx, s.ref(resource.NamespacedName), s.target.Subresource(), types.JSONPatchType, patch)
 	if patchErr != nil {

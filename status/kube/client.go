@@ -27,6 +27,8 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/util/flowcontrol"
 	"k8s.io/klog/v2"
+
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 const (
@@ -65,7 +67,7 @@ type Client struct {
 // NewClient returns a Client for config. It sends no requests. Unless config has a RateLimiter, the client is limited
 // to 100 requests per second.
 func NewClient(config *rest.Config, userAgent string) (*Client, error) {
-	timeout := cmp.Or(config.Timeout, RequestTimeout)
+	timeout := cmp.Or(config.Timeout, deadline.Of(RequestTimeout))
 	config = rest.CopyConfig(config)
 	config.UserAgent = userAgent
 	config.Timeout = 0                        // it would also end watches
@@ -210,7 +212,7 @@ func (c *Client) Get(ctx context.Context, ref Ref, obj any) error {
 
 // GetMetadata reads the metadata of an object within CheckTimeout. Use IsNotFound to test whether the object is deleted.
 func (c *Client) GetMetadata(ctx context.Context, ref Ref) (*metav1.PartialObjectMetadata, error) {
-	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(CheckTimeout))
 	defer cancel()
 	return c.getMetadata(ctx, ref)
 }
@@ -284,8 +286,8 @@ func (c *Client) Delete(ctx context.Context, ref Ref, uid types.UID, resourceVer
 // singleAttempt disables retries and client-side throttling for a write, and passes the deadline of ctx to the API
 // server as the request's timeout. It asks for only the metadata in the response, and returns req for chaining.
 func singleAttempt(ctx context.Context, req *rest.Request) *rest.Request {
-	if deadline, ok := ctx.Deadline(); ok {
-		timeLeft := time.Until(deadline).Truncate(time.Millisecond)
+	if expiry, ok := ctx.Deadline(); ok {
+		timeLeft := time.Until(expiry).Truncate(time.Millisecond)
 		req.Timeout(max(timeLeft, time.Millisecond)) // zero would mean no timeout
 	}
 	// Time spent in the rate limiter would not count toward the server-side timeout. Callers pace their own writes.

@@ -14,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/util/retry"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
@@ -25,7 +26,7 @@ var reportBackoff = wait.Backoff{Duration: 20 * time.Millisecond, Factor: 1.2, J
 
 // GetReport reads a SweepReport. The error satisfies apierrors.IsNotFound if the object or its CRD is missing.
 func (c *Client) GetReport(ctx context.Context, name string) (*v1alpha1.SweepReport, error) {
-	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(reportTimeout))
 	defer cancel()
 	report := &v1alpha1.SweepReport{}
 	ref := Ref{Resource: v1alpha1.SweepReports, Name: name}
@@ -118,7 +119,7 @@ func (c *Client) patchReportStatus(ctx context.Context, name string, before, aft
 		return nil
 	}
 
-	patchCtx, cancel := context.WithTimeout(ctx, reportTimeout)
+	patchCtx, cancel := context.WithTimeout(ctx, deadline.Of(reportTimeout))
 	defer cancel()
 	err = c.Patch(patchCtx, Ref{Resource: v1alpha1.SweepReports, Name: name}, "status", types.MergePatchType, patch)
 	if IsAmbiguous(err) && c.hasStatus(ctx, after) {

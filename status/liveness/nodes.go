@@ -11,6 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/watch"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -21,7 +22,7 @@ var errNoNodes = errors.New("the API server lists no Node at all, so a missing N
 
 // ProbeNodeWatch returns an error if the client cannot list and watch Nodes. It reads at most one Node.
 func ProbeNodeWatch(ctx context.Context, client *kube.Client) error {
-	ctx, cancel := context.WithTimeout(kube.WithoutLogging(ctx), kube.CheckTimeout)
+	ctx, cancel := context.WithTimeout(kube.WithoutLogging(ctx), deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	list, err := client.Metadata.Resource(kube.Nodes).List(ctx, metav1.ListOptions{Limit: 1})
 	if err != nil {

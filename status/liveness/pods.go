@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/watch"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -118,7 +119,7 @@ func nodeNames(spec *corev1.PodSpec) []string {
 
 // exists reports whether a selected pod has the given name, runs on the node of that name, or is waiting for that node.
 func (a podAPI) exists(ctx context.Context, name string) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 
 	// Unscheduled pods come first, so that a pod that is scheduled between the requests is found on its node.

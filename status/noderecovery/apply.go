@@ -10,6 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
@@ -239,7 +240,7 @@ func (r *run) wasApplied(ctx context.Context, v verdict.Verdict, prev *NodeView)
 
 // deleteNode deletes a Node, with UID and resourceVersion preconditions.
 func deleteNode(ctx context.Context, c *kube.Client, n *NodeView) error {
-	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(nodeWriteTimeout))
 	defer cancel()
 	return c.Delete(ctx, nodeRef(n.Name), types.UID(n.UID), n.ResourceVersion)
 }

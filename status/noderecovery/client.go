@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/util/retry"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -41,7 +42,7 @@ func retryRead(ctx context.Context, read func() error) error {
 
 // getObject reads an object into obj within kube.CheckTimeout.
 func getObject(ctx context.Context, client *kube.Client, ref kube.Ref, obj any) error {
-	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	return client.Get(ctx, ref, obj)
 }

@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -72,7 +73,7 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes
 	if err != nil {
 		return cannotConfirm("%v", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, machineTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(machineTimeout))
 	defer cancel()
 	client, resource, err := i.machinesResource(ctx)
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
@@ -64,7 +65,7 @@ var errPaused = errors.New("node recovery is paused")
 // As a side effect, writeState updates r.paused from the report's annotations.
 func (r *Recovery) writeState(ctx context.Context, expected, next v1alpha1.RecoveryStatus) error {
 	// Keep this short: a deletion that follows is based on evidence gathered before the call.
-	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(nodeWriteTimeout))
 	defer cancel()
 
 	recordsDeletion := !next.LastDeletionTime.Equal(&expected.LastDeletionTime)

@@ -12,6 +12,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -60,7 +61,7 @@ func testResourceVersion(n *NodeView) document.Operation {
 
 // patchNode sends a JSON Patch for the named Node, within nodeWriteTimeout.
 func patchNode(ctx context.Context, c *kube.Client, name string, ops []document.Operation) error {
-	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(nodeWriteTimeout))
 	defer cancel()
 	return c.Patch(ctx, nodeRef(name), "", types.JSONPatchType, document.Encode(ops))
 }

@@ -21,6 +21,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/utils/clock"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -216,7 +217,7 @@ func (s *Store) setKind(ctx context.Context, items []*status.Item) {
 // discoverKind returns the kind of the target's resource, or "" if discovery fails or does not list the resource.
 func (s *Store) discoverKind(ctx context.Context) string {
 	// The timeout is short because the request uses up the time that is left to delete the batch.
-	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	resources, err := s.client.Resources(ctx, s.target.Resource.GroupVersion())
 	if err != nil {
@@ -251,7 +252,7 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 		log.Info("not deleted: the liveness check is out of date")
 		return false, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(timeout))
 	defer cancel()
 	if err := s.client.Delete(ctx, ref, obj.UID, obj.ResourceVersion); err != nil {
 		log.Info("delete failed", zap.Error(err))

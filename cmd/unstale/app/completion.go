@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -36,7 +37,7 @@ func filterCompletions(candidates []string, prefix string) ([]string, cobra.Shel
 // queryCompletions calls the query function to read completion candidates from the cluster. The query times out after
 // completionTimeout. Completion is best effort, so queryCompletions returns nil if no cluster is configured.
 func (o *globalOptions) queryCompletions(cmd *cobra.Command, query func(context.Context, *kube.Client) []string) []string {
-	ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
+	ctx, cancel := context.WithTimeout(cmd.Context(), deadline.Of(completionTimeout))
 	defer cancel()
 
 	client, err := o.newClient(cmd)

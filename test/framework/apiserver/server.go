@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"time"
 
 	"k8s.io/apimachinery/pkg/util/version"
 	"k8s.io/client-go/dynamic"
@@ -40,9 +39,6 @@ type Server struct {
 	process *process // nil while stopped
 	pid     int      // of kube-apiserver
 }
-
-// startTimeout limits the wait for readiness, which takes about 5 seconds on an idle machine.
-const startTimeout = 3 * time.Minute
 
 // Launch starts a control plane outside of a test; tests use Shared or Start. The flags are passed to kube-apiserver
 // and override the defaults. The caller must call Close.
@@ -102,7 +98,7 @@ func (s *Server) startControlPlane(port int) error {
 	}
 
 	s.process = p
-	if err := p.waitForFile(s.Kubeconfig, startTimeout); err != nil {
+	if err := p.waitForFile(s.Kubeconfig, framework.Timeout); err != nil {
 		p.kill()
 		s.process = nil
 		return err
@@ -128,7 +124,7 @@ func (s *Server) createClients() error {
 	s.config.QPS = -1 // no client-side rate limit
 
 	withTimeout := s.Config()
-	withTimeout.Timeout = time.Minute // if the server hangs, fail with an error that names the request
+	withTimeout.Timeout = framework.Timeout // if the server hangs, fail with an error that names the request
 	s.http, err = rest.HTTPClientFor(withTimeout)
 	if err != nil {
 		return err
@@ -226,8 +222,8 @@ func (s *Server) Version(t testing.TB) *version.Version {
 // Config returns a new client configuration with administrator access and no rate limit.
 func (s *Server) Config() *rest.Config { return rest.CopyConfig(s.config) }
 
-// Dynamic returns a client with administrator access. Its requests time out after a minute, so longer watches need a
-// client built from Config.
+// Dynamic returns a client with administrator access. Its requests time out after framework.Timeout, so longer
+// watches need a client built from Config.
 func (s *Server) Dynamic() dynamic.Interface { return s.dynamic }
 
 // shared holds the server that Shared returns.
@@ -238,9 +234,11 @@ var shared struct {
 	err    error // from Launch, which is not retried
 }
 
-// Run runs the tests of a package, and then stops the shared server if it was started. It returns the status for
-// os.Exit in TestMain. If a test panics, the server is killed on Linux and leaked on other platforms.
+// Run runs the tests of a package with extended deadlines (see framework.ExtendDeadlines), and then stops the shared
+// server if it was started. It returns the status for os.Exit in TestMain. If a test panics, the server is killed on
+// Linux and leaked on other platforms.
 func Run(m *testing.M) int {
+	framework.ExtendDeadlines()
 	shared.Lock()
 	shared.inRun = true
 	shared.Unlock()
