@@ -1,7 +1,7 @@
 version: "2"
 
 run:
-  build-tags: [grpcnotrace, kernel, e2e, wine]
+  build-tags: [grpcnotrace, kernel, chart, alerts, browser, e2e, wine]
 
 linters:
   default: standard
@@ -52,6 +52,7 @@ linters:
             - "${config-path}/gossip/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/gossip
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -61,6 +62,7 @@ linters:
             - "${config-path}/dataplane/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/dataplane
             - github.com/unstale/unstale/status/verdict
           deny:
@@ -71,6 +73,7 @@ linters:
             - "${config-path}/status/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -80,6 +83,7 @@ linters:
             - "${config-path}/status/kube/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status/api
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -93,6 +97,7 @@ linters:
             - "${config-path}/status/storage/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status$
             - github.com/unstale/unstale/status/api
             - github.com/unstale/unstale/status/document
@@ -106,6 +111,7 @@ linters:
             - "${config-path}/agent/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/agent
             - github.com/unstale/unstale/dataplane
             - github.com/unstale/unstale/gossip
@@ -119,6 +125,7 @@ linters:
             - "${config-path}/agent/kernel/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/agent/config
             - github.com/unstale/unstale/dataplane
             - github.com/unstale/unstale/status
@@ -131,6 +138,7 @@ linters:
             - "${config-path}/agent/controller/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -140,6 +148,7 @@ linters:
             - "${config-path}/agent/election/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/gossip
             - github.com/unstale/unstale/status
           deny:

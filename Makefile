@@ -2,8 +2,9 @@
 # $XDG_CACHE_HOME/unstale or ~/.cache/unstale.
 
 .DEFAULT_GOAL := help
-.PHONY: help build licenses image chart release demo test test-race test-norace test-chart test-integration test-scale \
-	test-compat test-dockerfile test-windows test-release e2e lint generate screenshots bench mutants fuzz cover controlplane clean
+.PHONY: help build licenses image chart release demo test test-all test-race test-kernel test-chart test-alerts test-browser \
+	test-compat test-dockerfile test-windows test-release e2e lint generate screenshots bench bench-kernel mutants fuzz cover \
+	controlplane clean
 
 # --abbrev is fixed because git's default depends on the size of the clone, and builds must be reproducible.
 VERSION := $(shell git describe --tags --always --dirty --abbrev=12 2>/dev/null || echo dev)
@@ -32,24 +33,21 @@ ARCHIVE = bin/unstale-image.tar
 IMAGE   = ghcr.io/unstale/unstale:$(IMAGE_TAG)
 
 # K8S selects the Kubernetes version; see test/tools/controlplane/build.sh. By default, tests accept any prebuilt version.
-# e2e and bench use the pinned one: the API server must match the kubelet, and results must be comparable.
+# e2e and bench use the pinned one, which is the newest that unstale supports. Its kubelet is built from source.
 e2e bench: export K8S ?= $(shell awk '$$1 == "k8s.io/kubernetes" { print $$2; exit }' test/tools/controlplane/go.mod)
 COMPAT_VERSIONS = v1.30 v1.34
 
 # Environment variables that locate the binaries for tests, the demo and benchmarks.
 BINARIES = UNSTALE="$(CURDIR)/bin/unstale" UNSTALE_CONTROLPLANE="$$(test/tools/controlplane/build.sh)"
 # GOGC=300 trades memory for CPU time in the tests and their API servers.
-TEST_ENV = GOGC=300 $(BINARIES) UNSTALE_HELM="$$(test/tools/tool.sh helm)"
-
-# Tests tagged "kernel" need root and permission to create network namespaces.
-KERNEL_TAGS := $(shell test/tools/preflight.sh root 2>/dev/null && echo -tags=grpcnotrace,kernel)
-KERNEL_TOOLS = ip ipset iptables containerd
-RACE = -race
-RACE_PACKAGES = agent agent/controller agent/kernel agent/server dataplane/cri dataplane/scrub gossip gossip/transport status/liveness status/noderecovery status/sweep
-# -count=1 disables the test cache, which misses files that only a subprocess reads, such as the chart's templates.
-TEST_FLAGS = -count=1 -timeout 25m $(KERNEL_TAGS) $(ARGS)
-HALF_OF_CPUS = $$((($$(getconf _NPROCESSORS_ONLN) + 1) / 2))
-space := $(subst ,, )
+TEST_ENV = GOGC=300 $(BINARIES)
+# -count=1 disables the test cache, which misses files that only a subprocess reads. "make lint" includes vet.
+TEST_FLAGS = -count=1 -vet=off -timeout 30m $(ARGS)
+# Tests that need more than Go have one of these build tags, and run in the target test-TAG.
+TEST_TAGS = -tags=grpcnotrace,kernel,chart,alerts,browser
+KERNEL_TOOLS = root ip ipset iptables containerd
+RACE_PACKAGES = ./agent ./agent/controller ./agent/kernel ./agent/server ./dataplane/cri ./dataplane/scrub ./gossip/... \
+	./status/liveness ./status/noderecovery ./status/sweep ./test/integration/simulation
 comma := ,
 
 help: ## List the targets
@@ -86,39 +84,41 @@ release: image chart ## Build all release artifacts in bin (PUBLISH=1 also signs
 demo: build controlplane ## Run five agents against a local API server (ARGS=--keep leaves it running)
 	@$(BINARIES) go run ./test/demo $(ARGS)
 
-# Only Go, git and make are required. Tests with other prerequisites are skipped if those are missing, except in CI.
-# The recipe avoids $(MAKE), which would make "make -n" run the line and install packages.
-test: controlplane ## Run the unit and integration tests (ARGS is passed to go test)
+# "go list -export" compiles the tests without running them, so that no test competes with the compiler.
+test: controlplane ## Run the tests that need only Go, git and make (ARGS is passed to go test)
+	@echo "Compiling the tests." >&2
+	@go list -export -test ./... >/dev/null
+	@echo "Running the tests. This takes about 3 minutes on 2 cores." >&2
+	@$(TEST_ENV) go test $(TEST_FLAGS) ./...; status=$$?; \
+	[ $$status = 0 ] && result=Passed || result=FAILED; \
+	echo; \
+	echo "$$result: unit tests, simulations, and tests against a real API server."; \
+	echo "Not run: the race detector, kernel tables, the chart, alerts and the browser (make test-all);"; \
+	echo "         real kubelets, older Kubernetes versions, Windows and release builds (see make help)."; \
+	exit $$status
+
+test-all: test test-race test-kernel test-chart test-alerts test-browser ## Run "make test" and the next five targets (requires root; installs packages)
+
+test-race: controlplane ## Test the concurrent packages with the race detector
+	@test/tools/preflight.sh cc
+	@tags=; if test/tools/preflight.sh root 2>/dev/null; then test/tools/preflight.sh $(KERNEL_TOOLS) || exit; tags=-tags=grpcnotrace,kernel; fi; \
+	$(TEST_ENV) CGO_ENABLED=1 go test -race $$tags $(TEST_FLAGS) $(RACE_PACKAGES)
+
+test-kernel: controlplane ## Test real kernel tables and packets (requires root)
+	@test/tools/preflight.sh $(KERNEL_TOOLS)
+	@$(TEST_ENV) test/tools/tagged.sh kernel $(TEST_TAGS) $(TEST_FLAGS)
+
+test-chart: controlplane ## Test the Helm chart and the generated files
 	@test/tools/tool.sh helm >/dev/null
-	@skip() { [ -z "$$CI" ] || { echo "Cannot skip $$1, because CI is set." >&2; exit 1; }; \
-		echo "Skipping $$1." >&2; overrides="$$overrides $$2"; }; overrides=; \
-	test/tools/preflight.sh cc || skip "the race detector" RACE=; \
-	test/tools/preflight.sh promtool || skip "the alert and dashboard tests"; \
-	test/tools/preflight.sh chromium || skip "the browser test"; \
-	test/tools/preflight.sh root && test/tools/preflight.sh $(KERNEL_TOOLS) || skip "the kernel tests" KERNEL_TAGS=; \
-	echo "Running the tests. This takes about 10 minutes on 2 cores, plus compilation." >&2; \
-	$(MAKE_COMMAND) --no-print-directory --jobs=2 test-race test-norace test-chart test-integration $$overrides && \
-	$(MAKE_COMMAND) --no-print-directory test-scale $$overrides
+	@$(TEST_ENV) test/tools/tagged.sh chart $(TEST_TAGS) $(TEST_FLAGS)
 
-# Two of these four groups run at a time. Each package starts its own API servers, so more parallelism starves them of CPU.
-test-race:
-	@$(TEST_ENV) CGO_ENABLED=$(if $(RACE),1,0) go test $(RACE) $(TEST_FLAGS) $(addprefix ./,$(RACE_PACKAGES))
+test-alerts: ## Test the alert rules and the dashboard's queries with promtool
+	@test/tools/preflight.sh go promtool
+	@test/tools/tagged.sh alerts $(TEST_TAGS) $(TEST_FLAGS)
 
-test-norace:
-	@$(TEST_ENV) go test -p $(HALF_OF_CPUS) $(TEST_FLAGS) $$(go list ./... | grep -v /test/integration/ | grep -vE '/unstale/($(subst $(space),|,$(RACE_PACKAGES)))$$')
-
-test-chart:
-	@$(TEST_ENV) go test $(TEST_FLAGS) ./test/integration/chart
-
-# dataplane/scrub runs all of its seeds only without the race detector.
-test-integration:
-	@$(TEST_ENV) go test -p $(HALF_OF_CPUS) $(TEST_FLAGS) $$(go list ./test/integration/... | grep -v '/chart$$')
-	@$(if $(RACE),$(TEST_ENV) go test -run 'TestRandomized|TestEnforceIsNoWorse' $(TEST_FLAGS) ./dataplane/scrub)
-
-# The agent's scale tests are too slow for the race detector, and are tagged !race. Their names must match the -run
-# pattern below. They run after all other tests, because they need both CPUs.
-test-scale:
-	@$(if $(RACE),$(TEST_ENV) go test -run 'Scale' $(TEST_FLAGS) ./agent)
+test-browser: ## Test the status page in Chromium
+	@test/tools/preflight.sh go chromium
+	@test/tools/tagged.sh browser $(TEST_TAGS) $(TEST_FLAGS)
 
 test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34
 	@test/tools/preflight.sh go
@@ -126,7 +126,7 @@ test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt
 	@for version in $(COMPAT_VERSIONS); do \
 		echo "Testing on Kubernetes $$version." >&2; \
 		export K8S=$$version; test/tools/controlplane/build.sh >/dev/null || exit; \
-		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner)$$' $(TEST_FLAGS) ./test/integration/chart || exit; done
+		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner)$$' $(TEST_TAGS) $(TEST_FLAGS) ./test/integration/chart || exit; done
 
 test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary (requires root)
 	@test/tools/preflight.sh go root buildah
@@ -149,7 +149,7 @@ test-release: ## Build the release twice and verify that it is reproducible
 
 # setpriv tears the cluster down even if make is killed.
 e2e: ## Test the chart on three local nodes with real kubelets (requires root; ARGS="-test.run Name")
-	@test/tools/preflight.sh go root $(KERNEL_TOOLS)
+	@test/tools/preflight.sh go $(KERNEL_TOOLS)
 	@$(MAKE) --no-print-directory image chart TAG= ARCHITECTURES="$$(go env GOHOSTARCH)"
 	@exec setpriv --pdeathsig TERM test/e2e/run.sh $(ARCHIVE) bin/unstale-0.0.0-dev.tgz $(ARGS)
 
@@ -184,11 +184,11 @@ fuzz: ## Run each fuzz target for FUZZTIME (default 10m)
 		grep -o '^func Fuzz[A-Za-z]*' "$$file" | while read -r _ target; do \
 			go test "$$(dirname "$$file")" -run XXX -fuzz "^$$target\$$" -fuzztime $(or $(FUZZTIME),10m) -fuzzminimizetime 1x || exit; done || exit; done
 
-cover: controlplane ## Run the tests and report coverage (bin/cover.out)
-	@test/tools/preflight.sh promtool chromium $(if $(KERNEL_TAGS),$(KERNEL_TOOLS))
+cover: controlplane ## Report the statement coverage of "make test-all" (bin/cover.out)
+	@test/tools/preflight.sh promtool chromium $(KERNEL_TOOLS)
 	@test/tools/tool.sh helm >/dev/null
 	@mkdir -p bin
-	@$(TEST_ENV) go test $(TEST_FLAGS) -coverprofile=bin/cover.out -coverpkg="$$(go list ./... | grep -v /test/ | paste -sd, -)" ./...
+	@$(TEST_ENV) go test $(TEST_TAGS) $(TEST_FLAGS) -coverprofile=bin/cover.out -coverpkg="$$(go list ./... | grep -v /test/ | paste -sd, -)" ./...
 	@go tool cover -func=bin/cover.out | tail -1
 
 controlplane: ## Download or build etcd and kube-apiserver for the tests

@@ -18,4 +18,4 @@ jobs:
         path: ~/.cache/unstale
         key: tools-${{ hashFiles('test/tools/**') }}
     # The kernel and end-to-end tests require root.
-    - run: sudo env "PATH=$PATH" "UNSTALE_CACHE=$HOME/.cache/unstale" HOME=/root CI=true bash .ci/run
+    - run: sudo env "PATH=$PATH" "UNSTALE_CACHE=$HOME/.cache/unstale" HOME=/root bash .ci/run

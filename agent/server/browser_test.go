@@ -1,3 +1,5 @@
+//go:build browser
+
 package server
 
 import (
@@ -16,9 +18,6 @@ import (
 
 	"github.com/unstale/unstale/test/framework"
 )
-
-// browserTimeout limits each exchange with Chromium. The first one includes its startup.
-const browserTimeout = 2 * time.Minute
 
 // Viewport widths in pixels.
 const (
@@ -158,8 +157,7 @@ type devToolsMessage struct {
 	Params, Result, Error json.RawMessage
 }
 
-// startBrowser runs Chromium until the test ends, opens a tab, and subscribes to its page loads and errors. Outside CI,
-// it skips the test if Chromium is not installed.
+// startBrowser runs Chromium until the test ends, opens a tab, and subscribes to its page loads and errors.
 func startBrowser(t *testing.T) *browser {
 	t.Helper()
 	requests, responses := startChromium(t)
@@ -180,19 +178,13 @@ func startBrowser(t *testing.T) *browser {
 }
 
 // startChromium runs a headless Chromium process until the test ends, and returns the pipes to and from its DevTools
-// endpoint. It skips the test in short mode, and outside CI if Chromium is not installed.
+// endpoint.
 func startChromium(t *testing.T) (requests, responses *os.File) {
 	t.Helper()
-	framework.SkipIfShort(t, "requires Chromium")
-	path, err := exec.LookPath("chromium")
-	if err != nil {
-		framework.SkipOutsideCI(t, err)
-	}
-
 	requestsReader, requests := newPipe(t)
 	responses, responsesWriter := newPipe(t)
 	// Chromium refuses to run as root with its sandbox enabled.
-	cmd := exec.Command(path, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage",
+	cmd := exec.Command("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage",
 		"--disable-background-networking", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir())
 	cmd.ExtraFiles = []*os.File{requestsReader, responsesWriter} // file descriptors 3 and 4
 	// Child processes inherit stderr, so Wait also waits until they have stopped writing to the profile directory.
@@ -205,7 +197,7 @@ func startChromium(t *testing.T) (requests, responses *os.File) {
 
 	t.Cleanup(func() {
 		requests.Close() // makes Chromium exit
-		killTimer := time.AfterFunc(browserTimeout, func() { _ = cmd.Process.Kill() })
+		killTimer := time.AfterFunc(framework.Timeout, func() { _ = cmd.Process.Kill() })
 		defer killTimer.Stop()
 
 		err := cmd.Wait()
@@ -266,7 +258,7 @@ func (b *browser) call(t *testing.T, method string, p params) json.RawMessage {
 // receive reads the next message, and records load events and errors.
 func (b *browser) receive(t *testing.T) devToolsMessage {
 	t.Helper()
-	if err := b.responses.SetReadDeadline(time.Now().Add(browserTimeout)); err != nil {
+	if err := b.responses.SetReadDeadline(time.Now().Add(framework.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	data, err := b.reader.ReadBytes(messageTerminator)

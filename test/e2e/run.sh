@@ -11,12 +11,10 @@ chart=$(realpath "$2")
 shift 2
 dir=/tmp/unstale-e2e # kept short because of the length limit on Unix socket paths
 
-# Build the binaries before taking the lock, because the first build takes many minutes.
-binaries="kube-controller-manager kube-scheduler kubelet kubectl"
-for name in $binaries; do
-	test/tools/controlplane/program.sh "$name" >/dev/null
-done
+# Get the binaries before taking the lock, because a build from source takes many minutes.
 UNSTALE_CONTROLPLANE=$(test/tools/controlplane/build.sh)
+server_version=$("${UNSTALE_CONTROLPLANE%/*}/kube-apiserver" --version)
+components=$(test/tools/components.sh "${server_version#Kubernetes }")
 helm=$(test/tools/tool.sh helm)
 
 exec 9>"$dir.lock"
@@ -38,10 +36,7 @@ trap 'echo "Interrupted. Tearing down the cluster." >&2; exit 130' HUP INT TERM
 cleanup # a previous run may have been killed
 
 mkdir -p "$dir/bin"
-for name in $binaries; do
-	binary=$(test/tools/controlplane/program.sh "$name")
-	ln -s "$binary" "$dir/bin/$name"
-done
+ln -s "$components"/* "$dir/bin"
 ln -s "$helm" "$dir/bin/helm"
 cp "$image" "$dir/image.tar" # a concurrent build may overwrite the originals
 cp "$chart" "$dir/unstale.tgz"

@@ -1,9 +1,6 @@
 package framework
 
-import (
-	"os"
-	"testing"
-)
+import "testing"
 
 // SkipIfShort skips the test under go test -short, which runs only fast tests that need nothing but the Go toolchain.
 func SkipIfShort(t testing.TB, reason string) {
@@ -11,14 +8,4 @@ func SkipIfShort(t testing.TB, reason string) {
 	if testing.Short() {
 		t.Skip("skipping in short mode: " + reason)
 	}
-}
-
-// SkipOutsideCI skips a test because an optional prerequisite is missing. CI provides every prerequisite, so the test
-// fails instead if the environment variable CI is set.
-func SkipOutsideCI(t testing.TB, missing error) {
-	t.Helper()
-	if os.Getenv("CI") != "" {
-		t.Fatalf("missing prerequisite: %v", missing)
-	}
-	t.Skipf("missing prerequisite: %v", missing)
 }

@@ -1,7 +1,7 @@
 //go:build linux && kernel
 
 // Tests with the kernel build tag modify kernel tables in a private network namespace or pin directory. They require
-// root, and `make test` runs them when it is available.
+// root, and `make test-kernel` runs them.
 
 package testutil
 

@@ -4,31 +4,44 @@ package chart
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
-
-	"github.com/unstale/unstale/test/framework"
 )
 
-// Helm returns the path of the Helm binary: $UNSTALE_HELM if set, or else the pinned version, which is built on first use.
-// It skips the test in short mode.
+// Helm returns the path of the pinned Helm binary, which is built on first use.
 func Helm(t testing.TB) string {
 	t.Helper()
-	framework.SkipIfShort(t, "requires Helm")
-	if path := os.Getenv("UNSTALE_HELM"); path != "" {
-		return path
+	path, err := findHelm()
+	if err != nil {
+		t.Fatalf("build Helm: %v", err)
 	}
+	return path
+}
+
+var (
+	findRepoRoot = sync.OnceValues(func() (string, error) { return output("go", "list", "-m", "-f", "{{.Dir}}") })
+	findHelm     = sync.OnceValues(func() (string, error) {
+		root, err := findRepoRoot()
+		if err != nil {
+			return "", err
+		}
+		return output(filepath.Join(root, "test/tools/tool.sh"), "helm")
+	})
+)
+
+// output runs a command, and returns its standard output without surrounding whitespace.
+func output(name string, args ...string) (string, error) {
 	var stderr bytes.Buffer
-	cmd := exec.Command(filepath.Join(repoRoot(t), "test/tools/tool.sh"), "helm")
+	cmd := exec.Command(name, args...)
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("build Helm: %v: %s", err, stderr.Bytes())
+		return "", fmt.Errorf("%w: %s", err, stderr.Bytes())
 	}
-	return strings.TrimSpace(string(out))
+	return strings.TrimSpace(string(out)), nil
 }
 
 // Template runs "helm template" for the namespace unstale and Kubernetes 1.37, and returns the manifests. values is YAML.
@@ -56,9 +69,9 @@ func chartDir(t testing.TB) string {
 // repoRoot returns the absolute path of the repository root.
 func repoRoot(t testing.TB) string {
 	t.Helper()
-	out, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output()
+	root, err := findRepoRoot()
 	if err != nil {
 		t.Fatalf("find the repository root: %v", err)
 	}
-	return strings.TrimSpace(string(out))
+	return root
 }

@@ -1,4 +1,4 @@
-//go:build linux && kernel
+//go:build chart && linux && kernel
 
 package chart
 

@@ -24,7 +24,7 @@ const (
 	// echoPort is the TCP and UDP port of each pod's echo server.
 	echoPort = 80
 	// ioTimeout only guards against a hang. A timeout fails the test, and never counts as a blocked packet.
-	ioTimeout = time.Minute
+	ioTimeout = framework.Timeout
 )
 
 // gatewayIP is assigned to the node's end of every veth pair.

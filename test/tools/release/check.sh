@@ -9,8 +9,15 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 trap 'exit 1' INT TERM
 
+git clone -q --config core.abbrev=7 . "$dir/one"
+git clone -q --config core.abbrev=9 . "$dir/two"
+# The version of an untagged commit must not depend on how Git abbreviates it.
 for clone in "$dir/one" "$dir/two"; do
-	git clone -q . "$clone"
+	make -C "$clone" --no-print-directory --dry-run build >"$clone.commands"
+done
+diff "$dir/one.commands" "$dir/two.commands"
+
+for clone in "$dir/one" "$dir/two"; do
 	git -C "$clone" tag --force v0.0.1
 	make -C "$clone" --no-print-directory release >"$dir/log" 2>&1 || { cat "$dir/log" >&2; exit 1; }
 done

@@ -1,0 +1,39 @@
+#!/bin/sh
+# Prints the path of a directory with the kubelet, kubectl, kube-scheduler and kube-controller-manager of a Kubernetes
+# version, for the end-to-end tests. The first call installs them in the cache: from conda-forge if micromamba is on
+# PATH and that version is available, and otherwise from source.
+#
+#   components.sh v1.34.3
+set -eu
+version=${1:?usage: components.sh VERSION}
+here=$(dirname "$0")
+dir=$("$here/cache.sh")/components-$version
+names="kubelet kubectl kube-scheduler kube-controller-manager"
+
+from_conda() {
+	command -v micromamba >/dev/null || return
+	echo "Downloading $names $version from conda-forge." >&2
+	MAMBA_REGISTER_ENVS=false micromamba create --yes --quiet --no-deps --root-prefix "$staging/mamba" --prefix "$staging/conda" \
+		--override-channels --channel conda-forge \
+		"kubernetes-node==${version#v}" "kubernetes-client==${version#v}" "kubernetes-server==${version#v}" >&2 || return
+	for name in $names; do
+		mv "$staging/conda/bin/$name" "$staging/bin" || exit
+	done
+}
+
+from_source() {
+	for name in $names; do
+		binary=$(K8S=$version "$here/controlplane/program.sh" "$name") || exit
+		ln -s "$binary" "$staging/bin/$name"
+	done
+}
+
+if [ ! -d "$dir" ]; then
+	staging=$dir.$$
+	trap 'rm -rf "$staging"' EXIT
+	trap 'exit 1' INT TERM
+	mkdir -p "$staging/bin"
+	from_conda || from_source
+	[ -d "$dir" ] || mv "$staging/bin" "$dir" # a concurrent call may have finished first
+fi
+echo "$dir"
