@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/gossip/transport"
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 // Cluster is the local member of a gossip cluster. All methods except Handle are safe for concurrent use.
@@ -251,7 +252,8 @@ func (c *Cluster) stop(leaveTimeout time.Duration) error {
 	if leaveTimeout == noLeaveBroadcast {
 		return nil
 	}
-	c.drainResponses(min(leaveTimeout, responseDrainTimeout))
+	c.drainResponses(deadline.Of(min(leaveTimeout, responseDrainTimeout)))
+	// Tests must not extend this timeout. It always expires if the last peer leaves during the broadcast.
 	return list.Leave(leaveTimeout)
 }
 
@@ -285,12 +287,12 @@ func (c *Cluster) drainResponses(timeout time.Duration) {
 		}
 	}()
 
-	deadline := time.After(timeout)
+	expired := time.After(timeout)
 	for acquired < cap(c.inflight) {
 		select {
 		case c.inflight <- struct{}{}:
 			acquired++
-		case <-deadline:
+		case <-expired:
 			return
 		}
 	}

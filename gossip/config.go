@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/gossip/transport"
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 // Config configures a Cluster.
@@ -167,6 +168,6 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	// The default of 0 never lets a new address reclaim the name of a dead member.
 	cfg.DeadNodeReclaimTime = 10 * time.Second
 	// Joins and requests to a dead address block for this long. The default of 10 s is excessive on a LAN.
-	cfg.TCPTimeout = 2 * time.Second
+	cfg.TCPTimeout = deadline.Of(2 * time.Second)
 	return cfg
 }

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/gossip/transport"
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 // runJoinLoop joins peers until ctx is canceled. It has two phases:
@@ -103,7 +104,7 @@ func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 		return nil
 	}
 
-	lookupCtx, cancel := context.WithTimeout(ctx, peersTimeout)
+	lookupCtx, cancel := context.WithTimeout(ctx, deadline.Of(peersTimeout))
 	defer cancel()
 	peers, err := c.config.Peers(lookupCtx)
 	if err != nil {

@@ -11,6 +11,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/zap"
+
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 // message is an RPC request or response. The sender's name is not authenticated, because all members share the keys.
@@ -92,7 +94,7 @@ func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 //   - the cluster stops
 //   - ctx or requestTimeout expires before the response arrives
 func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.AddrPort, method, payload string) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))
 	defer cancel()
 
 	request, pending := c.registerRequest(to, method, payload)
@@ -324,7 +326,7 @@ func (c *Cluster) Ping(ctx context.Context, name string) bool {
 	}
 
 	// UDP may be blocked, so fall back to a request over TCP.
-	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(pingTimeout))
 	defer cancel()
 	return c.sendRequest(ctx, name, address, pingMethod, "") == nil
 }

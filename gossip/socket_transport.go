@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 // socketTransport wraps memberlist.NetTransport to set a deadline on outbound connections and close them on Shutdown.
@@ -82,7 +84,7 @@ func (t *socketTransport) DialAddressTimeout(address memberlist.Address, timeout
 	if err != nil {
 		return nil, err
 	}
-	if err := conn.SetDeadline(time.Now().Add(streamTimeout)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(deadline.Of(streamTimeout))); err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("set stream deadline: %w", err)
 	}

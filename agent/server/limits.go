@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 // maxConnections limits the open connections of a server. Each uses about 20 kB and a file descriptor.
@@ -141,7 +143,7 @@ const (
 func limitConcurrency(handler http.Handler, limit int) http.Handler {
 	semaphore := make(chan struct{}, limit)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		timer := time.NewTimer(queueTimeout)
+		timer := time.NewTimer(deadline.Of(queueTimeout))
 		defer timer.Stop()
 		select {
 		case semaphore <- struct{}{}:

@@ -119,9 +119,9 @@ func newLimitedServer(handler http.Handler, logger *zap.Logger) *http.Server {
 
 	return &http.Server{
 		Handler:           handler,
-		ReadHeaderTimeout: readTimeout,
-		ReadTimeout:       readTimeout,
-		WriteTimeout:      writeTimeout,
+		ReadHeaderTimeout: deadline.Of(readTimeout),
+		ReadTimeout:       deadline.Of(readTimeout),
+		WriteTimeout:      deadline.Of(writeTimeout),
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 		ConnState:         conns.onStateChange,

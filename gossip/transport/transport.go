@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 // Transport is a memberlist transport that encrypts all traffic, and delivers only authenticated, well-formed messages.
@@ -186,7 +188,7 @@ func (t *Transport) reportRejected(from net.Addr, err error) {
 // readRequest reads, authenticates and validates the message of an inbound stream. If the key or label does not match,
 // it sends a rejection to the peer.
 func (t *Transport) readRequest(stream *inboundStream) ([]byte, error) {
-	if err := stream.SetDeadline(time.Now().Add(readTimeout)); err != nil {
+	if err := stream.SetDeadline(time.Now().Add(deadline.Of(readTimeout))); err != nil {
 		return nil, err
 	}
 
