@@ -52,8 +52,6 @@ type Config struct {
 
 	// Transport creates the underlying transport, and may modify memberlist's configuration. Defaults to NewSocketTransport.
 	Transport func(*memberlist.Config) (memberlist.NodeAwareTransport, error)
-
-	keyPollInterval time.Duration // overridden in tests
 }
 
 const (
@@ -70,9 +68,9 @@ const (
 	refuteDelay = 2 * time.Second
 	// peersTimeout limits Config.Peers and the DNS lookups of its result.
 	peersTimeout = 10 * time.Second
-	// defaultKeyPollInterval is how often the key file is read. A watch would have to follow the symlinks of a Secret
+	// keyPollInterval is how often the key file is read. A watch would have to follow the symlinks of a Secret
 	// volume, and busy nodes run out of inotify instances.
-	defaultKeyPollInterval = 5 * time.Second
+	keyPollInterval = 5 * time.Second
 	// LeaveTimeout limits the leave broadcast when Run's context is canceled.
 	LeaveTimeout = time.Second
 	// reannouncePeriods is how long a member re-announces itself after a name conflict, in multiples of
@@ -89,9 +87,6 @@ func (cfg *Config) setDefaults() {
 	}
 	if cfg.RejoinInterval == 0 {
 		cfg.RejoinInterval = defaultRejoinInterval
-	}
-	if cfg.keyPollInterval == 0 {
-		cfg.keyPollInterval = defaultKeyPollInterval
 	}
 	if cfg.StartTime.IsZero() {
 		cfg.StartTime = time.Now()

@@ -4,7 +4,7 @@ import "testing"
 
 // TestConfig verifies that New accepts a valid configuration, and explains what is wrong with an invalid one.
 func TestConfig(t *testing.T) {
-	valid := newFixture(t).newConfig("a")
+	valid := newSocketFixture(t).newConfig("a")
 	tests := []struct {
 		name    string
 		change  func(*Config)

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -17,44 +18,67 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/memnet"
 )
 
-// fixture runs members over real sockets, each on its own loopback IP.
+func TestMain(m *testing.M) {
+	framework.ExtendDeadlines()
+	m.Run()
+}
+
+// fixture runs members, each on its own IP.
 type fixture struct {
-	t     *testing.T
-	label string
-	net   *networkFaults
-	tune  func(*memberlist.Config) // sets the timings of each member
+	t         *testing.T
+	label     string
+	net       *memnet.Network          // nil for real sockets
+	tune      func(*memberlist.Config) // optional; newConfig applies it to the member's configuration
+	port      int
+	transport func(*memberlist.Config) (memberlist.NodeAwareTransport, error)
 
-	mu          sync.Mutex
-	peers       []string // guarded by mu; result of listPeers
-	peerLookups atomic.Int64
+	mu    sync.Mutex
+	peers []string // guarded by mu; result of listPeers
+	drop  dropFunc // guarded by mu; optional
 }
 
-// newFixture returns a fixture without members or network faults, whose members detect failures in about a second.
-func newFixture(t *testing.T) *fixture {
-	return &fixture{t: t, label: "cluster-1", tune: setFastTimings, net: &networkFaults{drop: make(map[link]bool)}}
+// dropFunc reports whether to drop a packet (network "udp") or fail a dial (network "tcp").
+type dropFunc func(network string, from, to netip.Addr) bool
+
+// withFixture runs a test in virtual time, on an in-memory network and with the production timings. The test fails if
+// its members leave a goroutine behind.
+func withFixture(t *testing.T, test func(*testing.T, *fixture)) {
+	framework.UseProductionDeadlines(t)
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's probes and streams outlive Shutdown until they time out
+		network := &memnet.Network{Delay: time.Millisecond}
+		test(t, &fixture{t: t, label: "cluster-1", net: network, port: 7947, transport: network.Transport})
+	})
 }
 
-// newFixtureWithoutProbes returns a fixture with failure detection disabled, for tests in which no member fails. With
-// setFastTimings, a live member that is starved of CPU for a second can be declared dead.
-func newFixtureWithoutProbes(t *testing.T) *fixture {
-	f := newFixture(t)
-	f.tune = func(m *memberlist.Config) {
-		setFastTimings(m)
-		m.ProbeInterval = time.Hour
-		m.ProbeTimeout = testTimeout // also limits Ping over UDP
-	}
-	return f
+// newSocketFixture returns a fixture for tests that need real sockets, and therefore real time.
+func newSocketFixture(t *testing.T) *fixture {
+	return &fixture{t: t, label: "cluster-1", tune: disableProbes, transport: NewSocketTransport}
 }
 
-// listPeers is the Config.Peers of the fixture's members. It counts its calls in peerLookups.
+func disableProbes(m *memberlist.Config) { m.ProbeInterval = time.Hour }
+
+// listPeers is the Config.Peers of the fixture's members.
 func (f *fixture) listPeers(context.Context) ([]string, error) {
-	f.peerLookups.Add(1)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.peers), nil
+}
+
+// setDrop replaces the rule for dropping traffic.
+func (f *fixture) setDrop(drop dropFunc) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.drop = drop
+}
+
+// block drops all traffic of a network, "udp" or "tcp".
+func (f *fixture) block(blocked string) {
+	f.setDrop(func(network string, _, _ netip.Addr) bool { return network == blocked })
 }
 
 // setPeers replaces the addresses that members try to join.
@@ -62,15 +86,6 @@ func (f *fixture) setPeers(peers []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.peers = peers
-}
-
-// addPeer adds an address that members try to join, unless it is already listed.
-func (f *fixture) addPeer(address netip.AddrPort) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if !slices.Contains(f.peers, address.String()) {
-		f.peers = append(f.peers, address.String())
-	}
 }
 
 var (
@@ -95,59 +110,34 @@ type testMember struct {
 	runErr chan error // receives the result of Run
 }
 
-// setFastTimings shortens memberlist's intervals, so that it detects failures in about a second.
-func setFastTimings(m *memberlist.Config) {
-	m.ProbeInterval = 200 * time.Millisecond
-	m.ProbeTimeout = 100 * time.Millisecond
-	m.GossipInterval = 20 * time.Millisecond
-	m.PushPullInterval = time.Second
-	m.GossipToTheDeadTime = 2 * time.Second
-	m.DeadNodeReclaimTime = 500 * time.Millisecond
-	m.TCPTimeout = time.Second
-}
-
-// newConfig returns an insecure configuration with a new IP and frequent rejoins.
+// newConfig returns an insecure configuration with a new IP.
 func (f *fixture) newConfig(name string) Config {
-	ip := nextLoopbackIP()
+	ip, tune := nextLoopbackIP(), f.tune
 	return Config{
-		Name:              name,
-		Label:             f.label,
-		Role:              RoleAgent,
-		Version:           "v1.2.3",
-		BindAddress:       ip,
-		Insecure:          true,
-		Peers:             f.listPeers,
-		RejoinInterval:    100 * time.Millisecond,
-		RejoinProbability: 1,
-		Transport:         f.newTransport(ip, f.tune),
-		keyPollInterval:   10 * time.Millisecond,
+		Name:        name,
+		Label:       f.label,
+		Role:        RoleAgent,
+		Version:     "v1.2.3",
+		BindAddress: ip,
+		Port:        f.port,
+		Insecure:    true,
+		Peers:       f.listPeers,
+		Transport: func(m *memberlist.Config) (memberlist.NodeAwareTransport, error) {
+			if tune != nil {
+				tune(m)
+			}
+			inner, err := f.transport(m)
+			if err != nil {
+				return nil, err
+			}
+			from := netip.MustParseAddr(m.BindAddr)
+			return memnet.NewLossyTransport(inner, func(network string, to netip.Addr) bool {
+				f.mu.Lock()
+				defer f.mu.Unlock()
+				return f.drop != nil && f.drop(network, from, to)
+			}), nil
+		},
 	}
-}
-
-// transportFactory is the type of Config.Transport.
-type transportFactory = func(*memberlist.Config) (memberlist.NodeAwareTransport, error)
-
-// newTransport returns a Config.Transport for the member at the given IP. The transport opens real sockets, and is
-// subject to the fixture's network faults. The tune callback adjusts memberlist's configuration before the sockets
-// open.
-func (f *fixture) newTransport(ip string, tune func(*memberlist.Config)) transportFactory {
-	return func(m *memberlist.Config) (memberlist.NodeAwareTransport, error) {
-		tune(m)
-		inner, err := NewSocketTransport(m)
-		if err != nil {
-			return nil, err
-		}
-		return memnet.NewLossyTransport(inner, f.net.dropFunc(ip)), nil
-	}
-}
-
-// start runs a member until the test ends. It calls the setup functions before Run. It then waits for the member's
-// first join attempt, and adds the member to the fixture's peers.
-func (f *fixture) start(cfg Config, setups ...func(*Cluster)) *testMember {
-	f.t.Helper()
-	member := f.startUnlisted(cfg, setups...)
-	f.addPeer(member.Address())
-	return member
 }
 
 // startAll starts one member with the default configuration for each name, in order.
@@ -176,8 +166,9 @@ func newCluster(t *testing.T, cfg Config) *Cluster {
 	return c
 }
 
-// startUnlisted is like start, but does not add the member to the peers, so other members do not try to join it.
-func (f *fixture) startUnlisted(cfg Config, setups ...func(*Cluster)) *testMember {
+// start runs a member until the test ends. It calls the setup functions before Run. It then waits for the member's
+// first join attempt, and adds the member to the fixture's peers.
+func (f *fixture) start(cfg Config, setups ...func(*Cluster)) *testMember {
 	f.t.Helper()
 	core, logs := observer.New(zapcore.DebugLevel)
 	if cfg.Logger == nil {
@@ -189,7 +180,7 @@ func (f *fixture) startUnlisted(cfg Config, setups ...func(*Cluster)) *testMembe
 	}
 
 	member := &testMember{Cluster: c, t: f.t, sub: c.Subscribe(), logs: logs, runErr: make(chan error, 1)}
-	go func() { member.runErr <- c.Run(f.t.Context()) }()
+	go func() { member.runErr <- c.Run(context.Background()) }()
 	f.t.Cleanup(c.Close)
 
 	select {
@@ -197,16 +188,11 @@ func (f *fixture) startUnlisted(cfg Config, setups ...func(*Cluster)) *testMembe
 	case err := <-member.runErr:
 		f.t.Fatalf("%s: %v", cfg.Name, err)
 	}
-	return member
-}
 
-// restart starts a new member with the name and address of one that has stopped.
-func (f *fixture) restart(stopped *testMember) *testMember {
-	f.t.Helper()
-	cfg := stopped.config
-	cfg.Port = int(stopped.Address().Port())
-	cfg.Logger = nil // the new member records its own logs
-	return f.start(cfg)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.peers = append(f.peers, c.Address().String())
+	return member
 }
 
 // memberNames returns the sorted names of the live members that m knows, separated by spaces.
@@ -243,26 +229,17 @@ func checkError(t *testing.T, err error, want string) {
 	}
 }
 
-// testTimeout is long enough for a heavily loaded machine.
-const testTimeout = 90 * time.Second
-
-// eventually polls the check function until the function returns true. After testTimeout, eventually fails the test
-// with the function's last message.
+// eventually polls the check function until the function returns true. After framework.Timeout, eventually fails the
+// test with the function's last message.
 func eventually(t *testing.T, check func() (bool, string)) {
 	t.Helper()
-	deadline := time.NewTimer(testTimeout)
-	defer deadline.Stop()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	for start := time.Now(); ; time.Sleep(20 * time.Millisecond) {
 		ok, msg := check()
 		if ok {
 			return
 		}
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatalf("timed out after %v: %s", testTimeout, msg)
+		if time.Since(start) > framework.Timeout {
+			t.Fatalf("timed out after %v: %s", framework.Timeout, msg)
 		}
 	}
 }
@@ -287,72 +264,6 @@ func (m *testMember) waitForProblem(problem Problem) map[string]any {
 // problemLogs returns the member's log entries about a problem, oldest first.
 func (m *testMember) problemLogs(problem Problem) []observer.LoggedEntry {
 	return m.logs.FilterField(zap.String("problem", string(problem))).All()
-}
-
-// networkFaults holds the faults injected between a fixture's members.
-type networkFaults struct {
-	mu    sync.Mutex
-	drop  map[link]bool // guarded by mu; blocked directed links
-	noUDP bool          // guarded by mu
-	noTCP bool          // guarded by mu
-}
-
-type link struct{ from, to netip.Addr }
-
-// blockLink drops traffic in one direction.
-func (n *networkFaults) blockLink(from, to *testMember) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.drop[link{from: from.Address().Addr(), to: to.Address().Addr()}] = true
-}
-
-// partition drops all traffic between two groups.
-func (n *networkFaults) partition(left, right []*testMember) {
-	for _, a := range left {
-		for _, b := range right {
-			n.blockLink(a, b)
-			n.blockLink(b, a)
-		}
-	}
-}
-
-// blockUDP drops all packets between all members.
-func (n *networkFaults) blockUDP() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.noUDP = true
-}
-
-// blockTCP fails all new connections between all members.
-func (n *networkFaults) blockTCP() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.noTCP = true
-}
-
-// heal removes all faults.
-func (n *networkFaults) heal() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	clear(n.drop)
-	n.noUDP, n.noTCP = false, false
-}
-
-// dropFunc returns a filter for the traffic from sourceIP. The filter returns true if a current fault blocks the
-// traffic.
-func (n *networkFaults) dropFunc(sourceIP string) memnet.DropFunc {
-	source := netip.MustParseAddr(sourceIP)
-	return func(network string, destination netip.Addr) bool {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		outboundBlocked := n.drop[link{from: source, to: destination}]
-		if network == "udp" {
-			return n.noUDP || outboundBlocked
-		}
-		// A TCP connection needs both directions.
-		inboundBlocked := n.drop[link{from: destination, to: source}]
-		return n.noTCP || outboundBlocked || inboundBlocked
-	}
 }
 
 // writeKeys replaces a key file atomically, as the kubelet does.

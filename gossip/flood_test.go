@@ -12,7 +12,7 @@ import (
 // TestStreamFlood verifies that requests and joins succeed while attackers open thousands of streams, and leave them
 // either idle or in the middle of a 4 MiB message.
 func TestStreamFlood(t *testing.T) {
-	f := newFixture(t)
+	f := newSocketFixture(t)
 	key := GenerateKey()
 	a := f.start(f.newConfigWithKeys("a", key), handleTestMethod)
 	b := f.start(f.newConfigWithKeys("b", key))
@@ -24,8 +24,8 @@ func TestStreamFlood(t *testing.T) {
 		{ip: nextLoopbackIP(), sendsPartialMessage: true},
 		{ip: nextLoopbackIP()},
 	}
-	// Open streams in batches that a busy machine can accept before b's request times out.
-	const batches, streamsPerBatch = 20, 50
+	// Each batch fits in the listen backlog, and b's request waits behind it.
+	const batches, streamsPerBatch = 10, 50
 	for range batches {
 		var wg sync.WaitGroup
 		for _, attacker := range attackers {

@@ -13,178 +13,162 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
-	"github.com/unstale/unstale/test/framework"
 )
 
 // TestRejoinWithNewAddress verifies that the other members learn the new IP of a node that crashes and returns before its
 // failure is detected.
 func TestRejoinWithNewAddress(t *testing.T) {
-	// Push/pull and rejoin take minutes in a large cluster, so recovery must not depend on them.
-	f := newFixture(t)
-	f.tune = func(m *memberlist.Config) {
-		setFastTimings(m)
-		m.PushPullInterval = time.Hour
-	}
-	start := func(name string) *testMember {
-		cfg := f.newConfig(name)
-		cfg.RejoinInterval = time.Hour
-		return f.start(cfg)
-	}
-	a, b, c := start("a"), start("b"), start("c")
-	waitForMembers(t, "a b c", a, b, c)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		// Push/pull and rejoin take minutes in a large cluster, so recovery must not depend on them.
+		f.tune = func(m *memberlist.Config) { m.PushPullInterval = time.Hour }
+		start := func(name string) *testMember {
+			cfg := f.newConfig(name)
+			cfg.RejoinInterval = time.Hour
+			return f.start(cfg)
+		}
+		a, b, c := start("a"), start("b"), start("c")
+		waitForMembers(t, "a b c", a, b, c)
 
-	oldAddress := c.Address()
-	c.Close()
-	c = start("c")
-	newAddress := c.Address()
-	if newAddress == oldAddress {
-		t.Fatal("the restarted member reused its address")
-	}
+		oldAddress := c.Address()
+		c.Close()
+		c = start("c")
+		newAddress := c.Address()
+		if newAddress == oldAddress {
+			t.Fatal("the restarted member reused its address")
+		}
 
-	for _, observer := range []*testMember{a, b} {
-		eventually(t, func() (bool, string) {
-			got, _ := observer.Member("c")
-			return got.Address == newAddress, fmt.Sprintf("%s sees c at %s, want %s", observer.config.Name, got.Address, newAddress)
-		})
-	}
-	waitForMembers(t, "a b c", a, b, c)
+		for _, observer := range []*testMember{a, b} {
+			eventually(t, func() (bool, string) {
+				got, _ := observer.Member("c")
+				return got.Address == newAddress, fmt.Sprintf("%s sees c at %s, want %s", observer.config.Name, got.Address, newAddress)
+			})
+		}
+		waitForMembers(t, "a b c", a, b, c)
+	})
 }
 
 // TestAllRestartAtOnce verifies that the cluster forms again after all members crash and restart at the same time. In
 // memberlist#311, they stayed dead.
 func TestAllRestartAtOnce(t *testing.T) {
-	f := newFixture(t)
-	members := f.startAll("n1", "n2", "n3", "n4", "n5")
-	waitForMembers(t, "n1 n2 n3 n4 n5", members...)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		members := f.startAll("n1", "n2", "n3", "n4", "n5")
+		waitForMembers(t, "n1 n2 n3 n4 n5", members...)
 
-	// Stop all members without a leave broadcast, and start them again.
-	var wg sync.WaitGroup
-	restarted := make([]*testMember, len(members))
-	for i, member := range members {
-		wg.Go(func() {
-			member.Close()
-			restarted[i] = f.restart(member)
-		})
-	}
-	wg.Wait()
-	waitForMembers(t, "n1 n2 n3 n4 n5", restarted...)
-
-	// The names alone could be left over from before the crash. An incarnation identifies a process, so each member
-	// must also list the new incarnation of every other member.
-	for _, observer := range restarted {
-		for _, member := range restarted {
-			name := member.config.Name
-			want := member.metadata().Incarnation
-			eventually(t, func() (bool, string) {
-				got, _ := observer.Member(name)
-				return got.Incarnation == want, observer.config.Name + " still lists the previous incarnation of " + name
+		// Stop all members without a leave broadcast, and start them again.
+		var wg sync.WaitGroup
+		restarted := make([]*testMember, len(members))
+		for i, member := range members {
+			wg.Go(func() {
+				member.Close()
+				cfg := f.newConfig(member.config.Name)
+				cfg.BindAddress = member.config.BindAddress
+				restarted[i] = f.start(cfg)
 			})
 		}
-	}
+		wg.Wait()
+		waitForMembers(t, "n1 n2 n3 n4 n5", restarted...)
+
+		// The names alone could be left over from before the crash. An incarnation identifies a process, so each member
+		// must also list the new incarnation of every other member.
+		for _, observer := range restarted {
+			for _, member := range restarted {
+				name := member.config.Name
+				want := member.metadata().Incarnation
+				eventually(t, func() (bool, string) {
+					got, _ := observer.Member(name)
+					return got.Incarnation == want, observer.config.Name + " still lists the previous incarnation of " + name
+				})
+			}
+		}
+	})
 }
 
 // TestPartition verifies that members rejoin after a partition, even if it lasted so long that memberlist has forgotten
 // the other side (metallb#589, memberlist#222, mimir#16254).
 func TestPartition(t *testing.T) {
-	framework.SkipIfShort(t, "waits for memberlist's timeouts")
-	f := newFixture(t)
-	members := f.startAll("n1", "n2", "n3", "n4", "n5", "n6")
-	waitForMembers(t, "n1 n2 n3 n4 n5 n6", members...)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		members := f.startAll("n1", "n2", "n3", "n4", "n5", "n6")
+		waitForMembers(t, "n1 n2 n3 n4 n5 n6", members...)
 
-	majority, minority := members[:4], members[4:]
-	f.net.partition(majority, minority)
-	waitForMembers(t, "n1 n2 n3 n4", majority...)
-	waitForMembers(t, "n5 n6", minority...)
+		majority, minority := members[:4], members[4:]
+		f.net.Partition("n5", "n6")
+		waitForMembers(t, "n1 n2 n3 n4", majority...)
+		waitForMembers(t, "n5 n6", minority...)
 
-	// memberlist forgets dead members after GossipToTheDeadTime, which is 2 seconds here. It has no event for that.
-	time.Sleep(3 * time.Second)
-	f.net.heal()
-	waitForMembers(t, "n1 n2 n3 n4 n5 n6", members...)
+		time.Sleep(2 * time.Minute) // memberlist forgets dead members after 30 seconds
+		f.net.Heal()
+		waitForMembers(t, "n1 n2 n3 n4 n5 n6", members...)
+	})
 }
 
 // TestRejoinAfterPartition verifies that a single call to rejoin heals a partition whose sides still list each other as
 // dead. Periodic rejoins and push/pulls are disabled, so nothing else can heal it.
 func TestRejoinAfterPartition(t *testing.T) {
-	framework.SkipIfShort(t, "waits for memberlist's timeouts")
-	const quietPeriod = time.Second // until gossip about and to dead members stops
-	withProbes := func(m *memberlist.Config) {
-		setFastTimings(m)
-		m.PushPullInterval = time.Hour
-		m.GossipToTheDeadTime = quietPeriod / 2
-		// Suspect a member for 30 probe intervals (6s) before declaring it dead, because the test cannot recover from a
-		// false failure on a busy machine.
-		m.SuspicionMult = 30
-	}
-	// Only the probe loop forgets dead members, so a member without probes keeps listing them as dead.
-	withoutProbes := func(m *memberlist.Config) {
-		withProbes(m)
-		m.ProbeInterval = time.Hour
-	}
-	f := newFixture(t)
-	start := func(name string, tune func(*memberlist.Config)) *testMember {
-		cfg := f.newConfig(name)
-		cfg.RejoinInterval = time.Hour
-		cfg.Transport = f.newTransport(cfg.BindAddress, tune)
-		return f.start(cfg)
-	}
-	a, b := start("a", withProbes), start("b", withoutProbes)
-	c, d := start("c", withProbes), start("d", withoutProbes)
-	waitForMembers(t, "a b c d", a, b, c, d)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		start := func(name string, probeInterval time.Duration) *testMember {
+			f.tune = func(m *memberlist.Config) {
+				m.PushPullInterval = time.Hour
+				m.ProbeInterval = probeInterval
+			}
+			cfg := f.newConfig(name)
+			cfg.RejoinInterval = time.Hour
+			return f.start(cfg)
+		}
+		// Only the probe loop forgets dead members, so b and d keep listing them as dead.
+		a, b := start("a", time.Second), start("b", time.Hour)
+		c, d := start("c", time.Second), start("d", time.Hour)
+		waitForMembers(t, "a b c d", a, b, c, d)
 
-	// On each side, one member detects the failures and tells the other.
-	f.net.partition([]*testMember{a, b}, []*testMember{c, d})
-	waitForMembers(t, "a b", a, b)
-	waitForMembers(t, "c d", c, d)
+		// On each side, one member detects the failures and tells the other.
+		f.net.Partition("c", "d")
+		waitForMembers(t, "a b", a, b)
+		waitForMembers(t, "c d", c, d)
 
-	// Make the sides reconnect unevenly. Update b's metadata, so that b's state is newer than the record of b's death
-	// on c and d. Those two then accept b at the first contact. They accept a only after a announces that it is alive.
-	b.SetEligible(true)
-	eventually(t, func() (bool, string) {
-		got, _ := a.Member("b")
-		return got.Eligible, "a has not received b's update"
+		// Make the sides reconnect unevenly. Update b's metadata, so that b's state is newer than the record of b's death
+		// on c and d. Those two then accept b at the first contact. They accept a only after a announces that it is alive.
+		b.SetEligible(true)
+		eventually(t, func() (bool, string) {
+			got, _ := a.Member("b")
+			return got.Eligible, "a has not received b's update"
+		})
+
+		// Let the remaining gossip die down, so that none of it crosses the healed network.
+		time.Sleep(time.Minute)
+		f.net.Heal()
+
+		// One rejoin from b to d reconnects all four members.
+		f.setPeers([]string{d.Address().String()})
+		b.rejoin(t.Context())
+		waitForMembers(t, "a b c d", a, b, c, d)
 	})
-
-	// Let the remaining gossip die down, so that none of it crosses the healed network. There is no event to wait for.
-	time.Sleep(quietPeriod)
-	f.net.heal()
-
-	// One rejoin from b to d reconnects all four members.
-	f.setPeers([]string{d.Address().String()})
-	b.rejoin(t.Context())
-	waitForMembers(t, "a b c d", a, b, c, d)
 }
 
 // TestTwoClustersNeverMerge verifies that clusters with different labels stay separate, even if they share one peer list
 // (alertmanager#2250).
 func TestTwoClustersNeverMerge(t *testing.T) {
-	f := newFixture(t)
-	var left, right []*testMember
-	for _, name := range []string{"n1", "n2", "n3"} {
-		f.label = "cluster-1"
-		left = append(left, f.start(f.newConfig(name)))
-		f.label = "cluster-2"
-		right = append(right, f.start(f.newConfig("other-"+name)))
-	}
-	waitForMembers(t, "n1 n2 n3", left...)
-	waitForMembers(t, "other-n1 other-n2 other-n3", right...)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		var left, right []*testMember
+		for _, name := range []string{"n1", "n2", "n3"} {
+			f.label = "cluster-1"
+			left = append(left, f.start(f.newConfig(name)))
+			f.label = "cluster-2"
+			right = append(right, f.start(f.newConfig("other-"+name)))
+		}
+		waitForMembers(t, "n1 n2 n3", left...)
+		waitForMembers(t, "other-n1 other-n2 other-n3", right...)
 
-	// Each peer lookup starts an attempt to join the other cluster. Wait for about ten for each of the six members.
-	const attempts = 6 * 10
-	lookupsBefore := f.peerLookups.Load()
-	eventually(t, func() (bool, string) {
-		return f.peerLookups.Load() > lookupsBefore+attempts, "too few peer lookups"
-	})
+		time.Sleep(5 * defaultRejoinInterval) // each rejoin tries the other cluster
 
-	// The subscriptions list every member that ever joined, however briefly.
-	inRightCluster := func(name string) bool { return strings.HasPrefix(name, "other-") }
-	for _, member := range slices.Concat(left, right) {
-		for _, joined := range member.sub.Drain().Joined {
-			if inRightCluster(joined) != inRightCluster(member.config.Name) {
-				t.Errorf("%s joined %s of the other cluster", member.config.Name, joined)
+		// The subscriptions list every member that ever joined, however briefly.
+		inRightCluster := func(name string) bool { return strings.HasPrefix(name, "other-") }
+		for _, member := range slices.Concat(left, right) {
+			for _, joined := range member.sub.Drain().Joined {
+				if inRightCluster(joined) != inRightCluster(member.config.Name) {
+					t.Errorf("%s joined %s of the other cluster", member.config.Name, joined)
+				}
 			}
 		}
-	}
+	})
 }
 
 // TestRejoinProbability verifies that the default probability is 3 divided by the number of members, and at most 1.

@@ -150,7 +150,7 @@ func (c *Cluster) watchKeys(ctx context.Context) {
 
 	current := c.initialKeys
 	for {
-		if err := sleep(ctx, c.config.keyPollInterval); err != nil {
+		if err := sleep(ctx, keyPollInterval); err != nil {
 			return
 		}
 		keys, err := LoadKeys(c.config.KeyFile)

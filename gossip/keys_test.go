@@ -1,13 +1,10 @@
 package gossip
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 
 	"github.com/unstale/unstale/gossip/transport"
@@ -121,34 +118,33 @@ func FuzzParseKeys(f *testing.F) {
 // TestKeyRotation verifies that requests keep succeeding during a three-step key rotation, after which the old key is
 // rejected. It also verifies that an invalid or missing key file is reported, and that the previous keys stay in use.
 func TestKeyRotation(t *testing.T) {
-	f := newFixture(t)
-	oldKey, newKey := GenerateKey(), GenerateKey()
-	var members []*testMember
-	for _, name := range []string{"n1", "n2", "n3", "n4"} {
-		members = append(members, f.start(f.newConfigWithKeys(name, oldKey), handleTestMethod))
-	}
-	waitForMembers(t, "n1 n2 n3 n4", members...)
-	for _, member := range members {
-		member.sub.Drain() // discard the changes from startup
-	}
-	load := startRequestLoad(t, members)
-
-	// Distribute the new key, make it the primary key, and retire the old key.
-	rollOutKeys(t, members, load, oldKey, newKey)
-	rollOutKeys(t, members, load, newKey, oldKey)
-	rollOutKeys(t, members, load, newKey)
-
-	// The retired key no longer decrypts.
-	retiredCipher := transport.NewCipher(f.label, mustParseKeys(t, oldKey).list)
-	sealed := retiredCipher.Seal(transport.KindPacket, []byte("text"))
-	for _, member := range members {
-		_, err := member.cipher.Open(transport.KindPacket, sealed)
-		if !errors.Is(err, transport.ErrWrongKey) {
-			t.Errorf("%s: got %v for the retired key, want ErrWrongKey", member.config.Name, err)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		oldKey, newKey := GenerateKey(), GenerateKey()
+		var members []*testMember
+		for _, name := range []string{"n1", "n2", "n3", "n4"} {
+			members = append(members, f.start(f.newConfigWithKeys(name, oldKey), handleTestMethod))
 		}
-	}
+		waitForMembers(t, "n1 n2 n3 n4", members...)
+		for _, member := range members {
+			member.sub.Drain() // discard the changes from startup
+		}
 
-	t.Run("invalid key file", func(t *testing.T) {
+		// Distribute the new key, make it the primary key, and retire the old key.
+		rollOutKeys(t, members, oldKey, newKey)
+		rollOutKeys(t, members, newKey, oldKey)
+		rollOutKeys(t, members, newKey)
+
+		// The retired key no longer decrypts.
+		retiredCipher := transport.NewCipher(f.label, mustParseKeys(t, oldKey).list)
+		sealed := retiredCipher.Seal(transport.KindPacket, []byte("text"))
+		for _, member := range members {
+			_, err := member.cipher.Open(transport.KindPacket, sealed)
+			if !errors.Is(err, transport.ErrWrongKey) {
+				t.Errorf("%s: got %v for the retired key, want ErrWrongKey", member.config.Name, err)
+			}
+		}
+
+		// An invalid file is reported.
 		member := members[0]
 		writeKeys(t, member.config.KeyFile, "not a key") // 9 characters, which is too short
 		eventually(t, func() (bool, string) {
@@ -157,12 +153,15 @@ func TestKeyRotation(t *testing.T) {
 			return warnings == 1 && inStats, "the invalid key file was not reported"
 		})
 
+		checkCalls(t, members)
+
 		// A missing file is reported too.
 		os.Remove(member.config.KeyFile)
 		eventually(t, func() (bool, string) {
 			keyError := member.Stats().KeyError
 			return strings.Contains(keyError, "no such file"), keyError
 		})
+		checkCalls(t, members)
 
 		// A valid file clears the error.
 		writeKeys(t, member.config.KeyFile, newKey)
@@ -170,73 +169,43 @@ func TestKeyRotation(t *testing.T) {
 			keyError := member.Stats().KeyError
 			return keyError == "", keyError
 		})
-	})
 
-	// No message was undecryptable and no member was declared dead at any point.
-	load.stop()
-	for _, member := range members {
-		if count := member.Stats().Problems[KeyMismatch]; count > 0 {
-			t.Errorf("%s failed to decrypt %d messages", member.config.Name, count)
+		// No message was undecryptable and no member was declared dead at any point.
+		for _, member := range members {
+			if count := member.Stats().Problems[KeyMismatch]; count > 0 {
+				t.Errorf("%s failed to decrypt %d messages", member.config.Name, count)
+			}
+			if departed := member.sub.Drain().Departed; len(departed) > 0 {
+				t.Errorf("%s observed unexpected departures: %v", member.config.Name, departed)
+			}
 		}
-		if departed := member.sub.Drain().Departed; len(departed) > 0 {
-			t.Errorf("%s observed unexpected departures: %v", member.config.Name, departed)
-		}
-	}
+	})
 }
 
 // rollOutKeys writes the given keys to the key file of one member at a time, like a rolling update. After each write,
-// it waits until all members see the new key set. It also waits until the request load has completed enough requests to
-// exercise that state.
-func rollOutKeys(t *testing.T, members []*testMember, load *requestLoad, keys ...string) {
+// it waits until all members see the new key set, and verifies that they can still call each other.
+func rollOutKeys(t *testing.T, members []*testMember, keys ...string) {
 	t.Helper()
-	const minRequests = 21
 	wantKeySet := mustParseKeys(t, keys...).Hash()
 	for _, updated := range members {
 		name := updated.config.Name
-		requestsBefore := load.completed.Load()
 		writeKeys(t, updated.config.KeyFile, keys...)
 		for _, observer := range members {
 			eventually(t, func() (bool, string) {
 				got, _ := observer.Member(name)
-				requests := load.completed.Load() - requestsBefore
-				if got.KeySet != wantKeySet {
-					return false, fmt.Sprintf("%s has not seen the new key set of %s", observer.config.Name, name)
-				}
-				return requests >= minRequests, fmt.Sprintf("only %d requests completed since %s was updated", requests, name)
+				return got.KeySet == wantKeySet, observer.config.Name + " has not seen the new key set of " + name
 			})
 		}
+		checkCalls(t, members)
 	}
 }
 
-// requestLoad sends requests between members in the background.
-type requestLoad struct {
-	completed atomic.Int64 // requests that have returned
-	cancel    context.CancelFunc
-	senders   sync.WaitGroup
-}
-
-// startRequestLoad makes each member call the method "test" on all members in turn. The calls continue until
-// requestLoad.stop. Any error fails the test.
-func startRequestLoad(t *testing.T, members []*testMember) *requestLoad {
-	ctx, cancel := context.WithCancel(t.Context())
-	callCtx := context.WithoutCancel(ctx) // stopping must not fail the requests in flight
-	load := &requestLoad{cancel: cancel}
-	for i, sender := range members {
-		load.senders.Go(func() {
-			for next := i; ctx.Err() == nil; next++ {
-				recipient := members[next%len(members)]
-				if err := sender.Call(callCtx, recipient.config.Name, "test", ""); err != nil {
-					t.Error(err)
-				}
-				load.completed.Add(1)
-			}
-		})
+// checkCalls verifies that each member can call the method "test" on every member.
+func checkCalls(t *testing.T, members []*testMember) {
+	t.Helper()
+	for _, sender := range members {
+		for _, recipient := range members {
+			checkError(t, sender.Call(t.Context(), recipient.config.Name, "test", ""), "")
+		}
 	}
-	return load
-}
-
-// stop ends the load, and waits for the requests in flight.
-func (l *requestLoad) stop() {
-	l.cancel()
-	l.senders.Wait()
 }

@@ -91,7 +91,6 @@ const (
 // problemRecorder counts problems and logs rate-limited warnings. It is safe for concurrent use.
 type problemRecorder struct {
 	log *zap.Logger
-	now func() time.Time
 
 	mu         sync.Mutex
 	counts     map[Problem]int64    // guarded by mu
@@ -101,7 +100,6 @@ type problemRecorder struct {
 func newProblemRecorder(log *zap.Logger) *problemRecorder {
 	return &problemRecorder{
 		log:        log,
-		now:        time.Now,
 		counts:     make(map[Problem]int64),
 		lastLogged: make(map[string]time.Time),
 	}
@@ -134,7 +132,7 @@ func (r *problemRecorder) record(problem Problem, peer string, extraFields ...za
 //   - The same key was logged less than the given interval ago.
 //   - maxWarnings distinct keys were logged within the last warnInterval.
 func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
-	now := r.now()
+	now := time.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if last, ok := r.lastLogged[key]; ok && now.Sub(last) < interval {

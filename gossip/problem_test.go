@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -106,49 +106,49 @@ func TestParseLine(t *testing.T) {
 // TestWarningsAreRateLimited verifies that warnings are limited per problem and host, that every occurrence is still
 // counted, and that the state of the rate limiter is bounded.
 func TestWarningsAreRateLimited(t *testing.T) {
-	core, logs := observer.New(zapcore.DebugLevel)
-	recorder := newProblemRecorder(zap.New(core))
-	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
-	recorder.now = func() time.Time { return now }
-	expectTotalWarnings := func(want int) {
-		t.Helper()
-		if got := logs.FilterLevelExact(zapcore.WarnLevel).Len(); got != want {
-			t.Errorf("%d warnings, want %d", got, want)
+	synctest.Test(t, func(t *testing.T) {
+		core, logs := observer.New(zapcore.DebugLevel)
+		recorder := newProblemRecorder(zap.New(core))
+		expectTotalWarnings := func(want int) {
+			t.Helper()
+			if got := logs.FilterLevelExact(zapcore.WarnLevel).Len(); got != want {
+				t.Errorf("%d warnings, want %d", got, want)
+			}
 		}
-	}
 
-	// One host gets one warning, regardless of the port.
-	const repeats = 50
-	for port := range repeats {
-		recorder.record(KeyMismatch, fmt.Sprintf("10.0.0.1:%d", port))
-	}
-	expectTotalWarnings(1)
+		// One host gets one warning, regardless of the port.
+		const repeats = 50
+		for port := range repeats {
+			recorder.record(KeyMismatch, fmt.Sprintf("10.0.0.1:%d", port))
+		}
+		expectTotalWarnings(1)
 
-	// A second host gets its own warning, and another one after warnInterval.
-	recorder.record(KeyMismatch, "10.0.0.2:7947")
-	expectTotalWarnings(2)
-	now = now.Add(warnInterval)
-	recorder.record(KeyMismatch, "10.0.0.2:7947")
-	expectTotalWarnings(3)
-	if got, want := recorder.count(KeyMismatch), int64(repeats+2); got != want {
-		t.Errorf("got count %d, want %d", got, want)
-	}
+		// A second host gets its own warning, and another one after warnInterval.
+		recorder.record(KeyMismatch, "10.0.0.2:7947")
+		expectTotalWarnings(2)
+		time.Sleep(warnInterval)
+		recorder.record(KeyMismatch, "10.0.0.2:7947")
+		expectTotalWarnings(3)
+		if got, want := recorder.count(KeyMismatch), int64(repeats+2); got != want {
+			t.Errorf("got count %d, want %d", got, want)
+		}
 
-	// Similar memberlist lines get one warning too, even though they indicate no known problem.
-	runNow := func(task func()) { task() }
-	memberlistLogger := newLogger(zap.New(core), recorder, runNow)
-	for i := range repeats {
-		memberlistLogger.Printf("[ERR] memberlist: Failed to send gossip to 10.0.0.%d: network is unreachable", i)
-	}
-	expectTotalWarnings(4)
+		// Similar memberlist lines get one warning too, even though they indicate no known problem.
+		runNow := func(task func()) { task() }
+		memberlistLogger := newLogger(zap.New(core), recorder, runNow)
+		for i := range repeats {
+			memberlistLogger.Printf("[ERR] memberlist: Failed to send gossip to 10.0.0.%d: network is unreachable", i)
+		}
+		expectTotalWarnings(4)
 
-	// A flood from distinct hosts does not grow the rate limiter beyond maxWarnings.
-	for i := range 10 * maxWarnings {
-		recorder.record(KeyMismatch, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
-	}
-	if len(recorder.lastLogged) > maxWarnings {
-		t.Errorf("tracking %d keys, want at most %d", len(recorder.lastLogged), maxWarnings)
-	}
+		// A flood from distinct hosts does not grow the rate limiter beyond maxWarnings.
+		for i := range 10 * maxWarnings {
+			recorder.record(KeyMismatch, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
+		}
+		if len(recorder.lastLogged) > maxWarnings {
+			t.Errorf("tracking %d keys, want at most %d", len(recorder.lastLogged), maxWarnings)
+		}
+	})
 }
 
 // TestWrapListenError verifies that wrapListenError adds advice to known listen errors, and to no others. The result
@@ -180,40 +180,42 @@ func TestWrapListenError(t *testing.T) {
 
 // TestUDPBlocked verifies that a member reports blocked UDP, and that Ping and the membership keep working over TCP.
 func TestUDPBlocked(t *testing.T) {
-	f := newFixture(t)
-	f.net.blockUDP()
-	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"))
-	waitForMembers(t, "a b", a, b)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.block("udp")
+		a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"))
+		waitForMembers(t, "a b", a, b)
 
-	warning := a.waitForProblem(UDPBlocked)
-	if warning["peer"] != "b" {
-		t.Errorf("the warning names an unexpected peer: %v", warning["peer"])
-	}
-	if !a.Ping(t.Context(), "b") {
-		t.Error("Ping did not fall back to TCP")
-	}
-	waitForMembers(t, "a b", a, b)
+		warning := a.waitForProblem(UDPBlocked)
+		if warning["peer"] != "b" {
+			t.Errorf("the warning names an unexpected peer: %v", warning["peer"])
+		}
+		if !a.Ping(t.Context(), "b") {
+			t.Error("Ping did not fall back to TCP")
+		}
+		waitForMembers(t, "a b", a, b)
+	})
 }
 
 // TestTCPBlocked verifies that both an existing and a joining member report blocked TCP.
 func TestTCPBlocked(t *testing.T) {
-	f := newFixtureWithoutProbes(t)
-	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"))
-	waitForMembers(t, "a b", a, b)
-	f.net.blockTCP()
+	withFixture(t, func(t *testing.T, f *fixture) {
+		a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"))
+		waitForMembers(t, "a b", a, b)
+		f.block("tcp")
 
-	// An existing member warns about its peer, which it can still ping over UDP.
-	warning := a.waitForProblem(TCPBlocked)
-	if warning["peer"] != "b" {
-		t.Errorf("the warning names an unexpected peer: %v", warning["peer"])
-	}
-	if !a.Ping(t.Context(), "b") {
-		t.Error("Ping over UDP failed")
-	}
+		// An existing member warns about its peer, which it can still ping over UDP.
+		warning := a.waitForProblem(TCPBlocked)
+		if warning["peer"] != "b" {
+			t.Errorf("the warning names an unexpected peer: %v", warning["peer"])
+		}
+		if !a.Ping(t.Context(), "b") {
+			t.Error("Ping over UDP failed")
+		}
 
-	// A new member cannot join, and logs the likely cause.
-	c := f.start(f.newConfig("c"))
-	c.waitForJoinError("no response over TCP")
+		// A new member cannot join, and logs the likely cause.
+		c := f.start(f.newConfig("c"))
+		c.waitForJoinError("no response over TCP")
+	})
 }
 
 // waitForJoinError waits until the member reports JoinFailed, and verifies that the logged error contains each substring.
@@ -228,42 +230,41 @@ func (m *testMember) waitForJoinError(substrings ...string) {
 	}
 }
 
-// waitForProblemFromLoopback waits until the member reports a problem, and verifies that the peer in the warning is a
-// loopback address. The exact address is unknown, because outbound connections do not use a member's own IP.
-func (m *testMember) waitForProblemFromLoopback(problem Problem) {
+// waitForProblemFrom waits until the member reports a problem, and verifies that the warning has the peer's address.
+func (m *testMember) waitForProblemFrom(problem Problem, peer *testMember) {
 	m.t.Helper()
-	warning := m.waitForProblem(problem)
-	if peer := fmt.Sprint(warning["peer"]); !strings.HasPrefix(peer, "127.") {
-		m.t.Errorf("the warning names an unexpected peer: %v", peer)
+	if got := m.waitForProblem(problem)["peer"]; got != peer.Address().String() {
+		m.t.Errorf("the warning names the peer %v, want %s", got, peer.Address())
 	}
 }
 
 // TestNameConflict starts a second member with an existing name. It verifies that a third member's warning has the name
 // and both addresses, and that the duplicate reports the conflict too.
 func TestNameConflict(t *testing.T) {
-	f := newFixtureWithoutProbes(t)
-	a := f.start(f.newConfig("a"))
-	original := f.start(f.newConfig("twin"))
-	waitForMembers(t, "a twin", a, original)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		a := f.start(f.newConfig("a"))
+		original := f.start(f.newConfig("twin"))
+		waitForMembers(t, "a twin", a, original)
 
-	duplicate := f.start(f.newConfig("twin"))
-	warning := a.waitForProblem(NameConflict)
-	wantFields := map[string]string{
-		"peer":         "twin",
-		"address":      original.Address().String(),
-		"otherAddress": duplicate.Address().String(),
-	}
-	for field, want := range wantFields {
-		if warning[field] != want {
-			t.Errorf("got %s %v in the warning, want %s", field, warning[field], want)
+		duplicate := f.start(f.newConfig("twin"))
+		warning := a.waitForProblem(NameConflict)
+		wantFields := map[string]string{
+			"peer":         "twin",
+			"address":      original.Address().String(),
+			"otherAddress": duplicate.Address().String(),
 		}
-	}
-	duplicate.waitForProblem(NameConflict)
+		for field, want := range wantFields {
+			if warning[field] != want {
+				t.Errorf("got %s %v in the warning, want %s", field, warning[field], want)
+			}
+		}
+		duplicate.waitForProblem(NameConflict)
+	})
 }
 
 // TestPortInUse verifies that Run fails if it cannot listen, and that the error names the setting to change.
 func TestPortInUse(t *testing.T) {
-	f := newFixture(t)
+	f := newSocketFixture(t)
 	expectPortInUse := func(t *testing.T, cfg Config) {
 		t.Helper()
 		c := newCluster(t, cfg)
@@ -319,33 +320,32 @@ func TestWrongKey(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			f := newFixture(t)
-			startWithKey := func(name, key string) *testMember {
-				if key == noKey {
-					return f.start(f.newConfig(name))
+			withFixture(t, func(t *testing.T, f *fixture) {
+				startWithKey := func(name, key string) *testMember {
+					if key == noKey {
+						return f.start(f.newConfig(name))
+					}
+					return f.start(f.newConfigWithKeys(name, key))
 				}
-				return f.start(f.newConfigWithKeys(name, key))
-			}
-			existing := startWithKey("a", test.existingKey)
-			joining := startWithKey("b", test.joiningKey)
+				existing := startWithKey("a", test.existingKey)
+				joining := startWithKey("b", test.joiningKey)
 
-			existing.waitForProblemFromLoopback(KeyMismatch)
-			joining.waitForJoinError(existing.Address().String(), "encryption key mismatch")
-			waitForMembers(t, "a", existing)
-			waitForMembers(t, "b", joining)
+				existing.waitForProblemFrom(KeyMismatch, joining)
+				joining.waitForJoinError(existing.Address().String(), "encryption key mismatch")
+				waitForMembers(t, "a", existing)
+				waitForMembers(t, "b", joining)
+			})
 		})
 	}
 
 	t.Run("key changed at runtime", func(t *testing.T) {
-		f := newFixture(t)
-		a := f.start(f.newConfigWithKeys("a", one))
-		b := f.start(f.newConfigWithKeys("b", one))
-		waitForMembers(t, "a b", a, b)
+		withFixture(t, func(t *testing.T, f *fixture) {
+			a := f.start(f.newConfigWithKeys("a", one))
+			b := f.start(f.newConfigWithKeys("b", one))
+			waitForMembers(t, "a b", a, b)
 
-		writeKeys(t, b.config.KeyFile, two)
-		isAboutB := func(entry observer.LoggedEntry) bool { return entry.ContextMap()["peer"] == b.Address().String() }
-		eventually(t, func() (bool, string) {
-			return slices.ContainsFunc(a.problemLogs(KeyMismatch), isAboutB), "no warning with b's address"
+			writeKeys(t, b.config.KeyFile, two)
+			a.waitForProblemFrom(KeyMismatch, b)
 		})
 	})
 }
@@ -353,12 +353,13 @@ func TestWrongKey(t *testing.T) {
 // TestClusterMismatch verifies that both sides report a join attempt between members with different labels. The label
 // identifies the Kubernetes cluster.
 func TestClusterMismatch(t *testing.T) {
-	f := newFixture(t)
-	existing := f.start(f.newConfig("a"))
-	cfg := f.newConfig("b")
-	cfg.Label = "cluster-2" // the fixture's label is cluster-1
-	joining := f.start(cfg)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		existing := f.start(f.newConfig("a"))
+		cfg := f.newConfig("b")
+		cfg.Label = "cluster-2" // the fixture's label is cluster-1
+		joining := f.start(cfg)
 
-	existing.waitForProblemFromLoopback(ClusterMismatch)
-	joining.waitForJoinError("label mismatch")
+		existing.waitForProblemFrom(ClusterMismatch, joining)
+		joining.waitForJoinError("label mismatch")
+	})
 }

@@ -16,82 +16,81 @@ import (
 // TestCall verifies the result of each kind of request, and then that the handler and the counters saw exactly those
 // requests.
 func TestCall(t *testing.T) {
-	f := newFixtureWithoutProbes(t)
-	var mu sync.Mutex
-	var handled []Request // guarded by mu
-	registerHandlers := func(c *Cluster) {
-		c.Handle("test", func(req Request, respond func(error)) {
-			mu.Lock()
-			handled = append(handled, Request{From: req.From, Payload: req.Payload})
-			mu.Unlock()
-			go respond(nil) // handlers may respond asynchronously
-		})
-		c.Handle("fail", func(req Request, respond func(error)) { respond(errors.New(req.Payload)) })
-	}
-	a := f.start(f.newConfig("a"))
-	b := f.start(f.newConfig("b"), registerHandlers)
-	waitForMembers(t, "a b", a, b)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		var mu sync.Mutex
+		var handled []Request // guarded by mu
+		registerHandlers := func(c *Cluster) {
+			c.Handle("test", func(req Request, respond func(error)) {
+				mu.Lock()
+				handled = append(handled, Request{From: req.From, Payload: req.Payload})
+				mu.Unlock()
+				go respond(nil) // handlers may respond asynchronously
+			})
+			c.Handle("fail", func(req Request, respond func(error)) { respond(errors.New(req.Payload)) })
+		}
+		a := f.start(f.newConfig("a"))
+		b := f.start(f.newConfig("b"), registerHandlers)
+		waitForMembers(t, "a b", a, b)
 
-	tests := []struct {
-		name    string
-		from    *testMember
-		to      string
-		method  string
-		payload string
-		wantErr string // substring; empty for no error
-	}{
-		{name: "success", from: a, to: "b", method: "test", payload: "one"},
-		{name: "empty payload", from: a, to: "b", method: "test"},
-		{name: "local member", from: b, to: "b", method: "test", payload: "self"},
-		{
-			name:    "handler error",
-			from:    a,
-			to:      "b",
-			method:  "fail",
-			payload: "injected error",
-			wantErr: "request to b: remote error: injected error",
-		},
-		{
-			name:    "long error", // the handler returns the payload as its error
-			from:    a,
-			to:      "b",
-			method:  "fail",
-			payload: strings.Repeat("x", maxMessageSize/2),
-			wantErr: "remote error: xxx",
-		},
-		{
-			name:    "payload too large",
-			from:    a,
-			to:      "b",
-			method:  "test",
-			payload: strings.Repeat("x", maxMessageSize),
-			wantErr: "exceeds the limit of 4096",
-		},
-		{name: "unknown method", from: a, to: "b", method: "other", wantErr: `remote error: unknown method "other"`},
-		{name: "unknown member", from: a, to: "c", method: "test", wantErr: "not a live member"},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
+		tests := []struct {
+			name    string
+			from    *testMember
+			to      string
+			method  string
+			payload string
+			wantErr string // substring; empty for no error
+		}{
+			{name: "success", from: a, to: "b", method: "test", payload: "one"},
+			{name: "empty payload", from: a, to: "b", method: "test"},
+			{name: "local member", from: b, to: "b", method: "test", payload: "self"},
+			{
+				name:    "handler error",
+				from:    a,
+				to:      "b",
+				method:  "fail",
+				payload: "injected error",
+				wantErr: "request to b: remote error: injected error",
+			},
+			{
+				name:    "long error", // the handler returns the payload as its error
+				from:    a,
+				to:      "b",
+				method:  "fail",
+				payload: strings.Repeat("x", maxMessageSize/2),
+				wantErr: "remote error: xxx",
+			},
+			{
+				name:    "payload too large",
+				from:    a,
+				to:      "b",
+				method:  "test",
+				payload: strings.Repeat("x", maxMessageSize),
+				wantErr: "exceeds the limit of 4096",
+			},
+			{name: "unknown method", from: a, to: "b", method: "other", wantErr: `remote error: unknown method "other"`},
+			{name: "unknown member", from: a, to: "c", method: "test", wantErr: "not a live member"},
+		}
+		for _, test := range tests {
+			t.Log(test.name)
 			err := test.from.Call(t.Context(), test.to, test.method, test.payload)
 			checkError(t, err, test.wantErr)
-		})
-	}
+		}
 
-	wantHandled := []Request{{From: "a", Payload: "one"}, {From: "a"}, {From: "b", Payload: "self"}}
-	if !slices.Equal(handled, wantHandled) {
-		t.Errorf("got requests %+v, want %+v", handled, wantHandled)
-	}
-	// b handled three requests for "test" and two for "fail", and rejected the unknown method.
-	if got := b.Stats(); got.Received != 5 || got.Rejected != 1 || got.Invalid != 0 {
-		t.Errorf("got recipient stats %+v, want 5 received, 1 rejected and 0 invalid", got)
-	}
-	// Sent counts a's two successful requests. Failed counts the two handler errors, the oversized payload and the
-	// unknown method. The request to the unknown member does not count, because Call never tried to send it.
-	if got := a.Stats(); got.Sent != 2 || got.Failed != 4 {
-		t.Errorf("got sender stats %+v, want 2 sent and 4 failed", got)
-	}
+		wantHandled := []Request{{From: "a", Payload: "one"}, {From: "a"}, {From: "b", Payload: "self"}}
+		if !slices.Equal(handled, wantHandled) {
+			t.Errorf("got requests %+v, want %+v", handled, wantHandled)
+		}
+		// b handled three requests for "test" and two for "fail", and rejected the unknown method.
+		if got := b.Stats(); got.Received != 5 || got.Rejected != 1 || got.Invalid != 0 {
+			t.Errorf("got recipient stats %+v, want 5 received, 1 rejected and 0 invalid", got)
+		}
+		// Sent counts a's two successful requests. Failed counts the two handler errors, the oversized payload and the
+		// unknown method. The request to the unknown member does not count, because Call never tried to send it.
+		if got := a.Stats(); got.Sent != 2 || got.Failed != 4 {
+			t.Errorf("got sender stats %+v, want 2 sent and 4 failed", got)
+		}
 
-	t.Run("IP reassigned to another member", func(t *testing.T) {
+		// The recipient's IP was reassigned to another member.
 		err := a.sendRequest(t.Context(), "c", b.Address(), "test", "")
 		checkError(t, err, "address belongs to another member")
 	})
@@ -99,143 +98,141 @@ func TestCall(t *testing.T) {
 
 // TestNoResponse verifies that Call returns an error if the recipient is overloaded or accepts no connections.
 func TestNoResponse(t *testing.T) {
-	f := newFixtureWithoutProbes(t)
-	a := f.start(f.newConfig("a"))
-	b := f.start(f.newConfig("b"), handleTestMethod)
-	waitForMembers(t, "a b", a, b)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		a := f.start(f.newConfig("a"))
+		b := f.start(f.newConfig("b"), handleTestMethod)
+		waitForMembers(t, "a b", a, b)
 
-	// Overload b by taking all of its request slots. Release the slots at the end, because b's shutdown would wait for
-	// them.
-	for range maxInflightRequests {
-		b.inflight <- struct{}{}
-	}
-	defer func() {
+		// Overload b by taking all of its request slots. It drops the request without a response.
 		for range maxInflightRequests {
-			<-b.inflight
+			b.inflight <- struct{}{}
 		}
-	}()
+		if err := a.Call(t.Context(), "b", "test", ""); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v, want DeadlineExceeded", err)
+		}
+		if got := b.Stats(); got.Received != 0 || got.Rejected != 1 {
+			t.Errorf("got recipient stats %+v, want 0 received and 1 rejected", got)
+		}
 
-	// b drops the request without a response, so Call waits until its context is canceled.
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	result := make(chan error, 1)
-	go func() { result <- a.Call(ctx, "b", "test", "") }()
-	eventually(t, func() (bool, string) {
-		got := b.Stats()
-		return got.Received == 0 && got.Rejected == 1, fmt.Sprintf("%+v", got)
+		// A canceled context ends the wait.
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, cancel)
+		if err := a.Call(ctx, "b", "test", ""); !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v, want Canceled", err)
+		}
+
+		// If b accepts no connections, Call returns the dial error.
+		f.block("tcp")
+		err := a.Call(t.Context(), "b", "test", "")
+		checkError(t, err, "dial tcp")
 	})
-	cancel()
-	if err := <-result; !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v, want Canceled", err)
-	}
-
-	// If b accepts no connections, Call returns the dial error.
-	f.net.blockTCP()
-	err := a.Call(t.Context(), "b", "test", "")
-	checkError(t, err, "dial tcp")
 }
 
 // TestInvalidMessages verifies that a member counts invalid messages, ignores a response to a request that it never sent,
 // and keeps serving requests afterward.
 func TestInvalidMessages(t *testing.T) {
-	f := newFixtureWithoutProbes(t)
-	a := f.start(f.newConfig("a"))
-	b := f.start(f.newConfig("b"), handleTestMethod)
-	waitForMembers(t, "a b", a, b)
-	list, err := a.getMemberlist()
-	if err != nil {
-		t.Fatal(err)
-	}
-	recipient := &memberlist.Node{Name: "b", Addr: b.Address().Addr().AsSlice(), Port: b.Address().Port()}
-
-	invalid := []string{
-		"nonsense",                 // not JSON
-		`{"version":2,"from":"a"}`, // unknown version
-		`{"version":1}`,            // no sender
-		`{"version":1,"from":"a","payload":"` + strings.Repeat("x", maxMessageSize) + `"}`, // too large
-	}
-	const unsolicitedResponse = `{"version":1,"id":1,"from":"a","to":"b"}`
-	for _, data := range append(invalid, unsolicitedResponse) {
-		if err := list.SendReliable(recipient, []byte(data)); err != nil {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		a := f.start(f.newConfig("a"))
+		b := f.start(f.newConfig("b"), handleTestMethod)
+		waitForMembers(t, "a b", a, b)
+		list, err := a.getMemberlist()
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
+		recipient := &memberlist.Node{Name: "b", Addr: b.Address().Addr().AsSlice(), Port: b.Address().Port()}
 
-	eventually(t, func() (bool, string) {
-		got := b.Stats()
-		return got.Invalid == int64(len(invalid)), fmt.Sprintf("%+v", got)
+		invalid := []string{
+			"nonsense",                 // not JSON
+			`{"version":2,"from":"a"}`, // unknown version
+			`{"version":1}`,            // no sender
+			`{"version":1,"from":"a","payload":"` + strings.Repeat("x", maxMessageSize) + `"}`, // too large
+		}
+		const unsolicitedResponse = `{"version":1,"id":1,"from":"a","to":"b"}`
+		for _, data := range append(invalid, unsolicitedResponse) {
+			if err := list.SendReliable(recipient, []byte(data)); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		eventually(t, func() (bool, string) {
+			got := b.Stats()
+			return got.Invalid == int64(len(invalid)), fmt.Sprintf("%+v", got)
+		})
+		if err := a.Call(t.Context(), "b", "test", ""); err != nil {
+			t.Error(err)
+		}
 	})
-	if err := a.Call(t.Context(), "b", "test", ""); err != nil {
-		t.Error(err)
-	}
 }
 
 // TestLeaveDrainsResponses makes a member start to leave while it handles a request. The member must still send the
 // response, so that the requester does not have to time out.
 func TestLeaveDrainsResponses(t *testing.T) {
-	f := newFixtureWithoutProbes(t)
-	leaveErr := make(chan error, 1)
-	a := f.start(f.newConfig("a"))
-	b := f.start(f.newConfig("b"), func(c *Cluster) {
-		c.Handle("test", func(_ Request, respond func(error)) {
-			go func() { leaveErr <- c.Leave(10 * time.Second) }()
-			go respond(nil)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.tune = func(m *memberlist.Config) { m.GossipInterval = 10 * time.Millisecond } // the broadcast is faster than the handler
+		leaveErr := make(chan error, 1)
+		a := f.start(f.newConfig("a"))
+		b := f.start(f.newConfig("b"), func(c *Cluster) {
+			c.Handle("test", func(_ Request, respond func(error)) {
+				go func() { leaveErr <- c.Leave(10 * time.Second) }()
+				time.AfterFunc(responseDrainTimeout/2, func() { respond(nil) })
+			})
 		})
+		waitForMembers(t, "a b", a, b)
+		if err := a.Call(t.Context(), "b", "test", ""); err != nil {
+			t.Error(err)
+		}
+		if err := <-leaveErr; err != nil {
+			t.Error(err)
+		}
 	})
-	waitForMembers(t, "a b", a, b)
-	if err := a.Call(t.Context(), "b", "test", ""); err != nil {
-		t.Error(err)
-	}
-	if err := <-leaveErr; err != nil {
-		t.Error(err)
-	}
 }
 
 // TestPing verifies that Ping succeeds only if the named agent itself responds, whether or not it is still a member.
 func TestPing(t *testing.T) {
-	f := newFixture(t)
-	a := f.start(f.newConfig("a"))
-	b := f.start(f.newConfig("b"))
-	c := f.start(f.newConfig("c"))
-	waitForMembers(t, "a b c", a, b, c)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		a := f.start(f.newConfig("a"))
+		b := f.start(f.newConfig("b"))
+		c := f.start(f.newConfig("c"))
+		waitForMembers(t, "a b c", a, b, c)
 
-	// Live members respond, including the local one. An unknown name or a canceled context fails.
-	if !a.Ping(t.Context(), "b") || !a.Ping(t.Context(), "a") {
-		t.Error("Ping failed for a live member")
-	}
-	if a.Ping(t.Context(), "unknown") {
-		t.Error("Ping succeeded for an unknown member")
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if a.Ping(ctx, "b") {
-		t.Error("Ping succeeded with a canceled context")
-	}
+		// Live members respond, including the local one. An unknown name or a canceled context fails.
+		if !a.Ping(t.Context(), "b") || !a.Ping(t.Context(), "a") {
+			t.Error("Ping failed for a live member")
+		}
+		if a.Ping(t.Context(), "unknown") {
+			t.Error("Ping succeeded for an unknown member")
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if a.Ping(ctx, "b") {
+			t.Error("Ping succeeded with a canceled context")
+		}
 
-	// A crashed member does not respond, either before or after its failure is detected.
-	b.Close()
-	if a.Ping(t.Context(), "b") {
-		t.Error("Ping succeeded for a crashed member")
-	}
-	waitForMembers(t, "a c", a, c)
-	if a.Ping(t.Context(), "b") {
-		t.Error("Ping succeeded for a departed member")
-	}
+		// A crashed member does not respond, either before or after its failure is detected.
+		b.Close()
+		if a.Ping(t.Context(), "b") {
+			t.Error("Ping succeeded for a crashed member")
+		}
+		waitForMembers(t, "a c", a, c)
+		if a.Ping(t.Context(), "b") {
+			t.Error("Ping succeeded for a departed member")
+		}
 
-	// Another member that reuses b's address does not respond in its place.
-	cfg := f.newConfig("d")
-	cfg.BindAddress = b.config.BindAddress
-	cfg.Port = int(b.Address().Port())
-	d := f.start(cfg)
-	waitForMembers(t, "a c d", a, c, d)
-	if a.Ping(t.Context(), "b") {
-		t.Error("Ping succeeded for a reused address")
-	}
+		// Another member that reuses b's address does not respond in its place.
+		cfg := f.newConfig("d")
+		cfg.BindAddress = b.config.BindAddress
+		d := f.start(cfg)
+		waitForMembers(t, "a c d", a, c, d)
+		if a.Ping(t.Context(), "b") {
+			t.Error("Ping succeeded for a reused address")
+		}
 
-	// A running agent that was declared dead during a partition responds once the partition heals.
-	f.setPeers(nil) // prevent rejoins
-	f.net.partition([]*testMember{a, d}, []*testMember{c})
-	waitForMembers(t, "a d", a, d)
-	f.net.heal()
-	eventually(t, func() (bool, string) { return a.Ping(t.Context(), "c"), "c does not respond" })
+		// A running agent that was declared dead during a partition responds once the partition heals.
+		f.net.Partition("c")
+		waitForMembers(t, "a d", a, d)
+		f.net.Heal()
+		if !a.Ping(t.Context(), "c") {
+			t.Error("Ping failed for a running agent that was declared dead")
+		}
+	})
 }

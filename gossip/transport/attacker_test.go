@@ -2,26 +2,21 @@ package transport_test
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/memberlist"
-	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/gossip/transport"
 	"github.com/unstale/unstale/test/framework/memnet"
 )
 
-const (
-	// testTimeout is long enough for a heavily loaded machine.
-	testTimeout = 90 * time.Second
-	// memberAddress is where the attacked member listens.
-	memberAddress = "10.0.0.1:7947"
-)
+// memberAddress is where the attacked member listens.
+const memberAddress = "10.0.0.1:7947"
 
 // attacker holds the cluster's key and sends arbitrary messages to a member.
 type attacker struct {
@@ -29,9 +24,10 @@ type attacker struct {
 	member *gossip.Cluster
 }
 
-// newAttacker starts a member and an attacker on an in-memory network, until the test ends. The attacker panics if it
-// receives an invalid response.
-func newAttacker(t testing.TB) attacker {
+// newAttacker starts a member and an attacker on an in-memory network, until the test ends. It must be called in a
+// synctest bubble. An invalid response from the member fails the test.
+func newAttacker(t *testing.T) attacker {
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's probes and streams outlive Shutdown until they time out
 	var network memnet.Network
 	member, err := gossip.New(gossip.Config{
 		Name:        "a",
@@ -45,7 +41,7 @@ func newAttacker(t testing.TB) attacker {
 	if err != nil {
 		t.Fatal(err)
 	}
-	go member.Run(t.Context())
+	go member.Run(context.Background())
 	t.Cleanup(member.Close)
 	<-member.Ready()
 
@@ -55,35 +51,31 @@ func newAttacker(t testing.TB) attacker {
 	}
 	cipher := transport.NewCipher("cluster", nil) // in insecure mode, the key is derived from the label
 	onReject := func(from net.Addr, err error) {
-		panic(fmt.Sprintf("the member at %v sent an invalid response: %v", from, err))
+		t.Errorf("the member at %v sent an invalid response: %v", from, err)
 	}
 	a := attacker{Transport: transport.New(inner, cipher, onReject), member: member}
 	t.Cleanup(func() { a.Shutdown() })
 	return a
 }
 
-// waitForAck pings the member until it responds.
-func (a attacker) waitForAck(t testing.TB) {
+// waitForAck lets the member process what it has received, and verifies that it still responds to a ping.
+func (a attacker) waitForAck(t *testing.T) {
 	t.Helper()
-	deadline := time.After(testTimeout)
-	for {
-		if _, err := a.WriteTo(transport.PingMessage, memberAddress); err != nil {
-			t.Fatal(err)
-		}
-		select {
-		case <-a.PacketCh():
-			return
-		case <-time.After(time.Second): // the member may have dropped the ping
-		case <-deadline:
-			t.Fatal("the member does not respond")
-		}
+	synctest.Wait()
+	if _, err := a.WriteTo(transport.PingMessage, memberAddress); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case <-a.PacketCh():
+	case <-time.After(time.Second):
+		t.Fatal("the member does not respond")
 	}
 }
 
 // sendStream sends data on a new stream, and waits for a response or EOF.
-func (a attacker) sendStream(t testing.TB, data []byte) {
+func (a attacker) sendStream(t *testing.T, data []byte) {
 	t.Helper()
-	conn, err := a.DialTimeout(memberAddress, testTimeout)
+	conn, err := a.DialTimeout(memberAddress, time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,12 +90,14 @@ func FuzzPacket(f *testing.F) {
 	for _, seed := range transport.FuzzSeeds {
 		f.Add(seed)
 	}
-	a := newAttacker(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if _, err := a.WriteTo(data, memberAddress); err != nil {
-			t.Fatal(err)
-		}
-		a.waitForAck(t)
+		synctest.Test(t, func(t *testing.T) {
+			a := newAttacker(t)
+			if _, err := a.WriteTo(data, memberAddress); err != nil {
+				t.Fatal(err)
+			}
+			a.waitForAck(t)
+		})
 	})
 }
 
@@ -112,50 +106,50 @@ func FuzzStream(f *testing.F) {
 	for _, seed := range transport.FuzzSeeds {
 		f.Add(seed)
 	}
-	a := newAttacker(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		a.sendStream(t, data)
-		a.waitForAck(t)
+		synctest.Test(t, func(t *testing.T) {
+			a := newAttacker(t)
+			a.sendStream(t, data)
+			a.waitForAck(t)
+		})
 	})
 }
 
 // TestInvalidMembers verifies that members with an invalid name or protocol version are rejected. They could break
 // push/pull or exhaust memory.
 func TestInvalidMembers(t *testing.T) {
-	a := newAttacker(t)
-	announce := func(name string, versions []byte) {
-		t.Helper()
-		message := transport.EncodeMessage(transport.AliveMsg, map[string]any{
-			"Incarnation": 1,
-			"Node":        name,
-			"Addr":        []byte{10, 0, 0, 3}, // any unused address
-			"Port":        1,
-			"Vsn":         versions,
-		})
-		if _, err := a.WriteTo(message, memberAddress); err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		a := newAttacker(t)
+		announce := func(name string, versions []byte) {
+			t.Helper()
+			message := transport.EncodeMessage(transport.AliveMsg, map[string]any{
+				"Incarnation": 1,
+				"Node":        name,
+				"Addr":        []byte{10, 0, 0, 3}, // any unused address
+				"Port":        1,
+				"Vsn":         versions,
+			})
+			if _, err := a.WriteTo(message, memberAddress); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	// The minimum, maximum and current version of memberlist's protocol, followed by those of the delegate.
-	compatibleVersions := []byte{1, 5, 2, 0, 0, 0}
-	newerVersions := []byte{5, 5, 5, 0, 0, 0}
+		// The minimum, maximum and current version of memberlist's protocol, followed by those of the delegate.
+		compatibleVersions := []byte{1, 5, 2, 0, 0, 0}
+		newerVersions := []byte{5, 5, 5, 0, 0, 0}
 
-	// Announce three invalid members and then a valid one, and wait for the valid one to be admitted.
-	announce("Not_a_node", compatibleVersions)
-	announce("a"+strings.Repeat(".a", 17), compatibleVersions) // the limit is 16 dots
-	announce("newer", newerVersions)
-	announce("good", compatibleVersions)
-	isAdmitted := func(context.Context) (bool, error) {
-		_, ok := a.member.Member("good")
-		return ok, nil
-	}
-	if err := wait.PollUntilContextTimeout(t.Context(), 5*time.Millisecond, testTimeout, true, isAdmitted); err != nil {
-		t.Fatalf("the valid member was not admitted: %v", err)
-	}
+		// Announce three invalid members and then a valid one.
+		announce("Not_a_node", compatibleVersions)
+		announce("a"+strings.Repeat(".a", 17), compatibleVersions) // the limit is 16 dots
+		announce("newer", newerVersions)
+		announce("good", compatibleVersions)
+		a.waitForAck(t)
+		if _, ok := a.member.Member("good"); !ok {
+			t.Error("the valid member was not admitted")
+		}
 
-	// Only the local member and the valid one are known.
-	a.waitForAck(t)
-	if got := len(a.member.Members()) + len(a.member.Departures()); got != 2 {
-		t.Errorf("got %d live or departed members, want 2", got)
-	}
+		// Only the local member and the valid one are known.
+		if got := len(a.member.Members()) + len(a.member.Departures()); got != 2 {
+			t.Errorf("got %d live or departed members, want 2", got)
+		}
+	})
 }
