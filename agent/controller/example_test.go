@@ -2,48 +2,39 @@ package controller_test
 
 import (
 	"context"
-	"fmt"
 	"log"
 	"time"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/kube"
 )
 
 // Remove the keys of deleted nodes from a shared status.
 func Example() {
-	ctx, stop := context.WithTimeout(context.Background(), 3*time.Minute)
-	defer stop()
+	config, err := rest.InClusterConfig()
+	if err != nil {
+		log.Fatal(err)
+	}
+	client, err := kube.NewClient(config, "my-agent")
+	if err != nil {
+		log.Fatal(err)
+	}
 
 	target := status.Target{
 		Resource:    schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"},
 		Paths:       []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
 		Mode:        status.Enforce,
 		Trusted:     true, // every key is a node name
-		GracePeriod: time.Second,
+		GracePeriod: time.Minute,
 	}
-	client := newClient() // see kube.NewClient
-	c, err := controller.New(client, stopAfterRemoval(stop), target)
+	c, err := controller.New(client, controller.Options{}, target)
 	if err != nil {
-		log.Panic(err)
+		log.Fatal(err)
 	}
-	c.Run(ctx)
-	// Output: removed 1
-}
-
-// stopAfterRemoval returns options that end the example after the first removal. A real program keeps running, and can
-// pass controller.Options{}.
-func stopAfterRemoval(stop context.CancelFunc) controller.Options {
-	return controller.Options{
-		OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
-			if removed := result.Report.Removed(); removed > 0 {
-				fmt.Println("removed", removed)
-				stop()
-			}
-		},
-	}
+	c.Run(context.Background())
 }

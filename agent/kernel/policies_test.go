@@ -3,76 +3,76 @@ package kernel
 import (
 	"fmt"
 	"net/http"
-	"os"
-	"slices"
 	"strings"
 	"testing"
 
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// listPolicies calls ListPoliciesForPod on a new podClient that connects through proxy.
-func listPolicies(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]string, error) {
-	t.Helper()
-	client, err := kube.NewClient(proxy.Config(), "unstale-test")
-	if err != nil {
-		t.Fatal(err)
-	}
-	p, err := newPodClient(proxy.Config(), client, "unstale-test", "node", &config.Kernel{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return p.ListPoliciesForPod(t.Context(), pod)
+func TestMain(m *testing.M) {
+	framework.ExtendDeadlines()
+	m.Run()
 }
 
-func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
+// webPod is the only pod that listPolicies serves. It has the labels app=web and tier=front.
+var webPod = podip.PodRef{Namespace: "ns", Name: "web", UID: "uid"}
 
-// TestListPoliciesForPod checks that the result has only the policies that are in the pod's namespace and select the
-// pod. The call must fail for a pod that no longer exists.
+// listPolicies calls ListPoliciesForPod against a fake API server. policies is its response to a list of the
+// NetworkPolicies in the namespace of webPod. listPolicies also returns the number of requests.
+func listPolicies(t *testing.T, pod podip.PodRef, policies *apiserver.Fault) (names []string, requests int, err error) {
+	t.Helper()
+	client, err := kube.NewClient(apiserver.HandlerConfig(func(w http.ResponseWriter, r *http.Request) {
+		requests++
+		switch r.URL.Path {
+		case "/api/v1/namespaces/ns/pods/web":
+			fmt.Fprint(w, `{"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata",
+				"metadata": {"namespace": "ns", "name": "web", "uid": "uid", "labels": {"app": "web", "tier": "front"}}}`)
+		case "/apis/networking.k8s.io/v1/namespaces/ns/networkpolicies":
+			policies.Respond(w)
+		default:
+			apiserver.StatusFault(http.StatusNotFound, "NotFound", "not found").Respond(w)
+		}
+	}), "unstale-test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	names, err = (&podClient{api: client}).ListPoliciesForPod(t.Context(), pod)
+	return names, requests, err
+}
+
+func okResponse(body string) *apiserver.Fault {
+	return &apiserver.Fault{Status: http.StatusOK, Body: body}
+}
+
+// TestListPoliciesForPod checks that the result has only the policies that select the pod. The call must fail for a pod
+// that no longer exists.
 func TestListPoliciesForPod(t *testing.T) {
-	const policyFormat = `apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata: {name: %s}
-spec: {podSelector: %s}
-`
-	server := apiserver.Shared(t)
-	namespace := server.Namespace(t)
-	otherNamespace := server.Namespace(t)
-	pod := server.CreatePod(t, namespace, "web", "node", map[string]string{"app": "web", "tier": "front"})
-	selectors := map[string]string{ // by policy name
-		"all":   "{}",
-		"web":   "{matchLabels: {app: web}}",
-		"db":    "{matchLabels: {app: db}}",
-		"front": "{matchExpressions: [{key: tier, operator: In, values: [front, middle]}, {key: old, operator: DoesNotExist}]}",
-		"both":  "{matchLabels: {app: web, tier: back}}", // requires both labels, but only app matches
-	}
-	for name, selector := range selectors {
-		server.Apply(t, namespace, fmt.Sprintf(policyFormat, name, selector))
-	}
-	server.Apply(t, otherNamespace, fmt.Sprintf(policyFormat, "elsewhere", "{}"))
-	proxy := server.Proxy(t)
+	policies := okResponse(`{"kind": "NetworkPolicyList", "metadata": {"resourceVersion": "1"}, "items": [
+		{"metadata": {"name": "all"}, "spec": {"podSelector": {}}},
+		{"metadata": {"name": "both"}, "spec": {"podSelector": {"matchLabels": {"app": "web", "tier": "back"}}}},
+		{"metadata": {"name": "db"}, "spec": {"podSelector": {"matchLabels": {"app": "db"}}}},
+		{"metadata": {"name": "front"}, "spec": {"podSelector": {"matchExpressions": [
+			{"key": "tier", "operator": "In", "values": ["front", "middle"]}, {"key": "old", "operator": "DoesNotExist"}]}}},
+		{"metadata": {"name": "web"}, "spec": {"podSelector": {"matchLabels": {"app": "web"}}}}
+	]}`)
 
 	// The lookup takes two requests: one for the pod's labels, and one for the policies.
-	names, err := listPolicies(t, proxy, podip.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())})
-	want := []string{"all", "front", "web"}
-	if err != nil || !slices.Equal(names, want) {
-		t.Errorf("got %v, %v, want %v", names, err, want)
-	}
-	if requests := len(proxy.Requests()); requests != 2 {
-		t.Errorf("got %d requests, want 2", requests)
-	}
+	names, requests, err := listPolicies(t, webPod, policies)
+	framework.Equal(t, err, nil)
+	framework.Equal(t, names, []string{"all", "front", "web"})
+	framework.Equal(t, requests, 2)
 
 	// A pod with the same name but another UID is not the requested pod.
-	names, err = listPolicies(t, proxy, podip.PodRef{Namespace: namespace, Name: "web", UID: "another"})
+	names, _, err = listPolicies(t, podip.PodRef{Namespace: "ns", Name: "web", UID: "another"}, policies)
 	if err == nil || !strings.Contains(err.Error(), "was replaced") {
 		t.Errorf("replaced pod: got %v, %v, want a replacement error", names, err)
 	}
 
 	// A deleted pod is an error too, rather than a pod without policies.
-	names, err = listPolicies(t, proxy, podip.PodRef{Namespace: namespace, Name: "gone", UID: "another"})
+	names, _, err = listPolicies(t, podip.PodRef{Namespace: "ns", Name: "gone", UID: "another"}, policies)
 	if err == nil {
 		t.Errorf("deleted pod: got %v, want an error", names)
 	}
@@ -85,9 +85,6 @@ func TestListPoliciesForPodErrors(t *testing.T) {
 		"metadata": {"resourceVersion": "1"},
 		"items": [{"metadata": {"name": "x"}, "spec": {"podSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}}}]
 	}`
-	okResponse := func(body string) *apiserver.Fault {
-		return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Body: body}
-	}
 	tests := []struct {
 		name     string
 		response *apiserver.Fault // to the request for NetworkPolicies
@@ -105,21 +102,9 @@ func TestListPoliciesForPodErrors(t *testing.T) {
 		{name: "HTML response", response: okResponse("<html>"), wantErr: "unexpected response"},
 	}
 
-	server := apiserver.Shared(t)
-	namespace := server.Namespace(t)
-	pod := server.CreatePod(t, namespace, "web", "node", nil)
-	ref := podip.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			proxy := server.Proxy(t)
-			proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-				if strings.Contains(r.URL.Path, "networkpolicies") {
-					return test.response
-				}
-				return nil
-			})
-
-			names, err := listPolicies(t, proxy, ref)
+			names, _, err := listPolicies(t, webPod, test.response)
 			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
 				t.Errorf("got %v, %v, want an error containing %q", names, err, test.wantErr)
 			}

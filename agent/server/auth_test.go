@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -93,17 +94,14 @@ func (f *tlsFixture) doRequest(url, token string) (int, string) {
 	return response.StatusCode, string(body)
 }
 
-// startReviewServer starts an API server that runs serveFakeReview. It returns a client configuration for the server,
-// and a counter of its requests.
-func startReviewServer(t *testing.T) (*rest.Config, *atomic.Int32) {
-	t.Helper()
+// newReviewServer returns a client configuration for a fake API server that runs serveFakeReview, and a counter of its
+// requests.
+func newReviewServer(t *testing.T) (*rest.Config, *atomic.Int32) {
 	var requests atomic.Int32
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return apiserver.HandlerConfig(func(w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)
 		serveFakeReview(t, w, r)
-	}))
-	t.Cleanup(server.Close)
-	return &rest.Config{Host: server.URL, QPS: -1}, &requests // a negative QPS disables rate limiting
+	}), &requests
 }
 
 // serveFakeReview responds to a TokenReview or a SubjectAccessReview. The token "reader" may get every path except
@@ -134,14 +132,13 @@ func serveFakeReview(t *testing.T, w http.ResponseWriter, r *http.Request) {
 		status = map[string]any{"allowed": allowed}
 	}
 
-	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(map[string]any{"status": status})
 }
 
 // TestNonLoopbackRequiresToken verifies that a secured server requires TLS and, except for health checks, a token that
-// may get the requested path. It also verifies that the results of reviews are cached. serveFakeReview defines the tokens.
+// may get the requested path. serveFakeReview defines the tokens.
 func TestNonLoopbackRequiresToken(t *testing.T) {
-	api, requests := startReviewServer(t)
+	api, _ := newReviewServer(t)
 	f := newTLSFixture(t, api)
 	for _, test := range []struct {
 		address, path, token string
@@ -187,27 +184,39 @@ func TestNonLoopbackRequiresToken(t *testing.T) {
 		}
 	}
 
-	// Repeating the requests from above causes no further reviews, whether they were allowed or denied.
-	before := requests.Load()
-	for range 5 {
-		f.doRequest("https://"+f.debug+"/debug/members", "reader")
-		f.doRequest("https://"+f.debug+"/debug/members", "invalid")
-		f.doRequest("https://"+f.debug+"/debug/members", "")
-	}
-	if more := requests.Load() - before; more != 0 {
-		t.Errorf("got %d reviews for cached results, want 0", more)
-	}
-
 	// Even health checks require TLS.
 	if code, text := f.doRequest("http://"+f.debug+"/healthz", ""); code != http.StatusBadRequest {
 		t.Errorf("request without TLS: got %d %q, want 400", code, text)
 	}
 }
 
-// TestAuthCacheIsBounded verifies that the authorization cache never exceeds its capacity, that a flood of denials does
-// not evict an allowed token, and that expired results are not used.
+// TestAuthCacheExpires verifies that the result of a review is reused until it expires.
+func TestAuthCacheExpires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		api, requests := newReviewServer(t)
+		a := NewAuthorizer(newClient(t, api), zap.NewNop())
+		for token, ttl := range map[string]time.Duration{"reader": allowTTL, "guest": denyTTL, "invalid": denyTTL} {
+			request := httptest.NewRequest(http.MethodGet, "/debug/members", nil)
+			request.Header.Set("Authorization", "Bearer "+token)
+			first := a.authorize(request)
+			before := requests.Load()
+
+			time.Sleep(ttl - time.Second)
+			if a.authorize(request) != first || requests.Load() != before {
+				t.Errorf("%s: the cached result was not used", token)
+			}
+			time.Sleep(time.Second)
+			if a.authorize(request); requests.Load() == before {
+				t.Errorf("%s: an expired result was used", token)
+			}
+		}
+	})
+}
+
+// TestAuthCacheIsBounded verifies that the authorization cache never exceeds its capacity, and that a flood of denials
+// does not evict an allowed token.
 func TestAuthCacheIsBounded(t *testing.T) {
-	api, _ := startReviewServer(t)
+	api, _ := newReviewServer(t)
 	a := NewAuthorizer(newClient(t, api), zap.NewNop())
 	inAnHour := time.Now().Add(time.Hour)
 	allowed := authResult{code: http.StatusOK, expires: inAnHour}
@@ -220,7 +229,7 @@ func TestAuthCacheIsBounded(t *testing.T) {
 	}
 
 	// Denials evict only other denials. overfillCache sets only the first two bytes of a key, so it cannot overwrite
-	// the keys reader and expired.
+	// the key reader.
 	reader := authCacheKey{1, 2, 3, 4}
 	a.addToCache(reader, allowed)
 	overfillCache(denied)
@@ -235,13 +244,6 @@ func TestAuthCacheIsBounded(t *testing.T) {
 	overfillCache(allowed)
 	if n := len(a.cache); n > authCacheSize {
 		t.Errorf("got %d cached results after approvals, want at most %d", n, authCacheSize)
-	}
-
-	// An expired result is a cache miss.
-	expired := authCacheKey{1, 2, 3}
-	a.addToCache(expired, authResult{code: http.StatusOK, expires: time.Now().Add(-time.Nanosecond)})
-	if _, ok := a.getCached(expired); ok {
-		t.Error("an expired result was used")
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -41,37 +42,38 @@ func writeCertificate(t *testing.T, cfg config.HTTP) []byte {
 // TestCertificateReload verifies that the files must exist at startup, that they are read again after the reload
 // interval, and that a failed reload keeps the previous certificate.
 func TestCertificateReload(t *testing.T) {
-	dir := t.TempDir()
-	cfg := config.HTTP{CertFile: filepath.Join(dir, "tls.crt"), KeyFile: filepath.Join(dir, "tls.key")}
-	_, err := newCertificateProvider(cfg, "n1", zap.NewNop())
-	if err == nil || !strings.Contains(err.Error(), "http.certFile") {
-		t.Errorf("missing files: got error %v, want one that names http.certFile", err)
-	}
-
-	first := writeCertificate(t, cfg)
-	provider, err := newCertificateProvider(cfg, "n1", zap.NewNop())
-	if err != nil {
-		t.Fatal(err)
-	}
-	assertCertificate := func(description string, want []byte) {
-		t.Helper()
-		got, err := provider.getCertificate(nil)
-		if err != nil || !bytes.Equal(got.Certificate[0], want) {
-			t.Errorf("%s: got the wrong certificate (error: %v)", description, err)
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		cfg := config.HTTP{CertFile: filepath.Join(dir, "tls.crt"), KeyFile: filepath.Join(dir, "tls.key")}
+		_, err := newCertificateProvider(cfg, "n1", zap.NewNop())
+		if err == nil || !strings.Contains(err.Error(), "http.certFile") {
+			t.Errorf("missing files: got error %v, want one that names http.certFile", err)
 		}
-	}
-	skipReloadInterval := func() { provider.loadedAt = time.Now().Add(-certificateReloadInterval) }
 
-	// A renewed certificate is served only once the interval has passed.
-	second := writeCertificate(t, cfg)
-	assertCertificate("before the reload interval", first)
-	skipReloadInterval()
-	assertCertificate("after the reload interval", second)
+		first := writeCertificate(t, cfg)
+		provider, err := newCertificateProvider(cfg, "n1", zap.NewNop())
+		if err != nil {
+			t.Fatal(err)
+		}
+		assertCertificate := func(description string, want []byte) {
+			t.Helper()
+			got, err := provider.getCertificate(nil)
+			if err != nil || !bytes.Equal(got.Certificate[0], want) {
+				t.Errorf("%s: got the wrong certificate (error: %v)", description, err)
+			}
+		}
 
-	// A corrupt key file does not replace it.
-	if err := os.WriteFile(cfg.KeyFile, []byte("broken"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	skipReloadInterval()
-	assertCertificate("after a failed reload", second)
+		// A renewed certificate is served only once the interval has passed.
+		second := writeCertificate(t, cfg)
+		assertCertificate("before the reload interval", first)
+		time.Sleep(certificateReloadInterval)
+		assertCertificate("after the reload interval", second)
+
+		// A corrupt key file does not replace it.
+		if err := os.WriteFile(cfg.KeyFile, []byte("broken"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(certificateReloadInterval)
+		assertCertificate("after a failed reload", second)
+	})
 }

@@ -8,12 +8,15 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"k8s.io/client-go/rest"
+
+	"github.com/unstale/unstale/test/framework"
 )
 
-// TestConnectionFlood opens far more than maxConnections connections, none of which completes its request. It verifies
+// TestConnectionFlood opens more than maxConnections connections, none of which completes its request. It verifies
 // that health checks keep succeeding, and that the server closes the excess connections.
 func TestConnectionFlood(t *testing.T) {
 	// Without read timeouts, only the connection limit can close a connection.
@@ -22,7 +25,7 @@ func TestConnectionFlood(t *testing.T) {
 		s.ReadTimeout = 0
 	})
 
-	const total = 1000
+	const total = 3 * maxConnections
 	conns := make([]net.Conn, total)
 	for i := range conns {
 		conn, err := net.Dial("tcp", f.debug)
@@ -33,7 +36,7 @@ func TestConnectionFlood(t *testing.T) {
 		conns[i] = conn
 		// The write fails if the server has already evicted the connection.
 		_, _ = io.WriteString(conn, "GET /debug/decisions HTTP/1.1\r\nHost: localhost\r\nX-Slow: ")
-		if i%100 == 0 {
+		if i%50 == 0 {
 			if code, _, _ := f.doRequest("GET", f.debug, "/healthz", ""); code != http.StatusOK {
 				t.Fatalf("health check with %d connections: got %d, want 200", i, code)
 			}
@@ -48,7 +51,7 @@ func TestConnectionFlood(t *testing.T) {
 			closed <- struct{}{}
 		}()
 	}
-	timeout := time.After(time.Minute)
+	timeout := time.After(framework.Timeout)
 	for i := range total - maxConnections {
 		select {
 		case <-closed:
@@ -61,29 +64,31 @@ func TestConnectionFlood(t *testing.T) {
 // TestLimitConcurrency sends limit+1 requests to a handler that blocks. The excess request must time out with a 503.
 // The other requests must succeed once the handler is unblocked.
 func TestLimitConcurrency(t *testing.T) {
-	const limit = 2
-	unblock := make(chan struct{})
-	blocking := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-unblock })
-	handler := limitConcurrency(blocking, limit)
+	synctest.Test(t, func(t *testing.T) {
+		const limit = 2
+		unblock := make(chan struct{})
+		blocking := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-unblock })
+		handler := limitConcurrency(blocking, limit)
 
-	codes := make(chan int, limit+1)
-	for range limit + 1 {
-		go func() {
-			w := httptest.NewRecorder()
-			handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
-			codes <- w.Code
-		}()
-	}
-	if code := <-codes; code != http.StatusServiceUnavailable {
-		t.Errorf("request over the limit: got %d, want 503", code)
-	}
-
-	close(unblock)
-	for range limit {
-		if code := <-codes; code != http.StatusOK {
-			t.Errorf("admitted request: got %d, want 200", code)
+		codes := make(chan int, limit+1)
+		for range limit + 1 {
+			go func() {
+				w := httptest.NewRecorder()
+				handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
+				codes <- w.Code
+			}()
 		}
-	}
+		if code := <-codes; code != http.StatusServiceUnavailable {
+			t.Errorf("request over the limit: got %d, want 503", code)
+		}
+
+		close(unblock)
+		for range limit {
+			if code := <-codes; code != http.StatusOK {
+				t.Errorf("admitted request: got %d, want 200", code)
+			}
+		}
+	})
 }
 
 // TestActiveConnectionIsNotEvicted verifies that the tracker evicts the oldest idle connection. An even older

@@ -7,13 +7,16 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -314,14 +317,63 @@ func TestListenReleasesAddressesOnError(t *testing.T) {
 	listener.Close()
 }
 
+// pipeListener is an in-memory listener, for tests in virtual time.
+type pipeListener struct {
+	conns  chan net.Conn
+	closed chan struct{}
+}
+
+func (l pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
+
+func (l pipeListener) Close() error {
+	close(l.closed)
+	return nil
+}
+
+func (l pipeListener) Accept() (net.Conn, error) {
+	select {
+	case conn := <-l.conns:
+		return conn, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+// newPipeServers returns one server for handler on a pipeListener. get requests a path from it, and returns the status
+// and body of the response, or "aborted" if there is none.
+func newPipeServers(handler http.Handler) (servers *Servers, get func(path string) string) {
+	listener := pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
+	dial := func(context.Context, string, string) (net.Conn, error) {
+		client, server := net.Pipe()
+		select {
+		case listener.conns <- server:
+			return client, nil
+		case <-listener.closed:
+			return nil, net.ErrClosed
+		}
+	}
+	client := &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+	get = func(path string) string {
+		response, err := client.Get("http://localhost" + path)
+		if err != nil {
+			return "aborted"
+		}
+		defer response.Body.Close()
+		body, _ := io.ReadAll(response.Body)
+		return response.Status + ": " + string(body)
+	}
+	return &Servers{servers: []*httpServer{{listener: listener, server: newLimitedServer(handler, zap.NewNop())}}}, get
+}
+
 // TestHTTPRejectsLargeHeaders verifies that a request line far above maxHeaderBytes gets a 431.
 func TestHTTPRejectsLargeHeaders(t *testing.T) {
-	f := newHTTPFixture(t, withoutProfiling)
-	path := "/debug/decisions?key=" + strings.Repeat("x", 64<<10)
-	code, _, _ := f.doRequest("GET", f.debug, path, "")
-	if code != http.StatusRequestHeaderFieldsTooLarge {
-		t.Errorf("got %d, want %d", code, http.StatusRequestHeaderFieldsTooLarge)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		servers, get := newPipeServers(http.NotFoundHandler())
+		runServers(t, servers)
+		if got := get("/?key=" + strings.Repeat("x", 64<<10)); !strings.HasPrefix(got, "431 ") {
+			t.Errorf("got %q, want a 431", got)
+		}
+	})
 }
 
 // TestHTTPTimeouts verifies that both servers set all timeouts and the limit on the size of headers.
@@ -338,73 +390,31 @@ func TestHTTPTimeouts(t *testing.T) {
 	}
 }
 
-// TestRunShutsDownGracefully verifies that a shutdown lets a slow request finish, aborts an endless request, and leaves
-// the port closed.
+// TestRunShutsDownGracefully verifies that a shutdown lets a slow request finish, aborts an endless request, and closes
+// the listener.
 func TestRunShutsDownGracefully(t *testing.T) {
-	started := make(chan struct{}, 2)
-	finishSlow := make(chan struct{})
-	mux := http.NewServeMux()
-	mux.HandleFunc("/endless", func(_ http.ResponseWriter, r *http.Request) {
-		started <- struct{}{}
-		<-r.Context().Done()
+	framework.UseProductionDeadlines(t)
+	synctest.Test(t, func(t *testing.T) {
+		mux := http.NewServeMux()
+		mux.HandleFunc("/endless", func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		mux.HandleFunc("/slow", func(w http.ResponseWriter, _ *http.Request) {
+			time.Sleep(shutdownTimeout / 2)
+			fmt.Fprint(w, "done")
+		})
+		servers, get := newPipeServers(mux)
+
+		var requests sync.WaitGroup
+		requests.Go(func() { framework.Equal(t, get("/endless"), "aborted") })
+		requests.Go(func() { framework.Equal(t, get("/slow"), "200 OK: done") })
+		const uptime = time.Millisecond // the shutdown starts with both requests in flight
+		ctx, cancel := context.WithTimeout(t.Context(), uptime)
+		defer cancel()
+		start := time.Now()
+		framework.Equal(t, servers.Run(ctx), nil)
+		requests.Wait()
+		framework.Equal(t, time.Since(start), uptime+shutdownTimeout)
+		framework.Equal(t, get("/slow"), "aborted")
 	})
-	mux.HandleFunc("/slow", func(w http.ResponseWriter, _ *http.Request) {
-		started <- struct{}{}
-		<-finishSlow
-		fmt.Fprint(w, "done")
-	})
-
-	servers := &Servers{}
-	address := apiserver.LoopbackIP() + ":9810" // not reused by another process after shutdown
-	opts := newOptions(config.HTTP{}, newEmptyView("n1"))
-	if err := servers.listen("http.debugAddress", address, mux, opts, isNotLoopback); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- servers.Run(ctx) }()
-
-	// Shut down with two requests in flight. One finishes during the shutdown, and the other never does.
-	baseURL := "http://" + address
-	endless := getInBackground(baseURL + "/endless")
-	<-started
-	slow := getInBackground(baseURL + "/slow")
-	<-started
-	canceled := time.Now()
-	cancel()
-	close(finishSlow)
-
-	if got := <-slow; got != "done" {
-		t.Errorf("slow request: got %q, want done", got)
-	}
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
-	if got := <-endless; got != "aborted" {
-		t.Errorf("endless request: got %q, want aborted", got)
-	}
-	if took := time.Since(canceled); took > 10*time.Second {
-		t.Errorf("shutdown took %s, want at most 10s", took)
-	}
-	if _, err := http.Get(baseURL + "/slow"); err == nil {
-		t.Error("a request succeeded after shutdown")
-	}
-}
-
-// getInBackground sends a GET. The returned channel receives the response body, or "aborted" if there is no response.
-func getInBackground(url string) <-chan string {
-	result := make(chan string, 1)
-	go func() {
-		response, err := http.Get(url)
-		if err != nil {
-			result <- "aborted"
-			return
-		}
-		defer response.Body.Close()
-		body, _ := io.ReadAll(response.Body)
-		result <- string(body)
-	}()
-	return result
 }
 
 // TestRunStopsIfOneServerFails closes the listener of the metrics server. Run must return an error that names the

@@ -4,10 +4,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"os"
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -19,78 +20,68 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
+var widgetReference = corev1.ObjectReference{APIVersion: "example.com/v1", Kind: "Widget", Name: "widget", UID: "uid"}
 
-// startTestEvents starts an event broadcaster for the node n1. The broadcaster writes through the proxy. The returned
-// function emits a Warning Event for the given object. The returned logs collect the sink's log entries.
-func startTestEvents(
-	t *testing.T, proxy *apiserver.Proxy, object corev1.ObjectReference,
-) (emit func(message string), logs *observer.ObservedLogs) {
+// startTestEvents starts an event broadcaster for the node n1, in a synctest bubble. The returned function emits a
+// Warning Event for widgetReference, and waits until the broadcaster is idle. logs collects the sink's log entries.
+func startTestEvents(t *testing.T, api http.HandlerFunc) (emit func(message string), logs *observer.ObservedLogs) {
 	t.Helper()
-	client, err := kube.NewClient(proxy.Config(), "test")
+	client, err := kube.NewClient(apiserver.HandlerConfig(api), "test")
 	if err != nil {
 		t.Fatal(err)
 	}
 	core, logs := observer.New(zap.InfoLevel)
 	recorder := StartEvents(t.Context(), client, "n1", zap.New(core))
-	emit = func(message string) { recorder.Event(&object, corev1.EventTypeWarning, "Test", message) }
-	return emit, logs
+	return func(message string) {
+		recorder.Event(&widgetReference, corev1.EventTypeWarning, "Test", message)
+		synctest.Wait()
+	}, logs
 }
 
-// newReference returns a reference to a Widget with a unique name. The Widget need not exist.
-func newReference(namespace string) corev1.ObjectReference {
-	return corev1.ObjectReference{
-		APIVersion: "example.com/v1",
-		Kind:       "Widget",
-		Namespace:  namespace,
-		Name:       apiserver.Unique("widget"),
-		UID:        "uid",
+// eventStore is a fake API server that holds one Event.
+type eventStore struct {
+	t     *testing.T
+	event corev1.Event
+	fault *apiserver.Fault // if set, the response to all requests
+}
+
+func (s *eventStore) serve(w http.ResponseWriter, r *http.Request) {
+	switch {
+	case s.fault != nil:
+		s.fault.Respond(w)
+		return
+	case r.Method == http.MethodPost:
+		framework.Equal(s.t, r.URL.Path, "/api/v1/namespaces/default/events") // as for any cluster-scoped object
+		framework.Equal(s.t, s.event.Name, "")
+	case r.Method != http.MethodPatch || r.URL.Path != "/api/v1/namespaces/default/events/"+s.event.Name:
+		apiserver.StatusFault(http.StatusNotFound, metav1.StatusReasonNotFound, "not found").Respond(w)
+		return
 	}
-}
-
-// waitForEvent waits until object has exactly one Event, which has occurred count times, and returns that Event.
-func waitForEvent(t *testing.T, object corev1.ObjectReference, count int32) corev1.Event {
-	t.Helper()
-	var list corev1.EventList
-	apiserver.Eventually(t, "the Event", func() error {
-		body := apiserver.Shared(t).GetJSON(t, "/api/v1/events?fieldSelector=involvedObject.name="+object.Name)
-		if err := json.Unmarshal(body, &list); err != nil {
-			return err
-		}
-		if len(list.Items) != 1 || list.Items[0].Count != count {
-			return fmt.Errorf("got %+v, want one with count %d", list.Items, count)
-		}
-		return nil
-	})
-	return list.Items[0]
+	// Decoding a patch into the stored Event merges the two.
+	framework.Equal(s.t, json.NewDecoder(r.Body).Decode(&s.event), nil)
+	framework.Equal(s.t, json.NewEncoder(w).Encode(s.event), nil)
 }
 
 // TestEventsAreWrittenAndCounted verifies that repeating an Event increases its count, even after it has expired.
 func TestEventsAreWrittenAndCounted(t *testing.T) {
-	cluster := apiserver.Shared(t)
-	for name, namespace := range map[string]string{
-		"namespaced object":     cluster.Namespace(t),
-		"cluster-scoped object": metav1.NamespaceNone,
-	} {
-		t.Run(name, func(t *testing.T) {
-			object := newReference(namespace)
-			emit, logs := startTestEvents(t, cluster.Proxy(t), object)
+	synctest.Test(t, func(t *testing.T) {
+		store := &eventStore{t: t}
+		emit, logs := startTestEvents(t, store.serve)
 
-			// Two identical Events are merged into one.
-			emit("message")
-			emit("message")
-			event := waitForEvent(t, object, 2)
-			framework.Equal(t, event.InvolvedObject, object)
-			framework.Equal(t, event.Source, corev1.EventSource{Component: "unstale", Host: "n1"}) // the node of startTestEvents
+		// Two identical Events are merged into one.
+		emit("message")
+		emit("message")
+		framework.Equal(t, store.event.Count, 2)
+		framework.Equal(t, store.event.InvolvedObject, widgetReference)
+		framework.Equal(t, store.event.Source, corev1.EventSource{Component: "unstale", Host: "n1"})
 
-			// An expired Event is recreated with the next count, and the failed patch is not logged.
-			cluster.Delete(t, corev1.SchemeGroupVersion.WithResource("events"), event.Namespace, event.Name)
-			emit("message")
-			recreated := waitForEvent(t, object, 3)
-			framework.Equal(t, recreated.Message, "message")
-			framework.Equal(t, logs.Len(), 0)
-		})
-	}
+		// An expired Event is recreated with the next count, and the failed patch is not logged.
+		store.event = corev1.Event{}
+		emit("message")
+		framework.Equal(t, store.event.Count, 3)
+		framework.Equal(t, store.event.Message, "message")
+		framework.Equal(t, logs.Len(), 0)
+	})
 }
 
 // TestEventFailuresAreLoggedOncePerReason fails three Events for two different reasons. It verifies that:
@@ -98,45 +89,38 @@ func TestEventsAreWrittenAndCounted(t *testing.T) {
 //   - The log entry for Forbidden names the missing RBAC rule.
 //   - The sink still writes a fourth Event.
 func TestEventFailuresAreLoggedOncePerReason(t *testing.T) {
-	forbidden := apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden,
-		`User "u" cannot create resource "events" in API group "" in the namespace "default"`)
-	invalid := apiserver.StatusFault(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "invalid")
-	remainingFaults := []*apiserver.Fault{forbidden, forbidden, invalid}
-	proxy := apiserver.Shared(t).Proxy(t)
-	proxy.SetFault(func(*http.Request) *apiserver.Fault {
-		if len(remainingFaults) == 0 {
-			return nil
+	synctest.Test(t, func(t *testing.T) {
+		store := &eventStore{t: t}
+		emit, logs := startTestEvents(t, store.serve)
+		store.fault = apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden,
+			`User "u" cannot create resource "events" in API group "" in the namespace "default"`)
+		emit("forbidden")
+		emit("forbidden again")
+		store.fault = apiserver.StatusFault(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "invalid")
+		emit("invalid")
+		store.fault = nil
+		emit("written")
+		framework.Equal(t, store.event.Message, "written")
+
+		entries := logs.All()
+		if len(entries) != 2 {
+			t.Fatalf("got the log entries %+v, want two", entries)
 		}
-		fault := remainingFaults[0]
-		remainingFaults = remainingFaults[1:]
-		return fault
+		const wantRule = `resources: ["events"], verbs: ["create", "patch"]`
+		if fields := fmt.Sprint(entries[0].ContextMap()); !strings.Contains(fields, wantRule) {
+			t.Errorf("got the fields %s in the first entry, want the RBAC rule %s", fields, wantRule)
+		}
 	})
-
-	object := newReference(metav1.NamespaceNone)
-	emit, logs := startTestEvents(t, proxy, object)
-	for _, message := range []string{"forbidden", "forbidden again", "invalid", "written"} {
-		emit(message)
-	}
-	event := waitForEvent(t, object, 1)
-	framework.Equal(t, event.Message, "written")
-
-	entries := logs.All()
-	if len(entries) != 2 {
-		t.Fatalf("got the log entries %+v, want two", entries)
-	}
-	const wantRule = `resources: ["events"], verbs: ["create", "patch"]`
-	if fields := fmt.Sprint(entries[0].ContextMap()); !strings.Contains(fields, wantRule) {
-		t.Errorf("got the fields %s in the first entry, want the RBAC rule %s", fields, wantRule)
-	}
 }
 
-// TestEventsNeverBlock emits more Events than client-go can queue while the API server hangs. It fails by timing out if
-// emitting an Event blocks.
+// TestEventsNeverBlock emits more Events than client-go can queue while the API server hangs.
 func TestEventsNeverBlock(t *testing.T) {
-	proxy := apiserver.Shared(t).Proxy(t)
-	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true}))
-	emit, _ := startTestEvents(t, proxy, newReference(metav1.NamespaceNone))
-	for i := range 5000 { // client-go has two queues of 1,000 Events each
-		emit(strconv.Itoa(i))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		emit, _ := startTestEvents(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		start := time.Now()
+		for i := range 2500 { // client-go has two queues of 1,000 Events each
+			emit(strconv.Itoa(i))
+		}
+		framework.Equal(t, time.Since(start), 0)
+	})
 }

@@ -58,7 +58,7 @@ func New(endpoint string) (*Client, error) {
 	conn, err := grpc.NewClient("unix:"+path,
 		grpc.WithTransportCredentials(insecure.NewCredentials()), // local Unix socket
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes)),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoffConfig, MinConnectTimeout: requestTimeout}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoffConfig, MinConnectTimeout: deadline.Of(requestTimeout)}),
 	)
 	if err != nil {
 		return nil, fmt.Errorf("create client for container runtime at %s: %w", endpoint, err)

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -17,7 +16,13 @@ import (
 	cri "k8s.io/cri-api/pkg/apis/runtime/v1"
 
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/test/framework"
 )
+
+func TestMain(m *testing.M) {
+	framework.ExtendDeadlines()
+	m.Run()
+}
 
 // fakeCRI is an in-memory CRI runtime service.
 type fakeCRI struct {
@@ -362,7 +367,7 @@ func TestCRIReconnects(t *testing.T) {
 
 	// Restart the runtime, and retry until the client has reconnected.
 	f.serve(t, socket)
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), framework.Timeout)
 	defer cancel()
 	for {
 		_, err := c.Sandboxes(ctx)

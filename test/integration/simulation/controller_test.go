@@ -1,0 +1,141 @@
+//go:build !race
+
+package simulation
+
+import (
+	"context"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/rest"
+
+	"github.com/unstale/unstale/agent/controller"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/framework"
+)
+
+// runController runs a Controller for the entries of all widgets. It first creates the Node "live".
+func (s *apiServer) runController(api *rest.Config, opts controller.Options, target status.Target) (stop func()) {
+	s.createNode("live")
+	client, err := kube.NewClient(api, "test")
+	if err != nil {
+		s.Fatal(err)
+	}
+	target.Resource = widgetResource
+	target.Paths = []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}}
+	target.GracePeriod = gracePeriod
+	c, err := controller.New(client, opts, target)
+	if err != nil {
+		s.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(s.Context())
+	go c.Run(ctx)
+	return stop
+}
+
+// TestControllerWithZeroOptions verifies that a Controller with default options removes only the entry of a deleted Node.
+func TestControllerWithZeroOptions(t *testing.T) {
+	withAPIServer(t, func(s *apiServer) {
+		s.createWidget("shared").Status.Nodes = map[string]int{"live": 1, "deleted": 1}
+		conn := &connection{server: s}
+		stop := s.runController(conn.config(), controller.Options{}, status.Target{Mode: status.Enforce, Trusted: true})
+		defer stop()
+
+		s.advance(2 * gracePeriod)
+		framework.Equal(s, sortedKeys(s.widgets["shared"].Status.Nodes), []string{"live"})
+	})
+}
+
+// TestUnsetModeNeverWrites verifies that a target without a mode keeps a stale entry, even after the grace period.
+func TestUnsetModeNeverWrites(t *testing.T) {
+	withAPIServer(t, func(s *apiServer) {
+		s.createWidget("shared").Status.Nodes = map[string]int{"live": 1, "deleted": 1}
+		var expired atomic.Int64
+		opts := controller.Options{
+			OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
+				expired.Add(int64(result.Report.Count(verdict.Remove)))
+			},
+		}
+		conn := &connection{server: s}
+		stop := s.runController(conn.config(), opts, status.Target{Trusted: true})
+		defer stop()
+
+		s.advance(10 * gracePeriod)
+		if expired.Load() == 0 {
+			s.Error("no entry has expired")
+		}
+		framework.Equal(s, s.requests["patch widgets"], 0)
+	})
+}
+
+// TestNonOwnerRecordsDeletedNodes verifies that a Controller records the name of a deleted Node even if the Controller
+// owns nothing. An untrusted target needs that record: an owner can fail together with its Node, and the next owner may
+// never have seen that Node.
+func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
+	withAPIServer(t, func(s *apiServer) {
+		history := &sweep.History{}
+		opts := controller.Options{
+			Sweep: sweep.Options{History: history},
+			Owns:  func(*status.Target, types.NamespacedName) bool { return false },
+		}
+		conn := &connection{server: s}
+		stop := s.runController(conn.config(), opts, status.Target{Mode: status.Enforce})
+		defer stop()
+		s.advance(time.Second)
+
+		s.createNode("short-lived")
+		s.deleteNode("short-lived")
+		s.advance(time.Second)
+		records, _ := history.Merge(nil, time.Now()) // merging nothing returns the current records
+		if len(records) != 1 || records[0].Name != "short-lived" || !records[0].Known {
+			s.Errorf("got the records %v, want only short-lived, as a known name", records)
+		}
+	})
+}
+
+// TestOverloadedServerGetsFewerWrites verifies that workers pause after a timeout. The API server completes a patch
+// only if no other patch overlaps it. The Controller must still remove all stale entries.
+func TestOverloadedServerGetsFewerWrites(t *testing.T) {
+	withAPIServer(t, func(s *apiServer) {
+		for _, name := range numbered("widget", 8) { // two for each worker
+			s.createWidget(name).Status.Nodes = map[string]int{"live": 1, "deleted": 1}
+		}
+		conn := &connection{server: s}
+		api := conn.config()
+		api.Transport = &overloadedTransport{next: conn}
+		opts := controller.Options{ResyncInterval: time.Second}
+		stop := s.runController(api, opts, status.Target{Mode: status.Enforce, Trusted: true})
+		defer stop()
+
+		s.advance(gracePeriod + time.Minute)
+		for _, w := range s.widgets {
+			framework.Equal(s, sortedKeys(w.Status.Nodes), []string{"live"})
+		}
+	})
+}
+
+// overloadedTransport delays each patch. If another patch is then in flight, the patch hangs until it is canceled.
+type overloadedTransport struct {
+	next    http.RoundTripper
+	patches atomic.Int64 // in flight
+}
+
+func (o *overloadedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	if req.Method == http.MethodPatch {
+		o.patches.Add(1)
+		defer o.patches.Add(-1)
+		time.Sleep(200 * time.Millisecond)
+		if o.patches.Load() > 1 {
+			<-req.Context().Done()
+			return nil, req.Context().Err()
+		}
+	}
+	return o.next.RoundTrip(req)
+}
