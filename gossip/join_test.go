@@ -136,7 +136,9 @@ func TestRejoinAfterPartition(t *testing.T) {
 		time.Sleep(time.Minute)
 		f.net.Heal()
 
-		// One rejoin from b to d reconnects all four members.
+		// One rejoin from b to d reconnects all four members, even if no gossip happens to cross between the sides.
+		isLeft := func(ip netip.Addr) bool { return ip == a.Address().Addr() || ip == b.Address().Addr() }
+		f.setDrop(func(network string, from, to netip.Addr) bool { return network == "udp" && isLeft(from) != isLeft(to) })
 		f.setPeers([]string{d.Address().String()})
 		b.rejoin(t.Context())
 		waitForMembers(t, "a b c d", a, b, c, d)
