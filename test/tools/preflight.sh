@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the prerequisites of a build or test run before it starts:
 #
-#   preflight.sh [go] [cc] [make] [promtool] [chromium] [ipset] [iptables] [containerd] [ip] [root] [wine] [buildah]
+#   preflight.sh [go] [cc] [make] [promtool] [chromium] [ipset] [iptables] [containerd] [ip] [root] [wine] [buildah] [bpftool]
 #
 # As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
@@ -84,6 +84,11 @@ need_wine() {
 
 need_buildah() {
 	command -v buildah >/dev/null || missing="$missing buildah"
+}
+
+# The BPF benchmarks use it as a baseline.
+need_bpftool() {
+	command -v bpftool >/dev/null || missing="$missing bpftool"
 }
 
 need_make() {

@@ -23,7 +23,7 @@ import (
 )
 
 // EnterNetNS moves the calling goroutine into a new network namespace. Other goroutines do not inherit it.
-func EnterNetNS(t *testing.T) {
+func EnterNetNS(t testing.TB) {
 	t.Helper()
 	runtime.LockOSThread() // never unlocked, so the thread and namespace are destroyed when the goroutine exits
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
