@@ -63,8 +63,8 @@ const (
 	maxJoinPeers = 3
 	// initialJoinBackoff is the delay after the first failed join. It doubles up to RejoinInterval.
 	initialJoinBackoff = time.Second
-	// refuteDelay is the time allowed for one side of a partition to refute its dead state. In the benchmark, a
-	// broadcast reached 99% of 1,000 members in 0.9 s.
+	// refuteDelay is the time allowed for one side of a partition to refute its dead state. A broadcast takes
+	// about a second.
 	refuteDelay = 2 * time.Second
 	// peersTimeout limits Config.Peers and the DNS lookups of its result.
 	peersTimeout = 10 * time.Second

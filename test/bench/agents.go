@@ -24,101 +24,57 @@ const (
 	gossipPort   = 7947
 )
 
-const (
-	// policyTarget is the name of the entries target in the agent configuration.
-	policyTarget = "nri-topology-aware"
-	// gossipSeeds is the number of static peers. Agents discover the remaining members through gossip.
-	gossipSeeds = 5
-)
+// policyTarget is the name of the entries target in the agent configuration.
+const policyTarget = "nri-topology-aware"
 
-// agentOptions configures a group of agent processes.
-type agentOptions struct {
-	seeds  int            // the first agents serve as static peers
-	fields map[string]any // top-level configuration fields, which replace those of agentOptions.config
-}
+// startAgents starts an agent process for each node, without waiting for readiness. fields holds top-level fields of
+// the configuration.
+func (r *runner) startAgents(ctx context.Context, c *cluster, nodes []string, fields map[string]any) (daemonGroup, error) {
+	dir, err := os.MkdirTemp(r.tempDir, "agents-")
+	if err != nil {
+		return nil, err
+	}
+	keyFile := filepath.Join(dir, "gossip-key")
+	if err := os.WriteFile(keyFile, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
+		return nil, err
+	}
+	var peers []string // agents discover the remaining members through gossip
+	for i := range min(len(nodes), 5) {
+		peers = append(peers, fmt.Sprintf("%s:%d", gossipIP(i), gossipPort))
+	}
 
-// config returns the configuration of the agent with index i. The SweepReport and the HTTP servers are off by default.
-func (o agentOptions) config(i int, keyFile string) map[string]any {
-	gossipConfig := map[string]any{"bindAddress": gossipIP(i), "port": gossipPort, "keyFile": keyFile}
-	// Every agent joins the gossip cluster through the first o.seeds agents.
-	if o.seeds > 0 {
-		var peers []string
-		for seed := range o.seeds {
-			peers = append(peers, fmt.Sprintf("%s:%d", gossipIP(seed), gossipPort))
+	return startForEachNode(nodes, func(i int, node string) (*daemon, error) {
+		config := map[string]any{
+			"apiVersion": "unstale.dev/v1alpha1",
+			"kind":       "AgentConfiguration",
+			"gossip":     map[string]any{"bindAddress": gossipIP(i), "port": gossipPort, "keyFile": keyFile, "peers": peers},
+			"http":       map[string]any{"debugAddress": "", "metricsAddress": ""},
 		}
-		gossipConfig["peers"] = peers
-	}
-
-	config := map[string]any{
-		"gossip": gossipConfig,
-		"http":   map[string]any{"debugAddress": "", "metricsAddress": ""},
-		"report": map[string]any{"name": ""},
-	}
-	maps.Copy(config, o.fields)
-	return config
+		maps.Copy(config, fields)
+		data, err := json.Marshal(config)
+		if err != nil {
+			return nil, err
+		}
+		configFile := filepath.Join(dir, node+".yaml")
+		if err := os.WriteFile(configFile, data, 0o600); err != nil {
+			return nil, err
+		}
+		return r.startDaemon(ctx, node, r.unstale, "agent", "--config", configFile, "--node", node, "--kubeconfig", c.server.Kubeconfig)
+	})
 }
 
 // gossipIP returns the loopback IP of agent i. Its middle bytes are the low 16 bits of this process's PID, so that
 // concurrent invocations of the command do not bind the same addresses.
 func gossipIP(i int) string {
 	pid := os.Getpid()
-	return fmt.Sprintf("127.%d.%d.%d", byte(pid>>8), byte(pid), i+1) // the last byte counts from 1
+	return fmt.Sprintf("127.%d.%d.%d", byte(pid>>8), byte(pid), i+1)
 }
 
-// writeConfig writes an AgentConfiguration with the given top-level fields, as JSON.
-func writeConfig(path string, fields map[string]any) error {
-	config := map[string]any{"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration"}
-	maps.Copy(config, fields)
-	data, err := json.Marshal(config)
-	if err != nil {
-		return fmt.Errorf("encode the configuration: %w", err)
-	}
-	return os.WriteFile(path, data, 0o600)
-}
-
-// startAgents starts an agent process for each node, without waiting for readiness.
-func (r *runner) startAgents(ctx context.Context, kubeconfig string, nodes []string, opts agentOptions) (daemonGroup, error) {
-	dir, err := os.MkdirTemp(r.tempDir, "agents-")
-	if err != nil {
-		return nil, err
-	}
-	keyFile := filepath.Join(dir, "gossip-key")
-	key := gossip.GenerateKey() + "\n"
-	if err := os.WriteFile(keyFile, []byte(key), 0o600); err != nil {
-		return nil, err
-	}
-
-	return startForEachNode(nodes, func(i int, node string) (*daemon, error) {
-		configFile := filepath.Join(dir, node+".yaml")
-		if err := writeConfig(configFile, opts.config(i, keyFile)); err != nil {
-			return nil, err
-		}
-		return r.startDaemon(ctx, node, r.unstale, "agent", "--config", configFile, "--node", node, "--kubeconfig", kubeconfig)
-	})
-}
-
-// candidateOptions configures the baseline that uses Lease-based leader election. See baselines/candidate.
-type candidateOptions struct {
-	lease       string // name of the Lease
-	policy      string // name of the policy that the leader cleans up; empty for none
-	gracePeriod time.Duration
-}
-
-// startCandidates starts a process for each node. The processes compete for a Lease. startCandidates does not wait for
-// a leader.
-func (r *runner) startCandidates(ctx context.Context, kubeconfig string, nodes []string, opts candidateOptions) (daemonGroup, error) {
-	binary, err := r.buildBinary(ctx, candidatePackage)
-	if err != nil {
-		return nil, err
-	}
+// startCandidates starts the binary of baselines/candidate for each node, without waiting for a leader.
+func (r *runner) startCandidates(ctx context.Context, c *cluster, binary string, nodes []string, flags ...string) (daemonGroup, error) {
 	return startForEachNode(nodes, func(_ int, node string) (*daemon, error) {
-		return r.startDaemon(ctx, node, binary,
-			"-kubeconfig", kubeconfig,
-			"-identity", node,
-			"-namespace", namespace,
-			"-lease", opts.lease,
-			"-policy", opts.policy,
-			"-grace-period", opts.gracePeriod.String())
+		args := append([]string{"-kubeconfig", c.server.Kubeconfig, "-identity", node, "-namespace", namespace}, flags...)
+		return r.startDaemon(ctx, node, binary, args...)
 	})
 }
 
@@ -143,37 +99,28 @@ type entriesOptions struct {
 	gracePeriod   time.Duration
 	sweepInterval time.Duration // defaults to 5 minutes, as in the agent
 	report        string        // name of the SweepReport, if any
+	clearOnStop   bool
 }
 
-// agentOptions applies the defaults and converts the options to fields of the agent configuration.
-func (o entriesOptions) agentOptions() agentOptions {
+// config returns top-level fields of the agent configuration.
+func (o entriesOptions) config() map[string]any {
 	resource := cmp.Or(o.resource, apiserver.TopologyAwarePolicies)
-	sweepInterval := cmp.Or(o.sweepInterval, 5*time.Minute)
-	return agentOptions{
-		seeds: gossipSeeds,
-		fields: map[string]any{
-			"mode":          "Enforce",
-			"gracePeriod":   o.gracePeriod.String(),
-			"sweepInterval": sweepInterval.String(),
-			"report":        map[string]any{"name": o.report},
-			"entries":       []any{newEntriesTarget(resource, o.names)},
-		},
-	}
-}
-
-// newEntriesTarget returns the configuration of a target that removes stale keys from status.nodes of the named objects
-// in the benchmark namespace. Without names, it covers all objects of the resource in that namespace. The target is
-// trusted, so that a key is removed even if no agent has ever seen a Node of that name.
-func newEntriesTarget(resource schema.GroupVersionResource, names []string) map[string]any {
 	target := map[string]any{
-		"name":      policyTarget,
-		"namespace": namespace,
-		"trusted":   true,
-		"resource":  map[string]any{"group": resource.Group, "version": resource.Version, "resource": resource.Resource},
-		"paths":     []any{map[string]any{"path": "status.nodes"}},
+		"name":        policyTarget,
+		"namespace":   namespace,
+		"trusted":     true, // remove a key even if no agent has ever seen its Node
+		"clearOnStop": o.clearOnStop,
+		"resource":    map[string]any{"group": resource.Group, "version": resource.Version, "resource": resource.Resource},
+		"paths":       []any{map[string]any{"path": "status.nodes"}},
 	}
-	if len(names) > 0 {
-		target["names"] = names
+	if len(o.names) > 0 {
+		target["names"] = o.names
 	}
-	return target
+	return map[string]any{
+		"mode":          "Enforce",
+		"gracePeriod":   o.gracePeriod.String(),
+		"sweepInterval": cmp.Or(o.sweepInterval, 5*time.Minute).String(),
+		"report":        map[string]any{"name": o.report},
+		"entries":       []any{target},
+	}
 }

@@ -6,17 +6,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"time"
-)
-
-const (
-	electionTimeout = 2 * time.Minute
-	// statusPollInterval is how often the state of agents is checked while no latency is being measured.
-	statusPollInterval = 200 * time.Millisecond
 )
 
 // daemon is a child process that runs until it is killed.
@@ -56,36 +49,35 @@ func (r *runner) startDaemon(ctx context.Context, name, binary string, args ...s
 	return d, nil
 }
 
-func (d *daemon) pid() int { return d.cmd.Process.Pid }
-
-// kill sends SIGKILL and waits for the process to exit. It may be called more than once.
-func (d *daemon) kill() {
-	d.cmd.Process.Kill()
-	<-d.exited
+// newIsolatedCommand returns a command with dir as its working and home directory, so that it ignores the user's
+// kubeconfig and caches.
+func newIsolatedCommand(ctx context.Context, dir, binary string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, binary, args...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "HOME="+dir, "KUBECONFIG=")
+	return cmd
 }
+
+func (d *daemon) pid() int { return d.cmd.Process.Pid }
 
 // checkRunning returns an error with the end of the log if the process has exited.
 func (d *daemon) checkRunning() error {
 	select {
 	case <-d.exited:
-		return fmt.Errorf("%s exited (%s); log: %s", d.name, d.cmd.ProcessState, readTail(d.logFile))
+		log, _ := os.ReadFile(d.logFile)
+		return fmt.Errorf("%s exited (%s); log: %s", d.name, d.cmd.ProcessState, log[max(0, len(log)-1000):])
 	default:
 		return nil
 	}
 }
 
 // isOwner reports whether the daemon is currently elected to clean up any resources, according to its log.
-func (d *daemon) isOwner() (bool, error) {
+func (d *daemon) isOwner() (isOwner bool, err error) {
 	log, err := os.Open(d.logFile)
 	if err != nil {
 		return false, err
 	}
 	defer log.Close()
-	return parseOwnership(log)
-}
-
-// parseOwnership reports whether the last "ownership changed" message in a JSON log has a nonzero resource count.
-func parseOwnership(log io.Reader) (isOwner bool, err error) {
 	scanner := bufio.NewScanner(log)
 	scanner.Buffer(nil, 1<<20) // a log line can contain a whole removed entry
 	for scanner.Scan() {
@@ -151,7 +143,7 @@ func (g daemonGroup) findOwner() (*daemon, error) {
 func (g daemonGroup) waitForOwner(ctx context.Context, stableFor time.Duration) (*daemon, error) {
 	var owner *daemon
 	ownerSince := time.Now()
-	err := pollUntil(ctx, "there is exactly one owner", electionTimeout, statusPollInterval, func() (bool, error) {
+	err := pollUntil(ctx, "there is exactly one owner", readyTimeout, statusPollInterval, func() (bool, error) {
 		current, err := g.findOwner()
 		// Start over whenever the owner changes, and for as long as there is no single owner.
 		if current == nil || current != owner {
@@ -163,30 +155,10 @@ func (g daemonGroup) waitForOwner(ctx context.Context, stableFor time.Duration) 
 	return owner, err
 }
 
-// maxPeakRSS returns the highest peak RSS of any daemon in bytes, or 0 if the platform does not report it.
+// maxPeakRSS returns the highest peak RSS of any daemon in bytes.
 func (g daemonGroup) maxPeakRSS() (peak int64) {
 	for _, d := range g {
-		peak = max(peak, readPeakRSS(d.pid()))
+		peak = max(peak, readMemory(d.pid(), peakRSS))
 	}
 	return peak
-}
-
-// readUsages returns the cumulative CPU time and the current RSS of each daemon. A usage that cannot be read is zero.
-func (g daemonGroup) readUsages() []usage {
-	usages := make([]usage, len(g))
-	for i, d := range g {
-		usages[i], _ = readUsage(d.pid())
-	}
-	return usages
-}
-
-// medianUsage takes two results of readUsages. It returns the median CPU time that a process used between them, and
-// the median RSS at the second.
-func medianUsage(before, after []usage) usage {
-	var cpu, memory samples
-	for i := range after {
-		cpu = append(cpu, float64(after[i].cpu-before[i].cpu))
-		memory = append(memory, float64(after[i].memory))
-	}
-	return usage{cpu: time.Duration(cpu.median()), memory: int64(memory.median())}
 }

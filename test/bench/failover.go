@@ -3,10 +3,12 @@ package main
 import (
 	"context"
 	"fmt"
+	"log"
 	"math/rand/v2"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"k8s.io/apimachinery/pkg/util/sets"
 )
 
 const (
@@ -29,7 +31,8 @@ var failoverBenchmark = benchmark{
 // measureFailover measures how long a stale key remains after the owner of its policy is killed. The baseline uses
 // Lease-based leader election. Both run concurrently, since they mostly wait.
 func measureFailover(ctx context.Context, r *runner) (err error) {
-	if _, err := r.buildBinary(ctx, candidatePackage); err != nil { // must not overlap a measurement
+	candidate, err := r.buildBaseline(ctx, "candidate")
+	if err != nil {
 		return err
 	}
 	c, err := r.startCluster(ctx)
@@ -44,14 +47,23 @@ func measureFailover(ctx context.Context, r *runner) (err error) {
 
 	times, baseline := make(samples, r.runs), make(samples, r.runs)
 	for run := range r.runs {
-		r.logf("run %d of %d", run+1, r.runs)
+		log.Printf("run %d of %d", run+1, r.runs)
 		group, ctx := errgroup.WithContext(ctx)
 		group.Go(func() (err error) {
-			times[run], err = r.timeAgentFailover(ctx, c, nodes, run)
+			// The name determines which agents become the policy's owner and its successor.
+			policy := fmt.Sprint("policy-", run)
+			opts := entriesOptions{names: []string{policy}, gracePeriod: failoverGracePeriod}
+			times[run], err = c.timeFailover(ctx, policy, nodes, func() (daemonGroup, error) {
+				return r.startAgents(ctx, c, nodes, opts.config())
+			})
 			return err
 		})
 		group.Go(func() (err error) {
-			baseline[run], err = r.timeLeaseFailover(ctx, c, nodes, run)
+			// The killed leader of the previous run still holds its Lease.
+			name := fmt.Sprint("baseline-", run)
+			baseline[run], err = c.timeFailover(ctx, name, nodes, func() (daemonGroup, error) {
+				return r.startCandidates(ctx, c, candidate, nodes, "-lease", name, "-policy", name, "-grace-period", failoverGracePeriod.String())
+			})
 			return err
 		})
 		if err := group.Wait(); err != nil {
@@ -62,25 +74,6 @@ func measureFailover(ctx context.Context, r *runner) (err error) {
 		withBaseline("client-go leader election at its defaults", baseline...).
 		wantRatioAtMost(failoverRatioGoal)
 	return nil
-}
-
-// timeAgentFailover runs timeFailover with an agent on each node. Each run uses a different policy name, because the
-// name determines which agents become the policy's owner and its successor.
-func (r *runner) timeAgentFailover(ctx context.Context, c *cluster, nodes []string, run int) (float64, error) {
-	policy := fmt.Sprint("policy-", run)
-	opts := entriesOptions{names: []string{policy}, gracePeriod: failoverGracePeriod}
-	return c.timeFailover(ctx, policy, nodes, func() (daemonGroup, error) {
-		return r.startAgents(ctx, c.server.Kubeconfig, nodes, opts.agentOptions())
-	})
-}
-
-// timeLeaseFailover runs timeFailover with a Lease candidate on each node. Each run uses a new Lease, because the killed
-// leader of the previous run still holds the old one.
-func (r *runner) timeLeaseFailover(ctx context.Context, c *cluster, nodes []string, run int) (float64, error) {
-	opts := candidateOptions{lease: fmt.Sprint("election-", run), policy: baselinePolicy, gracePeriod: failoverGracePeriod}
-	return c.timeFailover(ctx, baselinePolicy, nodes, func() (daemonGroup, error) {
-		return r.startCandidates(ctx, c.server.Kubeconfig, nodes, opts)
-	})
 }
 
 // timeFailover measures how long a stale key remains after its owner is killed. It creates a policy, and calls the
@@ -104,14 +97,24 @@ func (c *cluster) timeFailover(
 	}
 
 	stale := nodeName(len(nodes)) // the first name that has no Node
-	if err := c.patchPolicyKeys(ctx, policy, benchFieldManager, []string{stale}, newPolicyEntry()); err != nil {
+	if err := c.addPolicyKeys(ctx, policy, stale); err != nil {
 		return 0, err
 	}
 	graceEnd := time.Now().Add(failoverGracePeriod)
-	owner.kill()
-	seconds, err := c.timeKeyRemoval(ctx, policy, stale, graceEnd)
-	if err != nil {
+	daemonGroup{owner}.kill()
+	var keys sets.Set[string]
+	err = pollUntil(ctx, "the stale key is removed from "+policy, 3*time.Minute, 20*time.Millisecond, func() (done bool, err error) {
+		keys, err = c.getPolicyKeys(ctx, policy)
+		return !keys.Has(stale), err
+	})
+	elapsed := time.Since(graceEnd)
+	switch {
+	case err != nil:
 		return 0, err
+	case elapsed < 0:
+		return 0, fmt.Errorf("the stale key was removed from %s %s before the end of its grace period", policy, -elapsed)
+	case !keys.Equal(sets.New(nodes...)):
+		return 0, fmt.Errorf("policy %s has the keys %v, want %v", policy, sets.List(keys), nodes)
 	}
-	return seconds, c.verifyAndDeletePolicy(ctx, policy, nodes)
+	return elapsed.Seconds(), nil
 }

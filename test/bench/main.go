@@ -1,17 +1,15 @@
 // Command bench measures unstale against a real control plane, and compares it with baselines that do the same work in
-// the conventional way. The results are in docs/reference/performance.md.
+// the conventional way. It runs only on Linux. The results are in docs/reference/performance.md.
 //
 //	make bench              run all benchmarks except the slow ones
-//	make bench B=idle,size  run the named benchmarks
-//	make bench ARGS=-list   list the benchmarks
-//	make bench ARGS=-help   list the flags
+//	make bench B=idle,scan  run the named benchmarks
+//	make bench ARGS=-help   list the benchmarks and the flags
 //
 // Each metric is the median of its runs. The metrics are printed as a table and written to bench.json. The exit status
-// is 1 if a benchmark fails or misses a correctness goal, and 2 for a usage error.
+// is 1 if a benchmark fails or misses a correctness goal.
 //
-// Requests are counted in the API server's audit log, or by an HTTP proxy that also counts body bytes. Agents are
-// separate processes, except in the watches, stop and configure benchmarks, which use test/framework/agentfleet.
-// Everything shares one machine, so times depend heavily on its CPUs and load.
+// Requests are counted in the API server's audit log. Everything shares one machine, so times depend heavily on its
+// CPUs and load.
 package main
 
 import (
@@ -19,87 +17,118 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
+	"log"
 	"os"
+	"os/exec"
 	"os/signal"
+	"path/filepath"
+	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 )
 
-// Exit statuses.
-const (
-	exitOK     = 0
-	exitFailed = 1
-	exitUsage  = 2
-)
+type benchmark struct {
+	name        string
+	description string
+	slow        bool // runs only when it is selected by name
+	// run records metrics in the runner. It must stop everything that it starts before it returns.
+	run func(context.Context, *runner) error
+}
 
-// options holds the command-line flags.
-type options struct {
+var benchmarks = []benchmark{
+	scanBenchmark, idleBenchmark, failoverBenchmark, stopBenchmark, resourcesBenchmark, objectsMemoryBenchmark,
+}
+
+// runner holds the state that the benchmarks of one invocation share.
+type runner struct {
 	runs    int
 	scale   int
-	agents  int
-	unstale string
-	output  string
+	unstale string // path of the binary
+	tempDir string // removed on exit
+	metrics []*metric
 }
 
 func main() {
+	r := &runner{unstale: os.Getenv("UNSTALE")}
+	flag.IntVar(&r.runs, "runs", 3, "number of measurements per metric")
+	flag.IntVar(&r.scale, "scale", 1, "divide the size of each benchmark except failover by `N`")
+	flag.Usage = func() {
+		for _, b := range benchmarks {
+			fmt.Fprintf(os.Stderr, "  B=%s\n    \t%s\n", b.name, b.description)
+		}
+		flag.PrintDefaults()
+	}
+	flag.Parse()
+	log.SetFlags(log.Ltime)
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal terminates immediately
-	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
+	names := strings.Fields(strings.ReplaceAll(os.Getenv("B"), ",", " "))
+	if err := r.run(ctx, names); err != nil {
+		log.Fatal(err)
+	}
 }
 
-// run executes the command line and returns the exit status. The arguments after the flags name the benchmarks to run.
-// If there are none, the names come from the environment variable B, which `make bench B=idle,size` sets.
-func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	var opts options
-	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
-	flags.SetOutput(stderr)
-	list := flags.Bool("list", false, "list the benchmarks and exit")
-	flags.IntVar(&opts.runs, "runs", 3, "number of measurements per metric")
-	flags.IntVar(&opts.scale, "scale", 1,
-		"divide the sizes of resources, watches, idle, scan, objects-idle and objects-memory by `N`")
-	flags.IntVar(&opts.agents, "agents", 1000, "number of agents in the stop and configure benchmarks")
-	flags.StringVar(&opts.unstale, "unstale", os.Getenv("UNSTALE"),
-		"`path` of the binary to measure; defaults to $UNSTALE, and is built if empty")
-	flags.StringVar(&opts.output, "o", "", "`path` of the JSON output (default: bench.json in the repository root)")
-
-	err := flags.Parse(args)
-	if errors.Is(err, flag.ErrHelp) {
-		return exitOK
-	}
-	if err != nil {
-		return exitUsage // Parse has already printed the error.
-	}
-	if *list {
-		printBenchmarks(stdout)
-		return exitOK
-	}
-
-	names := flags.Args()
-	if len(names) == 0 {
-		names = strings.Fields(strings.ReplaceAll(os.Getenv("B"), ",", " "))
-	}
-	selected, selectErr := selectBenchmarks(benchmarks, names)
-	if err := errors.Join(selectErr, opts.validate()); err != nil {
-		fmt.Fprintln(stderr, "bench:", err)
-		return exitUsage
-	}
-
-	if err := runBenchmarks(ctx, selected, opts, stdout, stderr); err != nil {
-		fmt.Fprintln(stderr, "bench:", err)
-		return exitFailed
-	}
-	return exitOK
-}
-
-func (o options) validate() error {
+// run runs the named benchmarks. After a failure, the remaining ones still run, and the metrics are still written.
+func (r *runner) run(ctx context.Context, names []string) (err error) {
 	switch {
-	case o.runs < 1:
-		return errors.New("-runs must be at least 1")
-	case o.scale < 1:
-		return errors.New("-scale must be at least 1")
-	case o.agents < 10:
-		return errors.New("-agents must be at least 10")
+	case runtime.GOOS != "linux":
+		return errors.New("the benchmarks run only on Linux")
+	case r.unstale == "":
+		return errors.New("UNSTALE is not set; run the benchmarks with make bench")
+	case r.runs < 1 || r.scale < 1:
+		return errors.New("-runs and -scale must be at least 1")
 	}
-	return nil
+	var selected []benchmark
+	for _, name := range names {
+		i := slices.IndexFunc(benchmarks, func(b benchmark) bool { return b.name == name })
+		if i < 0 {
+			return fmt.Errorf("unknown benchmark %q; ARGS=-help lists the available ones", name)
+		}
+		selected = append(selected, benchmarks[i])
+	}
+	if len(names) == 0 {
+		selected = slices.DeleteFunc(slices.Clone(benchmarks), func(b benchmark) bool { return b.slow })
+	}
+
+	r.tempDir, err = os.MkdirTemp("", "unstale-bench-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(r.tempDir)
+
+	var errs []error
+	for _, b := range selected {
+		log.Printf("%s: %s", b.name, b.description)
+		firstMetric := len(r.metrics)
+		loadBefore := readLoadAverage()
+		if err := b.run(ctx, r); err != nil {
+			if ctx.Err() != nil {
+				return fmt.Errorf("benchmark %s: interrupted", b.name)
+			}
+			log.Printf("%s failed: %v", b.name, err)
+			errs = append(errs, fmt.Errorf("benchmark %s: %w", b.name, err))
+		}
+		fmt.Printf("\n%s: %s\n", b.name, b.description)
+		fmt.Printf("-scale %d, %s, %d CPUs, %s; load average before %s, after %s\n\n",
+			r.scale, runtime.GOARCH, runtime.NumCPU(), runtime.Version(), loadBefore, readLoadAverage())
+		errs = append(errs, printTable(os.Stdout, r.metrics[firstMetric:]))
+	}
+	errs = append(errs, writeJSON("bench.json", r.metrics), checkCorrectness(r.metrics))
+	return errors.Join(errs...)
 }
+
+// buildBaseline builds a program in test/bench/baselines, and returns the binary's path. The program gets the same
+// compiler flags as unstale from the Makefile's environment.
+func (r *runner) buildBaseline(ctx context.Context, name string) (string, error) {
+	binary := filepath.Join(r.tempDir, name)
+	cmd := exec.CommandContext(ctx, "go", "-C", "test/bench/baselines", "build", "-ldflags", "-s -w", "-o", binary, "./"+name)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build %s: %w: %s", name, err, out)
+	}
+	return binary, nil
+}
+
+// scaled divides a size by the -scale flag. The result is at least 1.
+func (r *runner) scaled(n int) int { return max(n/r.scale, 1) }

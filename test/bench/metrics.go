@@ -3,9 +3,10 @@ package main
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"time"
+
+	"k8s.io/apimachinery/pkg/util/sets"
 )
 
 // Goals for the peak RSS of an agent, in bytes.
@@ -30,14 +31,6 @@ func (s samples) median() float64 {
 	return (sorted[middle-1] + sorted[middle]) / 2
 }
 
-// quantile returns the smallest sample that is at least as large as the fraction q of all samples (the nearest-rank
-// method). s must not be empty.
-func (s samples) quantile(q float64) float64 {
-	sorted := slices.Sorted(slices.Values(s))
-	rank := int(math.Ceil(q * float64(len(sorted)))) // counts from 1
-	return sorted[max(0, rank-1)]
-}
-
 // collectSamples extracts one value from each run.
 func collectSamples[T any](runs []T, value func(T) float64) samples {
 	var s samples
@@ -46,8 +39,6 @@ func collectSamples[T any](runs []T, value func(T) float64) samples {
 	}
 	return s
 }
-
-func toMillis(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
 // metric is one row of the results. Its baseline and its goal are optional.
 type metric struct {
@@ -128,4 +119,43 @@ func checkCorrectness(metrics []*metric) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// comparison derives metrics from the runs of unstale and of a baseline.
+type comparison[T any] struct {
+	runner         *runner
+	prefix         string // of the metric names
+	baselineName   string
+	runs, baseline []T
+}
+
+// addMetric records a metric with one sample per run, for both unstale and the baseline. value extracts the sample.
+func (c comparison[T]) addMetric(name, unit string, value func(T) float64) *metric {
+	values := collectSamples(c.runs, value)
+	baselineValues := collectSamples(c.baseline, value)
+	return c.runner.addMetric(c.prefix+"/"+name, unit, values...).withBaseline(c.baselineName, baselineValues...)
+}
+
+// measurement is the cost of one run of unstale or of a baseline.
+type measurement struct {
+	wall     time.Duration
+	cpu      time.Duration // user and system
+	memory   int64         // RSS in bytes
+	requests []request
+}
+
+func wallSeconds(m measurement) float64   { return m.wall.Seconds() }
+func cpuSeconds(m measurement) float64    { return m.cpu.Seconds() }
+func memoryBytes(m measurement) float64   { return float64(m.memory) }
+func totalRequests(m measurement) float64 { return float64(len(m.requests)) }
+
+// addRequestsByClass records one metric for each class of request that occurs in any run.
+func addRequestsByClass(c comparison[measurement]) {
+	classes := sets.New[string]()
+	for _, m := range slices.Concat(c.runs, c.baseline) {
+		classes = classes.Union(sets.KeySet(countByClass(m.requests)))
+	}
+	for _, class := range sets.List(classes) {
+		c.addMetric("requests/"+class, "requests", func(m measurement) float64 { return float64(countByClass(m.requests)[class]) })
+	}
 }

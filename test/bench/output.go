@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -115,26 +114,15 @@ type jsonBaseline struct {
 }
 
 func writeJSON(path string, metrics []*metric) error {
-	data, err := encodeJSON(metrics)
-	if err != nil {
-		return fmt.Errorf("encode the metrics: %w", err)
-	}
-	return os.WriteFile(path, data, 0o644)
-}
-
-// encodeJSON returns the contents of bench.json: an indented array with one element per metric.
-func encodeJSON(metrics []*metric) ([]byte, error) {
 	items := []jsonMetric{} // a nil slice would be encoded as null
 	for _, m := range metrics {
 		items = append(items, newJSONMetric(m))
 	}
-
-	var buf bytes.Buffer
-	encoder := json.NewEncoder(&buf)
-	encoder.SetEscapeHTML(false) // goals contain "<"
-	encoder.SetIndent("", "  ")
-	err := encoder.Encode(items)
-	return buf.Bytes(), err
+	data, err := json.MarshalIndent(items, "", "  ")
+	if err != nil {
+		return fmt.Errorf("encode the metrics: %w", err)
+	}
+	return os.WriteFile(path, data, 0o644)
 }
 
 // newJSONMetric converts a metric to its JSON form, which has only the rounded medians of the samples.

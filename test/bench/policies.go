@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -16,19 +15,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// Most benchmarks clean up the TopologyAwarePolicy of the NRI plugins, which has one key per node in status.nodes.
-const (
-	// unstalePolicy and baselinePolicy name the policies that unstale and a baseline clean up.
-	unstalePolicy  = "default"
-	baselinePolicy = "baseline"
-	// benchFieldManager identifies the patches that a benchmark sends on its own behalf.
-	benchFieldManager = "bench"
-
-	removalTimeout      = 3 * time.Minute
-	removalPollInterval = 20 * time.Millisecond
-)
-
-// newPolicyEntry returns a status entry as the NRI plugin writes it.
+// newPolicyEntry returns an entry in status.nodes of a TopologyAwarePolicy, as the NRI plugin writes it.
 func newPolicyEntry() map[string]any {
 	return map[string]any{"status": "Success", "generation": 3, "errors": "", "timestamp": "2026-07-01T12:00:00Z"}
 }
@@ -49,13 +36,7 @@ func (c *cluster) policies() dynamic.ResourceInterface {
 // createReportNodesAndPolicies creates the SweepReport, the Nodes, and policies that each have a key for every Node.
 func (c *cluster) createReportNodesAndPolicies(ctx context.Context, nodes []string, policies ...string) error {
 	reportErr := c.installReport(ctx)
-	nodesErr := c.createNodesAndPolicies(ctx, nodes, policies...)
-	return errors.Join(reportErr, nodesErr)
-}
-
-// createNodesAndPolicies creates the Nodes, and policies that each have a key for every Node.
-func (c *cluster) createNodesAndPolicies(ctx context.Context, nodes []string, policies ...string) error {
-	if err := c.createNodes(ctx, nodes...); err != nil {
+	if err := errors.Join(reportErr, c.createNodes(ctx, nodes...)); err != nil {
 		return err
 	}
 	return parallelize(ctx, setupWorkers, len(policies), func(ctx context.Context, i int) error {
@@ -75,21 +56,15 @@ func (c *cluster) createPolicy(ctx context.Context, name string, keys []string) 
 	if _, err := c.policies().Create(ctx, policy, metav1.CreateOptions{}); err != nil {
 		return fmt.Errorf("create policy %s: %w", name, err)
 	}
-	return c.patchPolicyKeys(ctx, name, "nri-resource-policy-topology-aware", keys, newPolicyEntry())
+	return c.addPolicyKeys(ctx, name, keys...)
 }
 
-// removePolicyKeys removes keys from a policy with a single patch.
-func (c *cluster) removePolicyKeys(ctx context.Context, name string, keys ...string) error {
-	return c.patchPolicyKeys(ctx, name, benchFieldManager, keys, nil)
-}
-
-// patchPolicyKeys sets keys of a policy to value. A nil value removes them.
-func (c *cluster) patchPolicyKeys(ctx context.Context, name, fieldManager string, keys []string, value any) error {
-	patch, err := encodeKeysPatch(keys, value)
+func (c *cluster) addPolicyKeys(ctx context.Context, name string, keys ...string) error {
+	patch, err := encodeKeysPatch(keys, newPolicyEntry())
 	if err != nil {
 		return fmt.Errorf("patch policy %s: %w", name, err)
 	}
-	opts := metav1.PatchOptions{FieldManager: fieldManager}
+	opts := metav1.PatchOptions{FieldManager: "nri-resource-policy-topology-aware"}
 	if _, err := c.policies().Patch(ctx, name, types.MergePatchType, patch, opts, "status"); err != nil {
 		return fmt.Errorf("patch policy %s: %w", name, err)
 	}
@@ -104,30 +79,4 @@ func (c *cluster) getPolicyKeys(ctx context.Context, name string) (sets.Set[stri
 	}
 	nodes, _, err := unstructured.NestedMap(policy.Object, "status", "nodes")
 	return sets.KeySet(nodes), err
-}
-
-// timeKeyRemoval polls a policy until the key is removed, and returns the seconds since graceEnd, the end of the key's
-// grace period. A removal before graceEnd is an error.
-func (c *cluster) timeKeyRemoval(ctx context.Context, policy, key string, graceEnd time.Time) (float64, error) {
-	err := pollUntil(ctx, "the stale key is removed from "+policy, removalTimeout, removalPollInterval, func() (bool, error) {
-		keys, err := c.getPolicyKeys(ctx, policy)
-		return !keys.Has(key), err
-	})
-	elapsed := time.Since(graceEnd)
-	if err == nil && elapsed < 0 {
-		err = fmt.Errorf("key %s was removed from %s %s before the end of its grace period", key, policy, -elapsed)
-	}
-	return elapsed.Seconds(), err
-}
-
-// verifyAndDeletePolicy checks that a policy has exactly the wanted keys, and deletes it for the next run.
-func (c *cluster) verifyAndDeletePolicy(ctx context.Context, name string, want []string) error {
-	got, err := c.getPolicyKeys(ctx, name)
-	if err != nil {
-		return err
-	}
-	if diff := got.SymmetricDifference(sets.New(want...)); len(diff) > 0 {
-		return fmt.Errorf("policy %s has missing or unexpected keys: %v", name, sets.List(diff))
-	}
-	return c.policies().Delete(ctx, name, metav1.DeleteOptions{})
 }

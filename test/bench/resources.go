@@ -2,19 +2,17 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log"
 	"path"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -25,8 +23,7 @@ const (
 	resourcesCount = 1000
 	resourcesKeys  = 1000 // per resource, including the stale ones
 	resourcesStale = 10
-	// resourcesGracePeriod is the default. It must exceed resources/firstSweep, the time that the agents need to
-	// observe all stale keys.
+	// resourcesGracePeriod is the default. It must exceed the time that the agents need to observe all stale keys.
 	resourcesGracePeriod = time.Minute
 	resourcesTimeout     = 10 * time.Minute
 	// resourcesRatioGoal is the maximum ratio of the agents' time after the grace period to the baseline's time.
@@ -41,7 +38,7 @@ const resourcesEntry = "Ready"
 
 var resourcesBenchmark = benchmark{
 	name:        "resources",
-	description: "5 agents remove 10 of 1,000 keys from each of 1,000 resources, with 5,000 Nodes; baseline: a GET-and-PATCH loop; one run",
+	description: "5 agents remove 10 of 1,000 keys from each of 1,000 resources, with 5,000 Nodes; baseline: a GET-and-PATCH loop; one run; slow",
 	slow:        true,
 	run:         measureResources,
 }
@@ -50,7 +47,6 @@ var resourcesBenchmark = benchmark{
 // starts with 10 extra keys, which the baseline removes before the agents start.
 type resourcesFixture struct {
 	*cluster
-	rest          *rest.RESTClient
 	objects       []string // names
 	live          []string // names of the Nodes that are kept
 	stale         []string // names of the Nodes that are deleted; the agents remove their keys
@@ -64,7 +60,7 @@ type resourcesFixture struct {
 // The time runs from the deletion of the Nodes until the last patch completes, minus the grace period. It therefore
 // includes any delay in noticing the deletion.
 func measureResources(ctx context.Context, r *runner) (err error) {
-	c, audit, err := r.startAuditedCluster(ctx)
+	c, err := r.startCluster(ctx)
 	if err != nil {
 		return err
 	}
@@ -74,19 +70,19 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 
-	r.logf("running the baseline")
+	log.Print("running the baseline")
 	start := time.Now()
 	if err := f.runBaseline(ctx); err != nil {
 		return fmt.Errorf("run the baseline: %w", err)
 	}
-	result := resourcesResult{baselineTime: time.Since(start)}
+	baselineTime := time.Since(start)
 
 	// The grace period shrinks with the -scale flag, down to 5 seconds.
 	gracePeriod := max(resourcesGracePeriod/time.Duration(r.scale), 5*time.Second)
-	r.logf("starting the agents, with a grace period of %s", gracePeriod)
+	log.Printf("starting the agents, with a grace period of %s", gracePeriod)
 	opts := entriesOptions{gracePeriod: gracePeriod, report: reportName, resource: resourcesCRD.GVR()}
 	// Only activeAgents agents are elected to clean up, so there is no need to start more.
-	agents, err := r.startAgents(ctx, c.server.Kubeconfig, f.live[:activeAgents], opts.agentOptions())
+	agents, err := r.startAgents(ctx, c, f.live[:activeAgents], opts.config())
 	if err != nil {
 		return err
 	}
@@ -95,135 +91,65 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 		return errors.Join(err, agents.checkRunning())
 	}
 
-	r.logf("deleting %d Nodes", len(f.stale))
+	log.Printf("deleting %d Nodes", len(f.stale))
 	deletedAt := time.Now()
 	if err := c.deleteNodes(ctx, f.stale...); err != nil {
 		return err
 	}
-	result.firstSweep, err = r.waitForResourcesCleanup(ctx, f, agents, deletedAt)
-	if err != nil && !errors.Is(err, errTimeout) { // after a timeout, staleKeysLeft fails the run
-		return err
-	}
-	result.peakRSS = agents.maxPeakRSS()
-	agents.kill()
-
-	r.logf("verifying the resources")
-	result.staleKeysLeft, result.liveKeysLost, err = f.countWrongKeys(ctx)
-	if err != nil {
-		return err
-	}
-	result.audit, err = summarizeResourcesAudit(audit, deletedAt, gracePeriod)
-	if err != nil {
-		return err
-	}
-	r.addResourcesMetrics(result, gracePeriod)
-	return nil
-}
-
-// resourcesResult is the outcome of the resources benchmark.
-type resourcesResult struct {
-	baselineTime  time.Duration
-	firstSweep    time.Duration // see waitForResourcesCleanup
-	peakRSS       int64         // of any agent, in bytes; 0 if the platform does not report it
-	staleKeysLeft int64
-	liveKeysLost  int64
-	audit         resourcesAudit
-}
-
-// waitForResourcesCleanup polls the SweepReport until the report shows that the agents have removed all stale keys.
-//
-// firstSweep is the time from deletedAt until the report first counted every such key as stale or removed. firstSweep
-// is 0 if the report never did. It is valid even if err is non-nil.
-func (r *runner) waitForResourcesCleanup(
-	ctx context.Context, f *resourcesFixture, agents daemonGroup, deletedAt time.Time,
-) (firstSweep time.Duration, err error) {
-	staleKeys := len(f.objects) * len(f.stale)
-	var lastLog time.Duration
-	err = pollUntil(ctx, "all stale keys are removed", resourcesTimeout, reportPollInterval, func() (bool, error) {
-		report, err := f.getReport(ctx)
+	err = pollUntil(ctx, "all stale keys are removed", resourcesTimeout, statusPollInterval, func() (bool, error) {
+		report, err := c.getReport(ctx)
 		if err != nil {
 			return false, err
 		}
-		elapsed := time.Since(deletedAt)
-		if firstSweep == 0 && int(report.Stale+report.Removed) >= staleKeys {
-			firstSweep = elapsed
-		}
-		if elapsed-lastLog >= progressInterval {
-			lastLog = elapsed
-			r.logf("%d stale, %d removed, %d problems", report.Stale, report.Removed, report.Problems)
-		}
-
-		// The report also has no stale keys before the agents have noticed the deletion.
-		allRemoved := firstSweep > 0 && report.Stale == 0
+		allRemoved := int(report.Removed) >= len(f.objects)*len(f.stale) && report.Stale == 0
 		target := report.Target(policyTarget)
-		targetOK := target != nil && target.State == v1alpha1.OK
-		return allRemoved && targetOK, agents.checkRunning()
+		return allRemoved && target != nil && target.State == v1alpha1.OK, agents.checkRunning()
 	})
-	return firstSweep, err
-}
+	if err != nil && !errors.Is(err, errTimeout) { // after a timeout, staleKeysLeft fails the run
+		return err
+	}
+	memory := agents.maxPeakRSS()
+	agents.kill()
 
-// resourcesAudit describes the requests that the agents sent after the Nodes were deleted.
-type resourcesAudit struct {
-	requests              requestCounts
-	maxPatchesPerResource int
-	patchesDuringGrace    int
-	timeToLastPatch       time.Duration // from the deletion until the last patch completed; 0 if there was none
-}
-
-// summarizeResourcesAudit reads the agents' requests from the audit log. It starts at deletedAt, when the Nodes were
-// deleted. It counts the requests by class, and records how often and when the agents patched the objects.
-func summarizeResourcesAudit(audit auditLog, deletedAt time.Time, gracePeriod time.Duration) (resourcesAudit, error) {
-	var summary resourcesAudit
-	patchesByResource := map[string]int{}
-	// Count every request, and examine the patches in the same pass over the log.
-	requests, err := audit.countMatching("unstale", deletedAt, time.Now(), func(e *auditEvent) bool {
-		if e.class() == "PATCH widgets.example.com/status" {
-			patchesByResource[e.ObjectRef.Name]++
-			summary.maxPatchesPerResource = max(summary.maxPatchesPerResource, patchesByResource[e.ObjectRef.Name])
-			summary.timeToLastPatch = e.StageTimestamp.Sub(deletedAt) // events are logged in order of completion
-			if e.RequestReceivedTimestamp.Sub(deletedAt) < gracePeriod {
-				summary.patchesDuringGrace++
-			}
+	log.Print("verifying the resources")
+	staleKeysLeft, liveKeysLost, err := f.countWrongKeys(ctx)
+	if err != nil {
+		return err
+	}
+	requests, err := c.readRequests("unstale", deletedAt, time.Now())
+	if err != nil {
+		return err
+	}
+	graceEnd := deletedAt.Add(gracePeriod)
+	patches := map[string]int{}
+	var maxPatches, patchesDuringGrace int
+	var timeAfterGrace time.Duration
+	for _, req := range requests {
+		if req.class() != "PATCH widgets.example.com/status" {
+			continue
 		}
-		return true
-	})
-	summary.requests = requests
-	return summary, err
-}
-
-// addResourcesMetrics records the metrics of the resources benchmark, starting with the correctness goals.
-func (r *runner) addResourcesMetrics(result resourcesResult, gracePeriod time.Duration) {
-	audit := result.audit
-	r.addMetric("resources/staleKeysLeft", "keys", float64(result.staleKeysLeft)).requireAtMost(0)
-	r.addMetric("resources/liveKeysLost", "keys", float64(result.liveKeysLost)).requireAtMost(0)
-	r.addMetric("resources/patchesDuringGrace", "patches", float64(audit.patchesDuringGrace)).requireAtMost(0)
-	r.addMetric("resources/maxPatchesPerResource", "patches", float64(audit.maxPatchesPerResource)).requireAtMost(1)
-	if result.peakRSS > 0 {
-		r.addMetric("resources/maxAgentMemory", "bytes", float64(result.peakRSS)).wantAtMost(busyMemoryGoal)
+		patches[req.ObjectRef.Name]++
+		maxPatches = max(maxPatches, patches[req.ObjectRef.Name])
+		timeAfterGrace = req.StageTimestamp.Sub(graceEnd)
+		if req.RequestReceivedTimestamp.Before(graceEnd) {
+			patchesDuringGrace++
+		}
 	}
 
-	// The agents should find all stale keys within one grace period. If the report never accounted for all of them,
-	// fall back to the time of the last patch.
-	firstSweep := cmp.Or(result.firstSweep, audit.timeToLastPatch)
-	r.addMetric("resources/firstSweep", "s", firstSweep.Seconds()).wantAtMost(gracePeriod.Seconds())
-
-	timeAfterGrace := audit.timeToLastPatch - gracePeriod
-	baselineName := fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers)
+	r.addMetric("resources/staleKeysLeft", "keys", float64(staleKeysLeft)).requireAtMost(0)
+	r.addMetric("resources/liveKeysLost", "keys", float64(liveKeysLost)).requireAtMost(0)
+	r.addMetric("resources/patchesDuringGrace", "patches", float64(patchesDuringGrace)).requireAtMost(0)
+	r.addMetric("resources/maxPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
+	r.addMetric("resources/maxAgentMemory", "bytes", float64(memory)).wantAtMost(busyMemoryGoal)
 	r.addMetric("resources/timeAfterGrace", "s", timeAfterGrace.Seconds()).
-		withBaseline(baselineName, result.baselineTime.Seconds()).
+		withBaseline(fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers), baselineTime.Seconds()).
 		wantRatioAtMost(resourcesRatioGoal)
-
-	run := measurement{traffic: traffic{requests: audit.requests}}
-	addRequestsByClass(comparison[measurement]{runner: r, prefix: "resources", runs: []measurement{run}})
+	addRequestsByClass(comparison[measurement]{runner: r, prefix: "resources", runs: []measurement{{requests: requests}}})
+	return nil
 }
 
 // newResourcesFixture creates the CRD, the SweepReport, the Nodes and the objects.
 func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resourcesFixture, error) {
-	client, err := rest.UnversionedRESTClientFor(dynamic.ConfigFor(c.server.Config()))
-	if err != nil {
-		return nil, err
-	}
-
 	// At any scale, at most a third of the keys are stale, which stays below the agents' maxStale limit.
 	keysPerObject := max(r.scaled(resourcesKeys), 3*resourcesStale)
 	nodeCount := max(r.scaled(resourcesNodes), keysPerObject)
@@ -233,7 +159,6 @@ func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resource
 	extra, nodes := names[:resourcesStale], names[resourcesStale:]
 	f := &resourcesFixture{
 		cluster:       c,
-		rest:          client,
 		extra:         extra,
 		stale:         nodes[:resourcesStale],
 		live:          nodes[resourcesStale:],
@@ -243,7 +168,7 @@ func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resource
 		f.objects = append(f.objects, fmt.Sprintf("policy-%04d", i))
 	}
 
-	r.logf("creating %d Nodes and %d resources", len(nodes), len(f.objects))
+	log.Printf("creating %d Nodes and %d resources", len(nodes), len(f.objects))
 	crdErr := c.installCRD(ctx, resourcesCRD.YAML(), resourcesCRD.GVR())
 	reportErr := c.installReport(ctx)
 	nodesErr := c.createNodes(ctx, nodes...)

@@ -1,12 +1,13 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log"
 	"net/http"
-	"net/url"
 	"strings"
 	"time"
 
@@ -59,7 +60,7 @@ func measureScan(ctx context.Context, r *runner) (err error) {
 		if err != nil {
 			return err
 		}
-		listTime, err := c.timeScanBaseline(ctx)
+		listTime, err := c.timeScanBaseline(ctx, scan.requests)
 		if err != nil {
 			return err
 		}
@@ -75,16 +76,14 @@ func measureScan(ctx context.Context, r *runner) (err error) {
 		withBaseline("list each resource once", baseline...).
 		wantRatioAtMost(scanRatioGoal)
 	r.addMetric("scan/requests", "requests", collectSamples(runs, totalRequests)...)
-	if hasMemory(runs) {
-		r.addMetric("scan/peakMemory", "bytes", collectSamples(runs, memoryBytes)...).wantAtMost(scanMemoryGoal)
-	}
+	r.addMetric("scan/peakMemory", "bytes", collectSamples(runs, memoryBytes)...).wantAtMost(scanMemoryGoal)
 	return nil
 }
 
 // populateScanCluster creates the Nodes, the CRDs with their objects, and the volumes with their claims.
 func (r *runner) populateScanCluster(ctx context.Context, c *cluster) error {
 	nodes := nodeNames(r.scaled(scanNodes))
-	r.logf("creating %d Nodes and %d objects", len(nodes), r.scaled(scanObjects))
+	log.Printf("creating %d Nodes and %d objects", len(nodes), r.scaled(scanObjects))
 	if err := c.createNodes(ctx, nodes...); err != nil {
 		return err
 	}
@@ -97,90 +96,76 @@ func (r *runner) populateScanCluster(ctx context.Context, c *cluster) error {
 	}
 
 	volumes := r.scaled(scanVolumes)
-	r.logf("creating %d PersistentVolumes and their claims", volumes)
+	log.Printf("creating %d PersistentVolumes and their claims", volumes)
 	return parallelize(ctx, setupWorkers, volumes, func(ctx context.Context, i int) error {
 		return c.createBoundVolume(ctx, fmt.Sprint("data-", i), nodes[i%len(nodes)])
 	})
 }
 
-// measureOneScan runs unstale without a subcommand, and returns its resource usage and API traffic. It fails unless the
-// scan reports all stale entries.
+// measureOneScan runs unstale without a subcommand. It fails unless the scan reports all stale entries.
 func (r *runner) measureOneScan(ctx context.Context, c *cluster) (measurement, error) {
-	c.unstaleProxy.Reset()
-	used, out, err := r.runUnstale(ctx, "--kubeconfig", c.unstaleProxy.kubeconfig)
+	var out bytes.Buffer
+	cmd := newIsolatedCommand(ctx, r.tempDir, r.unstale, "--kubeconfig", c.server.Kubeconfig)
+	cmd.Stdout, cmd.Stderr = &out, &out
+	start := time.Now()
+	if err := cmd.Start(); err != nil {
+		return measurement{}, fmt.Errorf("start unstale: %w", err)
+	}
+	// ru_maxrss would be wrong here: a child inherits the value of its parent, and this command's value is large.
+	stopTracking := trackMemory(cmd.Process.Pid, peakRSS, 5*time.Millisecond)
+	err := cmd.Wait()
+	result := measurement{wall: time.Since(start), memory: stopTracking()}
 	if err != nil {
-		return measurement{}, err
+		return measurement{}, fmt.Errorf("run unstale: %w: %s", err, &out)
 	}
+
 	want := fmt.Sprintf("%d deleted nodes left %d entries behind", scanDeletedNodes, scanDeletedNodes*scanStaleCRDs)
-	if !strings.Contains(string(out), want) {
-		return measurement{}, fmt.Errorf("the scan's output does not contain %q: %s", want, out)
+	if !strings.Contains(out.String(), want) {
+		return measurement{}, fmt.Errorf("the scan's output does not contain %q: %s", want, &out)
 	}
-	return measurement{usage: used, traffic: c.unstaleProxy.readTraffic()}, nil
+	result.requests, err = c.readRequests("unstale", start, time.Now())
+	return result, err
 }
 
-// timeScanBaseline returns the time that it takes to list, one after another, the collections that the most recent scan
-// listed. It fails if that scan skipped the PersistentVolumes, which the benchmark is meant to include.
-func (c *cluster) timeScanBaseline(ctx context.Context) (time.Duration, error) {
-	paths := c.unstaleProxy.listedPaths()
+// timeScanBaseline returns the time that it takes to list, one after another, the collections that a scan listed. It
+// fails if that scan skipped the PersistentVolumes, which the benchmark is meant to include.
+func (c *cluster) timeScanBaseline(ctx context.Context, scan []request) (time.Duration, error) {
+	paths := sets.New[string]()
+	for _, req := range scan {
+		if req.Verb == "list" && req.ResponseStatus.Code == http.StatusOK {
+			paths.Insert(req.path())
+		}
+	}
 	if !paths.Has("/api/v1/persistentvolumes") {
 		return 0, errors.New("the scan did not list PersistentVolumes")
 	}
 	start := time.Now()
 	for _, path := range sets.List(paths) {
-		if err := c.baselineProxy.listAndDiscard(ctx, path); err != nil {
+		if err := c.listAndDiscard(ctx, path); err != nil {
 			return 0, fmt.Errorf("run the baseline: list %s: %w", path, err)
 		}
 	}
 	return time.Since(start), nil
 }
 
-// listedPaths returns the URL paths of the collections that were listed since the proxy's last Reset.
-func (p proxy) listedPaths() sets.Set[string] {
-	paths := sets.New[string]()
-	for _, req := range p.Requests() {
-		if strings.HasPrefix(req.Class, "LIST ") && req.Status == http.StatusOK {
-			paths.Insert(req.Path)
-		}
+// listAndDiscard reads a collection in pages of kubectl's default size, and decodes only the continue tokens. Like a
+// scan, it requests only the metadata of Nodes.
+func (c *cluster) listAndDiscard(ctx context.Context, path string) error {
+	accept := "application/json"
+	if path == "/api/v1/nodes" {
+		accept += ";as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 	}
-	return paths
-}
-
-// listAndDiscard reads the collection at a URL path in pages of kubectl's default size, and discards the items.
-func (p proxy) listAndDiscard(ctx context.Context, path string) error {
-	query := url.Values{"limit": {"500"}}
-	for {
-		continueToken, err := p.readPage(ctx, path, query)
-		if err != nil || continueToken == "" {
+	for token := ""; ; {
+		body, err := c.rest.Get().AbsPath(path).Param("limit", "500").Param("continue", token).SetHeader("Accept", accept).DoRaw(ctx)
+		if err != nil {
 			return err
 		}
-		query.Set("continue", continueToken)
+		var page struct{ Metadata metav1.ListMeta }
+		if err := json.Unmarshal(body, &page); err != nil || page.Metadata.Continue == "" {
+			return err
+		}
+		token = page.Metadata.Continue
 	}
-}
-
-// readPage reads one page of a collection and decodes only its continue token, which is empty on the last page. Like a
-// scan, it requests only the metadata of Nodes.
-func (p proxy) readPage(ctx context.Context, path string, query url.Values) (continueToken string, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.Config().Host+path+"?"+query.Encode(), nil)
-	if err != nil {
-		return "", err
-	}
-	if path == "/api/v1/nodes" {
-		req.Header.Set("Accept", "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1")
-	}
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return "", err
-	}
-
-	var page struct {
-		Metadata metav1.ListMeta `json:"metadata"`
-	}
-	decodeErr := json.NewDecoder(resp.Body).Decode(&page)
-	closeErr := resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("unexpected status %s", resp.Status)
-	}
-	return page.Metadata.Continue, errors.Join(decodeErr, closeErr)
 }
 
 // Manifests for createBoundVolume, which replaces NAMESPACE, NAME and NODE.

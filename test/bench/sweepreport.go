@@ -13,12 +13,7 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-const (
-	reportName = "unstale"
-
-	readyTimeout       = 5 * time.Minute
-	reportPollInterval = 500 * time.Millisecond
-)
+const reportName = "unstale"
 
 // installReport creates the SweepReport and its CRD.
 func (c *cluster) installReport(ctx context.Context) error {
@@ -47,7 +42,7 @@ func (c *cluster) waitForReady(ctx context.Context, agents int, gracePeriod time
 	}
 
 	var status *v1alpha1.SweepReportStatus
-	err := pollUntil(ctx, "the SweepReport is Ready", readyTimeout, reportPollInterval, func() (done bool, err error) {
+	err := pollUntil(ctx, "the SweepReport is Ready", readyTimeout, statusPollInterval, func() (done bool, err error) {
 		status, err = c.getReport(ctx)
 		if err != nil {
 			return false, err

@@ -9,8 +9,12 @@ import (
 	"k8s.io/client-go/util/workqueue"
 )
 
-// progressInterval is the time between progress messages during a long wait.
-const progressInterval = 10 * time.Second
+const (
+	// readyTimeout is long enough for the cold start of 1,000 agents.
+	readyTimeout = 10 * time.Minute
+	// statusPollInterval is how often the state of agents is checked while no latency is being measured.
+	statusPollInterval = 500 * time.Millisecond
+)
 
 var errTimeout = errors.New("timed out")
 

@@ -11,26 +11,18 @@ import (
 type Stats struct {
 	// OpenWatches is the number of Node watches that are open now.
 	OpenWatches int
-	// PeakWatches is the maximum of OpenWatches, and TotalWatches the number of Node watches opened.
-	PeakWatches, TotalWatches int
+	// TotalWatches is the number of Node watches opened so far.
+	TotalWatches int
 	// FirstRosterLoads is the number of agents that listed all EndpointSlices for the first time. Each agent does so
 	// once, at a random time after it starts.
 	FirstRosterLoads int
 }
 
-// Stats returns the counts since the last ResetStats.
+// Stats returns the current counts.
 func (f *Fleet) Stats() Stats {
 	f.stats.mu.Lock()
 	defer f.stats.mu.Unlock()
 	return f.stats.current
-}
-
-// ResetStats starts a new measurement. Watches that are still open remain in OpenWatches, and count toward the new peak.
-func (f *Fleet) ResetStats() {
-	f.stats.mu.Lock()
-	defer f.stats.mu.Unlock()
-	open := f.stats.current.OpenWatches
-	f.stats.current = Stats{OpenWatches: open, PeakWatches: open}
 }
 
 // statsRecorder guards the Stats that all agents update.
@@ -44,7 +36,6 @@ func (r *statsRecorder) recordWatchOpened() {
 	defer r.mu.Unlock()
 	r.current.OpenWatches++
 	r.current.TotalWatches++
-	r.current.PeakWatches = max(r.current.PeakWatches, r.current.OpenWatches)
 }
 
 func (r *statsRecorder) recordWatchClosed() {

@@ -12,7 +12,6 @@ import (
 	"runtime"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -38,9 +37,7 @@ type Network struct {
 	// gossip down to the available CPU. Otherwise, 1,000 members can starve other goroutines for tens of seconds.
 	MaxInFlight int
 
-	inFlight    chan struct{} // semaphore for MaxInFlight; created with the first host
-	bytesSent   atomic.Int64
-	packetsSent atomic.Int64
+	inFlight chan struct{} // semaphore for MaxInFlight; created with the first host
 
 	mu          sync.RWMutex              // guards the following fields
 	hosts       map[netip.AddrPort]*host  // running members
@@ -117,12 +114,6 @@ func (n *Network) Partition(names ...string) {
 
 // Heal reverts Partition, by replacing the partition with one that cuts off no member.
 func (n *Network) Heal() { n.Partition() }
-
-// BytesSent returns the total size of all packets and stream writes so far.
-func (n *Network) BytesSent() int64 { return n.bytesSent.Load() }
-
-// PacketsSent returns the number of packets so far. It does not include stream writes.
-func (n *Network) PacketsSent() int64 { return n.packetsSent.Load() }
 
 // host implements memberlist.NodeAwareTransport for one member.
 type host struct {
@@ -222,8 +213,6 @@ func (h *host) WriteToAddress(data []byte, a memberlist.Address) (time.Time, err
 	if err != nil {
 		return now, err
 	}
-	h.network.bytesSent.Add(int64(len(data)))
-	h.network.packetsSent.Add(1)
 	packet := &memberlist.Packet{Buf: bytes.Clone(data), From: net.UDPAddrFromAddrPort(h.address)}
 
 	limited := h.network.MaxInFlight > 0
@@ -307,12 +296,11 @@ type stream struct {
 // one host.
 func (s *stream) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(s.to.address) }
 
-// Write sends data and counts it in BytesSent. It returns a timeout error at once if the peer has become unreachable, or
-// has been replaced by another host with the same address.
+// Write returns a timeout error at once if the peer has become unreachable, or has been replaced by another host with
+// the same address.
 func (s *stream) Write(data []byte) (int, error) {
 	if currentPeer, _ := s.from.routeTo(s.to.address); currentPeer != s.to {
 		return 0, os.ErrDeadlineExceeded
 	}
-	s.from.network.bytesSent.Add(int64(len(data)))
 	return s.Conn.Write(data)
 }

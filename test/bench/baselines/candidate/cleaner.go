@@ -26,10 +26,10 @@ type cleaner struct {
 	missingSince map[string]time.Time // when the Node of a key was first not found
 }
 
-// run reconciles immediately, at every interval, and whenever a grace period ends, until ctx is done.
+// run reconciles immediately, every 5 minutes, and whenever a grace period ends, until ctx is done.
 func (c *cleaner) run(ctx context.Context) {
 	for {
-		delay := c.interval
+		delay := 5 * time.Minute
 		requeueAfter, err := c.reconcile(ctx, time.Now())
 		switch {
 		case ctx.Err() != nil:

@@ -38,8 +38,6 @@ type options struct {
 	lease       string
 	policy      string
 	gracePeriod time.Duration
-	interval    time.Duration
-	count       int
 }
 
 func main() {
@@ -50,28 +48,14 @@ func main() {
 	flag.StringVar(&o.lease, "lease", "", "`name` of the Lease")
 	flag.StringVar(&o.policy, "policy", "", "`name` of the policy to clean up, if any")
 	flag.DurationVar(&o.gracePeriod, "grace-period", time.Minute, "time that a Node must be missing before its key is removed")
-	flag.DurationVar(&o.interval, "interval", 5*time.Minute, "time between reconciles")
-	flag.IntVar(&o.count, "count", 1, "number of candidates to run in this process")
 	flag.Parse()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	log := slog.New(slog.NewJSONHandler(os.Stderr, nil))
-
-	// Run all candidates concurrently, and exit as soon as one of them fails.
-	results := make(chan error)
-	for i := range o.count {
-		candidate := o
-		if o.count > 1 {
-			candidate.identity = fmt.Sprintf("%s-%d", o.identity, i)
-		}
-		go func() { results <- run(ctx, candidate, log.With("node", candidate.identity)) }()
-	}
-	for range o.count {
-		if err := <-results; err != nil {
-			log.Error("candidate failed", "error", err)
-			os.Exit(1)
-		}
+	if err := run(ctx, o, log); err != nil {
+		log.Error("candidate failed", "error", err)
+		os.Exit(1)
 	}
 }
 
