@@ -176,7 +176,6 @@ screenshots: build controlplane ## Regenerate docs/images from the demo (require
 bench: build controlplane ## Run the benchmarks and write bench.json (B=NAME selects one)
 	@$(BINARIES) B="$(B)" go run ./test/bench $(ARGS)
 
-.PHONY: bench-kernel
 bench-kernel: ## Benchmark the kernel tables (requires root; ARGS is passed to go test)
 	@test/tools/preflight.sh go root ipset bpftool
 	@go test -tags=grpcnotrace,kernel -p 1 -run '^$$' -bench . $(ARGS) ./dataplane/ipset ./dataplane/conntrack ./dataplane/bpfmap
