@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -70,7 +71,7 @@ func (r *run) maxBatchItems() int {
 // confirmBatch asks the API server once more whether the nodes of the items are absent. It returns a batch of the items
 // whose nodes are confirmed absent. The batch allows the store to write only within writeWindow of the confirmation.
 func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
-	confirmed, confirmations := r.confirmAbsence(ctx, items, maxFinalConfirmationAge, confirmBudget)
+	confirmed, confirmations := r.confirmAbsence(ctx, items, maxFinalConfirmationAge, deadline.Of(confirmBudget))
 	batch := status.Batch{
 		TimeLeft: func(it *status.Item) time.Duration {
 			return r.timeLeftToWrite(it, confirmations[it.Node].Time)
@@ -90,7 +91,7 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 //   - the watch is failing; or
 //   - the node may have returned.
 func (r *run) timeLeftToWrite(it *status.Item, confirmedAt time.Time) time.Duration {
-	timeLeft := writeWindow - r.now().Sub(confirmedAt)
+	timeLeft := deadline.Of(writeWindow) - r.now().Sub(confirmedAt)
 	observation := r.source.Lookup(it.Node)
 	if timeLeft < minWriteTime || observation.Err != nil {
 		return 0

@@ -10,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
@@ -51,7 +52,7 @@ func (o *ExecuteOptions) setDefaults() {
 		o.BeforePass = func(context.Context) {}
 	}
 	if o.Wait == nil {
-		o.Wait = func(ctx context.Context, deadline time.Time) { _ = kube.Sleep(ctx, time.Until(deadline)) }
+		o.Wait = func(ctx context.Context, end time.Time) { _ = kube.Sleep(ctx, time.Until(end)) }
 	}
 	if o.OnRemoved == nil {
 		o.OnRemoved = func(*status.TargetReport) {}
@@ -86,12 +87,12 @@ func (p *Plan) Execute(ctx context.Context, opts ExecuteOptions) ([]status.Targe
 	}
 	wg.Wait()
 
-	var deadline time.Time // remains zero if no grace period has started
+	var graceEnd time.Time // remains zero if no grace period has started
 	for _, e := range executions {
-		deadline = latest(deadline, e.graceEnd)
+		graceEnd = latest(graceEnd, e.graceEnd)
 	}
-	if !deadline.IsZero() && ctx.Err() == nil {
-		opts.Wait(ctx, deadline)
+	if !graceEnd.IsZero() && ctx.Err() == nil {
+		opts.Wait(ctx, graceEnd)
 	}
 
 	for _, e := range executions {
@@ -191,7 +192,7 @@ func (e *execution) reconcileAllKeys(ctx context.Context) Result {
 // resetIdleTimeout sets the deadline for the next removal. It allows two grace periods, because a relist or a returning
 // Node can restart a grace period.
 func (e *execution) resetIdleTimeout() {
-	e.giveUpAt = time.Now().Add(2*e.target.GracePeriod + idleSlack)
+	e.giveUpAt = time.Now().Add(2*e.target.GracePeriod + deadline.Of(idleSlack))
 }
 
 // onlyRemoved returns copies of the reports that list and count only removed entries. Reports without any are dropped.
