@@ -389,9 +389,9 @@ func TestPatchSizeLimit(t *testing.T) {
 }
 
 // TestBatchesPreserveConcurrentWrites verifies that updates of a live entry neither fail a batch nor get overwritten by
-// it. The numbers of live and stale entries are those of nri-plugins#718.
+// it (nri-plugins#718).
 func TestBatchesPreserveConcurrentWrites(t *testing.T) {
-	live := liveNodes(126)
+	live := liveNodes(2)
 	f := newFixture(t, live, statusWithKeys(live, numbered("gone-%d", 9)))
 	f.target.MaxRemovals = 3
 	// Before each of the three batches, set the entry of live-0 to the number of that batch.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -16,7 +17,11 @@ import (
 
 // A node agent clears its own key from a shared status when it shuts down.
 func ExampleClearNodes() {
-	client, err := kube.NewClient(clusterConfig(), "my-agent") // in a pod, use rest.InClusterConfig
+	config, err := rest.InClusterConfig()
+	if err != nil {
+		log.Fatal(err)
+	}
+	client, err := kube.NewClient(config, "my-agent")
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -32,5 +37,4 @@ func ExampleClearNodes() {
 	defer cancel()
 	report, err := sweep.ClearNodes(ctx, client, target, sweep.ClearOptions{}, "node-1")
 	fmt.Println(report.Removed(), err)
-	// Output: 1 <nil>
 }

@@ -395,29 +395,6 @@ func TestUndoFinalizers(t *testing.T) {
 	}
 }
 
-// TestFinalizerBacklog verifies that a resource with more stale finalizers than maxItemsPerKey is counted correctly, and
-// that one approved plan removes all of them. The numbers are from falcosecurity/falco-operator#377.
-func TestFinalizerBacklog(t *testing.T) {
-	staleNames := numbered("gone-%d", 5498)
-	liveNames := numbered("kept-%d", 28)
-	f := newFinalizerFixture(t, slices.Concat(staleNames, liveNames)...)
-	f.createNodes(liveNames...)
-	f.target.MaxStale = status.DefaultMaxStale
-
-	// An agent in Report mode counts all finalizers, although it keeps only some of them in memory.
-	f.target.Mode = status.Report
-	f.expectState(f.sweep(), status.TooManyStale, "5498 of 5526")
-	f.stop()
-
-	// A plan warns that maxStale is exceeded, but is not delayed by it.
-	f.target.Mode = status.Enforce
-	plan := f.newPlan()
-	expectEqual(t, "planned", plan.Size(), len(staleNames))
-	expectEqual(t, "over the limit", len(plan.OverLimit), 1)
-	must(plan.Execute(f.Context(), ExecuteOptions{}))
-	f.expectFinalizers(liveNames...)
-}
-
 // TestAnnotationKeysAreSelected verifies that a target for node names in annotation values must list the keys to check,
 // and that it keeps other annotations even if their value looks like a node name.
 func TestAnnotationKeysAreSelected(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"maps"
@@ -23,6 +22,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/util/flowcontrol"
+	"k8s.io/utils/clock"
 	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/unstale/unstale/status"
@@ -33,22 +33,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-func TestMain(m *testing.M) {
-	flag.Parse()
-	if testing.Short() {
-		skipExamples()
-	}
-	os.Exit(apiserver.Run(m))
-}
-
-// skipExamples adds the examples to the -test.skip flag. They need an API server, and cannot skip themselves.
-func skipExamples() {
-	pattern := "^Example"
-	if existing := flag.Lookup("test.skip").Value.String(); existing != "" {
-		pattern = existing + "|" + pattern
-	}
-	_ = flag.Set("test.skip", pattern)
-}
+func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
 // Requests for the fixture's resource, as classified by apiserver.Class.
 const (
@@ -76,49 +61,49 @@ var (
 	deniedError    = apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
 )
 
-// fixture runs a Reconciler and a Tracker with a fake clock against a real API server, through a proxy that injects
-// faults. They start on first use, so a test can modify target, opts and user until then. Nodes are cluster-scoped, so
-// tests that use a fixture must not run in parallel.
-type fixture struct {
+// driver runs a Reconciler and a Tracker for a fixture or a virtualCluster. They start on first use, so a test can modify
+// target and opts until then.
+type driver struct {
 	*testing.T
-	server *apiserver.Server
-	proxy  *apiserver.Proxy
-	clock  *clocktesting.FakeClock
-	logs   *observer.ObservedLogs
-
 	target status.Target
 	opts   Options
-	user   string // impersonated unless empty
+	clock  interface {
+		clock.PassiveClock
+		Step(time.Duration)
+	}
+	// start replaces the Tracker and the Reconciler, as a restart of the process would, and waits for the cache to sync.
+	start func()
 
 	tracker    *liveness.Tracker
 	reconciler *Reconciler
-	stop       func()
-	watchGate  sync.RWMutex // locked to delay watch events
 }
 
-// newFixture creates the given Nodes and, unless statusYAML is noWidget, a Widget named "default" with that status. The
-// fixture's target is trusted, has no maxStale limit, and removes the stale keys of status.nodes.
+// fixture runs a driver with a fake clock against a real API server, through a proxy that injects faults. Nodes are
+// cluster-scoped, so tests that use a fixture must not run in parallel.
+type fixture struct {
+	driver
+	server *apiserver.Server
+	proxy  *apiserver.Proxy
+	logs   *observer.ObservedLogs
+	user   string // impersonated unless empty
+
+	stop      func()
+	watchGate sync.RWMutex // locked to delay watch events
+}
+
+// newFixture creates the given Nodes and, unless statusYAML is noWidget, a Widget named "default" with that status.
 func newFixture(t *testing.T, nodes []string, statusYAML string) *fixture {
 	t.Helper()
 	core, logs := observer.New(zap.InfoLevel)
 	f := &fixture{
-		T:      t,
+		driver: driver{T: t, clock: clocktesting.NewFakeClock(startTime)},
 		server: apiserver.Shared(t),
-		clock:  clocktesting.NewFakeClock(startTime),
 		logs:   logs,
 		stop:   func() {},
 	}
+	f.start = f.restart
 	installWidgets.Do(func() { f.server.Install(t, widgets.YAML()) })
-	f.target = status.Target{
-		Name:        "test",
-		Resource:    widgets.GVR(),
-		Namespace:   f.server.Namespace(t),
-		Paths:       entryPaths("status.nodes"),
-		Trusted:     true,
-		Mode:        status.Enforce,
-		GracePeriod: gracePeriod,
-		MaxStale:    unlimitedMaxStale,
-	}
+	f.target = newTarget(f.server.Namespace(t))
 	f.opts = Options{Clock: f.clock, Undo: status.UndoLog{Logger: zap.New(core)}}
 
 	f.server.CreateNodes(t, nodes...)
@@ -126,8 +111,22 @@ func newFixture(t *testing.T, nodes []string, statusYAML string) *fixture {
 		f.applyWidget("default", statusYAML)
 	}
 	f.proxy = f.server.Proxy(t)
-	t.Cleanup(func() { f.stop() }) // start replaces f.stop
+	t.Cleanup(func() { f.stop() }) // restart replaces f.stop
 	return f
+}
+
+// newTarget returns a target that is trusted, has no maxStale limit, and removes the stale keys of status.nodes.
+func newTarget(namespace string) status.Target {
+	return status.Target{
+		Name:        "test",
+		Resource:    widgets.GVR(),
+		Namespace:   namespace,
+		Paths:       entryPaths("status.nodes"),
+		Trusted:     true,
+		Mode:        status.Enforce,
+		GracePeriod: gracePeriod,
+		MaxStale:    unlimitedMaxStale,
+	}
 }
 
 // liveNodes returns the n names live-0, live-1 and so on.
@@ -266,9 +265,7 @@ func (f *fixture) newClient() *kube.Client {
 	return must(kube.NewClient(cfg, "unstale-test"))
 }
 
-// start replaces the Tracker and the Reconciler, as a restart of the process would, and waits for the cache to sync.
-// Changes to f.target, f.opts and f.user take effect at this point.
-func (f *fixture) start() {
+func (f *fixture) restart() {
 	f.stop()
 	client := f.newClient()
 	tracker := liveness.NewTracker(client, f.clock, f.target)
@@ -287,7 +284,7 @@ func (f *fixture) start() {
 }
 
 // sweep reconciles every key once. It calls start first if that has not happened yet.
-func (f *fixture) sweep() Result {
+func (f *driver) sweep() Result {
 	if f.reconciler == nil {
 		f.start()
 	}
@@ -295,26 +292,26 @@ func (f *fixture) sweep() Result {
 }
 
 // sweepAfter advances the fake clock by d, and then sweeps.
-func (f *fixture) sweepAfter(d time.Duration) Result {
+func (f *driver) sweepAfter(d time.Duration) Result {
 	f.clock.Step(d)
 	return f.sweep()
 }
 
 // expireGracePeriod sweeps once, which starts the grace period of the stale items, and advances the clock to its end.
-func (f *fixture) expireGracePeriod() {
+func (f *driver) expireGracePeriod() {
 	f.sweep()
 	f.clock.Step(f.target.GracePeriod)
 }
 
 // sweepAcrossGracePeriod sweeps at the start and at the end of a grace period, and returns the second result.
-func (f *fixture) sweepAcrossGracePeriod() Result {
+func (f *driver) sweepAcrossGracePeriod() Result {
 	f.expireGracePeriod()
 	return f.sweep()
 }
 
 // sweepUntilIdle sweeps and advances the clock until no requeue is requested, and verifies that the final state is OK. It
 // returns the number of removed items and the elapsed fake time.
-func (f *fixture) sweepUntilIdle() (removed int, elapsed time.Duration) {
+func (f *driver) sweepUntilIdle() (removed int, elapsed time.Duration) {
 	f.Helper()
 	const maxSweeps = 200
 	for range maxSweeps {
@@ -470,7 +467,7 @@ func wantRemove(node string, reason verdict.Reason) findingSummary {
 
 // expectFindings verifies that the report lists exactly the given findings, in order. A report lists live items only if
 // Options.AllFindings is set.
-func (f *fixture) expectFindings(result Result, want ...findingSummary) {
+func (f *driver) expectFindings(result Result, want ...findingSummary) {
 	f.Helper()
 	var got []findingSummary
 	for finding := range result.Report.Findings() {
@@ -481,7 +478,7 @@ func (f *fixture) expectFindings(result Result, want ...findingSummary) {
 
 // expectState verifies that the report has the given state, that its message contains all of the substrings, and that
 // its list of resources is not nil.
-func (f *fixture) expectState(result Result, want status.State, substrings ...string) {
+func (f *driver) expectState(result Result, want status.State, substrings ...string) {
 	f.Helper()
 	report := result.Report
 	if report.State != want {

@@ -15,7 +15,7 @@ import (
 
 // changeOwner simulates another agent taking over the target. It starts a new Reconciler, which receives only the
 // History records of the previous Reconciler. The records pass through JSON, as they would in a SweepReport.
-func (f *fixture) changeOwner() {
+func (f *driver) changeOwner() {
 	f.Helper()
 	encoded := must(json.Marshal(f.historyRecords()))
 	var persisted []v1alpha1.PendingNode
@@ -28,7 +28,7 @@ func (f *fixture) changeOwner() {
 }
 
 // historyRecords returns the records that an agent would write to the SweepReport now.
-func (f *fixture) historyRecords() []v1alpha1.PendingNode {
+func (f *driver) historyRecords() []v1alpha1.PendingNode {
 	records, _ := f.reconciler.opts.History.Merge(nil, f.clock.Now())
 	return records
 }
@@ -74,7 +74,7 @@ func TestMaxStale(t *testing.T) {
 func TestHoldSurvivesOwnerChanges(t *testing.T) {
 	const timePerOwner = 20 * time.Minute
 	items := append(numbered("gone-%d", 5), "live-0")
-	forEntriesAndObjects(t, liveNodes(1), items, func(f *fixture) {
+	inVirtualTime(t, liveNodes(1), items, func(f *virtualCluster) {
 		f.target.MaxStale = 50 // exceeded by five stale items out of six
 		for remaining := time.Hour; remaining > 0; remaining -= timePerOwner {
 			expectEqual(f, "RequeueAfter", f.sweep().RequeueAfter, remaining)
@@ -96,42 +96,43 @@ func TestHoldSurvivesOwnerChanges(t *testing.T) {
 func TestSecondMassDeletionGetsFullHold(t *testing.T) {
 	nodes := liveNodes(11)
 	firstGroup, secondGroup := nodes[1:6], nodes[6:] // live-0 is never deleted
-	for name, deleteAgain := range map[string]func(*fixture){
-		"other Nodes": func(f *fixture) {
+	for name, deleteAgain := range map[string]func(*virtualCluster){
+		"other Nodes": func(f *virtualCluster) {
 			f.deleteNodes(secondGroup...)
 		},
-		"same Nodes, observed by a reconcile": func(f *fixture) {
+		"same Nodes, observed by a reconcile": func(f *virtualCluster) {
 			f.createNodes(firstGroup...)
 			f.sweep()
 			f.deleteNodes(firstGroup...)
 		},
-		"same Nodes, observed by the watch": func(f *fixture) {
+		"same Nodes, observed by the watch": func(f *virtualCluster) {
 			f.createNodes(firstGroup...)
 			f.deleteNodes(firstGroup...)
 			f.sweep()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// The first mass deletion starts a hold.
-			f := newFixture(t, nodes, statusWithKeys(nodes))
-			f.target.MaxStale = 30 // each group is 5 of 11 Nodes, or 45%
-			f.deleteNodes(firstGroup...)
-			f.expectState(f.sweep(), status.TooManyStale)
-			outdatedRecords := f.historyRecords()
+			inVirtualTime(t, nodes, nodes, func(f *virtualCluster) {
+				// The first mass deletion starts a hold.
+				f.target.MaxStale = 30 // each group is 5 of 11 Nodes, or 45%
+				f.deleteNodes(firstGroup...)
+				f.expectState(f.sweep(), status.TooManyStale)
+				outdatedRecords := f.historyRecords()
 
-			// The second mass deletion follows shortly before the first hold ends. The new owner also receives the
-			// records of the first hold. Those records must not shorten the second hold.
-			f.clock.Step(50 * time.Minute)
-			deleteAgain(f)
-			f.changeOwner()
-			f.opts.History.Merge(outdatedRecords, f.clock.Now())
-			f.sweep()
+				// The second mass deletion follows shortly before the first hold ends. The new owner also receives the
+				// records of the first hold. Those records must not shorten the second hold.
+				f.clock.Step(50 * time.Minute)
+				deleteAgain(f)
+				f.changeOwner()
+				f.opts.History.Merge(outdatedRecords, f.clock.Now())
+				f.sweep()
 
-			// A sweep shortly before the end of the second hour must leave the five entries of the second deletion
-			// for the final sweep.
-			f.sweepAfter(time.Hour - BatchInterval)
-			result := f.sweepAfter(BatchInterval)
-			expectEqual(t, "removed at the end of the second hold", result.Report.Removed(), 5)
+				// A sweep shortly before the end of the second hour must leave the five entries of the second deletion
+				// for the final sweep.
+				f.sweepAfter(time.Hour - BatchInterval)
+				result := f.sweepAfter(BatchInterval)
+				expectEqual(f, "removed at the end of the second hold", result.Report.Removed(), 5)
+			})
 		})
 	}
 }
@@ -139,7 +140,7 @@ func TestSecondMassDeletionGetsFullHold(t *testing.T) {
 // TestKnownNamesSurviveOwnerChange verifies that a new owner of an untrusted target removes the item of a Node that only
 // the previous owner has seen, after a full grace period of its own. It keeps "default", which was never a Node.
 func TestKnownNamesSurviveOwnerChange(t *testing.T) {
-	forEntriesAndObjects(t, liveNodes(2), itemsFor("live-0", "live-1", "default"), func(f *fixture) {
+	inVirtualTime(t, liveNodes(2), itemsFor("live-0", "live-1", "default"), func(f *virtualCluster) {
 		f.target.Trusted = false
 		f.start()
 		f.deleteNodes("live-1")
@@ -206,7 +207,7 @@ func TestHistoryMergeIsCommutativeAndIdempotent(t *testing.T) {
 // share of stale items no longer exceeds maxStale. This happens when replacement nodes join after a mass deletion.
 func TestNewOwnerContinuesHoldBelowMaxStale(t *testing.T) {
 	items := append(numbered("gone-%d", 5), "live-0")
-	forEntriesAndObjects(t, liveNodes(1), items, func(f *fixture) {
+	inVirtualTime(t, liveNodes(1), items, func(f *virtualCluster) {
 		f.target.MaxStale = 50 // exceeded by five stale items out of six
 		f.expectState(f.sweep(), status.TooManyStale)
 		f.clock.Step(20 * time.Minute)

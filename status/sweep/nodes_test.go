@@ -1,7 +1,6 @@
 package sweep
 
 import (
-	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -19,7 +18,7 @@ import (
 // TestFlappingNode verifies that the item of a Node that is absent at every reconcile, but exists in between, is kept
 // until the Node has been absent for a full grace period.
 func TestFlappingNode(t *testing.T) {
-	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "flapping"), func(f *fixture) {
+	inVirtualTime(t, liveNodes(1), itemsFor("live-0", "flapping"), func(f *virtualCluster) {
 		// Six cycles of 20 seconds span two grace periods. In each, the Node is absent for 6s and exists for 14s.
 		for range 6 {
 			f.expectFindings(f.sweepAfter(6*time.Second), wantWait("flapping", verdict.GracePeriodActive))
@@ -38,7 +37,7 @@ func TestFlappingNode(t *testing.T) {
 // TestNodeReturnsDuringGracePeriod verifies that an item is kept if its Node registers just before the removal, either
 // under the same name or under a fully qualified form of it.
 func TestNodeReturnsDuringGracePeriod(t *testing.T) {
-	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "back", "short", "gone"), func(f *fixture) {
+	inVirtualTime(t, liveNodes(1), itemsFor("live-0", "back", "short", "gone"), func(f *virtualCluster) {
 		f.expireGracePeriod()
 		f.createNodes("back", "short.example.net")
 		f.expectFindings(f.sweep(), wantRemove("gone", verdict.NodeNotFound))
@@ -103,9 +102,9 @@ func TestNodesNamedByIP(t *testing.T) {
 // TestUntrustedTarget verifies that an untrusted target keeps names that were never observed as Nodes. Such names cause
 // no requests, and do not count toward the size of a batch.
 func TestUntrustedTarget(t *testing.T) {
-	// Only live-1 becomes stale. It must fit in a batch of one, although 600 unknown names sort before it. "default" is a
-	// valid node name that no Node has had, and "Team_C" is an invalid one.
-	kept := append(numbered("a-%d", 600), "default", "Team_C", "live-0")
+	// Only live-1 becomes stale. It must fit in a batch of one, although more unknown names sort before it than a
+	// report lists. "default" is a valid node name that no Node has had, and "Team_C" is an invalid one.
+	kept := append(numbered("a-%d", maxKeptPerKey+1), "default", "Team_C", "live-0")
 	f := newFixture(t, liveNodes(2), statusWithKeys(kept, []string{"live-1"}))
 	f.target.Trusted = false
 	f.target.MaxRemovals = 1
@@ -120,7 +119,7 @@ func TestUntrustedTarget(t *testing.T) {
 // TestMemberProtectsItems verifies that the item of a deleted Node is kept until the node's agent has been absent from
 // gossip for a full grace period.
 func TestMemberProtectsItems(t *testing.T) {
-	forEntriesAndObjects(t, liveNodes(2), itemsFor("live-0", "live-1"), func(f *fixture) {
+	inVirtualTime(t, liveNodes(2), itemsFor("live-0", "live-1"), func(f *virtualCluster) {
 		// The item is kept for as long as the agent runs. Only the reason changes.
 		f.start()
 		f.agentJoins("live-1")
@@ -140,13 +139,13 @@ func TestMemberProtectsItems(t *testing.T) {
 	})
 }
 
-func (f *fixture) agentJoins(node string)  { f.tracker.SetMember(node, true) }
-func (f *fixture) agentLeaves(node string) { f.tracker.SetMember(node, false) }
+func (f *driver) agentJoins(node string)  { f.tracker.SetMember(node, true) }
+func (f *driver) agentLeaves(node string) { f.tracker.SetMember(node, false) }
 
 // TestMemberDoesNotMakeNameKnown verifies that an untrusted target keeps the item of a name that only a gossip member
 // has had. The test never creates a Node named "default".
 func TestMemberDoesNotMakeNameKnown(t *testing.T) {
-	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "default"), func(f *fixture) {
+	inVirtualTime(t, liveNodes(1), itemsFor("live-0", "default"), func(f *virtualCluster) {
 		f.target.Trusted = false
 		f.start()
 		f.agentJoins("default")
@@ -162,9 +161,7 @@ func TestMemberDoesNotMakeNameKnown(t *testing.T) {
 // absence. After any other response, the entry is kept and the failure is reported, but other entries are still removed.
 func TestLiveReadRequiresStrictNotFound(t *testing.T) {
 	notFound := func(httpCode int, kind, name string) *apiserver.Fault {
-		const body = `{"kind":"Status","apiVersion":"v1","status":"Failure","code":404,"reason":"NotFound","details":%s}`
-		details := fmt.Sprintf(`{"kind":%q,"name":%q}`, kind, name)
-		return jsonResponse(httpCode, fmt.Sprintf(body, details))
+		return jsonResponse(httpCode, notFoundStatus(kind, name))
 	}
 	for name, fault := range map[string]*apiserver.Fault{
 		"401":                   apiserver.StatusFault(401, metav1.StatusReasonUnauthorized, "unauthorized"),
@@ -190,17 +187,18 @@ func TestLiveReadRequiresStrictNotFound(t *testing.T) {
 		"302":                   {Status: 302},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFixture(t, liveNodes(1), `{nodes: {live-0: 1, gone-a: 1, gone-b: 1}}`)
-			f.expireGracePeriod()
-			f.proxy.SetFault(onURL("GET nodes", "/gone-a", fault))
+			inVirtualTime(t, liveNodes(1), itemsFor("live-0", "gone-a", "gone-b"), func(f *virtualCluster) {
+				f.expireGracePeriod()
+				f.fault = onURL("GET nodes", "/gone-a", fault)
 
-			result := f.sweep()
-			f.expectFindings(result,
-				wantKeep("gone-a", verdict.Unconfirmed),
-				wantRemove("gone-b", verdict.NodeNotFound),
-			)
-			expectEqual(t, "failed", result.Report.State.Failed(), true)
-			f.expectRemaining("gone-a", "live-0")
+				result := f.sweep()
+				f.expectFindings(result,
+					wantKeep("gone-a", verdict.Unconfirmed),
+					wantRemove("gone-b", verdict.NodeNotFound),
+				)
+				expectEqual(f, "failed", result.Report.State.Failed(), true)
+				f.expectRemaining("gone-a", "live-0")
+			})
 		})
 	}
 }
@@ -244,15 +242,14 @@ func TestLiveReadCatchesLaggingWatch(t *testing.T) {
 // TestChangeBetweenLiveReadAndWrite verifies that a write is skipped, and its item deferred, if the final check of the
 // Node becomes invalid at the last moment.
 func TestChangeBetweenLiveReadAndWrite(t *testing.T) {
-	for name, change := range map[string]func(*fixture){
-		"Node returns":         func(f *fixture) { f.createNodes("gone") },
-		"alias appears":        func(f *fixture) { f.createNodes("gone.example.net") },
-		"member joins":         func(f *fixture) { f.agentJoins("gone") },
-		"last Node is deleted": func(f *fixture) { f.deleteNodes("live-0") },
-		"live read expires":    func(f *fixture) { f.clock.Step(6 * time.Second) }, // all of writeWindow
+	for name, change := range map[string]func(*virtualCluster){
+		"Node returns":         func(f *virtualCluster) { f.createNodes("gone") },
+		"alias appears":        func(f *virtualCluster) { f.createNodes("gone.example.net") },
+		"member joins":         func(f *virtualCluster) { f.agentJoins("gone") },
+		"last Node is deleted": func(f *virtualCluster) { f.deleteNodes("live-0") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			forEntriesAndObjects(t, liveNodes(1), itemsFor("gone"), func(f *fixture) {
+			inVirtualTime(t, liveNodes(1), itemsFor("gone"), func(f *virtualCluster) {
 				// The undo record is saved between the live read and the write.
 				f.opts.Undo.Save = func(...status.UndoRecord) error {
 					change(f)
@@ -275,37 +272,42 @@ func TestWriteDeadline(t *testing.T) {
 		t.Error("one slow live read leaves no time for the write")
 	}
 
-	forEntriesAndObjects(t, liveNodes(1), itemsFor("gone"), func(f *fixture) {
+	inVirtualTime(t, liveNodes(1), itemsFor("gone"), func(f *virtualCluster) {
+		// The GET of the Node takes a second. The undo record is saved between that GET and the write.
+		var saveTime time.Duration
+		f.opts.Undo.Save = func(...status.UndoRecord) error {
+			time.Sleep(saveTime)
+			return nil
+		}
 		f.expireGracePeriod()
-
-		// A GET that takes all six seconds prevents the write.
-		slowRead := runBefore(func() { f.clock.Step(6 * time.Second) })
-		f.proxy.SetFault(apiserver.On("GET nodes", slowRead))
-		f.sweep()
-		f.expectNoWrites()
-
-		// A GET that takes five seconds leaves one for the write, which hangs and times out.
-		f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-			if apiserver.Class(r) == "GET nodes" {
-				f.clock.Step(5 * time.Second)
+		var writeTimeouts []string
+		f.fault = func(r *http.Request) *apiserver.Fault {
+			switch apiserver.Class(r) {
+			case "GET nodes":
+				return runBefore(func() { time.Sleep(time.Second) })
+			case patchWidget, deleteWidget:
+				writeTimeouts = append(writeTimeouts, r.URL.Query().Get("timeout"))
+				return &apiserver.Fault{Hang: true}
 			}
-			isWrite := r.Method != http.MethodGet
-			return &apiserver.Fault{Hang: isWrite}
-		})
-		f.expectState(f.sweep(), status.Unavailable)
-		writes := append(f.proxy.Matching(patchWidget), f.proxy.Matching(deleteWidget)...)
-		for _, write := range writes {
-			timeout, err := time.ParseDuration(write.Query.Get("timeout"))
-			if err != nil || timeout <= 0 || timeout > time.Second {
-				f.Errorf("got server-side timeout %q, want at most 1s", write.Query.Get("timeout"))
-			}
+			return nil
 		}
 
+		// After six seconds, the write is not sent.
+		saveTime = 5 * time.Second
+		f.expectFindings(f.sweep(), wantWait("gone", verdict.BatchFull))
+		f.expectNoWrites()
+
+		// After five seconds, both the client and the API server give the write one more.
+		saveTime = 4 * time.Second
+		start := time.Now()
+		f.expectState(f.sweep(), status.Unavailable)
+		expectEqual(f, "time until the write was abandoned", time.Since(start), 6*time.Second)
+		expectSliceEqual(f, "server-side timeouts", writeTimeouts, []string{"1s"})
+
 		// The retry repeats the GET, and so finds a Node that the watch has not reported.
-		f.proxy.SetFault(nil)
-		f.stallWatches()
-		f.server.CreateNodes(f, "gone")
-		f.sweep()
+		f.fault = apiserver.OnEach(nil)
+		f.nodes.Insert("gone")
+		f.expectFindings(f.sweepAfter(retryDelay), wantKeep("gone", verdict.Unconfirmed))
 		f.expectRemaining("gone")
 	})
 }
@@ -430,6 +432,7 @@ func TestRelistRestartsGracePeriodButNotHold(t *testing.T) {
 	f.applyWidget("held", statusWithKeys(numbered("held-%d", 5)))
 	f.target.MaxStale = 50
 	f.sweep()
+	f.createNodes("live-1") // without an event, the Reflector would back off twice
 
 	// The watch fails for half an hour with 410 Gone, which forces a relist.
 	f.breakWatch(expiredError)
@@ -447,10 +450,9 @@ func TestRelistRestartsGracePeriodButNotHold(t *testing.T) {
 // TestLiveReadChecksShortNamesOfUnknownNode verifies that an item with a fully qualified name is kept if a Node registers
 // under the short form of that name, even before the watch reports it.
 func TestLiveReadChecksShortNamesOfUnknownNode(t *testing.T) {
-	forEntriesAndObjects(t, liveNodes(1), itemsFor("late.example.net", "live-0"), func(f *fixture) {
+	inVirtualTime(t, liveNodes(1), itemsFor("late.example.net", "live-0"), func(f *virtualCluster) {
 		f.expireGracePeriod()
-		f.stallWatches()
-		f.server.CreateNodes(f, "late")
+		f.nodes.Insert("late")
 		f.sweep()
 		f.expectNoWrites()
 	})

@@ -11,7 +11,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -96,116 +95,57 @@ func TestLargePlanIsConfirmedByList(t *testing.T) {
 		"list is empty": metadataList("", ""),
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFixture(t, liveNodes(1), statusWithKeys(numbered("gone-%d", staleNodes), []string{"live-0", "returned"}))
-			plan := f.newPlan()
-			duringGracePeriod := func(ctx context.Context, _ time.Time) {
-				f.expectRequests("GET nodes", 0) // a list started the grace periods
-				f.stallWatches()
-				f.server.CreateNodes(f, "returned")
-				if listFault != nil {
-					f.proxy.SetFault(apiserver.On("LIST nodes", listFault))
+			items := append(numbered("gone-%d", staleNodes), "live-0", "returned")
+			inVirtualTime(t, liveNodes(1), items, func(f *virtualCluster) {
+				duringGracePeriod := func(_ context.Context, end time.Time) {
+					expectEqual(f, "single reads to start the grace periods", f.requests["GET nodes"], 0)
+					f.nodes.Insert("returned")
+					f.fault = apiserver.On("LIST nodes", listFault)
+					time.Sleep(time.Until(end))
 				}
-				// Let the results of that list become too old to be reused for the final check.
-				_ = kube.Sleep(ctx, maxFinalConfirmationAge)
-			}
 
-			must(plan.Execute(f.Context(), ExecuteOptions{Wait: duringGracePeriod}))
-			f.expectRemaining("live-0", "returned")
-			gets := len(f.proxy.Matching("GET nodes"))
-			if listFault != nil && gets < staleNodes {
-				t.Errorf("got %d single reads, want one for each name", gets)
-			}
+				must(f.newPlan().Execute(f.Context(), ExecuteOptions{Wait: duringGracePeriod}))
+				f.expectRemaining("live-0", "returned")
+				if gets := f.requests["GET nodes"]; listFault != nil && gets < staleNodes {
+					f.Errorf("got %d single reads, want one for each name", gets)
+				}
+			})
 		})
 	}
+}
+
+// TestPlanExceedsMemoryBounds verifies that more stale items than maxItemsPerKey are counted correctly, and that one
+// approved plan removes all of them. The number is from falcosecurity/falco-operator#377.
+func TestPlanExceedsMemoryBounds(t *testing.T) {
+	stale := numbered("gone-%d", 5498)
+	inVirtualTime(t, liveNodes(1), append(stale, "live-0"), func(f *virtualCluster) {
+		f.target.MaxStale = status.DefaultMaxStale
+
+		// An agent in Report mode counts all items, although it keeps only some of them in memory.
+		f.target.Mode = status.Report
+		f.expectState(f.sweep(), status.TooManyStale, "5498 of 5499")
+
+		// A plan warns that maxStale is exceeded, but is not delayed by it.
+		f.target.Mode = status.Enforce
+		plan := f.newPlan()
+		expectEqual(f, "planned", plan.Size(), len(stale))
+		expectEqual(f, "over the limit", len(plan.OverLimit), 1)
+		must(plan.Execute(f.Context(), ExecuteOptions{}))
+		f.expectRemaining("live-0")
+	})
 }
 
 // TestApprovedBatchesAreNotPaced verifies that the batches of an approved plan do not wait for BatchInterval.
 func TestApprovedBatchesAreNotPaced(t *testing.T) {
 	items := append(numbered("gone-%d", 5), "live-0")
-	forEntriesAndObjects(t, liveNodes(1), items, func(f *fixture) {
-		f.target.MaxRemovals = 1
-		f.start()
-		// Approve the stale items as Plan does, but on the fixture's Reconciler, which has a fake clock.
-		planned := plannedTarget{Target: f.target, items: approvedItems{}}
-		f.reconciler.inspect(f.Context(), planned.addStaleItems)
-		f.reconciler.onlyApproved = true
-		f.reconciler.approved = planned.items
-
-		removed, elapsed := f.sweepUntilIdle()
-		expectEqual(f, "removed", removed, 5)
-		if limit := gracePeriod + BatchInterval; elapsed >= limit {
-			f.Errorf("the removals took %s, want less than %s", elapsed, limit)
+	inVirtualTime(t, liveNodes(1), items, func(f *virtualCluster) {
+		start := time.Now()
+		must(f.newPlan().Execute(f.Context(), ExecuteOptions{BatchSize: 1}))
+		f.expectRemaining("live-0")
+		if elapsed := time.Since(start); elapsed < gracePeriod || elapsed >= gracePeriod+BatchInterval {
+			f.Errorf("the removals took %s, want little more than the grace period", elapsed)
 		}
 	})
-}
-
-// planModel makes random changes to Nodes and items while a plan is executed, and tracks which items the plan may remove.
-// Each item has the name of its node.
-type planModel struct {
-	*fixture
-	rng   *rand.Rand
-	names []string // all node names
-
-	nodes     sets.Set[string] // Nodes that exist
-	items     sets.Set[string] // items that existed at the last check, or were written since
-	approved  sets.Set[string] // planned items that have been neither modified nor removed
-	lastValue int              // increases with each write, so that every write changes its item
-	removed   int              // number of removals so far
-}
-
-// newPlanModel creates Nodes for about half of the names. The fixture must have an item for every name.
-func newPlanModel(f *fixture, seed uint64, names []string) *planModel {
-	m := &planModel{
-		fixture:   f,
-		rng:       rand.New(rand.NewPCG(seed, 0)),
-		names:     names,
-		nodes:     sets.New[string](),
-		items:     sets.New(names...),
-		lastValue: initialValue,
-	}
-	for _, name := range names {
-		if m.rng.IntN(2) != 0 {
-			m.nodes.Insert(name)
-		}
-	}
-	f.createNodes(sets.List(m.nodes)...)
-	m.approved = m.items.Difference(m.nodes)
-	return m
-}
-
-// verifyRemovals verifies that every item that has disappeared since the last call was approved and has no Node.
-func (m *planModel) verifyRemovals() {
-	remaining := sets.New(m.remaining()...)
-	removed := m.items.Difference(remaining)
-	removable := m.approved.Difference(m.nodes)
-	if unexpected := removed.Difference(removable); unexpected.Len() > 0 {
-		m.Errorf("removed %v, which were live or not approved", sets.List(unexpected))
-	}
-	m.removed += removed.Len()
-	m.items = remaining
-	m.approved = m.approved.Difference(removed)
-}
-
-// verifyAndMutate verifies the removals so far, and then makes up to three random changes. One change in three writes
-// an item, which revokes the item's approval. The other changes create or delete a Node.
-func (m *planModel) verifyAndMutate() {
-	m.verifyRemovals()
-	for range m.rng.IntN(4) {
-		name := m.names[m.rng.IntN(len(m.names))]
-		switch {
-		case m.rng.IntN(3) == 0:
-			m.lastValue++
-			m.writeItem(name, m.lastValue)
-			m.items.Insert(name)
-			m.approved.Delete(name)
-		case m.nodes.Has(name):
-			m.deleteNodes(name)
-			m.nodes.Delete(name)
-		default:
-			m.createNodes(name)
-			m.nodes.Insert(name)
-		}
-	}
 }
 
 // TestRandomizedExecuteRemovesSubsetOfPlan verifies that Execute removes only planned items that are unchanged and have no
@@ -213,19 +153,51 @@ func (m *planModel) verifyAndMutate() {
 func TestRandomizedExecuteRemovesSubsetOfPlan(t *testing.T) {
 	names := numbered("node-%d", 12)
 	totalRemoved, totalSkipped := 0, 0
-	for seed := range uint64(8) {
+	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			forEntriesAndObjects(t, liveNodes(1), names, func(f *fixture) {
-				model := newPlanModel(f, seed, names)
+			inVirtualTime(t, liveNodes(1), names, func(f *virtualCluster) {
+				rng := rand.New(rand.NewPCG(seed, 0))
+				for _, name := range names {
+					if rng.IntN(2) == 0 {
+						f.createNodes(name)
+					}
+				}
+				approved := sets.New(names...).Difference(f.nodes) // planned, and neither modified nor removed since
 				plan := f.newPlan()
-				expectEqual(f, "planned", plan.Size(), model.approved.Len())
+				expectEqual(f, "planned", plan.Size(), approved.Len())
 
-				model.verifyAndMutate()
-				opts := ExecuteOptions{BatchSize: 3, BeforePass: func(context.Context) { model.verifyAndMutate() }}
-				reports := must(plan.Execute(f.Context(), opts))
-				model.verifyRemovals()
+				lastItems := sets.New(names...)
+				verifyRemovals := func() {
+					for name := range lastItems.Difference(sets.KeySet(f.items)) {
+						if !approved.Has(name) || f.nodes.Has(name) {
+							f.Errorf("removed %s, which was live or not approved", name)
+						}
+						approved.Delete(name)
+						totalRemoved++
+					}
+				}
+				lastValue := initialValue
+				verifyAndMutate := func(context.Context) {
+					verifyRemovals()
+					for range rng.IntN(4) {
+						name := names[rng.IntN(len(names))]
+						switch {
+						case rng.IntN(3) == 0:
+							lastValue++
+							f.items[name] = lastValue
+							approved.Delete(name)
+						case f.nodes.Has(name):
+							f.deleteNodes(name)
+						default:
+							f.createNodes(name)
+						}
+					}
+					lastItems = sets.KeySet(f.items)
+				}
 
-				totalRemoved += model.removed
+				verifyAndMutate(f.Context())
+				reports := must(plan.Execute(f.Context(), ExecuteOptions{BatchSize: 3, BeforePass: verifyAndMutate}))
+				verifyRemovals()
 				for finding := range reports[0].Findings() {
 					if finding.Reason == verdict.NotApproved {
 						totalSkipped++
@@ -234,8 +206,7 @@ func TestRandomizedExecuteRemovesSubsetOfPlan(t *testing.T) {
 			})
 		})
 	}
-	// The test is meaningful only if both outcomes occurred. In short mode, the subtests are skipped.
-	if !testing.Short() && (totalRemoved == 0 || totalSkipped == 0) {
+	if totalRemoved == 0 || totalSkipped == 0 {
 		t.Errorf("the scenarios removed %d items and skipped %d, want some of each", totalRemoved, totalSkipped)
 	}
 }

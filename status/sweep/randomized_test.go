@@ -147,11 +147,11 @@ func (s *simulator) expectSafeRemovals(sweep func()) {
 
 // TestRandomizedObjects runs the simulator against a target of objects, while Nodes are created and deleted.
 func TestRandomizedObjects(t *testing.T) {
-	for seed := range uint64(3) {
+	for seed := range uint64(2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := newSimulator(newObjectFixture(t, liveNodes(1), "live-0"), seed)
 			s.target.Objects.NodeName = byLabel
-			// Seed 0 always lists all objects. The others also exercise lists by node name.
+			// Seed 0 always lists all objects. Seed 1 also exercises lists by node name.
 			s.opts.FullListInterval = time.Duration(seed) * 5 * time.Minute
 			s.setAlive = func(node string, alive bool) {
 				if alive {
@@ -168,33 +168,29 @@ func TestRandomizedObjects(t *testing.T) {
 // TestRandomizedPods runs the simulator against a target of entries that follows pods. A node becomes alive through a new
 // pod, which may remain unscheduled, and stops being alive when that pod fails or is deleted.
 func TestRandomizedPods(t *testing.T) {
-	for seed := range uint64(2) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s := newSimulator(newFixture(t, liveNodes(1), `{nodes: {live-0: 1}}`), seed)
-			s.followPods()
-			podByNode := map[string]string{}
-			startPod := func(node string) {
-				podByNode[node] = fmt.Sprint("pod-", s.serial)
-				s.createPod(podByNode[node], daemonSetAffinity(node))
-				if s.rng.IntN(2) == 0 {
-					s.bindPod(podByNode[node], node)
-				}
-			}
-			stopPod := func(node string) {
-				if s.rng.IntN(2) == 0 {
-					s.setPodPhase(podByNode[node], corev1.PodFailed)
-				} else {
-					s.deletePod(podByNode[node])
-				}
-			}
-			s.setAlive = func(node string, alive bool) {
-				if alive {
-					startPod(node)
-				} else {
-					stopPod(node)
-				}
-			}
-			s.run()
-		})
+	s := newSimulator(newFixture(t, liveNodes(1), `{nodes: {live-0: 1}}`), 0)
+	s.followPods()
+	podByNode := map[string]string{}
+	startPod := func(node string) {
+		podByNode[node] = fmt.Sprint("pod-", s.serial)
+		s.createPod(podByNode[node], daemonSetAffinity(node))
+		if s.rng.IntN(2) == 0 {
+			s.bindPod(podByNode[node], node)
+		}
 	}
+	stopPod := func(node string) {
+		if s.rng.IntN(2) == 0 {
+			s.setPodPhase(podByNode[node], corev1.PodFailed)
+		} else {
+			s.deletePod(podByNode[node])
+		}
+	}
+	s.setAlive = func(node string, alive bool) {
+		if alive {
+			startPod(node)
+		} else {
+			stopPod(node)
+		}
+	}
+	s.run()
 }

@@ -1,0 +1,240 @@
+package sweep
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"path"
+	"slices"
+	"sync"
+	"testing"
+	"testing/iotest"
+	"testing/synctest"
+	"time"
+
+	jsonpatch "gopkg.in/evanphx/json-patch.v4"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/util/flowcontrol"
+	"k8s.io/utils/clock"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// virtualCluster runs a driver against an in-memory API server, in virtual time and with production deadlines. Tests can
+// access its fields while no request is in flight.
+type virtualCluster struct {
+	driver
+	client *kube.Client
+
+	mu       sync.Mutex       // serializes concurrent requests
+	nodes    sets.Set[string] // direct changes cause no watch event
+	items    map[string]int   // the value of each node's entry, or the resourceVersion of its object
+	watch    *io.PipeWriter   // the body of the latest watch
+	fault    apiserver.FaultFunc
+	requests map[string]int // by apiserver.Class
+}
+
+type virtualClock struct{ clock.RealClock }
+
+func (virtualClock) Step(d time.Duration) { time.Sleep(d) }
+
+// inVirtualTime is like forEntriesAndObjects, but with a virtualCluster.
+func inVirtualTime(t *testing.T, nodes, items []string, test func(*virtualCluster)) {
+	framework.UseProductionDeadlines(t)
+	for _, kind := range []string{"entries", "objects"} {
+		t.Run(kind, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { test(newVirtualCluster(t, kind, nodes, items)) })
+		})
+	}
+}
+
+func newVirtualCluster(t *testing.T, kind string, nodes, items []string) *virtualCluster {
+	c := &virtualCluster{
+		driver:   driver{T: t, target: newTarget("default"), clock: virtualClock{}},
+		nodes:    sets.New(nodes...),
+		items:    map[string]int{},
+		fault:    apiserver.OnEach(nil),
+		requests: map[string]int{},
+	}
+	if kind == "objects" {
+		c.target.Paths = nil
+		c.target.Objects = &status.Objects{NodeName: status.NodeNameSource{Name: true}, DeletesPerSecond: 1000}
+	}
+	for _, item := range items {
+		c.items[item] = initialValue
+	}
+
+	config := &rest.Config{Host: "http://api", Transport: c, RateLimiter: flowcontrol.NewFakeAlwaysRateLimiter()}
+	c.client = must(kube.NewClient(config, "unstale-test"))
+	c.start = func() {
+		c.tracker = liveness.NewTracker(c.client, nil, c.target)
+		c.reconciler = must(NewReconciler(c.client, c.tracker, c.target, c.opts))
+		go c.tracker.Run(t.Context())
+		synctest.Wait()
+	}
+	return c
+}
+
+func (c *virtualCluster) createNodes(names ...string) {
+	c.nodes.Insert(names...)
+	c.sendEvents("ADDED", names)
+}
+
+func (c *virtualCluster) deleteNodes(names ...string) {
+	c.nodes.Delete(names...)
+	c.sendEvents("DELETED", names)
+}
+
+// sendEvents returns once the Tracker, if there is one, has processed an event for each Node.
+func (c *virtualCluster) sendEvents(eventType string, names []string) {
+	if c.watch == nil {
+		return
+	}
+	for _, name := range names {
+		must(c.watch.Write(must(json.Marshal(map[string]any{"type": eventType, "object": metadataOf(name, 1)}))))
+	}
+	synctest.Wait()
+}
+
+func (c *virtualCluster) newPlan() *Plan {
+	c.start()
+	plan := NewPlan(c.client, c.tracker)
+	if err := plan.Add(c.Context(), c.target); err != nil {
+		c.Fatal(err)
+	}
+	return plan
+}
+
+func (c *virtualCluster) expectRemaining(want ...string) {
+	c.Helper()
+	expectSliceEqual(c, "remaining", slices.Sorted(maps.Keys(c.items)), slices.Sorted(slices.Values(want)))
+}
+
+func (c *virtualCluster) expectNoWrites() {
+	c.Helper()
+	expectEqual(c, "writes", c.requests[patchWidget]+c.requests[deleteWidget], 0)
+}
+
+// RoundTrip serves a request. It ignores the After and DropResponse fields of a fault.
+func (c *virtualCluster) RoundTrip(r *http.Request) (*http.Response, error) {
+	c.mu.Lock()
+	c.requests[apiserver.Class(r)]++
+	var fault apiserver.Fault
+	if selected := c.fault(r); selected != nil {
+		fault = *selected
+	}
+	c.mu.Unlock()
+
+	if fault.Before != nil {
+		fault.Before(r)
+	}
+	response := &fault
+	switch {
+	case fault.Hang:
+		<-r.Context().Done()
+		return nil, r.Context().Err()
+	case fault.Drop:
+		return nil, io.EOF
+	case fault.Status == 0:
+		code, body := c.serve(r)
+		response = jsonResponse(code, string(must(json.Marshal(body))))
+	}
+
+	w := httptest.NewRecorder()
+	maps.Copy(w.Header(), response.Header)
+	w.WriteHeader(response.Status)
+	w.WriteString(response.Body)
+	resp := w.Result()
+	if apiserver.Class(r) == "WATCH nodes" {
+		resp.Body, c.watch = io.Pipe()
+	}
+	if fault.Truncate {
+		start := io.LimitReader(resp.Body, fault.TruncateAfter)
+		resp.Body = io.NopCloser(io.MultiReader(start, iotest.ErrReader(io.ErrUnexpectedEOF)))
+	}
+	return resp, nil
+}
+
+func (c *virtualCluster) serve(r *http.Request) (code int, body any) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	name := path.Base(r.URL.Path)
+	widget := metadataOf(name, c.items[name])
+	if c.target.Objects == nil {
+		widget = metadataOf("default", 1)
+		widget["status"] = map[string]any{"nodes": c.items}
+	}
+
+	var listed []any
+	switch class := apiserver.Class(r); class {
+	case "GET /apis/example.com/v1":
+		return http.StatusOK, json.RawMessage(`{"kind": "APIResourceList", "groupVersion": "example.com/v1", "resources": [
+			{"name": "widgets", "kind": "Widget", "namespaced": true}, {"name": "widgets/status", "namespaced": true}]}`)
+	case "GET nodes":
+		if !c.nodes.Has(name) {
+			return http.StatusNotFound, json.RawMessage(notFoundStatus("nodes", name))
+		}
+		return http.StatusOK, metadataOf(name, 1)
+	case getWidget:
+		return http.StatusOK, widget
+	case patchWidget:
+		patch := must(jsonpatch.DecodePatch(must(io.ReadAll(r.Body))))
+		var patched struct {
+			Status struct{ Nodes map[string]int }
+		}
+		if err := json.Unmarshal(must(patch.Apply(must(json.Marshal(widget)))), &patched); err != nil {
+			c.Error(err)
+		}
+		c.items = patched.Status.Nodes
+		return http.StatusOK, widget
+	case deleteWidget:
+		var opts metav1.DeleteOptions
+		if err := json.NewDecoder(r.Body).Decode(&opts); err != nil {
+			c.Error(err)
+		}
+		if version := opts.Preconditions.ResourceVersion; version != nil && *version != fmt.Sprint(c.items[name]) {
+			conflict := apiserver.StatusFault(http.StatusConflict, metav1.StatusReasonConflict, "precondition failed")
+			return conflict.Status, json.RawMessage(conflict.Body)
+		}
+		delete(c.items, name)
+		return http.StatusOK, widget
+	case "LIST nodes", "WATCH nodes":
+		for node := range c.nodes {
+			listed = append(listed, metadataOf(node, 1))
+		}
+	case listWidgets:
+		if c.target.Objects == nil {
+			listed = append(listed, widget)
+			break
+		}
+		for node, version := range c.items {
+			listed = append(listed, metadataOf(node, version))
+		}
+	default:
+		c.Errorf("unexpected request %s", class)
+	}
+	return http.StatusOK, map[string]any{"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadataList", "items": listed}
+}
+
+func metadataOf(name string, version int) map[string]any {
+	return map[string]any{
+		"apiVersion": "meta.k8s.io/v1",
+		"kind":       "PartialObjectMetadata",
+		"metadata":   map[string]any{"namespace": "default", "name": name, "uid": name, "resourceVersion": fmt.Sprint(version)},
+	}
+}
+
+func notFoundStatus(resource, name string) string {
+	const format = `{"kind":"Status","apiVersion":"v1","status":"Failure","code":404,"reason":"NotFound",
+		"details":{"kind":%q,"name":%q}}`
+	return fmt.Sprintf(format, resource, name)
+}
