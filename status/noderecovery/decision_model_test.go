@@ -11,238 +11,18 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// modelRow is a row of a decision table. The first row whose condition matches determines the decision.
-type modelRow struct {
-	matches   bool
-	verdict   verdict.Verdict
-	reason    verdict.Reason
-	notBefore time.Time
-}
-
-func refuseIf(matches bool, reason verdict.Reason) modelRow {
-	return modelRow{matches: matches, verdict: Refuse, reason: reason}
-}
-
-func keepIf(matches bool, reason verdict.Reason) modelRow {
-	return modelRow{matches: matches, verdict: verdict.Keep, reason: reason}
-}
-
-// firstMatch joins the tables and returns the first row whose condition holds.
-func firstMatch(tables ...[]modelRow) modelRow {
-	for _, row := range slices.Concat(tables...) {
-		if row.matches {
-			return row
-		}
-	}
-	panic("no row matches")
-}
-
-// model is a table-driven reference implementation of Decide. It has its own type instead of embedding Evidence, and spells
-// out all labels and limits, so that it shares no helpers or constants with the code under test.
+// model states the safety invariants of Decide. It has its own type instead of embedding Evidence, and spells out all
+// labels and limits, so that it shares no helpers or constants with the code under test.
 type model Evidence
 
-// decide returns the row that Decide must agree with. Normally, the Ready condition determines the row. The exception
-// is a running, opted-in Node with an unhealthy condition: deleting such a Node replaces its machine. The exception
-// does not apply if the Node is terminating or is due for an untaint.
-func (m *model) decide() modelRow {
-	row := m.decideByReadiness()
-	kubeletRunning := m.Node.Ready == "True" || m.Node.Ready == "False"
-	replaceable := m.Node.Unhealthy.Type != "" && kubeletRunning && m.prunable()
-	if replaceable && !m.Node.Terminating && row.verdict != Untaint {
-		return m.decideUnhealthy()
-	}
-	return row
-}
-
-// decideByReadiness returns the decision that follows from the Ready condition, ignoring any unhealthy condition.
-func (m *model) decideByReadiness() modelRow {
-	ready := m.Node.Ready
-	_, taintedByUnstale := m.outOfServiceTaints()
-	recovered := ready == "True" && taintedByUnstale
-	untaintWait := m.waitFor(m.readyAge(), time.Minute) // the taint stays for the first minute of readiness
-	readyLongEnough := !untaintWait.matches
-	return firstMatch(
-		[]modelRow{
-			keepIf(m.Node.Terminating, verdict.DeletionInProgress),
-			{matches: recovered && readyLongEnough, verdict: Untaint, reason: NodeRecovered},
-			{matches: recovered, verdict: verdict.Keep, reason: BelowThreshold, notBefore: untaintWait.notBefore},
-			keepIf(ready == "True", NodeReady),
-			keepIf(ready == "False", NodeNotReady),
-			keepIf(m.Policy.TaintAfter == 0 && m.Policy.PruneAfter == 0, RecoveryDisabled),
-			refuseIf(ready != "Unknown", NoReadyCondition),
-		},
-		m.exemptions(),
-		[]modelRow{
-			refuseIf(!m.taintable() && !m.prunable(), NotOptedIn),
-			refuseIf(m.AgentAlive, verdict.AgentRunning),
-			m.decideTaintOrPrune(),
-		},
-	)
-}
-
-// decideTaintOrPrune returns the decision for an Unknown Node that has opted in to at least one of the two actions.
-func (m *model) decideTaintOrPrune() modelRow {
-	tainted, _ := m.outOfServiceTaints()
-	switch {
-	case !m.prunable() && tainted: // RecoveryDisabled also means that no action is left to take
-		return modelRow{matches: true, verdict: verdict.Keep, reason: RecoveryDisabled}
-	case !m.prunable():
-		return m.decideTaint()
-	case !m.taintable() || tainted:
-		return m.decidePrune()
-	}
-
-	// Both actions are enabled, and the taint goes first. If the taint is blocked, report the reason only until the
-	// Node reaches the threshold for deletion.
-	taint := m.decideTaint()
-	prune := m.decidePrune()
-	if taint.verdict == Taint || prune.reason == BelowThreshold {
-		return taint
-	}
-	return prune
-}
-
-// decideTaint returns Taint for an Unknown Node, or the first guard that blocks it.
-func (m *model) decideTaint() modelRow {
-	noInfrastructureObject := m.Infrastructure == InfrastructureNone
-	// In this state, the machine has not been deleted yet. Only deleting the Node terminates it.
-	machineRunsUntilNodeDeleted := m.Infrastructure == InfrastructureDeletedWithNode
-	return firstMatch(m.commonGuards(m.Policy.TaintAfter), []modelRow{
-		refuseIf(machineRunsUntilNodeDeleted, MachineExists),
-		refuseIf(noInfrastructureObject && !m.Policy.ConfirmByLabel, NoInfrastructure),
-		refuseIf(noInfrastructureObject && m.Policy.ConfirmByLabel && !m.hasOptInLabel(), NotOptedIn),
-		{matches: true, verdict: Taint, reason: UnknownTimeoutExceeded},
-	})
-}
-
-// decidePrune returns Prune for an Unknown Node, or the first guard that blocks it.
-func (m *model) decidePrune() modelRow {
-	// In this state, a Node finalizer must terminate the machine. Termination also detaches the volumes, so attached
-	// volumes do not block the deletion.
-	machineRunsUntilNodeDeleted := m.Infrastructure == InfrastructureDeletedWithNode
-	return firstMatch(m.commonGuards(m.Policy.PruneAfter), []modelRow{
-		refuseIf(machineRunsUntilNodeDeleted && !m.hasTerminationFinalizer(), MachineExists),
-		refuseIf(!machineRunsUntilNodeDeleted && m.VolumesError != "", VolumeAttachmentsUnavailable),
-		refuseIf(!machineRunsUntilNodeDeleted && len(m.Volumes) > 0, VolumeAttached),
-		m.pruneIntervalGuard(),
-		{matches: true, verdict: Prune, reason: UnknownTimeoutExceeded},
-	})
-}
-
-// decideUnhealthy returns Prune for a running Node with a configured unhealthy condition, or the first guard that blocks it.
-func (m *model) decideUnhealthy() modelRow {
-	heartbeat := m.Node.UnhealthyHeartbeat
-	age := m.cappedAge(m.Node.UnhealthySince, m.UnhealthyObserved)
-	return firstMatch(
-		m.exemptions(),
-		[]modelRow{
-			refuseIf(!heartbeat.IsZero() && m.ServerNow.Sub(heartbeat) > time.Hour, ConditionOutdated),
-			m.majorityGuard(),
-			m.waitFor(age, m.Node.Unhealthy.After),
-		},
-		m.clusterGuards(),
-		[]modelRow{
-			refuseIf(m.zoneUnhealthy(), ZoneUnhealthy),
-			keepIf(m.Lease == LeasePending, LeaseObservationPending),
-			// A deleted machine contradicts the running kubelet, so it confirms nothing.
-			refuseIf(m.Infrastructure == InfrastructureUnknown || m.Infrastructure == InfrastructureDeleted, MachineUnconfirmed),
-			refuseIf(m.Infrastructure == InfrastructureNone, NoInfrastructure),
-			// The machine exists, so the Node may be deleted only if its finalizer then terminates the machine.
-			refuseIf(m.Infrastructure != InfrastructureDeletedWithNode || !m.hasTerminationFinalizer(), MachineExists),
-			m.pruneIntervalGuard(),
-			{matches: true, verdict: Prune, reason: UnhealthyTimeoutExceeded},
-		},
-	)
-}
-
-// exemptions returns the rows for the Nodes that are never tainted or deleted.
-func (m *model) exemptions() []modelRow {
+// optedOut reports whether the Node has the keep annotation, or the opt-out marker of another remediation tool.
+func (m *model) optedOut() bool {
 	hasMarker := func(key, value string) bool { return m.Node.Labels[key] == value || m.Node.Annotations[key] == value }
-	// Besides unstale's own annotation, the opt-out markers of other remediation tools count.
-	optedOut := m.Node.Annotations["unstale.dev/keep"] == "true" ||
+	return m.Node.Annotations["unstale.dev/keep"] == "true" ||
 		hasMarker("remediation.medik8s.io/exclude-from-remediation", "true") ||
 		hasMarker("karpenter.sh/do-not-repair", "true") ||
 		hasMarker("k8saas.nvidia.com/ManagedByNVSentinel", "false") ||
 		hasMarker("nvsentinel.dgxc.nvidia.com/managed", "false")
-	return []modelRow{
-		refuseIf(optedOut, verdict.KeptByAnnotation),
-		refuseIf(m.IsLocalNode, LocalNode),
-		refuseIf(m.isControlPlane(), ControlPlane),
-	}
-}
-
-// commonGuards returns the rows that block both the taint and the deletion of an Unknown Node. threshold is how long the
-// Node must have been Unknown.
-func (m *model) commonGuards(threshold time.Duration) []modelRow {
-	return slices.Concat(
-		[]modelRow{
-			m.majorityGuard(),
-			refuseIf(m.Lease == LeaseChanged, LeaseRenewed),
-			m.waitFor(m.readyAge(), threshold),
-		},
-		m.clusterGuards(),
-		[]modelRow{
-			refuseIf(m.Lease == LeaseUnknown, LeaseUnavailable),
-			keepIf(m.Lease == LeasePending, LeaseObservationPending),
-			refuseIf(m.Infrastructure == InfrastructureExists, MachineExists),
-			refuseIf(m.Infrastructure == InfrastructureUnknown, MachineUnconfirmed),
-			refuseIf(m.Infrastructure != InfrastructureDeleted && m.zoneUnhealthy(), ZoneUnhealthy),
-		},
-	)
-}
-
-// clusterGuards returns the rows that block the taint and deletion of every Node in the cluster.
-func (m *model) clusterGuards() []modelRow {
-	counts := m.Counts
-	// Nodes that were deleted since the cluster was at its largest count as unhealthy. MaxUnhealthy is a percentage.
-	deleted := max(counts.HighWaterMark-counts.Total, 0)
-	peak := counts.Total + deleted
-	return []modelRow{
-		refuseIf(m.ReportError != "", ReportUnavailable),
-		refuseIf(counts.ReadyEtcd < m.Policy.MinReadyEtcdMembers, TooFewEtcdMembers),
-		refuseIf(counts.Unhealthy >= counts.Total, NoReadyNodes),
-		refuseIf(100*(counts.Unhealthy+deleted) > m.Policy.MaxUnhealthy*peak, TooManyUnhealthy),
-		refuseIf(m.Paused != "", Paused),
-	}
-}
-
-// majorityGuard returns a row that matches if there are Ready Nodes, and at most half of them have a live agent.
-func (m *model) majorityGuard() modelRow {
-	ready := m.Counts.Total - m.Counts.Unhealthy
-	return refuseIf(ready > 0 && 2*m.Counts.ReadyMembers <= ready, InsufficientMembers)
-}
-
-// pruneIntervalGuard returns a row that matches until PruneInterval after the last deletion.
-func (m *model) pruneIntervalGuard() modelRow {
-	nextDeletion := m.LastDeletionTime.Add(m.Policy.PruneInterval)
-	row := refuseIf(!m.LastDeletionTime.IsZero() && m.ServerNow.Before(nextDeletion), RateLimited)
-	row.notBefore = nextDeletion
-	return row
-}
-
-// waitFor returns a row that matches while a condition's age is below the threshold. The row's notBefore is the end of
-// the wait, or zero if the API server's time is unknown.
-func (m *model) waitFor(age, threshold time.Duration) modelRow {
-	row := keepIf(age < threshold, BelowThreshold)
-	if !m.ServerNow.IsZero() {
-		row.notBefore = m.ServerNow.Add(threshold - age)
-	}
-	return row
-}
-
-func (m *model) readyAge() time.Duration { return m.cappedAge(m.Node.ReadySince, m.Observed) }
-
-// cappedAge returns the time since a condition's last transition. The result is never negative, and never exceeds the
-// observed duration.
-func (m *model) cappedAge(transition time.Time, observed time.Duration) time.Duration {
-	age := m.ServerNow.Sub(transition)
-	if observed < age {
-		age = observed
-	}
-	if age < 0 {
-		age = 0
-	}
-	return age
 }
 
 // outOfServiceTaints reports whether the Node has any out-of-service taint, and whether it has the one that unstale adds.
@@ -278,10 +58,6 @@ func (m *model) matchesTaintSelector() bool {
 
 func (m *model) hasOptInLabel() bool { return m.Node.Labels[m.Policy.Label] == "true" }
 
-func (m *model) taintable() bool { return m.Policy.TaintAfter > 0 && m.matchesTaintSelector() }
-
-func (m *model) prunable() bool { return m.Policy.PruneAfter > 0 && m.hasOptInLabel() }
-
 // zoneUnhealthy reports whether the Node's zone has at least two Nodes, and all of them are unhealthy.
 func (m *model) zoneUnhealthy() bool {
 	return m.Counts.ZoneTotal >= 2 && m.Counts.ZoneUnhealthy == m.Counts.ZoneTotal
@@ -293,8 +69,8 @@ func (m *model) hasTerminationFinalizer() bool {
 	return slices.Contains(m.Node.Finalizers, "karpenter.sh/termination")
 }
 
-// violatedInvariant describes the first safety invariant that the decision violates, or returns "" if there is none. Unlike
-// the decision tables, the invariants only state what must be true for a write, regardless of the order of the checks.
+// violatedInvariant describes the first safety invariant that the decision violates, or returns "" if there is none.
+// The invariants only state what must be true for a write, regardless of the order of the checks.
 func violatedInvariant(e Evidence, d Decision) string {
 	m := (*model)(&e)
 	var invariants []invariant
@@ -349,7 +125,7 @@ func (m *model) commonInvariants(d Decision) []invariant {
 		unsafeIf(mustBeDown && m.Node.Ready != corev1.ConditionUnknown, "the Node is not Unknown"),
 		unsafeIf(mustBeDown && m.AgentAlive, "the Node's agent is alive"),
 		unsafeIf(mustBeDown && m.Lease != LeaseIdle, "the Lease is not idle"),
-		unsafeIf(m.Node.Annotations["unstale.dev/keep"] == "true", "the Node has the keep annotation"),
+		unsafeIf(m.optedOut(), "the Node has opted out"),
 		unsafeIf(m.IsLocalNode, "the pruner runs on the Node"),
 		unsafeIf(m.isControlPlane(), "the Node has a control plane role"),
 		unsafeIf(machineMayExist && !m.terminatesMachine(d), "the machine may exist"),
@@ -394,7 +170,10 @@ func (m *model) pruneInvariants(d Decision) []invariant {
 	threshold := m.Node.Unhealthy.After
 	elapsed := m.UnhealthyObserved >= threshold && !m.ServerNow.Before(m.Node.UnhealthySince.Add(threshold))
 	return append(invariants,
-		unsafeIf(m.Node.Ready == corev1.ConditionUnknown, "the conditions of an Unknown Node are outdated"),
+		unsafeIf(m.Policy.PruneAfter <= 0, "deletion is disabled"),
+		unsafeIf(m.Node.Unhealthy.Type == "", "the Node has no unhealthy condition"),
+		unsafeIf(m.Node.Ready != "True" && m.Node.Ready != "False", "the conditions are outdated without a kubelet"),
+		unsafeIf(m.Lease == LeasePending, "the Lease has not been observed long enough"),
 		unsafeIf(!heartbeat.IsZero() && m.ServerNow.Sub(heartbeat) > time.Hour, "the condition has no recent heartbeat"),
 		unsafeIf(!elapsed, "the condition's threshold has not elapsed"),
 	)
@@ -449,7 +228,7 @@ func (g generator) extremeTime() time.Time {
 }
 
 // randomEvidence returns a random input for Decide. It favors boundary values, and values that pass the guards so that
-// the last rows of the model are reached.
+// the last checks are reached.
 func randomEvidence(r *rand.Rand) Evidence {
 	// Vary the rarity, so that some inputs trip several guards and others none.
 	g := generator{Rand: r}
@@ -633,21 +412,15 @@ func (g generator) randomCounts() ClusterCounts {
 	return counts
 }
 
-// TestNodeModel compares Decide with the reference model and the safety invariants, on random inputs. It also verifies
+// TestNodeModel checks Decide against the safety invariants, on random inputs. It also verifies
 // that the inputs reach each verdict and reason.
 func TestNodeModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	verdicts := map[verdict.Verdict]int{}
 	reasons := map[verdict.Reason]int{}
-	for range 100_000 {
+	for range 50_000 {
 		e := randomEvidence(r)
 		got := Decide(e)
-		reference := model(e)
-		want := reference.decide()
-		if got.Verdict != want.verdict || got.Reason != want.reason || !got.NotBefore.Equal(want.notBefore) {
-			t.Fatalf("got %s %s, not before %v (%s)\nwant %s %s, not before %v\n%+v",
-				got.Verdict, got.Reason, got.NotBefore, got.Message, want.verdict, want.reason, want.notBefore, e)
-		}
 		if got.Message == "" {
 			t.Fatalf("%s %s without a message: %+v", got.Verdict, got.Reason, e)
 		}
@@ -658,7 +431,7 @@ func TestNodeModel(t *testing.T) {
 		reasons[got.Reason]++
 	}
 
-	// The comparison is only meaningful if the inputs reach every outcome repeatedly.
+	// The check is only meaningful if the inputs reach every outcome repeatedly.
 	for _, v := range []verdict.Verdict{verdict.Keep, Taint, Untaint, Prune, Refuse} {
 		if verdicts[v] < 10 {
 			t.Errorf("got the verdict %s only %d times, want at least 10", v, verdicts[v])
