@@ -1,12 +1,16 @@
 package noderecovery
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httputil"
 	"os"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -14,14 +18,18 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/util/flowcontrol"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -29,16 +37,17 @@ import (
 // frozen, so tests backdate conditions to age a Node.
 type fixture struct {
 	*testing.T
-	server    *apiserver.Server
-	proxy     *apiserver.Proxy
-	options   Options
-	recovery  *Recovery
-	members   *fakeMembers
-	logs      *observer.ObservedLogs
-	now       time.Time
-	serverNow time.Time             // reported in the Date header of every response
-	reports   []status.TargetReport // one per list
-	user      string                // user to impersonate; empty for an administrator
+	server     *apiserver.Server
+	proxy      *apiserver.Proxy
+	options    Options
+	recovery   *Recovery
+	members    *fakeMembers
+	logs       *observer.ObservedLogs
+	now        time.Time
+	serverNow  time.Time             // reported in the Date header of every response
+	reports    []status.TargetReport // one per list
+	user       string                // user to impersonate; empty for an administrator
+	leaseCache sync.Map              // serialized responses by URL path
 }
 
 // fakeMembers implements Members.
@@ -85,6 +94,12 @@ const (
 	actionApplied = "applied"
 )
 
+var (
+	installOnce sync.Once
+	// initialVersions holds the resourceVersions with which the fixture's seven Nodes were created.
+	initialVersions = map[string]string{}
+)
+
 // newFixture creates a cluster of seven Ready Nodes: the etcd members cp-0 to cp-2, and the workers worker-0 to
 // worker-3. A Recovery, called the "pruner", runs on cp-0. The pruner deletes an opted-in Node after the Node has been
 // Unknown for ten minutes. Tainting is disabled.
@@ -95,7 +110,7 @@ func newFixture(t *testing.T) *fixture {
 		server:    apiserver.Shared(t),
 		members:   &fakeMembers{alive: map[string]bool{}, reachable: map[string]bool{}},
 		now:       testTime,
-		serverNow: time.Now().Truncate(time.Second),
+		serverNow: testTime.Add(-24 * time.Hour),
 	}
 	f.options = Options{
 		Policy: Policy{
@@ -113,24 +128,91 @@ func newFixture(t *testing.T) *fixture {
 		Members:  f.members,
 	}
 
-	crd, err := os.ReadFile("../../deploy/crds/unstale.dev_sweepreports.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.server.Install(t, string(crd))
-	f.applyf(corev1.NamespaceNodeLease, "apiVersion: v1\nkind: Namespace\nmetadata: {name: %s}\n", corev1.NamespaceNodeLease)
+	installOnce.Do(func() {
+		f.server.Install(t, framework.ReadFile(t, "../../deploy/crds/unstale.dev_sweepreports.yaml"))
+		for _, crd := range []apiserver.CRD{machineCRD, infraCRD, hostCRD} {
+			f.server.Install(t, crd.YAML())
+		}
+		for _, name := range []string{corev1.NamespaceNodeLease, infraNamespace} {
+			f.applyf("", "apiVersion: v1\nkind: Namespace\nmetadata: {name: %s}\n", name)
+		}
+	})
 	f.applyf("", "apiVersion: unstale.dev/v1alpha1\nkind: SweepReport\nmetadata: {name: %s}\n", f.options.Report)
 
-	for i := range 3 {
-		f.createNode(fmt.Sprint("cp-", i), "True", time.Hour, etcdRole+"=true", "node-role.kubernetes.io/control-plane=")
-	}
-	for i := range 4 {
-		f.createNode(fmt.Sprint("worker-", i), "True", time.Hour)
-	}
+	f.resetNodes()
 
-	f.proxy = f.server.Proxy(t)
+	upstream := f.server.Config()
+	upstream.Wrap(f.cacheLeases)
+	var err error
+	if f.proxy, err = apiserver.NewProxy(upstream); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(f.proxy.Close)
 	f.restart()
 	return f
+}
+
+// resetNodes undoes the changes of earlier tests, which is much cheaper than creating seven Nodes for each test.
+func (f *fixture) resetNodes() {
+	list, err := f.server.Dynamic().Resource(apiserver.Nodes).List(f.Context(), metav1.ListOptions{})
+	if err != nil {
+		f.Fatal(err)
+	}
+	unchanged := sets.New[string]()
+	for _, node := range list.Items {
+		if node.GetResourceVersion() == initialVersions[node.GetName()] {
+			unchanged.Insert(node.GetName())
+			continue
+		}
+		if len(node.GetFinalizers()) > 0 {
+			f.mergePatch(apiserver.Nodes, node.GetName(), removeFinalizersPatch)
+		}
+		err := f.server.Dynamic().Resource(apiserver.Nodes).Delete(f.Context(), node.GetName(), metav1.DeleteOptions{})
+		if err != nil && !apierrors.IsNotFound(err) {
+			f.Fatal(err)
+		}
+	}
+
+	for _, name := range []string{"cp-0", "cp-1", "cp-2", "worker-0", "worker-1", "worker-2", "worker-3"} {
+		f.members.alive[name] = true
+		if unchanged.Has(name) {
+			continue
+		}
+		var labels []string
+		if strings.HasPrefix(name, "cp-") {
+			labels = []string{etcdRole + "=true", "node-role.kubernetes.io/control-plane="}
+		}
+		initialVersions[name] = f.createNode(name, "True", time.Hour, labels...)
+	}
+}
+
+// cacheLeases repeats the API server's response for a Lease until renewLease changes it. Otherwise, polls would make up
+// most of the load.
+func (f *fixture) cacheLeases(next http.RoundTripper) http.RoundTripper {
+	return roundTripper(func(r *http.Request) (*http.Response, error) {
+		if apiserver.Class(r) != "GET leases.coordination.k8s.io" {
+			return next.RoundTrip(r)
+		}
+		if cached, ok := f.leaseCache.Load(r.URL.Path); ok {
+			return http.ReadResponse(bufio.NewReader(bytes.NewReader(cached.([]byte))), r)
+		}
+		resp, err := next.RoundTrip(r)
+		if err != nil {
+			return nil, err
+		}
+		serialized, err := httputil.DumpResponse(resp, true)
+		f.leaseCache.Store(r.URL.Path, serialized)
+		return resp, err
+	})
+}
+
+func (f *fixture) deleteAllOnCleanup(resource schema.GroupVersionResource, namespace string) {
+	f.Cleanup(func() {
+		client := f.server.Dynamic().Resource(resource).Namespace(namespace)
+		if err := client.DeleteCollection(context.Background(), metav1.DeleteOptions{}, metav1.ListOptions{}); err != nil {
+			f.Error(err)
+		}
+	})
 }
 
 // applyf formats a YAML manifest and applies it. namespace is the default for namespaced objects.
@@ -193,15 +275,21 @@ func (f *fixture) freezeServerClock(next http.RoundTripper) http.RoundTripper {
 }
 
 // createNode creates a Node whose Ready condition has the given status and age. An empty status omits the condition.
-// Each label has the form key=value. Only a Ready Node gets a live agent.
-func (f *fixture) createNode(name string, ready corev1.ConditionStatus, age time.Duration, labels ...string) {
+// Each label has the form key=value. Only a Ready Node gets a live agent. It returns the Node's resourceVersion.
+func (f *fixture) createNode(name string, ready corev1.ConditionStatus, age time.Duration, labels ...string) string {
 	f.Helper()
-	f.server.CreateNode(f, name, parseLabels(labels))
-	f.setTaints(name) // clear the taint added by admission
+	node := &unstructured.Unstructured{Object: map[string]any{"apiVersion": "v1", "kind": "Node"}}
+	node.SetName(name)
+	node.SetLabels(parseLabels(labels))
 	if ready != "" {
-		f.setReady(name, ready, age)
+		condition := corev1.NodeCondition{Type: "Ready", Status: ready, LastTransitionTime: metav1.NewTime(f.serverNow.Add(-age))}
+		node.Object["status"] = corev1.NodeStatus{Conditions: []corev1.NodeCondition{condition}}
+	}
+	if _, err := f.server.Dynamic().Resource(apiserver.Nodes).Create(f.Context(), node, metav1.CreateOptions{}); err != nil {
+		f.Fatal(err)
 	}
 	f.members.alive[name] = ready == corev1.ConditionTrue
+	return f.mergePatch(apiserver.Nodes, name, `{"spec": {"taints": []}}`) // clear the taint added by admission
 }
 
 // createFailedNode creates a Node that has opted in to recovery, has been Unknown for an hour, and has no live agent.
@@ -240,13 +328,15 @@ func (f *fixture) setTaints(name string, taints ...string) {
 	f.mergePatch(apiserver.Nodes, name, fmt.Sprintf(`{"spec": {"taints": [%s]}}`, strings.Join(taints, ",")))
 }
 
-// mergePatch sends a JSON merge patch for a cluster-scoped object.
-func (f *fixture) mergePatch(resource schema.GroupVersionResource, name, patch string) {
+// mergePatch sends a JSON merge patch for a cluster-scoped object, and returns the new resourceVersion.
+func (f *fixture) mergePatch(resource schema.GroupVersionResource, name, patch string) string {
 	f.Helper()
 	client := f.server.Dynamic().Resource(resource)
-	if _, err := client.Patch(f.Context(), name, types.MergePatchType, []byte(patch), metav1.PatchOptions{}); err != nil {
+	patched, err := client.Patch(f.Context(), name, types.MergePatchType, []byte(patch), metav1.PatchOptions{})
+	if err != nil {
 		f.Fatal(err)
 	}
+	return patched.GetResourceVersion()
 }
 
 // taintsOf returns a Node's taints in the form key=value:effect, separated by spaces.
@@ -419,7 +509,7 @@ spec: {attacher: a, nodeName: %s, source: {persistentVolumeName: pv}}
 	f.Cleanup(func() { f.server.Delete(f, volumeAttachments, "", name) })
 }
 
-// renewLease applies a Node's Lease with the given renewTime.
+// renewLease applies a Node's Lease with the given renewTime, and deletes it when the test ends.
 func (f *fixture) renewLease(node, renewTime string) {
 	f.Helper()
 	f.applyf(corev1.NamespaceNodeLease, `
@@ -428,6 +518,8 @@ kind: Lease
 metadata: {name: %s, namespace: %s}
 spec: {holderIdentity: %s, renewTime: %q}
 `, node, corev1.NamespaceNodeLease, node, renewTime)
+	f.leaseCache.Clear()
+	f.deleteAllOnCleanup(leases, corev1.NamespaceNodeLease)
 }
 
 // enableTaintAndPruneAfter restarts the pruner with a policy that taints opted-in Nodes after two minutes, and accepts the

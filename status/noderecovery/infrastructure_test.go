@@ -18,37 +18,45 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+const (
+	infraGroup     = "infrastructure.cluster.x-k8s.io"
+	infraNamespace = "infrastructure" // holds the objects of the following CRDs
+)
+
+var (
+	capiVersions = []string{"v1beta1", "v1beta2"}
+	machineCRD   = apiserver.CRD{Group: machineGroup, Plural: "machines", Kind: "Machine", Versions: capiVersions}
+	infraCRD     = apiserver.CRD{Group: infraGroup, Plural: "testmachines", Kind: "TestMachine", Versions: capiVersions}
+	hostCRD      = apiserver.CRD{Group: "example.com", Plural: "hosts", Kind: "Host"}
+)
+
+// uninstall makes the API server respond as if a CRD were not installed, by redirecting its requests to an unknown group.
+func (f *fixture) uninstall(crd apiserver.CRD) {
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		r.URL.Path = strings.Replace(r.URL.Path, "/apis/"+crd.Group, "/apis/uninstalled."+crd.Group, 1)
+		return nil
+	})
+}
+
 // capiFixture adds Cluster API objects to a fixture. Node dead has Machine m-dead, and worker-0 has m-live.
 type capiFixture struct {
 	*fixture
-	namespace       string
-	machines, infra apiserver.CRD
-	contract        string // Cluster API version that determines the format of infrastructureRef
+	contract string // Cluster API version that determines the format of infrastructureRef
 }
 
-// newCAPIFixture returns a fixture whose pruner deletes Nodes after five minutes. Two Nodes have Cluster API objects:
+// newCAPIFixture returns a fixture whose pruner deletes Nodes after two minutes. Two Nodes have Cluster API objects:
 //   - The failed Node "dead" has the Machine m-dead and the infrastructure object i-dead.
 //   - The Ready Node "worker-0" has the Machine m-live and the infrastructure object i-live.
 //
 // The contract argument is a Cluster API version. It selects the format of each Machine's infrastructureRef.
 func newCAPIFixture(t *testing.T, contract string) *capiFixture {
 	t.Helper()
-	versions := []string{"v1beta1", "v1beta2"}
-	const infraGroup = "infrastructure.cluster.x-k8s.io"
-	f := &capiFixture{
-		fixture:  newFixture(t),
-		machines: apiserver.CRD{Group: machineGroup, Plural: "machines", Kind: "Machine", Versions: versions},
-		infra:    apiserver.CRD{Group: infraGroup, Plural: "testmachines", Kind: "TestMachine", Versions: versions},
-		contract: contract,
-	}
-	f.server.Install(t, f.machines.YAML())
-	f.server.Install(t, f.infra.YAML())
-	f.namespace = f.server.Namespace(t)
-	f.options.Policy.PruneAfter = 5 * time.Minute
+	f := &capiFixture{fixture: newFixture(t), contract: contract}
+	f.options.Policy.PruneAfter = 2 * time.Minute
 	f.restart()
 
-	f.applyObject(f.infra, "i-dead", "")
-	f.applyObject(f.infra, "i-live", "")
+	f.applyObject(infraCRD, "i-dead", "")
+	f.applyObject(infraCRD, "i-live", "")
 	f.applyMachine("m-dead", "i-dead", "dead")
 	f.applyMachine("m-live", "i-live", "worker-0")
 	f.createFailedNode("dead")
@@ -61,7 +69,7 @@ func newCAPIFixture(t *testing.T, contract string) *capiFixture {
 // additional top-level fields.
 func (f *capiFixture) applyObject(crd apiserver.CRD, name, fields string) {
 	f.Helper()
-	f.applyf(f.namespace, `
+	f.applyf(infraNamespace, `
 apiVersion: %s/%s
 kind: %s
 metadata: {name: %s, finalizers: [example.com/f]}
@@ -73,12 +81,12 @@ metadata: {name: %s, finalizers: [example.com/f]}
 // applyMachine applies a Machine that refers to the named TestMachine and Node.
 func (f *capiFixture) applyMachine(name, infrastructure, node string) {
 	f.Helper()
-	ref := fmt.Sprintf("{apiVersion: %s/%s, kind: TestMachine, name: %s, namespace: %s}", f.infra.Group,
-		f.infra.Versions[0], infrastructure, f.namespace)
+	ref := fmt.Sprintf("{apiVersion: %s/%s, kind: TestMachine, name: %s, namespace: %s}", infraCRD.Group,
+		infraCRD.Versions[0], infrastructure, infraNamespace)
 	if f.contract == "v1beta2" {
-		ref = fmt.Sprintf("{apiGroup: %s, kind: TestMachine, name: %s}", f.infra.Group, infrastructure)
+		ref = fmt.Sprintf("{apiGroup: %s, kind: TestMachine, name: %s}", infraCRD.Group, infrastructure)
 	}
-	f.applyObject(f.machines, name, fmt.Sprintf("spec: {infrastructureRef: %s}\nstatus: {nodeRef: {name: %s}}", ref, node))
+	f.applyObject(machineCRD, name, fmt.Sprintf("spec: {infrastructureRef: %s}\nstatus: {nodeRef: {name: %s}}", ref, node))
 }
 
 // linkNode annotates a Node with the name of its Machine, and opts the Node in to recovery.
@@ -91,14 +99,14 @@ metadata:
   name: %s
   labels: {%s: "true"}
   annotations: {%s: %s, %s: %s}
-`, node, removableLabel, machineAnnotation, machineName, namespaceAnnotation, f.namespace)
+`, node, removableLabel, machineAnnotation, machineName, namespaceAnnotation, infraNamespace)
 }
 
 // startDeletion deletes an object. The object's finalizer keeps the object terminating until the test calls
 // forceDelete.
 func (f *capiFixture) startDeletion(crd apiserver.CRD, name string) {
 	f.Helper()
-	client := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace)
+	client := f.server.Dynamic().Resource(crd.GVR()).Namespace(infraNamespace)
 	if err := client.Delete(f.Context(), name, metav1.DeleteOptions{}); err != nil {
 		f.Fatal(err)
 	}
@@ -108,19 +116,19 @@ func (f *capiFixture) startDeletion(crd apiserver.CRD, name string) {
 const removeFinalizersPatch = `{"metadata": {"finalizers": null}}`
 
 // forceDelete removes an object's finalizers and deletes it. It also runs as a cleanup, so it does not use the test's
-// context, and it ignores errors because the object or its CRD may be gone already.
+// context, and it ignores errors because the object may be gone already.
 func (f *capiFixture) forceDelete(crd apiserver.CRD, name string) {
-	client := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace)
+	client := f.server.Dynamic().Resource(crd.GVR()).Namespace(infraNamespace)
 	_, _ = client.Patch(context.Background(), name, types.MergePatchType, []byte(removeFinalizersPatch), metav1.PatchOptions{})
 	_ = client.Delete(context.Background(), name, metav1.DeleteOptions{})
 }
 
 // TestClusterAPIDeletionOrder verifies that the pruner keeps a Node until the Node's infrastructure object is gone.
 //
-// The failed Node "dead" is due for deletion after five minutes. It has the Machine m-dead and the infrastructure
+// The failed Node "dead" is due for deletion after two minutes. It has the Machine m-dead and the infrastructure
 // object i-dead.
 func TestClusterAPIDeletionOrder(t *testing.T) {
-	for _, contract := range []string{"v1beta1", "v1beta2"} {
+	for _, contract := range capiVersions {
 		t.Run(contract, func(t *testing.T) {
 			f := newCAPIFixture(t, contract)
 
@@ -130,13 +138,13 @@ func TestClusterAPIDeletionOrder(t *testing.T) {
 				"infrastructure TestMachine i-dead of Machine", "m-dead exists")
 
 			// The Machine and then the infrastructure object start terminating, which is not enough.
-			f.startDeletion(f.machines, "m-dead")
+			f.startDeletion(machineCRD, "m-dead")
 			f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineExists", "still exists")
-			f.startDeletion(f.infra, "i-dead")
+			f.startDeletion(infraCRD, "i-dead")
 			f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineExists", "still exists")
 
 			// The infrastructure object is finalized, so the Node is deleted.
-			f.forceDelete(f.infra, "i-dead")
+			f.forceDelete(infraCRD, "i-dead")
 			f.advance(6 * time.Minute)
 			if f.nodeExists("dead") {
 				t.Error("the Node was not deleted")
@@ -149,7 +157,7 @@ func TestClusterAPIDeletionOrder(t *testing.T) {
 // machine was deleted. The pruner first observes the objects during the first reconcile. If a case calls forceDelete
 // before that reconcile, the pruner never sees the object.
 //
-// The failed Node "dead" is due for deletion after five minutes. It has the Machine m-dead and the infrastructure
+// The failed Node "dead" is due for deletion after two minutes. It has the Machine m-dead and the infrastructure
 // object i-dead. The objects m-live and i-live belong to a Ready Node.
 func TestClusterAPIConfirmation(t *testing.T) {
 	for name, test := range map[string]struct {
@@ -160,30 +168,30 @@ func TestClusterAPIConfirmation(t *testing.T) {
 	}{
 		"terminating Machine, infrastructure never observed": {
 			before: func(f *capiFixture) {
-				f.startDeletion(f.machines, "m-dead")
-				f.forceDelete(f.infra, "i-dead")
+				f.startDeletion(machineCRD, "m-dead")
+				f.forceDelete(infraCRD, "i-dead")
 			},
 			want: actionApplied,
 		},
 		// The infrastructure object may not have been created yet.
 		"live Machine whose infrastructure was never seen": {
-			before:      func(f *capiFixture) { f.forceDelete(f.infra, "i-dead") },
+			before:      func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
 			want:        "Refuse/MachineUnconfirmed",
 			wantMessage: "not being deleted",
 		},
 		"live Machine whose infrastructure was seen": {
-			after: func(f *capiFixture) { f.forceDelete(f.infra, "i-dead") },
+			after: func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
 			want:  actionApplied,
 		},
 		"both deleted before the first reconcile": {
 			before: func(f *capiFixture) {
-				f.forceDelete(f.infra, "i-dead")
-				f.forceDelete(f.machines, "m-dead")
+				f.forceDelete(infraCRD, "i-dead")
+				f.forceDelete(machineCRD, "m-dead")
 			},
 			want: actionApplied,
 		},
 		"Machine deleted, infrastructure exists": {
-			after:       func(f *capiFixture) { f.forceDelete(f.machines, "m-dead") },
+			after:       func(f *capiFixture) { f.forceDelete(machineCRD, "m-dead") },
 			want:        "Refuse/MachineExists",
 			wantMessage: "still exists",
 		},
@@ -196,23 +204,23 @@ func TestClusterAPIConfirmation(t *testing.T) {
 					f.createNode(name, "Unknown", time.Minute, optInLabel)
 					f.linkNode(name, "m-"+name)
 				}
-				f.forceDelete(f.infra, "i-dead")
-				f.forceDelete(f.machines, "m-dead")
+				f.forceDelete(infraCRD, "i-dead")
+				f.forceDelete(machineCRD, "m-dead")
 			},
 			want: actionApplied,
 		},
 		// This is how the wrong management cluster would look.
 		"no Machines": {
 			before: func(f *capiFixture) {
-				f.forceDelete(f.machines, "m-dead")
-				f.forceDelete(f.machines, "m-live")
+				f.forceDelete(machineCRD, "m-dead")
+				f.forceDelete(machineCRD, "m-live")
 			},
 			want:        "Refuse/MachineUnconfirmed",
 			wantMessage: "verify the management cluster",
 		},
 		"Machine belongs to another Node": {
 			before: func(f *capiFixture) {
-				f.forceDelete(f.machines, "m-dead")
+				f.forceDelete(machineCRD, "m-dead")
 				f.applyMachine("m-dead", "i-dead", "worker-3")
 			},
 			want:        "Refuse/MachineUnconfirmed",
@@ -225,25 +233,17 @@ func TestClusterAPIConfirmation(t *testing.T) {
 		},
 		"no infrastructureRef": {
 			before: func(f *capiFixture) {
-				f.applyObject(f.machines, "m-dead", "spec: {infrastructureRef: null}")
+				f.applyObject(machineCRD, "m-dead", "spec: {infrastructureRef: null}")
 			},
 			want:        "Refuse/MachineUnconfirmed",
 			wantMessage: "has no valid infrastructureRef",
 		},
 		"infrastructure CRD uninstalled": {
-			after: func(f *capiFixture) {
-				f.forceDelete(f.infra, "i-live")
-				f.forceDelete(f.infra, "i-dead")
-				f.server.Uninstall(f, f.infra.GVR())
-			},
-			want: "Refuse/MachineUnconfirmed",
+			after: func(f *capiFixture) { f.uninstall(infraCRD) },
+			want:  "Refuse/MachineUnconfirmed",
 		},
 		"Machine CRD uninstalled": {
-			after: func(f *capiFixture) {
-				f.forceDelete(f.machines, "m-live")
-				f.forceDelete(f.machines, "m-dead")
-				f.server.Uninstall(f, f.machines.GVR())
-			},
+			after:       func(f *capiFixture) { f.uninstall(machineCRD) },
 			want:        "Refuse/MachineUnconfirmed",
 			wantMessage: "set nodeRecovery.clusterAPI.kubeconfig",
 		},
@@ -270,7 +270,7 @@ func TestClusterAPIConfirmation(t *testing.T) {
 			if test.after != nil {
 				test.after(f)
 			}
-			report := f.advance(6 * time.Minute)
+			report := f.advance(2 * time.Minute)
 
 			wantDeleted := test.want == actionApplied
 			if !wantDeleted {
@@ -286,17 +286,17 @@ func TestClusterAPIConfirmation(t *testing.T) {
 // TestClusterAPIDeletesNodeFirst verifies that the pruner reports no error if the Machine controller deletes the Node
 // first.
 //
-// The failed Node "dead" is due for deletion after five minutes. It has the Machine m-dead and the infrastructure
+// The failed Node "dead" is due for deletion after two minutes. It has the Machine m-dead and the infrastructure
 // object i-dead.
 func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1")
-	f.startDeletion(f.machines, "m-dead")
-	f.forceDelete(f.infra, "i-dead")
+	f.startDeletion(machineCRD, "m-dead")
+	f.forceDelete(infraCRD, "i-dead")
 
 	// The Machine controller deletes the Node and finalizes the Machine just before the pruner's request arrives.
 	f.beforeNodeRequest("DELETE nodes", "dead", func() {
 		f.server.DeleteNode(t, "dead")
-		f.forceDelete(f.machines, "m-dead")
+		f.forceDelete(machineCRD, "m-dead")
 	})
 	report := f.advance(6 * time.Minute)
 	f.expectDecision(report, "dead", "Keep/DeletionInProgress")
@@ -378,8 +378,6 @@ func TestManagementClusterFailsFast(t *testing.T) {
 // hostFixture adds a custom resource, Host, to a fixture. Each Host represents a machine, and has its provider ID in spec.id.
 type hostFixture struct {
 	*fixture
-	crd       apiserver.CRD
-	namespace string
 }
 
 // Names of the Hosts that TestInfrastructureSources starts with.
@@ -388,24 +386,22 @@ const (
 	liveHost = "b" // of the Ready Node worker-0
 )
 
-// newHostFixture returns a fixture with the Host CRD installed in a unique API group, and no Hosts.
 func newHostFixture(t *testing.T) *hostFixture {
 	t.Helper()
-	h := &hostFixture{
-		fixture: newFixture(t),
-		crd:     apiserver.CRD{Group: apiserver.Unique("hosts") + ".example.com", Plural: "hosts", Kind: "Host"},
-	}
-	h.server.Install(t, h.crd.YAML())
-	h.namespace = h.server.Namespace(t)
+	h := &hostFixture{fixture: newFixture(t)}
+	h.deleteAllOnCleanup(hostCRD.GVR(), infraNamespace)
 	return h
 }
 
 func (h *hostFixture) applyHost(name, providerID string) {
 	h.Helper()
-	h.applyf(h.namespace, "apiVersion: %s/v1\nkind: Host\nmetadata: {name: %s}\nspec: {id: %q}\n", h.crd.Group, name, providerID)
+	h.applyf(infraNamespace, "apiVersion: %s/v1\nkind: Host\nmetadata: {name: %s}\nspec: {id: %q}\n",
+		hostCRD.Group, name, providerID)
 }
 
-func (h *hostFixture) deleteHost(name string) { h.server.Delete(h, h.crd.GVR(), h.namespace, name) }
+func (h *hostFixture) deleteHost(name string) {
+	h.server.Delete(h, hostCRD.GVR(), infraNamespace, name)
+}
 
 // linkNode opts a Node in to recovery, and links the Node to a Host in two ways. It sets the provider ID x://NODE, and
 // it sets the annotation example.com/host to hostRef, the Host's namespace/name.
@@ -419,26 +415,17 @@ spec: {providerID: "x://%s"}
 `, node, removableLabel, hostRef, node)
 }
 
-// addNodeFinalizer adds the finalizer of the Host's controller to the Node "dead". It removes the finalizer when the
-// test ends.
+// addNodeFinalizer adds the finalizer of the Host's controller to the Node "dead".
 func (h *hostFixture) addNodeFinalizer() {
 	h.mergePatch(kube.Nodes, "dead", `{"metadata": {"finalizers": ["example.com/termination"]}}`)
-	h.Cleanup(func() {
-		// The test's context is canceled before cleanups run.
-		nodes := h.server.Dynamic().Resource(kube.Nodes)
-		patch := []byte(removeFinalizersPatch)
-		if _, err := nodes.Patch(context.Background(), "dead", types.MergePatchType, patch, metav1.PatchOptions{}); err != nil {
-			h.Error(err)
-		}
-	})
 }
 
 // sourceByProviderID returns a source that matches Hosts with Nodes by their provider ID.
 func (h *hostFixture) sourceByProviderID() InfrastructureSource {
 	return InfrastructureSource{
 		Name:       "hosts",
-		Resource:   h.crd.GVR(),
-		Namespace:  h.namespace,
+		Resource:   hostCRD.GVR(),
+		Namespace:  infraNamespace,
 		ProviderID: document.FieldPath{"spec", "id"},
 	}
 }
@@ -449,7 +436,7 @@ func (h *hostFixture) sourceByProviderID() InfrastructureSource {
 func TestInfrastructureSources(t *testing.T) {
 	byProviderID := (*hostFixture).sourceByProviderID
 	byAnnotation := func(h *hostFixture) InfrastructureSource {
-		return InfrastructureSource{Name: "hosts", Resource: h.crd.GVR(), Annotation: "example.com/host"}
+		return InfrastructureSource{Name: "hosts", Resource: hostCRD.GVR(), Annotation: "example.com/host"}
 	}
 	deletedWithNode := func(h *hostFixture) InfrastructureSource {
 		s := h.sourceByProviderID()
@@ -564,7 +551,7 @@ func TestInfrastructureSources(t *testing.T) {
 		},
 		"by providerID, CRD uninstalled": {
 			source: byProviderID,
-			after:  func(h *hostFixture) { h.server.Uninstall(h, h.crd.GVR()) },
+			after:  func(h *hostFixture) { h.uninstall(hostCRD) },
 			want:   "Refuse/MachineUnconfirmed",
 		},
 		"by providerID, empty IDs": {
@@ -634,14 +621,14 @@ func TestInfrastructureSources(t *testing.T) {
 			h.applyHost(deadHost, "x://dead")
 			h.applyHost(liveHost, "x://worker-0")
 			h.createFailedNode("dead")
-			h.linkNode("dead", h.namespace+"/"+deadHost)
-			h.linkNode("worker-0", h.namespace+"/"+liveHost)
+			h.linkNode("dead", infraNamespace+"/"+deadHost)
+			h.linkNode("worker-0", infraNamespace+"/"+liveHost)
 			h.options.Infrastructure = []InfrastructureSource{test.source(h)}
 			if test.testTaint {
-				h.options.Policy.TaintAfter = 5 * time.Minute
+				h.options.Policy.TaintAfter = 2 * time.Minute
 				h.options.Policy.PruneAfter = 0
 			} else {
-				h.options.Policy.PruneAfter = 5 * time.Minute
+				h.options.Policy.PruneAfter = 2 * time.Minute
 			}
 
 			if test.before != nil {
@@ -652,7 +639,7 @@ func TestInfrastructureSources(t *testing.T) {
 			if test.after != nil {
 				test.after(h)
 			}
-			report := h.advance(6 * time.Minute)
+			report := h.advance(2 * time.Minute)
 
 			wantApplied := test.want == actionApplied
 			if !wantApplied {

@@ -33,7 +33,6 @@ func TestAgentOrKubeletActivityRestartsThreshold(t *testing.T) {
 		"Lease is renewed": func(f *fixture) {
 			f.members.depart("dead")
 			f.renewLease("dead", "2026-01-01T00:00:00.000000Z")
-			f.Cleanup(func() { f.server.Delete(f, leases, corev1.NamespaceNodeLease, "dead") })
 			f.advance(9 * time.Minute)
 			f.renewLease("dead", "2026-01-01T00:10:00.000000Z")
 			f.advance(leasePollInterval)

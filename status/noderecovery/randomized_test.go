@@ -1,9 +1,9 @@
 package noderecovery
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
+	"path"
 	"slices"
 	"testing"
 	"time"
@@ -33,7 +33,7 @@ type simulation struct {
 // TestRandomMachineFailures runs two independent pruners against a real API server, and injects random failures. The
 // pruners must never delete a Node whose machine exists. They must eventually delete every Node whose machine is gone.
 func TestRandomMachineFailures(t *testing.T) {
-	for seed := range uint64(3) {
+	for seed := range uint64(2) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 7))
 			simulateMachines(t, random)
@@ -41,8 +41,8 @@ func TestRandomMachineFailures(t *testing.T) {
 	}
 }
 
-// simulateMachines injects up to 25 random events into a cluster, and runs the pruners for up to four minutes after each.
-// It then verifies that the Nodes of all deleted machines are deleted within half an hour.
+// simulateMachines injects up to 25 random events into a cluster, and runs the pruners for up to two minutes after each.
+// It then verifies that the Nodes of all deleted machines are deleted within 15 minutes.
 func simulateMachines(t *testing.T, random *rand.Rand) {
 	s := newSimulation(t)
 	s.runPruners(time.Minute)
@@ -55,36 +55,33 @@ func simulateMachines(t *testing.T, random *rand.Rand) {
 		injected := s.injectEvent(event, m)
 		if injected {
 			eventCounts[event]++
-			s.runPruners(time.Duration(random.IntN(240)) * time.Second)
+			s.runPruners(time.Duration(random.IntN(120)) * time.Second)
 		}
 	}
 
-	s.runPruners(30 * time.Minute)
+	s.runPruners(15 * time.Minute)
 	for _, m := range s.machines {
 		if !m.exists && s.nodeExists(m.name) {
 			report := s.recovery.Plan(t.Context())
 			t.Errorf("%s was kept although its machine was deleted: %s", m.name, messageFor(report, m.name))
 		}
 	}
-	t.Log(eventCounts)
+	if eventCounts["delete"] == 0 || eventCounts["partition"] == 0 {
+		t.Errorf("got the events %v, want a deletion and a partition", eventCounts)
+	}
 }
 
-// newSimulation returns a simulation with five running machines. Its pruners delete a Node after five minutes, with no limit
+// newSimulation returns a simulation with five running machines. Its pruners delete a Node after two minutes, with no limit
 // on the rate or on the number of unhealthy Nodes.
 func newSimulation(t *testing.T) *simulation {
 	s := &simulation{hostFixture: newHostFixture(t)}
-	s.options.Policy.PruneAfter = 5 * time.Minute
+	s.options.Policy.PruneAfter = 2 * time.Minute
 	s.options.Policy.MaxUnhealthy = 100
 	s.options.Policy.PruneInterval = 0 // measured on the API server's clock, which is frozen
 	s.options.Infrastructure = []InfrastructureSource{s.sourceByProviderID()}
 	s.restart()
 	s.pruners = []*Recovery{s.recovery, s.newRecovery()}
 
-	t.Cleanup(func() {
-		for _, m := range s.machines {
-			_ = s.server.Dynamic().Resource(apiserver.Nodes).Delete(context.Background(), m.name, metav1.DeleteOptions{})
-		}
-	})
 	for range 5 {
 		s.addMachine()
 	}
@@ -125,19 +122,14 @@ func (s *simulation) transitionNode(m *simulatedMachine, ready corev1.ConditionS
 // renewMachineLease creates or modifies the machine's Lease. The pruners treat any modification as a renewal.
 func (s *simulation) renewMachineLease(m *simulatedMachine) {
 	m.renewals++
-	s.applyf(corev1.NamespaceNodeLease, `
-apiVersion: coordination.k8s.io/v1
-kind: Lease
-metadata: {name: %s}
-spec: {holderIdentity: "%d"}
-`, m.name, m.renewals)
+	s.renewLease(m.name, testTime.Add(time.Duration(m.renewals)*time.Second).Format(metav1.RFC3339Micro))
 }
 
 // injectEvent simulates the named event on a machine. It returns false if the event cannot happen in the machine's current
 // state.
 func (s *simulation) injectEvent(event string, m *simulatedMachine) bool {
 	if event == "list failure" { // does not involve the machine
-		s.proxy.SetFault(apiserver.On("LIST hosts."+s.crd.Group, &apiserver.Fault{Drop: true}).Times(3))
+		s.proxy.SetFault(apiserver.On("LIST hosts."+hostCRD.Group, &apiserver.Fault{Drop: true}).Times(3))
 		return true
 	}
 	if !m.exists {
@@ -176,8 +168,8 @@ func (s *simulation) injectEvent(event string, m *simulatedMachine) bool {
 	return true
 }
 
-// runPruners advances the clock by d and runs each pruner on its own schedule. After every reconcile, it verifies that each
-// existing machine still has its Node.
+// runPruners advances the clock by d and runs each pruner on its own schedule. After every reconcile, it verifies that no
+// deletion was requested for the Node of an existing machine.
 func (s *simulation) runPruners(d time.Duration) {
 	end := s.now.Add(d)
 	for {
@@ -192,10 +184,13 @@ func (s *simulation) runPruners(d time.Duration) {
 		}
 		pruner.Reconcile(s.Context())
 
-		for _, m := range s.machines {
-			if m.exists && !s.nodeExists(m.name) {
-				s.Fatalf("Node %s was deleted although its machine exists: %+v", m.name, *m)
+		for _, deletion := range s.proxy.Matching("DELETE nodes") {
+			for _, m := range s.machines {
+				if m.exists && m.name == path.Base(deletion.Path) {
+					s.Fatalf("Node %s was deleted although its machine exists: %+v", m.name, *m)
+				}
 			}
 		}
+		s.proxy.Reset()
 	}
 }

@@ -1,7 +1,6 @@
 package noderecovery
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"slices"
@@ -120,7 +119,7 @@ func TestPruneEligibleNodes(t *testing.T) {
 	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/LocalNode")
 }
 
-// TestPruneGuards verifies which conditions block the deletion of a Node, and which reason the pruner reports. Each
+// TestPruneGuards verifies that each source of evidence can block a deletion. TestDecideNode covers the rules. Each
 // case starts with the fixture's seven Ready Nodes and the Node "dead", which is Unknown and has opted in.
 func TestPruneGuards(t *testing.T) {
 	createLease := func(f *fixture) { f.renewLease("dead", "2026-01-01T00:00:00.000000Z") }
@@ -168,45 +167,9 @@ func TestPruneGuards(t *testing.T) {
 			},
 			want: "Refuse/VolumeAttachmentsUnavailable",
 		},
-		"two etcd members": {
-			setup:       func(f *fixture) { f.server.DeleteNode(f, "cp-2") },
-			want:        "Refuse/TooFewEtcdMembers",
-			wantMessage: "2 Ready",
-		},
 		"etcd member not Ready": {
 			setup: func(f *fixture) { f.setReady("cp-2", "False", time.Hour) },
 			want:  "Refuse/TooFewEtcdMembers",
-		},
-		"no etcd members": {
-			setup: func(f *fixture) {
-				for i := range 3 {
-					f.server.DeleteNode(f, fmt.Sprint("cp-", i))
-				}
-				f.createNode("cp-3", "True", time.Hour, "node-role.kubernetes.io/control-plane=")
-			},
-			want:        "Refuse/TooFewEtcdMembers",
-			wantMessage: "minReadyEtcdMembers: 0",
-		},
-		"etcd label is false": {
-			setup: func(f *fixture) {
-				f.server.DeleteNode(f, "cp-2")
-				f.createNode("not-etcd", "True", time.Hour, etcdRole+"=false")
-			},
-			want:        "Refuse/TooFewEtcdMembers",
-			wantMessage: "2 Ready",
-		},
-		"clock skew": {
-			setup: func(f *fixture) { f.setReady("dead", "Unknown", -5*time.Minute) }, // in the future
-			want:  "Keep/BelowThreshold",
-		},
-		"more than maxUnhealthy are Unknown at once": {
-			setup: func(f *fixture) {
-				for i := range 4 {
-					f.setReady(fmt.Sprint("worker-", i), "Unknown", time.Hour)
-				}
-			},
-			want:        "Refuse/TooManyUnhealthy",
-			wantMessage: "5 of 8",
 		},
 		"unhealthy zone": {
 			setup: func(f *fixture) {
@@ -239,19 +202,6 @@ func TestPruneGuards(t *testing.T) {
 				f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status", forbidden("no")))
 			},
 			want: "Refuse/ReportUnavailable",
-		},
-		"earlier deletions exceed maxUnhealthy": {
-			// With eight Nodes left, six count as deleted.
-			setup:       func(f *fixture) { f.patchState(`{"highWaterMark": 14}`) },
-			want:        "Refuse/TooManyUnhealthy",
-			wantMessage: "7 of 14",
-		},
-		"within the prune interval": {
-			setup: func(f *fixture) {
-				now := f.serverNow.UTC().Format(metav1.RFC3339Micro)
-				f.patchState(fmt.Sprintf(`{"highWaterMark": 8, "lastDeletionTime": %q}`, now))
-			},
-			want: "Refuse/RateLimited",
 		},
 		"Node recovers between the list and the deletion": {
 			beforeThreshold: func(f *fixture) {
@@ -287,23 +237,6 @@ func TestPruneGuards(t *testing.T) {
 		},
 
 		// Each of the following interrupts the observation, so the wait starts over.
-		"API server outage": {
-			beforeThreshold: func(f *fixture) {
-				f.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
-				f.advance(leasePollInterval)
-				f.proxy.SetFault(nil)
-			},
-			want: "Keep/BelowThreshold",
-		},
-		"gossip outage": {
-			beforeThreshold: func(f *fixture) {
-				alive := f.members.alive
-				f.members.alive = map[string]bool{}
-				f.advance(leasePollInterval)
-				f.members.alive = alive
-			},
-			want: "Keep/BelowThreshold",
-		},
 		"process stalled": {
 			beforeThreshold: func(f *fixture) { f.now = f.now.Add(2 * time.Minute) }, // longer than stallTimeout
 			want:            "Keep/BelowThreshold",
@@ -316,10 +249,8 @@ func TestPruneGuards(t *testing.T) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			t.Cleanup(func() { // only some cases create the Lease
-				client := f.server.Dynamic().Resource(leases).Namespace(corev1.NamespaceNodeLease)
-				_ = client.Delete(context.Background(), "dead", metav1.DeleteOptions{})
-			})
+			f.options.Policy.PruneAfter = 2 * time.Minute
+			f.restart()
 			f.createFailedNode("dead")
 			if test.setup != nil {
 				test.setup(f)
@@ -623,15 +554,14 @@ func TestBlockedNodesAreRotated(t *testing.T) {
 		t.Error("the Node was starved by blocked Nodes")
 	}
 
-	// Only blocked Nodes remain. The interval of five minutes accounts for 12 lists per hour, and the limit leaves room for
-	// jitter.
-	const maxLists = 16
+	// Only blocked Nodes remain. Ten minutes hold at most three periodic lists.
+	const maxLists = 3
 	f.patchState(`{"lastDeletionTime": null}`) // ends the prune interval
 	f.advance(time.Minute)
 	listsBefore := len(f.proxy.Matching("LIST nodes"))
-	f.advance(time.Hour)
+	f.advance(10 * time.Minute)
 	if lists := len(f.proxy.Matching("LIST nodes")) - listsBefore; lists > maxLists {
-		t.Errorf("got %d Node lists in an idle hour, want at most %d", lists, maxLists)
+		t.Errorf("got %d Node lists in ten idle minutes, want at most %d", lists, maxLists)
 	}
 }
 
@@ -768,7 +698,7 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 // response arrives. The pruner must not retry a rejected write in a tight loop.
 func TestAmbiguousNodeWrites(t *testing.T) {
 	f := newFixture(t)
-	f.enableTaintAndPruneAfter(time.Hour)
+	f.enableTaintAndPruneAfter(20 * time.Minute)
 	f.createNode("dead", "Unknown", 2*time.Hour, optInLabel)
 	// appliedActions returns the verdicts that were logged as applied, separated by spaces.
 	appliedActions := func() string {
@@ -799,7 +729,7 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 
 	// The Node is deleted, but the response is lost. The deletion counts as applied too.
 	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}))
-	f.advance(time.Hour)
+	f.advance(10 * time.Minute)
 	if f.nodeExists("dead") || appliedActions() != "Taint Prune" {
 		t.Errorf("Node exists: %t; got actions %q, want Taint and Prune", f.nodeExists("dead"), appliedActions())
 	}

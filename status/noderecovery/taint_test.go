@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -107,7 +106,6 @@ func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 	f.enableTaintWithoutPrune()
 	f.createFailedNode("dead")
 	f.renewLease("dead", "2026-01-01T00:00:00.000000Z")
-	t.Cleanup(func() { f.server.Delete(t, leases, corev1.NamespaceNodeLease, "dead") })
 
 	// The Lease is not renewed, so the Node is tainted.
 	f.advance(3 * time.Minute)
@@ -161,10 +159,7 @@ func TestTaintThenPrune(t *testing.T) {
 	// Once patches succeed, the pruner still taints the Node first, and lists the Nodes again before it deletes it.
 	f.proxy.SetFault(nil)
 	f.proxy.Reset()
-	start := f.now
-	for f.nodeExists("both") && f.now.Sub(start) < 10*time.Minute {
-		f.advance(time.Second)
-	}
+	f.advance(10 * time.Minute)
 	var verbs []string
 	for _, r := range f.proxy.Requests() {
 		isNodePatch := r.Method == http.MethodPatch && strings.HasPrefix(r.Path, "/api/v1/nodes/")
