@@ -18,6 +18,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/util/flowcontrol"
 
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -97,11 +98,11 @@ func TestWritesIgnoreRetryAfter(t *testing.T) {
 func TestWritesSendDeadline(t *testing.T) {
 	client := newFakeClient(t, func(_ http.ResponseWriter, r *http.Request) {
 		timeout, err := time.ParseDuration(r.URL.Query().Get("timeout"))
-		if err != nil || timeout > time.Minute {
-			t.Errorf("%s %s: want a timeout of at most 1m", r.Method, r.URL)
+		if err != nil || timeout > framework.Timeout {
+			t.Errorf("%s %s: want a timeout of at most %s", r.Method, r.URL, framework.Timeout)
 		}
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), framework.Timeout)
 	defer cancel()
 	for _, verb := range []string{"patch", "delete"} {
 		if err := writes[verb](ctx, client, widget); err != nil {
