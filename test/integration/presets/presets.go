@@ -87,12 +87,17 @@ var (
 	uidPlaceholder = regexp.MustCompile(`UID_OF_\w+`)
 )
 
-// Apply creates the CRDs and objects in a preset's test data, and the namespaces that the objects refer to. Owner
-// references use the placeholder UID_OF_<Kind>. Apply replaces the placeholder with the UID of the most recently
-// created object of that kind.
+// Apply creates the CRDs and objects in a preset's test data.
 func Apply(t testing.TB, server *apiserver.Server, preset string) {
 	t.Helper()
 	Install(t, server, preset)
+	applyObjects(t, server, preset)
+}
+
+// applyObjects creates the objects in a preset's test data, and the namespaces that they refer to. The placeholder
+// UID_OF_<Kind> in an owner reference becomes the UID of the most recently created object of that kind.
+func applyObjects(t testing.TB, server *apiserver.Server, preset string) {
+	t.Helper()
 	_, objects := loadManifests(t, preset)
 	uids := map[string]string{} // by placeholder
 	for _, manifest := range objects {

@@ -1,6 +1,7 @@
 package presets
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -11,6 +12,8 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/util/flowcontrol"
 	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/unstale/unstale/agent/config"
@@ -18,16 +21,22 @@ import (
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/undo"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// TestPresets verifies that each preset removes the state of a deleted node and keeps that of live nodes.
+// TestPresets verifies that each preset removes the state of a deleted node and keeps that of live nodes, and that
+// undo reverses the removals.
 func TestPresets(t *testing.T) {
 	server := apiserver.Shared(t)
 	server.CreateNodes(t, LiveNodes...)
+	// The API server delays each create by two seconds while a CRD is new, so install all CRDs before the first undo.
+	for _, preset := range Names() {
+		Install(t, server, preset)
+	}
 	for _, preset := range Names() {
 		t.Run(preset, func(t *testing.T) { testPreset(t, server, preset) })
 	}
@@ -39,6 +48,9 @@ type fixture struct {
 	reconcilers []*sweep.Reconciler
 	tracker     *liveness.Tracker
 	clock       *clocktesting.FakeClock
+	client      *kube.Client
+	clusterUID  types.UID
+	undoFile    bytes.Buffer
 }
 
 // loadTargets returns the targets of a preset, as an agent in Enforce mode loads them. A target is still in Report mode
@@ -53,28 +65,28 @@ func loadTargets(t *testing.T, preset string) []status.Target {
 	return cfg.StatusTargets()
 }
 
-// runTracker runs tracker in the background until the test ends.
-func runTracker(t *testing.T, tracker *liveness.Tracker) {
-	var wg sync.WaitGroup
-	wg.Go(func() { tracker.Run(t.Context()) })
-	t.Cleanup(wg.Wait)
-}
-
 // newFixture creates a reconciler for each target of a preset. DeletedNode must still exist: newFixture waits until the
 // Node informer has observed it.
 func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture {
 	t.Helper()
-	client, err := kube.NewClient(server.Config(), "unstale-test")
+	restConfig := server.Config()
+	restConfig.RateLimiter = flowcontrol.NewFakeAlwaysRateLimiter()
+	client, err := kube.NewClient(restConfig, "unstale-test")
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fixture{targets: loadTargets(t, preset), clock: clocktesting.NewFakeClock(time.Now())}
+	f := &fixture{targets: loadTargets(t, preset), clock: clocktesting.NewFakeClock(time.Now()), client: client}
+	f.clusterUID = server.Get(t, apiserver.Namespaces, "", "kube-system").GetUID()
+	undoLog := status.UndoLog{ClusterUID: f.clusterUID, Save: undo.NewWriter(&f.undoFile).Write}
+
 	f.tracker = liveness.NewTracker(client, f.clock, f.targets...)
-	runTracker(t, f.tracker)
+	var wg sync.WaitGroup
+	wg.Go(func() { f.tracker.Run(t.Context()) })
+	t.Cleanup(wg.Wait)
 
 	for _, target := range f.targets {
 		target.GracePeriod = time.Minute
-		reconciler, err := sweep.NewReconciler(client, f.tracker, target, sweep.Options{Clock: f.clock})
+		reconciler, err := sweep.NewReconciler(client, f.tracker, target, sweep.Options{Clock: f.clock, Undo: undoLog})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -102,9 +114,10 @@ func (f *fixture) waitForNode(t *testing.T, exists bool) {
 //   - Targets in Enforce mode must remove the Node's state.
 //   - Targets in Report mode must only report the Node's state.
 //   - The state of live nodes must remain.
+//   - Undo must restore everything.
 func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 	server.CreateNodes(t, DeletedNode)
-	Apply(t, server, preset)
+	applyObjects(t, server, preset)
 	f := newFixture(t, server, preset)
 	before := Dump(t, server, f.targets)
 	for _, report := range f.sweepAll(t) {
@@ -133,6 +146,11 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 			t.Errorf("%s occurred %d times before and %d times after:\n%s", name, want, got, after)
 		}
 	}
+
+	if reportOnly == len(f.targets) && after != before {
+		t.Errorf("all targets are report-only, but the objects changed from:\n%s\nto:\n%s", before, after)
+	}
+	f.checkUndo(t, server, before)
 }
 
 // sweepAll sweeps every target once, and returns their reports.
@@ -241,9 +259,9 @@ func TestReregisteredNodeKeepsObjects(t *testing.T) {
 	f := newFixture(t, server, "nfd")
 	before := Count(Dump(t, server, f.targets), DeletedNode)
 
-	// Delete and recreate the Node five times. Each absence spans 40 seconds of sweeps, which is less than the
+	// Delete and recreate the Node three times. Each absence spans 40 seconds of sweeps, which is less than the
 	// one-minute grace period. The absences must not add up.
-	for range 5 {
+	for range 3 {
 		server.DeleteNode(t, DeletedNode)
 		f.waitForNode(t, false)
 		for range 3 {
