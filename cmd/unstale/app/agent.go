@@ -13,6 +13,7 @@ import (
 
 	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/deadline"
 )
 
 // agentOptions holds the flags of the agent command.
@@ -106,7 +107,7 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 	if err != nil {
 		return usageErrorf("%w", err)
 	}
-	return runAgent(cmd.Context(), nodeAgent, log)
+	return runAgent(cmd.Context(), nodeAgent.Run, log, os.Exit)
 }
 
 // effectiveLogLevel returns the value of --log-level. If that flag is not set, -v selects the debug level.
@@ -118,14 +119,14 @@ func (o *agentOptions) effectiveLogLevel(cmd *cobra.Command) (zapcore.Level, err
 }
 
 // runAgent runs the agent until the agent fails or ctx is canceled. The returned error carries the exit code. If the
-// agent does not stop within agent.StopTimeout of the cancellation, runAgent exits the process.
-func runAgent(ctx context.Context, nodeAgent *agent.Agent, log *zap.Logger) error {
+// agent does not stop within agent.StopTimeout of the cancellation, runAgent calls exit.
+func runAgent(ctx context.Context, run func(context.Context) error, log *zap.Logger, exit func(code int)) error {
 	context.AfterFunc(ctx, func() {
 		// A shutdown only exceeds StopTimeout if it is stuck, for example writing its log to a full pipe.
-		time.AfterFunc(agent.StopTimeout, func() { os.Exit(exitEntriesLeft) })
+		time.AfterFunc(deadline.Of(agent.StopTimeout), func() { exit(exitEntriesLeft) })
 	})
 
-	err := nodeAgent.Run(ctx)
+	err := run(ctx)
 	if _, ok := errors.AsType[*agent.EntriesLeftError](err); ok {
 		log.Error("stopped", zap.Error(err))
 		return &exitError{code: exitEntriesLeft}

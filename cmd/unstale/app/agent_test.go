@@ -1,24 +1,31 @@
 package app
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
+	"net"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"go.uber.org/zap"
+
+	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// agentStartedMessage is logged when an agent has started.
-const agentStartedMessage = "configuration applied"
+const (
+	agentStartedMessage = "configuration applied"
+	gossipPort          = "7947" // the default
+)
 
 // syncBuffer collects output. It is safe for concurrent use.
 type syncBuffer struct {
@@ -140,54 +147,68 @@ func TestAgentRequiresGossipKey(t *testing.T) {
 // TestAgentExitCodeAfterSIGTERM verifies that the exit code shows whether the agent could clear its entries during
 // shutdown.
 func TestAgentExitCodeAfterSIGTERM(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		fault *apiserver.Fault
 		want  int
 	}{
-		"entries cleared":         {fault: nil, want: exitOK},
-		"API server unresponsive": {fault: &apiserver.Fault{Hang: true}, want: exitEntriesLeft},
+		"entries cleared": {fault: nil, want: exitOK},
+		"request denied":  {fault: forbiddenFault("patch", "sweepreports"), want: exitEntriesLeft},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			proxy := apiserver.Shared(t).Proxy(t)
-			agent := startAgent(t, newAgentProcess(t, apiserver.LoopbackIP(), proxy))
+			process := startAgent(t, newAgentProcess(t, apiserver.LoopbackIP(), proxy))
 			proxy.SetFault(apiserver.OnEach(tc.fault))
-			agent.sendSIGTERM()
-			agent.wait().expect(t, tc.want)
+			process.sendSIGTERM()
+			process.wait().expect(t, tc.want)
 		})
 	}
 }
 
 // TestAgentExitsOnSecondSignal verifies that a second SIGTERM ends a shutdown that is waiting for the API server.
 func TestAgentExitsOnSecondSignal(t *testing.T) {
-	// clearTimeout is how long an agent would otherwise keep trying to clear its entry.
-	const clearTimeout = 8 * time.Second
+	t.Parallel()
 	proxy := apiserver.Shared(t).Proxy(t)
-	agent := startAgent(t, newAgentProcess(t, apiserver.LoopbackIP(), proxy))
+	process := startAgent(t, newAgentProcess(t, apiserver.LoopbackIP(), proxy))
+	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true}))
 
-	// From now on, every request hangs. The buffer keeps the proxy from blocking on the channel.
-	blocked := make(chan struct{}, 100)
-	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true, Before: func(*http.Request) { blocked <- struct{}{} }}))
+	process.sendSIGTERM()
+	process.waitForLog("a second signal exits immediately")
+	process.sendSIGTERM()
+	process.wait().expect(t, exitSignal+int(syscall.SIGTERM))
+}
 
-	start := time.Now()
-	agent.sendSIGTERM()
-	agent.waitForLog("a second signal exits immediately")
+// TestAgentExitsIfShutdownIsStuck verifies that the process exits after StopTimeout even if the agent never stops, as
+// happens if its log is a full pipe.
+func TestAgentExitsIfShutdownIsStuck(t *testing.T) {
+	framework.UseProductionDeadlines(t)
+	synctest.Test(t, func(t *testing.T) {
+		const uptime = time.Hour
+		ctx, cancel := context.WithTimeout(t.Context(), uptime)
+		defer cancel()
 
-	// Send the second signal once a request hangs.
-	<-blocked
-	agent.sendSIGTERM()
-	agent.wait().expect(t, exitSignal+int(syscall.SIGTERM))
-	if elapsed := time.Since(start); elapsed >= clearTimeout {
-		t.Errorf("the agent exited after %s, want less than %s", elapsed, clearTimeout)
-	}
+		start := time.Now()
+		exitCode := make(chan int)
+		stuck := func(context.Context) error {
+			framework.Equal(t, <-exitCode, exitEntriesLeft)
+			return nil
+		}
+		_ = runAgent(ctx, stuck, zap.NewNop(), func(code int) { exitCode <- code })
+		framework.Equal(t, time.Since(start), uptime+agent.StopTimeout)
+	})
 }
 
 // TestAgentLogsStartupFailure verifies that an agent that fails to start logs the cause once, before its shutdown
 // messages, and prints nothing but JSON.
 func TestAgentLogsStartupFailure(t *testing.T) {
+	t.Parallel()
 	proxy, ip := apiserver.Shared(t).Proxy(t), apiserver.LoopbackIP()
-
-	// The second agent fails because the first one has its gossip port.
-	portOwner := startAgent(t, newAgentProcess(t, ip, proxy))
+	portOwner, err := net.Listen("tcp", net.JoinHostPort(ip, gossipPort))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer portOwner.Close()
 	r := runCommand(t, newAgentProcess(t, ip, proxy)).expect(t, exitFailed)
 
 	var errs []string
@@ -206,9 +227,6 @@ func TestAgentLogsStartupFailure(t *testing.T) {
 	if len(errs) != 1 || !strings.Contains(errs[0], "the port is in use") {
 		t.Errorf("got errors %q, want one about the port", errs)
 	}
-
-	portOwner.sendSIGTERM()
-	portOwner.wait()
 }
 
 // TestAgentWritesFinalErrorToLogFile verifies that with --log-file, the error that ends the agent goes to the file

@@ -30,7 +30,7 @@ func installCRD(t *testing.T) *apiserver.Server {
 	}
 
 	server := apiserver.Shared(t)
-	server.Install(t, crd)
+	installOnce(t, server, crd)
 	server.Apply(t, "", report)
 	t.Cleanup(func() {
 		reports := server.Dynamic().Resource(v1alpha1.SweepReports)

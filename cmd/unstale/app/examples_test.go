@@ -18,8 +18,7 @@ const examplesDir = "../../../examples"
 // TestExamples verifies that every example configuration is valid, that its plan finds the state it is meant for, and
 // that the README links to it. It also fails if an example has no test case.
 func TestExamples(t *testing.T) {
-	t.Parallel()
-	server := apiserver.Start(t)
+	server := emptyServer(t)
 	server.Install(t, deploy.SweepReportCRD)
 	server.Apply(t, "", deploy.SweepReport)
 	applyNode := func(ready, metadata, spec string) {

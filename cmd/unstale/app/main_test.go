@@ -2,7 +2,9 @@ package app
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"maps"
 	"net/http"
@@ -12,11 +14,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -47,8 +52,14 @@ const (
 // start the CLI as a child process without building it.
 func TestMain(m *testing.M) {
 	if name := os.Getenv(programEnv); name != "" {
+		framework.ExtendDeadlines()
 		os.Args[0] = name
 		os.Exit(Main(BuildInfo{Version: "dev", Commit: "unknown", Date: "unknown"}))
+	}
+	// Each sweep sleeps through a grace period, so run more tests at once than a small machine has cores. The command
+	// line can override this default.
+	if err := flag.Set("test.parallel", "6"); err != nil {
+		panic(err)
 	}
 	os.Exit(apiserver.Run(m))
 }
@@ -74,6 +85,7 @@ func newCommand(t *testing.T, args ...string) *exec.Cmd {
 		"HOME="+t.TempDir(),
 		"NO_COLOR=1",
 		"NODE_NAME=",
+		"GORACE=atexit_sleep_ms=0", // otherwise, each run takes an extra second with the race detector
 	)
 	return cmd
 }
@@ -166,6 +178,72 @@ func expectGolden(t *testing.T, name, got string) {
 	framework.AssertGolden(t, filepath.Join("testdata", name), got)
 }
 
+// installedCRDs has the manifests that installOnce has installed on the shared server as keys.
+var installedCRDs sync.Map
+
+func installOnce(t *testing.T, server *apiserver.Server, manifest string) {
+	t.Helper()
+	if _, ok := installedCRDs.Load(manifest); !ok {
+		server.Install(t, manifest)
+		installedCRDs.Store(manifest, true)
+	}
+}
+
+// emptyServer returns the shared API server for a test that looks at the whole cluster. It deletes all CRDs, and all
+// objects that a scan could report, now and when the test ends. The test must not be parallel.
+func emptyServer(t *testing.T) *apiserver.Server {
+	t.Helper()
+	server := apiserver.Shared(t)
+	empty := func() {
+		installedCRDs.Clear()
+		crds, err := server.Dynamic().Resource(apiserver.CRDs).List(context.Background(), metav1.ListOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, crd := range crds.Items {
+			plural, group, _ := strings.Cut(crd.GetName(), ".")
+			versions, _, _ := unstructured.NestedStringSlice(crd.Object, "status", "storedVersions")
+			resource := schema.GroupVersionResource{Group: group, Version: versions[0], Resource: plural}
+			deleteAll(t, server, resource)
+			server.Uninstall(t, resource)
+		}
+		for _, resource := range []schema.GroupVersionResource{
+			apiserver.Nodes,
+			volumeAttachments,
+			{Version: "v1", Resource: "persistentvolumes"},
+			{Version: "v1", Resource: "persistentvolumeclaims"},
+			{Group: "apps", Version: "v1", Resource: "deployments"},
+			{Group: "batch", Version: "v1", Resource: "jobs"},
+		} {
+			deleteAll(t, server, resource)
+		}
+	}
+	empty()
+	t.Cleanup(empty)
+	return server
+}
+
+// deleteAll deletes all objects of a resource, despite their finalizers.
+func deleteAll(t *testing.T, server *apiserver.Server, resource schema.GroupVersionResource) {
+	t.Helper()
+	ctx := context.Background() // t.Context is canceled before cleanup
+	list, err := server.Dynamic().Resource(resource).List(ctx, metav1.ListOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, obj := range list.Items {
+		client := server.Dynamic().Resource(resource).Namespace(obj.GetNamespace())
+		// A Job would otherwise get the orphan finalizer.
+		err := client.Delete(ctx, obj.GetName(), metav1.DeleteOptions{PropagationPolicy: new(metav1.DeletePropagationBackground)})
+		if err == nil && len(obj.GetFinalizers()) > 0 {
+			_, err = client.Patch(ctx, obj.GetName(), types.MergePatchType, []byte(`{"metadata": {"finalizers": null}}`), metav1.PatchOptions{})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 // fixture is a cluster with two Nodes and an NRI policy. The policy has entries for both Nodes and for three deleted
 // ones.
 type fixture struct {
@@ -197,7 +275,7 @@ func newFixtureOn(t *testing.T, server *apiserver.Server, settings ...string) *f
 	slices.Sort(f.nodes) // match the output order: node-10 sorts before node-9
 	server.CreateNodes(t, f.nodes...)
 
-	server.Install(t, apiserver.TopologyAwarePolicyCRD)
+	installOnce(t, server, apiserver.TopologyAwarePolicyCRD)
 	server.Apply(t, f.namespace, fmt.Sprintf(`
 apiVersion: config.nri/v1alpha1
 kind: TopologyAwarePolicy
@@ -231,18 +309,25 @@ func (f *fixture) policyTarget(fields string) string {
 	return fmt.Sprintf(format, resource, f.namespace, fields)
 }
 
-// installWidgets installs a schemaless CRD in a group of its own.
+// installWidgets installs a schemaless CRD that tests share. Every further CRD slows down the scans of all tests.
 func (f *fixture) installWidgets() apiserver.CRD {
+	crd := apiserver.CRD{Group: "group-0.example.com"}
+	installOnce(f.T, f.server, crd.YAML())
+	return crd
+}
+
+// installOwnWidgets is like installWidgets, with a new API group. It is for tests that read Widgets in all namespaces.
+func (f *fixture) installOwnWidgets() apiserver.CRD {
 	crd := apiserver.CRD{Group: apiserver.Unique("group") + ".example.com"}
 	f.server.Install(f.T, crd.YAML())
 	return crd
 }
 
-// widgetTarget returns a YAML list item that configures a target for Widgets. The target is trusted, so every name
-// counts as a node name. The fields argument adds further target fields, in YAML flow style.
-func widgetTarget(crd apiserver.CRD, name, fields string) string {
-	const format = "- {name: %s, resource: {group: %s, version: v1, resource: widgets}, trusted: true, %s}\n"
-	return fmt.Sprintf(format, name, crd.Group, fields)
+// widgetTarget returns a YAML list item that configures a target for the Widgets in the fixture's namespace. The target
+// is trusted, so every name counts as a node name. The fields argument adds further target fields, in YAML flow style.
+func (f *fixture) widgetTarget(crd apiserver.CRD, name, fields string) string {
+	const format = "- {name: %s, resource: {group: %s, version: v1, resource: widgets}, namespace: %s, trusted: true, %s}\n"
+	return fmt.Sprintf(format, name, crd.Group, f.namespace, fields)
 }
 
 // applyWidget applies a Widget. The fields argument holds the top-level fields other than metadata, in YAML.
@@ -339,7 +424,7 @@ func (f *fixture) sweep(args ...string) result {
 // createReport installs the SweepReport CRD and creates the fixture's SweepReport, without a status.
 func (f *fixture) createReport() {
 	f.Helper()
-	f.server.Install(f.T, deploy.SweepReportCRD)
+	installOnce(f.T, f.server, deploy.SweepReportCRD)
 	f.server.Apply(f.T, "", fmt.Sprintf("{apiVersion: unstale.dev/v1alpha1, kind: SweepReport, metadata: {name: %s}}", f.namespace))
 }
 

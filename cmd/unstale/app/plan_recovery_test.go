@@ -14,7 +14,8 @@ import (
 type recoveryFixture struct {
 	*fixture
 	readyNode   string
-	unknownNode string // Unknown for one hour
+	unknownNode string
+	since       time.Time // when both Nodes got their Ready condition, an hour ago
 }
 
 // newRecoveryFixture installs the SweepReport and creates both Nodes on the shared API server. The test must not be
@@ -25,11 +26,11 @@ func newRecoveryFixture(t *testing.T) *recoveryFixture {
 		fixture:     &fixture{T: t, server: installCRD(t)},
 		readyNode:   apiserver.Unique("ready"),
 		unknownNode: apiserver.Unique("unknown"),
+		since:       time.Now().Add(-time.Hour).UTC().Truncate(time.Second),
 	}
-	since := time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)
 	for node, ready := range map[string]string{f.readyNode: "True", f.unknownNode: "Unknown"} {
 		f.server.CreateNode(t, node, map[string]string{"unstale.dev/removable": "true"})
-		condition := fmt.Sprintf(`{"type": "Ready", "status": %q, "lastTransitionTime": %q}`, ready, since)
+		condition := fmt.Sprintf(`{"type": "Ready", "status": %q, "lastTransitionTime": %q}`, ready, f.since.Format(time.RFC3339))
 		f.server.PatchStatus(t, apiserver.Nodes, "", node, `{"status": {"conditions": [`+condition+`]}}`)
 	}
 	f.proxy = f.server.Proxy(t)
@@ -79,8 +80,8 @@ func TestPlanShowsEarliestNodeDeletion(t *testing.T) {
 	if got.Verdict != verdict.Keep || got.Reason != noderecovery.BelowThreshold {
 		t.Errorf("got %+v, want Keep BelowThreshold", got)
 	}
-	if remaining := time.Until(got.NotBefore); (remaining - time.Hour).Abs() > 2*time.Minute {
-		t.Errorf("got NotBefore in %s, want about one hour", remaining)
+	if want := f.since.Add(2 * time.Hour); !got.NotBefore.Equal(want) {
+		t.Errorf("got NotBefore %s, want %s", got.NotBefore, want)
 	}
 
 	// The text output shows the time too. Compare only the year, because this is a separate run.

@@ -46,7 +46,7 @@ func TestPlanWithoutTargets(t *testing.T) {
 // another target from being planned and swept.
 func TestFailedTargetDoesNotAffectOthers(t *testing.T) {
 	f := newFixture(t)
-	missing := widgetTarget(apiserver.CRD{Group: "nowhere.example.com"}, "missing", "paths: [{path: status.nodes}]")
+	missing := f.widgetTarget(apiserver.CRD{Group: "nowhere.example.com"}, "missing", "paths: [{path: status.nodes}]")
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + missing)
 
 	// A missing API group is not a failure.
@@ -55,8 +55,7 @@ func TestFailedTargetDoesNotAffectOthers(t *testing.T) {
 	// A server error is a failure, but the other target is still swept.
 	serverError := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")
 	f.proxy.SetFault(apiserver.On("GET /apis/nowhere.example.com/v1", serverError))
-	f.run("plan").expect(t, exitFailed, "nri: OK", "missing is Unavailable")
-	f.sweep().expect(t, exitFailed, "missing is Unavailable")
+	f.sweep().expect(t, exitFailed, "nri: OK", "missing is Unavailable")
 	f.expectKeys(liveKeys)
 }
 
@@ -76,6 +75,7 @@ func TestNodeListIsForbidden(t *testing.T) {
 // TestOnlySweepRequiresWatch verifies that the read-only commands work without permission to watch Nodes or pods, and
 // that sweep reports the missing RBAC rule before it reads a target.
 func TestOnlySweepRequiresWatch(t *testing.T) {
+	t.Parallel()
 	// Each key is the resource that the user may not watch. Each value lists the verbs that sweep's error must request.
 	for resource, verbs := range map[string]string{"nodes": `["get", "list", "watch"]`, "pods": `["list", "watch"]`} {
 		t.Run(resource, func(t *testing.T) {
@@ -108,6 +108,7 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 // TestWarnsIfSweepReportIsUnusable verifies that the commands succeed with a warning if the SweepReport is outdated or
 // cannot be read. The name of each case must appear in the output.
 func TestWarnsIfSweepReportIsUnusable(t *testing.T) {
+	t.Parallel()
 	for name, setup := range map[string]func(*fixture){
 		// The heartbeat is an hour old, so the agent on gone-a does not protect the entry of that node.
 		"stale":     func(f *fixture) { f.setReport("gone-a", time.Hour) },

@@ -37,8 +37,7 @@ subjects: [{kind: User, name: %[1]s}]
 
 // TestPresetRBACAllowsSweep verifies that the ClusterRole from "presets --rbac" is sufficient to sweep that preset.
 func TestPresetRBACAllowsSweep(t *testing.T) {
-	t.Parallel()
-	f := newFixtureOn(t, apiserver.Start(t)) // the preset sweeps all namespaces
+	f := newFixtureOn(t, emptyServer(t)) // the preset sweeps all namespaces
 	f.server.Install(t, apiserver.NodeResourceTopologyCRD)
 	f.server.Apply(t, "",
 		"{apiVersion: topology.node.k8s.io/v1alpha2, kind: NodeResourceTopology, metadata: {name: gone-a}, zones: []}")

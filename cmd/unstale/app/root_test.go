@@ -194,7 +194,7 @@ func TestHintsPreserveValuesButNotCredentials(t *testing.T) {
 func TestScopeFlags(t *testing.T) {
 	f := newFixture(t)
 	// Create two labeled Widgets in the fixture's namespace, one in another namespace, and a cluster-scoped object.
-	crd := f.installWidgets()
+	crd := f.installOwnWidgets()
 	otherNamespace := f.server.Namespace(t)
 	global := apiserver.CRD{Group: crd.Group, Plural: "globals", Kind: "Global", ClusterScoped: true}
 	f.server.Install(t, global.YAML())
@@ -204,9 +204,14 @@ func TestScopeFlags(t *testing.T) {
 		fmt.Sprintf("{apiVersion: %s/v1, kind: Widget, metadata: {name: w}, status: {nodes: {gone-other: 1}}}", crd.Group))
 	f.server.Apply(t, "",
 		fmt.Sprintf("{apiVersion: %s/v1, kind: Global, metadata: {name: gone-global, labels: {color: red}}}", crd.Group))
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]") + fmt.Sprintf(`objects:
+	f.configure(fmt.Sprintf(`entries:
+- name: widgets
+  resource: {group: %[1]s, version: v1, resource: widgets}
+  paths: [{path: status.nodes}]
+  trusted: true
+objects:
 - name: globals
-  resource: {group: %s, version: v1, resource: globals}
+  resource: {group: %[1]s, version: v1, resource: globals}
   nodeName: {name: {}}
   trusted: true`, crd.Group))
 

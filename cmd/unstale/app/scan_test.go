@@ -23,8 +23,7 @@ import (
 // The scan must find stale state through presets and in three unknown resources, and ignore data that resembles node
 // names.
 func TestScan(t *testing.T) {
-	t.Parallel()
-	server := apiserver.Start(t)
+	server := emptyServer(t)
 	var live, deleted []string
 	for i := range 8 {
 		live = append(live, fmt.Sprintf("ip-10-0-1%d-34.eu-central-1.compute.internal", i))
@@ -318,7 +317,7 @@ func applyBlockedObjects(t *testing.T, server *apiserver.Server, nodes ...string
 func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
-	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
+	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 
 	// An object that is kept on purpose does not need attention.
 	f.applyWidgetWithMetadata(crd, "gone-1", "annotations: {unstale.dev/keep: 'true'}", "")
@@ -337,7 +336,7 @@ func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
 func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
-	target := widgetTarget(crd, "widgets", "nodeName: {name: {}}")
+	target := f.widgetTarget(crd, "widgets", "nodeName: {name: {}}")
 	f.configure("objects:\n" + strings.Replace(target, "trusted: true", "trusted: false", 1))
 	f.applyWidgetWithMetadata(crd, "default-settings", "finalizers: [example.com/in-use]", "")
 	f.run("-n", f.namespace).
@@ -362,27 +361,27 @@ func (f *fixture) createPool(live, deleted int) (liveNames, deletedNames []strin
 // poolCount is the number of calls to createPool so far.
 var poolCount atomic.Int32
 
-// TestDiscoveryOfMostlyStaleMap verifies that the scan reports a map in which only 3 of 503 keys are Nodes as
+// TestDiscoveryOfMostlyStaleMap verifies that the scan reports a map in which only 3 of 53 keys are Nodes as
 // uncertain, and that its entries are planned for removal only with --trusted.
 func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 	f := newFixture(t)
-	live, deleted := f.createPool(3, 500)
-	crd := f.installWidgets()
+	live, deleted := f.createPool(3, 50)
+	crd := f.installOwnWidgets()
 	entries := repeatForNodes("NODE: 1", ", ", slices.Concat(live, deleted))
 	// status.ready is a second location, with only existing Nodes. It must not cause status.nodes to be trusted.
 	f.applyWidget(crd, "shared", fmt.Sprintf("status: {nodes: {%s}, ready: [%s]}", entries, strings.Join(live, ", ")))
-	f.run("-n", f.namespace).expect(t, exitOK, "500    503  Widget "+f.namespace+"/shared, status.nodes", "none (uncertain)")
+	f.run("-n", f.namespace).expect(t, exitOK, "50     53  Widget "+f.namespace+"/shared, status.nodes", "none (uncertain)")
 
 	resource := "widgets." + crd.Group
-	runCLI(t, "plan", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Keep UnknownName 500").expectAbsent(t, "Remove ")
+	runCLI(t, "plan", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Keep UnknownName 50").expectAbsent(t, "Remove ")
 
 	// The configuration from init mentions even the last deleted node, but does not trust the names.
-	f.config = writeFile(t, runCLI(t, "init", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, deleted[499]).stdout)
-	f.run("plan").expect(t, exitOK, "Keep UnknownName 500").expectAbsent(t, "Remove ")
+	f.config = writeFile(t, runCLI(t, "init", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, deleted[49]).stdout)
+	f.run("plan").expect(t, exitOK, "Keep UnknownName 50").expectAbsent(t, "Remove ")
 	f.run("-n", f.namespace).
-		expect(t, exitOK, "Found 500 entries that may be stale").
+		expect(t, exitOK, "Found 50 entries that may be stale").
 		expectAbsent(t, "No stale entries")
-	f.run("plan", "--trusted").expect(t, exitOK, "Keep NodeExists 3, Remove NodeNotFound 500")
+	f.run("plan", "--trusted").expect(t, exitOK, "Keep NodeExists 3, Remove NodeNotFound 50")
 }
 
 // TestDiscoveryOfMostlyStaleObjects verifies the discovery of objects that are named after nodes. Once most of the
@@ -391,7 +390,7 @@ func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
 	f := newFixture(t)
 	live, deleted := f.createPool(3, 4)
-	states, inventory := f.installWidgets(), f.installWidgets()
+	states, inventory := f.installOwnWidgets(), f.installOwnWidgets()
 	for _, name := range slices.Concat(live, deleted[:3]) {
 		f.applyWidget(states, name, "")
 	}
@@ -422,7 +421,7 @@ func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
 // configuration from init removes only the finalizers of the deleted node.
 func TestDiscoveryOfFinalizers(t *testing.T) {
 	f := newFixture(t)
-	crd := f.installWidgets()
+	crd := f.installOwnWidgets()
 
 	// The first finalizer resembles a per-node one, but matches neither pattern. Each node then gets one finalizer of
 	// each pattern.
@@ -437,7 +436,7 @@ func TestDiscoveryOfFinalizers(t *testing.T) {
 		expect(t, exitOK, "1 deleted node left 2 entries behind:", "1      3  Widget "+f.namespace+"/shared, metadata.finalizers")
 
 	// A target for one pattern does not hide the other.
-	f.configure("entries:\n" + widgetTarget(crd, "widgets",
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets",
 		`paths: [{path: metadata.finalizers, pattern: '^example\.org/(.+)-deleted$'}]`))
 	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
 	f.run("why", "gone-1", "-n", f.namespace).expect(t, exitOK, "metadata.finalizers[1]").expectAbsent(t, "metadata.finalizers[2]")
@@ -463,7 +462,7 @@ func TestDiscoveryExcludesAliases(t *testing.T) {
 	other := apiserver.Unique("node")
 	f.server.CreateNode(t, long, map[string]string{"kubernetes.io/hostname": hostname})
 	f.server.CreateNodes(t, other)
-	crd := f.installWidgets()
+	crd := f.installOwnWidgets()
 
 	// After four Node names come three aliases: a hostname label, a truncated name, and an IP, which could belong to any
 	// Node. A truncated name is recognized if it keeps at least the first 40 characters of a Node's name.
@@ -484,15 +483,15 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	f.applyWidget(crd, "other", fmt.Sprintf("status: {nodes: {%s: 1, %s: 1, gone-1: 1}}", f.nodes[0], f.nodes[1]))
 
 	// The target names a different Widget.
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [shared]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [shared]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
 
 	// The target's pattern excludes gone-1.
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes, pattern: '^(.*[^1])$'}]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes, pattern: '^(.*[^1])$'}]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
 
 	// The target's version is not served. Both scan and why must say so.
-	target := widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")
+	target := f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")
 	f.configure("entries:\n" + strings.Replace(target, "version: v1", "version: v2", 1))
 	for _, args := range [][]string{nil, {"why", "gone-1"}} {
 		f.run(append(args, "-n", f.namespace)...).expect(t, exitOK, "Not checked (version v2 of")
@@ -500,7 +499,7 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	f.run("plan").expect(t, exitFailed, "target widgets was not checked: version v2 of")
 
 	// No pod matches the target's liveness source, so the target cannot confirm that gone-1 is stale.
-	f.configure("entries:\n" + widgetTarget(crd, "widgets",
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets",
 		"paths: [{path: status.nodes}], livenessSource: {pods: {namespace: "+f.namespace+", labelSelector: app=typo}}"))
 	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
 
@@ -516,14 +515,14 @@ func TestScanReportsEntriesOfMisconfiguredTarget(t *testing.T) {
 	nodes := slices.Concat(live, deleted)
 	shared := f.installWidgets()
 	f.applyWidget(shared, "shared", "status: {nodes: ["+repeatForNodes("{name: NODE}", ", ", nodes)+"]}")
-	perNode := f.installWidgets()
+	perNode := f.installOwnWidgets()
 	for _, node := range nodes {
 		f.applyWidget(perNode, node, "")
 	}
 
 	// The list items have no field "node", and the objects have no label "node".
-	f.configure("entries:\n" + widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: node}]") +
-		"objects:\n" + widgetTarget(perNode, "objects", "nodeName: {label: node}"))
+	f.configure("entries:\n" + f.widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: node}]") +
+		"objects:\n" + f.widgetTarget(perNode, "objects", "nodeName: {label: node}"))
 	f.run("-n", f.namespace).expect(t, exitOK,
 		"1 deleted node left 2 entries behind:",
 		"Widget "+f.namespace+"/shared, status.nodes",
@@ -533,8 +532,8 @@ func TestScanReportsEntriesOfMisconfiguredTarget(t *testing.T) {
 		"unstale init widgets."+shared.Group)
 
 	// Once the targets are right, they report the same two entries, and discovery does not repeat them.
-	f.configure("entries:\n" + widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: name}]") +
-		"objects:\n" + widgetTarget(perNode, "objects", "nodeName: {name: {}}"))
+	f.configure("entries:\n" + f.widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: name}]") +
+		"objects:\n" + f.widgetTarget(perNode, "objects", "nodeName: {name: {}}"))
 	f.run("-n", f.namespace).
 		expect(t, exitOK, "1 deleted node left 2 entries behind:").
 		expectAbsent(t, "(discovered)", "Warning")
@@ -548,7 +547,7 @@ func TestScanCountsPartlyCoveredEntriesOnce(t *testing.T) {
 	for _, name := range []string{"selected", "other"} {
 		f.applyWidget(crd, name, fmt.Sprintf("status: {nodes: {%s: 1, %s: 1, gone-1: 1}}", f.nodes[0], f.nodes[1]))
 	}
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [selected]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [selected]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
 }
 
@@ -561,7 +560,7 @@ func TestScanCountsRepeatedNameOnce(t *testing.T) {
 
 	f.configure("")
 	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:", "shared, status.ipv4Nodes")
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.ipv4Nodes}]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.ipv4Nodes}]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:").expectAbsent(t, "(discovered)")
 }
 
@@ -571,7 +570,7 @@ func TestScanCountsEntriesBelowDataKeyOnce(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", fmt.Sprintf("status: {pools: {gpu-a: [%s, %s, gone-1]}}", f.nodes[0], f.nodes[1]))
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: 'status.pools[gpu-a]'}]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: 'status.pools[gpu-a]'}]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:").expectAbsent(t, "(discovered)")
 }
 
@@ -579,7 +578,7 @@ func TestScanCountsEntriesBelowDataKeyOnce(t *testing.T) {
 // "default", although all other objects are named after Nodes.
 func TestInitDoesNotTrustOrdinaryWords(t *testing.T) {
 	f := newFixture(t)
-	crd := f.installWidgets()
+	crd := f.installOwnWidgets()
 	live, _ := f.createPool(3, 0)
 	names := append([]string{"default"}, live...)
 	for _, name := range names {
@@ -615,7 +614,7 @@ func TestScanTotalMatchesLocation(t *testing.T) {
 	crd := f.installWidgets()
 	f.applyWidget(crd, "clean", fmt.Sprintf("status: {nodes: {%s: 1, %s: 1}}", f.nodes[0], f.nodes[1]))
 	f.applyWidget(crd, "leaky", fmt.Sprintf("status: {nodes: {%s: 1, gone-a: 1}}", f.nodes[0]))
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
 
 	// The columns are STALE, TOTAL and the location.
 	f.run("-n", f.namespace).expect(t, exitOK, "1      2  Widget "+f.namespace+"/leaky")

@@ -14,8 +14,7 @@ import (
 // TestStatus follows the output and exit code of the status command as a SweepReport is created, becomes healthy,
 // becomes outdated, and is joined by a second one.
 func TestStatus(t *testing.T) {
-	t.Parallel()
-	f := newFixtureOn(t, apiserver.Start(t)) // the test lists all SweepReports
+	f := newFixtureOn(t, emptyServer(t)) // the test lists all SweepReports
 	runStatus := func(args ...string) result {
 		t.Helper()
 		return runCLI(t, append([]string{"status", "--kubeconfig", f.kubeconfig}, args...)...)
@@ -46,9 +45,9 @@ func TestStatus(t *testing.T) {
 	runStatus("--as", user, f.namespace).expect(t, exitOK, "Healthy")
 
 	// An old heartbeat makes the report stale, which hides its details.
-	heartbeat := time.Now().Add(-8 * time.Minute).UTC().Format(time.RFC3339)
+	heartbeat := time.Now().Add(-8 * time.Hour).UTC().Format(time.RFC3339)
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"lastHeartbeatTime": "`+heartbeat+`"}}`)
-	runStatus("--exit-code").expect(t, exitAttention, "Stale (last heartbeat 8m").expectAbsent(t, "Agents:", "problems")
+	runStatus("--exit-code").expect(t, exitAttention, "Stale (last heartbeat 8h").expectAbsent(t, "Agents:", "problems")
 	runStatus("-o", "json").expect(t, exitOK, `"health": "Stale"`, `"status": "Unknown"`)
 
 	// With two reports, a name is required. A user who cannot list them gets the one with the default name.

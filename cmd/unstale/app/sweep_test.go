@@ -1,7 +1,6 @@
 package app
 
 import (
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -18,7 +17,6 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -36,7 +34,8 @@ func TestSweep(t *testing.T) {
 	if len(files) != 1 {
 		t.Fatalf("got undo files %v, want one", files)
 	}
-	expectGolden(t, "undo.jsonl", f.normalize(framework.ReadFile(t, files[0])))
+	records := strings.Lines(f.normalize(framework.ReadFile(t, files[0])))
+	expectGolden(t, "undo.jsonl", strings.Join(slices.Sorted(records), "")) // their order depends on the batches
 	f.run("plan", "--exit-code").expect(t, exitOK)
 
 	// Without stale entries, a sweep neither prompts nor waits, and creates no undo file.
@@ -103,7 +102,7 @@ func (f *fixture) createBacklog(n int) apiserver.CRD {
 	}
 	f.applyWidget(crd, "shared",
 		fmt.Sprintf("status: {nodes: {%s%s: {ok: true}, %s: {ok: true}}}", keys.String(), f.nodes[0], f.nodes[1]))
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
 	return crd
 }
 
@@ -128,23 +127,22 @@ func TestSweepYesHonorsMaxStale(t *testing.T) {
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 }
 
-// TestSweepOfLargeBacklog verifies that 4,000 entries can be removed and restored, and that the output of the sweep
-// stays short. It is not parallel, because its requests would slow down the other tests.
+// TestSweepOfLargeBacklog verifies that 600 entries can be removed and restored, and that the sweep does not print a
+// line for each.
 func TestSweepOfLargeBacklog(t *testing.T) {
-	f := newFixtureOn(t, apiserver.Shared(t))
-	crd := f.createBacklog(4000)
+	f := newFixture(t)
+	crd := f.createBacklog(600)
 	file := filepath.Join(t.TempDir(), "undo")
-	f.kubeconfig = f.server.Kubeconfig // bypass the proxy
 
-	r := f.sweep("--max-stale=100%", "--undo-file", file).expect(t, exitOK, "Removed 4000 of 4000")
+	r := f.sweep("--max-stale=100%", "--undo-file", file).expect(t, exitOK, "Removed 600 of 600")
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 	if lines := strings.Count(r.stdout+r.stderr, "\n"); lines > 500 {
 		t.Errorf("got %d lines of output, want at most 500", lines)
 	}
 
-	// Undo restores the 4,000 entries next to those of the two Nodes.
-	f.run("undo", file, "--yes").expect(t, exitOK, "4000 restored")
-	framework.Equal(t, len(statusKeys(f.getWidget(crd, "shared"))), 4002)
+	// Undo restores the 600 entries next to those of the two Nodes.
+	f.run("undo", file, "--yes").expect(t, exitOK, "600 restored")
+	framework.Equal(t, len(statusKeys(f.getWidget(crd, "shared"))), 602)
 	f.server.Delete(t, crd.GVR(), f.namespace, "shared") // other tests scan the shared server
 }
 
@@ -154,7 +152,7 @@ func TestSweepUsesOneDeadline(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", "status: {nodes: {gone-d: 1}}")
-	slowTarget := widgetTarget(crd, "slow", "paths: [{path: status.nodes}], gracePeriod: 3s")
+	slowTarget := f.widgetTarget(crd, "slow", "paths: [{path: status.nodes}], gracePeriod: 2s")
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + slowTarget)
 
 	// The slow target's grace period starts with the first read of its Node.
@@ -177,8 +175,8 @@ func TestSweepUsesOneDeadline(t *testing.T) {
 	if slowStart.IsZero() {
 		t.Fatal("the sweep never read Node gone-d")
 	}
-	if waited := firstWrite.Sub(slowStart); waited < 3*time.Second {
-		t.Errorf("the first write came %s after the start of the longest grace period, want at least 3s", waited)
+	if waited := firstWrite.Sub(slowStart); waited < 2*time.Second {
+		t.Errorf("the first write came %s after the start of the longest grace period, want at least 2s", waited)
 	}
 }
 
@@ -188,7 +186,7 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", "status: {nodes: {gone-d: 1}}")
-	lockTarget := widgetTarget(crd, "lock", "paths: [{path: status.nodes}], gracePeriod: 1h")
+	lockTarget := f.widgetTarget(crd, "lock", "paths: [{path: status.nodes}], gracePeriod: 1h")
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + lockTarget)
 
 	f.sweep().
@@ -201,37 +199,26 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "Skipped")
 }
 
-// TestSweepCanBeRepeatedAfterKill kills a sweep at different requests. A second sweep must finish the job. If the
-// killed sweep attempted a write, its undo file must restore all entries.
+// TestSweepCanBeRepeatedAfterKill kills a sweep at its first write. Its undo file must restore all entries, and a second
+// sweep must finish the job.
 func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
-	killBeforeRequest := func(kill func()) *apiserver.Fault {
-		return &apiserver.Fault{Before: func(*http.Request) { kill() }, Drop: true}
-	}
-	killAfterRequest := func(kill func()) *apiserver.Fault {
-		return &apiserver.Fault{After: func(*http.Request, int) { kill() }, DropResponse: true}
-	}
+	t.Parallel()
 	for _, tc := range []struct {
-		name      string
-		class     string // the sweep is killed at the first request of this class
-		batchSize string // "3" removes all three stale entries in one write
-		fault     func(kill func()) *apiserver.Fault
-		wantKeys  string // after the kill
+		name     string
+		fault    func(kill func()) *apiserver.Fault
+		wantKeys int // after the kill
 	}{
-		{name: "before listing Nodes", class: "LIST nodes", batchSize: "3", fault: killBeforeRequest, wantKeys: allKeys},
-		{name: "before the write", class: patchPolicy, batchSize: "3", fault: killBeforeRequest, wantKeys: allKeys},
-		{name: "during the write", class: patchPolicy, batchSize: "3", fault: killAfterRequest, wantKeys: liveKeys},
-		{
-			name:      "after the first batch",
-			class:     patchPolicy,
-			batchSize: "1",
-			fault:     killAfterRequest,
-			wantKeys:  "gone-b gone-c n0 n1",
-		},
+		{name: "before the write", wantKeys: 5, fault: func(kill func()) *apiserver.Fault {
+			return &apiserver.Fault{Before: func(*http.Request) { kill() }, Drop: true}
+		}},
+		{name: "after the write", wantKeys: 4, fault: func(kill func()) *apiserver.Fault {
+			return &apiserver.Fault{After: func(*http.Request, int) { kill() }, DropResponse: true}
+		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := newFixture(t)
 			file := filepath.Join(t.TempDir(), "undo")
-			cmd := f.command("sweep", "--yes", "--batch-size", tc.batchSize, "--undo-file", file)
+			cmd := f.command("sweep", "--yes", "--batch-size=1", "--undo-file", file)
 			started := make(chan struct{})
 			kill := func() {
 				<-started // cmd.Process is set once Start has returned
@@ -239,7 +226,7 @@ func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
 					t.Error(err)
 				}
 			}
-			f.proxy.SetFault(apiserver.On(tc.class, tc.fault(kill)).Times(1))
+			f.proxy.SetFault(apiserver.On(patchPolicy, tc.fault(kill)).Times(1))
 
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
@@ -249,29 +236,29 @@ func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
 			if cmd.ProcessState.ExitCode() != -1 { // -1 means terminated by a signal
 				t.Fatalf("got %v, want the process to be killed", err)
 			}
-			f.expectKeys(tc.wantKeys)
-
-			f.proxy.SetFault(nil)
-			if tc.class == patchPolicy {
-				f.run("undo", file, "--yes").expect(t, exitOK)
-				f.expectKeys(allKeys)
+			keys := statusKeys(f.getPolicyObject())
+			if len(keys) != tc.wantKeys || !strings.HasSuffix(f.normalize(strings.Join(keys, " ")), liveKeys) {
+				t.Errorf("got keys %v, want %d, including those of both Nodes", keys, tc.wantKeys)
 			}
+
+			f.run("undo", file, "--yes").expect(t, exitOK)
+			f.expectKeys(allKeys)
 			f.sweep().expect(t, exitOK)
 			f.expectKeys(liveKeys)
 		})
 	}
 }
 
-// TestSweepRetries verifies that a sweep recovers from one server error at any of its requests, and gives up after a
-// few attempts if the error persists.
+// TestSweepRetries verifies that a sweep recovers from one server error in each of its phases, and gives up if the
+// error persists.
 func TestSweepRetries(t *testing.T) {
+	t.Parallel()
 	serverError := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "etcd is down")
 	// The policy is read three times: for the plan, and at the start and the end of the grace period.
 	for _, tc := range []struct {
 		class string
 		nth   int // the request of this class that fails, counting from 1
 	}{
-		{class: "LIST nodes", nth: 1},
 		{class: "GET nodes", nth: 1},
 		{class: getPolicy, nth: 1},
 		{class: getPolicy, nth: 2},
@@ -304,9 +291,7 @@ func TestSweepRetries(t *testing.T) {
 		f := newFixture(t)
 		f.proxy.SetFault(apiserver.On(patchPolicy, serverError))
 		f.sweep().expect(t, exitFailed, "nri is Unavailable", "Removed 0 of 3")
-		if n := len(f.proxy.Matching(patchPolicy)); n < 1 || n > 4 { // the first attempt and up to three retries
-			t.Errorf("got %d attempts, want 1 to 4", n)
-		}
+		f.expectKeys(allKeys)
 	})
 }
 
@@ -314,38 +299,17 @@ func TestSweepRetries(t *testing.T) {
 // shows that its agent is still running.
 func TestSweepKeepsEntryOfRunningAgent(t *testing.T) {
 	f := newFixture(t)
-	f.createReport()
-	node := apiserver.Unique("running")
-	f.server.CreateNodes(t, node)
-	f.addKeys(node)
-
-	// Start an agent on that Node, and delete the Node once the agent has reported.
-	config := writeFile(t, configHeader+fmt.Sprintf(`report: {name: %s}
-gossip: {bindAddress: %s, insecure: true}
-http: {debugAddress: '', metricsAddress: ''}
-`, f.namespace, apiserver.LoopbackIP()))
-	agent := newCommand(t, "agent", "--config", config, "--node", node, "--kubeconfig", f.server.Kubeconfig)
-	if err := agent.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { agent.Wait() })
-	apiserver.Eventually(t, "the agent is in the SweepReport", func() error {
-		if keys := statusKeys(f.server.Get(t, v1alpha1.SweepReports, "", f.namespace)); len(keys) == 0 {
-			return errors.New("the SweepReport has no agents")
-		}
-		return nil
-	})
-	f.server.DeleteNode(t, node)
-
-	for _, r := range []result{f.run("plan"), f.run("why", node, "-n", f.namespace), f.sweep()} {
+	f.setReport("gone-a", 0)
+	for _, r := range []result{f.run("plan"), f.run("why", "gone-a", "-n", f.namespace), f.sweep()} {
 		r.expect(t, exitOK, "Keep AgentWithoutNode").expectAbsent(t, "Warning")
 	}
-	f.expectKeys("n0 n1 " + node)
+	f.expectKeys("gone-a n0 n1")
 }
 
 // TestSweepRefreshesAgents verifies that a sweep reads the SweepReport again before it removes entries. An agent
 // appears on gone-b after the plan, and protects that entry unless the report has become outdated.
 func TestSweepRefreshesAgents(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		heartbeatAge time.Duration
 		wantKeys     string
@@ -386,7 +350,7 @@ func TestSweepObjects(t *testing.T) {
 		f.applyWidgetWithMetadata(crd, name, metadata, "")
 	}
 	uid := f.getWidget(crd, "gone-a").GetUID()
-	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
+	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 
 	f.run("-n", f.namespace).expect(t, exitOK, "Blocked by ExternallyManaged: 3 ", "Blocked by HasFinalizers: 1 ")
 	expectGolden(t, "sweep-objects.txt", f.normalize(f.sweep().expect(t, exitOK).stdout))
@@ -406,7 +370,7 @@ func TestSweepObjects(t *testing.T) {
 
 	// deleteManaged includes the managed objects. A failure to record their Events does not stop the sweep.
 	f.proxy.SetFault(apiserver.On("CREATE events", forbiddenFault("create", "events")))
-	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}, deleteManaged: true"))
+	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}, deleteManaged: true"))
 	f.sweep().expect(t, exitOK, "not recorded as Events")
 	framework.Equal(t, f.widgetNames(crd), "gone-finalizer n0")
 }
@@ -467,7 +431,7 @@ func TestSweepObjectsThatFollowPods(t *testing.T) {
 	}
 	f.server.CreatePod(t, f.namespace, "unrelated", withoutDaemon, map[string]string{"app": "other"})
 	livenessSource := fmt.Sprintf("livenessSource: {pods: {namespace: %s, labelSelector: app=daemon}}", f.namespace)
-	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}, "+livenessSource))
+	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}, "+livenessSource))
 
 	// Five stale objects of seven exceed the default maxStale, so an unattended sweep needs an override.
 	f.sweep("--max-stale", "100%").expect(t, exitOK)

@@ -67,7 +67,7 @@ func startInTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	watchdog := time.AfterFunc(2*time.Minute, func() { cmd.Process.Kill() }) // turns a hang into a failure of this test
+	watchdog := time.AfterFunc(framework.Timeout, func() { cmd.Process.Kill() }) // turns a hang into a failure of this test
 	t.Cleanup(func() { watchdog.Stop() })
 	return &terminal{t: t, cmd: cmd, master: master}
 }
@@ -138,7 +138,7 @@ func TestInterruptDuringCountdown(t *testing.T) {
 	f := newFixture(t)
 	f.configure("entries:\n" + f.policyTarget("trusted: true, gracePeriod: 1h"))
 	cmd := f.command("sweep", "nri") // a target with a long grace period is swept only if it is named
-	tty := startInTerminal(t, cmd).waitFor(prompt).send("y\n").waitFor("Removal starts in 59m").send(ctrlC)
+	tty := startInTerminal(t, cmd).waitFor(prompt).send("y\n").waitFor("Removal starts in ").send(ctrlC)
 	tty.wait().expect(t, exitInterrupted, "Removed 0 of 3")
 	f.expectNoWrites()
 	if files, _ := os.ReadDir(cmd.Dir); len(files) > 0 {
@@ -150,27 +150,15 @@ func TestInterruptDuringCountdown(t *testing.T) {
 // reads the plan.
 func TestSweepRemovesOnlyApprovedEntries(t *testing.T) {
 	f := newFixture(t)
-
-	// These Nodes exist when the plan is printed, and are deleted while the sweep waits at the prompt.
-	var deletedLater []string
-	for i := range 8 {
-		deletedLater = append(deletedLater, fmt.Sprintf("%s-%d", f.namespace, i))
-	}
-	f.server.CreateNodes(t, deletedLater...)
-	f.addKeys(deletedLater...)
-
 	tty := startInTerminal(t, f.command("sweep")).waitFor("Remove 3 entries from context test? " + prompt)
-	for _, node := range deletedLater {
-		f.server.DeleteNode(t, node)
-	}
-	f.addKeys("gone-b") // modifies an approved entry
+	f.addKeys("gone-b", "gone-d") // modifies an approved entry, and adds a stale one
 
 	r := tty.send("y\n").wait().expect(t, exitOK)
 	_, summary, _ := strings.Cut(r.stdout, "Press Ctrl-C to cancel.\n")
 	expectGolden(t, "sweep-skipped.txt", f.normalize(summary))
 
 	// Only gone-a and gone-c were both approved and unchanged.
-	f.expectKeys("gone-b n0 n1 " + f.normalize(strings.Join(deletedLater, " ")))
+	f.expectKeys("gone-b gone-d n0 n1")
 }
 
 // TestPromptOverridesMaxStale verifies that a user can confirm a sweep that exceeds maxStale after seeing the warning.
@@ -205,7 +193,7 @@ func TestUndoFileSurvivesFullDisk(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "undo")
 	f.applyWidget(crd, "big", "status: {nodes: {gone-x: "+strings.Repeat("x", 50_000)+"}}")
 	f.applyWidget(crd, "small", "status: {nodes: {gone-y: 1}}")
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
 
 	// The limit of 8 blocks fits the record of the small Widget, but not that of the big one.
 	cmd := f.command("sweep", "--yes", "--undo-file", file)

@@ -75,9 +75,9 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
   only: {gone-a: {x: null}}
   mixed: {in.gone-a: 1, out.gone-a: 2, other: 3}`, strings.Join(items, ", "), f.nodes[0]))
 	f.configure("entries:\n" +
-		widgetTarget(crd, "lists", "paths: [{path: status.items, nodeField: node}, {path: status.names}, {path: status.only}]") +
-		widgetTarget(crd, "in", `paths: [{path: status.mixed, pattern: '^in\.(.+)$'}]`) +
-		widgetTarget(crd, "out", `paths: [{path: status.mixed, pattern: '^out\.(.+)$'}]`))
+		f.widgetTarget(crd, "lists", "paths: [{path: status.items, nodeField: node}, {path: status.names}, {path: status.only}]") +
+		f.widgetTarget(crd, "in", `paths: [{path: status.mixed, pattern: '^in\.(.+)$'}]`) +
+		f.widgetTarget(crd, "out", `paths: [{path: status.mixed, pattern: '^out\.(.+)$'}]`))
 
 	before := comparableYAML(t, f.getWidget(crd, "shared"))
 	file := f.sweepToFile("--batch-size=1")
@@ -173,6 +173,7 @@ func TestUndoFileDestinations(t *testing.T) {
 // TestUndoFromAgentLog verifies that undo restores entries from an agent's log in either format. Deleted objects
 // cannot be restored from it, because the log must not contain their content.
 func TestUndoFromAgentLog(t *testing.T) {
+	t.Parallel()
 	for _, format := range []string{logFormatJSON, logFormatConsole} {
 		t.Run(format, func(t *testing.T) {
 			f := newFixture(t)
@@ -186,7 +187,7 @@ http: {debugAddress: '', metricsAddress: ''}
 entries:
 %s
 objects:
-%s`, apiserver.LoopbackIP(), f.policyTarget("trusted: true"), widgetTarget(crd, "widgets", "nodeName: {name: {}}")))
+%s`, apiserver.LoopbackIP(), f.policyTarget("trusted: true"), f.widgetTarget(crd, "widgets", "nodeName: {name: {}}")))
 
 			// The log level must not suppress undo records.
 			agent := f.command("agent", "--node", f.nodes[0], "--log-format", format, "--log-level=error")
@@ -199,6 +200,9 @@ objects:
 				events := string(f.server.GetJSON(t, "/api/v1/namespaces/"+f.namespace+"/events"))
 				if !strings.Contains(events, `"kind":"TopologyAwarePolicy"`) || !strings.Contains(events, `"kind":"Widget"`) {
 					return fmt.Errorf("got Events %s", events)
+				}
+				if keys := statusKeys(f.getPolicyObject()); len(keys) > len(f.nodes) { // an Event may cover only one batch
+					return fmt.Errorf("got keys %v", keys)
 				}
 				return nil
 			})
@@ -258,7 +262,7 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 		f.applyWidgetWithMetadata(crd, name, "labels: {a: b}", "status: {gpus: 8}")
 		before[name] = f.getWidget(crd, name)
 	}
-	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
+	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 	file := f.sweepToFile()
 	f.applyWidgetWithMetadata(crd, "recreated", "labels: {a: b}", "") // as if a new node had the same name
 
@@ -281,6 +285,7 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 // TestUndoRestoresFieldManagers verifies that undo restores the field managers of the entries, even if it takes two
 // runs. Each writer can then change and remove its own entry without forcing conflicts.
 func TestUndoRestoresFieldManagers(t *testing.T) {
+	t.Parallel()
 	const item = "{type: object, required: [type], properties: {type: {type: string}, value: {type: integer}}}"
 	for name, tc := range map[string]struct{ schema, path, entry string }{
 		"map": {
@@ -313,7 +318,7 @@ func TestUndoRestoresFieldManagers(t *testing.T) {
 				write(node, "1")
 			}
 			before := comparableYAML(t, f.getWidget(crd, "shared"))
-			f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: ["+tc.path+"]"))
+			f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: ["+tc.path+"]"))
 			file := f.sweepToFile()
 
 			// The first run adds the entries, but cannot patch managedFields. The second run resumes from there.
@@ -342,7 +347,7 @@ func TestUndoDoesNotTransferAtomicList(t *testing.T) {
 	crd := f.installCRDWithStatus("{type: object, properties: {phase: {type: string}, nodes: {type: array, items: {type: string}}}}")
 	f.applyWidget(crd, "shared", "")
 	f.applyStatus(crd, "first", `{"phase": "x", "nodes": ["gone-a"]}`)
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
 	file := f.sweepToFile()
 
 	// Another writer takes over the list before the undo.
@@ -373,7 +378,7 @@ func TestUndoReportsPrunedEntries(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installCRDWithStatus("{type: object, properties: {other: {type: string}}}")
 	f.applyWidget(crd, "shared", "status: {other: x}")
-	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
 	record := f.newRecord(crd.GVR(), f.getWidget(crd, "shared"))
 	record.Entries = []status.RemovedEntry{{Path: "status.nodes", Key: &record.Node, Value: json.RawMessage("1")}}
 	f.run("undo", f.writeRecords(record), "--yes").expect(t, exitFailed, "did not store it")
@@ -406,7 +411,7 @@ func TestUndoKeepsStatusWrittenByController(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "gone-a", "status: {gpus: 8}")
-	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
+	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 	file := f.sweepToFile()
 
 	f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group+"/status", &apiserver.Fault{Before: func(*http.Request) {

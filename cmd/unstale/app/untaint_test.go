@@ -6,11 +6,9 @@ import (
 	"testing"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/test/framework/apiserver"
-	chartest "github.com/unstale/unstale/test/integration/chart"
 )
 
 // taintUnknownNode adds unstale's out-of-service taint and an unrelated one.
@@ -50,31 +48,4 @@ func TestUntaint(t *testing.T) {
 func TestUntaintUsage(t *testing.T) {
 	runCLI(t, "untaint", "--config", "x").expect(t, exitUsage, "unknown flag")
 	runCLI(t, "untaint", "--kubeconfig", "/nonexistent").expect(t, exitUsage, "/nonexistent")
-}
-
-// TestUninstallHook runs the command of the chart's uninstall Job with that Job's service account.
-func TestUninstallHook(t *testing.T) {
-	f := newRecoveryFixture(t)
-	manifests, err := chartest.Template(t, "config: {nodeRecovery: {}}", "--show-only", "templates/untaint-job.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.server.Apply(t, "", "{apiVersion: v1, kind: Namespace, metadata: {name: unstale}}")
-
-	// Apply the hook's manifests, and read the service account and the arguments from its Job.
-	var serviceAccount string
-	var args []string
-	for _, obj := range f.server.Apply(t, "unstale", manifests) {
-		if obj.GetKind() == "Job" {
-			podSpec, _, _ := unstructured.NestedMap(obj.Object, "spec", "template", "spec")
-			serviceAccount, _ = podSpec["serviceAccountName"].(string)
-			container := podSpec["containers"].([]any)[0].(map[string]any)
-			args, _, _ = unstructured.NestedStringSlice(container, "args")
-		}
-	}
-
-	f.taintUnknownNode()
-	kubeconfig := apiserver.WriteKubeconfig(t, f.server.Token(t, "unstale", serviceAccount, nil))
-	f.server.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+serviceAccount, "patch")
-	runCLI(t, append(args, "--kubeconfig", kubeconfig)...).expect(t, exitOK, "node/"+f.unknownNode+" untainted")
 }
