@@ -113,12 +113,13 @@ func (a *agent) reloadConfig(m mode, preset string) {
 func (a *agent) startProcess() {
 	a.t.Helper()
 	n := a.node
-	args := []string{*unstaleBinary, "agent", "--config", a.configFile, "--node", n.name, "--kubeconfig", n.api.Kubeconfig}
+	args := []string{os.Args[0], "agent", "--config", a.configFile, "--node", n.name, "--kubeconfig", n.api.Kubeconfig}
 	if n.bpffs != "" {
 		const script = `mount --bind "$0" /sys/fs/bpf && exec "$@"`
 		args = append([]string{"unshare", "--mount", "sh", "-c", script, n.bpffs}, args...)
 	}
 	a.cmd = exec.Command(args[0], args[1:]...)
+	a.cmd.Env = append(os.Environ(), runCLIEnv+"=1")
 	a.cmd.Stderr = a.log
 	a.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	must(a.t, n.netns.Do(a.cmd.Start))

@@ -4,40 +4,25 @@ package netpol
 
 import (
 	"flag"
-	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"testing"
 
+	"github.com/unstale/unstale/cmd/unstale/app"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-var unstaleBinary = flag.String("unstale", "", "absolute `path` of the binary to test (default: build it)")
+// runCLIEnv makes the test binary act as the unstale command, with extended deadlines.
+const runCLIEnv = "UNSTALE_TEST_RUN_CLI"
 
-func TestMain(m *testing.M) { os.Exit(runTests(m)) }
-
-// runTests builds the unstale binary unless -unstale names one, runs the tests, and returns the exit code. It is
-// separate from TestMain because os.Exit skips deferred calls.
-func runTests(m *testing.M) int {
+func TestMain(m *testing.M) {
+	if os.Getenv(runCLIEnv) != "" {
+		framework.ExtendDeadlines()
+		os.Exit(app.Main(app.BuildInfo{Version: "test"}))
+	}
 	// The tests mostly wait for grace periods, so the default of GOMAXPROCS is too low.
 	flag.Set("test.parallel", "40")
-	flag.Parse()
-	if *unstaleBinary == "" && !testing.Short() {
-		dir, err := os.MkdirTemp("", "unstale-netpol-")
-		if err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			return 1
-		}
-		defer os.RemoveAll(dir)
-		*unstaleBinary = filepath.Join(dir, "unstale")
-		build := exec.Command("go", "build", "-tags=grpcnotrace", "-ldflags=-s -w", "-o", dir, "../../../cmd/unstale")
-		if out, err := build.CombinedOutput(); err != nil {
-			fmt.Fprintf(os.Stderr, "build unstale: %v\n%s", err, out)
-			return 1
-		}
-	}
-	return apiserver.Run(m)
+	os.Exit(apiserver.Run(m))
 }
 
 // mode is the value of kernel.mode.
