@@ -19,8 +19,6 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
-	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -151,14 +149,13 @@ func runUntaintJob(t *testing.T, s *apiserver.Server, helmDone <-chan error) {
 	s.CreateNode(t, node, nil)
 	s.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+node+
 		"}\nspec: {taints: [{key: node.kubernetes.io/out-of-service, value: unstale, effect: NoExecute}]}\n")
-	client, err := kube.NewClient(s.Token(t, "unstale", name, nil), "unstale-test")
-	if err != nil {
-		t.Fatal(err)
-	}
 	s.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+name, "patch")
-	untainted, err := noderecovery.UntaintAll(t.Context(), client)
-	if err != nil || len(untainted) != 1 {
-		t.Fatalf("UntaintAll() = %v, %v; want one Node", untainted, err)
+	containers, _, _ := unstructured.NestedSlice(s.Get(t, jobs, "unstale", name).Object, "spec", "template", "spec", "containers")
+	args, _, _ := unstructured.NestedStringSlice(containers[0].(map[string]any), "args")
+	runCLI(t, apiserver.WriteKubeconfig(t, s.Token(t, "unstale", name, nil)), nil, args...)
+	taints, _, _ := unstructured.NestedSlice(s.Get(t, apiserver.Nodes, "", node).Object, "spec", "taints")
+	if strings.Contains(fmt.Sprint(taints), "out-of-service") {
+		t.Fatalf("the Job's command left the taints %v", taints)
 	}
 
 	// Do the Job controller's work, so that Helm can finish.
