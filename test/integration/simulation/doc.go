@@ -2,5 +2,6 @@
 // server and with real memberlist over an in-memory network.
 //
 // UNSTALE_SEEDS sets the number of runs of each randomized test. A seed fixes the injected faults, but not goroutine
-// scheduling or jitter, so use -count to reproduce a failure. The tests are too slow for the race detector.
+// scheduling or jitter, so use -count to reproduce a failure. With the race detector, the randomized tests run two
+// seeds, and the longest scenarios are skipped.
 package simulation

@@ -1,5 +1,3 @@
-//go:build !race
-
 package simulation
 
 import (
@@ -191,6 +189,7 @@ func TestForbiddenAgentYieldsTarget(t *testing.T) {
 // TestTargetForbiddenToAllAgentsSettles verifies that ownership stops moving between agents if no agent may patch
 // widgets. Only one widget needs a write, so the reconciles of the other widgets keep succeeding.
 func TestTargetForbiddenToAllAgentsSettles(t *testing.T) {
+	skipUnderRace(t)
 	// An agent gives up a target for somewhat over ten minutes after a 403. Try a shorter and a longer sweep interval.
 	for _, interval := range []string{"5m", "20m"} {
 		t.Run(interval, func(t *testing.T) {
@@ -241,6 +240,7 @@ func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 //   - when the hold started;
 //   - that the stale names were once Nodes, which matters because the target is not trusted.
 func TestHoldSurvivesOwnerChanges(t *testing.T) {
+	skipUnderRace(t)
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(2)
 		// Six of the eight entries in each widget become stale, which exceeds the default maxStale of 50%.

@@ -1,5 +1,3 @@
-//go:build !race
-
 package simulation
 
 import (
@@ -180,7 +178,8 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 	}
 	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "msg"})
 	logCore := zapcore.NewCore(encoder, zapcore.AddSync(p), zap.InfoLevel)
-	transport := f.network.Transport // a test may replace f.network before the Gossip hook runs
+	// The Gossip hook runs later, and without holding mu.
+	transport, staticPeers := f.network.Transport, f.staticPeers
 	a, err := agent.New(agent.Options{
 		ConfigFile: filepath.Join(f.dir, node),
 		Node:       node,
@@ -189,7 +188,7 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 		Gossip: func(cfg *gossip.Config) {
 			cfg.Transport = transport
 			cfg.StartTime = time.Now().Add(-age)
-			if f.staticPeers {
+			if staticPeers {
 				cfg.Peers = f.peers // replaces the placeholder in the configuration file
 			}
 		},

@@ -1,5 +1,3 @@
-//go:build !race
-
 package simulation
 
 import (
@@ -22,6 +20,8 @@ import (
 
 const gracePeriod = time.Minute
 
+var raceEnabled bool // set in race_test.go
+
 func TestMain(m *testing.M) {
 	// A default handler rate-limits errors with a global timestamp, and would sleep for decades on the fake clock.
 	utilruntime.ErrorHandlers = nil
@@ -30,10 +30,20 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
+// skipUnderRace skips a scenario that is long or large, and has no concurrency that the others lack.
+func skipUnderRace(t *testing.T) {
+	if raceEnabled {
+		t.Skip("too slow for the race detector")
+	}
+}
+
 // forEachSeed runs test once for each seed from 0 to seeds-1, as a subtest with its own server (see withAPIServer). The
 // environment variable UNSTALE_SEEDS overrides the number of seeds.
 func forEachSeed(t *testing.T, seeds int, test func(server *apiServer, seed int, rng *rand.Rand)) {
 	framework.SkipIfShort(t, "long randomized test")
+	if raceEnabled {
+		seeds = 2
+	}
 	if n, err := strconv.Atoi(os.Getenv("UNSTALE_SEEDS")); err == nil {
 		seeds = n
 	}

@@ -1,5 +1,3 @@
-//go:build !race
-
 package simulation
 
 import (
@@ -50,7 +48,7 @@ func TestRandomizedReport(t *testing.T) {
 
 		// A leftover key expires after an hour, and a new owner starts that hour again. Only some seeds wait that long.
 		// listsAgents gets no arguments here, so it tolerates no leftover keys.
-		if seed%12 == 0 {
+		if seed%12 == 0 && !raceEnabled {
 			f.eventually(130*time.Minute, f.listsAgents())
 		}
 
@@ -139,6 +137,7 @@ func (f *fixture) reconfigure(node, extra string) {
 // TestIdleAgentsWriteOnlyHeartbeats verifies the requests in an idle cluster. The only write must be one heartbeat per
 // minute to the SweepReport. Inactive agents must do nothing but list EndpointSlices.
 func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
+	skipUnderRace(t)
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(7)
 
@@ -180,6 +179,7 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 // TestKeysOfKilledAgents verifies when a killed agent's key leaves the SweepReport: within minutes if the agent's Node
 // is deleted, and otherwise after an hour.
 func TestKeysOfKilledAgents(t *testing.T) {
+	skipUnderRace(t)
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
 		survivor, nodeKept, nodeDeleted := nodes[0], nodes[1], nodes[2]
