@@ -20,11 +20,13 @@ import (
 	"time"
 
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
+	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -37,19 +39,28 @@ const latency = 5 * time.Millisecond
 var (
 	widgetResource = schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"}
 
-	errRefused   = &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
-	errLost      = errors.New("http2: client connection lost")
-	errForbidden = apierrors.NewForbidden(schema.GroupResource{}, "", errors.New("injected"))
+	errRefused      = &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+	errLost         = errors.New("http2: client connection lost")
+	errForbidden    = apierrors.NewForbidden(schema.GroupResource{}, "", errors.New("injected"))
+	errUnauthorized = apierrors.NewUnauthorized("injected")
 )
 
 type object = map[string]any
 
 // widget is a shared resource with an entry for each node.
 type widget struct {
+	metav1.TypeMeta
 	metav1.ObjectMeta `json:"metadata"`
 	Status            struct {
 		Nodes map[string]int `json:"nodes"`
 	} `json:"status"`
+}
+
+// nodeObject serves as both a Node and its metadata, because clients ignore the fields that they did not ask for.
+type nodeObject struct {
+	metav1.PartialObjectMetadata
+	Spec   corev1.NodeSpec   `json:"spec"`
+	Status corev1.NodeStatus `json:"status,omitzero"`
 }
 
 // request describes an API request. action is a verb and a resource, such as "watch nodes".
@@ -74,14 +85,16 @@ type apiServer struct {
 	trace []string
 
 	revision   int
-	nodes      map[string]*metav1.PartialObjectMetadata
+	nodes      map[string]*nodeObject
 	nodeEvents []nodeEvent
 	compacted  int // the oldest revision that a watch can resume from
 	watches    []*nodeWatch
 	widgets    map[string]*widget
 	endpoints  map[string]*discoveryv1.Endpoint // by node
 	report     v1alpha1.SweepReport
-	requests   map[string]int // by action
+	events     sets.Set[string] // "OBJECT REASON"
+	requests   map[string]int   // by action
+	writes     map[string]int   // patches and deletions of widgets and Nodes, by client
 
 	down bool
 	// The following hooks are optional.
@@ -94,10 +107,12 @@ type apiServer struct {
 func newAPIServer(t *testing.T) *apiServer {
 	s := &apiServer{
 		T:         t,
-		nodes:     map[string]*metav1.PartialObjectMetadata{},
+		nodes:     map[string]*nodeObject{},
 		widgets:   map[string]*widget{},
 		endpoints: map[string]*discoveryv1.Endpoint{},
+		events:    sets.New[string](),
 		requests:  map[string]int{},
+		writes:    map[string]int{},
 	}
 	s.report.ObjectMeta = s.newMeta("", "unstale")
 	return s
@@ -161,6 +176,7 @@ func (s *apiServer) newMeta(namespace, name string) metav1.ObjectMeta {
 
 func (s *apiServer) createWidget(name string) *widget {
 	w := &widget{ObjectMeta: s.newMeta("default", name)}
+	w.Kind = "Widget" // Events need it
 	w.Status.Nodes = map[string]int{}
 	s.widgets[name] = w
 	return w
@@ -185,7 +201,7 @@ type connection struct {
 func (c *connection) config() *rest.Config { return &rest.Config{Host: "http://api", Transport: c} }
 
 // resourcePath captures the resource and the object name, if any, from a request path.
-var resourcePath = regexp.MustCompile(`^/(?:api|apis/[^/]+)/[^/]+(?:/namespaces/default)?/([^/]+)/?([^/]*)`)
+var resourcePath = regexp.MustCompile(`^/(?:api|apis/[^/]+)/[^/]+(?:/namespaces/[^/]+)?/([^/]+)/?([^/]*)`)
 
 // parseRequest derives the action and the object name from an HTTP request. A path without a resource is API discovery.
 func parseRequest(client string, r *http.Request) request {
@@ -237,6 +253,7 @@ func (c *connection) RoundTrip(r *http.Request) (*http.Response, error) {
 // with that error's status code. Any other error stands for a network failure, and is returned as is.
 func newResponse(r *http.Request, result any, err error) (*http.Response, error) {
 	resp := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Request: r}
+	resp.Header.Set("Date", time.Now().UTC().Format(http.TimeFormat)) // node recovery reads the server's clock
 	if statusErr, ok := errors.AsType[*apierrors.StatusError](err); ok {
 		resp.StatusCode = int(statusErr.ErrStatus.Code)
 		result = statusOf(statusErr)
@@ -306,7 +323,12 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 		return object{"kind": "APIResourceList", "resources": resources}, nil
 	case "get namespaces":
 		return object{"metadata": metav1.ObjectMeta{Name: req.name, UID: "cluster"}}, nil
-	case "post events", "patch events":
+	case "post events":
+		var event corev1.Event
+		err := json.Unmarshal(body, &event)
+		s.events.Insert(event.InvolvedObject.Name + " " + event.Reason)
+		return object{"kind": "Event", "apiVersion": "v1"}, err
+	case "patch events":
 		return object{"kind": "Event", "apiVersion": "v1"}, nil
 	case "list endpointslices":
 		endpoints := slices.Collect(maps.Values(s.endpoints))
@@ -321,11 +343,23 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 			s.onNodeNotFound(req)
 		}
 		return nil, apierrors.NewNotFound(kube.Nodes.GroupResource(), req.name)
+	case "patch nodes":
+		s.writes[req.client]++
+		return object{}, s.patchNode(req.name, body)
+	case "delete nodes":
+		s.writes[req.client]++
+		s.deleteNode(req.name)
+		return object{}, nil
+	case "get leases": // no kubelet ever renews one
+		return nil, apierrors.NewNotFound(schema.GroupResource{Group: "coordination.k8s.io", Resource: "leases"}, req.name)
+	case "list volumeattachments":
+		return list([]object{}), nil
 	case "list widgets":
 		return list(slices.Collect(maps.Values(s.widgets))), nil
 	case "get widgets":
 		return s.widgets[req.name], nil
 	case "patch widgets":
+		s.writes[req.client]++
 		return object{}, s.patchWidget(req, body, injected)
 	case "get sweepreports":
 		return &s.report, nil
@@ -334,6 +368,19 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	}
 	s.Errorf("unexpected request %+v", req)
 	return nil, apierrors.NewBadRequest("not implemented")
+}
+
+// patchNode applies a JSON Patch. It sends no watch event, because the watchers read only metadata.
+func (s *apiServer) patchNode(name string, body []byte) error {
+	patch, err := jsonpatch.DecodePatch(body)
+	if err != nil {
+		return err
+	}
+	content, err := patch.Apply(mustMarshal(s.nodes[name]))
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(content, s.nodes[name])
 }
 
 // patchWidget applies a JSON Patch, and calls the onRemove hook for each removed entry. It passes the injected fault on

@@ -77,6 +77,15 @@ func TestUnverifiedMembersDoNotInterruptOwners(t *testing.T) {
 	})
 }
 
+// TestAgentWithoutEndpoint verifies that an agent ignores EndpointSlices that omit it, instead of excluding itself.
+func TestAgentWithoutEndpoint(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(1)
+		delete(f.endpoints, nodes[0])
+		f.expectCleanup()
+	})
+}
+
 // TestBlockedGossipPort runs agents that cannot reach each other, so each agent is a minority of one. The agents must
 // report the problem, remove nothing, and put almost no load on the API server.
 func TestBlockedGossipPort(t *testing.T) {
@@ -274,13 +283,17 @@ func TestCleanupResumesAfterOutage(t *testing.T) {
 		f.addStaleEntries("deleted")
 		f.advance(gracePeriod / 2)
 
-		// The watches cannot resume after the outage, because their revision has been compacted.
+		// The watches cannot resume after the outage, because their revision has been compacted. One agent loses
+		// gossip too.
 		f.setDown(true)
+		f.network.Partition(nodes[0])
 		f.advance(5 * time.Minute)
 		f.compact()
+		f.network.Heal()
 		f.setDown(false)
 
 		f.consistently(gracePeriod, f.hasEntries("deleted"))
-		f.eventually(2*time.Minute, f.hasNoEntries("deleted"), f.isReady, f.listsAgents(), f.isOwnedBy(nodes...))
+		f.eventually(5*time.Minute, f.hasNoEntries("deleted"), f.hasEntries(nodes...), f.isReady, f.listsAgents(),
+			f.isOwnedBy(nodes...))
 	})
 }

@@ -1,7 +1,6 @@
 package simulation
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +8,9 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -39,23 +40,26 @@ const (
 type fixture struct {
 	*apiServer
 	// These fields apply to the agents that start afterward.
-	network     *memnet.Network
-	extraConfig string // top-level YAML fields
-	staticPeers bool
-	clearOnStop bool
+	network      *memnet.Network
+	extraConfig  string // top-level YAML fields
+	targetConfig string // fields of the target, in YAML flow style
+	staticPeers  bool
+	setOptions   func(*agent.Options) // optional
 
 	dir     string
 	agents  map[string]*process // running agents by node
 	members []*gossip.Cluster   // members that are not agents
 	lastIP  netip.Addr
+	logs    []string // of all agents: the level, logger, message and fields, separated by tabs
 }
 
 // process is one run of an agent.
 type process struct {
-	conn   *connection
-	cancel context.CancelFunc
-	done   chan error           // receives the result of Run
-	want   v1alpha1.AgentStatus // what the SweepReport should say about the agent
+	fixture *fixture
+	conn    *connection
+	cancel  context.CancelFunc
+	done    chan error           // receives the result of Run
+	want    v1alpha1.AgentStatus // what the SweepReport should say about the agent
 }
 
 // newFixture returns a cluster with six empty widgets, and no Nodes or agents. The caller must close it.
@@ -99,7 +103,14 @@ func rankedNodes(n int) []string { return gossip.Rank(numbered("node", n), activ
 func (f *fixture) addNodes(names ...string) {
 	for _, name := range names {
 		f.createNode(name)
-		for _, w := range f.widgets {
+	}
+	f.addEntries(names...)
+}
+
+// addEntries adds an entry for each name to all widgets.
+func (f *fixture) addEntries(names ...string) {
+	for _, w := range f.widgets {
+		for _, name := range names {
 			w.Status.Nodes[name] = 1
 		}
 	}
@@ -117,24 +128,24 @@ func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 }
 
 // writeConfig replaces the configuration file of the node's agent. extra holds additional top-level YAML fields. It
-// returns the hash that the agent reports for this configuration, or "" if the configuration is invalid.
+// returns the hash that the agent reports for this configuration, or "" if the configuration is invalid. The mode is
+// Enforce, unless extra starts with another.
 func (f *fixture) writeConfig(node, extra string) string {
 	discovery := "service: {namespace: default, name: unstale}"
 	if f.staticPeers {
 		discovery = `peers: ["10.0.0.1:7947"]` // a placeholder: startAgent substitutes the addresses of all endpoints
 	}
+	if !strings.HasPrefix(extra, "mode:") {
+		extra += "\nmode: Enforce"
+	}
 	content := fmt.Appendf(nil, `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: Enforce
 gossip: {bindAddress: %s, insecure: true, %s}
 http: {debugAddress: "", metricsAddress: ""}
 entries:
-- name: widgets
-  resource: {group: example.com, version: v1, resource: widgets}
-  paths: [{path: status.nodes}]
-  clearOnStop: %t
+- {name: widgets, resource: {group: example.com, version: v1, resource: widgets}, paths: [{path: status.nodes}], %s}
 %s
-`, f.endpoints[node].Addresses[0], discovery, f.clearOnStop, extra)
+`, f.endpoints[node].Addresses[0], discovery, f.targetConfig, extra)
 
 	// Replace the file atomically, so that a running agent never reads a partial one.
 	file := filepath.Join(f.dir, node)
@@ -172,15 +183,18 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 	configHash := f.writeConfig(node, f.extraConfig)
 
 	p := &process{
-		conn: &connection{server: f.apiServer, client: node},
-		done: make(chan error, 1),
-		want: v1alpha1.AgentStatus{ConfigHash: configHash, Generation: 1, Applied: true},
+		fixture: f,
+		conn:    &connection{server: f.apiServer, client: node},
+		done:    make(chan error, 1),
+		want:    v1alpha1.AgentStatus{ConfigHash: configHash, Generation: 1, Applied: true},
 	}
-	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "msg"})
+	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{
+		LevelKey: "level", EncodeLevel: zapcore.CapitalLevelEncoder, NameKey: "logger", MessageKey: "msg",
+	})
 	logCore := zapcore.NewCore(encoder, zapcore.AddSync(p), zap.InfoLevel)
 	// The Gossip hook runs later, and without holding mu.
 	transport, staticPeers := f.network.Transport, f.staticPeers
-	a, err := agent.New(agent.Options{
+	opts := agent.Options{
 		ConfigFile: filepath.Join(f.dir, node),
 		Node:       node,
 		API:        p.conn.config(),
@@ -192,7 +206,11 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 				cfg.Peers = f.peers // replaces the placeholder in the configuration file
 			}
 		},
-	})
+	}
+	if f.setOptions != nil {
+		f.setOptions(&opts)
+	}
+	a, err := agent.New(opts)
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -203,13 +221,15 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 	go func() { p.done <- a.Run(ctx) }()
 }
 
-// Write adds a line of the agent's log to the trace, truncated to 200 characters. A killed agent still runs its
-// shutdown code in this process, so its output is dropped.
+// Write adds a line of the agent's log to the fixture's logs and to the trace. A killed agent still runs its shutdown
+// code in this process, so its output is dropped.
 func (p *process) Write(line []byte) (int, error) {
-	p.conn.server.mu.Lock()
-	defer p.conn.server.mu.Unlock()
+	p.fixture.mu.Lock()
+	defer p.fixture.mu.Unlock()
 	if !p.conn.killed {
-		p.conn.server.tracef("%.200s", bytes.TrimSpace(line))
+		text := strings.TrimSpace(string(line))
+		p.fixture.logs = append(p.fixture.logs, text)
+		p.fixture.tracef("%.200s", text)
 	}
 	return len(line), nil
 }
@@ -457,6 +477,32 @@ func (f *fixture) isWatchedBy(nodes ...string) condition {
 // restart the count by clearing f.requests.
 func (f *fixture) hasRequests(action string, want int) condition {
 	return func() error { return compare(action, f.requests[action], want) }
+}
+
+// hasNoWritesBy holds if the given agents have not written to any widget or Node.
+func (f *fixture) hasNoWritesBy(nodes ...string) condition {
+	return func() (err error) {
+		for _, node := range nodes {
+			err = errors.Join(err, compare("writes by "+node, f.writes[node], 0))
+		}
+		return err
+	}
+}
+
+// hasEvent holds if the named object has an Event with the given reason.
+func (f *fixture) hasEvent(name, reason string) condition {
+	return func() error { return compare(name+" has the Event "+reason, f.events.Has(name+" "+reason), true) }
+}
+
+// logsMatching returns the log lines of all agents that match a regular expression.
+func (f *fixture) logsMatching(pattern string) []string {
+	re := regexp.MustCompile(pattern)
+	return slices.DeleteFunc(slices.Clone(f.logs), func(line string) bool { return !re.MatchString(line) })
+}
+
+// hasNoSweepWarnings holds if no sweep has logged a warning or an error, for example about a write conflict.
+func (f *fixture) hasNoSweepWarnings() error {
+	return compare("warnings", f.logsMatching(`^(WARN|ERROR)\tsweep\t`), nil)
 }
 
 // hasEntries holds if every widget has an entry for each of the nodes.

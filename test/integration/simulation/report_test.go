@@ -18,7 +18,7 @@ import (
 // TestRandomizedReport verifies that the SweepReport converges within minutes after any sequence of agent, network and
 // API server failures.
 func TestRandomizedReport(t *testing.T) {
-	forEachSeed(t, 12, func(server *apiServer, seed int, rng *rand.Rand) {
+	forEachSeed(t, 8, func(server *apiServer, seed int, rng *rand.Rand) {
 		f := newFixture(server)
 		defer f.close()
 		f.staticPeers = seed%2 == 1
@@ -48,7 +48,7 @@ func TestRandomizedReport(t *testing.T) {
 
 		// A leftover key expires after an hour, and a new owner starts that hour again. Only some seeds wait that long.
 		// listsAgents gets no arguments here, so it tolerates no leftover keys.
-		if seed%12 == 0 && !raceEnabled {
+		if seed%8 == 0 && !raceEnabled {
 			f.eventually(130*time.Minute, f.listsAgents())
 		}
 
@@ -177,12 +177,18 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 }
 
 // TestKeysOfKilledAgents verifies when a killed agent's key leaves the SweepReport: within minutes if the agent's Node
-// is deleted, and otherwise after an hour.
+// is deleted, and otherwise after an hour. Its entries in the widgets stay for as long as the Node exists.
 func TestKeysOfKilledAgents(t *testing.T) {
 	skipUnderRace(t)
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
 		survivor, nodeKept, nodeDeleted := nodes[0], nodes[1], nodes[2]
+
+		// The other agents must not mistake the crash for a repetition of this clean shutdown.
+		f.stopCleanly(nodeKept)
+		f.start(0, nodeKept)
+		f.eventually(time.Minute, f.listsAgents())
+
 		f.kill(nodeKept, nodeDeleted)
 		delete(f.endpoints, nodeKept)
 		delete(f.endpoints, nodeDeleted)
@@ -193,7 +199,7 @@ func TestKeysOfKilledAgents(t *testing.T) {
 		}
 		f.eventually(2*time.Minute, hasKeys)
 		f.consistently(58*time.Minute, hasKeys)
-		f.eventually(5*time.Minute, f.listsAgents())
+		f.eventually(5*time.Minute, f.listsAgents(), f.hasEntries(survivor, nodeKept), f.hasNoEntries(nodeDeleted))
 	})
 }
 

@@ -3,19 +3,25 @@ package simulation
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // TestShutdownOfAllAgents stops all agents at once. The agents must clear their entries in the widgets and their keys
 // in the SweepReport. The SweepReport must no longer be Ready afterward.
 func TestShutdownOfAllAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.clearOnStop = true
+		f.targetConfig = "clearOnStop: true"
 		nodes := f.startCluster(8)
 		f.stopCleanly(nodes...)
 		f.expect(f.hasNoEntries(nodes...))
@@ -30,7 +36,7 @@ func TestShutdownOfAllAgents(t *testing.T) {
 // entries of that many agents takes 20 consecutive patches.
 func TestShutdownWaitsForBusyOwner(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.clearOnStop = true
+		f.targetConfig = "clearOnStop: true"
 		nodes := f.startCluster(8)
 
 		// With maxRemovals: 1, each entry needs a separate patch. The injected fault delays each patch by three
@@ -53,7 +59,7 @@ func TestShutdownWaitsForBusyOwner(t *testing.T) {
 // stopping agent. The stopping agent must turn to another agent without waiting for the full timeout of 32s.
 func TestShutdownAfterOwnerCrash(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.clearOnStop = true
+		f.targetConfig = "clearOnStop: true"
 		nodes := f.startCluster(3)
 		owner := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
 		stopping := nodes[(owner+1)%len(nodes)] // not the owner
@@ -132,7 +138,7 @@ func TestStoppingMemberGetsNoKey(t *testing.T) {
 // agent has exited. By then, the entries may have been written again.
 func TestLateRequestClearsNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.clearOnStop = true
+		f.targetConfig = "clearOnStop: true"
 		nodes := f.startCluster(3)
 		slow := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
 		stopping := nodes[(slow+2)%len(nodes)] // not the slow owner
@@ -153,5 +159,181 @@ func TestLateRequestClearsNothing(t *testing.T) {
 		// The entries are written again, and must survive the late request.
 		f.addNodes(stopping)
 		f.consistently(time.Minute, f.hasEntries(stopping))
+	})
+}
+
+// TestClearOnStopReachesEveryOwner verifies that each owner clears a stopping agent's entry from its own widgets, even
+// if it is that agent.
+func TestClearOnStopReachesEveryOwner(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		nodes := f.startCluster(3)
+		stopping := widgetOwner(nodes, "widget-0")
+		owners := f.owners()
+
+		f.stopCleanly(stopping)
+		f.expect(f.hasNoEntries(stopping), f.hasEntries(without(nodes, stopping)...))
+		for _, node := range nodes {
+			framework.Equal(f.T, f.writes[node], int(owners[node]))
+		}
+	})
+}
+
+// TestShutdownKeepsEntries covers the agents that must not clear their entries, although their Node is deleted just
+// before they stop. A Node can be registered again while the writer of its entries keeps running.
+func TestShutdownKeepsEntries(t *testing.T) {
+	for name, test := range map[string]struct{ extra, target string }{
+		"without clearOnStop":   {},
+		"agent in Report mode":  {extra: "mode: Report", target: "clearOnStop: true"},
+		"target in Report mode": {target: "clearOnStop: true, mode: Report"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.extraConfig, f.targetConfig = test.extra, test.target
+				f.addNodes("other")
+				node := f.startCluster(1)[0]
+				f.deleteNode(node)
+				f.stopCleanly(node)
+				f.expect(f.hasEntries(node), f.hasRequests("patch widgets", 0))
+			})
+		})
+	}
+}
+
+// TestClearOnStopFollowsRequestersMode stops two agents while the owner is in Enforce mode. Only the entries of the
+// agent in Report mode must be kept.
+func TestClearOnStopFollowsRequestersMode(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		nodes := f.startCluster(1)
+		f.start(0, "reports", "enforces") // too young to own anything
+		f.reconfigure("reports", "mode: Report")
+
+		f.stopCleanly("reports", "enforces")
+		f.expect(f.hasEntries(nodes[0], "reports"), f.hasNoEntries("enforces"))
+		f.eventually(2*time.Minute, f.hasRemoved(len(f.widgets)))
+	})
+}
+
+// TestDuplicateAgentClearsNothing starts a second agent for a node that already has one. When the duplicate exits, it
+// must not clear the node's entries, which the original agent still needs.
+func TestDuplicateAgentClearsNothing(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		nodes := f.startCluster(2)
+		node := nodes[0]
+		original, endpoint := f.agents[node], f.endpoints[node]
+		defer original.cancel()
+
+		// With the same IP, the duplicate cannot bind its port.
+		f.start(0, node)
+		if err := f.stop(node); err == nil || !strings.Contains(err.Error(), "in use") {
+			f.Errorf("got %v, want a port conflict", err)
+		}
+
+		// With another IP, it detects the name conflict. It remembers a conflict for only 30s, which a shutdown can
+		// outlast, so let it contact the original agent more often than in production.
+		f.endpoints["original"] = endpoint
+		f.setOptions = func(opts *agent.Options) {
+			configure := opts.Gossip
+			opts.Gossip = func(cfg *gossip.Config) {
+				configure(cfg)
+				cfg.RejoinInterval = 2 * time.Second
+			}
+		}
+		f.start(0, node)
+		f.advance(5 * time.Second)
+		expectEntriesLeft(f, f.stop(node))
+
+		f.agents[node] = original
+		f.consistently(time.Minute, f.hasEntries(nodes...), f.listsAgents())
+	})
+}
+
+func expectEntriesLeft(f *fixture, err error) {
+	f.Helper()
+	if _, ok := errors.AsType[*agent.EntriesLeftError](err); !ok {
+		f.Errorf("got %v, want an EntriesLeftError", err)
+	}
+}
+
+// TestShutdownWithoutAPIServer verifies that an agent exits in time while all API requests hang.
+func TestShutdownWithoutAPIServer(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		nodes := f.startCluster(3)
+		f.inject = func(request) fault { return fault{delay: time.Minute} }
+
+		start := time.Now()
+		expectEntriesLeft(f, f.stop(nodes[0]))
+		if took := time.Since(start); took > agent.StopTimeout {
+			f.Errorf("shutdown took %s, want at most %s", took, agent.StopTimeout)
+		}
+		f.inject = nil
+	})
+}
+
+// TestShutdownBeforeStartup stops an agent that has not reached the API server yet. It must clear nothing.
+func TestShutdownBeforeStartup(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		f.injectOn("get namespaces", fault{delay: time.Minute})
+		f.start(0, "node")
+		framework.Equal(f.T, f.stop("node"), nil)
+		framework.Equal(f.T, f.requests, map[string]int{"get namespaces": 1})
+	})
+}
+
+// TestShutdownRetriesReport verifies that a stopping agent's key is cleared despite transient errors.
+func TestShutdownRetriesReport(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(1)
+		errs := []error{
+			apierrors.NewConflict(v1alpha1.SweepReports.GroupResource(), "unstale", errors.New("injected")),
+			apierrors.NewTooManyRequests("injected", 1),
+			apierrors.NewServiceUnavailable("injected"),
+		}
+		f.inject = func(req request) (next fault) {
+			if req.action == "patch sweepreports" && len(errs) > 0 {
+				next.err, errs = errs[0], errs[1:]
+			}
+			return next
+		}
+		f.stopCleanly(nodes...)
+		framework.Equal(f.T, len(errs), 0)
+	})
+}
+
+// TestReportOwnerCrashesDuringShutdown kills the owner of the SweepReport while it is removing the keys of all other
+// agents. Those keys must still be removed.
+func TestReportOwnerCrashesDuringShutdown(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(4)
+		owner := gossip.Owner(nodes, election.ReportKey)
+		f.injectOn("patch sweepreports", fault{delay: time.Minute}, owner)
+		f.after(time.Second, func() { f.kill(owner) })
+
+		f.stopCleanly(without(nodes, owner)...)
+		framework.Equal(f.T, sortedKeys(f.report.Status.Nodes), []string{owner})
+	})
+}
+
+// TestShutdownSavesPendingNodes stops the only agent just after a Node is deleted. The next agent never sees that Node,
+// and the target is not trusted, so it can recognize the name only from status.pendingNodes.
+func TestShutdownSavesPendingNodes(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(1)
+		f.addEntries("not-a-node")
+
+		// Only the shutdown can write to the SweepReport.
+		f.injectOn("patch sweepreports", fault{err: errForbidden})
+		f.addStaleEntries("deleted")
+		f.advance(5 * time.Second)
+		f.inject = nil
+		f.stopCleanly(nodes...)
+
+		f.start(0, nodes...)
+		f.consistently(gracePeriod, f.hasEntries("deleted"))
+		f.eventually(time.Minute, f.hasNoEntries("deleted"), f.hasEntries(nodes[0], "not-a-node"))
 	})
 }

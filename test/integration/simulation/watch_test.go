@@ -11,7 +11,6 @@ import (
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 )
 
@@ -44,7 +43,8 @@ func (s *apiServer) setNode(name string, exists bool) bool {
 	var eventType watch.EventType
 	if exists {
 		eventType = watch.Added
-		node = &metav1.PartialObjectMetadata{ObjectMeta: s.newMeta("", name)}
+		node = &nodeObject{}
+		node.ObjectMeta = s.newMeta("", name)
 		node.Kind = "PartialObjectMetadata"
 		node.APIVersion = "meta.k8s.io/v1"
 		s.nodes[name] = node

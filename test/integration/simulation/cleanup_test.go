@@ -1,0 +1,194 @@
+package simulation
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/framework"
+)
+
+// TestAgentWithoutNodeKeepsItsEntries verifies that gossip membership protects the entries of a running agent that has
+// no Node. This happens if --node is wrong, or if the Node of a running machine was deleted (kubernetes#71398).
+func TestAgentWithoutNodeKeepsItsEntries(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "trusted: true"
+		f.startAgent(time.Hour, "nodeless")
+		f.deleteNode("nodeless")
+		f.addEntries("nodeless.example.net", "stale") // an FQDN belongs to the agent with its short name
+		nodes := f.startCluster(2)
+
+		f.consistently(3*gracePeriod, f.hasEntries(append(nodes, "nodeless", "nodeless.example.net")...))
+		f.expect(f.hasNoEntries("stale"), f.hasEvent("widget-0", string(verdict.AgentWithoutNode)))
+		framework.Equal(f.T, len(f.logsMatching("check --node")), 1)
+
+		f.stopCleanly("nodeless")
+		f.eventually(10*gracePeriod, f.hasNoEntries("nodeless", "nodeless.example.net"), f.hasEntries(nodes...))
+	})
+}
+
+// TestRestartsWriteNothing verifies that no kind of agent restart causes a write to a widget or a warning from a sweep.
+func TestRestartsWriteNothing(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "trusted: true"
+		nodes := f.startCluster(3)
+		settled := []condition{f.isReady, f.listsAgents(), f.isWatchedBy(nodes...), f.isOwnedBy(nodes...)}
+
+		// A rolling restart. Each of the six processes, old and new, lists Nodes once.
+		for _, node := range nodes {
+			f.stopCleanly(node)
+			f.start(0, node)
+			f.advance(2 * gracePeriod)
+		}
+		f.eventually(time.Minute, append(settled, f.hasRequests("list nodes", 6))...)
+
+		// All agents crash and return before any failure is detected (memberlist#311).
+		f.kill(nodes...)
+		f.start(0, nodes...)
+		f.advance(2 * gracePeriod)
+		f.eventually(time.Minute, settled...)
+
+		// An agent crashes and returns with another IP.
+		f.kill(nodes[0])
+		f.addEndpoint(nodes[0])
+		f.start(0, nodes[0])
+		f.advance(2 * gracePeriod)
+		f.eventually(5*time.Minute, settled...)
+
+		f.expect(f.hasRequests("patch widgets", 0), f.hasNoSweepWarnings)
+		f.expectCleanup()
+	})
+}
+
+// TestModeChanges reloads the configuration of a running agent, which must remove entries only in Enforce mode.
+func TestModeChanges(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.extraConfig = `mode: ""`
+		node := f.startCluster(1)[0]
+		f.addStaleEntries("first")
+		f.consistently(3*gracePeriod, f.hasRequests("patch widgets", 0))
+
+		f.reconfigure(node, "mode: Enforce")
+		f.eventually(gracePeriod, f.hasNoEntries("first"))
+
+		f.reconfigure(node, "mode: Report")
+		f.addStaleEntries("second")
+		f.consistently(3*gracePeriod, f.hasEntries("second"))
+
+		// An invalid file leaves the agent in Report mode.
+		f.reconfigure(node, "mode: Invalid")
+		f.consistently(3*gracePeriod, f.hasEntries("second"), f.isDegraded(v1alpha1.ReasonConfigurationRejected))
+
+		f.reconfigure(node, "mode: Enforce")
+		f.eventually(gracePeriod, f.hasNoEntries("second"), f.hasEntries(node), f.isReady, f.listsAgents())
+	})
+}
+
+// TestMaxStaleHoldIsReported verifies that nothing is removed if the share of stale entries exceeds maxStale, as when a
+// controller deletes most Nodes by mistake (deckhouse#20743). The SweepReport, an Event and the log must all say so.
+func TestMaxStaleHoldIsReported(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.startCluster(1)
+		f.addStaleEntries(numbered("deleted", 5)...)
+		f.consistently(3*gracePeriod, f.hasRequests("patch widgets", 0))
+
+		f.expect(f.isDegraded(v1alpha1.ReasonTargetFailed), f.hasEvent(f.report.Name, "TooManyStale"))
+		framework.Equal(f.T, f.report.Status.Target("widgets").State, status.TooManyStale)
+		if len(f.logsMatching(`^WARN.*TooManyStale.*5 of 6`)) == 0 {
+			f.Error("no warning was logged")
+		}
+	})
+}
+
+// TestUnavailableTargetDoesNotAffectOthers makes every read of one target fail, as with a broken conversion webhook. The
+// agents must keep sweeping the other target, and the errors must not cause a new election.
+func TestUnavailableTargetDoesNotAffectOthers(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.extraConfig = `- name: broken
+  resource: {group: broken.example.com, version: v1, resource: widgets}
+  namespace: default
+  names: [broken]
+  paths: [{path: status.nodes}]`
+		f.inject = func(req request) fault {
+			if req.name == "broken" {
+				return fault{err: apierrors.NewInternalError(errors.New("conversion webhook failed"))}
+			}
+			return fault{}
+		}
+		nodes := rankedNodes(3)
+		f.start(time.Hour, nodes...)
+		f.eventually(time.Minute, f.isDegraded(v1alpha1.ReasonTargetFailed), f.isWatchedBy(nodes...))
+
+		f.consistently(3*time.Minute, f.isWatchedBy(nodes...), f.hasRequests("list nodes", len(nodes)))
+		f.expectCleanup()
+	})
+}
+
+// TestManyResources verifies that every widget is cleaned by its own owner, and that the SweepReport adds up the
+// results. The target has over 30,000 entries, which exceeds the number of items that an agent keeps in memory.
+func TestManyResources(t *testing.T) {
+	skipUnderRace(t)
+	runScenario(t, func(f *fixture) {
+		const widgetCount, nodeCount = 150, 200
+		f.targetConfig = "trusted: true"
+		for _, name := range numbered("widget", widgetCount) {
+			f.createWidget(name)
+		}
+		nodes, stale := numbered("node", nodeCount), numbered("deleted", 5)
+		f.addNodes(nodes...)
+		f.addEntries(stale...)
+		agents := rankedNodes(3)
+		f.onRemove = func(req request, _ string, _ fault) {
+			framework.Equal(f.T, req.client, widgetOwner(agents, req.name))
+		}
+
+		f.start(time.Hour, agents...)
+		f.eventually(3*gracePeriod, f.hasNoEntries(stale...), f.hasRemoved(widgetCount*len(stale)))
+		f.expect(f.hasEntries(nodes...), f.hasRequests("patch widgets", widgetCount), f.isOwnedBy(agents...))
+		f.eventually(time.Minute, f.isReady, func() error {
+			target := f.report.Status.Target("widgets")
+			return compare("entries and stale entries", []int{int(target.Entries), int(target.Stale)}, []int{widgetCount * nodeCount, 0})
+		})
+		framework.Equal(f.T, len(f.writes), len(agents))
+	})
+}
+
+// TestLoadIsIndependentOfClusterSize verifies that only the active agents send requests while nothing changes, and that
+// they send no more in a larger cluster. All agents must then be able to stop at once.
+func TestLoadIsIndependentOfClusterSize(t *testing.T) {
+	skipUnderRace(t)
+	requestsBySize := map[int]int{}
+	for _, size := range []int{3, 50} {
+		runScenario(t, func(f *fixture) {
+			f.extraConfig = "activeAgents: 2\nsweepInterval: 30s"
+			nodes := f.startCluster(size)
+			active := nodes[:2]
+			f.advance(time.Minute)
+
+			f.inject = func(req request) fault {
+				switch {
+				case req.action == "list endpointslices": // rejoins are random, and come from any agent
+				case slices.Contains(active, req.client):
+					requestsBySize[size]++
+				default:
+					f.Errorf("got request %+v from an inactive agent", req)
+				}
+				return fault{}
+			}
+			f.consistently(2*time.Minute, f.isReady, f.isWatchedBy(active...))
+			f.inject = nil
+
+			f.stopCleanly(nodes...)
+		})
+	}
+	// The margin covers the jitter of the intervals.
+	if small, large := requestsBySize[3], requestsBySize[50]; small == 0 || large > small*3/2 {
+		t.Errorf("got %d requests from 50 agents and %d from 3, want about the same", large, small)
+	}
+}

@@ -1,0 +1,88 @@
+package simulation
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/agent"
+	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/agent/election"
+	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/framework"
+)
+
+// setPrunerRole lets the agents whose name starts with "pruner" taint and delete failed Nodes.
+func setPrunerRole(opts *agent.Options) {
+	if strings.HasPrefix(opts.Node, "pruner") {
+		opts.Role = gossip.RolePruner
+	}
+}
+
+// setReady creates removable Nodes if necessary, and gives them a Ready condition that is an hour old.
+func (f *fixture) setReady(ready corev1.ConditionStatus, names ...string) {
+	anHourAgo := metav1.NewTime(time.Now().Add(-time.Hour))
+	for _, name := range names {
+		f.createNode(name)
+		node := f.nodes[name]
+		node.Labels = map[string]string{config.RemovableLabel: "true"}
+		node.Status.Conditions = []corev1.NodeCondition{{Type: corev1.NodeReady, Status: ready, LastTransitionTime: anHourAgo}}
+	}
+}
+
+// TestNodeRecovery verifies that node recovery survives a failover. One pruner taints a failed Node, and the next one
+// deletes it. Both leave an unready Node alone whose agent is running.
+func TestNodeRecovery(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.extraConfig = `nodeRecovery:
+  taint: {after: 2m, confirm: Label}
+  prune: {after: 10m, minReadyEtcdMembers: 0, maxUnhealthy: 100%}`
+		f.setOptions = setPrunerRole
+		pruners := gossip.Rank(numbered("pruner", 2), election.PrunerKey, 2)
+		f.setReady(corev1.ConditionTrue, pruners[0], pruners[1], "worker")
+		f.setReady(corev1.ConditionUnknown, "running", "failed")
+		f.start(time.Hour, pruners[0], pruners[1], "worker", "running")
+
+		f.eventually(5*time.Minute, f.hasEvent("failed", "NodeTainted"))
+		framework.Equal(f.T, len(f.nodes["failed"].Spec.Taints), 1)
+		f.kill(pruners[0])
+		f.setReady(corev1.ConditionFalse, pruners[0]) // with Unknown, this Node would count as failed too
+
+		f.eventually(20*time.Minute, f.hasEvent("failed", "NodeDeleted"), f.hasEvent("running", string(verdict.AgentRunning)))
+		framework.Equal(f.T, sortedKeys(f.nodes), []string{"pruner-0", "pruner-1", "running", "worker"})
+		framework.Equal(f.T, len(f.nodes["running"].Spec.Taints), 0)
+		framework.Equal(f.T, f.writes, map[string]int{pruners[0]: 1, pruners[1]: 1})
+
+		// The SweepReport records the original number of Nodes, the deletion and the new owner.
+		f.advance(30 * time.Second)
+		report := f.report.Status
+		framework.Equal(f.T, report.Recovery.HighWaterMark, 5)
+		framework.Equal(f.T, report.Recovery.LastDeletionTime.IsZero(), false)
+		framework.Equal(f.T, report.Target(noderecovery.Target).Owners[0].Name, pruners[1])
+	})
+}
+
+// TestReportModeInterruptsRecovery verifies that a change to Report mode takes effect while node recovery is blocked in
+// a request, instead of waiting for that request to time out.
+func TestReportModeInterruptsRecovery(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		const recovery = "nodeRecovery: {prune: {after: 10m}}"
+		f.extraConfig = recovery
+		f.setOptions = setPrunerRole
+		f.start(time.Hour, "pruner")
+		f.eventually(time.Minute, f.isWatchedBy("pruner"))
+
+		// Now that the Node cache has synced, only node recovery lists Nodes.
+		f.injectOn("list nodes", fault{delay: time.Minute})
+		f.eventually(time.Minute, f.hasRequests("list nodes", 2))
+		f.writeConfig("pruner", "mode: Report\n"+recovery)
+		f.advance(kube.RequestTimeout / 2)
+		framework.Equal(f.T, len(f.logsMatching(`configuration applied.*"mode": "Report"`)), 1)
+	})
+}

@@ -1,0 +1,119 @@
+package simulation
+
+import (
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/unstale/unstale/agent"
+	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/test/framework/memnet"
+)
+
+// TestIsolatedAgentRemovesNothing cuts one agent off from the others, one of which has lost its Node. Only gossip
+// membership protects the entries of that node, so the isolated agent would consider them stale.
+func TestIsolatedAgentRemovesNothing(t *testing.T) {
+	for name, test := range map[string]struct {
+		majority  int
+		wasMember bool
+	}{
+		"former member": {majority: 3, wasMember: true},
+		"new agent":     {majority: 3},
+		// If only agents with a Node counted, the isolated agent would see one out of two.
+		"agent without a Node breaks the tie": {majority: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.staticPeers = true // the SweepReport says which agents to expect
+				f.targetConfig = "trusted: true"
+				if test.wasMember {
+					f.start(time.Hour, "isolated")
+				}
+				majority := f.startCluster(test.majority)
+
+				f.network.Partition("isolated")
+				f.deleteNode(majority[0])
+				if test.wasMember {
+					f.eventually(time.Minute, f.isWatchedBy(majority...))
+				} else {
+					f.start(0, "isolated")
+				}
+				f.consistently(3*gracePeriod, f.isWatchedBy(majority...), f.hasEntries(majority...))
+				f.expectCleanup()
+				f.expect(f.hasNoWritesBy("isolated"), f.hasEntries(majority...))
+
+				f.network.Heal()
+				f.eventually(5*time.Minute, f.isWatchedBy(append(majority, "isolated")...))
+			})
+		})
+	}
+}
+
+// TestEvenPartition splits four agents into two halves. Neither is a minority, so each widget has two owners, which must
+// remove only stale entries.
+func TestEvenPartition(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(4)
+		f.network.Partition(nodes[:2]...)
+		f.advance(time.Minute)
+
+		// Slow patches overlap, so that some fail their preconditions.
+		f.injectOn("patch widgets", fault{delay: 2 * time.Second})
+		f.addStaleEntries("deleted")
+		f.consistently(2*gracePeriod, f.hasEntries(nodes...), f.isWatchedBy(nodes...))
+		f.expect(f.hasNoEntries("deleted"))
+		if f.requests["patch widgets"] <= len(f.widgets) {
+			f.Error("no widget was patched by two owners")
+		}
+
+		f.inject = nil
+		f.network.Heal()
+		f.advance(3 * time.Minute)
+		f.eventually(5*time.Minute, f.isReady, f.isOwnedBy(nodes...))
+		f.expectCleanup()
+		f.expect(f.hasNoSweepWarnings)
+	})
+}
+
+// TestPartialConnectivity verifies that agents remove stale entries, and no others, while part of their gossip is lost.
+func TestPartialConnectivity(t *testing.T) {
+	const firstIP = "10.0.0.1"
+	for name, isLost := range map[string]func(network, from, to string) bool{
+		"UDP is blocked": func(network, _, _ string) bool { return network == "udp" },
+		// A TCP connection needs both directions.
+		"one agent receives nothing": func(network, from, to string) bool {
+			return to == firstIP || network == "tcp" && from == firstIP
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				var lossy atomic.Bool
+				f.setOptions = func(opts *agent.Options) {
+					configure := opts.Gossip
+					opts.Gossip = func(cfg *gossip.Config) {
+						configure(cfg)
+						attach := cfg.Transport
+						cfg.Transport = func(m *memberlist.Config) (memberlist.NodeAwareTransport, error) {
+							inner, err := attach(m)
+							return memnet.NewLossyTransport(inner, func(network string, to netip.Addr) bool {
+								return lossy.Load() && isLost(network, m.BindAddr, to.String())
+							}), err
+						}
+					}
+				}
+				nodes := f.startCluster(3)
+
+				lossy.Store(true)
+				f.addStaleEntries("deleted")
+				f.consistently(4*gracePeriod, f.hasEntries(nodes...))
+				f.expect(f.hasNoEntries("deleted"), f.hasNoSweepWarnings)
+
+				lossy.Store(false)
+				f.eventually(5*time.Minute, f.isReady, f.isWatchedBy(nodes...), f.isOwnedBy(nodes...))
+			})
+		})
+	}
+}
