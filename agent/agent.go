@@ -58,7 +58,7 @@ type Options struct {
 	Gossip func(*gossip.Config)
 
 	// Tests override these durations.
-	reloadInterval, settleTime, clearTimeout, ownerTimeout time.Duration
+	reloadInterval, settleTime time.Duration
 }
 
 // Agent removes stale state from the configured targets, in cooperation with the agents on other nodes.
@@ -111,8 +111,6 @@ func New(opts Options) (*Agent, error) {
 
 	opts.Role = cmp.Or(opts.Role, gossip.RoleAgent)
 	opts.reloadInterval = cmp.Or(opts.reloadInterval, defaultReloadInterval)
-	opts.clearTimeout = cmp.Or(opts.clearTimeout, defaultClearTimeout)
-	opts.ownerTimeout = cmp.Or(opts.ownerTimeout, defaultOwnerTimeout)
 
 	metrics := telemetry.NewMetrics(opts.Version)
 	opts.API = rest.CopyConfig(opts.API)
@@ -316,7 +314,7 @@ func (a *Agent) newCleanupService() *selfcleanup.Service {
 			a.reporter.AddRemoved(cleared.Target, cleared.Removed())
 		},
 		Undo:     a.undoLog(),
-		Timeouts: cleanupTimeouts(a.opts.ownerTimeout),
+		Timeouts: cleanupTimeouts,
 	})
 }
 

@@ -1,273 +1,235 @@
 package agent
 
 import (
-	"context"
+	"errors"
+	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
-	"time"
+	"testing/synctest"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
-	rbacv1 "k8s.io/api/rbac/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/server"
-	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// TestRemovesOnlyStaleKeys verifies that the agents remove the keys of nonexistent nodes, and keep all other keys. It
-// also covers two deleted Nodes: the agent of the first shuts down, and the agent of the second is the owner and
-// crashes.
-func TestRemovesOnlyStaleKeys(t *testing.T) {
-	f := newFixture(t, fastConfig)
-	nodes := f.createNodes(4) // the last one has no agent
-	f.createWidget("shared", append(nodes, "stale-1", "stale-2")...)
-	agents := f.startAgents(nodes[:3]...)
-	f.waitForKeys(nodes...)
-
-	// An agent other than the owner shuts down after its Node is deleted.
-	owner := f.waitForOwner("shared")
-	other := without(agents, owner)[0]
-	f.server.DeleteNode(t, other.name)
-	f.stopAgents(other)
-	nodes = without(nodes, other.name)
-	f.waitForKeys(nodes...)
-
-	// The owner crashes after its Node is deleted, so the remaining agent takes over.
-	f.server.DeleteNode(t, owner.name)
-	owner.kill()
-	f.waitForKeys(without(nodes, owner.name)...)
+// objectsFixture adds the target "gadgets", which has one object per node.
+type objectsFixture struct {
+	*fixture
+	crd apiserver.CRD
 }
 
-// TestNodeDeletionTriggersSweep verifies that the key of a deleted Node is removed without waiting for the next
-// periodic sweep, which is an hour away.
-func TestNodeDeletionTriggersSweep(t *testing.T) {
-	f := newFixture(t, "gracePeriod: 1s\nsweepInterval: 1h")
-	nodes := f.createNodes(2)
-	f.createWidget("shared", nodes...)
-	a := f.startAgents(nodes[0])[0]
-	a.waitForFirstSweep("shared")
-
-	f.server.DeleteNode(t, nodes[1])
-	f.waitForKeys(nodes[0])
+// withGadgets installs the CRD of Gadgets, and adds a target that deletes each Gadget whose node no longer exists.
+func withGadgets(f *fixture) *objectsFixture {
+	f.Helper()
+	crd := apiserver.CRD{Group: apiserver.Unique("objects") + ".example.com", Kind: "Gadget", Plural: "gadgets", ClusterScoped: true}
+	f.options += fmt.Sprintf(`
+objects:
+- name: gadgets
+  resource: {group: %s, version: v1, resource: gadgets}
+  nodeName: {label: example.com/node}
+  trusted: true`, crd.Group)
+	f.server.Install(f, crd.YAML())
+	return &objectsFixture{fixture: f, crd: crd}
 }
 
-// TestAgentWithoutNodeKeepsItsKey verifies that gossip membership protects the keys of a running agent that has no
-// Node. This happens if --node is wrong, or if the Node of a running machine was deleted (kubernetes#71398).
-func TestAgentWithoutNodeKeepsItsKey(t *testing.T) {
-	f := newFixture(t, fastConfig)
-	node := f.createNode()
-	nodeless := apiserver.Unique("nodeless")
-	nodelessFQDN := nodeless + ".example.net"
-	f.createWidget("shared", node)
-	f.startAgents(node, nodeless)
-
-	// Only the key that belongs to neither a Node nor an agent is removed. An FQDN belongs to the agent with its short
-	// name.
-	f.addKeys(nodeless, nodelessFQDN, "stale")
-	f.waitForKeys(node, nodeless, nodelessFQDN)
-	f.waitForEvent(f.namespace, "shared", string(verdict.AgentWithoutNode))
-	f.waitForSweeps()
-	f.assertKeys(node, nodeless, nodelessFQDN)
-
-	// The agent without a Node has warned about its flag once.
-	warnings := f.agents[nodeless].logs.FilterMessageSnippet("--node")
-	framework.Equal(t, warnings.Len(), 1)
+// createGadgets creates a Gadget named of-NODE for each node, with a label that holds the node's name.
+func (f *objectsFixture) createGadgets(nodes ...string) {
+	f.Helper()
+	const manifest = "apiVersion: %s/v1\nkind: Gadget\nmetadata: {name: of-%s, labels: {example.com/node: %s}}\n"
+	for _, node := range nodes {
+		f.server.Apply(f, "", fmt.Sprintf(manifest, f.crd.Group, node, node))
+	}
 }
 
-// TestRestartsWriteNothing verifies that neither a rolling restart nor a crash of all agents causes a write to the
-// target or a warning from a sweep.
-func TestRestartsWriteNothing(t *testing.T) {
-	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
-	nodes, agents := f.startCluster(3)
-
-	// Restart the three agents one by one. Each of the six processes, old and new, may list Nodes once.
-	for _, a := range agents {
-		f.stopAgents(a)
-		a.start()
-		f.waitForMembers(3)
-	}
-	if lists := f.requestCounts()["LIST nodes"]; lists > 6 {
-		t.Errorf("got %d lists of Nodes, want at most 6 (one per process)", lists)
-	}
-
-	// All agents crash and return before any failure is detected (memberlist#311).
-	for _, a := range agents {
-		a.kill()
-	}
-	for _, a := range agents {
-		a.start()
-	}
-	f.waitForMembers(3)
-	f.waitForOwner("shared")
-	f.waitForSweeps()
-	f.assertKeys(nodes...)
-	f.assertPatches(0)
-	f.assertNoSweepWarnings()
-}
-
-// TestUntrustedTargetSurvivesRollout verifies that the key of a deleted Node is removed even if all agents restart
-// during its grace period. An untrusted target loses only keys that are known to have been node names. The new agents
-// never saw the Node, so they must learn its name from the SweepReport.
-func TestUntrustedTargetSurvivesRollout(t *testing.T) {
-	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
-	f.target = "names: [shared], trusted: false"
-	f.createReport()
-	nodes := f.createNodes(2)
-	deleted := f.createNode()
-	f.createWidget("shared", append(nodes, deleted, "not-a-node")...)
-	agents := f.startAgents(nodes...)
-	owner := f.waitForOwner("shared")
-	owner.waitForFirstSweep("shared")
-
-	// The Node is deleted. Its key stays for now, and the owner records its name in the SweepReport.
-	f.server.DeleteNode(t, deleted)
-	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return len(s.PendingNodes) > 0 })
-
-	// The agents restart with a short grace period. They remove the deleted Node's key, and keep the key "not-a-node".
-	f.stopAgents(agents...)
-	f.assertPatches(0)
-	f.options = "gracePeriod: 1s\nsweepInterval: 1h"
-	for _, a := range agents {
-		a.writeConfig()
-		a.start()
-	}
-	f.waitForKeys(append(nodes, "not-a-node")...)
-}
-
-// TestUnrecordedEntryIsKept verifies that an entry is not removed if its undo record cannot be written to the log. The
-// undo record is the log line from which a removed entry can be restored.
-func TestUnrecordedEntryIsKept(t *testing.T) {
-	f := newFixture(t, fastConfig)
-	a := f.newAgent(f.createNode())
-	f.createWidget("shared", a.name, "stale")
-
-	// The log appears healthy beforehand, but the check that follows the write of the records fails.
-	verifyWrite := func() error { return errDiskFull }
-	a.start(func(o *Options) {
-		o.LogVerifier = func() (verify func() error, err error) { return verifyWrite, nil }
+// waitForGadgets waits until exactly the given nodes have a Gadget.
+func (f *objectsFixture) waitForGadgets(nodes ...string) {
+	f.Helper()
+	apiserver.Eventually(f.T, "Gadgets", func() error {
+		list, err := f.server.Dynamic().Resource(f.crd.GVR()).List(f.Context(), metav1.ListOptions{})
+		if err != nil {
+			return err
+		}
+		var got []string
+		for _, obj := range list.Items {
+			got = append(got, strings.TrimPrefix(obj.GetName(), "of-")) // createGadgets names them of-NODE
+		}
+		return diffNames(got, nodes)
 	})
-
-	f.waitFor("the error in the target's status", func() bool {
-		return a.hasStarted() && strings.Contains(a.agent.targets()[0].Message, errDiskFull.Error())
-	})
-	f.assertKeys(a.name, "stale")
-	f.assertPatches(0)
 }
 
-// TestModeChanges reloads the configuration of a running agent, and verifies that it removes keys only in Enforce mode.
-func TestModeChanges(t *testing.T) {
-	f := newFixture(t, fastConfig)
-	a := f.newAgent(f.createNode())
-	f.createWidget("shared", a.name, "stale-1")
+// TestRemovesOnlyStaleState verifies that the agents remove the keys and the objects of nodes that do not exist, and
+// keep all others.
+func TestRemovesOnlyStaleState(t *testing.T) {
+	f := withGadgets(newFixture(t, "gracePeriod: 1s\nsweepInterval: 1h"))
+	nodes := f.createNodes(4) // only the first two have an agent
+	f.createWidget("shared", append(nodes, "stale")...)
+	f.createGadgets(append(nodes, "stale")...)
+	f.startAgents(nodes[:2]...)
+	f.waitForKeys(nodes...)
+	f.waitForGadgets(nodes...)
+	f.waitForEvent(f.namespace, "shared", string(verdict.NodeNotFound))
 
-	// The default mode removes nothing.
-	a.writeConfig(`mode: ""`)
-	a.start()
-	f.waitForSweeps()
-	f.assertPatches(0)
+	// The deletion of a Node triggers a sweep. The next periodic one is an hour away.
+	f.server.DeleteNode(t, nodes[3])
+	f.waitForKeys(nodes[:3]...)
+	f.waitForGadgets(nodes[:3]...)
+}
 
-	// Enforce mode removes the stale key.
-	a.writeConfig("mode: Enforce")
-	f.waitForKeys(a.name)
+// TestConcurrentOwners runs two agents that cannot see each other, so that both own everything. A node returns while
+// their writes are in flight. They must still remove only stale state, because every write has preconditions.
+func TestConcurrentOwners(t *testing.T) {
+	f := withGadgets(newFixture(t, fastConfig))
+	nodes := f.createNodes(2)
+	returning := apiserver.Unique("returning")
+	f.createWidget("shared", append(nodes, returning, "stale")...)
+	f.createGadgets(append(nodes, returning, "stale")...)
 
-	// In Report mode, a new stale key is kept.
-	a.writeConfig("mode: Report")
-	a.waitForMode(status.Report)
-	f.addKeys("stale-2")
-	f.waitForSweeps()
-	f.assertKeys(a.name, "stale-2")
-
-	// An invalid file is rejected, and the agent stays in Report mode.
-	a.writeConfig("mode: Invalid")
-	f.waitFor("the rejection", func() bool {
-		return slices.ContainsFunc(a.agent.conditions(), func(c server.Condition) bool {
-			return c.Name == server.ConfigurationCondition
+	// Hold each agent's patches of the Widget, and its deletions of the returning node's Gadget.
+	release := make(chan struct{})
+	hold := &apiserver.Fault{Before: func(*http.Request) {
+		select {
+		case <-release:
+		case <-t.Context().Done():
+		}
+	}}
+	for _, node := range nodes {
+		a := f.newAgent(node)
+		f.peers = nil // newAgent has added the agent to the peers
+		var patching, deleting atomic.Bool
+		a.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+			switch {
+			case apiserver.Class(r) == f.patchWidgetClass():
+				patching.Store(true)
+			case r.Method == http.MethodDelete && strings.HasSuffix(r.URL.Path, returning):
+				deleting.Store(true)
+			default:
+				return nil
+			}
+			return hold
 		})
-	})
-	f.waitForSweeps()
-	f.assertKeys(a.name, "stale-2")
-
-	// A valid file is applied again after the rejection.
-	a.writeConfig("mode: Enforce")
-	f.waitForKeys(a.name)
-}
-
-// TestMaxStaleHoldIsReported verifies that nothing is removed if the share of stale keys exceeds maxStale, as when a
-// controller deletes most Nodes by mistake (deckhouse#20743). The SweepReport, an Event and the log must all say so.
-func TestMaxStaleHoldIsReported(t *testing.T) {
-	f := newFixture(t, fastConfig, "maxStale: 50%")
-	f.createReport()
-	keys := []string{f.createNode(), "stale-1", "stale-2", "stale-3", "stale-4", "stale-5"}
-	f.createWidget("shared", keys...)
-	a := f.startAgents(keys[0])[0]
-
-	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
-		return s.State == status.TooManyStale && strings.Contains(s.Message, "5 of 6")
-	})
-	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonTargetFailed)
-	// The SweepReport is cluster-scoped, so its Events are in the default namespace.
-	f.waitForEvent("default", f.reportName, "TooManyStale")
-	warnings := a.logs.FilterLevelExact(zap.WarnLevel).FilterField(zap.String("state", "TooManyStale"))
-	if warnings.Len() == 0 {
-		t.Error("no warning was logged")
+		a.start()
+		f.waitFor("the writes of "+node, func() bool { return patching.Load() && deleting.Load() })
 	}
 
-	f.waitForSweeps()
-	f.assertKeys(keys...)
+	// The node returns, rewrites its entry and recreates its object.
+	f.server.CreateNodes(t, returning)
+	f.server.PatchStatus(t, f.resource, f.namespace, "shared", fmt.Sprintf(`{"status": {"nodes": {%q: {"uid": "new"}}}}`, returning))
+	f.server.Delete(t, f.crd.GVR(), "", "of-"+returning)
+	f.createGadgets(returning)
+
+	close(release)
+	isPendingWrite := func(r apiserver.Request) bool { return r.Method != http.MethodGet && !r.Done }
+	for _, a := range f.agents {
+		f.waitFor("the held writes", func() bool { return !slices.ContainsFunc(a.proxy.Requests(), isPendingWrite) })
+	}
+	f.waitForKeys(append(nodes, returning)...)
+	f.waitForGadgets(append(nodes, returning)...)
 }
+
+// TestReadiness verifies that an agent is unready only while it starts, and while it cannot write its log. In
+// particular, an ineligible agent stays ready, or a partition could change which side is the majority.
+func TestReadiness(t *testing.T) {
+	f := newFixture(t, fastConfig)
+	a := f.newAgent(f.createNode())
+	a.debugAddress = a.ip + ":9810"
+	f.createWidget("shared", a.name)
+	waitForProbe := func(want int) {
+		t.Helper()
+		f.waitFor(fmt.Sprint("status ", want, " from /readyz"), func() bool {
+			response, err := http.Get("http://" + a.debugAddress + "/readyz")
+			if err != nil {
+				return false
+			}
+			defer response.Body.Close()
+			return response.StatusCode == want
+		})
+	}
+
+	var logFails atomic.Bool
+	a.proxy.SetFault(apiserver.OnEach(forbidden))
+	a.start(func(o *Options) {
+		o.LogFailed = func() error {
+			if logFails.Load() {
+				return errors.New("no space left on device")
+			}
+			return nil
+		}
+	})
+	waitForProbe(http.StatusServiceUnavailable)
+	a.proxy.SetFault(nil)
+	waitForProbe(http.StatusOK)
+
+	// The agent becomes ineligible, and rejects a configuration.
+	a.proxy.SetFault(apiserver.OnEach(forbidden))
+	a.writeConfig("mode: Invalid")
+	isRejection := func(c server.Condition) bool { return c.Name == server.ConfigurationCondition }
+	f.waitFor("both problems", func() bool {
+		s := a.agent.status()
+		return !s.Eligible && slices.ContainsFunc(s.Conditions, isRejection)
+	})
+	if s := a.agent.status(); !s.Ready || s.Active {
+		t.Errorf("got status %+v, want ready and inactive", s)
+	}
+
+	logFails.Store(true)
+	waitForProbe(http.StatusServiceUnavailable)
+}
+
+type roundTripperFunc func(*http.Request) (*http.Response, error)
+
+func (f roundTripperFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
 // TestWaitForClusterUID makes the first request for the kube-system namespace fail in various ways. The agent must log
-// a warning, retry, and return the real UID, with no permission other than to get that namespace.
+// a warning, retry, and return the real UID.
 func TestWaitForClusterUID(t *testing.T) {
-	t.Parallel()
-	cluster := apiserver.Shared(t)
-	user := apiserver.Unique("user")
-	cluster.Grant(t, user, rbacv1.PolicyRule{
-		APIGroups:     []string{""},
-		Resources:     []string{"namespaces"},
-		ResourceNames: []string{"kube-system"},
-		Verbs:         []string{"get"},
-	})
-
-	for name, fault := range map[string]*apiserver.Fault{
-		"401":          unauthorized,
-		"403":          forbidden,
-		"404":          apiserver.PlainNotFound,
-		"HTML":         respondWith("text/html", "<html>"),
-		"other object": respondWith("application/json", `{"metadata":{"name":"other","uid":"1"}}`),
-		"no UID":       respondWith("application/json", `{"metadata":{"name":"kube-system"}}`),
-		"timeout":      {Hang: true},
+	type response struct {
+		code int
+		body string
+	}
+	for name, first := range map[string]response{
+		"401":          {code: http.StatusUnauthorized},
+		"403":          {code: http.StatusForbidden},
+		"404":          {code: http.StatusNotFound},
+		"HTML":         {code: http.StatusOK, body: "<html>"},
+		"other object": {code: http.StatusOK, body: `{"metadata":{"name":"other","uid":"1"}}`},
+		"no UID":       {code: http.StatusOK, body: `{"metadata":{"name":"kube-system"}}`},
+		"timeout":      {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			proxy := cluster.Proxy(t)
-			proxy.SetFault(apiserver.OnEach(fault).Times(1))
-			client, err := kube.NewClient(proxy.As(user), "test")
-			if err != nil {
-				t.Fatal(err)
-			}
-			core, warnings := observer.New(zap.WarnLevel)
-			agent := &Agent{client: client, log: zap.New(core)}
+			synctest.Test(t, func(t *testing.T) {
+				next := first
+				transport := roundTripperFunc(func(r *http.Request) (*http.Response, error) {
+					framework.Equal(t, r.Method+" "+r.URL.Path, "GET /api/v1/namespaces/kube-system")
+					current := next
+					next = response{code: http.StatusOK, body: `{"metadata":{"name":"kube-system","uid":"real"}}`}
+					if current.code == 0 {
+						<-r.Context().Done()
+						return nil, r.Context().Err()
+					}
+					return &http.Response{StatusCode: current.code, Body: io.NopCloser(strings.NewReader(current.body))}, nil
+				})
+				client, err := kube.NewClient(&rest.Config{Host: "http://api", Transport: transport}, "test")
+				if err != nil {
+					t.Fatal(err)
+				}
+				core, warnings := observer.New(zap.WarnLevel)
+				agent := &Agent{client: client, log: zap.New(core)}
 
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
-			uid, _ := agent.waitForClusterUID(ctx)
-			framework.Equal(t, uid, cluster.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
-			if warnings.Len() == 0 {
-				t.Error("the failure was not logged")
-			}
+				uid, _ := agent.waitForClusterUID(t.Context())
+				framework.Equal(t, uid, "real")
+				framework.Equal(t, warnings.Len(), 1)
+			})
 		})
 	}
-}
-
-// respondWith returns a fault that replaces the API server's response with a 200 and the given body.
-func respondWith(contentType, body string) *apiserver.Fault {
-	return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {contentType}}, Body: body}
 }

@@ -64,7 +64,7 @@ func addConnection(t *testing.T, protocol uint8, source, destination string) {
 		FamilyType: unix.AF_INET,
 		Forward:    newTuple(src, dst),
 		Reverse:    newTuple(dst, src),
-		TimeOut:    600, // seconds
+		TimeOut:    3600, // seconds
 	}
 	if protocol == unix.IPPROTO_TCP {
 		const established = 3 // TCP_CONNTRACK_ESTABLISHED
@@ -195,7 +195,7 @@ func TestKernelConnections(t *testing.T) {
 
 	// Two pods release their IPs. The TCP connection of the terminating pod is kept, because it may be closing.
 	f.clearPodIP("releases-ip")
-	f.deletePodWithGracePeriod("terminating", 30)
+	f.deletePodWithGracePeriod("terminating", 3600)
 	f.clearPodIP("terminating")
 	f.waitForConnections("removal for released IPs", liveTCP, liveUDP, terminatingTCP, predecessorTCP)
 	f.waitForDecision(conntrack.TargetName, terminating, verdict.PodTerminating)

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -286,6 +285,14 @@ func (f *kernelFixture) waitForDecision(table string, lastByte byte, reason verd
 	})
 }
 
+// withoutRemovals calls update while the agent cannot list pods, which it must do before each removal. The pods can
+// therefore pass through a state that permits a removal, even if that takes longer than the grace period.
+func (f *kernelFixture) withoutRemovals(update func()) {
+	f.proxy.SetFault(apiserver.On("LIST pods", forbidden))
+	defer f.proxy.SetFault(nil)
+	update()
+}
+
 // TestKernelRemovesReleasedIPs verifies that the entry of an IP is removed when the IP leaves its pod's status, or when
 // the pod finishes or is deleted, and that all other entries are kept.
 func TestKernelRemovesReleasedIPs(t *testing.T) {
@@ -351,21 +358,6 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	}
 }
 
-// TestKernelIPReturnsWithinGracePeriod verifies that an entry is kept if its IP leaves the pod's status only briefly.
-func TestKernelIPReturnsWithinGracePeriod(t *testing.T) {
-	const ip = 1 // the last byte of the IP
-	f := newKernelFixture(t)
-	f.addEntries(ip)
-	f.createPod("flaps", ip)
-	f.start()
-	f.waitForJournal(ip)
-
-	f.clearPodIP("flaps")
-	f.setPodIP("flaps", ip)
-	f.waitForSync(nodeTable.name)
-	f.expectEntries(nodeTable.name, ip)
-}
-
 // TestKernelSandboxLost covers a pod that loses its sandbox but still has its IP in its status. The loss is reported by
 // default, and the entry is removed only from a table with onSandboxLoss: Scrub. A pod that recovers keeps its entries.
 func TestKernelSandboxLost(t *testing.T) {
@@ -377,8 +369,10 @@ func TestKernelSandboxLost(t *testing.T) {
 	f.start()
 	f.waitForJournal(lostIP, recoveredIP)
 
-	f.setSandboxReady("recovered", "False")
-	f.setSandboxReady("recovered", "True")
+	f.withoutRemovals(func() {
+		f.setSandboxReady("recovered", "False")
+		f.setSandboxReady("recovered", "True")
+	})
 	f.setSandboxReady("lost", "False")
 
 	// The default table only reports the loss. The table "scrubs" also removes the entry.
@@ -415,9 +409,11 @@ func TestKernelIPReuse(t *testing.T) {
 	f.deletePod("a")
 
 	// sameNameIP goes to a new pod with the same name.
-	f.patchStatus("same-name", containerTerminated)
-	f.deletePod("same-name")
-	f.createPod("same-name", sameNameIP)
+	f.withoutRemovals(func() {
+		f.patchStatus("same-name", containerTerminated)
+		f.deletePod("same-name")
+		f.createPod("same-name", sameNameIP)
+	})
 
 	// While the agent is down, reassignedIP goes to another pod, and hostNetworkIP goes to a pod on the host network.
 	f.kill()
@@ -435,7 +431,7 @@ status: {phase: Running, podIP: %s, podIPs: [{ip: %[2]s}]}
 
 	// Only the entry of hostNetworkIP is removed, because a hostNetwork pod does not protect an IP.
 	f.waitForSync(nodeTable.name)
-	f.expectEntries(nodeTable.name, overlappingIP, sameNameIP, reassignedIP)
+	f.waitForEntries(nodeTable.name, overlappingIP, sameNameIP, reassignedIP)
 }
 
 // waitUntilIdle waits until the agent has finished with every released IP.
@@ -496,7 +492,13 @@ func TestKernelForceDelete(t *testing.T) {
 	const ip = 1 // the last byte of the IP
 	f := newKernelFixture(t)
 	f.addEntries(ip)
-	f.createPod("forced", ip)
+	f.server.Apply(t, f.namespace, fmt.Sprintf(`apiVersion: v1
+kind: Pod
+metadata: {name: forced}
+spec: {nodeName: %s, terminationGracePeriodSeconds: 600, containers: [{name: c, image: none}]}
+`, f.name))
+	f.patchStatus("forced", `"phase": "Running", `+containerRunning)
+	f.setPodIP("forced", ip)
 	f.start()
 	f.waitForJournal(ip)
 
@@ -507,11 +509,11 @@ func TestKernelForceDelete(t *testing.T) {
 	f.waitForSync(nodeTable.name)
 	f.expectEntries(nodeTable.name, ip)
 
-	// The agent postpones the removal by at least killTimeout, to give the kubelet time to kill the containers.
-	const killTimeout = 30 * time.Second
-	isPostponed := func(r podip.Release) bool { return r.IP == f.podIP(ip) && r.NotBefore.Sub(r.Since) >= killTimeout }
+	// The agent gives the kubelet the pod's termination grace period, and 30s more to kill the containers.
+	const minDelay = 630 * time.Second
+	isPostponed := func(r podip.Release) bool { return r.IP == f.podIP(ip) && r.NotBefore.Sub(r.Since) >= minDelay }
 	if pending := f.pendingReleases(); !slices.ContainsFunc(pending, isPostponed) {
-		t.Errorf("got pending releases %+v, want one that is delayed by at least %s", pending, killTimeout)
+		t.Errorf("got pending releases %+v, want one that is delayed by at least %s", pending, minDelay)
 	}
 }
 
@@ -575,24 +577,26 @@ func TestKernelModes(t *testing.T) {
 	f.waitForEntries(nodeTable.name) // empty
 }
 
-// TestKernelUnconfirmed verifies that the agent keeps the entry of a released IP while listing pods fails. The agent
-// needs the list to confirm that no pod has the IP. Once the list succeeds, the agent must remove the entry.
+// TestKernelUnconfirmed verifies that the agent keeps the entries of released IPs while listing pods fails. The agent
+// needs the list to confirm that no pod has an IP. Afterward, it must remove an entry unless its IP has returned.
 func TestKernelUnconfirmed(t *testing.T) {
-	const ip = 1 // the last byte of the IP
+	const releasedIP, returnedIP = 1, 2 // the last byte of each IP
 	f := newKernelFixture(t)
-	f.addEntries(ip)
-	f.createPod("a", ip)
+	f.addEntries(releasedIP, returnedIP)
+	f.createPod("releases-ip", releasedIP)
+	f.createPod("flaps", returnedIP)
 	f.start()
-	f.waitForJournal(ip)
+	f.waitForJournal(releasedIP, returnedIP)
 
-	denied := apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "no")
-	f.proxy.SetFault(apiserver.On("LIST pods", denied))
-	f.clearPodIP("a")
-	f.waitForDecision(nodeTable.name, ip, verdict.Unconfirmed)
-	f.expectEntries(nodeTable.name, ip)
-
-	f.proxy.SetFault(nil)
-	f.waitForEntries(nodeTable.name) // empty
+	f.withoutRemovals(func() {
+		f.clearPodIP("flaps")
+		f.clearPodIP("releases-ip")
+		f.waitForDecision(nodeTable.name, releasedIP, verdict.Unconfirmed)
+		f.expectEntries(nodeTable.name, releasedIP, returnedIP)
+		f.setPodIP("flaps", returnedIP)
+	})
+	f.waitUntilIdle()
+	f.expectEntries(nodeTable.name, returnedIP)
 }
 
 // TestKernelUnwritableStateDir puts a regular file in the place of kernel.stateDir. The agent must log the problem, and

@@ -10,8 +10,8 @@ import (
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// Tests mostly wait for gossip and grace periods, so run more of them than there are CPUs.
-	if err := flag.Set("test.parallel", "8"); err != nil {
+	// Tests mostly wait for grace periods, so run more of them than there are CPUs.
+	if err := flag.Set("test.parallel", "12"); err != nil {
 		panic(err)
 	}
 	os.Exit(apiserver.Run(m))

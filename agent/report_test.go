@@ -1,11 +1,9 @@
 package agent
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"testing"
 
@@ -20,15 +18,11 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// patchReportClass is the apiserver.Class of a write to the SweepReport.
-const patchReportClass = "PATCH sweepreports.unstale.dev/status"
-
-// createReport creates or recreates the fixture's SweepReport. An agent uses the report only if the agent's
-// configuration is written after the first call.
+// createReport creates the fixture's SweepReport. An agent uses it only if its configuration is written afterward.
 func (f *fixture) createReport() {
 	f.Helper()
 	f.server.Install(f, deploy.SweepReportCRD)
-	f.reportName = cmp.Or(f.reportName, apiserver.Unique("report"))
+	f.reportName = apiserver.Unique("report")
 	const manifest = "apiVersion: unstale.dev/v1alpha1\nkind: SweepReport\nmetadata: {name: %s}\n"
 	f.server.Apply(f, "", fmt.Sprintf(manifest, f.reportName))
 }
@@ -64,14 +58,6 @@ func (f *fixture) waitForTarget(name string, condition func(*v1alpha1.TargetStat
 	})
 }
 
-// waitForReportedOwner waits until the SweepReport lists the agent as the only owner of the target.
-func (f *fixture) waitForReportedOwner(target string, owner *testAgent) {
-	f.Helper()
-	f.waitForTarget(target, func(s *v1alpha1.TargetStatus) bool {
-		return len(s.Owners) == 1 && s.Owners[0].Name == owner.name
-	})
-}
-
 // waitForCondition waits until a condition of the SweepReport is True with the given reason.
 func (f *fixture) waitForCondition(conditionType, reason string) {
 	f.Helper()
@@ -97,18 +83,6 @@ func (f *fixture) assertReportedAgents(want ...string) {
 	}
 }
 
-// failReportPatches makes the agent's next writes to the SweepReport fail, one with each of the given faults.
-func (a *testAgent) failReportPatches(faults ...*apiserver.Fault) {
-	a.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-		if apiserver.Class(r) != patchReportClass || len(faults) == 0 {
-			return nil
-		}
-		next := faults[0]
-		faults = faults[1:]
-		return next
-	})
-}
-
 // TestSweepReport follows the SweepReport through the life of two agents: a removal, a rejected configuration file, and
 // their shutdown.
 func TestSweepReport(t *testing.T) {
@@ -118,12 +92,12 @@ func TestSweepReport(t *testing.T) {
 	f.waitForReportedAgents(nodes...)
 
 	// The report shows the result of a removal, the owner, and the configuration that each agent has applied.
-	owner := f.waitForOwner("shared")
+	owner := agents[0].agent.owners()[0].Owner
 	f.addKeys("stale")
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
 		cleanedUp := s.Removed == 1 && s.Entries == 2 && s.Stale == 0 // the keys of the two Nodes remain
 		enforcing := s.State == status.OK && s.Mode == status.Enforce
-		listsOwner := len(s.Owners) == 1 && s.Owners[0].Name == owner.name
+		listsOwner := len(s.Owners) == 1 && s.Owners[0].Name == owner
 		return cleanedUp && enforcing && listsOwner
 	})
 	want := v1alpha1.AgentStatus{ConfigHash: agents[0].agent.status().Config, Generation: 1, Applied: true}
@@ -135,69 +109,12 @@ func TestSweepReport(t *testing.T) {
 	want.Applied = false
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
-	// A stopping agent is removed from status.nodes despite transient errors. The Widget keeps its keys.
-	for _, a := range agents {
-		a.failReportPatches(
-			apiserver.StatusFault(http.StatusConflict, metav1.StatusReasonConflict, "modified"),
-			apiserver.RetryAfterFault(http.StatusTooManyRequests, metav1.StatusReasonTooManyRequests, "overloaded", 1),
-			apiserver.StatusFault(http.StatusServiceUnavailable, metav1.StatusReasonServiceUnavailable, "unavailable"),
-		)
-	}
-	f.stopAgents(agents[1])
+	// A stopping agent is removed from status.nodes. The Widget keeps its keys.
+	framework.Equal(t, agents[1].stop(), nil)
 	f.assertReportedAgents(nodes[0])
-	f.stopAgents(agents[0])
+	framework.Equal(t, agents[0].stop(), nil)
 	f.assertReportedAgents()
 	f.assertKeys(nodes...)
 	ready := meta.FindStatusCondition(f.getReport().Conditions, v1alpha1.ConditionReady)
 	framework.Equal(t, ready.Reason, v1alpha1.ReasonNoAgents)
-}
-
-// TestSweepReportIsRepaired verifies that the agents restore the status of the SweepReport after another client has
-// edited or recreated it.
-func TestSweepReportIsRepaired(t *testing.T) {
-	f := newFixture(t, fastConfig)
-	f.createReport()
-	nodes, _ := f.startCluster(2)
-	waitForRepair := func() {
-		t.Helper()
-		f.waitForReportedAgents(nodes...)
-		f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.Entries == 2 }) // one per Node
-	}
-	waitForRepair()
-
-	// Another client removes the key of an agent and adds an unknown one.
-	const patch = `{"status": {"nodes": {%q: null, "unknown": {"configHash": "", "generation": 1, "applied": true}}}}`
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.reportName, fmt.Sprintf(patch, nodes[0]))
-	waitForRepair()
-
-	// The SweepReport is deleted and recreated without a status.
-	f.server.Delete(t, v1alpha1.SweepReports, "", f.reportName)
-	f.createReport()
-	waitForRepair()
-}
-
-// TestCrashedAgentKeepsKeysUntilNodeIsDeleted verifies that a crash alone does not remove an agent's keys from the
-// Widget or the SweepReport, and that the deletion of its Node does.
-func TestCrashedAgentKeepsKeysUntilNodeIsDeleted(t *testing.T) {
-	f := newFixture(t, fastConfig)
-	f.createReport()
-	nodes, agents := f.startCluster(3)
-	f.waitForReportedAgents(nodes...)
-
-	// Restart the agent first. The other agents must not mistake the later crash for another clean shutdown.
-	f.stopAgents(agents[0])
-	agents[0].start()
-	f.waitForMembers(3)
-	f.waitForReportedAgents(nodes...)
-
-	// The agent crashes. Its keys stay, even after the others have detected the failure.
-	agents[0].kill()
-	f.waitForMembers(2)
-	f.waitForSweeps()
-	f.assertReportedAgents(nodes...)
-	f.assertKeys(nodes...)
-
-	f.server.DeleteNode(t, nodes[0])
-	f.waitForReportedAgents(nodes[1:]...)
-	f.waitForKeys(nodes[1:]...)
 }

@@ -125,10 +125,10 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 // and then serves other agents that are shutting down. It returns an *EntriesLeftError if the entries were not cleared.
 func (a *Agent) runCleanupSteps(cfg *appliedConfig) error {
 	// The last step has no timeout of its own. It gets the time that the first two leave unused.
-	deadline := time.Now().Add(a.opts.clearTimeout + flushHistoryTimeout)
+	deadline := time.Now().Add(clearTimeout + flushHistoryTimeout)
 	hasReport := cfg.Report.Name != ""
 
-	clearErr := a.runStep("clear own entries", a.opts.clearTimeout, func(ctx context.Context) error {
+	clearErr := a.runStep("clear own entries", clearTimeout, func(ctx context.Context) error {
 		return a.cleanup.ClearSelf(ctx, hasReport)
 	})
 	// runStep logs the errors of these two steps, which do not affect the result.

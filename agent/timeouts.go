@@ -8,7 +8,7 @@ import (
 )
 
 // The longest step of a shutdown is to ask other agents to clear this node's entries. All of its timeouts are
-// multiples of the owner timeout, which is the time that one owner gets for one write. With the default of 4s:
+// multiples of the owner timeout, which is the time that one owner gets for one write:
 //
 //	SweepReport, one owner         1 × 4s =  4s
 //	SweepReport, all owners        4 × 4s = 16s
@@ -18,8 +18,8 @@ import (
 // The requests for the SweepReport and for the targets run concurrently, so the step takes at most 44s. The other
 // steps add 11s, and one second of slack makes StopTimeout 56s.
 const (
-	// defaultOwnerTimeout allows for the 2s between two of an owner's batches, and for one slow write.
-	defaultOwnerTimeout = 4 * time.Second
+	// ownerTimeout allows for the 2s between two of an owner's batches, and for one slow write.
+	ownerTimeout = 4 * time.Second
 	// maxReportOwners is the number of unresponsive owners of the SweepReport after which an agent gives up.
 	maxReportOwners = 4
 	// targetOwnerFactor is the number of owner timeouts that the owner of a clearOnStop target gets. A target takes one
@@ -32,7 +32,7 @@ const (
 
 	// The timeouts of the shutdown steps, in the order in which they run.
 	stopSweepingTimeout   = 2 * time.Second
-	defaultClearTimeout   = max(maxReportOwners, targetOwnerFactor+targetSuccessorFactor) * defaultOwnerTimeout
+	clearTimeout          = max(maxReportOwners, targetOwnerFactor+targetSuccessorFactor) * ownerTimeout
 	flushHistoryTimeout   = 3 * time.Second
 	stopReportingTimeout  = time.Second
 	leaveGossipTimeout    = gossip.LeaveTimeout + time.Second
@@ -44,18 +44,16 @@ const (
 
 	// StopTimeout is the longest time that a shutdown takes: 56 seconds. It must stay below the DaemonSet's
 	// terminationGracePeriodSeconds, which is 60.
-	StopTimeout = stopSweepingTimeout + defaultClearTimeout + flushHistoryTimeout + stopReportingTimeout +
+	StopTimeout = stopSweepingTimeout + clearTimeout + flushHistoryTimeout + stopReportingTimeout +
 		leaveGossipTimeout + finishRemovalsTimeout + closeHTTPTimeout + stopSlack
 )
 
-// cleanupTimeouts returns how long a stopping agent waits for other agents to clear its node's entries, and how often
-// it pings them to detect a crash. All values scale with ownerTimeout, the time that one owner gets for one write.
-func cleanupTimeouts(ownerTimeout time.Duration) selfcleanup.Timeouts {
-	return selfcleanup.Timeouts{
-		ReportOwner:    ownerTimeout,
-		ReportTotal:    maxReportOwners * ownerTimeout,
-		TargetOwner:    targetOwnerFactor * ownerTimeout,
-		FirstPingDelay: ownerTimeout / 4,
-		PingInterval:   ownerTimeout,
-	}
+// cleanupTimeouts is how long a stopping agent waits for other agents to clear its node's entries, and how often it
+// pings them to detect a crash.
+var cleanupTimeouts = selfcleanup.Timeouts{
+	ReportOwner:    ownerTimeout,
+	ReportTotal:    maxReportOwners * ownerTimeout,
+	TargetOwner:    targetOwnerFactor * ownerTimeout,
+	FirstPingDelay: ownerTimeout / 4,
+	PingInterval:   ownerTimeout,
 }

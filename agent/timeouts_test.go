@@ -10,6 +10,6 @@ import (
 // TestShutdownTimeouts pins the derived timeouts that the documentation quotes. If StopTimeout grows, the DaemonSet's
 // terminationGracePeriodSeconds must stay above it.
 func TestShutdownTimeouts(t *testing.T) {
-	framework.Equal(t, defaultClearTimeout, 44*time.Second)
+	framework.Equal(t, clearTimeout, 44*time.Second)
 	framework.Equal(t, StopTimeout, 56*time.Second)
 }
