@@ -231,16 +231,8 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 			f.Errorf("got %v, want a port conflict", err)
 		}
 
-		// With another IP, it detects the name conflict. It remembers a conflict for only 30s, which a shutdown can
-		// outlast, so let it contact the original agent more often than in production.
+		// With another IP, it detects the name conflict.
 		f.endpoints["original"] = endpoint
-		f.setOptions = func(opts *agent.Options) {
-			configure := opts.Gossip
-			opts.Gossip = func(cfg *gossip.Config) {
-				configure(cfg)
-				cfg.RejoinInterval = 2 * time.Second
-			}
-		}
 		f.start(0, node)
 		f.advance(5 * time.Second)
 		expectEntriesLeft(f, f.stop(node))
