@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"sigs.k8s.io/yaml"
+
+	"github.com/unstale/unstale/test/framework"
 )
 
 // dashboard is the subset of Grafana's dashboard format that the tests use.
