@@ -98,6 +98,10 @@ func IsRunning(ctx context.Context, cluster *gossip.Cluster, name string) bool {
 // From this call on, IsRunning is false for this agent.
 func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	s.stopping.Store(true)
+	// Check now, because gossip can forget a conflict in the time that one request takes to fail.
+	if s.opts.Cluster.HasNameConflict() {
+		return errNameConflict
+	}
 	active, others := s.opts.Elector.Ranking()
 	if len(active) == 0 {
 		// No agent is eligible, so use the highest-ranked member, or this agent if there is none.

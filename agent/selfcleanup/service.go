@@ -32,7 +32,10 @@ const (
 	quietPollInterval = 50 * time.Millisecond
 )
 
-var errNotMember = errors.New("the requester is not a member, or has restarted")
+var (
+	errNotMember    = errors.New("the requester is not a member, or has restarted")
+	errNameConflict = errors.New("another agent claims this node's name, and the entries may be its own")
+)
 
 // Service sends and serves cleanup requests. It is safe for concurrent use.
 type Service struct {
@@ -88,7 +91,7 @@ func (s *Service) handleClear(call gossip.Request, respond func(error)) {
 	case !s.isCurrent(req):
 		respond(errNotMember)
 	case req.node == s.opts.Node && s.opts.Cluster.HasNameConflict():
-		respond(errors.New("another agent claims this node's name, and the entries may be its own"))
+		respond(errNameConflict)
 	default:
 		s.enqueueRequest(req)
 	}

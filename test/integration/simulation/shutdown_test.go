@@ -3,6 +3,7 @@ package simulation
 import (
 	"errors"
 	"slices"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -216,13 +217,16 @@ func TestClearOnStopFollowsRequestersMode(t *testing.T) {
 }
 
 // TestDuplicateAgentClearsNothing starts a second agent for a node that already has one. When the duplicate exits, it
-// must not clear the node's entries, which the original agent still needs.
+// must not clear the node's entries, which the original agent still needs. The duplicate joins a random peer, which
+// decides whether its requests are rejected or time out, so the scenario is repeated.
 func TestDuplicateAgentClearsNothing(t *testing.T) {
-	runScenario(t, func(f *fixture) {
+	forEachSeed(t, 20, func(server *apiServer, _ int, _ *rand.Rand) {
+		f := newFixture(server)
+		defer f.close()
 		f.targetConfig = "clearOnStop: true"
 		nodes := f.startCluster(2)
 		node := nodes[0]
-		original, endpoint := f.agents[node], f.endpoints[node]
+		original := f.agents[node]
 		defer original.cancel()
 
 		// With the same IP, the duplicate cannot bind its port.
@@ -232,7 +236,6 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 		}
 
 		// With another IP, it detects the name conflict.
-		f.endpoints["original"] = endpoint
 		f.start(0, node)
 		f.advance(5 * time.Second)
 		expectEntriesLeft(f, f.stop(node))
