@@ -43,9 +43,8 @@ type Config struct {
 	// each rejoin. If nil, the member waits to be joined.
 	Peers func(context.Context) ([]string, error)
 	// RejoinInterval is the period of attempts to join peers that are not members. Defaults to one minute. Each attempt
-	// runs with RejoinProbability, which defaults to min(1, 3/members), so that the cluster-wide rate is constant.
-	RejoinInterval    time.Duration
-	RejoinProbability float64
+	// runs with probability min(1, 3/members), so that the cluster-wide rate is constant.
+	RejoinInterval time.Duration
 
 	// Logger defaults to a no-op logger.
 	Logger *zap.Logger

@@ -39,7 +39,7 @@ func (c *Cluster) runJoinLoop(ctx context.Context) {
 		if !hasSeenPeer {
 			c.joinPeers(ctx)
 			hasSeenPeer = c.cache.liveCount() > 1
-		} else if rand.Float64() < c.rejoinProbability(members) {
+		} else if rand.Float64() < rejoinProbability(members) {
 			c.rejoin(ctx)
 		}
 		markReady()
@@ -62,13 +62,9 @@ func addJitter(d time.Duration) time.Duration {
 	return shortest + rand.N(spread+1) // rand.N panics on 0
 }
 
-// rejoinProbability returns the probability that this member attempts a rejoin in one RejoinInterval.
-// Config.RejoinProbability takes precedence if set. The default shrinks as the number of members grows, so that the
-// whole cluster makes about rejoinsPerInterval attempts per interval.
-func (c *Cluster) rejoinProbability(members int) float64 {
-	if c.config.RejoinProbability > 0 {
-		return c.config.RejoinProbability
-	}
+// rejoinProbability returns the probability that this member attempts a rejoin in one RejoinInterval. It shrinks as
+// the number of members grows, so that the whole cluster makes about rejoinsPerInterval attempts per interval.
+func rejoinProbability(members int) float64 {
 	return min(1, rejoinsPerInterval/float64(max(members, 1)))
 }
 

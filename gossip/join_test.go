@@ -173,7 +173,7 @@ func TestTwoClustersNeverMerge(t *testing.T) {
 	})
 }
 
-// TestRejoinProbability verifies that the default probability is 3 divided by the number of members, and at most 1.
+// TestRejoinProbability verifies that the probability is 3 divided by the number of members, and at most 1.
 func TestRejoinProbability(t *testing.T) {
 	tests := []struct {
 		members int
@@ -185,9 +185,8 @@ func TestRejoinProbability(t *testing.T) {
 		{members: 6, want: 0.5},
 		{members: 3000, want: 0.001},
 	}
-	var c Cluster
 	for _, test := range tests {
-		if got := c.rejoinProbability(test.members); got != test.want {
+		if got := rejoinProbability(test.members); got != test.want {
 			t.Errorf("%d members: got probability %v, want %v", test.members, got, test.want)
 		}
 	}
