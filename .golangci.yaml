@@ -138,7 +138,6 @@ linters:
             - "${config-path}/agent/controller/**"
             - "!$test"
           allow:
-            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -148,7 +147,6 @@ linters:
             - "${config-path}/agent/election/**"
             - "!$test"
           allow:
-            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/gossip
             - github.com/unstale/unstale/status
           deny:

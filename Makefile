@@ -37,16 +37,15 @@ IMAGE   = ghcr.io/unstale/unstale:$(IMAGE_TAG)
 e2e bench: export K8S ?= $(shell awk '$$1 == "k8s.io/kubernetes" { print $$2; exit }' test/tools/controlplane/go.mod)
 COMPAT_VERSIONS = v1.30 v1.34
 
-# Environment variables that locate the binaries for tests, the demo and benchmarks.
-BINARIES = UNSTALE="$(CURDIR)/bin/unstale" UNSTALE_CONTROLPLANE="$$(test/tools/controlplane/build.sh)"
+CONTROLPLANE = UNSTALE_CONTROLPLANE="$$(test/tools/controlplane/build.sh)"
 # GOGC=300 trades memory for CPU time in the tests and their API servers.
-TEST_ENV = GOGC=300 $(BINARIES)
+TEST_ENV = GOGC=300 $(CONTROLPLANE)
 # -count=1 disables the test cache, which misses files that only a subprocess reads. "make lint" includes vet.
 TEST_FLAGS = -count=1 -vet=off -timeout 30m $(ARGS)
 # Tests that need more than Go have one of these build tags, and run in the target test-TAG.
 TEST_TAGS = -tags=grpcnotrace,kernel,chart,alerts,browser
 KERNEL_TOOLS = root ip ipset iptables containerd
-RACE_PACKAGES = ./agent ./agent/controller ./agent/kernel ./agent/server ./dataplane/cri ./dataplane/scrub ./gossip/... \
+RACE_PACKAGES = ./agent ./agent/kernel ./agent/server ./dataplane/cri ./dataplane/scrub ./gossip/... \
 	./status/liveness ./status/noderecovery ./status/sweep ./test/integration/simulation
 comma := ,
 
@@ -82,7 +81,7 @@ release: image chart ## Build all release artifacts in bin (PUBLISH=1 also signs
 	RELEASE="$(RELEASE)" LDFLAGS="$(LDFLAGS)" "$$goreleaser" release --clean $(if $(TAG),,--snapshot) $(if $(PUBLISH),,--skip=publish$(comma)sign)
 
 demo: build controlplane ## Run five agents against a local API server (ARGS=--keep leaves it running)
-	@$(BINARIES) go run ./test/demo $(ARGS)
+	@$(CONTROLPLANE) go run ./test/demo $(ARGS)
 
 # "go list -export" compiles the tests without running them, so that no test competes with the compiler.
 test: controlplane ## Run the tests that need only Go, git and make (ARGS is passed to go test)
@@ -141,7 +140,7 @@ test-windows: controlplane ## Run the Windows tests under Wine
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
 	GOOS=windows go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/scrub ./gossip/...; \
 	GOOS=windows go test $$overlay -exec wine -run '^Test(Service|Load|Reload|ValidationAccepts|Kernel(Targets|Tables|Defaults))' $(ARGS) ./agent ./agent/config ./cmd/unstale/app; \
-	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" UNSTALE_CONTROLPLANE="$$(test/tools/controlplane/build.sh)" go test -count=1 -tags=wine $(ARGS) ./test/integration/windows
+	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" $(CONTROLPLANE) go test -count=1 -tags=wine $(ARGS) ./test/integration/windows
 
 test-release: ## Build the release twice and verify that it is reproducible
 	@test/tools/preflight.sh go
@@ -171,17 +170,17 @@ generate: ## Regenerate the CRD, the chart's files, the manifests and the refere
 
 screenshots: build controlplane ## Regenerate docs/images from the demo (requires Chromium)
 	@test/tools/preflight.sh chromium
-	@$(BINARIES) test/demo/screenshots.sh docs/images
+	@$(CONTROLPLANE) test/demo/screenshots.sh docs/images
 
 bench: build controlplane ## Run the benchmarks and write bench.json (B=NAME selects one)
-	@$(BINARIES) B="$(B)" go run ./test/bench $(ARGS)
+	@$(CONTROLPLANE) UNSTALE="$(CURDIR)/bin/unstale" B="$(B)" go run ./test/bench $(ARGS)
 
 bench-kernel: ## Benchmark the kernel tables (requires root; ARGS is passed to go test)
 	@test/tools/preflight.sh go root ipset bpftool
 	@go test -tags=grpcnotrace,kernel -p 1 -run '^$$' -bench . $(ARGS) ./dataplane/ipset ./dataplane/conntrack ./dataplane/bpfmap
 
 mutants: controlplane ## Verify that a test fails when a safety check is removed
-	@$(BINARIES) go run ./test/tools/mutants $(ARGS)
+	@$(CONTROLPLANE) go run ./test/tools/mutants $(ARGS)
 
 fuzz: ## Run each fuzz target for FUZZTIME (default 10m)
 	@grep -rl '^func Fuzz' --include=*_test.go . | while read -r file; do \

@@ -14,7 +14,6 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status/kube"
@@ -186,10 +185,6 @@ func TestReadiness(t *testing.T) {
 	waitForProbe(http.StatusServiceUnavailable)
 }
 
-type roundTripperFunc func(*http.Request) (*http.Response, error)
-
-func (f roundTripperFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
-
 // TestWaitForClusterUID makes the first request for the kube-system namespace fail in various ways. The agent must log
 // a warning, retry, and return the real UID.
 func TestWaitForClusterUID(t *testing.T) {
@@ -209,17 +204,18 @@ func TestWaitForClusterUID(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				next := first
-				transport := roundTripperFunc(func(r *http.Request) (*http.Response, error) {
+				api := apiserver.HandlerConfig(func(w http.ResponseWriter, r *http.Request) {
 					framework.Equal(t, r.Method+" "+r.URL.Path, "GET /api/v1/namespaces/kube-system")
 					current := next
 					next = response{code: http.StatusOK, body: `{"metadata":{"name":"kube-system","uid":"real"}}`}
 					if current.code == 0 {
 						<-r.Context().Done()
-						return nil, r.Context().Err()
+						return
 					}
-					return &http.Response{StatusCode: current.code, Body: io.NopCloser(strings.NewReader(current.body))}, nil
+					w.WriteHeader(current.code)
+					io.WriteString(w, current.body)
 				})
-				client, err := kube.NewClient(&rest.Config{Host: "http://api", Transport: transport}, "test")
+				client, err := kube.NewClient(api, "test")
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -150,9 +150,7 @@ func (c *virtualCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 
 	w := httptest.NewRecorder()
-	maps.Copy(w.Header(), response.Header)
-	w.WriteHeader(response.Status)
-	w.WriteString(response.Body)
+	response.Respond(w)
 	resp := w.Result()
 	if apiserver.Class(r) == "WATCH nodes" {
 		resp.Body, c.watch = io.Pipe()

@@ -7,7 +7,7 @@ import (
 	"github.com/unstale/unstale/internal/deadline"
 )
 
-// These are the only real-time limits of the tests. A passing test never reaches them.
+// The limits on real time in tests. A passing test never reaches them.
 const (
 	// minDeadline is the least time that ExtendDeadlines gives unstale for a request or a shutdown step.
 	minDeadline = time.Minute

@@ -15,7 +15,7 @@ import (
 //go:embed crds/topologyawarepolicies.yaml
 var TopologyAwarePolicyCRD string
 
-// NodeFeatureGroupCRD defines a namespaced resource with a list of nodes in its status; see NodeFeatureGroups.
+// NodeFeatureGroupCRD defines a namespaced resource with a list of nodes in its status.
 //
 //go:embed crds/nodefeaturegroups.yaml
 var NodeFeatureGroupCRD string
@@ -39,7 +39,6 @@ var (
 	TopologyAwarePolicies  = schema.GroupVersionResource{Group: "config.nri", Version: "v1alpha1", Resource: "topologyawarepolicies"}
 	NodeFeatures           = schema.GroupVersionResource{Group: "nfd.k8s-sigs.io", Version: "v1alpha1", Resource: "nodefeatures"}
 	NodeResourceTopologies = schema.GroupVersionResource{Group: "topology.node.k8s.io", Version: "v1alpha2", Resource: "noderesourcetopologies"}
-	NodeFeatureGroups      = schema.GroupVersionResource{Group: "nfd.k8s-sigs.io", Version: "v1alpha1", Resource: "nodefeaturegroups"}
 )
 
 // CRD describes a CustomResourceDefinition without a schema, for tests that need their own API group, for example to

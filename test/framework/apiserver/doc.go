@@ -13,8 +13,8 @@
 //		...
 //	}
 //
-// Use Server.Namespace and Unique to avoid name collisions between tests. A test that stops the server, lists all Nodes
-// or needs other flags gets its own server from Start.
+// Use Server.Namespace and Unique to avoid name collisions between tests. Tests that list all Nodes must
+// not run in parallel. A test that stops the server or needs other flags or policies gets its own server from Start.
 //
 // There is no controller manager, scheduler or kubelet, so objects are not garbage collected and namespaces never
 // finish terminating. Server.CreatePod binds pods directly, and Server.SetStatus stands in for the kubelet.

@@ -29,7 +29,7 @@ func (handle handlerTransport) RoundTrip(r *http.Request) (*http.Response, error
 	return response, nil
 }
 
-// Respond writes the Status, Header and Body of the fault, for a handler of HandlerConfig.
+// Respond writes the Status, Header and Body of the fault.
 func (f *Fault) Respond(w http.ResponseWriter) {
 	maps.Copy(w.Header(), f.Header)
 	w.WriteHeader(f.Status)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"maps"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -35,19 +34,15 @@ type Proxy struct {
 	active   map[*Request]context.CancelFunc // requests in flight
 }
 
-// Request is the record of a proxied request. The byte counts cover the bodies as transferred, after any compression.
+// Request is the record of a proxied request.
 type Request struct {
-	Class         string // see Class
-	Method        string
-	Path          string
-	Query         url.Values
-	UserAgent     string
-	User          string // from the Impersonate-User header
-	Body          string // of the request
-	Status        int    // 0 if no response has been sent
-	RequestBytes  int64
-	ResponseBytes int64
-	Done          bool // the request is no longer in flight
+	Class     string // see Class
+	Method    string
+	Path      string
+	Query     url.Values
+	UserAgent string
+	Body      string // of the request
+	Done      bool   // the request is no longer in flight
 }
 
 // Proxy starts a proxy for the server, and closes it when the test ends.
@@ -61,7 +56,7 @@ func (s *Server) Proxy(t testing.TB) *Proxy {
 	return p
 }
 
-// NewProxy starts a proxy outside of a test; tests use Server.Proxy. The caller must call Close.
+// NewProxy starts a proxy for any upstream; most tests use Server.Proxy. The caller must call Close.
 func NewProxy(upstream *rest.Config) (*Proxy, error) {
 	transport, err := rest.TransportFor(upstream)
 	if err != nil {
@@ -176,15 +171,6 @@ func (p *Proxy) Counts() map[string]int {
 	return counts
 }
 
-// Bytes returns the total size of the recorded request bodies and response bodies.
-func (p *Proxy) Bytes() (sent, received int64) {
-	for _, r := range p.Requests() {
-		sent += r.RequestBytes
-		received += r.ResponseBytes
-	}
-	return sent, received
-}
-
 // Reset discards the recorded requests.
 func (p *Proxy) Reset() {
 	p.mu.Lock()
@@ -213,7 +199,6 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer p.finishRequest(record)
 
 	fault := p.selectFault(faultFunc, r)
-	writer := &countingWriter{ResponseWriter: w, proxy: p, request: record}
 	if fault.Before != nil {
 		fault.Before(r)
 	}
@@ -224,29 +209,25 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case fault.Drop:
 		panic(http.ErrAbortHandler)
 	case fault.Status != 0:
-		maps.Copy(writer.Header(), fault.Header)
-		writer.WriteHeader(fault.Status)
-		io.WriteString(writer, fault.Body)
+		fault.Respond(w)
 	default:
 		// Restore the consumed body, and pass the fault on to applyResponseFault.
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		r.ContentLength = int64(len(body))
 		faultCtx := context.WithValue(ctx, faultKey{}, fault)
-		p.forward.ServeHTTP(writer, r.WithContext(faultCtx))
+		p.forward.ServeHTTP(w, r.WithContext(faultCtx))
 	}
 }
 
-// newRequestRecord returns the record of a request that has no response yet.
+// newRequestRecord returns the record of a request that is in flight.
 func newRequestRecord(r *http.Request, body []byte) *Request {
 	return &Request{
-		Class:        Class(r),
-		Method:       r.Method,
-		Path:         r.URL.Path,
-		Query:        r.URL.Query(),
-		UserAgent:    r.UserAgent(),
-		User:         r.Header.Get("Impersonate-User"),
-		Body:         string(body),
-		RequestBytes: int64(len(body)),
+		Class:     Class(r),
+		Method:    r.Method,
+		Path:      r.URL.Path,
+		Query:     r.URL.Query(),
+		UserAgent: r.UserAgent(),
+		Body:      string(body),
 	}
 }
 
@@ -329,30 +310,3 @@ func (b *truncatedBody) Read(buf []byte) (int, error) {
 	b.remaining -= int64(n)
 	return n, err
 }
-
-// countingWriter records the status and size of a response in its Request.
-type countingWriter struct {
-	http.ResponseWriter
-	proxy   *Proxy
-	request *Request
-}
-
-// WriteHeader stores the status in the request's record, and forwards it.
-func (w *countingWriter) WriteHeader(status int) {
-	w.proxy.mu.Lock()
-	w.request.Status = status
-	w.proxy.mu.Unlock()
-	w.ResponseWriter.WriteHeader(status)
-}
-
-// Write forwards a part of the response body, and adds its size to the request's record.
-func (w *countingWriter) Write(buf []byte) (int, error) {
-	n, err := w.ResponseWriter.Write(buf)
-	w.proxy.mu.Lock()
-	w.request.ResponseBytes += int64(n)
-	w.proxy.mu.Unlock()
-	return n, err
-}
-
-// Unwrap lets http.ResponseController flush.
-func (w *countingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
