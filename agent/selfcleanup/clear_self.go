@@ -98,6 +98,10 @@ func IsRunning(ctx context.Context, cluster *gossip.Cluster, name string) bool {
 // From this call on, IsRunning is false for this agent.
 func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	s.stopping.Store(true)
+	targets := s.opts.Targets()
+	if !hasReport && len(targets) == 0 {
+		return nil
+	}
 	// Check now, because gossip can forget a conflict in the time that one request takes to fail.
 	if s.opts.Cluster.HasNameConflict() {
 		return errNameConflict
@@ -117,7 +121,7 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 		group.Go(func() error { return s.clearOwnReportKey(ctx, active, others) })
 	}
 	// The resources of a target are spread over the active agents, so each of them gets a request for its share.
-	for _, target := range s.opts.Targets() {
+	for _, target := range targets {
 		for i, owner := range active {
 			req := clearRequest{Target: target.Name, Owner: owner, Active: active}
 			if !req.mayCoverAny(&target) {
