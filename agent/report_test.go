@@ -115,6 +115,5 @@ func TestSweepReport(t *testing.T) {
 	framework.Equal(t, agents[0].stop(), nil)
 	f.assertReportedAgents()
 	f.assertKeys(nodes...)
-	ready := meta.FindStatusCondition(f.getReport().Conditions, v1alpha1.ConditionReady)
-	framework.Equal(t, ready.Reason, v1alpha1.ReasonNoAgents)
+	framework.Equal(t, meta.IsStatusConditionFalse(f.getReport().Conditions, v1alpha1.ConditionReady), true)
 }

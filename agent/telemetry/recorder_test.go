@@ -94,6 +94,19 @@ func TestRefusalIsRepeatedHourly(t *testing.T) {
 	})
 }
 
+func TestRecoveryActionsAreCounted(t *testing.T) {
+	m := NewMetrics("test")
+	findings := []verdict.Finding{
+		{Key: "n1", Verdict: noderecovery.Prune, Done: true},
+		{Key: "n2", Verdict: noderecovery.Prune}, // only reported
+	}
+	report := &status.TargetReport{Kind: noderecovery.Kind, Resources: []status.ResourceReport{{Findings: findings}}}
+	newTestRecorder(m, nil).RecordSweep(report, 0)
+
+	const series = `unstale_node_recovery_actions_total{action="Prune"}`
+	assertSamples(t, m, series, series+" 1")
+}
+
 // TestRemovalMessage verifies that the message of an Event limits the number and the total length of the listed keys. The
 // limit on their number, maxEventKeys, is 10.
 func TestRemovalMessage(t *testing.T) {

@@ -95,9 +95,9 @@ func TestRestoredMemberFollowsLabels(t *testing.T) {
 	})
 }
 
-// TestFailedRestoreIsReportedAndRetried makes the restore of a set member fail. The agent must report the failure with
+// TestFailedIPSetRestoreIsRetried makes the restore of a set member fail. The agent must report the failure with
 // a metric and an Event on the pod. The agent must then restore the member once the set has room.
-func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
+func TestFailedIPSetRestoreIsRetried(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, enforce, azureNPM)
 	f.writer.crash()

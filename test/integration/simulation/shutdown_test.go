@@ -2,13 +2,14 @@ package simulation
 
 import (
 	"errors"
-	"slices"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
 
 	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/agent/election"
@@ -29,6 +30,16 @@ func TestShutdownOfAllAgents(t *testing.T) {
 		if f.isReady() == nil {
 			f.Error("the report is Ready without agents")
 		}
+	})
+}
+
+func TestLastAgentReportsNoAgents(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		for _, node := range f.startCluster(2) {
+			f.stopCleanly(node)
+		}
+		ready := meta.FindStatusCondition(f.report.Status.Conditions, v1alpha1.ConditionReady)
+		framework.Equal(f.T, ready.Reason, v1alpha1.ReasonNoAgents)
 	})
 }
 
@@ -242,6 +253,26 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 
 		f.agents[node] = original
 		f.consistently(time.Minute, f.hasEntries(nodes...), f.listsAgents())
+	})
+}
+
+// TestReplacedAgentClearsNothingMore starts another agent for a node while its first agent is shutting down. When the
+// first agent falls back to serving its own request, the entries belong to the new one.
+func TestReplacedAgentClearsNothingMore(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		nodes := f.startCluster(2)
+		owner := widgetOwner(nodes, "widget-0")
+		stopping := nodes[1-slices.Index(nodes, owner)]
+		f.injectOn("list widgets", fault{delay: 10 * time.Second, err: errForbidden}, owner)
+
+		f.after(2*time.Second, func() {
+			delete(f.endpoints, owner) // so that the new agent joins the stopping one
+			f.join(stopping, nil)
+			f.addNodes(stopping)
+		})
+		expectEntriesLeft(f, f.stop(stopping))
+		f.expect(f.hasEntries(stopping))
 	})
 }
 

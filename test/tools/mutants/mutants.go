@@ -134,6 +134,8 @@ var mutants = []mutant{
 		"agent/election/elector.go", "e.checker.roster.Load().verify(e.opts.Cluster.Members())", "e.opts.Cluster.Members()"},
 	{"a duplicate agent clears nothing", simulation, "TestDuplicateAgentClearsNothing",
 		"agent/selfcleanup/clear_self.go", "s.opts.Cluster.HasNameConflict()", "false"},
+	{"a replaced agent clears nothing more", simulation, "TestReplacedAgentClearsNothingMore",
+		"agent/selfcleanup/service.go", "s.opts.Cluster.HasNameConflict()", "false"},
 	{"a late request clears nothing", simulation, "TestLateRequestClearsNothing",
 		"agent/selfcleanup/service.go", "!req.expired.Load()", "true"},
 }
