@@ -191,7 +191,7 @@ func (d *demo) showGracefulShutdown(ctx context.Context, monitor *safetyMonitor,
 // agent has become the owner.
 func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node, owner string) error {
 	printStep("Simulate a power failure on %s and on the owner, %s", node, owner)
-	printLine("Both agents receive SIGKILL and both Nodes are deleted. Gossip detects the failures in about 10s.")
+	printLine("Both agents receive SIGKILL and both Nodes are deleted. Gossip detects the failures in 10 to 20s.")
 	printLine("A new owner then waits for the grace period (%s) and removes both entries.", gracePeriod)
 
 	for _, name := range []string{node, owner} {
