@@ -119,7 +119,8 @@ func applyObjects(t testing.TB, server *apiserver.Server, preset string) {
 	}
 }
 
-// Dump returns the JSON of all objects of the targets' resources, one per line and without managedFields.
+// Dump returns the JSON of all objects of the targets' resources, one per line and without managedFields. It omits the
+// API server's own Lease, which changes every ten seconds.
 func Dump(t testing.TB, server *apiserver.Server, targets []status.Target) string {
 	t.Helper()
 	var dump strings.Builder
@@ -129,7 +130,8 @@ func Dump(t testing.TB, server *apiserver.Server, targets []status.Target) strin
 			continue
 		}
 		seen[target.Resource] = true
-		list, err := server.Dynamic().Resource(target.Resource).List(t.Context(), metav1.ListOptions{})
+		options := metav1.ListOptions{LabelSelector: "!apiserver.kubernetes.io/identity"}
+		list, err := server.Dynamic().Resource(target.Resource).List(t.Context(), options)
 		if err != nil {
 			t.Fatal(err)
 		}
