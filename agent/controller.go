@@ -118,8 +118,7 @@ func (a *Agent) isNodeDeleted(name string) bool {
 	if ctrl == nil {
 		return false
 	}
-	nodes := ctrl.Tracker().Source(nil) // without a pod selector, the source tracks Nodes
-	observation := nodes.Lookup(name)
+	observation := ctrl.Tracker().Lookup(name)
 	// observation.Node is empty if no Node matches. If name is only an alias of some Node, observation.Node holds that
 	// Node's real name. In both cases, no Node has this name.
 	return observation.Err == nil && observation.Node != name

@@ -13,16 +13,10 @@ func NodeRules() []kube.Rule {
 
 // Rules returns the minimal RBAC rules that t needs in addition to NodeRules.
 func Rules(t *Target) []kube.Rule {
-	var rules []kube.Rule
 	if t.Objects != nil {
-		rules = objectRules(t)
-	} else {
-		rules = entryRules(t)
+		return objectRules(t)
 	}
-	if t.LivenessSource != nil {
-		rules = append(rules, kube.Allow(t.LivenessSource.Namespace, "", "pods", "list", "watch"))
-	}
-	return rules
+	return entryRules(t)
 }
 
 // objectRules returns the rules for a target of per-node objects.

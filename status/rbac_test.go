@@ -57,12 +57,11 @@ func TestRules(t *testing.T) {
 			want:   []string{`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`},
 		},
 		{
-			// An unset mode grants no patch, like Report. The pods that keep the entries alive must be watched.
-			name:   "unset mode with pods",
-			target: Target{Resource: things, LivenessSource: &PodSelector{Namespace: "ns"}},
+			// An unset mode grants no patch, like Report.
+			name:   "unset mode",
+			target: Target{Resource: things},
 			want: []string{
 				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`,
-				`{apiGroups: [""], resources: ["pods"], verbs: ["list", "watch"]} in a Role in namespace ns`,
 			},
 		},
 	}

@@ -60,8 +60,6 @@ type Target struct {
 	RemoveLastFinalizer bool
 	// Objects is set if each object of the resource belongs to one node.
 	Objects *Objects
-	// LivenessSource ties entries to the selected pods on a node instead of to the Node.
-	LivenessSource *PodSelector
 	// Trusted declares that every name in the target is a node name. Otherwise, only names that were observed as Nodes
 	// are removed.
 	Trusted bool
@@ -73,12 +71,6 @@ type Target struct {
 	MaxStale int
 	// MaxRemovals is the maximum number of items in one batch. Defaults to 50.
 	MaxRemovals int
-}
-
-// PodSelector selects pods by label.
-type PodSelector struct {
-	Namespace     string // empty for all namespaces
-	LabelSelector string
 }
 
 // Objects holds the settings of a target of per-node objects.
@@ -173,8 +165,6 @@ func (t *Target) Complete() error {
 		problem = deletionErrs.ToAggregate().Error()
 	case t.Objects != nil && (!CanNameNode(t.Objects.NodeName.Path()) || len(t.Names) > 0):
 		problem = "Objects needs a valid NodeName and does not support Names"
-	case t.LivenessSource != nil && t.LivenessSource.LabelSelector == "":
-		problem = "LivenessSource needs a label selector"
 	case t.GracePeriod < 0 || t.MaxStale < 0 || t.MaxRemovals < 0 || hasNegativeDeleteRate:
 		problem = "durations and limits must not be negative"
 	default:

@@ -61,7 +61,6 @@ func (c *Config) convertEntryTarget(target *EntryTarget) status.Target {
 		Paths:               convertEntryPaths(target.Paths),
 		RemoveLastFinalizer: target.RemoveLastFinalizer,
 		Trusted:             target.Trusted,
-		LivenessSource:      convertPodSelector(target.LivenessSource.Pods),
 		Mode:                combineModes(c.Mode, target.Mode),
 		GracePeriod:         ptr.Deref(target.GracePeriod, c.GracePeriod).Duration,
 		MaxStale:            int(c.MaxStale),
@@ -91,12 +90,11 @@ func (c *Config) convertObjectTarget(target *ObjectTarget) status.Target {
 			// ReportOnly marks a target that is never enforced. Unlike Mode below, it ignores the top-level mode.
 			ReportOnly: target.Mode == status.Report,
 		},
-		Trusted:        target.Trusted,
-		LivenessSource: convertPodSelector(target.LivenessSource.Pods),
-		Mode:           combineModes(c.Mode, target.Mode),
-		GracePeriod:    ptr.Deref(target.GracePeriod, c.GracePeriod).Duration,
-		MaxStale:       int(c.MaxStale),
-		MaxRemovals:    c.MaxRemovals,
+		Trusted:     target.Trusted,
+		Mode:        combineModes(c.Mode, target.Mode),
+		GracePeriod: ptr.Deref(target.GracePeriod, c.GracePeriod).Duration,
+		MaxStale:    int(c.MaxStale),
+		MaxRemovals: c.MaxRemovals,
 	}
 }
 
@@ -106,13 +104,6 @@ func convertOwnerKinds(kinds []OwnerKind) []schema.GroupKind {
 		converted = append(converted, schema.GroupKind(kind))
 	}
 	return converted
-}
-
-func convertPodSelector(selector *PodSelector) *status.PodSelector {
-	if selector == nil {
-		return nil
-	}
-	return &status.PodSelector{Namespace: selector.Namespace, LabelSelector: selector.LabelSelector}
 }
 
 func convertEntryPaths(paths []EntryPath) []document.EntryPath {

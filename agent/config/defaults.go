@@ -58,23 +58,9 @@ var fieldDefaults = map[reflect.Type]map[string]any{
 
 // setDependentDefaults sets the defaults that depend on other fields.
 func setDependentDefaults(cfg *Config) {
-	for i := range cfg.Entries {
-		setLivenessSourceDefault(&cfg.Entries[i].LivenessSource)
-	}
-	for i := range cfg.Objects {
-		setLivenessSourceDefault(&cfg.Objects[i].LivenessSource)
-	}
-
 	// By default, only Nodes with the prune label are tainted. An explicitly empty selector is kept, and selects all Nodes.
 	recovery := cfg.NodeRecovery
 	if recovery != nil && recovery.Taint.NodeSelector == nil {
 		recovery.Taint.NodeSelector = map[string]string{recovery.Prune.Label: "true"}
-	}
-}
-
-// setLivenessSourceDefault selects the Node as the liveness source, unless a source is already set.
-func setLivenessSourceDefault(source *LivenessSource) {
-	if source.Node == nil && source.Pods == nil {
-		source.Node = &struct{}{}
 	}
 }

@@ -39,23 +39,13 @@ func TestTopLevelDefaults(t *testing.T) {
 	})
 }
 
-// TestTargetDefaults verifies the defaults of entry and object targets. In particular, the liveness source defaults to
-// node only if pods is not set.
+// TestTargetDefaults verifies the defaults of entry and object targets.
 func TestTargetDefaults(t *testing.T) {
 	cfg := mustParse(t, `
 entries:
-- name: with-node
+- name: entries
   resource: {version: v1, resource: things}
   paths: [{path: status.nodes}]
-- name: with-pods
-  resource: {version: v1, resource: things}
-  paths: [{path: status.nodes}]
-  livenessSource: {pods: {labelSelector: app=x}}
-- name: null-node
-  resource: {version: v1, resource: things}
-  paths: [{path: status.nodes}]
-  livenessSource: {node: null, pods: {labelSelector: app=x}}
-  clearOnStop: true
 objects:
 - name: objects
   resource: {version: v1, resource: things}
@@ -63,18 +53,13 @@ objects:
 `)
 	things := Resource{Version: "v1", Resource: "things"}
 	paths := []EntryPath{{Path: "status.nodes"}}
-	node := LivenessSource{Node: &struct{}{}}
-	pods := LivenessSource{Pods: &PodSelector{LabelSelector: "app=x"}}
 	framework.Equal(t, cfg.Entries, []EntryTarget{
-		{Name: "with-node", Resource: things, Paths: paths, LivenessSource: node, Mode: "Enforce"},
-		{Name: "with-pods", Resource: things, Paths: paths, LivenessSource: pods, Mode: "Enforce"},
-		{Name: "null-node", Resource: things, Paths: paths, LivenessSource: pods, ClearOnStop: true, Mode: "Enforce"},
+		{Name: "entries", Resource: things, Paths: paths, Mode: "Enforce"},
 	})
 	framework.Equal(t, cfg.Objects, []ObjectTarget{{
 		Name:             "objects",
 		Resource:         things,
 		NodeName:         NodeNameSource{Name: &struct{}{}},
-		LivenessSource:   node,
 		DeletesPerSecond: 20,
 		Mode:             "Enforce",
 	}})

@@ -21,8 +21,6 @@ type EntryTarget struct {
 	// Paths locates the maps and lists that hold the entries. A node's entries are removed from all paths in one
 	// write, so the paths must not overlap, and must be either all in the status or all in the metadata. Required.
 	Paths []EntryPath `json:"paths,omitempty"`
-	// LivenessSource determines when an entry is stale. Defaults to node.
-	LivenessSource LivenessSource `json:"livenessSource"`
 	// Trusted declares that every name at these paths is a node name. If false, only names that an agent has observed
 	// as Nodes are removed. Defaults to false.
 	Trusted bool `json:"trusted"`
@@ -60,22 +58,6 @@ type EntryPath struct {
 // nodeFieldSelf is the EntryPath.NodeField that refers to the value of the entry itself.
 const nodeFieldSelf = "."
 
-// LivenessSource determines when an entry or object is stale. At most one field may be set.
-type LivenessSource struct {
-	// Node marks an entry or object as stale when its Node no longer exists.
-	Node *struct{} `json:"node,omitempty"`
-	// Pods marks an entry or object as stale when none of the selected pods is bound to its node.
-	Pods *PodSelector `json:"pods,omitempty"`
-}
-
-// PodSelector selects pods by namespace and label.
-type PodSelector struct {
-	// Namespace limits the selection to one namespace. Defaults to all namespaces.
-	Namespace string `json:"namespace"`
-	// LabelSelector is a label selector in the syntax of `kubectl --selector`. Required.
-	LabelSelector string `json:"labelSelector"`
-}
-
 // ObjectTarget selects objects that each belong to one node.
 type ObjectTarget struct {
 	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
@@ -91,8 +73,6 @@ type ObjectTarget struct {
 	// LabelSelector limits the target to matching objects, in the syntax of `kubectl --selector`. Defaults to all
 	// objects.
 	LabelSelector string `json:"labelSelector"`
-	// LivenessSource determines when an object is stale. Defaults to node.
-	LivenessSource LivenessSource `json:"livenessSource"`
 	// Trusted declares that NodeName always yields the name of a node. If false, an object is deleted only if an agent
 	// has observed a Node of that name. Defaults to false.
 	Trusted bool `json:"trusted"`

@@ -86,7 +86,6 @@ func validateEntryTarget(target *EntryTarget, fldPath *field.Path) field.ErrorLi
 		validateOptionalName(target.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
 		validateResourceNames(target.Names, fldPath.Child("names")),
 		validateEntryPaths(target.Paths, fldPath.Child("paths")),
-		validateLivenessSource(target.LivenessSource, fldPath.Child("livenessSource")),
 		validateGracePeriod(target.GracePeriod, fldPath.Child("gracePeriod")),
 		validateEnum(target.Mode, fldPath.Child("mode"), status.Enforce, status.Report),
 	)
@@ -224,24 +223,6 @@ func validateNodeNamePattern(pattern string, fldPath *field.Path) field.ErrorLis
 	return nil
 }
 
-// validateLivenessSource checks that at most one of source.Node and source.Pods is set. source.Pods must have a
-// non-empty label selector, and its optional namespace must be valid. source.Node has no fields to check.
-func validateLivenessSource(source LivenessSource, fldPath *field.Path) field.ErrorList {
-	if source.Pods == nil {
-		return nil
-	}
-	var allErrs field.ErrorList
-	if source.Node != nil {
-		allErrs = append(allErrs, field.Forbidden(fldPath, "must not set both node and pods"))
-	}
-	podsPath := fldPath.Child("pods")
-	allErrs = append(allErrs, validateOptionalName(source.Pods.Namespace, validation.IsDNS1123Label, podsPath.Child("namespace"))...)
-	if strings.TrimSpace(source.Pods.LabelSelector) == "" {
-		allErrs = append(allErrs, field.Required(podsPath.Child("labelSelector"), "an empty selector would match every pod"))
-	}
-	return append(allErrs, validateLabelSelector(source.Pods.LabelSelector, podsPath.Child("labelSelector"))...)
-}
-
 func validateLabelSelector(selector string, fldPath *field.Path) field.ErrorList {
 	if _, err := labels.Parse(selector); err != nil {
 		return field.ErrorList{field.Invalid(fldPath, selector, "must be a label selector such as app=web: "+err.Error())}
@@ -258,7 +239,6 @@ func validateObjectTarget(target *ObjectTarget, fldPath *field.Path) field.Error
 		validateOptionalName(target.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
 		validateNodeNameSource(target.NodeName, fldPath.Child("nodeName")),
 		validateLabelSelector(target.LabelSelector, fldPath.Child("labelSelector")),
-		validateLivenessSource(target.LivenessSource, fldPath.Child("livenessSource")),
 		validateOwnerKinds(target.IgnoreOwnerKinds, fldPath.Child("ignoreOwnerKinds")),
 		validateOptionalName(target.KeepIf.Annotation, validation.IsQualifiedName, annotationPath),
 		validateRange(target.DeletesPerSecond, 1, maxDeletesPerSecond, fldPath.Child("deletesPerSecond")),

@@ -30,10 +30,7 @@ func TestValidationAcceptsBoundaryValues(t *testing.T) {
 		"HTTPS":                    "http: {debugAddress: ':9810', metricsAddress: ':9811', secureMetrics: true, certFile: a, keyFile: b}",
 		"HTTP port range":          "http: {debugAddress: ':65535', metricsAddress: '[::1]:1', profiling: true}",
 		"clearOnStop":              minimalEntryTarget + "  clearOnStop: true\n  trusted: true",
-		"empty liveness source":    minimalEntryTarget + "  livenessSource: {}",
 		"names and namespace":      minimalEntryTarget + "  names: [a.b]\n  namespace: a",
-		"existence selector":       minimalEntryTarget + "  livenessSource: {pods: {labelSelector: app}}",
-		"set-based selector":       minimalEntryTarget + "  livenessSource: {pods: {labelSelector: 'app in (a, b),!c'}}",
 		"paths with shared prefix": entryTargetConfig("name: a, paths: [{path: status.a}, {path: status.ab, nodeField: node_name}]"),
 
 		"keepIf with value": `
@@ -140,14 +137,6 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 			body: entryTargetConfig("name: a, paths: [{path: metadata.annotations, nodeField: ., pattern: '^([a-z0-9-]+)$'}]"),
 		},
 		{path: "entries[0].names[0]", body: minimalEntryTarget + "  names: ['']"},
-		{
-			path: "entries[0].livenessSource.pods.labelSelector",
-			body: minimalEntryTarget + "  livenessSource: {pods: {labelSelector: null}}",
-		},
-		{
-			path: "entries[0].livenessSource.pods.labelSelector",
-			body: minimalEntryTarget + "  livenessSource: {pods: {labelSelector: ' '}}",
-		},
 		{path: "kernel.gracePeriod", body: "kernel: {gracePeriod: 999ms}"},
 		{path: "kernel.maxRemovals", body: "kernel: {maxRemovals: 4097}"},
 		{path: "kernel.hns.aclPrefix", body: "kernel: {hns: {aclPrefix: ''}}"},

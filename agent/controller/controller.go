@@ -126,7 +126,7 @@ func New(client *kube.Client, opts Options, targets ...status.Target) (*Controll
 
 	c := &Controller{
 		opts:          opts,
-		tracker:       liveness.NewTracker(client, opts.Sweep.Clock, targets...),
+		tracker:       liveness.NewTracker(client, opts.Sweep.Clock),
 		resync:        make(chan struct{}, 1),
 		rebalance:     make(chan struct{}, 1),
 		statusChanged: make(chan struct{}, 1),
@@ -212,8 +212,7 @@ func (c *Controller) handleNotifications(ctx context.Context, q queue) {
 // have seen that Node, and then depends on the history.
 func (c *Controller) handleDeletions(ctx context.Context) {
 	hasUntrustedTarget := slices.ContainsFunc(c.targets, func(t *target) bool { return !t.Target().Trusted })
-	nodes := c.tracker.Source(nil) // without a pod selector, the source tracks Nodes
-	var recordedEpoch uint64       // the position in the tracker's sequence of changes up to which names are recorded
+	var recordedEpoch uint64 // the position in the tracker's sequence of changes up to which names are recorded
 	for {
 		select {
 		case <-ctx.Done():
@@ -223,8 +222,8 @@ func (c *Controller) handleDeletions(ctx context.Context) {
 
 		if hasUntrustedTarget {
 			// Read the epoch first, so that a concurrent deletion is recorded twice rather than missed.
-			epoch := nodes.Epoch()
-			names, _ := nodes.DeletedSince(recordedEpoch)
+			epoch := c.tracker.Epoch()
+			names, _ := c.tracker.DeletedSince(recordedEpoch)
 			c.opts.Sweep.History.AddKnown(names, time.Now())
 			recordedEpoch = epoch
 		}

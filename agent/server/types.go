@@ -195,7 +195,7 @@ func (t *Target) needsAttention() bool {
 // findings are counted, but not listed by default.
 func IsRoutine(f *verdict.Finding) bool {
 	switch f.Reason {
-	case verdict.NodeExists, verdict.PodExists, verdict.AgentRunning, noderecovery.NodeReady:
+	case verdict.NodeExists, verdict.AgentRunning, noderecovery.NodeReady:
 		return f.Verdict == verdict.Keep
 	case verdict.IPInUse, verdict.IPInUseOnOtherNode, verdict.HostIP:
 		return f.Since.IsZero() // the IP has not been released

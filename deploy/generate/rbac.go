@@ -38,7 +38,6 @@ func rbacRules() ruleSets {
 	sets.add("kernelWindows", kernel.PolicyRules())
 	sets.add("delegatedAuth", server.AccessRules())
 	sets.addTargetRules()
-	sets.addLivenessSourceRules()
 	sets.addRecoveryRules()
 	sets.addInfrastructureRules()
 	return sets
@@ -80,19 +79,6 @@ func (s ruleSets) addTargetRules() {
 		objects.Objects = &status.Objects{}
 		s.add("objects "+string(mode), status.Rules(objects))
 	}
-}
-
-// addLivenessSourceRules adds the extra rules that a target needs if its liveness source is pods.
-func (s ruleSets) addLivenessSourceRules() {
-	target := newPlaceholderTarget(status.Report)
-	// The additional rules are the same for every kind of target, so any kind will do.
-	target.Objects = &status.Objects{}
-	baseCount := len(status.Rules(target))
-
-	// status.Rules puts the rules of the liveness source last, so skipping the first baseCount rules leaves only the
-	// extra rules.
-	target.LivenessSource = &status.PodSelector{Namespace: "NAMESPACE"}
-	s.add("livenessSource pods", status.Rules(target)[baseCount:])
 }
 
 // newPlaceholderTarget returns a target whose namespace, group and resource are the placeholders that the chart fills in.

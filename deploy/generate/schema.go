@@ -37,7 +37,6 @@ var requiredFields = map[reflect.Type][]string{
 	reflect.TypeFor[config.ObjectTarget](): {"name", "resource", "nodeName"},
 	reflect.TypeFor[config.Resource]():     {"version", "resource"},
 	reflect.TypeFor[config.EntryPath]():    {"path"},
-	reflect.TypeFor[config.PodSelector]():  {"labelSelector"},
 	reflect.TypeFor[config.IPSet]():        {"name", "scope"},
 	reflect.TypeFor[config.BPFMap]():       {"name", "pinPath", "scope"},
 }

@@ -17,19 +17,17 @@ const minPrefixLength = 40
 // maxFormerNames bounds the earlier names of a record. A kubelet can change its hostname label at will.
 const maxFormerNames = 16
 
-// record describes a Node, pod or gossip member that exists or recently existed.
+// record describes a Node or gossip member that exists or recently existed.
 type record struct {
 	// names lists the names that the record keeps alive. The first is its own.
 	names []string
 	live  bool
-	// stable is true for a Node, and for a pod that is scheduled and not terminating.
-	stable bool
 	// epoch and updated identify the last creation or deletion.
 	epoch   uint64
 	updated time.Time
 }
 
-// ownName returns the name of the Node, pod or member itself.
+// ownName returns the name of the Node or member itself.
 func (r *record) ownName() string { return r.names[0] }
 
 // index finds records by any of their names or aliases. It is not safe for concurrent use.
@@ -37,7 +35,7 @@ type index struct {
 	records map[string]*record   // by name and UID
 	byName  map[string][]*record // by exact name
 	byAlias map[string][]*record // by short name, and by the first minPrefixLength characters
-	stable  int                  // number of live, stable records
+	live    int                  // number of live records
 }
 
 func newIndex() *index {
@@ -61,15 +59,13 @@ func (x *index) set(key string, update record) {
 		r = x.records[key] // rebuild replaced the record
 	}
 
-	// x.stable counts the records that are both live and stable. Replace this record's share of that count.
-	if r.live && r.stable {
-		x.stable--
+	if r.live {
+		x.live--
 	}
-	if update.live && update.stable {
-		x.stable++
+	if update.live {
+		x.live++
 	}
 	r.live = update.live
-	r.stable = update.stable
 	r.epoch = update.epoch
 	r.updated = update.updated
 	for _, name := range update.names {
@@ -146,7 +142,7 @@ func (x *index) matches(name string) iter.Seq[*record] {
 	}
 }
 
-// prune drops the records of Nodes, pods or members that were deleted before the cutoff. It rebuilds the index from
+// prune drops the records of Nodes or members that were deleted before the cutoff. It rebuilds the index from
 // copies of the remaining records.
 func (x *index) prune(cutoff time.Time) {
 	records := x.records

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -27,22 +28,11 @@ var (
 	errRepeatedToken = errors.New("the server repeated a continue token")
 )
 
-// resourceAPI adapts Nodes or pods to an informer.
-type resourceAPI interface {
-	cache.ListerWatcherWithContext
-	// toRecord extracts the fields that the index keeps.
-	toRecord(obj any) (record, error)
-	// exists performs a live read for name.
-	exists(ctx context.Context, name string) (bool, error)
-	// emptyError explains why a cache without stable records is not trusted.
-	emptyError() error
-}
-
 // informer keeps an index up to date with a client-go Reflector. It replaces a SharedInformer, which exposes neither
 // relists nor the state of its watch, and delivers events only after they are visible in the cache.
 type informer struct {
 	tracker *Tracker
-	api     resourceAPI
+	api     nodeAPI
 	// confirmations caches recent live reads by name, so that resources with the same stale node share them.
 	confirmations *lru.Cache
 
@@ -54,10 +44,6 @@ type informer struct {
 	downSince  time.Time // when the cache was last usable, or run started
 	relisted   bool      // the next watch follows a list
 	static     bool      // populated by load, so there is no watch
-}
-
-func newInformer(tracker *Tracker, api resourceAPI) *informer {
-	return &informer{tracker: tracker, api: api, index: newIndex(), confirmations: lru.New(confirmationCacheSize)}
 }
 
 // run keeps the index up to date by listing and watching, until ctx is done.
@@ -82,7 +68,7 @@ func (listThenWatch) IsWatchListSemanticsUnSupported() bool { return true }
 
 // load populates the index with a single list from api, without starting a watch. If that fails, errLocked reports the
 // error.
-func (i *informer) load(ctx context.Context, api cache.ListerWithContext) {
+func (i *informer) load(ctx context.Context, api nodeAPI) {
 	var objs []any
 	listPager := pager.New(pager.ListPageFunc(i.listFunc(api)))
 	err := listPager.EachListItem(kube.WithoutLogging(ctx), metav1.ListOptions{}, func(obj runtime.Object) error {
@@ -100,7 +86,7 @@ func (i *informer) load(ctx context.Context, api cache.ListerWithContext) {
 }
 
 // listFunc returns a function that calls i.list with the given API.
-func (i *informer) listFunc(api cache.ListerWithContext) cache.ListWithContextFunc {
+func (i *informer) listFunc(api nodeAPI) cache.ListWithContextFunc {
 	return func(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
 		return i.list(ctx, api, opts)
 	}
@@ -108,7 +94,7 @@ func (i *informer) listFunc(api cache.ListerWithContext) cache.ListWithContextFu
 
 // list returns one page of a consistent list. On failure, it records the error for errLocked. list ignores all options
 // but opts.Continue: with the resourceVersion that a Reflector sets, the API server could return arbitrarily old data.
-func (i *informer) list(ctx context.Context, api cache.ListerWithContext, opts metav1.ListOptions) (runtime.Object, error) {
+func (i *informer) list(ctx context.Context, api nodeAPI, opts metav1.ListOptions) (runtime.Object, error) {
 	ctx, cancel := context.WithTimeout(ctx, i.tracker.client.Timeout())
 	defer cancel()
 	list, err := api.ListWithContext(ctx, metav1.ListOptions{Continue: opts.Continue})
@@ -184,7 +170,7 @@ func (i *informer) recordWatchEnd() {
 // errLocked returns nil if a name that is missing from the cache can be considered absent. It returns an error if:
 //   - a request failed;
 //   - the watch is not current; or
-//   - the cache has no stable record, that is, no Node or no scheduled, non-terminating pod.
+//   - the cache has no Node.
 //
 // The caller must hold tracker.mu.
 func (i *informer) errLocked() error {
@@ -193,8 +179,8 @@ func (i *informer) errLocked() error {
 		return i.requestErr
 	case i.usableAt.IsZero() || time.Now().Before(i.usableAt):
 		return errNotSynced
-	case i.index.stable == 0:
-		return i.api.emptyError()
+	case i.index.live == 0:
+		return errNoNodes
 	}
 	return nil
 }
@@ -244,10 +230,9 @@ func (i *informer) Replace(objs []any, _ string) error {
 func (i *informer) applyEvent(obj any, live bool) error {
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
-	// The cache is not trusted while it has no stable record, that is, no Node or no scheduled, non-terminating pod
-	// (see errLocked). This event may add the first stable record. Advancing syncEpoch restarts the grace periods, and
-	// notify triggers a new check of the entries that were kept in the meantime.
-	wasEmpty := i.index.stable == 0
+	// The cache is not trusted while it has no Node (see errLocked). This event may add the first one. Advancing syncEpoch
+	// restarts the grace periods, and notify triggers a new check of the entries that were kept in the meantime.
+	wasEmpty := i.index.live == 0
 	if wasEmpty {
 		i.syncEpoch = i.tracker.nextEpochLocked()
 	}
@@ -263,11 +248,7 @@ func (i *informer) setLocked(obj any, live bool) error {
 	if err != nil {
 		return err
 	}
-	r, err := i.api.toRecord(obj)
-	if err != nil {
-		return err
-	}
-	r.live = live
+	r := record{names: []string{accessor.GetName(), accessor.GetLabels()[corev1.LabelHostname]}, live: live}
 	key := accessor.GetName() + "/" + string(accessor.GetUID())
 	i.index.set(key, i.tracker.stampLocked(r))
 	return nil

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/watch"
@@ -72,16 +71,6 @@ func (a nodeAPI) WatchWithContext(ctx context.Context, opts metav1.ListOptions) 
 	return w, nil
 }
 
-// toRecord returns the record for a Node. The record keeps two names alive: the Node's name and its hostname label. The
-// cache is trusted only while it holds a stable record, and every Node counts as stable.
-func (nodeAPI) toRecord(obj any) (record, error) {
-	node, err := meta.Accessor(obj)
-	if err != nil {
-		return record{}, err
-	}
-	return record{names: []string{node.GetName(), node.GetLabels()[corev1.LabelHostname]}, stable: true}, nil
-}
-
 // exists gets a Node. Only the API server's own NotFound counts as absence; a 404 from a proxy is returned as an error.
 func (a nodeAPI) exists(ctx context.Context, name string) (bool, error) {
 	_, err := a.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: name})
@@ -90,5 +79,3 @@ func (a nodeAPI) exists(ctx context.Context, name string) (bool, error) {
 	}
 	return err == nil, err
 }
-
-func (nodeAPI) emptyError() error { return errNoNodes }

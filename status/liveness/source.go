@@ -26,25 +26,17 @@ const (
 	syncPollInterval = 20 * time.Millisecond
 )
 
-// Source reports whether the names in a target are alive. It is safe for concurrent use.
-type Source struct {
-	tracker  *Tracker
-	informer *informer
-}
-
 // Observation is the cached state of a name.
 type Observation struct {
 	// Node is the name of the existing Node that keeps the name alive. It differs from the name for an alias.
 	Node string
-	// Pod is the name of the selected pod that keeps the name alive.
-	Pod string
 	// Member is true if an agent with the name is running.
 	Member bool
 	// AmbiguousIP is true for an IP address that could belong to any Node. The metadata of Nodes has no addresses.
 	AmbiguousIP bool
 	// Known is true if the name has identified a Node.
 	Known bool
-	// LastSeen is when the Node or pod was deleted, or zero if that was not observed.
+	// LastSeen is when the Node was deleted, or zero if that was not observed.
 	LastSeen time.Time
 	// Epoch increases whenever the name may have been alive. If two observations of an absent name have the same
 	// epoch, the name was absent in between.
@@ -53,13 +45,12 @@ type Observation struct {
 	Err error
 }
 
-// Exists reports whether a Node or pod keeps the name alive.
-func (o *Observation) Exists() bool { return o.Node != "" || o.Pod != "" }
+// Exists reports whether a Node keeps the name alive.
+func (o *Observation) Exists() bool { return o.Node != "" }
 
-// Lookup returns what the cache knows about name: whether a Node, a selected pod or a running agent keeps it alive, and
+// Lookup returns what the cache knows about name: whether a Node or a running agent keeps it alive, and
 // when it was last seen. It sends no requests.
-func (s *Source) Lookup(name string) Observation {
-	t := s.tracker
+func (t *Tracker) Lookup(name string) Observation {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 
@@ -71,22 +62,8 @@ func (s *Source) Lookup(name string) Observation {
 	o := Observation{
 		Known:       node != nil,
 		AmbiguousIP: ambiguousIP,
-		Epoch:       max(t.nodes.syncEpoch, s.informer.syncEpoch),
-		Err:         s.errLocked(),
-	}
-
-	if s.followsPods() {
-		// With pods as the liveness source, a Node alone does not keep its exact name alive. An alias, such as the
-		// hostname label, is different: no pod can match it, so it stays alive as long as its Node.
-		isAlias := node != nil && node.ownName() != name
-		if isAlias {
-			o.Node = node.liveName()
-			o.addHistory(node)
-		}
-		pod := s.informer.index.find(name)
-		o.Pod = pod.liveName()
-		o.addHistory(pod)
-		return o
+		Epoch:       t.nodes.syncEpoch,
+		Err:         t.nodes.errLocked(),
 	}
 
 	o.Node = node.liveName()
@@ -102,7 +79,7 @@ func (s *Source) Lookup(name string) Observation {
 	return o
 }
 
-// addHistory advances o.Epoch to the last change of a Node or pod. If the Node or pod was deleted, addHistory also
+// addHistory advances o.Epoch to the last change of a Node. If the Node was deleted, addHistory also
 // advances o.LastSeen to the time of the deletion. It does nothing if r is nil.
 func (o *Observation) addHistory(r *record) {
 	if r == nil {
@@ -114,16 +91,13 @@ func (o *Observation) addHistory(r *record) {
 	}
 }
 
-// liveName returns the name of the Node or pod, or "" if it was deleted or r is nil.
+// liveName returns the name of the Node, or "" if it was deleted or r is nil.
 func (r *record) liveName() string {
 	if r == nil || !r.live {
 		return ""
 	}
 	return r.ownName()
 }
-
-// followsPods reports whether the target's entries are kept alive by selected pods, rather than by Nodes.
-func (s *Source) followsPods() bool { return s.informer != s.tracker.nodes }
 
 // nodesNamedByIPLocked reports whether the name of every live Node is an IP address. The caller must hold t.mu.
 func (t *Tracker) nodesNamedByIPLocked() bool {
@@ -135,46 +109,40 @@ func (t *Tracker) nodesNamedByIPLocked() bool {
 	return true
 }
 
-// errLocked returns an error if the cache of Nodes or the cache of the target's pods cannot prove that a name is
-// absent. The caller must hold tracker.mu.
-func (s *Source) errLocked() error {
-	return cmp.Or(s.tracker.nodes.errLocked(), s.informer.errLocked())
-}
-
 // WaitForSync blocks while the cache is being populated or a watch is resuming, for at most the client's timeout. It
 // returns the error that Lookup would report.
-func (s *Source) WaitForSync(ctx context.Context) error {
+func (t *Tracker) WaitForSync(ctx context.Context) error {
 	var cacheErr error
 	isSettled := func(context.Context) (bool, error) {
-		s.tracker.mu.RLock()
-		defer s.tracker.mu.RUnlock()
-		cacheErr = s.errLocked()
+		t.mu.RLock()
+		defer t.mu.RUnlock()
+		cacheErr = t.nodes.errLocked()
 		return !errors.Is(cacheErr, errNotSynced), nil
 	}
 	// After a timeout, cacheErr is errNotSynced, which is more useful than the error of the poll.
-	_ = wait.PollUntilContextTimeout(ctx, syncPollInterval, s.tracker.client.Timeout(), true, isSettled)
+	_ = wait.PollUntilContextTimeout(ctx, syncPollInterval, t.client.Timeout(), true, isSettled)
 	return cacheErr
 }
 
-// DeletedSince returns the names of the Nodes or pods that were deleted after the given epoch, an earlier result of
-// Epoch. For a pod, the names include the pod's node. The second result is false if the cache may have missed
+// DeletedSince returns the names of the Nodes that were deleted after the given epoch, an earlier result of
+// Epoch. The second result is false if the cache may have missed
 // deletions, for example in a relist.
-func (s *Source) DeletedSince(epoch uint64) (names []string, complete bool) {
-	s.tracker.mu.RLock()
-	defer s.tracker.mu.RUnlock()
-	for _, r := range s.informer.index.records {
+func (t *Tracker) DeletedSince(epoch uint64) (names []string, complete bool) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, r := range t.nodes.index.records {
 		if !r.live && r.epoch > epoch {
 			names = append(names, r.names...)
 		}
 	}
-	return names, s.informer.syncEpoch <= epoch
+	return names, t.nodes.syncEpoch <= epoch
 }
 
 // Epoch returns the current value of the counter that every event increments, for use with DeletedSince.
-func (s *Source) Epoch() uint64 {
-	s.tracker.mu.RLock()
-	defer s.tracker.mu.RUnlock()
-	return s.tracker.epoch
+func (t *Tracker) Epoch() uint64 {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.epoch
 }
 
 // Confirmation is the result of a live read.
@@ -193,7 +161,7 @@ type Confirmation struct {
 //   - The name has a confirmation that is less than maxAge old. Confirm reuses that confirmation.
 //   - maxConfirmFailures names have already failed. The name gets the first error.
 //   - The budget is positive and has elapsed. The name is missing from the result.
-func (s *Source) Confirm(ctx context.Context, names []string, maxAge, budget time.Duration) map[string]Confirmation {
+func (t *Tracker) Confirm(ctx context.Context, names []string, maxAge, budget time.Duration) map[string]Confirmation {
 	results := &confirmResults{byName: make(map[string]Confirmation, len(names))}
 	start := time.Now()
 	workqueue.ParallelizeUntil(ctx, confirmParallelism, len(names), func(i int) {
@@ -205,7 +173,7 @@ func (s *Source) Confirm(ctx context.Context, names []string, maxAge, budget tim
 		if budget > 0 && time.Since(start) > budget {
 			return
 		}
-		results.add(name, s.confirmName(ctx, name, maxAge))
+		results.add(name, t.confirmName(ctx, name, maxAge))
 	})
 	return results.byName
 }
@@ -239,11 +207,11 @@ func (r *confirmResults) giveUpErr() error {
 // ConfirmMany is like Confirm, but checks a large number of Nodes with one consistent list. It falls back to Confirm
 // for each name that the list does not prove absent. If the list fails or exceeds the budget, the fallback covers all
 // names.
-func (s *Source) ConfirmMany(ctx context.Context, names []string, maxAge, budget time.Duration) map[string]Confirmation {
+func (t *Tracker) ConfirmMany(ctx context.Context, names []string, maxAge, budget time.Duration) map[string]Confirmation {
 	results := map[string]Confirmation{}
 	pending := map[string]Confirmation{} // the result for each name if the list shows that it is absent
 	for _, name := range names {
-		result, cached := s.prepareConfirmation(name, maxAge)
+		result, cached := t.prepareConfirmation(name, maxAge)
 		if cached {
 			results[name] = result
 		} else {
@@ -251,15 +219,15 @@ func (s *Source) ConfirmMany(ctx context.Context, names []string, maxAge, budget
 		}
 	}
 
-	// A list of Nodes says nothing about pods, and pays off only for many names. Without a watch, nothing may be confirmed.
-	if !s.followsPods() && len(pending) > maxSingleReads && s.isWatching() {
-		timeout := cmp.Or(budget, s.tracker.client.Timeout())
-		listed := s.listNodes(ctx, timeout)
+	// A list pays off only for many names. Without a watch, nothing may be confirmed.
+	if len(pending) > maxSingleReads && t.isWatching() {
+		timeout := cmp.Or(budget, t.client.Timeout())
+		listed := t.listNodes(ctx, timeout)
 		for name, result := range pending {
 			o := listed.Lookup(name)
 			if o.Err == nil && !o.Exists() {
 				results[name] = result
-				s.informer.confirmations.Add(name, result)
+				t.nodes.confirmations.Add(name, result)
 			}
 		}
 	}
@@ -270,35 +238,35 @@ func (s *Source) ConfirmMany(ctx context.Context, names []string, maxAge, budget
 			unconfirmed = append(unconfirmed, name)
 		}
 	}
-	maps.Copy(results, s.Confirm(ctx, unconfirmed, maxAge, budget))
+	maps.Copy(results, t.Confirm(ctx, unconfirmed, maxAge, budget))
 	return results
 }
 
-// listNodes returns a Source for a new, consistent list of Nodes, independent of the cache. If the list fails, the
-// Source reports the error in every Observation.
-func (s *Source) listNodes(ctx context.Context, timeout time.Duration) *Source {
+// listNodes returns a Tracker for a new, consistent list of Nodes, independent of the cache. If the list fails, the
+// Tracker reports the error in every Observation.
+func (t *Tracker) listNodes(ctx context.Context, timeout time.Duration) *Tracker {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	tracker := NewTracker(s.tracker.client, s.tracker.clock)
+	tracker := NewTracker(t.client, t.clock)
 	tracker.Load(ctx)
-	return tracker.Source(nil)
+	return tracker
 }
 
 // isWatching reports whether the cache is kept current by Run. If it was only populated by Load, nothing can be
 // confirmed.
-func (s *Source) isWatching() bool {
-	s.tracker.mu.RLock()
-	defer s.tracker.mu.RUnlock()
-	return !s.informer.static
+func (t *Tracker) isWatching() bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return !t.nodes.static
 }
 
 // prepareConfirmation must be called before asking the API server whether a name is absent. It returns one of:
 //   - an earlier confirmation and true, if the confirmation is less than maxAge old and the name has shown no sign of
 //     life since;
 //   - a new Confirmation and false. The new Confirmation is valid only after a request finds the name absent.
-func (s *Source) prepareConfirmation(name string, maxAge time.Duration) (result Confirmation, isCached bool) {
-	result = Confirmation{Time: s.tracker.clock.Now(), epoch: s.Lookup(name).Epoch}
-	value, _ := s.informer.confirmations.Get(name)
+func (t *Tracker) prepareConfirmation(name string, maxAge time.Duration) (result Confirmation, isCached bool) {
+	result = Confirmation{Time: t.clock.Now(), epoch: t.Lookup(name).Epoch}
+	value, _ := t.nodes.confirmations.Get(name)
 	cached, ok := value.(Confirmation)
 	if ok && cached.epoch == result.epoch && result.Time.Sub(cached.Time) < maxAge {
 		return cached, true
@@ -309,27 +277,27 @@ func (s *Source) prepareConfirmation(name string, maxAge time.Duration) (result 
 // confirmName asks the API server whether a name and its other forms (see namesToRead) are all absent. It reuses an
 // earlier confirmation that is less than maxAge old. The result has an error if a request fails or one of the forms
 // exists.
-func (s *Source) confirmName(ctx context.Context, name string, maxAge time.Duration) Confirmation {
-	result, cached := s.prepareConfirmation(name, maxAge)
+func (t *Tracker) confirmName(ctx context.Context, name string, maxAge time.Duration) Confirmation {
+	result, cached := t.prepareConfirmation(name, maxAge)
 	if cached {
 		return result
 	}
-	objectNames := s.namesToRead(name)
-	if !s.isWatching() {
+	objectNames := t.namesToRead(name)
+	if !t.isWatching() {
 		return Confirmation{Err: errNotSynced}
 	}
 
 	for _, objectName := range objectNames {
-		exists, err := s.informer.api.exists(ctx, objectName)
+		exists, err := t.nodes.api.exists(ctx, objectName)
 		if exists {
-			s.recordMissedObject(objectName, name)
+			t.recordMissedObject(objectName, name)
 			err = fmt.Errorf("%s is alive, but the watch has not reported it yet", objectName)
 		}
 		if err != nil {
 			return Confirmation{Time: result.Time, Err: err}
 		}
 	}
-	s.informer.confirmations.Add(name, result)
+	t.nodes.confirmations.Add(name, result)
 	return result
 }
 
@@ -338,11 +306,11 @@ func (s *Source) confirmName(ctx context.Context, name string, maxAge time.Durat
 //   - If the name is an alias of a cached Node, the result includes the Node's own name.
 //   - If the name matches no cached Node and is not an IP address, the result includes the short forms of the name. The
 //     node could register under any short form.
-func (s *Source) namesToRead(name string) []string {
-	s.tracker.mu.RLock()
-	defer s.tracker.mu.RUnlock()
+func (t *Tracker) namesToRead(name string) []string {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
 	names := []string{name}
-	node := s.tracker.nodes.index.find(name)
+	node := t.nodes.index.find(name)
 	switch {
 	case node != nil && node.ownName() != name:
 		names = append(names, node.ownName())
@@ -352,14 +320,14 @@ func (s *Source) namesToRead(name string) []string {
 	return names
 }
 
-// recordMissedObject records that a live read found a Node or pod that the watch has not reported yet. The read
+// recordMissedObject records that a live read found a Node that the watch has not reported yet. The read
 // requested objectName in order to confirm the absence of the second name, which is objectName or an alias. The record
 // restarts the grace periods for both names.
 //
 // The record is not marked as live, because nothing would ever mark it as deleted: the watch keys its records by name
 // and UID, but this record's key is only the name.
-func (s *Source) recordMissedObject(objectName, name string) {
-	s.tracker.mu.Lock()
-	defer s.tracker.mu.Unlock()
-	s.informer.index.set(objectName, s.tracker.stampLocked(record{names: []string{objectName, name}}))
+func (t *Tracker) recordMissedObject(objectName, name string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.nodes.index.set(objectName, t.stampLocked(record{names: []string{objectName, name}}))
 }

@@ -1,22 +1,20 @@
-// Package liveness determines whether a name identifies something that is alive: a Node, a selected pod, a gossip
-// member, or an alias of one of them.
+// Package liveness determines whether a name identifies something that is alive: a Node, a gossip member, or an alias of
+// one of them.
 //
-// A Tracker caches Nodes and pods, and remembers recent deletions. Source.Lookup reads that cache, and Source.Confirm
+// A Tracker caches Nodes, and remembers recent deletions. Tracker.Lookup reads that cache, and Tracker.Confirm
 // double-checks it against the API server before a removal.
 package liveness
 
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/utils/clock"
+	"k8s.io/utils/lru"
 
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -28,22 +26,21 @@ const (
 	maxWatchDowntime = time.Minute
 )
 
-// Tracker tracks Nodes, gossip members, and the pods that targets select. It is safe for concurrent use.
+// Tracker tracks Nodes and gossip members. It is safe for concurrent use.
 type Tracker struct {
 	clock   clock.PassiveClock
 	client  *kube.Client
 	changed chan struct{}
 	nodes   *informer
-	pods    map[status.PodSelector]*informer
 
-	// mu guards the following fields and the state of all informers.
+	// mu guards the following fields and the state of the informer.
 	mu      sync.RWMutex
 	members *index
 	epoch   uint64 // incremented by every event
 }
 
-// NewTracker returns a Tracker for the given targets. Call Run or Load to populate it. A nil clk means the real clock.
-func NewTracker(client *kube.Client, clk clock.PassiveClock, targets ...status.Target) *Tracker {
+// NewTracker returns a Tracker. Call Run or Load to populate it. A nil clk means the real clock.
+func NewTracker(client *kube.Client, clk clock.PassiveClock) *Tracker {
 	if clk == nil {
 		clk = clock.RealClock{}
 	}
@@ -52,24 +49,16 @@ func NewTracker(client *kube.Client, clk clock.PassiveClock, targets ...status.T
 		client:  client,
 		changed: make(chan struct{}, 1),
 		members: newIndex(),
-		pods:    map[status.PodSelector]*informer{},
 	}
-	t.nodes = newInformer(t, nodeAPI{client: client})
-	for _, target := range targets {
-		if selector := target.LivenessSource; selector != nil {
-			t.pods[*selector] = newInformer(t, podAPI{client, *selector})
-		}
-	}
+	t.nodes = &informer{tracker: t, api: nodeAPI{client: client}, index: newIndex(), confirmations: lru.New(confirmationCacheSize)}
 	return t
 }
 
-// Run watches Nodes and pods until ctx is done, and periodically forgets old deletions.
+// Run watches Nodes until ctx is done, and periodically forgets old deletions.
 func (t *Tracker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for _, inf := range t.informers() {
-		wg.Go(func() { inf.run(ctx) })
-	}
+	wg.Go(func() { t.nodes.run(ctx) })
 	for {
 		if err := kube.Sleep(ctx, pruneInterval); err != nil {
 			return
@@ -78,33 +67,24 @@ func (t *Tracker) Run(ctx context.Context) {
 	}
 }
 
-// pruneDeletions forgets the Nodes, pods and agents that have been gone for longer than the retention period.
+// pruneDeletions forgets the Nodes and agents that have been gone for longer than the retention period.
 func (t *Tracker) pruneDeletions() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	cutoff := t.clock.Now().Add(-retention)
 	t.members.prune(cutoff)
-	for _, inf := range t.informers() {
-		inf.index.prune(cutoff)
-	}
+	t.nodes.index.prune(cutoff)
 }
 
-// Load lists Nodes and pods once, which needs no permission to watch. That is enough for a plan, but Confirm fails
-// without Run. Errors are reported by Source.Lookup and Source.WaitForSync.
+// Load lists Nodes once, which needs no permission to watch. That is enough for a plan, but Confirm fails
+// without Run. Errors are reported by Tracker.Lookup and Tracker.WaitForSync.
 func (t *Tracker) Load(ctx context.Context) { t.LoadAndVisit(ctx, nil) }
 
 // LoadAndVisit is like Load, but also calls visit with the metadata of each Node. visit may be nil. The Tracker keeps
 // little more than the names, so a caller that needs labels or timestamps would otherwise have to list the Nodes again.
 // If WatchErr returns an error afterward, visit may have missed Nodes.
 func (t *Tracker) LoadAndVisit(ctx context.Context, visit func(*metav1.PartialObjectMetadata)) {
-	for _, inf := range t.pods {
-		inf.load(ctx, inf.api)
-	}
 	t.nodes.load(ctx, nodeAPI{client: t.client, visit: visit})
-}
-
-func (t *Tracker) informers() []*informer {
-	return append(slices.Collect(maps.Values(t.pods)), t.nodes)
 }
 
 // Changed returns a channel that receives a value when entries may have become stale. Notifications are coalesced, and
@@ -160,18 +140,4 @@ func (t *Tracker) WatchErr() error {
 		return fmt.Errorf("watch nodes: %w", errNotSynced)
 	}
 	return nil
-}
-
-// Source returns the Source that decides whether the entries of a target are alive. selector is the target's
-// LivenessSource. If it is nil, an entry lives as long as its Node. Otherwise, an entry lives as long as a selected pod
-// is on its node. Source returns nil if no target passed to NewTracker has that selector.
-func (t *Tracker) Source(selector *status.PodSelector) *Source {
-	if selector == nil {
-		return &Source{tracker: t, informer: t.nodes}
-	}
-	inf, ok := t.pods[*selector]
-	if !ok {
-		return nil
-	}
-	return &Source{tracker: t, informer: inf}
 }

@@ -278,9 +278,8 @@ func (s *search) discoverLocations(ctx context.Context, resource kube.APIResourc
 		s.addNotChecked(resource.Kind, errors.New("finalizers that may hold a truncated or hashed node name"))
 	}
 
-	nodeSource := s.Tracker.Source(nil) // without a pod selector, the source tracks Nodes
 	for i := range found.Locations {
-		found.Locations[i].ExcludeAliases(nodeSource)
+		found.Locations[i].ExcludeAliases(s.Tracker)
 	}
 	return found.Locations
 }

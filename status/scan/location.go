@@ -91,7 +91,7 @@ func (l *Location) excludeEvaluated() {
 
 // ExcludeAliases removes the names that may identify an existing Node from l.Stale, and counts them as existing. Such
 // aliases include the Node's hostname label, its truncated name and IP addresses.
-func (l *Location) ExcludeAliases(nodes *liveness.Source) {
+func (l *Location) ExcludeAliases(nodes *liveness.Tracker) {
 	stale := l.Stale[:0]
 	for _, name := range l.Stale {
 		observation := nodes.Lookup(name)

@@ -16,7 +16,7 @@ import (
 )
 
 // notStaleReasons holds the reasons for keeping an entry that is live, or is not known to belong to a node.
-var notStaleReasons = sets.New(verdict.NodeExists, verdict.PodExists, verdict.NoNodeName, verdict.UnknownName, verdict.NotNodeLease)
+var notStaleReasons = sets.New(verdict.NodeExists, verdict.NoNodeName, verdict.UnknownName, verdict.NotNodeLease)
 
 // IsBlocked reports whether an entry or object is kept although its node is gone, for example because of a finalizer.
 // An entry is not blocked if it is kept because its node or pod exists, or because it belongs to no known node.
@@ -54,22 +54,18 @@ func (s *search) summarizeReport(target status.Target, resource kube.APIResource
 		ReportOnly: report.Mode == status.Report,
 		HasStatus:  resource.HasStatus,
 	}
-	source := s.Tracker.Source(target.LivenessSource)
 	staleObjects := sets.New[string]()
 	entriesInStaleObjects := 0
 	for _, resourceReport := range report.Resources {
 		objectName := qualifiedName(resourceReport.Namespace, resourceReport.Name)
 		for _, item := range resourceReport.Findings {
-			state := classifyEntry(&item, &target, source)
+			state := classifyEntry(&item, &target, s.Tracker)
 			summary.countEntry(state, objectName, &item)
 			if state != entryStale && state != entryBlocked {
 				continue
 			}
 			staleObjects.Insert(objectName)
-			// An entry that follows pods can be stale although its Node exists.
-			if _, exists := s.nodes[item.Key]; !exists {
-				deletedNodes.Insert(item.Key)
-			}
+			deletedNodes.Insert(item.Key)
 		}
 		if staleObjects.Has(objectName) {
 			entriesInStaleObjects += len(resourceReport.Findings)
@@ -95,8 +91,8 @@ const (
 )
 
 // classifyEntry returns the state of an entry or object, given the verdict that a sweep reached for it. For a blocked
-// entry, classifyEntry asks the target's liveness source whether the name is known to be a node name.
-func classifyEntry(item *verdict.Finding, target *status.Target, source *liveness.Source) entryState {
+// entry, classifyEntry asks the tracker whether the name is known to be a node name.
+func classifyEntry(item *verdict.Finding, target *status.Target, tracker *liveness.Tracker) entryState {
 	switch {
 	case item.Reason == verdict.UnknownName:
 		return entryUnverified
@@ -106,7 +102,7 @@ func classifyEntry(item *verdict.Finding, target *status.Target, source *livenes
 		return entryNotStale
 	}
 
-	observation := source.Lookup(item.Key)
+	observation := tracker.Lookup(item.Key)
 	if observation.Err != nil {
 		return entryNotStale // the cache is not current, so the entry may be live
 	}

@@ -92,7 +92,7 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 //   - the node may have returned.
 func (r *run) timeLeftToWrite(it *status.Item, confirmedAt time.Time) time.Duration {
 	timeLeft := deadline.Of(writeWindow) - r.now().Sub(confirmedAt)
-	observation := r.source.Lookup(it.Node)
+	observation := r.tracker.Lookup(it.Node)
 	if timeLeft < minWriteTime || observation.Err != nil {
 		return 0
 	}

@@ -34,8 +34,6 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 		return keep(verdict.NodeExists, "the Node exists")
 	case o.Node != "":
 		return keep(verdict.NodeExists, "the name is an alias of the Node "+o.Node)
-	case o.Pod != "":
-		return keep(verdict.PodExists, "a pod of "+target.LivenessSource.LabelSelector+" is on the node or has this name")
 	case !isValidNodeName(item.Node):
 		return keep(verdict.UnknownName, "not a valid Node name")
 	case item.Protection.Verdict != "":
@@ -56,8 +54,6 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	case !o.Known && !target.Trusted:
 		return keep(verdict.UnknownName,
 			"never seen as a Node; if all names here are node names, set trusted: true or pass --trusted")
-	case target.LivenessSource != nil:
-		return verdict.Remove.Because(verdict.PodNotFound, "no pod of "+target.LivenessSource.LabelSelector+" is on the node")
 	}
 	return verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
 }

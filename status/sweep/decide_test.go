@@ -19,7 +19,6 @@ func TestClassify(t *testing.T) {
 	var (
 		trusted   = status.Target{Trusted: true, GracePeriod: time.Minute}
 		untrusted = status.Target{}
-		pods      = status.Target{Trusted: true, LivenessSource: &status.PodSelector{}}
 		plain     = status.Item{Node: "n1"}
 		truncated = status.Item{Node: "n1", Truncated: true}
 		protected = status.Item{Node: "n1", Protection: verdict.Keep.Because(verdict.KeptByAnnotation, "annotated")}
@@ -28,7 +27,7 @@ func TestClassify(t *testing.T) {
 	tests := map[string]struct {
 		target      status.Target
 		item        status.Item
-		observation liveness.Observation // the zero value means that no Node, pod or agent has the name
+		observation liveness.Observation // the zero value means that no Node or agent has the name
 		wantVerdict verdict.Verdict
 		wantReason  verdict.Reason
 	}{
@@ -51,19 +50,6 @@ func TestClassify(t *testing.T) {
 			observation: liveness.Observation{Node: "n1.example"},
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.NodeExists,
-		},
-		"deleted pod": {
-			target:      pods,
-			item:        plain,
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.PodNotFound,
-		},
-		"existing pod": {
-			target:      pods,
-			item:        plain,
-			observation: liveness.Observation{Pod: "p"},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.PodExists,
 		},
 		// A member is a running agent. Here, its Node was deleted just now.
 		"member": {
@@ -196,7 +182,7 @@ func TestClassify(t *testing.T) {
 	}
 }
 
-// TestClassifyMatchesModel verifies, for every combination of ten inputs, that classify removes an item exactly when its
+// TestClassifyMatchesModel verifies, for every combination of nine inputs, that classify removes an item exactly when its
 // name is a node name, the node is absent, and the item is not protected.
 func TestClassifyMatchesModel(t *testing.T) {
 	type input struct {
@@ -214,12 +200,11 @@ func TestClassifyMatchesModel(t *testing.T) {
 		func(in *input) { in.observation.Member = true },
 		func(in *input) { in.observation.AmbiguousIP = true },
 		func(in *input) { in.observation.Node = "n1" },
-		func(in *input) { in.observation.Pod = "p" },
 		func(in *input) { in.observation.Err = errors.New("watch failed") },
 	}
 	// Each bit of subset selects one variation.
 	for subset := range 1 << len(variations) {
-		in := input{target: status.Target{LivenessSource: &status.PodSelector{}}, item: status.Item{Node: "n1"}}
+		in := input{item: status.Item{Node: "n1"}}
 		for i, vary := range variations {
 			if subset&(1<<i) != 0 {
 				vary(&in)
@@ -230,7 +215,7 @@ func TestClassifyMatchesModel(t *testing.T) {
 		// The model. A trusted target takes any valid, complete name for a node name, even if no such Node was ever seen.
 		isTrustedName := in.target.Trusted && !in.item.Truncated
 		isNodeName := in.item.Node == "n1" && !o.AmbiguousIP && (o.Known || isTrustedName)
-		isAbsent := o.Node == "" && o.Pod == "" && !o.Member && o.Err == nil
+		isAbsent := o.Node == "" && !o.Member && o.Err == nil
 		wantRemoval := isNodeName && isAbsent && in.item.Protection.Verdict == ""
 
 		got := classify(&in.target, &in.item, o, startTime)

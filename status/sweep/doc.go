@@ -15,6 +15,4 @@
 //   - A live read returned NotFound at the start of the period, and again at most 6s before the write completes.
 //     For a large approved Plan, that read can be a consistent list of Nodes instead.
 //   - Its undo record has been written, and the preconditions of the write hold.
-//
-// If a target sets LivenessSource, the selected pods take the place of Nodes and members.
 package sweep

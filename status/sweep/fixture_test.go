@@ -268,7 +268,7 @@ func (f *fixture) newClient() *kube.Client {
 func (f *fixture) restart() {
 	f.stop()
 	client := f.newClient()
-	tracker := liveness.NewTracker(client, f.clock, f.target)
+	tracker := liveness.NewTracker(client, f.clock)
 
 	ctx, cancel := context.WithCancel(f.Context())
 	var wg sync.WaitGroup
@@ -280,7 +280,7 @@ func (f *fixture) restart() {
 
 	f.tracker = tracker
 	f.reconciler = must(NewReconciler(client, tracker, f.target, f.opts))
-	_ = f.reconciler.source.WaitForSync(ctx) // failures appear in reports
+	_ = f.reconciler.tracker.WaitForSync(ctx) // failures appear in reports
 }
 
 // sweep reconciles every key once. It calls start first if that has not happened yet.
@@ -347,9 +347,9 @@ func (f *fixture) awaitEvent(write func()) {
 		write()
 		return
 	}
-	epoch := f.reconciler.source.Epoch()
+	epoch := f.reconciler.tracker.Epoch()
 	write()
-	f.waitFor("a watch event", func() bool { return f.reconciler.source.Epoch() > epoch })
+	f.waitFor("a watch event", func() bool { return f.reconciler.tracker.Epoch() > epoch })
 }
 
 // createNodes creates Nodes, and waits until the Tracker has seen each of them.

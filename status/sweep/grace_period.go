@@ -106,7 +106,7 @@ func (r *run) hasActiveHold(it *item, now time.Time) bool {
 	// continues any hold of its node, unless the target has no maxStale limit. An item is inherited if it was already
 	// stale when this Reconciler first read the key.
 	mayInheritHold := it.candidate.inherited && r.target.MaxStale < unlimitedMaxStale
-	return mayInheritHold && r.opts.History.isHeld(&r.target, it.Node, now)
+	return mayInheritHold && r.opts.History.isHeld(it.Node, now)
 }
 
 // updateHoldEnd starts or continues the maxStale hold of an item, and records the hold in the History. The hold counts
@@ -120,7 +120,7 @@ func (r *run) updateHoldEnd(it *item, now time.Time) {
 			start = previousStart
 		}
 	}
-	earliestStart := r.opts.History.recordHold(&r.target, it.Node, start, now)
+	earliestStart := r.opts.History.recordHold(it.Node, start, now)
 	it.candidate.holdEnd = earliestStart.Add(HoldDuration)
 }
 
@@ -149,10 +149,10 @@ func (r *run) confirmAbsence(
 ) ([]*item, map[string]liveness.Confirmation) {
 	// Nodes that failed before come last, so that they cannot starve the others.
 	sortByLastFailure(items)
-	confirmNodes := r.source.Confirm
+	confirmNodes := r.tracker.Confirm
 	if r.onlyApproved {
 		// ConfirmMany may list all Nodes, which pays off only for the large batches of a plan.
-		confirmNodes = r.source.ConfirmMany
+		confirmNodes = r.tracker.ConfirmMany
 	}
 	results := confirmNodes(ctx, uniqueNodes(items), maxAge, budget)
 

@@ -34,23 +34,7 @@ const (
 // they need no coordination. The zero value is ready to use, and is safe for concurrent use.
 type History struct {
 	mu      sync.Mutex
-	records map[historyKey]v1alpha1.PendingNode
-}
-
-// historyKey identifies a record. target is empty for the record that all targets without a LivenessSource share.
-type historyKey struct{ target, node string }
-
-// newRecord returns an empty record for a node. Targets that follow Nodes share one record for each node. A target with
-// a LivenessSource gets a separate record, because that target's items become stale when pods are deleted.
-func newRecord(target *status.Target, node string) v1alpha1.PendingNode {
-	if target.LivenessSource != nil {
-		return v1alpha1.PendingNode{Name: node, Target: target.Name}
-	}
-	return v1alpha1.PendingNode{Name: node}
-}
-
-func keyOf(record v1alpha1.PendingNode) historyKey {
-	return historyKey{target: record.Target, node: record.Name}
+	records map[string]v1alpha1.PendingNode
 }
 
 // timestamp truncates t to the precision of the API, so that records compare equal after a round trip.
@@ -61,13 +45,11 @@ func timestamp(t time.Time) metav1.Time { return metav1.NewTime(t.UTC().Truncate
 //   - A name that is now absent once belonged to a Node.
 //   - The node has existed since its maxStale hold started.
 func (h *History) observe(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) bool {
-	update := newRecord(target, item.Node)
+	update := v1alpha1.PendingNode{Name: item.Node}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	current := h.records[keyOf(update)]
-	// A target with a LivenessSource has its own record, but also learns known names from the shared record.
-	shared := h.records[historyKey{node: item.Node}]
-	known := o.Known || current.Known || shared.Known
+	current := h.records[update.Name]
+	known := o.Known || current.Known
 
 	// A trusted target assumes that every name is a node name, unless the name may be truncated.
 	needsKnownName := !target.Trusted || item.Truncated
@@ -111,25 +93,24 @@ func (h *History) AddKnown(names []string, now time.Time) {
 // recordHold records the start of a node's maxStale hold, and returns the start that applies:
 //   - If the History already has an older hold that is still valid, the older start applies.
 //   - Otherwise, the given start applies, or the time when the node was last seen if that is later.
-func (h *History) recordHold(target *status.Target, node string, start, now time.Time) time.Time {
-	update := newRecord(target, node)
+func (h *History) recordHold(node string, start, now time.Time) time.Time {
+	update := v1alpha1.PendingNode{Name: node}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
 	// Timestamps have a precision of one second. Rounding up ensures that a hold is never shorter than HoldDuration.
 	roundedUp := start.Add(time.Second - time.Nanosecond).Truncate(time.Second)
-	lastSeen := h.records[keyOf(update)].LastSeenTime.Time
+	lastSeen := h.records[update.Name].LastSeenTime.Time
 	update.HoldStartTime = timestamp(latest(roundedUp, lastSeen))
 	record := h.updateLocked(update, now)
 	return record.HoldStartTime.Time
 }
 
 // isHeld reports whether a node has a maxStale hold that has not expired.
-func (h *History) isHeld(target *status.Target, node string, now time.Time) bool {
-	key := keyOf(newRecord(target, node))
+func (h *History) isHeld(node string, now time.Time) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	holdStart := h.records[key].HoldStartTime
+	holdStart := h.records[node].HoldStartTime
 	return !holdStart.IsZero() && now.Sub(holdStart.Time) < HoldDuration
 }
 
@@ -137,7 +118,7 @@ func (h *History) isHeld(target *status.Target, node string, now time.Time) bool
 // LastUpdateTime if the record has changed. It also renews LastUpdateTime every historyRenewal, so that a record in use
 // does not expire. The caller must hold h.mu.
 func (h *History) updateLocked(update v1alpha1.PendingNode, now time.Time) v1alpha1.PendingNode {
-	current := h.records[keyOf(update)]
+	current := h.records[update.Name]
 	record := mergeRecords(update, current)
 	if record != current || now.Sub(record.LastUpdateTime.Time) >= historyRenewal {
 		record.LastUpdateTime = timestamp(now)
@@ -149,9 +130,9 @@ func (h *History) updateLocked(update v1alpha1.PendingNode, now time.Time) v1alp
 // storeLocked saves a record, unless it is new and the History is full. The caller must hold h.mu.
 func (h *History) storeLocked(record v1alpha1.PendingNode) {
 	if h.records == nil {
-		h.records = map[historyKey]v1alpha1.PendingNode{}
+		h.records = map[string]v1alpha1.PendingNode{}
 	}
-	key := keyOf(record)
+	key := record.Name
 	_, exists := h.records[key]
 	if exists || len(h.records) < maxHistoryRecords {
 		h.records[key] = record
@@ -166,13 +147,13 @@ func (h *History) storeLocked(record v1alpha1.PendingNode) {
 func (h *History) Merge(persisted []v1alpha1.PendingNode, now time.Time) (records []v1alpha1.PendingNode, learned bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	maps.DeleteFunc(h.records, func(_ historyKey, record v1alpha1.PendingNode) bool { return isExpired(record, now) })
+	maps.DeleteFunc(h.records, func(_ string, record v1alpha1.PendingNode) bool { return isExpired(record, now) })
 
 	for _, record := range persisted {
 		if isExpired(record, now) || hasFutureTime(record, now) {
 			continue
 		}
-		key := keyOf(record)
+		key := record.Name
 		before := h.records[key]
 		h.storeLocked(mergeRecords(record, before))
 		after := h.records[key]
@@ -203,7 +184,6 @@ func compareByPriority(a, b v1alpha1.PendingNode) int {
 		b.HoldStartTime.Compare(a.HoldStartTime.Time),
 		b.LastUpdateTime.Compare(a.LastUpdateTime.Time),
 		strings.Compare(a.Name, b.Name),
-		strings.Compare(a.Target, b.Target),
 	)
 }
 
@@ -211,7 +191,7 @@ func compareByPriority(a, b v1alpha1.PendingNode) int {
 func truncateRecords(records []v1alpha1.PendingNode) []v1alpha1.PendingNode {
 	size := 0
 	for i, record := range records {
-		size += recordOverhead + len(record.Name) + len(record.Target)
+		size += recordOverhead + len(record.Name)
 		if size > maxHistoryBytes {
 			return records[:i]
 		}
@@ -226,7 +206,6 @@ func truncateRecords(records []v1alpha1.PendingNode) []v1alpha1.PendingNode {
 func mergeRecords(a, b v1alpha1.PendingNode) v1alpha1.PendingNode {
 	merged := v1alpha1.PendingNode{
 		Name:           a.Name,
-		Target:         a.Target,
 		Known:          a.Known || b.Known,
 		LastSeenTime:   timestamp(latest(a.LastSeenTime.Time, b.LastSeenTime.Time)),
 		LastUpdateTime: timestamp(latest(a.LastUpdateTime.Time, b.LastUpdateTime.Time)),

@@ -164,13 +164,11 @@ func randomRecords(rng *rand.Rand) []v1alpha1.PendingNode {
 		age := time.Duration(rng.IntN(8)) * 30 * time.Minute
 		return metav1.NewTime(startTime.Add(-age))
 	}
-	targets := []string{"", "", "pods"} // two thirds are shared records, which have no target
 
 	var records []v1alpha1.PendingNode
 	for _, name := range numbered("n%d", rng.IntN(4)) {
 		records = append(records, v1alpha1.PendingNode{
 			Name:           name,
-			Target:         targets[rng.IntN(len(targets))],
 			Known:          rng.IntN(2) == 0,
 			HoldStartTime:  randomTime(),
 			LastSeenTime:   randomTime(),

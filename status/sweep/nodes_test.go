@@ -414,7 +414,7 @@ func TestResumedWatchKeepsGracePeriod(t *testing.T) {
 	f.server.DeleteNode(t, "flapping")
 	f.repairWatch()
 	f.waitFor("the missed events", func() bool {
-		observation := f.reconciler.source.Lookup("flapping")
+		observation := f.reconciler.tracker.Lookup("flapping")
 		return !observation.LastSeen.IsZero()
 	})
 	f.expectFindings(f.sweep(),

@@ -22,7 +22,7 @@ func (f *fixture) newPlan() *Plan {
 	f.Helper()
 	f.target.GracePeriod = 20 * time.Millisecond
 	client := f.newClient()
-	f.tracker = liveness.NewTracker(client, nil, f.target)
+	f.tracker = liveness.NewTracker(client, nil)
 	f.reconciler = must(NewReconciler(client, f.tracker, f.target, Options{})) // only awaitEvent uses it
 	var wg sync.WaitGroup
 	wg.Go(func() { f.tracker.Run(f.Context()) })

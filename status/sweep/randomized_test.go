@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -24,8 +23,6 @@ const (
 // simulator makes random changes to the cluster, both between sweeps and between the requests of a sweep.
 type simulator struct {
 	*fixture
-	// setAlive creates or deletes whatever keeps the items of a node: its Node, or a pod. It is called with mu held.
-	setAlive func(node string, alive bool)
 
 	mu        sync.Mutex // guards the following fields
 	rng       *rand.Rand
@@ -36,7 +33,7 @@ type simulator struct {
 	lastWrite map[string]time.Time // when each item was last written
 }
 
-// newSimulator returns a simulator whose random choices are determined by seed. The caller must set setAlive.
+// newSimulator returns a simulator whose random choices are determined by seed.
 func newSimulator(f *fixture, seed uint64) *simulator {
 	return &simulator{
 		fixture:   f,
@@ -61,7 +58,11 @@ func (s *simulator) mutateWithProbability(probability float64) {
 	if s.rng.IntN(2) == 0 {
 		s.alive[node] = !s.alive[node]
 		s.lastAlive[node] = s.clock.Now()
-		s.setAlive(node, s.alive[node])
+		if s.alive[node] {
+			s.createNodes(node)
+		} else {
+			s.deleteNodes(node)
+		}
 	} else {
 		s.writeItemLocked(node)
 	}
@@ -153,44 +154,12 @@ func TestRandomizedObjects(t *testing.T) {
 			s.target.Objects.NodeName = byLabel
 			// Seed 0 always lists all objects. Seed 1 also exercises lists by node name.
 			s.opts.FullListInterval = time.Duration(seed) * 5 * time.Minute
-			s.setAlive = func(node string, alive bool) {
-				if alive {
-					s.createNodes(node)
-				} else {
-					s.deleteNodes(node)
-				}
-			}
 			s.run()
 		})
 	}
 }
 
-// TestRandomizedPods runs the simulator against a target of entries that follows pods. A node becomes alive through a new
-// pod, which may remain unscheduled, and stops being alive when that pod fails or is deleted.
-func TestRandomizedPods(t *testing.T) {
-	s := newSimulator(newFixture(t, liveNodes(1), `{nodes: {live-0: 1}}`), 0)
-	s.followPods()
-	podByNode := map[string]string{}
-	startPod := func(node string) {
-		podByNode[node] = fmt.Sprint("pod-", s.serial)
-		s.createPod(podByNode[node], daemonSetAffinity(node))
-		if s.rng.IntN(2) == 0 {
-			s.bindPod(podByNode[node], node)
-		}
-	}
-	stopPod := func(node string) {
-		if s.rng.IntN(2) == 0 {
-			s.setPodPhase(podByNode[node], corev1.PodFailed)
-		} else {
-			s.deletePod(podByNode[node])
-		}
-	}
-	s.setAlive = func(node string, alive bool) {
-		if alive {
-			startPod(node)
-		} else {
-			stopPod(node)
-		}
-	}
-	s.run()
+// TestRandomizedEntries runs the simulator against a target of entries.
+func TestRandomizedEntries(t *testing.T) {
+	newSimulator(newFixture(t, liveNodes(1), `{nodes: {live-0: 1}}`), 0).run()
 }

@@ -69,7 +69,7 @@ type fullList struct {
 // read reads and classifies the items of the run's key, and stores them in r.snapshot. If the previous reconcile left a
 // backlog of objects, the backlog becomes the snapshot, and no request is sent.
 func (r *run) read(ctx context.Context) error {
-	syncErr := r.source.WaitForSync(ctx)
+	syncErr := r.tracker.WaitForSync(ctx)
 	if r.state.backlog != nil {
 		r.snapshot = r.state.backlog
 		r.state.backlog = nil
@@ -77,7 +77,7 @@ func (r *run) read(ctx context.Context) error {
 	}
 
 	snap := &snapshot{time: r.now(), omitted: map[verdict.Decision]int{}}
-	list := &fullList{time: snap.time, epoch: r.source.Epoch(), absent: sets.New[string]()}
+	list := &fullList{time: snap.time, epoch: r.tracker.Epoch(), absent: sets.New[string]()}
 	allowsPartialReads := r.target.Objects != nil // entries share one resource, which is always read in full
 	shouldRetain := r.newRetentionFilter()
 	info, err := r.store.Read(ctx, r.key, r.nodesToRead(), func(stored *status.Item) {
@@ -159,7 +159,7 @@ func (r *run) newRetentionFilter() func(*item) bool {
 // sends no requests.
 func (r *run) evaluate(it *item) {
 	now := r.now()
-	it.observation = r.source.Lookup(it.Node)
+	it.observation = r.tracker.Lookup(it.Node)
 	it.observation.Known = r.opts.History.observe(&r.target, it.Item, it.observation, now)
 	it.decision = classify(&r.target, it.Item, it.observation, now)
 }
@@ -293,7 +293,7 @@ func (r *run) nodesToRead() sets.Set[string] {
 	if list == nil || r.now().Sub(list.time) >= r.opts.FullListInterval {
 		return nil
 	}
-	deleted, complete := r.source.DeletedSince(list.epoch)
+	deleted, complete := r.tracker.DeletedSince(list.epoch)
 	if !complete {
 		return nil
 	}
@@ -308,10 +308,6 @@ func (r *run) countUnreadItems() {
 	// Protected objects appear in the report as kept, but do not count toward maxStale.
 	snap.live += max(0, unread-list.protected)
 
-	reason := verdict.NodeExists
-	if r.target.LivenessSource != nil {
-		reason = verdict.PodExists
-	}
-	snap.omit(verdict.Decision{Verdict: verdict.Keep, Reason: reason}, unread)
+	snap.omit(verdict.Decision{Verdict: verdict.Keep, Reason: verdict.NodeExists}, unread)
 	snap.omit(verdict.Decision{Verdict: verdict.Keep, Reason: verdict.NoNodeName}, list.unnamed)
 }

@@ -65,10 +65,10 @@ type Options struct {
 
 // Reconciler removes the stale items of one target. Different keys can be reconciled concurrently.
 type Reconciler struct {
-	target status.Target
-	opts   Options
-	store  Store
-	source *liveness.Source
+	target  status.Target
+	opts    Options
+	store   Store
+	tracker *liveness.Tracker
 	// removals maps an itemKey to its removalCount, in order to detect items that are recreated after their removal.
 	removals *lru.Cache
 	// retained is the number of stale items that all keys together track in memory. See maxItemsPerTarget.
@@ -92,15 +92,10 @@ type keyState struct {
 	fullList   *fullList             // nil if the next read must list all objects
 }
 
-// NewReconciler returns a Reconciler, or an error if the target is invalid. The tracker must have been created with
-// the same target.
+// NewReconciler returns a Reconciler, or an error if the target is invalid.
 func NewReconciler(client *kube.Client, tracker *liveness.Tracker, target status.Target, opts Options) (*Reconciler, error) {
 	if err := target.Complete(); err != nil {
 		return nil, err
-	}
-	source := tracker.Source(target.LivenessSource)
-	if source == nil {
-		return nil, fmt.Errorf("the tracker does not watch the pods of target %q", target.Name)
 	}
 	if opts.Clock == nil {
 		opts.Clock = clock.RealClock{}
@@ -112,7 +107,7 @@ func NewReconciler(client *kube.Client, tracker *liveness.Tracker, target status
 		target:   target,
 		opts:     opts,
 		store:    newStore(client, target, opts.Undo, opts.Clock),
-		source:   source,
+		tracker:  tracker,
 		removals: lru.New(maxItemsPerTarget),
 		states:   map[types.NamespacedName]*keyState{},
 	}, nil

@@ -35,18 +35,6 @@ func TestTargetDefaults(t *testing.T) {
 	expectEqual(t, "MaxRemovals", got.MaxRemovals, 50)
 }
 
-func TestTrackerMustWatchPodsOfTarget(t *testing.T) {
-	target := status.Target{
-		Resource:       widgets.GVR(),
-		Paths:          entryPaths("status.nodes"),
-		LivenessSource: &status.PodSelector{LabelSelector: "app=writer"},
-	}
-	trackerWithoutTargets := liveness.NewTracker(nil, nil)
-	if _, err := NewReconciler(nil, trackerWithoutTargets, target, Options{}); err == nil {
-		t.Error("NewReconciler accepted a Tracker that does not watch the target's pods")
-	}
-}
-
 // TestInvalidTargets verifies that both NewReconciler and ClearNodes reject an invalid target.
 func TestInvalidTargets(t *testing.T) {
 	gvr := widgets.GVR()
@@ -63,11 +51,10 @@ func TestInvalidTargets(t *testing.T) {
 		"no node name":          {Resource: gvr, Objects: &status.Objects{}},
 		"unsupported field":     {Resource: gvr, Objects: byGeneration},
 		"objects with names":    {Resource: gvr, Objects: byName, Names: []string{"a"}},
-		"empty pod selector":    {Resource: gvr, Paths: paths, LivenessSource: &status.PodSelector{}},
 		"negative grace period": {Resource: gvr, Paths: paths, GracePeriod: -1},
 		"negative batch size":   {Resource: gvr, Paths: paths, MaxRemovals: -1},
 	} {
-		if _, err := NewReconciler(nil, liveness.NewTracker(nil, nil, target), target, Options{}); err == nil {
+		if _, err := NewReconciler(nil, liveness.NewTracker(nil, nil), target, Options{}); err == nil {
 			t.Errorf("%s: NewReconciler succeeded", name)
 		}
 		if _, err := ClearNodes(t.Context(), nil, target, ClearOptions{}, "node"); err == nil {
@@ -114,7 +101,7 @@ func TestPlanWithoutWatchPermission(t *testing.T) {
 
 		// A Tracker that lists the Nodes once is enough for a plan.
 		client := f.newClient()
-		tracker := liveness.NewTracker(client, f.clock, f.target)
+		tracker := liveness.NewTracker(client, f.clock)
 		tracker.Load(f.Context())
 		f.reconciler = must(NewReconciler(client, tracker, f.target, f.opts))
 		plan := Result{Report: f.reconciler.Plan(f.Context())}

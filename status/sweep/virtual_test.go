@@ -76,7 +76,7 @@ func newVirtualCluster(t *testing.T, kind string, nodes, items []string) *virtua
 	config := &rest.Config{Host: "http://api", Transport: c, RateLimiter: flowcontrol.NewFakeAlwaysRateLimiter()}
 	c.client = must(kube.NewClient(config, "unstale-test"))
 	c.start = func() {
-		c.tracker = liveness.NewTracker(c.client, nil, c.target)
+		c.tracker = liveness.NewTracker(c.client, nil)
 		c.reconciler = must(NewReconciler(c.client, c.tracker, c.target, c.opts))
 		go c.tracker.Run(t.Context())
 		synctest.Wait()

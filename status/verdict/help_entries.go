@@ -3,7 +3,7 @@ package verdict
 // entryHelp follows the order of the rules in packages sweep and objects.
 var entryHelp = HelpSection{
 	Title:       "Entries and objects",
-	Description: "An entry is the data of one node inside a shared resource, such as a key in a status field. An object is an API object that belongs to one node. A target is the part of your configuration that selects them.\n\nunstale checks each entry or object against the following rules in order, and the first rule that matches determines the verdict. If a target sets `livenessSource`, unstale checks the selected pods instead of Nodes and agents.\n\n`UnknownName` appears twice. The first rule applies to a name that is not a valid Node name. The second applies to a valid name that unstale cannot attribute to a deleted Node, such as a name that it has never observed as a Node in a target that is not trusted.\n\nThe output of `unstale sweep` shows `Removed` for a completed removal, and `Skipped` for an entry or object with the reason `NotApproved`.",
+	Description: "An entry is the data of one node inside a shared resource, such as a key in a status field. An object is an API object that belongs to one node. A target is the part of your configuration that selects them.\n\nunstale checks each entry or object against the following rules in order, and the first rule that matches determines the verdict.\n\n`UnknownName` appears twice. The first rule applies to a name that is not a valid Node name. The second applies to a valid name that unstale cannot attribute to a deleted Node, such as a name that it has never observed as a Node in a target that is not trusted.\n\nThe output of `unstale sweep` shows `Removed` for a completed removal, and `Skipped` for an entry or object with the reason `NotApproved`.",
 	Items: []Help{
 		{
 			Name: "NoNodeName", Verdict: "Keep",
@@ -13,10 +13,6 @@ var entryHelp = HelpSection{
 		{
 			Name: "NodeExists", Verdict: "Keep",
 			Meaning: "A Node with this name exists, or the name is an alias of an existing Node, such as its fully qualified name or its hostname label.",
-		},
-		{
-			Name: "PodExists", Verdict: "Keep",
-			Meaning: "A pod that matches the target's `livenessSource` is on the node or is waiting to be scheduled to it. This reason also applies if the entry is named after a matching pod.",
 		},
 		{
 			Name: "UnknownName", Verdict: "Keep",
@@ -106,10 +102,6 @@ var entryHelp = HelpSection{
 		{
 			Name: "NodeNotFound", Verdict: "Remove",
 			Meaning: "The Node was deleted. If the target has `mode: Enforce`, unstale logs an undo record and then removes the entry or object. With `mode: Report`, unstale only reports it.",
-		},
-		{
-			Name: "PodNotFound", Verdict: "Remove",
-			Meaning: "No pod that matches the target's `livenessSource` is on the node. If the target has `mode: Enforce`, unstale removes the entry or object. With `mode: Report`, unstale only reports it.",
 		},
 		{
 			Name: "AgentStopped", Verdict: "Remove",

@@ -26,7 +26,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "Invalid",
-			Meaning: "The configuration of the target does not match the resource or kernel table, or the selector in `livenessSource` does not match any pod.",
+			Meaning: "The configuration of the target does not match the resource or kernel table.",
 			Advice:  "Correct the configuration of the target as described in the message.",
 		},
 		{

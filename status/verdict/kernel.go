@@ -1,11 +1,12 @@
 package verdict
 
-// Kernel tables also use PodNotFound, GracePeriodActive, BatchFull, Modified and Unconfirmed.
+// Kernel tables also use GracePeriodActive, BatchFull, Modified and Unconfirmed.
 
 // Reasons for releasing an IP or removing a kernel table entry.
 const (
 	IPReleased       Reason = "IPReleased"       // the pod exists but no longer holds the IP
 	PodFinished      Reason = "PodFinished"      // the pod is in a terminal phase
+	PodNotFound      Reason = "PodNotFound"      // the pod that held the IP was deleted
 	SandboxLost      Reason = "SandboxLost"      // the IP is in the pod's status, but the sandbox no longer exists
 	InterfaceDeleted Reason = "InterfaceDeleted" // the IP was reused, but the entry's interface was deleted
 	OlderThanPod     Reason = "OlderThanPod"     // the IP was reused, but the connection predates the new pod

@@ -7,7 +7,6 @@ type Reason string
 const (
 	NoNodeName         Reason = "NoNodeName"         // the entry has no node name
 	NodeExists         Reason = "NodeExists"         // the name identifies an existing Node
-	PodExists          Reason = "PodExists"          // the name identifies a selected pod or its node
 	AgentRunning       Reason = "AgentRunning"       // the node's agent is running
 	AgentWithoutNode   Reason = "AgentWithoutNode"   // the agent has outlived its Node by a grace period
 	KeptByAnnotation   Reason = "KeptByAnnotation"   // the resource has the unstale.dev/keep annotation
@@ -34,6 +33,5 @@ const (
 // Reasons for removing an entry or object.
 const (
 	NodeNotFound Reason = "NodeNotFound" // the Node was deleted
-	PodNotFound  Reason = "PodNotFound"  // no selected pod is on the node, or the pod that held the IP was deleted
 	AgentStopped Reason = "AgentStopped" // the agent is shutting down and the target sets clearOnStop
 )

@@ -35,7 +35,6 @@ entries:
     nodeField: ""
     pattern: ""
     keys: []
-  livenessSource: {node: {}}
   trusted: false
   clearOnStop: false
   removeLastFinalizer: false
@@ -44,14 +43,12 @@ entries:
 - name: with-pods
   resource: {group: example.com, version: v1, resource: widgets}
   paths: [{path: status.nodes}]
-  livenessSource: {pods: {namespace: kube-system, labelSelector: app=x}}
 objects:
 - name: nfd-features
   resource: {group: nfd.k8s-sigs.io, version: v1alpha1, resource: nodefeatures}
   namespace: ""
   nodeName: {label: nfd.node.kubernetes.io/node-name, pattern: ""}
   labelSelector: app=x
-  livenessSource: {node: {}}
   trusted: true
   keepIf: {annotation: "", value: ""}
   deletesPerSecond: 20
@@ -62,7 +59,6 @@ objects:
 - name: by-name
   resource: {group: example.com, version: v1, resource: widgets}
   nodeName: {name: {}}
-  livenessSource: {pods: {namespace: kube-system, labelSelector: app=x}}
 - name: by-field
   resource: {group: example.com, version: v1, resource: gadgets}
   nodeName: {field: spec.nodeName}

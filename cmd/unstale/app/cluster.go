@@ -30,7 +30,7 @@ type cluster struct {
 	progress *printer.Progress
 
 	targets   []status.Target       // selected by the arguments and flags
-	tracker   *liveness.Tracker     // knows which Nodes, pods and agents exist; empty until it is loaded or started
+	tracker   *liveness.Tracker     // knows which Nodes and agents exist; empty until it is loaded or started
 	agents    *liveness.AgentSource // nil if the configuration disables the SweepReport
 	uncovered []kube.APIResource    // resources that the arguments name, and that no preset covers
 	warnings  []string              // printed with the result
@@ -64,7 +64,7 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered u
 	if err := c.selectTargets(args, onUncovered); err != nil {
 		return nil, err
 	}
-	c.tracker = liveness.NewTracker(client, nil, c.targets...)
+	c.tracker = liveness.NewTracker(client, nil)
 	c.agents = newAgentSource(client, c.tracker, cfg.Report.Name)
 	return c, nil
 }
@@ -103,8 +103,8 @@ func (c *cluster) loadTracker(ctx context.Context) []*v1alpha1.SweepReport {
 	return reports
 }
 
-// startTracker starts the tracker's watches, and waits up to one request timeout for the caches to sync. Call the
-// returned function to stop the watches. startTracker fails only if a watch is forbidden. Other errors may be
+// startTracker starts the tracker's watch, and waits up to one request timeout for the cache to sync. Call the
+// returned function to stop the watch. startTracker fails only if the watch is forbidden. Other errors may be
 // transient, so they appear later in the reports of the affected targets.
 func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -115,15 +115,9 @@ func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 		wg.Wait()
 	}
 
-	syncCtx, cancelSync := context.WithTimeout(ctx, c.client.Timeout())
-	defer cancelSync()
-	for _, target := range c.targets {
-		err := c.tracker.Source(target.LivenessSource).WaitForSync(syncCtx)
-		if apierrors.IsForbidden(err) {
-			stop()
-			requiredRules := append(status.Rules(&target), status.NodeRules()...)
-			return nil, fmt.Errorf("cannot sweep %s: %w", target.Name, kube.Explain(err, requiredRules...))
-		}
+	if err := c.tracker.WaitForSync(ctx); apierrors.IsForbidden(err) {
+		stop()
+		return nil, fmt.Errorf("cannot sweep: %w", kube.Explain(err, status.NodeRules()...))
 	}
 
 	_, err = c.refreshAgents(ctx)

@@ -82,10 +82,9 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 		return "", kube.Explain(err)
 	}
 
-	liveNodes := tracker.Source(nil) // without a pod selector, names are looked up among the Nodes
 	for i := range locations {
 		// An alias of an existing Node, such as its hostname, is not stale.
-		locations[i].ExcludeAliases(liveNodes)
+		locations[i].ExcludeAliases(tracker)
 		if !found.Complete { // the unread objects may hold names that are not node names
 			locations[i].Uncertain = true
 		}

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -68,41 +67,34 @@ func TestNodeListIsForbidden(t *testing.T) {
 		expect(t, exitFailed, "nri: Forbidden",
 			`{apiGroups: [""], resources: ["nodes"], verbs: ["get", "list", "watch"]} in a ClusterRole`)
 	f.run().expect(t, exitFailed, "lacks this rule")
-	f.sweep().expect(t, exitFailed, "cannot sweep nri", "lacks this rule")
+	f.sweep().expect(t, exitFailed, "cannot sweep", "lacks this rule")
 	f.expectKeys(allKeys)
 }
 
-// TestOnlySweepRequiresWatch verifies that the read-only commands work without permission to watch Nodes or pods, and
+// TestOnlySweepRequiresWatch verifies that the read-only commands work without permission to watch Nodes, and
 // that sweep reports the missing RBAC rule before it reads a target.
 func TestOnlySweepRequiresWatch(t *testing.T) {
 	t.Parallel()
-	// Each key is the resource that the user may not watch. Each value lists the verbs that sweep's error must request.
-	for resource, verbs := range map[string]string{"nodes": `["get", "list", "watch"]`, "pods": `["list", "watch"]`} {
-		t.Run(resource, func(t *testing.T) {
-			f := newFixture(t)
-			f.server.CreatePod(t, f.namespace, "writer", f.nodes[0], map[string]string{"app": "writer"})
-			livenessSource := fmt.Sprintf("livenessSource: {pods: {namespace: %s, labelSelector: app=writer}}", f.namespace)
-			f.configure("entries:\n" + f.policyTarget("trusted: true, "+livenessSource))
-			f.proxy.SetFault(apiserver.On("WATCH "+resource, forbiddenFault("watch", resource)))
+	f := newFixture(t)
+	f.configure("entries:\n" + f.policyTarget("trusted: true"))
+	f.proxy.SetFault(apiserver.On("WATCH nodes", forbiddenFault("watch", "nodes")))
 
-			f.run("plan", "--exit-code").expect(t, exitAttention)
-			f.run("sweep", "--dry-run").expect(t, exitOK, "Remove PodNotFound")
-			f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Remove PodNotFound")
-			f.run("-n", f.namespace).expect(t, exitOK, "behind:") // the scan's "... left N entries behind:"
-			if n := len(f.proxy.Matching("WATCH " + resource)); n > 0 {
-				t.Errorf("read-only commands opened %d watches", n)
-			}
-
-			rule := fmt.Sprintf(`{apiGroups: [""], resources: [%q], verbs: %s}`, resource, verbs)
-			reads := len(f.proxy.Matching(getPolicy))
-			f.sweep().expect(t, exitFailed, rule)
-			f.run("sweep").expect(t, exitFailed, rule) // without a terminal, reaching the prompt would be a usage error
-			if len(f.proxy.Matching(getPolicy)) != reads {
-				t.Error("sweep read the target before it failed")
-			}
-			f.expectKeys(allKeys)
-		})
+	f.run("plan", "--exit-code").expect(t, exitAttention)
+	f.run("sweep", "--dry-run").expect(t, exitOK, "Remove NodeNotFound")
+	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Remove NodeNotFound")
+	f.run("-n", f.namespace).expect(t, exitOK, "behind:") // the scan's "... left N entries behind:"
+	if n := len(f.proxy.Matching("WATCH nodes")); n > 0 {
+		t.Errorf("read-only commands opened %d watches", n)
 	}
+
+	rule := `{apiGroups: [""], resources: ["nodes"], verbs: ["get", "list", "watch"]}`
+	reads := len(f.proxy.Matching(getPolicy))
+	f.sweep().expect(t, exitFailed, rule)
+	f.run("sweep").expect(t, exitFailed, rule) // without a terminal, reaching the prompt would be a usage error
+	if len(f.proxy.Matching(getPolicy)) != reads {
+		t.Error("sweep read the target before it failed")
+	}
+	f.expectKeys(allKeys)
 }
 
 // TestWarnsIfSweepReportIsUnusable verifies that the commands succeed with a warning if the SweepReport is outdated or

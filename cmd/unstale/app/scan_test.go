@@ -498,11 +498,6 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	}
 	f.run("plan").expect(t, exitFailed, "target widgets was not checked: version v2 of")
 
-	// No pod matches the target's liveness source, so the target cannot confirm that gone-1 is stale.
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets",
-		"paths: [{path: status.nodes}], livenessSource: {pods: {namespace: "+f.namespace+", labelSelector: app=typo}}"))
-	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
-
 	// The scan's own selector excludes the Widget.
 	f.run("-n", f.namespace, "-l", "a=b").expect(t, exitOK, "Not checked (outside the selector): objects that do not match a=b")
 }

@@ -415,26 +415,3 @@ spec: {holderIdentity: %q, leaseDurationSeconds: %d, renewTime: %q}
 		}
 	}
 }
-
-// TestSweepObjectsThatFollowPods covers per-node objects that a DaemonSet's pods create, such as FRRNodeStates. With pods as
-// the liveness source, an object is stale if its node has no such pod, even if the Node exists. Most objects are stale.
-func TestSweepObjectsThatFollowPods(t *testing.T) {
-	f := newFixture(t)
-	live, deleted := f.createPool(3, 4)
-	withDaemon, withoutDaemon := live[:2], live[2]
-	crd := f.installWidgets()
-	for _, node := range slices.Concat(live, deleted) {
-		f.applyWidget(crd, node, "")
-	}
-	for _, node := range withDaemon {
-		f.server.CreatePod(t, f.namespace, "daemon-"+node, node, map[string]string{"app": "daemon"})
-	}
-	f.server.CreatePod(t, f.namespace, "unrelated", withoutDaemon, map[string]string{"app": "other"})
-	livenessSource := fmt.Sprintf("livenessSource: {pods: {namespace: %s, labelSelector: app=daemon}}", f.namespace)
-	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}, "+livenessSource))
-
-	// Five stale objects of seven exceed the default maxStale, so an unattended sweep needs an override.
-	f.sweep("--max-stale", "100%").expect(t, exitOK)
-
-	framework.Equal(t, f.widgetNames(crd), strings.Join(withDaemon, " "))
-}

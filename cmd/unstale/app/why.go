@@ -221,7 +221,7 @@ func removalObstacle(report *v1alpha1.SweepReportStatus, planned *status.TargetR
 		}
 		return message
 	}
-	if end, held := maxStaleHoldEnd(report, target.Name, node, now); held {
+	if end, held := maxStaleHoldEnd(report, node, now); held {
 		return "the removal is held by maxStale until " + end.UTC().Format(time.RFC3339)
 	}
 	if target.State != status.OK {
@@ -241,11 +241,10 @@ func removalObstacle(report *v1alpha1.SweepReportStatus, planned *status.TargetR
 
 // maxStaleHoldEnd returns the end of the maxStale hold on a node's items in a target. During a hold, the agents delay
 // the removal because maxStale was exceeded. The second result is false if no hold is active.
-func maxStaleHoldEnd(report *v1alpha1.SweepReportStatus, target, node string, now time.Time) (end time.Time, held bool) {
+func maxStaleHoldEnd(report *v1alpha1.SweepReportStatus, node string, now time.Time) (end time.Time, held bool) {
 	for _, pending := range report.PendingNodes {
-		appliesToTarget := pending.Target == "" || pending.Target == target // a record without a target is shared
 		holdEnd := pending.HoldStartTime.Add(sweep.HoldDuration)
-		if pending.Name == node && appliesToTarget && now.Before(holdEnd) {
+		if pending.Name == node && now.Before(holdEnd) {
 			return holdEnd, true
 		}
 	}

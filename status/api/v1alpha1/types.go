@@ -179,8 +179,6 @@ type PendingNode struct {
 	// Name is the node name as it appears in entries.
 	// +required
 	Name string `json:"name"`
-	// Target is the name of the target that the record applies to. It is set only for targets with a livenessSource; all other targets share one record per node.
-	Target string `json:"target,omitempty"`
 	// Known is true if a Node with this name has been observed.
 	Known bool `json:"known,omitempty"`
 	// HoldStartTime is when the removal of the node's entries was put on hold because maxStale was exceeded.

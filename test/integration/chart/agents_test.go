@@ -242,22 +242,20 @@ func TestAgentsWork(t *testing.T) {
 	t.Run("strict policies", func(t *testing.T) { testAgentsWork(t, strictPolicies) })
 }
 
-// extraTargets extends testValues with targets that use pods as their liveness source, and one for annotations.
+// extraTargets extends testValues with targets for status keys, annotations and objects.
 const extraTargets = `
-  - name: keys-with-pods
+  - name: extra-keys
     resource: {group: chart.test, version: v1, resource: gadgets}
     paths: [{path: status.nodes}]
-    livenessSource: {pods: {labelSelector: with=pods}}
     trusted: true
   - name: annotations
     resource: {group: chart.test, version: v1, resource: gauges}
     paths: [{path: metadata.annotations, pattern: "^on-(.+)$"}]
     trusted: true
   objects:
-  - name: objects-with-pods
+  - name: extra-objects
     resource: {group: chart.test, version: v1, resource: gears}
     nodeName: {name: {}}
-    livenessSource: {pods: {labelSelector: with=pods}}
     trusted: true
 `
 
@@ -269,10 +267,6 @@ func testAgentsWork(t *testing.T, extraValues string) {
 	agentNodes := []string{apiserver.Unique("agent"), apiserver.Unique("pruner")}
 	nodesWithState := slices.Concat(presets.LiveNodes, []string{presets.DeletedNode})
 	c.CreateNodes(t, slices.Concat(agentNodes, nodesWithState)...)
-	for _, node := range presets.LiveNodes {
-		// Two targets in extraTargets consider a node live only while the node has a pod with this label.
-		c.CreatePod(t, c.Namespace(t), "p", node, map[string]string{"with": "pods"})
-	}
 	c.createCustomTargetState(t, nodesWithState...)
 	for _, name := range presetNames {
 		presets.Apply(t, c.Server, name)

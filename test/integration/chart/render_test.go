@@ -162,7 +162,6 @@ const allTargetKindsConfig = `
     namespace: here
     names: [a, b]
     paths: [{path: "status.groups[example.com/a].nodes"}, {path: status.groups.failed}]
-    livenessSource: {pods: {namespace: x, labelSelector: "a=b"}}
   - name: nri-balloons # replaces the preset's target
     resource: {group: example.com, version: v1, resource: balloons}
     paths: [{path: status.nodes}]

@@ -79,7 +79,7 @@ func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture 
 	f.clusterUID = server.Get(t, apiserver.Namespaces, "", "kube-system").GetUID()
 	undoLog := status.UndoLog{ClusterUID: f.clusterUID, Save: undo.NewWriter(&f.undoFile).Write}
 
-	f.tracker = liveness.NewTracker(client, f.clock, f.targets...)
+	f.tracker = liveness.NewTracker(client, f.clock)
 	var wg sync.WaitGroup
 	wg.Go(func() { f.tracker.Run(t.Context()) })
 	t.Cleanup(wg.Wait)
@@ -101,7 +101,7 @@ func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture 
 func (f *fixture) waitForNode(t *testing.T, exists bool) {
 	t.Helper()
 	apiserver.Eventually(t, "the Node informer to be current", func() error {
-		observed := f.tracker.Source(nil).Lookup(DeletedNode)
+		observed := f.tracker.Lookup(DeletedNode)
 		if observed.Err != nil || observed.Exists() != exists {
 			return fmt.Errorf("got %+v, want exists = %v", observed, exists)
 		}

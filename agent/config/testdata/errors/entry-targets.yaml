@@ -24,7 +24,6 @@ entries:
   - path: metadata.annotations
   - path: status.list
     nodeField: name
-  livenessSource: {node: {}, pods: {labelSelector: app=x}}
   trusted: keep
   clearOnStop: Sometimes
   mode: Disabled

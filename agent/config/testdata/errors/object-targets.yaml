@@ -4,14 +4,12 @@ entries:
 - name: things
   resource: {version: v1, resource: things}
   paths: [{path: status.nodes}]
-  livenessSource: {pods: {namespace: Kube, labelSelector: ""}}
   gracePeriod: 0s
 objects:
 - name: things
   resource: {version: v1, resource: nodes}
   namespace: A
   nodeName: {}
-  livenessSource: {node: {}, pods: {labelSelector: "=="}}
   trusted: Purge
   labelSelector: "=="
   keepIf: {value: "true"}

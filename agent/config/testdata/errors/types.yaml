@@ -19,10 +19,8 @@ entries:
 - name: 17
   resource: [config.nri, v1alpha1, balloonspolicies]
   paths: status.nodes
-  livenessSource: {node: yes}
 - name: "a
     multi-line name"
   resource: {group: config.nri, version: 1.5, resource: balloonspolicies}
   paths: {path: status.nodes}
-  livenessSource: node
 - ~

@@ -11,9 +11,7 @@ entries:
 - nmae: balloons
   resource: {group: config.nri, version: v1alpha1, resources: balloonspolicies}
   pats: [{path: status.nodes}]
-  livenessSource: {nodes: {}}
   gracePerod: 5m
 - name: templates
   resource: {group: config.nri, version: v1alpha1, resource: templatepolicies}
   paths: [{path: status.nodes}]
-  livenessSource: {node: {name: x}}

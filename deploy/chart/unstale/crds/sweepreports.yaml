@@ -189,11 +189,6 @@ spec:
                     name:
                       description: Name is the node name as it appears in entries.
                       type: string
-                    target:
-                      description: Target is the name of the target that the record
-                        applies to. It is set only for targets with a livenessSource;
-                        all other targets share one record per node.
-                      type: string
                   required:
                   - name
                   type: object

@@ -29,8 +29,6 @@ calico-ipam:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: calico-block-affinities
     namespace: ""
@@ -52,8 +50,6 @@ cilium:
 cilium-legacy:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: cilium-network-policies
     namespace: ""
@@ -67,8 +63,6 @@ cilium-legacy:
       version: v2
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: cilium-clusterwide-network-policies
     namespace: ""
@@ -89,8 +83,6 @@ cilium-nodes:
       annotation: cilium.io/do-not-gc
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: cilium-nodes
     namespace: ""
@@ -111,8 +103,6 @@ csi-capacities:
       annotation: ""
       value: ""
     labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
-    livenessSource:
-      node: {}
     mode: Enforce
     name: csi-capacities-scylla
     namespace: ""
@@ -130,8 +120,6 @@ csi-capacities:
       annotation: ""
       value: ""
     labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
-    livenessSource:
-      node: {}
     mode: Enforce
     name: csi-capacities-azure
     namespace: ""
@@ -149,8 +137,6 @@ csi-capacities:
       annotation: ""
       value: ""
     labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
-    livenessSource:
-      node: {}
     mode: Enforce
     name: csi-capacities-hostpath
     namespace: ""
@@ -166,8 +152,6 @@ csi-capacities:
 falco-operator:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: falco-rulesfiles
     namespace: ""
@@ -181,8 +165,6 @@ falco-operator:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: falco-plugins
     namespace: ""
@@ -196,8 +178,6 @@ falco-operator:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: falco-configs
     namespace: ""
@@ -219,8 +199,6 @@ frr-k8s:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: frr-node-states
     namespace: ""
@@ -237,8 +215,6 @@ frr-k8s:
 kruise:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Report
     name: kruise-placements
     namespace: ""
@@ -255,8 +231,6 @@ kruise:
 kserve:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kserve-model-caches
     namespace: ""
@@ -270,8 +244,6 @@ kserve:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kserve-model-namespace-caches
     namespace: ""
@@ -291,8 +263,6 @@ kserve:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kserve-model-nodes
     namespace: ""
@@ -317,8 +287,6 @@ kubernetes:
       annotation: ""
       value: ""
     labelSelector: '!k0s.k0sproject.io/lease-type'
-    livenessSource:
-      node: {}
     mode: Enforce
     name: node-leases
     namespace: kube-node-lease
@@ -337,8 +305,6 @@ kubernetes:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: csi-nodes
     namespace: ""
@@ -357,8 +323,6 @@ kubernetes:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: resource-slices
     namespace: ""
@@ -379,8 +343,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-cloudproviderinfos
     namespace: ""
@@ -399,8 +361,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-cniinfos
     namespace: ""
@@ -419,8 +379,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-controlplaneinfos
     namespace: ""
@@ -439,8 +397,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-kernelversions
     namespace: ""
@@ -459,8 +415,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-kubeletinfos
     namespace: ""
@@ -479,8 +433,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-kubeproxyinfos
     namespace: ""
@@ -499,8 +451,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-linuxkernelvariables
     namespace: ""
@@ -519,8 +469,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-linuxsecurityhardeningstatuses
     namespace: ""
@@ -539,8 +487,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-openportslists
     namespace: ""
@@ -559,8 +505,6 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kubescape-osreleasefiles
     namespace: ""
@@ -578,8 +522,6 @@ kured:
   entries:
   - clearOnStop: false
     gracePeriod: 1h0m0s
-    livenessSource:
-      node: {}
     mode: Enforce
     name: kured-lock
     names:
@@ -604,8 +546,6 @@ longhorn:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: longhorn-nodes
     namespace: ""
@@ -627,8 +567,6 @@ metallb:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: metallb-configuration-states
     namespace: ""
@@ -644,8 +582,6 @@ metallb:
 nfd:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: nfd-feature-groups
     namespace: ""
@@ -665,8 +601,6 @@ nfd:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: nfd-features
     namespace: ""
@@ -684,8 +618,6 @@ nfd:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: node-resource-topologies
     namespace: ""
@@ -707,8 +639,6 @@ nmstate:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: node-network-states
     namespace: ""
@@ -725,8 +655,6 @@ nmstate:
 node-readiness:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Report
     name: node-readiness-rules
     namespace: ""
@@ -746,8 +674,6 @@ node-readiness:
 nodewright:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: nodewright-skyhooks
     namespace: ""
@@ -767,8 +693,6 @@ nodewright:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Report
     name: nodewright-skyhooks-priority
     namespace: ""
@@ -782,8 +706,6 @@ nodewright:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: nodewright-nodewrights
     namespace: ""
@@ -803,8 +725,6 @@ nodewright:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Report
     name: nodewright-nodewrights-priority
     namespace: ""
@@ -821,8 +741,6 @@ nodewright:
 nri-plugins:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: nri-topology-aware
     namespace: ""
@@ -836,8 +754,6 @@ nri-plugins:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: nri-balloons
     namespace: ""
@@ -851,8 +767,6 @@ nri-plugins:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: nri-template
     namespace: ""
@@ -872,8 +786,6 @@ nri-plugins:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: node-resource-topologies
     namespace: ""
@@ -892,8 +804,6 @@ nri-plugins:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: nri-topology-aware-of-node
     namespace: ""
@@ -912,8 +822,6 @@ nri-plugins:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: nri-balloons-of-node
     namespace: ""
@@ -932,8 +840,6 @@ nri-plugins:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: nri-template-of-node
     namespace: ""
@@ -950,8 +856,6 @@ nri-plugins:
 ovn-kubernetes:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: ovn-admin-network-policies
     namespace: ""
@@ -965,8 +869,6 @@ ovn-kubernetes:
       version: v1alpha1
     trusted: false
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: ovn-baseline-admin-network-policies
     namespace: ""
@@ -980,8 +882,6 @@ ovn-kubernetes:
       version: v1alpha1
     trusted: false
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: ovn-egress-qos
     namespace: ""
@@ -995,8 +895,6 @@ ovn-kubernetes:
       version: v1
     trusted: false
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: ovn-network-qos
     namespace: ""
@@ -1010,8 +908,6 @@ ovn-kubernetes:
       version: v1alpha1
     trusted: false
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Report
     name: ovn-egress-firewalls
     namespace: ""
@@ -1025,8 +921,6 @@ ovn-kubernetes:
       version: v1
     trusted: false
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Report
     name: ovn-external-routes
     namespace: ""
@@ -1048,8 +942,6 @@ piraeus:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: piraeus-satellites
     namespace: ""
@@ -1073,8 +965,6 @@ rook:
       annotation: ""
       value: ""
     labelSelector: app in (rook-ceph-exporter,rook-ceph-crashcollector)
-    livenessSource:
-      node: {}
     mode: Enforce
     name: rook-node-daemons
     namespace: rook-ceph
@@ -1090,8 +980,6 @@ rook:
 security-profiles-operator:
   entries:
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: spo-seccomp-profiles
     namespace: ""
@@ -1105,8 +993,6 @@ security-profiles-operator:
       version: v1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: spo-selinux-profiles
     namespace: ""
@@ -1120,8 +1006,6 @@ security-profiles-operator:
       version: v1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: spo-raw-selinux-profiles
     namespace: ""
@@ -1135,8 +1019,6 @@ security-profiles-operator:
       version: v1
     trusted: true
   - clearOnStop: false
-    livenessSource:
-      node: {}
     mode: Enforce
     name: spo-apparmor-profiles
     namespace: ""
@@ -1158,8 +1040,6 @@ sriov:
       annotation: sriovnetwork.openshift.io/keep-state-until
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: sriov-node-states
     namespace: ""
@@ -1181,8 +1061,6 @@ trident:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Report
     name: trident-nodes
     namespace: ""
@@ -1203,8 +1081,6 @@ trivy-operator:
       annotation: ""
       value: ""
     labelSelector: node-info.collector=Trivy,trivy-operator.resource.kind=Node
-    livenessSource:
-      node: {}
     mode: Enforce
     name: trivy-node-collectors
     namespace: trivy-system
@@ -1225,8 +1101,6 @@ volcano:
       annotation: ""
       value: ""
     labelSelector: ""
-    livenessSource:
-      node: {}
     mode: Enforce
     name: volcano-numatopologies
     namespace: ""

@@ -97,15 +97,6 @@ kernelWindows:
   - networkpolicies
   verbs:
   - list
-livenessSource pods:
-- apiGroups:
-  - ""
-  namespace: NAMESPACE
-  resources:
-  - pods
-  verbs:
-  - list
-  - watch
 metadata entries Enforce:
 - apiGroups:
   - GROUP

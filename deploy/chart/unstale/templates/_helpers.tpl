@@ -153,16 +153,16 @@ That adds up to 200 s of CPU if 1,000 nodes write once each.
 {{/* unstale.versionWarnings returns the limitations of the admission policies on this Kubernetes version, one per line. */}}
 {{- define "unstale.versionWarnings" -}}
 {{- $settings := include "unstale.settings" . | fromJson -}}
-{{- $hasNodeTargets := false -}}
+{{- $hasTargets := false -}}
 {{- $hasLists := false -}}
 {{- range concat $settings.entries $settings.objects -}}
 {{- if eq .mode "Enforce" -}}
-{{- if not (.livenessSource).pods }}{{ $hasNodeTargets = true }}{{ end -}}
+{{- $hasTargets = true -}}
 {{- range .paths }}{{ if .nodeField }}{{ $hasLists = true }}{{ end }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- if .Values.admissionPolicies.enabled -}}
-{{- if and $hasNodeTargets (eq .Values.admissionPolicies.protectExistingNodes "Auto") (not (include "unstale.protectExistingNodes" .)) }}
+{{- if and $hasTargets (eq .Values.admissionPolicies.protectExistingNodes "Auto") (not (include "unstale.protectExistingNodes" .)) }}
 Before Kubernetes 1.37, a stolen agent token can remove the entries and objects of existing Nodes. To prevent that, set admissionPolicies.protectExistingNodes=Always. Each write to a target resource then costs the API server 0.2 ms per Node.
 {{- end }}
 {{- if and $hasLists (semverCompare "<1.33.0-0" .Capabilities.KubeVersion.Version) }}

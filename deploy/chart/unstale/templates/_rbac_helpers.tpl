@@ -8,10 +8,6 @@
 {{- $key := printf "%s %s%s" $kind .mode (ternary " named" "" (not (empty .names))) -}}
 {{- range .paths }}{{ if hasPrefix "metadata." .path }}{{ $key = printf "metadata %s" ($key | trimPrefix "metadata ") }}{{ end }}{{ end -}}
 {{- range index $ruleSets $key }}{{ $rules = append $rules (include "unstale.expandRule" (dict "rule" . "target" $target) | fromJson) }}{{ end -}}
-{{- with (.livenessSource).pods -}}
-{{- $pods := . -}}
-{{- range index $ruleSets "livenessSource pods" }}{{ $rules = append $rules (include "unstale.expandRule" (dict "rule" . "target" $pods) | fromJson) }}{{ end -}}
-{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- if $settings.kernel }}{{ $rules = concat $rules $ruleSets.kernel }}{{ end -}}

@@ -21,8 +21,8 @@ because agents cannot write to the others. All targets of a resource share its p
 {{- $target := . }}
 {{- range .paths }}
 {{- $field := index $spec.paths .path | default (dict "path" (include "unstale.splitPath" .path | fromJsonArray) "nodeField" (.nodeField | default "") "protectExisting" true "selectors" list "lastFinalizerSelectors" list) }}
-{{- /* Entries tied to pods or to the agent may be removed while their Node exists, and the policy does not evaluate patterns. */}}
-{{- if or ($target.livenessSource).pods $target.clearOnStop .pattern }}{{ $_ := set $field "protectExisting" false }}{{ end }}
+{{- /* Entries tied to the agent may be removed while their Node exists, and the policy does not evaluate patterns. */}}
+{{- if or $target.clearOnStop .pattern }}{{ $_ := set $field "protectExisting" false }}{{ end }}
 {{- if not $inStatus }}
 {{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" . "reservedNames" ($.Files.Get "files/reserved-names.txt" | trim)) }}
 {{- $_ := set $field "selectors" (append $field.selectors $selector) }}
@@ -147,7 +147,7 @@ copies of another one would leave the length unchanged.
 {{- $id := printf "%s.%s" .resource.resource (.resource.group | default "") | trimSuffix "." }}
 {{- $spec := index $resources $id | default (dict "resource" .resource "namespaces" list "nodeMatchers" list "selectors" list "protectExisting" true) }}
 {{- $_ := set $spec "namespaces" (append $spec.namespaces (.namespace | default "")) }}
-{{- if or (.livenessSource).pods .nodeName.pattern }}{{ $_ := set $spec "protectExisting" false }}{{ end }}
+{{- if .nodeName.pattern }}{{ $_ := set $spec "protectExisting" false }}{{ end }}
 {{- $_ := set $spec "selectors" (append $spec.selectors (include "unstale.cel.selectsObject" .) | uniq) }}
 {{- $_ := set $spec "nodeMatchers" (append $spec.nodeMatchers (include "unstale.cel.belongsToNode" .nodeName) | uniq) }}
 {{- $_ := set $resources $id $spec }}
