@@ -30,7 +30,7 @@ import (
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/liveness"
 )
 
 // Options configures an Agent. ConfigFile, Node and API are required.
@@ -70,7 +70,6 @@ type Agent struct {
 	access    *server.Authorizer
 	metrics   *telemetry.Metrics
 	decisions *server.DecisionLog
-	history   sweep.History         // records of deleted nodes, which outlive each controller
 	releases  kernel.ReleaseHistory // IPs that this node's pods recently released
 	started   time.Time
 
@@ -84,6 +83,7 @@ type Agent struct {
 
 	config     atomic.Pointer[appliedConfig]
 	controller atomic.Pointer[controller.Controller] // nil unless this agent is active
+	tracker    atomic.Pointer[liveness.Tracker]      // that of the current or the last controller
 	// watchFailed is true if the last health check of the Node watch failed.
 	watchFailed atomic.Bool
 
@@ -284,14 +284,12 @@ func (a *Agent) newElector() *election.Elector {
 // newReporter creates the writer of the SweepReport. a.elector must be set.
 func (a *Agent) newReporter() *report.Reporter {
 	return report.New(report.Options{
-		Node:            a.opts.Node,
-		Client:          a.client,
-		Cluster:         a.cluster,
-		Elector:         a.elector,
-		Settings:        func() report.Settings { return a.config.Load().reportSettings() },
-		History:         &a.history,
-		OnHistoryChange: a.resyncController,
-		NodeDeleted:     a.isNodeDeleted,
+		Node:     a.opts.Node,
+		Client:   a.client,
+		Cluster:  a.cluster,
+		Elector:  a.elector,
+		Settings: func() report.Settings { return a.config.Load().reportSettings() },
+		Tracker:  a.tracker.Load,
 		IsRunning: func(ctx context.Context, name string) bool {
 			return selfcleanup.IsRunning(ctx, a.cluster, name)
 		},

@@ -34,6 +34,10 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 	}
 	a.log.Info("joined the active set")
 	a.controller.Store(ctrl)
+	// A reload replaces the controller, and the SweepReport may be disabled or a moment behind.
+	if previous := a.tracker.Swap(ctrl.Tracker()); previous != nil {
+		ctrl.Tracker().AddDeletedNodes(previous.DeletedNodes())
+	}
 
 	// A new subscription reports all current members as joined, so the controller knows them before its first sweep.
 	memberChanges := a.cluster.Subscribe()
@@ -65,7 +69,7 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 // newController returns a controller that reconciles the resources for which this agent is the elected owner.
 func (a *Agent) newController(cfg *appliedConfig) (*controller.Controller, error) {
 	opts := controller.Options{
-		Sweep:          sweep.Options{Undo: a.undoLog(), History: &a.history},
+		Sweep:          sweep.Options{Undo: a.undoLog()},
 		ResyncInterval: cfg.SweepInterval.Duration,
 		Owns: func(target *status.Target, key types.NamespacedName) bool {
 			return a.elector.State().Owner(target, key) == a.opts.Node
@@ -88,38 +92,17 @@ func (a *Agent) syncMembers(ctrl *controller.Controller, memberChanges *gossip.S
 
 // recordResult passes the result of a reconcile to telemetry, the SweepReport and the Elector. After a failure, it asks
 // the Elector to recheck this agent's health, so that another agent can take over if necessary.
-func (a *Agent) recordResult(target *status.Target, previous, current *sweep.Result, elapsed time.Duration) {
+func (a *Agent) recordResult(previous, current *status.TargetReport, elapsed time.Duration) {
 	a.recorder.RecordReconcile(previous, current, elapsed)
-	a.reporter.AddRemoved(target.Name, current.Report.Removed())
-	a.elector.ObserveAccess(target, current.Forbidden)
-	if current.Report.State.Failed() {
+	a.reporter.AddRemoved(current.Target, current.Removed())
+	if current.State.Failed() {
 		a.elector.Recheck()
 	}
 }
 
 // setTargetStatus publishes the status of a target in telemetry and the SweepReport. targetStatus is nil if this agent
 // owns no part of the target.
-func (a *Agent) setTargetStatus(target string, targetStatus *controller.TargetStatus) {
+func (a *Agent) setTargetStatus(target string, targetStatus *status.TargetReport) {
 	a.recorder.SetStatus(target, targetStatus)
 	a.reporter.SetStatus(target, targetStatus)
-}
-
-// resyncController schedules all owned resources for reconciliation. It does nothing unless this agent is active.
-func (a *Agent) resyncController() {
-	if ctrl := a.controller.Load(); ctrl != nil {
-		ctrl.Resync()
-	}
-}
-
-// isNodeDeleted reports whether the Node is known not to exist. It returns false unless this agent has a synced Node
-// cache.
-func (a *Agent) isNodeDeleted(name string) bool {
-	ctrl := a.controller.Load()
-	if ctrl == nil {
-		return false
-	}
-	observation := ctrl.Tracker().Lookup(name)
-	// observation.Node is empty if no Node matches. If name is only an alias of some Node, observation.Node holds that
-	// Node's real name. In both cases, no Node has this name.
-	return observation.Err == nil && observation.Node != name
 }

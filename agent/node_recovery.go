@@ -4,7 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/unstale/unstale/agent/controller"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
@@ -76,7 +77,9 @@ func (a *Agent) recordRecovery(result *status.TargetReport, start time.Time) {
 	a.recorder.RecordSweep(result, time.Since(start))
 	a.reporter.AddRemoved(noderecovery.Target, result.Removed())
 	// All Nodes together count as one resource.
-	a.setTargetStatus(noderecovery.Target, &controller.TargetStatus{Report: *result, Time: start, Owned: 1, Total: 1})
+	result.SweptResources, result.TotalResources = 1, 1
+	result.LastSweepTime = metav1.NewTime(start)
+	a.setTargetStatus(noderecovery.Target, result)
 	if result.State.Failed() {
 		a.elector.Recheck()
 	}

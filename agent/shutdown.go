@@ -121,19 +121,16 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 	return cleanupErr
 }
 
-// runCleanupSteps asks the owners to clear this node's entries, flushes the history of deleted nodes to the SweepReport,
-// and then serves other agents that are shutting down. It returns an *EntriesLeftError if the entries were not cleared.
+// runCleanupSteps asks the owners to clear this node's entries, and then serves other agents that are shutting down. It
+// returns an *EntriesLeftError if the entries were not cleared.
 func (a *Agent) runCleanupSteps(cfg *appliedConfig) error {
-	// The last step has no timeout of its own. It gets the time that the first two leave unused.
-	deadline := time.Now().Add(clearTimeout + flushHistoryTimeout)
+	end := time.Now().Add(clearTimeout + serveOthersTimeout) // the second step also gets what the first leaves unused
 	hasReport := cfg.Report.Name != ""
 
 	clearErr := a.runStep("clear own entries", clearTimeout, func(ctx context.Context) error {
 		return a.cleanup.ClearSelf(ctx, hasReport)
 	})
-	// runStep logs the errors of these two steps, which do not affect the result.
-	_ = a.runStep("flush history", flushHistoryTimeout, a.reporter.FlushHistory)
-	_ = a.runStep("serve other agents", time.Until(deadline), a.cleanup.WaitUntilQuiet)
+	_ = a.runStep("serve other agents", time.Until(end), a.cleanup.WaitUntilQuiet)
 
 	if clearErr != nil {
 		return &EntriesLeftError{cause: clearErr}

@@ -33,7 +33,7 @@ const (
 	// The timeouts of the shutdown steps, in the order in which they run.
 	stopSweepingTimeout   = 2 * time.Second
 	clearTimeout          = max(maxReportOwners, targetOwnerFactor+targetSuccessorFactor) * ownerTimeout
-	flushHistoryTimeout   = 3 * time.Second
+	serveOthersTimeout    = 3 * time.Second
 	stopReportingTimeout  = time.Second
 	leaveGossipTimeout    = gossip.LeaveTimeout + time.Second
 	finishRemovalsTimeout = time.Second
@@ -44,7 +44,7 @@ const (
 
 	// StopTimeout is the longest time that a shutdown takes: 56 seconds. It must stay below the DaemonSet's
 	// terminationGracePeriodSeconds, which is 60.
-	StopTimeout = stopSweepingTimeout + clearTimeout + flushHistoryTimeout + stopReportingTimeout +
+	StopTimeout = stopSweepingTimeout + clearTimeout + serveOthersTimeout + stopReportingTimeout +
 		leaveGossipTimeout + finishRemovalsTimeout + closeHTTPTimeout + stopSlack
 )
 

@@ -62,7 +62,7 @@ func (a *Agent) status() server.Status {
 	agentStatus.Members = len(a.cluster.Members())
 	for _, name := range cfg.targetNames() {
 		if target := a.recorder.Status(name); target != nil {
-			agentStatus.OwnedResources += target.Owned
+			agentStatus.OwnedResources += int(target.SweptResources)
 		}
 	}
 	return agentStatus

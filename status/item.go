@@ -23,10 +23,8 @@ type Item struct {
 	Object *corev1.ObjectReference
 	// Resource is the parsed shared resource. It is nil for objects.
 	Resource *document.Resource
-	// Paths lists the field paths at which the node has entries. For an object, it holds one empty string.
+	// Paths holds the field path of each of the node's entries. For an object, it holds one empty string.
 	Paths []string
-	// Size is the number of entries.
-	Size int
 	// Hash changes whenever the item is modified or recreated.
 	Hash [sha256.Size]byte
 	// Protection, if set, keeps the item regardless of its node.
@@ -36,12 +34,13 @@ type Item struct {
 	CheckBlockers func(context.Context) (verdict.Decision, error)
 }
 
+// Size returns the number of entries, which is 1 for an object.
+func (i *Item) Size() int { return len(i.Paths) }
+
 // ReadInfo describes a completed read of items.
 type ReadInfo struct {
 	// Object is the shared resource. It is nil for a target of objects.
 	Object *corev1.ObjectReference
-	// Partial is true if only the items of the requested nodes were read.
-	Partial bool
 	// PathUsage has one element for each of the target's paths, or a single element for a target of objects.
 	PathUsage []PathUsage
 }

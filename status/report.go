@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -28,24 +27,19 @@ const (
 	Forbidden    = v1alpha1.Forbidden
 )
 
-// maxMessages limits the messages joined in a report. When many resources fail, they usually share a cause.
-const maxMessages = 3
-
-// TargetReport is the result of sweeping some or all resources of a target. Its JSON format is stable.
+// TargetReport is the result of sweeping some or all resources of a target, together with its findings. Its JSON format
+// is stable.
 type TargetReport struct {
-	Target    string           `json:"target"`
-	Kind      string           `json:"kind"`           // entries, objects, kernel or nodeRecovery
-	Mode      Mode             `json:"mode,omitempty"` // empty for kernel tables
-	State     State            `json:"state"`
-	Message   string           `json:"message"`
+	Target string `json:"target"`
+	Kind   string `json:"kind"` // entries, objects, kernel or nodeRecovery
+	v1alpha1.Result
+	// Resources may list only some of the findings that the result counts.
 	Resources []ResourceReport `json:"resources"`
 
 	// Resource is the target's resource, for display. It is empty for kernel tables and node recovery.
 	Resource schema.GroupResource `json:"-"`
-	// Omitted counts, by verdict and reason, the findings that were left out of Resources to save memory.
-	Omitted map[verdict.Decision]int `json:"-"`
-
-	messages []string
+	// PathUsage is the highest usage of each path in any resource. See ReadInfo.
+	PathUsage []PathUsage `json:"-"`
 }
 
 // ResourceReport holds the findings for one object or kernel table.
@@ -83,48 +77,49 @@ func (t *Target) NewReport() TargetReport {
 		Target:    t.Name,
 		Kind:      t.Kind(),
 		Resource:  t.Resource.GroupResource(),
-		Mode:      t.Mode,
-		State:     OK,
+		Result:    v1alpha1.Result{Mode: t.Mode, State: OK},
 		Resources: []ResourceReport{}, // encoded as [] instead of null
 	}
 }
 
-// AddMessage adds a message to the report, unless the message is empty or a duplicate. It also raises t.State if the
-// given state is worse. t.Message shows the first maxMessages messages and counts the rest.
-func (t *TargetReport) AddMessage(state State, message string) {
-	position := len(t.messages)
-	if state.WorseThan(t.State) {
-		t.State = state
-		position = 0 // the message that explains the state comes first, so that it is never elided
-	}
-	if message == "" || slices.Contains(t.messages, message) {
-		return
-	}
-	t.messages = slices.Insert(t.messages, position, message)
-
-	shown := t.messages[:min(len(t.messages), maxMessages)]
-	t.Message = strings.Join(shown, "; ")
-	if more := len(t.messages) - len(shown); more > 0 {
-		t.Message += fmt.Sprintf("; and %d more", more)
-	}
-}
-
-// Omit adds n findings with the given verdict and reason to the report's counts, without listing them in Resources.
-func (t *TargetReport) Omit(v verdict.Verdict, reason verdict.Reason, n int) {
-	if t.Omitted == nil {
-		t.Omitted = map[verdict.Decision]int{}
-	}
-	t.Omitted[v.Because(reason, "")] += n
-}
-
-// Merge adds the results for other resources of the same target.
-func (t *TargetReport) Merge(other *TargetReport) {
+// Append merges the result for other resources of the same target, and appends their findings.
+func (t *TargetReport) Append(other *TargetReport) {
+	t.Merge(&other.Result)
 	t.Resources = append(t.Resources, other.Resources...)
-	for _, message := range other.messages {
-		t.AddMessage(other.State, message)
+	if t.PathUsage == nil {
+		t.PathUsage = slices.Clone(other.PathUsage)
 	}
-	for d, n := range other.Omitted {
-		t.Omit(d.Verdict, d.Reason, n)
+	for i, usage := range other.PathUsage {
+		t.PathUsage[i] = max(t.PathUsage[i], usage)
+	}
+}
+
+// AddPathHints adds a message for each of the target's paths that appears to be misconfigured, because it matches
+// nothing in any resource. The state does not change.
+func (t *TargetReport) AddPathHints(target *Target) {
+	for i, usage := range t.PathUsage {
+		switch {
+		case usage == PathMissing:
+			t.AddMessage(OK, fmt.Sprintf("no resource has %s; is the path right?", target.Paths[i].Path))
+		case usage != PathWithoutNodeNames:
+		case target.Objects == nil:
+			t.AddMessage(OK, fmt.Sprintf("no entry of %s names a node; are nodeField and pattern right?", target.Paths[i].Path))
+		case target.Objects.NodeName.Pattern == nil: // a pattern is expected to exclude objects
+			t.AddMessage(OK, "no object names a node; is nodeName right?")
+		}
+	}
+}
+
+// CountFindings adds the findings that were not removed to the counts and the stale names.
+func (t *TargetReport) CountFindings() {
+	for f := range t.Findings() {
+		if f.Removed {
+			continue
+		}
+		t.Add(f.Class, f.Entries)
+		if f.Class == v1alpha1.Stale {
+			t.AddStaleName(f.Key)
+		}
 	}
 }
 
@@ -141,7 +136,7 @@ func (t *TargetReport) Findings() iter.Seq[verdict.Finding] {
 	}
 }
 
-// Count returns the number of findings with the given verdict, including omitted ones.
+// Count returns the number of listed findings with the given verdict.
 func (t *TargetReport) Count(v verdict.Verdict) int {
 	count := 0
 	for f := range t.Findings() {
@@ -149,27 +144,7 @@ func (t *TargetReport) Count(v verdict.Verdict) int {
 			count++
 		}
 	}
-	for d, n := range t.Omitted {
-		if d.Verdict == v {
-			count += n
-		}
-	}
 	return count
-}
-
-// Remaining counts the findings that were not removed, including omitted findings. It returns their total number, and
-// the number that are stale. A finding is stale unless its verdict is Keep.
-func (t *TargetReport) Remaining() (total, stale int) {
-	for f := range t.Findings() {
-		if !f.Removed {
-			total++
-		}
-	}
-	for _, n := range t.Omitted {
-		total += n
-	}
-	// A finding with the verdict Keep is never removed, so all of them are part of total.
-	return total, total - t.Count(verdict.Keep)
 }
 
 // Removed returns the number of entries that the sweep removed.
@@ -182,7 +157,7 @@ func (t *TargetReport) Removed() int {
 }
 
 // WithoutRemoved returns a copy of the report that describes the state after the sweep. It drops deleted objects and
-// the findings of removed entries, and subtracts the removed entries from the counts.
+// the findings of removed entries.
 func (t *TargetReport) WithoutRemoved() TargetReport {
 	report := *t
 	report.Resources = []ResourceReport{}

@@ -65,6 +65,8 @@ type Target struct {
 	Trusted bool
 	// Mode defaults to Report.
 	Mode Mode
+	// ReportOnly marks a target that is never enforced. The items of deleted nodes are Blocked instead of Stale.
+	ReportOnly bool
 	// GracePeriod is how long an entry must be stale before it is removed. Defaults to one minute.
 	GracePeriod time.Duration
 	// MaxStale is the percentage of stale items above which removals are held for an hour. Defaults to 50.
@@ -85,8 +87,6 @@ type Objects struct {
 	// IgnoreOwnerKinds lists kinds of owners that outlive nodes, and so do not protect an object. Such an owner usually
 	// has other dependents too, so the target's LabelSelector must have an = or in requirement.
 	IgnoreOwnerKinds []schema.GroupKind
-	// ReportOnly marks a target that is never enforced. Objects with finalizers and managed objects then count as stale.
-	ReportOnly bool
 }
 
 // NodeNameSource locates the node name in an object. Exactly one of Name, Label and Field must be set.
@@ -135,8 +135,7 @@ func (t *Target) Complete() error {
 	t.GracePeriod = cmp.Or(t.GracePeriod, DefaultGracePeriod)
 	t.MaxStale = cmp.Or(t.MaxStale, DefaultMaxStale)
 	t.MaxRemovals = cmp.Or(t.MaxRemovals, DefaultMaxRemovals)
-	isReportOnly := t.Objects != nil && t.Objects.ReportOnly
-	if t.Mode != Enforce || isReportOnly {
+	if t.Mode != Enforce || t.ReportOnly {
 		t.Mode = Report
 	}
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/wait"
@@ -43,9 +44,6 @@ const (
 	// cluster.
 	triggerBurst       = 5
 	maxTriggerInterval = 30 * time.Second
-	// resyncsPerFullList sets the default sweep.Options.FullListInterval, which is one hour at the default resync
-	// interval. In between, only objects created for nodes that were already deleted are missed.
-	resyncsPerFullList = 12
 )
 
 // Options configures a Controller. All fields are optional, and the functions must be safe for concurrent use.
@@ -60,18 +58,9 @@ type Options struct {
 	// results change. By default, the Controller owns everything.
 	Owns func(target *status.Target, key types.NamespacedName) bool
 	// OnResult is called after each reconcile with the previous result for the same key, which may be nil.
-	OnResult func(target *status.Target, previous, current *sweep.Result, elapsed time.Duration)
-	// OnStatus receives the merged results for a target, or nil if the Controller owns no part of it.
-	OnStatus func(target string, status *TargetStatus)
-}
-
-// TargetStatus merges the latest results for all owned resources of a target.
-type TargetStatus struct {
-	Report status.TargetReport
-	// Time is when the oldest of the results was produced.
-	Time time.Time
-	// Owned and Total count the resources of the target.
-	Owned, Total int
+	OnResult func(previous, current *status.TargetReport, elapsed time.Duration)
+	// OnStatus receives the merged reports for the owned resources of a target, or nil if there are none.
+	OnStatus func(target string, report *status.TargetReport)
 }
 
 // Controller removes stale per-node state from a set of targets.
@@ -79,7 +68,6 @@ type Controller struct {
 	opts    Options
 	tracker *liveness.Tracker
 	targets []*target
-	resync  chan struct{}
 	// rebalance and statusChanged coalesce notifications for Run.
 	rebalance, statusChanged chan struct{}
 }
@@ -89,20 +77,14 @@ type target struct {
 	*sweep.Reconciler
 
 	mu      sync.Mutex
-	keys    sets.Set[types.NamespacedName]        // all resources, including those of other owners
-	list    *timedResult                          // the result of the last list; nil until the first one
-	results map[types.NamespacedName]*timedResult // the last result of each owned resource
-	dirty   bool                                  // OnStatus has not seen the latest results
+	keys    sets.Set[types.NamespacedName]                // all resources, including those of other owners
+	list    *status.TargetReport                          // the result of the last list; nil until the first one
+	results map[types.NamespacedName]*status.TargetReport // the last result of each owned resource
+	dirty   bool                                          // OnStatus has not seen the latest results
 }
 
 // wholeTarget is the key that stands for a target as a whole, rather than for one of its resources.
 var wholeTarget types.NamespacedName
-
-// timedResult is the result of a list or reconcile, and the time at which that started.
-type timedResult struct {
-	sweep.Result
-	time time.Time
-}
 
 // request is a work item. It either lists a target's resources or reconciles one of them.
 type request struct {
@@ -121,13 +103,10 @@ func New(client *kube.Client, opts Options, targets ...status.Target) (*Controll
 	}
 	opts.ResyncInterval = cmp.Or(opts.ResyncInterval, defaultResyncInterval)
 	opts.Workers = cmp.Or(opts.Workers, defaultWorkers)
-	opts.Sweep.FullListInterval = cmp.Or(opts.Sweep.FullListInterval, resyncsPerFullList*opts.ResyncInterval)
-	opts.Sweep.History = cmp.Or(opts.Sweep.History, &sweep.History{})
 
 	c := &Controller{
 		opts:          opts,
 		tracker:       liveness.NewTracker(client, opts.Sweep.Clock),
-		resync:        make(chan struct{}, 1),
 		rebalance:     make(chan struct{}, 1),
 		statusChanged: make(chan struct{}, 1),
 	}
@@ -138,7 +117,7 @@ func New(client *kube.Client, opts Options, targets ...status.Target) (*Controll
 		}
 		c.targets = append(c.targets, &target{
 			Reconciler: reconciler,
-			results:    map[types.NamespacedName]*timedResult{},
+			results:    map[types.NamespacedName]*status.TargetReport{},
 		})
 	}
 	return c, nil
@@ -146,9 +125,6 @@ func New(client *kube.Client, opts Options, targets ...status.Target) (*Controll
 
 // Tracker returns the Controller's view of Nodes and members.
 func (c *Controller) Tracker() *liveness.Tracker { return c.tracker }
-
-// Resync schedules all owned resources for reconciliation. It never blocks.
-func (c *Controller) Resync() { notify(c.resync) }
 
 // Rebalance makes the Controller call Options.Owns again for each resource. The Controller reconciles newly owned
 // resources, and discards the state of lost resources. Rebalance never blocks.
@@ -178,7 +154,6 @@ func (c *Controller) Run(ctx context.Context) {
 
 	wg.Go(func() { c.tracker.Run(ctx) })
 	wg.Go(func() { c.runResyncs(ctx, q) })
-	wg.Go(func() { c.handleDeletions(ctx) })
 	for worker := range c.opts.Workers {
 		isPrimary := worker == 0 // the one worker that does not pause after a timeout
 		wg.Go(func() { c.runWorker(ctx, q, isPrimary) })
@@ -204,35 +179,8 @@ func (c *Controller) handleNotifications(ctx context.Context, q queue) {
 	}
 }
 
-// handleDeletions requests a resync whenever entries may have become stale, for example after a Node deletion. It
-// returns when ctx is done.
-//
-// If any target is untrusted, handleDeletions also records the names of deleted Nodes in the history right away. An
-// untrusted target loses a key only if the key is known to have named a Node. The next owner of a resource may never
-// have seen that Node, and then depends on the history.
-func (c *Controller) handleDeletions(ctx context.Context) {
-	hasUntrustedTarget := slices.ContainsFunc(c.targets, func(t *target) bool { return !t.Target().Trusted })
-	var recordedEpoch uint64 // the position in the tracker's sequence of changes up to which names are recorded
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-c.tracker.Changed():
-		}
-
-		if hasUntrustedTarget {
-			// Read the epoch first, so that a concurrent deletion is recorded twice rather than missed.
-			epoch := c.tracker.Epoch()
-			names, _ := c.tracker.DeletedSince(recordedEpoch)
-			c.opts.Sweep.History.AddKnown(names, time.Now())
-			recordedEpoch = epoch
-		}
-		c.Resync()
-	}
-}
-
-// runResyncs enqueues a list request for every target at startup, once per resync interval, and after calls to Resync.
-// Calls to Resync are coalesced and rate-limited. runResyncs returns when ctx is done.
+// runResyncs enqueues a list request for every target at startup, once per resync interval, and whenever entries
+// may have become stale, for example after a Node deletion. Such triggers are coalesced and rate-limited.
 func (c *Controller) runResyncs(ctx context.Context, q queue) {
 	triggerInterval := c.triggerInterval()
 	limiter := rate.NewLimiter(rate.Every(triggerInterval), triggerBurst)
@@ -246,22 +194,24 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 		case <-ctx.Done():
 			return
 		case <-time.After(jitterInterval(c.opts.ResyncInterval)):
+			// A list reveals a watch that has stalled. If lists fail, the next removal reports that.
+			_, _ = c.tracker.Confirm(ctx, time.Time{})
 			continue
-		case <-c.resync:
+		case <-c.tracker.Changed():
 		}
 
 		// Wait for further deletions, or longer if the rate limit requires it.
 		rateLimitDelay := limiter.Reserve().Delay()
 		_ = kube.Sleep(ctx, max(coalesceDelay, rateLimitDelay))
-		// The upcoming resync also covers any call to Resync during that wait.
+		// The upcoming resync also covers any trigger during that wait.
 		select {
-		case <-c.resync:
+		case <-c.tracker.Changed():
 		default:
 		}
 	}
 }
 
-// triggerInterval returns the minimum time between the resyncs that Resync triggers. The limit applies after a burst of
+// triggerInterval returns the minimum time between triggered resyncs. The limit applies after a burst of
 // triggerBurst resyncs.
 func (c *Controller) triggerInterval() time.Duration {
 	interval := min(maxTriggerInterval, c.opts.ResyncInterval)
@@ -296,44 +246,45 @@ func (c *Controller) runWorker(ctx context.Context, q queue, isPrimary bool) {
 	}
 }
 
-// processRequest lists a target or reconciles one resource, and returns the resulting state. If the state is
-// Unavailable, it requeues req with backoff. If the result sets RequeueAfter, it requeues req after that delay.
+// processRequest lists a target or reconciles one resource, and returns the resulting state. After a failure, it requeues
+// req with backoff.
 func (c *Controller) processRequest(ctx context.Context, q queue, req request) status.State {
 	defer q.Done(req)
-	var result sweep.Result
+	var state status.State
 	if req.list {
-		result = c.listKeys(ctx, req.target)
+		state = c.listKeys(ctx, req.target)
 		selection := changedAndOwnedKeys
-		if result.Report.State.Failed() {
+		if state.Failed() {
 			selection = changedKeys // without a current list, follow only changes of ownership
 		}
 		c.enqueueKeys(q, req.target, selection)
 	} else {
-		result = c.reconcileKey(ctx, req.target, req.key)
+		var requeueAfter time.Duration
+		state, requeueAfter = c.reconcileKey(ctx, req.target, req.key)
+		if requeueAfter > 0 {
+			q.AddAfter(req, requeueAfter)
+		}
 	}
 	notify(c.statusChanged)
 
-	// Only Unavailable is transient. Other failures need an operator, and are retried at the next resync.
-	if result.Report.State == status.Unavailable {
+	if state.Failed() {
 		q.AddRateLimited(req)
 	} else {
 		q.Forget(req)
 	}
-	if result.RequeueAfter > 0 {
-		q.AddAfter(req, result.RequeueAfter)
-	}
-	return result.Report.State
+	return state
 }
 
 // listKeys lists the resources of a target and stores their keys in t.keys. If the list fails, the previous keys
-// remain. It returns the result of the list.
-func (c *Controller) listKeys(ctx context.Context, t *target) sweep.Result {
+// remain.
+func (c *Controller) listKeys(ctx context.Context, t *target) status.State {
 	start := time.Now()
-	keys, result := t.Keys(ctx)
-	failed := result.Report.State.Failed()
+	keys, report := t.Keys(ctx)
+	report.LastSweepTime = metav1.NewTime(start)
+	failed := report.State.Failed()
 
 	t.mu.Lock()
-	t.list = &timedResult{Result: result, time: start}
+	t.list = &report
 	if !failed {
 		t.keys = sets.New(keys...)
 	}
@@ -342,9 +293,9 @@ func (c *Controller) listKeys(ctx context.Context, t *target) sweep.Result {
 	// No reconcile follows a failed or empty list, so pass the result of the list itself to OnResult. Every Controller
 	// reports its own failure. Only the owner of wholeTarget reports an empty list.
 	if failed || (len(keys) == 0 && c.owns(t, wholeTarget)) {
-		c.reportResult(ctx, t, nil, &result, start)
+		c.reportResult(ctx, nil, &report)
 	}
-	return result
+	return report.State
 }
 
 // keySelection selects the keys that enqueueKeys adds to the queue.
@@ -377,48 +328,40 @@ func (c *Controller) enqueueKeys(q queue, t *target, selection keySelection) {
 	}
 }
 
-// reconcileKey reconciles one resource. It passes the result to OnResult, stores the result in t.results, and returns
-// it. If the resource no longer exists or has another owner, reconcileKey only discards the resource's state and
-// returns an empty result.
-func (c *Controller) reconcileKey(ctx context.Context, t *target, key types.NamespacedName) sweep.Result {
-	var previous *sweep.Result
+// reconcileKey reconciles one resource, passes the report to OnResult and stores it. If the resource no longer exists or
+// has another owner, it only discards the resource's state.
+func (c *Controller) reconcileKey(ctx context.Context, t *target, key types.NamespacedName) (status.State, time.Duration) {
 	t.mu.Lock()
+	previous := t.results[key]
 	owned := t.keys.Has(key) && c.owns(t, key)
 	if !owned {
 		delete(t.results, key)
-	} else if last := t.results[key]; last != nil {
-		previous = &last.Result
 	}
 	t.mu.Unlock()
 	if !owned {
 		t.Forget(key)
-		return sweep.Result{}
+		return status.OK, 0
 	}
 
 	start := time.Now()
-	result := t.Reconcile(ctx, key)
-	c.reportResult(ctx, t, previous, &result, start)
+	report, requeueAfter := t.Reconcile(ctx, key)
+	report.LastSweepTime = metav1.NewTime(start)
+	report.SweptResources = 1
+	c.reportResult(ctx, previous, &report)
 
-	// The stored result describes the current state of the resource, so it omits the entries that were just removed.
-	stored := &timedResult{Result: result, time: start}
-	stored.Report = result.Report.WithoutRemoved()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.results[key] = stored
+	t.results[key] = new(report.WithoutRemoved())
 	t.dirty = true
-	return result
+	return report.State, requeueAfter
 }
 
-// reportResult passes a result to OnResult, if that callback is set. Once ctx is done, it drops results without
+// reportResult passes a report to OnResult, if that callback is set. Once ctx is done, it drops reports without
 // removals, because they probably reflect only the cancellation.
-func (c *Controller) reportResult(ctx context.Context, t *target, previous, current *sweep.Result, start time.Time) {
-	if c.opts.OnResult == nil {
-		return
+func (c *Controller) reportResult(ctx context.Context, previous, current *status.TargetReport) {
+	if c.opts.OnResult != nil && (ctx.Err() == nil || current.Removed() > 0) {
+		c.opts.OnResult(previous, current, time.Since(current.LastSweepTime.Time))
 	}
-	if ctx.Err() != nil && current.Report.Removed() == 0 {
-		return
-	}
-	c.opts.OnResult(t.Target(), previous, current, time.Since(start))
 }
 
 // publishStatus calls OnStatus, if it is set and the target has a new status.
@@ -436,7 +379,7 @@ func (c *Controller) publishStatus(t *target) {
 //   - nil and false if nothing has changed, or if the target or an owned resource has no result yet
 //   - nil and true if the Controller owns no part of the target
 //   - the merged status and true otherwise
-func (c *Controller) takeStatus(t *target) (merged *TargetStatus, publish bool) {
+func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, publish bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	listed := t.list != nil
@@ -445,8 +388,9 @@ func (c *Controller) takeStatus(t *target) (merged *TargetStatus, publish bool) 
 	}
 	t.dirty = false
 
-	merged = &TargetStatus{Time: t.list.time, Total: len(t.keys)}
-	results := []*sweep.Result{&t.list.Result}
+	merged = new(t.Target().NewReport())
+	merged.TotalResources = int64(len(t.keys))
+	merged.Append(t.list)
 	for _, key := range slices.SortedFunc(maps.Keys(t.keys), compareKeys) {
 		if !c.owns(t, key) {
 			continue
@@ -455,20 +399,16 @@ func (c *Controller) takeStatus(t *target) (merged *TargetStatus, publish bool) 
 		if result == nil {
 			return nil, false // the pending reconcile sets the dirty flag again
 		}
-		if result.time.Before(merged.Time) {
-			merged.Time = result.time
-		}
-		results = append(results, &result.Result)
-		merged.Owned++
+		merged.Append(result)
 	}
 
-	// Total is 0 if the target has no resources, or if no list has succeeded yet. In that case, the owner of
+	// There are no keys if the target has no resources, or if no list has succeeded yet. In that case, the owner of
 	// wholeTarget publishes the status.
-	ownsEmptyTarget := merged.Total == 0 && c.owns(t, wholeTarget)
-	if merged.Owned == 0 && !ownsEmptyTarget {
+	ownsEmptyTarget := len(t.keys) == 0 && c.owns(t, wholeTarget)
+	if merged.SweptResources == 0 && !ownsEmptyTarget {
 		return nil, true
 	}
-	merged.Report = sweep.Merge(t.Target(), results).Report
+	merged.AddPathHints(t.Target())
 	return merged, true
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -38,8 +39,7 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 	report := status.TargetReport{
 		Target:    r.Target,
 		Kind:      Kind,
-		State:     status.State(r.State),
-		Message:   r.Message,
+		Result:    v1alpha1.Result{State: status.State(r.State), Message: r.Message},
 		Resources: []status.ResourceReport{},
 	}
 
@@ -57,9 +57,15 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 		if f.Removed {
 			resource.Removed++
 		}
+		class := v1alpha1.Stale
+		if f.Verdict == verdict.Keep {
+			class = v1alpha1.Live
+		}
 		resource.Findings = append(resource.Findings, verdict.Finding{
 			Key:     f.IP.String(),
 			Path:    f.Text,
+			Entries: 1,
+			Class:   class,
 			Verdict: f.Verdict,
 			Reason:  f.Reason,
 			Message: f.Message,
@@ -67,5 +73,6 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 			Removed: f.Removed,
 		})
 	}
+	report.CountFindings()
 	return report
 }

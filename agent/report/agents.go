@@ -188,7 +188,7 @@ func (r *Reporter) keepAbsentAgentsLocked(agents map[string]v1alpha1.AgentStatus
 
 		timeout := absentTimeout
 		// Wait briefly even if the Node is deleted. This agent may itself be cut off, and needs time to notice that.
-		if r.opts.NodeDeleted(name) {
+		if r.isNodeDeleted(name) {
 			timeout = min(deletedTimeout, in.SweepInterval)
 		}
 		absentSince[name] = cmp.Or(r.absentSince[name], in.now)
@@ -197,4 +197,14 @@ func (r *Reporter) keepAbsentAgentsLocked(agents map[string]v1alpha1.AgentStatus
 		}
 	}
 	r.absentSince = absentSince
+}
+
+// isNodeDeleted reports whether it is known that no Node has the name, not counting aliases.
+func (r *Reporter) isNodeDeleted(name string) bool {
+	tracker := r.opts.Tracker()
+	if tracker == nil {
+		return false
+	}
+	observation := tracker.Lookup(name)
+	return observation.Err == nil && observation.Node != name
 }

@@ -62,7 +62,7 @@ func describeSweeps(s *v1alpha1.SweepReportStatus, in *syncInput, notReadyFor ti
 	var failed, pending, overdue []string
 	for _, t := range s.Targets {
 		switch {
-		case t.State.NeedsAttention():
+		case t.State.Health() == v1alpha1.Degraded:
 			failed = append(failed, fmt.Sprintf("%s is %s", t.Name, t.State))
 		case in.state.HandedOver(t.Name):
 			failed = append(failed, t.Name+" was recently forbidden to its owner, and has moved to another agent")

@@ -18,14 +18,13 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/liveness"
 )
 
 const (
@@ -55,11 +54,8 @@ type Options struct {
 	Cluster  *gossip.Cluster
 	Elector  *election.Elector
 	Settings func() Settings
-	// History is merged with status.pendingNodes. OnHistoryChange is called if that can change a decision.
-	History         *sweep.History
-	OnHistoryChange func()
-	// NodeDeleted reports whether a Node is known not to exist.
-	NodeDeleted func(name string) bool
+	// Tracker returns this agent's view of the Nodes, or nil if it has never watched them.
+	Tracker func() *liveness.Tracker
 	// IsRunning asks a member whether it is running and not shutting down.
 	IsRunning func(ctx context.Context, name string) bool
 	Logger    *zap.Logger
@@ -97,13 +93,13 @@ func New(opts Options) *Reporter {
 
 // SetStatus sets this agent's row for a target. A row is an item of status.targets[].owners. If s is nil, SetStatus
 // deletes the row. It never blocks: Run writes the change later.
-func (r *Reporter) SetStatus(target string, s *controller.TargetStatus) {
+func (r *Reporter) SetStatus(target string, s *status.TargetReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if s == nil {
 		delete(r.rows, target)
 	} else {
-		r.rows[target] = newRow(r.opts.Node, s)
+		r.rows[target] = v1alpha1.OwnerStatus{Name: r.opts.Node, Result: s.Result}
 	}
 	r.notify()
 }
@@ -182,7 +178,6 @@ type syncInput struct {
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
 	in := r.newSyncInput(state, settings)
 	if in.Name == "" {
-		r.opts.History.Merge(nil, in.now) // there is no report, but expired records must still be dropped
 		return false, nil
 	}
 	hasRole := state.IsActive || state.IsPruner || state.IsFallbackReporter
@@ -262,8 +257,8 @@ func (r *Reporter) subtractWrittenRemovals(written map[string]int64) {
 // applyStatus sets the parts of the status that this agent is responsible for. The parts depend on the agent's roles:
 //   - Every agent sets its own rows (its items in status.targets[].owners), adds its removals, and recomputes the
 //     totals.
-//   - An active agent merges status.pendingNodes with its history of deleted nodes, in both directions.
-//   - The owner of the report sets status.nodes.
+//   - An active agent learns status.deletedNodes, and marks those whose removals it holds.
+//   - The owner of the report sets status.nodes and status.deletedNodes.
 //   - The reporter sends the heartbeat and drops the rows of former owners. The reporter is normally the report's
 //     owner.
 //   - The reporter, the active agents and the pruner set the conditions.
@@ -275,11 +270,13 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	}
 	setRows(s, r.opts.Node, in)
 
-	if in.state.IsActive {
-		records, learned := r.opts.History.Merge(s.PendingNodes, in.now)
-		s.PendingNodes = records
-		if learned {
-			r.opts.OnHistoryChange()
+	if tracker := r.opts.Tracker(); tracker != nil && in.state.IsActive {
+		tracker.AddDeletedNodes(s.DeletedNodes)
+		if in.isOwner {
+			s.DeletedNodes = tracker.DeletedNodes()
+		}
+		for i, node := range s.DeletedNodes {
+			s.DeletedNodes[i].Held = node.Held || tracker.Lookup(node.Name).Held
 		}
 	}
 
@@ -342,25 +339,6 @@ func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v
 	r.cached = report
 	r.cachedAt = now
 	return nil
-}
-
-// FlushHistory writes this agent's history of deleted nodes to status.pendingNodes. It skips the write if the last
-// update already included the whole history. An agent calls it on shutdown, because it may be the last agent that has
-// the history.
-func (r *Reporter) FlushHistory(ctx context.Context) error {
-	r.mu.Lock()
-	written := statusOf(r.latest).PendingNodes
-	r.mu.Unlock()
-
-	name := r.opts.Settings().Name
-	now := time.Now()
-	records, _ := r.opts.History.Merge(written, now)
-	if name == "" || len(records) == 0 || equality.Semantic.DeepEqual(records, written) {
-		return nil
-	}
-	return r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) {
-		report.Status.PendingNodes, _ = r.opts.History.Merge(report.Status.PendingNodes, now)
-	})
 }
 
 // Get returns the status of the report. It reads the report from the API server if the cached copy is older than

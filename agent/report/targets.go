@@ -2,7 +2,6 @@ package report
 
 import (
 	"math"
-	"path"
 	"slices"
 	"strings"
 	"time"
@@ -11,74 +10,20 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 const (
-	// maxStaleNames is shared among the owners of a target, each of which gets at least minStaleNames.
-	maxStaleNames = 100
-	minStaleNames = 20
-	// maxMessageLength is in runes.
-	maxMessageLength = 1000
 	// rowRefreshInterval is how often an unchanged row is written with a new lastSweepTime.
 	rowRefreshInterval = 15 * time.Minute
 )
 
-// newRow converts one owner's results for a target into a row, which is an item of status.targets[].owners.
-func newRow(node string, s *controller.TargetStatus) v1alpha1.OwnerStatus {
-	// The owners split maxStaleNames in proportion to the resources that they own. Each owner may list at least
-	// minStaleNames names.
-	share := maxStaleNames * s.Owned / max(s.Total, 1)
-	limit := max(minStaleNames, share)
-	staleNames := listStaleNames(&s.Report)
-	if len(staleNames) > limit {
-		staleNames = slices.Clone(staleNames[:limit]) // a copy, so that the row does not retain the full list
-	}
-
-	entries, stale := s.Report.Remaining()
-	return v1alpha1.OwnerStatus{
-		Name: node,
-		SweepSummary: v1alpha1.SweepSummary{
-			Mode:          s.Report.Mode,
-			State:         s.Report.State,
-			Message:       truncateMessage(s.Report.Message),
-			Entries:       int64(entries),
-			Stale:         int64(stale),
-			LastSweepTime: metav1.NewTime(s.Time),
-		},
-		Resources:      int64(s.Owned),
-		TotalResources: int64(s.Total),
-		StaleNames:     staleNames,
-	}
-}
-
-// listStaleNames returns the sorted, unique names of the stale items that have not been removed yet. Entries are named by
-// their key, and objects by their namespace and name.
-func listStaleNames(report *status.TargetReport) []string {
-	names := sets.New[string]()
-	for _, resource := range report.Resources {
-		for _, finding := range resource.Findings {
-			if finding.Removed || finding.Verdict == verdict.Keep {
-				continue
-			}
-			if report.Kind == status.KindObjects {
-				names.Insert(path.Join(resource.Namespace, resource.Name))
-			} else {
-				names.Insert(finding.Key)
-			}
-		}
-	}
-	return sets.List(names)
-}
-
-// truncateMessage limits a message to maxMessageLength runes. A truncated message ends in an ellipsis.
+// truncateMessage limits a message to v1alpha1.MaxMessageLength runes. A truncated message ends in an ellipsis.
 func truncateMessage(message string) string {
 	runes := []rune(message) // also replaces invalid UTF-8
-	if len(runes) > maxMessageLength {
-		runes = append(runes[:maxMessageLength-1], '…')
+	if len(runes) > v1alpha1.MaxMessageLength {
+		runes = append(runes[:v1alpha1.MaxMessageLength-1], '…')
 	}
 	return string(runes)
 }
@@ -159,39 +104,16 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	cutoff := in.now.Add(-2 * (in.SweepInterval + rowRefreshInterval))
 	for i := range s.Targets {
 		target := &s.Targets[i]
-		sum := sumRows(target.Owners)
+		var sum v1alpha1.Result
+		for _, row := range target.Owners {
+			sum.Merge(&row.Result)
+		}
 		if isPartlySwept(target.Owners, cutoff) && v1alpha1.Pending.WorseThan(sum.State) {
 			sum.State = v1alpha1.Pending
 			sum.Message = "no owner has recently swept some or all of this target"
 		}
-		target.SweepSummary = sum
+		target.Result = sum
 	}
-}
-
-// sumRows combines the rows of a target's owners into one summary:
-//   - The counts are added up.
-//   - The sweep time is the oldest of all rows.
-//   - The state is the worst of all rows.
-//   - The message is the first non-empty message among the rows with that state.
-//   - The mode is Enforce if any row has that mode.
-func sumRows(rows []v1alpha1.OwnerStatus) v1alpha1.SweepSummary {
-	var sum v1alpha1.SweepSummary
-	for _, row := range rows {
-		sum.Entries += row.Entries
-		sum.Stale += row.Stale
-		if sum.Mode != status.Enforce {
-			sum.Mode = row.Mode
-		}
-		fillsInMessage := row.State == sum.State && sum.Message == ""
-		if row.State.WorseThan(sum.State) || fillsInMessage {
-			sum.State = row.State
-			sum.Message = row.Message
-		}
-		if sum.LastSweepTime.IsZero() || row.LastSweepTime.Before(&sum.LastSweepTime) {
-			sum.LastSweepTime = row.LastSweepTime
-		}
-	}
-	return sum
 }
 
 // isPartlySwept reports whether the recent rows cover fewer resources than the target has. A row is recent if its last
@@ -203,7 +125,7 @@ func isPartlySwept(rows []v1alpha1.OwnerStatus, cutoff time.Time) bool {
 	total := int64(math.MaxInt64) // without a recent row, this makes the result true
 	for _, row := range rows {
 		if row.LastSweepTime.After(cutoff) {
-			swept += row.Resources
+			swept += row.SweptResources
 			total = min(total, row.TotalResources)
 		}
 	}
@@ -216,18 +138,19 @@ func isPartlySwept(rows []v1alpha1.OwnerStatus, cutoff time.Time) bool {
 //   - Otherwise, it becomes Report if all targets are in Report mode.
 //   - Otherwise, it stays unchanged, for example before a target's first sweep.
 func sumTotals(s *v1alpha1.SweepReportStatus) {
-	s.Stale = 0
+	var total v1alpha1.Result
 	s.Removed = 0
 	s.Problems = int64(len(rejectingAgents(s)))
 	modes := sets.New[status.Mode]()
 	for _, t := range s.Targets {
 		modes.Insert(t.Mode)
-		s.Stale += t.Stale
+		total.Merge(&t.Result)
 		s.Removed += t.Removed
-		if t.State.NeedsAttention() {
+		if t.State.Health() == v1alpha1.Degraded {
 			s.Problems++
 		}
 	}
+	s.Counts = total.Counts
 
 	if modes.Has(status.Enforce) || s.KernelMode == status.Enforce {
 		s.Mode = status.Enforce

@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/duration"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -93,7 +94,7 @@ func stateClass(state string) string {
 	switch s := status.State(state); {
 	case s == status.OK:
 		return classOK
-	case s.NeedsAttention():
+	case s.Health() == v1alpha1.Degraded:
 		return classError
 	default:
 		return classNeutral

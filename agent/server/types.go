@@ -10,7 +10,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -123,7 +122,7 @@ type Target struct {
 // Several agents can each own some of a target's resources, so SetResults combines two sources. Either may be nil:
 //   - local holds the results of this agent's last sweep.
 //   - reported is the target's status in the SweepReport, which has a row for each owner.
-func (t *Target) SetResults(node string, local *controller.TargetStatus, reported *v1alpha1.TargetStatus) {
+func (t *Target) SetResults(node string, local *status.TargetReport, reported *v1alpha1.TargetStatus) {
 	otherOwners := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
 	t.HasOtherOwners = len(otherOwners) > 0
 
@@ -154,14 +153,14 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 
 // setLocalResults copies the results of this agent's last sweep into t. If Report mode prevented a removal, t.Message
 // explains that, unless the sweep has a message of its own.
-func (t *Target) setLocalResults(local *controller.TargetStatus) {
-	t.State = string(local.Report.State)
-	t.Message = local.Report.Message
-	t.LastSweep = local.Time.UTC()
-	t.Resources = local.Report.Resources
-	t.Entries, t.Stale = local.Report.Remaining()
+func (t *Target) setLocalResults(local *status.TargetReport) {
+	t.State = string(local.State)
+	t.Message = local.Message
+	t.LastSweep = local.LastSweepTime.UTC()
+	t.Resources = local.Resources
+	t.Entries, t.Stale = int(local.Total()), int(local.Stale)
 
-	if t.Mode != status.Enforce && t.Message == "" && local.Report.Count(verdict.Remove) > 0 {
+	if t.Mode != status.Enforce && t.Message == "" && local.Count(verdict.Remove) > 0 {
 		t.Message = "nothing was removed, because the mode is Report"
 	}
 }
@@ -174,7 +173,7 @@ func (t *Target) addOwnerResults(row *v1alpha1.OwnerStatus) {
 		t.Message = row.Message
 	}
 	t.LastSweep = cmp.Or(t.LastSweep, row.LastSweepTime.UTC())
-	t.Entries += int(row.Entries)
+	t.Entries += int(row.Total())
 	t.Stale += int(row.Stale)
 
 	staleNames := sets.New(t.StaleNames...)
@@ -188,7 +187,7 @@ func (t *Target) awaitsFirstSweep() bool { return t.State == "" }
 // needsAttention reports whether an operator should look at the target: its sweep has failed, a safety limit such as
 // maxStale is blocking its removals, or no agent owns it.
 func (t *Target) needsAttention() bool {
-	return status.State(t.State).NeedsAttention() || len(t.Owners) == 0
+	return status.State(t.State).Health() == v1alpha1.Degraded || len(t.Owners) == 0
 }
 
 // IsRoutine reports whether a finding describes ordinary live state, such as the entry of an existing Node. Such

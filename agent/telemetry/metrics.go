@@ -182,12 +182,8 @@ func (m *Metrics) observeSweep(report *status.TargetReport, elapsed time.Duratio
 	m.durations.WithLabelValues(target).Observe(elapsed.Seconds())
 	m.removed.WithLabelValues(target).Add(float64(report.Removed()))
 
-	// A report lists some decisions as findings, and only counts the others.
 	for finding := range report.Findings() {
 		m.decisions.WithLabelValues(target, string(finding.Verdict), string(finding.Reason)).Inc()
-	}
-	for decision, count := range report.Omitted {
-		m.decisions.WithLabelValues(target, string(decision.Verdict), string(decision.Reason)).Add(float64(count))
 	}
 }
 

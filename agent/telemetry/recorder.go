@@ -8,16 +8,15 @@ import (
 
 	"go.uber.org/zap"
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/record"
 
-	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
-	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -46,8 +45,8 @@ type Recorder struct {
 	opts Options
 
 	mu       sync.Mutex
-	statuses map[string]*controller.TargetStatus // by target
-	reported map[string]findingSet               // by target; only for kernel tables and node recovery
+	statuses map[string]*status.TargetReport // by target
+	reported map[string]findingSet           // by target; only for kernel tables and node recovery
 }
 
 // findingSet holds the last reported reason of each finding.
@@ -80,26 +79,26 @@ func keyOf(kind string, resource *status.ResourceReport, f *verdict.Finding) fin
 func NewRecorder(opts Options) *Recorder {
 	return &Recorder{
 		opts:     opts,
-		statuses: map[string]*controller.TargetStatus{},
+		statuses: map[string]*status.TargetReport{},
 		reported: map[string]findingSet{},
 	}
 }
 
 // RecordReconcile records the reconcile of one resource. It updates the metrics, and reports the findings that differ
 // from the previous result. The argument previous is the last result for the same resource, or nil.
-func (r *Recorder) RecordReconcile(previous, current *sweep.Result, elapsed time.Duration) {
+func (r *Recorder) RecordReconcile(previous, current *status.TargetReport, elapsed time.Duration) {
 	before := findingSet{}
 	if previous != nil {
-		for _, resource := range previous.Report.Resources {
+		for _, resource := range previous.Resources {
 			for _, finding := range resource.Findings {
-				key := keyOf(current.Report.Kind, &resource, &finding)
+				key := keyOf(current.Kind, &resource, &finding)
 				before[key] = reportedReason{reason: finding.Reason}
 			}
 		}
 	}
 
-	r.opts.Metrics.observeSweep(&current.Report, elapsed)
-	r.reportChanges(&current.Report, before)
+	r.opts.Metrics.observeSweep(current, elapsed)
+	r.reportChanges(current, before)
 }
 
 // RecordCleared records entries that were removed because their agents shut down.
@@ -136,7 +135,8 @@ func (r *Recorder) RecordKernel(reports []scrub.TargetReport, elapsed time.Durat
 	for i := range reports {
 		report := kernel.Report(&reports[i])
 		r.RecordSweep(&report, elapsed)
-		r.SetStatus(report.Target, &controller.TargetStatus{Report: report, Time: now})
+		report.LastSweepTime = metav1.NewTime(now)
+		r.SetStatus(report.Target, &report)
 	}
 }
 
@@ -146,7 +146,7 @@ func (r *Recorder) Warn(object corev1.ObjectReference, reason, message string) {
 }
 
 // Status returns the last status of a target, or nil if this agent owns no part of it.
-func (r *Recorder) Status(target string) *controller.TargetStatus {
+func (r *Recorder) Status(target string) *status.TargetReport {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.statuses[target]
@@ -154,22 +154,22 @@ func (r *Recorder) Status(target string) *controller.TargetStatus {
 
 // SetStatus stores the status of a target, updates the target's gauges, and reports changes of ownership and state. If
 // current is nil, this agent owns no part of the target, and SetStatus deletes the gauges.
-func (r *Recorder) SetStatus(target string, current *controller.TargetStatus) {
+func (r *Recorder) SetStatus(target string, current *status.TargetReport) {
 	previous := r.swapStatus(target, current)
 	if previous == nil {
 		// Compare with a healthy target without resources, so that a first status of OK is not logged as a change of state.
-		previous = &controller.TargetStatus{Report: status.TargetReport{State: status.OK}}
+		previous = &status.TargetReport{Result: v1alpha1.Result{State: status.OK}}
 	}
 	metrics := r.opts.Metrics
 	log := r.opts.Logger.With(zap.String("target", target))
 
-	owned := 0
+	var owned int64
 	if current != nil {
-		owned = current.Owned
+		owned = current.SweptResources
 	}
-	if owned != previous.Owned {
-		metrics.owned.Add(float64(owned - previous.Owned))
-		log.Info("ownership changed", zap.Int("resources", owned))
+	if owned != previous.SweptResources {
+		metrics.owned.Add(float64(owned - previous.SweptResources))
+		log.Info("ownership changed", zap.Int64("resources", owned))
 	}
 
 	if current == nil {
@@ -178,17 +178,16 @@ func (r *Recorder) SetStatus(target string, current *controller.TargetStatus) {
 		return
 	}
 	// A kernel sweep covers only a few IPs, so its report does not show the size of the table.
-	if current.Report.Kind != kernel.Kind {
-		entries, stale := current.Report.Remaining()
-		metrics.entries.WithLabelValues(target).Set(float64(entries))
-		metrics.staleEntries.WithLabelValues(target).Set(float64(stale))
+	if current.Kind != kernel.Kind {
+		metrics.entries.WithLabelValues(target).Set(float64(current.Total()))
+		metrics.staleEntries.WithLabelValues(target).Set(float64(current.Stale))
 	}
-	r.reportStateChange(log, target, &previous.Report, &current.Report)
+	r.reportStateChange(log, target, previous, current)
 }
 
 // swapStatus stores the status of a target, and returns the previous one or nil. If current is nil, it forgets the target,
 // including the findings that have been reported for it.
-func (r *Recorder) swapStatus(target string, current *controller.TargetStatus) *controller.TargetStatus {
+func (r *Recorder) swapStatus(target string, current *status.TargetReport) *status.TargetReport {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	previous := r.statuses[target]
@@ -207,7 +206,7 @@ func (r *Recorder) reportStateChange(log *zap.Logger, target string, previous, c
 	stateChanged := current.State != previous.State
 	if stateChanged || current.Message != previous.Message {
 		level := zap.InfoLevel
-		if current.State.NeedsAttention() {
+		if current.State.Health() == v1alpha1.Degraded {
 			level = zap.WarnLevel
 		}
 		log.Log(level, "target state changed", zap.String("state", string(current.State)), zap.String("message", current.Message))

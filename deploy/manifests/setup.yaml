@@ -32,6 +32,9 @@ spec:
     - jsonPath: .status.stale
       name: Stale
       type: integer
+    - jsonPath: .status.blocked
+      name: Blocked
+      type: integer
     - jsonPath: .status.removed
       name: Removed
       type: integer
@@ -70,6 +73,12 @@ spec:
           status:
             description: Status is written by the agents.
             properties:
+              blocked:
+                default: 0
+                description: Blocked is the number whose Node is deleted, but that
+                  unstale keeps, for example because of a finalizer.
+                format: int64
+                type: integer
               conditions:
                 description: Conditions holds the Ready and Degraded conditions. They
                   are current only if lastHeartbeatTime is recent.
@@ -131,6 +140,34 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              deletedNodes:
+                description: DeletedNodes lists the most recently deleted Nodes, newest
+                  first, so that this knowledge outlives the agents that observed
+                  the deletions. A Node that registers again leaves the list.
+                items:
+                  description: DeletedNode records the deletion of a Node.
+                  properties:
+                    deletionTime:
+                      description: DeletionTime is when an agent observed the deletion.
+                        A maxStale hold ends one hour later.
+                      format: date-time
+                      type: string
+                    held:
+                      description: Held is true if a maxStale hold has started for
+                        the node, so that the next owner of a resource continues it.
+                      type: boolean
+                    hostname:
+                      description: Hostname is the Node's kubernetes.io/hostname label,
+                        if it differed from the name.
+                      type: string
+                    name:
+                      description: Name is the name of the Node.
+                      type: string
+                  required:
+                  - name
+                  type: object
+                type: array
+                x-kubernetes-list-type: atomic
               kernelMode:
                 description: KernelMode is Enforce if any kernel table is in Enforce
                   mode, and Report otherwise. It is empty if no kernel table is configured.
@@ -140,6 +177,12 @@ spec:
                   is out of date if it is more than three minutes old.
                 format: date-time
                 type: string
+              live:
+                default: 0
+                description: Live is the number of entries and objects whose Node
+                  exists, or that belong to no node.
+                format: int64
+                type: integer
               mode:
                 description: Mode is Enforce if any target or kernel table is in Enforce
                   mode, and Report otherwise.
@@ -166,42 +209,6 @@ spec:
                   An agent's entry is removed when it shuts down.
                 type: object
                 x-kubernetes-map-type: atomic
-              pendingNodes:
-                description: PendingNodes records what the agents have observed about
-                  nodes with stale entries, so that another agent can take over the
-                  cleanup.
-                items:
-                  description: |-
-                    PendingNode records what owners have observed about a node with stale entries. It expires three hours after its
-                    last update.
-                  properties:
-                    holdStartTime:
-                      description: HoldStartTime is when the removal of the node's
-                        entries was put on hold because maxStale was exceeded.
-                      format: date-time
-                      type: string
-                    known:
-                      description: Known is true if a Node with this name has been
-                        observed.
-                      type: boolean
-                    lastSeenTime:
-                      description: LastSeenTime is when the node was last known to
-                        exist. A hold that started earlier no longer applies.
-                      format: date-time
-                      type: string
-                    lastUpdateTime:
-                      description: LastUpdateTime is when an owner last updated or
-                        renewed the record.
-                      format: date-time
-                      type: string
-                    name:
-                      description: Name is the node name as it appears in entries.
-                      type: string
-                  required:
-                  - name
-                  type: object
-                type: array
-                x-kubernetes-list-type: atomic
               problems:
                 default: 0
                 description: Problems is the number of targets that failed or exceed
@@ -238,7 +245,8 @@ spec:
                 type: string
               stale:
                 default: 0
-                description: Stale is the number of stale entries in all targets.
+                description: Stale is the number whose Node is deleted, and that unstale
+                  removes in Enforce mode, now or after a wait.
                 format: int64
                 type: integer
               targets:
@@ -248,8 +256,10 @@ spec:
                   description: TargetStatus is the status of one target, summed over
                     its owners.
                   properties:
-                    entries:
-                      description: Entries is the number of entries or objects.
+                    blocked:
+                      default: 0
+                      description: Blocked is the number whose Node is deleted, but
+                        that unstale keeps, for example because of a finalizer.
                       format: int64
                       type: integer
                     lastRemovalTime:
@@ -258,10 +268,17 @@ spec:
                       format: date-time
                       type: string
                     lastSweepTime:
-                      description: LastSweepTime is the time of the last sweep. While
-                        the outcome does not change, it is updated only every 15 minutes.
+                      description: LastSweepTime is the time of the oldest sweep that
+                        the result covers. While the outcome does not change, the
+                        SweepReport updates it only every 15 minutes.
                       format: date-time
                       type: string
+                    live:
+                      default: 0
+                      description: Live is the number of entries and objects whose
+                        Node exists, or that belong to no node.
+                      format: int64
+                      type: integer
                     message:
                       description: Message is a human-readable explanation of the
                         state.
@@ -280,16 +297,24 @@ spec:
                         description: OwnerStatus is the status of the resources of
                           a target that one agent owns.
                         properties:
-                          entries:
-                            description: Entries is the number of entries or objects.
+                          blocked:
+                            default: 0
+                            description: Blocked is the number whose Node is deleted,
+                              but that unstale keeps, for example because of a finalizer.
                             format: int64
                             type: integer
                           lastSweepTime:
-                            description: LastSweepTime is the time of the last sweep.
-                              While the outcome does not change, it is updated only
-                              every 15 minutes.
+                            description: LastSweepTime is the time of the oldest sweep
+                              that the result covers. While the outcome does not change,
+                              the SweepReport updates it only every 15 minutes.
                             format: date-time
                             type: string
+                          live:
+                            default: 0
+                            description: Live is the number of entries and objects
+                              whose Node exists, or that belong to no node.
+                            format: int64
+                            type: integer
                           message:
                             description: Message is a human-readable explanation of
                               the state.
@@ -301,21 +326,16 @@ spec:
                           name:
                             description: Name is the name of the owner's node.
                             type: string
-                          resources:
-                            description: Resources is the number of resources that
-                              this owner has swept. An objects target counts as one
-                              resource.
-                            format: int64
-                            type: integer
                           stale:
-                            description: Stale is the number of entries that await
-                              removal, or would be removed in Enforce mode.
+                            default: 0
+                            description: Stale is the number whose Node is deleted,
+                              and that unstale removes in Enforce mode, now or after
+                              a wait.
                             format: int64
                             type: integer
                           staleNames:
-                            description: StaleNames lists up to 100 names of nodes
-                              that have stale entries. For an objects target, it lists
-                              the stale objects.
+                            description: StaleNames lists the nodes that have stale
+                              entries or objects, sorted. It holds at most 50 names.
                             items:
                               type: string
                             type: array
@@ -325,9 +345,22 @@ spec:
                               OK, NotInstalled, Pending, TooManyStale, Invalid, Unavailable
                               or Forbidden.'
                             type: string
+                          sweptResources:
+                            description: SweptResources is the number of resources
+                              that the result covers. An objects target counts as
+                              one resource.
+                            format: int64
+                            type: integer
                           totalResources:
                             description: TotalResources is the number of resources
-                              in the target when this owner last listed them.
+                              in the target when they were last listed.
+                            format: int64
+                            type: integer
+                          unverified:
+                            default: 0
+                            description: Unverified is the number whose name belongs
+                              to no Node, but is not known to have been the name of
+                              one.
                             format: int64
                             type: integer
                         required:
@@ -341,14 +374,38 @@ spec:
                       format: int64
                       type: integer
                     stale:
-                      description: Stale is the number of entries that await removal,
-                        or would be removed in Enforce mode.
+                      default: 0
+                      description: Stale is the number whose Node is deleted, and
+                        that unstale removes in Enforce mode, now or after a wait.
                       format: int64
                       type: integer
+                    staleNames:
+                      description: StaleNames lists the nodes that have stale entries
+                        or objects, sorted. It holds at most 50 names.
+                      items:
+                        type: string
+                      type: array
+                      x-kubernetes-list-type: atomic
                     state:
                       description: 'State is the outcome of the last sweep: OK, NotInstalled,
                         Pending, TooManyStale, Invalid, Unavailable or Forbidden.'
                       type: string
+                    sweptResources:
+                      description: SweptResources is the number of resources that
+                        the result covers. An objects target counts as one resource.
+                      format: int64
+                      type: integer
+                    totalResources:
+                      description: TotalResources is the number of resources in the
+                        target when they were last listed.
+                      format: int64
+                      type: integer
+                    unverified:
+                      default: 0
+                      description: Unverified is the number whose name belongs to
+                        no Node, but is not known to have been the name of one.
+                      format: int64
+                      type: integer
                   required:
                   - name
                   type: object
@@ -356,6 +413,12 @@ spec:
                 x-kubernetes-list-map-keys:
                 - name
                 x-kubernetes-list-type: map
+              unverified:
+                default: 0
+                description: Unverified is the number whose name belongs to no Node,
+                  but is not known to have been the name of one.
+                format: int64
+                type: integer
             type: object
         type: object
     served: true

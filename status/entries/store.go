@@ -17,7 +17,6 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
@@ -69,10 +68,7 @@ func (s *Store) Keys(ctx context.Context) ([]types.NamespacedName, error) {
 }
 
 // Read gets a resource, groups its entries into one item per node, and calls visit for each item in order of node name.
-// It ignores the set of requested nodes, because a single request returns the entries of all nodes.
-func (s *Store) Read(
-	ctx context.Context, key types.NamespacedName, _ sets.Set[string], visit func(*status.Item),
-) (status.ReadInfo, error) {
+func (s *Store) Read(ctx context.Context, key types.NamespacedName, visit func(*status.Item)) (status.ReadInfo, error) {
 	resource, err := s.getResource(ctx, key)
 	if err != nil {
 		return status.ReadInfo{}, err
@@ -121,7 +117,7 @@ func groupByNode(entries []document.Entry) iter.Seq[[]document.Entry] {
 // the text form of each of the target's paths.
 func newItem(resource *document.Resource, object *corev1.ObjectReference, entries []document.Entry, pathNames []string) *status.Item {
 	node := entries[0].Node
-	item := &status.Item{ID: node, Node: node, Object: object, Resource: resource, Size: len(entries)}
+	item := &status.Item{ID: node, Node: node, Object: object, Resource: resource}
 	if resource.Kept() {
 		item.Protection = verdict.Keep.Because(verdict.KeptByAnnotation, "the resource has the annotation "+document.KeepAnnotation)
 	}
@@ -129,8 +125,7 @@ func newItem(resource *document.Resource, object *corev1.ObjectReference, entrie
 		if entry.Truncated {
 			item.Truncated = true
 		}
-		// The entries of a path are adjacent, so Compact leaves each path listed once.
-		item.Paths = slices.Compact(append(item.Paths, pathNames[entry.PathIndex]))
+		item.Paths = append(item.Paths, pathNames[entry.PathIndex])
 	}
 	return item
 }

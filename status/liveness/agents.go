@@ -14,7 +14,7 @@ import (
 )
 
 // AgentSource replaces gossip for a process that is not a member, such as the CLI. It passes the agents in fresh
-// SweepReports to a Tracker. It is safe for concurrent use.
+// SweepReports, and the deleted Nodes in all of them, to a Tracker. It is safe for concurrent use.
 type AgentSource struct {
 	client     *kube.Client
 	tracker    *Tracker
@@ -44,6 +44,7 @@ func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepRepor
 	agents := sets.New[string]()
 	now := a.tracker.clock.Now()
 	for _, report := range reports {
+		a.tracker.AddDeletedNodes(report.Status.DeletedNodes) // these remain true after the agents have stopped
 		if !report.Status.IsFresh(now) {
 			staleErr := fmt.Errorf("the SweepReport %s is stale (%s)", report.Name, report.Status.DescribeHeartbeat(now))
 			err = errors.Join(err, staleErr)

@@ -1,7 +1,7 @@
 package liveness
 
 import (
-	"iter"
+	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
@@ -10,93 +10,119 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// minPrefixLength is the length from which a prefix of a name counts as a truncated form of it. Controllers truncate
-// names to fit 63-character labels, often with an affix of their own.
-const minPrefixLength = 40
+const (
+	// minPrefixLength is the length from which a prefix of a name may be a truncated form of it. Controllers truncate
+	// names to fit 63-character labels, often with an affix of their own.
+	minPrefixLength = 40
+	// maxNames bounds the names of a record. A kubelet can change its hostname label at will.
+	maxNames = 16
+	// A deletion is forgotten only if it is older than retention, which exceeds the longest grace period of 24 hours,
+	// and is not among the latest minDeletions.
+	retention    = 25 * time.Hour
+	minDeletions = 5000
+)
 
-// maxFormerNames bounds the earlier names of a record. A kubelet can change its hostname label at will.
-const maxFormerNames = 16
-
-// record describes a Node or gossip member that exists or recently existed.
+// record describes a Node or gossip member that exists or once existed.
 type record struct {
-	// names lists the names that the record keeps alive. The first is its own.
+	// names holds the record's own name, followed by its hostname labels. Entries may still use a former label.
 	names []string
 	live  bool
-	// epoch and updated identify the last creation or deletion.
-	epoch   uint64
-	updated time.Time
-}
+	epoch uint64 // of the last event
 
-// ownName returns the name of the Node or member itself.
-func (r *record) ownName() string { return r.names[0] }
+	deletionTime time.Time
+	watched      bool // the deletion was a watch event, rather than inferred or reported by another agent
+	held         bool
+}
 
 // index finds records by any of their names or aliases. It is not safe for concurrent use.
 type index struct {
-	records map[string]*record   // by name and UID
-	byName  map[string][]*record // by exact name
-	byAlias map[string][]*record // by short name, and by the first minPrefixLength characters
-	live    int                  // number of live records
+	records  map[string]*record   // by own name
+	byName   map[string][]*record // by each name
+	byShort  map[string][]*record // by the short forms of each name
+	byPrefix map[string][]*record // by the first minPrefixLength characters of each name
+	live     int                  // number of live records
 }
 
 func newIndex() *index {
-	return &index{records: map[string]*record{}, byName: map[string][]*record{}, byAlias: map[string][]*record{}}
+	x := &index{records: map[string]*record{}}
+	x.rebuild()
+	return x
 }
 
-// set creates or updates the record with the given key. It adds update.names to the record's earlier names, because
-// entries may still use an earlier name. If the record has accumulated too many names, set first drops all but the
-// record's own name.
-func (x *index) set(key string, update record) {
-	r := x.records[key]
+// add returns the record with the given name, creating it if necessary, and adds the hostnames that are not empty.
+func (x *index) add(name string, hostnames ...string) *record {
+	r := x.records[name]
 	if r == nil {
-		r = &record{}
-		x.records[key] = r
+		r = &record{names: []string{name}}
+		x.records[name] = r
+		x.link(r, name)
 	}
-	// An update without names only marks a deletion, and must leave the record's names intact.
-	hasTooManyNames := len(r.names) > maxFormerNames+len(update.names)
-	if len(update.names) > 0 && hasTooManyNames {
-		r.names = []string{r.ownName()}
-		x.rebuild()
-		r = x.records[key] // rebuild replaced the record
+	for _, hostname := range hostnames {
+		if hostname == "" || slices.Contains(r.names, hostname) {
+			continue
+		}
+		if len(r.names) == maxNames {
+			r.names = r.names[:1]
+			x.rebuild()
+		}
+		r.names = append(r.names, hostname)
+		x.link(r, hostname)
 	}
-
-	if r.live {
-		x.live--
-	}
-	if update.live {
-		x.live++
-	}
-	r.live = update.live
-	r.epoch = update.epoch
-	r.updated = update.updated
-	for _, name := range update.names {
-		x.addName(r, name)
-	}
+	return r
 }
 
-// addName indexes r under a name, and under the short and truncated forms of that name. It does nothing if the name is
-// empty or r already has the name.
-func (x *index) addName(r *record, name string) {
-	if name == "" || slices.Contains(r.names, name) {
-		return
-	}
-	r.names = append(r.names, name)
+func (x *index) link(r *record, name string) {
 	x.byName[name] = append(x.byName[name], r)
-	for _, short := range ShortNames(name) {
-		x.byAlias[short] = append(x.byAlias[short], r)
+	for _, short := range shortNames(name) {
+		x.byShort[short] = append(x.byShort[short], r)
 	}
-	if prefix := prefixOf(name); prefix != "" {
-		x.byAlias[prefix] = append(x.byAlias[prefix], r)
+	if len(name) > minPrefixLength {
+		prefix := name[:minPrefixLength]
+		x.byPrefix[prefix] = append(x.byPrefix[prefix], r)
 	}
 }
 
-// rebuild recreates all records and the lookup maps. No deletion precedes the zero time, so no record is dropped.
-func (x *index) rebuild() { x.prune(time.Time{}) }
+func (x *index) rebuild() {
+	x.byName, x.byShort, x.byPrefix = map[string][]*record{}, map[string][]*record{}, map[string][]*record{}
+	for _, r := range x.records {
+		for _, name := range r.names {
+			x.link(r, name)
+		}
+	}
+}
 
-// find returns a live record that matches the name. If no match is live, find returns the most recently deleted match.
-// It returns nil if nothing matches.
+// find returns the best record that has the name, a longer form of it ("n1.example.com" for "n1") or a shorter one.
 func (x *index) find(name string) *record {
+	if r := x.records[name]; r != nil && r.live {
+		return r
+	}
+	matches := slices.Concat(x.byName[name], x.byShort[name])
+	for _, short := range shortNames(name) {
+		matches = append(matches, x.byName[short]...)
+	}
+	return best(matches)
+}
+
+// findByPrefix returns the best record with a longer name that starts with the given one, which must have at least
+// minPrefixLength characters.
+func (x *index) findByPrefix(name string) *record {
+	if len(name) < minPrefixLength {
+		return nil
+	}
+	isLonger := func(full string) bool { return full != name && strings.HasPrefix(full, name) }
+	var matches []*record
+	for _, r := range x.byPrefix[name[:minPrefixLength]] {
+		if slices.ContainsFunc(r.names, isLonger) {
+			matches = append(matches, r)
+		}
+	}
+	return best(matches)
+}
+
+// best returns a live record, or else the one with the latest event, or nil if there are no records.
+func best(records []*record) *record {
 	var latest *record
-	for r := range x.matches(name) {
+	for _, r := range records {
 		if r.live {
 			return r
 		}
@@ -107,64 +133,42 @@ func (x *index) find(name string) *record {
 	return latest
 }
 
-// matches iterates over the records that name could refer to, exact matches first. A record may occur more than once.
-func (x *index) matches(name string) iter.Seq[*record] {
-	return func(yield func(*record) bool) {
-		yieldAll := func(records []*record) bool {
-			for _, r := range records {
-				if !yield(r) {
-					return false
-				}
-			}
-			return true
-		}
-
-		if !yieldAll(x.byName[name]) {
-			return
-		}
-		// name is a short form of the record's name: "n1" matches "n1.example.com".
-		if !yieldAll(x.byAlias[name]) {
-			return
-		}
-		// The record's name is a short form of name: "n1.example.com" matches "n1".
-		for _, short := range ShortNames(name) {
-			if !yieldAll(x.byName[short]) {
-				return
-			}
-		}
-		// name is the record's name, truncated to at least minPrefixLength characters.
-		for _, r := range x.byAlias[prefixOf(name)] {
-			isTruncatedName := slices.ContainsFunc(r.names, func(full string) bool { return strings.HasPrefix(full, name) })
-			if isTruncatedName && !yield(r) {
-				return
-			}
+// namedByIP reports whether the name of every live record is an IP address.
+func (x *index) namedByIP() bool {
+	for name, r := range x.records {
+		if r.live && !isIP(name) {
+			return false
 		}
 	}
+	return true
 }
 
-// prune drops the records of Nodes or members that were deleted before the cutoff. It rebuilds the index from
-// copies of the remaining records.
-func (x *index) prune(cutoff time.Time) {
-	records := x.records
-	*x = *newIndex()
-	for key, r := range records {
-		if r.live || !r.updated.Before(cutoff) {
-			x.set(key, *r)
+// deletions returns the records that are not live, newest first.
+func (x *index) deletions() []*record {
+	var deleted []*record
+	for _, r := range x.records {
+		if !r.live {
+			deleted = append(deleted, r)
 		}
 	}
+	slices.SortFunc(deleted, func(a, b *record) int {
+		return cmp.Or(b.deletionTime.Compare(a.deletionTime), strings.Compare(a.names[0], b.names[0]))
+	})
+	return deleted
 }
 
-// prefixOf returns the fixed-length prefix by which truncated names are indexed, or "" if name is too short for one.
-func prefixOf(name string) string {
-	if len(name) < minPrefixLength {
-		return ""
+func (x *index) prune(now time.Time) {
+	for i, r := range x.deletions() {
+		if i >= minDeletions && now.Sub(r.deletionTime) > retention {
+			delete(x.records, r.names[0])
+		}
 	}
-	return name[:minPrefixLength]
+	x.rebuild()
 }
 
-// ShortNames returns the shorter forms of a domain name, for example "n1.eu" and "n1" for "n1.eu.example". It returns
+// shortNames returns the shorter forms of a domain name, for example "n1.eu" and "n1" for "n1.eu.example". It returns
 // nil if name has no dots or is too long for a domain name.
-func ShortNames(name string) []string {
+func shortNames(name string) []string {
 	if len(name) > validation.DNS1123SubdomainMaxLength {
 		return nil
 	}

@@ -1,29 +1,34 @@
-// Package liveness determines whether a name identifies something that is alive: a Node, a gossip member, or an alias of
-// one of them.
+// Package liveness determines whether a name identifies something that is alive: a Node, a gossip member, or an alias
+// of one of them.
 //
-// A Tracker caches Nodes, and remembers recent deletions. Tracker.Lookup reads that cache, and Tracker.Confirm
-// double-checks it against the API server before a removal.
+// A Tracker caches Nodes, and remembers recent deletions. Lookup reads that cache, and Confirm brings it up to date with
+// a consistent list before a removal.
 package liveness
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"golang.org/x/sync/semaphore"
+	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/utils/clock"
-	"k8s.io/utils/lru"
 
 	"github.com/unstale/unstale/status/kube"
 )
 
 const (
-	// retention is how long a deletion is remembered. It exceeds the longest grace period, which is 24 hours.
-	retention     = 25 * time.Hour
-	pruneInterval = time.Hour
+	pruneInterval    = time.Hour
+	syncPollInterval = 20 * time.Millisecond
 	// maxWatchDowntime is how long a watch can hang without an error before WatchErr reports it.
 	maxWatchDowntime = time.Minute
+)
+
+var (
+	errNotSynced = errors.New("the watch is not established")
+	errNoNodes   = errors.New("the API server lists no Node at all, so a missing Node is not evidence of a deletion")
 )
 
 // Tracker tracks Nodes and gossip members. It is safe for concurrent use.
@@ -31,67 +36,150 @@ type Tracker struct {
 	clock   clock.PassiveClock
 	client  *kube.Client
 	changed chan struct{}
-	nodes   *informer
 
-	// mu guards the following fields and the state of the informer.
+	listing  *semaphore.Weighted // guards lastList and hidden
+	lastList nodeList
+	hidden   string // a Node that a GET found although a list did not have it
+
 	mu      sync.RWMutex
+	nodes   *index
 	members *index
 	epoch   uint64 // incremented by every event
+	// disputed holds the Nodes on which a list and the cache disagreed, and of which the watch has said nothing since.
+	// The times are by the real clock.
+	disputed map[string]time.Time
+
+	syncEpoch  uint64    // the epoch since which no event has been missed
+	requestErr error     // why listing or watching failed; cleared by a successful watch
+	usableAt   time.Time // when the cache is current, by the real clock; zero while no watch is open
+	downSince  time.Time // when the cache was last usable; zero unless Run was called
+	relisted   bool      // the next watch follows a list
 }
 
-// NewTracker returns a Tracker. Call Run or Load to populate it. A nil clk means the real clock.
+// NewTracker returns an empty Tracker. Call Run or Load to populate it. A nil clk means the real clock.
 func NewTracker(client *kube.Client, clk clock.PassiveClock) *Tracker {
 	if clk == nil {
 		clk = clock.RealClock{}
 	}
-	t := &Tracker{
-		clock:   clk,
-		client:  client,
-		changed: make(chan struct{}, 1),
-		members: newIndex(),
+	return &Tracker{
+		clock:    clk,
+		client:   client,
+		changed:  make(chan struct{}, 1),
+		listing:  semaphore.NewWeighted(1),
+		nodes:    newIndex(),
+		members:  newIndex(),
+		disputed: map[string]time.Time{},
 	}
-	t.nodes = &informer{tracker: t, api: nodeAPI{client: client}, index: newIndex(), confirmations: lru.New(confirmationCacheSize)}
-	return t
 }
 
-// Run watches Nodes until ctx is done, and periodically forgets old deletions.
-func (t *Tracker) Run(ctx context.Context) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	wg.Go(func() { t.nodes.run(ctx) })
-	for {
-		if err := kube.Sleep(ctx, pruneInterval); err != nil {
-			return
+// Observation is the cached state of a name.
+type Observation struct {
+	// Node is the name of the existing Node that keeps the name alive. It differs from the name for an alias: a short
+	// name, a fully qualified name or a hostname label.
+	Node string
+	// PrefixOf is an existing Node whose name the name may be a truncated form of.
+	PrefixOf string
+	// Member is true if an agent with the name is running.
+	Member bool
+	// AmbiguousIP is true for an IP address that could belong to any Node. The metadata of Nodes has no addresses.
+	AmbiguousIP bool
+	// DeletionTime is when the Node of this name was deleted. It is zero if no such Node is known.
+	DeletionTime time.Time
+	// Held is true if a maxStale hold has started since that deletion. See SetHeld.
+	Held bool
+	// Epoch increases whenever the name may have been alive. If two observations of an absent name have the same
+	// epoch, the name was absent in between.
+	Epoch uint64
+	// Err is set if the cache is not current, in which case absence is inconclusive.
+	Err error
+}
+
+// Exists reports whether a Node keeps the name alive.
+func (o *Observation) Exists() bool { return o.Node != "" }
+
+// Lookup returns what the cache knows about name. It sends no requests.
+func (t *Tracker) Lookup(name string) Observation {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	o := Observation{Epoch: t.syncEpoch, Err: t.errLocked()}
+
+	node := t.nodes.find(name)
+	if node != nil && node.live {
+		o.Node = node.names[0]
+		return o
+	}
+	if longer := t.nodes.findByPrefix(name); longer != nil && longer.live {
+		o.PrefixOf = longer.names[0]
+	} else if longer != nil {
+		o.Epoch = max(o.Epoch, longer.epoch)
+		if node == nil {
+			node = longer
 		}
-		t.pruneDeletions()
 	}
+	if node != nil {
+		o.DeletionTime = node.deletionTime
+		o.Held = node.held
+		o.Epoch = max(o.Epoch, node.epoch)
+	}
+
+	member := t.members.find(name)
+	if member == nil && o.DeletionTime.IsZero() {
+		member = t.members.findByPrefix(name)
+	}
+	if member != nil {
+		o.Member = member.live
+		o.Epoch = max(o.Epoch, member.epoch)
+	}
+	o.AmbiguousIP = isIP(name) && !t.nodes.namedByIP()
+	return o
 }
 
-// pruneDeletions forgets the Nodes and agents that have been gone for longer than the retention period.
-func (t *Tracker) pruneDeletions() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	cutoff := t.clock.Now().Add(-retention)
-	t.members.prune(cutoff)
-	t.nodes.index.prune(cutoff)
+// errLocked returns nil if a name that is missing from the cache can be considered absent.
+func (t *Tracker) errLocked() error {
+	switch {
+	case t.requestErr != nil:
+		return t.requestErr
+	case t.usableAt.IsZero() || time.Now().Before(t.usableAt):
+		return errNotSynced
+	case t.nodes.live == 0:
+		return errNoNodes
+	}
+	return nil
 }
 
-// Load lists Nodes once, which needs no permission to watch. That is enough for a plan, but Confirm fails
-// without Run. Errors are reported by Tracker.Lookup and Tracker.WaitForSync.
-func (t *Tracker) Load(ctx context.Context) { t.LoadAndVisit(ctx, nil) }
+// WaitForSync blocks while the cache is being populated or a watch is resuming, for at most the client's timeout. It
+// returns the error that Lookup would report.
+func (t *Tracker) WaitForSync(ctx context.Context) error {
+	var cacheErr error
+	isSettled := func(context.Context) (bool, error) {
+		t.mu.RLock()
+		defer t.mu.RUnlock()
+		cacheErr = t.errLocked()
+		return !errors.Is(cacheErr, errNotSynced), nil
+	}
+	// After a timeout, cacheErr is errNotSynced, which is more useful than the error of the poll.
+	_ = wait.PollUntilContextTimeout(ctx, syncPollInterval, t.client.Timeout(), true, isSettled)
+	return cacheErr
+}
 
-// LoadAndVisit is like Load, but also calls visit with the metadata of each Node. visit may be nil. The Tracker keeps
-// little more than the names, so a caller that needs labels or timestamps would otherwise have to list the Nodes again.
-// If WatchErr returns an error afterward, visit may have missed Nodes.
-func (t *Tracker) LoadAndVisit(ctx context.Context, visit func(*metav1.PartialObjectMetadata)) {
-	t.nodes.load(ctx, nodeAPI{client: t.client, visit: visit})
+// WatchErr returns the error that keeps the Tracker from listing or watching Nodes, if any. It also returns an error if
+// no request has failed, but no watch has been established for longer than maxWatchDowntime.
+func (t *Tracker) WatchErr() error {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if t.requestErr != nil {
+		return t.requestErr
+	}
+	if !t.downSince.IsZero() && t.usableAt.IsZero() && time.Since(t.downSince) > maxWatchDowntime {
+		return fmt.Errorf("watch nodes: %w", errNotSynced)
+	}
+	return nil
 }
 
 // Changed returns a channel that receives a value when entries may have become stale. Notifications are coalesced, and
 // there must be only one receiver.
 func (t *Tracker) Changed() <-chan struct{} { return t.changed }
 
-// notify signals the channel that Changed returns, unless a signal is already pending. It never blocks.
 func (t *Tracker) notify() {
 	select {
 	case t.changed <- struct{}{}:
@@ -103,41 +191,22 @@ func (t *Tracker) notify() {
 func (t *Tracker) SetMember(name string, alive bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.members.set(name, t.stampLocked(record{names: []string{name}, live: alive}))
-
-	node := t.nodes.index.find(name)
-	hasLiveNode := node != nil && node.live
-	if !alive && !hasLiveNode {
+	t.setLocked(t.members, t.members.add(name), alive)
+	if node := t.nodes.find(name); !alive && (node == nil || !node.live) {
 		t.notify() // the agent may have been all that kept the node's entries
 	}
 }
 
-// nextEpochLocked increments the counter that orders all events, and returns its new value. The caller must hold t.mu.
-func (t *Tracker) nextEpochLocked() uint64 {
+// setLocked records as the latest event that a Node or member exists, or was deleted just now.
+func (t *Tracker) setLocked(x *index, r *record, live bool) {
 	t.epoch++
-	return t.epoch
-}
-
-// stampLocked returns r marked as the latest event, with the next epoch and the current time. The caller must hold t.mu.
-func (t *Tracker) stampLocked(r record) record {
-	r.epoch = t.nextEpochLocked()
-	r.updated = t.clock.Now()
-	return r
-}
-
-// WatchErr returns the error that keeps the Tracker from listing or watching Nodes, if any. It also returns an error if
-// no request has failed, but no watch has been established for longer than maxWatchDowntime.
-func (t *Tracker) WatchErr() error {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	nodes := t.nodes
-	if nodes.requestErr != nil {
-		return nodes.requestErr
+	if r.live {
+		x.live--
 	}
-	hasStarted := !nodes.downSince.IsZero()
-	isWatchOpen := !nodes.usableAt.IsZero()
-	if hasStarted && !isWatchOpen && time.Since(nodes.downSince) > maxWatchDowntime {
-		return fmt.Errorf("watch nodes: %w", errNotSynced)
+	*r = record{names: r.names, live: live, epoch: t.epoch}
+	if live {
+		x.live++
+	} else {
+		r.deletionTime = t.clock.Now()
 	}
-	return nil
 }

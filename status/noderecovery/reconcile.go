@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -34,7 +35,7 @@ func (r *run) enforces() bool { return !r.dryRun && r.Mode == status.Enforce }
 func (r *Recovery) newRun() *run {
 	return &run{
 		Recovery: r,
-		report:   status.TargetReport{Target: Target, Kind: Kind, State: status.OK, Resources: []status.ResourceReport{}},
+		report:   status.TargetReport{Target: Target, Kind: Kind, Result: v1alpha1.Result{State: status.OK}, Resources: []status.ResourceReport{}},
 	}
 }
 
@@ -46,6 +47,7 @@ func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
 	}
 	r.decideAll(ctx)
 
+	r.report.CountFindings()
 	actions := r.report.Count(Taint) + r.report.Count(Untaint) + r.report.Count(Prune)
 	if !r.dryRun && r.Mode != status.Enforce && actions > 0 {
 		r.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
@@ -204,6 +206,8 @@ func (r *run) recordFinding(i int, result outcome) {
 	node := &r.nodes[i]
 	finding := verdict.Finding{
 		Key:       node.Name,
+		Entries:   1,
+		Class:     classOf(result.Verdict),
 		Verdict:   result.Verdict,
 		Reason:    result.Reason,
 		Message:   result.Message,
@@ -227,6 +231,17 @@ func (r *run) recordFinding(i int, result outcome) {
 		report.Removed = 1
 	}
 	r.report.Resources[i] = report
+}
+
+// classOf returns what a Node with the given verdict counts as.
+func classOf(v verdict.Verdict) v1alpha1.Class {
+	switch v {
+	case verdict.Wait, Taint, Prune:
+		return v1alpha1.Stale
+	case Refuse:
+		return v1alpha1.Blocked
+	}
+	return v1alpha1.Live
 }
 
 // scheduleRecheck schedules a Node list for the time when r.nodes[i] stops waiting. The decision d may make the Node

@@ -49,7 +49,6 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 			ResourceVersion: obj.ResourceVersion,
 		},
 		Paths:      []string{""}, // the empty path stands for the whole object
-		Size:       1,
 		Hash:       sha256.Sum256([]byte(string(obj.UID) + " " + obj.ResourceVersion + " " + node)),
 		Protection: checkProtection(obj, s.target.Objects),
 	}

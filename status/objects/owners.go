@@ -49,8 +49,6 @@ type ownerChecker struct {
 	client *kube.Client
 	clock  clock.PassiveClock
 	cache  map[ownerRef]ownerState
-	// reportOnly is set if the target never deletes, and so does not need permission to read owners.
-	reportOnly bool
 
 	// The remaining fields are reset for each read.
 	now       time.Time
@@ -97,15 +95,11 @@ func (c *ownerChecker) checkCached(owners []ownerRef) verdict.Decision {
 // check returns a decision to keep an object, unless all of the object's owners are confirmed to be deleted. In that
 // case, it returns the zero Decision.
 //
-// If an owner cannot be read, check also returns the error. The exception is a 403 for a report-only target, where
-// check assumes that the owner exists.
+// If an owner cannot be read, check also returns the error.
 func (c *ownerChecker) check(ctx context.Context, owners []ownerRef) (verdict.Decision, error) {
 	for _, owner := range owners {
 		exists, err := c.existsCached(ctx, owner)
 		switch {
-		case c.reportOnly && apierrors.IsForbidden(err):
-			message := "the object is owned by " + owner.String() + ", which unstale has no permission to read"
-			return verdict.Keep.Because(verdict.OwnerExists, message), nil
 		case err != nil:
 			message := fmt.Sprintf("cannot confirm that the owner %s is deleted: %v", owner, err)
 			return verdict.Keep.Because(verdict.Unconfirmed, message), err

@@ -22,7 +22,7 @@ const maxListedFinalizers = 5
 
 // checkProtection returns a decision to keep the object regardless of its node, or the zero Decision if there is no
 // reason to. An object is kept if an annotation protects it, it is already terminating, it has finalizers, or a
-// deployment tool manages it. The last two do not apply to a report-only target, which never deletes.
+// deployment tool manages it.
 func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.Decision {
 	if obj.Annotations[document.KeepAnnotation] == "true" {
 		return verdict.Keep.Because(verdict.KeptByAnnotation, "the object has the annotation "+document.KeepAnnotation)
@@ -35,7 +35,7 @@ func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.D
 		message := fmt.Sprintf("the object has been terminating since %s; finalizers: %s", since, cmp.Or(finalizers, "none"))
 		return verdict.Keep.Because(verdict.DeletionInProgress, message)
 	}
-	if finalizers != "" && !settings.ReportOnly {
+	if finalizers != "" {
 		return verdict.Keep.Because(verdict.HasFinalizers, "the object has finalizers: "+finalizers)
 	}
 
@@ -47,7 +47,7 @@ func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.D
 	}
 
 	tool := deploymentTool(obj)
-	if tool != "" && !settings.DeleteManaged && !settings.ReportOnly {
+	if tool != "" && !settings.DeleteManaged {
 		message := "the object is managed by " + tool + "; remove it there, or set deleteManaged: true"
 		return verdict.Keep.Because(verdict.ExternallyManaged, message)
 	}

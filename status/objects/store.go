@@ -6,19 +6,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 
 	"go.uber.org/zap"
 	"golang.org/x/time/rate"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/fields"
-	"k8s.io/apimachinery/pkg/labels"
-	"k8s.io/apimachinery/pkg/selection"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
-	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/utils/clock"
 
 	"github.com/unstale/unstale/internal/deadline"
@@ -28,14 +22,8 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-const (
-	// nodesPerSelector keeps a query with 63-character names under 4 KB. Proxies commonly accept 8 KB.
-	nodesPerSelector = 50
-	// maxSelectors is the number of filtered lists above which one full list is used instead.
-	maxSelectors = 20
-	// maxDeleteFailures is the number of failed deletions after which the rest of a batch is deferred.
-	maxDeleteFailures = 5
-)
+// maxDeleteFailures is the number of failed deletions after which the rest of a batch is deferred.
+const maxDeleteFailures = 5
 
 // Store accesses the objects of one target. Only Keys is safe for concurrent use.
 type Store struct {
@@ -60,10 +48,9 @@ func NewStore(client *kube.Client, target status.Target, undo status.UndoLog, cl
 		field:   target.Objects.NodeName.Path(),
 		limiter: rate.NewLimiter(rate.Limit(deletesPerSecond), 1),
 		owners: &ownerChecker{
-			client:     client,
-			clock:      clk,
-			cache:      map[ownerRef]ownerState{},
-			reportOnly: target.Objects.ReportOnly,
+			client: client,
+			clock:  clk,
+			cache:  map[ownerRef]ownerState{},
 		},
 	}
 }
@@ -74,42 +61,32 @@ func (s *Store) Keys(context.Context) ([]types.NamespacedName, error) {
 	return []types.NamespacedName{{}}, nil
 }
 
-// Read calls visit for each object of the target. If the nodes argument is not nil, Read may skip the objects of all
-// other nodes. Skipping matters because managedFields can inflate even the metadata of 5,000 objects to hundreds of
-// megabytes.
-func (s *Store) Read(
-	ctx context.Context, _ types.NamespacedName, nodes sets.Set[string], visit func(*status.Item),
-) (status.ReadInfo, error) {
+// Read lists the objects of the target, and calls visit for each.
+func (s *Store) Read(ctx context.Context, _ types.NamespacedName, visit func(*status.Item)) (status.ReadInfo, error) {
 	// Let this read retry the owner lookups that failed after the previous read.
 	s.owners.reset()
-	selectors, partial := s.selectNodes(nodes)
-	if !partial {
-		selectors = []metav1.ListOptions{{LabelSelector: s.target.LabelSelector}}
-	}
-
 	usage := status.PathEmpty
-	for _, opts := range selectors {
-		err := s.list(ctx, opts, func(obj *metav1.ObjectMeta, raw json.RawMessage) error {
-			item, err := s.newItem(obj, raw)
-			if err != nil {
-				return err
-			}
-			usage.Observe(item.Node)
-			visit(item)
-			return nil
-		})
+	err := s.list(ctx, func(obj *metav1.ObjectMeta, raw json.RawMessage) error {
+		item, err := s.newItem(obj, raw)
 		if err != nil {
-			return status.ReadInfo{}, status.DiagnoseNotServed(ctx, s.client, &s.target, err)
+			return err
 		}
+		usage.Observe(item.Node)
+		visit(item)
+		return nil
+	})
+	if err != nil {
+		return status.ReadInfo{}, status.DiagnoseNotServed(ctx, s.client, &s.target, err)
 	}
-	return status.ReadInfo{Partial: partial, PathUsage: []status.PathUsage{usage}}, nil
+	return status.ReadInfo{PathUsage: []status.PathUsage{usage}}, nil
 }
 
-// list lists the target's objects that match opts, and calls fn with the metadata and the JSON of each object. The JSON
+// list lists the target's objects, and calls fn with the metadata and the JSON of each object. The JSON
 // is needed only for a node name outside the metadata, or for the expiry of a Lease. For other targets, list requests
 // only the metadata, and passes nil as the JSON.
-func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *metav1.ObjectMeta, raw json.RawMessage) error) error {
+func (s *Store) list(ctx context.Context, fn func(obj *metav1.ObjectMeta, raw json.RawMessage) error) error {
 	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
+	opts := metav1.ListOptions{LabelSelector: s.target.LabelSelector}
 	nodeNameInMetadata := s.field[0] == "metadata"
 	if nodeNameInMetadata && !mayHoldNodeLeases(&s.target) {
 		return kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
@@ -123,43 +100,6 @@ func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *
 		}
 		return fn(&obj.ObjectMeta, *raw)
 	})
-}
-
-// selectNodes returns the options for a series of list requests. Together, the requests return the objects of the given
-// nodes. selectNodes returns false if the caller must list all objects instead, because:
-//   - the set of nodes is nil;
-//   - the API server cannot filter by the field that holds the node name; or
-//   - the series would exceed maxSelectors requests.
-func (s *Store) selectNodes(nodes sets.Set[string]) (selectors []metav1.ListOptions, ok bool) {
-	// With a pattern, the node name is only a part of the field's value, which a selector cannot match.
-	if nodes == nil || s.target.Objects.NodeName.Pattern != nil {
-		return nil, false
-	}
-	names := sets.List(nodes)
-	switch {
-	case s.nodeLabel() != "":
-		// No object can have an invalid label value, and one such value would invalidate the whole selector.
-		names = slices.DeleteFunc(names, func(name string) bool { return len(validation.IsValidLabelValue(name)) > 0 })
-		for chunk := range slices.Chunk(names, nodesPerSelector) {
-			requirement, err := labels.NewRequirement(s.nodeLabel(), selection.In, chunk)
-			if err != nil {
-				return nil, false
-			}
-			selector := strings.TrimPrefix(s.target.LabelSelector+","+requirement.String(), ",")
-			selectors = append(selectors, metav1.ListOptions{LabelSelector: selector})
-		}
-	case s.field.String() == metav1.ObjectNameField:
-		// A field selector has no "in" operator, so each name takes a request.
-		for _, name := range names {
-			selectors = append(selectors, metav1.ListOptions{
-				LabelSelector: s.target.LabelSelector,
-				FieldSelector: fields.OneTermEqualSelector(metav1.ObjectNameField, name).String(),
-			})
-		}
-	default:
-		return nil, false
-	}
-	return selectors, len(selectors) <= maxSelectors
 }
 
 // Remove deletes the objects of a batch one at a time, at the target's delete rate and with UID and resourceVersion

@@ -109,7 +109,7 @@ func classifyEntry(item *verdict.Finding, target *status.Target, tracker *livene
 	// For an untrusted target, a name is a node name only if a Node has had the name or a running agent has it. A sweep
 	// reports other names as UnknownName, but a reason such as a finalizer takes precedence and hides UnknownName. So
 	// repeat the check here.
-	isKnownNodeName := observation.Known || observation.Member
+	isKnownNodeName := !observation.DeletionTime.IsZero() || observation.Member
 	if !target.Trusted && !isKnownNodeName {
 		return entryUnverified
 	}

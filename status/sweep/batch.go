@@ -9,23 +9,17 @@ import (
 
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
 const (
-	// writeWindow is the maximum time from the final live read to the completion of a write.
+	// writeWindow is the maximum time from the start of the confirming list of Nodes to the completion of a write.
 	writeWindow = 6 * time.Second
 	// minWriteTime is how much of writeWindow must remain for a write to be attempted. With less, it would often time out.
 	minWriteTime = 500 * time.Millisecond
-	// maxFinalConfirmationAge is how long the result of a live read can be reused as the final check before a write.
-	maxFinalConfirmationAge = time.Second
-	// confirmBudget is how long a batch keeps starting live reads. Together with maxFinalConfirmationAge and
-	// kube.CheckTimeout, it normally leaves at least 1s of writeWindow. Otherwise, timeLeftToWrite may prevent the write.
-	confirmBudget = 2 * time.Second
 	// objectBatchDuration is how much of writeWindow a batch of objects may take at the target's delete rate.
 	objectBatchDuration = 3 * time.Second
-	// maxBacklogAge is how long one list of objects is used for successive batches. Preconditions make that safe.
-	maxBacklogAge = 5 * time.Minute
 )
 
 // selectBatch chooses the items to remove in this reconcile from the items whose grace period has expired. A batch is
@@ -36,20 +30,20 @@ func (r *run) selectBatch(expired []*item) []*item {
 	entriesLeft := status.MaxRemovalsLimit
 
 	// Items that failed before come last, so that they cannot starve the others.
-	sortByLastFailure(expired)
+	slices.SortStableFunc(expired, func(a, b *item) int { return a.candidate.lastFailure.Compare(b.candidate.lastFailure) })
 	var batch []*item
 	for _, it := range expired {
 		switch {
-		case it.Size > status.MaxRemovalsLimit:
+		case it.Size() > status.MaxRemovalsLimit:
 			err := status.Errorf(status.Invalid, "%s has %d entries of %s, more than one write can remove; remove them by hand",
-				r.key, it.Size, it.Node)
+				r.key, it.Size(), it.Node)
 			it.decision = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			r.addError(err)
-		case len(batch) == maxItems || it.Size > entriesLeft:
+		case len(batch) == maxItems || it.Size() > entriesLeft:
 			it.decision = batchFull
 		default:
 			batch = append(batch, it)
-			entriesLeft -= it.Size
+			entriesLeft -= it.Size()
 		}
 	}
 	return batch
@@ -68,39 +62,46 @@ func (r *run) maxBatchItems() int {
 	return min(r.target.MaxRemovals, deletesPerSecond*int(objectBatchDuration.Seconds()))
 }
 
-// confirmBatch asks the API server once more whether the nodes of the items are absent. It returns a batch of the items
-// whose nodes are confirmed absent. The batch allows the store to write only within writeWindow of the confirmation.
+// confirmBatch checks the items against a list of Nodes that starts after their grace periods have ended. It returns a
+// batch of those that are still stale, which the store may write only within writeWindow of the start of that list.
 func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
-	confirmed, confirmations := r.confirmAbsence(ctx, items, maxFinalConfirmationAge, deadline.Of(confirmBudget))
+	var graceEnd time.Time
+	names := make([]string, len(items))
+	for i, it := range items {
+		graceEnd = latest(graceEnd, it.candidate.graceEnd())
+		names[i] = it.Node
+	}
+	listStart, err := r.tracker.Confirm(ctx, graceEnd, names...)
+	r.addError(err)
+
 	batch := status.Batch{
+		Reason: verdict.NodeNotFound,
 		TimeLeft: func(it *status.Item) time.Duration {
-			return r.timeLeftToWrite(it, confirmations[it.Node].Time)
+			timeLeft := deadline.Of(writeWindow) - r.now().Sub(listStart)
+			if timeLeft < minWriteTime || !r.isStillStale(it) {
+				return 0
+			}
+			return timeLeft
 		},
 	}
-	for _, it := range confirmed {
-		batch.Items = append(batch.Items, it.Item)
-		batch.Reason = it.decision.Reason // the same for all stale items of a target
+	for _, it := range items {
+		switch {
+		case err != nil:
+			it.decision = unconfirmed(err)
+		case r.isStillStale(it.Item):
+			batch.Items = append(batch.Items, it.Item)
+		default:
+			it.decision = batchFull // the next reconcile finds out what has changed
+		}
 	}
 	return batch
 }
 
-// timeLeftToWrite returns how much time remains to complete the removal of an item. The removal must complete within
-// writeWindow of confirmedAt, when the API server confirmed the absence of the item's node. A result of zero forbids
-// the write. The result is zero if:
-//   - so little time remains that the write would probably time out;
-//   - the watch is failing; or
-//   - the node may have returned.
-func (r *run) timeLeftToWrite(it *status.Item, confirmedAt time.Time) time.Duration {
-	timeLeft := deadline.Of(writeWindow) - r.now().Sub(confirmedAt)
-	observation := r.tracker.Lookup(it.Node)
-	if timeLeft < minWriteTime || observation.Err != nil {
-		return 0
-	}
-	// The epoch increases whenever the node may have existed.
-	if observation.Epoch > r.state.candidates[it.ID].epoch {
-		return 0
-	}
-	return timeLeft
+// isStillStale reports whether the cache is current, and has shown no sign of the node since the grace period started.
+func (r *run) isStillStale(it *status.Item) bool {
+	o := r.tracker.Lookup(it.Node)
+	class, _ := classify(&r.target, it, o, r.now())
+	return class == v1alpha1.Stale && o.Epoch <= r.state.candidates[it.ID].epoch
 }
 
 // recordOutcomes updates the items with the results of Store.Remove, and sets the earliest time of the next batch.
@@ -157,79 +158,33 @@ func (r *run) markRemoved(it *item, now time.Time) {
 	r.removals.Add(key, removalCount{count: r.recentRemovals(it) + 1, last: now})
 	delete(r.state.candidates, it.ID)
 	delete(r.approved, key) // an approval covers only one removal
-	if r.state.fullList != nil {
-		r.state.fullList.named-- // so that later partial reads do not count the object as kept
-	}
 }
 
-// batchProgress counts, by outcome, the items whose grace period has expired.
-type batchProgress struct {
-	removed  int
-	changed  int // items that were modified between the read and the write
-	deferred int // items that wait for a later batch
-	untried  int // deferred items that have never failed
-}
-
-// countProgress summarizes what happened in this reconcile to the items whose grace period has expired.
-func countProgress(expired []*item) batchProgress {
-	var p batchProgress
+// scheduleNextBatch requests another reconcile if work remains after this batch.
+func (r *run) scheduleNextBatch(expired []*item) {
+	var removed, deferred, untried, changed bool
 	for _, it := range expired {
 		switch {
 		case it.removed:
-			p.removed++
-		case it.decision.Reason == verdict.Modified:
-			p.changed++
+			removed = true
 		case it.decision.Reason == verdict.BatchFull:
-			p.deferred++
-			if it.candidate.lastFailure.IsZero() {
-				p.untried++
-			}
+			deferred = true
+			untried = untried || it.candidate.lastFailure.IsZero()
+		case it.decision.Reason != verdict.Unconfirmed && it.decision.Verdict != verdict.Remove:
+			changed = true // it was modified or deleted after it was read
 		}
 	}
-	return p
-}
-
-// scheduleBacklog requests another reconcile if work remains after this batch. For a target of objects, it also saves the
-// remaining items as the key's backlog, so that the next batch does not have to list them again.
-func (r *run) scheduleBacklog(expired []*item) {
-	progress := countProgress(expired)
-	if progress.deferred == 0 {
+	if !deferred {
 		r.state.retries = 0 // nothing is left to retry, for example because another agent removed the items
 	}
-	failed := r.result.Report.State.Failed()
 	untilNextBatch := r.state.nextBatch.Sub(r.now())
 
 	// After a failure, retries are normally left to the caller's backoff. But batches continue as long as they reach
 	// individual items, so that a few failing items do not delay the items that were never tried.
-	reachesUntriedItems := progress.untried > 0 && (r.hasOutcomes || untilNextBatch > 0)
-	hasNextBatch := (progress.deferred > 0 && !failed) || reachesUntriedItems
-	// Removals free memory for the stale items that the read could only count.
-	hasRoomForOmitted := progress.removed > 0 && r.snapshot.hasOmittedStaleItems()
-	// Items that were modified before the write must be read again to restart their grace period.
-	hasModifiedItems := progress.changed > 0
-	if hasNextBatch || hasModifiedItems {
-		r.result.requeueAfter(max(untilNextBatch, retryDelay))
-	} else if hasRoomForOmitted {
-		r.result.requeueAfter(retryDelay)
+	hasNextBatch := (deferred && !r.report.State.Failed()) || (untried && (r.hasOutcomes || untilNextBatch > 0))
+	if hasNextBatch || changed {
+		r.requeue(max(untilNextBatch, retryDelay))
+	} else if removed && r.snapshot.omitted.Stale > 0 {
+		r.requeue(retryDelay) // there is now room in memory for stale items that the read could only count
 	}
-
-	// Only a list of objects can be reused. Deleting an object leaves the preconditions of other objects valid, but
-	// removing entries changes the resource that holds the other entries. Any outcome other than removed or deferred
-	// calls for a new list.
-	isRecentObjectList := r.target.Objects != nil && r.now().Sub(r.snapshot.time) < maxBacklogAge
-	allRemovedOrDeferred := progress.removed+progress.deferred == len(expired)
-	if hasNextBatch && isRecentObjectList && allRemovedOrDeferred {
-		r.state.backlog = r.snapshot.toBacklog()
-	} else if r.snapshot.reused && !failed {
-		// The backlog is used up. List again, because more Nodes may have been deleted since the backlog was read.
-		r.result.requeueAfter(retryDelay)
-	}
-}
-
-// toBacklog returns a copy of the snapshot without the removed items, for use by the next reconcile.
-func (s *snapshot) toBacklog() *snapshot {
-	backlog := *s
-	backlog.items = slices.DeleteFunc(slices.Clone(s.items), func(it *item) bool { return it.removed })
-	backlog.reused = true
-	return &backlog
 }

@@ -14,6 +14,7 @@ import (
 	"k8s.io/utils/clock"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -58,11 +59,11 @@ func ClearNodes(
 	}
 
 	store := newStore(client, target, opts.Undo, clock.RealClock{})
-	result := Result{Report: target.NewReport()}
+	report := target.NewReport()
 	keys, err := store.Keys(ctx)
-	result.addError(&target, err)
+	addError(&report, &target, err)
 
-	var mu sync.Mutex // guards result
+	var mu sync.Mutex // guards report
 	workqueue.ParallelizeUntil(ctx, clearParallelism, len(keys), func(i int) {
 		mayClear := func(node string) bool { return opts.Filter(keys[i], node) }
 		if !slices.ContainsFunc(nodes, mayClear) {
@@ -79,15 +80,15 @@ func ClearNodes(
 
 		mu.Lock()
 		defer mu.Unlock()
-		result.addError(&target, err)
-		result.Report.Resources = append(result.Report.Resources, clearer.cleared.resourceReports()...)
+		addError(&report, &target, err)
+		report.Resources = append(report.Resources, clearer.cleared.resourceReports()...)
 	})
 
-	result.addError(&target, ctx.Err())
-	if result.Report.State.Failed() {
-		return result.Report, errors.New(result.Report.Message)
+	addError(&report, &target, ctx.Err())
+	if report.State.Failed() {
+		return report, errors.New(report.Message)
 	}
-	return result.Report, nil
+	return report, nil
 }
 
 // isTransient reports whether an attempt that failed with err is worth repeating.
@@ -124,8 +125,8 @@ func (c *keyClearer) clearAll(ctx context.Context) error {
 func (c *keyClearer) clearBatch(ctx context.Context) error {
 	var items []*status.Item
 	totalEntries := 0
-	info, err := c.store.Read(ctx, c.key, c.nodes, func(it *status.Item) {
-		totalEntries += it.Size
+	info, err := c.store.Read(ctx, c.key, func(it *status.Item) {
+		totalEntries += it.Size()
 		// An item with CheckBlockers has an owner or a Lease expiry. ClearNodes keeps it without checking either.
 		isProtected := it.Protection.Verdict != "" || it.CheckBlockers != nil
 		if c.nodes.Has(it.Node) && !isProtected && c.mayClear(it.Node) {
@@ -144,7 +145,7 @@ func (c *keyClearer) clearBatch(ctx context.Context) error {
 	for _, it := range items {
 		if outcomes[it.ID].Verdict == verdict.Remove {
 			decision := verdict.Remove.Because(verdict.AgentStopped, "the node's agent is shutting down")
-			c.cleared.items = append(c.cleared.items, &item{Item: it, decision: decision, removed: true})
+			c.cleared.items = append(c.cleared.items, &item{Item: it, class: v1alpha1.Stale, decision: decision, removed: true})
 		} else if err == nil {
 			err = errClearIncomplete
 		}
@@ -168,7 +169,7 @@ func (c *keyClearer) newBatch(items []*status.Item) status.Batch {
 	items = items[:min(len(items), c.maxItems)]
 	entries := 0
 	for i, it := range items {
-		entries += it.Size
+		entries += it.Size()
 		if i == 0 || entries <= status.MaxRemovalsLimit {
 			batch.Items = append(batch.Items, it)
 		}

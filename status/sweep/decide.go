@@ -8,6 +8,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/verdict"
@@ -17,45 +18,55 @@ const (
 	// HoldDuration is how long removals wait if a resource exceeds maxStale. It gives an operator time to notice that
 	// Nodes were deleted by mistake.
 	HoldDuration = time.Hour
-	// minHeldItems is the smallest number of stale items that can exceed maxStale.
-	minHeldItems = 5
+	// minHeld is the smallest number of stale items or deleted Nodes that can exceed maxStale, so that deleting a few
+	// nodes of a small cluster causes no delay.
+	minHeld = 5
 	// maxGracePeriod caps the backoff for an item that is recreated after each removal.
 	maxGracePeriod = 24 * time.Hour
 )
 
-// classify returns Remove if the item is stale, and otherwise the reason to keep it. o is what the cache knows about
-// the item's node name. The first case that matches wins. The grace period and the live reads are left to the caller.
-func classify(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) verdict.Decision {
+// classify returns the class of an item, and the decision to remove it or the reason to keep it. o is what the cache
+// knows about the item's node name. The first case that matches wins. The waits and the final check are left to the caller.
+func classify(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) (v1alpha1.Class, verdict.Decision) {
 	keep := verdict.Keep.Because
+	wasNode := !o.DeletionTime.IsZero()
 	switch {
 	case item.Node == "":
-		return keep(verdict.NoNodeName, "the entry has no node name")
+		return v1alpha1.Live, keep(verdict.NoNodeName, "the entry has no node name")
 	case o.Node == item.Node:
-		return keep(verdict.NodeExists, "the Node exists")
+		return v1alpha1.Live, keep(verdict.NodeExists, "the Node exists")
 	case o.Node != "":
-		return keep(verdict.NodeExists, "the name is an alias of the Node "+o.Node)
+		return v1alpha1.Live, keep(verdict.NodeExists, "the name is an alias of the Node "+o.Node)
+	case item.Protection.Reason == verdict.NotNodeLease:
+		return v1alpha1.Live, item.Protection
+
 	case !isValidNodeName(item.Node):
-		return keep(verdict.UnknownName, "not a valid Node name")
-	case item.Protection.Verdict != "":
-		return item.Protection
+		return v1alpha1.Unverified, keep(verdict.UnknownName, "not a valid Node name")
 	case o.Err != nil:
-		return unconfirmed(o.Err)
+		return v1alpha1.Unverified, unconfirmed(o.Err)
 	case o.AmbiguousIP:
-		return keep(verdict.UnknownName, "an IP address that may belong to an existing Node")
-	case o.Member && now.Sub(o.LastSeen) < target.GracePeriod:
-		// It is normal for an agent to outlive its Node briefly. Beyond a grace period, it needs attention.
-		return keep(verdict.AgentRunning, "the node's agent is running")
-	case o.Member:
-		return keep(verdict.AgentWithoutNode,
-			"the Node is gone, but its agent is running; restart the kubelet if the Node was deleted by mistake")
-	case !o.Known && item.Truncated:
+		return v1alpha1.Unverified, keep(verdict.UnknownName, "an IP address that may belong to an existing Node")
+	case o.PrefixOf != "" && (!wasNode || item.Truncated):
+		return v1alpha1.Unverified, keep(verdict.UnknownName, "possibly a shortened name of the Node "+o.PrefixOf)
+	case !wasNode && !o.Member && item.Truncated:
 		// This applies even to a trusted target, because the full name may be that of an existing Node.
-		return keep(verdict.UnknownName, "never seen as a Node, and possibly shortened to fit a length limit")
-	case !o.Known && !target.Trusted:
-		return keep(verdict.UnknownName,
+		return v1alpha1.Unverified, keep(verdict.UnknownName, "never seen as a Node, and possibly shortened to fit a length limit")
+	case !wasNode && !o.Member && !target.Trusted:
+		return v1alpha1.Unverified, keep(verdict.UnknownName,
 			"never seen as a Node; if all names here are node names, set trusted: true or pass --trusted")
+
+	case item.Protection.Verdict != "":
+		return v1alpha1.Blocked, item.Protection
+	case o.Member && now.Sub(o.DeletionTime) < target.GracePeriod:
+		// It is normal for an agent to outlive its Node briefly. Beyond a grace period, it needs attention.
+		return v1alpha1.Blocked, keep(verdict.AgentRunning, "the node's agent is running")
+	case o.Member:
+		return v1alpha1.Blocked, keep(verdict.AgentWithoutNode,
+			"the Node is gone, but its agent is running; restart the kubelet if the Node was deleted by mistake")
+	case target.ReportOnly:
+		return v1alpha1.Blocked, keep(verdict.ReportOnly, "the Node is gone, but the target only reports")
 	}
-	return verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
+	return v1alpha1.Stale, verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
 }
 
 // guardLastFinalizer takes the stale items of one resource, and returns the items that may be removed.
@@ -106,11 +117,9 @@ func unconfirmed(err error) verdict.Decision {
 // batchFull is the decision for a stale item that is left to a later reconcile.
 var batchFull = verdict.Wait.Because(verdict.BatchFull, "deferred to a later batch")
 
-// exceedsMaxStale reports whether more than target.MaxStale percent of the items are stale. The arguments are the
-// numbers of stale and live items. The limit applies only if at least minHeldItems items are stale, so that deleting a
-// few nodes of a small cluster causes no delay.
-func exceedsMaxStale(target *status.Target, stale, live int) bool {
-	return stale >= minHeldItems && stale*100 > target.MaxStale*(stale+live)
+// exceedsMaxStale reports whether at least minHeld items or Nodes are gone, and more than target.MaxStale percent.
+func exceedsMaxStale(target *status.Target, gone, live int) bool {
+	return gone >= minHeld && gone*100 > target.MaxStale*(gone+live)
 }
 
 // gracePeriodAfter returns the grace period of an item that was removed and recreated the given number of times. Each
@@ -130,33 +139,34 @@ func gracePeriodAfter(base time.Duration, removals int) time.Duration {
 type candidate struct {
 	hash        [sha256.Size]byte // hash of the item at the last reconcile
 	epoch       uint64            // liveness.Observation.Epoch of the item's node at the last reconcile
-	start       time.Time         // start of the grace period, or zero if it is not running
+	found       time.Time         // when the item was first found stale
+	start       time.Time         // start of the grace period
 	gracePeriod time.Duration
 	holdEnd     time.Time // end of the maxStale hold, or zero if the item never had one
 	inherited   bool      // the item was already stale when this Reconciler first read the key
 	changed     bool      // the last reconcile found that the item was modified during its grace period
-	lastFailure time.Time // when a live read or a removal last failed, or zero if none has
+	lastFailure time.Time // when a removal last failed, or zero if none has
 }
 
-// started reports whether the grace period has started. It may also have expired.
-func (c *candidate) started() bool { return !c.start.IsZero() }
-
-// graceEnd returns when the grace period expires. It must have started.
 func (c *candidate) graceEnd() time.Time { return c.start.Add(c.gracePeriod) }
 
-// observe records the current hash of the item and the current epoch of its node. It cancels the grace period if the
+// observe records the current hash of the item and the current epoch of its node. It restarts the grace period if the
 // item was modified since the last call, or if the epoch has increased, which means that the node may have existed.
-func (c *candidate) observe(hash [sha256.Size]byte, epoch uint64) {
-	c.changed = c.started() && hash != c.hash
-	if c.changed || epoch > c.epoch {
-		c.start = time.Time{}
+func (c *candidate) observe(hash [sha256.Size]byte, epoch uint64, now time.Time) {
+	isNew := c.found.IsZero()
+	if isNew {
+		c.found = now
+	}
+	c.changed = !isNew && hash != c.hash
+	if isNew || c.changed || epoch > c.epoch {
+		c.start = now
 	}
 	c.hash = hash
 	c.epoch = epoch
 }
 
 // remainingWait returns how long the item must still wait for its grace period and any maxStale hold, along with a Wait
-// decision that names the cause. The duration is zero if the item may be removed. The grace period must have started.
+// decision that names the cause. The duration is zero if the item may be removed.
 func (c *candidate) remainingWait(now time.Time) (verdict.Decision, time.Duration) {
 	graceLeft := c.graceEnd().Sub(now)
 	holdLeft := c.holdEnd.Sub(now)

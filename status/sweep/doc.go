@@ -1,9 +1,8 @@
 // Package sweep finds and removes stale per-node state. Agents and the CLI share its Reconciler.
 //
 // An item is either all entries of one node in a shared resource, or one per-node object. A key is the unit of
-// reconciliation: one shared resource, or all objects of a target. A live read is a request to the API server, as
-// opposed to a lookup in the cache that a watch maintains. A hold is the delay of HoldDuration that applies when the
-// share of stale items exceeds the target's maxStale.
+// reconciliation: one shared resource, or all objects of a target. A hold is the delay of up to HoldDuration that
+// applies when the target's maxStale is exceeded.
 //
 // An item is removed only if all of the following are true:
 //
@@ -12,7 +11,6 @@
 //   - For a full grace period, no Node, alias or gossip member had that name, and the item did not change. A relist
 //     restarts the period, and nothing is removed while the watch fails.
 //   - Any maxStale hold has expired.
-//   - A live read returned NotFound at the start of the period, and again at most 6s before the write completes.
-//     For a large approved Plan, that read can be a consistent list of Nodes instead.
+//   - A consistent list of Nodes, which started after the period and at most 6s before the write completes, agrees.
 //   - Its undo record has been written, and the preconditions of the write hold.
 package sweep

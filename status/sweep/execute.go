@@ -1,6 +1,7 @@
 package sweep
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -119,16 +120,16 @@ func (p *Plan) newApprovedReconciler(planned plannedTarget, opts *ExecuteOptions
 // execution is the state of Execute for one target.
 type execution struct {
 	*Reconciler
-	opts     *ExecuteOptions
-	report   *status.TargetReport    // receives the result
-	graceEnd time.Time               // when the last grace period ends
-	removed  []status.ResourceReport // the removals of all passes so far
-	giveUpAt time.Time               // when to stop waiting for pending items
+	opts         *ExecuteOptions
+	report       *status.TargetReport    // receives the result
+	graceEnd     time.Time               // when the last grace period ends
+	removed      []status.ResourceReport // the removals of all passes so far
+	requeueAfter time.Duration           // the shortest delay that the last pass asked for
+	giveUpAt     time.Time               // when to stop waiting for pending items
 }
 
-// startAllGracePeriods starts the grace periods of the approved items under every key, after the API server has
-// confirmed that their nodes are absent. It sets e.graceEnd to the end of the last grace period. Unlike Reconcile, it
-// never removes an item, even if a grace period expires in the meantime.
+// startAllGracePeriods starts the grace periods of the approved items under every key, and sets e.graceEnd to the end
+// of the last one. Unlike Reconcile, it never removes an item, even if a grace period expires in the meantime.
 func (e *execution) startAllGracePeriods(ctx context.Context) {
 	if len(e.approved) == 0 {
 		return
@@ -138,14 +139,11 @@ func (e *execution) startAllGracePeriods(ctx context.Context) {
 		r.state = e.stateFor(r.key)
 		stale = r.filterApproved(stale)
 		r.updateCandidates(stale)
-		r.startGracePeriods(ctx, stale)
 		for _, it := range stale {
-			if it.candidate.started() {
-				e.graceEnd = latest(e.graceEnd, it.candidate.graceEnd())
-			}
+			e.graceEnd = latest(e.graceEnd, it.candidate.graceEnd())
 		}
 	}
-	retryUnavailable(ctx, func() Result {
+	retryUnavailable(ctx, func() status.TargetReport {
 		e.opts.BeforePass(ctx)
 		return e.inspect(ctx, startForKey)
 	})
@@ -158,34 +156,38 @@ func (e *execution) removeApproved(ctx context.Context) {
 	e.resetIdleTimeout()
 	for ctx.Err() == nil {
 		removedBefore := len(e.removed)
-		result := retryUnavailable(ctx, func() Result { return e.reconcileAllKeys(ctx) })
-		*e.report = result.Report.WithoutRemoved()
+		report := retryUnavailable(ctx, func() status.TargetReport { return e.reconcileAllKeys(ctx) })
+		*e.report = report.WithoutRemoved()
 		if e.report.State == status.Unavailable && len(e.removed) > removedBefore {
 			continue // the target is making progress despite errors
 		}
 
 		// Reconcile also requeues to check kept objects again, for example their owners. That is not worth waiting for.
-		hasWaitingItems := result.RequeueAfter > 0 && e.report.Count(verdict.Wait) > 0
-		nextPass := time.Now().Add(result.RequeueAfter)
+		hasWaitingItems := e.requeueAfter > 0 && e.report.Count(verdict.Wait) > 0
+		nextPass := time.Now().Add(e.requeueAfter)
 		if !hasWaitingItems || nextPass.After(e.giveUpAt) {
 			break
 		}
-		_ = kube.Sleep(ctx, result.RequeueAfter) // the loop condition handles cancellation
+		_ = kube.Sleep(ctx, e.requeueAfter) // the loop condition handles cancellation
 	}
 	e.report.Resources = mergeResources(slices.Concat(e.removed, e.report.Resources))
 }
 
 // reconcileAllKeys makes one pass over the target. It adds the removals to e.removed and passes them to OnRemoved.
-func (e *execution) reconcileAllKeys(ctx context.Context) Result {
+func (e *execution) reconcileAllKeys(ctx context.Context) status.TargetReport {
 	e.opts.BeforePass(ctx)
-	return e.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
-		result := e.Reconcile(ctx, key)
-		if result.Report.Removed() > 0 {
-			e.removed = append(e.removed, onlyRemoved(result.Report.Resources)...)
-			e.resetIdleTimeout()
-			e.opts.OnRemoved(&result.Report)
+	e.requeueAfter = 0
+	return e.forEachKey(ctx, func(key types.NamespacedName) status.TargetReport {
+		report, requeueAfter := e.Reconcile(ctx, key)
+		if requeueAfter > 0 {
+			e.requeueAfter = min(requeueAfter, cmp.Or(e.requeueAfter, requeueAfter))
 		}
-		return result
+		if report.Removed() > 0 {
+			e.removed = append(e.removed, onlyRemoved(report.Resources)...)
+			e.resetIdleTimeout()
+			e.opts.OnRemoved(&report)
+		}
+		return report
 	})
 }
 

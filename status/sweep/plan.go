@@ -17,9 +17,10 @@ type Plan struct {
 	Reports []status.TargetReport
 	// Entries and Objects count the removals. Targets in Report mode contribute none.
 	Entries, Objects int
-	// OverLimit describes each resource or set of objects whose stale share exceeds the target's MaxStale. Execute does
-	// not enforce that limit.
+	// OverLimit describes each resource or set of objects whose removals an agent would hold because of maxStale.
 	OverLimit []string
+	// SkipOverLimit leaves those resources out of the plan. Set it before Add if nobody is going to review the plan.
+	SkipOverLimit bool
 
 	client  *kube.Client
 	tracker *liveness.Tracker
@@ -30,9 +31,10 @@ type Plan struct {
 // twice.
 type plannedTarget struct {
 	status.Target
-	items     approvedItems
-	size      int      // number of entries or objects
-	overLimit []string // this target's elements of Plan.OverLimit
+	skipOverLimit bool
+	items         approvedItems
+	size          int      // number of entries or objects
+	overLimit     []string // this target's elements of Plan.OverLimit
 }
 
 // approvedItems maps the items that may be removed to the hash that they had in the plan.
@@ -53,16 +55,16 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	}
 
 	var planned plannedTarget // the removals that the latest attempt found
-	attempt := func() Result {
-		planned = plannedTarget{Target: r.target, items: approvedItems{}}
+	attempt := func() status.TargetReport {
+		planned = plannedTarget{Target: r.target, skipOverLimit: p.SkipOverLimit, items: approvedItems{}}
 		return r.inspect(ctx, planned.addStaleItems)
 	}
-	var result Result
+	var report status.TargetReport
 	if p.lastTargetUnavailable() {
 		// Retries did not help an earlier target, so the cause is probably not transient.
-		result = attempt()
+		report = attempt()
 	} else {
-		result = retryUnavailable(ctx, attempt)
+		report = retryUnavailable(ctx, attempt)
 	}
 
 	if target.Objects != nil {
@@ -70,7 +72,7 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	} else {
 		p.Entries += planned.size
 	}
-	p.Reports = append(p.Reports, result.Report)
+	p.Reports = append(p.Reports, report)
 	p.OverLimit = append(p.OverLimit, planned.overLimit...)
 	p.targets = append(p.targets, planned)
 	return nil
@@ -81,37 +83,34 @@ func (p *Plan) lastTargetUnavailable() bool {
 	return len(p.Reports) > 0 && p.Reports[len(p.Reports)-1].State == status.Unavailable
 }
 
-// addStaleItems plans the removal of one resource's stale items. If the items exceed maxStale, it also adds a warning
-// to t.overLimit. It does nothing if the target is in Report mode.
+// addStaleItems plans the removal of one resource's stale items. It does nothing if the target is in Report mode.
 func (t *plannedTarget) addStaleItems(r *run, stale []*item) {
 	if t.Mode != status.Enforce {
 		return
 	}
-	for _, it := range stale {
-		t.items[r.itemKeyOf(it)] = it.Hash
-		t.size += it.Size
-	}
-
-	staleCount, liveCount := r.snapshot.stale, r.snapshot.live
-	if exceedsMaxStale(&t.Target, staleCount, liveCount) {
+	cause := r.wouldHold(stale)
+	if cause != "" {
 		ref := kube.Ref{Resource: t.Resource, Namespace: r.key.Namespace, Name: r.key.Name}
-		message := fmt.Sprintf("%s: %d of %d %s are stale, which exceeds maxStale: %d%%",
-			ref, staleCount, staleCount+liveCount, t.Kind(), t.MaxStale)
-		t.overLimit = append(t.overLimit, message)
+		t.overLimit = append(t.overLimit, fmt.Sprintf("%s: %s", ref, cause))
+	}
+	for _, it := range stale {
+		if cause != "" && t.skipOverLimit {
+			it.decision = verdict.Keep.Because(verdict.NotApproved, cause)
+			continue
+		}
+		t.items[r.itemKeyOf(it)] = it.Hash
+		t.size += it.Size()
 	}
 }
 
 // retryUnavailable calls the pass function repeatedly while the result has the state Unavailable. It gives up when
 // unavailableBackoff is exhausted or ctx is done. It returns the last result.
-func retryUnavailable(ctx context.Context, pass func() Result) Result {
+func retryUnavailable(ctx context.Context, pass func() status.TargetReport) status.TargetReport {
 	backoff := unavailableBackoff
 	for {
-		result := pass()
-		if result.Report.State != status.Unavailable || backoff.Steps == 0 {
-			return result
-		}
-		if err := kube.Sleep(ctx, backoff.Step()); err != nil {
-			return result
+		report := pass()
+		if report.State != status.Unavailable || backoff.Steps == 0 || kube.Sleep(ctx, backoff.Step()) != nil {
+			return report
 		}
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/utils/clock"
 	"k8s.io/utils/lru"
 
@@ -27,7 +26,7 @@ const (
 	retryDelay = 200 * time.Millisecond
 	// maxRetries is the number of skipped or lost writes in a row after which the target is reported as Unavailable.
 	maxRetries = 3
-	// maxFailedResources is the number of unavailable resources after which Sweep and Plan skip the rest.
+	// maxFailedResources is the number of unavailable resources after which a Plan skips the rest.
 	maxFailedResources = 5
 )
 
@@ -35,8 +34,8 @@ const (
 type Store interface {
 	// Keys lists the units of reconciliation.
 	Keys(ctx context.Context) ([]types.NamespacedName, error)
-	// Read calls visit for each item under key. If nodes is not nil, it may skip the items of other nodes.
-	Read(ctx context.Context, key types.NamespacedName, nodes sets.Set[string], visit func(*status.Item)) (status.ReadInfo, error)
+	// Read calls visit for each item under key.
+	Read(ctx context.Context, key types.NamespacedName, visit func(*status.Item)) (status.ReadInfo, error)
 	// Remove writes undo records and removes the items, provided that they are unchanged. It returns outcomes by item
 	// ID, where the verdict Remove means removed. Items without an outcome can be retried.
 	Remove(ctx context.Context, batch status.Batch) (map[string]verdict.Decision, error)
@@ -52,13 +51,8 @@ func newStore(client *kube.Client, target status.Target, undo status.UndoLog, cl
 // Options configures a Reconciler. All fields are optional.
 type Options struct {
 	Undo status.UndoLog
-	// History passes maxStale holds and the names of deleted Nodes between reconcilers. Defaults to an empty History.
-	History *History
 	// AllFindings lists every item in reports and lifts the memory bounds. By default, live items are only counted.
 	AllFindings bool
-	// FullListInterval is how long after listing all objects of a target the Reconciler may list only those of deleted
-	// nodes. By default, it always lists all of them.
-	FullListInterval time.Duration
 	// Clock must be the clock of the Tracker. Defaults to the real clock.
 	Clock clock.PassiveClock
 }
@@ -71,8 +65,8 @@ type Reconciler struct {
 	tracker *liveness.Tracker
 	// removals maps an itemKey to its removalCount, in order to detect items that are recreated after their removal.
 	removals *lru.Cache
-	// retained is the number of stale items that all keys together track in memory. See maxItemsPerTarget.
-	retained atomic.Int64
+	// retainedStale and retainedKept count the items that all keys together hold in memory.
+	retainedStale, retainedKept atomic.Int64
 	// onlyApproved is true if the Reconciler executes a Plan, in which case keys must be reconciled one at a time.
 	onlyApproved bool
 	approved     approvedItems
@@ -85,11 +79,10 @@ type Reconciler struct {
 type keyState struct {
 	candidates map[string]*candidate // grace period state of each stale item, by item ID
 	evaluated  bool                  // the key has been evaluated without a failure at least once
-	retained   int                   // number of candidates that are included in Reconciler.retained
 	nextBatch  time.Time             // earliest time of the next write
 	retries    int                   // consecutive batches that returned neither an outcome nor an error
-	backlog    *snapshot             // objects left over from the previous batch, or nil if the key must be read
-	fullList   *fullList             // nil if the next read must list all objects
+
+	retainedStale, retainedKept int // this key's share of the Reconciler's counts
 }
 
 // NewReconciler returns a Reconciler, or an error if the target is invalid.
@@ -100,15 +93,12 @@ func NewReconciler(client *kube.Client, tracker *liveness.Tracker, target status
 	if opts.Clock == nil {
 		opts.Clock = clock.RealClock{}
 	}
-	if opts.History == nil {
-		opts.History = &History{}
-	}
 	return &Reconciler{
 		target:   target,
 		opts:     opts,
 		store:    newStore(client, target, opts.Undo, opts.Clock),
 		tracker:  tracker,
-		removals: lru.New(maxItemsPerTarget),
+		removals: lru.New(maxStalePerTarget),
 		states:   map[types.NamespacedName]*keyState{},
 	}, nil
 }
@@ -118,46 +108,56 @@ func (r *Reconciler) Target() *status.Target { return &r.target }
 
 // Reconcile reads the items under key, determines which are stale, and removes at most one batch of those that have
 // been stale for a full grace period. A removal therefore takes at least two calls: one starts the grace period, and a
-// later one writes, if the mode is Enforce. The result reports any failure, and tells the caller when to reconcile again.
-func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) Result {
+// later one writes, if the mode is Enforce.
+//
+// requeueAfter is when to reconcile again, or zero if nothing is pending. If the report has a failed state, the caller
+// should also retry with backoff.
+func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) (report status.TargetReport, requeueAfter time.Duration) {
 	run := r.newRun(key, r.stateFor(key))
-
-	// Read the items, and find those whose node is absent from the cache.
-	if err := run.read(ctx); err != nil {
-		return run.abort(err)
+	stale, err := run.read(ctx)
+	if err != nil {
+		return run.abort(err), 0
 	}
-	stale := run.findStale(ctx)
-	stale = run.filterApproved(stale)
 
-	// A stale item must wait for its grace period, which starts once the API server has confirmed that the node is
-	// absent. If more than maxStale of the items are stale, it must also wait for HoldDuration.
-	run.updateCandidates(stale)
-	run.applyHold(stale)
-	run.startGracePeriods(ctx, stale)
-	expired := run.filterExpired(stale)
 	if r.target.Mode != status.Enforce {
-		return run.finish()
+		if len(stale) > 0 {
+			run.report.AddMessage(status.OK, "nothing was removed, because the mode is Report")
+		}
+		if cause := run.wouldHold(stale); cause != "" {
+			run.report.AddMessage(status.OK, cause+", so Enforce mode would wait for up to an hour")
+		}
+		return run.finish(), run.requeueAfter
 	}
 
-	// For one batch, confirm again that the nodes are absent, and remove the items while that result is recent.
-	selected := run.selectBatch(expired)
-	batch := run.confirmBatch(ctx, selected)
-	if len(batch.Items) > 0 {
-		outcomes, err := r.store.Remove(ctx, batch)
-		run.recordOutcomes(expired, outcomes, err)
+	stale = run.filterApproved(stale)
+	run.updateCandidates(stale)
+	if cause := run.applyHold(stale); cause != "" {
+		run.report.AddMessage(status.TooManyStale,
+			cause+", so removals are held for an hour; if the nodes are gone for good, approve their removal with the sweep command")
+		for _, it := range stale {
+			if run.now().Before(it.candidate.holdEnd) {
+				r.tracker.SetHeld(it.Node)
+			}
+		}
 	}
 
-	// Request another reconcile for the items that remain.
-	run.scheduleBacklog(expired)
-	return run.finish()
+	expired := run.filterExpired(stale)
+	if selected := run.selectBatch(expired); len(selected) > 0 {
+		if batch := run.confirmBatch(ctx, selected); len(batch.Items) > 0 {
+			outcomes, err := r.store.Remove(ctx, batch)
+			run.recordOutcomes(expired, outcomes, err)
+		}
+	}
+	run.scheduleNextBatch(expired)
+	return run.finish(), run.requeueAfter
 }
 
-// Keys lists the keys to reconcile. If that fails, the result describes the failure and its state is not OK.
-func (r *Reconciler) Keys(ctx context.Context) ([]types.NamespacedName, Result) {
-	result := Result{Report: r.target.NewReport()}
+// Keys lists the keys to reconcile. If that fails, the report describes the failure and its state is not OK.
+func (r *Reconciler) Keys(ctx context.Context) ([]types.NamespacedName, status.TargetReport) {
+	report := r.target.NewReport()
 	keys, err := r.store.Keys(ctx)
-	result.addError(&r.target, err)
-	return keys, result
+	addError(&report, &r.target, err)
+	return keys, report
 }
 
 // Forget discards the state of a key. It must not be called concurrently with Reconcile for that key.
@@ -165,7 +165,7 @@ func (r *Reconciler) Forget(key types.NamespacedName) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if state := r.states[key]; state != nil {
-		r.retained.Add(-int64(state.retained))
+		r.setRetained(state, 0, 0)
 		delete(r.states, key)
 	}
 }
@@ -180,113 +180,88 @@ func (r *Reconciler) stateFor(key types.NamespacedName) *keyState {
 	return r.states[key]
 }
 
-// Sweep reconciles each key once, merges the results, and discards the state of keys that no longer exist. It is meant
-// for callers without a work queue, and must not be called concurrently.
-func (r *Reconciler) Sweep(ctx context.Context) Result {
-	r.mu.Lock()
-	unvisited := sets.KeySet(r.states)
-	r.mu.Unlock()
-
-	result := r.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
-		unvisited.Delete(key)
-		return r.Reconcile(ctx, key)
-	})
-
-	// After a failure, an unvisited key may have been skipped rather than deleted.
-	if !result.Report.State.Failed() {
-		for key := range unvisited {
-			r.Forget(key)
+// inspect reads and classifies the items of each key, and calls visit with the stale ones. It removes nothing, and
+// leaves the Reconciler's grace periods alone.
+func (r *Reconciler) inspect(ctx context.Context, visit func(*run, []*item)) status.TargetReport {
+	return r.forEachKey(ctx, func(key types.NamespacedName) status.TargetReport {
+		run := r.newRun(key, &keyState{})
+		stale, err := run.read(ctx)
+		if err != nil {
+			return run.abort(err)
 		}
-	}
-	return result
+		visit(run, stale)
+		return run.finish()
+	})
 }
 
 // Plan reports the items that would be removed if nothing changed for a grace period. It writes nothing and ignores maxStale.
 func (r *Reconciler) Plan(ctx context.Context) status.TargetReport {
-	return r.inspect(ctx, func(*run, []*item) {}).Report
+	return r.inspect(ctx, func(*run, []*item) {})
 }
 
-// inspect reads and classifies the items of each key, and returns the merged result. It calls visit with the stale
-// items of each key that it could read. inspect removes nothing. Each run gets a temporary keyState, so the grace
-// periods of the Reconciler are not affected.
-func (r *Reconciler) inspect(ctx context.Context, visit func(*run, []*item)) Result {
-	return r.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
-		run := r.newRun(key, &keyState{})
-		if err := run.read(ctx); err != nil {
-			return run.abort(err)
-		}
-		stale := run.findStale(ctx)
-		visit(run, stale)
-		return run.buildResult()
-	})
-}
-
-// forEachKey lists the keys, calls fn for each, and merges the results. It stops early if ctx is done, the resource is
-// not installed, or too many resources are unreadable (see maxFailedResources).
-func (r *Reconciler) forEachKey(ctx context.Context, fn func(context.Context, types.NamespacedName) Result) Result {
-	keys, listResult := r.Keys(ctx)
-	results := []*Result{&listResult}
+// forEachKey lists the keys, calls fn for each, and merges the reports. It stops early if ctx is done, the resource is
+// not installed, or too many resources are unreadable.
+func (r *Reconciler) forEachKey(ctx context.Context, fn func(types.NamespacedName) status.TargetReport) status.TargetReport {
+	keys, merged := r.Keys(ctx)
 	unreadable := 0
 	for i, key := range keys {
 		if unreadable == maxFailedResources || ctx.Err() != nil {
-			listResult.Report.AddMessage(status.Unavailable, fmt.Sprintf("%d more resources were not tried", len(keys)-i))
+			// This comes first, because the messages of the resources may fill the limit.
+			cause := merged.Message
+			merged.Message = ""
+			merged.AddMessage(status.Unavailable, fmt.Sprintf("%d resources were not tried", len(keys)-i))
+			merged.AddMessage(status.Unavailable, cause)
 			break
 		}
-		result := fn(ctx, key)
-		results = append(results, &result)
-		if result.Report.State == status.NotInstalled {
+		report := fn(key)
+		merged.Append(&report)
+		if report.State == status.NotInstalled {
 			break
 		}
 		// A report that lists no resource means that the read failed, as opposed to a later step.
-		if result.Report.State == status.Unavailable && len(result.Report.Resources) == 0 {
+		if report.State == status.Unavailable && len(report.Resources) == 0 {
 			unreadable++
 		}
 	}
-	return Merge(&r.target, results)
+	merged.AddPathHints(&r.target)
+	return merged
 }
 
 // run holds the state of one Reconcile call.
 type run struct {
 	*Reconciler
-	key      types.NamespacedName
-	state    *keyState
-	snapshot *snapshot
-	result   Result
+	key          types.NamespacedName
+	state        *keyState
+	snapshot     snapshot
+	report       status.TargetReport
+	requeueAfter time.Duration
 	// hasOutcomes is true if a batch was sent and at least one of its items was removed or rejected.
 	hasOutcomes bool
 }
 
 func (r *Reconciler) newRun(key types.NamespacedName, state *keyState) *run {
-	return &run{Reconciler: r, key: key, state: state, result: Result{Report: r.target.NewReport()}}
+	return &run{Reconciler: r, key: key, state: state, report: r.target.NewReport()}
 }
 
 func (r *run) now() time.Time { return r.opts.Clock.Now() }
 
-func (r *run) addError(err error) { r.result.addError(&r.target, err) }
+func (r *run) addError(err error) { addError(&r.report, &r.target, err) }
 
-// abort returns the result of a run whose read failed with err. If the resource was deleted, it discards the state of
+// requeue requests a reconcile after d, unless an earlier one is already requested.
+func (r *run) requeue(d time.Duration) {
+	if r.requeueAfter == 0 || d < r.requeueAfter {
+		r.requeueAfter = d
+	}
+}
+
+// abort returns the report of a run whose read failed with err. If the resource was deleted, it discards the state of
 // the key and reports no failure. After any other error, it keeps the state, so that grace periods continue.
-func (r *run) abort(err error) Result {
+func (r *run) abort(err error) status.TargetReport {
 	if kube.IsNotFound(err) {
-		r.retained.Add(-int64(r.state.retained))
+		r.setRetained(r.state, 0, 0)
 		*r.state = keyState{}
-		// An error with the state OK adds a message to the report without failing the target.
 		err = status.Errorf(status.OK, "%s does not exist", r.key)
 	}
 	r.addError(err)
-	return r.result
-}
-
-// finish ends a run and returns its result. In Report mode, the result explains why stale items were not removed.
-func (r *run) finish() Result {
-	// Update the number of items that the target holds in memory. Later reads use it to enforce the memory limit.
-	retained := len(r.state.candidates)
-	r.retained.Add(int64(retained - r.state.retained))
-	r.state.retained = retained
-
-	result := r.buildResult()
-	if r.target.Mode != status.Enforce && result.Report.Count(verdict.Remove) > 0 {
-		result.Report.AddMessage(status.OK, "nothing was removed, because the mode is Report")
-	}
-	return result
+	return r.report
 }

@@ -49,7 +49,7 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "OwnerExists", Verdict: "Keep",
-			Meaning: "An owner in the object's `ownerReferences` still exists, or the object has more than 16 owners to check. unstale ignores the object's own Node, DaemonSets and Namespaces as owners. If the target itself sets `mode: Report`, unstale also reports this reason when it does not have permission to read an owner.",
+			Meaning: "An owner in the object's `ownerReferences` still exists, or the object has more than 16 owners to check. unstale ignores the object's own Node, DaemonSets and Namespaces as owners.",
 			Advice:  "Remove the node through the owner's controller, so that the controller deletes the object. If the owner outlives nodes and never cleans up after them, add its kind to the target's `ignoreOwnerKinds`.",
 		},
 		{
@@ -80,6 +80,11 @@ var entryHelp = HelpSection{
 			Name: "LastFinalizer", Verdict: "Keep",
 			Meaning: "The finalizer is stale, but it is the last finalizer of a resource that is being deleted. Removing it would complete the deletion, which you cannot undo.",
 			Advice:  "To let the deletion complete, set `removeLastFinalizer: true` on the target, or remove the finalizer with `kubectl edit`.",
+		},
+		{
+			Name: "ReportOnly", Verdict: "Keep",
+			Meaning: "The Node was deleted, but the target itself sets `mode: Report`, so it is never enforced.",
+			Advice:  "For a preset, `unstale presets NAME` explains why it only reports. For your own target, remove its `mode`.",
 		},
 		{
 			Name: "NotApproved", Verdict: "Keep",

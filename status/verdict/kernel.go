@@ -32,7 +32,7 @@ const (
 	SecondaryIP        Reason = "SecondaryIP"        // the API server cannot look up pods by secondary IP
 	ReleaseNotObserved Reason = "ReleaseNotObserved" // the IP has no owner, but no release was observed
 
-	ReportOnly   Reason = "ReportOnly"   // the entry is stale, but its table cannot be scrubbed safely
+	ReportOnly   Reason = "ReportOnly"   // the entry would be removed, but its table or target is never enforced
 	Unattributed Reason = "Unattributed" // the set cannot be attributed to a pod that released the IP
 	NotNodeLocal Reason = "NotNodeLocal" // the IP may be reused on another node, where the agent would not observe it
 	JournalFull  Reason = "JournalFull"  // there is no room for the entry's tombstone

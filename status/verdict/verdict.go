@@ -2,7 +2,11 @@
 // values, which are stable.
 package verdict
 
-import "time"
+import (
+	"time"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+)
 
 // Verdict is the action to take on an entry.
 type Verdict string
@@ -28,13 +32,15 @@ func (v Verdict) Because(reason Reason, message string) Decision {
 
 // Finding is the decision for the entries of one node or IP at one field path.
 type Finding struct {
-	Key       string    `json:"key"`                // node name, or IP for kernel tables
-	Path      string    `json:"path"`               // field path within the resource
-	Verdict   Verdict   `json:"verdict"`            // `Keep`, `Wait`, `Remove`, or a node recovery action
-	Reason    Reason    `json:"reason"`             // machine-readable cause of the verdict
-	Message   string    `json:"message"`            // human-readable cause of the verdict
-	Since     time.Time `json:"since,omitzero"`     // start of the grace period, if it has started
-	Removed   bool      `json:"removed,omitempty"`  // whether this sweep removed the entry
-	NotBefore time.Time `json:"notBefore,omitzero"` // node recovery only: earliest time of the action
-	Done      bool      `json:"done,omitempty"`     // node recovery only: whether this sweep performed the action
+	Key       string         `json:"key"`                // node name, or IP for kernel tables
+	Path      string         `json:"path"`               // field path within the resource
+	Entries   int            `json:"entries"`            // number of entries; 1 for an object
+	Class     v1alpha1.Class `json:"class"`              // `Live`, `Stale`, `Blocked` or `Unverified`
+	Verdict   Verdict        `json:"verdict"`            // `Keep`, `Wait`, `Remove`, or a node recovery action
+	Reason    Reason         `json:"reason"`             // machine-readable cause of the verdict
+	Message   string         `json:"message"`            // human-readable cause of the verdict
+	Since     time.Time      `json:"since,omitzero"`     // start of the grace period, if it has started
+	Removed   bool           `json:"removed,omitempty"`  // whether this sweep removed the entry
+	NotBefore time.Time      `json:"notBefore,omitzero"` // node recovery only: earliest time of the action
+	Done      bool           `json:"done,omitempty"`     // node recovery only: whether this sweep performed the action
 }

@@ -173,7 +173,7 @@ func policyOwners(report *v1alpha1.SweepReportStatus) []string {
 	}
 	var owners []string
 	for _, owner := range target.Owners {
-		if owner.Resources > 0 {
+		if owner.SweptResources > 0 {
 			owners = append(owners, owner.Name)
 		}
 	}

@@ -98,7 +98,7 @@ func listExistingAndStaleNodes(ctx context.Context, client *kube.Client) []strin
 	reports, _ := client.FindReports(ctx, "")
 	for _, report := range reports {
 		for _, target := range report.Status.Targets {
-			names.Insert(target.StaleNames()...)
+			names.Insert(target.StaleNames...)
 		}
 	}
 	return sets.List(names)

@@ -14,7 +14,6 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
-	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -221,9 +220,6 @@ func removalObstacle(report *v1alpha1.SweepReportStatus, planned *status.TargetR
 		}
 		return message
 	}
-	if end, held := maxStaleHoldEnd(report, node, now); held {
-		return "the removal is held by maxStale until " + end.UTC().Format(time.RFC3339)
-	}
 	if target.State != status.OK {
 		return strings.TrimSuffix(fmt.Sprintf("the target is %s: %s", target.State, target.Message), ": ")
 	}
@@ -233,40 +229,8 @@ func removalObstacle(report *v1alpha1.SweepReportStatus, planned *status.TargetR
 			return "they are degraded: " + degraded.Message
 		}
 	}
-	if !isListedAsStale(target, planned, node) {
+	if !slices.Contains(target.StaleNames, node) {
 		return "they have not listed this node as stale"
 	}
 	return ""
-}
-
-// maxStaleHoldEnd returns the end of the maxStale hold on a node's items in a target. During a hold, the agents delay
-// the removal because maxStale was exceeded. The second result is false if no hold is active.
-func maxStaleHoldEnd(report *v1alpha1.SweepReportStatus, node string, now time.Time) (end time.Time, held bool) {
-	for _, pending := range report.PendingNodes {
-		holdEnd := pending.HoldStartTime.Add(sweep.HoldDuration)
-		if pending.Name == node && now.Before(holdEnd) {
-			return holdEnd, true
-		}
-	}
-	return time.Time{}, false
-}
-
-// isListedAsStale reports whether the agents consider any of the node's items in a target stale. The planned report
-// holds the items, and the target status holds the agents' list of stale names. That list identifies an entry by its
-// node name, and an object by NAME or NAMESPACE/NAME.
-func isListedAsStale(target *v1alpha1.TargetStatus, planned *status.TargetReport, node string) bool {
-	staleNames := sets.New(target.StaleNames()...)
-	if staleNames.Has(node) {
-		return true
-	}
-	if planned.Kind != status.KindObjects {
-		return false
-	}
-	return slices.ContainsFunc(planned.Resources, func(object status.ResourceReport) bool {
-		name := object.Name
-		if object.Namespace != "" {
-			name = object.Namespace + "/" + name
-		}
-		return staleNames.Has(name)
-	})
 }

@@ -115,7 +115,7 @@ func (s *Status) writeTargets(out *Buffer) {
 		lastSweep := formatAge(target.LastSweepTime.Time, s.now)
 		message := cmp.Or(document.Printable(target.Message), "-")
 		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n",
-			Quote(target.Name), Quote(string(target.State)), target.Stale, target.Entries, target.Removed, lastSweep, message)
+			Quote(target.Name), Quote(string(target.State)), target.Stale, target.Total(), target.Removed, lastSweep, message)
 	}
 	table.Flush()
 
@@ -126,8 +126,8 @@ func (s *Status) writeTargets(out *Buffer) {
 
 // compareUrgency sorts the targets that need attention first, then by descending number of stale items, and then by name.
 func compareUrgency(a, b v1alpha1.TargetStatus) int {
-	if a.State.NeedsAttention() != b.State.NeedsAttention() {
-		if a.State.NeedsAttention() {
+	if a.State.Health() != b.State.Health() {
+		if a.State.WorseThan(b.State) {
 			return -1
 		}
 		return 1

@@ -12,6 +12,7 @@ import (
 // +kubebuilder:printcolumn:name="Ready",type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].status`
 // +kubebuilder:printcolumn:name="Mode",type=string,JSONPath=`.status.mode`
 // +kubebuilder:printcolumn:name="Stale",type=integer,JSONPath=`.status.stale`
+// +kubebuilder:printcolumn:name="Blocked",type=integer,JSONPath=`.status.blocked`
 // +kubebuilder:printcolumn:name="Removed",type=integer,JSONPath=`.status.removed`
 // +kubebuilder:printcolumn:name="Problems",type=integer,JSONPath=`.status.problems`
 // +kubebuilder:printcolumn:name="Heartbeat",type=date,JSONPath=`.status.lastHeartbeatTime`
@@ -47,9 +48,10 @@ type SweepReportStatus struct {
 	Mode Mode `json:"mode,omitempty"`
 	// KernelMode is Enforce if any kernel table is in Enforce mode, and Report otherwise. It is empty if no kernel table is configured.
 	KernelMode Mode `json:"kernelMode,omitempty"`
-	// Stale is the number of stale entries in all targets.
-	// +kubebuilder:default=0
-	Stale int64 `json:"stale"`
+
+	// Counts adds up all targets.
+	Counts `json:",inline"`
+
 	// Removed is the total number of entries removed from all targets.
 	// +kubebuilder:default=0
 	Removed int64 `json:"removed"`
@@ -63,9 +65,9 @@ type SweepReportStatus struct {
 	// +listType=map
 	// +listMapKey=name
 	Targets []TargetStatus `json:"targets,omitempty"`
-	// PendingNodes records what the agents have observed about nodes with stale entries, so that another agent can take over the cleanup.
+	// DeletedNodes lists the most recently deleted Nodes, newest first, so that this knowledge outlives the agents that observed the deletions. A Node that registers again leaves the list.
 	// +listType=atomic
-	PendingNodes []PendingNode `json:"pendingNodes,omitempty"`
+	DeletedNodes []DeletedNode `json:"deletedNodes,omitempty"`
 	// Recovery holds the state of node recovery, so that its limits still apply after another pruner takes over.
 	Recovery *RecoveryStatus `json:"recovery,omitempty"`
 }
@@ -99,20 +101,6 @@ const (
 	Report  Mode = "Report"
 )
 
-// State is the outcome of the last sweep of a target.
-type State string
-
-// Valid states.
-const (
-	OK           State = "OK"
-	NotInstalled State = "NotInstalled" // the API server does not serve the resource
-	Pending      State = "Pending"      // the current owners have not swept all of the target
-	TooManyStale State = "TooManyStale" // removals are on hold because the target exceeds maxStale
-	Invalid      State = "Invalid"      // the resource does not match the configuration
-	Unavailable  State = "Unavailable"  // a request failed or timed out
-	Forbidden    State = "Forbidden"    // authorization or admission rejected a request
-)
-
 // AgentStatus describes the configuration of one agent.
 type AgentStatus struct {
 	// ConfigHash is the first 12 hex digits of the SHA-256 hash of the configuration in use.
@@ -129,7 +117,7 @@ type TargetStatus struct {
 	// +required
 	Name string `json:"name"`
 
-	SweepSummary `json:",inline"`
+	Result `json:",inline"`
 
 	// Removed is the total number of entries removed from the target.
 	Removed int64 `json:"removed"`
@@ -146,47 +134,59 @@ type OwnerStatus struct {
 	// +required
 	Name string `json:"name"`
 
-	SweepSummary `json:",inline"`
-
-	// Resources is the number of resources that this owner has swept. An objects target counts as one resource.
-	Resources int64 `json:"resources"`
-	// TotalResources is the number of resources in the target when this owner last listed them.
-	TotalResources int64 `json:"totalResources"`
-	// StaleNames lists up to 100 names of nodes that have stale entries. For an objects target, it lists the stale objects.
-	// +listType=atomic
-	StaleNames []string `json:"staleNames,omitempty"`
+	Result `json:",inline"`
 }
 
-// SweepSummary is the outcome of a sweep.
-type SweepSummary struct {
+// Result is the outcome of sweeping some or all resources of a target.
+type Result struct {
 	// Mode is Enforce if stale entries are removed, and Report if they are only reported.
 	Mode Mode `json:"mode,omitempty"`
 	// State is the outcome of the last sweep: OK, NotInstalled, Pending, TooManyStale, Invalid, Unavailable or Forbidden.
 	State State `json:"state,omitempty"`
 	// Message is a human-readable explanation of the state.
 	Message string `json:"message,omitempty"`
-	// Entries is the number of entries or objects.
-	Entries int64 `json:"entries"`
-	// Stale is the number of entries that await removal, or would be removed in Enforce mode.
-	Stale int64 `json:"stale"`
-	// LastSweepTime is the time of the last sweep. While the outcome does not change, it is updated only every 15 minutes.
+
+	// Counts covers what the sweep left in place.
+	Counts `json:",inline"`
+
+	// StaleNames lists the nodes that have stale entries or objects, sorted. It holds at most 50 names.
+	// +listType=atomic
+	StaleNames []string `json:"staleNames,omitempty"`
+	// LastSweepTime is the time of the oldest sweep that the result covers. While the outcome does not change, the SweepReport updates it only every 15 minutes.
 	LastSweepTime metav1.Time `json:"lastSweepTime,omitzero"`
+	// SweptResources is the number of resources that the result covers. An objects target counts as one resource.
+	SweptResources int64 `json:"sweptResources,omitempty"`
+	// TotalResources is the number of resources in the target when they were last listed.
+	TotalResources int64 `json:"totalResources,omitempty"`
 }
 
-// PendingNode records what owners have observed about a node with stale entries. It expires three hours after its
-// last update.
-type PendingNode struct {
-	// Name is the node name as it appears in entries.
+// Counts holds the number of entries and objects in each class.
+type Counts struct {
+	// Live is the number of entries and objects whose Node exists, or that belong to no node.
+	// +kubebuilder:default=0
+	Live int64 `json:"live"`
+	// Stale is the number whose Node is deleted, and that unstale removes in Enforce mode, now or after a wait.
+	// +kubebuilder:default=0
+	Stale int64 `json:"stale"`
+	// Blocked is the number whose Node is deleted, but that unstale keeps, for example because of a finalizer.
+	// +kubebuilder:default=0
+	Blocked int64 `json:"blocked"`
+	// Unverified is the number whose name belongs to no Node, but is not known to have been the name of one.
+	// +kubebuilder:default=0
+	Unverified int64 `json:"unverified"`
+}
+
+// DeletedNode records the deletion of a Node.
+type DeletedNode struct {
+	// Name is the name of the Node.
 	// +required
 	Name string `json:"name"`
-	// Known is true if a Node with this name has been observed.
-	Known bool `json:"known,omitempty"`
-	// HoldStartTime is when the removal of the node's entries was put on hold because maxStale was exceeded.
-	HoldStartTime metav1.Time `json:"holdStartTime,omitzero"`
-	// LastSeenTime is when the node was last known to exist. A hold that started earlier no longer applies.
-	LastSeenTime metav1.Time `json:"lastSeenTime,omitzero"`
-	// LastUpdateTime is when an owner last updated or renewed the record.
-	LastUpdateTime metav1.Time `json:"lastUpdateTime,omitzero"`
+	// Hostname is the Node's kubernetes.io/hostname label, if it differed from the name.
+	Hostname string `json:"hostname,omitempty"`
+	// DeletionTime is when an agent observed the deletion. A maxStale hold ends one hour later.
+	DeletionTime metav1.Time `json:"deletionTime,omitzero"`
+	// Held is true if a maxStale hold has started for the node, so that the next owner of a resource continues it.
+	Held bool `json:"held,omitempty"`
 }
 
 // RecoveryStatus is the persistent state of node recovery.

@@ -1,0 +1,83 @@
+package liveness
+
+import (
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+)
+
+const (
+	// maxDeletedNodesBytes bounds the deleted Nodes in a SweepReport, which shares etcd's limit of 1.5 MiB with up to
+	// 5,000 agents. deletedNodeOverhead is the JSON size of an item without its names.
+	maxDeletedNodesBytes = 256 << 10
+	deletedNodeOverhead  = 75
+	// maxClockSkew is how far in the future a reported deletion may be. A later one could prolong a hold indefinitely.
+	maxClockSkew = 10 * time.Minute
+)
+
+// DeletedNodes returns the latest deletions, newest first, as many as fit in a SweepReport.
+func (t *Tracker) DeletedNodes() []v1alpha1.DeletedNode {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	var nodes []v1alpha1.DeletedNode
+	size := 0
+	for _, r := range t.nodes.deletions() {
+		// The API stores seconds. Rounding up keeps a hold from ending early.
+		deletionTime := r.deletionTime.Add(time.Second - 1).Truncate(time.Second)
+		node := v1alpha1.DeletedNode{Name: r.names[0], DeletionTime: metav1.NewTime(deletionTime), Held: r.held}
+		if len(r.names) > 1 {
+			node.Hostname = r.names[len(r.names)-1]
+		}
+		size += deletedNodeOverhead + len(node.Name) + len(node.Hostname)
+		if size > maxDeletedNodesBytes {
+			break
+		}
+		nodes = append(nodes, node)
+	}
+	return nodes
+}
+
+// AddDeletedNodes records deletions that others have observed. It ignores those of Nodes that exist. Of two deletions of
+// the same name, the later one counts.
+func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	latest := t.clock.Now().Add(maxClockSkew)
+	for _, node := range nodes {
+		known := t.nodes.records[node.Name]
+		if (known != nil && known.live) || node.DeletionTime.IsZero() || node.DeletionTime.After(latest) {
+			continue
+		}
+		r := t.nodes.add(node.Name, node.Hostname)
+		if known == nil || (node.Held && !r.held) {
+			t.notify()
+		}
+		r.held = r.held || node.Held
+		if node.DeletionTime.After(r.deletionTime) {
+			r.deletionTime = node.DeletionTime.Time
+		}
+	}
+}
+
+// SetHeld records that a maxStale hold has started for a deleted Node, so that DeletedNodes passes that on.
+func (t *Tracker) SetHeld(name string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if r := t.nodes.find(name); r != nil && !r.live {
+		r.held = true
+	}
+}
+
+// CountNodes returns the number of Nodes that were deleted after the given time, and the number that exist.
+func (t *Tracker) CountNodes(since time.Time) (deleted, live int) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, r := range t.nodes.records {
+		if r.deletionTime.After(since) {
+			deleted++
+		}
+	}
+	return deleted, t.nodes.live
+}
