@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log"
@@ -13,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/runtime/serializer/protobuf"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/yaml"
@@ -25,6 +27,8 @@ const (
 	namespace = "bench"
 	// setupWorkers is the number of concurrent requests that create or verify fixtures.
 	setupWorkers = 16
+
+	nodesPath = "/api/v1/nodes"
 )
 
 // cluster is a running control plane.
@@ -103,16 +107,26 @@ func (c *cluster) installCRD(ctx context.Context, manifest string, resource sche
 	return errors.Join(err, listErr)
 }
 
-// createNodes creates a realistically sized Node for each name.
+// createNodes creates a realistically sized Node for each name, with one request each.
 func (c *cluster) createNodes(ctx context.Context, names ...string) error {
+	encoder := protobuf.NewSerializer(nil, nil) // the API server decodes protobuf much faster than JSON
 	return parallelize(ctx, setupWorkers, len(names), func(ctx context.Context, i int) error {
-		content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(newNode(i, names[i]))
+		body, err := runtime.Encode(encoder, newNode(i, names[i]))
 		if err != nil {
 			return err
 		}
-		node := &unstructured.Unstructured{Object: content}
-		if _, err := c.client.Resource(apiserver.Nodes).Create(ctx, node, metav1.CreateOptions{FieldManager: "kubelet"}); err != nil {
-			return fmt.Errorf("create Node %s: %w", names[i], err)
+		response, err := c.rest.Post().AbsPath(nodesPath).Param("fieldManager", "kubelet").Body(body).
+			SetHeader("Content-Type", runtime.ContentTypeProtobuf).
+			SetHeader("Accept", "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1").DoRaw(ctx)
+		if err != nil {
+			return fmt.Errorf("create Node %s: %w: %s", names[i], err, response)
+		}
+		var stored metav1.PartialObjectMetadata
+		if err := json.Unmarshal(response, &stored); err != nil {
+			return err
+		}
+		if len(stored.ManagedFields) <= len(nodeStatusManagers) {
+			return fmt.Errorf("the API server dropped managedFields of Node %s: %s", names[i], response)
 		}
 		return nil
 	})

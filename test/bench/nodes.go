@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -25,10 +26,16 @@ func nodeNames(n int) []string {
 	return names
 }
 
-// newNode returns a Node of a realistic size, 5 to 8 KB, with the labels of a cloud provider and of Node Feature
-// Discovery, and a full status. i varies its addresses and IDs.
+// nodeFeatures are the labels of Node Feature Discovery, without their prefix.
+var nodeFeatures = strings.Fields(`
+	cpu-cpuid.ADX cpu-cpuid.AESNI cpu-cpuid.AVX cpu-cpuid.AVX2 cpu-cpuid.AVX512F cpu-cpuid.CMPXCHG8 cpu-cpuid.FMA3
+	cpu-cpuid.FXSR cpu-cpuid.GFNI cpu-cpuid.IBPB cpu-cpuid.LAHF cpu-cpuid.MOVBE cpu-cpuid.SHA cpu-cpuid.STIBP
+	cpu-cpuid.VAES cpu-cpuid.VMX cpu-cpuid.X87 cpu-cpuid.XSAVE cpu-hardware_multithreading cpu-rdt.RDTMBA
+	kernel-config.NO_HZ memory-numa pci-10de.present pci-1d0f.present storage-nonrotationaldisk`)
+
+// newNode returns a Node of a realistic size, with 36 labels from a cloud provider and Node Feature Discovery, and a
+// full status. i varies its addresses and IDs.
 func newNode(i int, name string) *corev1.Node {
-	const featureLabels = "cpu-cpuid.AVX2,cpu-cpuid.AVX512F,cpu-model.vendor_id,kernel-version.major,pci-10de.present"
 	address := fmt.Sprintf("10.%d.%d.%d", byte(i>>16), byte(i>>8), byte(i))
 	podCIDR := fmt.Sprintf("10.%d.%d.0/24", 128+(i>>8)&127, i&255) // subnet number i of 10.128.0.0/9
 	id := sha256Hex(i)                                             // all IDs of the Node are cut from these random-looking digits
@@ -36,12 +43,13 @@ func newNode(i int, name string) *corev1.Node {
 	return &corev1.Node{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},
 		ObjectMeta: metav1.ObjectMeta{
-			Name:   name,
-			Labels: nodeLabels(i, name),
+			Name:          name,
+			Labels:        nodeLabels(i, name),
+			ManagedFields: nodeStatusManagers,
 			Annotations: map[string]string{
 				"alpha.kubernetes.io/provided-node-ip":                   address,
 				"csi.volume.kubernetes.io/nodeid":                        fmt.Sprintf(`{"ebs.csi.example.com":%q}`, instance),
-				"nfd.node.kubernetes.io/feature-labels":                  featureLabels,
+				"nfd.node.kubernetes.io/feature-labels":                  strings.Join(nodeFeatures, ","),
 				"node.alpha.kubernetes.io/ttl":                           "300",
 				"volumes.kubernetes.io/controller-managed-attach-detach": "true",
 			},
@@ -77,6 +85,28 @@ func newNode(i int, name string) *corev1.Node {
 	}
 }
 
+// nodeStatusManagers are the managedFields with which a Node is created. The API server adds an entry that gives all
+// fields outside of the status to the creator. A real Node divides those among more managers, at about the same size.
+var nodeStatusManagers = []metav1.ManagedFieldsEntry{
+	newStatusManager("kubelet", `"f:allocatable":{"f:cpu":{},"f:memory":{}},"f:images":{},"f:conditions":{`+
+		`"k:{\"type\":\"DiskPressure\"}":{"f:lastHeartbeatTime":{}},"k:{\"type\":\"MemoryPressure\"}":{"f:lastHeartbeatTime":{}},`+
+		`"k:{\"type\":\"PIDPressure\"}":{"f:lastHeartbeatTime":{}},"k:{\"type\":\"Ready\"}":{"f:lastHeartbeatTime":{}}}`),
+	newStatusManager("cloud-controller-manager", `"f:conditions":{"k:{\"type\":\"NetworkUnavailable\"}":{"f:reason":{},"f:status":{}}}`),
+	newStatusManager("nfd-master", `"f:capacity":{"f:hugepages-1Gi":{}}`),
+}
+
+func newStatusManager(name, fields string) metav1.ManagedFieldsEntry {
+	return metav1.ManagedFieldsEntry{
+		Manager:     name,
+		Operation:   metav1.ManagedFieldsOperationUpdate,
+		APIVersion:  "v1",
+		Time:        new(metav1.Now()),
+		Subresource: "status",
+		FieldsType:  "FieldsV1",
+		FieldsV1:    metav1.NewFieldsV1(`{"f:status":{` + fields + `}}`),
+	}
+}
+
 // nodeLabels returns the labels of the Node with index i. The Nodes are spread over 3 zones and 20 node pools.
 func nodeLabels(i int, name string) map[string]string {
 	zone := fmt.Sprintf("eu-west-1%c", 'a'+i%3)
@@ -93,10 +123,7 @@ func nodeLabels(i int, name string) map[string]string {
 		"topology.kubernetes.io/region":    "eu-west-1",
 		"topology.kubernetes.io/zone":      zone,
 	}
-	for _, feature := range []string{
-		"cpu-cpuid.AVX2", "cpu-cpuid.AVX512F", "cpu-cpuid.VMX", "cpu-hardware_multithreading", "cpu-rdt.RDTMBA",
-		"pci-10de.present", "system-os_release.ID",
-	} {
+	for _, feature := range nodeFeatures {
 		labels["feature.node.kubernetes.io/"+feature] = "true"
 	}
 	return labels

@@ -152,7 +152,7 @@ func (c *cluster) timeScanBaseline(ctx context.Context, scan []request) (time.Du
 // scan, it requests only the metadata of Nodes.
 func (c *cluster) listAndDiscard(ctx context.Context, path string) error {
 	accept := "application/json"
-	if path == "/api/v1/nodes" {
+	if path == nodesPath {
 		accept += ";as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 	}
 	for token := ""; ; {
