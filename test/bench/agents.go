@@ -38,7 +38,9 @@ func (r *runner) startAgents(ctx context.Context, c *cluster, nodes []string, fi
 	if err := os.WriteFile(keyFile, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
 		return nil, err
 	}
-	var peers []string // agents discover the remaining members through gossip
+	// An agent must see half of its peers to own anything, so five peers let failover kill any agent. Agents discover
+	// the remaining members through gossip.
+	var peers []string
 	for i := range min(len(nodes), 5) {
 		peers = append(peers, fmt.Sprintf("%s:%d", gossipIP(i), gossipPort))
 	}

@@ -21,6 +21,8 @@ const (
 	objectsLive      = 100
 	objectsFeatures  = 1300 // per object, which yields 130 KB
 	nodeFeatureLabel = "nfd.node.kubernetes.io/node-name"
+	// objectsRequestsGoal limits all requests of the agent, divided by the objects that it deletes.
+	objectsRequestsGoal = 3
 )
 
 var objectsMemoryBenchmark = benchmark{
@@ -80,6 +82,9 @@ func measureObjectsMemory(ctx context.Context, r *runner) error {
 	results.addMetric("time", "s", wallSeconds)
 	results.addMetric("cpu", "s", cpuSeconds)
 	results.addMetric("requests", "requests", totalRequests)
+	deleted := float64(r.scaled(objectsCount) - r.scaled(objectsLive))
+	results.addMetric("requestsPerDeletedObject", "requests", func(m measurement) float64 { return totalRequests(m) / deleted }).
+		wantAtMost(objectsRequestsGoal)
 	addRequestsByClass(results)
 	return nil
 }
