@@ -155,6 +155,14 @@ func (g daemonGroup) waitForOwner(ctx context.Context, stableFor time.Duration) 
 	return owner, err
 }
 
+// resetPeakRSS makes the peak RSS of each daemon start over from its current RSS; see proc_pid_clear_refs(5).
+func (g daemonGroup) resetPeakRSS() (err error) {
+	for _, d := range g {
+		err = errors.Join(err, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", d.pid()), []byte("5"), 0))
+	}
+	return err
+}
+
 // maxPeakRSS returns the highest peak RSS of any daemon in bytes.
 func (g daemonGroup) maxPeakRSS() (peak int64) {
 	for _, d := range g {

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -25,9 +25,13 @@ const (
 	resourcesStale = 10
 	// resourcesGracePeriod is the default. It must exceed the time that the agents need to observe all stale keys.
 	resourcesGracePeriod = time.Minute
-	resourcesTimeout     = 10 * time.Minute
+	resourcesTimeout     = 5 * time.Minute
 	// resourcesRatioGoal is the maximum ratio of the agents' time after the grace period to the baseline's time.
 	resourcesRatioGoal = 2
+	// churnInterval is the time between two Node deletions in the second phase.
+	churnInterval = 2 * time.Second
+	// patchClass is the class of the requests that remove keys.
+	patchClass = "PATCH widgets.example.com/status"
 )
 
 // resourcesCRD has no schema, and its entries are short strings. With the NRI plugins' CRD and entries, the API server
@@ -38,7 +42,7 @@ const resourcesEntry = "Ready"
 
 var resourcesBenchmark = benchmark{
 	name:        "resources",
-	description: "5 agents remove 10 of 1,000 keys from each of 1,000 resources, with 5,000 Nodes; baseline: a GET-and-PATCH loop; one run; slow",
+	description: "5 agents remove 10 of 1,000 keys from each of 1,000 resources, with 5,000 Nodes, and then keep up with a Node deletion every 2 s; baseline: a GET-and-PATCH loop; one run; slow",
 	slow:        true,
 	run:         measureResources,
 }
@@ -48,9 +52,10 @@ var resourcesBenchmark = benchmark{
 type resourcesFixture struct {
 	*cluster
 	objects       []string // names
-	live          []string // names of the Nodes that are kept
+	live          []string // names of the Nodes that the first phase keeps
 	stale         []string // names of the Nodes that are deleted; the agents remove their keys
 	extra         []string // keys without a Node, which the baseline removes
+	churned       []string // names in live whose Nodes the second phase has deleted
 	livePerObject int
 }
 
@@ -91,25 +96,21 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 		return errors.Join(err, agents.checkRunning())
 	}
 
+	nodeReads, err := c.trackNodeReads(ctx)
+	if err != nil {
+		return err
+	}
 	log.Printf("deleting %d Nodes", len(f.stale))
 	deletedAt := time.Now()
 	if err := c.deleteNodes(ctx, f.stale...); err != nil {
 		return err
 	}
-	err = pollUntil(ctx, "all stale keys are removed", resourcesTimeout, statusPollInterval, func() (bool, error) {
-		report, err := c.getReport(ctx)
-		if err != nil {
-			return false, err
-		}
-		allRemoved := int(report.Removed) >= len(f.objects)*len(f.stale) && report.Stale == 0
-		target := report.Target(policyTarget)
-		return allRemoved && target != nil && target.State == v1alpha1.OK, agents.checkRunning()
-	})
-	if err != nil && !errors.Is(err, errTimeout) { // after a timeout, staleKeysLeft fails the run
+	if err := f.waitForRemoval(ctx, agents, f.stale); err != nil {
 		return err
 	}
-	memory := agents.maxPeakRSS()
-	agents.kill()
+	if err := nodeReads.addMetrics(ctx, r, "resources", false); err != nil {
+		return err
+	}
 
 	log.Print("verifying the resources")
 	staleKeysLeft, liveKeysLost, err := f.countWrongKeys(ctx)
@@ -125,7 +126,7 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 	var maxPatches, patchesDuringGrace int
 	var timeAfterGrace time.Duration
 	for _, req := range requests {
-		if req.class() != "PATCH widgets.example.com/status" {
+		if req.class() != patchClass {
 			continue
 		}
 		patches[req.ObjectRef.Name]++
@@ -140,19 +141,93 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 	r.addMetric("resources/liveKeysLost", "keys", float64(liveKeysLost)).requireAtMost(0)
 	r.addMetric("resources/patchesDuringGrace", "patches", float64(patchesDuringGrace)).requireAtMost(0)
 	r.addMetric("resources/maxPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
-	r.addMetric("resources/maxAgentMemory", "bytes", float64(memory)).wantAtMost(busyMemoryGoal)
+	r.addMetric("resources/maxAgentMemory", "bytes", float64(agents.maxPeakRSS())).wantAtMost(busyMemoryGoal)
 	r.addMetric("resources/timeAfterGrace", "s", timeAfterGrace.Seconds()).
 		withBaseline(fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers), baselineTime.Seconds()).
 		wantRatioAtMost(resourcesRatioGoal)
 	addRequestsByClass(comparison[measurement]{runner: r, prefix: "resources", runs: []measurement{{requests: requests}}})
+	if staleKeysLeft > 0 || liveKeysLost > 0 {
+		return nil // the run has failed, and the second phase would count the same keys again
+	}
+	return f.measureChurn(ctx, r, agents, gracePeriod)
+}
+
+// measureChurn deletes a Node at every churnInterval, for two and a half grace periods. The rates cover the time from
+// the end of the first grace period to the end of the deletions, in which the agents both find and remove stale keys.
+func (f *resourcesFixture) measureChurn(ctx context.Context, r *runner, agents daemonGroup, gracePeriod time.Duration) error {
+	// At full scale, each of these Nodes has a key in 19 to 38 resources. That involves all agents in nearly every
+	// deletion, without saturating the API server with patches.
+	count := int(gracePeriod * 5 / 2 / churnInterval)
+	f.churned = f.live[count : 2*count]
+	if err := agents.resetPeakRSS(); err != nil {
+		return err
+	}
+
+	log.Printf("deleting %d Nodes, one every %s", count, churnInterval)
+	var nodeReads *nodeReadTracker
+	start := time.Now()
+	for i, node := range f.churned {
+		var err error
+		if nodeReads == nil && time.Duration(i)*churnInterval >= gracePeriod {
+			nodeReads, err = f.trackNodeReads(ctx)
+		}
+		next := start.Add(time.Duration(i+1) * churnInterval)
+		if err := errors.Join(err, f.deleteNodes(ctx, node), sleep(ctx, time.Until(next))); err != nil {
+			return err
+		}
+	}
+	end := time.Now()
+	if err := nodeReads.addMetrics(ctx, r, "resources/churn", true); err != nil {
+		return err
+	}
+	if err := f.waitForRemoval(ctx, agents, f.churned); err != nil {
+		return err
+	}
+	memory := agents.maxPeakRSS()
+	agents.kill()
+
+	log.Print("verifying the resources")
+	staleKeysLeft, liveKeysLost, keysErr := f.countWrongKeys(ctx)
+	duringGrace, graceErr := f.readRequests("unstale", start, start.Add(gracePeriod))
+	requests, err := f.readRequests("unstale", nodeReads.start, end)
+	if err := errors.Join(keysErr, graceErr, err); err != nil {
+		return err
+	}
+	minutes := end.Sub(nodeReads.start).Minutes()
+	r.addMetric("resources/churn/staleKeysLeft", "keys", float64(staleKeysLeft)).requireAtMost(0)
+	r.addMetric("resources/churn/liveKeysLost", "keys", float64(liveKeysLost)).requireAtMost(0)
+	r.addMetric("resources/churn/patchesDuringGrace", "patches", float64(countByClass(duringGrace)[patchClass])).requireAtMost(0)
+	r.addMetric("resources/churn/maxAgentMemory", "bytes", float64(memory)).wantAtMost(busyMemoryGoal)
+	r.addMetric("resources/churn/patchesPerMinute", "patches", float64(countByClass(requests)[patchClass])/minutes)
+	r.addMetric("resources/churn/requestsPerMinute", "requests", float64(len(requests))/minutes)
 	return nil
+}
+
+// waitForRemoval waits until no object has any of the keys. A timeout is no error, because staleKeysLeft then fails
+// the run.
+func (f *resourcesFixture) waitForRemoval(ctx context.Context, agents daemonGroup, keys []string) error {
+	// Agents go through the objects in order. Going backward reads few objects until the agents are almost done.
+	i := len(f.objects) - 1
+	err := pollUntil(ctx, "all stale keys are removed", resourcesTimeout, 2*time.Second, func() (bool, error) {
+		for ; i >= 0; i-- {
+			entries, err := f.getEntries(ctx, i)
+			if err != nil || sets.KeySet(entries).HasAny(keys...) {
+				return false, errors.Join(err, agents.checkRunning())
+			}
+		}
+		return true, agents.checkRunning()
+	})
+	if errors.Is(err, errTimeout) {
+		return nil
+	}
+	return err
 }
 
 // newResourcesFixture creates the CRD, the SweepReport, the Nodes and the objects.
 func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resourcesFixture, error) {
-	// At any scale, at most a third of the keys are stale, which stays below the agents' maxStale limit.
+	// At any scale, at most a third of the keys and of the Nodes are stale, which stays below the agents' maxStale limit.
 	keysPerObject := max(r.scaled(resourcesKeys), 3*resourcesStale)
-	nodeCount := max(r.scaled(resourcesNodes), keysPerObject)
+	nodeCount := max(r.scaled(resourcesNodes), 2*keysPerObject)
 	// The extra names get no Node, and the baseline removes their keys. The benchmark later deletes as many Nodes, so
 	// the agents and the baseline remove the same number of keys.
 	names := nodeNames(resourcesStale + nodeCount)
@@ -231,6 +306,7 @@ func (f *resourcesFixture) countWrongKeys(ctx context.Context) (staleLeft, liveL
 	if err != nil {
 		return 0, 0, err
 	}
+	churned := sets.New(f.churned...)
 	var left, lost atomic.Int64
 	err = parallelize(ctx, setupWorkers, len(f.objects), func(ctx context.Context, i int) error {
 		entries, err := f.getEntries(ctx, i)
@@ -238,6 +314,9 @@ func (f *resourcesFixture) countWrongKeys(ctx context.Context) (staleLeft, liveL
 			return err
 		}
 		for _, key := range f.liveKeys(i) {
+			if churned.Has(key) {
+				continue
+			}
 			if !bytes.Equal(entries[key], want) {
 				lost.Add(1)
 			}
