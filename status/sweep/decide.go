@@ -143,7 +143,6 @@ type candidate struct {
 	start       time.Time         // start of the grace period
 	gracePeriod time.Duration
 	holdEnd     time.Time // end of the maxStale hold, or zero if the item never had one
-	inherited   bool      // the item was already stale when this Reconciler first read the key
 	changed     bool      // the last reconcile found that the item was modified during its grace period
 	lastFailure time.Time // when a removal last failed, or zero if none has
 }

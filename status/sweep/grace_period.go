@@ -38,7 +38,7 @@ func (r *run) updateCandidates(stale []*item) {
 	for _, it := range stale {
 		it.candidate = previous[it.ID]
 		if it.candidate == nil {
-			it.candidate = &candidate{inherited: !r.state.evaluated}
+			it.candidate = &candidate{}
 		}
 		it.candidate.observe(it.Hash, it.observation.Epoch, now)
 		it.candidate.gracePeriod = gracePeriodAfter(r.target.GracePeriod, r.recentRemovals(it))
@@ -46,9 +46,6 @@ func (r *run) updateCandidates(stale []*item) {
 	}
 
 	r.state.candidates = current
-	if !r.report.State.Failed() {
-		r.state.evaluated = true
-	}
 }
 
 // applyHold delays the removal of the stale items if their share, or the share of all Nodes that were deleted within
@@ -76,8 +73,9 @@ func (r *run) applyHold(stale []*item) string {
 	held := false
 	for _, it := range stale {
 		c := it.candidate
-		// Held does not say for which resource the hold started, so only an item that had another owner inherits it.
-		if exceeded || now.Before(c.holdEnd) || (c.inherited && it.observation.Held) {
+		// Held does not say for which resource the hold started, so it counts only if the key had another owner then.
+		inherited := it.observation.Held && !it.observation.DeletionTime.After(r.state.ownedSince)
+		if exceeded || now.Before(c.holdEnd) || inherited {
 			start := it.observation.DeletionTime
 			if start.IsZero() {
 				start = c.found
@@ -92,12 +90,12 @@ func (r *run) applyHold(stale []*item) string {
 	return fmt.Sprintf("%s maxStale: %d%%", cause, r.target.MaxStale)
 }
 
-// wouldHold returns what applyHold would return to a new owner of the key. It starts no grace period and no hold.
+// wouldHold returns what applyHold would return for items that were found just now. It starts no grace period and no hold.
 func (r *run) wouldHold(stale []*item) string {
 	now := r.now()
 	trial := make([]*item, len(stale))
 	for i, it := range stale {
-		c := &candidate{found: now, start: now, gracePeriod: r.target.GracePeriod, inherited: true}
+		c := &candidate{found: now, start: now, gracePeriod: r.target.GracePeriod}
 		trial[i] = &item{observation: it.observation, candidate: c}
 	}
 	return r.applyHold(trial)

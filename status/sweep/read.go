@@ -82,6 +82,9 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 		return nil, err
 	}
 	snap.ReadInfo = info
+	if r.state.ownedSince.IsZero() {
+		r.state.ownedSince = r.now()
+	}
 	slices.SortFunc(snap.items, func(a, b *item) int { return strings.Compare(a.ID, b.ID) })
 	r.setRetained(r.state, len(snap.items)-retainedKept, retainedKept)
 	if snap.entries > 0 {

@@ -78,7 +78,7 @@ type Reconciler struct {
 // keyState persists between reconciles of one key. It stores nothing for items whose node exists.
 type keyState struct {
 	candidates map[string]*candidate // grace period state of each stale item, by item ID
-	evaluated  bool                  // the key has been evaluated without a failure at least once
+	ownedSince time.Time             // when the key was first read successfully
 	nextBatch  time.Time             // earliest time of the next write
 	retries    int                   // consecutive batches that returned neither an outcome nor an error
 

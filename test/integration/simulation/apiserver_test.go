@@ -98,9 +98,9 @@ type apiServer struct {
 
 	down bool
 	// The following hooks are optional.
-	inject         func(request) fault                            // chooses the fault for each request
-	onNodeNotFound func(request)                                  // called when a GET of a Node returns NotFound
-	onRemove       func(req request, node string, injected fault) // called for each entry that a patch removes
+	inject      func(request) fault                            // chooses the fault for each request
+	onListNodes func(request)                                  // called for each list of Nodes
+	onRemove    func(req request, node string, injected fault) // called for each entry that a patch removes
 }
 
 // newAPIServer returns a server with an empty SweepReport.
@@ -334,13 +334,13 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 		endpoints := slices.Collect(maps.Values(s.endpoints))
 		return list([]object{{"addressType": "IPv4", "endpoints": endpoints}}), nil
 	case "list nodes":
+		if s.onListNodes != nil {
+			s.onListNodes(req)
+		}
 		return list(slices.Collect(maps.Values(s.nodes))), nil
 	case "get nodes":
 		if node := s.nodes[req.name]; node != nil {
 			return node, nil
-		}
-		if s.onNodeNotFound != nil {
-			s.onNodeNotFound(req)
 		}
 		return nil, apierrors.NewNotFound(kube.Nodes.GroupResource(), req.name)
 	case "patch nodes":

@@ -153,7 +153,7 @@ func TestManyResources(t *testing.T) {
 		f.expect(f.hasEntries(nodes...), f.hasRequests("patch widgets", widgetCount), f.isOwnedBy(agents...))
 		f.eventually(time.Minute, f.isReady, func() error {
 			target := f.report.Status.Target("widgets")
-			return compare("entries and stale entries", []int{int(target.Entries), int(target.Stale)}, []int{widgetCount * nodeCount, 0})
+			return compare("entries and stale entries", []int{int(target.Total()), int(target.Stale)}, []int{widgetCount * nodeCount, 0})
 		})
 		framework.Equal(f.T, len(f.writes), len(agents))
 	})

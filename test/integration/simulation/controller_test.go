@@ -7,14 +7,12 @@ import (
 	"testing"
 	"time"
 
-	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -55,10 +53,10 @@ func TestControllerWithZeroOptions(t *testing.T) {
 func TestUnsetModeNeverWrites(t *testing.T) {
 	withAPIServer(t, func(s *apiServer) {
 		s.createWidget("shared").Status.Nodes = map[string]int{"live": 1, "deleted": 1}
-		var expired atomic.Int64
+		var stale atomic.Int64
 		opts := controller.Options{
-			OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
-				expired.Add(int64(result.Report.Count(verdict.Remove)))
+			OnResult: func(_, report *status.TargetReport, _ time.Duration) {
+				stale.Add(int64(report.Count(verdict.Remove)))
 			},
 		}
 		conn := &connection{server: s}
@@ -66,35 +64,10 @@ func TestUnsetModeNeverWrites(t *testing.T) {
 		defer stop()
 
 		s.advance(10 * gracePeriod)
-		if expired.Load() == 0 {
-			s.Error("no entry has expired")
+		if stale.Load() == 0 {
+			s.Error("no entry was reported as stale")
 		}
 		framework.Equal(s, s.requests["patch widgets"], 0)
-	})
-}
-
-// TestNonOwnerRecordsDeletedNodes verifies that a Controller records the name of a deleted Node even if the Controller
-// owns nothing. An untrusted target needs that record: an owner can fail together with its Node, and the next owner may
-// never have seen that Node.
-func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
-	withAPIServer(t, func(s *apiServer) {
-		history := &sweep.History{}
-		opts := controller.Options{
-			Sweep: sweep.Options{History: history},
-			Owns:  func(*status.Target, types.NamespacedName) bool { return false },
-		}
-		conn := &connection{server: s}
-		stop := s.runController(conn.config(), opts, status.Target{Mode: status.Enforce})
-		defer stop()
-		s.advance(time.Second)
-
-		s.createNode("short-lived")
-		s.deleteNode("short-lived")
-		s.advance(time.Second)
-		records, _ := history.Merge(nil, time.Now()) // merging nothing returns the current records
-		if len(records) != 1 || records[0].Name != "short-lived" || !records[0].Known {
-			s.Errorf("got the records %v, want only short-lived, as a known name", records)
-		}
 	})
 }
 

@@ -433,7 +433,7 @@ func (f *fixture) owners() map[string]int64 {
 	owners := map[string]int64{}
 	for _, target := range f.report.Status.Targets {
 		for _, row := range target.Owners {
-			owners[row.Name] += row.Resources
+			owners[row.Name] += row.SweptResources
 		}
 	}
 	return owners

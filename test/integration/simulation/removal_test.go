@@ -19,7 +19,7 @@ import (
 	"github.com/unstale/unstale/status/sweep"
 )
 
-// writeWindow is the maximum time from the final live read to the completion of a write.
+// writeWindow is the maximum time from the start of the confirming list to the completion of a write.
 const writeWindow = 6*time.Second + 2*latency
 
 // TestRandomizedRemovals runs two controllers that both own one resource. Nodes are deleted and registered again,
@@ -140,11 +140,12 @@ type machine struct {
 type owner struct {
 	*controller.Controller
 	stop     context.CancelFunc
-	stalls   timeline               // when its watch lagged
-	members  map[string]timeline    // when it saw the node's agent as a gossip member
-	notFound map[string][]time.Time // when its GETs of the Node returned NotFound
-	undo     map[string]time.Time   // when it last saved an undo record
-	removals map[string]int         // how often it removed the entry since the Node was last created or deleted
+	stalls   timeline             // when its watch lagged
+	members  map[string]timeline  // when it saw the node's agent as a gossip member
+	listed   map[string]time.Time // when one of its lists last had the Node
+	unlisted map[string]time.Time // when one of its lists last lacked the Node
+	undo     map[string]time.Time // when it last saved an undo record
+	removals map[string]int       // how often it removed the entry since the Node was last created or deleted
 }
 
 // backup is an etcd snapshot.
@@ -178,11 +179,17 @@ func newSimulator(server *apiServer, rng *rand.Rand, trusted bool) *simulator {
 		owners:    map[string]*owner{},
 	}
 	s.widget = s.createWidget("shared")
-	// Check every removal, and record the NotFound responses that checkRemoval requires as evidence.
+	// Check every removal, and record the lists that checkRemoval requires as evidence.
 	s.onRemove = s.checkRemoval
-	s.onNodeNotFound = func(req request) {
+	s.onListNodes = func(req request) {
 		o := s.owners[req.client]
-		o.notFound[req.name] = append(o.notFound[req.name], time.Now())
+		for name := range s.machines {
+			if s.nodes[name] != nil {
+				o.listed[name] = time.Now()
+			} else {
+				o.unlisted[name] = time.Now()
+			}
+		}
 	}
 	// Each patch of the widget consumes the next fault that step has queued, if any.
 	s.inject = func(req request) fault {
@@ -326,8 +333,8 @@ func (s *simulator) deleteNodeFor(m *machine, d time.Duration) {
 	s.after(d, func() { s.setNodeExists(m, m.alive) })
 }
 
-// flapNode deletes a Node briefly once per grace period, for as long as m.flapping is set. The live reads at the start
-// and at the end of a grace period can then both return NotFound.
+// flapNode deletes a Node briefly once per grace period, for as long as m.flapping is set. A list at the end of a
+// grace period can then lack it.
 func (s *simulator) flapNode(m *machine) {
 	if m.flapping {
 		s.deleteNodeFor(m, 500*time.Millisecond)
@@ -430,7 +437,8 @@ func (s *simulator) startOwner() {
 
 	o := &owner{
 		members:  map[string]timeline{},
-		notFound: map[string][]time.Time{},
+		listed:   map[string]time.Time{},
+		unlisted: map[string]time.Time{},
 		undo:     map[string]time.Time{},
 		removals: map[string]int{},
 	}
@@ -486,9 +494,9 @@ func (s *simulator) checkRemoval(req request, name string, injected fault) {
 	}
 
 	graceStart := now.Add(-gracePeriod)
-	finalRead := now.Add(-writeWindow) // the earliest possible time of the final live read
+	finalRead := now.Add(-writeWindow) // the earliest possible time of the confirming list
 	// The owner must know about all Node events up to watchedUntil. A client cannot detect a stalled watch, so only
-	// live reads cover the time since a stall started.
+	// lists cover the time since a stall started.
 	watchedUntil := finalRead
 	for _, stall := range o.stalls {
 		if stall.overlaps(finalRead, watchedUntil) {
@@ -496,12 +504,12 @@ func (s *simulator) checkRemoval(req request, name string, injected fault) {
 		}
 	}
 
-	// The Node must have been absent for the whole grace period. Live reads must have confirmed the absence at both
-	// ends of that period.
-	reads := o.notFound[name]
+	// The Node must have been absent for the whole grace period, and a list must have confirmed that afterward.
+	confirmed := o.unlisted[name]
 	expect(!m.node.overlaps(graceStart, watchedUntil), "its Node existed during the grace period")
-	expect(len(reads) > 0 && !reads[0].After(graceStart), "no live read started the grace period")
-	expect(len(reads) > 0 && reads[len(reads)-1].After(finalRead), "no recent live read returned NotFound")
+	expect(confirmed.After(finalRead), "no recent list lacked its Node")
+	expect(o.listed[name].After(confirmed) || confirmed.Sub(o.listed[name]) >= gracePeriod, "a list had its Node during the grace period")
+	expect(confirmed.Sub(m.modified) >= gracePeriod, "the list started before the end of the grace period")
 	expect(s.anyNodeExisted(watchedUntil, now), "no Node exists")
 
 	// There must have been no other sign of life, and the removal must be reversible.

@@ -214,7 +214,7 @@ func TestEditedReportIsRepaired(t *testing.T) {
 		future := metav1.NewTime(time.Now().AddDate(100, 0, 0))
 		f.report.ResourceVersion = f.nextRevision()
 		f.report.Status = v1alpha1.SweepReportStatus{LastHeartbeatTime: future, Targets: []v1alpha1.TargetStatus{
-			{Name: "former", Owners: []v1alpha1.OwnerStatus{{Name: "former", SweepSummary: v1alpha1.SweepSummary{LastSweepTime: future}}}},
+			{Name: "former", Owners: []v1alpha1.OwnerStatus{{Name: "former", Result: v1alpha1.Result{LastSweepTime: future}}}},
 		}}
 
 		// Only the configured target, widgets, may remain.

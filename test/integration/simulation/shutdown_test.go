@@ -343,23 +343,3 @@ func TestReportOwnerCrashesDuringShutdown(t *testing.T) {
 		framework.Equal(f.T, sortedKeys(f.report.Status.Nodes), []string{owner})
 	})
 }
-
-// TestShutdownSavesPendingNodes stops the only agent just after a Node is deleted. The next agent never sees that Node,
-// and the target is not trusted, so it can recognize the name only from status.pendingNodes.
-func TestShutdownSavesPendingNodes(t *testing.T) {
-	runScenario(t, func(f *fixture) {
-		nodes := f.startCluster(1)
-		f.addEntries("not-a-node")
-
-		// Only the shutdown can write to the SweepReport.
-		f.injectOn("patch sweepreports", fault{err: errForbidden})
-		f.addStaleEntries("deleted")
-		f.advance(5 * time.Second)
-		f.inject = nil
-		f.stopCleanly(nodes...)
-
-		f.start(0, nodes...)
-		f.consistently(gracePeriod, f.hasEntries("deleted"))
-		f.eventually(time.Minute, f.hasNoEntries("deleted"), f.hasEntries(nodes[0], "not-a-node"))
-	})
-}
