@@ -37,6 +37,10 @@ type Item struct {
 // Size returns the number of entries, which is 1 for an object.
 func (i *Item) Size() int { return len(i.Paths) }
 
+// CompletesDeletion is the message for the finalizers of a terminating resource that has only stale finalizers left. It
+// holds for each of them, however they are divided into batches.
+const CompletesDeletion = "only stale finalizers remain; removing them completes the deletion of the resource, which cannot be undone"
+
 // ReadInfo describes a completed read of items.
 type ReadInfo struct {
 	// Object is the shared resource. It is nil for a target of objects.

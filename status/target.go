@@ -55,9 +55,6 @@ type Target struct {
 	LabelSelector string
 	// Paths locates the maps and lists with per-node entries. Either all or none must be under status.
 	Paths []document.EntryPath
-	// RemoveLastFinalizer allows the removal of the last finalizer of a terminating resource, which deletes the resource
-	// and cannot be undone.
-	RemoveLastFinalizer bool
 	// Objects is set if each object of the resource belongs to one node.
 	Objects *Objects
 	// Trusted declares that every name in the target is a node name. Otherwise, only names that were observed as Nodes

@@ -11,27 +11,16 @@ import (
 // ValidateDeletion checks the settings that allow a target to delete whole objects, either directly or by removing
 // their last finalizer. The errors name the fields of the configuration file, under fldPath, which may be nil.
 //
-// It reads only Resource, Mode, LabelSelector, RemoveLastFinalizer, Paths and Objects.IgnoreOwnerKinds, so the rest of
+// It reads only Resource, Mode, LabelSelector, Paths and Objects.IgnoreOwnerKinds, so the rest of
 // the target may be incomplete. Any mode other than Report is treated as Enforce.
 func (t *Target) ValidateDeletion(fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
-	enforcesStorage := t.Mode != Report && IsStorage(t.Resource.GroupResource())
-	storageRisk := "deleting " + t.Resource.Resource + " can corrupt or destroy data"
-
-	if t.RemoveLastFinalizer {
-		optionPath := fldPath.Child("removeLastFinalizer")
-		if !t.RemovesFinalizers() {
-			allErrs = append(allErrs, field.Forbidden(optionPath, "requires the path metadata.finalizers"))
-		}
-		if enforcesStorage {
-			allErrs = append(allErrs, field.Forbidden(optionPath, storageRisk))
-		}
+	canDelete := t.Objects != nil || t.RemovesFinalizers()
+	if canDelete && t.Mode != Report && IsStorage(t.Resource.GroupResource()) {
+		detail := "must be Report, because deleting " + t.Resource.Resource + " can corrupt or destroy data"
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), t.Mode, detail))
 	}
-
 	if t.Objects != nil {
-		if enforcesStorage {
-			allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), t.Mode, "must be Report, because "+storageRisk))
-		}
 		allErrs = append(allErrs, t.validateIgnoreOwnerKinds(fldPath)...)
 	}
 	return allErrs

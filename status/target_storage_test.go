@@ -27,7 +27,7 @@ func TestTargetsCannotDeleteStorage(t *testing.T) {
 	}
 	deletingTargets := []Target{
 		{Objects: &Objects{NodeName: NodeNameSource{Name: true}}},
-		{Paths: []document.EntryPath{finalizers}, RemoveLastFinalizer: true},
+		{Paths: []document.EntryPath{finalizers}},
 	}
 
 	for _, test := range tests {

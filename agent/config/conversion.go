@@ -54,18 +54,17 @@ func combineModes(modes ...status.Mode) status.Mode {
 // convertEntryTarget converts a validated entry target, and fills in the settings that it inherits from c.
 func (c *Config) convertEntryTarget(target *EntryTarget) status.Target {
 	return status.Target{
-		Name:                target.Name,
-		Resource:            target.Resource.GroupVersionResource(),
-		Namespace:           target.Namespace,
-		Names:               target.Names,
-		Paths:               convertEntryPaths(target.Paths),
-		RemoveLastFinalizer: target.RemoveLastFinalizer,
-		Trusted:             target.Trusted,
-		Mode:                combineModes(c.Mode, target.Mode),
-		ReportOnly:          target.Mode == status.Report,
-		GracePeriod:         ptr.Deref(target.GracePeriod, c.GracePeriod).Duration,
-		MaxStale:            int(c.MaxStale),
-		MaxRemovals:         c.MaxRemovals,
+		Name:        target.Name,
+		Resource:    target.Resource.GroupVersionResource(),
+		Namespace:   target.Namespace,
+		Names:       target.Names,
+		Paths:       convertEntryPaths(target.Paths),
+		Trusted:     target.Trusted,
+		Mode:        combineModes(c.Mode, target.Mode),
+		ReportOnly:  target.Mode == status.Report,
+		GracePeriod: ptr.Deref(target.GracePeriod, c.GracePeriod).Duration,
+		MaxStale:    int(c.MaxStale),
+		MaxRemovals: c.MaxRemovals,
 	}
 }
 

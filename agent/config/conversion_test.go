@@ -55,20 +55,17 @@ entries:
 	}})
 }
 
-// TestMetadataTarget verifies the conversion of the two fields that apply only to paths in the metadata:
-// removeLastFinalizer and keys. The keys field lists the labels or annotations whose value is a node name.
+// TestMetadataTarget verifies the conversion of keys, which lists the labels or annotations whose value is a node name.
 func TestMetadataTarget(t *testing.T) {
 	cfg := mustParse(t, `
 entries:
 - name: a
   resource: {version: v1, resource: things}
-  removeLastFinalizer: true
   paths:
   - {path: metadata.finalizers, pattern: '^node-(.+)$'}
   - {path: metadata.labels, nodeField: ., keys: [holder]}
 `)
 	target := cfg.StatusTargets()[0]
-	framework.Equal(t, target.RemoveLastFinalizer, true)
 	labelsPath := target.Paths[1]
 	framework.Equal(t, labelsPath.Keys, []string{"holder"})
 }

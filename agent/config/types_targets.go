@@ -27,13 +27,11 @@ type EntryTarget struct {
 	// ClearOnStop removes a node's entries whenever the unstale agent on that node stops, including for a restart. Use
 	// it only if their writer refreshes them periodically. Requires paths in the status. Defaults to false.
 	ClearOnStop bool `json:"clearOnStop"`
-	// RemoveLastFinalizer allows removing the last finalizer of a terminating resource. The API server then deletes the
-	// resource, which cannot be undone. Requires the path metadata.finalizers. Defaults to false.
-	RemoveLastFinalizer bool `json:"removeLastFinalizer,omitempty"`
 	// GracePeriod overrides the top-level GracePeriod for this target. Must be between 1s and 1h.
 	GracePeriod *metav1.Duration `json:"gracePeriod,omitempty"`
 	// Mode is Enforce or Report. Report disables removals for this target. Enforce leaves the decision to the
-	// top-level mode. Defaults to Enforce.
+	// top-level mode. Must be Report for the finalizers of PersistentVolumes, PersistentVolumeClaims and
+	// VolumeAttachments. Defaults to Enforce.
 	Mode status.Mode `json:"mode"`
 }
 

@@ -101,13 +101,7 @@ func validateEntryTarget(target *EntryTarget, fldPath *field.Path) field.ErrorLi
 // validateEntryDeletion applies status.Target.ValidateDeletion to an entry target. It converts only the fields that the
 // check reads, because convertEntryTarget panics if other fields are invalid.
 func validateEntryDeletion(target *EntryTarget, fldPath *field.Path) field.ErrorList {
-	converted := status.Target{
-		Resource:            target.Resource.GroupVersionResource(),
-		RemoveLastFinalizer: target.RemoveLastFinalizer,
-		// Use Enforce regardless of the target's mode, so that removeLastFinalizer on a storage resource is always
-		// rejected.
-		Mode: status.Enforce,
-	}
+	converted := status.Target{Resource: target.Resource.GroupVersionResource(), Mode: target.Mode}
 	for _, item := range target.Paths {
 		// validateEntryPaths reports the paths that cannot be parsed.
 		if path, err := document.ParseFieldPath(item.Path); err == nil {

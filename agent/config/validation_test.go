@@ -112,7 +112,7 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		// These names are reserved for built-in targets.
 		{path: "entries[0].name", body: entryTargetConfig("name: nodeRecovery, paths: [{path: status.a}]")},
 		{path: "entries[0].name", body: entryTargetConfig("name: hns, paths: [{path: status.a}]")},
-		// clearOnStop requires paths under status, and removeLastFinalizer requires the path metadata.finalizers.
+		// clearOnStop requires paths under status.
 		{
 			path: "entries[0].clearOnStop",
 			body: entryTargetConfig("name: a, paths: [{path: metadata.labels, pattern: '^node-(.+)$'}], clearOnStop: true"),
@@ -120,10 +120,6 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		{
 			path: "entries[0].clearOnStop",
 			body: entryTargetConfig("name: a, paths: [{path: metadata.finalizers, pattern: '^node-(.+)$'}], clearOnStop: true"),
-		},
-		{
-			path: "entries[0].removeLastFinalizer",
-			body: entryTargetConfig("name: a, paths: [{path: status.nodes}], removeLastFinalizer: true"),
 		},
 		// A path in the metadata needs a pattern that does not match every entry. Labels and annotations with a
 		// nodeField need the keys field instead.

@@ -44,6 +44,7 @@ func (r *Recorder) emitSweepChanges(
 ) {
 	removedKeys := sets.New[string]()
 	var removalReason verdict.Reason
+	var warning string
 	canEmitEvents := object.Kind != "" // an Event needs the kind of its object, which may be unknown
 
 	for _, finding := range changes {
@@ -56,6 +57,9 @@ func (r *Recorder) emitSweepChanges(
 		case finding.Removed:
 			removedKeys.Insert(finding.Key)
 			removalReason = finding.Reason
+			if finding.Message == status.CompletesDeletion {
+				warning = "; " + finding.Message
+			}
 		case finding.Reason == verdict.AgentWithoutNode:
 			log.Warn("agent is running without a Node", zap.String("key", finding.Key), zap.String("reason", reason))
 			if canEmitEvents {
@@ -65,7 +69,7 @@ func (r *Recorder) emitSweepChanges(
 	}
 
 	if len(removedKeys) > 0 && canEmitEvents {
-		message := removalMessage(report.Target, sets.List(removedKeys))
+		message := removalMessage(report.Target, sets.List(removedKeys)) + warning
 		r.opts.Events.Event(&object, corev1.EventTypeNormal, string(removalReason), message)
 	}
 }

@@ -61,6 +61,19 @@ func TestReconcileEmitsEventsOnce(t *testing.T) {
 	})
 }
 
+func TestEventSaysThatRemovalCompletesDeletion(t *testing.T) {
+	events := make(chan string, 1)
+	widget := status.ResourceReport{
+		Type: metav1.TypeMeta{Kind: "Widget"},
+		Findings: []verdict.Finding{
+			{Key: "a", Verdict: verdict.Remove, Reason: verdict.NodeNotFound, Message: status.CompletesDeletion, Removed: true},
+			{Key: "b", Verdict: verdict.Remove, Reason: verdict.NodeNotFound, Removed: true}, // a label
+		},
+	}
+	newTestRecorder(NewMetrics("test"), events).emitChanges(&status.TargetReport{Target: "falco"}, &widget, widget.Findings)
+	framework.Equal(t, <-events, "Normal NodeNotFound removed 2 keys (target falco): a, b; "+status.CompletesDeletion)
+}
+
 // TestRefusalIsRepeatedHourly verifies that a refused node recovery causes an Event when it is new, when its reason changes,
 // and an hour after the previous Event.
 func TestRefusalIsRepeatedHourly(t *testing.T) {

@@ -170,10 +170,6 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 		nodes = append(nodes, item.Node)
 	}
 	entries := resource.EntriesOf(nodes)
-	if !s.target.RemoveLastFinalizer && resource.IsDeletedBy(s.target.Paths, entries) {
-		return nil, fmt.Errorf("nothing was removed from %s: the batch includes the last finalizer of a terminating resource",
-			resource.NamespacedName)
-	}
 
 	log := s.undo.Logger.With(zap.String("namespace", resource.Namespace), zap.String("name", resource.Name))
 	if err := s.undo.Write(batch.Reason, s.undoRecords(batch.Items, entries)...); err != nil {

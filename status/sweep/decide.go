@@ -69,41 +69,24 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	return v1alpha1.Stale, verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
 }
 
-// guardLastFinalizer takes the stale items of one resource, and returns the items that may be removed.
-//
-// Removing all finalizers of a terminating resource deletes the resource. Unless the target sets RemoveLastFinalizer,
-// guardLastFinalizer prevents that deletion by keeping the last stale item that has a finalizer. The choice depends
-// only on the order of the items, so a plan and every batch keep the same item.
-func guardLastFinalizer(target *status.Target, stale []*item) []*item {
-	if len(stale) == 0 || !target.RemovesFinalizers() {
-		return stale
+// explainFinalizers takes the stale items of one resource, and says in their messages what cannot be undone.
+func explainFinalizers(target *status.Target, stale []*item) {
+	if len(stale) == 0 || !target.RemovesFinalizers() || !stale[0].Resource.Terminating() {
+		return
 	}
 	resource := stale[0].Resource // shared by all items
-	if !resource.Terminating() {
-		return stale
-	}
-
 	nodes := make([]string, len(stale))
-	last := 0 // index of the last item that includes a finalizer
 	for i, it := range stale {
 		nodes[i] = it.Node
-		if slices.Contains(it.Paths, document.FinalizersPath) {
-			last = i
-			it.decision.Message += "; the resource is terminating, so the finalizer cannot be restored"
-		}
 	}
-
-	staleEntries := resource.EntriesOf(nodes)
-	switch {
-	case !resource.IsDeletedBy(target.Paths, staleEntries):
-		return stale
-	case target.RemoveLastFinalizer:
-		stale[last].decision.Message = "removing the last finalizer deletes the resource, which cannot be undone"
-		return stale
-	default:
-		stale[last].decision = verdict.Keep.Because(verdict.LastFinalizer,
-			"removing the last finalizer would delete the resource; to allow that, set removeLastFinalizer: true")
-		return slices.Delete(stale, last, last+1)
+	message := "the Node is gone; the resource is terminating, so the finalizer cannot be restored"
+	if resource.IsDeletedBy(target.Paths, resource.EntriesOf(nodes)) {
+		message = status.CompletesDeletion
+	}
+	for _, it := range stale {
+		if slices.Contains(it.Paths, document.FinalizersPath) {
+			it.decision.Message = message
+		}
 	}
 }
 

@@ -8,14 +8,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/entries"
 	"github.com/unstale/unstale/status/undo"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -99,34 +97,33 @@ func TestRemovesOnlyStaleFinalizers(t *testing.T) {
 	f.expectRequests(patchWidgetMetadata, 1)
 }
 
-// TestLastFinalizer verifies that a sweep deletes a terminating resource only if the target sets RemoveLastFinalizer,
+// TestLastFinalizer verifies that a sweep completes a deletion only if all finalizers are stale,
 // whether the finalizers are removed one at a time or in one batch. The nodes a, b and c do not exist.
 func TestLastFinalizer(t *testing.T) {
 	for name, tc := range map[string]struct {
-		finalizers          []string
-		terminating         bool
-		removeLastFinalizer bool
-		wantFinalizers      []string
-		wantDeleted         bool
+		finalizers     []string
+		terminating    bool
+		wantFinalizers []string
+		wantDeleted    bool
 	}{
 		"not terminating": {
 			finalizers:     []string{"a", "b", "c"},
 			wantFinalizers: nil,
 		},
 		"terminating": {
-			finalizers:     []string{"c", "a", "b"},
-			terminating:    true,
-			wantFinalizers: []string{"c"}, // the last by name
+			finalizers:  []string{"c", "a", "b"},
+			terminating: true,
+			wantDeleted: true,
 		},
 		"only finalizer": {
-			finalizers:     []string{"a"},
-			terminating:    true,
-			wantFinalizers: []string{"a"},
+			finalizers:  []string{"a"},
+			terminating: true,
+			wantDeleted: true,
 		},
 		"duplicate finalizer": {
-			finalizers:     []string{"a", "a"},
-			terminating:    true,
-			wantFinalizers: []string{"a", "a"},
+			finalizers:  []string{"a", "a"},
+			terminating: true,
+			wantDeleted: true,
 		},
 		"live node remains": {
 			finalizers:     []string{"a", "live-0", "b"},
@@ -138,23 +135,10 @@ func TestLastFinalizer(t *testing.T) {
 			terminating:    true,
 			wantFinalizers: []string{otherFinalizer},
 		},
-		"opt-in": {
-			finalizers:          []string{"a", "b", "c"},
-			terminating:         true,
-			removeLastFinalizer: true,
-			wantDeleted:         true,
-		},
-		"opt-in and live node": {
-			finalizers:          []string{"a", "live-0", "b"},
-			terminating:         true,
-			removeLastFinalizer: true,
-			wantFinalizers:      []string{"live-0"},
-		},
 	} {
 		for _, batchSize := range []int{1, 50} {
 			t.Run(fmt.Sprintf("%s/batches of %d", name, batchSize), func(t *testing.T) {
 				f := newFinalizerFixture(t, tc.finalizers...)
-				f.target.RemoveLastFinalizer = tc.removeLastFinalizer
 				f.target.MaxRemovals = batchSize
 				if tc.terminating {
 					f.terminate()
@@ -171,20 +155,31 @@ func TestLastFinalizer(t *testing.T) {
 	}
 }
 
-// TestLastFinalizerIsReported verifies that a plan shows the last finalizer of a terminating resource as kept, and that
-// executing the plan keeps that same finalizer.
-func TestLastFinalizerIsReported(t *testing.T) {
-	f := newFinalizerFixture(t, "a", "b")
-	f.terminate()
-	plan := f.newPlan()
-	expectEqual(t, "planned", plan.Size(), 1)
-	f.expectFindings(Result{Report: plan.Reports[0]},
-		wantRemove("a", verdict.NodeNotFound),
-		wantKeep("b", verdict.LastFinalizer),
-	)
-
-	must(plan.Execute(f.Context(), ExecuteOptions{}))
-	f.expectFinalizers("b")
+// TestPlanSaysWhatCannotBeUndone verifies the message for the finalizers of the deleted nodes a and b.
+func TestPlanSaysWhatCannotBeUndone(t *testing.T) {
+	for name, tc := range map[string]struct {
+		finalizers  []string
+		terminating bool
+		want        string
+	}{
+		"not terminating": {finalizers: []string{"a", "b"}, want: "the Node is gone$"},
+		"one remains":     {finalizers: []string{"a", "b", otherFinalizer}, terminating: true, want: "cannot be restored"},
+		"none remains":    {finalizers: []string{"a", "b"}, terminating: true, want: "completes the deletion.*cannot be undone"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFinalizerFixture(t, tc.finalizers...)
+			if tc.terminating {
+				f.terminate()
+			}
+			plan := f.newPlan()
+			expectEqual(t, "planned", plan.Size(), 2)
+			for finding := range plan.Reports[0].Findings() {
+				if finding.Verdict == verdict.Remove && !regexp.MustCompile(tc.want).MatchString(finding.Message) {
+					t.Errorf("%s: got the message %q, want a match for %q", finding.Key, finding.Message, tc.want)
+				}
+			}
+		})
+	}
 }
 
 // TestFinalizersChangeBetweenReadAndPatch lets another client write immediately before the first patch reaches the API
@@ -196,30 +191,20 @@ func TestFinalizersChangeBetweenReadAndPatch(t *testing.T) {
 		terminating    bool
 		write          func(*fixture)
 		wantAfterPatch []string
-		wantEventually []string // a terminating resource keeps its last finalizer
+		wantEventually []string // nil if the deletion completes
 	}{
-		// In the first four cases, the write leaves a terminating resource with only a and b, so the patch that removes
+		// In the first three cases, the write leaves a terminating resource with only a and b, so the patch that removes
 		// them would delete it.
 		"becomes terminating": {
 			finalizers:     []string{"a", "b"},
 			write:          (*fixture).terminate,
 			wantAfterPatch: []string{"a", "b"},
-			wantEventually: []string{"b"},
 		},
 		"live node finalizes": {
 			finalizers:     []string{"a", "b", "live-0"},
 			terminating:    true,
 			write:          func(f *fixture) { f.setFinalizers("a", "b") },
 			wantAfterPatch: []string{"a", "b"},
-			wantEventually: []string{"b"},
-		},
-		// The sweep has chosen to keep c as the last finalizer.
-		"kept finalizer is removed": {
-			finalizers:     []string{"a", "b", "c"},
-			terminating:    true,
-			write:          func(f *fixture) { f.setFinalizers("a", "b") },
-			wantAfterPatch: []string{"a", "b"},
-			wantEventually: []string{"b"},
 		},
 		"terminates and finalizes": {
 			finalizers: []string{"a", "b", "live-0"},
@@ -228,7 +213,6 @@ func TestFinalizersChangeBetweenReadAndPatch(t *testing.T) {
 				f.setFinalizers("a", "b")
 			},
 			wantAfterPatch: []string{"a", "b"},
-			wantEventually: []string{"b"},
 		},
 		// The patch removes a by its index, which now refers to live-0.
 		"indexes shift": {
@@ -257,55 +241,36 @@ func TestFinalizersChangeBetweenReadAndPatch(t *testing.T) {
 			f.expectFinalizers(tc.wantAfterPatch...)
 
 			f.sweepUntilIdle()
-			f.expectFinalizers(tc.wantEventually...)
+			if tc.wantEventually == nil {
+				f.expectWidgetDeleted()
+			} else {
+				f.expectFinalizers(tc.wantEventually...)
+			}
 		})
 	}
 }
 
-// TestLiveFinalizerIsRemovedBetweenBatches verifies that Execute keeps an approved finalizer that has become the
-// resource's last finalizer since the approval.
-func TestLiveFinalizerIsRemovedBetweenBatches(t *testing.T) {
-	f := newFinalizerFixture(t, "a", "b", "c", "live-0")
+// TestTerminationRestartsGracePeriod verifies that a deletion is never completed on the strength of a grace period that
+// passed while the removal could still be undone.
+func TestTerminationRestartsGracePeriod(t *testing.T) {
+	f := newFinalizerFixture(t, "a", "b")
+	f.expireGracePeriod()
 	f.terminate()
-	plan := f.newPlan()
+	f.sweep()
+	f.expectFinalizers("a", "b")
 
-	// After the first batch has removed a and b, the live node removes its own finalizer, which leaves only c.
-	opts := ExecuteOptions{
-		BatchSize: 2,
-		OnRemoved: func(*status.TargetReport) { f.setFinalizers("c") },
-	}
-	must(plan.Execute(f.Context(), opts))
-	f.expectFinalizers("c")
+	f.sweepUntilIdle()
+	f.expectWidgetDeleted()
 }
 
 // TestApprovalDoesNotCoverTerminatingResource verifies that a plan removes no finalizers from a resource that started
-// terminating after the approval, even with RemoveLastFinalizer. The user approved removals that could still be undone.
+// terminating after the approval. The user approved removals that could still be undone.
 func TestApprovalDoesNotCoverTerminatingResource(t *testing.T) {
 	f := newFinalizerFixture(t, "a", "b")
-	f.target.RemoveLastFinalizer = true
 	plan := f.newPlan()
 	f.terminate()
 	reports := must(plan.Execute(f.Context(), ExecuteOptions{}))
 	f.expectFindings(Result{Report: reports[0]}, wantKeep("a", verdict.NotApproved), wantKeep("b", verdict.NotApproved))
-	f.expectFinalizers("a", "b")
-}
-
-// TestStoreRefusesLastFinalizer bypasses the Reconciler, to verify that the store itself rejects a batch that would
-// remove all finalizers of a terminating resource.
-func TestStoreRefusesLastFinalizer(t *testing.T) {
-	f := newFinalizerFixture(t, "a", "b")
-	f.terminate()
-	store := entries.NewStore(f.newClient(), f.target, status.UndoLog{})
-
-	// Put both finalizers in one batch, with ample time for the write.
-	batch := status.Batch{TimeLeft: func(*status.Item) time.Duration { return time.Minute }}
-	key := types.NamespacedName{Namespace: f.target.Namespace, Name: "default"}
-	addToBatch := func(it *status.Item) { batch.Items = append(batch.Items, it) }
-	must(store.Read(f.Context(), key, nil, addToBatch))
-
-	if _, err := store.Remove(f.Context(), batch); err == nil {
-		t.Error("Remove returned no error")
-	}
 	f.expectFinalizers("a", "b")
 }
 

@@ -103,7 +103,8 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 			r.requeue(r.target.GracePeriod)
 		}
 	}
-	return guardLastFinalizer(&r.target, stale), nil
+	explainFinalizers(&r.target, stale)
+	return stale, nil
 }
 
 // isBlocked runs the checks of a stale item that need requests, such as whether its owners exist. If one of them keeps

@@ -77,11 +77,6 @@ var entryHelp = HelpSection{
 			Advice:  "Wait for the Lease to expire. If a kubelet is still renewing it, stop that kubelet.",
 		},
 		{
-			Name: "LastFinalizer", Verdict: "Keep",
-			Meaning: "The finalizer is stale, but it is the last finalizer of a resource that is being deleted. Removing it would complete the deletion, which you cannot undo.",
-			Advice:  "To let the deletion complete, set `removeLastFinalizer: true` on the target, or remove the finalizer with `kubectl edit`.",
-		},
-		{
 			Name: "ReportOnly", Verdict: "Keep",
 			Meaning: "The Node was deleted, but the target itself sets `mode: Report`, so it is never enforced.",
 			Advice:  "For a preset, `unstale presets NAME` explains why it only reports. For your own target, remove its `mode`.",

@@ -19,7 +19,6 @@ const (
 	ExternallyManaged  Reason = "ExternallyManaged"  // Argo CD, Flux or Helm manages the object
 	NotNodeLease       Reason = "NotNodeLease"       // the Lease is not held by its own name
 	LeaseNotExpired    Reason = "LeaseNotExpired"    // the node's Lease has not expired
-	LastFinalizer      Reason = "LastFinalizer"      // removing the finalizer would delete a terminating resource
 	NotApproved        Reason = "NotApproved"        // the entry was not in the approved plan, or has changed since
 )
 

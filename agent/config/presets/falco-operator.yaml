@@ -1,5 +1,5 @@
 # Finalizers of deleted nodes on the Rulesfiles, Plugins and Configs of the Falco operator. They grow without bound and
-# block the deletion of those objects.
+# block the deletion of those objects. Removing the last one completes such a deletion.
 #
 # Written by the artifact operator on each node. Not cleaned up in releases up to v0.4.1
 # (falcosecurity/falco-operator#377). The release candidates of v0.5.0 address the leak.

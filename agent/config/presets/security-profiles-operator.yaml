@@ -1,6 +1,6 @@
 # Finalizers of deleted nodes on the seccomp, SELinux and AppArmor profiles of the Security Profiles Operator. They block
-# the deletion of a profile. Requires the operator's v1 API, and skips node names of 55 or more characters.
-# A name of 54 characters is removed only by an agent that has seen the Node.
+# the deletion of a profile, and removing the last one completes it. Requires the operator's v1 API, and skips node names
+# of 55 or more characters. A name of 54 characters is removed only by an agent that has seen the Node.
 #
 # Written by the operator's daemon on each node. Cleaned up by the operator only while the node's
 # SecurityProfileNodeStatus still exists and the daemon is ready on all nodes.

@@ -37,7 +37,6 @@ entries:
     keys: []
   trusted: false
   clearOnStop: false
-  removeLastFinalizer: false
   gracePeriod: 2m
   mode: Enforce
 - name: with-pods

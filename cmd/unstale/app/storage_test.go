@@ -215,9 +215,8 @@ func TestStorageIsNeverDeleted(t *testing.T) {
 	f.configure(`entries:
 - name: volumes
   resource: {version: v1, resource: persistentvolumes}
-  paths: [{path: metadata.finalizers, pattern: '^example\.com/(.+)$'}]
-  removeLastFinalizer: true`)
-	f.sweep("-l", selector).expect(t, exitUsage, "entries[0].removeLastFinalizer")
+  paths: [{path: metadata.finalizers, pattern: '^example\.com/(.+)$'}]`)
+	f.sweep("-l", selector).expect(t, exitUsage, "entries[0].mode", "must be Report")
 	f.expectNoWrites()
 }
 

@@ -22,14 +22,9 @@ const metadataTargets = `
     - {path: metadata.finalizers, pattern: '^rulesfile\.artifact\.chart\.test/finalizer-(.+)$'}
     - {path: metadata.labels, pattern: '^(.+)/ready$'}
     - {path: metadata.annotations, nodeField: ., keys: [holder]}
-  - name: last-finalizers
+  - name: named-finalizers
     resource: {group: chart.test, version: v1, resource: gizmos}
-    names: [opted-in, mixed]
-    paths: [{path: metadata.finalizers, pattern: '^(.+)/done$'}]
-    removeLastFinalizer: true
-  - name: other-finalizers
-    resource: {group: chart.test, version: v1, resource: gizmos}
-    names: [not-opted-in]
+    names: [named, mixed]
     paths: [{path: metadata.finalizers, pattern: '^(.+)/done$'}]
   - name: config-maps
     resource: {version: v1, resource: configmaps}
@@ -89,8 +84,7 @@ spec: {a: 1}
 `
 	resource := schema.GroupVersionResource{Group: "chart.test", Version: "v1", Resource: "gizmos"}
 	client := c.Dynamic().Resource(resource).Namespace(namespace)
-	// Each Gizmo is named for its role in the test. In metadataTargets, "opted-in" and "mixed" belong to a target that
-	// sets removeLastFinalizer, and "not-opted-in" to one that does not. Both targets select the finalizers NODE/done.
+	// In metadataTargets, the finalizers NODE/done are selected only in "named" and "mixed".
 	for _, gizmo := range []struct {
 		name        string
 		finalizers  []string
@@ -100,8 +94,9 @@ spec: {a: 1}
 		{name: "few", finalizers: []string{nodeA, nodeB}},
 		{name: "duplicates", finalizers: []string{nodeA, nodeA, nodeB, nodeB}},
 		{name: "terminating", finalizers: []string{nodeA, nodeB}, terminating: true},
-		{name: "opted-in", finalizers: []string{"a/done", "b/done"}, terminating: true},
-		{name: "not-opted-in", finalizers: []string{"a/done", "b/done"}, terminating: true},
+		{name: "named", finalizers: []string{"a/done", "b/done"}, terminating: true},
+		{name: "unnamed", finalizers: []string{"a/done", "b/done"}, terminating: true},
+		{name: "shared", finalizers: []string{nodeA, otherFinalizer}, terminating: true},
 		{name: "mixed", finalizers: []string{"a/done", nodeB, "k8s.io/done"}, terminating: true},
 		{name: "large", finalizers: largeFinalizers, terminating: true},
 	} {
@@ -120,8 +115,7 @@ spec: {a: 1}
 }
 
 // testMetadataPolicies verifies that an agent's token can remove only the finalizers, labels and annotations that
-// metadataTargets selects. Removing an object's last finalizer completes a deletion, so that must also require the
-// target's opt-in. The token is bound to a pod on the given node.
+// metadataTargets selects. The token is bound to a pod on the given node.
 func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	namespace := c.Namespace(t)
 	largeFinalizers := append(manyNodeFinalizers(t, c), otherFinalizer)
@@ -140,10 +134,7 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	patchConfigMap := func(body string) dryRunRequest {
 		return patchRequest("/api/v1/namespaces/"+namespace+"/configmaps/locks", body)
 	}
-	const (
-		notSelected = "only entries that a target selects"
-		needsOptIn  = "requires removeLastFinalizer"
-	)
+	const notSelected = "only entries that a target selects"
 	// The denied requests come first. Once they are denied, the policies are in effect for the allowed requests.
 	tests := []struct {
 		name    string
@@ -176,19 +167,19 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 			request: setFinalizers("few", nodeA, nodeC),
 		},
 		{
-			name:    "remove the last finalizers",
-			want:    needsOptIn,
-			request: setFinalizers("terminating"),
+			name:    "complete a deletion that another writer blocks",
+			want:    notSelected,
+			request: setFinalizers("shared"),
 		},
 		{
-			name:    "remove the field",
-			want:    needsOptIn,
-			request: patch("terminating", `{"metadata":{"finalizers":null}}`),
+			name:    "remove the field with another writer's finalizer",
+			want:    notSelected,
+			request: patch("shared", `{"metadata":{"finalizers":null}}`),
 		},
 		{
-			name:    "use the opt-in of another target",
-			want:    needsOptIn,
-			request: setFinalizers("not-opted-in"),
+			name:    "complete the deletion of an object outside the target",
+			want:    notSelected,
+			request: setFinalizers("unnamed"),
 		},
 		{
 			name:    "remove another label",
@@ -236,9 +227,9 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 			request: setFinalizers("terminating", nodeB),
 		},
 		{
-			name:    "remove the last finalizers with the opt-in",
+			name:    "remove the last finalizers",
 			want:    allowed,
-			request: setFinalizers("opted-in"),
+			request: setFinalizers("named"),
 		},
 		{
 			name:    "remove from a large list",

@@ -20,13 +20,12 @@ because agents cannot write to the others. All targets of a resource share its p
 {{- $_ := set $spec "namespaces" (append $spec.namespaces (.namespace | default "")) }}
 {{- $target := . }}
 {{- range .paths }}
-{{- $field := index $spec.paths .path | default (dict "path" (include "unstale.splitPath" .path | fromJsonArray) "nodeField" (.nodeField | default "") "protectExisting" true "selectors" list "lastFinalizerSelectors" list) }}
+{{- $field := index $spec.paths .path | default (dict "path" (include "unstale.splitPath" .path | fromJsonArray) "nodeField" (.nodeField | default "") "protectExisting" true "selectors" list) }}
 {{- /* Entries tied to the agent may be removed while their Node exists, and the policy does not evaluate patterns. */}}
 {{- if or $target.clearOnStop .pattern }}{{ $_ := set $field "protectExisting" false }}{{ end }}
 {{- if not $inStatus }}
 {{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" . "reservedNames" ($.Files.Get "files/reserved-names.txt" | trim)) }}
 {{- $_ := set $field "selectors" (append $field.selectors $selector) }}
-{{- if $target.removeLastFinalizer }}{{ $_ := set $field "lastFinalizerSelectors" (append $field.lastFinalizerSelectors $selector) }}{{ end }}
 {{- end }}
 {{- $_ := set $spec.paths .path $field }}
 {{- end }}
@@ -93,10 +92,6 @@ copies of another one would leave the length unchanged.
 {{- $onlySelected = printf "%s.all(v, v in %sByNode || %s) || %s" $old $new $selected $onlySelected }}
 {{- end }}
 {{- $validations = append $validations (dict "expression" $onlySelected "message" (printf "only entries that a target selects may be removed from %s" $path)) }}
-{{- end }}
-{{- if eq $path "metadata.finalizers" }}
-{{- $optedIn := join " || " $field.lastFinalizerSelectors | default "false" }}
-{{- $validations = append $validations (dict "expression" (printf "!has(oldObject.metadata.deletionTimestamp) || %s.size() > 0 || %s.all(v, %s)" $new $old $optedIn) "message" "removing the last finalizer of a terminating object requires removeLastFinalizer") }}
 {{- end }}
 {{- if not $field.protectExisting }}
 {{- else if $field.nodeField }}
