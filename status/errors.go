@@ -62,24 +62,18 @@ func DiagnoseNotServed(ctx context.Context, client *kube.Client, t *Target, err 
 }
 
 // CheckServed returns a StateError if the target's resource is not installed or does not match the target, and another
-// error if discovery fails.
+// error if discovery fails. A resource that is served only in another version is Invalid, because it may hold stale state.
 func CheckServed(ctx context.Context, client *kube.Client, t *Target) error {
 	gvr := t.Resource
 	resources, err := client.Resources(ctx, gvr.GroupVersion())
-	if apierrors.IsNotFound(err) {
-		// The 404 could come from a proxy, so it does not prove that the API version is missing.
-		if cause := checkVersionServed(ctx, client, gvr.GroupVersion()); cause != nil {
-			return cause
-		}
-	}
-	if err != nil {
+	if err != nil && !apierrors.IsNotFound(err) {
 		return err
 	}
 
 	i := slices.IndexFunc(resources, func(r kube.APIResource) bool { return r.Resource == gvr.Resource })
 	switch {
 	case i < 0:
-		return Errorf(NotInstalled, "%s is not among the resources of %s", gvr.Resource, gvr.GroupVersion())
+		return explainMissing(ctx, client, gvr)
 	case !resources[i].Namespaced && t.Namespace != "":
 		return Errorf(Invalid, "%s is cluster-scoped; leave namespace empty", gvr.Resource)
 	case !resources[i].HasStatus && t.Subresource() == "status":
@@ -88,26 +82,34 @@ func CheckServed(ctx context.Context, client *kube.Client, t *Target) error {
 	return nil
 }
 
-// checkVersionServed returns nil if gv is in the API server's list of API versions. Otherwise, it returns a NotInstalled
-// error that names the served versions of the group, if there are any. It returns another error if discovery fails.
-func checkVersionServed(ctx context.Context, client *kube.Client, gv schema.GroupVersion) error {
-	served, err := client.GroupVersions(ctx)
+// explainMissing searches every version of the group for a resource that discovery did not find. That includes the
+// resource's own version, whose 404 could have come from a proxy.
+func explainMissing(ctx context.Context, client *kube.Client, gvr schema.GroupVersionResource) error {
+	versions, err := client.GroupVersions(ctx)
 	if err != nil {
 		return err
 	}
-	if slices.Contains(served, gv) {
-		return nil
+	versions = slices.DeleteFunc(versions, func(gv schema.GroupVersion) bool { return gv.Group != gvr.Group })
+	if len(versions) == 0 {
+		return Errorf(NotInstalled, "the API group %s is not installed", gvr.Group)
 	}
 
-	var versions []string
-	for _, other := range served {
-		if other.Group == gv.Group {
-			versions = append(versions, other.Version)
+	var served []string
+	for _, gv := range versions {
+		resources, err := client.Resources(ctx, gv)
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(resources, func(r kube.APIResource) bool { return r.Resource == gvr.Resource }) {
+			served = append(served, gv.Version)
 		}
 	}
-	if len(versions) == 0 {
-		return Errorf(NotInstalled, "the API group %s is not installed", gv.Group)
+	switch {
+	case len(served) == 0:
+		return Errorf(NotInstalled, "%s is not among the resources of %s", gvr.Resource, cmp.Or(gvr.Group, "the core group"))
+	case slices.Contains(served, gvr.Version):
+		return fmt.Errorf("discovery gave conflicting answers about %s", gvr.GroupResource())
 	}
-	return Errorf(NotInstalled, "version %s of %s is not served, only %s; set resource.version",
-		gv.Version, cmp.Or(gv.Group, "the core group"), strings.Join(versions, ", "))
+	return Errorf(Invalid, "version %s of %s is not served, only %s; set resource.version",
+		gvr.Version, gvr.GroupResource(), strings.Join(served, ", "))
 }

@@ -153,8 +153,6 @@ func errorFromReport(report *status.TargetReport) error {
 	case status.Forbidden:
 		return errors.New(ReasonForbidden)
 	default:
-		// This includes NotInstalled. Discovery found the resource, so NotInstalled means that the API server serves
-		// only other versions.
 		return errors.New(report.Message)
 	}
 }

@@ -209,7 +209,7 @@ func TestResourceLifecycle(t *testing.T) {
 	result = sweepWith(func(target *status.Target) { target.Resource.Group = "" })
 	f.expectState(result, status.NotInstalled, "widgets is not among")
 	result = sweepWith(func(target *status.Target) { target.Resource.Version = "v2" })
-	f.expectState(result, status.NotInstalled, "is not served, only v1")
+	f.expectState(result, status.Invalid, "is not served, only v1")
 
 	// The target does not fit the definition of the resource.
 	result = sweepWith(func(target *status.Target) { target.Resource = noStatus.GVR() })

@@ -11,8 +11,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "NotInstalled",
-			Meaning: "The API server does not serve the target's resource, for example because its CRD is not installed, or the kernel table does not exist. Agents start sweeping the target when it appears.",
-			Advice:  "If the message says that the API server serves another version, set `resource.version` to that version.",
+			Meaning: "The API server does not serve the target's resource in any version, for example because its CRD is not installed, or the kernel table does not exist. Agents start sweeping the target when it appears.",
 		},
 		{
 			Name:    "Pending",
@@ -26,7 +25,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "Invalid",
-			Meaning: "The configuration of the target does not match the resource or kernel table.",
+			Meaning: "The configuration of the target does not match the resource or kernel table. For example, the API server serves the resource only in another version.",
 			Advice:  "Correct the configuration of the target as described in the message.",
 		},
 		{

@@ -1,9 +1,6 @@
 package app
 
 import (
-	"cmp"
-	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -121,29 +118,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 
 	hints := c.planHints(plan, reports, args)
-	printErr := out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
-
-	// An incomplete result takes precedence over --exit-code.
-	return cmp.Or(c.checkServedVersions(plan.Reports), printErr)
-}
-
-// checkServedVersions returns an error if a target's resource is installed, but not in the target's version. Such a target
-// is reported as not installed, although it may have stale entries. The reports must be in the same order as c.targets.
-func (c *cluster) checkServedVersions(reports []status.TargetReport) error {
-	var errs []error
-	for i, report := range reports {
-		if report.State != status.NotInstalled {
-			continue
-		}
-		api, err := c.discover()
-		if err != nil {
-			return err
-		}
-		if _, served := api.find(&c.targets[i]); served {
-			errs = append(errs, fmt.Errorf("target %s was not checked: %s", report.Target, report.Message))
-		}
-	}
-	return errors.Join(errs...)
+	return out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 }
 
 // planHints suggests the commands to run after the plan command:

@@ -490,13 +490,13 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes, pattern: '^(.*[^1])$'}]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
 
-	// The target's version is not served. Both scan and why must say so.
+	// The target's version is not served. Every command must say so.
 	target := f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")
 	f.configure("entries:\n" + strings.Replace(target, "version: v1", "version: v2", 1))
-	for _, args := range [][]string{nil, {"why", "gone-1"}} {
-		f.run(append(args, "-n", f.namespace)...).expect(t, exitOK, "Not checked (version v2 of")
-	}
-	f.run("plan").expect(t, exitFailed, "target widgets was not checked: version v2 of")
+	f.run("-n", f.namespace).expect(t, exitOK, "Not checked (version v2 of")
+	f.run("why", "gone-1", "-n", f.namespace).expect(t, exitFailed, "Not checked (version v2 of")
+	f.run("plan").expect(t, exitFailed, "widgets: Invalid: version v2 of")
+	f.sweep().expect(t, exitFailed, "widgets: Invalid: version v2 of")
 
 	// The scan's own selector excludes the Widget.
 	f.run("-n", f.namespace, "-l", "a=b").expect(t, exitOK, "Not checked (outside the selector): objects that do not match a=b")

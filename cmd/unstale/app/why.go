@@ -88,7 +88,11 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 		References:  found.References,
 		Coverage:    found.Coverage,
 	}
-	why.NotChecked = append(why.NotChecked, c.uncheckedTargets(plan.Reports)...)
+	for _, report := range plan.Reports {
+		if report.State.Failed() {
+			why.NotChecked = append(why.NotChecked, scan.NotChecked{Name: report.Target, Reason: report.Message})
+		}
+	}
 	why.Hints = c.whyHints(why)
 	if err := printer.Print(cmd.OutOrStdout(), output, why); err != nil {
 		return err
@@ -98,22 +102,6 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 		return err
 	}
 	return checkCoverage(&found.Coverage)
-}
-
-// uncheckedTargets returns the targets that may have entries but could not be read. A target qualifies if it failed, or
-// if the cluster serves its resource only in another version. The reports must be in the same order as c.targets. API
-// discovery must have succeeded.
-func (c *cluster) uncheckedTargets(reports []status.TargetReport) []scan.NotChecked {
-	api, _ := c.discover() // returns the cached result
-	var unchecked []scan.NotChecked
-	for i, report := range reports {
-		_, served := api.find(&c.targets[i])
-		otherVersionServed := report.State == status.NotInstalled && served
-		if report.State.Failed() || otherVersionServed {
-			unchecked = append(unchecked, scan.NotChecked{Name: report.Target, Reason: report.Message})
-		}
-	}
-	return unchecked
 }
 
 // whyHints suggests up to two commands:

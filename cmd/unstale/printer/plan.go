@@ -111,7 +111,7 @@ func writeSummaries(out *Buffer, targets []status.TargetReport) {
 }
 
 // writeNotInstalled writes one line for the targets whose resources are not installed, if there are any. A single target
-// gets its full summary, because the message may point out that the cluster serves another version.
+// gets its full summary, whose message says what is missing.
 func writeNotInstalled(out *Buffer, targets []status.TargetReport) {
 	if len(targets) == 0 {
 		return

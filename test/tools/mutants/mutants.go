@@ -63,6 +63,10 @@ var mutants = []mutant{
 	{"dependents are not orphaned", presets, "TestPresets/rook",
 		"status/kube/client.go", "metav1.DeletePropagationBackground", "metav1.DeletePropagationOrphan"},
 
+	// API versions.
+	{"a resource in another version is a failure", sweep, "TestResourceInAnotherVersion",
+		"status/errors.go", "case len(served) == 0:", "case true:"},
+
 	// Finalizers, labels and annotations.
 	{"a target selects its entries in the metadata", sweep, "TestAnnotationKeysAreSelected",
 		"status/target.go", "case len(pathErrs) > 0:", "case false:"},
