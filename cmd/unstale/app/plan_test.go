@@ -74,7 +74,6 @@ func TestNodeListIsForbidden(t *testing.T) {
 // TestOnlySweepRequiresWatch verifies that the read-only commands work without permission to watch Nodes, and
 // that sweep reports the missing RBAC rule before it reads a target.
 func TestOnlySweepRequiresWatch(t *testing.T) {
-	t.Parallel()
 	f := newFixture(t)
 	f.configure("entries:\n" + f.policyTarget("trusted: true"))
 	f.proxy.SetFault(apiserver.On("WATCH nodes", forbiddenFault("watch", "nodes")))
