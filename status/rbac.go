@@ -2,6 +2,7 @@ package status
 
 import (
 	"path"
+	"strings"
 
 	"github.com/unstale/unstale/status/kube"
 )
@@ -17,6 +18,13 @@ func Rules(t *Target) []kube.Rule {
 		return objectRules(t)
 	}
 	return entryRules(t)
+}
+
+// CRDRule returns the rule that CheckLossless needs for the target's resource. Rules includes it where necessary.
+func CRDRule(t *Target) kube.Rule {
+	rule := kube.Allow("", crds.Group, crds.Resource, "get")
+	rule.ResourceNames = []string{t.Resource.GroupResource().String()}
+	return rule
 }
 
 // objectRules returns the rules for a target of per-node objects.
@@ -51,6 +59,9 @@ func entryRules(t *Target) []kube.Rule {
 		patch := kube.Allow(t.Namespace, group, path.Join(resource, t.Subresource()), "patch")
 		patch.ResourceNames = t.Names
 		rules = append(rules, patch)
+		if strings.Contains(group, ".") { // as in the group of every CRD
+			rules = append(rules, CRDRule(t))
+		}
 	}
 	return rules
 }

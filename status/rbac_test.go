@@ -13,6 +13,8 @@ import (
 // TestRules verifies that a target of entries gets only the RBAC rules that its scope and mode require.
 func TestRules(t *testing.T) {
 	things := schema.GroupVersionResource{Group: "g.io", Version: "v1", Resource: "things"}
+	const getCRD = `{apiGroups: ["apiextensions.k8s.io"], resources: ["customresourcedefinitions"], verbs: ["get"], ` +
+		`resourceNames: ["things.g.io"]} in a ClusterRole`
 	tests := []struct {
 		name   string
 		target Target
@@ -24,6 +26,7 @@ func TestRules(t *testing.T) {
 			want: []string{
 				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`,
 				`{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"]} in a ClusterRole`,
+				getCRD,
 			},
 		},
 		{
@@ -32,6 +35,7 @@ func TestRules(t *testing.T) {
 			want: []string{
 				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a Role in namespace ns`,
 				`{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"]} in a Role in namespace ns`,
+				getCRD,
 			},
 		},
 		{
@@ -40,6 +44,7 @@ func TestRules(t *testing.T) {
 			want: []string{
 				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get"], resourceNames: ["a"]} in a Role in namespace ns`,
 				`{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a Role in namespace ns`,
+				getCRD,
 			},
 		},
 		{
@@ -49,6 +54,7 @@ func TestRules(t *testing.T) {
 				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get"], resourceNames: ["a"]} in a ClusterRole`,
 				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["list"]} in a ClusterRole`,
 				`{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a ClusterRole`,
+				getCRD,
 			},
 		},
 		{

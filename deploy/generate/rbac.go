@@ -37,6 +37,7 @@ func rbacRules() ruleSets {
 	sets.add("kernel", kernel.Rules())
 	sets.add("kernelWindows", kernel.PolicyRules())
 	sets.add("delegatedAuth", server.AccessRules())
+	sets.add("crd", []kube.Rule{status.CRDRule(newPlaceholderTarget(status.Enforce))})
 	sets.addTargetRules()
 	sets.addRecoveryRules()
 	sets.addInfrastructureRules()

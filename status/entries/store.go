@@ -164,6 +164,9 @@ func pathUsage(resource *document.Resource) []status.PathUsage {
 // It returns no decisions and no error if the batch ran out of time or the resource was modified concurrently. Nothing
 // was removed in that case.
 func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verdict.Decision, error) {
+	if err := status.CheckLossless(ctx, s.client, s.target.Resource); err != nil {
+		return nil, s.diagnoseNotFound(ctx, err)
+	}
 	resource := batch.Items[0].Resource
 	var nodes []string
 	for _, item := range batch.Items {

@@ -2,6 +2,8 @@ package kube
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -22,7 +24,8 @@ import (
 
 // getDiscovery reads the discovery document at path into obj and verifies its kind.
 func (c *Client) getDiscovery(ctx context.Context, path, kind string, obj runtime.Object) error {
-	body, err := c.readResponse(ctx, c.rest.Get().AbsPath(path))
+	// Discovery precedes each patch, so it is no more throttled than the patch.
+	body, err := c.readResponse(ctx, c.rest.Get().AbsPath(path).Throttle(nil))
 	if err != nil {
 		return fmt.Errorf("get %s: %w", path, err)
 	}
@@ -67,6 +70,7 @@ type APIResource struct {
 	Kind         string
 	Namespaced   bool
 	HasStatus    bool // the resource has a status subresource
+	Stored       bool // the version is known to be the storage version
 	Listable     bool
 	SingularName string
 	ShortNames   []string
@@ -127,10 +131,18 @@ func (c *Client) Resources(ctx context.Context, gv schema.GroupVersion) ([]APIRe
 			ShortNames:           r.ShortNames,
 			Namespaced:           r.Namespaced,
 			HasStatus:            hasStatus,
+			Stored:               r.StorageVersionHash == StorageVersionHash(gv.WithKind(r.Kind)),
 			Listable:             slices.Contains(r.Verbs, "list"),
 		})
 	}
 	return resources, nil
+}
+
+// StorageVersionHash returns the hash by which discovery identifies a storage version, as computed in
+// k8s.io/apiserver/pkg/endpoints/discovery. If the API server's algorithm changes, no version is known to be stored.
+func StorageVersionHash(gvk schema.GroupVersionKind) string {
+	sum := sha256.Sum256([]byte(gvk.Group + "/" + gvk.Version + "/" + gvk.Kind))
+	return base64.StdEncoding.EncodeToString(sum[:8])
 }
 
 // ResourceForKind returns the resource of a kind. If apiVersion is no longer served, it uses the preferred version. The

@@ -43,7 +43,7 @@ func TestRemovesOnlyStaleEntries(t *testing.T) {
 		"LIST nodes":               1,
 		"WATCH nodes":              1,
 		"GET nodes":                4, // each missing Node, at the start of the grace period and before the write
-		"GET /apis/example.com/v1": 1, // discovery
+		"GET /apis/example.com/v1": 2, // at the start, and before the write
 		getWidget:                  2, // once in each sweep
 		patchWidget:                1,
 	}

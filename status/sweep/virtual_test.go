@@ -176,7 +176,8 @@ func (c *virtualCluster) serve(r *http.Request) (code int, body any) {
 	switch class := apiserver.Class(r); class {
 	case "GET /apis/example.com/v1":
 		return http.StatusOK, json.RawMessage(`{"kind": "APIResourceList", "groupVersion": "example.com/v1", "resources": [
-			{"name": "widgets", "kind": "Widget", "namespaced": true}, {"name": "widgets/status", "namespaced": true}]}`)
+			{"name": "widgets", "kind": "Widget", "namespaced": true, "storageVersionHash": "` + kube.StorageVersionHash(widgets.GVR().GroupVersion().WithKind("Widget")) + `"},
+			{"name": "widgets/status", "namespaced": true}]}`)
 	case "GET nodes":
 		if !c.nodes.Has(name) {
 			return http.StatusNotFound, json.RawMessage(notFoundStatus("nodes", name))

@@ -136,6 +136,12 @@ func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoReco
 func (p *Plan) Apply(ctx context.Context) {
 	for _, group := range p.pendingGroups() {
 		first := group[0]
+		if err := status.CheckLossless(ctx, p.client, first.Object.Ref().Resource); err != nil {
+			for _, c := range group {
+				c.fail(err)
+			}
+			continue
+		}
 		if !first.restoresObject() {
 			restoreEntries(ctx, p.client, group)
 			continue

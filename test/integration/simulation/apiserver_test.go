@@ -319,7 +319,8 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	}
 	switch req.action {
 	case "discover":
-		resources := []metav1.APIResource{{Name: "widgets", Namespaced: true}, {Name: "widgets/status"}}
+		hash := kube.StorageVersionHash(widgetResource.GroupVersion().WithKind("Widget"))
+		resources := []metav1.APIResource{{Name: "widgets", Kind: "Widget", Namespaced: true, StorageVersionHash: hash}, {Name: "widgets/status"}}
 		return object{"kind": "APIResourceList", "resources": resources}, nil
 	case "get namespaces":
 		return object{"metadata": metav1.ObjectMeta{Name: req.name, UID: "cluster"}}, nil

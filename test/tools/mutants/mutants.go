@@ -66,6 +66,16 @@ var mutants = []mutant{
 	// API versions.
 	{"a resource in another version is a failure", sweep, "TestResourceInAnotherVersion",
 		"status/errors.go", "case len(served) == 0:", "case true:"},
+	{"a lossy version is not patched", sweep, "TestWritesDoNotEraseNewFields/running_reconciler",
+		"status/entries/store.go", "s.target.Resource); err != nil", "s.target.Resource); false"},
+	{"a lossy version is not restored", sweep, "TestWritesDoNotEraseNewFields/undo",
+		"status/undo/plan.go", "Ref().Resource); err != nil", "Ref().Resource); false"},
+	{"a lossy version is not taken for the stored one", sweep, "TestWritesDoNotEraseNewFields/running_reconciler",
+		"status/storage_version.go", " && r.Stored", ""},
+	{"a lossy version differs in any nested field", sweep, "TestWritesDoNotEraseNewFields/running_reconciler",
+		"status/storage_version.go", "AdditionalProperties  *fieldSchema", ""},
+	{"a lossy version is assumed if the CRD is unreadable", sweep, "TestUncheckedVersionIsNotWritten",
+		"status/storage_version.go", "kube.IsNotFound(err)", "err != nil"},
 
 	// Finalizers, labels and annotations.
 	{"a target selects its entries in the metadata", sweep, "TestAnnotationKeysAreSelected",

@@ -40,6 +40,14 @@ rules:
   verbs:
   - patch
 - apiGroups:
+  - apiextensions.k8s.io
+  resourceNames:
+  - topologyawarepolicies.config.nri
+  resources:
+  - customresourcedefinitions
+  verbs:
+  - get
+- apiGroups:
   - config.nri
   resources:
   - balloonspolicies
@@ -53,6 +61,14 @@ rules:
   verbs:
   - patch
 - apiGroups:
+  - apiextensions.k8s.io
+  resourceNames:
+  - balloonspolicies.config.nri
+  resources:
+  - customresourcedefinitions
+  verbs:
+  - get
+- apiGroups:
   - config.nri
   resources:
   - templatepolicies
@@ -65,6 +81,14 @@ rules:
   - templatepolicies/status
   verbs:
   - patch
+- apiGroups:
+  - apiextensions.k8s.io
+  resourceNames:
+  - templatepolicies.config.nri
+  resources:
+  - customresourcedefinitions
+  verbs:
+  - get
 - apiGroups:
   - topology.node.k8s.io
   resources:

@@ -7,7 +7,9 @@
 {{- range $target := index $settings $kind -}}
 {{- $key := printf "%s %s%s" $kind .mode (ternary " named" "" (not (empty .names))) -}}
 {{- range .paths }}{{ if hasPrefix "metadata." .path }}{{ $key = printf "metadata %s" ($key | trimPrefix "metadata ") }}{{ end }}{{ end -}}
-{{- range index $ruleSets $key }}{{ $rules = append $rules (include "unstale.expandRule" (dict "rule" . "target" $target) | fromJson) }}{{ end -}}
+{{- $needed := index $ruleSets $key -}}
+{{- if and .paths (eq .mode "Enforce") (contains "." (.resource.group | default "")) }}{{ $needed = concat $needed $ruleSets.crd }}{{ end -}}
+{{- range $needed }}{{ $rules = append $rules (include "unstale.expandRule" (dict "rule" . "target" $target) | fromJson) }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- if $settings.kernel }}{{ $rules = concat $rules $ruleSets.kernel }}{{ end -}}
