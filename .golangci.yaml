@@ -44,6 +44,8 @@ linters:
             - "${config-path}/deploy/*.go"
             - "${config-path}/deploy/oci/**"
             - "!$test"
+          allow:
+            - github.com/unstale/unstale/status/api
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         gossip:
@@ -64,6 +66,7 @@ linters:
           allow:
             - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/dataplane
+            - github.com/unstale/unstale/status/api
             - github.com/unstale/unstale/status/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}

@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // Table is a configured group of kernel tables that hold pod IPs, such as the ipsets matching a regular expression or
@@ -107,16 +109,16 @@ type TableError struct {
 
 func (e *TableError) Error() string { return string(e.State) + ": " + e.Message }
 
-// TableState indicates whether a table is readable. Its values match status.State.
-type TableState string
+// TableState indicates whether a table is readable.
+type TableState = v1alpha1.State
 
-// Valid table states.
+// States that a table can be in.
 const (
-	StateOK           TableState = "OK"
-	StateNotInstalled TableState = "NotInstalled" // the table does not exist, but may be created later
-	StateForbidden    TableState = "Forbidden"    // the process lacks privileges
-	StateUnavailable  TableState = "Unavailable"  // the table is temporarily unreadable
-	StateInvalid      TableState = "Invalid"      // the table does not match the configuration
+	StateOK           = v1alpha1.OK
+	StateNotInstalled = v1alpha1.NotInstalled // the table does not exist, but may be created later
+	StateForbidden    = v1alpha1.Forbidden    // the process lacks privileges
+	StateUnavailable  = v1alpha1.Unavailable  // the table is temporarily unreadable
+	StateInvalid      = v1alpha1.Invalid      // the table does not match the configuration
 )
 
 // maxMessages limits the messages in a joined error to keep it readable.
@@ -130,7 +132,7 @@ func JoinErrors(errs []*TableError) error {
 	}
 	joined := TableError{State: StateOK}
 	for i, e := range errs {
-		if severity[e.State] > severity[joined.State] {
+		if e.State.WorseThan(joined.State) {
 			joined.State = e.State
 		}
 		switch {
@@ -143,15 +145,6 @@ func JoinErrors(errs []*TableError) error {
 		}
 	}
 	return &joined
-}
-
-// severity ranks table states. Higher is more severe.
-var severity = map[TableState]int{
-	StateOK:           0,
-	StateNotInstalled: 1,
-	StateInvalid:      2,
-	StateUnavailable:  3,
-	StateForbidden:    4,
 }
 
 // ErrDumpInterrupted indicates that concurrent changes prevented a complete read of a table.

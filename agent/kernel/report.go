@@ -39,7 +39,7 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 	report := status.TargetReport{
 		Target:    r.Target,
 		Kind:      Kind,
-		Result:    v1alpha1.Result{State: status.State(r.State), Message: r.Message},
+		Result:    v1alpha1.Result{State: r.State, Message: r.Message},
 		Resources: []status.ResourceReport{},
 	}
 
@@ -57,15 +57,11 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 		if f.Removed {
 			resource.Removed++
 		}
-		class := v1alpha1.Stale
-		if f.Verdict == verdict.Keep {
-			class = v1alpha1.Live
-		}
 		resource.Findings = append(resource.Findings, verdict.Finding{
 			Key:     f.IP.String(),
 			Path:    f.Text,
 			Entries: 1,
-			Class:   class,
+			Class:   classOf(f.Decision),
 			Verdict: f.Verdict,
 			Reason:  f.Reason,
 			Message: f.Message,
@@ -75,4 +71,20 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 	}
 	report.CountFindings()
 	return report
+}
+
+// classOf returns what a kernel table entry counts as. Its pod takes the place of the Node in the classes' definitions.
+func classOf(d verdict.Decision) v1alpha1.Class {
+	if d.Verdict != verdict.Keep {
+		return v1alpha1.Stale
+	}
+	switch d.Reason {
+	case verdict.IPInUse, verdict.IPInUseOnOtherNode, verdict.SandboxExists, verdict.IPInAnnotation, verdict.HostIP,
+		verdict.PodTerminating, verdict.PeerOnly:
+		return v1alpha1.Live
+	case verdict.ReportOnly, verdict.SandboxLost, verdict.Protected, verdict.Unattributed, verdict.NotNodeLocal,
+		verdict.JournalFull:
+		return v1alpha1.Blocked
+	}
+	return v1alpha1.Unverified
 }

@@ -17,7 +17,6 @@ func TestHelpMatchesConstants(t *testing.T) {
 		parseConstants(t, ".", "Reason"),
 		parseConstants(t, "../noderecovery", "Reason"),
 		parseConstants(t, "../api/v1alpha1", "State"),
-		parseConstants(t, "../../dataplane", "TableState"),
 	)
 	names := HelpNames()
 	for _, name := range constants {
