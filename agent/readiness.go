@@ -2,9 +2,11 @@ package agent
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 )
@@ -36,16 +38,27 @@ func (a *Agent) conditions() []server.Condition {
 	configErr := a.configErr
 	a.mu.Unlock()
 
-	running := phase == phaseRunning
-	conditions := []server.Condition{{Name: "started", OK: running, Message: phase}}
-	if running {
-		if reason := a.elector.State().Ineligible; reason != "" {
-			conditions = append(conditions, server.Condition{
-				Name:    "election",
-				OK:      true,
-				Message: "this agent is ineligible: " + reason,
-			})
+	conditions := []server.Condition{{Name: "started", OK: phase == phaseRunning, Message: phase}}
+	if phase != phaseRunning {
+		conditions[0].State = v1alpha1.Pending
+	} else if state := a.elector.State(); state.Ineligible != "" {
+		condition := server.Condition{
+			Name:    "election",
+			OK:      true,
+			Message: "this agent is ineligible: " + state.Ineligible,
+			State:   v1alpha1.Unavailable,
 		}
+		if state.Minority {
+			condition.State = v1alpha1.AgentsUnreachable
+		}
+		conditions = append(conditions, condition)
+	} else if len(state.Unreachable) > 0 {
+		conditions = append(conditions, server.Condition{
+			Name:    "gossip",
+			OK:      true,
+			Message: fmt.Sprintf("cannot reach %d of the expected agents", len(state.Unreachable)),
+			State:   v1alpha1.AgentsUnreachable,
+		})
 	}
 	if a.opts.LogFailed != nil {
 		if err := a.opts.LogFailed(); err != nil {
@@ -53,6 +66,7 @@ func (a *Agent) conditions() []server.Condition {
 				Name:    "log",
 				OK:      false,
 				Message: "cannot be written, so nothing is removed: " + err.Error(),
+				State:   v1alpha1.Unavailable,
 			})
 		}
 	}
@@ -61,6 +75,7 @@ func (a *Agent) conditions() []server.Condition {
 			Name:    server.ConfigurationCondition,
 			OK:      true,
 			Message: "the previous configuration is in use: " + configErr.Error(),
+			State:   v1alpha1.ConfigurationRejected,
 		})
 	}
 	return conditions

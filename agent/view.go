@@ -16,6 +16,7 @@ import (
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
@@ -157,7 +158,7 @@ func (a *Agent) targets() []server.Target {
 		name := targets[i].Target
 		uniqueOwners := sets.New(ownersByTarget[name]...)
 		targets[i].Owners = sets.List(uniqueOwners)
-		targets[i].SetResults(a.opts.Node, a.recorder.Status(name), reported.Target(name))
+		targets[i].SetResults(a.opts.Node, a.recorder.Status(name), reported)
 	}
 	return targets
 }
@@ -167,19 +168,19 @@ func describeElectedTargets(cfg *appliedConfig) []server.Target {
 	targets := []server.Target{}
 	for _, target := range cfg.targets {
 		targets = append(targets, server.Target{
-			Target:      target.Name,
-			Kind:        target.Kind(),
-			Mode:        target.Mode,
+			TargetReport: status.TargetReport{
+				Target: target.Name, Kind: target.Kind(), Resource: target.Resource.GroupResource(), Result: v1alpha1.Result{Mode: target.Mode},
+			},
 			GracePeriod: metav1.Duration{Duration: target.GracePeriod},
 			Key:         election.Key(target.Resource, types.NamespacedName{}),
 		})
 	}
 	if cfg.NodeRecovery != nil {
 		targets = append(targets, server.Target{
-			Target: noderecovery.Target,
-			Kind:   noderecovery.Kind,
-			Mode:   cfg.AgentMode(),
-			Key:    election.PrunerKey,
+			TargetReport: status.TargetReport{
+				Target: noderecovery.Target, Kind: noderecovery.Kind, Result: v1alpha1.Result{Mode: cfg.AgentMode()},
+			},
+			Key: election.PrunerKey,
 		})
 	}
 	return targets
@@ -198,10 +199,8 @@ func describeKernelTargets(cfg *appliedConfig) []server.Target {
 			mode = status.Enforce
 		}
 		targets = append(targets, server.Target{
-			Target:      target.Name,
-			Kind:        kernel.Kind,
-			Mode:        mode,
-			GracePeriod: cfg.Kernel.GracePeriod,
+			TargetReport: status.TargetReport{Target: target.Name, Kind: kernel.Kind, Result: v1alpha1.Result{Mode: mode}},
+			GracePeriod:  cfg.Kernel.GracePeriod,
 		})
 	}
 	return targets

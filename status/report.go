@@ -30,8 +30,8 @@ const (
 // TargetReport is the result of sweeping some or all resources of a target, together with its findings. Its JSON format
 // is stable.
 type TargetReport struct {
-	Target string `json:"target"`
-	Kind   string `json:"kind"` // entries, objects, kernel or nodeRecovery
+	Target string `json:"target"` // name of the target
+	Kind   string `json:"kind"`   // `entries`, `objects`, `kernel` or `nodeRecovery`
 	v1alpha1.Result
 	// Resources may list only some of the findings that the result counts.
 	Resources []ResourceReport `json:"resources"`

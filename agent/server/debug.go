@@ -9,6 +9,7 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -106,7 +107,7 @@ func (v *View) listOwners(q Query) ([]Owner, int) {
 // to the findings of all targets together, and more counts the findings beyond the limit.
 //   - Without q.Key and q.Reason, all findings match except those about ordinary live state (see IsRoutine).
 //   - With q.Key or q.Reason, a target with no findings to return is omitted. The exception is a target that has other
-//     owners or awaits its first sweep.
+//     owners or is Pending.
 func (v *View) listTargets(q Query) (targets []Target, more int) {
 	unfiltered := q.Key == "" && q.Reason == ""
 	include := func(f *verdict.Finding) bool {
@@ -135,8 +136,8 @@ func (v *View) listTargets(q Query) (targets []Target, more int) {
 		}
 		target.Resources = resources
 
-		// A match could still exist on another agent, or turn up in the first sweep.
-		findingsIncomplete := target.HasOtherOwners || target.awaitsFirstSweep()
+		// A match could still exist on another agent, or turn up in a pending sweep.
+		findingsIncomplete := target.HasOtherOwners || target.State == v1alpha1.Pending
 		if unfiltered || len(resources) > 0 || findingsIncomplete {
 			targets = append(targets, target)
 		}

@@ -12,7 +12,6 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/duration"
 
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
@@ -41,7 +40,7 @@ var pageTemplate = sync.OnceValue(func() *template.Template {
 		"reasonsURL":     func() string { return reasonsURL },
 		"anchor":         func(reason any) string { return strings.ToLower(fmt.Sprint(reason)) },
 		"formatDuration": formatDuration,
-		"stateClass":     stateClass,
+		"healthClass":    healthClass,
 		"verdictClass":   verdictClass,
 	}
 	return template.Must(template.New("page.html").Funcs(funcs).ParseFS(assets, "assets/page.html"))
@@ -89,15 +88,15 @@ const (
 	classAction  = "action"
 )
 
-// stateClass returns the CSS class for the state of a target.
-func stateClass(state string) string {
-	switch s := status.State(state); {
-	case s == status.OK:
+// healthClass returns the CSS class for a health.
+func healthClass(health v1alpha1.Health) string {
+	switch health {
+	case v1alpha1.Healthy:
 		return classOK
-	case s.Health() == v1alpha1.Degraded:
+	case v1alpha1.Degraded:
 		return classError
 	default:
-		return classNeutral
+		return classWarning
 	}
 }
 

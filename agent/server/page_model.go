@@ -2,13 +2,11 @@ package server
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
@@ -117,17 +115,9 @@ func newDecisionRows(decisions []DecisionRecord, term searchTerm, now time.Time)
 
 // summary is the overview at the top of the page. It covers all targets, even during a search.
 type summary struct {
-	overallHealth
-	Entries, Stale int
-	Removed        int64
-	Problems       []problem
-}
-
-// overallHealth is the content of the summary's Health tile.
-type overallHealth struct {
-	Health       string
-	HealthClass  string // CSS class
-	HealthDetail string
+	v1alpha1.Result
+	Removed  int64
+	Problems []problem
 }
 
 // problem describes an agent condition or a target that needs an operator's attention.
@@ -135,43 +125,25 @@ type problem struct {
 	Subject, Message string
 }
 
-// summarize adds up the counts of all targets, collects the problems of the agent and of the targets, and determines
-// the overall health. The result is Healthy only if every target has been swept.
+// summarize merges the conditions of the agent and the results of all targets. As in the SweepReport, the counts exclude
+// kernel tables.
 func summarize(agent *Status, targets []Target) summary {
-	var s summary
+	s := summary{Result: v1alpha1.Result{State: v1alpha1.OK}}
 	for _, c := range agent.Conditions {
-		// The message of a condition that passes is a warning.
-		if !c.OK || c.Message != "" {
+		if c.State != "" {
+			s.AddMessage(c.State, c.Message)
 			s.Problems = append(s.Problems, problem{Subject: "This agent (" + c.Name + ")", Message: c.Message})
 		}
 	}
-
-	unswept := 0
-	for i := range targets {
-		t := &targets[i]
-		s.Entries += t.Entries
-		s.Stale += t.Stale
-		s.Removed += t.Removed
-		switch {
-		case t.needsAttention():
-			s.Problems = append(s.Problems, problem{Subject: "Target " + t.Target, Message: cmp.Or(t.Message, t.State)})
-		case t.awaitsFirstSweep() || status.State(t.State) == v1alpha1.Pending:
-			unswept++
+	for _, t := range targets {
+		if t.Kind == kernel.Kind {
+			t.Counts = v1alpha1.Counts{}
 		}
-	}
-
-	switch {
-	case !agent.Ready:
-		s.overallHealth = overallHealth{Health: "Not ready", HealthClass: classError, HealthDetail: "a readiness check fails"}
-	case len(s.Problems) > 0:
-		s.overallHealth = overallHealth{Health: "Degraded", HealthClass: classError, HealthDetail: "see the problems below"}
-	case len(targets) == 0:
-		s.overallHealth = overallHealth{Health: "Idle", HealthClass: classNeutral, HealthDetail: "no targets are configured"}
-	case unswept > 0:
-		detail := fmt.Sprintf("no result for %d of %d targets", unswept, len(targets))
-		s.overallHealth = overallHealth{Health: "Pending", HealthClass: classWarning, HealthDetail: detail}
-	default:
-		s.overallHealth = overallHealth{Health: "Healthy", HealthClass: classOK, HealthDetail: "no target reports a problem"}
+		s.Merge(&t.Result)
+		s.Removed += t.Removed
+		if t.State.Health() == v1alpha1.Degraded {
+			s.Problems = append(s.Problems, problem{Subject: "Target " + t.Target, Message: cmp.Or(t.Message, string(t.State))})
+		}
 	}
 	return s
 }

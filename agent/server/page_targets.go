@@ -3,13 +3,11 @@ package server
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
-
-	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -18,15 +16,14 @@ import (
 const (
 	maxFindingRows = 10 // current findings
 	maxRemovedRows = 5  // recently removed entries
-	maxStaleNames  = 10 // stale names that other owners reported
+	maxStaleNames  = 10 // stale names, if the target has other owners
 )
 
 // targetRow is a row of the targets table or the kernel tables table.
 type targetRow struct {
 	Target
-	Resource    string // RESOURCE.GROUP; empty for kernel tables
-	SweptAt     timestamp
-	RemoteStale truncated[string] // stale names that other owners reported
+	SweptAt    timestamp
+	ShownNames truncated[string] // stale names, if the findings of other owners are missing from the page
 }
 
 // findingGroup holds this agent's findings for one target.
@@ -55,14 +52,13 @@ func (p *page) addTargets(targets []Target, decisions []DecisionRecord, term sea
 	for i := range targets {
 		target := &targets[i]
 		row := newTargetRow(target, term, now)
-		targetMatched := term.matches(target.Target, target.Key, row.Resource, target.State) ||
-			term.matches(target.Owners...) ||
-			term.matches(target.StaleNames...)
+		targetMatched := term.matches(target.Target, target.Key, target.Resource.String(), string(target.State)) ||
+			term.matches(target.Owners...)
 
 		group := newFindingGroup(target, term, targetMatched, now)
 		group.Rows.Items = append(group.Rows.Items, newRemovedRows(target, decisions, term, now)...)
 		hasFindings := len(group.Rows.Items) > 0
-		if !targetMatched && !hasFindings {
+		if !targetMatched && !hasFindings && !term.matches(target.StaleNames...) {
 			continue
 		}
 
@@ -72,7 +68,7 @@ func (p *page) addTargets(targets []Target, decisions []DecisionRecord, term sea
 		switch {
 		case target.Kind == kernel.Kind:
 			p.KernelTables = append(p.KernelTables, row)
-		case status.State(target.State) == status.NotInstalled && term == "":
+		case target.State == status.NotInstalled && term == "":
 			// Outside a search, a target whose resource the cluster lacks is only mentioned by name.
 			p.NotInstalled = append(p.NotInstalled, target.Target)
 		default:
@@ -82,34 +78,31 @@ func (p *page) addTargets(targets []Target, decisions []DecisionRecord, term sea
 }
 
 // displayRank returns the sort key of a target on the page. Targets with problems come first, then those with stale
-// entries, and then the rest.
+// or blocked entries, and then the rest.
 func displayRank(t *Target) int {
 	switch {
-	case t.needsAttention():
+	case t.State.Health() == v1alpha1.Degraded:
 		return 0
-	case t.Stale > 0:
+	case t.Stale+t.Blocked > 0:
 		return 1
 	default:
 		return 2
 	}
 }
 
-// newTargetRow builds the table row of t. The row lists the stale names from other agents (t.StaleNames) that match the
-// search term. If the term matches the target's name, all stale names match.
+// newTargetRow builds the table row of t. If the search term matches the target's name, all stale names match.
 func newTargetRow(t *Target, term searchTerm, now time.Time) targetRow {
 	var staleNames []string
 	for _, name := range t.StaleNames {
-		if term.matches(name, t.Target) {
+		if t.HasOtherOwners && term.matches(name, t.Target) {
 			staleNames = append(staleNames, name)
 		}
 	}
 
-	group, resource, _ := strings.Cut(t.Key, "/") // the key is GROUP/RESOURCE
 	return targetRow{
-		Target:      *t,
-		Resource:    schema.GroupResource{Group: group, Resource: resource}.String(),
-		SweptAt:     timestamp{time: t.LastSweep, now: now},
-		RemoteStale: truncate(staleNames, term.rowLimit(maxStaleNames)),
+		Target:     *t,
+		SweptAt:    timestamp{time: t.LastSweepTime.Time, now: now},
+		ShownNames: truncate(staleNames, term.rowLimit(maxStaleNames)),
 	}
 }
 

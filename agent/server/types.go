@@ -1,19 +1,16 @@
 package server
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -42,9 +39,10 @@ const ConfigurationCondition = "configuration"
 
 // Condition is a readiness check.
 type Condition struct {
-	Name    string `json:"name"`    // name of the check
-	OK      bool   `json:"ok"`      // whether the check passes
-	Message string `json:"message"` // reason for a failure, or a warning
+	Name    string         `json:"name"`            // name of the check
+	OK      bool           `json:"ok"`              // whether the check passes
+	Message string         `json:"message"`         // reason for a failure, or a warning
+	State   v1alpha1.State `json:"state,omitempty"` // what the failure or warning means for the agent's health
 }
 
 // Values of Member.State.
@@ -95,109 +93,51 @@ type Owner struct {
 	Owner  string `json:"owner"`  // node name; empty if no agent is eligible
 }
 
-// Target describes a configured target and its last sweep. The results of other owners come from the SweepReport.
+// Target describes a configured target and its last sweeps. The results of other owners come from the SweepReport, and
+// have no findings.
 type Target struct {
-	Target      string          `json:"target"`               // name of the target
-	Kind        string          `json:"kind"`                 // `entries`, `objects`, `kernel` or `nodeRecovery`
-	Mode        status.Mode     `json:"mode"`                 // `Enforce` if stale entries are removed, otherwise `Report`
+	status.TargetReport
 	GracePeriod metav1.Duration `json:"gracePeriod,omitzero"` // grace period, if the target has one
 	Key         string          `json:"key"`                  // GROUP/RESOURCE; empty for kernel tables, which have no election
 	Owners      []string        `json:"owners"`               // nodes whose agents own the target's resources
-	State       string          `json:"state"`                // outcome of the last sweep; empty before the first one
-	Message     string          `json:"message"`              // details of the state
-	LastSweep   time.Time       `json:"lastSweep,omitzero"`   // time of the last sweep, if any
-	Entries     int             `json:"entries"`              // number of entries
 	Removed     int64           `json:"removed"`              // total removals by all agents, from the SweepReport
-	Stale       int             `json:"stale"`                // number of stale entries
-	StaleNames  []string        `json:"staleNames,omitempty"` // some of the stale names that other owners reported
-	// Resources lists this agent's findings that match the query. Live entries are only counted.
-	Resources []status.ResourceReport `json:"resources"`
 
 	HasOtherOwners bool `json:"-"` // another agent owns part of the target
 }
 
-// SetResults fills in the state, the message and the counts of t. The argument node names this agent's node. t.Mode and
-// t.Owners must already be set.
-//
-// Several agents can each own some of a target's resources, so SetResults combines two sources. Either may be nil:
-//   - local holds the results of this agent's last sweep.
-//   - reported is the target's status in the SweepReport, which has a row for each owner.
-func (t *Target) SetResults(node string, local *status.TargetReport, reported *v1alpha1.TargetStatus) {
+// SetResults merges local, which is the last report of the agent on node or nil, with the other owners' rows in report.
+// t.Owners must already be set. The target is Pending unless current results cover all of its resources.
+func (t *Target) SetResults(node string, local *status.TargetReport, report *v1alpha1.SweepReportStatus) {
 	otherOwners := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
 	t.HasOtherOwners = len(otherOwners) > 0
 
 	t.Resources = []status.ResourceReport{}
 	if local != nil {
-		t.setLocalResults(local)
+		t.Append(local)
 	}
-	if reported != nil {
+	outdated := false
+	if reported := report.Target(t.Target); reported != nil {
 		t.Removed = reported.Removed
-		for i := range reported.Owners {
-			// Skip this agent's own row, and the rows of agents that no longer own part of the target.
-			if row := &reported.Owners[i]; slices.Contains(otherOwners, row.Name) {
-				t.addOwnerResults(row)
+		for _, row := range reported.Owners {
+			if slices.Contains(otherOwners, row.Name) {
+				t.Merge(&row.Result)
+				outdated = !report.IsFresh(time.Now()) || reported.State == v1alpha1.Pending
 			}
 		}
 	}
 
 	switch {
 	case len(t.Owners) == 0:
-		t.Message = "no agent is eligible to own this target"
-	case t.Message != "": // keep the message of the sweep
-	case t.HasOtherOwners:
+		t.AddMessage(v1alpha1.Pending, "no agent is eligible to own this target")
+	case t.State == "" || t.SweptResources < t.TotalResources || outdated:
+		t.AddMessage(v1alpha1.Pending, "there is no current result for some or all of this target")
+	case t.HasOtherOwners && t.Message == "":
 		t.Message = "more details are available from the agents on " + strings.Join(otherOwners, ", ")
-	case local == nil:
-		t.Message = "not swept yet"
 	}
 }
 
-// setLocalResults copies the results of this agent's last sweep into t. If Report mode prevented a removal, t.Message
-// explains that, unless the sweep has a message of its own.
-func (t *Target) setLocalResults(local *status.TargetReport) {
-	t.State = string(local.State)
-	t.Message = local.Message
-	t.LastSweep = local.LastSweepTime.UTC()
-	t.Resources = local.Resources
-	t.Entries, t.Stale = int(local.Total()), int(local.Stale)
-
-	if t.Mode != status.Enforce && t.Message == "" && local.Count(verdict.Remove) > 0 {
-		t.Message = "nothing was removed, because the mode is Report"
-	}
-}
-
-// addOwnerResults merges another agent's row of the SweepReport into t. It adds the row's counts and stale names, and
-// keeps the worse of the two states. It uses the row's sweep time only if t.LastSweep is unset.
-func (t *Target) addOwnerResults(row *v1alpha1.OwnerStatus) {
-	if row.State.WorseThan(status.State(t.State)) {
-		t.State = string(row.State)
-		t.Message = row.Message
-	}
-	t.LastSweep = cmp.Or(t.LastSweep, row.LastSweepTime.UTC())
-	t.Entries += int(row.Total())
-	t.Stale += int(row.Stale)
-
-	staleNames := sets.New(t.StaleNames...)
-	staleNames.Insert(row.StaleNames...)
-	t.StaleNames = sets.List(staleNames)
-}
-
-// awaitsFirstSweep reports whether no sweep of the target has produced a state yet.
-func (t *Target) awaitsFirstSweep() bool { return t.State == "" }
-
-// needsAttention reports whether an operator should look at the target: its sweep has failed, a safety limit such as
-// maxStale is blocking its removals, or no agent owns it.
-func (t *Target) needsAttention() bool {
-	return status.State(t.State).Health() == v1alpha1.Degraded || len(t.Owners) == 0
-}
-
-// IsRoutine reports whether a finding describes ordinary live state, such as the entry of an existing Node. Such
-// findings are counted, but not listed by default.
+// IsRoutine reports whether a finding describes live state to which nothing has happened. Such findings are not listed
+// by default. The entry of a reused IP and a Node that loses its taint are live too, but not routine.
 func IsRoutine(f *verdict.Finding) bool {
-	switch f.Reason {
-	case verdict.NodeExists, verdict.AgentRunning, noderecovery.NodeReady:
-		return f.Verdict == verdict.Keep
-	case verdict.IPInUse, verdict.IPInUseOnOtherNode, verdict.HostIP:
-		return f.Since.IsZero() // the IP has not been released
-	}
-	return false
+	return f.Class == v1alpha1.Live && f.Verdict == verdict.Keep && f.Since.IsZero()
 }

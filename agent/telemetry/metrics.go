@@ -11,6 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 )
@@ -30,7 +31,7 @@ type Metrics struct {
 	targets  []string // the targets in the last call to SetConfig
 
 	sweeps, decisions, removed, reloads, recoveries, refusals, requests *prometheus.CounterVec
-	intervals, entries, staleEntries                                    *prometheus.GaugeVec
+	intervals, entries                                                  *prometheus.GaugeVec
 	generation, reloadSuccessful, owned                                 prometheus.Gauge
 	durations                                                           *prometheus.HistogramVec
 }
@@ -60,7 +61,7 @@ func NewMetrics(version string) *Metrics {
 			"Number of resources reconciled by this agent, by resulting state.",
 			"target", "state"),
 		decisions: counterVec("unstale_decisions_total",
-			"Number of decisions, by verdict and reason. Each sweep makes one decision for each node or IP at each path.",
+			"Number of decisions, by verdict and reason. Each sweep counts the findings that it lists, which exclude ordinary live state.",
 			"target", "verdict", "reason"),
 		removed: counterVec("unstale_removed_entries_total",
 			"Number of entries and objects removed by this agent.",
@@ -82,11 +83,8 @@ func NewMetrics(version string) *Metrics {
 			"Configured sweepInterval. Every agent exports it for every target.",
 			"target"),
 		entries: gaugeVec("unstale_entries",
-			"Number of entries in the resources that this agent owns.",
-			"target"),
-		staleEntries: gaugeVec("unstale_stale_entries",
-			"Number of stale entries in the resources that this agent owns.",
-			"target"),
+			"Number of entries and objects in the resources that this agent owns, by class: Live, Stale, Blocked or Unverified.",
+			"target", "class"),
 
 		generation: gauge("unstale_config_generation",
 			"Number of configurations that this process has applied."),
@@ -183,7 +181,9 @@ func (m *Metrics) observeSweep(report *status.TargetReport, elapsed time.Duratio
 	m.removed.WithLabelValues(target).Add(float64(report.Removed()))
 
 	for finding := range report.Findings() {
-		m.decisions.WithLabelValues(target, string(finding.Verdict), string(finding.Reason)).Inc()
+		if !server.IsRoutine(&finding) {
+			m.decisions.WithLabelValues(target, string(finding.Verdict), string(finding.Reason)).Inc()
+		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -173,14 +174,15 @@ func (r *Recorder) SetStatus(target string, current *status.TargetReport) {
 	}
 
 	if current == nil {
-		metrics.entries.DeleteLabelValues(target)
-		metrics.staleEntries.DeleteLabelValues(target)
+		metrics.entries.DeletePartialMatch(prometheus.Labels{"target": target})
 		return
 	}
 	// A kernel sweep covers only a few IPs, so its report does not show the size of the table.
 	if current.Kind != kernel.Kind {
-		metrics.entries.WithLabelValues(target).Set(float64(current.Total()))
-		metrics.staleEntries.WithLabelValues(target).Set(float64(current.Stale))
+		metrics.entries.WithLabelValues(target, string(v1alpha1.Live)).Set(float64(current.Live))
+		metrics.entries.WithLabelValues(target, string(v1alpha1.Stale)).Set(float64(current.Stale))
+		metrics.entries.WithLabelValues(target, string(v1alpha1.Blocked)).Set(float64(current.Blocked))
+		metrics.entries.WithLabelValues(target, string(v1alpha1.Unverified)).Set(float64(current.Unverified))
 	}
 	r.reportStateChange(log, target, previous, current)
 }
