@@ -17,6 +17,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -80,7 +81,7 @@ func TestDebugEndpoint(t *testing.T) {
 	for _, a := range f.agents {
 		apiserver.Eventually(t, "the summary on "+a.name, func() error {
 			target := a.agent.targets()[0]
-			hasCounts := target.State == "OK" && target.Entries == 3 && target.Stale == 1
+			hasCounts := target.State == "OK" && target.Counts == v1alpha1.Counts{Live: 2, Stale: 1}
 			if !hasCounts || !slices.Equal(target.Owners, nodes[:1]) {
 				return fmt.Errorf("got %+v", target)
 			}

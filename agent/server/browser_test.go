@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -38,7 +39,8 @@ func TestPageInBrowser(t *testing.T) {
 	v := newLargeView(100, 120) // has 1 stale entry and 334 removals
 	targets := v.Targets()
 	v.Targets = func() []Target {
-		counter := Target{Target: "counter", State: "OK", Owners: []string{v.Node}, Removed: extraRemovals.Load()}
+		counter := newTarget("counter", status.KindEntries, status.OK, v.Node)
+		counter.Removed = extraRemovals.Load()
 		return append([]Target{counter}, targets...)
 	}
 	handler := NewHandler(v, withoutProfiling)
@@ -54,8 +56,8 @@ func TestPageInBrowser(t *testing.T) {
 		for _, width := range []int{phoneWidth, desktopWidth} {
 			b.emulate(t, width, "light")
 			b.open(t, url)
-			b.expect(t, `/Wait[\t\n]+GracePeriodActive\n/.test(document.body.innerText)`)
-			b.expect(t, `/Stale entries\n1\n/.test(document.body.innerText)`)
+			b.expect(t, `/Wait[\t\n]+Stale: GracePeriodActive\n/.test(document.body.innerText)`)
+			b.expect(t, `/Stale\n1\n/.test(document.body.innerText)`)
 		}
 	})
 

@@ -10,7 +10,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
@@ -117,26 +116,23 @@ func newSampleOwners() []Owner {
 // newSampleTargets returns a target for each item of newSampleOwners, as seen by the agent on n1. That agent owns two
 // targets and has local results for them. For the other targets, it has only the SweepReport.
 func newSampleTargets(now time.Time) []Target {
-	reported := &v1alpha1.TargetStatus{Owners: []v1alpha1.OwnerStatus{{
-		Name:       "n2",
-		StaleNames: []string{"nfd/n7"},
-		SweepSummary: v1alpha1.SweepSummary{
+	report := &v1alpha1.SweepReportStatus{
+		LastHeartbeatTime: metav1.NewTime(now),
+		Targets: []v1alpha1.TargetStatus{{Name: "nfd", Owners: []v1alpha1.OwnerStatus{{Name: "n2", Result: v1alpha1.Result{
 			State:         status.OK,
-			Entries:       3,
-			Stale:         1,
-			LastSweepTime: metav1.NewTime(now.Truncate(time.Second)),
-		},
-	}}}
+			Counts:        v1alpha1.Counts{Live: 2, Stale: 1},
+			StaleNames:    []string{"n7"},
+			LastSweepTime: metav1.NewTime(now),
+		}}}}},
+	}
 
 	var targets []Target
 	for _, owner := range newSampleOwners() {
 		target := Target{
-			Target:      owner.Target,
-			Kind:        "entries",
-			Mode:        status.Enforce,
-			GracePeriod: metav1.Duration{Duration: time.Minute},
-			Key:         owner.Key,
-			Owners:      []string{},
+			TargetReport: status.TargetReport{Target: owner.Target, Kind: "entries", Result: v1alpha1.Result{Mode: status.Enforce}},
+			GracePeriod:  metav1.Duration{Duration: time.Minute},
+			Key:          owner.Key,
+			Owners:       []string{},
 		}
 		if owner.Owner != "" {
 			target.Owners = []string{owner.Owner}
@@ -144,14 +140,14 @@ func newSampleTargets(now time.Time) []Target {
 
 		switch owner.Target {
 		case "nri":
-			target.SetResults("n1", newSampleSweep(now), nil)
+			target.SetResults("n1", newSampleSweep(now), report)
 		case noderecovery.Target:
 			target.Kind = noderecovery.Kind
 			target.Mode = status.Report
 			target.GracePeriod = metav1.Duration{}
-			target.SetResults("n1", newSampleRecoverySweep(now), nil)
+			target.SetResults("n1", newSampleRecoverySweep(now), report)
 		default:
-			target.SetResults("n1", nil, reported)
+			target.SetResults("n1", nil, report)
 		}
 		targets = append(targets, target)
 	}
@@ -160,18 +156,22 @@ func newSampleTargets(now time.Time) []Target {
 
 // newSampleSweep returns a sweep of one resource with three entries: n1 is live, n7 is in its grace period, and the
 // absence of the Node n8 could not be confirmed.
-func newSampleSweep(now time.Time) *controller.TargetStatus {
+func newSampleSweep(now time.Time) *status.TargetReport {
 	findings := []verdict.Finding{
 		{
 			Key:     "n1",
 			Path:    "status.nodes",
+			Entries: 1,
+			Class:   v1alpha1.Live,
 			Verdict: verdict.Keep,
-			Reason:  verdict.AgentRunning,
-			Message: "its agent is running",
+			Reason:  verdict.NodeExists,
+			Message: "the Node exists",
 		},
 		{
 			Key:     "n7",
 			Path:    "status.nodes",
+			Entries: 1,
+			Class:   v1alpha1.Stale,
 			Verdict: verdict.Wait,
 			Reason:  verdict.GracePeriodActive,
 			Message: "stale for 20s of 1m0s",
@@ -180,6 +180,8 @@ func newSampleSweep(now time.Time) *controller.TargetStatus {
 		{
 			Key:     "n8",
 			Path:    "status.nodes",
+			Entries: 1,
+			Class:   v1alpha1.Unverified,
 			Verdict: verdict.Keep,
 			Reason:  verdict.Unconfirmed,
 			Message: "the request timed out",
@@ -187,20 +189,26 @@ func newSampleSweep(now time.Time) *controller.TargetStatus {
 		},
 	}
 	resources := []status.ResourceReport{{Namespace: "ns", Name: "default", Entries: 3, Findings: findings}}
-	return &controller.TargetStatus{Report: status.TargetReport{State: status.OK, Resources: resources}, Time: now}
+	report := &status.TargetReport{Result: v1alpha1.Result{State: status.OK, LastSweepTime: metav1.NewTime(now)}, Resources: resources}
+	report.CountFindings()
+	return report
 }
 
 // newSampleRecoverySweep returns a node recovery sweep in which the Node n9 has not been unready for long enough.
-func newSampleRecoverySweep(now time.Time) *controller.TargetStatus {
+func newSampleRecoverySweep(now time.Time) *status.TargetReport {
 	findings := []verdict.Finding{{
 		Key:       "n9",
-		Verdict:   verdict.Keep,
+		Entries:   1,
+		Class:     v1alpha1.Stale,
+		Verdict:   verdict.Wait,
 		Reason:    noderecovery.BelowThreshold,
 		Message:   "Unknown for 10s",
 		NotBefore: now.Add(time.Minute).UTC(),
 	}}
 	resources := []status.ResourceReport{{Name: "n9", Entries: 1, Findings: findings}}
-	return &controller.TargetStatus{Report: status.TargetReport{State: status.OK, Resources: resources}, Time: now}
+	report := &status.TargetReport{Result: v1alpha1.Result{State: status.OK, LastSweepTime: metav1.NewTime(now)}, Resources: resources}
+	report.CountFindings()
+	return report
 }
 
 // newSampleReleasedIPs returns two IPs that pods have released. One entry of 10.0.0.1 was removed and one was kept.
@@ -239,6 +247,8 @@ func addSampleDecisions(decisions *DecisionLog, now time.Time) {
 		{
 			Key:     "gone",
 			Path:    "status.nodes",
+			Entries: 1,
+			Class:   v1alpha1.Stale,
 			Verdict: verdict.Remove,
 			Reason:  verdict.NodeNotFound,
 			Message: "the Node was deleted",
@@ -248,6 +258,8 @@ func addSampleDecisions(decisions *DecisionLog, now time.Time) {
 		{
 			Key:     "alive",
 			Path:    "status.nodes",
+			Entries: 1,
+			Class:   v1alpha1.Blocked,
 			Verdict: verdict.Keep,
 			Reason:  verdict.AgentRunning,
 			Message: `<its "agent" is alive>`,
@@ -307,7 +319,7 @@ func TestDebugFilters(t *testing.T) {
 		{
 			// The target that n2 owns is listed too, because that agent could have a finding for the key.
 			path:     "targets?key=n1",
-			want:     []string{"AgentRunning", "the agents on n2"},
+			want:     []string{"NodeExists", "the agents on n2"},
 			unwanted: []string{"GracePeriodActive", "nodeRecovery"},
 		},
 		{path: "targets?reason=GracePeriodActive", want: []string{`"n7"`}, unwanted: []string{`"n8"`}},
@@ -343,25 +355,63 @@ func TestDebugFilters(t *testing.T) {
 	}
 }
 
-// TestTargetExplainsReportMode verifies that a target's message mentions Report mode only if that mode prevented a removal.
-func TestTargetExplainsReportMode(t *testing.T) {
+// TestTargetResults verifies that a target adds up the results of its current owners, and is OK only if those are recent
+// and cover all of its resources.
+func TestTargetResults(t *testing.T) {
+	// half is the result for one of two resources.
+	half := func(state status.State) v1alpha1.Result {
+		return v1alpha1.Result{State: state, Counts: v1alpha1.Counts{Blocked: 1}, SweptResources: 1, TotalResources: 2}
+	}
+	local := &status.TargetReport{Result: half(status.OK)}
+	both := []string{"n1", "n2"}
 	for _, test := range []struct {
-		mode        status.Mode
-		verdict     verdict.Verdict
-		wantMention bool
+		name         string
+		owners       []string
+		local        *status.TargetReport
+		row, summary status.State // of n2 and of the whole target in the SweepReport
+		reportAge    time.Duration
+		want         status.State
+		wantBlocked  int64
 	}{
-		{mode: status.Report, verdict: verdict.Remove, wantMention: true},
-		{mode: status.Report, verdict: verdict.Keep},
-		{mode: status.Enforce, verdict: verdict.Remove},
-		{mode: status.Enforce, verdict: verdict.Keep},
+		{name: "all owners", owners: both, local: local, row: status.OK, want: status.OK, wantBlocked: 2},
+		{name: "other owner fails", owners: both, local: local, row: status.Forbidden, want: status.Forbidden, wantBlocked: 2},
+		{name: "no local result", owners: both, row: status.OK, want: v1alpha1.Pending, wantBlocked: 1},
+		{name: "failure outranks a missing result", owners: both, row: status.Forbidden, want: status.Forbidden, wantBlocked: 1},
+		{name: "row of a former owner", owners: []string{"n1", "n3"}, local: local, row: status.OK, want: v1alpha1.Pending, wantBlocked: 1},
+		{name: "old row", owners: both, local: local, row: status.OK, summary: v1alpha1.Pending, want: v1alpha1.Pending, wantBlocked: 2},
+		{name: "old report", owners: both, local: local, row: status.OK, reportAge: time.Hour, want: v1alpha1.Pending, wantBlocked: 2},
+		{name: "no result", owners: []string{"n1"}, row: status.OK, want: v1alpha1.Pending},
+		{name: "no owner", row: status.OK, want: v1alpha1.Pending},
 	} {
-		resources := []status.ResourceReport{{Findings: []verdict.Finding{{Verdict: test.verdict}}}}
-		sweep := &controller.TargetStatus{Report: status.TargetReport{State: status.OK, Resources: resources}}
-		target := Target{Kind: kernel.Kind, Mode: test.mode, Owners: []string{"n1"}}
+		synctest.Test(t, func(t *testing.T) {
+			report := &v1alpha1.SweepReportStatus{
+				LastHeartbeatTime: metav1.NewTime(time.Now().Add(-test.reportAge)),
+				Targets: []v1alpha1.TargetStatus{{
+					Result: v1alpha1.Result{State: test.summary},
+					Owners: []v1alpha1.OwnerStatus{{Name: "n1", Result: half(status.Invalid)}, {Name: "n2", Result: half(test.row)}},
+				}},
+			}
+			target := Target{Owners: test.owners}
+			target.SetResults("n1", test.local, report)
+			if target.State != test.want || target.Blocked != test.wantBlocked {
+				t.Errorf("%s: got %s with %d blocked, want %s with %d", test.name, target.State, target.Blocked, test.want, test.wantBlocked)
+			}
+		})
+	}
+}
 
-		target.SetResults("n1", sweep, nil)
-		if strings.Contains(target.Message, "the mode is Report") != test.wantMention {
-			t.Errorf("%s in mode %s: unexpected message %q", test.verdict, test.mode, target.Message)
+func TestIsRoutine(t *testing.T) {
+	for name, test := range map[string]struct {
+		finding verdict.Finding
+		want    bool
+	}{
+		"existing Node":  {verdict.Finding{Class: v1alpha1.Live, Verdict: verdict.Keep}, true},
+		"reused IP":      {verdict.Finding{Class: v1alpha1.Live, Verdict: verdict.Keep, Since: time.Now()}, false},
+		"recovered Node": {verdict.Finding{Class: v1alpha1.Live, Verdict: noderecovery.Untaint}, false},
+		"blocked entry":  {verdict.Finding{Class: v1alpha1.Blocked, Verdict: verdict.Keep}, false},
+	} {
+		if got := IsRoutine(&test.finding); got != test.want {
+			t.Errorf("%s: got %t, want %t", name, got, test.want)
 		}
 	}
 }

@@ -14,11 +14,13 @@ import (
 
 	"golang.org/x/net/html"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -57,6 +59,7 @@ func newLargeView(members, entries int) *View {
 					Name:    ConfigurationCondition,
 					OK:      true,
 					Message: "the previous configuration is in use: gracePeriood: unknown field", // a deliberate typo
+					State:   v1alpha1.ConfigurationRejected,
 				},
 			},
 		}
@@ -65,62 +68,42 @@ func newLargeView(members, entries int) *View {
 	return v
 }
 
-// newLargeTargets returns the targets of a large view. Nodes 1 to 19 own one target each. Node 0 owns these:
+// newTarget returns an enforced target without findings.
+func newTarget(name, kind string, state status.State, owners ...string) Target {
+	result := v1alpha1.Result{Mode: status.Enforce, State: state, LastSweepTime: metav1.Now()}
+	return Target{
+		TargetReport: status.TargetReport{Target: name, Kind: kind, Result: result},
+		GracePeriod:  metav1.Duration{Duration: time.Minute},
+		Owners:       owners,
+	}
+}
+
+// newLargeTargets returns the targets of a large view. Nodes 1 to 19 own one target each, with one blocked object. Node 0 owns these:
 //   - A target with the given number of entries. One entry in 100 is stale.
 //   - A failing target.
 //   - A kernel table.
 func newLargeTargets(entries int, now time.Time) []Target {
 	self := nodeName(0)
-	minute := metav1.Duration{Duration: time.Minute}
-	targets := []Target{
-		{
-			Target:      "nri-topology-aware",
-			Kind:        "entries",
-			Mode:        status.Enforce,
-			GracePeriod: minute,
-			Key:         "config.nri/topologyawarepolicies",
-			Owners:      []string{self},
-			State:       "OK",
-			LastSweep:   now.Add(-20 * time.Second),
-			Entries:     entries,
-			Stale:       entries / 100,
-			Removed:     334,
-			Resources:   []status.ResourceReport{{Name: "policy", Entries: entries, Findings: newLargeFindings(entries, now)}},
-		},
-		{
-			Target:      "node-resource-topologies",
-			Kind:        "objects",
-			Mode:        status.Report,
-			GracePeriod: minute,
-			Key:         "topology.node.k8s.io/noderesourcetopologies",
-			Owners:      []string{self},
-			State:       "Forbidden",
-			LastSweep:   now.Add(-time.Minute),
-			Message:     `cannot list noderesourcetopologies.topology.node.k8s.io: forbidden; the role needs {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: ["list", "delete"]}`,
-		},
-		{
-			Target:      "npm-pods",
-			Kind:        kernel.Kind,
-			Mode:        status.Enforce,
-			GracePeriod: minute,
-			Owners:      []string{self},
-			State:       "OK",
-			LastSweep:   now,
-			Entries:     40,
-		},
-	}
+	large := newTarget("nri-topology-aware", status.KindEntries, status.OK, self)
+	large.Resource = schema.GroupResource{Group: "config.nri", Resource: "topologyawarepolicies"}
+	large.Removed = 334
+	large.Resources = []status.ResourceReport{{Name: "policy", Entries: entries, Findings: newLargeFindings(entries, now)}}
+	large.CountFindings()
 
+	failing := newTarget("node-resource-topologies", status.KindObjects, status.Forbidden, self)
+	failing.Resource = schema.GroupResource{Group: "topology.node.k8s.io", Resource: "noderesourcetopologies"}
+	failing.Mode = status.Report
+	failing.Message = `cannot list noderesourcetopologies.topology.node.k8s.io: forbidden; the role needs {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: ["list", "delete"]}`
+
+	table := newTarget("npm-pods", kernel.Kind, status.OK, self)
+	table.Counts = v1alpha1.Counts{Live: 40, Stale: 4, Blocked: 3, Unverified: 2}
+
+	targets := []Target{large, failing, table}
 	for i := 1; i < 20; i++ {
-		targets = append(targets, Target{
-			Target:      fmt.Sprintf("target-%d", i),
-			Kind:        "objects",
-			Mode:        status.Enforce,
-			GracePeriod: minute,
-			Key:         fmt.Sprintf("example.com/resource-%d", i),
-			Owners:      []string{nodeName(i)},
-			State:       "OK",
-			LastSweep:   now,
-		})
+		target := newTarget(fmt.Sprintf("target-%d", i), status.KindObjects, status.OK, nodeName(i))
+		target.Resource = schema.GroupResource{Group: "example.com", Resource: fmt.Sprintf("resource-%d", i)}
+		target.Blocked = 1
+		targets = append(targets, target)
 	}
 	return targets
 }
@@ -198,17 +181,21 @@ func newLargeFindings(n int, now time.Time) []verdict.Finding {
 		f := verdict.Finding{
 			Key:     nodeName(i),
 			Path:    "status.nodes",
+			Entries: 1,
+			Class:   v1alpha1.Live,
 			Verdict: verdict.Keep,
-			Reason:  verdict.AgentRunning,
-			Message: "its agent is running",
+			Reason:  verdict.NodeExists,
+			Message: "the Node exists",
 		}
 		switch {
 		case i%100 == 50:
+			f.Class = v1alpha1.Stale
 			f.Verdict = verdict.Wait
 			f.Reason = verdict.GracePeriodActive
 			f.Message = "stale for 20s of 1m0s"
 			f.Since = now.Add(-20 * time.Second)
 		case i%1000 == 51:
+			f.Class = v1alpha1.Unverified
 			f.Reason = verdict.Unconfirmed
 			f.Message = "failed to get the Node: 503 Service Unavailable"
 			f.Since = now.Add(-3*time.Hour - time.Minute)
@@ -371,22 +358,23 @@ func TestPageSearch(t *testing.T) {
 	}{
 		{
 			name:     "no search",
-			want:     []string{"Health Degraded", "Stale entries 100", "Removed entries 334", "GracePeriodActive: 100"},
-			unwanted: "AgentRunning",
+			want:     []string{"Health Degraded Forbidden", "Removed entries 334", "GracePeriodActive: 100"},
+			unwanted: "NodeExists",
 		},
 		{
 			name:     "live node in uppercase",
 			term:     "IP-10-0-0-21.",
-			want:     []string{"AgentRunning", "its agent is running", "10.0.0.21:7947"},
+			want:     []string{"NodeExists", "the Node exists", "10.0.0.21:7947"},
 			unwanted: "10.0.0.22:7947",
 		},
 		{
 			name:     "unconfirmed node",
 			term:     "ip-10-0-0-51.",
 			want:     []string{"Unconfirmed", "503 Service Unavailable", "ended 3h ago"},
-			unwanted: "AgentRunning",
+			unwanted: "NodeExists",
 		},
-		{name: "reason", term: "unconfirmed", want: []string{"Unconfirmed: 10"}, unwanted: "AgentRunning"},
+		{name: "stale node", term: nodeName(50), want: []string{"GracePeriodActive: 1 "}, unwanted: "Unconfirmed"},
+		{name: "reason", term: "unconfirmed", want: []string{"Unconfirmed: 10"}, unwanted: "NodeExists"},
 		{
 			name:     "released IP",
 			term:     "10.244.1.17",
@@ -407,6 +395,16 @@ func TestPageSearch(t *testing.T) {
 				t.Errorf("page contains %q", test.unwanted)
 			}
 		})
+	}
+}
+
+// TestPageTotals verifies that the summary adds up each class over all targets except kernel tables.
+func TestPageTotals(t *testing.T) {
+	body := mustGet(t, newLargeView(100, 1000), "/").Body.String()
+	for class, n := range map[string]int{"Live": 989, "Stale": 10, "Blocked": 19, "Unverified": 1} {
+		if tile := fmt.Sprintf(`<dd data-class="%s">%d</dd>`, class, n); !strings.Contains(body, tile) {
+			t.Errorf("page does not contain %s", tile)
+		}
 	}
 }
 
@@ -435,27 +433,19 @@ func TestPageBeforeStartup(t *testing.T) {
 // TestPageInReportMode verifies that the page marks a removal that Report mode prevents, and that the objects of a
 // target can be searched by name.
 func TestPageInReportMode(t *testing.T) {
-	stale := verdict.Finding{Key: "n7", Verdict: verdict.Remove, Reason: verdict.NodeNotFound}
-	live := verdict.Finding{Key: "n8", Verdict: verdict.Keep, Reason: verdict.NodeExists}
-	v := newEmptyView("n1")
-	v.Targets = func() []Target {
-		return []Target{{
-			Target: "a",
-			Kind:   status.KindObjects,
-			Mode:   status.Report,
-			Owners: []string{"n1"},
-			State:  "OK",
-			Resources: []status.ResourceReport{
-				{Name: "speaker-n7", Findings: []verdict.Finding{stale}},
-				{Name: "speaker-n8", Findings: []verdict.Finding{live}},
-			},
-		}}
+	target := newTarget("a", status.KindObjects, status.OK, "n1")
+	target.Mode = status.Report
+	target.Resources = []status.ResourceReport{
+		{Name: "speaker-n7", Findings: []verdict.Finding{{Key: "n7", Class: v1alpha1.Stale, Verdict: verdict.Remove, Reason: verdict.NodeNotFound}}},
+		{Name: "speaker-n8", Findings: []verdict.Finding{{Key: "n8", Class: v1alpha1.Live, Verdict: verdict.Keep, Reason: verdict.NodeExists}}},
 	}
+	v := newEmptyView("n1")
+	v.Targets = func() []Target { return []Target{target} }
 
 	for _, test := range []struct{ term, want string }{
 		{term: "", want: "not applied in Report mode"},
 		{term: " speaker-n7\n", want: "not applied in Report mode"}, // an object name, pasted with white space
-		{term: "speaker-n8", want: "Keep NodeExists"},
+		{term: "speaker-n8", want: "Keep Live: NodeExists"},
 	} {
 		text := textContent(searchPage(t, v, test.term))
 		if !strings.Contains(text, test.want) {
@@ -473,13 +463,13 @@ func newHostileView(text string) *View {
 	b := "n" + text + "2"
 	v := newEmptyView("n" + text)
 
-	finding := verdict.Finding{Key: a, Path: a, Verdict: verdict.Verdict(a), Reason: verdict.Reason(a), Message: a, Since: now}
+	finding := verdict.Finding{Key: a, Path: a, Class: v1alpha1.Class(a), Verdict: verdict.Verdict(a), Reason: verdict.Reason(a), Message: a, Since: now}
 	removed := finding
 	removed.Removed = true
 	v.Decisions.Add(now, a, a, a, []verdict.Finding{finding, removed})
 
 	v.Status = func() Status {
-		return Status{Version: a, Role: a, Config: a, Mode: status.Mode(a), Conditions: []Condition{{Name: a, Message: a}}}
+		return Status{Version: a, Role: a, Config: a, Mode: status.Mode(a), Conditions: []Condition{{Name: a, Message: a, State: status.State(a)}}}
 	}
 	v.Members = func() []Member {
 		return []Member{
@@ -488,23 +478,18 @@ func newHostileView(text string) *View {
 		}
 	}
 	v.Targets = func() []Target {
-		resources := []status.ResourceReport{{Namespace: a, Name: a, Findings: []verdict.Finding{finding}}}
+		own := newTarget(a, a, status.State(a), v.Node)
+		own.Mode, own.Key, own.Message = status.Mode(a), a, a
+		own.Resource = schema.GroupResource{Group: a, Resource: a}
+		own.Resources = []status.ResourceReport{{Namespace: a, Name: a, Findings: []verdict.Finding{finding}}}
+		remote := newTarget(a, a, status.Forbidden, a)
+		remote.Message, remote.StaleNames, remote.HasOtherOwners = a, []string{a}, true
 		return []Target{
-			{
-				Target:    a,
-				Kind:      a,
-				Mode:      status.Mode(a),
-				Key:       a,
-				Owners:    []string{v.Node},
-				State:     a,
-				Message:   a,
-				LastSweep: now,
-				Resources: resources,
-			},
-			{Target: a, Key: a, Owners: []string{a}, Message: a, StaleNames: []string{a}}, // owned by another agent
-			{Target: b, Key: b, Message: b},                                               // has no owner
-			{Target: b, Kind: kernel.Kind, Owners: []string{v.Node}, State: b, Message: b},
-			{Target: b, Owners: []string{b}, State: string(status.NotInstalled)},
+			own,
+			remote,
+			newTarget(b, b, v1alpha1.Pending),
+			newTarget(b, kernel.Kind, status.State(b), v.Node),
+			newTarget(b, b, status.NotInstalled, b),
 		}
 	}
 	v.ReleasedIPs = func() []kernel.ReleasedIP {
@@ -562,44 +547,27 @@ func FuzzPageEscaping(f *testing.F) {
 	})
 }
 
-// TestSummaryHealth verifies the overall health that the page shows for each state of the agent and its targets.
-func TestSummaryHealth(t *testing.T) {
-	ready := Status{Ready: true}
-	owners := []string{"n1"}
-	ok := Target{State: "OK", Owners: owners}
+// TestPageHealth verifies the health and the reason that the page shows for each state of the agent and of a target.
+func TestPageHealth(t *testing.T) {
 	for _, test := range []struct {
-		name    string
-		agent   Status
-		targets []Target
-		want    string
+		agent, target, table status.State
+		want                 string
 	}{
-		{
-			name:    "all targets swept",
-			agent:   ready,
-			targets: []Target{ok, {State: "NotInstalled", Owners: owners}},
-			want:    "Healthy",
-		},
-		{name: "no targets", agent: ready, want: "Idle"},
-		{name: "target without a result", agent: ready, targets: []Target{ok, {Owners: owners}}, want: "Pending"},
-		{
-			name:    "partly swept target",
-			agent:   ready,
-			targets: []Target{ok, {State: "Pending", Owners: owners}},
-			want:    "Pending",
-		},
-		{name: "failed target", agent: ready, targets: []Target{ok, {State: "Forbidden", Owners: owners}}, want: "Degraded"},
-		{name: "target on hold", agent: ready, targets: []Target{{State: "TooManyStale", Owners: owners}}, want: "Degraded"},
-		{name: "target without an owner", agent: ready, targets: []Target{{State: "OK"}}, want: "Degraded"},
-		{
-			name:    "condition with a warning",
-			agent:   Status{Ready: true, Conditions: []Condition{{OK: true, Message: "warning"}}},
-			targets: []Target{ok},
-			want:    "Degraded",
-		},
-		{name: "agent not ready", agent: Status{}, targets: []Target{ok}, want: "Not ready"},
+		{target: status.OK, table: status.OK, want: "Healthy OK"},
+		{target: status.NotInstalled, table: status.OK, want: "Healthy"},
+		{target: v1alpha1.Pending, table: status.OK, want: "Unknown Pending"},
+		{target: status.TooManyStale, table: status.OK, want: "Degraded TooManyStale"},
+		{target: v1alpha1.Pending, table: status.Forbidden, want: "Degraded Forbidden"},
+		{agent: v1alpha1.Pending, target: status.OK, table: status.OK, want: "Unknown Pending"},
+		{agent: v1alpha1.AgentsUnreachable, target: status.OK, table: status.OK, want: "Degraded AgentsUnreachable"},
 	} {
-		if got := summarize(&test.agent, test.targets).Health; got != test.want {
-			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
+		v := newEmptyView("n1")
+		v.Status = func() Status { return Status{Conditions: []Condition{{OK: true, State: test.agent}}} }
+		v.Targets = func() []Target {
+			return []Target{newTarget("a", status.KindEntries, test.target, "n1"), newTarget("b", kernel.Kind, test.table, "n1")}
+		}
+		if text := textContent(searchPage(t, v, "")); !strings.Contains(text, "Health "+test.want) {
+			t.Errorf("%+v: got %s", test, text)
 		}
 	}
 }
@@ -609,17 +577,19 @@ func TestPageSelectsAndSortsRows(t *testing.T) {
 	now := time.Now()
 	removed := verdict.Finding{Key: "deleted", Verdict: verdict.Remove, Since: now.Add(-time.Hour), Removed: true}
 	findings := []verdict.Finding{
-		{Key: "alive", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
-		{Key: "unnamed", Verdict: verdict.Keep, Reason: verdict.NoNodeName},
+		{Key: "alive", Class: v1alpha1.Live, Verdict: verdict.Keep},
+		{Key: "blocked", Class: v1alpha1.Blocked, Verdict: verdict.Keep},
 		{Key: "new", Verdict: verdict.Wait, Since: now},
 		{Key: "old", Verdict: verdict.Wait, Since: now.Add(-time.Hour)},
 		removed,
 	}
 	targets := []Target{
-		{Target: "a", Owners: []string{"n1"}, State: "OK", Resources: []status.ResourceReport{{Name: "r", Findings: findings}}},
-		{Target: "b", Owners: []string{"n1"}, State: "Forbidden"},
-		{Target: "c", Owners: []string{"n2"}, StaleNames: []string{"n7"}},
+		newTarget("a", status.KindEntries, status.OK, "n1"),
+		newTarget("b", status.KindEntries, status.Forbidden, "n1"),
+		newTarget("c", status.KindEntries, status.OK, "n2"),
 	}
+	targets[0].Resources = []status.ResourceReport{{Name: "r", Findings: findings}}
+	targets[2].StaleNames = []string{"n7"}
 	decisions := []DecisionRecord{{Time: now, Target: "a", Finding: removed}}
 
 	for _, test := range []struct {
@@ -629,10 +599,10 @@ func TestPageSelectsAndSortsRows(t *testing.T) {
 	}{
 		{
 			// The failed target comes first. Findings start with the oldest grace period and end with the removals.
-			// "alive" is omitted, because an entry whose agent is running is listed only in a search.
+			// "alive" is omitted, because a live entry is listed only in a search.
 			name:        "no search",
 			wantTargets: []string{"b", "a", "c"},
-			wantKeys:    []string{"old", "new", "unnamed", "deleted"},
+			wantKeys:    []string{"old", "new", "blocked", "deleted"},
 		},
 		{name: "live entry", term: "alive", wantTargets: []string{"a"}, wantKeys: []string{"alive"}},
 		{name: "removed entry", term: "deleted", wantTargets: []string{"a"}, wantKeys: []string{"deleted"}},

@@ -12,11 +12,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -51,10 +51,12 @@ func assertSamples(t *testing.T, m *Metrics, prefix string, want ...string) {
 	}
 }
 
-// newReport returns a report with every verdict. Of its seven entries, two were removed. Three of the remaining five are stale.
+// newReport returns a report of two resources. It lists a finding with every verdict, and two of them were removed.
 func newReport(target string) *status.TargetReport {
-	return &status.TargetReport{Target: target, State: status.OK, Resources: []status.ResourceReport{
-		{Name: "one", Entries: 5, Removed: 2, Findings: []verdict.Finding{
+	result := v1alpha1.Result{State: status.OK, SweptResources: 2, Counts: v1alpha1.Counts{Live: 5, Stale: 3, Blocked: 2, Unverified: 1}}
+	return &status.TargetReport{Target: target, Result: result, Resources: []status.ResourceReport{
+		{Name: "one", Entries: 11, Removed: 2, Findings: []verdict.Finding{
+			{Key: "live", Class: v1alpha1.Live, Verdict: verdict.Keep, Reason: verdict.NodeExists},
 			{Key: "a", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
 			{Key: "b", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
 			{Key: "c", Verdict: verdict.Wait, Reason: verdict.GracePeriodActive},
@@ -106,8 +108,8 @@ func newPopulatedMetrics() *Metrics {
 	// A fast, successful sweep, and a failed one that exceeds the largest bucket.
 	report := newReport("nri")
 	m.observeSweep(report, 30*time.Millisecond)
-	newTestRecorder(m, nil).SetStatus("nri", &controller.TargetStatus{Report: *report, Owned: 2})
-	m.observeSweep(&status.TargetReport{Target: "nri", State: status.Unavailable}, time.Hour)
+	newTestRecorder(m, nil).SetStatus("nri", report)
+	m.observeSweep(&status.TargetReport{Target: "nri", Result: v1alpha1.Result{State: status.Unavailable}}, time.Hour)
 
 	// Reloads, node recovery and API requests.
 	m.SetConfig(3, []string{"nri"}, 5*time.Minute)
@@ -166,7 +168,7 @@ func TestCountersAccumulate(t *testing.T) {
 	m := NewMetrics("v1.2.3")
 
 	// Two identical sweeps count each removal and decision twice. Each report has two Keep decisions, two Wait decisions
-	// with different reasons, and three Remove decisions, of which two were carried out.
+	// with different reasons, and three Remove decisions, of which two were carried out. Its live finding is not counted.
 	m.observeSweep(newReport("nri"), time.Second)
 	m.observeSweep(newReport("nri"), time.Second)
 	assertSamples(t, m, "unstale_removed_entries_total", `unstale_removed_entries_total{target="nri"} 4`)
@@ -203,20 +205,23 @@ func TestTargetSeries(t *testing.T) {
 		`unstale_sweeps_total{state="OK",target="nfd"} 0`,
 		`unstale_sweeps_total{state="OK",target="nri"} 0`)
 
-	// Owning a target creates its gauges. Each report has two resources with five remaining entries, three of them stale.
+	// Owning a target creates its gauges.
 	for _, target := range []string{"nri", "nfd"} {
-		r.SetStatus(target, &controller.TargetStatus{Report: *newReport(target), Owned: 2})
+		r.SetStatus(target, newReport(target))
 		m.observeSweep(newReport(target), time.Second)
 	}
-	assertSamples(t, m, "unstale_stale_entries",
-		`unstale_stale_entries{target="nfd"} 3`,
-		`unstale_stale_entries{target="nri"} 3`)
+	assertSamples(t, m, `unstale_entries{class="Stale"`,
+		`unstale_entries{class="Stale",target="nfd"} 3`,
+		`unstale_entries{class="Stale",target="nri"} 3`)
 
 	// Losing ownership of nri deletes its gauges.
 	r.SetStatus("nri", nil)
 	assertSamples(t, m, "unstale_owned_resources", "unstale_owned_resources 2")
-	assertSamples(t, m, "unstale_entries", `unstale_entries{target="nfd"} 5`)
-	assertSamples(t, m, "unstale_stale_entries", `unstale_stale_entries{target="nfd"} 3`)
+	assertSamples(t, m, "unstale_entries",
+		`unstale_entries{class="Blocked",target="nfd"} 2`,
+		`unstale_entries{class="Live",target="nfd"} 5`,
+		`unstale_entries{class="Stale",target="nfd"} 3`,
+		`unstale_entries{class="Unverified",target="nfd"} 1`)
 
 	// Removing nri from the configuration deletes the remaining nri series. The nfd series stay.
 	m.SetConfig(2, []string{"nfd"}, time.Minute)
@@ -226,7 +231,7 @@ func TestTargetSeries(t *testing.T) {
 	}
 	for _, name := range []string{
 		"unstale_sweeps_total", "unstale_sweep_duration_seconds", "unstale_decisions_total",
-		"unstale_removed_entries_total", "unstale_entries", "unstale_stale_entries",
+		"unstale_removed_entries_total", "unstale_entries",
 	} {
 		if len(filterSamples(text, name)) == 0 {
 			t.Errorf("%s of the remaining target was deleted", name)

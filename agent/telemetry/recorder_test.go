@@ -13,7 +13,6 @@ import (
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
-	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -44,8 +43,8 @@ func TestReconcileEmitsEventsOnce(t *testing.T) {
 			{Key: "b", Verdict: verdict.Remove, Reason: verdict.NodeNotFound, Removed: true},
 		},
 	}
-	first := &sweep.Result{Report: status.TargetReport{Target: "nri", Resources: []status.ResourceReport{widget}}}
-	second := &sweep.Result{Report: first.Report.WithoutRemoved()}
+	first := &status.TargetReport{Target: "nri", Resources: []status.ResourceReport{widget}}
+	second := new(first.WithoutRemoved())
 
 	r.RecordReconcile(nil, first, 0)
 	r.RecordReconcile(first, second, 0)

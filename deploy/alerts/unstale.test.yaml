@@ -15,7 +15,10 @@ tests:
   - {series: 'unstale_gossip_members{job="unstale", instance="c"}', values: 3x180}
   - {series: 'unstale_owned_resources{job="unstale", instance="a"}', values: 2x180}
   - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="nri", state="OK"}', values: 0+0.2x180}
-  - {series: 'unstale_entries{job="unstale", instance="a", target="nri"}', values: 1000x180}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Live"}', values: 1000x180}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Stale"}', values: 5x180}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Blocked"}', values: 0x180}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Unverified"}', values: 5x180}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nri"}', values: 0x60 0+1x120}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="nri"}', values: 300x180}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="b", target="nri"}', values: 300x180}
@@ -105,9 +108,9 @@ tests:
   interval: 1m
   input_series:
   - *buildInfo
-  - {series: 'unstale_entries{job="unstale", instance="a", target="nri"}', values: 100x60}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Live"}', values: 100x60}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nri"}', values: 0x20 50x40}
-  - {series: 'unstale_entries{job="unstale", instance="a", target="nfd"}', values: 1000x60}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nfd", class="Live"}', values: 1000x60}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nfd"}', values: 0x20 50x40}
   promql_expr_test:
   - expr: ALERTS{alertstate="firing"}
@@ -116,6 +119,22 @@ tests:
     eval_time: 25m
     exp_samples:
     - {labels: 'ALERTS{alertname="UnstaleHighRemovalRate", alertstate="firing", severity="info", job="unstale", target="nri"}', value: 1}
+
+- name: entries stay blocked for an hour, also across a change of owner
+  interval: 1m
+  input_series:
+  - *buildInfo
+  - {series: 'unstale_entries{job="unstale", instance="a", target="stuck", class="Blocked"}', values: 2x30 stale}
+  - {series: 'unstale_entries{job="unstale", instance="b", target="stuck", class="Blocked"}', values: _x31 2x60}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="brief", class="Blocked"}', values: 2x50 0x40}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nodeRecovery", class="Blocked"}', values: 1x90}
+  promql_expr_test:
+  - expr: ALERTS{alertstate="firing"}
+    eval_time: 59m
+  - expr: ALERTS{alertstate="firing"}
+    eval_time: 61m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="UnstaleEntriesBlocked", alertstate="firing", severity="info", job="unstale", target="stuck"}', value: 1}
 
 - name: gossip problems, a partition, a failed reload and a blocked node recovery
   interval: 1m

@@ -23,7 +23,7 @@ groups:
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalenoactiveagents
       summary: No unstale agent is active, so no target is swept.
-      description: An agent is ineligible if it cannot read Nodes, cannot write its undo log, or sees fewer than half of the expected agents. Check the Degraded condition of the SweepReport and the agents' logs.
+      description: An agent is ineligible if it cannot read Nodes, cannot write its undo log, or sees fewer than half of the expected agents. Check the Ready condition of the SweepReport and the agents' logs.
 
   - alert: UnstaleAgentsIneligible
     expr: count by (cluster, job) (unstale_eligible == 0) > 0 and sum by (cluster, job) (unstale_active) > 0
@@ -77,6 +77,17 @@ groups:
       summary: "unstale removed {{ $value | humanize }} entries of target {{ $labels.target }} in the last hour, more than 20% of its current size."
       description: >-
         This is expected after a scale-down. Otherwise, set mode to Report to stop removals, and run "unstale undo" to restore the entries from the agents' logs.
+
+  # An hour is enough for a finalizer or an owner that is about to go away. Node recovery has its own alert.
+  - alert: UnstaleEntriesBlocked
+    expr: sum by (cluster, job, target) (unstale_entries{class="Blocked",target!="nodeRecovery"}) > 0
+    for: 1h
+    labels: {severity: info}
+    annotations:
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleentriesblocked
+      summary: "Target {{ $labels.target }} has {{ $value }} entries or objects of deleted nodes that unstale does not remove."
+      description: >-
+        Run "unstale plan" to see what keeps each one, such as a finalizer, an owner or a report-only target.
 
   - alert: UnstaleGossipDegraded
     expr: sum by (cluster, job, problem) (increase(unstale_gossip_problems_total[15m])) > 0
