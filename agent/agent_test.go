@@ -16,6 +16,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/agent/server"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
@@ -166,11 +167,18 @@ func TestReadiness(t *testing.T) {
 		}
 	})
 	waitForProbe(http.StatusServiceUnavailable)
+	showsHealth := func(health v1alpha1.Health) bool {
+		return strings.Contains(serveGet(t, newDebugHandler(a.agent), "/"), ">"+string(health)+"</dd>")
+	}
+	framework.Equal(t, showsHealth(v1alpha1.Unknown), true)
 	a.proxy.SetFault(nil)
 	waitForProbe(http.StatusOK)
+	f.waitFor("a healthy status page", func() bool { return showsHealth(v1alpha1.Healthy) })
 
 	// The agent becomes ineligible, and rejects a configuration.
 	a.proxy.SetFault(apiserver.OnEach(forbidden))
+	f.waitFor("an ineligible agent", func() bool { return !a.agent.status().Eligible })
+	framework.Equal(t, showsHealth(v1alpha1.Degraded), true)
 	a.writeConfig("mode: Invalid")
 	isRejection := func(c server.Condition) bool { return c.Name == server.ConfigurationCondition }
 	f.waitFor("both problems", func() bool {

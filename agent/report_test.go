@@ -95,7 +95,7 @@ func TestSweepReport(t *testing.T) {
 	owner := agents[0].agent.owners()[0].Owner
 	f.addKeys("stale")
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
-		cleanedUp := s.Removed == 1 && s.Entries == 2 && s.Stale == 0 // the keys of the two Nodes remain
+		cleanedUp := s.Removed == 1 && s.Live == 2 && s.Stale == 0 // the keys of the two Nodes remain
 		enforcing := s.State == status.OK && s.Mode == status.Enforce
 		listsOwner := len(s.Owners) == 1 && s.Owners[0].Name == owner
 		return cleanedUp && enforcing && listsOwner

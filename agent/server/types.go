@@ -115,17 +115,19 @@ func (t *Target) SetResults(node string, local *status.TargetReport, report *v1a
 	if local != nil {
 		t.Append(local)
 	}
-	outdated := false
 	if reported := report.Target(t.Target); reported != nil {
 		t.Removed = reported.Removed
 		for _, row := range reported.Owners {
 			if slices.Contains(otherOwners, row.Name) {
 				t.Merge(&row.Result)
-				outdated = !report.IsFresh(time.Now()) || reported.State == v1alpha1.Pending
 			}
+		}
+		if t.HasOtherOwners && reported.State.WorseThan(t.State) { // for example, because a row is too old
+			t.AddMessage(reported.State, reported.Message)
 		}
 	}
 
+	outdated := t.HasOtherOwners && !report.IsFresh(time.Now())
 	switch {
 	case len(t.Owners) == 0:
 		t.AddMessage(v1alpha1.Pending, "no agent is eligible to own this target")

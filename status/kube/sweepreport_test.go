@@ -106,7 +106,7 @@ func TestCRDRoundTrip(t *testing.T) {
 	minimal := v1alpha1.SweepReportStatus{
 		Nodes:        map[string]v1alpha1.AgentStatus{"n1": {}},
 		Targets:      []v1alpha1.TargetStatus{{Name: "a", Owners: []v1alpha1.OwnerStatus{{Name: "n1"}}}},
-		PendingNodes: []v1alpha1.PendingNode{{Name: "n2"}},
+		DeletedNodes: []v1alpha1.DeletedNode{{Name: "n2"}},
 		Recovery:     &v1alpha1.RecoveryStatus{},
 	}
 	for _, want := range []v1alpha1.SweepReportStatus{full, minimal, {}} {
