@@ -3,7 +3,7 @@ package verdict
 // stateHelp lists the values of v1alpha1.State in order of increasing severity.
 var stateHelp = HelpSection{
 	Title:       "Target states",
-	Description: "Each target is in one of the following states, which are listed from least to most severe. Every state except `OK` comes with a message that gives the details. `OK` can have an informational message, for example if a configured path does not exist in any resource.",
+	Description: "A state is the reason for the health of a target, or of the agents. The states are listed from least to most severe. Every state except `OK` comes with a message that gives the details. `OK` can have an informational message, for example if a configured path does not exist in any resource.",
 	Items: []Help{
 		{
 			Name:    "OK",
@@ -17,6 +17,16 @@ var stateHelp = HelpSection{
 			Name:    "Pending",
 			Meaning: "The agents that are currently responsible for the target have not swept all of it yet.",
 			Advice:  "If the target stays in this state, check that the agents are running and ready.",
+		},
+		{
+			Name:    "NoAgents",
+			Meaning: "No agent maintains the SweepReport, so its content is out of date.",
+			Advice:  "Check that the agents are running.",
+		},
+		{
+			Name:    "ConfigurationRejected",
+			Meaning: "An agent rejected a configuration change, and still uses the previous configuration.",
+			Advice:  "Run `unstale validate FILE`, and correct the errors.",
 		},
 		{
 			Name:    "TooManyStale",
@@ -37,6 +47,11 @@ var stateHelp = HelpSection{
 			Name:    "Forbidden",
 			Meaning: "The API server rejected a request during authorization or admission control, or the agent does not have the privileges to access a kernel table.",
 			Advice:  "Grant the permission named in the message, or change the admission policy to allow the request.",
+		},
+		{
+			Name:    "AgentsUnreachable",
+			Meaning: "Expected agents are not gossip members.",
+			Advice:  "Check that the agents are running, that the gossip port is open between all nodes, and that all agents have the same key.",
 		},
 	},
 }
