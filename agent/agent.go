@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -260,12 +261,12 @@ func (a *Agent) buildComponents(events record.EventRecorder) {
 // reportName returns the name of the SweepReport in the current configuration, or "" if there is none.
 func (a *Agent) reportName() string { return a.config.Load().Report.Name }
 
-// newElector creates the Elector. The Elector needs a roster: the list of agents that should exist. If a Service is
-// configured for the agents, that Service provides the roster. Otherwise, the SweepReport does. Only a Service lets the
-// Elector verify that members are agent pods.
 func (a *Agent) newElector() *election.Elector {
-	roster := election.ReportRoster(a.client, a.reportName)
-	service := a.config.Load().Gossip.Service
+	cfg := a.config.Load().Gossip
+	roster := election.PeerRoster(cfg.Peers, net.DefaultResolver, func() gossip.Member {
+		return gossip.Member{Name: a.opts.Node, Address: a.cluster.Address()}
+	})
+	service := cfg.Service
 	if service != nil {
 		roster = election.ServiceRoster(a.client, serviceName(service))
 	}

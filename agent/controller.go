@@ -90,7 +90,7 @@ func (a *Agent) syncMembers(ctrl *controller.Controller, memberChanges *gossip.S
 	}
 }
 
-// recordResult passes the result of a reconcile to telemetry, the SweepReport and the Elector. After a failure, it asks
+// recordResult passes the result of a reconcile to telemetry and the SweepReport. After a failure, it asks
 // the Elector to recheck this agent's health, so that another agent can take over if necessary.
 func (a *Agent) recordResult(previous, current *status.TargetReport, elapsed time.Duration) {
 	a.recorder.RecordReconcile(previous, current, elapsed)

@@ -340,12 +340,6 @@ func (c *Cluster) Member(name string) (Member, bool) { return c.cache.getMember(
 // Subscribe returns a subscription to membership changes. Current members are reported as joined.
 func (c *Cluster) Subscribe() *Subscription { return c.cache.subscribe() }
 
-// SetForbiddenTargets advertises a bit mask of the targets for which this member recently got a 403 from the API
-// server. The election can then skip this member for those targets.
-func (c *Cluster) SetForbiddenTargets(mask uint32) {
-	c.updateMetadata(func(m *Metadata) { m.ForbiddenTargets = mask })
-}
-
 // SetEligible advertises whether this member is eligible to own keys. The initial value is false.
 func (c *Cluster) SetEligible(eligible bool) {
 	c.updateMetadata(func(m *Metadata) { m.Eligible = eligible })

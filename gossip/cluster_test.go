@@ -316,7 +316,7 @@ func TestMetadataChangeDuringSlowLeave(t *testing.T) {
 		go a.Leave(time.Minute)
 		waitForMembers(t, "b", b)
 		time.Sleep(10 * time.Second) // a round of probes drops the member
-		a.SetForbiddenTargets(1)
+		a.SetConfig([6]byte{1}, 2, false)
 		a.Close()
 	})
 }

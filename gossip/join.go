@@ -149,14 +149,12 @@ func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string
 	var found []netip.AddrPort
 	var lastErr error
 	for _, peer := range peers {
-		addresses, err := resolvePeer(ctx, resolver, peer)
+		addresses, err := ResolvePeer(ctx, resolver, peer)
 		if err != nil {
 			lastErr = err
 			continue
 		}
 		for _, address := range addresses {
-			// Convert ::ffff:10.0.0.1 to 10.0.0.1, the form in which members are known.
-			address = netip.AddrPortFrom(address.Addr().Unmap(), address.Port())
 			if !known[address] && !slices.Contains(found, address) {
 				found = append(found, address)
 			}
@@ -165,10 +163,11 @@ func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string
 	return found, lastErr
 }
 
-// resolvePeer returns the addresses of a host:port peer. It queries DNS unless the host is an IP.
-func resolvePeer(ctx context.Context, resolver *net.Resolver, peer string) ([]netip.AddrPort, error) {
+// ResolvePeer returns the addresses of a host:port peer, in the form of Member.Address. It queries DNS unless the host
+// is an IP.
+func ResolvePeer(ctx context.Context, resolver *net.Resolver, peer string) ([]netip.AddrPort, error) {
 	if address, err := netip.ParseAddrPort(peer); err == nil {
-		return []netip.AddrPort{address}, nil
+		return []netip.AddrPort{netip.AddrPortFrom(address.Addr().Unmap(), address.Port())}, nil
 	}
 
 	host, portText, splitErr := net.SplitHostPort(peer)
@@ -184,7 +183,7 @@ func resolvePeer(ctx context.Context, resolver *net.Resolver, peer string) ([]ne
 	}
 	var addresses []netip.AddrPort
 	for _, ip := range ips {
-		addresses = append(addresses, netip.AddrPortFrom(ip, uint16(port)))
+		addresses = append(addresses, netip.AddrPortFrom(ip.Unmap(), uint16(port)))
 	}
 	return addresses, nil
 }

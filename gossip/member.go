@@ -40,8 +40,6 @@ type Member struct {
 type Metadata struct {
 	Role     Role
 	Eligible bool // whether the member is eligible to own keys
-	// ForbiddenTargets is a bit mask of the targets for which the member recently got a 403.
-	ForbiddenTargets uint32
 	// ConfigHash is a prefix of the active configuration hash. ConfigGeneration counts the configurations that the process has
 	// applied. ConfigRejected is true if the last reload was rejected.
 	ConfigHash       [6]byte
@@ -69,13 +67,12 @@ const MaxMetadataSize = 63
 //	8  incarnation, 8 bytes
 //	16 configuration hash, 6 bytes
 //	22 generation, 4 bytes
-//	26 forbidden targets, 4 bytes
-//	30 length of the binary version
-//	31 the binary version
+//	26 length of the binary version
+//	27 the binary version
 const (
 	metadataMajor      = 1
 	metadataMinor      = 0
-	metadataHeaderSize = 31
+	metadataHeaderSize = 27
 	// maxVersionSize is the number of bytes left for the binary version.
 	maxVersionSize = MaxMetadataSize - metadataHeaderSize
 
@@ -86,8 +83,7 @@ const (
 	offsetIncarnation      = 8
 	offsetConfigHash       = 16
 	offsetConfigGeneration = 22
-	offsetForbiddenTargets = 26
-	offsetVersionLength    = 30
+	offsetVersionLength    = 26
 
 	flagEligible       = 1 << 0
 	flagConfigRejected = 1 << 1
@@ -109,7 +105,6 @@ func (m Metadata) encode() []byte {
 	data = binary.BigEndian.AppendUint64(data, m.Incarnation)
 	data = append(data, m.ConfigHash[:]...)
 	data = binary.BigEndian.AppendUint32(data, m.ConfigGeneration)
-	data = binary.BigEndian.AppendUint32(data, m.ForbiddenTargets)
 	data = append(data, byte(len(version)))
 	return append(data, version...)
 }
@@ -147,7 +142,6 @@ func decodeMetadata(data []byte) (Metadata, error) {
 		Incarnation:      binary.BigEndian.Uint64(data[offsetIncarnation:]),
 		ConfigHash:       [6]byte(data[offsetConfigHash:]),
 		ConfigGeneration: binary.BigEndian.Uint32(data[offsetConfigGeneration:]),
-		ForbiddenTargets: binary.BigEndian.Uint32(data[offsetForbiddenTargets:]),
 		Version:          string(afterHeader[:versionLength]),
 	}, nil
 }

@@ -30,7 +30,6 @@ func TestMetadata(t *testing.T) {
 				ConfigRejected:   true,
 				ConfigHash:       [6]byte{1, 2, 3, 4, 5, 6},
 				ConfigGeneration: math.MaxUint32,
-				ForbiddenTargets: 0x80000005,
 			},
 		},
 		{
@@ -66,8 +65,8 @@ func TestGoldenMetadata(t *testing.T) {
 	const (
 		currentPrefix = "01000103" // format 1.0, RoleAgent, both known flags
 		newerPrefix   = "01010983" // format 1.1, the unknown role 9, and the unknown flag 0x80 as well
-		// The key set, incarnation, configuration hash, generation and forbidden targets.
-		fixedFields = "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007" + "80000001"
+		// The key set, incarnation, configuration hash and generation.
+		fixedFields = "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007"
 		extraField  = "ffff"
 	)
 	// The last field is the agent's version string, as a length byte and the text.
@@ -107,7 +106,6 @@ func TestGoldenMetadata(t *testing.T) {
 		Incarnation:      0x1122334455667788,
 		ConfigHash:       [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff},
 		ConfigGeneration: 7,
-		ForbiddenTargets: 0x80000001,
 		Version:          "v1.2.3",
 	}
 	encoded := hex.EncodeToString(current.encode())

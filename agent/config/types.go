@@ -81,7 +81,7 @@ type Gossip struct {
 	// Insecure disables encryption, so anyone who can reach the port can join. Mutually exclusive with KeyFile.
 	// Defaults to false.
 	Insecure bool `json:"insecure"`
-	// Peers lists the agents to join, as host:port. Mutually exclusive with service.
+	// Peers lists the agents to join, as host:port. An agent cleans up only while it sees at least half of them. Mutually exclusive with service.
 	Peers []string `json:"peers,omitempty"`
 	// Service is a headless Service whose endpoints are the agents to join. Mutually exclusive with peers.
 	Service *ServiceReference `json:"service,omitempty"`

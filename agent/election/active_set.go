@@ -4,8 +4,11 @@
 // that watch Nodes and list targets. The second selects an active agent for each resource. Agents with different views
 // may elect two owners for a while, which the preconditions on every write make harmless.
 //
-// An agent is eligible if the Service's EndpointSlices list it, it has run for a grace period (unless none has), its
-// health check passes, and it is not in a minority.
+//	eligible = verified && healthy && old enough && sees at least half of the expected agents
+//	expected = the Service's endpoints, or the configured peers
+//	owner(r) = rank(top five of eligible, r)
+//
+// The age requirement is waived if no agent is old enough.
 package election
 
 import (
@@ -51,52 +54,19 @@ type State struct {
 	Minority bool
 	// IsFallbackReporter is true if this agent is ineligible, but outranks all other expected agents.
 	IsFallbackReporter bool
-	// Unreachable lists the expected agents that have not been members for a while.
+	// Unreachable lists the expected agents that gossip cannot reach. Only elected agents set it.
 	Unreachable []string
-
-	forbidden []uint32 // gossip.Metadata.ForbiddenTargets for each element of Active
+	// AwaitsAgents is true while this elected agent cannot tell yet whether gossip reaches all expected agents.
+	AwaitsAgents bool
 }
 
-// Owner returns the agent that owns a resource, or "" if the active set is empty. It skips agents that recently got a
-// 403 for the target. If every active agent got a 403, one agent owns the whole target. That agent alone then decides
-// when access is restored.
+// Owner returns the agent that owns a resource, or "" if the active set is empty.
 func (s *State) Owner(target *status.Target, name types.NamespacedName) string {
-	permitted := s.permittedAgents(target.Name)
-	if len(permitted) == 0 {
-		wholeTargetKey := Key(target.Resource, types.NamespacedName{})
-		return gossip.Owner(s.Active, wholeTargetKey)
-	}
-	return gossip.Owner(permitted, Key(target.Resource, name))
+	return gossip.Owner(s.Active, Key(target.Resource, name))
 }
 
 // ReportOwner returns the owner of the SweepReport, or "" if the active set is empty.
 func (s *State) ReportOwner() string { return gossip.Owner(s.Active, ReportKey) }
-
-// HandedOver reports whether some active agents have handed the target over to others after a 403. It returns false if
-// every active agent got a 403.
-func (s *State) HandedOver(target string) bool {
-	permitted := len(s.permittedAgents(target))
-	return permitted > 0 && permitted < len(s.Active)
-}
-
-// permittedAgents returns the active agents that have no recent 403 for the target.
-func (s *State) permittedAgents(target string) []string {
-	var names []string
-	// s.forbidden[i] has a bit for each target that s.Active[i] may not access.
-	for i, mask := range s.forbidden {
-		if mask&targetBit(target) == 0 {
-			names = append(names, s.Active[i])
-		}
-	}
-	return names
-}
-
-// targetBit hashes the name of a target to one of the 32 bits of gossip.Metadata.ForbiddenTargets. A collision is
-// harmless: it only changes the owner of a second target.
-func targetBit(target string) uint32 {
-	hash := gossip.Score("", target)
-	return 1 << (hash % 32)
-}
 
 // elect returns the active set and the pruner:
 //   - The active set holds at most size agents, in rank order. It can include members with the pruner role.

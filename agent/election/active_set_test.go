@@ -3,7 +3,6 @@ package election
 import (
 	"net/netip"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
@@ -12,14 +11,12 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 )
 
 var widgets = schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"}
 
-// TestGoldenKeys pins the election keys and a target's bit. Agents of different versions must agree on these values during
-// a rollout.
+// TestGoldenKeys pins the election keys. Agents of different versions must agree on them during a rollout.
 func TestGoldenKeys(t *testing.T) {
 	framework.Equal(t, activeSetKey, "unstale.dev/active")
 	framework.Equal(t, PrunerKey, "/nodes")
@@ -27,7 +24,6 @@ func TestGoldenKeys(t *testing.T) {
 	framework.Equal(t, Key(widgets, types.NamespacedName{}), "example.com/widgets")
 	framework.Equal(t, Key(widgets, types.NamespacedName{Name: "a"}), "example.com/widgets//a")
 	framework.Equal(t, Key(widgets, types.NamespacedName{Namespace: "ns", Name: "a"}), "example.com/widgets/ns/a")
-	framework.Equal(t, targetBit("widgets"), 1) // this name happens to hash to the lowest bit
 }
 
 // TestElect verifies how rank, role, eligibility and age determine an active set of two agents, and the pruner. Members
@@ -108,51 +104,6 @@ func TestElect(t *testing.T) {
 	}
 }
 
-// TestOwner verifies that a target's resources are spread over the active agents with access to the target. If no agent
-// has access, a single agent owns all resources.
-func TestOwner(t *testing.T) {
-	const resources = 50 // enough for every possible owner to get one
-	target := &status.Target{Name: "widgets", Resource: widgets}
-	widgetsBit := targetBit("widgets")
-	active := []string{"a", "b", "c"}
-
-	for name, tc := range map[string]struct {
-		state      State
-		wantOwners []string
-	}{
-		"no active agents": {
-			state:      State{},
-			wantOwners: []string{""}, // no owner
-		},
-		"all permitted": {
-			state:      State{Active: active, forbidden: []uint32{0, 0, 0}},
-			wantOwners: active,
-		},
-		"one forbidden": {
-			state:      State{Active: active, forbidden: []uint32{widgetsBit, 0, 0}},
-			wantOwners: []string{"b", "c"},
-		},
-		"another target forbidden": {
-			state:      State{Active: active, forbidden: []uint32{^widgetsBit, 0, 0}},
-			wantOwners: active,
-		},
-		// The owner of the key of the whole target, GROUP/RESOURCE, gets every resource.
-		"all forbidden": {
-			state:      State{Active: active, forbidden: []uint32{widgetsBit, widgetsBit, widgetsBit}},
-			wantOwners: []string{gossip.Owner(active, "example.com/widgets")},
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			owners := sets.New[string]()
-			for i := range resources {
-				resource := types.NamespacedName{Name: strconv.Itoa(i)}
-				owners.Insert(tc.state.Owner(target, resource))
-			}
-			framework.Equal(t, sets.List(owners), tc.wantOwners)
-		})
-	}
-}
-
 // TestMinority verifies the majority check for the members a and b. They are a minority only if they make up fewer than
 // half of the expected agents. A member counts only if it is expected and its IP matches its endpoint. Cases without
 // endpoints do not compare IPs.
@@ -166,10 +117,12 @@ func TestMinority(t *testing.T) {
 		endpoints    sets.Set[Endpoint]
 		wantMinority bool
 	}{
-		"none expected":     {wantMinority: false},
-		"exactly half":      {expected: sets.New("a", "b", "c", "d"), wantMinority: false},
-		"fewer than half":   {expected: sets.New("a", "b", "c", "d", "e"), wantMinority: true},
-		"unexpected member": {expected: sets.New("a", "c", "d"), wantMinority: true},
+		"none expected":        {wantMinority: false},
+		"exactly half":         {expected: sets.New("a", "b", "c", "d"), wantMinority: false},
+		"fewer than half":      {expected: sets.New("a", "b", "c", "d", "e"), wantMinority: true},
+		"unexpected member":    {expected: sets.New("a", "c", "d"), wantMinority: true},
+		"peer addresses":       {expected: sets.New("10.0.0.1:7947", "10.0.0.2:7947", "10.0.0.3:7947"), wantMinority: false},
+		"peer on another port": {expected: sets.New("10.0.0.1:7947", "10.0.0.2:7948", "10.0.0.3:7947"), wantMinority: true},
 		"verified": {
 			expected:     sets.New("a", "b", "c"),
 			endpoints:    sets.New(Endpoint{Node: "a", IP: "10.0.0.1"}, Endpoint{Node: "b", IP: "10.0.0.2"}),

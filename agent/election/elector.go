@@ -12,7 +12,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -26,11 +25,6 @@ const (
 	// busyTick is the resolution of the Elector's timeouts. idleTick applies while none of them concerns this agent.
 	busyTick = 500 * time.Millisecond
 	idleTick = 10 * time.Second
-	// forbiddenTTL, plus a few grace periods, is how long an agent gives up ownership of a target after a 403.
-	forbiddenTTL = 10 * time.Minute
-	// recoveryDelay is how long a target stays flagged after a successful reconcile. It allows for one resync of all of
-	// its resources.
-	recoveryDelay = time.Minute
 )
 
 // Settings holds the election parameters that a configuration reload can change.
@@ -66,16 +60,9 @@ type Elector struct {
 	rankedSince time.Time // since when this agent has been active or the pruner (see updateRank); zero if it is neither
 	lastActive  time.Time // when it was last in the active set
 
-	mu        sync.Mutex
-	state     *State
-	changed   chan struct{} // closed and replaced when state changes
-	forbidden map[string]forbiddenTarget
-}
-
-// forbiddenTarget records a 403 for a target.
-type forbiddenTarget struct {
-	expires   time.Time
-	recovered bool // a reconcile after the TTL did not get a 403
+	mu      sync.Mutex
+	state   *State
+	changed chan struct{} // closed and replaced when state changes
 }
 
 // New returns an Elector and advertises the agent as eligible. Call it before the cluster joins its peers, because
@@ -84,12 +71,8 @@ func New(opts Options) *Elector {
 	opts.SettleTime = cmp.Or(opts.SettleTime, defaultSettleTime)
 	opts.Cluster.SetEligible(true)
 
-	e := &Elector{
-		opts:      opts,
-		state:     &State{},
-		changed:   make(chan struct{}),
-		forbidden: map[string]forbiddenTarget{},
-	}
+	e := &Elector{opts: opts, state: &State{}, changed: make(chan struct{})}
+	e.checker.started = time.Now()
 	e.checker.opts = &e.opts
 	e.checker.jitter = 0.5 + rand.Float64()/2 // between 0.5 and 1, so that agents that fail together retry at different times
 	e.checker.roster.Store(&Roster{})
@@ -175,50 +158,6 @@ func (e *Elector) VerifiedMembers() []*gossip.Member {
 // Recheck requests an early eligibility check, for example after a request has failed. It never blocks.
 func (e *Elector) Recheck() { e.checker.requested.Store(true) }
 
-// ObserveAccess records whether a reconcile of the target got a 403. After a 403, this agent advertises the target as
-// forbidden for a while, so that the other active agents take the target over. This agent keeps its other targets.
-//
-// A reconcile without a 403 has no effect during that period. After that period, such a reconcile schedules the end of
-// the restriction.
-func (e *Elector) ObserveAccess(target *status.Target, forbidden bool) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	now := time.Now()
-	if forbidden {
-		// The target passes from one active agent to the next. Each agent may wait a grace period before its first
-		// write gets a 403 too. This record must last until every active agent has tried.
-		ttl := forbiddenTTL + time.Duration(len(e.state.Active))*target.GracePeriod
-		e.forbidden[target.Name] = forbiddenTarget{expires: now.Add(ttl)}
-		return
-	}
-
-	record, ok := e.forbidden[target.Name]
-	if ok && !record.recovered && now.After(record.expires) {
-		// One success does not prove that access is restored, because the resource may have needed no write. Keep the
-		// restriction for recoveryDelay, during which a 403 for another resource renews it.
-		e.forbidden[target.Name] = forbiddenTarget{expires: now.Add(recoveryDelay), recovered: true}
-	}
-}
-
-// forbiddenMask returns the bit mask for gossip.Metadata.ForbiddenTargets. The mask has a bit for each target with a
-// recent 403 on this agent. forbiddenMask also deletes expired records from e.forbidden.
-func (e *Elector) forbiddenMask(now time.Time) uint32 {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	var mask uint32
-	for target, record := range e.forbidden {
-		// If every active agent got a 403, keep the record until a reconcile succeeds. Otherwise, ownership would keep
-		// moving between the agents.
-		mayExpire := record.recovered || len(e.state.permittedAgents(target)) > 0
-		if mayExpire && now.After(record.expires) {
-			delete(e.forbidden, target)
-		} else {
-			mask |= targetBit(target)
-		}
-	}
-	return mask
-}
-
 // Run repeats the election periodically and after membership changes. When ctx is done, it publishes an empty State,
 // in which this agent has no role, and returns.
 func (e *Elector) Run(ctx context.Context) {
@@ -229,7 +168,10 @@ func (e *Elector) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		memberChanges.Drain() // sync reads the full member list
 		nextSyncDelay := e.sync(ctx)
-		minDelay := e.debounceDelay()
+		minDelay := debounce
+		if e.rankedSince.IsZero() {
+			minDelay = max(debounce, time.Duration(e.opts.Cluster.Stats().Members)*debouncePerMember)
+		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(max(nextSyncDelay, minDelay)):
@@ -238,21 +180,6 @@ func (e *Elector) Run(ctx context.Context) {
 		}
 	}
 }
-
-// debounceDelay returns the minimum time between two elections. Each election hashes the names of all members, so the
-// delay grows with the cluster. An elected agent (see isRanked) must react quickly, so it always uses the shortest
-// delay.
-func (e *Elector) debounceDelay() time.Duration {
-	if e.isRanked() {
-		return debounce
-	}
-	members := e.opts.Cluster.Stats().Members
-	return max(debounce, time.Duration(members)*debouncePerMember)
-}
-
-// isRanked reports whether the last election placed this agent in the active set or made it the pruner. A working agent
-// (State.IsActive) stays ranked for up to SettleTime after it drops out of the active set.
-func (e *Elector) isRanked() bool { return !e.rankedSince.IsZero() }
 
 // sync runs the election once, checks this agent's eligibility if a check is due, and publishes the resulting State. It
 // returns the delay until the next sync.
@@ -266,29 +193,20 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 
 	state := &State{}
 	state.Active, state.Pruner = elect(verified, settings.ActiveAgents, cutoff)
-	for _, name := range state.Active {
-		member, _ := e.opts.Cluster.Member(name)
-		state.forbidden = append(state.forbidden, member.ForbiddenTargets)
-	}
-	// settled is true once this agent has been in the active set, or been the pruner, for SettleTime.
 	active, settled := e.updateRank(state, now)
 
-	// The roster may be outdated in two cases:
-	//   - VerifyMembers is set, but the roster has no endpoints.
-	//   - The roster omits some members, and those members would change the outcome of the election.
-	rosterOutdated := e.opts.VerifyMembers && c.roster.Load().Endpoints == nil
+	// The roster may be outdated if it has no endpoints, if this agent is alone, or if it omits members that would
+	// change the outcome.
+	rosterOutdated := e.opts.VerifyMembers && (c.roster.Load().Endpoints == nil || len(members) == 1)
 	if len(verified) < len(members) {
 		unverifiedActive, unverifiedPruner := elect(members, settings.ActiveAgents, cutoff)
 		rosterOutdated = !slices.Equal(unverifiedActive, state.Active) || unverifiedPruner != state.Pruner
 	}
 	checked := c.sync(ctx, members, settled, rosterOutdated)
 	eligible := c.err == nil
-	// Advertise the outcome through gossip, because the other agents need it for their own elections.
 	e.opts.Cluster.SetEligible(eligible)
-	e.opts.Cluster.SetForbiddenTargets(e.forbiddenMask(now))
 
-	c.setEligibility(state, members, settled)
-	// Take up the role only after the settle time and a successful check.
+	c.describe(state, members, settled)
 	if settled && c.passed {
 		state.IsActive = active
 		state.IsPruner = state.Pruner == e.opts.Node
@@ -296,7 +214,8 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	e.publishState(state)
 
 	// In these cases, the next outcome can differ even without a membership change.
-	if checked || e.isRanked() || !eligible || anyReachesMinAgeSoon(members, cutoff) {
+	comesOfAge := func(m *gossip.Member) bool { return startedAfter(m, cutoff) && !startedAfter(m, cutoff.Add(idleTick)) }
+	if checked || !e.rankedSince.IsZero() || !eligible || slices.ContainsFunc(members, comesOfAge) {
 		return busyTick
 	}
 	return idleTick
@@ -323,15 +242,6 @@ func (e *Elector) updateRank(state *State, now time.Time) (active, settled bool)
 		e.rankedSince = now
 	}
 	return active, now.Sub(e.rankedSince) >= e.opts.SettleTime
-}
-
-// anyReachesMinAgeSoon reports whether any member is too young to be elected now, but will be old enough within
-// idleTick. A member is too young if it started after cutoff.
-func anyReachesMinAgeSoon(members []*gossip.Member, cutoff time.Time) bool {
-	nextCutoff := cutoff.Add(idleTick)
-	return slices.ContainsFunc(members, func(m *gossip.Member) bool {
-		return startedAfter(m, cutoff) && !startedAfter(m, nextCutoff)
-	})
 }
 
 // publishState stores state and notifies watchers if it has changed.

@@ -4,18 +4,18 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
-	"time"
 
 	discoveryv1 "k8s.io/api/discovery/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/utils/ptr"
 
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -30,17 +30,18 @@ var endpointSlices = discoveryv1.SchemeGroupVersion.WithResource("endpointslices
 // Endpoint is the node name and IP of an agent.
 type Endpoint struct{ Node, IP string }
 
-// Roster lists the agents that the API server knows about.
+// Roster lists the agents that should exist.
 type Roster struct {
 	// Endpoints holds all agent pods, ready or not. Members that are not listed own nothing, because any holder of the
 	// gossip key can join under a top-ranked name. If it is nil, members are not verified.
 	Endpoints sets.Set[Endpoint]
-	// Expected holds the nodes whose agents should be reachable. If it is empty, the majority check is skipped.
+	// Expected holds the agents that should be reachable, each as a node name or as IP:port. If it is empty, no agent is
+	// in a minority.
 	Expected sets.Set[string]
 }
 
-// RosterFunc loads the Roster. members lists the names of the current gossip members.
-type RosterFunc func(ctx context.Context, members []string) (Roster, error)
+// RosterFunc loads the Roster.
+type RosterFunc func(context.Context) (Roster, error)
 
 // verify returns the members whose name and IP match an agent pod. If r.Endpoints is nil, it returns all members. It
 // does not modify the given slice.
@@ -59,14 +60,16 @@ func endpointOf(m *gossip.Member) Endpoint {
 // missingAgents returns the expected agents that are not among the verified members. inMinority is true if more than half
 // of the expected agents are missing.
 func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[string], inMinority bool) {
-	present := namesOf(r.verify(members))
-	missing = r.Expected.Clone().Delete(present...)
+	missing = r.Expected.Clone()
+	for _, m := range r.verify(members) {
+		missing.Delete(m.Name, m.Address.String())
+	}
 	return missing, 2*len(missing) > len(r.Expected)
 }
 
 // ServiceRoster returns a RosterFunc that reads the EndpointSlices of the agents' Service.
 func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc {
-	return func(ctx context.Context, _ []string) (Roster, error) {
+	return func(ctx context.Context) (Roster, error) {
 		roster := Roster{Endpoints: sets.New[Endpoint](), Expected: sets.New[string]()}
 		err := eachSlice(ctx, client, service, defaultPageSize, func(slice *discoveryv1.EndpointSlice) error {
 			roster.addEndpoints(slice)
@@ -97,59 +100,32 @@ func (r *Roster) addEndpoints(slice *discoveryv1.EndpointSlice) {
 	}
 }
 
-// ReportRoster returns a RosterFunc that derives the expected agents from the SweepReport. Installations with static
-// peers use it. reportName returns "" if no report is configured.
-//
-// The roster is empty if the report is missing, is forbidden to this agent, or has no recent heartbeat. An empty roster
-// skips the majority check.
-func ReportRoster(client *kube.Client, reportName func() string) RosterFunc {
-	return func(ctx context.Context, members []string) (Roster, error) {
-		name := reportName()
-		if name == "" {
-			return Roster{}, nil
+// PeerRoster returns a RosterFunc that expects an agent at each address of the host:port peers. self returns the local
+// member, whose address family selects among the addresses of a host name. A peer without such an address counts as a
+// missing agent.
+func PeerRoster(peers []string, resolver *net.Resolver, self func() gossip.Member) RosterFunc {
+	return func(ctx context.Context) (Roster, error) {
+		ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
+		defer cancel()
+		local := self()
+		expected := sets.New[string]()
+		for _, peer := range peers {
+			// Many machines resolve their own name to a loopback address.
+			if peer == net.JoinHostPort(local.Name, strconv.Itoa(int(local.Address.Port()))) {
+				expected.Insert(local.Address.String())
+				continue
+			}
+			addresses, _ := gossip.ResolvePeer(ctx, resolver, peer)
+			addresses = slices.DeleteFunc(addresses, func(a netip.AddrPort) bool { return a.Addr().Is4() != local.Address.Addr().Is4() })
+			if len(addresses) == 0 {
+				expected.Insert(peer)
+			}
+			for _, address := range addresses {
+				expected.Insert(address.String())
+			}
 		}
-		report, err := client.GetReport(ctx, name)
-		if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) {
-			return Roster{}, nil
-		}
-		if err != nil {
-			return Roster{}, err
-		}
-		if !report.Status.IsFresh(time.Now()) {
-			return Roster{}, nil
-		}
-
-		reported := sets.KeySet(report.Status.Nodes)
-		expected, err := listExpectedAgents(ctx, client, members, reported)
-		return Roster{Expected: expected}, kube.Explain(err)
+		return Roster{Expected: expected}, nil
 	}
-}
-
-// listExpectedAgents returns the agents that the majority check expects: all members, and each reported agent whose
-// Node exists. The set reported holds the agents that the SweepReport lists. Nodes are listed only if some reported
-// agent is not a member.
-func listExpectedAgents(ctx context.Context, client *kube.Client, members []string, reported sets.Set[string]) (sets.Set[string], error) {
-	expected := sets.New(members...)
-	nonMembers := reported.Difference(expected)
-	if len(nonMembers) == 0 {
-		return expected, nil
-	}
-
-	nodes := kube.Ref{Resource: kube.Nodes}
-	err := kube.EachMetadata(ctx, client, nodes, metav1.ListOptions{}, func(node *metav1.PartialObjectMetadata) error {
-		if nonMembers.Has(node.Name) {
-			expected.Insert(node.Name)
-		}
-		return nil
-	})
-
-	// A tie passes the majority check. So if exactly half of the expected agents are members, also expect the reported
-	// agents whose Node is deleted. Such an agent may still run on the other side of a partition, where its membership
-	// protects its entries. Counting the agent puts this side in a minority.
-	if len(expected) == 2*len(members) {
-		expected = expected.Union(nonMembers)
-	}
-	return expected, err
 }
 
 // ServicePeers returns host:port addresses to join. It takes them from the first non-empty EndpointSlice of the address

@@ -2,7 +2,10 @@ package election
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
+	"errors"
+	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -192,7 +195,7 @@ func TestServiceRoster(t *testing.T) {
 		sliceYAML("IPv4", "endpoints: [{nodeName: unready, addresses: [192.0.2.2], conditions: {ready: true, serving: false}}]"),
 		sliceYAML("IPv4", "endpoints: [{nodeName: terminating, addresses: [192.0.2.3], conditions: {terminating: true}}]"),
 		sliceYAML("IPv4", "endpoints: [{addresses: [192.0.2.4]}]"))
-	roster, err := ServiceRoster(client, gossipService)(t.Context(), nil)
+	roster, err := ServiceRoster(client, gossipService)(t.Context())
 	framework.Equal(t, err, nil)
 	framework.Equal(t, sets.List(roster.Expected), []string{"serving"})
 
@@ -204,4 +207,25 @@ func TestServiceRoster(t *testing.T) {
 		{Name: "unknown", Address: address},
 	})
 	framework.Equal(t, namesOf(verified), []string{"unready"})
+}
+
+// TestPeerRoster verifies that each peer is expected once, under the address by which its member is known.
+func TestPeerRoster(t *testing.T) {
+	noDNS := &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.New("no DNS server")
+	}}
+	self := gossip.Member{Name: "self", Address: netip.MustParseAddrPort("192.0.2.1:7947")}
+	for name, tc := range map[string]struct{ peers, want []string }{
+		"none":                {want: []string{}},
+		"without this agent":  {peers: []string{"192.0.2.2:7947", "[::ffff:192.0.2.2]:7947"}, want: []string{"192.0.2.2:7947"}},
+		"this agent by name":  {peers: []string{"self:7947", "192.0.2.1:7947"}, want: []string{"192.0.2.1:7947"}},
+		"dual-stack host":     {peers: []string{"localhost:7947"}, want: []string{"127.0.0.1:7947"}},
+		"unresolved hostname": {peers: []string{"gone.invalid:7947"}, want: []string{"gone.invalid:7947"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			roster, err := PeerRoster(tc.peers, noDNS, func() gossip.Member { return self })(t.Context())
+			framework.Equal(t, err, nil)
+			framework.Equal(t, sets.List(roster.Expected), tc.want)
+		})
+	}
 }

@@ -64,8 +64,6 @@ func describeSweeps(s *v1alpha1.SweepReportStatus, in *syncInput, notReadyFor ti
 		switch {
 		case t.State.Health() == v1alpha1.Degraded:
 			failed = append(failed, fmt.Sprintf("%s is %s", t.Name, t.State))
-		case in.state.HandedOver(t.Name):
-			failed = append(failed, t.Name+" was recently forbidden to its owner, and has moved to another agent")
 		case t.State == v1alpha1.Pending:
 			pending = append(pending, t.Name)
 			// Pending is normal for a while. The target is overdue once the report has not been Ready for too long.

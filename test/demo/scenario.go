@@ -28,13 +28,14 @@ gracePeriod: %s
 presets: [nri-plugins]
 `
 
+// At least half of the peers must keep running. Of these two, the demo stops at most one.
 const agentConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
 gracePeriod: %s
 sweepInterval: 5s
 presets: [nri-plugins]
-gossip: {bindAddress: 127.0.0.%d, keyFile: %q, peers: ["127.0.0.11:7947", "127.0.0.12:7947", "127.0.0.13:7947"]}
+gossip: {bindAddress: 127.0.0.%d, keyFile: %q, peers: ["127.0.0.14:7947", "127.0.0.15:7947"]}
 http: {debugAddress: "", metricsAddress: ""}
 `
 
@@ -119,7 +120,7 @@ func (d *demo) startAgents(ctx context.Context) error {
 		return err
 	}
 
-	const firstHostNumber = 11 // 127.0.0.11, which is the first peer in agentConfig
+	const firstHostNumber = 11 // 127.0.0.11
 	for i, node := range liveNodes {
 		config := fmt.Sprintf(agentConfig, gracePeriod, firstHostNumber+i, keyFile)
 		if err := d.agents.start(node, config); err != nil {

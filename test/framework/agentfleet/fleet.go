@@ -40,7 +40,7 @@ type Options struct {
 	// Config holds top-level fields of that file. The Fleet sets apiVersion, kind, gossip and http.
 	Config map[string]any
 	// Service names a Service in the default namespace. The Fleet adds each agent to its EndpointSlices, and never
-	// removes one. If Service is empty, the agents behave as with static peers.
+	// removes one. If Service is empty, the agents join each other directly, and skip the majority check.
 	Service string
 }
 

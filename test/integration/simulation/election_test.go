@@ -112,7 +112,9 @@ func TestMinorityPartition(t *testing.T) {
 	for name, staticPeers := range map[string]bool{"Service": false, "static peers": true} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
-				f.staticPeers = staticPeers
+				if staticPeers {
+					f.usePeers(rankedNodes(5)...)
+				}
 				nodes := f.startCluster(5)
 
 				// Two of the five agents are cut off.
@@ -139,8 +141,10 @@ func TestUnreadyAndTerminatingEndpointsAreNotExpected(t *testing.T) {
 			f.addEndpoint(fmt.Sprint("unready-", i)).Conditions.Serving = new(false)
 			f.addEndpoint(fmt.Sprint("terminating-", i)).Conditions.Terminating = new(true)
 		}
-		f.startCluster(1)
+		f.start(time.Hour, rankedNodes(1)...)
+		f.advance(10 * time.Second)
 		f.expectCleanup()
+		f.eventually(90*time.Second, f.isReady) // the unready pods might be starting
 		f.consistently(3*time.Minute, f.isReady)
 	})
 }
@@ -174,49 +178,6 @@ func TestAllAgentsForbiddenToReadNodes(t *testing.T) {
 				f.inject = nil
 				f.eventually(2*time.Minute, f.isReady, f.isWatchedBy(rankedNodes(3)...))
 				f.expectCleanup()
-			})
-		})
-	}
-}
-
-// TestForbiddenAgentYieldsTarget verifies that another agent removes the stale entries if a widget's owner is forbidden
-// to patch widgets. The SweepReport must show the failure for a while.
-func TestForbiddenAgentYieldsTarget(t *testing.T) {
-	runScenario(t, func(f *fixture) {
-		nodes := f.startCluster(3)
-		f.injectOn("patch widgets", fault{err: errForbidden}, widgetOwner(nodes, "widget-0"))
-		f.addStaleEntries("deleted")
-		// The owner gets the 403 after one grace period and gives up the target. The next owner waits for a second
-		// grace period.
-		f.eventually(2*gracePeriod+30*time.Second, f.hasNoEntries("deleted"), f.isDegraded(v1alpha1.ReasonTargetFailed))
-
-		// The agent forgets the 403 after ten minutes plus a few grace periods.
-		f.eventually(15*time.Minute, f.isReady)
-	})
-}
-
-// TestTargetForbiddenToAllAgentsSettles verifies that ownership stops moving between agents if no agent may patch
-// widgets. Only one widget needs a write, so the reconciles of the other widgets keep succeeding.
-func TestTargetForbiddenToAllAgentsSettles(t *testing.T) {
-	skipUnderRace(t)
-	// An agent gives up a target for somewhat over ten minutes after a 403. Try a shorter and a longer sweep interval.
-	for _, interval := range []string{"5m", "20m"} {
-		t.Run(interval, func(t *testing.T) {
-			runScenario(t, func(f *fixture) {
-				f.extraConfig = "sweepInterval: " + interval
-				nodes := f.startCluster(3)
-				f.injectOn("patch widgets", fault{err: errForbidden})
-				f.createNode("deleted")
-				f.widgets["widget-0"].Status.Nodes["deleted"] = 1
-				f.deleteNode("deleted")
-
-				// Give every agent time to try and fail. The owners must not change after that.
-				f.advance(5 * gracePeriod)
-				f.consistently(25*time.Minute, f.isDegraded(v1alpha1.ReasonTargetFailed), f.hasOwners(f.owners()))
-
-				// Once the permission is granted, the entry is removed and ownership returns to normal.
-				f.inject = nil
-				f.eventually(time.Hour, f.hasNoEntries("deleted"), f.isReady, f.isOwnedBy(nodes...))
 			})
 		})
 	}

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,9 +42,9 @@ type fixture struct {
 	*apiServer
 	// These fields apply to the agents that start afterward.
 	network      *memnet.Network
-	extraConfig  string // top-level YAML fields
-	targetConfig string // fields of the target, in YAML flow style
-	staticPeers  bool
+	extraConfig  string               // top-level YAML fields
+	targetConfig string               // fields of the target, in YAML flow style
+	peerIPs      map[string]string    // by node; see usePeers
 	setOptions   func(*agent.Options) // optional
 
 	dir     string
@@ -116,12 +117,22 @@ func (f *fixture) addEntries(names ...string) {
 	}
 }
 
-// addEndpoint adds a ready endpoint with a new IP for the node's agent pod to the EndpointSlice, and returns it.
+// usePeers configures the agents with static peers instead of the Service. The given nodes are the peers.
+func (f *fixture) usePeers(nodes ...string) {
+	f.peerIPs = map[string]string{}
+	for _, node := range nodes {
+		f.lastIP = f.lastIP.Next()
+		f.peerIPs[node] = f.lastIP.String()
+	}
+}
+
+// addEndpoint adds a ready endpoint for the node's agent pod to the EndpointSlice, and returns it. Its IP is new, unless
+// the node is a static peer.
 func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 	f.lastIP = f.lastIP.Next()
 	f.endpoints[node] = &discoveryv1.Endpoint{
 		NodeName:   &node,
-		Addresses:  []string{f.lastIP.String()},
+		Addresses:  []string{cmp.Or(f.peerIPs[node], f.lastIP.String())},
 		Conditions: discoveryv1.EndpointConditions{Ready: new(true), Serving: new(true)},
 	}
 	return f.endpoints[node]
@@ -132,8 +143,12 @@ func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 // Enforce, unless extra starts with another.
 func (f *fixture) writeConfig(node, extra string) string {
 	discovery := "service: {namespace: default, name: unstale}"
-	if f.staticPeers {
-		discovery = `peers: ["10.0.0.1:7947"]` // a placeholder: startAgent substitutes the addresses of all endpoints
+	if f.peerIPs != nil {
+		var peers []string
+		for _, peer := range sortedKeys(f.peerIPs) {
+			peers = append(peers, fmt.Sprint(f.peerIPs[peer], ":", gossipPort))
+		}
+		discovery = "peers: " + string(mustMarshal(peers))
 	}
 	if !strings.HasPrefix(extra, "mode:") {
 		extra += "\nmode: Enforce"
@@ -193,7 +208,7 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 	})
 	logCore := zapcore.NewCore(encoder, zapcore.AddSync(p), zap.InfoLevel)
 	// The Gossip hook runs later, and without holding mu.
-	transport, staticPeers := f.network.Transport, f.staticPeers
+	transport := f.network.Transport
 	opts := agent.Options{
 		ConfigFile: filepath.Join(f.dir, node),
 		Node:       node,
@@ -202,9 +217,6 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 		Gossip: func(cfg *gossip.Config) {
 			cfg.Transport = transport
 			cfg.StartTime = time.Now().Add(-age)
-			if staticPeers {
-				cfg.Peers = f.peers // replaces the placeholder in the configuration file
-			}
 		},
 	}
 	if f.setOptions != nil {

@@ -19,20 +19,29 @@ func TestIsolatedAgentRemovesNothing(t *testing.T) {
 	for name, test := range map[string]struct {
 		majority  int
 		wasMember bool
+		peers     []string // nil for the Service
 	}{
-		"former member": {majority: 3, wasMember: true},
-		"new agent":     {majority: 3},
+		"former member":              {majority: 3, wasMember: true, peers: append(rankedNodes(3), "isolated")},
+		"former member, not a peer":  {majority: 3, wasMember: true, peers: rankedNodes(1)},
+		"former member of a Service": {majority: 3, wasMember: true},
+		"new agent":                  {majority: 3, peers: append(rankedNodes(3), "isolated")},
+		"new agent, not a peer":      {majority: 3, peers: rankedNodes(3)},
 		// If only agents with a Node counted, the isolated agent would see one out of two.
-		"agent without a Node breaks the tie": {majority: 2},
+		"agent without a Node breaks the tie": {majority: 2, peers: append(rankedNodes(2), "isolated")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
-				f.staticPeers = true // the SweepReport says which agents to expect
+				if test.peers != nil {
+					f.usePeers(test.peers...)
+				}
 				f.targetConfig = "trusted: true"
 				if test.wasMember {
 					f.start(time.Hour, "isolated")
 				}
-				majority := f.startCluster(test.majority)
+				majority := rankedNodes(test.majority)
+				f.start(time.Hour, majority...)
+				f.advance(time.Minute)
+				f.eventually(time.Minute, f.listsAgents())
 
 				f.network.Partition("isolated")
 				f.deleteNode(majority[0])

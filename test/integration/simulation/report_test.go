@@ -21,9 +21,11 @@ func TestRandomizedReport(t *testing.T) {
 	forEachSeed(t, 8, func(server *apiServer, seed int, rng *rand.Rand) {
 		f := newFixture(server)
 		defer f.close()
-		f.staticPeers = seed%2 == 1
 		f.extraConfig = "sweepInterval: 1m"
 		nodes := numbered("node", 7)
+		if seed%2 == 1 {
+			f.usePeers(nodes[:3]...)
+		}
 		f.start(0, nodes[:5]...)
 
 		// Disrupt the agents while one request in 20 fails, and about as many lose their response. The hook uses the
@@ -43,6 +45,11 @@ func TestRandomizedReport(t *testing.T) {
 		// reach an owner leaves its key behind, so such keys are tolerated for now.
 		f.network.Heal()
 		f.inject = nil
+		for _, peer := range sortedKeys(f.peerIPs) {
+			if f.agents[peer] == nil {
+				f.start(0, peer) // static peers are expected until they return
+			}
+		}
 		toleratedKeys := nodes
 		f.eventually(5*time.Minute, f.listsAgents(toleratedKeys...))
 

@@ -134,7 +134,7 @@ func TestNonOwnerClearsKey(t *testing.T) {
 // status.nodes. The test's member starts without a key there, like a stopping agent whose key has just been cleared.
 func TestStoppingMemberGetsNoKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.staticPeers = true // with a Service, the member would be unverified, because it has no endpoint
+		f.usePeers(rankedNodes(2)...) // with a Service, the member would be unverified, because it has no endpoint
 		f.startCluster(2)
 
 		// Imitate a stopping agent, which is not eligible for the active set and answers requests with an error.
