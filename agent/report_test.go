@@ -6,9 +6,9 @@ import (
 	"maps"
 	"slices"
 	"testing"
+	"time"
 
 	"k8s.io/apimachinery/pkg/api/meta"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/deploy"
@@ -58,15 +58,6 @@ func (f *fixture) waitForTarget(name string, condition func(*v1alpha1.TargetStat
 	})
 }
 
-// waitForCondition waits until a condition of the SweepReport is True with the given reason.
-func (f *fixture) waitForCondition(conditionType, reason string) {
-	f.Helper()
-	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
-		c := meta.FindStatusCondition(s.Conditions, conditionType)
-		return c != nil && c.Status == metav1.ConditionTrue && c.Reason == reason
-	})
-}
-
 // waitForReportedAgents waits until status.nodes of the SweepReport has a key for each given agent, and no other keys.
 func (f *fixture) waitForReportedAgents(want ...string) {
 	f.Helper()
@@ -105,7 +96,10 @@ func TestSweepReport(t *testing.T) {
 
 	// A rejected configuration is reported, and status.nodes keeps the agent's previous hash and generation.
 	agents[0].writeConfig("mode: Invalid")
-	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonConfigurationRejected)
+	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
+		state, _ := s.State(time.Now())
+		return state == v1alpha1.ConfigurationRejected
+	})
 	want.Applied = false
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
@@ -115,5 +109,5 @@ func TestSweepReport(t *testing.T) {
 	framework.Equal(t, agents[0].stop(), nil)
 	f.assertReportedAgents()
 	f.assertKeys(nodes...)
-	framework.Equal(t, meta.IsStatusConditionFalse(f.getReport().Conditions, v1alpha1.ConditionReady), true)
+	framework.Equal(t, meta.IsStatusConditionTrue(f.getReport().Conditions, v1alpha1.ConditionReady), false)
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/util/workqueue"
 
@@ -24,9 +24,6 @@ import (
 const (
 	// absentTimeout is how long an agent can be absent from gossip before its key is removed, even if its Node exists.
 	absentTimeout = time.Hour
-	// deletedTimeout replaces absentTimeout if the Node is deleted. It gives a partitioned agent, which loses members
-	// one at a time, a chance to detect that it is in a minority before it removes their keys.
-	deletedTimeout = 10 * time.Second
 	// confirmParallelism and confirmTimeout limit the requests to new members in one sync. The rest wait for the next.
 	confirmParallelism = 50
 	confirmTimeout     = 3 * time.Second
@@ -49,14 +46,13 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 
 	removeKeys := func(report *v1alpha1.SweepReport) {
 		s := &report.Status
-		hadAgents := len(s.Nodes) > 0
+		hadAgents := len(s.Nodes) > 0 || meta.IsStatusConditionTrue(s.Conditions, v1alpha1.ConditionReady)
 		for node := range incarnations {
 			delete(s.Nodes, node)
 		}
-		if hadAgents && len(s.Nodes) == 0 {
-			setCondition(s, v1alpha1.ConditionReady, metav1.ConditionFalse, v1alpha1.ReasonNoAgents, "all agents have shut down")
+		if hadAgents && len(s.Nodes) == 0 && !r.hasSuccessor(ctx) {
+			setReady(s, v1alpha1.NoAgents, "all agents have shut down")
 		}
-		sumTotals(s)
 	}
 
 	err := r.updateReport(ctx, name, removeKeys)
@@ -70,6 +66,17 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 		return nil
 	}
 	return err
+}
+
+// hasSuccessor reports whether some member is running. In a rolling update of a small cluster, the last agent that has a
+// key can stop before the new agents have theirs.
+func (r *Reporter) hasSuccessor(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(clearRetryDelay)) // a stopping agent is waiting
+	defer cancel()
+	r.mu.Lock()
+	others := slices.DeleteFunc(r.opts.Cluster.Members(), func(m *gossip.Member) bool { return r.stopped[m.Name] == m.Incarnation })
+	r.mu.Unlock()
+	return len(r.filterRunning(ctx, others)) > 0
 }
 
 // markStopped records agents that are shutting down in r.stopped. They remain gossip members for a while, and the
@@ -141,7 +148,7 @@ func (r *Reporter) filterRunning(ctx context.Context, members []*gossip.Member) 
 // setAgents reconciles status.nodes with the gossip members:
 //   - It updates the existing keys of members.
 //   - It adds a key for each new member that has confirmed that it is running (in.running).
-//   - It removes the key of each agent that has stopped or has been absent for too long.
+//   - It removes the key of each agent that has stopped, or is absent and either has no Node or has timed out.
 func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -163,40 +170,20 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		}
 	}
 
-	r.keepAbsentAgentsLocked(agents, s, in)
-	s.Nodes = agents
-}
-
-// keepAbsentAgentsLocked preserves the keys of absent agents, which are in s.Nodes but are no longer gossip members. It
-// copies each such key into the map agents, until the absence times out. It skips agents that are known to have shut
-// down. The caller must hold r.mu.
-func (r *Reporter) keepAbsentAgentsLocked(agents map[string]v1alpha1.AgentStatus, s *v1alpha1.SweepReportStatus, in *syncInput) {
-	// If the report has no recent heartbeat, drop all absent agents. Otherwise, the majority check would expect those
-	// agents after the next heartbeat, and could put this agent in a minority.
-	if !s.IsFresh(in.now) {
-		r.absentSince = nil
-		return
-	}
-
 	absentSince := map[string]time.Time{}
 	for name, agent := range s.Nodes {
 		_, isMember := agents[name]
 		_, stopped := r.stopped[name]
-		if isMember || stopped {
+		if isMember || stopped || r.isNodeDeleted(name) {
 			continue
 		}
-
-		timeout := absentTimeout
-		// Wait briefly even if the Node is deleted. This agent may itself be cut off, and needs time to notice that.
-		if r.isNodeDeleted(name) {
-			timeout = min(deletedTimeout, in.SweepInterval)
-		}
 		absentSince[name] = cmp.Or(r.absentSince[name], in.now)
-		if in.now.Sub(absentSince[name]) < timeout {
+		if in.now.Sub(absentSince[name]) < absentTimeout {
 			agents[name] = agent
 		}
 	}
 	r.absentSince = absentSince
+	s.Nodes = agents
 }
 
 // isNodeDeleted reports whether it is known that no Node has the name, not counting aliases.

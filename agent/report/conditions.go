@@ -2,133 +2,82 @@ package report
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
-	"time"
 
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-const (
-	// pendingTimeout is how long a target can be without an owner's report before the status is Degraded.
-	pendingTimeout = 2 * time.Minute
-	// maxListedNames limits the names in a condition's message.
-	maxListedNames = 5
-)
+// maxListedNames limits the names in a condition's message.
+const maxListedNames = 5
 
-// setConditions sets the conditions Ready and Degraded, which share a reason and a message:
-//   - Without a problem, the report is Ready.
-//   - While the report only waits for a sweep or a heartbeat, it is neither Ready nor Degraded.
-//   - With any other problem, the report is Degraded.
-//
-// isReporter is true if this agent sends the report's heartbeat.
-func setConditions(s *v1alpha1.SweepReportStatus, in *syncInput, isReporter bool) {
-	// The time during which no agent was running does not count toward pendingTimeout.
-	var notReadyFor time.Duration
-	current := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionReady)
-	if current != nil && current.Status == metav1.ConditionFalse {
-		// current points into s.Conditions, so this also restarts the timeout for later updates.
-		if current.Reason == v1alpha1.ReasonNoAgents {
-			current.LastTransitionTime = metav1.NewTime(in.now)
+// overallState returns the most severe state of the agents and targets. isReporter is true if this agent sends the
+// report's heartbeat. previous and previousMessage are from before this update.
+func overallState(
+	s *v1alpha1.SweepReportStatus, in *syncInput, isReporter bool, previous v1alpha1.State, previousMessage string,
+) (v1alpha1.State, string) {
+	// Each agent has its own view of gossip, so only the reporter's counts. An ineligible agent is the reporter only if
+	// no other agent sends heartbeats.
+	switch {
+	case !isReporter:
+		if previous == v1alpha1.AgentsUnreachable || previous == v1alpha1.NoEligibleAgents {
+			return previous, previousMessage
 		}
-		notReadyFor = in.now.Sub(current.LastTransitionTime.Time)
+	case in.state.Minority:
+		return v1alpha1.AgentsUnreachable, s.Reporter + ": " + in.state.Ineligible
+	case in.state.Ineligible != "":
+		return v1alpha1.NoEligibleAgents, s.Reporter + ": " + in.state.Ineligible
+	case len(in.state.Unreachable) > 0:
+		return v1alpha1.AgentsUnreachable, "gossip cannot reach the agents on: " + listNames(in.state.Unreachable)
 	}
 
-	// A problem with the election takes precedence.
-	reason, message := electionProblem(s, in.state, isReporter)
-	if reason == "" {
-		reason, message = describeSweeps(s, in, notReadyFor)
-	}
-
-	ready := metav1.ConditionFalse
-	degraded := metav1.ConditionTrue
-	switch reason {
-	case v1alpha1.ReasonAsExpected:
-		ready = metav1.ConditionTrue
-		degraded = metav1.ConditionFalse
-	case v1alpha1.ReasonSweepPending:
-		degraded = metav1.ConditionFalse
-	}
-	setCondition(s, v1alpha1.ConditionReady, ready, reason, message)
-	setCondition(s, v1alpha1.ConditionDegraded, degraded, reason, message)
-}
-
-// describeSweeps returns the reason and message for the most severe problem with the targets, the configuration or the
-// heartbeat. The reason is AsExpected if there is none. notReadyFor is how long the report has not been Ready.
-func describeSweeps(s *v1alpha1.SweepReportStatus, in *syncInput, notReadyFor time.Duration) (reason, message string) {
-	var failed, pending, overdue []string
+	worst := v1alpha1.OK
+	var targets, rejecting []string
 	for _, t := range s.Targets {
-		switch {
-		case t.State.Health() == v1alpha1.Degraded:
-			failed = append(failed, fmt.Sprintf("%s is %s", t.Name, t.State))
-		case t.State == v1alpha1.Pending:
-			pending = append(pending, t.Name)
-			// Pending is normal for a while. The target is overdue once the report has not been Ready for too long.
-			timeout := pendingTimeout
-			if len(t.Owners) > 0 {
-				timeout += in.SweepInterval // the owner of a new resource finds it only at its next resync
-			}
-			if notReadyFor >= timeout {
-				overdue = append(overdue, t.Name)
-			}
+		if t.State.Health() == v1alpha1.Healthy {
+			continue
+		}
+		targets = append(targets, fmt.Sprintf("%s is %s", t.Name, t.State))
+		if t.State.WorseThan(worst) {
+			worst = t.State
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Nodes)) {
+		if !s.Nodes[name].Applied {
+			rejecting = append(rejecting, name)
 		}
 	}
 
-	rejecting := rejectingAgents(s)
 	switch {
-	case len(failed) > 0:
-		return v1alpha1.ReasonTargetFailed, listNames(failed) + "; see status.targets"
-	case len(overdue) > 0:
-		return v1alpha1.ReasonTargetNotSwept, "no owner sweeps all of: " + listNames(overdue)
-	case len(rejecting) > 0:
-		return v1alpha1.ReasonConfigurationRejected, "the latest configuration was rejected on: " + listNames(rejecting)
-	case len(pending) > 0:
-		return v1alpha1.ReasonSweepPending, "waiting for a sweep of: " + listNames(pending)
+	case len(rejecting) > 0 && v1alpha1.ConfigurationRejected.WorseThan(worst):
+		return v1alpha1.ConfigurationRejected, "the latest configuration was rejected on: " + listNames(rejecting)
+	case len(targets) > 0:
+		return worst, listNames(targets)
 	case !s.IsFresh(in.now):
-		return v1alpha1.ReasonSweepPending, "waiting for a heartbeat"
+		return v1alpha1.Pending, "waiting for a heartbeat"
+	case in.state.AwaitsAgents && previous != v1alpha1.OK:
+		return v1alpha1.Pending, "waiting for other agents to join"
 	}
-	return v1alpha1.ReasonAsExpected, "all targets are swept"
+	return v1alpha1.OK, "all targets are swept"
 }
 
-// electionProblem returns the reason and message for an unhealthy election, or empty strings for a healthy election.
-// Each agent has a different view of gossip, so only the reporter (the agent that sends the heartbeat) uses its own
-// state. Any other agent repeats what the reporter last wrote to the Degraded condition.
-func electionProblem(s *v1alpha1.SweepReportStatus, state *election.State, isReporter bool) (reason, message string) {
-	if !isReporter {
-		current := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionDegraded)
-		if current != nil && isElectionReason(current.Reason) {
-			return current.Reason, current.Message
-		}
-		return "", ""
+func setReady(s *v1alpha1.SweepReportStatus, state v1alpha1.State, message string) {
+	value := metav1.ConditionUnknown
+	switch state.Health() {
+	case v1alpha1.Healthy:
+		value = metav1.ConditionTrue
+	case v1alpha1.Degraded:
+		value = metav1.ConditionFalse
 	}
-
-	switch {
-	case state.Minority:
-		return v1alpha1.ReasonAgentsUnreachable, s.Reporter + ": " + state.Ineligible
-	case state.Ineligible != "":
-		// An ineligible agent becomes the reporter only if no other agent sends heartbeats.
-		return v1alpha1.ReasonNoEligibleAgents, s.Reporter + ": " + state.Ineligible
-	case len(state.Unreachable) > 0:
-		return v1alpha1.ReasonAgentsUnreachable, "gossip cannot reach the agents on: " + listNames(state.Unreachable)
-	}
-	return "", ""
-}
-
-// isElectionReason reports whether a condition's reason describes a problem with the election (see electionProblem).
-func isElectionReason(reason string) bool {
-	return reason == v1alpha1.ReasonAgentsUnreachable || reason == v1alpha1.ReasonNoEligibleAgents
-}
-
-// setCondition adds or updates a condition, and truncates its message to maxMessageLength.
-func setCondition(s *v1alpha1.SweepReportStatus, conditionType string, value metav1.ConditionStatus, reason, message string) {
 	meta.SetStatusCondition(&s.Conditions, metav1.Condition{
-		Type:    conditionType,
+		Type:    v1alpha1.ConditionReady,
 		Status:  value,
-		Reason:  reason,
-		Message: truncateMessage(message),
+		Reason:  string(state),
+		Message: fmt.Sprintf("%.*s", v1alpha1.MaxMessageLength, message),
 	})
 }
 

@@ -1,122 +1,56 @@
 package report
 
 import (
+	"cmp"
 	"testing"
 	"time"
 
-	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/agent/election"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 )
 
-// TestSetConditions verifies the Ready and Degraded conditions, and their shared reason, for a report with one target and
-// one agent.
-func TestSetConditions(t *testing.T) {
-	type conditions struct {
-		Ready, Degraded metav1.ConditionStatus
-		Reason          string
-	}
-	healthy := conditions{Ready: metav1.ConditionTrue, Degraded: metav1.ConditionFalse, Reason: "AsExpected"}
-	waiting := conditions{Ready: metav1.ConditionFalse, Degraded: metav1.ConditionFalse, Reason: "SweepPending"}
-	degradedBy := func(reason string) conditions {
-		return conditions{Ready: metav1.ConditionFalse, Degraded: metav1.ConditionTrue, Reason: reason}
-	}
-
+// TestReady verifies the Ready condition of a report with one agent and two targets, of which the second is OK.
+func TestReady(t *testing.T) {
 	for name, tc := range map[string]struct {
-		targetState    status.State
-		owners         rows
-		election       election.State
-		previousReason string // if set, the report has not been Ready for pendingTimeout, for this reason
-		configRejected bool
-		notReporter    bool
-		heartbeatAge   time.Duration
-		want           conditions
+		target, previous v1alpha1.State
+		election         election.State
+		configRejected   bool
+		notReporter      bool
+		heartbeatAge     time.Duration
+		want             string
 	}{
-		"healthy":                {targetState: status.OK, want: healthy},
-		"not installed":          {targetState: status.NotInstalled, want: healthy},
-		"too many stale entries": {targetState: status.TooManyStale, want: degradedBy("TargetFailed")},
-		"forbidden":              {targetState: status.Forbidden, want: degradedBy("TargetFailed")},
-		"pending":                {targetState: v1alpha1.Pending, want: waiting},
-		"pending for too long": {
-			targetState:    v1alpha1.Pending,
-			previousReason: "SweepPending",
-			want:           degradedBy("TargetNotSwept"),
-		},
-		"a target with an owner gets time for a resync": {
-			targetState:    v1alpha1.Pending,
-			owners:         rows{{}}, // one owner, whose results do not matter
-			previousReason: "SweepPending",
-			want:           waiting,
-		},
-		"time without agents does not count": {
-			targetState:    v1alpha1.Pending,
-			previousReason: "NoAgents",
-			want:           waiting,
-		},
-		"rejected configuration": {
-			configRejected: true,
-			want:           degradedBy("ConfigurationRejected"),
-		},
-		"no heartbeat": {
-			notReporter:  true,
-			heartbeatAge: 3 * time.Minute, // the age at which IsFresh becomes false
-			want:         waiting,
-		},
-		"minority": {
-			election: election.State{Ineligible: "some reason", Minority: true},
-			want:     degradedBy("AgentsUnreachable"),
-		},
-		"ineligible": {
-			election: election.State{Ineligible: "some reason"},
-			want:     degradedBy("NoEligibleAgents"),
-		},
-		"unreachable": {
-			election: election.State{Unreachable: []string{"a"}},
-			want:     degradedBy("AgentsUnreachable"),
-		},
-		"the reporter clears an election problem": {
-			previousReason: "AgentsUnreachable",
-			want:           healthy,
-		},
-		"another agent preserves an election problem": {
-			previousReason: "AgentsUnreachable",
-			notReporter:    true,
-			want:           degradedBy("AgentsUnreachable"),
-		},
+		"healthy":                     {want: "True OK"},
+		"not installed":               {target: v1alpha1.NotInstalled, want: "True OK"},
+		"too many stale entries":      {target: v1alpha1.TooManyStale, want: "False TooManyStale"},
+		"pending":                     {target: v1alpha1.Pending, previous: v1alpha1.OK, want: "Unknown Pending"},
+		"not swept":                   {target: v1alpha1.NotSwept, want: "False NotSwept"},
+		"rejected configuration":      {target: v1alpha1.Pending, configRejected: true, want: "False ConfigurationRejected"},
+		"a failed target comes first": {target: v1alpha1.Forbidden, configRejected: true, want: "False Forbidden"},
+		"no heartbeat":                {notReporter: true, heartbeatAge: 3 * time.Minute, want: "Unknown Pending"},
+		"minority":                    {election: election.State{Ineligible: "why", Minority: true}, want: "False AgentsUnreachable"},
+		"ineligible":                  {election: election.State{Ineligible: "why"}, want: "False NoEligibleAgents"},
+		"unreachable":                 {election: election.State{Unreachable: []string{"a"}}, want: "False AgentsUnreachable"},
+		"agents are awaited":          {election: election.State{AwaitsAgents: true}, want: "Unknown Pending"},
+		"a node joins":                {election: election.State{AwaitsAgents: true}, previous: v1alpha1.OK, want: "True OK"},
+
+		"the reporter clears an election problem": {previous: v1alpha1.AgentsUnreachable, want: "True OK"},
+		"another agent preserves it":              {previous: v1alpha1.AgentsUnreachable, notReporter: true, want: "False AgentsUnreachable"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &v1alpha1.SweepReportStatus{
 				LastHeartbeatTime: metav1.NewTime(testTime.Add(-tc.heartbeatAge)),
 				Nodes:             map[string]v1alpha1.AgentStatus{"a": {Applied: !tc.configRejected}},
 				Targets: []v1alpha1.TargetStatus{
-					{Owners: tc.owners, SweepSummary: v1alpha1.SweepSummary{State: tc.targetState}},
+					{Result: v1alpha1.Result{State: cmp.Or(tc.target, v1alpha1.OK)}},
+					{Result: v1alpha1.Result{State: v1alpha1.OK}},
 				},
 			}
-			if tc.previousReason != "" {
-				s.Conditions = []metav1.Condition{
-					{
-						Type:               v1alpha1.ConditionReady,
-						Status:             metav1.ConditionFalse,
-						Reason:             tc.previousReason,
-						LastTransitionTime: metav1.NewTime(testTime.Add(-pendingTimeout)),
-					},
-					{Type: v1alpha1.ConditionDegraded, Reason: tc.previousReason},
-				}
-			}
-
-			in := &syncInput{Settings: Settings{SweepInterval: time.Minute}, now: testTime, state: &tc.election}
-			setConditions(s, in, !tc.notReporter)
-
-			ready := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionReady)
-			degraded := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionDegraded)
-			got := conditions{Ready: ready.Status, Degraded: degraded.Status, Reason: degraded.Reason}
-			framework.Equal(t, got, tc.want)
-			framework.Equal(t, ready.Reason, degraded.Reason)
-			framework.Equal(t, s.Conditions[:2], []metav1.Condition{*ready, *degraded}) // Ready is listed first
+			state, message := overallState(s, &syncInput{now: testTime, state: &tc.election}, !tc.notReporter, tc.previous, "")
+			setReady(s, state, message)
+			framework.Equal(t, string(s.Conditions[0].Status)+" "+s.Conditions[0].Reason, tc.want)
 		})
 	}
 }

@@ -158,7 +158,7 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
-// syncInput holds the inputs of one update, which stay the same across retries.
+// syncInput holds the inputs of one update.
 type syncInput struct {
 	Settings
 	now         time.Time
@@ -180,7 +180,7 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	if in.Name == "" {
 		return false, nil
 	}
-	hasRole := state.IsActive || state.IsPruner || state.IsFallbackReporter
+	hasRole := state.IsActive || state.IsPruner || r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
 	if !hasRole && len(in.removed) == 0 {
 		return false, nil
 	}
@@ -197,7 +197,12 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 		}
 	}
 
-	err = r.updateReport(ctx, in.Name, func(report *v1alpha1.SweepReport) { r.applyStatus(report, in) })
+	err = r.updateReport(ctx, in.Name, func(report *v1alpha1.SweepReport) {
+		// An agent gives up its roles before its key is cleared. With an earlier state, it could overwrite NoAgents.
+		in.state = r.opts.Elector.State()
+		in.isOwner = in.isOwner && in.state.IsActive
+		r.applyStatus(report, in)
+	})
 	if err != nil {
 		return false, err
 	}
@@ -261,9 +266,10 @@ func (r *Reporter) subtractWrittenRemovals(written map[string]int64) {
 //   - The owner of the report sets status.nodes and status.deletedNodes.
 //   - The reporter sends the heartbeat and drops the rows of former owners. The reporter is normally the report's
 //     owner.
-//   - The reporter, the active agents and the pruner set the conditions.
+//   - The reporter, the active agents and the pruner set the Ready condition.
 func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	s := &report.Status
+	previous, previousMessage := s.State(in.now)
 	wasRecreated := in.previous != nil && in.previous.UID != report.UID
 	if wasRecreated && len(s.Targets) == 0 {
 		s.Targets = in.previous.DeepCopy().Status.Targets // keep the removal counts
@@ -294,18 +300,18 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		}
 	}
 
-	sumTargets(s, in)
+	sumTargets(s, in, previous != v1alpha1.NoAgents)
 	sumTotals(s)
 	if isReporter || in.state.IsActive || in.state.IsPruner {
-		setConditions(s, in, isReporter)
+		state, message := overallState(s, in, isReporter, previous, previousMessage)
+		setReady(s, state, message)
 	}
 }
 
-// isReporter reports whether this agent sends the report's heartbeat. The owner of the report always does. The fallback
-// reporter does only while no other agent sends heartbeats. The fallback reporter is an ineligible agent, and its job
-// is to explain why the report has no owner.
+// isReporter reports whether this agent sends the report's heartbeat. The owner of the report always does. While there is
+// none, an ineligible agent explains why: the last reporter if it is now in a minority, or else the fallback reporter.
 func (r *Reporter) isReporter(s *v1alpha1.SweepReportStatus, in *syncInput) bool {
-	if in.isOwner {
+	if in.isOwner || in.state.Minority && s.Reporter == r.opts.Node {
 		return true
 	}
 	hasOtherReporter := s.Reporter != r.opts.Node && heartbeatAge(s, in.now) <= 2*v1alpha1.HeartbeatInterval

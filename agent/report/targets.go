@@ -1,7 +1,6 @@
 package report
 
 import (
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -17,16 +16,9 @@ import (
 const (
 	// rowRefreshInterval is how often an unchanged row is written with a new lastSweepTime.
 	rowRefreshInterval = 15 * time.Minute
+	// handOverTimeout is how long part of a target can be without an owner's row before the target is NotSwept.
+	handOverTimeout = 2 * time.Minute
 )
-
-// truncateMessage limits a message to v1alpha1.MaxMessageLength runes. A truncated message ends in an ellipsis.
-func truncateMessage(message string) string {
-	runes := []rune(message) // also replaces invalid UTF-8
-	if len(runes) > v1alpha1.MaxMessageLength {
-		runes = append(runes[:v1alpha1.MaxMessageLength-1], '…')
-	}
-	return string(runes)
-}
 
 // setRows writes the results of the agent on the given node to status.targets:
 //   - It adds missing targets.
@@ -97,76 +89,62 @@ func dropFormerOwners(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	})
 }
 
-// sumTargets derives the summary of each target from the rows of the target's owners. If recent rows do not cover all
-// resources of a target, the target becomes Pending. A state worse than Pending takes precedence.
-func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput) {
+// sumTargets derives the result of each target from the recent rows of its owners. While these do not cover the target,
+// as during a change of owner, the target keeps its last result, if hadAgents says that agents have maintained it.
+func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 	// An owner rewrites its row about once per SweepInterval + rowRefreshInterval. A row is recent for twice that long.
 	cutoff := in.now.Add(-2 * (in.SweepInterval + rowRefreshInterval))
 	for i := range s.Targets {
 		target := &s.Targets[i]
 		var sum v1alpha1.Result
 		for _, row := range target.Owners {
-			sum.Merge(&row.Result)
+			if row.LastSweepTime.After(cutoff) {
+				sum.Merge(&row.Result)
+			}
 		}
-		if isPartlySwept(target.Owners, cutoff) && v1alpha1.Pending.WorseThan(sum.State) {
-			sum.State = v1alpha1.Pending
-			sum.Message = "no owner has recently swept some or all of this target"
+		if sum.State.Health() != v1alpha1.Unknown && sum.SweptResources >= sum.TotalResources {
+			target.Result, target.IncompleteSince = sum, nil
+			continue
+		}
+
+		if !hadAgents {
+			target.IncompleteSince = nil
+		} else if target.IncompleteSince == nil {
+			target.IncompleteSince = new(metav1.NewTime(in.now))
+		}
+		timeout := handOverTimeout
+		if len(target.Owners) > 0 {
+			timeout += in.SweepInterval // the owner of a new resource finds it only at its next resync
+		}
+		switch {
+		case sum.State.Health() == v1alpha1.Degraded:
+		case hadAgents && in.now.Sub(target.IncompleteSince.Time).Abs() >= timeout:
+			sum.AddMessage(v1alpha1.NotSwept, "no owner sweeps some or all of this target")
+		case hadAgents && target.State.Health() != v1alpha1.Unknown:
+			continue
+		default:
+			sum.AddMessage(v1alpha1.Pending, "waiting for the owners to sweep this target")
 		}
 		target.Result = sum
 	}
 }
 
-// isPartlySwept reports whether the recent rows cover fewer resources than the target has. A row is recent if its last
-// sweep was after cutoff. Without a recent row, the result is true.
-//
-// Owners list the resources at different times, so their totals can differ. isPartlySwept uses the smallest total.
-func isPartlySwept(rows []v1alpha1.OwnerStatus, cutoff time.Time) bool {
-	var swept int64
-	total := int64(math.MaxInt64) // without a recent row, this makes the result true
-	for _, row := range rows {
-		if row.LastSweepTime.After(cutoff) {
-			swept += row.SweptResources
-			total = min(total, row.TotalResources)
-		}
-	}
-	return swept < total
-}
-
-// sumTotals derives the top-level counts and mode from the targets and agents. s.Problems counts the targets that need
-// attention and the agents that rejected their configuration. s.Mode is set as follows:
-//   - It becomes Enforce if any target or kernel table is enforced.
-//   - Otherwise, it becomes Report if all targets are in Report mode.
-//   - Otherwise, it stays unchanged, for example before a target's first sweep.
+// sumTotals derives the top-level counts and mode from the targets. The mode stays unchanged unless some target or
+// kernel table is enforced, or all targets are in Report mode.
 func sumTotals(s *v1alpha1.SweepReportStatus) {
-	var total v1alpha1.Result
+	var sum v1alpha1.Result
 	s.Removed = 0
-	s.Problems = int64(len(rejectingAgents(s)))
 	modes := sets.New[status.Mode]()
 	for _, t := range s.Targets {
 		modes.Insert(t.Mode)
-		total.Merge(&t.Result)
+		sum.Merge(&t.Result)
 		s.Removed += t.Removed
-		if t.State.Health() == v1alpha1.Degraded {
-			s.Problems++
-		}
 	}
-	s.Counts = total.Counts
+	s.Counts = sum.Counts
 
 	if modes.Has(status.Enforce) || s.KernelMode == status.Enforce {
 		s.Mode = status.Enforce
 	} else if modes.Equal(sets.New(status.Report)) {
 		s.Mode = status.Report
 	}
-}
-
-// rejectingAgents returns the sorted nodes whose agents rejected a configuration change.
-func rejectingAgents(s *v1alpha1.SweepReportStatus) []string {
-	var names []string
-	for name, agent := range s.Nodes {
-		if !agent.Applied {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
 }

@@ -2,16 +2,13 @@ package report
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -23,82 +20,15 @@ type rows = []v1alpha1.OwnerStatus
 // entry is stale. The sweep time is testTime minus age.
 func testRow(node string, state status.State, age time.Duration) v1alpha1.OwnerStatus {
 	return v1alpha1.OwnerStatus{
-		Name:           node,
-		Resources:      1,
-		TotalResources: 2,
-		SweepSummary: v1alpha1.SweepSummary{
-			Mode:          status.Report,
-			State:         state,
-			Entries:       10,
-			Stale:         1,
-			LastSweepTime: metav1.NewTime(testTime.Add(-age)),
+		Name: node,
+		Result: v1alpha1.Result{
+			Mode:           status.Report,
+			State:          state,
+			Counts:         v1alpha1.Counts{Live: 9, Stale: 1},
+			LastSweepTime:  metav1.NewTime(testTime.Add(-age)),
+			SweptResources: 1,
+			TotalResources: 2,
 		},
-	}
-}
-
-// TestNewRow verifies that a row counts the entries that remain, lists each stale name once, and truncates a long message
-// by runes.
-func TestNewRow(t *testing.T) {
-	report := status.TargetReport{
-		Kind:    status.KindEntries,
-		Mode:    status.Enforce,
-		State:   status.OK,
-		Message: strings.Repeat("ö", maxMessageLength+1),
-		Omitted: map[verdict.Decision]int{{Verdict: verdict.Keep}: 10},
-		Resources: []status.ResourceReport{
-			{Findings: []verdict.Finding{
-				{Key: "n3", Verdict: verdict.Remove, Removed: true},
-				{Key: "n2", Verdict: verdict.Wait},
-				{Key: "n4", Verdict: verdict.Keep},
-			}},
-			{Findings: []verdict.Finding{
-				{Key: "n1", Verdict: verdict.Remove},
-				{Key: "n2", Verdict: verdict.Wait},
-			}},
-		},
-	}
-
-	got := newRow("n9", &controller.TargetStatus{Report: report, Time: testTime, Owned: 2, Total: 3})
-	framework.Equal(t, got, v1alpha1.OwnerStatus{
-		Name:           "n9",
-		Resources:      2,
-		TotalResources: 3,
-		StaleNames:     []string{"n1", "n2"},
-		SweepSummary: v1alpha1.SweepSummary{
-			Mode:          status.Enforce,
-			State:         status.OK,
-			Message:       strings.Repeat("ö", maxMessageLength-1) + "…",
-			Entries:       14, // the ten omitted findings, and the four that were not removed
-			Stale:         3,  // n1, and n2 in both resources
-			LastSweepTime: metav1.NewTime(testTime),
-		},
-	})
-}
-
-// TestNewRowLimitsStaleNames verifies that the owner of one resource lists only its share of maxStaleNames, but still
-// counts all stale objects.
-func TestNewRowLimitsStaleNames(t *testing.T) {
-	const staleObjects = maxStaleNames + 5
-	report := status.TargetReport{Kind: status.KindObjects}
-	for i := range staleObjects {
-		report.Resources = append(report.Resources, status.ResourceReport{
-			Namespace: "ns",
-			Name:      fmt.Sprint("o", i),
-			Findings:  []verdict.Finding{{Verdict: verdict.Wait}},
-		})
-	}
-
-	for name, tc := range map[string]struct{ totalResources, wantNames int }{
-		"all resources":     {totalResources: 1, wantNames: maxStaleNames},
-		"half of resources": {totalResources: 2, wantNames: maxStaleNames / 2},
-		"small share":       {totalResources: 100, wantNames: minStaleNames},
-	} {
-		t.Run(name, func(t *testing.T) {
-			row := newRow("n1", &controller.TargetStatus{Report: report, Owned: 1, Total: tc.totalResources})
-			framework.Equal(t, row.Stale, staleObjects)
-			framework.Equal(t, len(row.StaleNames), tc.wantNames)
-			framework.Equal(t, row.StaleNames[0], "ns/o0")
-		})
 	}
 }
 
@@ -137,73 +67,56 @@ func TestSetRows(t *testing.T) {
 	}
 }
 
-// TestSumTargets verifies the summary of a target with two resources. Each row covers one resource, so the target is
-// Pending unless two rows are recent or a row has a worse state. Every row, even an outdated row, adds 10 to Entries
-// and 1 to Stale.
+// TestSumTargets verifies the result of a target with two resources. Each row covers one resource with one stale entry,
+// and the previous result has seven.
 func TestSumTargets(t *testing.T) {
-	healthy := testRow("a", status.OK, 0)
-	enforced := testRow("b", status.OK, 0)
-	enforced.Mode = status.Enforce
+	const sweepInterval = time.Minute
+	a, b := testRow("a", status.OK, 0), testRow("b", status.OK, 0)
+	outdated, forbidden := testRow("b", status.OK, time.Hour), testRow("b", status.Forbidden, 0)
 
-	type summary struct {
-		State          status.State
-		Mode           status.Mode
-		Entries, Stale int64
-	}
 	for name, tc := range map[string]struct {
-		rows rows
-		want summary
+		rows          rows
+		previous      status.State
+		incompleteFor time.Duration
+		afterOutage   bool
+		want          string
 	}{
-		"no owner": {
-			rows: nil,
-			want: summary{State: v1alpha1.Pending},
-		},
-		"partly swept": {
-			rows: rows{healthy},
-			want: summary{State: v1alpha1.Pending, Mode: status.Report, Entries: 10, Stale: 1},
-		},
-		"one owner enforces": {
-			rows: rows{enforced, healthy},
-			want: summary{State: status.OK, Mode: status.Enforce, Entries: 20, Stale: 2},
-		},
-		"outdated row": {
-			rows: rows{healthy, testRow("b", status.OK, time.Hour)},
-			want: summary{State: v1alpha1.Pending, Mode: status.Report, Entries: 20, Stale: 2},
-		},
-		"worst state": {
-			rows: rows{testRow("b", status.Forbidden, 0), healthy},
-			want: summary{State: status.Forbidden, Mode: status.Report, Entries: 20, Stale: 2},
-		},
-		"failed, partly swept": {
-			rows: rows{testRow("b", status.Invalid, 0)},
-			want: summary{State: status.Invalid, Mode: status.Report, Entries: 10, Stale: 1},
-		},
+		"swept":                     {rows: rows{a, b}, previous: v1alpha1.NotSwept, incompleteFor: time.Hour, want: "OK 2"},
+		"worst state":               {rows: rows{forbidden, a}, want: "Forbidden 2"},
+		"new target":                {want: "Pending 0"},
+		"partly swept":              {rows: rows{a}, previous: v1alpha1.Pending, want: "Pending 1"},
+		"outdated row":              {rows: rows{a, outdated}, want: "Pending 1"},
+		"failed, partly swept":      {rows: rows{forbidden}, previous: status.OK, want: "Forbidden 1"},
+		"change of owner":           {previous: status.OK, want: "OK 7"},
+		"failed, change of owner":   {rows: rows{a}, previous: status.Forbidden, want: "Forbidden 7"},
+		"no owner for too long":     {previous: status.OK, incompleteFor: handOverTimeout, want: "NotSwept 0"},
+		"time for a resync":         {rows: rows{a}, previous: status.OK, incompleteFor: handOverTimeout, want: "OK 7"},
+		"partly swept for too long": {rows: rows{a}, previous: status.OK, incompleteFor: handOverTimeout + sweepInterval, want: "NotSwept 1"},
+		"after an outage":           {previous: status.OK, incompleteFor: time.Hour, afterOutage: true, want: "Pending 0"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &v1alpha1.SweepReportStatus{Targets: []v1alpha1.TargetStatus{{Owners: tc.rows}}}
-			sumTargets(s, &syncInput{now: testTime})
-
-			target := s.Targets[0]
-			got := summary{State: target.State, Mode: target.Mode, Entries: target.Entries, Stale: target.Stale}
-			framework.Equal(t, got, tc.want)
+			s := &v1alpha1.SweepReportStatus{Targets: []v1alpha1.TargetStatus{{
+				Result:          v1alpha1.Result{State: tc.previous, Counts: v1alpha1.Counts{Stale: 7}},
+				Owners:          tc.rows,
+				IncompleteSince: new(metav1.NewTime(testTime.Add(-tc.incompleteFor))),
+			}}}
+			sumTargets(s, &syncInput{Settings: Settings{SweepInterval: sweepInterval}, now: testTime}, !tc.afterOutage)
+			framework.Equal(t, fmt.Sprintf("%s %d", s.Targets[0].State, s.Targets[0].Stale), tc.want)
 		})
 	}
 }
 
-// TestSumTotals verifies that the top-level counts are recomputed from the targets and agents.
 func TestSumTotals(t *testing.T) {
 	s := &v1alpha1.SweepReportStatus{
-		Stale: 9, // an outdated total, which must be replaced
-		Nodes: map[string]v1alpha1.AgentStatus{"a": {Applied: true}, "b": {Applied: false}},
+		Counts: v1alpha1.Counts{Stale: 9}, // an outdated total, which must be replaced
 		Targets: []v1alpha1.TargetStatus{
-			{Removed: 3, SweepSummary: v1alpha1.SweepSummary{State: status.Forbidden, Stale: 2}},
-			{Removed: 1, SweepSummary: v1alpha1.SweepSummary{State: status.NotInstalled, Stale: 1}},
+			{Removed: 3, Result: v1alpha1.Result{Counts: v1alpha1.Counts{Live: 5, Stale: 2}}},
+			{Removed: 1, Result: v1alpha1.Result{Counts: v1alpha1.Counts{Stale: 1, Blocked: 2, Unverified: 1}}},
 		},
 	}
 	sumTotals(s)
-	framework.Equal(t, s.Stale, 3)
+	framework.Equal(t, s.Counts, v1alpha1.Counts{Live: 5, Stale: 3, Blocked: 2, Unverified: 1})
 	framework.Equal(t, s.Removed, 4)
-	framework.Equal(t, s.Problems, 2) // agent b and the forbidden target
 }
 
 // TestModeFollowsTargets verifies the report's mode. The mode is Enforce if any target or kernel table is enforced, and
@@ -244,7 +157,7 @@ func TestModeFollowsTargets(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := &v1alpha1.SweepReportStatus{Mode: tc.reporterMode, KernelMode: tc.kernelMode}
 			for _, mode := range tc.targetModes {
-				s.Targets = append(s.Targets, v1alpha1.TargetStatus{SweepSummary: v1alpha1.SweepSummary{Mode: mode}})
+				s.Targets = append(s.Targets, v1alpha1.TargetStatus{Result: v1alpha1.Result{Mode: mode}})
 			}
 			sumTotals(s)
 			framework.Equal(t, s.Mode, tc.want)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -212,10 +211,8 @@ func removalObstacle(report *v1alpha1.SweepReportStatus, planned *status.TargetR
 		return strings.TrimSuffix(fmt.Sprintf("the target is %s: %s", target.State, target.Message), ": ")
 	}
 
-	if degraded := meta.FindStatusCondition(report.Conditions, v1alpha1.ConditionDegraded); degraded != nil {
-		if degraded.Reason == v1alpha1.ReasonAgentsUnreachable || degraded.Reason == v1alpha1.ReasonNoEligibleAgents {
-			return "they are degraded: " + degraded.Message
-		}
+	if state, message := report.State(time.Now()); state == v1alpha1.AgentsUnreachable || state == v1alpha1.NoEligibleAgents {
+		return "they are degraded: " + message
 	}
 	if !slices.Contains(target.StaleNames, node) {
 		return "they have not listed this node as stale"

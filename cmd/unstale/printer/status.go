@@ -65,7 +65,7 @@ func evaluateHealth(report *v1alpha1.SweepReportStatus, now time.Time) Health {
 		return Stale
 	case len(report.Nodes) == 0:
 		return NoAgents
-	case meta.IsStatusConditionTrue(report.Conditions, v1alpha1.ConditionDegraded):
+	case meta.IsStatusConditionFalse(report.Conditions, v1alpha1.ConditionReady):
 		return Degraded
 	case meta.IsStatusConditionTrue(report.Conditions, v1alpha1.ConditionReady):
 		return Healthy
@@ -95,7 +95,7 @@ func (s *Status) WriteText(out *Buffer) {
 		}
 		out.Printf("Mode: %s\n", cmp.Or(report.Mode, "unknown"))
 		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
-		out.Printf("Stale: %d, removed so far: %d, problems: %d\n\n", report.Stale, report.Removed, report.Problems)
+		out.Printf("Stale: %d, removed so far: %d\n\n", report.Stale, report.Removed)
 	}
 
 	s.writeTargets(out)

@@ -24,18 +24,21 @@ type State string
 const (
 	OK                    State = "OK"
 	NotInstalled          State = "NotInstalled"          // the API server does not serve the resource
-	Pending               State = "Pending"               // the current owners have not swept all of the target
+	Pending               State = "Pending"               // the first sweep is under way, or agents are still joining
 	NoAgents              State = "NoAgents"              // no agent maintains the SweepReport
 	ConfigurationRejected State = "ConfigurationRejected" // an agent rejected a configuration change
+	NotSwept              State = "NotSwept"              // no owner sweeps some or all of the target
 	TooManyStale          State = "TooManyStale"          // removals are on hold because maxStale is exceeded
 	Invalid               State = "Invalid"               // the resource does not match the configuration
 	Unavailable           State = "Unavailable"           // a request failed or timed out
 	Forbidden             State = "Forbidden"             // authorization or admission rejected a request
+	NoEligibleAgents      State = "NoEligibleAgents"      // no agent can read Nodes and write its log
 	AgentsUnreachable     State = "AgentsUnreachable"     // expected agents are not gossip members
 )
 
 var statesBySeverity = []State{
-	OK, NotInstalled, Pending, NoAgents, ConfigurationRejected, TooManyStale, Invalid, Unavailable, Forbidden, AgentsUnreachable,
+	OK, NotInstalled, Pending, NoAgents, ConfigurationRejected, NotSwept, TooManyStale, Invalid, Unavailable, Forbidden,
+	NoEligibleAgents, AgentsUnreachable,
 }
 
 // WorseThan reports whether s is more severe than other. Every valid state is more severe than the empty one.

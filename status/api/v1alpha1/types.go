@@ -10,11 +10,11 @@ import (
 // +kubebuilder:resource:scope=Cluster
 // +kubebuilder:subresource:status
 // +kubebuilder:printcolumn:name="Ready",type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].status`
+// +kubebuilder:printcolumn:name="Reason",type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].reason`
 // +kubebuilder:printcolumn:name="Mode",type=string,JSONPath=`.status.mode`
 // +kubebuilder:printcolumn:name="Stale",type=integer,JSONPath=`.status.stale`
 // +kubebuilder:printcolumn:name="Blocked",type=integer,JSONPath=`.status.blocked`
 // +kubebuilder:printcolumn:name="Removed",type=integer,JSONPath=`.status.removed`
-// +kubebuilder:printcolumn:name="Problems",type=integer,JSONPath=`.status.problems`
 // +kubebuilder:printcolumn:name="Heartbeat",type=date,JSONPath=`.status.lastHeartbeatTime`
 // +kubebuilder:printcolumn:name="Age",type=date,JSONPath=`.metadata.creationTimestamp`
 type SweepReport struct {
@@ -36,7 +36,7 @@ type SweepReportList struct {
 
 // SweepReportStatus is the observed state of all agents and targets.
 type SweepReportStatus struct {
-	// Conditions holds the Ready and Degraded conditions. They are current only if lastHeartbeatTime is recent.
+	// Conditions holds the Ready condition, which is True, False or Unknown if the agents are Healthy, Degraded or Unknown. Its reason is the most severe state of the agents and targets. It is current only if lastHeartbeatTime is recent.
 	// +listType=map
 	// +listMapKey=type
 	Conditions []metav1.Condition `json:"conditions,omitempty"`
@@ -55,9 +55,6 @@ type SweepReportStatus struct {
 	// Removed is the total number of entries removed from all targets.
 	// +kubebuilder:default=0
 	Removed int64 `json:"removed"`
-	// Problems is the number of targets that failed or exceed maxStale, plus the number of agents that rejected a configuration change.
-	// +kubebuilder:default=0
-	Problems int64 `json:"problems"`
 	// Nodes holds the status of each agent, keyed by node name. An agent's entry is removed when it shuts down.
 	// +mapType=atomic
 	Nodes map[string]AgentStatus `json:"nodes,omitempty"`
@@ -72,25 +69,8 @@ type SweepReportStatus struct {
 	Recovery *RecoveryStatus `json:"recovery,omitempty"`
 }
 
-// Condition types of a SweepReport.
-const (
-	// ConditionReady is True if every target has been swept and the report is not Degraded.
-	ConditionReady = "Ready"
-	// ConditionDegraded is True if cleanup is impaired and needs an operator's attention.
-	ConditionDegraded = "Degraded"
-)
-
-// Reasons of the Ready and Degraded conditions.
-const (
-	ReasonAsExpected            = "AsExpected"            // every target is swept
-	ReasonSweepPending          = "SweepPending"          // owners have not reported on every target yet
-	ReasonNoAgents              = "NoAgents"              // the last agent has shut down
-	ReasonNoEligibleAgents      = "NoEligibleAgents"      // no agent passes the eligibility checks
-	ReasonAgentsUnreachable     = "AgentsUnreachable"     // expected agents are not gossip members
-	ReasonTargetNotSwept        = "TargetNotSwept"        // no owner sweeps some or all of a target
-	ReasonTargetFailed          = "TargetFailed"          // a target cannot be read or written, or exceeds maxStale
-	ReasonConfigurationRejected = "ConfigurationRejected" // an agent rejected a configuration change
-)
+// ConditionReady is the only condition of a SweepReport. Its reason is a State.
+const ConditionReady = "Ready"
 
 // Mode determines whether stale state is removed. Only Enforce permits writes.
 type Mode string
@@ -123,6 +103,8 @@ type TargetStatus struct {
 	Removed int64 `json:"removed"`
 	// LastRemovalTime is when an entry was last removed from the target.
 	LastRemovalTime *metav1.Time `json:"lastRemovalTime,omitempty"`
+	// IncompleteSince is set while the owners' results do not cover the target, as during a change of owner. The target keeps its last result for two minutes, plus one sweep interval if it has owners, and then becomes NotSwept.
+	IncompleteSince *metav1.Time `json:"incompleteSince,omitempty"`
 	// Owners lists the agents that sweep the target's resources, with the results of each.
 	// +listType=atomic
 	Owners []OwnerStatus `json:"owners,omitempty"`
@@ -141,7 +123,7 @@ type OwnerStatus struct {
 type Result struct {
 	// Mode is Enforce if stale entries are removed, and Report if they are only reported.
 	Mode Mode `json:"mode,omitempty"`
-	// State is the outcome of the last sweep: OK, NotInstalled, Pending, TooManyStale, Invalid, Unavailable or Forbidden.
+	// State is the outcome of the last sweep: OK, NotInstalled, Pending, NotSwept, TooManyStale, Invalid, Unavailable or Forbidden.
 	State State `json:"state,omitempty"`
 	// Message is a human-readable explanation of the state.
 	Message string `json:"message,omitempty"`

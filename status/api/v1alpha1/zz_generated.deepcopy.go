@@ -225,6 +225,10 @@ func (in *TargetStatus) DeepCopyInto(out *TargetStatus) {
 		in, out := &in.LastRemovalTime, &out.LastRemovalTime
 		*out = (*in).DeepCopy()
 	}
+	if in.IncompleteSince != nil {
+		in, out := &in.IncompleteSince, &out.IncompleteSince
+		*out = (*in).DeepCopy()
+	}
 	if in.Owners != nil {
 		in, out := &in.Owners, &out.Owners
 		*out = make([]OwnerStatus, len(*in))

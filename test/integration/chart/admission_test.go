@@ -618,14 +618,13 @@ func testReportIsProtected(t *testing.T, c *cluster, agent *rest.Config) {
 	}
 
 	values := map[string]string{
-		"conditions":        `[{"type":"Ready","status":"True","reason":"AsExpected","message":"","lastTransitionTime":"2026-07-01T12:00:00Z"}]`,
+		"conditions":        `[{"type":"Ready","status":"True","reason":"OK","message":"","lastTransitionTime":"2026-07-01T12:00:00Z"}]`,
 		"lastHeartbeatTime": `"2026-07-01T12:00:00Z"`,
 		"reporter":          `"a"`,
 		"mode":              `"Enforce"`,
 		"kernelMode":        `"Enforce"`,
 		"stale":             "7",
 		"removed":           "7",
-		"problems":          "7",
 		"nodes":             `{"b":{"applied":true}}`,
 		"targets":           `[{"name":"a"}]`,
 		"pendingNodes":      `[{"name":"a","known":true}]`,

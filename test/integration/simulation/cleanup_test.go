@@ -83,7 +83,7 @@ func TestModeChanges(t *testing.T) {
 
 		// An invalid file leaves the agent in Report mode.
 		f.reconfigure(node, "mode: Invalid")
-		f.consistently(3*gracePeriod, f.hasEntries("second"), f.isDegraded(v1alpha1.ReasonConfigurationRejected))
+		f.consistently(3*gracePeriod, f.hasEntries("second"), f.hasState(v1alpha1.ConfigurationRejected))
 
 		f.reconfigure(node, "mode: Enforce")
 		f.eventually(gracePeriod, f.hasNoEntries("second"), f.hasEntries(node), f.isReady, f.listsAgents())
@@ -98,7 +98,7 @@ func TestMaxStaleHoldIsReported(t *testing.T) {
 		f.addStaleEntries(numbered("deleted", 5)...)
 		f.consistently(3*gracePeriod, f.hasRequests("patch widgets", 0))
 
-		f.expect(f.isDegraded(v1alpha1.ReasonTargetFailed), f.hasEvent(f.report.Name, "TooManyStale"))
+		f.expect(f.hasState(v1alpha1.Unavailable), f.hasEvent(f.report.Name, "TooManyStale"))
 		framework.Equal(f.T, f.report.Status.Target("widgets").State, status.TooManyStale)
 		if len(f.logsMatching(`^WARN.*TooManyStale.*5 of 6`)) == 0 {
 			f.Error("no warning was logged")
@@ -123,7 +123,7 @@ func TestUnavailableTargetDoesNotAffectOthers(t *testing.T) {
 		}
 		nodes := rankedNodes(3)
 		f.start(time.Hour, nodes...)
-		f.eventually(time.Minute, f.isDegraded(v1alpha1.ReasonTargetFailed), f.isWatchedBy(nodes...))
+		f.eventually(time.Minute, f.hasState(v1alpha1.Unavailable), f.isWatchedBy(nodes...))
 
 		f.consistently(3*time.Minute, f.isWatchedBy(nodes...), f.hasRequests("list nodes", len(nodes)))
 		f.expectCleanup()

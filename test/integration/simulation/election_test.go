@@ -94,7 +94,7 @@ func TestBlockedGossipPort(t *testing.T) {
 			f.network = &memnet.Network{} // each agent is alone on its network
 			f.start(0, node)
 		}
-		degraded := f.isDegraded(v1alpha1.ReasonAgentsUnreachable)
+		degraded := f.hasState(v1alpha1.AgentsUnreachable)
 		f.eventually(time.Minute, degraded)
 
 		f.addStaleEntries("deleted")
@@ -119,7 +119,7 @@ func TestMinorityPartition(t *testing.T) {
 
 				// Two of the five agents are cut off.
 				f.network.Partition(nodes[:2]...)
-				degraded := f.isDegraded(v1alpha1.ReasonAgentsUnreachable)
+				degraded := f.hasState(v1alpha1.AgentsUnreachable)
 				f.eventually(2*time.Minute, f.isWatchedBy(nodes[2:]...), f.isOwnedBy(nodes[2:]...))
 				f.expectCleanup()
 				f.advance(2 * time.Minute)
@@ -155,7 +155,7 @@ func TestTargetWithoutOwnerIsDegraded(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.extraConfig = "nodeRecovery: {taint: {after: 10m, confirm: Label}}" // no agent is a pruner
 		f.start(0, rankedNodes(3)...)
-		degraded := f.isDegraded(v1alpha1.ReasonTargetNotSwept)
+		degraded := f.hasState(v1alpha1.NotSwept)
 		f.eventually(3*time.Minute, degraded)
 		f.expectCleanup()
 		f.consistently(2*time.Minute, degraded)
@@ -172,7 +172,7 @@ func TestAllAgentsForbiddenToReadNodes(t *testing.T) {
 				f.start(0, rankedNodes(3)...)
 				f.advance(4 * time.Minute)
 				clear(f.requests)
-				f.consistently(5*time.Minute, f.isDegraded(v1alpha1.ReasonNoEligibleAgents), f.hasRequests("list widgets", 0))
+				f.consistently(5*time.Minute, f.hasState(v1alpha1.NoEligibleAgents), f.hasRequests("list widgets", 0))
 
 				// Once the permission is granted, the agents recover without a restart.
 				f.inject = nil
@@ -221,7 +221,7 @@ func TestHoldSurvivesOwnerChanges(t *testing.T) {
 		// Restart all agents three times within the hour, alternating between SIGKILL and SIGTERM.
 		for i, d := range []time.Duration{10 * time.Minute, 20 * time.Minute, 20 * time.Minute} {
 			f.consistently(d, f.hasEntries(deleted...))
-			f.expect(f.isDegraded(v1alpha1.ReasonTargetFailed))
+			f.expect(f.hasState(v1alpha1.TooManyStale))
 			if i%2 == 0 {
 				f.kill(nodes...)
 			} else {

@@ -19,7 +19,7 @@ import (
 	"go.uber.org/zap/zapcore"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
@@ -43,6 +43,7 @@ type fixture struct {
 	// These fields apply to the agents that start afterward.
 	network      *memnet.Network
 	extraConfig  string               // top-level YAML fields
+	targetName   string               // defaults to widgets
 	targetConfig string               // fields of the target, in YAML flow style
 	peerIPs      map[string]string    // by node; see usePeers
 	setOptions   func(*agent.Options) // optional
@@ -158,9 +159,9 @@ kind: AgentConfiguration
 gossip: {bindAddress: %s, insecure: true, %s}
 http: {debugAddress: "", metricsAddress: ""}
 entries:
-- {name: widgets, resource: {group: example.com, version: v1, resource: widgets}, paths: [{path: status.nodes}], %s}
+- {name: %s, resource: {group: example.com, version: v1, resource: widgets}, paths: [{path: status.nodes}], %s}
 %s
-`, f.endpoints[node].Addresses[0], discovery, f.targetConfig, extra)
+`, f.endpoints[node].Addresses[0], discovery, cmp.Or(f.targetName, "widgets"), f.targetConfig, extra)
 
 	// Replace the file atomically, so that a running agent never reads a partial one.
 	file := filepath.Join(f.dir, node)
@@ -399,30 +400,16 @@ func compare[T any](subject string, got, want T) error {
 	return fmt.Errorf("%s: got %+v, want %+v", subject, got, want)
 }
 
-// checkConditions returns an error unless the SweepReport has a recent heartbeat, and its only true condition has the
-// given type and reason.
-func (f *fixture) checkConditions(conditionType, reason string) error {
-	if !f.report.Status.IsFresh(time.Now()) {
-		return errors.New("the SweepReport is not fresh")
+// hasState holds if the SweepReport has the given state, and a Ready condition that is True only if that is healthy.
+func (f *fixture) hasState(want v1alpha1.State) condition {
+	return func() error {
+		state, message := f.report.Status.State(time.Now())
+		ready := meta.IsStatusConditionTrue(f.report.Status.Conditions, v1alpha1.ConditionReady)
+		return errors.Join(compare("state ("+message+")", state, want), compare("Ready", ready, want == v1alpha1.OK))
 	}
-	var got []string
-	for _, c := range f.report.Status.Conditions {
-		if c.Status == metav1.ConditionTrue {
-			got = append(got, c.Type, c.Reason)
-		}
-	}
-	return compare("conditions", got, []string{conditionType, reason})
 }
 
-// isReady is a condition that holds if the SweepReport has a recent heartbeat, and is Ready.
-func (f *fixture) isReady() error {
-	return f.checkConditions(v1alpha1.ConditionReady, v1alpha1.ReasonAsExpected)
-}
-
-// isDegraded holds if the SweepReport has a recent heartbeat, and is Degraded for the given reason.
-func (f *fixture) isDegraded(reason string) condition {
-	return func() error { return f.checkConditions(v1alpha1.ConditionDegraded, reason) }
-}
+func (f *fixture) isReady() error { return f.hasState(v1alpha1.OK)() }
 
 // listsAgents holds if the SweepReport's status.nodes has the expected status for each running agent, and no other
 // keys. The tolerated nodes are an exception: each may still have a key after its agent has stopped.

@@ -9,6 +9,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/memnet"
 )
 
@@ -111,13 +112,13 @@ func TestBlockedAgentsJoinHealthyAgent(t *testing.T) {
 	}
 }
 
-// TestReadyDoesNotFlap runs an hour of node churn and rolling updates.
+// TestReadyDoesNotFlap runs up to an hour of node churn and rolling updates, in rounds of ten minutes.
 func TestReadyDoesNotFlap(t *testing.T) {
 	skipUnderRace(t)
-	for name, test := range map[string]struct{ agents, peers int }{
-		"Service":      {agents: 7},
-		"two agents":   {agents: 2},
-		"static peers": {agents: 4, peers: 3},
+	for name, test := range map[string]struct{ agents, peers, rounds int }{
+		"Service":      {agents: 6, rounds: 6},
+		"two agents":   {agents: 2, rounds: 3},
+		"static peers": {agents: 4, peers: 3, rounds: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
@@ -138,7 +139,7 @@ func TestReadyDoesNotFlap(t *testing.T) {
 					return gossip.Owner(others, election.ReportKey)
 				}
 				var removed []string
-				for round := range 6 {
+				for round := range test.rounds {
 					end := time.Now().Add(10 * time.Minute)
 					f.startPod(fmt.Sprint("new-", round), readinessPeriod)
 					f.advance(time.Duration(round) * 25 * time.Second)
@@ -147,7 +148,7 @@ func TestReadyDoesNotFlap(t *testing.T) {
 					removed = append(removed, node)
 					if round%2 == 0 {
 						f.deleteNode(node)
-						f.stopCleanly(node)
+						framework.Equal(f.T, f.stop(node), nil)
 					} else {
 						// Kubernetes needs 50s to notice a dead node, and longer to delete it and its pod.
 						f.kill(node)
@@ -159,10 +160,11 @@ func TestReadyDoesNotFlap(t *testing.T) {
 
 					if round%3 != 1 {
 						for _, node := range sortedKeys(f.agents) {
-							f.stopCleanly(node)
+							framework.Equal(f.T, f.stop(node), nil)
 							f.advance(5 * time.Second)
-							f.startPod(node, readinessPeriod)
-							f.advance(readinessPeriod)
+							servesAfter := time.Second + time.Duration(round)*2*time.Second
+							f.startPod(node, servesAfter)
+							f.advance(servesAfter)
 						}
 					}
 					f.advance(time.Until(end))

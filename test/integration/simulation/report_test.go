@@ -74,7 +74,7 @@ func TestRandomizedReport(t *testing.T) {
 func (f *fixture) reflectsConfigurations() error {
 	for _, p := range f.agents {
 		if !p.want.Applied {
-			return f.checkConditions(v1alpha1.ConditionDegraded, v1alpha1.ReasonConfigurationRejected)
+			return f.hasState(v1alpha1.ConfigurationRejected)()
 		}
 	}
 	return f.isReady()

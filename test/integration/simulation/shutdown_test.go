@@ -9,7 +9,6 @@ import (
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/api/meta"
 
 	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/agent/election"
@@ -38,8 +37,7 @@ func TestLastAgentReportsNoAgents(t *testing.T) {
 		for _, node := range f.startCluster(2) {
 			f.stopCleanly(node)
 		}
-		ready := meta.FindStatusCondition(f.report.Status.Conditions, v1alpha1.ConditionReady)
-		framework.Equal(f.T, ready.Reason, v1alpha1.ReasonNoAgents)
+		f.expect(f.hasState(v1alpha1.NoAgents))
 	})
 }
 

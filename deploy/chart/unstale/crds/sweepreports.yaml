@@ -18,6 +18,9 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
     - jsonPath: .status.mode
       name: Mode
       type: string
@@ -29,9 +32,6 @@ spec:
       type: integer
     - jsonPath: .status.removed
       name: Removed
-      type: integer
-    - jsonPath: .status.problems
-      name: Problems
       type: integer
     - jsonPath: .status.lastHeartbeatTime
       name: Heartbeat
@@ -72,8 +72,10 @@ spec:
                 format: int64
                 type: integer
               conditions:
-                description: Conditions holds the Ready and Degraded conditions. They
-                  are current only if lastHeartbeatTime is recent.
+                description: Conditions holds the Ready condition, which is True,
+                  False or Unknown if the agents are Healthy, Degraded or Unknown.
+                  Its reason is the most severe state of the agents and targets. It
+                  is current only if lastHeartbeatTime is recent.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -201,13 +203,6 @@ spec:
                   An agent's entry is removed when it shuts down.
                 type: object
                 x-kubernetes-map-type: atomic
-              problems:
-                default: 0
-                description: Problems is the number of targets that failed or exceed
-                  maxStale, plus the number of agents that rejected a configuration
-                  change.
-                format: int64
-                type: integer
               recovery:
                 description: Recovery holds the state of node recovery, so that its
                   limits still apply after another pruner takes over.
@@ -254,6 +249,13 @@ spec:
                         that unstale keeps, for example because of a finalizer.
                       format: int64
                       type: integer
+                    incompleteSince:
+                      description: IncompleteSince is set while the owners' results
+                        do not cover the target, as during a change of owner. The
+                        target keeps its last result for two minutes, plus one sweep
+                        interval if it has owners, and then becomes NotSwept.
+                      format: date-time
+                      type: string
                     lastRemovalTime:
                       description: LastRemovalTime is when an entry was last removed
                         from the target.
@@ -334,8 +336,8 @@ spec:
                             x-kubernetes-list-type: atomic
                           state:
                             description: 'State is the outcome of the last sweep:
-                              OK, NotInstalled, Pending, TooManyStale, Invalid, Unavailable
-                              or Forbidden.'
+                              OK, NotInstalled, Pending, NotSwept, TooManyStale, Invalid,
+                              Unavailable or Forbidden.'
                             type: string
                           sweptResources:
                             description: SweptResources is the number of resources
@@ -380,7 +382,7 @@ spec:
                       x-kubernetes-list-type: atomic
                     state:
                       description: 'State is the outcome of the last sweep: OK, NotInstalled,
-                        Pending, TooManyStale, Invalid, Unavailable or Forbidden.'
+                        Pending, NotSwept, TooManyStale, Invalid, Unavailable or Forbidden.'
                       type: string
                     sweptResources:
                       description: SweptResources is the number of resources that
