@@ -108,7 +108,7 @@ func TestCRDPrinterColumns(t *testing.T) {
 	for _, column := range table.ColumnDefinitions {
 		names = append(names, column.Name)
 	}
-	wantNames := []string{"Name", "Ready", "Mode", "Stale", "Removed", "Problems", "Heartbeat", "Age"}
+	wantNames := []string{"Name", "Ready", "Reason", "Mode", "Stale", "Blocked", "Removed", "Heartbeat", "Age"}
 	if !slices.Equal(names, wantNames) {
 		t.Fatalf("got columns %v, want %v", names, wantNames)
 	}
@@ -116,8 +116,8 @@ func TestCRDPrinterColumns(t *testing.T) {
 		t.Fatalf("got %d rows, want 1", len(table.Rows))
 	}
 
-	// Check the cells from Mode to Problems.
-	if got, want := fmt.Sprint(table.Rows[0].Cells[2:6]), "[Report 3 4 0]"; got != want {
+	// Check the cells from Mode to Removed.
+	if got, want := fmt.Sprint(table.Rows[0].Cells[3:7]), "[Report 3 0 4]"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -232,14 +232,19 @@ func TestForbiddenClearsWithNextSuccess(t *testing.T) {
 
 // TestSyncDuringLastShutdown stops the last agent while one of its updates of the SweepReport is under way.
 func TestSyncDuringLastShutdown(t *testing.T) {
-	for _, action := range []string{"get sweepreports", "patch sweepreports"} {
-		t.Run(action, func(t *testing.T) {
+	for name, widgetErr := range map[string]error{"healthy": nil, "degraded": errForbidden} {
+		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
-				nodes := f.startCluster(1)
+				nodes := rankedNodes(1)
+				f.injectOn("list widgets", fault{err: widgetErr})
+				f.start(time.Hour, nodes...)
+				f.advance(time.Minute)
+
 				var started bool
+				injectBefore := f.inject
 				f.inject = func(req request) fault {
-					if req.action != action || started {
-						return fault{}
+					if req.action != "get sweepreports" || started {
+						return injectBefore(req)
 					}
 					started = true
 					return fault{delay: 2 * time.Second}
