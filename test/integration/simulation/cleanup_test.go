@@ -40,13 +40,13 @@ func TestRestartsWriteNothing(t *testing.T) {
 		nodes := f.startCluster(3)
 		settled := []condition{f.isReady, f.listsAgents(), f.isWatchedBy(nodes...), f.isOwnedBy(nodes...)}
 
-		// A rolling restart. Each of the six processes, old and new, lists Nodes once.
+		// A rolling restart. Each of the six processes, old and new, lists Nodes once, and each node resyncs once.
 		for _, node := range nodes {
 			f.stopCleanly(node)
 			f.start(0, node)
 			f.advance(2 * gracePeriod)
 		}
-		f.eventually(time.Minute, append(settled, f.hasRequests("list nodes", 6))...)
+		f.eventually(time.Minute, append(settled, f.hasAtMostRequests("list nodes", 6+3))...)
 
 		// All agents crash and return before any failure is detected (memberlist#311).
 		f.kill(nodes...)
@@ -98,7 +98,7 @@ func TestMaxStaleHoldIsReported(t *testing.T) {
 		f.addStaleEntries(numbered("deleted", 5)...)
 		f.consistently(3*gracePeriod, f.hasRequests("patch widgets", 0))
 
-		f.expect(f.hasState(v1alpha1.Unavailable), f.hasEvent(f.report.Name, "TooManyStale"))
+		f.expect(f.hasState(v1alpha1.TooManyStale), f.hasEvent(f.report.Name, "TooManyStale"))
 		framework.Equal(f.T, f.report.Status.Target("widgets").State, status.TooManyStale)
 		if len(f.logsMatching(`^WARN.*TooManyStale.*5 of 6`)) == 0 {
 			f.Error("no warning was logged")

@@ -68,10 +68,10 @@ func TestUnverifiedMembersDoNotInterruptOwners(t *testing.T) {
 		f.addStaleEntries("deleted")
 
 		// The seven joins take just over one grace period. The entries are therefore gone only if no join has restarted
-		// the grace period. The absence of Node lists shows that no agent has restarted its Node watch.
+		// the grace period.
 		for _, name := range outrankingNames(nodes, 7) {
 			f.join(name, nil)
-			f.consistently(9*time.Second, f.isReady, f.isOwnedBy(nodes...), f.hasRequests("list nodes", 0))
+			f.consistently(9*time.Second, f.isReady, f.isOwnedBy(nodes...), f.hasRequests("watch nodes", 0))
 		}
 		f.expect(f.hasNoEntries("deleted"))
 	})
@@ -192,12 +192,12 @@ func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 		f.start(time.Hour, stable...)
 		f.eventually(time.Minute, f.isReady, f.isOwnedBy(stable...))
 
-		// An agent lists Nodes when it becomes active, so the absence of lists shows that the active set never changes.
+		// An agent starts a watch when it becomes active, so the absence of new watches shows that the active set never changes.
 		clear(f.requests)
 		f.addStaleEntries("deleted")
 		for range 4 {
 			f.start(0, crashing)
-			f.consistently(gracePeriod*2/3, f.isOwnedBy(stable...), f.hasRequests("list nodes", 0))
+			f.consistently(gracePeriod*2/3, f.isOwnedBy(stable...), f.hasRequests("watch nodes", 0))
 			f.kill(crashing)
 		}
 		f.expect(f.hasNoEntries("deleted"))

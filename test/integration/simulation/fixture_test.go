@@ -478,6 +478,10 @@ func (f *fixture) hasRequests(action string, want int) condition {
 	return func() error { return compare(action, f.requests[action], want) }
 }
 
+func (f *fixture) hasAtMostRequests(action string, limit int) condition {
+	return func() error { return compare(action, f.requests[action], min(f.requests[action], limit)) }
+}
+
 // hasNoWritesBy holds if the given agents have not written to any widget or Node.
 func (f *fixture) hasNoWritesBy(nodes ...string) condition {
 	return func() (err error) {

@@ -178,8 +178,9 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 			}
 			return compare("patch sweepreports", f.requests["patch sweepreports"], heartbeats)
 		}
+		const resyncs = 3 // by each of the five active agents
 		// The test ends before the owners refresh lastSweepTime, which they do every 15 minutes.
-		f.consistently(12*time.Minute, f.isReady, f.hasRequests("list nodes", 0), patchesOnlyForHeartbeats)
+		f.consistently(12*time.Minute, f.isReady, f.hasAtMostRequests("list nodes", 5*resyncs), patchesOnlyForHeartbeats)
 	})
 }
 
