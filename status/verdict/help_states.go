@@ -15,7 +15,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "Pending",
-			Meaning: "The agents that are currently responsible for the target have not swept all of it yet.",
+			Meaning: "The agents that are currently responsible for the target have not swept all of it yet, or other agents are still joining.",
 			Advice:  "If the target stays in this state, check that the agents are running and ready.",
 		},
 		{
@@ -27,6 +27,11 @@ var stateHelp = HelpSection{
 			Name:    "ConfigurationRejected",
 			Meaning: "An agent rejected a configuration change, and still uses the previous configuration.",
 			Advice:  "Run `unstale validate FILE`, and correct the errors.",
+		},
+		{
+			Name:    "NotSwept",
+			Meaning: "No owner has swept some or all of the target for longer than a change of owner takes.",
+			Advice:  "Check that all agents have the same configuration. For node recovery, check that a pruner is running.",
 		},
 		{
 			Name:    "TooManyStale",
@@ -47,6 +52,11 @@ var stateHelp = HelpSection{
 			Name:    "Forbidden",
 			Meaning: "The API server rejected a request during authorization or admission control, or the agent does not have the privileges to access a kernel table.",
 			Advice:  "Grant the permission named in the message, or change the admission policy to allow the request.",
+		},
+		{
+			Name:    "NoEligibleAgents",
+			Meaning: "No agent can be elected, because the agents cannot read Nodes or write their logs.",
+			Advice:  "Resolve the error shown in the message.",
 		},
 		{
 			Name:    "AgentsUnreachable",

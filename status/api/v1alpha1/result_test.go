@@ -92,7 +92,7 @@ func TestStateHealth(t *testing.T) {
 	for want, states := range map[Health][]State{
 		Healthy:  {OK, NotInstalled},
 		Unknown:  {Pending, NoAgents, "", "Unheard"},
-		Degraded: {ConfigurationRejected, TooManyStale, Invalid, Unavailable, Forbidden, AgentsUnreachable},
+		Degraded: {ConfigurationRejected, NotSwept, TooManyStale, Invalid, Unavailable, Forbidden, NoEligibleAgents, AgentsUnreachable},
 	} {
 		for _, state := range states {
 			if got := state.Health(); got != want {
