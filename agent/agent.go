@@ -30,8 +30,8 @@ import (
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/liveness"
 )
 
 // Options configures an Agent. ConfigFile, Node and API are required.
@@ -84,7 +84,8 @@ type Agent struct {
 
 	config     atomic.Pointer[appliedConfig]
 	controller atomic.Pointer[controller.Controller] // nil unless this agent is active
-	tracker    atomic.Pointer[liveness.Tracker]      // that of the current or the last controller
+	// deletedNodes is what the last controller knew. Only runController uses it.
+	deletedNodes []v1alpha1.DeletedNode
 	// watchFailed is true if the last health check of the Node watch failed.
 	watchFailed atomic.Bool
 
@@ -290,7 +291,7 @@ func (a *Agent) newReporter() *report.Reporter {
 		Cluster:  a.cluster,
 		Elector:  a.elector,
 		Settings: func() report.Settings { return a.config.Load().reportSettings() },
-		Tracker:  a.tracker.Load,
+		Tracker:  a.tracker,
 		IsRunning: func(ctx context.Context, name string) bool {
 			return selfcleanup.IsRunning(ctx, a.cluster, name)
 		},

@@ -13,6 +13,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/sweep"
 )
 
@@ -33,11 +34,9 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 		return
 	}
 	a.log.Info("joined the active set")
-	a.controller.Store(ctrl)
 	// A reload replaces the controller, and the SweepReport may be disabled or a moment behind.
-	if previous := a.tracker.Swap(ctrl.Tracker()); previous != nil {
-		ctrl.Tracker().AddDeletedNodes(previous.DeletedNodes())
-	}
+	ctrl.Tracker().AddDeletedNodes(a.deletedNodes)
+	a.controller.Store(ctrl)
 
 	// A new subscription reports all current members as joined, so the controller knows them before its first sweep.
 	memberChanges := a.cluster.Subscribe()
@@ -60,6 +59,7 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 
 	a.controller.Store(nil)
 	wg.Wait()
+	a.deletedNodes = ctrl.Tracker().DeletedNodes()
 	for _, target := range cfg.targets {
 		a.setTargetStatus(target.Name, nil)
 	}
@@ -78,6 +78,14 @@ func (a *Agent) newController(cfg *appliedConfig) (*controller.Controller, error
 		OnStatus: a.setTargetStatus,
 	}
 	return controller.New(a.client, opts, cfg.targets...)
+}
+
+// tracker returns the controller's view of the Nodes, or nil unless this agent is active.
+func (a *Agent) tracker() *liveness.Tracker {
+	if ctrl := a.controller.Load(); ctrl != nil {
+		return ctrl.Tracker()
+	}
+	return nil
 }
 
 // syncMembers passes the pending membership changes to the controller. The controller needs them to keep the entries of

@@ -54,7 +54,7 @@ type Options struct {
 	Cluster  *gossip.Cluster
 	Elector  *election.Elector
 	Settings func() Settings
-	// Tracker returns this agent's view of the Nodes, or nil if it has never watched them.
+	// Tracker returns this agent's view of the Nodes, or nil unless it is watching them.
 	Tracker func() *liveness.Tracker
 	// IsRunning asks a member whether it is running and not shutting down.
 	IsRunning func(ctx context.Context, name string) bool
@@ -262,8 +262,8 @@ func (r *Reporter) subtractWrittenRemovals(written map[string]int64) {
 // applyStatus sets the parts of the status that this agent is responsible for. The parts depend on the agent's roles:
 //   - Every agent sets its own rows (its items in status.targets[].owners), adds its removals, and recomputes the
 //     totals.
-//   - An active agent learns status.deletedNodes, and marks those whose removals it holds.
-//   - The owner of the report sets status.nodes and status.deletedNodes.
+//   - An active agent merges status.deletedNodes with the deletions and holds that it knows of.
+//   - The owner of the report sets status.nodes.
 //   - The reporter sends the heartbeat and drops the rows of former owners. The reporter is normally the report's
 //     owner.
 //   - The reporter, the active agents and the pruner set the Ready condition.
@@ -278,12 +278,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 
 	if tracker := r.opts.Tracker(); tracker != nil && in.state.IsActive {
 		tracker.AddDeletedNodes(s.DeletedNodes)
-		if in.isOwner {
-			s.DeletedNodes = tracker.DeletedNodes()
-		}
-		for i, node := range s.DeletedNodes {
-			s.DeletedNodes[i].Held = node.Held || tracker.Lookup(node.Name).Held
-		}
+		s.DeletedNodes = tracker.DeletedNodes()
 	}
 
 	isReporter := r.isReporter(s, in)

@@ -1,6 +1,7 @@
 package liveness
 
 import (
+	"slices"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -28,7 +29,7 @@ func (t *Tracker) DeletedNodes() []v1alpha1.DeletedNode {
 		deletionTime := r.deletionTime.Add(time.Second - 1).Truncate(time.Second)
 		node := v1alpha1.DeletedNode{Name: r.names[0], DeletionTime: metav1.NewTime(deletionTime), Held: r.held}
 		if len(r.names) > 1 {
-			node.Hostname = r.names[len(r.names)-1]
+			node.Hostname = slices.Max(r.names[1:]) // all agents must choose the same one
 		}
 		size += deletedNodeOverhead + len(node.Name) + len(node.Hostname)
 		if size > maxDeletedNodesBytes {

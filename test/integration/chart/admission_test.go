@@ -627,7 +627,7 @@ func testReportIsProtected(t *testing.T, c *cluster, agent *rest.Config) {
 		"removed":           "7",
 		"nodes":             `{"b":{"applied":true}}`,
 		"targets":           `[{"name":"a"}]`,
-		"pendingNodes":      `[{"name":"a","known":true}]`,
+		"deletedNodes":      `[{"name":"a","held":true}]`,
 	}
 	for field, value := range values {
 		set := fmt.Sprintf(`{"status":{%q:%s}}`, field, value)
@@ -639,7 +639,7 @@ func testReportIsProtected(t *testing.T, c *cluster, agent *rest.Config) {
 	}
 
 	// All fields are now set. Changing an element of a list is denied too.
-	expectDeniedToAdmin(`{"status":{"pendingNodes":[{"name":"b","known":true}]}}`)
+	expectDeniedToAdmin(`{"status":{"deletedNodes":[{"name":"b"}]}}`)
 	expectDeniedToAdmin(`{"status":{"targets":[{"name":"a","state":"OK"}]}}`)
 }
 

@@ -2,12 +2,15 @@ package simulation
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/unstale/unstale/agent/election"
+	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 )
 
@@ -45,6 +48,33 @@ func TestDeletedNodesOutliveAgents(t *testing.T) {
 		f.start(0, nodes...)
 		f.consistently(gracePeriod, f.hasEntries("deleted"))
 		f.eventually(time.Minute, f.hasNoEntries("deleted"), f.hasEntries("returning", "not-a-node"))
+	})
+}
+
+// TestDeletedNodesOutliveReportOwner deletes the Node of the report's owner just as that agent fails. The agent that
+// joins the active set never sees the Node, and must not depend on the report's next owner to learn its name.
+func TestDeletedNodesOutliveReportOwner(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(6)
+		owner := f.report.Status.Reporter
+		successor := gossip.Owner(slices.DeleteFunc(nodes, func(node string) bool { return node == owner }), election.ReportKey)
+		f.injectOn("patch sweepreports", fault{err: errForbidden}, owner, successor)
+		f.kill(owner)
+		f.deleteNode(owner)
+		delete(f.endpoints, owner)
+		f.eventually(3*gracePeriod, f.listsDeletedNodes(owner), f.hasNoEntries(owner))
+	})
+}
+
+// TestDeletedNodesOutliveReload switches to Enforce mode without a SweepReport.
+func TestDeletedNodesOutliveReload(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.extraConfig = "mode: Report\nreport: {name: \"\"}"
+		f.start(time.Hour, "node-0")
+		f.advance(time.Minute)
+		f.addStaleEntries("deleted")
+		f.reconfigure("node-0", "mode: Enforce\nreport: {name: \"\"}")
+		f.eventually(2*gracePeriod, f.hasNoEntries("deleted"), f.hasEntries("node-0"))
 	})
 }
 
