@@ -82,13 +82,15 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 
 	slices.SortStableFunc(result.Findings, compareFindings)
 	result.DeletedNodes = sets.List(deletedNodes)
+	result.Counts = s.total.Counts
+	result.FailedTargets = s.failedTargets
 	result.Coverage = s.coverage(scanExclusions)
 	return result, ctx.Err()
 }
 
 // scanResource returns the findings for one resource:
-//   - one for each of the resource's targets that has stale or unverified entries;
-//   - one for each discovered location with stale entries that no target has evaluated.
+//   - one for each of the resource's targets that has entries that are not live;
+//   - one for each discovered location with such entries that no target has evaluated.
 //
 // It adds the names of deleted nodes to deletedNodes. It fails only if a target is invalid.
 func (s *search) scanResource(ctx context.Context, resource kube.APIResource, deletedNodes sets.Set[string]) ([]Finding, error) {
@@ -103,25 +105,27 @@ func (s *search) scanResource(ctx context.Context, resource kube.APIResource, de
 			return nil, err
 		}
 		evaluated = append(evaluated, newEvaluation(target, &report, s.nodes))
-		finding := s.summarizeReport(target, resource, &report, deletedNodes)
-		if finding.Stale > 0 || finding.Unverified > 0 {
+		finding := summarizeReport(target, resource, &report, deletedNodes)
+		if finding.Total() > finding.Live {
 			findings = append(findings, finding)
 		}
 	}
 
 	for _, location := range s.discoverLocations(ctx, resource, evaluated) {
-		names := location.Existing + len(location.Stale)
-		location.excludeEvaluated()
-		if len(location.Stale) == 0 {
+		counts := location.countUnevaluated()
+		if counts.Total() == counts.Live {
 			continue
 		}
-		deletedNodes.Insert(location.Stale...)
+		for _, name := range location.Stale {
+			if location.evaluated[name] < location.entries[name] {
+				deletedNodes.Insert(name)
+			}
+		}
 		findings = append(findings, Finding{
 			Resource:      resource.String(),
 			Location:      location.Describe(resource),
-			Entries:       location.Entries,
-			Stale:         location.StaleEntries,
-			Names:         names,
+			Counts:        counts,
+			Names:         len(location.entries),
 			ExistingNames: location.Existing,
 			Uncertain:     location.Uncertain,
 			HasStatus:     resource.HasStatus,
@@ -149,6 +153,9 @@ type search struct {
 	storage    *storage.Inventory
 	checked    []Checked
 	notChecked []NotChecked
+
+	total         v1alpha1.Result // of all targets
+	failedTargets []string
 }
 
 // newSearch prepares a scan by listing the storage objects and then the Nodes. In this order, a node that joins in the
@@ -193,8 +200,11 @@ func (s *search) recordSkipped() {
 	for _, target := range s.Targets {
 		resource := target.Resource.GroupResource()
 		served := slices.ContainsFunc(s.Resources, func(r kube.APIResource) bool { return r.GroupResource() == resource })
-		// The resource of a failed API group may well be installed, and newSearch has already recorded that group.
-		if !served && s.FailedGroups[resource.Group] == nil {
+		switch {
+		case served:
+		case s.FailedGroups[resource.Group] != nil: // the resource may well be installed; newSearch has recorded the group
+			s.failedTargets = append(s.failedTargets, target.Name)
+		default:
 			s.addNotChecked(resource.String(), errors.New("not installed"))
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -35,15 +36,16 @@ type Location struct {
 	Object types.NamespacedName
 	// Entries is the total number of entries. Existing is the number of distinct existing Nodes among them.
 	Entries, Existing int
-	// Stale lists the names without a Node, sorted. StaleEntries is the number of entries with such a name.
-	Stale        []string
-	StaleEntries int
+	// Stale lists the names without a Node, sorted.
+	Stale []string
+	// Unverified lists the names that ExcludeAliases could not attribute to a Node or rule out, sorted.
+	Unverified []string
 
 	entries   map[string]int // number of entries by name
 	evaluated map[string]int // number of those entries that a target has evaluated
 }
 
-// countEntries sets Entries, Existing, Stale and StaleEntries by looking up each name of l.entries in nodes.
+// countEntries sets Entries, Existing and Stale by looking up each name of l.entries in nodes.
 func (l *Location) countEntries(nodes Nodes) {
 	for name, count := range l.entries {
 		l.Entries += count
@@ -51,7 +53,6 @@ func (l *Location) countEntries(nodes Nodes) {
 			l.Existing++
 		} else {
 			l.Stale = append(l.Stale, name)
-			l.StaleEntries += count
 		}
 	}
 	slices.Sort(l.Stale)
@@ -76,29 +77,33 @@ func (l *Location) HasValidPattern() bool {
 	return len(path.Validate(nil)) == 0
 }
 
-// excludeEvaluated removes the entries that targets have evaluated from l.Stale and l.StaleEntries, so that a scan counts
-// each entry once. A name stays in l.Stale if the targets have missed any of its entries.
-func (l *Location) excludeEvaluated() {
-	var missedNames []string
-	for _, name := range l.Stale {
-		l.StaleEntries -= l.evaluated[name]
-		if l.evaluated[name] < l.entries[name] {
-			missedNames = append(missedNames, name)
+// countUnevaluated counts the entries at the location. It leaves out the stale and unverified ones that targets have
+// evaluated, so that a scan reports each of them once.
+func (l *Location) countUnevaluated() v1alpha1.Counts {
+	var counts v1alpha1.Counts
+	for name, n := range l.entries {
+		if _, stale := slices.BinarySearch(l.Stale, name); stale {
+			counts.Add(v1alpha1.Stale, n-l.evaluated[name])
+		} else if _, unverified := slices.BinarySearch(l.Unverified, name); unverified {
+			counts.Add(v1alpha1.Unverified, n-l.evaluated[name])
+		} else {
+			counts.Add(v1alpha1.Live, n)
 		}
 	}
-	l.Stale = missedNames
+	return counts
 }
 
-// ExcludeAliases removes the names that may identify an existing Node from l.Stale, and counts them as existing. Such
-// aliases include the Node's hostname label, its truncated name and IP addresses.
+// ExcludeAliases removes the names that may identify an existing Node from l.Stale. An alias, such as the Node's hostname
+// label, counts as existing. An IP address, or what may be a truncated name, is unverified.
 func (l *Location) ExcludeAliases(nodes *liveness.Tracker) {
 	stale := l.Stale[:0]
 	for _, name := range l.Stale {
-		observation := nodes.Lookup(name)
-		if observation.Exists() || observation.AmbiguousIP {
+		switch o := nodes.Lookup(name); {
+		case o.Exists():
 			l.Existing++
-			l.StaleEntries -= l.entries[name]
-		} else {
+		case o.AmbiguousIP || (o.PrefixOf != "" && o.DeletionTime.IsZero()):
+			l.Unverified = append(l.Unverified, name)
+		default:
 			stale = append(stale, name)
 		}
 	}

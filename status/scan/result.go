@@ -3,6 +3,7 @@ package scan
 import (
 	"cmp"
 
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -13,8 +14,12 @@ type Result struct {
 	Nodes int `json:"nodes"`
 	// DeletedNodes lists the names that have entries or storage objects but no Node, except unverified ones.
 	DeletedNodes []string `json:"deletedNodes"`
+	// Counts adds up all targets. It leaves out discovered locations, whose class is a guess.
+	v1alpha1.Counts
+	// FailedTargets lists the targets that could not be checked completely. NotChecked has the reasons.
+	FailedTargets []string `json:"failedTargets,omitempty"`
 	// Findings lists targets, then discovered locations, then uncertain ones. Each group is sorted by descending number of
-	// stale entries.
+	// stale and blocked entries.
 	Findings []Finding `json:"findings"`
 	// Storage lists the storage objects that depend on deleted nodes. They are not part of Findings, and are never removed.
 	Storage []storage.Finding `json:"storage"`
@@ -29,17 +34,12 @@ type Finding struct {
 	Resource string `json:"resource"`
 	// Location describes the objects and the path for display.
 	Location string `json:"location"`
-	// Entries counts the live and stale entries at Location.
-	Entries int `json:"entries"`
-	// Stale counts the entries of deleted nodes, including blocked ones.
-	Stale int `json:"stale"`
-	// Blocked counts the stale entries that a sweep would keep. Blockers groups them by reason.
-	Blocked  int       `json:"blocked,omitempty"`
+	// Counts covers the entries or objects at Location.
+	v1alpha1.Counts
+	// Blockers groups the blocked ones by reason.
 	Blockers []Blocker `json:"blockers,omitempty"`
 	// ReportOnly is true if the target's mode is Report.
 	ReportOnly bool `json:"reportOnly,omitempty"`
-	// Unverified counts the entries whose names were never observed as Nodes. They are not part of Stale.
-	Unverified int `json:"unverified,omitempty"`
 	// Names and ExistingNames count the distinct names at a discovered location.
 	Names         int `json:"names,omitempty"`
 	ExistingNames int `json:"existingNames,omitempty"`
@@ -50,11 +50,11 @@ type Finding struct {
 }
 
 // compareFindings defines the order of Result.Findings: first those of targets, then discovered ones, then uncertain
-// ones. Within each group, the most stale entries come first, and ties are sorted by location.
+// ones. Within each group, the most stale and blocked entries come first, and ties are sorted by location.
 func compareFindings(a, b Finding) int {
 	return cmp.Or(
 		cmp.Compare(a.sortGroup(), b.sortGroup()),
-		cmp.Compare(b.Stale, a.Stale),
+		cmp.Compare(b.Stale+b.Blocked, a.Stale+a.Blocked),
 		cmp.Compare(a.Location, b.Location),
 	)
 }
@@ -78,7 +78,7 @@ func (f *Finding) sortGroup() int {
 	}
 }
 
-// Blocker describes the stale entries of a target that are kept for the same reason.
+// Blocker describes the entries of a target that are blocked for the same reason.
 type Blocker struct {
 	Reason verdict.Reason `json:"reason"`
 	Count  int            `json:"count"`

@@ -9,20 +9,11 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
 )
-
-// notStaleReasons holds the reasons for keeping an entry that is live, or is not known to belong to a node.
-var notStaleReasons = sets.New(verdict.NodeExists, verdict.NoNodeName, verdict.UnknownName, verdict.NotNodeLease)
-
-// IsBlocked reports whether an entry or object is kept although its node is gone, for example because of a finalizer.
-// An entry is not blocked if it is kept because its node or pod exists, or because it belongs to no known node.
-func IsBlocked(f *verdict.Finding) bool {
-	return f.Verdict == verdict.Keep && !notStaleReasons.Has(f.Reason)
-}
 
 // planTarget evaluates a target without writing anything, and returns a report with all of its findings. It fails only
 // if the target is invalid; a failed read is recorded as not checked.
@@ -32,8 +23,10 @@ func (s *search) planTarget(ctx context.Context, target status.Target, resource 
 		return status.TargetReport{}, err
 	}
 	report := reconciler.Plan(ctx)
+	s.total.Merge(&report.Result)
 	if err := errorFromReport(&report); err != nil {
 		s.addNotChecked(resource.Kind, err)
+		s.failedTargets = append(s.failedTargets, target.Name)
 		return report, nil
 	}
 
@@ -46,102 +39,54 @@ func (s *search) planTarget(ctx context.Context, target status.Target, resource 
 
 // summarizeReport returns a finding that counts the entries in a target's report. It adds the names of the target's
 // deleted nodes to deletedNodes.
-func (s *search) summarizeReport(target status.Target, resource kube.APIResource, report *status.TargetReport,
-	deletedNodes sets.Set[string]) Finding {
+func summarizeReport(target status.Target, resource kube.APIResource, report *status.TargetReport, deletedNodes sets.Set[string]) Finding {
 	summary := Finding{
 		Target:     target.Name,
 		Resource:   resource.String(),
+		Counts:     report.Counts,
 		ReportOnly: report.Mode == status.Report,
 		HasStatus:  resource.HasStatus,
 	}
-	staleObjects := sets.New[string]()
-	entriesInStaleObjects := 0
+	var affected status.TargetReport // the resources with entries that are not live
+	objectNames := sets.New[string]()
 	for _, resourceReport := range report.Resources {
 		objectName := qualifiedName(resourceReport.Namespace, resourceReport.Name)
 		for _, item := range resourceReport.Findings {
-			state := classifyEntry(&item, &target, s.Tracker)
-			summary.countEntry(state, objectName, &item)
-			if state != entryStale && state != entryBlocked {
-				continue
+			if item.Class != v1alpha1.Live {
+				objectNames.Insert(objectName)
 			}
-			staleObjects.Insert(objectName)
-			deletedNodes.Insert(item.Key)
+			if item.Class == v1alpha1.Stale || item.Class == v1alpha1.Blocked {
+				deletedNodes.Insert(item.Key)
+			}
+			if item.Class == v1alpha1.Blocked {
+				summary.addBlocker(objectName, &item)
+			}
 		}
-		if staleObjects.Has(objectName) {
-			entriesInStaleObjects += len(resourceReport.Findings)
+		if objectNames.Has(objectName) {
+			affected.Resources = append(affected.Resources, resourceReport)
 		}
 	}
-	// For a target of entries, the location names only the objects with stale entries. The total must therefore count
-	// only the entries of those objects.
-	if target.Objects == nil && len(staleObjects) > 0 {
-		summary.Entries = entriesInStaleObjects
+	// For a target of entries, the location names only the affected resources.
+	if target.Objects == nil {
+		affected.CountFindings()
+		summary.Counts = affected.Counts
 	}
-	summary.Location = describeTarget(&target, resource, staleObjects)
+	summary.Location = describeTarget(&target, resource, objectNames)
 	return summary
 }
 
-// entryState determines how an entry or object of a target is counted in a Finding.
-type entryState int
-
-const (
-	entryNotStale   entryState = iota // it is or may be live, or it names no node
-	entryUnverified                   // its name is not known to have been the name of a Node
-	entryBlocked                      // it is stale, but a sweep would keep it
-	entryStale                        // it is stale and not blocked
-)
-
-// classifyEntry returns the state of an entry or object, given the verdict that a sweep reached for it. For a blocked
-// entry, classifyEntry asks the tracker whether the name is known to be a node name.
-func classifyEntry(item *verdict.Finding, target *status.Target, tracker *liveness.Tracker) entryState {
-	switch {
-	case item.Reason == verdict.UnknownName:
-		return entryUnverified
-	case item.Verdict != verdict.Keep:
-		return entryStale
-	case !IsBlocked(item):
-		return entryNotStale
-	}
-
-	observation := tracker.Lookup(item.Key)
-	if observation.Err != nil {
-		return entryNotStale // the cache is not current, so the entry may be live
-	}
-	// For an untrusted target, a name is a node name only if a Node has had the name or a running agent has it. A sweep
-	// reports other names as UnknownName, but a reason such as a finalizer takes precedence and hides UnknownName. So
-	// repeat the check here.
-	isKnownNodeName := !observation.DeletionTime.IsZero() || observation.Member
-	if !target.Trusted && !isKnownNodeName {
-		return entryUnverified
-	}
-	return entryBlocked
-}
-
-// countEntry adds an entry of the named object to the counters for its state. A blocked entry also counts as stale.
-func (f *Finding) countEntry(state entryState, objectName string, item *verdict.Finding) {
-	f.Entries++
-	switch state {
-	case entryUnverified:
-		f.Unverified++
-	case entryBlocked:
-		f.Stale++
-		f.addBlocked(objectName, item)
-	case entryStale:
-		f.Stale++
-	}
-}
-
-// describeTarget returns Finding.Location for a target. For a target of entries, it names the object that holds the stale
-// entries, or counts the objects if there are several.
-func describeTarget(target *status.Target, resource kube.APIResource, staleObjects sets.Set[string]) string {
+// describeTarget returns Finding.Location for a target. For a target of entries, it names the object that is affected,
+// or counts the objects if there are several.
+func describeTarget(target *status.Target, resource kube.APIResource, objectNames sets.Set[string]) string {
 	switch {
 	case target.Objects != nil && target.Namespace != "":
 		return fmt.Sprintf("%s objects in %s", resource.Kind, target.Namespace)
-	case target.Objects != nil || len(staleObjects) == 0:
+	case target.Objects != nil || len(objectNames) == 0:
 		return resource.Kind + " objects"
-	case len(staleObjects) == 1:
-		return resource.Kind + " " + staleObjects.UnsortedList()[0]
+	case len(objectNames) == 1:
+		return resource.Kind + " " + objectNames.UnsortedList()[0]
 	default:
-		return fmt.Sprintf("%d %s", len(staleObjects), resource.Resource)
+		return fmt.Sprintf("%d %s", len(objectNames), resource.Resource)
 	}
 }
 
@@ -157,13 +102,11 @@ func errorFromReport(report *status.TargetReport) error {
 	}
 }
 
-// addBlocked counts a blocked entry of the named object, both in total and in the Blocker for its reason. The first entry
-// with a reason becomes the example of that Blocker.
-func (f *Finding) addBlocked(objectName string, blocked *verdict.Finding) {
-	f.Blocked++
+// addBlocker counts a finding of the named object in the Blocker for its reason. The first one becomes the example.
+func (f *Finding) addBlocker(objectName string, blocked *verdict.Finding) {
 	for i := range f.Blockers {
 		if f.Blockers[i].Reason == blocked.Reason {
-			f.Blockers[i].Count++
+			f.Blockers[i].Count += blocked.Entries
 			return
 		}
 	}
@@ -174,7 +117,7 @@ func (f *Finding) addBlocked(objectName string, blocked *verdict.Finding) {
 	}
 	f.Blockers = append(f.Blockers, Blocker{
 		Reason:  blocked.Reason,
-		Count:   1,
+		Count:   blocked.Entries,
 		Example: example,
 		Message: blocked.Message,
 		Advice:  verdict.LookupHelp(string(blocked.Reason)).Advice,

@@ -34,6 +34,8 @@ type cluster struct {
 	agents    *liveness.AgentSource // nil if the configuration disables the SweepReport
 	uncovered []kube.APIResource    // resources that the arguments name, and that no preset covers
 	warnings  []string              // printed with the result
+
+	skipOverLimit bool // see sweep.Plan.SkipOverLimit
 }
 
 // uncoveredResourceFunc returns the targets for an argument that names a resource without a preset, or an error.
@@ -137,6 +139,7 @@ func (c *cluster) addWarning(err error) {
 func (c *cluster) buildPlan(ctx context.Context, targets []status.Target) (*sweep.Plan, error) {
 	defer c.progress.Clear()
 	plan := sweep.NewPlan(c.client, c.tracker)
+	plan.SkipOverLimit = c.skipOverLimit
 	for i, target := range targets {
 		c.progress.Status("Reading target %d of %d: %s", i+1, len(targets), target.Name)
 		if err := plan.Add(ctx, target); err != nil {

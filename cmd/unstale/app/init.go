@@ -220,7 +220,7 @@ func formatTargets(field string, targets map[string]string) string {
 // Nodes. It also lists the names that the user must review before a sweep.
 func writeLocationComment(w io.Writer, location *scan.Location) {
 	path := cmp.Or(location.Path, "metadata.name")
-	totalNames := location.Existing + len(location.Stale)
+	totalNames := location.Existing + len(location.Stale) + len(location.Unverified)
 	fmt.Fprintf(w, "# %s: %d of %d names are existing Nodes.\n", path, location.Existing, totalNames)
 
 	staleHeading := "The entries of the following names will be removed. Verify that all of them were nodes."

@@ -440,6 +440,20 @@ func (f *fixture) setReport(agentNode string, heartbeatAge time.Duration, target
 	})
 }
 
+// setDeletedNodes lists Nodes in the fixture's SweepReport as deleted the given time ago.
+func (f *fixture) setDeletedNodes(age time.Duration, names ...string) {
+	f.Helper()
+	var nodes []v1alpha1.DeletedNode
+	for _, name := range names {
+		nodes = append(nodes, v1alpha1.DeletedNode{Name: name, DeletionTime: metav1.NewTime(time.Now().Add(-age))})
+	}
+	patch, err := json.Marshal(map[string]any{"status": map[string]any{"deletedNodes": nodes}})
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.server.PatchStatus(f.T, v1alpha1.SweepReports, "", f.namespace, string(patch))
+}
+
 // variableText maps placeholders to the patterns that they replace.
 var variableText = map[string]*regexp.Regexp{
 	"TIME":  regexp.MustCompile(`\d{4}-\d\d-\d\dT[0-9:.]+Z|\d{8}T\d{6}Z|\d\d:\d\d:\d\d \S+\b`),

@@ -13,7 +13,6 @@ import (
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/sweep"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // planOutputOptions holds the output flags of plan and kernel plan.
@@ -26,7 +25,7 @@ type planOutputOptions struct {
 func (o *planOutputOptions) addFlags(cmd *cobra.Command) {
 	addOutputFlag(cmd, &o.output, printer.Wide, printer.Name)
 	addShowAllFlag(cmd, &o.showAll)
-	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 if a target has stale state, even if it is blocked or the target is in Report mode")
+	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 if anything is stale, blocked or unverified")
 }
 
 func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
@@ -34,7 +33,7 @@ func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
 }
 
 // printPlan prints a plan. It returns an error if the plan is incomplete. With --exit-code, it also returns an error if
-// a target needs attention.
+// an item is not live.
 func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) error {
 	plan.ShowAll = o.showAll
 	if err := plan.Print(cmd.OutOrStdout(), cmd.ErrOrStderr(), o.output); err != nil {
@@ -43,30 +42,10 @@ func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) er
 	if err := checkReports(plan.Targets); err != nil {
 		return err
 	}
-	if o.exitCode && slices.ContainsFunc(plan.Targets, needsAttention) {
+	if o.exitCode && slices.ContainsFunc(plan.Targets, func(t status.TargetReport) bool { return t.Total() > t.Live }) {
 		return &exitError{code: exitAttention}
 	}
 	return nil
-}
-
-// needsAttention reports whether a target makes --exit-code fail. A target needs attention in these cases:
-//   - A sweep would remove something.
-//   - Node recovery would taint or delete a Node.
-//   - Something blocks the removal of a deleted node's state. The keep annotation and keepIf do not count.
-func needsAttention(report status.TargetReport) bool {
-	actions := report.Count(verdict.Remove) + report.Count(noderecovery.Taint) + report.Count(noderecovery.Prune)
-	if actions > 0 {
-		return true
-	}
-
-	// scan.IsBlocked does not apply to the findings of kernel tables and node recovery.
-	if report.Kind != status.KindEntries && report.Kind != status.KindObjects {
-		return false
-	}
-	return hasFinding(&report, func(f verdict.Finding) bool {
-		keptOnPurpose := f.Reason == verdict.KeptByAnnotation || f.Reason == verdict.KeepIfMatched
-		return scan.IsBlocked(&f) && !keptOnPurpose
-	})
 }
 
 func newPlanCommand(global *globalOptions) *cobra.Command {

@@ -102,10 +102,7 @@ func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
 	if slices.ContainsFunc(result.Findings, hasTarget) {
 		hints = append(hints, c.newHint("List the entries of presets and targets, with reasons", "plan"))
 	}
-	isRemovable := func(f scan.Finding) bool {
-		unblocked := f.Stale - f.Blocked // Blocked counts the stale entries that a sweep would keep
-		return hasTarget(f) && !f.ReportOnly && unblocked > 0
-	}
+	isRemovable := func(f scan.Finding) bool { return hasTarget(f) && !f.ReportOnly && f.Stale > 0 }
 	if slices.ContainsFunc(result.Findings, isRemovable) {
 		hints = append(hints, c.newHint("Remove the entries of presets and targets, after confirmation", "sweep"))
 	}
@@ -134,13 +131,13 @@ func (c *cluster) discoveredResourceHints(findings []scan.Finding) []printer.Hin
 	return hints
 }
 
-// reportOnlyHints suggests the presets command for each preset that has stale entries in a report-only target. The
+// reportOnlyHints suggests the presets command for each preset that has blocked entries in a report-only target. The
 // output of that command explains why the preset does not remove the entries.
 func (c *cluster) reportOnlyHints(findings []scan.Finding) []printer.Hint {
 	presets := sets.New[string]()
 	for _, f := range findings {
 		preset, ok := presetForTarget(f.Target)
-		if ok && f.ReportOnly && f.Stale > 0 {
+		if ok && f.Blocked > 0 && isReportOnlyInPreset(f.Target) {
 			presets.Insert(preset.Name)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
@@ -60,7 +61,7 @@ func TestScan(t *testing.T) {
 
 	// The rook preset names the namespace rook-ceph, but the CLI finds the exporters in any namespace.
 	server.Apply(t, "default", fmt.Sprintf(rookExporterYAML, deleted[0]))
-	f.runWithPresets().expect(t, exitOK, "1      1  Deployment objects")
+	f.runWithPresets().expect(t, exitOK, "1        0      1  Deployment objects")
 	f.runWithPresets("plan", "rook").expect(t, exitOK, "Remove NodeNotFound 1")
 
 	// This preset's state can hold zone names as well as node names. The scan therefore counts only names that it has
@@ -182,12 +183,13 @@ func (f *scanFixture) checkRestrictedUsers() {
 		expectAbsent(t, "No stale entries")
 	f.runWithPresets("why", f.deleted[0], "--as", nodeReader).expect(t, exitFailed, "Not checked (forbidden): Backup")
 
-	// One readable resource is enough for the scan to succeed.
+	// One readable resource is enough for the scan to succeed, but not to call the cluster clean.
 	backupReader := apiserver.Unique("reader")
 	f.server.Grant(t, backupReader,
 		rbacv1.PolicyRule{APIGroups: []string{"", "acme.io"}, Resources: []string{"nodes", "backups"}, Verbs: []string{"list"}})
 	f.runWithPresets("--as", backupReader).
-		expect(t, exitOK, "Checked 1 resource type ", "No stale entries", "Not checked (forbidden): CSINode")
+		expect(t, exitOK, "Checked 1 resource type ", "The result is incomplete", "Not checked (forbidden): CSINode").
+		expectAbsent(t, "No stale entries")
 
 	// With the read-only ClusterRole, a plan finds the entries of both deleted nodes.
 	readOnlyRole := runCLI(t, "presets", "--rbac", "--read-only").stdout
@@ -261,8 +263,8 @@ func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted st
 			t.Fatalf("%s is missing from %+v", target, summary.Findings)
 		}
 		finding := summary.Findings[i]
-		if finding.Entries != 2 || finding.Stale != 1 {
-			t.Errorf("%s: got %d of %d objects stale, want 1 of 2", target, finding.Stale, finding.Entries)
+		if want := (v1alpha1.Counts{Live: 1, Blocked: 1}); finding.Counts != want {
+			t.Errorf("%s: got %+v, want %+v", target, finding.Counts, want)
 		}
 		if len(finding.Blockers) != 1 {
 			t.Fatalf("%s: got blockers %+v, want one", target, finding.Blockers)
@@ -312,23 +314,23 @@ func applyBlockedObjects(t *testing.T, server *apiserver.Server, nodes ...string
 	}
 }
 
-// TestScanCountsObjectWithUnresolvableOwner verifies that the scan counts the object of a deleted node as stale and
+// TestScanCountsObjectWithUnresolvableOwner verifies that the scan counts the object of a deleted node as
 // blocked if the CRD of its owner is not installed.
 func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 
-	// An object that is kept on purpose does not need attention.
 	f.applyWidgetWithMetadata(crd, "gone-1", "annotations: {unstale.dev/keep: 'true'}", "")
-	f.run("plan", "--exit-code").expect(t, exitOK)
+	f.run("plan", "--exit-code").expect(t, exitAttention)
 
 	const owner = "ownerReferences: [{apiVersion: uninstalled.example.com/v1, kind: Pool, name: main, uid: abc}]"
 	f.applyWidgetWithMetadata(crd, "gone-2", owner, "")
 	f.applyWidgetWithMetadata(crd, f.nodes[0], owner, "")
 
-	// Two of the three Widgets are stale, which the table shows in its STALE and TOTAL columns.
-	f.run("-n", f.namespace).expect(t, exitOK, "2      3  Widget", "Blocked by KeptByAnnotation: 1", "Blocked by Unconfirmed: 1")
+	// Two of the three Widgets are blocked. The columns are STALE, BLOCKED and TOTAL.
+	f.run("-n", f.namespace).expect(t, exitOK, "0        2      3  Widget", "Blocked by KeptByAnnotation: 1", "Blocked by Unconfirmed: 1").
+		expectAbsent(t, "No stale entries")
 }
 
 // TestScanDoesNotCountBlockedObjectWithUnknownName verifies that an untrusted target does not count an object with a
@@ -342,6 +344,31 @@ func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
 	f.run("-n", f.namespace).
 		expect(t, exitOK, "Found 1 entry that may be stale", "Unverified, because").
 		expectAbsent(t, "deleted node", "Blocked by", "No stale entries")
+}
+
+// TestScanIsNotCleanWithPrefixOfExistingNode verifies that a name that may be a deleted node, or the truncated name of an
+// existing one, is reported with and without a target.
+func TestScanIsNotCleanWithPrefixOfExistingNode(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	prefix := f.namespace + strings.Repeat("x", 40) + "-1"
+	f.server.CreateNodes(t, prefix+"0")
+	f.applyWidget(crd, "shared", fmt.Sprintf("status: {nodes: [%s, %s, %s, %[3]s0]}", f.nodes[0], f.nodes[1], prefix))
+	f.server.Delete(t, apiserver.TopologyAwarePolicies, f.namespace, "default")
+
+	for _, config := range []string{"", "entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")} {
+		f.configure(config)
+		f.run("-n", f.namespace).expect(t, exitOK, "Found 1 entry that may be stale").expectAbsent(t, "No stale entries")
+	}
+}
+
+// TestScanIsNotCleanIfTargetFails verifies that the scan says that it is incomplete, whichever request of a target fails.
+func TestScanIsNotCleanIfTargetFails(t *testing.T) {
+	f := newFixture(t)
+	for _, class := range []string{getPolicy, "GET /apis/config.nri/v1alpha1"} {
+		f.proxy.SetFault(apiserver.On(class, forbiddenFault("get", "topologyawarepolicies")))
+		f.run("-n", f.namespace).expect(t, exitOK, "1 target could not be checked").expectAbsent(t, "No stale entries")
+	}
 }
 
 // createPool generates the given numbers of live and deleted node names, and creates Nodes for the live ones. The names
@@ -370,7 +397,7 @@ func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 	entries := repeatForNodes("NODE: 1", ", ", slices.Concat(live, deleted))
 	// status.ready is a second location, with only existing Nodes. It must not cause status.nodes to be trusted.
 	f.applyWidget(crd, "shared", fmt.Sprintf("status: {nodes: {%s}, ready: [%s]}", entries, strings.Join(live, ", ")))
-	f.run("-n", f.namespace).expect(t, exitOK, "50     53  Widget "+f.namespace+"/shared, status.nodes", "none (uncertain)")
+	f.run("-n", f.namespace).expect(t, exitOK, "50        0     53  Widget "+f.namespace+"/shared, status.nodes", "none (uncertain)")
 
 	resource := "widgets." + crd.Group
 	runCLI(t, "plan", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Keep UnknownName 50").expectAbsent(t, "Remove ")
@@ -403,11 +430,11 @@ func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
 
 	// Half of the objects are stale.
 	f.configure("")
-	f.run("-n", f.namespace).expect(t, exitOK, "3 entries behind:", "3      6  Widget objects  none (discovered)")
+	f.run("-n", f.namespace).expect(t, exitOK, "3 entries behind:", "3        0      6  Widget objects  none (discovered)")
 
 	// With one more, most of them are.
 	f.applyWidget(states, deleted[3], "")
-	f.run("-n", f.namespace).expect(t, exitOK, "4 entries behind (4 uncertain):", "4      7  Widget objects  none (uncertain)")
+	f.run("-n", f.namespace).expect(t, exitOK, "4 entries behind (4 uncertain):", "4        0      7  Widget objects  none (uncertain)")
 	runCLI(t, "init", "widgets."+inventory.Group, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "no per-node entries")
 
 	config := runCLI(t, "init", "widgets."+states.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK).stdout
@@ -433,7 +460,7 @@ func TestDiscoveryOfFinalizers(t *testing.T) {
 		"status: {nodes: ["+strings.Join(f.nodes, ", ")+"]}")
 	f.configure("")
 	f.run("-n", f.namespace).
-		expect(t, exitOK, "1 deleted node left 2 entries behind:", "1      3  Widget "+f.namespace+"/shared, metadata.finalizers")
+		expect(t, exitOK, "1 deleted node left 2 entries behind:", "1        0      3  Widget "+f.namespace+"/shared, metadata.finalizers")
 
 	// A target for one pattern does not hide the other.
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets",
@@ -469,10 +496,10 @@ func TestDiscoveryExcludesAliases(t *testing.T) {
 	names := []string{f.nodes[0], f.nodes[1], long, other, hostname, long[:45], "192.0.2.1", "gone-1"}
 	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join(names, ", ")+"]}")
 
-	// Only gone-1 is stale, so the row for the Widget has 1 in the STALE column and 8 in the TOTAL column.
+	// Only gone-1 is stale. The truncated name and the IP are unverified.
 	runCLI(t, "-n", f.namespace, "--kubeconfig", f.kubeconfig).
-		expect(t, exitOK, "7 of 8 names are existing Nodes", "1      8  Widget")
-	runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "7 of 8 names")
+		expect(t, exitOK, "5 of 8 names are existing Nodes", "2 entries in widgets.", "1        0      8  Widget")
+	runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "5 of 8 names")
 }
 
 // TestScanReportsWhatTargetsMiss verifies that the scan reports stale entries that a target misses, even though the
@@ -611,6 +638,6 @@ func TestScanTotalMatchesLocation(t *testing.T) {
 	f.applyWidget(crd, "leaky", fmt.Sprintf("status: {nodes: {%s: 1, gone-a: 1}}", f.nodes[0]))
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
 
-	// The columns are STALE, TOTAL and the location.
-	f.run("-n", f.namespace).expect(t, exitOK, "1      2  Widget "+f.namespace+"/leaky")
+	// The columns are STALE, BLOCKED, TOTAL and the location.
+	f.run("-n", f.namespace).expect(t, exitOK, "1        0      2  Widget "+f.namespace+"/leaky")
 }

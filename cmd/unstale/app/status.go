@@ -27,7 +27,7 @@ func newStatusCommand(global *globalOptions) *cobra.Command {
 		Short: "Show the health of the agents and their targets",
 		Long: `Summarize the SweepReport that the agents maintain. NAME is required only if the cluster has more than one.
 
-The health is Healthy, Pending, Degraded, NoAgents, Stale (no heartbeat for 3 minutes) or NoData.`,
+The health is Healthy, Degraded or Unknown. It says whether the agents work, not whether they found stale state.`,
 		Example: `  unstale status
   unstale status --exit-code -o json`,
 		Args: cobra.MaximumNArgs(1),
@@ -51,7 +51,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 	if err := printer.Print(cmd.OutOrStdout(), o.output, summary); err != nil {
 		return err
 	}
-	if o.exitCode && summary.Health != printer.Healthy {
+	if o.exitCode && summary.Health != v1alpha1.Healthy {
 		return &exitError{code: exitAttention}
 	}
 	return nil

@@ -23,7 +23,7 @@ func TestStatus(t *testing.T) {
 
 	// The report has a custom name, and no status yet. The output must show neither a mode, such as Report, nor totals.
 	f.createReport()
-	runStatus().expect(t, exitOK, f.namespace+": NoData").expectAbsent(t, "Report\n", "problems")
+	runStatus().expect(t, exitOK, f.namespace+": Unknown", "NoAgents: ").expectAbsent(t, "Report\n", "stale: 0")
 	runStatus("--exit-code").expect(t, exitAttention)
 
 	// An agent reports. plan finds the report too, and keeps the entry of that agent's deleted Node.
@@ -31,7 +31,7 @@ func TestStatus(t *testing.T) {
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {
 		"mode": "Enforce",
 		"conditions": [
-			{"type": "Ready", "status": "True", "reason": "AsExpected", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}
+			{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}
 		]
 	}}`)
 	runStatus("--exit-code").expect(t, exitOK, "Healthy", "Mode: Enforce", "Agents: 1")
@@ -47,12 +47,12 @@ func TestStatus(t *testing.T) {
 	// An old heartbeat makes the report stale, which hides its details.
 	heartbeat := time.Now().Add(-8 * time.Hour).UTC().Format(time.RFC3339)
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"lastHeartbeatTime": "`+heartbeat+`"}}`)
-	runStatus("--exit-code").expect(t, exitAttention, "Stale (last heartbeat 8h").expectAbsent(t, "Agents:", "problems")
-	runStatus("-o", "json").expect(t, exitOK, `"health": "Stale"`, `"status": "Unknown"`)
+	runStatus("--exit-code").expect(t, exitAttention, "Unknown (last heartbeat 8h").expectAbsent(t, "\nAgents:", "stale: 0")
+	runStatus("-o", "json").expect(t, exitOK, `"health": "Unknown"`, `"reason": "NoAgents"`, `"status": "Unknown"`)
 
 	// With two reports, a name is required. A user who cannot list them gets the one with the default name.
 	f.server.Apply(t, "", deploy.SweepReport)
 	runStatus().expect(t, exitUsage, "specify one of", f.namespace)
 	runStatus("nonesuch").expect(t, exitFailed, "has no SweepReport nonesuch")
-	runStatus("--as", user).expect(t, exitOK, "unstale: NoData")
+	runStatus("--as", user).expect(t, exitOK, "unstale: Unknown")
 }

@@ -58,7 +58,8 @@ skipped. Each removal is first saved to an undo file. This command needs no agen
 By default, it sweeps all presets whose resources are installed, or all targets of --config. A target whose own grace
 period exceeds 5 minutes is skipped unless you name it.
 
-With --yes, nothing is removed if a resource exceeds maxStale. Use --max-stale to override that limit.
+With --yes, it skips the resources for which agents would hold removals because of maxStale, cleans the others, and
+fails. Use --max-stale to override that limit.
 
 The exit code is 1 if a target could not be evaluated or swept completely.`,
 		Example: `  unstale sweep
@@ -72,7 +73,7 @@ The exit code is 1 if a target could not be evaluated or swept completely.`,
 	addShowAllFlag(cmd, &o.showAll)
 	flags := cmd.Flags()
 	flags.StringVar(&o.maxStale, "max-stale", "",
-		"Override maxStale, the `percentage` of a resource's entries that may be stale, such as 100%")
+		"Override maxStale, the `percentage` of a resource's entries, or of all Nodes, that may be gone, such as 100%")
 	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request")
 	flags.StringVar(&o.undoFile, "undo-file", "",
 		"Path of the undo `file` to create, or - for standard output. Defaults to unstale-undo-TIME.jsonl")
@@ -128,18 +129,22 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		defer stop()
 	}
 
+	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
+	c.skipOverLimit = o.yes
 	plan, err := o.buildAndPrintPlan(c, args)
 	if err != nil {
 		return err
 	}
-	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
-	if o.yes && len(plan.OverLimit) > 0 {
-		return errors.New("nothing was removed, because the plan exceeds maxStale; if the nodes were deleted on purpose, pass --max-stale=100%")
-	}
 	if o.isDryRun() {
-		return checkReports(plan.Reports)
+		err = checkReports(plan.Reports)
+	} else {
+		err = o.confirmAndExecute(c, plan)
 	}
-	return o.confirmAndExecute(c, plan)
+	if o.yes && len(plan.OverLimit) > 0 {
+		err = errors.Join(err, fmt.Errorf("skipped %s because of maxStale; if the nodes were deleted on purpose, pass --max-stale=100%%",
+			printer.Count(len(plan.OverLimit), "resource")))
+	}
+	return err
 }
 
 // rejectUncoveredResource returns an error that suggests the init command. The sweep command calls it for a resource
@@ -220,11 +225,11 @@ func (c *cluster) skippedTargetHints(skipped []status.Target) ([]printer.Hint, e
 	var hints []printer.Hint
 	for i, report := range plan.Reports {
 		var summary string
-		switch stale := report.Count(verdict.Remove); {
+		switch {
 		case report.State.Failed():
 			summary = string(report.State)
-		case stale > 0:
-			summary = printer.Count(stale, "stale item")
+		case report.Stale > 0:
+			summary = printer.Count(int(report.Stale), "stale item")
 		default:
 			continue
 		}

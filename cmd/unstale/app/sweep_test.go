@@ -17,6 +17,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -93,6 +94,25 @@ func TestSweepOfUntrustedNames(t *testing.T) {
 	f.expectKeys(liveKeys)
 }
 
+// TestUntrustedTargetUsesDeletedNodes verifies that a name in status.deletedNodes is stale in an untrusted target,
+// unless its Node exists again.
+func TestUntrustedTargetUsesDeletedNodes(t *testing.T) {
+	f := newFixture(t)
+	f.configure("entries:\n" + f.policyTarget("trusted: false"))
+	f.setReport(f.nodes[1], 0)
+	f.setDeletedNodes(time.Minute, "gone-a", f.nodes[0])
+
+	want := v1alpha1.Counts{Live: 2, Stale: 1, Unverified: 2}
+	framework.Equal(t, f.run("plan", "-o", "json").expect(t, exitOK).decodePlan(t)[0].Counts, want)
+	var scanned v1alpha1.Counts
+	f.run("-n", f.namespace, "-o", "json").expect(t, exitOK).decode(t, &scanned)
+	framework.Equal(t, scanned, want)
+
+	f.sweep().expect(t, exitOK)
+	f.expectKeys("gone-b gone-c n0 n1")
+	f.run("plan", "--exit-code").expect(t, exitAttention) // for the unverified entries
+}
+
 // createBacklog creates a Widget with keys for the fixture's Nodes and for n deleted ones, and a target for it.
 func (f *fixture) createBacklog(n int) apiserver.CRD {
 	crd := f.installWidgets()
@@ -106,25 +126,54 @@ func (f *fixture) createBacklog(n int) apiserver.CRD {
 	return crd
 }
 
-// TestSweepYesHonorsMaxStale verifies that an unattended sweep fails if the share of stale entries, here 80%, exceeds
-// maxStale, and succeeds once --max-stale allows that share.
-func TestSweepYesHonorsMaxStale(t *testing.T) {
+// TestSweepYesSkipsResourcesOverMaxStale verifies that an unattended sweep skips exactly the resources for which agents
+// would hold removals, cleans the others, and fails.
+func TestSweepYesSkipsResourcesOverMaxStale(t *testing.T) {
 	f := newFixture(t)
-	crd := f.createBacklog(8)
-	f.run("plan").expect(t, exitOK, "8 of 10 entries are stale")
-	f.sweep().expect(t, exitFailed, "gone-7", "8 of 10 entries are stale", "--max-stale=100%")
-	f.sweep("--dry-run").expect(t, exitFailed) // a dry run with --yes predicts the failure
-	f.sweep("--max-stale=79%").expect(t, exitFailed)
+	shared, perNode := f.createBacklog(8), f.installOwnWidgets()
+	f.applyWidget(shared, "small", fmt.Sprintf("status: {nodes: {gone-0: 1, %s: 1}}", f.nodes[0]))
+	for _, name := range []string{"gone-0", "gone-1", "gone-2", "gone-3", "gone-4", f.nodes[0]} {
+		f.applyWidget(perNode, name, "")
+	}
+	f.configure("entries:\n" + f.widgetTarget(shared, "widgets", "paths: [{path: status.nodes}]") +
+		"objects:\n" + f.widgetTarget(perNode, "objects", "nodeName: {name: {}}"))
 
-	// The limit also applies to a target with a long grace period.
-	config := strings.Replace(framework.ReadFile(t, f.config), "gracePeriod: 1s", "gracePeriod: 1h", 1)
-	longGraceConfig := writeFile(t, config)
-	runCLI(t, "sweep", "--yes", "--dry-run", "--config", longGraceConfig, "--kubeconfig", f.kubeconfig).
-		expect(t, exitFailed, "exceeds maxStale")
+	f.run("plan").expect(t, exitOK, "8 of 10 entries are stale", "5 of 6 objects are stale").expectAbsent(t, "Skipped")
+	f.sweep("--dry-run").expect(t, exitFailed, "Skipped NotApproved 8", "Skipped NotApproved 5", "--max-stale=100%")
 	f.expectNoWrites()
 
-	f.sweep("--max-stale=80").expect(t, exitOK) // the percent sign is optional
-	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
+	f.sweep().expect(t, exitFailed, "Removed 1 of 1", "skipped 2 resources", "--max-stale=100%").
+		expectAbsent(t, "not part of the approved plan")
+	f.sweep("--max-stale=79%").expect(t, exitFailed, "Nothing was removed")
+	framework.Equal(t, statusKeys(f.getWidget(shared, "small")), f.nodes[:1])
+	framework.Equal(t, len(statusKeys(f.getWidget(shared, "shared"))), 10)
+
+	f.sweep("--max-stale=80").expect(t, exitFailed, "skipped 1 resource ") // the percent sign is optional
+	framework.Equal(t, statusKeys(f.getWidget(shared, "shared")), f.nodes)
+	framework.Equal(t, f.widgetNames(perNode), "gone-0 gone-1 gone-2 gone-3 gone-4 n0")
+
+	f.sweep("--max-stale=100%").expect(t, exitOK)
+	framework.Equal(t, f.widgetNames(perNode), "n0")
+}
+
+// TestSweepYesSkipsAfterMassDeletion verifies that an unattended sweep leaves even small resources alone for an hour
+// after most Nodes were deleted.
+func TestSweepYesSkipsAfterMassDeletion(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // the share depends on all Nodes
+	crd := f.installWidgets()
+	f.applyWidget(crd, "gone-a", "")
+	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\nobjects:\n" + f.widgetTarget(crd, "objects", "nodeName: {name: {}}"))
+	deleted := []string{"gone-a", "gone-b", "gone-c", "gone-d", "gone-e"}
+	f.setReport(f.nodes[0], 0)
+
+	f.setDeletedNodes(time.Minute, deleted...)
+	f.sweep().expect(t, exitFailed, "5 of 7 Nodes were deleted", "skipped 2 resources")
+	f.expectNoWrites()
+
+	f.setDeletedNodes(61*time.Minute, deleted...)
+	f.sweep().expect(t, exitOK)
+	f.expectKeys(liveKeys)
+	framework.Equal(t, f.widgetNames(crd), "")
 }
 
 // TestSweepOfLargeBacklog verifies that 600 entries can be removed and restored, and that the sweep does not print a
@@ -155,14 +204,17 @@ func TestSweepUsesOneDeadline(t *testing.T) {
 	slowTarget := f.widgetTarget(crd, "slow", "paths: [{path: status.nodes}], gracePeriod: 2s")
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + slowTarget)
 
-	// The slow target's grace period starts with the first read of its Node.
+	// The slow target's grace period starts after the second read of its Widget. The first is for the plan.
 	var mu sync.Mutex
+	reads := 0
 	var slowStart, firstWrite time.Time
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		mu.Lock()
 		defer mu.Unlock()
-		if strings.HasSuffix(r.URL.Path, "/nodes/gone-d") && slowStart.IsZero() {
-			slowStart = time.Now()
+		if r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, "/widgets/shared") {
+			if reads++; reads == 2 {
+				slowStart = time.Now()
+			}
 		} else if r.Method == http.MethodPatch && firstWrite.IsZero() {
 			firstWrite = time.Now()
 		}
@@ -173,7 +225,7 @@ func TestSweepUsesOneDeadline(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	if slowStart.IsZero() {
-		t.Fatal("the sweep never read Node gone-d")
+		t.Fatal("the sweep did not read the Widget twice")
 	}
 	if waited := firstWrite.Sub(slowStart); waited < 2*time.Second {
 		t.Errorf("the first write came %s after the start of the longest grace period, want at least 2s", waited)

@@ -22,8 +22,8 @@ func newWhyCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "why (NODE | node/NODE)",
 		Short: "Explain why the state of a node still exists",
-		Long: `Explain the verdict for each entry of a node in the targets. If agents are running, also report whether they are
-going to remove it. This command changes nothing.
+		Long: `Explain the verdict for each entry of a node in the targets. If agents are running, also show what their SweepReport
+lists about the node. This command changes nothing.
 
 It also reports the storage that is stuck on the node, and lists every other field that contains the name, in all
 custom resources, VolumeAttachments, PersistentVolumes, PersistentVolumeClaims and Deployments.
@@ -82,16 +82,18 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 		Header:      c.newHeader("Why"),
 		Node:        node,
 		NodeCreated: found.Nodes[node],
-		Targets:     explainTargets(plan.Reports, node, sweepReports),
+		Targets:     explainTargets(plan.Reports, node),
 		Storage:     found.Storage,
 		References:  found.References,
 		Coverage:    found.Coverage,
+		Now:         time.Now(),
 	}
 	for _, report := range plan.Reports {
 		if report.State.Failed() {
 			why.NotChecked = append(why.NotChecked, scan.NotChecked{Name: report.Target, Reason: report.Message})
 		}
 	}
+	why.SweepReports = excerptReports(sweepReports, why)
 	why.Hints = c.whyHints(why)
 	if err := printer.Print(cmd.OutOrStdout(), output, why); err != nil {
 		return err
@@ -109,7 +111,7 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 func (c *cluster) whyHints(why *printer.Why) []printer.Hint {
 	var removable []string
 	for _, target := range why.Targets {
-		if hasRemovableItems(&target.TargetReport) {
+		if target.Mode == status.Enforce && target.Stale > 0 {
 			removable = append(removable, target.Target)
 		}
 	}
@@ -127,24 +129,13 @@ func (c *cluster) whyHints(why *printer.Why) []printer.Hint {
 	return hints
 }
 
-// hasRemovableItems reports whether a sweep would remove anything that the report lists.
-func hasRemovableItems(report *status.TargetReport) bool {
-	return report.Mode == status.Enforce && report.Count(verdict.Remove) > 0
-}
-
-// explainTargets returns a node's findings, grouped by target. It omits targets that have no finding for the node. If a
-// target has removable items, explainTargets uses the SweepReports to predict whether the agents will remove the items.
-func explainTargets(reports []status.TargetReport, node string, sweepReports []*v1alpha1.SweepReport) []printer.WhyTarget {
+// explainTargets returns a node's findings, grouped by target. It omits targets that have no finding for the node.
+func explainTargets(reports []status.TargetReport, node string) []printer.WhyTarget {
 	targets := []printer.WhyTarget{} // not nil, so that JSON has an empty list
 	for _, report := range reports {
-		target := explainTarget(report, node)
-		if len(target.Resources) == 0 {
-			continue
+		if target := explainTarget(report, node); len(target.Resources) > 0 {
+			targets = append(targets, target)
 		}
-		if hasRemovableItems(&target.TargetReport) {
-			target.Agents = agentOutlook(sweepReports, &target.TargetReport, node, time.Now())
-		}
-		targets = append(targets, target)
 	}
 	return targets
 }
@@ -154,13 +145,14 @@ func explainTargets(reports []status.TargetReport, node string, sweepReports []*
 func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
 	isOtherNode := func(f verdict.Finding) bool { return f.Key != node }
 	target := printer.WhyTarget{TargetReport: report}
-	target.Resources = nil
+	target.Resources, target.StaleNames, target.Counts = nil, nil, v1alpha1.Counts{}
 	for _, resource := range report.Resources {
 		resource.Findings = slices.DeleteFunc(slices.Clone(resource.Findings), isOtherNode)
 		if len(resource.Findings) > 0 {
 			target.Resources = append(target.Resources, resource)
 		}
 	}
+	target.CountFindings()
 
 	advice := sets.New[string]()
 	for f := range target.Findings() {
@@ -173,49 +165,25 @@ func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
 	return target
 }
 
-// agentOutlook predicts whether the agents will remove a node's stale items from a target, and explains the prediction.
-// The planned report names the target and holds the items. agentOutlook consults the first SweepReport that has running
-// agents and includes the target. Every SweepReport passed in must have a recent heartbeat.
-func agentOutlook(reports []*v1alpha1.SweepReport, planned *status.TargetReport, node string, now time.Time) *printer.AgentOutlook {
-	message := "no running agent was found"
+// excerptReports returns what each SweepReport says about the node and the targets of why.
+func excerptReports(reports []*v1alpha1.SweepReport, why *printer.Why) []printer.WhyReport {
+	excerpts := []printer.WhyReport{}
 	for _, report := range reports {
-		if len(report.Status.Nodes) == 0 {
-			continue
+		excerpt := printer.WhyReport{
+			Name:              report.Name,
+			LastHeartbeatTime: report.Status.LastHeartbeatTime.UTC(),
+			Targets:           map[string]v1alpha1.Result{},
 		}
-		if report.Status.Target(planned.Target) == nil {
-			message = "this target is not part of their configuration"
-			continue
+		isNode := func(n v1alpha1.DeletedNode) bool { return n.Name == why.Node || n.Hostname == why.Node }
+		if i := slices.IndexFunc(report.Status.DeletedNodes, isNode); i >= 0 {
+			excerpt.DeletedNode = &report.Status.DeletedNodes[i]
 		}
-
-		if obstacle := removalObstacle(&report.Status, planned, node, now); obstacle != "" {
-			return &printer.AgentOutlook{Message: obstacle}
+		for _, target := range why.Targets {
+			if reported := report.Status.Target(target.Target); reported != nil {
+				excerpt.Targets[target.Target] = reported.Result
+			}
 		}
-		return &printer.AgentOutlook{WillRemove: true, Message: "they are going to remove this after the grace period"}
+		excerpts = append(excerpts, excerpt)
 	}
-	return &printer.AgentOutlook{Message: message}
-}
-
-// removalObstacle explains why the agents will not remove a node's stale items from a target. It returns "" if it finds
-// no obstacle. The planned report names the target and holds the items. The SweepReport must include that target.
-func removalObstacle(report *v1alpha1.SweepReportStatus, planned *status.TargetReport, node string, now time.Time) string {
-	target := report.Target(planned.Target)
-	// A Pending target has not been swept yet, so its state is the more useful explanation.
-	if target.Mode != status.Enforce && target.State != v1alpha1.Pending {
-		message := "they only report this target, because its mode is not Enforce"
-		if target.State == status.TooManyStale {
-			message += "; it also exceeds maxStale"
-		}
-		return message
-	}
-	if target.State != status.OK {
-		return strings.TrimSuffix(fmt.Sprintf("the target is %s: %s", target.State, target.Message), ": ")
-	}
-
-	if state, message := report.State(time.Now()); state == v1alpha1.AgentsUnreachable || state == v1alpha1.NoEligibleAgents {
-		return "they are degraded: " + message
-	}
-	if !slices.Contains(target.StaleNames, node) {
-		return "they have not listed this node as stale"
-	}
-	return ""
+	return excerpts
 }

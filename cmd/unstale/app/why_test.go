@@ -1,113 +1,46 @@
 package app
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// TestAgentOutlook verifies that agentOutlook predicts from a SweepReport whether the agents will remove the entries
-// of the node "gone", and explains why. Each case modifies a report in which that removal is pending.
-func TestAgentOutlook(t *testing.T) {
-	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
-
-	// withHold records that maxStale has been delaying the removal for the given time. Such a hold lasts one hour.
-	withHold := func(age time.Duration) func(*v1alpha1.SweepReportStatus) {
-		return func(s *v1alpha1.SweepReportStatus) {
-			s.PendingNodes = []v1alpha1.PendingNode{{Name: "gone", HoldStartTime: metav1.NewTime(now.Add(-age))}}
-		}
-	}
-	for name, tc := range map[string]struct {
-		modify     func(*v1alpha1.SweepReportStatus)
-		willRemove bool
-		want       string
-	}{
-		"pending removal": {modify: func(*v1alpha1.SweepReportStatus) {}, willRemove: true, want: "going to remove"},
-		"expired hold":    {modify: withHold(2 * time.Hour), willRemove: true, want: "going to remove"},
-		"active hold":     {modify: withHold(time.Minute), willRemove: false, want: "until 2026-07-01T12:59:00Z"},
-		"no agents": {
-			modify:     func(s *v1alpha1.SweepReportStatus) { s.Nodes = nil },
-			willRemove: false,
-			want:       "no running agent",
-		},
-		"not configured": {
-			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets = nil },
-			willRemove: false,
-			want:       "not part of their configuration",
-		},
-		"Report mode": {
-			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets[0].Mode = status.Report },
-			willRemove: false,
-			want:       "only report",
-		},
-		"TooManyStale": {
-			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets[0].State = status.TooManyStale },
-			willRemove: false,
-			want:       "TooManyStale",
-		},
-		"Forbidden": {
-			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets[0].State = status.Forbidden },
-			willRemove: false,
-			want:       "Forbidden",
-		},
-		"kept by agents": {
-			modify:     func(s *v1alpha1.SweepReportStatus) { s.Targets[0].Owners = nil },
-			willRemove: false,
-			want:       "not listed",
-		},
-		"partition": {
-			modify: func(s *v1alpha1.SweepReportStatus) {
-				s.Conditions = []metav1.Condition{{
-					Type:   v1alpha1.ConditionDegraded,
-					Status: metav1.ConditionTrue,
-					Reason: v1alpha1.ReasonAgentsUnreachable,
-				}}
-			},
-			willRemove: false,
-			want:       "degraded",
-		},
-	} {
-		report := &v1alpha1.SweepReport{Status: v1alpha1.SweepReportStatus{
-			Nodes: map[string]v1alpha1.AgentStatus{"live": {}},
-			Targets: []v1alpha1.TargetStatus{{
-				Name: "nri", SweepSummary: v1alpha1.SweepSummary{Mode: status.Enforce, State: status.OK},
-				Owners: []v1alpha1.OwnerStatus{{StaleNames: []string{"gone"}}},
-			}},
-		}}
-		tc.modify(&report.Status)
-		got := agentOutlook([]*v1alpha1.SweepReport{report}, &status.TargetReport{Target: "nri"}, "gone", now)
-		if got.WillRemove != tc.willRemove || !strings.Contains(got.Message, tc.want) {
-			t.Errorf("%s: got %+v, want WillRemove = %t and a message containing %q", name, got, tc.willRemove, tc.want)
-		}
-	}
-}
-
-// TestWhyReadsSweepReport verifies that why predicts a removal only if the target's state is OK and the SweepReport
-// has a recent heartbeat.
+// TestWhyReadsSweepReport verifies that why says what a current SweepReport lists about the node, and how old that is.
 func TestWhyReadsSweepReport(t *testing.T) {
 	f := newFixture(t)
-	for _, tc := range []struct {
-		state        string
-		heartbeatAge time.Duration
-		want         string
-	}{
-		{state: "OK", heartbeatAge: 0, want: `"willRemove": true`},
-		{state: "TooManyStale", heartbeatAge: 0, want: `"willRemove": false`},
-		{state: "OK", heartbeatAge: time.Hour, want: `"willRemove": false`},
-	} {
-		owner := map[string]any{"name": "owner", "staleNames": []any{"gone-a"}}
-		target := map[string]any{"name": "nri", "mode": "Enforce", "state": tc.state, "owners": []any{owner}}
-		f.setReport(f.nodes[0], tc.heartbeatAge, target)
-		f.run("why", "gone-a", "-n", f.namespace, "-o", "json").expect(t, exitOK, tc.want)
+	why := func() result { return f.run("why", "gone-a", "-n", f.namespace) }
+	target := func(staleNames ...string) v1alpha1.TargetStatus {
+		result := v1alpha1.Result{Mode: v1alpha1.Enforce, State: v1alpha1.TooManyStale, StaleNames: staleNames}
+		result.LastSweepTime.Time = time.Now().Add(-5 * time.Hour)
+		return v1alpha1.TargetStatus{Name: "nri", Result: result}
 	}
+
+	f.setReport(f.nodes[0], 0)
+	why().expect(t, exitOK, "nri: not a target of these agents", "The Node is not listed as deleted")
+
+	f.setReport(f.nodes[0], 0, target("gone-a"))
+	f.setDeletedNodes(7*time.Hour, "gone-a")
+	why().expect(t, exitOK, "nri: listed as stale (mode Enforce, state TooManyStale, last sweep 5h", "is listed as deleted 7h")
+
+	// A full list is conclusive only up to its last name.
+	for prefix, want := range map[string]string{"a": "nri: unknown, because", "z": "nri: not listed as stale"} {
+		var names []string
+		for i := range v1alpha1.MaxStaleNames {
+			names = append(names, fmt.Sprintf("%s-%02d", prefix, i))
+		}
+		f.setReport(f.nodes[0], 0, target(names...))
+		why().expect(t, exitOK, want)
+	}
+
+	f.setReport(f.nodes[0], time.Hour, target("gone-a"))
+	why().expect(t, exitOK, "No SweepReport of running agents", "last heartbeat 1h").expectAbsent(t, "listed as")
 }
 
 // TestWhyFindsEveryReference verifies that why lists each field that mentions a deleted node, in built-in and custom

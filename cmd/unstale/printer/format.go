@@ -173,6 +173,11 @@ func Count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
+// describeCounts returns the number of entries and objects in each class.
+func describeCounts(c v1alpha1.Counts) string {
+	return fmt.Sprintf("Live: %d, stale: %d, blocked: %d, unverified: %d", c.Live, c.Stale, c.Blocked, c.Unverified)
+}
+
 // maxListedNames limits the names in a one-line list.
 const maxListedNames = 8
 

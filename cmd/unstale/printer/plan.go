@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -61,11 +62,16 @@ func (p *Plan) WriteText(out *Buffer) {
 	isListed := func(_ *status.ResourceReport, f *verdict.Finding) bool {
 		return p.ShowAll || (!server.IsRoutine(f) && f.Reason != verdict.NoNodeName)
 	}
+	var sum v1alpha1.Result
 	for _, target := range p.Targets {
 		writeFindings(out, &target, isListed)
+		sum.Merge(&target.Result)
 	}
 
 	writeSummaries(out, p.Targets)
+	if sum.Total() > 0 {
+		out.Printf("%s\n", describeCounts(sum.Counts))
+	}
 	if len(p.Targets) == 0 {
 		out.Printf("No targets apply to this cluster. For kernel tables, run the kernel plan command on a node.\n")
 	}
@@ -155,12 +161,12 @@ func summarizeTarget(target *status.TargetReport) string {
 	return text
 }
 
-// countDecisions counts the findings of a target by verdict and reason. It returns a sorted list of strings such as
+// countDecisions counts the entries of a target by verdict and reason. It returns a sorted list of strings such as
 // "Keep NodeExists 5".
 func countDecisions(target *status.TargetReport) []string {
 	counts := map[string]int{}
 	for f := range target.Findings() {
-		counts[verdictOf(&f)+" "+string(f.Reason)]++
+		counts[verdictOf(&f)+" "+string(f.Reason)] += f.Entries
 	}
 
 	var decisions []string

@@ -33,16 +33,12 @@ func render(result TextWriter, width int) string {
 // rejected its configuration. Its last heartbeat and sweeps happened at the given time.
 func newDegradedReport(updated time.Time) *v1alpha1.SweepReport {
 	swept := metav1.NewTime(updated)
-	targetFailed := func(conditionType string, value metav1.ConditionStatus) metav1.Condition {
-		return metav1.Condition{Type: conditionType, Status: value, Reason: v1alpha1.ReasonTargetFailed, Message: "wrong is Forbidden"}
-	}
 	return &v1alpha1.SweepReport{
 		ObjectMeta: metav1.ObjectMeta{Name: "unstale"},
 		Status: v1alpha1.SweepReportStatus{
 			Mode:              status.Enforce,
-			Stale:             3,
+			Counts:            v1alpha1.Counts{Live: 11, Stale: 3, Blocked: 2, Unverified: 1},
 			Removed:           12,
-			Problems:          2,
 			LastHeartbeatTime: swept,
 			Nodes: map[string]v1alpha1.AgentStatus{
 				"n1": {ConfigHash: "a", Applied: true},
@@ -50,21 +46,20 @@ func newDegradedReport(updated time.Time) *v1alpha1.SweepReport {
 				"n3": {ConfigHash: "a", Applied: true},
 			},
 			Conditions: []metav1.Condition{
-				targetFailed(v1alpha1.ConditionReady, metav1.ConditionFalse),
-				targetFailed(v1alpha1.ConditionDegraded, metav1.ConditionTrue),
+				{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, Reason: string(status.Forbidden), Message: "wrong is Forbidden"},
 			},
 			Targets: []v1alpha1.TargetStatus{
-				{Name: "clean", SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 5, LastSweepTime: swept}},
+				{Name: "clean", Result: v1alpha1.Result{State: status.OK, Counts: v1alpha1.Counts{Live: 5}, LastSweepTime: swept}},
 				{
-					Name:         "full",
-					Removed:      12,
-					SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 9, Stale: 3, LastSweepTime: swept},
+					Name:    "full",
+					Removed: 12,
+					Result:  v1alpha1.Result{State: status.OK, Counts: v1alpha1.Counts{Live: 6, Stale: 3, Blocked: 2, Unverified: 1}, LastSweepTime: swept},
 				},
-				{Name: "gone", SweepSummary: v1alpha1.SweepSummary{State: status.NotInstalled, LastSweepTime: swept}},
-				{Name: "new", SweepSummary: v1alpha1.SweepSummary{State: v1alpha1.Pending}},
+				{Name: "gone", Result: v1alpha1.Result{State: status.NotInstalled, LastSweepTime: swept}},
+				{Name: "new", Result: v1alpha1.Result{State: v1alpha1.Pending}},
 				{
 					Name: "wrong",
-					SweepSummary: v1alpha1.SweepSummary{
+					Result: v1alpha1.Result{
 						State:         status.Forbidden,
 						Message:       "not allowed to list widgets",
 						LastSweepTime: swept,
@@ -93,7 +88,8 @@ func TestStatus(t *testing.T) {
 	t.Run("all agents stopped", func(t *testing.T) {
 		report := newDegradedReport(now.Add(-time.Minute))
 		report.Status.Nodes = nil
-		framework.Equal(t, NewStatus(header, report, now).Health, NoAgents)
+		report.Status.Conditions[0].Reason = string(v1alpha1.NoAgents) // as the last agent writes it
+		framework.Equal(t, NewStatus(header, report, now).Health, v1alpha1.Unknown)
 	})
 	t.Run("no heartbeat", func(t *testing.T) {
 		report := &v1alpha1.SweepReport{ObjectMeta: metav1.ObjectMeta{Name: "unstale"}}
@@ -115,8 +111,8 @@ func TestScanFitsTerminal(t *testing.T) {
 				NotChecked:    []scan.NotChecked{{Name: "SriovNetworkNodeState", Reason: scan.ReasonForbidden}},
 			},
 			Findings: []scan.Finding{
-				{Target: "aws", Stale: 14, Entries: 226, Location: "TopologyAwarePolicy " + longName + "/" + longName},
-				{Stale: 9, Entries: 41, Location: "GPUPool " + longName + "/main, status.nodes"},
+				{Target: "aws", Counts: v1alpha1.Counts{Live: 212, Stale: 10, Blocked: 4}, Location: "TopologyAwarePolicy " + longName + "/" + longName},
+				{Counts: v1alpha1.Counts{Live: 32, Stale: 9}, Location: "GPUPool " + longName + "/main, status.nodes"},
 			},
 		},
 	}
@@ -167,7 +163,7 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 		}
 		plan := &Plan{
 			Header:  Header{Warnings: []string{hostile}},
-			Targets: []status.TargetReport{{Message: hostile, Resources: []status.ResourceReport{resource}}},
+			Targets: []status.TargetReport{{Result: v1alpha1.Result{Message: hostile}, Resources: []status.ResourceReport{resource}}},
 		}
 		assertEscaped(t, render(plan, unlimitedWidth))
 	})
@@ -175,7 +171,7 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	t.Run("scan", func(t *testing.T) {
 		finding := scan.Finding{
 			Location:   hostile,
-			Stale:      1,
+			Counts:     v1alpha1.Counts{Stale: 1},
 			ReportOnly: true,
 			Blockers:   []scan.Blocker{{Example: hostile, Message: hostile}},
 		}
@@ -185,7 +181,16 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 
 	t.Run("why", func(t *testing.T) {
 		why := &Why{Node: hostile, References: []scan.Reference{{Location: hostile, Fields: []string{hostile}}}}
+		why.Targets = []WhyTarget{{}}
+		why.SweepReports = []WhyReport{{Targets: map[string]v1alpha1.Result{"": {Mode: v1alpha1.Mode(hostile), State: v1alpha1.State(hostile)}}}}
 		assertEscaped(t, render(why, unlimitedWidth))
+	})
+
+	t.Run("status", func(t *testing.T) {
+		report := newDegradedReport(time.Now())
+		report.Status.Mode = v1alpha1.Mode(hostile)
+		report.Status.Conditions[0].Reason, report.Status.Conditions[0].Message = hostile, hostile
+		assertEscaped(t, render(NewStatus(Header{}, report, time.Now()), unlimitedWidth))
 	})
 
 	t.Run("undo", func(t *testing.T) {

@@ -18,7 +18,7 @@ const (
 	// minScanWidth is the narrowest terminal that the table of a scan adapts to.
 	minScanWidth = 80
 	// fixedScanColumns is the width of that table without the location, for the longest preset name.
-	fixedScanColumns = 40
+	fixedScanColumns = 49
 )
 
 // Scan is the output of the root command.
@@ -35,17 +35,20 @@ func (s *Scan) WriteText(out *Buffer) {
 	s.writeContext(out)
 	out.Printf("Checked %s against %s. Nothing was changed.\n", Count(s.ResourceTypes, "resource type"), Count(s.Nodes, "node"))
 
-	withStaleEntries := slices.DeleteFunc(slices.Clone(s.Findings), func(f scan.Finding) bool { return f.Stale == 0 })
+	ofDeletedNodes := slices.DeleteFunc(slices.Clone(s.Findings), func(f scan.Finding) bool { return f.Stale+f.Blocked == 0 })
 	unverified := 0
 	for _, f := range s.Findings {
-		unverified += f.Unverified
+		unverified += int(f.Unverified)
+	}
+	if len(s.FailedTargets) > 0 {
+		out.Printf("The result is incomplete: %s could not be checked.\n", Count(len(s.FailedTargets), "target"))
 	}
 	switch {
-	case len(withStaleEntries) > 0:
-		s.writeStaleEntries(out, withStaleEntries)
+	case len(ofDeletedNodes) > 0:
+		s.writeStaleEntries(out, ofDeletedNodes)
 	case unverified > 0:
 		out.Printf("Found %s that may be stale, but could not be verified.\n", Count(unverified, "entry"))
-	case s.ResourceTypes > 0 && len(s.Storage) == 0: // something was checked, and no storage findings follow
+	case s.ResourceTypes > 0 && len(s.FailedTargets) == 0 && len(s.Storage) == 0:
 		out.Printf("No stale entries were found in the resources that were checked.\n")
 	}
 	s.writeBlockers(out)
@@ -57,7 +60,7 @@ func (s *Scan) WriteText(out *Buffer) {
 	out.Printf("\n")
 	for _, f := range s.Findings {
 		if f.Unverified > 0 {
-			entries := Count(f.Unverified, "entry")
+			entries := Count(int(f.Unverified), "entry")
 			out.Printf("Unverified, because the name was never observed as a Node: %s in %s.\n", entries, f.Resource)
 		}
 	}
@@ -66,13 +69,13 @@ func (s *Scan) WriteText(out *Buffer) {
 	writeHints(out, s.Hints)
 }
 
-// writeStaleEntries writes the total number of stale entries in the findings, followed by a table of the findings.
+// writeStaleEntries writes the number of stale and blocked entries in the findings, followed by a table of the findings.
 func (s *Scan) writeStaleEntries(out *Buffer, findings []scan.Finding) {
 	var stale, uncertain int
 	for _, f := range findings {
-		stale += f.Stale
+		stale += int(f.Stale + f.Blocked)
 		if f.Uncertain {
-			uncertain += f.Stale
+			uncertain += int(f.Stale)
 		}
 	}
 
@@ -102,22 +105,22 @@ func (s *Scan) writeTable(out *Buffer, findings []scan.Finding) {
 		locationWidth = min(locationWidth, available)
 	}
 
-	out.Printf("  %5s  %5s  %-*s  %s\n", "STALE", "TOTAL", locationWidth, "LOCATION", "PRESET")
+	out.Printf("  %5s  %7s  %5s  %-*s  %s\n", "STALE", "BLOCKED", "TOTAL", locationWidth, "LOCATION", "PRESET")
 	for _, f := range findings {
 		location := shorten(document.Printable(f.Location), locationWidth)
 		preset := cmp.Or(s.Presets[f.Target], "none (discovered)")
 		if f.Uncertain {
 			preset = "none (uncertain)"
 		}
-		out.Printf("  %5d  %5d  %-*s  %s\n", f.Stale, f.Entries, locationWidth, location, preset)
+		out.Printf("  %5d  %7d  %5d  %-*s  %s\n", f.Stale, f.Blocked, f.Total(), locationWidth, location, preset)
 	}
 }
 
-// writeBlockers explains why a sweep would leave stale entries in place, and what to do about it.
+// writeBlockers explains why a sweep would leave entries of deleted nodes in place, and what to do about it.
 func (s *Scan) writeBlockers(out *Buffer) {
 	for _, f := range s.Findings {
 		for _, b := range f.Blockers {
-			out.Printf("\nBlocked by %s: %d of the stale entries in %s\n", b.Reason, b.Count, document.Printable(f.Location))
+			out.Printf("\nBlocked by %s: %s in %s\n", b.Reason, Count(b.Count, "entry"), document.Printable(f.Location))
 			out.Printf("  %s: %s\n", document.Printable(b.Example), document.Printable(b.Message))
 			if b.Advice != "" {
 				out.Printf("  Next step: %s\n", b.Advice)

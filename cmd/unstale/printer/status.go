@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
@@ -16,25 +15,15 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
-// Health summarizes a SweepReport.
-type Health string
-
-// Valid values of Health.
-const (
-	Healthy  Health = "Healthy"  // the report is fresh and Ready
-	Pending  Health = "Pending"  // agents are running, but have not swept all targets yet
-	Degraded Health = "Degraded" // the report is fresh and Degraded
-	NoAgents Health = "NoAgents" // all agents have shut down
-	Stale    Health = "Stale"    // the heartbeat is out of date, so the current state is unknown
-	NoData   Health = "NoData"   // no agent has ever written a heartbeat
-)
-
 // Status is the output of the status command.
 type Status struct {
 	Header
 	// Name is the name of the SweepReport.
-	Name   string `json:"name"`
-	Health Health `json:"health"`
+	Name   string          `json:"name"`
+	Health v1alpha1.Health `json:"health"`
+	// Reason and Message explain the health.
+	Reason  v1alpha1.State `json:"reason"`
+	Message string         `json:"message,omitempty"`
 	// Report is the status of the SweepReport. Its conditions are Unknown if the heartbeat is out of date.
 	Report *v1alpha1.SweepReportStatus `json:"report"`
 	Hints  []Hint                      `json:"-"`
@@ -45,32 +34,16 @@ type Status struct {
 // NewStatus summarizes a SweepReport as of the given time. It does not modify the report.
 func NewStatus(header Header, report *v1alpha1.SweepReport, now time.Time) *Status {
 	reportStatus := report.Status.DeepCopy()
-	health := evaluateHealth(reportStatus, now)
+	state, message := reportStatus.State(now)
 	if !reportStatus.IsFresh(now) {
 		// No agent keeps the conditions up to date, so a script must not rely on them.
 		for i := range reportStatus.Conditions {
 			reportStatus.Conditions[i].Status = metav1.ConditionUnknown
 		}
 	}
-	return &Status{Header: header, Name: report.Name, Health: health, Report: reportStatus, now: now}
-}
-
-// evaluateHealth returns the health of a report. It consults the conditions only if the report has a recent heartbeat
-// and lists at least one agent.
-func evaluateHealth(report *v1alpha1.SweepReportStatus, now time.Time) Health {
-	switch {
-	case report.LastHeartbeatTime.IsZero():
-		return NoData
-	case !report.IsFresh(now):
-		return Stale
-	case len(report.Nodes) == 0:
-		return NoAgents
-	case meta.IsStatusConditionFalse(report.Conditions, v1alpha1.ConditionReady):
-		return Degraded
-	case meta.IsStatusConditionTrue(report.Conditions, v1alpha1.ConditionReady):
-		return Healthy
-	default:
-		return Pending
+	return &Status{
+		Header: header, Name: report.Name, Report: reportStatus, now: now,
+		Health: state.Health(), Reason: state, Message: message,
 	}
 }
 
@@ -81,21 +54,18 @@ func (s *Status) WriteText(out *Buffer) {
 	s.writeContext(out)
 	out.Printf("SweepReport %s: %s (%s)\n", s.Name, s.Health, report.DescribeHeartbeat(s.now))
 
-	switch s.Health {
-	case NoData:
-		out.Printf("The mode, the agents and the targets are unknown. Check that the agents are running.\n")
-		return
-	case Stale, NoAgents:
-		out.Printf("No agent is reporting, so the mode and the current state are unknown. Check that the agents are running.\n")
+	if s.Health != v1alpha1.Healthy {
+		out.Printf("%s: %s\n", Quote(string(s.Reason)), document.Printable(s.Message))
+	}
+	switch {
+	case s.Reason != v1alpha1.NoAgents:
+		out.Printf("Mode: %s\n", Quote(cmp.Or(string(report.Mode), "unknown")))
+		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
+		out.Printf("%s, removed so far: %d\n\n", describeCounts(report.Counts), report.Removed)
+	case len(report.Targets) > 0:
 		out.Printf("\nLast known state of the targets:\n")
 	default:
-		ready := meta.FindStatusCondition(report.Conditions, v1alpha1.ConditionReady)
-		if ready != nil && s.Health != Healthy {
-			out.Printf("%s: %s\n", ready.Reason, document.Printable(ready.Message))
-		}
-		out.Printf("Mode: %s\n", cmp.Or(report.Mode, "unknown"))
-		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
-		out.Printf("Stale: %d, removed so far: %d\n\n", report.Stale, report.Removed)
+		return
 	}
 
 	s.writeTargets(out)
@@ -105,7 +75,7 @@ func (s *Status) WriteText(out *Buffer) {
 // writeTargets writes a table of the targets, sorted by urgency. Targets that are not installed share one line.
 func (s *Status) writeTargets(out *Buffer) {
 	table := newTable(out)
-	fmt.Fprintln(table, "TARGET\tSTATE\tSTALE\tTOTAL\tREMOVED\tLAST SWEEP\tMESSAGE")
+	fmt.Fprintln(table, "TARGET\tSTATE\tLIVE\tSTALE\tBLOCKED\tUNVERIFIED\tREMOVED\tLAST SWEEP\tMESSAGE")
 	var notInstalled []string
 	for _, target := range slices.SortedFunc(slices.Values(s.Report.Targets), compareUrgency) {
 		if target.State == v1alpha1.NotInstalled {
@@ -114,8 +84,8 @@ func (s *Status) writeTargets(out *Buffer) {
 		}
 		lastSweep := formatAge(target.LastSweepTime.Time, s.now)
 		message := cmp.Or(document.Printable(target.Message), "-")
-		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n",
-			Quote(target.Name), Quote(string(target.State)), target.Stale, target.Total(), target.Removed, lastSweep, message)
+		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%s\t%s\n", Quote(target.Name), Quote(string(target.State)),
+			target.Live, target.Stale, target.Blocked, target.Unverified, target.Removed, lastSweep, message)
 	}
 	table.Flush()
 
@@ -124,7 +94,7 @@ func (s *Status) writeTargets(out *Buffer) {
 	}
 }
 
-// compareUrgency sorts the targets that need attention first, then by descending number of stale items, and then by name.
+// compareUrgency sorts the targets that need attention first, then those with the most items that are not live.
 func compareUrgency(a, b v1alpha1.TargetStatus) int {
 	if a.State.Health() != b.State.Health() {
 		if a.State.WorseThan(b.State) {
@@ -132,7 +102,7 @@ func compareUrgency(a, b v1alpha1.TargetStatus) int {
 		}
 		return 1
 	}
-	return cmp.Or(cmp.Compare(b.Stale, a.Stale), strings.Compare(a.Name, b.Name))
+	return cmp.Or(cmp.Compare(b.Total()-b.Live, a.Total()-a.Live), strings.Compare(a.Name, b.Name))
 }
 
 // describeAgents returns the number of agents, and notes whether their configurations differ or were rejected.

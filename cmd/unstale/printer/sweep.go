@@ -1,7 +1,7 @@
 package printer
 
 import (
-	"k8s.io/apimachinery/pkg/util/sets"
+	"slices"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -26,7 +26,11 @@ type Sweep struct {
 // that had planned removals, deviations or errors, and writes the totals.
 func (s *Sweep) WriteText(out *Buffer) {
 	if s.Approved == 0 {
-		out.Printf("Nothing to remove.\n")
+		if slices.ContainsFunc(s.Targets, func(t status.TargetReport) bool { return t.Mode == status.Enforce && t.Stale > 0 }) {
+			out.Printf("Nothing was removed.\n")
+		} else {
+			out.Printf("Nothing to remove.\n")
+		}
 		return
 	}
 
@@ -36,9 +40,8 @@ func (s *Sweep) WriteText(out *Buffer) {
 		if target.Mode != status.Enforce {
 			continue
 		}
-		planned := plannedRemovals(&s.Planned[i])
-		hasDeviations := writeDeviations(out, &target, planned)
-		if len(planned) > 0 || hasDeviations || target.State.Failed() {
+		hasDeviations := writeDeviations(out, &s.Planned[i], &target)
+		if s.Planned[i].Stale > 0 || hasDeviations || target.State.Failed() {
 			summarized = append(summarized, target)
 		}
 	}
@@ -55,27 +58,24 @@ func newFindingID(resource *status.ResourceReport, f *verdict.Finding) findingID
 	return findingID{namespace: resource.Namespace, name: resource.Name, path: f.Path, key: f.Key}
 }
 
-// plannedRemovals returns the findings that have a Remove verdict in the plan for a target.
-func plannedRemovals(plan *status.TargetReport) sets.Set[findingID] {
-	removals := sets.New[findingID]()
+// writeDeviations lists the findings in which a sweep deviated from its plan, and reports whether it listed any. A
+// deviation is a stale item that the plan did not show as skipped, or a planned removal whose verdict has changed.
+func writeDeviations(out *Buffer, plan, result *status.TargetReport) bool {
+	planned := map[findingID]verdict.Finding{}
 	for _, resource := range plan.Resources {
 		for _, f := range resource.Findings {
-			if f.Verdict == verdict.Remove {
-				removals.Insert(newFindingID(&resource, &f))
-			}
+			planned[newFindingID(&resource, &f)] = f
 		}
 	}
-	return removals
-}
 
-// writeDeviations lists the findings in which a sweep deviated from its plan, and reports whether it listed any. A
-// deviation is a stale item that the user did not approve, or a planned removal whose verdict has changed.
-func writeDeviations(out *Buffer, result *status.TargetReport, planned sets.Set[findingID]) bool {
 	lengthBefore := out.Len()
 	writeFindings(out, result, func(resource *status.ResourceReport, f *verdict.Finding) bool {
+		before := planned[newFindingID(resource, f)]
+		if f.Reason == verdict.NotApproved {
+			return before.Reason != verdict.NotApproved
+		}
 		// A verdict of Remove is no deviation, even if the sweep ended before it reached the item. The totals show that.
-		verdictChanged := planned.Has(newFindingID(resource, f)) && f.Verdict != verdict.Remove
-		return f.Reason == verdict.NotApproved || verdictChanged
+		return before.Verdict == verdict.Remove && f.Verdict != verdict.Remove
 	})
 	return out.Len() > lengthBefore
 }

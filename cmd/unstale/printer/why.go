@@ -1,9 +1,13 @@
 package printer
 
 import (
+	"cmp"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/storage"
@@ -18,33 +22,39 @@ type Why struct {
 	NodeCreated time.Time `json:"nodeCreated,omitzero"`
 	// Targets lists the targets that have entries of the node.
 	Targets []WhyTarget `json:"targets"`
+	// SweepReports has an element for each SweepReport with a recent heartbeat.
+	SweepReports []WhyReport `json:"sweepReports"`
 	// Storage lists the storage objects that depend on the node and need attention.
 	Storage []storage.Finding `json:"storage"`
 	// References lists the objects that contain the name in other fields.
 	References []scan.Reference `json:"references"`
 	scan.Coverage
 	Hints []Hint `json:"-"`
+	// Now is the time that ages refer to.
+	Now time.Time `json:"-"`
 }
 
-// WhyTarget holds the findings for one node in one target.
+// WhyTarget holds the findings and counts for one node in one target.
 type WhyTarget struct {
 	status.TargetReport
 	// Advice has a line for each reason to keep an entry that the user can act on.
 	Advice []string `json:"advice,omitempty"`
-	// Agents is set if the entries are stale.
-	Agents *AgentOutlook `json:"agents,omitempty"`
 }
 
-// AgentOutlook describes what the cluster's agents are doing about stale entries.
-type AgentOutlook struct {
-	// WillRemove is true only if nothing is known to prevent the removal.
-	WillRemove bool   `json:"willRemove"`
-	Message    string `json:"message"`
+// WhyReport is the part of a SweepReport that concerns one node.
+type WhyReport struct {
+	Name              string    `json:"name"`
+	LastHeartbeatTime time.Time `json:"lastHeartbeatTime"`
+	// DeletedNode is the node's element of status.deletedNodes, if it has one.
+	DeletedNode *v1alpha1.DeletedNode `json:"deletedNode,omitempty"`
+	// Targets holds the agents' results by target name. It has those of Why.Targets that the agents sweep.
+	Targets map[string]v1alpha1.Result `json:"targets"`
 }
 
 // WriteText writes these sections:
 //   - whether the Node exists;
 //   - the node's findings in each target;
+//   - what the SweepReports list;
 //   - the storage and the other objects that refer to the node;
 //   - what was and was not searched.
 func (w *Why) WriteText(out *Buffer) {
@@ -55,8 +65,19 @@ func (w *Why) WriteText(out *Buffer) {
 		out.Printf("Node %s exists. It was created at %s.\n\n", Quote(w.Node), w.NodeCreated.UTC().Format(time.RFC3339))
 	}
 
+	var sum v1alpha1.Result
 	for _, target := range w.Targets {
-		writeWhyTarget(out, &target)
+		writeFindings(out, &target.TargetReport, func(*status.ResourceReport, *verdict.Finding) bool { return true })
+		for _, advice := range target.Advice {
+			out.Printf("  %s\n\n", advice)
+		}
+		sum.Merge(&target.Result)
+	}
+	for _, report := range w.SweepReports {
+		w.writeReport(out, &report)
+	}
+	if len(w.SweepReports) == 0 && sum.Stale > 0 {
+		out.Printf("No SweepReport of running agents was found.\n\n")
 	}
 	if len(w.Storage) > 0 {
 		writeStorage(out, w.Storage, len(w.Storage))
@@ -72,19 +93,35 @@ func (w *Why) WriteText(out *Buffer) {
 
 	otherObjects := len(w.Storage) + len(w.References)
 	out.Printf("Found the name in %s and %s.\n", Count(len(w.Targets), "target"), Count(otherObjects, "other object"))
+	if sum.Total() > 0 {
+		out.Printf("%s\n", describeCounts(sum.Counts))
+	}
 	writeCoverage(out, &w.Coverage)
 	w.writeWarnings(out)
 	writeHints(out, w.Hints)
 }
 
-// writeWhyTarget writes all findings of a target, the advice for them, and what the agents are going to do.
-func writeWhyTarget(out *Buffer, target *WhyTarget) {
-	listAll := func(*status.ResourceReport, *verdict.Finding) bool { return true }
-	writeFindings(out, &target.TargetReport, listAll)
-	for _, advice := range target.Advice {
-		out.Printf("  %s\n\n", advice)
+func (w *Why) writeReport(out *Buffer, report *WhyReport) {
+	out.Printf("SweepReport %s (last heartbeat %s)\n", report.Name, formatAge(report.LastHeartbeatTime, w.Now))
+	if report.DeletedNode != nil {
+		out.Printf("  The Node is listed as deleted %s.\n", formatAge(report.DeletedNode.DeletionTime.Time, w.Now))
+	} else {
+		out.Printf("  The Node is not listed as deleted.\n")
 	}
-	if target.Agents != nil {
-		out.Printf("  Agents: %s\n\n", document.Printable(target.Agents.Message))
+	for _, target := range w.Targets {
+		result, ok := report.Targets[target.Target]
+		if !ok {
+			out.Printf("  %s: not a target of these agents\n", target.Target)
+			continue
+		}
+		listed := "not listed as stale"
+		if i, found := slices.BinarySearch(result.StaleNames, w.Node); found {
+			listed = "listed as stale"
+		} else if i >= v1alpha1.MaxStaleNames {
+			listed = fmt.Sprintf("unknown, because only the first %d stale nodes are listed", i)
+		}
+		out.Printf("  %s: %s (mode %s, state %s, last sweep %s)\n", target.Target, listed,
+			Quote(cmp.Or(string(result.Mode), "unknown")), Quote(string(result.State)), formatAge(result.LastSweepTime.Time, w.Now))
 	}
+	out.Printf("\n")
 }

@@ -7,7 +7,8 @@ import (
 
 // These limits keep the results of all targets and owners well within the size limit of one object.
 const (
-	maxStaleNames = 50
+	// MaxStaleNames limits Result.StaleNames.
+	MaxStaleNames = 50
 	// MaxMessageLength is in runes.
 	MaxMessageLength = 1000
 )
@@ -42,9 +43,9 @@ func (c *Counts) Add(class Class, n int) {
 
 // AddStaleName adds a node to StaleNames, which keeps the names that sort first.
 func (r *Result) AddStaleName(node string) {
-	if i, found := slices.BinarySearch(r.StaleNames, node); !found && i < maxStaleNames {
+	if i, found := slices.BinarySearch(r.StaleNames, node); !found && i < MaxStaleNames {
 		r.StaleNames = slices.Insert(r.StaleNames, i, node)
-		r.StaleNames = r.StaleNames[:min(len(r.StaleNames), maxStaleNames)]
+		r.StaleNames = r.StaleNames[:min(len(r.StaleNames), MaxStaleNames)]
 	}
 }
 

@@ -65,7 +65,7 @@ func TestMergeIntoZeroResultCopies(t *testing.T) {
 func TestMergeIsBounded(t *testing.T) {
 	var sum Result
 	var names []string
-	for i := 2 * maxStaleNames; i > 0; i-- {
+	for i := 2 * MaxStaleNames; i > 0; i-- {
 		name := fmt.Sprintf("n%03d", i)
 		names = append(names, name)
 		sum.Merge(&Result{State: OK, Message: strings.Repeat("é", 100) + name, StaleNames: []string{name}})
@@ -73,8 +73,8 @@ func TestMergeIsBounded(t *testing.T) {
 	sum.Merge(&Result{State: Forbidden, Message: "denied", StaleNames: []string{"z"}})
 
 	slices.Sort(names)
-	if !slices.Equal(sum.StaleNames, names[:maxStaleNames]) {
-		t.Errorf("got stale names %v, want the first %d", sum.StaleNames, maxStaleNames)
+	if !slices.Equal(sum.StaleNames, names[:MaxStaleNames]) {
+		t.Errorf("got stale names %v, want the first %d", sum.StaleNames, MaxStaleNames)
 	}
 	if utf8.RuneCountInString(sum.Message) != MaxMessageLength || !utf8.ValidString(sum.Message) || !strings.HasPrefix(sum.Message, "denied; ") {
 		t.Errorf("got message %q, want %d runes that start with the failure", sum.Message, MaxMessageLength)

@@ -86,7 +86,7 @@ func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture 
 
 	for _, target := range f.targets {
 		target.GracePeriod = time.Minute
-		reconciler, err := sweep.NewReconciler(client, f.tracker, target, sweep.Options{Clock: f.clock, Undo: undoLog})
+		reconciler, err := sweep.NewReconciler(client, f.tracker, target, sweep.Options{Clock: f.clock, Undo: undoLog, AllFindings: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -157,7 +157,12 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 func (f *fixture) sweepAll(t *testing.T) []status.TargetReport {
 	var reports []status.TargetReport
 	for _, reconciler := range f.reconcilers {
-		reports = append(reports, reconciler.Sweep(t.Context()).Report)
+		keys, report := reconciler.Keys(t.Context())
+		for _, key := range keys {
+			part, _ := reconciler.Reconcile(t.Context(), key)
+			report.Append(&part)
+		}
+		reports = append(reports, report)
 	}
 	return reports
 }
@@ -183,7 +188,7 @@ func (f *fixture) sweepPastGracePeriod(t *testing.T) sweepResults {
 }
 
 // add records one sweep of a target. The removed count accumulates over all sweeps. The stale count covers only the
-// latest sweep, and only DeletedNode. An object also counts as stale if it is kept only because its owner exists.
+// latest sweep, and only DeletedNode. An object also counts as stale if only its owner or a report-only target keeps it.
 func (r sweepResults) add(report *status.TargetReport) {
 	r.removed[report.Target] += report.Removed()
 	r.stale[report.Target] = 0
@@ -193,7 +198,7 @@ func (r sweepResults) add(report *status.TargetReport) {
 				continue
 			}
 			r.reasons[resource.Namespace+"/"+resource.Name] = finding.Reason
-			if finding.Verdict == verdict.Remove || finding.Reason == verdict.OwnerExists {
+			if finding.Verdict == verdict.Remove || finding.Reason == verdict.OwnerExists || finding.Reason == verdict.ReportOnly {
 				r.stale[report.Target]++
 			}
 		}

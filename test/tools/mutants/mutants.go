@@ -116,6 +116,10 @@ var mutants = []mutant{
 		"status/liveness/source.go", "o.Err == nil && !o.Exists()", "o.Err == nil"},
 	{"undo refuses the records of another cluster", undo, "TestValidate",
 		"status/undo/validate.go", "record.ClusterUID != opts.ClusterUID", "false"},
+	{"an unattended sweep honors maxStale", cli, "TestSweepYesSkipsResourcesOverMaxStale",
+		"cmd/unstale/app/sweep.go", "c.skipOverLimit = o.yes", "c.skipOverLimit = false"},
+	{"a scan with a failed target is not clean", cli, "TestScanIsNotCleanIfTargetFails",
+		"cmd/unstale/printer/scan.go", " && len(s.FailedTargets) == 0", ""},
 	{"undo creates objects only on request", cli, "TestUndoRestoresJob",
 		"status/undo/plan.go", "!opts.CreateObjects", "false"},
 
