@@ -239,11 +239,7 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 			continue
 		}
 
-		// As for a target, all items of one name in a list count as a single entry.
-		if seen.Has(e.name) {
-			stats.repeated = stats.repeated || isNode
-			continue
-		}
+		stats.repeated = stats.repeated || (isNode && seen.Has(e.name))
 		seen.Insert(e.name)
 
 		if isNode {

@@ -45,18 +45,22 @@ func installCRD(t *testing.T) *apiserver.Server {
 func TestCRDSchema(t *testing.T) {
 	server := installCRD(t)
 	const large = int64(1) << 40 // does not fit in an int32
-	full := map[string]any{
-		"mode": "Enforce", "stale": large, "removed": large, "problems": large,
-		"nodes": map[string]any{"node-1": map[string]any{"generation": large, "configHash": "0123456789ab", "applied": true}},
-		"targets": []any{map[string]any{
-			"name": "nri", "mode": "Report", "state": "OK", "entries": large, "stale": large, "removed": large, "message": "",
-			"lastRemovalTime": "2026-07-01T12:00:00Z", "lastSweepTime": "2026-07-01T12:00:00Z",
-			"owners": []any{map[string]any{"name": "node-1", "resources": large, "staleNames": []any{"a"}}},
-		}},
-		"lastHeartbeatTime": "2026-07-01T12:00:00Z", "reporter": "node-1",
-		"pendingNodes": []any{map[string]any{"name": "a", "known": true, "holdStartTime": "2026-07-01T12:00:00Z"}},
-		"recovery":     map[string]any{"highWaterMark": large, "lastDeletionTime": "2026-07-01T12:00:00.000000Z"},
+	withCounts := func(fields map[string]any) map[string]any {
+		fields["live"], fields["stale"], fields["blocked"], fields["unverified"] = large, large, large, large
+		return fields
 	}
+	full := withCounts(map[string]any{
+		"mode": "Enforce", "removed": large,
+		"nodes": map[string]any{"node-1": map[string]any{"generation": large, "configHash": "0123456789ab", "applied": true}},
+		"targets": []any{withCounts(map[string]any{
+			"name": "nri", "mode": "Report", "state": "OK", "removed": large, "message": "",
+			"lastRemovalTime": "2026-07-01T12:00:00Z", "lastSweepTime": "2026-07-01T12:00:00Z",
+			"owners": []any{withCounts(map[string]any{"name": "node-1", "sweptResources": large, "staleNames": []any{"a"}})},
+		})},
+		"lastHeartbeatTime": "2026-07-01T12:00:00Z", "reporter": "node-1",
+		"deletedNodes": []any{map[string]any{"name": "a", "hostname": "b", "held": true, "deletionTime": "2026-07-01T12:00:00Z"}},
+		"recovery":     map[string]any{"highWaterMark": large, "lastDeletionTime": "2026-07-01T12:00:00.000000Z"},
+	})
 	stored := server.SetStatus(t, v1alpha1.SweepReports, "", "unstale", full)
 	if got, want := asYAML(t, stored.Object["status"]), asYAML(t, full); got != want {
 		t.Errorf("got status:\n%s\nwant:\n%s", got, want)
@@ -101,7 +105,7 @@ func TestCRDKeepsNodesOutOfManagedFields(t *testing.T) {
 func TestCRDPrinterColumns(t *testing.T) {
 	server := installCRD(t)
 	server.SetStatus(t, v1alpha1.SweepReports, "", "unstale",
-		map[string]any{"mode": "Report", "stale": int64(3), "removed": int64(4), "problems": int64(0)})
+		map[string]any{"mode": "Report", "stale": int64(3), "removed": int64(4)})
 
 	table := getAsTable(t, server, "/apis/unstale.dev/v1alpha1/sweepreports/unstale")
 	var names []string

@@ -321,7 +321,7 @@ func TestStructuredOutput(t *testing.T) {
 		{args: append([]string{"sweep", "--dry-run"}, scoped...), field: "kind", want: "Plan"},
 		{args: append([]string{"why", "node/gone-a"}, scoped...), field: "node", want: "gone-a"},
 		// The SweepReport has a recent heartbeat, but no Ready condition yet.
-		{args: append([]string{"status", f.namespace}, cluster...), field: "health", want: "Pending"},
+		{args: append([]string{"status", f.namespace}, cluster...), field: "health", want: "Unknown"},
 		{args: []string{"presets"}, field: "kind", want: "PresetList"},
 		{args: []string{"presets", "nfd"}, field: "kind", want: "AgentConfiguration"},
 		{args: []string{"presets", "--rbac", "--read-only"}, field: "kind", want: "ClusterRole"},
@@ -349,8 +349,7 @@ func TestStructuredOutput(t *testing.T) {
 // from the SweepReport that contains shell syntax must not be offered.
 func TestCompletion(t *testing.T) {
 	f := newFixture(t)
-	owner := map[string]any{"name": "owner", "staleNames": []any{"deleted-1", "deleted;rm"}}
-	f.setReport(f.nodes[0], 0, map[string]any{"name": "nri", "owners": []any{owner}})
+	f.setReport(f.nodes[0], 0, map[string]any{"name": "nri", "staleNames": []any{"deleted-1", "deleted;rm"}})
 	complete := func(args ...string) result {
 		cmd := newCommand(t, append([]string{"__complete"}, args...)...)
 		cmd.Env = append(cmd.Env, "KUBECONFIG="+f.kubeconfig)

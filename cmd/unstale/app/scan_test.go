@@ -167,6 +167,7 @@ func (f *scanFixture) checkScanOutput() {
 	output := f.runWithPresets("-o", "json").expect(f.T, exitOK, `"method": "Target"`, `"method": "Discovery"`).stdout
 	// Mask the list and the number of checked resource types, which depend on the Kubernetes version.
 	output = regexp.MustCompile(`(?s)"checked": \[.*?\]`).ReplaceAllString(output, `"checked": []`)
+	output = regexp.MustCompile(`(?m)^  "live": \d+`).ReplaceAllString(output, `  "live": 0`) // includes built-in objects
 	output = resourceTypeCount.ReplaceAllString(output, `"resourceTypes": 0`)
 	expectGolden(f.T, "scan.json", output)
 }
@@ -254,8 +255,8 @@ func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted st
 	var summary printer.Scan
 	runCLI(t, "-o", "json", "--kubeconfig", kubeconfig).expect(t, exitOK).decode(t, &summary)
 	for target, reason := range map[string]verdict.Reason{
-		"piraeus-satellites": verdict.OwnerExists,
-		"sriov-node-states":  verdict.OwnerExists,
+		"piraeus-satellites": verdict.HasFinalizers,
+		"sriov-node-states":  verdict.ReportOnly,
 		"longhorn-nodes":     verdict.DeletionInProgress,
 	} {
 		i := slices.IndexFunc(summary.Findings, func(f scan.Finding) bool { return f.Target == target })
@@ -275,7 +276,7 @@ func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted st
 		runCLI(t, "plan", target, "--exit-code", "--kubeconfig", kubeconfig).expect(t, exitAttention)
 	}
 	runCLI(t, "--kubeconfig", kubeconfig).
-		expect(t, exitOK, "owned by LinstorCluster main", "finalizers: longhorn.io", "Next step: ")
+		expect(t, exitOK, "Blocked by ReportOnly: 1 entry", "finalizers: longhorn.io", "Next step: ")
 }
 
 var longhornNodes = apiserver.CRD{Group: "longhorn.io", Plural: "nodes", Kind: "Node", Versions: []string{"v1beta2"}}
@@ -573,17 +574,17 @@ func TestScanCountsPartlyCoveredEntriesOnce(t *testing.T) {
 	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
 }
 
-// TestScanCountsRepeatedNameOnce verifies that a list that names a deleted node twice has one stale entry, with and
+// TestScanCountsEachEntryOfName verifies that a list that names a deleted node twice has two stale entries, with and
 // without a target. The list's field name has a digit, which must not make discovery mistake it for data.
-func TestScanCountsRepeatedNameOnce(t *testing.T) {
+func TestScanCountsEachEntryOfName(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", fmt.Sprintf("status: {ipv4Nodes: [%s, %s, gone-1, gone-1]}", f.nodes[0], f.nodes[1]))
 
 	f.configure("")
-	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:", "shared, status.ipv4Nodes")
+	f.run("-n", f.namespace).expect(t, exitOK, "left 2 entries behind:", "shared, status.ipv4Nodes")
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.ipv4Nodes}]"))
-	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:").expectAbsent(t, "(discovered)")
+	f.run("-n", f.namespace).expect(t, exitOK, "left 2 entries behind:").expectAbsent(t, "(discovered)")
 }
 
 // TestScanCountsEntriesBelowDataKeyOnce verifies that discovery, which calls the list status.pools.*, recognizes the
