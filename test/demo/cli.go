@@ -8,8 +8,8 @@ import (
 
 // The exit codes of "unstale plan --exit-code".
 const (
-	exitClean = 0 // there is nothing to remove
-	exitStale = 3 // there are entries to remove
+	exitClean = 0 // all entries are live
+	exitStale = 3 // some are stale, blocked or unverified
 )
 
 // cli runs unstale commands against the demo's cluster.

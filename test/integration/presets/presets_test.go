@@ -18,6 +18,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/sweep"
@@ -198,7 +199,8 @@ func (r sweepResults) add(report *status.TargetReport) {
 				continue
 			}
 			r.reasons[resource.Namespace+"/"+resource.Name] = finding.Reason
-			if finding.Verdict == verdict.Remove || finding.Reason == verdict.OwnerExists || finding.Reason == verdict.ReportOnly {
+			onlyReported := report.Mode == status.Report && finding.Class == v1alpha1.Blocked
+			if finding.Class == v1alpha1.Stale || finding.Reason == verdict.OwnerExists || onlyReported {
 				r.stale[report.Target]++
 			}
 		}

@@ -27,6 +27,6 @@ status: {conditions: [{type: Ready, status: "True", reason: "", message: ""}]}
 ---
 apiVersion: longhorn.io/v1beta2
 kind: Node
-metadata: {name: worker-10, namespace: longhorn-system, finalizers: [longhorn.io], annotations: {test.unstale.dev/kept: NodeNotFound}}
+metadata: {name: worker-10, namespace: longhorn-system, finalizers: [longhorn.io], annotations: {test.unstale.dev/kept: HasFinalizers}}
 spec: {name: worker-10, allowScheduling: true, disks: {default-disk: {path: /var/lib/longhorn/, allowScheduling: true}}}
 status: {conditions: [{type: Ready, status: "True", reason: "", message: ""}]}

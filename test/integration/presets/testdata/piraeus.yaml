@@ -44,5 +44,5 @@ spec: {}
 ---
 apiVersion: piraeus.io/v1
 kind: LinstorSatellite
-metadata: {name: worker-10, finalizers: [piraeus.io/satellite-protection], ownerReferences: [{apiVersion: piraeus.io/v1, kind: LinstorCluster, name: linstorcluster, uid: UID_OF_LinstorCluster}], annotations: {test.unstale.dev/kept: OwnerExists}}
+metadata: {name: worker-10, finalizers: [piraeus.io/satellite-protection], ownerReferences: [{apiVersion: piraeus.io/v1, kind: LinstorCluster, name: linstorcluster, uid: UID_OF_LinstorCluster}], annotations: {test.unstale.dev/kept: HasFinalizers}}
 spec: {}

@@ -46,6 +46,6 @@ status: {syncStatus: Succeeded}
 ---
 apiVersion: sriovnetwork.openshift.io/v1
 kind: SriovNetworkNodeState
-metadata: {name: worker-10, namespace: sriov-network-operator, ownerReferences: [{apiVersion: sriovnetwork.openshift.io/v1, kind: SriovOperatorConfig, name: default, uid: UID_OF_SriovOperatorConfig}], annotations: {test.unstale.dev/kept: OwnerExists}}
+metadata: {name: worker-10, namespace: sriov-network-operator, ownerReferences: [{apiVersion: sriovnetwork.openshift.io/v1, kind: SriovOperatorConfig, name: default, uid: UID_OF_SriovOperatorConfig}], annotations: {test.unstale.dev/kept: ReportOnly}}
 spec: {interfaces: []}
 status: {syncStatus: Succeeded}

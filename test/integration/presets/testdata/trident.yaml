@@ -27,6 +27,6 @@ ips: [10.0.0.9]
 ---
 apiVersion: trident.netapp.io/v1
 kind: TridentNode
-metadata: {name: worker-10, namespace: trident, finalizers: [trident.netapp.io], annotations: {test.unstale.dev/kept: NodeNotFound}}
+metadata: {name: worker-10, namespace: trident, finalizers: [trident.netapp.io], annotations: {test.unstale.dev/kept: HasFinalizers}}
 name: worker-10
 ips: [10.0.0.9]
