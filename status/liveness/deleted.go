@@ -1,6 +1,7 @@
 package liveness
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -13,7 +14,7 @@ const (
 	// maxDeletedNodesBytes bounds the deleted Nodes in a SweepReport, which shares etcd's limit of 1.5 MiB with up to
 	// 5,000 agents. deletedNodeOverhead is the JSON size of an item without its names.
 	maxDeletedNodesBytes = 256 << 10
-	deletedNodeOverhead  = 75
+	deletedNodeOverhead  = 80
 	// maxClockSkew is how far in the future a reported deletion may be. A later one could prolong a hold indefinitely.
 	maxClockSkew = 10 * time.Minute
 )
@@ -66,7 +67,7 @@ func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 func (t *Tracker) SetHeld(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if r := t.nodes.find(name); r != nil && !r.live {
+	if r := cmp.Or(t.nodes.find(name), t.nodes.findByPrefix(name)); r != nil && !r.live {
 		r.held = true
 	}
 }

@@ -134,6 +134,9 @@ func (t *Tracker) spotCheck(ctx context.Context, names []string) error {
 	t.mu.RLock()
 	for _, name := range names {
 		r := t.nodes.find(name)
+		if r != nil {
+			name = r.names[0] // a GET cannot find an alias
+		}
 		isExplained := r != nil && (r.live || r.watched)
 		if !isExplained && !checked.Has(name) && len(checked) < maxSpotChecks {
 			checked.Insert(name)
@@ -159,8 +162,11 @@ func (t *Tracker) spotCheck(ctx context.Context, names []string) error {
 		t.hidden = sample[i]
 		return fmt.Errorf("the Node %s exists, but is missing from the list of Nodes; check whether a proxy filters lists", t.hidden)
 	}
-	if err == nil {
+	if err == nil && t.hidden != "" {
 		t.hidden = ""
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.restartGracePeriodsLocked() // the Node has existed until recently, and the watch may never say so
 	}
 	return err
 }

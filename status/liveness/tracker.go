@@ -108,6 +108,10 @@ func (t *Tracker) Lookup(name string) Observation {
 		o.Node = node.names[0]
 		return o
 	}
+	members := []*record{t.members.find(name)}
+	if node == nil {
+		members = append(members, t.members.findByPrefix(name))
+	}
 	if longer := t.nodes.findByPrefix(name); longer != nil && longer.live {
 		o.PrefixOf = longer.names[0]
 	} else if longer != nil {
@@ -120,15 +124,13 @@ func (t *Tracker) Lookup(name string) Observation {
 		o.DeletionTime = node.deletionTime
 		o.Held = node.held
 		o.Epoch = max(o.Epoch, node.epoch)
+		members = append(members, t.members.find(node.names[0])) // agents are not named after hostname labels
 	}
-
-	member := t.members.find(name)
-	if member == nil && o.DeletionTime.IsZero() {
-		member = t.members.findByPrefix(name)
-	}
-	if member != nil {
-		o.Member = member.live
-		o.Epoch = max(o.Epoch, member.epoch)
+	for _, member := range members {
+		if member != nil {
+			o.Member = o.Member || member.live
+			o.Epoch = max(o.Epoch, member.epoch)
+		}
 	}
 	o.AmbiguousIP = isIP(name) && !t.nodes.namedByIP()
 	return o
