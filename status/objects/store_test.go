@@ -2,13 +2,10 @@ package objects
 
 import (
 	"encoding/json"
-	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/utils/clock"
 
 	"github.com/unstale/unstale/status"
@@ -123,68 +120,4 @@ func FuzzObject(f *testing.F) {
 			t.Errorf("accepted %+v", item.Object)
 		}
 	})
-}
-
-// TestSelectNodes verifies that the objects of given nodes are listed with selectors if the node name is in a label or
-// in the object's name, and with a full list otherwise.
-func TestSelectNodes(t *testing.T) {
-	// Every case asks for the nodes a, b and tooLongForLabel. A label value has at most 63 characters.
-	tooLongForLabel := strings.Repeat("n", 64)
-	tests := []struct {
-		name          string
-		field         string // holds the node name
-		wantSelectors []string
-		wantFullList  bool
-	}{
-		// The selector omits tooLongForLabel: no object can have that label value, and it would invalidate the selector.
-		{name: "label", field: "metadata.labels.e/l", wantSelectors: []string{"e/l in (a,b)"}},
-		{
-			name:          "name",
-			field:         "metadata.name",
-			wantSelectors: []string{"metadata.name=a", "metadata.name=b", "metadata.name=" + tooLongForLabel},
-		},
-		{name: "invalid label key", field: "metadata.labels.-", wantFullList: true},
-		{name: "annotation", field: "metadata.annotations.a", wantFullList: true},
-		{name: "spec field", field: "spec.nodeName", wantFullList: true},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			store := newTestStore(strings.Split(test.field, "."))
-			selectors, ok := store.selectNodes(sets.New("a", "b", tooLongForLabel))
-			if fullList := !ok; fullList != test.wantFullList {
-				t.Errorf("got full list = %t, want %t", fullList, test.wantFullList)
-			}
-			var got []string
-			for _, opts := range selectors {
-				got = append(got, opts.LabelSelector+opts.FieldSelector)
-			}
-			if !slices.Equal(got, test.wantSelectors) {
-				t.Errorf("got selectors %q, want %q", got, test.wantSelectors)
-			}
-		})
-	}
-}
-
-// TestSelectNodesLimit verifies that selectors are used for as many nodes as fit into maxSelectors requests, and that
-// one more node results in a full list.
-func TestSelectNodesLimit(t *testing.T) {
-	maxNodesByField := map[string]int{
-		"metadata.name":     maxSelectors,
-		"metadata.labels.l": maxSelectors * nodesPerSelector,
-	}
-	for field, maxNodes := range maxNodesByField {
-		store := newTestStore(strings.Split(field, "."))
-		nodes := sets.New[string]()
-		for i := range maxNodes {
-			nodes.Insert(fmt.Sprint("n", i))
-		}
-		if selectors, ok := store.selectNodes(nodes); !ok || len(selectors) != maxSelectors {
-			t.Errorf("%s: got %d selectors, %t, want %d", field, len(selectors), ok, maxSelectors)
-		}
-
-		nodes.Insert("extra")
-		if _, ok := store.selectNodes(nodes); ok {
-			t.Errorf("%s: got selectors for %d nodes, want a full list", field, len(nodes))
-		}
-	}
 }

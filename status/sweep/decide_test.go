@@ -10,11 +10,12 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// TestClassify verifies the verdict and reason for each rule, and which rule wins when two apply.
+// TestClassify verifies the class and reason for each rule, and which rule wins when two apply.
 func TestClassify(t *testing.T) {
 	var (
 		trusted   = status.Target{Trusted: true, GracePeriod: time.Minute}
@@ -28,149 +29,189 @@ func TestClassify(t *testing.T) {
 		target      status.Target
 		item        status.Item
 		observation liveness.Observation // the zero value means that no Node or agent has the name
-		wantVerdict verdict.Verdict
+		wantClass   v1alpha1.Class
 		wantReason  verdict.Reason
 	}{
 		"deleted Node": {
-			target:      trusted,
-			item:        plain,
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.NodeNotFound,
+			target:     trusted,
+			item:       plain,
+			wantClass:  v1alpha1.Stale,
+			wantReason: verdict.NodeNotFound,
 		},
 		"existing Node": {
 			target:      trusted,
 			item:        plain,
 			observation: liveness.Observation{Node: "n1"},
-			wantVerdict: verdict.Keep,
+			wantClass:   v1alpha1.Live,
 			wantReason:  verdict.NodeExists,
 		},
 		"alias": {
 			target:      trusted,
 			item:        plain,
 			observation: liveness.Observation{Node: "n1.example"},
-			wantVerdict: verdict.Keep,
+			wantClass:   v1alpha1.Live,
 			wantReason:  verdict.NodeExists,
 		},
 		// A member is a running agent. Here, its Node was deleted just now.
 		"member": {
 			target:      trusted,
 			item:        plain,
-			observation: liveness.Observation{Member: true, LastSeen: startTime},
-			wantVerdict: verdict.Keep,
+			observation: liveness.Observation{Member: true, DeletionTime: startTime},
+			wantClass:   v1alpha1.Blocked,
 			wantReason:  verdict.AgentRunning,
 		},
-		// A zero LastSeen means that the Node has been absent for longer than the grace period.
+		// A zero DeletionTime means that the Node has been absent for longer than the grace period.
 		"member without Node": {
 			target:      trusted,
 			item:        plain,
 			observation: liveness.Observation{Member: true},
-			wantVerdict: verdict.Keep,
+			wantClass:   v1alpha1.Blocked,
 			wantReason:  verdict.AgentWithoutNode,
 		},
 		"failed watch": {
 			target:      trusted,
 			item:        plain,
 			observation: liveness.Observation{Err: errWatch},
-			wantVerdict: verdict.Keep,
+			wantClass:   v1alpha1.Unverified,
 			wantReason:  verdict.Unconfirmed,
 		},
 		"ambiguous IP": {
 			target:      trusted,
 			item:        plain,
 			observation: liveness.Observation{AmbiguousIP: true},
-			wantVerdict: verdict.Keep,
+			wantClass:   v1alpha1.Unverified,
 			wantReason:  verdict.UnknownName,
 		},
 		"untrusted": {
-			target:      untrusted,
-			item:        plain,
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.UnknownName,
+			target:     untrusted,
+			item:       plain,
+			wantClass:  v1alpha1.Unverified,
+			wantReason: verdict.UnknownName,
 		},
 		"untrusted but known": {
 			target:      untrusted,
 			item:        plain,
-			observation: liveness.Observation{Known: true},
-			wantVerdict: verdict.Remove,
+			observation: liveness.Observation{DeletionTime: startTime},
+			wantClass:   v1alpha1.Stale,
 			wantReason:  verdict.NodeNotFound,
 		},
 		"truncated": {
-			target:      trusted,
-			item:        truncated,
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.UnknownName,
+			target:     trusted,
+			item:       truncated,
+			wantClass:  v1alpha1.Unverified,
+			wantReason: verdict.UnknownName,
 		},
 		"truncated but known": {
 			target:      trusted,
 			item:        truncated,
-			observation: liveness.Observation{Known: true},
-			wantVerdict: verdict.Remove,
+			observation: liveness.Observation{DeletionTime: startTime},
+			wantClass:   v1alpha1.Stale,
 			wantReason:  verdict.NodeNotFound,
 		},
-		"protected": {
+		"prefix": {
 			target:      trusted,
-			item:        protected,
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.KeptByAnnotation,
+			item:        plain,
+			observation: liveness.Observation{PrefixOf: "n10"},
+			wantClass:   v1alpha1.Unverified,
+			wantReason:  verdict.UnknownName,
+		},
+		"prefix but known": {
+			target:      untrusted,
+			item:        plain,
+			observation: liveness.Observation{PrefixOf: "n10", DeletionTime: startTime},
+			wantClass:   v1alpha1.Stale,
+			wantReason:  verdict.NodeNotFound,
+		},
+		"truncated prefix": {
+			target:      trusted,
+			item:        truncated,
+			observation: liveness.Observation{PrefixOf: "n10", DeletionTime: startTime},
+			wantClass:   v1alpha1.Unverified,
+			wantReason:  verdict.UnknownName,
+		},
+		"report-only": {
+			target:     status.Target{Trusted: true, ReportOnly: true},
+			item:       plain,
+			wantClass:  v1alpha1.Blocked,
+			wantReason: verdict.ReportOnly,
+		},
+		"Lease of no node": {
+			target:     trusted,
+			item:       status.Item{Node: "n1", Protection: verdict.Keep.Because(verdict.NotNodeLease, "another holder")},
+			wantClass:  v1alpha1.Live,
+			wantReason: verdict.NotNodeLease,
+		},
+		"trust precedes protection": {
+			target:     untrusted,
+			item:       protected,
+			wantClass:  v1alpha1.Unverified,
+			wantReason: verdict.UnknownName,
+		},
+		"protected": {
+			target:     trusted,
+			item:       protected,
+			wantClass:  v1alpha1.Blocked,
+			wantReason: verdict.KeptByAnnotation,
 		},
 		"no name": {
-			target:      trusted,
-			item:        status.Item{},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.NoNodeName,
+			target:     trusted,
+			item:       status.Item{},
+			wantClass:  v1alpha1.Live,
+			wantReason: verdict.NoNodeName,
 		},
 		"uppercase": {
-			target:      trusted,
-			item:        status.Item{Node: "N1"},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.UnknownName,
+			target:     trusted,
+			item:       status.Item{Node: "N1"},
+			wantClass:  v1alpha1.Unverified,
+			wantReason: verdict.UnknownName,
 		},
 		"path": {
-			target:      trusted,
-			item:        status.Item{Node: "../pods"},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.UnknownName,
+			target:     trusted,
+			item:       status.Item{Node: "../pods"},
+			wantClass:  v1alpha1.Unverified,
+			wantReason: verdict.UnknownName,
 		},
 		// A Node name has at most 253 characters.
 		"too long": {
-			target:      trusted,
-			item:        status.Item{Node: strings.Repeat("n", 254)},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.UnknownName,
+			target:     trusted,
+			item:       status.Item{Node: strings.Repeat("n", 254)},
+			wantClass:  v1alpha1.Unverified,
+			wantReason: verdict.UnknownName,
 		},
 		"Node precedes protection": {
 			target:      trusted,
 			item:        protected,
 			observation: liveness.Observation{Node: "n1"},
-			wantVerdict: verdict.Keep,
+			wantClass:   v1alpha1.Live,
 			wantReason:  verdict.NodeExists,
 		},
-		"protection precedes error": {
+		"error precedes protection": {
 			target:      trusted,
 			item:        protected,
 			observation: liveness.Observation{Err: errWatch},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.KeptByAnnotation,
+			wantClass:   v1alpha1.Unverified,
+			wantReason:  verdict.Unconfirmed,
 		},
 		"error precedes member": {
 			target:      trusted,
 			item:        plain,
 			observation: liveness.Observation{Err: errWatch, Member: true},
-			wantVerdict: verdict.Keep,
+			wantClass:   v1alpha1.Unverified,
 			wantReason:  verdict.Unconfirmed,
 		},
 		"member precedes trust": {
 			target:      untrusted,
 			item:        plain,
 			observation: liveness.Observation{Member: true},
-			wantVerdict: verdict.Keep,
+			wantClass:   v1alpha1.Blocked,
 			wantReason:  verdict.AgentWithoutNode,
 		},
 	}
 	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
-			got := classify(&tc.target, &tc.item, tc.observation, startTime)
-			expectEqual(t, "verdict", got.Verdict, tc.wantVerdict)
+			class, got := classify(&tc.target, &tc.item, tc.observation, startTime)
+			expectEqual(t, "class", class, tc.wantClass)
+			expectEqual(t, "removal", got.Verdict == verdict.Remove, class == v1alpha1.Stale)
 			expectEqual(t, "reason", got.Reason, tc.wantReason)
 			if got.Message == "" {
 				t.Error("the decision has no message")
@@ -182,8 +223,8 @@ func TestClassify(t *testing.T) {
 	}
 }
 
-// TestClassifyMatchesModel verifies, for every combination of nine inputs, that classify removes an item exactly when its
-// name is a node name, the node is absent, and the item is not protected.
+// TestClassifyMatchesModel verifies, for every combination of inputs, that classify removes an item exactly when its
+// name is a node name, the node is absent, and the item is not protected, and that its class says which of these fails.
 func TestClassifyMatchesModel(t *testing.T) {
 	type input struct {
 		target      status.Target
@@ -196,7 +237,9 @@ func TestClassifyMatchesModel(t *testing.T) {
 		func(in *input) { in.item.Truncated = true },
 		func(in *input) { in.item.Node = "Not_a_node" },
 		func(in *input) { in.item.Protection.Verdict = verdict.Keep },
-		func(in *input) { in.observation.Known = true },
+		func(in *input) { in.observation.DeletionTime = startTime },
+		func(in *input) { in.observation.PrefixOf = "n10" },
+		func(in *input) { in.target.ReportOnly = true },
 		func(in *input) { in.observation.Member = true },
 		func(in *input) { in.observation.AmbiguousIP = true },
 		func(in *input) { in.observation.Node = "n1" },
@@ -213,31 +256,38 @@ func TestClassifyMatchesModel(t *testing.T) {
 
 		o := in.observation
 		// The model. A trusted target takes any valid, complete name for a node name, even if no such Node was ever seen.
+		wasNode := !o.DeletionTime.IsZero()
 		isTrustedName := in.target.Trusted && !in.item.Truncated
-		isNodeName := in.item.Node == "n1" && !o.AmbiguousIP && (o.Known || isTrustedName)
-		isAbsent := o.Node == "" && !o.Member && o.Err == nil
-		wantRemoval := isNodeName && isAbsent && in.item.Protection.Verdict == ""
+		mayBeAlias := o.AmbiguousIP || (o.PrefixOf != "" && (in.item.Truncated || !wasNode))
+		isNodeName := in.item.Node == "n1" && !mayBeAlias && (wasNode || o.Member || isTrustedName)
+		want := v1alpha1.Stale
+		switch {
+		case o.Node != "":
+			want = v1alpha1.Live
+		case !isNodeName || o.Err != nil:
+			want = v1alpha1.Unverified
+		case o.Member || in.item.Protection.Verdict != "" || in.target.ReportOnly:
+			want = v1alpha1.Blocked
+		}
 
-		got := classify(&in.target, &in.item, o, startTime)
-		if gotRemoval := got.Verdict == verdict.Remove; gotRemoval != wantRemoval {
-			t.Fatalf("classify(%+v) = %v, want removal: %t", in, got, wantRemoval)
+		class, decision := classify(&in.target, &in.item, o, startTime)
+		if class != want || (decision.Verdict == verdict.Remove) != (want == v1alpha1.Stale) {
+			t.Fatalf("classify(%+v) = %s, %v, want %s", in, class, decision, want)
 		}
 	}
 }
 
 // reconcileStep is what one reconcile observes about a stale item.
 type reconcileStep struct {
-	time      time.Time
-	hash      byte
-	epoch     uint64
-	confirmed bool // a live read would confirm that the node is absent
+	time  time.Time
+	hash  byte
+	epoch uint64
 }
 
-// randomNext returns a random step that follows s by less than 40s. Its live read fails with a probability of 1/4. With
-// a probability of 1/12 each, the item is modified (new hash) or the node has briefly existed (new epoch).
+// randomNext returns a random step that follows s by less than 40s. With a probability of 1/12 each,
+// the item is modified (new hash) or the node has briefly existed (new epoch).
 func (s reconcileStep) randomNext(rng *rand.Rand) reconcileStep {
 	s.time = s.time.Add(time.Duration(rng.IntN(40)) * time.Second)
-	s.confirmed = rng.IntN(4) > 0
 	switch rng.IntN(12) {
 	case 0:
 		s.hash ^= 1 // alternate, so that the item can also change back
@@ -249,8 +299,8 @@ func (s reconcileStep) randomNext(rng *rand.Rand) reconcileStep {
 
 // expiredInModel reports whether an item may be removed at the last step. All of these must be true:
 //   - The maxStale hold has ended.
-//   - A live read confirmed the absence of the item's node at least a grace period ago.
-//   - The hash and the epoch have not changed since that read.
+//   - A reconcile found the item stale at least a grace period ago.
+//   - The hash and the epoch have not changed since that reconcile.
 func expiredInModel(steps []reconcileStep, holdEnd time.Time) bool {
 	current := steps[len(steps)-1]
 	if current.time.Before(holdEnd) {
@@ -260,7 +310,7 @@ func expiredInModel(steps []reconcileStep, holdEnd time.Time) bool {
 		if step.hash != current.hash || step.epoch != current.epoch {
 			return false
 		}
-		if step.confirmed && current.time.Sub(step.time) >= gracePeriod {
+		if current.time.Sub(step.time) >= gracePeriod {
 			return true
 		}
 	}
@@ -284,12 +334,9 @@ func TestCandidateMatchesModel(t *testing.T) {
 			steps = append(steps, step)
 
 			// Drive the candidate as Reconcile does.
-			c.observe([sha256.Size]byte{step.hash}, step.epoch)
-			if !c.started() && step.confirmed {
-				c.start = step.time
-			}
+			c.observe([sha256.Size]byte{step.hash}, step.epoch, step.time)
 			_, remaining := c.remainingWait(step.time)
-			got := c.started() && remaining == 0
+			got := remaining == 0
 
 			want := expiredInModel(steps, holdEnd)
 			if got != want {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/undo"
 	"github.com/unstale/unstale/status/verdict"
@@ -40,9 +42,9 @@ func TestRemovesOnlyStaleEntries(t *testing.T) {
 	expectEqual(t, "entries", result.Report.Resources[0].Entries, 4)
 
 	wantRequests := map[string]int{
-		"LIST nodes":               1,
+		"LIST nodes":               2, // for the cache, and before the write
 		"WATCH nodes":              1,
-		"GET nodes":                4, // each missing Node, at the start of the grace period and before the write
+		"GET nodes":                2, // the watch has reported neither deletion
 		"GET /apis/example.com/v1": 2, // at the start, and before the write
 		getWidget:                  2, // once in each sweep
 		patchWidget:                1,
@@ -441,16 +443,25 @@ func TestUndoRecordsRestoreEntries(t *testing.T) {
 	expectEqual(t, "restored status", f.statusJSON(), original)
 }
 
-// TestResourcesShareLiveReads verifies that a missing Node is read only twice, at the start of the grace period and before
-// the writes, even if several resources have an entry for it.
-func TestResourcesShareLiveReads(t *testing.T) {
-	f := newFixture(t, liveNodes(1), noWidget)
-	for _, name := range numbered("w%d", 5) {
-		f.applyWidget(name, oneStaleEntry)
+// TestCounts verifies that a report counts entries rather than nodes, and leaves out those that it has just removed.
+func TestCounts(t *testing.T) {
+	var nodes []string
+	for node, entries := range map[string]int{"live-0": 2, "gone": 3, "running": 4, "Not_a_node": 5} {
+		nodes = append(nodes, slices.Repeat([]string{node}, entries)...)
 	}
-	removed, _ := f.sweepUntilIdle()
-	expectEqual(t, "removed", removed, 5)
-	f.expectRequests("GET nodes", 2)
+	f := newFixture(t, liveNodes(1), "{nodes: ["+strings.Join(nodes, ", ")+"]}")
+	for _, f.opts.AllFindings = range []bool{true, false} {
+		f.start()
+		f.agentJoins("running")
+		report := f.sweep().Report
+		expectEqual(t, "counts", report.Counts, v1alpha1.Counts{Live: 2, Stale: 3, Blocked: 4, Unverified: 5})
+		expectSliceEqual(t, "stale names", report.StaleNames, []string{"gone"})
+	}
+
+	report := f.sweepAfter(gracePeriod).Report
+	expectEqual(t, "removed", report.Removed(), 3)
+	expectEqual(t, "counts after the removal", report.Counts, v1alpha1.Counts{Live: 2, Blocked: 4, Unverified: 5})
+	expectSliceEqual(t, "stale names after the removal", report.StaleNames, nil)
 }
 
 // TestUnreadableResources verifies when a sweep skips the remaining resources after failed reads, and when it continues.
@@ -461,10 +472,9 @@ func TestUnreadableResources(t *testing.T) {
 		f.applyWidget(name, `{nodes: {live-0: 1}}`)
 	}
 
-	// After maxFailedResources server errors, the sweep skips the last broken Widget and the default Widget. There are
-	// six messages: one for the skipped resources, and one for each error. The report shows three.
+	// After maxFailedResources server errors, the sweep skips the last broken Widget and the default Widget.
 	f.proxy.SetFault(apiserver.On(getWidget, serverError))
-	f.expectState(f.sweep(), status.Unavailable, "2 more resources were not tried", "; and 3 more")
+	f.expectState(f.sweep(), status.Unavailable, "2 resources were not tried", "etcd is down")
 	f.expectRequests(getWidget, maxFailedResources)
 
 	// A response with a different object than the one requested is a failure too.
@@ -485,7 +495,7 @@ func TestUnreadableResources(t *testing.T) {
 	defer cancel()
 	f.proxy.Reset()
 	f.proxy.SetFault(apiserver.On(getWidget, &apiserver.Fault{Hang: true, Before: func(*http.Request) { cancel() }}))
-	f.expectState(f.reconciler.Sweep(ctx), status.Unavailable)
+	f.expectState(f.reconcileAll(ctx), status.Unavailable)
 	f.expectRequests(getWidget, 1)
 
 	// If the last resource is the one that reaches the limit, none is reported as skipped.

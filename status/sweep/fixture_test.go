@@ -283,12 +283,37 @@ func (f *fixture) restart() {
 	_ = f.reconciler.tracker.WaitForSync(ctx) // failures appear in reports
 }
 
+// Result is the outcome of a sweep: the merged report, and the shortest requested delay.
+type Result struct {
+	Report       status.TargetReport
+	RequeueAfter time.Duration
+}
+
+// reconcileAll reconciles every key once, and forgets the keys that no longer exist, as an agent's controller does.
+func (f *driver) reconcileAll(ctx context.Context) (result Result) {
+	unvisited := maps.Clone(f.reconciler.states)
+	result.Report = f.reconciler.forEachKey(ctx, func(key types.NamespacedName) status.TargetReport {
+		delete(unvisited, key)
+		report, requeueAfter := f.reconciler.Reconcile(ctx, key)
+		if requeueAfter > 0 && (result.RequeueAfter == 0 || requeueAfter < result.RequeueAfter) {
+			result.RequeueAfter = requeueAfter
+		}
+		return report
+	})
+	if !result.Report.State.Failed() {
+		for key := range unvisited {
+			f.reconciler.Forget(key)
+		}
+	}
+	return result
+}
+
 // sweep reconciles every key once. It calls start first if that has not happened yet.
 func (f *driver) sweep() Result {
 	if f.reconciler == nil {
 		f.start()
 	}
-	return f.reconciler.Sweep(f.Context())
+	return f.reconcileAll(f.Context())
 }
 
 // sweepAfter advances the fake clock by d, and then sweeps.
@@ -338,31 +363,25 @@ func (f *fixture) waitFor(description string, condition func() bool) {
 	})
 }
 
-// awaitEvent calls write, and waits until the Tracker has processed the resulting watch event. write must cause one
-// event. The Tracker's epoch increases with each event. If no Tracker has been started yet, awaitEvent only calls
-// write.
-func (f *fixture) awaitEvent(write func()) {
+// awaitNode waits until the Tracker, if there is one, has seen that a Node was created or deleted.
+func (f *fixture) awaitNode(name string, exists bool) {
 	f.Helper()
-	if f.tracker == nil {
-		write()
-		return
-	}
-	epoch := f.reconciler.tracker.Epoch()
-	write()
-	f.waitFor("a watch event", func() bool { return f.reconciler.tracker.Epoch() > epoch })
+	f.waitFor("a watch event", func() bool { return f.tracker == nil || (f.tracker.Lookup(name).Node == name) == exists })
 }
 
 // createNodes creates Nodes, and waits until the Tracker has seen each of them.
 func (f *fixture) createNodes(names ...string) {
 	for _, name := range names {
-		f.awaitEvent(func() { f.server.CreateNodes(f, name) })
+		f.server.CreateNodes(f, name)
+		f.awaitNode(name, true)
 	}
 }
 
 // deleteNodes deletes Nodes, and waits until the Tracker has seen each deletion.
 func (f *fixture) deleteNodes(names ...string) {
 	for _, name := range names {
-		f.awaitEvent(func() { f.server.DeleteNode(f, name) })
+		f.server.DeleteNode(f, name)
+		f.awaitNode(name, false)
 	}
 }
 

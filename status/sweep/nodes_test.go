@@ -8,9 +8,10 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -79,6 +80,54 @@ func TestAliases(t *testing.T) {
 	f.expectRemaining("live-0.example.net", "10.0.0.1", "fd00::1")
 }
 
+// longPrefix is long enough for any name that starts with it to be a possible truncated form of a longer one.
+var longPrefix = strings.Repeat("p", 40)
+
+// TestDeletedNodeIsNoPrefixAlias verifies that the item of a deleted Node is removed although the name of another Node
+// starts with its name, whoever has observed the deletion. A prefix that was never a Node is kept, and so is a name that
+// fills a length limit.
+func TestDeletedNodeIsNoPrefixAlias(t *testing.T) {
+	deleted, atLimit, live, neverNode := longPrefix+"-1", longPrefix+"-10", longPrefix+"-100", longPrefix
+	for name, afterDeletion := range map[string]func(*driver){"watched": func(*driver) {}, "reported": (*driver).changeOwner} {
+		t.Run(name, func(t *testing.T) {
+			withVirtualNodes(t, []string{deleted, atLimit, live}, func(f *virtualCluster) {
+				store := f.useFakeStore(1, atLimit, deleted, live, neverNode)
+				store[types.NamespacedName{Name: "w0"}][0].Truncated = true
+				f.deleteNodes(deleted, atLimit)
+				afterDeletion(&f.driver)
+				f.reconciler.store = store
+
+				result := f.sweepAcrossGracePeriod()
+				f.expectFindings(result,
+					wantKeep(neverNode, verdict.UnknownName),
+					wantRemove(deleted, verdict.NodeNotFound),
+					wantKeep(atLimit, verdict.UnknownName),
+				)
+				expectEqual(f, "counts", result.Report.Counts, v1alpha1.Counts{Live: 1, Unverified: 2})
+			})
+		})
+	}
+}
+
+// TestMemberProtectsAliases verifies that a running agent keeps the items of its deleted Node under all of its aliases.
+func TestMemberProtectsAliases(t *testing.T) {
+	// The Node that is deleted last has the same prefix, but no agent.
+	node, sibling := longPrefix+"-1.example.net", longPrefix+"-2"
+	aliases := itemsFor(longPrefix+"-1", node+".more", "hostname", longPrefix)
+	inVirtualTime(t, []string{"live-0", node, sibling}, aliases, func(f *virtualCluster) {
+		f.hostnames[node] = "hostname"
+		f.start()
+		f.agentJoins(node)
+		f.deleteNodes(node, sibling)
+		f.sweepAcrossGracePeriod()
+		f.expectNoWrites()
+
+		f.agentLeaves(node)
+		f.sweepUntilIdle()
+		f.expectRemaining()
+	})
+}
+
 // TestNodesNamedByIP verifies that entries whose names are IP addresses are removed only if all Nodes are named by IP.
 func TestNodesNamedByIP(t *testing.T) {
 	// 10.0.0.1 remains a Node, 10.0.0.2 is deleted, and 10.0.0.11 never exists.
@@ -113,7 +162,7 @@ func TestUntrustedTarget(t *testing.T) {
 	f.deleteNodes("live-1")
 	f.expectState(f.sweepAcrossGracePeriod(), status.OK)
 	f.expectRemaining(kept...)
-	f.expectRequests("GET nodes", 2) // live-1, at the start of the grace period and before the write
+	f.expectRequests("GET nodes", 0)
 }
 
 // TestMemberProtectsItems verifies that the item of a deleted Node is kept until the node's agent has been absent from
@@ -157,161 +206,6 @@ func TestMemberDoesNotMakeNameKnown(t *testing.T) {
 	})
 }
 
-// TestLiveReadRequiresStrictNotFound verifies that only the API server's NotFound for the requested Node confirms its
-// absence. After any other response, the entry is kept and the failure is reported, but other entries are still removed.
-func TestLiveReadRequiresStrictNotFound(t *testing.T) {
-	notFound := func(httpCode int, kind, name string) *apiserver.Fault {
-		return jsonResponse(httpCode, notFoundStatus(kind, name))
-	}
-	for name, fault := range map[string]*apiserver.Fault{
-		"401":                   apiserver.StatusFault(401, metav1.StatusReasonUnauthorized, "unauthorized"),
-		"403":                   deniedError,
-		"410":                   expiredError,
-		"429":                   apiserver.RetryAfterFault(429, metav1.StatusReasonTooManyRequests, "busy", 0),
-		"500":                   serverError,
-		"503 without Status":    {Status: 503, Body: "upstream connect error"},
-		"dropped":               {Drop: true},
-		"truncated":             {Truncate: true, TruncateAfter: 20},
-		"timeout":               {Hang: true},
-		"plain 404":             apiserver.PlainNotFound,
-		"HTML 404":              apiserver.HTMLNotFound,
-		"empty 404":             {Status: 404},
-		"404 for another name":  notFound(404, "nodes", "other"),
-		"404 for another kind":  notFound(404, "pods", "gone-a"),
-		"404 without details":   apiserver.StatusFault(404, metav1.StatusReasonNotFound, "not found"),
-		"500 with NotFound":     notFound(500, "nodes", "gone-a"),
-		"200 with NotFound":     notFound(200, "nodes", "gone-a"),
-		"200 with another Node": jsonResponse(200, `{"kind":"PartialObjectMetadata","metadata":{"name":"other","uid":"1"}}`),
-		"200 with HTML":         {Status: 200, Body: "<html>login</html>"},
-		"204":                   {Status: 204},
-		"302":                   {Status: 302},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inVirtualTime(t, liveNodes(1), itemsFor("live-0", "gone-a", "gone-b"), func(f *virtualCluster) {
-				f.expireGracePeriod()
-				f.fault = onURL("GET nodes", "/gone-a", fault)
-
-				result := f.sweep()
-				f.expectFindings(result,
-					wantKeep("gone-a", verdict.Unconfirmed),
-					wantRemove("gone-b", verdict.NodeNotFound),
-				)
-				expectEqual(f, "failed", result.Report.State.Failed(), true)
-				f.expectRemaining("gone-a", "live-0")
-			})
-		})
-	}
-}
-
-// TestGracePeriodStartsWithLiveRead verifies that time does not count toward the grace period until a GET has confirmed
-// that the Node is absent.
-func TestGracePeriodStartsWithLiveRead(t *testing.T) {
-	f := newFixture(t, liveNodes(1), oneStaleEntry)
-	f.proxy.SetFault(apiserver.On("GET nodes", serverError).Times(1))
-	f.expectFindings(f.sweep(), wantKeep("gone", verdict.Unconfirmed))
-
-	// An hour later, the GET succeeds, and the whole grace period still lies ahead.
-	expectEqual(t, "RequeueAfter", f.sweepAfter(time.Hour).RequeueAfter, gracePeriod)
-	f.expectNoWrites()
-}
-
-// TestLiveReadCatchesLaggingWatch verifies that the GET before the write protects the entry of a Node whose return the
-// watch has not reported, whether the entry uses the Node's name or its hostname label.
-func TestLiveReadCatchesLaggingWatch(t *testing.T) {
-	for _, key := range []string{"back", "back-hostname"} {
-		t.Run(key, func(t *testing.T) {
-			f := newFixture(t, liveNodes(1), statusWithKeys([]string{key}))
-			f.server.CreateNode(t, "back", map[string]string{corev1.LabelHostname: "back-hostname"})
-			f.start()
-			f.deleteNodes("back")
-			f.expireGracePeriod()
-
-			// The GET finds the Node although the cache lacks it, so the reason is Unconfirmed and not NodeExists.
-			f.stallWatches()
-			f.server.CreateNodes(t, "back")
-			f.expectFindings(f.sweep(), wantKeep(key, verdict.Unconfirmed))
-
-			// Because the GET found the Node, the grace period starts over when the Node is deleted again.
-			f.server.DeleteNode(t, "back")
-			expectEqual(t, "RequeueAfter", f.sweep().RequeueAfter, gracePeriod)
-			f.expectNoWrites()
-		})
-	}
-}
-
-// TestChangeBetweenLiveReadAndWrite verifies that a write is skipped, and its item deferred, if the final check of the
-// Node becomes invalid at the last moment.
-func TestChangeBetweenLiveReadAndWrite(t *testing.T) {
-	for name, change := range map[string]func(*virtualCluster){
-		"Node returns":         func(f *virtualCluster) { f.createNodes("gone") },
-		"alias appears":        func(f *virtualCluster) { f.createNodes("gone.example.net") },
-		"member joins":         func(f *virtualCluster) { f.agentJoins("gone") },
-		"last Node is deleted": func(f *virtualCluster) { f.deleteNodes("live-0") },
-	} {
-		t.Run(name, func(t *testing.T) {
-			inVirtualTime(t, liveNodes(1), itemsFor("gone"), func(f *virtualCluster) {
-				// The undo record is saved between the live read and the write.
-				f.opts.Undo.Save = func(...status.UndoRecord) error {
-					change(f)
-					return nil
-				}
-				// BatchFull is the reason for any item that is deferred to a later batch, whether or not the batch was full.
-				f.expectFindings(f.sweepAcrossGracePeriod(), wantWait("gone", verdict.BatchFull))
-				f.expectNoWrites()
-			})
-		})
-	}
-}
-
-// TestWriteDeadline verifies that a write must complete within six seconds of the start of the preceding GET of the Node.
-func TestWriteDeadline(t *testing.T) {
-	// The constants must leave time for the write in the worst case: a reused result is as old as allowed, and the GET of
-	// another Node starts at the end of the budget and times out.
-	slowestConfirmation := maxFinalConfirmationAge + confirmBudget + kube.CheckTimeout
-	if slowestConfirmation+minWriteTime > writeWindow {
-		t.Error("one slow live read leaves no time for the write")
-	}
-
-	inVirtualTime(t, liveNodes(1), itemsFor("gone"), func(f *virtualCluster) {
-		// The GET of the Node takes a second. The undo record is saved between that GET and the write.
-		var saveTime time.Duration
-		f.opts.Undo.Save = func(...status.UndoRecord) error {
-			time.Sleep(saveTime)
-			return nil
-		}
-		f.expireGracePeriod()
-		var writeTimeouts []string
-		f.fault = func(r *http.Request) *apiserver.Fault {
-			switch apiserver.Class(r) {
-			case "GET nodes":
-				return runBefore(func() { time.Sleep(time.Second) })
-			case patchWidget, deleteWidget:
-				writeTimeouts = append(writeTimeouts, r.URL.Query().Get("timeout"))
-				return &apiserver.Fault{Hang: true}
-			}
-			return nil
-		}
-
-		// After six seconds, the write is not sent.
-		saveTime = 5 * time.Second
-		f.expectFindings(f.sweep(), wantWait("gone", verdict.BatchFull))
-		f.expectNoWrites()
-
-		// After five seconds, both the client and the API server give the write one more.
-		saveTime = 4 * time.Second
-		start := time.Now()
-		f.expectState(f.sweep(), status.Unavailable)
-		expectEqual(f, "time until the write was abandoned", time.Since(start), 6*time.Second)
-		expectSliceEqual(f, "server-side timeouts", writeTimeouts, []string{"1s"})
-
-		// The retry repeats the GET, and so finds a Node that the watch has not reported.
-		f.fault = apiserver.OnEach(nil)
-		f.nodes.Insert("gone")
-		f.expectFindings(f.sweepAfter(retryDelay), wantKeep("gone", verdict.Unconfirmed))
-		f.expectRemaining("gone")
-	})
-}
-
 // TestNoNodes verifies that nothing is removed while the API server has no Nodes, because it may have been restored from
 // an empty backup (kubescape/node-agent#963).
 func TestNoNodes(t *testing.T) {
@@ -320,10 +214,9 @@ func TestNoNodes(t *testing.T) {
 
 	// Without the last Node, even an entry whose grace period has expired is kept.
 	f.deleteNodes("live-0")
-	f.expectFindings(f.sweepAcrossGracePeriod(),
-		wantKeep("gone", verdict.Unconfirmed),
-		wantKeep("live-0", verdict.Unconfirmed),
-	)
+	result := f.sweepAcrossGracePeriod()
+	f.expectFindings(result, wantKeep("gone", verdict.Unconfirmed), wantKeep("live-0", verdict.Unconfirmed))
+	expectEqual(t, "counts", result.Report.Counts, v1alpha1.Counts{Unverified: 2})
 
 	// When a Node appears, the grace period starts over.
 	f.createNodes("live-0")
@@ -414,14 +307,13 @@ func TestResumedWatchKeepsGracePeriod(t *testing.T) {
 	f.server.DeleteNode(t, "flapping")
 	f.repairWatch()
 	f.waitFor("the missed events", func() bool {
-		observation := f.reconciler.tracker.Lookup("flapping")
-		return !observation.LastSeen.IsZero()
+		return !f.tracker.Lookup("flapping").DeletionTime.IsZero()
 	})
 	f.expectFindings(f.sweep(),
 		wantWait("flapping", verdict.GracePeriodActive),
 		wantRemove("live-1", verdict.NodeNotFound),
 	)
-	f.expectRequests("LIST nodes", 1)
+	f.expectRequests("LIST nodes", 2) // at the start, and before the write
 }
 
 // TestRelistRestartsGracePeriodButNotHold verifies that a relist of the Nodes, after which events may have been missed,
@@ -445,15 +337,4 @@ func TestRelistRestartsGracePeriodButNotHold(t *testing.T) {
 	removed, elapsed := f.sweepUntilIdle()
 	expectEqual(t, "removed", removed, 6)
 	expectEqual(t, "rest of the hold", elapsed, 30*time.Minute)
-}
-
-// TestLiveReadChecksShortNamesOfUnknownNode verifies that an item with a fully qualified name is kept if a Node registers
-// under the short form of that name, even before the watch reports it.
-func TestLiveReadChecksShortNamesOfUnknownNode(t *testing.T) {
-	inVirtualTime(t, liveNodes(1), itemsFor("late.example.net", "live-0"), func(f *virtualCluster) {
-		f.expireGracePeriod()
-		f.nodes.Insert("late")
-		f.sweep()
-		f.expectNoWrites()
-	})
 }

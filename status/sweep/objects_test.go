@@ -211,15 +211,15 @@ func TestIgnoreOwnerKinds(t *testing.T) {
 }
 
 // TestReportOnlyTargetToleratesForbiddenOwner verifies that a report-only target does not fail if it may not read an
-// owner. The target assumes that the owner exists. The RBAC rules of a target cover only owners that are pods.
+// owner. The RBAC rules of a target cover only owners that are pods.
 func TestReportOnlyTargetToleratesForbiddenOwner(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
-	f.target.Objects.ReportOnly = true
+	f.target.ReportOnly = true
 	f.applyObject("gone", ownedBy(ownerRef("v1", "Secret", "owner", staleUID)), "")
 	f.proxy.SetFault(apiserver.On("GET secrets", deniedError))
 	result := f.sweep()
 	f.expectState(result, status.OK)
-	f.expectFindings(result, wantKeep("gone", verdict.OwnerExists))
+	f.expectFindings(result, wantKeep("gone", verdict.ReportOnly))
 }
 
 // TestGracePeriodStartsAfterOwnerDeletion verifies that an object's grace period starts only after its owner is deleted.
@@ -255,11 +255,11 @@ func TestOwnersAreCached(t *testing.T) {
 	)
 	expectEqual(t, "requests", len(f.proxy.Requests()), 1)
 
-	// An hour later, the owner is read again and found to be deleted, which starts the grace period of "owned". The other
+	// An hour later, the owner is read again and found to be deleted, which makes "owned" stale. The other
 	// object has a Node by then, so it has no finding.
 	f.server.Delete(t, kube.Pods, f.target.Namespace, "owner")
 	f.createNodes("gone")
-	f.expectFindings(f.sweepAfter(time.Hour), wantWait("owned", verdict.GracePeriodActive))
+	f.expectFindings(f.sweepAfter(time.Hour), wantRemove("owned", verdict.NodeNotFound))
 }
 
 // TestUnreadableOwners verifies that, while the owners of one kind cannot be read, a sweep:
@@ -432,8 +432,7 @@ func TestUndeletableObjectsDoNotStarveOthers(t *testing.T) {
 	f.expectRemaining(denied...)
 }
 
-// TestNodeDeletedDuringBacklog deletes a Node between two batches. The Node's object must be removed too, although the
-// batches reuse a list that predates the deletion.
+// TestNodeDeletedDuringBacklog deletes a Node between two batches. The Node's object must be removed too.
 func TestNodeDeletedDuringBacklog(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(2), "gone-a", "gone-b", "live-0", "live-1")
 	f.target.MaxRemovals = 1
@@ -443,19 +442,19 @@ func TestNodeDeletedDuringBacklog(t *testing.T) {
 	f.expectRemaining("live-0")
 }
 
-// TestMassDeletionDuringBacklog verifies that maxStale is evaluated again for each batch, even if the batch reuses an
-// earlier list of objects.
+// TestMassDeletionDuringBacklog verifies that maxStale is evaluated again for each batch.
 func TestMassDeletionDuringBacklog(t *testing.T) {
 	// One Node has no object and is never deleted, so that the cluster does not become empty.
 	nodesWithObjects := liveNodes(6)
 	f := newObjectFixture(t, liveNodes(7), append(nodesWithObjects, "gone-a", "gone-b", "gone-c")...)
 	f.target.MaxRemovals = 1
 	f.target.MaxStale = 50
-	f.opts.AllFindings = true // includes the live objects in the list that is reused
 	f.sweepAcrossGracePeriod()
 
 	f.deleteNodes(nodesWithObjects...)
 	f.expectState(f.sweepAfter(BatchInterval), status.TooManyStale)
+	f.sweepAfter(gracePeriod)
+	f.expectRemaining(append(nodesWithObjects, "gone-b", "gone-c")...)
 }
 
 // TestTruncatedLabel verifies that an object is kept if its node label has the maximum length of 63 characters, and so
@@ -471,95 +470,16 @@ func TestTruncatedLabel(t *testing.T) {
 	f.expectRemaining(prefixOfNode, prefixOfNoNode)
 }
 
-// TestLabelSelector verifies that the target's label selector applies both to full lists and to lists by node name.
+// TestLabelSelector verifies that the target's label selector applies.
 // Objects that do not belong to nodes can use the same node label (trivy-operator#1660).
 func TestLabelSelector(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
 	f.target.Objects.NodeName = byLabel
 	f.target.LabelSelector = "kind=Node"
-	f.opts.FullListInterval = time.Hour
 	f.applyObject("node", "labels: {kind: Node, node: gone}", "")
 	f.applyObject("replicaset", "labels: {kind: ReplicaSet, node: gone}", "")
 	f.sweepUntilIdle()
 	f.expectRemaining("replicaset")
-}
-
-// fullListSelector is how listSelectors represents a list of all objects.
-const fullListSelector = "(all)"
-
-// listSelectors returns the label or field selector of each list of Widgets since the proxy was reset.
-func (f *fixture) listSelectors() []string {
-	var selectors []string
-	for _, r := range f.proxy.Matching(listWidgets) {
-		selectors = append(selectors, cmp.Or(r.Query.Get("labelSelector"), r.Query.Get("fieldSelector"), fullListSelector))
-	}
-	return selectors
-}
-
-// TestPartialLists verifies that for FullListInterval after a full list, sweeps list only the objects of deleted nodes,
-// and still count the other objects as kept.
-func TestPartialLists(t *testing.T) {
-	type expectation struct {
-		list     string // selector of the sweep's only list, or empty if it must send none
-		kept     int
-		findings []findingSummary
-	}
-	for name, tc := range map[string]struct {
-		nodeName status.NodeNameSource
-		selector string // selects the object of live-1
-	}{
-		"by label": {nodeName: byLabel, selector: "node in (live-1)"},
-		"by name":  {nodeName: status.NodeNameSource{Name: true}, selector: "metadata.name=live-1"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := newObjectFixture(t, liveNodes(2), "live-0", "live-1")
-			f.target.Objects.NodeName = tc.nodeName
-			f.opts.FullListInterval = time.Hour
-			expectNextSweep := func(want expectation) {
-				t.Helper()
-				f.proxy.Reset()
-				result := f.sweepAfter(gracePeriod)
-				f.expectFindings(result, want.findings...)
-				expectEqual(t, "lists", strings.Join(f.listSelectors(), ";"), want.list)
-				expectEqual(t, "kept", result.Report.Count(verdict.Keep), want.kept)
-			}
-
-			// After the first full list, nothing is listed until a Node is deleted.
-			expectNextSweep(expectation{list: fullListSelector, kept: 2})
-			expectNextSweep(expectation{kept: 2})
-			f.deleteNodes("live-1")
-			expectNextSweep(expectation{
-				list:     tc.selector,
-				kept:     1,
-				findings: []findingSummary{wantWait("live-1", verdict.GracePeriodActive)},
-			})
-			expectNextSweep(expectation{
-				list:     tc.selector,
-				kept:     1,
-				findings: []findingSummary{wantRemove("live-1", verdict.NodeNotFound)},
-			})
-
-			// Only the next full list finds the object of a node that was never observed. Until then, sweeps keep listing
-			// the objects of live-1, which was deleted since the last full list.
-			f.createObjects("unknown")
-			expectNextSweep(expectation{list: tc.selector, kept: 1})
-			f.clock.Step(time.Hour)
-			expectNextSweep(expectation{
-				list:     fullListSelector,
-				kept:     1,
-				findings: []findingSummary{wantWait("unknown", verdict.GracePeriodActive)},
-			})
-
-			// A failed list is followed by a full one.
-			f.proxy.SetFault(apiserver.On(listWidgets, serverError).Times(1))
-			f.expectState(f.sweepAfter(gracePeriod), status.Unavailable)
-			expectNextSweep(expectation{
-				list:     fullListSelector,
-				kept:     1,
-				findings: []findingSummary{wantRemove("unknown", verdict.NodeNotFound)},
-			})
-		})
-	}
 }
 
 // TestResourceUninstalledDuringBatch verifies that a batch stops, and the target becomes NotInstalled, if the CRD is

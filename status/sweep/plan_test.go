@@ -23,7 +23,6 @@ func (f *fixture) newPlan() *Plan {
 	f.target.GracePeriod = 20 * time.Millisecond
 	client := f.newClient()
 	f.tracker = liveness.NewTracker(client, nil)
-	f.reconciler = must(NewReconciler(client, f.tracker, f.target, Options{})) // only awaitEvent uses it
 	var wg sync.WaitGroup
 	wg.Go(func() { f.tracker.Run(f.Context()) })
 	f.stop = wg.Wait // the Tracker stops by itself, because f.Context is canceled before cleanup
@@ -84,37 +83,60 @@ func TestApprovalCoversOneRemoval(t *testing.T) {
 	f.expectRemaining("gone-a", "live-0")
 }
 
-// TestLargePlanIsConfirmedByList verifies that a large plan confirms the absence of its nodes with a list. If the list
-// fails or is empty, the plan must fall back to a GET for each name. In every case, the Node "returned" registers
-// during the grace period, unnoticed by the watch, and its entry must be kept.
-func TestLargePlanIsConfirmedByList(t *testing.T) {
-	const staleNodes = 150 // a list is used for more than 100 names
+// TestExecuteConfirmsByList lets the Node "returned" register during the grace period, unnoticed by the watch. Its item
+// must be kept, and without a usable list of Nodes, all others too.
+func TestExecuteConfirmsByList(t *testing.T) {
 	for name, listFault := range map[string]*apiserver.Fault{
 		"list succeeds": nil,
 		"list fails":    serverError,
 		"list is empty": metadataList("", ""),
 	} {
 		t.Run(name, func(t *testing.T) {
-			items := append(numbered("gone-%d", staleNodes), "live-0", "returned")
+			items := append(numbered("gone-%d", 30), "live-0", "returned")
 			inVirtualTime(t, liveNodes(1), items, func(f *virtualCluster) {
 				duringGracePeriod := func(_ context.Context, end time.Time) {
-					expectEqual(f, "single reads to start the grace periods", f.requests["GET nodes"], 0)
-					f.nodes.Insert("returned")
+					f.nodes.Insert("returned.example.net")
 					f.fault = apiserver.On("LIST nodes", listFault)
 					time.Sleep(time.Until(end))
 				}
 
-				must(f.newPlan().Execute(f.Context(), ExecuteOptions{Wait: duringGracePeriod}))
-				f.expectRemaining("live-0", "returned")
-				if gets := f.requests["GET nodes"]; listFault != nil && gets < staleNodes {
-					f.Errorf("got %d single reads, want one for each name", gets)
+				reports := must(f.newPlan().Execute(f.Context(), ExecuteOptions{Wait: duringGracePeriod}))
+				expectEqual(f, "failed", reports[0].State.Failed(), listFault != nil)
+				if listFault == nil {
+					f.expectRemaining("live-0", "returned")
+				} else {
+					f.expectNoWrites()
 				}
 			})
 		})
 	}
 }
 
-// TestPlanExceedsMemoryBounds verifies that more stale items than maxItemsPerKey are counted correctly, and that one
+// TestSkipOverLimit verifies that a plan can leave out the resources that exceed maxStale, and still cleans the others.
+func TestSkipOverLimit(t *testing.T) {
+	f := newFixture(t, liveNodes(1), noWidget)
+	f.target.MaxStale = 50
+	overLimit := numbered("gone-%d", 5)
+	f.applyWidget("default", statusWithKeys(overLimit))
+	f.applyWidget("small", statusWithKeys(overLimit[:1]))
+	reviewed := f.newPlan()
+	expectEqual(t, "size of a plan for review", reviewed.Size(), 6)
+
+	plan := NewPlan(reviewed.client, f.tracker)
+	plan.SkipOverLimit = true
+	if err := plan.Add(t.Context(), f.target); err != nil {
+		t.Fatal(err)
+	}
+	expectEqual(t, "size", plan.Size(), 1)
+	expectEqual(t, "resources over the limit", len(plan.OverLimit), 1)
+
+	reports := must(plan.Execute(t.Context(), ExecuteOptions{}))
+	expectEqual(t, "removed", reports[0].Removed(), 1)
+	expectEqual(t, "still stale", reports[0].Stale, 5)
+	f.expectRemaining(overLimit...)
+}
+
+// TestPlanExceedsMemoryBounds verifies that more stale items than maxStalePerKey are counted correctly, and that one
 // approved plan removes all of them. The number is from falcosecurity/falco-operator#377.
 func TestPlanExceedsMemoryBounds(t *testing.T) {
 	stale := numbered("gone-%d", 5498)
@@ -123,7 +145,7 @@ func TestPlanExceedsMemoryBounds(t *testing.T) {
 
 		// An agent in Report mode counts all items, although it keeps only some of them in memory.
 		f.target.Mode = status.Report
-		f.expectState(f.sweep(), status.TooManyStale, "5498 of 5499")
+		f.expectState(f.sweep(), status.OK, "5498 of 5499")
 
 		// A plan warns that maxStale is exceeded, but is not delayed by it.
 		f.target.Mode = status.Enforce

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -152,8 +153,6 @@ func TestRandomizedObjects(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := newSimulator(newObjectFixture(t, liveNodes(1), "live-0"), seed)
 			s.target.Objects.NodeName = byLabel
-			// Seed 0 always lists all objects. Seed 1 also exercises lists by node name.
-			s.opts.FullListInterval = time.Duration(seed) * 5 * time.Minute
 			s.run()
 		})
 	}
@@ -162,4 +161,74 @@ func TestRandomizedObjects(t *testing.T) {
 // TestRandomizedEntries runs the simulator against a target of entries.
 func TestRandomizedEntries(t *testing.T) {
 	newSimulator(newFixture(t, liveNodes(1), `{nodes: {live-0: 1}}`), 0).run()
+}
+
+// TestRandomizedLaggingWatch creates and deletes Nodes while the watch reports that arbitrarily late. No item may be
+// removed while its Node exists, under any alias, and all others must be removed once the watch has caught up.
+func TestRandomizedLaggingWatch(t *testing.T) {
+	nodes := numbered("node-%d.example", 4)
+	nodeOf := map[string]string{}
+	for i, node := range nodes {
+		for _, item := range []string{node, fmt.Sprint("node-", i), node + ".net", "host-" + node} {
+			nodeOf[item] = node
+		}
+	}
+	removals := 0
+	for seed := range uint64(5) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			inVirtualTime(t, liveNodes(1), nil, func(f *virtualCluster) {
+				rng := rand.New(rand.NewPCG(seed, 0))
+				f.start()
+				var pending []func() // the events that the current watch has not delivered
+				step := func(d time.Duration) {
+					watch := f.watch
+					f.clock.Step(d)
+					synctest.Wait()
+					if f.watch != watch {
+						pending = nil
+					}
+				}
+
+				for range 60 {
+					node, event := nodes[rng.IntN(len(nodes))], "ADDED"
+					f.hostnames[node] = "host-" + node
+					if f.nodes.Has(node) {
+						f.nodes.Delete(node)
+						event = "DELETED"
+					} else {
+						f.nodes.Insert(node)
+					}
+					pending = append(pending, func() { f.sendEvents(event, []string{node}) })
+					for len(pending) > 0 && rng.IntN(3) == 0 {
+						pending[0]()
+						pending = pending[1:]
+					}
+					for item := range nodeOf {
+						f.items[item] = initialValue
+					}
+
+					step(time.Duration(1+rng.IntN(90)) * time.Second)
+					result := f.sweep()
+					removals += result.Report.Removed()
+					for item, node := range nodeOf {
+						if _, ok := f.items[item]; !ok && f.nodes.Has(node) {
+							f.Fatalf("removed %s of the live Node %s", item, node)
+						}
+					}
+				}
+
+				step(10 * time.Second) // a rebuild of the cache may be due
+				for _, deliver := range pending {
+					deliver()
+				}
+				f.sweepUntilIdle()
+				for item := range f.items {
+					expectEqual(f, "the Node of "+item+" exists", f.nodes.Has(nodeOf[item]), true)
+				}
+			})
+		})
+	}
+	if removals == 0 {
+		t.Error("the scenarios removed nothing while the watch lagged")
+	}
 }

@@ -67,7 +67,8 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 		}
 
 		switch {
-		case r.opts.AllFindings || r.state.candidates[it.ID] != nil: // dropping it would discard its grace period
+		case r.opts.AllFindings:
+		case it.class != v1alpha1.Live && r.state.candidates[it.ID] != nil: // dropping it would discard its grace period
 		case it.class == v1alpha1.Stale && retainedStale < staleLimit:
 			retainedStale++
 		case it.class != v1alpha1.Stale && it.class != v1alpha1.Live && retainedKept < keptLimit:

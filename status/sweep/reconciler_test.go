@@ -12,9 +12,9 @@ import (
 	"go.uber.org/zap"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -71,9 +71,7 @@ func TestOnlyEnforceWrites(t *testing.T) {
 			f.target.Mode = mode
 			f.start()
 
-			// The message about the mode appears only once a sweep would have removed something.
-			expectEqual(f, "message during the grace period", f.sweep().Report.Message, "")
-			result := f.sweepAfter(gracePeriod)
+			result := f.sweepAcrossGracePeriod()
 			f.expectState(result, status.OK, "the mode is Report")
 			f.expectFindings(result, wantRemove("gone", verdict.NodeNotFound))
 			expectEqual(f, "removed", result.Report.Removed(), 0)
@@ -137,14 +135,13 @@ func TestMissingRulesAreNamed(t *testing.T) {
 		f.start()
 		result := f.sweepAcrossGracePeriod()
 		f.expectState(result, status.Forbidden, rule.String())
-		expectEqual(t, "Forbidden", result.Forbidden, true)
 		f.expectRemaining("gone", "live-0")
 	}
 
 	expectMissing(readWidgets)
 	f.grant(readWidgets)
 
-	// The cache of Nodes needs list and watch, and the live read also needs get.
+	// The cache of Nodes needs list and watch, and the spot check also needs get.
 	expectMissing(readNodes)
 	f.grant(allowNodes("list", "watch"))
 	expectMissing(readNodes)
@@ -264,12 +261,12 @@ func TestBatches(t *testing.T) {
 		f.sweepAfter(time.Nanosecond)
 		f.expectRemaining("gone-4", "live-0")
 
-		// The third batch needs its own live read, so it removes nothing until that read succeeds.
-		f.proxy.SetFault(apiserver.On("GET nodes", serverError))
+		// The third batch needs its own list of Nodes, so it removes nothing until that list succeeds.
+		f.proxy.SetFault(apiserver.On("LIST nodes", serverError))
 		f.expectFindings(f.sweepAfter(BatchInterval), wantKeep("gone-4", verdict.Unconfirmed))
 		f.expectRemaining("gone-4", "live-0")
 		f.proxy.SetFault(nil)
-		expectEqual(f, "RequeueAfter", f.sweep().RequeueAfter, 0)
+		expectEqual(f, "RequeueAfter", f.sweepAfter(time.Second).RequeueAfter, 0)
 		f.expectRemaining("live-0")
 	})
 }
@@ -343,26 +340,23 @@ func TestClearNodes(t *testing.T) {
 	})
 }
 
-// expectNoItemState verifies that neither the Reconciler nor its History keeps anything in memory for any item.
-func (f *fixture) expectNoItemState() {
+// expectNoItemState verifies that the Reconciler keeps nothing in memory for any item.
+func (f *driver) expectNoItemState() {
 	f.Helper()
-	expectEqual(f, "retained items", f.reconciler.retained.Load(), 0)
-	expectEqual(f, "history records", len(f.reconciler.opts.History.records), 0)
+	expectEqual(f, "retained items", f.reconciler.retainedStale.Load()+f.reconciler.retainedKept.Load(), 0)
 	for key, state := range f.reconciler.states {
-		if len(state.candidates) > 0 || state.backlog != nil {
+		if len(state.candidates) > 0 {
 			f.Errorf("unexpected state for %s: %+v", key, state)
 		}
 	}
 }
 
-// TestNoStateForLiveItems verifies that live items are only counted, so that they use no memory between sweeps. The
-// test uses an untrusted target, because the History records node names for such targets.
+// TestNoStateForLiveItems verifies that live items are only counted, so that they use no memory between sweeps.
 func TestNoStateForLiveItems(t *testing.T) {
 	forEntriesAndObjects(t, liveNodes(3), liveNodes(3), func(f *fixture) {
-		f.target.Trusted = false
 		result := f.sweep()
 		f.expectFindings(result)
-		expectEqual(f, "kept", result.Report.Count(verdict.Keep), 3)
+		expectEqual(f, "live", result.Report.Live, 3)
 		f.expectNoItemState()
 	})
 }
@@ -391,9 +385,7 @@ func (s fakeStore) Keys(context.Context) ([]types.NamespacedName, error) {
 	return slices.SortedFunc(maps.Keys(s), byName), nil
 }
 
-func (s fakeStore) Read(
-	_ context.Context, key types.NamespacedName, _ sets.Set[string], visit func(*status.Item),
-) (status.ReadInfo, error) {
+func (s fakeStore) Read(_ context.Context, key types.NamespacedName, visit func(*status.Item)) (status.ReadInfo, error) {
 	for _, it := range s[key] {
 		visit(it)
 	}
@@ -413,25 +405,23 @@ func (s fakeStore) Remove(_ context.Context, batch status.Batch) (map[string]ver
 	return outcomes, nil
 }
 
-// newFakeStore returns a store with the given number of keys. Each key has one item for live-0, followed by the given
-// number of stale items for the nonexistent node "gone".
-func newFakeStore(keys, staleItems int) fakeStore {
+// useFakeStore starts the driver with a store that has the given number of keys, each with one item for each node.
+func (f *driver) useFakeStore(keys int, nodes ...string) fakeStore {
 	store := fakeStore{}
 	for _, name := range numbered("w%d", keys) {
-		obj := &corev1.ObjectReference{Name: name}
-		var items []*status.Item
-		for _, id := range numbered("%05d", 1+staleItems) {
+		key, obj := types.NamespacedName{Name: name}, &corev1.ObjectReference{Name: name}
+		for _, node := range nodes {
 			// Like a per-node object, each item is one entry with an empty path.
-			items = append(items, &status.Item{ID: id, Node: "gone", Object: obj, Paths: []string{""}, Size: 1})
+			store[key] = append(store[key], &status.Item{ID: node, Node: node, Object: obj, Paths: []string{""}})
 		}
-		items[0].Node = "live-0"
-		store[types.NamespacedName{Name: name}] = items
 	}
+	f.start()
+	f.reconciler.store = store
 	return store
 }
 
 // countCandidates returns the number of stale items whose grace period the Reconciler is tracking.
-func (f *fixture) countCandidates() int {
+func (f *driver) countCandidates() int {
 	total := 0
 	for _, state := range f.reconciler.states {
 		total += len(state.candidates)
@@ -443,23 +433,21 @@ func (f *fixture) countCandidates() int {
 // reported and eventually removed, without ever exceeding the limits.
 func TestBacklogExceedsMemoryBounds(t *testing.T) {
 	const maxSweeps = 100
-	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0"), func(f *fixture) {
+	inVirtualTime(t, liveNodes(1), nil, func(f *virtualCluster) {
 		// Exceed the limit of each key and that of the target. A target of objects has only one key.
-		keys := maxItemsPerTarget/maxItemsPerKey + 1
-		stalePerKey := maxItemsPerKey + 100
+		keys := maxStalePerTarget/maxStalePerKey + 1
+		stalePerKey := maxStalePerKey + 100
 		if f.target.Objects != nil {
 			keys = 1
-			stalePerKey = 2*maxItemsPerKey + 100
+			stalePerKey = 2*maxStalePerKey + 100
 		}
-		// Each key may hold maxItemsPerKey candidates. Once the target's limit is used up, it still gets minItemsPerKey.
-		maxCandidates := min(keys*maxItemsPerKey, maxItemsPerTarget+keys*minItemsPerKey)
-		store := newFakeStore(keys, stalePerKey)
+		// Each key may hold maxStalePerKey candidates. Once the target's limit is used up, it still gets minStalePerKey.
+		maxCandidates := min(keys*maxStalePerKey, maxStalePerTarget+keys*minStalePerKey)
 		f.target.MaxRemovals = status.MaxRemovalsLimit
-		f.start()
-		f.reconciler.store = store
+		store := f.useFakeStore(keys, append(numbered("gone-%d", stalePerKey), "live-0")...)
 
 		result := f.sweep()
-		expectEqual(f, "waiting", result.Report.Count(verdict.Wait), keys*stalePerKey)
+		expectEqual(f, "stale", result.Report.Stale, int64(keys*stalePerKey))
 
 		for i := 0; result.RequeueAfter > 0 && i < maxSweeps; i++ {
 			if got := f.countCandidates(); got > maxCandidates {
@@ -474,6 +462,32 @@ func TestBacklogExceedsMemoryBounds(t *testing.T) {
 				f.Errorf("%s has %d items, want only the live one", key, len(items))
 			}
 		}
+		f.sweep() // the previous report lists the last removals
+		f.expectNoItemState()
+	})
+}
+
+// TestKeptItemsAreBounded verifies that however many resources have items that are kept, a target retains only a limited
+// number of them, but counts them all and still removes the stale items that follow them.
+func TestKeptItemsAreBounded(t *testing.T) {
+	const keys, keptPerKey = 60, 2 * maxKeptPerKey
+	withVirtualNodes(t, liveNodes(1), func(f *virtualCluster) {
+		f.useFakeStore(keys, append(numbered("Invalid_%d", keptPerKey), "gone", "live-0")...)
+		want := v1alpha1.Counts{Live: keys, Stale: keys, Unverified: keys * keptPerKey}
+
+		report := f.sweep().Report
+		expectEqual(f, "counts", report.Counts, want)
+		expectEqual(f, "listed as kept", report.Count(verdict.Keep), maxKeptPerTarget)
+
+		report = f.sweepAfter(gracePeriod).Report
+		want.Stale = 0
+		expectEqual(f, "counts after the removal", report.Counts, want)
+		expectEqual(f, "listed as kept after the removal", report.Count(verdict.Keep), maxKeptPerTarget)
+		expectEqual(f, "removed", report.Removed(), keys)
+
+		// The budget becomes free again with the resources.
+		f.reconciler.store = fakeStore{}
+		f.sweep()
 		f.expectNoItemState()
 	})
 }

@@ -1,6 +1,7 @@
 package sweep
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/rest"
@@ -35,12 +37,14 @@ type virtualCluster struct {
 	driver
 	client *kube.Client
 
-	mu       sync.Mutex       // serializes concurrent requests
-	nodes    sets.Set[string] // direct changes cause no watch event
-	items    map[string]int   // the value of each node's entry, or the resourceVersion of its object
-	watch    *io.PipeWriter   // the body of the latest watch
-	fault    apiserver.FaultFunc
-	requests map[string]int // by apiserver.Class
+	mu        sync.Mutex        // serializes concurrent requests
+	nodes     sets.Set[string]  // direct changes cause no watch event
+	hostnames map[string]string // the hostname label of each Node that has one
+	hidden    sets.Set[string]  // the Nodes that lists and watches omit, as behind a filtering proxy
+	items     map[string]int    // the value of each node's entry, or the resourceVersion of its object
+	watch     *io.PipeWriter    // the body of the latest watch
+	fault     apiserver.FaultFunc
+	requests  map[string]int // by apiserver.Class
 }
 
 type virtualClock struct{ clock.RealClock }
@@ -57,13 +61,21 @@ func inVirtualTime(t *testing.T, nodes, items []string, test func(*virtualCluste
 	}
 }
 
+// withVirtualNodes is like inVirtualTime, for a test that needs no items or has a store of its own.
+func withVirtualNodes(t *testing.T, nodes []string, test func(*virtualCluster)) {
+	framework.UseProductionDeadlines(t)
+	synctest.Test(t, func(t *testing.T) { test(newVirtualCluster(t, "entries", nodes, nil)) })
+}
+
 func newVirtualCluster(t *testing.T, kind string, nodes, items []string) *virtualCluster {
 	c := &virtualCluster{
-		driver:   driver{T: t, target: newTarget("default"), clock: virtualClock{}},
-		nodes:    sets.New(nodes...),
-		items:    map[string]int{},
-		fault:    apiserver.OnEach(nil),
-		requests: map[string]int{},
+		driver:    driver{T: t, target: newTarget("default"), clock: virtualClock{}},
+		nodes:     sets.New(nodes...),
+		hostnames: map[string]string{},
+		hidden:    sets.New[string](),
+		items:     map[string]int{},
+		fault:     apiserver.OnEach(nil),
+		requests:  map[string]int{},
 	}
 	if kind == "objects" {
 		c.target.Paths = nil
@@ -75,10 +87,14 @@ func newVirtualCluster(t *testing.T, kind string, nodes, items []string) *virtua
 
 	config := &rest.Config{Host: "http://api", Transport: c, RateLimiter: flowcontrol.NewFakeAlwaysRateLimiter()}
 	c.client = must(kube.NewClient(config, "unstale-test"))
+	stop := func() {}
 	c.start = func() {
+		stop()
+		ctx, cancel := context.WithCancel(t.Context())
+		stop = cancel
 		c.tracker = liveness.NewTracker(c.client, nil)
 		c.reconciler = must(NewReconciler(c.client, c.tracker, c.target, c.opts))
-		go c.tracker.Run(t.Context())
+		go c.tracker.Run(ctx)
 		synctest.Wait()
 	}
 	return c
@@ -100,7 +116,7 @@ func (c *virtualCluster) sendEvents(eventType string, names []string) {
 		return
 	}
 	for _, name := range names {
-		must(c.watch.Write(must(json.Marshal(map[string]any{"type": eventType, "object": metadataOf(name, 1)}))))
+		must(c.watch.Write(must(json.Marshal(map[string]any{"type": eventType, "object": c.nodeMetadata(name)}))))
 	}
 	synctest.Wait()
 }
@@ -207,8 +223,8 @@ func (c *virtualCluster) serve(r *http.Request) (code int, body any) {
 		delete(c.items, name)
 		return http.StatusOK, widget
 	case "LIST nodes", "WATCH nodes":
-		for node := range c.nodes {
-			listed = append(listed, metadataOf(node, 1))
+		for node := range c.nodes.Difference(c.hidden) {
+			listed = append(listed, c.nodeMetadata(node))
 		}
 	case listWidgets:
 		if c.target.Objects == nil {
@@ -222,6 +238,12 @@ func (c *virtualCluster) serve(r *http.Request) (code int, body any) {
 		c.Errorf("unexpected request %s", class)
 	}
 	return http.StatusOK, map[string]any{"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadataList", "items": listed}
+}
+
+func (c *virtualCluster) nodeMetadata(name string) map[string]any {
+	node := metadataOf(name, 1)
+	node["metadata"].(map[string]any)["labels"] = map[string]string{corev1.LabelHostname: c.hostnames[name]}
+	return node
 }
 
 func metadataOf(name string, version int) map[string]any {

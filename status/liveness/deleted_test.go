@@ -1,0 +1,53 @@
+package liveness
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+)
+
+// TestDeletedNodesAreBounded verifies that the newest deletions are reported first, and only as many as fit.
+func TestDeletedNodesAreBounded(t *testing.T) {
+	now := time.Now().Truncate(time.Second)
+	var newestFirst []v1alpha1.DeletedNode
+	for i := range 5000 {
+		newestFirst = append(newestFirst, v1alpha1.DeletedNode{
+			Name:         fmt.Sprint(strings.Repeat("n", i%200), "-", i),
+			Hostname:     fmt.Sprint("host-", i),
+			DeletionTime: metav1.NewTime(now.Add(-time.Duration(i) * time.Second)),
+			Held:         true,
+		})
+	}
+	tracker := NewTracker(nil, nil)
+	tracker.AddDeletedNodes(newestFirst)
+
+	got := tracker.DeletedNodes()
+	if !slices.Equal(got, newestFirst[:len(got)]) {
+		t.Error("the deleted Nodes are not the newest ones in order")
+	}
+	encoded, err := json.Marshal(got)
+	if size := len(encoded); err != nil || size > maxDeletedNodesBytes || size < maxDeletedNodesBytes/2 {
+		t.Errorf("got %d bytes and error %v, want nearly %d", size, err, maxDeletedNodesBytes)
+	}
+}
+
+// TestAddDeletedNodesIgnoresImplausibleTimes verifies that a deletion far in the future, which could delay removals
+// indefinitely, is ignored, and so is one without a time. A clock that is slightly ahead is tolerated.
+func TestAddDeletedNodesIgnoresImplausibleTimes(t *testing.T) {
+	tracker := NewTracker(nil, nil)
+	tracker.AddDeletedNodes([]v1alpha1.DeletedNode{
+		{Name: "next-year", DeletionTime: metav1.NewTime(time.Now().AddDate(1, 0, 0))},
+		{Name: "no-time"},
+		{Name: "skewed", DeletionTime: metav1.NewTime(time.Now().Add(time.Minute))},
+	})
+	if got := tracker.DeletedNodes(); len(got) != 1 || got[0].Name != "skewed" {
+		t.Errorf("got %v, want only skewed", got)
+	}
+}
