@@ -186,6 +186,7 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 	limiter := rate.NewLimiter(rate.Every(triggerInterval), triggerBurst)
 	coalesceDelay := min(maxTriggerDelay, triggerInterval/2)
 
+	periodic := time.After(jitterInterval(c.opts.ResyncInterval)) // triggers must not postpone it
 	for ctx.Err() == nil {
 		for _, t := range c.targets {
 			q.Add(request{target: t, list: true})
@@ -193,7 +194,8 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(jitterInterval(c.opts.ResyncInterval)):
+		case <-periodic:
+			periodic = time.After(jitterInterval(c.opts.ResyncInterval))
 			// A list reveals a watch that has stalled. If lists fail, the next removal reports that.
 			_, _ = c.tracker.Confirm(ctx, time.Time{})
 			continue
