@@ -66,7 +66,8 @@ type Target struct {
 	ReportOnly bool
 	// GracePeriod is how long an entry must be stale before it is removed. Defaults to one minute.
 	GracePeriod time.Duration
-	// MaxStale is the percentage of stale items above which removals are held for an hour. Defaults to 50.
+	// MaxStale is the percentage of stale items, or of Nodes deleted within an hour, above which removals are held for an
+	// hour. Defaults to 50.
 	MaxStale int
 	// MaxRemovals is the maximum number of items in one batch. Defaults to 50.
 	MaxRemovals int

@@ -29,9 +29,9 @@ type Config struct {
 	// GracePeriod is how long an entry or object must be stale before it is removed. Must be between 1s and 1h.
 	// Defaults to 1m.
 	GracePeriod metav1.Duration `json:"gracePeriod"`
-	// MaxStale guards against mass removals. If more than this percentage of a resource's entries or of a target's
-	// objects are stale, and there are at least five of them, agents wait for an hour before removing any. Must be
-	// between 1% and 100%. Defaults to 50%.
+	// MaxStale guards against mass removals. Agents wait for an hour if more than this percentage, and at least five, of a
+	// resource's entries or a target's objects are stale, or of all Nodes were deleted within an hour. Must be between 1%
+	// and 100%. Defaults to 50%.
 	MaxStale Percent `json:"maxStale"`
 	// MaxRemovals is the maximum number of entries or objects removed in one batch. Must be between 1 and 4500.
 	// Defaults to 50.

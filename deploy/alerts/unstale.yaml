@@ -50,7 +50,7 @@ groups:
     labels: {severity: warning}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletoomanystaleentries
-      summary: "The share of stale entries in target {{ $labels.target }} exceeds maxStale."
+      summary: "Removals from target {{ $labels.target }} are held because maxStale is exceeded."
       description: >-
         Removal is delayed by one hour. If Nodes were deleted by mistake or etcd was restored from an old backup, restore the Nodes or set mode to Report before then.
 

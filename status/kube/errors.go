@@ -81,15 +81,6 @@ func IsDenied(err error) bool {
 	}
 }
 
-// IsNotAuthorized reports whether err is a 403 because the client lacks a permission. It is false for a 403 from an
-// admission webhook or policy, which rejects a particular object.
-func IsNotAuthorized(err error) bool {
-	return apierrors.IsForbidden(err) && !admissionPattern.MatchString(err.Error())
-}
-
-// admissionPattern matches the denials of webhooks and ValidatingAdmissionPolicies.
-var admissionPattern = regexp.MustCompile(`(admission webhook|ValidatingAdmissionPolicy) .* denied (the )?request`)
-
 // forbiddenPattern matches forbiddenMessage in k8s.io/apiserver/pkg/endpoints/handlers/responsewriters.
 var forbiddenPattern = regexp.MustCompile(`User "([^"]*)" cannot (\w+) resource "([^"]+)" in API group "([^"]*)"(?: in the namespace "([^"]+)")?`)
 

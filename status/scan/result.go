@@ -34,7 +34,7 @@ type Finding struct {
 	Resource string `json:"resource"`
 	// Location describes the objects and the path for display.
 	Location string `json:"location"`
-	// Counts covers the entries or objects at Location.
+	// Counts covers the entries or objects at Location, which omits the resources that have only live entries.
 	v1alpha1.Counts
 	// Blockers groups the blocked ones by reason.
 	Blockers []Blocker `json:"blockers,omitempty"`

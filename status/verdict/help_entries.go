@@ -3,7 +3,7 @@ package verdict
 // entryHelp follows the order of the rules in packages sweep and objects.
 var entryHelp = HelpSection{
 	Title:       "Entries and objects",
-	Description: "An entry is the data of one node inside a shared resource, such as a key in a status field. An object is an API object that belongs to one node. A target is the part of your configuration that selects them.\n\nunstale checks each entry or object against the following rules in order, and the first rule that matches determines the verdict.\n\n`UnknownName` appears twice. The first rule applies to a name that is not a valid Node name. The second applies to a valid name that unstale cannot attribute to a deleted Node, such as a name that it has never observed as a Node in a target that is not trusted.\n\nThe output of `unstale sweep` shows `Removed` for a completed removal, and `Skipped` for an entry or object with the reason `NotApproved`.",
+	Description: "An entry is the data of one node inside a shared resource, such as a key in a status field. An object is an API object that belongs to one node. A target is the part of your configuration that selects them.\n\nunstale checks each entry or object against the following rules in order, and the first rule that matches determines the verdict.\n\nThe output of `unstale sweep` shows `Removed` for a completed removal, and `Skipped` for an entry or object with the reason `NotApproved`.",
 	Items: []Help{
 		{
 			Name: "NoNodeName", Verdict: "Keep",
@@ -15,8 +15,18 @@ var entryHelp = HelpSection{
 			Meaning: "A Node with this name exists, or the name is an alias of an existing Node, such as its fully qualified name or its hostname label.",
 		},
 		{
+			Name: "NotNodeLease", Verdict: "Keep",
+			Meaning: "The Lease is in the `kube-node-lease` namespace, but it is not a kubelet's heartbeat: its holder differs from its name, or it has no duration.",
+		},
+		{
+			Name: "Unconfirmed", Verdict: "Keep",
+			Meaning: "A watch or a request to the API server failed, so unstale cannot confirm that the entry or object is stale. unstale also reports this reason if the removal itself failed.",
+			Advice:  "Resolve the error shown in the message. Agents retry automatically.",
+		},
+		{
 			Name: "UnknownName", Verdict: "Keep",
-			Meaning: "The name is not a valid DNS subdomain name, so it cannot be the name of a Node.",
+			Meaning: "unstale cannot tell whether the name refers to a deleted Node: it has never been observed as a Node, and the target is not trusted. Even in a trusted target, unstale keeps a name that is not a valid Node name, an IP address that might belong to an existing Node, and a name that might have been truncated or hashed.",
+			Advice:  "If every name in the target is a node name, set `trusted: true` on the target. You must remove entries with IP addresses or truncated names manually.",
 		},
 		{
 			Name: "KeptByAnnotation", Verdict: "Keep",
@@ -44,20 +54,6 @@ var entryHelp = HelpSection{
 			Advice:  "Remove the object from the repository or chart that defines it. To let unstale delete it anyway, set `deleteManaged: true` on the target.",
 		},
 		{
-			Name: "NotNodeLease", Verdict: "Keep",
-			Meaning: "The Lease is in the `kube-node-lease` namespace, but it is not a kubelet's heartbeat: its holder differs from its name, or it has no duration.",
-		},
-		{
-			Name: "OwnerExists", Verdict: "Keep",
-			Meaning: "An owner in the object's `ownerReferences` still exists, or the object has more than 16 owners to check. unstale ignores the object's own Node, DaemonSets and Namespaces as owners.",
-			Advice:  "Remove the node through the owner's controller, so that the controller deletes the object. If the owner outlives nodes and never cleans up after them, add its kind to the target's `ignoreOwnerKinds`.",
-		},
-		{
-			Name: "Unconfirmed", Verdict: "Keep",
-			Meaning: "A watch or a request to the API server failed, so unstale cannot confirm that the entry or object is stale. unstale also reports this reason if the removal itself failed.",
-			Advice:  "Resolve the error shown in the message. Agents retry automatically.",
-		},
-		{
 			Name: "AgentRunning", Verdict: "Keep",
 			Meaning: "The Node was deleted less than one grace period ago, and the unstale agent on that node is still running. This is normal while a node shuts down.",
 		},
@@ -67,9 +63,9 @@ var entryHelp = HelpSection{
 			Advice:  "If the Node was deleted by mistake, restart the kubelet so that it registers the Node again. Otherwise, shut down the machine.",
 		},
 		{
-			Name: "UnknownName", Verdict: "Keep",
-			Meaning: "unstale cannot tell whether the name refers to a deleted Node. Either the name is an IP address that might belong to an existing Node, or unstale has never observed a Node with this name and the target is not trusted. Even in a trusted target, unstale keeps an unobserved name that might have been truncated or hashed to fit a label or a finalizer.",
-			Advice:  "If every name in the target is a node name, set `trusted: true` on the target. You must remove entries with IP addresses or truncated names manually.",
+			Name: "ReportOnly", Verdict: "Keep",
+			Meaning: "The Node was deleted, but the target itself sets `mode: Report`, so it is never enforced.",
+			Advice:  "For a preset, `unstale presets NAME` explains why it only reports. For your own target, remove its `mode`.",
 		},
 		{
 			Name: "LeaseNotExpired", Verdict: "Keep",
@@ -77,9 +73,9 @@ var entryHelp = HelpSection{
 			Advice:  "Wait for the Lease to expire. If a kubelet is still renewing it, stop that kubelet.",
 		},
 		{
-			Name: "ReportOnly", Verdict: "Keep",
-			Meaning: "The Node was deleted, but the target itself sets `mode: Report`, so it is never enforced.",
-			Advice:  "For a preset, `unstale presets NAME` explains why it only reports. For your own target, remove its `mode`.",
+			Name: "OwnerExists", Verdict: "Keep",
+			Meaning: "An owner in the object's `ownerReferences` still exists, or the object has more than 16 owners to check. unstale ignores the object's own Node, DaemonSets and Namespaces as owners.",
+			Advice:  "Remove the node through the owner's controller, so that the controller deletes the object. If the owner outlives nodes and never cleans up after them, add its kind to the target's `ignoreOwnerKinds`.",
 		},
 		{
 			Name: "NotApproved", Verdict: "Keep",

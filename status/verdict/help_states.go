@@ -35,7 +35,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "TooManyStale",
-			Meaning: "The share of stale entries exceeds the target's `maxStale`. Agents delay the removals for one hour, so that you can intervene if the Nodes were deleted by mistake.",
+			Meaning: "The share of stale entries, or of the Nodes that were deleted within an hour, exceeds `maxStale`. Agents delay the removals for one hour, so that you can intervene if the Nodes were deleted by mistake.",
 			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries without waiting, run `unstale sweep`.",
 		},
 		{

@@ -67,7 +67,7 @@ func TestScan(t *testing.T) {
 	// This preset's state can hold zone names as well as node names. The scan therefore counts only names that it has
 	// seen as Nodes.
 	presets.Apply(t, server, "ovn-kubernetes")
-	f.runWithPresets().expect(t, exitOK, "Unverified, because the name was never observed as a Node")
+	f.runWithPresets().expect(t, exitOK, "Unverified, because the name is not known to have been a Node")
 }
 
 // rookExporterYAML is a Rook exporter, with a %s verb for the name of its node.

@@ -61,7 +61,7 @@ func (s *Scan) WriteText(out *Buffer) {
 	for _, f := range s.Findings {
 		if f.Unverified > 0 {
 			entries := Count(int(f.Unverified), "entry")
-			out.Printf("Unverified, because the name was never observed as a Node: %s in %s.\n", entries, f.Resource)
+			out.Printf("Unverified, because the name is not known to have been a Node: %s in %s.\n", entries, f.Resource)
 		}
 	}
 	writeCoverage(out, &s.Coverage)

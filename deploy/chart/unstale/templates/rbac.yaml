@@ -12,7 +12,7 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels: {{- include "unstale.labels" $ | nindent 4 }}
 {{- end }}
-{{- /* Active agents and the CronJob watch Nodes, and confirm each deletion with a get. */}}
+{{- /* Active agents and the CronJob watch Nodes, and confirm deletions with a list and a sample of gets. */}}
 {{- $rules := $ruleSets.nodes }}
 {{- /* The UID of kube-system identifies the cluster in gossip and in undo records. */}}
 {{- $rules = append $rules (dict "apiGroups" (list "") "resources" (list "namespaces") "resourceNames" (list "kube-system") "verbs" (list "get")) }}
