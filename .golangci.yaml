@@ -151,6 +151,7 @@ linters:
             - "!$test"
           allow:
             - github.com/unstale/unstale/gossip
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
