@@ -30,7 +30,6 @@ type record struct {
 	epoch uint64 // of the last event
 
 	deletionTime time.Time
-	watched      bool // the deletion was a watch event, rather than inferred or reported by another agent
 	held         bool
 }
 

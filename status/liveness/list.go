@@ -23,7 +23,7 @@ const (
 	// bound leaves half of the write window for the write.
 	minListInterval = time.Second
 	maxListInterval = 3 * time.Second
-	// maxSpotChecks is the number of names that are checked with a GET for each list.
+	// maxSpotChecks is the number of names that are checked with a GET for each list. Each further batch adds one.
 	maxSpotChecks = 20
 )
 
@@ -120,8 +120,9 @@ func (t *Tracker) refresh(ctx context.Context) error {
 	return nil
 }
 
-// spotCheck gets a random sample of the names whose deletion the watch has not reported. A Node that it finds is part of
-// every later sample, so that a lucky sample cannot make a filtered list look complete.
+// spotCheck gets a random sample of the names, even if the watch has reported their deletion: a filtered watch does so for
+// a Node that merely stops matching. A Node that it finds is part of every later sample, so that a lucky sample cannot
+// make a filtered list look complete.
 func (t *Tracker) spotCheck(ctx context.Context, names []string) error {
 	names = slices.Clone(names)
 	rand.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
@@ -137,8 +138,8 @@ func (t *Tracker) spotCheck(ctx context.Context, names []string) error {
 		if r != nil {
 			name = r.names[0] // a GET cannot find an alias
 		}
-		isExplained := r != nil && (r.live || r.watched)
-		if !isExplained && !checked.Has(name) && len(checked) < maxSpotChecks {
+		hasRoom := len(checked) < maxSpotChecks || len(sample) == 0
+		if (r == nil || !r.live) && !checked.Has(name) && hasRoom {
 			checked.Insert(name)
 			sample = append(sample, name)
 		}

@@ -223,9 +223,7 @@ func (t *Tracker) applyEvent(obj any, live bool) error {
 	if !live || wasEmpty {
 		t.notify()
 	}
-	r := t.nodes.add(node.Name, node.Labels[corev1.LabelHostname])
-	t.setLocked(t.nodes, r, live)
-	r.watched = !live
+	t.setLocked(t.nodes, t.nodes.add(node.Name, node.Labels[corev1.LabelHostname]), live)
 	delete(t.disputed, node.Name)
 	return nil
 }

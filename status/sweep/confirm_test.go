@@ -240,14 +240,14 @@ func TestListsAreSpacedOut(t *testing.T) {
 	}
 }
 
-// TestNodeRequestsAreBounded verifies that one list and at most 20 GETs confirm any number of names in any number of
-// resources, and that deletions that the watch has reported need no GET.
+// TestNodeRequestsAreBounded verifies that one list, 20 GETs and one more for each further batch confirm any number of
+// names, whether or not the watch has reported their deletion.
 func TestNodeRequestsAreBounded(t *testing.T) {
 	const resources = 5
 	for name, tc := range map[string]struct{ watched, unobserved, wantGets int }{
 		"few names":  {unobserved: 3, wantGets: 3},
-		"many names": {unobserved: 1000, wantGets: 20},
-		"watched":    {watched: 30, unobserved: 1, wantGets: 1},
+		"many names": {unobserved: 1000, wantGets: 20 + resources - 1},
+		"watched":    {watched: 3, wantGets: 3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			watched := numbered("watched-%d", tc.watched)
@@ -264,6 +264,22 @@ func TestNodeRequestsAreBounded(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestSpotCheckCoversEachBatch lets one batch use up the sample of a list. A later batch of hidden Nodes must still fail,
+// even though a filtered watch has reported them as deleted.
+func TestSpotCheckCoversEachBatch(t *testing.T) {
+	inVirtualTime(t, []string{"live-0", "hidden"}, itemsFor("hidden"), func(f *virtualCluster) {
+		f.start()
+		f.deleteNodes("hidden")
+		f.nodes.Insert("hidden")
+		f.hidden.Insert("hidden")
+		f.expireGracePeriod()
+		must(f.tracker.Confirm(f.Context(), time.Now(), numbered("gone-%d", 20)...))
+
+		f.expectState(f.sweep(), status.Unavailable)
+		f.expectNoWrites()
+	})
 }
 
 // TestStalledWatchRemovesNoLiveItem verifies that the list before the write protects the item of a Node that the watch
@@ -307,18 +323,29 @@ func TestNodeSeenOnlyByList(t *testing.T) {
 	f.expectNoWrites()
 }
 
-// TestLateDeletionEvent lets a lagging watch report a deletion during a list, when the Node has already registered again.
+// TestLateDeletionEvent lets the watch report a deletion during a list. The Node may have registered again by then.
 func TestLateDeletionEvent(t *testing.T) {
-	inVirtualTime(t, liveNodes(1), itemsFor("flapping"), func(f *virtualCluster) {
-		f.expireGracePeriod()
-		f.fault = apiserver.On("LIST nodes", runBefore(func() {
-			f.createNodes("flapping")
-			f.deleteNodes("flapping")
-			f.nodes.Insert("flapping")
-		})).Times(1)
-		f.sweepUntilIdle()
-		f.expectNoWrites()
-	})
+	for name, returned := range map[string]bool{"still deleted": false, "registered again": true} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, liveNodes(1), itemsFor("flapping"), func(f *virtualCluster) {
+				f.expireGracePeriod()
+				f.fault = apiserver.On("LIST nodes", runBefore(func() {
+					f.createNodes("flapping")
+					f.deleteNodes("flapping")
+					if returned {
+						f.nodes.Insert("flapping")
+					}
+				})).Times(1)
+				f.sweep()
+				f.sweepAfter(gracePeriod - time.Second)
+				if returned {
+					f.sweepAfter(gracePeriod)
+					f.sweepAfter(gracePeriod)
+				}
+				f.expectNoWrites()
+			})
+		})
+	}
 }
 
 // TestContradictionRebuildsCache verifies that the cache is rebuilt, which restarts all grace periods, if the watch does

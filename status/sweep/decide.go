@@ -1,6 +1,7 @@
 package sweep
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"slices"
 	"time"
@@ -135,10 +136,8 @@ func (c *candidate) graceEnd() time.Time { return c.start.Add(c.gracePeriod) }
 // observe records the current hash of the item and the current epoch of its node. It restarts the grace period if the
 // item was modified since the last call, or if the epoch has increased, which means that the node may have existed.
 func (c *candidate) observe(hash [sha256.Size]byte, epoch uint64, now time.Time) {
-	isNew := c.found.IsZero()
-	if isNew {
-		c.found = now
-	}
+	c.found = cmp.Or(c.found, now)
+	isNew := c.start.IsZero()
 	c.changed = !isNew && hash != c.hash
 	if isNew || c.changed || epoch > c.epoch {
 		c.start = now

@@ -1,11 +1,13 @@
 package sweep
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -28,13 +30,16 @@ type removalCount struct {
 func (r *run) updateCandidates(stale []*item) {
 	previous := r.state.candidates
 	current := make(map[string]*candidate, len(stale))
+	now := r.now()
 	for _, it := range r.snapshot.items {
-		// An item that cannot be classified, for example because the watch is down, keeps its candidate.
-		if c := previous[it.ID]; c != nil && it.decision.Reason == verdict.Unconfirmed {
+		switch c := previous[it.ID]; {
+		case c == nil:
+		case it.decision.Reason == verdict.Unconfirmed: // for example, because the watch is down
 			current[it.ID] = c
+		case it.class == v1alpha1.Blocked && now.Before(c.holdEnd): // only the hold continues
+			current[it.ID] = &candidate{found: c.found, holdEnd: c.holdEnd}
 		}
 	}
-	now := r.now()
 	for _, it := range stale {
 		it.candidate = previous[it.ID]
 		if it.candidate == nil {
@@ -58,17 +63,8 @@ func (r *run) applyHold(stale []*item) string {
 		return ""
 	}
 	now := r.now()
-	staleItems, liveItems := r.snapshot.stale, r.snapshot.live
-	deletedNodes, liveNodes := r.tracker.CountNodes(now.Add(-HoldDuration))
-	exceeded, cause := true, ""
-	switch {
-	case exceedsMaxStale(&r.target, staleItems, liveItems):
-		cause = fmt.Sprintf("%d of %d %s are stale, which exceeds", staleItems, staleItems+liveItems, r.target.Kind())
-	case exceedsMaxStale(&r.target, deletedNodes, liveNodes):
-		cause = fmt.Sprintf("%d of %d Nodes were deleted within an hour, which exceeds", deletedNodes, deletedNodes+liveNodes)
-	default:
-		exceeded, cause = false, "a deletion of Nodes within the last hour exceeded"
-	}
+	cause := r.maxStaleExcess()
+	exceeded := cause != ""
 
 	held := false
 	for _, it := range stale {
@@ -87,7 +83,23 @@ func (r *run) applyHold(stale []*item) string {
 	if !held {
 		return ""
 	}
-	return fmt.Sprintf("%s maxStale: %d%%", cause, r.target.MaxStale)
+	return cmp.Or(cause, fmt.Sprintf("a deletion of Nodes within the last hour exceeded maxStale: %d%%", r.target.MaxStale))
+}
+
+// maxStaleExcess describes the share that exceeds maxStale now, or returns "" if none does.
+func (r *run) maxStaleExcess() string {
+	staleItems, liveItems := r.snapshot.stale, r.snapshot.live
+	deletedNodes, liveNodes := r.tracker.CountNodes(r.now().Add(-HoldDuration))
+	var share string
+	switch {
+	case exceedsMaxStale(&r.target, staleItems, liveItems):
+		share = fmt.Sprintf("%d of %d %s are stale", staleItems, staleItems+liveItems, r.target.Kind())
+	case exceedsMaxStale(&r.target, deletedNodes, liveNodes):
+		share = fmt.Sprintf("%d of %d Nodes were deleted within an hour", deletedNodes, deletedNodes+liveNodes)
+	default:
+		return ""
+	}
+	return fmt.Sprintf("%s, which exceeds maxStale: %d%%", share, r.target.MaxStale)
 }
 
 // wouldHold returns what applyHold would return for items that were found just now. It starts no grace period and no hold.

@@ -158,6 +158,11 @@ func TestHoldContinuesBelowMaxStale(t *testing.T) {
 	for name, takeOver := range map[string]func(*driver){
 		"same owner": func(*driver) {},
 		"new owner":  (*driver).changeOwner,
+		"blocked for a while": func(f *driver) {
+			f.tracker.SetMember("gone-0", true)
+			f.sweep()
+			f.tracker.SetMember("gone-0", false)
+		},
 		"new owner sweeps first": func(f *driver) {
 			deleted := f.reportedDeletions()
 			f.start()
@@ -172,6 +177,8 @@ func TestHoldContinuesBelowMaxStale(t *testing.T) {
 				f.target.Trusted = false
 				f.target.MaxStale = 50
 				f.start()
+				f.sweep()
+				f.clock.Step(time.Second)
 				f.deleteNodes(deleted...)
 				f.expectState(f.sweep(), status.TooManyStale)
 

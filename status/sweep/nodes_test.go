@@ -162,7 +162,7 @@ func TestUntrustedTarget(t *testing.T) {
 	f.deleteNodes("live-1")
 	f.expectState(f.sweepAcrossGracePeriod(), status.OK)
 	f.expectRemaining(kept...)
-	f.expectRequests("GET nodes", 0)
+	f.expectRequests("GET nodes", 1)
 }
 
 // TestMemberProtectsItems verifies that the item of a deleted Node is kept until the node's agent has been absent from

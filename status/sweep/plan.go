@@ -1,6 +1,7 @@
 package sweep
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -17,7 +18,7 @@ type Plan struct {
 	Reports []status.TargetReport
 	// Entries and Objects count the removals. Targets in Report mode contribute none.
 	Entries, Objects int
-	// OverLimit describes each resource or set of objects whose removals an agent would hold because of maxStale.
+	// OverLimit describes each resource or set of objects that exceeds maxStale, or whose removals agents hold.
 	OverLimit []string
 	// SkipOverLimit leaves those resources out of the plan. Set it before Add if nobody is going to review the plan.
 	SkipOverLimit bool
@@ -85,10 +86,11 @@ func (p *Plan) lastTargetUnavailable() bool {
 
 // addStaleItems plans the removal of one resource's stale items. It does nothing if the target is in Report mode.
 func (t *plannedTarget) addStaleItems(r *run, stale []*item) {
-	if t.Mode != status.Enforce {
+	if t.Mode != status.Enforce || len(stale) == 0 {
 		return
 	}
-	cause := r.wouldHold(stale)
+	// An excess counts however old the deletions seem, because the agents that recorded them may have stopped since.
+	cause := cmp.Or(r.maxStaleExcess(), r.wouldHold(stale))
 	if cause != "" {
 		ref := kube.Ref{Resource: t.Resource, Namespace: r.key.Namespace, Name: r.key.Name}
 		t.overLimit = append(t.overLimit, fmt.Sprintf("%s: %s", ref, cause))

@@ -8,9 +8,11 @@ import (
 	"testing"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -122,6 +124,10 @@ func TestSkipOverLimit(t *testing.T) {
 	reviewed := f.newPlan()
 	expectEqual(t, "size of a plan for review", reviewed.Size(), 6)
 
+	// Agents that stopped long ago cannot vouch for the time of a deletion.
+	for _, name := range overLimit {
+		f.tracker.AddDeletedNodes([]v1alpha1.DeletedNode{{Name: name, DeletionTime: metav1.NewTime(time.Now().Add(-24 * time.Hour))}})
+	}
 	plan := NewPlan(reviewed.client, f.tracker)
 	plan.SkipOverLimit = true
 	if err := plan.Add(t.Context(), f.target); err != nil {

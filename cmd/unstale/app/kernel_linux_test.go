@@ -70,7 +70,7 @@ func TestKernelPlan(t *testing.T) {
 	plan("", "--all").
 		expect(t, exitOK, "10.254.0.1", namespace+"/local holds the IP", namespace+"/remote holds the IP", "lo holds the IP")
 
-	targets := plan("", "-o", "json", "--exit-code").expect(t, exitOK).decodePlan(t)
+	targets := plan("", "-o", "json", "--exit-code").expect(t, exitAttention).decodePlan(t) // that entry is unverified
 	if len(targets) != 2 {
 		t.Fatalf("got targets %+v, want two", targets)
 	}

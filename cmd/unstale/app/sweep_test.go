@@ -142,6 +142,11 @@ func TestSweepYesSkipsResourcesOverMaxStale(t *testing.T) {
 	f.sweep("--dry-run").expect(t, exitFailed, "Skipped NotApproved 8", "Skipped NotApproved 5", "--max-stale=100%")
 	f.expectNoWrites()
 
+	// The limit also applies to a target with a long grace period.
+	longGraceConfig := writeFile(t, strings.Replace(framework.ReadFile(t, f.config), "gracePeriod: 1s", "gracePeriod: 1h", 1))
+	runCLI(t, "sweep", "--yes", "--dry-run", "--config", longGraceConfig, "--kubeconfig", f.kubeconfig).
+		expect(t, exitFailed, "exceeds maxStale")
+
 	f.sweep().expect(t, exitFailed, "Removed 1 of 1", "skipped 2 resources", "--max-stale=100%").
 		expectAbsent(t, "not part of the approved plan")
 	f.sweep("--max-stale=79%").expect(t, exitFailed, "Nothing was removed")
