@@ -30,8 +30,8 @@ import (
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
 )
 
 // Options configures an Agent. ConfigFile, Node and API are required.
@@ -82,10 +82,9 @@ type Agent struct {
 	cleanup    *selfcleanup.Service
 	recorder   *telemetry.Recorder
 
-	config     atomic.Pointer[appliedConfig]
-	controller atomic.Pointer[controller.Controller] // nil unless this agent is active
-	// deletedNodes is what the last controller knew. Only runController uses it.
-	deletedNodes []v1alpha1.DeletedNode
+	config      atomic.Pointer[appliedConfig]
+	controller  atomic.Pointer[controller.Controller] // nil unless this agent is active
+	lastTracker *liveness.Tracker                     // used only by runController
 	// watchFailed is true if the last health check of the Node watch failed.
 	watchFailed atomic.Bool
 

@@ -34,8 +34,11 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 		return
 	}
 	a.log.Info("joined the active set")
-	// A reload replaces the controller, and the SweepReport may be disabled or a moment behind.
-	ctrl.Tracker().AddDeletedNodes(a.deletedNodes)
+	// A reload or an API server outage replaces the controller. Nodes that vanish meanwhile must count toward maxStale.
+	if a.lastTracker != nil {
+		ctrl.Tracker().Inherit(a.lastTracker, time.Now().Add(-sweep.HoldDuration))
+	}
+	a.lastTracker = ctrl.Tracker()
 	a.controller.Store(ctrl)
 
 	// A new subscription reports all current members as joined, so the controller knows them before its first sweep.
@@ -59,7 +62,6 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 
 	a.controller.Store(nil)
 	wg.Wait()
-	a.deletedNodes = ctrl.Tracker().DeletedNodes()
 	for _, target := range cfg.targets {
 		a.setTargetStatus(target.Name, nil)
 	}

@@ -63,6 +63,23 @@ func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 	}
 }
 
+// Inherit copies the deleted Nodes of a stopped Tracker into a new one, before Run. If the previous watch worked after
+// the given time, it copies the existing Nodes too, so that the first list reveals which of them were deleted meanwhile.
+func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time) {
+	previous.mu.RLock()
+	defer previous.mu.RUnlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for name, old := range previous.nodes.records {
+		if old.live && previous.downSince.Before(watchedSince) {
+			continue
+		}
+		r := t.nodes.add(name, old.names[1:]...)
+		t.setLocked(t.nodes, r, old.live)
+		r.epoch, r.deletionTime, r.held = 0, old.deletionTime, old.held
+	}
+}
+
 // SetHeld records that a maxStale hold has started for a deleted Node, so that DeletedNodes passes that on.
 func (t *Tracker) SetHeld(name string) {
 	t.mu.Lock()

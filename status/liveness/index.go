@@ -125,7 +125,7 @@ func best(records []*record) *record {
 		if r.live {
 			return r
 		}
-		if latest == nil || r.epoch > latest.epoch {
+		if latest == nil || r.epoch > latest.epoch || (r.epoch == latest.epoch && r.deletionTime.After(latest.deletionTime)) {
 			latest = r
 		}
 	}

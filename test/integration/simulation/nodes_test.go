@@ -106,6 +106,29 @@ func TestMassDeletionHoldsSmallResources(t *testing.T) {
 	})
 }
 
+// TestMassDeletionDuringOutage lets most Nodes vanish while the API server is down, as in an etcd restore.
+func TestMassDeletionDuringOutage(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "trusted: true"
+		deleted := numbered("deleted", len(f.widgets))
+		for i, name := range sortedKeys(f.widgets) {
+			f.createNode(deleted[i])
+			f.widgets[name].Status.Nodes[deleted[i]] = 1
+		}
+		f.startCluster(1)
+
+		f.setDown(true)
+		f.advance(3 * time.Minute)
+		for _, node := range deleted {
+			f.deleteNode(node)
+		}
+		f.compact()
+		f.setDown(false)
+		f.consistently(5*time.Minute, f.hasRequests("patch widgets", 0))
+		f.expect(f.hasTargetState(status.TooManyStale))
+	})
+}
+
 // TestReportModeHoldsNothing installs the agents in a cluster in which most entries are stale.
 func TestReportModeHoldsNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {

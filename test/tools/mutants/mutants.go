@@ -153,6 +153,8 @@ var mutants = []mutant{
 		"status/sweep/grace_period.go", "it.class == v1alpha1.Blocked &&", "it.class == v1alpha1.Blocked && false &&"},
 	{"a plan does not rely on old deletion times", sweep, "TestSkipOverLimit",
 		"status/sweep/plan.go", "cmp.Or(r.maxStaleExcess(), ", "cmp.Or("},
+	{"a hold covers deletions during an outage", simulation, "TestMassDeletionDuringOutage",
+		"status/liveness/deleted.go", " && previous.downSince.Before(watchedSince)", ""},
 	{"a hold is inherited", sweep, "TestHoldContinuesBelowMaxStale/new_owner_sweeps_first",
 		"status/sweep/grace_period.go", "it.observation.Held && ", "false && "},
 	{"a hold restarts with a second deletion", sweep, "TestSecondDeletionDuringHold",
