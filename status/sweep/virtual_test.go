@@ -47,9 +47,22 @@ type virtualCluster struct {
 	requests  map[string]int // by apiserver.Class
 }
 
-type virtualClock struct{ clock.RealClock }
+// virtualClock lets time pass. A Tracker can send requests meanwhile, so Step takes the cluster's lock before and after.
+// That orders those requests with the test's own accesses to the cluster.
+type virtualClock struct {
+	clock.RealClock
+	mu *sync.Mutex
+}
 
-func (virtualClock) Step(d time.Duration) { time.Sleep(d) }
+func (c virtualClock) Step(d time.Duration) {
+	barrier := func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+	}
+	barrier()
+	time.Sleep(d)
+	barrier()
+}
 
 // inVirtualTime is like forEntriesAndObjects, but with a virtualCluster.
 func inVirtualTime(t *testing.T, nodes, items []string, test func(*virtualCluster)) {
@@ -69,7 +82,7 @@ func withVirtualNodes(t *testing.T, nodes []string, test func(*virtualCluster)) 
 
 func newVirtualCluster(t *testing.T, kind string, nodes, items []string) *virtualCluster {
 	c := &virtualCluster{
-		driver:    driver{T: t, target: newTarget("default"), clock: virtualClock{}},
+		driver:    driver{T: t, target: newTarget("default")},
 		nodes:     sets.New(nodes...),
 		hostnames: map[string]string{},
 		hidden:    sets.New[string](),
@@ -77,6 +90,7 @@ func newVirtualCluster(t *testing.T, kind string, nodes, items []string) *virtua
 		fault:     apiserver.OnEach(nil),
 		requests:  map[string]int{},
 	}
+	c.clock = virtualClock{mu: &c.mu}
 	if kind == "objects" {
 		c.target.Paths = nil
 		c.target.Objects = &status.Objects{NodeName: status.NodeNameSource{Name: true}, DeletesPerSecond: 1000}
