@@ -91,7 +91,7 @@ var mutants = []mutant{
 		"status/liveness/list.go", "!t.downSince.IsZero() && !t.usableAt.IsZero()", "true"},
 	{"a list confirms only absent Nodes", sweep, "TestStalledWatchRemovesNoLiveItem/name",
 		"status/liveness/list.go", "t.setLocked(t.nodes, r, true)", ""},
-	{"a lagging watch causes no removal", sweep, "TestRandomizedLaggingWatch",
+	{"a list outweighs earlier events", sweep, "TestStalledWatchRemovesNoLiveItem/returned_Node",
 		"status/liveness/list.go", "r.epoch <= startEpoch {\n\t\t\tt.setLocked", "r.epoch == 0 {\n\t\t\tt.setLocked"},
 	{"a list finds a Node that has returned", sweep, "TestStalledWatchRemovesNoLiveItem/returned_Node",
 		"status/liveness/list.go", "r != nil && r.live && (hostname", "r != nil && (hostname"},
