@@ -29,6 +29,7 @@ import (
 	"github.com/unstale/unstale/agent/telemetry"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -345,7 +346,7 @@ func (a *Agent) waitForClusterUID(ctx context.Context) (types.UID, bool) {
 			lastErr = err.Error()
 			a.log.Warn("waiting for the API server", zap.Error(err))
 		}
-		if kube.Sleep(ctx, backoff.Step()) != nil {
+		if sleep.For(ctx, backoff.Step()) != nil {
 			return "", false
 		}
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/unstale/unstale/agent/report"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
@@ -202,7 +202,7 @@ type reloader struct {
 // waitForChange polls the file until it yields a new configuration, and returns that configuration. If ctx is done
 // first, waitForChange returns the current configuration.
 func (r *reloader) waitForChange(ctx context.Context, current *config.Config) *config.Config {
-	for kube.Sleep(ctx, r.interval) == nil {
+	for sleep.For(ctx, r.interval) == nil {
 		next := r.poll(current)
 		if next == nil {
 			continue

@@ -22,6 +22,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/util/workqueue"
 
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -164,7 +165,7 @@ func (c *Controller) Run(ctx context.Context) {
 // handleNotifications publishes changed statuses and serves calls to Rebalance until ctx is done. It handles at most
 // one notification per debounce interval.
 func (c *Controller) handleNotifications(ctx context.Context, q queue) {
-	for kube.Sleep(ctx, debounce) == nil {
+	for sleep.For(ctx, debounce) == nil {
 		for _, t := range c.targets {
 			c.publishStatus(t)
 		}
@@ -204,7 +205,7 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 
 		// Wait for further deletions, or longer if the rate limit requires it.
 		rateLimitDelay := limiter.Reserve().Delay()
-		_ = kube.Sleep(ctx, max(coalesceDelay, rateLimitDelay))
+		_ = sleep.For(ctx, max(coalesceDelay, rateLimitDelay))
 		// The upcoming resync also covers any trigger during that wait.
 		select {
 		case <-c.tracker.Changed():
@@ -243,7 +244,7 @@ func (c *Controller) runWorker(ctx context.Context, q queue, isPrimary bool) {
 		state := c.processRequest(ctx, q, req)
 		timedOut := state == status.Unavailable && time.Since(start) >= kube.CheckTimeout
 		if timedOut && !isPrimary {
-			_ = kube.Sleep(ctx, overloadPause)
+			_ = sleep.For(ctx, overloadPause)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/internal/sleep"
 )
 
 const (
@@ -176,7 +176,7 @@ func (e *Elector) Run(ctx context.Context) {
 		case <-ctx.Done():
 		case <-time.After(max(nextSyncDelay, minDelay)):
 		case <-memberChanges.C:
-			_ = kube.Sleep(ctx, minDelay)
+			_ = sleep.For(ctx, minDelay)
 		}
 	}
 }

@@ -17,8 +17,8 @@ import (
 
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/kube"
 )
 
 const (
@@ -57,7 +57,7 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 
 	err := r.updateReport(ctx, name, removeKeys)
 	for retries := 0; retries < clearRetries && isServerBusy(err); retries++ {
-		if kube.Sleep(ctx, clearRetryDelay) != nil {
+		if sleep.For(ctx, clearRetryDelay) != nil {
 			break
 		}
 		err = r.updateReport(ctx, name, removeKeys)

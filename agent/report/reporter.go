@@ -21,6 +21,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
@@ -129,7 +130,7 @@ func (r *Reporter) Run(ctx context.Context) {
 	defer memberChanges.Close()
 
 	lastErr := ""
-	for kube.Sleep(ctx, debounce) == nil {
+	for sleep.For(ctx, debounce) == nil {
 		memberChanges.Drain() // sync reads the full member list
 		state, stateChanged := r.opts.Elector.Watch()
 		settings := r.opts.Settings()
@@ -141,11 +142,11 @@ func (r *Reporter) Run(ctx context.Context) {
 				r.opts.Logger.Warn("failed to update the SweepReport; cleanup is not affected", zap.Error(err))
 			}
 			lastErr = err.Error()
-			_ = kube.Sleep(ctx, syncInterval)
+			_ = sleep.For(ctx, syncInterval)
 		case updated:
 			// Sync again soon, because the update may have found that the report differs from the previous read.
 			lastErr = ""
-			_ = kube.Sleep(ctx, minWriteInterval)
+			_ = sleep.For(ctx, minWriteInterval)
 		default:
 			select {
 			case <-ctx.Done():

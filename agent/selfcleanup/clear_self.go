@@ -19,6 +19,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -156,7 +157,7 @@ func (s *Service) timeoutFor(target string) time.Duration {
 // crashed owner from a busy owner much sooner than gossip does. The next recipient then still has time for the writes.
 func (s *Service) cancelIfUnreachable(ctx context.Context, member string, cancel context.CancelFunc) {
 	delay := s.opts.Timeouts.FirstPingDelay
-	for kube.Sleep(ctx, delay) == nil {
+	for sleep.For(ctx, delay) == nil {
 		if !s.opts.Cluster.Ping(ctx, member) {
 			cancel()
 		}

@@ -17,8 +17,8 @@ import (
 
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/sweep"
 )
 
@@ -143,7 +143,7 @@ func (s *Service) Run(ctx context.Context) {
 func (s *Service) processTarget(ctx context.Context, target string) {
 	defer s.queue.Done(target)
 	nextBatchTime := time.Now().Add(batchInterval)
-	if kube.Sleep(ctx, batchDelay) != nil {
+	if sleep.For(ctx, batchDelay) != nil {
 		return
 	}
 
@@ -152,7 +152,7 @@ func (s *Service) processTarget(ctx context.Context, target string) {
 		return // the previous batch included the requests that queued the target again
 	}
 	s.serveBatch(ctx, target, batch)
-	_ = kube.Sleep(ctx, time.Until(nextBatchTime))
+	_ = sleep.For(ctx, time.Until(nextBatchTime))
 }
 
 // takeBatch removes and returns the pending requests for a target.

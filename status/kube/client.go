@@ -293,13 +293,3 @@ func singleAttempt(ctx context.Context, req *rest.Request) *rest.Request {
 	// Time spent in the rate limiter would not count toward the server-side timeout. Callers pace their own writes.
 	return req.MaxRetries(0).Throttle(nil).SetHeader("Accept", acceptMetadata)
 }
-
-// Sleep blocks for d. It returns the context's error if ctx is done first.
-func Sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
-}

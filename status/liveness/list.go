@@ -13,6 +13,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -60,7 +61,7 @@ func (t *Tracker) Confirm(ctx context.Context, notBefore time.Time, names ...str
 	isRecent := (age < interval && list.err == nil) || list.end.After(called)
 	if !isRecent || list.start.Before(notBefore) {
 		if age < interval {
-			if err := kube.Sleep(ctx, interval-age); err != nil {
+			if err := sleep.For(ctx, interval-age); err != nil {
 				return time.Time{}, err
 			}
 		}

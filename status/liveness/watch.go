@@ -13,6 +13,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -44,7 +45,7 @@ func (t *Tracker) Run(ctx context.Context) {
 			reflector.RunWithContext(watchCtx)
 		}()
 
-		for kube.Sleep(ctx, maxWatchLag/2) == nil && !t.isStalled() {
+		for sleep.For(ctx, maxWatchLag/2) == nil && !t.isStalled() {
 			if now := t.clock.Now(); now.Sub(lastPrune) >= pruneInterval {
 				lastPrune = now
 				t.mu.Lock()

@@ -12,8 +12,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -53,7 +53,7 @@ func (o *ExecuteOptions) setDefaults() {
 		o.BeforePass = func(context.Context) {}
 	}
 	if o.Wait == nil {
-		o.Wait = func(ctx context.Context, end time.Time) { _ = kube.Sleep(ctx, time.Until(end)) }
+		o.Wait = func(ctx context.Context, end time.Time) { _ = sleep.For(ctx, time.Until(end)) }
 	}
 	if o.OnRemoved == nil {
 		o.OnRemoved = func(*status.TargetReport) {}
@@ -168,7 +168,7 @@ func (e *execution) removeApproved(ctx context.Context) {
 		if !hasWaitingItems || nextPass.After(e.giveUpAt) {
 			break
 		}
-		_ = kube.Sleep(ctx, e.requeueAfter) // the loop condition handles cancellation
+		_ = sleep.For(ctx, e.requeueAfter) // the loop condition handles cancellation
 	}
 	e.report.Resources = mergeResources(slices.Concat(e.removed, e.report.Resources))
 }

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -111,7 +112,7 @@ func retryUnavailable(ctx context.Context, pass func() status.TargetReport) stat
 	backoff := unavailableBackoff
 	for {
 		report := pass()
-		if report.State != status.Unavailable || backoff.Steps == 0 || kube.Sleep(ctx, backoff.Step()) != nil {
+		if report.State != status.Unavailable || backoff.Steps == 0 || sleep.For(ctx, backoff.Step()) != nil {
 			return report
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/wait"
 
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -540,7 +541,7 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 			failAll(changes, lastPatchErr)
 			return
 		}
-		if err := kube.Sleep(ctx, backoff.Step()); err != nil {
+		if err := sleep.For(ctx, backoff.Step()); err != nil {
 			failAll(changes, lastPatchErr)
 			return
 		}

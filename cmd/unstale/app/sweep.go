@@ -16,6 +16,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -351,7 +352,7 @@ func (r *sweepRun) countDown(ctx context.Context, deadline time.Time) {
 
 		// Sleep until the displayed number changes.
 		nextDisplayed := roundedUp - time.Second
-		_ = kube.Sleep(ctx, remaining-nextDisplayed)
+		_ = sleep.For(ctx, remaining-nextDisplayed)
 	}
 }
 
