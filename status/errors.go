@@ -45,14 +45,9 @@ func StateOf(err error) State {
 }
 
 // DiagnoseNotServed replaces a 404 for the target's resource type with the cause that CheckServed finds in discovery.
-// It returns err unchanged if:
-//   - err is nil or not a 404;
-//   - the 404 names a missing object;
-//   - CheckServed finds no problem.
+// It returns any other error unchanged, including a 404 that names a missing object.
 func DiagnoseNotServed(ctx context.Context, client *kube.Client, t *Target, err error) error {
-	is404 := apierrors.IsNotFound(err)
-	isObjectMissing := kube.IsNotFound(err)
-	if !is404 || isObjectMissing {
+	if !apierrors.IsNotFound(err) || kube.IsNotFound(err) {
 		return err
 	}
 	if cause := CheckServed(ctx, client, t); cause != nil {

@@ -106,8 +106,7 @@ func (u UndoLog) ForTarget(name string) UndoLog {
 // cluster UID and time, and logs the record. If u.Save is set, Write also passes the records to u.Save. The caller must
 // not send the request if Write returns an error. The receiver must come from ForTarget.
 func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
-	// The log may be the only copy of the records. Begin checks that the log is writable, and verify later checks that
-	// no write failed.
+	// The log may be the only copy of the records.
 	verify, err := u.Verifier.Begin()
 	if err != nil {
 		return err
@@ -117,7 +116,20 @@ func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
 		records[i].TypeMeta = UndoRecordType
 		records[i].ClusterUID = u.ClusterUID
 		records[i].Time = now
-		u.logRecord(reason, records[i])
+
+		logged := records[i]
+		logged.Manifest = nil // it may be confidential
+		message := "removing"
+		if len(logged.Entries) == 0 {
+			message = "deleting"
+		}
+		u.Logger.Info(message,
+			zap.String("namespace", logged.Object.Namespace),
+			zap.String("name", logged.Object.Name),
+			zap.String("key", logged.Node),
+			zap.String("reason", string(reason)),
+			zap.Reflect("undo", logged),
+		)
 	}
 	if err := verify(); err != nil {
 		return err
@@ -130,20 +142,4 @@ func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
 		return fmt.Errorf("save undo records: %w", err)
 	}
 	return nil
-}
-
-// logRecord logs one undo record. It omits the manifest of a deleted object, which may be confidential.
-func (u UndoLog) logRecord(reason verdict.Reason, record UndoRecord) {
-	message := "removing"
-	if len(record.Entries) == 0 { // the record is for a whole object
-		record.Manifest = nil
-		message = "deleting"
-	}
-	u.Logger.Info(message,
-		zap.String("namespace", record.Object.Namespace),
-		zap.String("name", record.Object.Name),
-		zap.String("key", record.Node),
-		zap.String("reason", string(reason)),
-		zap.Reflect("undo", record),
-	)
 }

@@ -21,6 +21,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/util/workqueue"
+	"k8s.io/klog/v2"
 
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
@@ -31,14 +32,10 @@ import (
 
 const (
 	defaultResyncInterval = 5 * time.Minute
-	// defaultWorkers bounds memory: each worker holds a decoded resource of up to 1.5 MiB.
-	defaultWorkers = 4
-	// minRetryDelay is the initial backoff after a failure. It doubles up to the resync interval.
-	minRetryDelay = time.Second
+	// workers bounds memory: each worker holds a decoded resource of up to 1.5 MiB.
+	workers = 4
 	// overloadPause is how long all workers but one pause after a timeout.
 	overloadPause = time.Minute
-	// maxTriggerDelay coalesces a burst of Node deletions, so that they share a grace period and a patch.
-	maxTriggerDelay = time.Second
 	// debounce coalesces status changes.
 	debounce = 200 * time.Millisecond
 	// triggerBurst and maxTriggerInterval limit the resyncs caused by deletions, which never stop in a large autoscaled
@@ -53,12 +50,11 @@ type Options struct {
 	Sweep sweep.Options
 	// ResyncInterval is how often every resource is reconciled, ±10%. Defaults to 5 minutes.
 	ResyncInterval time.Duration
-	// Workers is the number of concurrent reconciles. Defaults to 4.
-	Workers int
 	// Owns selects the resources to reconcile. The empty key stands for the target as a whole. Call Rebalance when its
 	// results change. By default, the Controller owns everything.
 	Owns func(target *status.Target, key types.NamespacedName) bool
-	// OnResult is called after each reconcile with the previous result for the same key, which may be nil.
+	// OnResult is called after each reconcile with the previous result for the same key, which may be nil. By default,
+	// failures and removals are logged with the klog logger of Run's context.
 	OnResult func(previous, current *status.TargetReport, elapsed time.Duration)
 	// OnStatus receives the merged reports for the owned resources of a target, or nil if there are none.
 	OnStatus func(target string, report *status.TargetReport)
@@ -73,7 +69,6 @@ type Controller struct {
 	rebalance, statusChanged chan struct{}
 }
 
-// target holds the reconciler and the latest results of one target.
 type target struct {
 	*sweep.Reconciler
 
@@ -99,11 +94,16 @@ type queue = workqueue.TypedRateLimitingInterface[request]
 // New returns a Controller, or an error if a target is invalid. status.Rules and status.NodeRules list the permissions
 // that the client needs.
 func New(client *kube.Client, opts Options, targets ...status.Target) (*Controller, error) {
-	if opts.ResyncInterval < 0 || opts.Workers < 0 {
-		return nil, errors.New("the resync interval and the number of workers must not be negative")
+	if opts.ResyncInterval < 0 {
+		return nil, errors.New("the resync interval must not be negative")
 	}
 	opts.ResyncInterval = cmp.Or(opts.ResyncInterval, defaultResyncInterval)
-	opts.Workers = cmp.Or(opts.Workers, defaultWorkers)
+	if opts.Owns == nil {
+		opts.Owns = func(*status.Target, types.NamespacedName) bool { return true }
+	}
+	if opts.OnStatus == nil {
+		opts.OnStatus = func(string, *status.TargetReport) {}
+	}
 
 	c := &Controller{
 		opts:          opts,
@@ -147,7 +147,7 @@ func (c *Controller) Keys(name string) []types.NamespacedName {
 // Run watches Nodes and reconciles the owned resources until ctx is done. It returns once all of its goroutines have
 // stopped. It can be called only once.
 func (c *Controller) Run(ctx context.Context) {
-	backoff := workqueue.NewTypedItemExponentialFailureRateLimiter[request](minRetryDelay, c.opts.ResyncInterval)
+	backoff := workqueue.NewTypedItemExponentialFailureRateLimiter[request](time.Second, c.opts.ResyncInterval)
 	q := workqueue.NewTypedRateLimitingQueue(backoff)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -155,26 +155,22 @@ func (c *Controller) Run(ctx context.Context) {
 
 	wg.Go(func() { c.tracker.Run(ctx) })
 	wg.Go(func() { c.runResyncs(ctx, q) })
-	for worker := range c.opts.Workers {
-		isPrimary := worker == 0 // the one worker that does not pause after a timeout
-		wg.Go(func() { c.runWorker(ctx, q, isPrimary) })
+	for i := range workers {
+		wg.Go(func() { c.runWorker(ctx, q, i > 0) })
 	}
-	c.handleNotifications(ctx, q)
-}
 
-// handleNotifications publishes changed statuses and serves calls to Rebalance until ctx is done. It handles at most
-// one notification per debounce interval.
-func (c *Controller) handleNotifications(ctx context.Context, q queue) {
 	for sleep.For(ctx, debounce) == nil {
 		for _, t := range c.targets {
-			c.publishStatus(t)
+			if merged, changed := c.takeStatus(t); changed {
+				c.opts.OnStatus(t.Target().Name, merged)
+			}
 		}
 		select {
 		case <-ctx.Done():
 		case <-c.statusChanged:
 		case <-c.rebalance:
 			for _, t := range c.targets {
-				c.enqueueKeys(q, t, changedKeys)
+				c.enqueueKeys(q, t, false)
 			}
 		}
 	}
@@ -183,11 +179,15 @@ func (c *Controller) handleNotifications(ctx context.Context, q queue) {
 // runResyncs enqueues a list request for every target at startup, once per resync interval, and whenever entries
 // may have become stale, for example after a Node deletion. Such triggers are coalesced and rate-limited.
 func (c *Controller) runResyncs(ctx context.Context, q queue) {
-	triggerInterval := c.triggerInterval()
+	triggerInterval := min(maxTriggerInterval, c.opts.ResyncInterval)
+	for _, t := range c.targets {
+		triggerInterval = min(triggerInterval, t.Target().GracePeriod/2)
+	}
 	limiter := rate.NewLimiter(rate.Every(triggerInterval), triggerBurst)
-	coalesceDelay := min(maxTriggerDelay, triggerInterval/2)
+	coalesceDelay := min(time.Second, triggerInterval/2) // lets a burst of deletions share a grace period and a patch
 
-	periodic := time.After(jitterInterval(c.opts.ResyncInterval)) // triggers must not postpone it
+	nextResync := func() <-chan time.Time { return time.After(wait.Jitter(c.opts.ResyncInterval*9/10, 2.0/9)) } // ±10%
+	periodic := nextResync()                                                                                    // triggers must not postpone it
 	for ctx.Err() == nil {
 		for _, t := range c.targets {
 			q.Add(request{target: t, list: true})
@@ -196,16 +196,14 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 		case <-ctx.Done():
 			return
 		case <-periodic:
-			periodic = time.After(jitterInterval(c.opts.ResyncInterval))
+			periodic = nextResync()
 			// A list reveals a watch that has stalled. If lists fail, the next removal reports that.
 			_, _ = c.tracker.Confirm(ctx, time.Time{})
 			continue
 		case <-c.tracker.Changed():
 		}
 
-		// Wait for further deletions, or longer if the rate limit requires it.
-		rateLimitDelay := limiter.Reserve().Delay()
-		_ = sleep.For(ctx, max(coalesceDelay, rateLimitDelay))
+		_ = sleep.For(ctx, max(coalesceDelay, limiter.Reserve().Delay()))
 		// The upcoming resync also covers any trigger during that wait.
 		select {
 		case <-c.tracker.Changed():
@@ -214,72 +212,44 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 	}
 }
 
-// triggerInterval returns the minimum time between triggered resyncs. The limit applies after a burst of
-// triggerBurst resyncs.
-func (c *Controller) triggerInterval() time.Duration {
-	interval := min(maxTriggerInterval, c.opts.ResyncInterval)
-	for _, t := range c.targets {
-		interval = min(interval, t.Target().GracePeriod/2)
-	}
-	return interval
-}
-
-// jitterInterval returns a random duration between 90% and 110% of interval.
-func jitterInterval(interval time.Duration) time.Duration {
-	shortest := interval * 9 / 10
-	return wait.Jitter(shortest, 2.0/9) // adds up to 2/9 of 90%, which is 20%
-}
-
 // runWorker processes requests until ctx is done or the queue shuts down.
 //
 // Writes have a fixed deadline. If concurrent writes slow the API server down, every write can keep timing out. To
-// reduce the load, a worker pauses after a timeout. The primary worker (isPrimary) never pauses.
-func (c *Controller) runWorker(ctx context.Context, q queue, isPrimary bool) {
+// reduce the load, a worker that mayPause does so after a timeout.
+func (c *Controller) runWorker(ctx context.Context, q queue, mayPause bool) {
 	for ctx.Err() == nil {
 		req, shutdown := q.Get()
 		if shutdown {
 			return
 		}
 		start := time.Now()
-		state := c.processRequest(ctx, q, req)
-		timedOut := state == status.Unavailable && time.Since(start) >= kube.CheckTimeout
-		if timedOut && !isPrimary {
+		var state status.State
+		if req.list {
+			state = c.listKeys(ctx, req.target)
+			c.enqueueKeys(q, req.target, !state.Failed())
+		} else {
+			var requeueAfter time.Duration
+			state, requeueAfter = c.reconcileKey(ctx, req.target, req.key)
+			if requeueAfter > 0 {
+				q.AddAfter(req, requeueAfter)
+			}
+		}
+		notify(c.statusChanged)
+
+		if state.Failed() {
+			q.AddRateLimited(req)
+		} else {
+			q.Forget(req)
+		}
+		q.Done(req)
+
+		if mayPause && state == status.Unavailable && time.Since(start) >= kube.CheckTimeout {
 			_ = sleep.For(ctx, overloadPause)
 		}
 	}
 }
 
-// processRequest lists a target or reconciles one resource, and returns the resulting state. After a failure, it requeues
-// req with backoff.
-func (c *Controller) processRequest(ctx context.Context, q queue, req request) status.State {
-	defer q.Done(req)
-	var state status.State
-	if req.list {
-		state = c.listKeys(ctx, req.target)
-		selection := changedAndOwnedKeys
-		if state.Failed() {
-			selection = changedKeys // without a current list, follow only changes of ownership
-		}
-		c.enqueueKeys(q, req.target, selection)
-	} else {
-		var requeueAfter time.Duration
-		state, requeueAfter = c.reconcileKey(ctx, req.target, req.key)
-		if requeueAfter > 0 {
-			q.AddAfter(req, requeueAfter)
-		}
-	}
-	notify(c.statusChanged)
-
-	if state.Failed() {
-		q.AddRateLimited(req)
-	} else {
-		q.Forget(req)
-	}
-	return state
-}
-
-// listKeys lists the resources of a target and stores their keys in t.keys. If the list fails, the previous keys
-// remain.
+// listKeys updates t.keys, unless the list fails.
 func (c *Controller) listKeys(ctx context.Context, t *target) status.State {
 	start := time.Now()
 	keys, report := t.Keys(ctx)
@@ -295,48 +265,33 @@ func (c *Controller) listKeys(ctx context.Context, t *target) status.State {
 
 	// No reconcile follows a failed or empty list, so pass the result of the list itself to OnResult. Every Controller
 	// reports its own failure. Only the owner of wholeTarget reports an empty list.
-	if failed || (len(keys) == 0 && c.owns(t, wholeTarget)) {
+	if failed || (len(keys) == 0 && c.opts.Owns(t.Target(), wholeTarget)) {
 		c.reportResult(ctx, nil, &report)
 	}
 	return report.State
 }
 
-// keySelection selects the keys that enqueueKeys adds to the queue.
-type keySelection int
-
-const (
-	// changedKeys selects the keys that the Controller has gained or lost, including those of deleted resources.
-	changedKeys keySelection = iota
-	// changedAndOwnedKeys also selects all other keys that it owns.
-	changedAndOwnedKeys
-)
-
-// enqueueKeys enqueues these resources of a target:
-//   - Resources that the Controller has gained.
-//   - Resources that the Controller has lost, so that a worker discards their state.
-//   - All other owned resources, if selection is changedAndOwnedKeys.
-func (c *Controller) enqueueKeys(q queue, t *target, selection keySelection) {
+// enqueueKeys enqueues the resources that the Controller has gained, and those that it has lost, so that a worker
+// discards their state. For a resync, it also enqueues all other resources that the Controller owns.
+func (c *Controller) enqueueKeys(q queue, t *target, resync bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.dirty = true
 
 	keysWithResults := sets.KeySet(t.results)
 	for key := range t.keys.Union(keysWithResults) {
-		owned := t.keys.Has(key) && c.owns(t, key)
-		wasOwned := keysWithResults.Has(key)
-		ownershipChanged := owned != wasOwned
-		if ownershipChanged || (owned && selection == changedAndOwnedKeys) {
+		owned := t.keys.Has(key) && c.opts.Owns(t.Target(), key)
+		if owned != keysWithResults.Has(key) || (owned && resync) {
 			q.Add(request{target: t, key: key})
 		}
 	}
 }
 
-// reconcileKey reconciles one resource, passes the report to OnResult and stores it. If the resource no longer exists or
-// has another owner, it only discards the resource's state.
+// reconcileKey only discards the state of a resource that no longer exists or has another owner.
 func (c *Controller) reconcileKey(ctx context.Context, t *target, key types.NamespacedName) (status.State, time.Duration) {
 	t.mu.Lock()
 	previous := t.results[key]
-	owned := t.keys.Has(key) && c.owns(t, key)
+	owned := t.keys.Has(key) && c.opts.Owns(t.Target(), key)
 	if !owned {
 		delete(t.results, key)
 	}
@@ -359,34 +314,31 @@ func (c *Controller) reconcileKey(ctx context.Context, t *target, key types.Name
 	return report.State, requeueAfter
 }
 
-// reportResult passes a report to OnResult, if that callback is set. Once ctx is done, it drops reports without
-// removals, because they probably reflect only the cancellation.
 func (c *Controller) reportResult(ctx context.Context, previous, current *status.TargetReport) {
-	if c.opts.OnResult != nil && (ctx.Err() == nil || current.Removed() > 0) {
-		c.opts.OnResult(previous, current, time.Since(current.LastSweepTime.Time))
+	removed := current.Removed()
+	if ctx.Err() != nil && removed == 0 {
+		return // the report probably reflects only the cancellation
 	}
-}
-
-// publishStatus calls OnStatus, if it is set and the target has a new status.
-func (c *Controller) publishStatus(t *target) {
-	if c.opts.OnStatus == nil {
+	if c.opts.OnResult != nil {
+		c.opts.OnResult(previous, current, time.Since(current.LastSweepTime.Time))
 		return
 	}
-	targetStatus, publish := c.takeStatus(t)
-	if publish {
-		c.opts.OnStatus(t.Target().Name, targetStatus)
+
+	logger := klog.FromContext(ctx).WithValues("target", current.Target)
+	if removed > 0 {
+		logger.Info("Removed stale "+current.Kind, "count", removed)
+	}
+	if current.State != status.OK {
+		logger.Error(errors.New(current.Message), "Cannot remove stale "+current.Kind, "reason", current.State)
 	}
 }
 
-// takeStatus merges the results of a target's owned resources, and clears its dirty flag. It returns:
-//   - nil and false if nothing has changed, or if the target or an owned resource has no result yet
-//   - nil and true if the Controller owns no part of the target
-//   - the merged status and true otherwise
-func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, publish bool) {
+// takeStatus merges the results of a target's owned resources, if they have changed and are complete. The result is nil
+// if the Controller owns no part of the target.
+func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	listed := t.list != nil
-	if !t.dirty || !listed {
+	if !t.dirty || t.list == nil {
 		return nil, false
 	}
 	t.dirty = false
@@ -395,7 +347,7 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, publish
 	merged.TotalResources = int64(len(t.keys))
 	merged.Append(t.list)
 	for _, key := range slices.SortedFunc(maps.Keys(t.keys), compareKeys) {
-		if !c.owns(t, key) {
+		if !c.opts.Owns(t.Target(), key) {
 			continue
 		}
 		result := t.results[key]
@@ -407,17 +359,12 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, publish
 
 	// There are no keys if the target has no resources, or if no list has succeeded yet. In that case, the owner of
 	// wholeTarget publishes the status.
-	ownsEmptyTarget := len(t.keys) == 0 && c.owns(t, wholeTarget)
+	ownsEmptyTarget := len(t.keys) == 0 && c.opts.Owns(t.Target(), wholeTarget)
 	if merged.SweptResources == 0 && !ownsEmptyTarget {
 		return nil, true
 	}
 	merged.AddPathHints(t.Target())
 	return merged, true
-}
-
-// owns reports whether the Controller is responsible for a resource. Without Options.Owns, it owns all of them.
-func (c *Controller) owns(t *target, key types.NamespacedName) bool {
-	return c.opts.Owns == nil || c.opts.Owns(t.Target(), key)
 }
 
 func compareKeys(a, b types.NamespacedName) int {

@@ -32,8 +32,8 @@ import (
 )
 
 const (
-	// qps and burst limit all requests of a Client. At client-go's default of 5 QPS, confirming that 3,000 Nodes are
-	// deleted would take ten minutes.
+	// qps and burst limit all requests of a Client. At client-go's default of 5 QPS, reading 3,000 resources would take
+	// ten minutes.
 	qps   = 100
 	burst = 200
 	// RequestTimeout is the default of Client.Timeout.
@@ -75,23 +75,14 @@ func NewClient(config *rest.Config, userAgent string) (*Client, error) {
 	if config.RateLimiter == nil {
 		config.RateLimiter = flowcontrol.NewTokenBucketRateLimiter(qps, burst)
 	}
-	client, err := newClient(config)
+
+	httpClient, err := rest.HTTPClientFor(config)
 	if err != nil {
 		return nil, fmt.Errorf("create client for %s: %w", config.Host, err)
 	}
-	client.timeout = timeout
-	return client, nil
-}
-
-// newClient creates the REST, dynamic and metadata clients on top of one shared HTTP client.
-func newClient(config *rest.Config) (*Client, error) {
-	httpClient, err := rest.HTTPClientFor(config)
-	if err != nil {
-		return nil, err
-	}
 	restClient, err := rest.UnversionedRESTClientForConfigAndClient(dynamic.ConfigFor(config), httpClient)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create client for %s: %w", config.Host, err)
 	}
 	dynamicClient, err := dynamic.NewForConfigAndClient(config, httpClient)
 	if err != nil {
@@ -101,7 +92,7 @@ func newClient(config *rest.Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Client{Dynamic: dynamicClient, Metadata: metadataClient, rest: restClient, config: config}, nil
+	return &Client{Dynamic: dynamicClient, Metadata: metadataClient, rest: restClient, config: config, timeout: timeout}, nil
 }
 
 // Config returns a copy of the client's configuration. Clients created from it share the rate limiter.
@@ -150,9 +141,7 @@ func (c *Client) newRequest(method string, ref Ref) (*rest.Request, error) {
 
 // groupVersionPath returns the URL prefix of an API version, or an error if gv is not a valid path.
 func groupVersionPath(gv schema.GroupVersion) (string, error) {
-	isValidGroup := len(rest.IsValidPathSegmentName(gv.Group)) == 0
-	isValidVersion := gv.Version != "" && len(rest.IsValidPathSegmentName(gv.Version)) == 0
-	if !isValidGroup || !isValidVersion {
+	if gv.Version == "" || len(rest.IsValidPathSegmentName(gv.Group)) > 0 || len(rest.IsValidPathSegmentName(gv.Version)) > 0 {
 		return "", fmt.Errorf("invalid API version %.100q", gv)
 	}
 	if gv.Group == "" {
@@ -174,7 +163,6 @@ func (c *Client) do(ctx context.Context, method string, ref Ref, configure func(
 	return body, wrapError(strings.ToLower(method), ref, err)
 }
 
-// readResponse sends req within the client's timeout and returns the response body.
 func (c *Client) readResponse(ctx context.Context, req *rest.Request) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(WithoutLogging(ctx), c.timeout)
 	defer cancel()

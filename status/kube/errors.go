@@ -56,13 +56,9 @@ func serverStatus(err error) metav1.Status {
 
 // IsAmbiguous reports whether a write that failed with err may have been applied anyway.
 func IsAmbiguous(err error) bool {
-	if err == nil {
-		return false
-	}
-	// Only a 4xx response shows that the API server rejected the write.
 	var status apierrors.APIStatus
-	isRejected := errors.As(err, &status) && is4xx(status.Status().Code)
-	return !isRejected
+	rejected := errors.As(err, &status) && is4xx(status.Status().Code)
+	return err != nil && !rejected
 }
 
 func is4xx(code int32) bool {
@@ -99,19 +95,23 @@ func (e *explainedError) Unwrap() error { return e.cause }
 // For an authorization failure, the remedy names the missing RBAC rule. Explain picks the first of the given rules that
 // allows the request. If none does, Explain builds a rule for exactly that request.
 func Explain(err error, rules ...Rule) error {
-	if err == nil {
-		return nil
-	}
-	if _, explained := errors.AsType[*explainedError](err); explained {
+	if _, explained := errors.AsType[*explainedError](err); err == nil || explained {
 		return err
 	}
 
 	message := err.Error()
 	status := serverStatus(err)
-	missingRule := describeMissingRule(status.Message, rules)
-	switch {
-	case missingRule != "":
-		message = strings.Replace(message, status.Message, missingRule, 1)
+	switch match := forbiddenPattern.FindStringSubmatch(status.Message); {
+	case match != nil:
+		user, verb, resource, group, namespace := match[1], match[2], match[3], match[4], match[5]
+		rule := Allow(namespace, group, resource, verb)
+		allows := func(r Rule) bool {
+			return slices.Contains(r.APIGroups, group) && slices.Contains(r.Resources, resource) && slices.Contains(r.Verbs, verb)
+		}
+		if i := slices.IndexFunc(rules, allows); i >= 0 {
+			rule = rules[i]
+		}
+		message = strings.Replace(message, status.Message, fmt.Sprintf("forbidden; %s lacks this rule: %s", user, rule), 1)
 	case apierrors.IsUnauthorized(err):
 		message += "; the API server rejected the credentials (401), so renew the token or the kubeconfig"
 	case apierrors.IsNotFound(err) && status.Code == 0: // a 404 without a Status in its body
@@ -120,20 +120,4 @@ func Explain(err error, rules ...Rule) error {
 		return err
 	}
 	return &explainedError{message: message, cause: err}
-}
-
-// describeMissingRule turns the API server's message for an authorization failure into a message that names the RBAC
-// rule to add. It prefers the first of the given rules that allows the request. It returns "" if serverMessage is not
-// about an authorization failure.
-func describeMissingRule(serverMessage string, rules []Rule) string {
-	match := forbiddenPattern.FindStringSubmatch(serverMessage)
-	if match == nil {
-		return ""
-	}
-	user, verb, resource, group, namespace := match[1], match[2], match[3], match[4], match[5]
-	rule := Allow(namespace, group, resource, verb)
-	if i := slices.IndexFunc(rules, func(r Rule) bool { return r.allows(group, resource, verb) }); i >= 0 {
-		rule = rules[i]
-	}
-	return fmt.Sprintf("forbidden; %s lacks this rule: %s", user, rule)
 }

@@ -53,8 +53,6 @@ func streamList[T any](ctx context.Context, c *Client, collection Ref, opts meta
 	return wrapError("list", collection, err)
 }
 
-// streamPage requests one page of a list within the client's timeout, and passes each item to fn. It returns the page
-// without its items.
 func streamPage[T any](
 	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error,
 ) (runtime.Object, error) {
@@ -119,7 +117,6 @@ func decodePage[T any](decoder *json.Decoder, fn func(*T) error) (*metav1.List, 
 	return page, nil
 }
 
-// decodeItems decodes a JSON array and passes each item to fn.
 func decodeItems[T any](decoder *json.Decoder, fn func(*T) error) error {
 	token, err := decoder.Token()
 	if err != nil || token == nil { // null is an empty list

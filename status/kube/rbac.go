@@ -2,7 +2,6 @@ package kube
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	rbacv1 "k8s.io/api/rbac/v1"
@@ -28,10 +27,6 @@ func ClusterUIDRule() Rule {
 	rule := Allow("", "", "namespaces", "get")
 	rule.ResourceNames = []string{metav1.NamespaceSystem}
 	return rule
-}
-
-func (r Rule) allows(group, resource, verb string) bool {
-	return slices.Contains(r.APIGroups, group) && slices.Contains(r.Resources, resource) && slices.Contains(r.Verbs, verb)
 }
 
 // String returns the rule as one line of YAML, followed by the kind of role that it belongs in.

@@ -33,13 +33,19 @@ func NewAgentSource(client *kube.Client, tracker *Tracker, reportName string) *A
 // Refresh reads the SweepReports and tells the Tracker which agents are running. A running agent keeps the entries of
 // its node alive. Refresh returns the reports that have a recent heartbeat.
 //
-// The agents from earlier calls still count as running in two cases:
-//   - A report is outdated or unreadable. Refresh also returns an error.
-//   - There is no report. That is not an error.
+// The agents from earlier calls still count as running if there is no report, or if one is outdated or unreadable. Only
+// the latter is an error.
 func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepReport, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	reports, err := a.readReportsLocked(ctx)
+
+	// If the last refresh failed too, the cause is probably not transient.
+	shouldRetry := func(err error) bool { return !a.failed && kube.IsAmbiguous(err) }
+	var reports []*v1alpha1.SweepReport
+	err = retry.OnError(retry.DefaultBackoff, shouldRetry, func() (err error) {
+		reports, err = a.client.FindReports(ctx, a.reportName)
+		return err
+	})
 
 	agents := sets.New[string]()
 	now := a.tracker.clock.Now()
@@ -69,19 +75,4 @@ func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepRepor
 		return fresh, fmt.Errorf("agents could not be consulted, so a running agent may not protect the entries of its deleted Node: %w", err)
 	}
 	return fresh, nil
-}
-
-// readReportsLocked reads the SweepReports, and retries after errors other than a 4xx response. If the last refresh
-// failed too, the cause is probably not transient, so it makes only one attempt. The caller must hold a.mu.
-func (a *AgentSource) readReportsLocked(ctx context.Context) ([]*v1alpha1.SweepReport, error) {
-	shouldRetry := func(err error) bool {
-		mayBeTransient := kube.IsAmbiguous(err) // true for any error but a 4xx response
-		return !a.failed && mayBeTransient
-	}
-	var reports []*v1alpha1.SweepReport
-	err := retry.OnError(retry.DefaultBackoff, shouldRetry, func() (err error) {
-		reports, err = a.client.FindReports(ctx, a.reportName)
-		return err
-	})
-	return reports, err
 }

@@ -22,9 +22,8 @@ const (
 	objectBatchDuration = 3 * time.Second
 )
 
-// selectBatch chooses the items to remove in this reconcile from the items whose grace period has expired. A batch is
-// limited both in items and in entries, because one item can consist of many entries. An item that does not fit is
-// marked as deferred (batchFull). An item that is too large for any batch is kept and reported as an error.
+// selectBatch chooses the items to remove in this reconcile. A batch is limited both in items and in entries, because
+// one item can consist of many entries.
 func (r *run) selectBatch(expired []*item) []*item {
 	maxItems := r.maxBatchItems()
 	entriesLeft := status.MaxRemovalsLimit
@@ -116,7 +115,11 @@ func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decisi
 		outcome, hasOutcome := outcomes[it.ID]
 		switch {
 		case outcome.Verdict == verdict.Remove:
-			r.markRemoved(it, now)
+			it.removed = true
+			key := itemKey{r.key, it.ID}
+			r.removals.Add(key, removalCount{count: r.recentRemovals(it) + 1, last: now})
+			delete(r.state.candidates, it.ID)
+			delete(r.approved, key) // an approval covers only one removal
 		case hasOutcome:
 			// The store tried this item, but did not remove it.
 			it.decision = outcome
@@ -148,16 +151,6 @@ func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decisi
 		delay := BatchInterval * time.Duration(len(outcomes)) / time.Duration(r.target.MaxRemovals)
 		r.state.nextBatch = now.Add(delay)
 	}
-}
-
-// markRemoved records that an item was removed, and discards the item's grace period. It also counts the removal in
-// r.removals, so that a recreated item gets a longer grace period.
-func (r *run) markRemoved(it *item, now time.Time) {
-	it.removed = true
-	key := r.itemKeyOf(it)
-	r.removals.Add(key, removalCount{count: r.recentRemovals(it) + 1, last: now})
-	delete(r.state.candidates, it.ID)
-	delete(r.approved, key) // an approval covers only one removal
 }
 
 // scheduleNextBatch requests another reconcile if work remains after this batch.

@@ -13,6 +13,7 @@ import (
 	"k8s.io/client-go/util/workqueue"
 	"k8s.io/utils/clock"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
@@ -69,14 +70,17 @@ func ClearNodes(
 		if !slices.ContainsFunc(nodes, mayClear) {
 			return
 		}
-		clearer := keyClearer{
-			store:    store,
-			key:      keys[i],
-			nodes:    sets.New(nodes...),
-			mayClear: mayClear,
-			maxItems: target.MaxRemovals,
-		}
-		err := retry.OnError(retry.DefaultBackoff, isTransient, func() error { return clearer.clearAll(ctx) })
+		clearer := keyClearer{store: store, key: keys[i], nodes: sets.New(nodes...), mayClear: mayClear}
+		isTransient := func(err error) bool { return status.StateOf(err) == status.Unavailable && !kube.IsNotFound(err) }
+		err := retry.OnError(retry.DefaultBackoff, isTransient, func() error {
+			for {
+				clearedBefore := len(clearer.cleared.items)
+				err := clearer.clearBatch(ctx)
+				if !errors.Is(err, errClearIncomplete) || len(clearer.cleared.items) == clearedBefore {
+					return err
+				}
+			}
+		})
 
 		mu.Lock()
 		defer mu.Unlock()
@@ -91,33 +95,13 @@ func ClearNodes(
 	return report, nil
 }
 
-// isTransient reports whether an attempt that failed with err is worth repeating.
-func isTransient(err error) bool {
-	// StateOf also returns Unavailable for a resource that was deleted, but a retry would not find it either.
-	return status.StateOf(err) == status.Unavailable && !kube.IsNotFound(err)
-}
-
 // keyClearer is the state of ClearNodes for one key.
 type keyClearer struct {
 	store    Store
 	key      types.NamespacedName
 	nodes    sets.Set[string]
 	mayClear func(node string) bool // ClearOptions.Filter for this key
-	maxItems int                    // maximum number of items in one batch
 	cleared  snapshot               // the items that have been removed so far
-}
-
-// clearAll removes batches until none of the nodes' unprotected items remain. It stops early if a request fails, and
-// returns errClearIncomplete if a batch removes nothing.
-func (c *keyClearer) clearAll(ctx context.Context) error {
-	for {
-		clearedBefore := len(c.cleared.items)
-		err := c.clearBatch(ctx)
-		madeProgress := len(c.cleared.items) > clearedBefore
-		if !errors.Is(err, errClearIncomplete) || !madeProgress {
-			return err
-		}
-	}
 }
 
 // clearBatch removes one batch of the unprotected items that c.nodes have under c.key, and adds the removed items to
@@ -141,7 +125,23 @@ func (c *keyClearer) clearBatch(ctx context.Context) error {
 		c.cleared.entries = totalEntries
 	}
 
-	outcomes, err := c.store.Remove(ctx, c.newBatch(items))
+	batch := status.Batch{
+		Reason: verdict.AgentStopped,
+		TimeLeft: func(it *status.Item) time.Duration {
+			if !c.mayClear(it.Node) { // the agent may have restarted
+				return 0
+			}
+			return deadline.Of(writeWindow)
+		},
+	}
+	entries := 0
+	for i, it := range items {
+		entries += it.Size()
+		if i == 0 || entries <= status.MaxRemovalsLimit {
+			batch.Items = append(batch.Items, it)
+		}
+	}
+	outcomes, err := c.store.Remove(ctx, batch)
 	for _, it := range items {
 		if outcomes[it.ID].Verdict == verdict.Remove {
 			decision := verdict.Remove.Because(verdict.AgentStopped, "the node's agent is shutting down")
@@ -151,28 +151,4 @@ func (c *keyClearer) clearBatch(ctx context.Context) error {
 		}
 	}
 	return err
-}
-
-// newBatch returns a batch of as many items as the limits on items and entries allow. The batch always includes the
-// first item. Immediately before the write, the batch calls c.mayClear again, in case the agent has restarted.
-func (c *keyClearer) newBatch(items []*status.Item) status.Batch {
-	batch := status.Batch{
-		Reason: verdict.AgentStopped,
-		TimeLeft: func(it *status.Item) time.Duration {
-			if !c.mayClear(it.Node) {
-				return 0
-			}
-			return writeWindow
-		},
-	}
-	// The chart's admission policies reject larger batches.
-	items = items[:min(len(items), c.maxItems)]
-	entries := 0
-	for i, it := range items {
-		entries += it.Size()
-		if i == 0 || entries <= status.MaxRemovalsLimit {
-			batch.Items = append(batch.Items, it)
-		}
-	}
-	return batch
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -21,8 +22,6 @@ const (
 	// DefaultBatchSize is the default of ExecuteOptions.BatchSize. The cost of a patch depends mostly on the size of the
 	// resource, so large batches are faster.
 	DefaultBatchSize = 1000
-	// idleSlack is added to the idle timeout of a target, to allow for slow requests.
-	idleSlack = 10 * time.Second
 	// unlimitedMaxStale is the value of MaxStale, in percent, that can never be exceeded.
 	unlimitedMaxStale = 100
 )
@@ -44,29 +43,18 @@ type ExecuteOptions struct {
 	OnRemoved func(*status.TargetReport)
 }
 
-// setDefaults fills in the optional fields.
-func (o *ExecuteOptions) setDefaults() {
-	if o.BatchSize == 0 {
-		o.BatchSize = DefaultBatchSize
-	}
-	if o.BeforePass == nil {
-		o.BeforePass = func(context.Context) {}
-	}
-	if o.Wait == nil {
-		o.Wait = func(ctx context.Context, end time.Time) { _ = sleep.For(ctx, time.Until(end)) }
-	}
-	if o.OnRemoved == nil {
-		o.OnRemoved = func(*status.TargetReport) {}
-	}
-}
-
 // Execute starts the grace periods of all planned items, waits until the last one ends, and then removes the items that
 // still satisfy the removal rule, without pauses. Other stale items are reported as NotApproved.
 //
 // It returns a report for each target. Failed requests are recorded in those reports, as are the removals that completed
 // before ctx was canceled. An error means that nothing was removed.
 func (p *Plan) Execute(ctx context.Context, opts ExecuteOptions) ([]status.TargetReport, error) {
-	opts.setDefaults()
+	if opts.BeforePass == nil {
+		opts.BeforePass = func(context.Context) {}
+	}
+	if opts.Wait == nil {
+		opts.Wait = func(ctx context.Context, end time.Time) { _ = sleep.For(ctx, time.Until(end)) }
+	}
 
 	// Targets that are skipped keep their report from the plan.
 	reports := slices.Clone(p.Reports)
@@ -75,10 +63,14 @@ func (p *Plan) Execute(ctx context.Context, opts ExecuteOptions) ([]status.Targe
 		if target.Mode != status.Enforce || reports[i].State == status.NotInstalled {
 			continue
 		}
-		reconciler, err := p.newApprovedReconciler(target, &opts)
+		target.MaxStale = unlimitedMaxStale // the user has approved the items
+		target.MaxRemovals = cmp.Or(opts.BatchSize, DefaultBatchSize)
+		reconciler, err := NewReconciler(p.client, p.tracker, target.Target, Options{Undo: opts.Undo, AllFindings: true})
 		if err != nil {
 			return nil, err
 		}
+		reconciler.onlyApproved = true
+		reconciler.approved = maps.Clone(target.items)
 		executions = append(executions, &execution{Reconciler: reconciler, opts: &opts, report: &reports[i]})
 	}
 
@@ -101,20 +93,6 @@ func (p *Plan) Execute(ctx context.Context, opts ExecuteOptions) ([]status.Targe
 	}
 	wg.Wait()
 	return reports, nil
-}
-
-// newApprovedReconciler returns a Reconciler that removes only the planned items of a target.
-func (p *Plan) newApprovedReconciler(planned plannedTarget, opts *ExecuteOptions) (*Reconciler, error) {
-	target := planned.Target
-	target.MaxStale = unlimitedMaxStale // the user has approved the items, so the limit does not apply
-	target.MaxRemovals = opts.BatchSize
-	r, err := NewReconciler(p.client, p.tracker, target, Options{Undo: opts.Undo, AllFindings: true})
-	if err != nil {
-		return nil, err
-	}
-	r.onlyApproved = true
-	r.approved = maps.Clone(planned.items)
-	return r, nil
 }
 
 // execution is the state of Execute for one target.
@@ -182,9 +160,15 @@ func (e *execution) reconcileAllKeys(ctx context.Context) status.TargetReport {
 		if requeueAfter > 0 {
 			e.requeueAfter = min(requeueAfter, cmp.Or(e.requeueAfter, requeueAfter))
 		}
-		if report.Removed() > 0 {
-			e.removed = append(e.removed, onlyRemoved(report.Resources)...)
-			e.resetIdleTimeout()
+		for _, r := range report.Resources {
+			if r.Removed > 0 {
+				r.Entries = r.Removed
+				r.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f verdict.Finding) bool { return !f.Removed })
+				e.removed = append(e.removed, r)
+				e.resetIdleTimeout()
+			}
+		}
+		if report.Removed() > 0 && e.opts.OnRemoved != nil {
 			e.opts.OnRemoved(&report)
 		}
 		return report
@@ -194,21 +178,7 @@ func (e *execution) reconcileAllKeys(ctx context.Context) status.TargetReport {
 // resetIdleTimeout sets the deadline for the next removal. It allows two grace periods, because a relist or a returning
 // Node can restart a grace period.
 func (e *execution) resetIdleTimeout() {
-	e.giveUpAt = time.Now().Add(2*e.target.GracePeriod + deadline.Of(idleSlack))
-}
-
-// onlyRemoved returns copies of the reports that list and count only removed entries. Reports without any are dropped.
-func onlyRemoved(resources []status.ResourceReport) []status.ResourceReport {
-	var removed []status.ResourceReport
-	for _, report := range resources {
-		if report.Removed == 0 {
-			continue
-		}
-		report.Entries = report.Removed
-		report.Findings = slices.DeleteFunc(slices.Clone(report.Findings), func(f verdict.Finding) bool { return !f.Removed })
-		removed = append(removed, report)
-	}
-	return removed
+	e.giveUpAt = time.Now().Add(2*e.target.GracePeriod + deadline.Of(kube.RequestTimeout))
 }
 
 // mergeResources returns one report for each object UID, in order of first appearance. It adds up the counts and

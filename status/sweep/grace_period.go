@@ -17,8 +17,6 @@ type itemKey struct {
 	id       string
 }
 
-func (r *run) itemKeyOf(it *item) itemKey { return itemKey{resource: r.key, id: it.ID} }
-
 // removalCount records how often an item was removed without its node returning in between.
 type removalCount struct {
 	count int
@@ -120,8 +118,7 @@ func latest(a, b time.Time) time.Time {
 	return b
 }
 
-// filterExpired returns the stale items whose grace period and maxStale hold have both expired. An item that still has
-// time left is marked as waiting. filterExpired requests a reconcile for the end of the shortest wait.
+// filterExpired returns the items whose waits are over. It marks the others, and requeues for the shortest wait.
 func (r *run) filterExpired(stale []*item) []*item {
 	var expired []*item
 	for _, it := range stale {
@@ -139,7 +136,7 @@ func (r *run) filterExpired(stale []*item) []*item {
 // recentRemovals returns how many times in a row the item was removed and then recreated. The count restarts at zero if
 // the node has existed since the last removal, or if the item did not become stale again within maxGracePeriod.
 func (r *run) recentRemovals(it *item) int {
-	value, ok := r.removals.Get(r.itemKeyOf(it))
+	value, ok := r.removals.Get(itemKey{r.key, it.ID})
 	if !ok {
 		return 0
 	}

@@ -29,14 +29,9 @@ type Plan struct {
 	targets []plannedTarget
 }
 
-// plannedTarget holds the removals of one target. Add builds a new one for each attempt, so that a retry counts nothing
-// twice.
 type plannedTarget struct {
 	status.Target
-	skipOverLimit bool
-	items         approvedItems
-	size          int      // number of entries or objects
-	overLimit     []string // this target's elements of Plan.OverLimit
+	items approvedItems
 }
 
 // approvedItems maps the items that may be removed to the hash that they had in the plan.
@@ -56,58 +51,52 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 		return err
 	}
 
-	var planned plannedTarget // the removals that the latest attempt found
-	attempt := func() status.TargetReport {
-		planned = plannedTarget{Target: r.target, skipOverLimit: p.SkipOverLimit, items: approvedItems{}}
-		return r.inspect(ctx, planned.addStaleItems)
+	var (
+		approved  approvedItems
+		size      int
+		overLimit []string
+	)
+	addStaleItems := func(r *run, stale []*item) {
+		if r.target.Mode != status.Enforce || len(stale) == 0 {
+			return
+		}
+		// An excess counts however old the deletions seem, because the agents that recorded them may have stopped since.
+		cause := cmp.Or(r.maxStaleExcess(), r.wouldHold(stale))
+		if cause != "" {
+			ref := kube.Ref{Resource: r.target.Resource, Namespace: r.key.Namespace, Name: r.key.Name}
+			overLimit = append(overLimit, fmt.Sprintf("%s: %s", ref, cause))
+		}
+		for _, it := range stale {
+			if cause != "" && p.SkipOverLimit {
+				it.decision = verdict.Keep.Because(verdict.NotApproved, cause)
+				continue
+			}
+			approved[itemKey{r.key, it.ID}] = it.Hash
+			size += it.Size()
+		}
 	}
-	var report status.TargetReport
-	if p.lastTargetUnavailable() {
-		// Retries did not help an earlier target, so the cause is probably not transient.
-		report = attempt()
-	} else {
-		report = retryUnavailable(ctx, attempt)
+	attempt := func() status.TargetReport {
+		approved, size, overLimit = approvedItems{}, 0, nil
+		return r.inspect(ctx, addStaleItems)
 	}
 
-	if target.Objects != nil {
-		p.Objects += planned.size
+	if n := len(p.Reports); n > 0 && p.Reports[n-1].State == status.Unavailable {
+		// Retries did not help the previous target, so the cause is probably not transient.
+		p.Reports = append(p.Reports, attempt())
 	} else {
-		p.Entries += planned.size
+		p.Reports = append(p.Reports, retryUnavailable(ctx, attempt))
 	}
-	p.Reports = append(p.Reports, report)
-	p.OverLimit = append(p.OverLimit, planned.overLimit...)
-	p.targets = append(p.targets, planned)
+	if target.Objects != nil {
+		p.Objects += size
+	} else {
+		p.Entries += size
+	}
+	p.OverLimit = append(p.OverLimit, overLimit...)
+	p.targets = append(p.targets, plannedTarget{Target: r.target, items: approved})
 	return nil
 }
 
-// lastTargetUnavailable reports whether the most recently added target is in the state Unavailable.
-func (p *Plan) lastTargetUnavailable() bool {
-	return len(p.Reports) > 0 && p.Reports[len(p.Reports)-1].State == status.Unavailable
-}
-
-// addStaleItems plans the removal of one resource's stale items. It does nothing if the target is in Report mode.
-func (t *plannedTarget) addStaleItems(r *run, stale []*item) {
-	if t.Mode != status.Enforce || len(stale) == 0 {
-		return
-	}
-	// An excess counts however old the deletions seem, because the agents that recorded them may have stopped since.
-	cause := cmp.Or(r.maxStaleExcess(), r.wouldHold(stale))
-	if cause != "" {
-		ref := kube.Ref{Resource: t.Resource, Namespace: r.key.Namespace, Name: r.key.Name}
-		t.overLimit = append(t.overLimit, fmt.Sprintf("%s: %s", ref, cause))
-	}
-	for _, it := range stale {
-		if cause != "" && t.skipOverLimit {
-			it.decision = verdict.Keep.Because(verdict.NotApproved, cause)
-			continue
-		}
-		t.items[r.itemKeyOf(it)] = it.Hash
-		t.size += it.Size()
-	}
-}
-
-// retryUnavailable calls the pass function repeatedly while the result has the state Unavailable. It gives up when
-// unavailableBackoff is exhausted or ctx is done. It returns the last result.
+// retryUnavailable repeats pass while its result is Unavailable, and returns the last result.
 func retryUnavailable(ctx context.Context, pass func() status.TargetReport) status.TargetReport {
 	backoff := unavailableBackoff
 	for {
@@ -121,15 +110,14 @@ func retryUnavailable(ctx context.Context, pass func() status.TargetReport) stat
 // Size returns the number of entries and objects that the plan removes.
 func (p *Plan) Size() int { return p.Entries + p.Objects }
 
-// filterApproved returns the stale items that are in the approved plan and have not changed since the approval. It
-// marks the other items as NotApproved. If the Reconciler is not executing a plan, filterApproved returns all items.
+// filterApproved drops the items that are not in the plan being executed, or have changed since, and marks them.
 func (r *run) filterApproved(stale []*item) []*item {
 	if !r.onlyApproved {
 		return stale
 	}
 	var approved []*item
 	for _, it := range stale {
-		hash, ok := r.approved[r.itemKeyOf(it)]
+		hash, ok := r.approved[itemKey{r.key, it.ID}]
 		switch {
 		case !ok:
 			it.decision = verdict.Keep.Because(verdict.NotApproved, "not part of the approved plan")

@@ -23,7 +23,6 @@ const (
 	maxKeptPerKey    = 100
 )
 
-// item is a status.Item under evaluation.
 type item struct {
 	*status.Item
 	observation liveness.Observation // what the cache knew about the item's node when it was read

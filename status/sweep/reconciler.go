@@ -170,7 +170,6 @@ func (r *Reconciler) Forget(key types.NamespacedName) {
 	}
 }
 
-// stateFor returns the state of a key, creating it if necessary.
 func (r *Reconciler) stateFor(key types.NamespacedName) *keyState {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -170,7 +170,7 @@ var mutants = []mutant{
 	{"kept items are bounded for each target", sweep, "TestKeptItemsAreBounded",
 		"status/sweep/read.go", "-int(r.retainedKept.Load())", ""},
 	{"sweep can skip resources over the limit", sweep, "TestSkipOverLimit",
-		"status/sweep/plan.go", `cause != "" && t.skipOverLimit`, "false"},
+		"status/sweep/plan.go", `cause != "" && p.SkipOverLimit`, "false"},
 
 	// API versions.
 	{"a resource in another version is a failure", sweep, "TestResourceInAnotherVersion",
