@@ -1,11 +1,76 @@
 package controller_test
 
 import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
+
+	"github.com/go-logr/logr/funcr"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/klog/v2"
 
 	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
+
+func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
+
+// TestDocumentedController runs the example's target with default options. Without permissions it logs an error. With
+// the documented rules, it removes the key of a node that was deleted before it started.
+func TestDocumentedController(t *testing.T) {
+	server := apiserver.Shared(t)
+	server.Install(t, apiserver.CRD{Group: target.Resource.Group}.YAML())
+	server.CreateNodes(t, "live")
+	namespace := server.Namespace(t)
+	server.Apply(t, namespace, `{apiVersion: example.com/v1, kind: Widget, metadata: {name: w}, status: {nodes: {live: 1, orphan: 1}}}`)
+
+	client, err := kube.NewClient(server.As("embedder"), "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	fast := target
+	fast.GracePeriod = time.Second
+	c, err := controller.New(client, controller.Options{}, fast)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	// At a negative verbosity, the logger passes on only errors.
+	var loggedError atomic.Bool
+	logger := funcr.New(func(string, string) { loggedError.Store(true) }, funcr.Options{Verbosity: -1})
+	ctx, cancel := context.WithCancel(klog.NewContext(t.Context(), logger))
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() { c.Run(ctx) })
+
+	apiserver.Eventually(t, "an error is logged", func() error {
+		if !loggedError.Load() {
+			return errors.New("nothing was logged")
+		}
+		return nil
+	})
+
+	for _, rule := range append(status.Rules(&target), status.NodeRules()...) {
+		server.Grant(t, "embedder", rule.PolicyRule)
+	}
+	apiserver.Eventually(t, "the orphan is removed", func() error {
+		nodes, _, _ := unstructured.NestedMap(server.Get(t, target.Resource, namespace, "w").Object, "status", "nodes")
+		if keys := slices.Sorted(maps.Keys(nodes)); !slices.Equal(keys, []string{"live"}) {
+			return fmt.Errorf("the keys are %v", keys)
+		}
+		return nil
+	})
+}
 
 // TestNewRejectsInvalidInput verifies that New fails for negative options and for an empty target.
 func TestNewRejectsInvalidInput(t *testing.T) {

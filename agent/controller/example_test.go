@@ -3,7 +3,6 @@ package controller_test
 import (
 	"context"
 	"log"
-	"time"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/rest"
@@ -14,8 +13,16 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
+var target = status.Target{
+	Resource: schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"},
+	Paths:    []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
+	Trusted:  true, // every key is a node name
+	Mode:     status.Enforce,
+}
+
 // Remove the keys of deleted nodes from a shared status.
 func Example() {
+	ctx := context.Background()
 	config, err := rest.InClusterConfig()
 	if err != nil {
 		log.Fatal(err)
@@ -25,16 +32,9 @@ func Example() {
 		log.Fatal(err)
 	}
 
-	target := status.Target{
-		Resource:    schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"},
-		Paths:       []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
-		Mode:        status.Enforce,
-		Trusted:     true, // every key is a node name
-		GracePeriod: time.Minute,
-	}
 	c, err := controller.New(client, controller.Options{}, target)
 	if err != nil {
 		log.Fatal(err)
 	}
-	c.Run(context.Background())
+	c.Run(ctx)
 }
