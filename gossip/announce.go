@@ -5,15 +5,13 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/unstale/unstale/internal/sleep"
 )
 
-// publishRetryInterval is the delay between attempts to publish changed metadata.
-const publishRetryInterval = 50 * time.Millisecond
-
 // runAnnouncer broadcasts metadata changes until ctx is canceled. For a while after a name conflict, it also
-// re-announces this member once per reclaimTime (memberlist's DeadNodeReclaimTime). Peers accept a new address for a
-// name only after the old address has been dead for that long.
-func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist, reclaimTime time.Duration) {
+// re-announces this member, because peers accept a new address for a name only after reclaimTime.
+func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist) {
 	ticker := time.NewTicker(reclaimTime)
 	defer ticker.Stop()
 	for {
@@ -21,34 +19,24 @@ func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist,
 		case <-ctx.Done():
 			return
 		case <-c.dirty:
-			c.publishMetadata(ctx, list)
+			// memberlist drops an update that races with a refutation, so repeat it until it shows in the cache.
+			for {
+				if local, ok := c.cache.getMember(c.config.Name); ok && local.Metadata == c.metadata() {
+					break
+				}
+				c.broadcastAlive(list)
+				if sleep.For(ctx, broadcastTime/20) != nil {
+					return
+				}
+			}
 		case <-ticker.C:
-			if c.timeSinceConflict() < reannouncePeriods*reclaimTime {
+			if c.timeSinceConflict() < 12*reclaimTime {
 				c.broadcastAlive(list)
 			}
 		}
 	}
 }
 
-// publishMetadata announces the local metadata repeatedly, until memberlist accepts the update or ctx is canceled. One
-// attempt is not enough, because memberlist drops an update that races with a refutation. A refutation is a member's
-// announcement that it has not failed.
-func (c *Cluster) publishMetadata(ctx context.Context, list *memberlist.Memberlist) {
-	for {
-		// The local member's entry in the cache changes only when memberlist has accepted the update.
-		local, ok := c.cache.getMember(c.config.Name)
-		if ok && local.Metadata == c.metadata() {
-			return
-		}
-
-		c.broadcastAlive(list)
-		if err := sleep(ctx, publishRetryInterval); err != nil {
-			return
-		}
-	}
-}
-
-// broadcastAlive queues an alive message with the current metadata. It does nothing once shutdown has started.
 func (c *Cluster) broadcastAlive(list *memberlist.Memberlist) {
 	c.mu.Lock()
 	running := c.state == stateRunning
@@ -60,13 +48,12 @@ func (c *Cluster) broadcastAlive(list *memberlist.Memberlist) {
 	_ = list.UpdateNode(time.Millisecond)
 }
 
-// HasNameConflict reports whether another address claimed this member's name in the last 30 seconds.
+// HasNameConflict reports whether another address claimed this member's name in the last 30 seconds, which span three
+// of its announcements.
 func (c *Cluster) HasNameConflict() bool {
-	return c.timeSinceConflict() < conflictTTL
+	return c.timeSinceConflict() < 3*reclaimTime
 }
 
-// timeSinceConflict returns how long ago another address last claimed this member's name. If that never happened, it
-// returns the time since 1970, which exceeds any threshold.
 func (c *Cluster) timeSinceConflict() time.Duration {
-	return time.Since(time.Unix(0, c.lastConflict.Load()))
+	return time.Since(time.Unix(0, c.lastConflict.Load())) // since 1970 if there was none
 }

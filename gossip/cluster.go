@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,18 +38,16 @@ type Cluster struct {
 	lastConflict atomic.Int64 // when another address last claimed the local name, in Unix nanoseconds
 	stats        counters
 
-	mu       sync.Mutex
-	meta     Metadata                  // guarded by mu
-	keyError string                    // guarded by mu; error of the last key reload
-	list     *memberlist.Memberlist    // guarded by mu; nil unless running
-	address  netip.AddrPort            // guarded by mu; advertised address
-	state    state                     // guarded by mu
-	pending  map[uint64]pendingRequest // guarded by mu; outbound requests by ID
-	lastID   uint64                    // guarded by mu
-	workers  sync.WaitGroup            // Add is guarded by mu and allowed only while running
+	mu      sync.Mutex // guards the fields below
+	meta    Metadata
+	list    *memberlist.Memberlist // nil unless running
+	address netip.AddrPort         // advertised address
+	state   state
+	pending map[uint64]pendingRequest // outbound requests by ID
+	lastID  uint64
+	workers sync.WaitGroup // Add is allowed only while running
 }
 
-// state is the lifecycle phase of a Cluster.
 type state int
 
 const (
@@ -60,7 +59,14 @@ const (
 
 // New applies defaults, validates cfg and loads the keys. Call Run to start the member.
 func New(cfg Config) (*Cluster, error) {
-	cfg.setDefaults()
+	cfg.Logger = cmp.Or(cfg.Logger, zap.NewNop())
+	cfg.AdvertiseAddress = cmp.Or(cfg.AdvertiseAddress, cfg.BindAddress)
+	if cfg.StartTime.IsZero() {
+		cfg.StartTime = time.Now()
+	}
+	if cfg.Transport == nil {
+		cfg.Transport = NewSocketTransport
+	}
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
@@ -81,7 +87,7 @@ func New(cfg Config) (*Cluster, error) {
 		lastID:   rand.Uint64(), // avoids matching responses meant for a previous process on this node
 		meta: Metadata{
 			Role: cfg.Role,
-			// Metadata.encode truncates the version. Truncate it here too, because publishMetadata waits until the
+			// Metadata.encode truncates the version. Truncate it here too, because runAnnouncer waits until the
 			// decoded metadata equals c.meta.
 			Version:     truncate(cfg.Version, maxVersionSize),
 			Incarnation: uint64(cfg.StartTime.UnixNano()),
@@ -104,15 +110,14 @@ func New(cfg Config) (*Cluster, error) {
 // waiting up to LeaveTimeout for the broadcast. Run can be called only once. It returns an error if memberlist fails to
 // start or shut down; unreachable peers are not an error.
 func (c *Cluster) Run(ctx context.Context) error {
-	listConfig := c.memberlistConfig()
-	list, err := c.start(listConfig)
+	list, err := c.start()
 	if err != nil {
 		return err
 	}
 
 	workerCtx, cancelWorkers := context.WithCancel(ctx)
 	c.startWorker(func() { c.runJoinLoop(workerCtx) })
-	c.startWorker(func() { c.runAnnouncer(workerCtx, list, listConfig.DeadNodeReclaimTime) })
+	c.startWorker(func() { c.runAnnouncer(workerCtx, list) })
 	c.startWorker(func() { c.watchKeys(workerCtx) })
 
 	// Stop the task runner after the workers, so that the log lines of the shutdown still get written.
@@ -120,7 +125,14 @@ func (c *Cluster) Run(ctx context.Context) error {
 	var taskRunner sync.WaitGroup
 	taskRunner.Go(func() { c.runTasks(stopTasks) })
 
-	c.waitForStop(ctx)
+	select {
+	case <-ctx.Done():
+		if err := c.stop(LeaveTimeout); err != nil {
+			c.log.Warn("leave broadcast did not complete; peers will detect the departure by probing", zap.Error(err))
+		}
+		<-c.quit // a concurrent Leave may have called stop first, and may still be broadcasting
+	case <-c.quit:
+	}
 
 	cancelWorkers()
 	c.mu.Lock()
@@ -139,23 +151,8 @@ func (c *Cluster) Run(ctx context.Context) error {
 	return nil
 }
 
-// waitForStop blocks until the member has been stopped. If ctx is canceled before Leave or Close is called, it stops the
-// member itself, with a leave broadcast.
-func (c *Cluster) waitForStop(ctx context.Context) {
-	select {
-	case <-ctx.Done():
-		if err := c.stop(LeaveTimeout); err != nil {
-			c.log.Warn("leave broadcast did not complete; peers will detect the departure by probing", zap.Error(err))
-		}
-		// A concurrent Leave may have called c.stop first, and may still be broadcasting. Wait for that Leave.
-		<-c.quit
-	case <-c.quit: // closed by stop, on behalf of Leave or Close
-	}
-}
-
-// start creates the memberlist and moves the cluster from stateIdle to stateRunning. It returns ErrNotRunning if the
-// cluster was already started or stopped. If memberlist fails to start, the cluster is stopped for good.
-func (c *Cluster) start(cfg *memberlist.Config) (*memberlist.Memberlist, error) {
+// start moves the cluster from stateIdle to stateRunning. If memberlist fails to start, the cluster is stopped for good.
+func (c *Cluster) start() (*memberlist.Memberlist, error) {
 	c.mu.Lock()
 	idle := c.state == stateIdle
 	c.mu.Unlock()
@@ -164,7 +161,7 @@ func (c *Cluster) start(cfg *memberlist.Config) (*memberlist.Memberlist, error) 
 	}
 
 	// c.mu must not be held here, because memberlist calls NodeMeta, which takes it.
-	list, address, err := c.createMemberlist(cfg)
+	list, address, err := c.createMemberlist()
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,33 +185,8 @@ func (c *Cluster) start(cfg *memberlist.Config) (*memberlist.Memberlist, error) 
 	return list, nil
 }
 
-// createMemberlist starts memberlist on an encrypted version of the configured transport. It also returns the address
-// that peers connect to. If the configured port is 0, the transport selects the port of that address.
-func (c *Cluster) createMemberlist(cfg *memberlist.Config) (*memberlist.Memberlist, netip.AddrPort, error) {
-	inner, err := c.config.Transport(cfg)
-	if err != nil {
-		return nil, netip.AddrPort{}, err
-	}
-	encrypted := transport.New(inner, c.cipher, c.recordRejected)
-	cfg.Transport = encrypted
-
-	list, err := memberlist.Create(cfg)
-	if err != nil {
-		_ = encrypted.Shutdown()
-		return nil, netip.AddrPort{}, fmt.Errorf("start gossip: %w", err)
-	}
-	return list, advertisedAddress(cfg), nil
-}
-
-// advertisedAddress returns the address that peers connect to.
-func advertisedAddress(cfg *memberlist.Config) netip.AddrPort {
-	ip := netip.MustParseAddr(cfg.AdvertiseAddr) // checked by Config.validate
-	return netip.AddrPortFrom(ip.Unmap(), uint16(cfg.AdvertisePort))
-}
-
-// startWorker runs f in a new goroutine. Run waits for that goroutine before returning. If the cluster has not started
-// or has already stopped, startWorker returns false and does not run f. A cluster that is still leaving accepts
-// workers, because workers send the last responses.
+// startWorker runs f in a goroutine that Run waits for, or returns false if the cluster is not running. A cluster that
+// is still leaving accepts workers, because they send the last responses.
 func (c *Cluster) startWorker(f func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -225,7 +197,6 @@ func (c *Cluster) startWorker(f func()) bool {
 	return true
 }
 
-// getMemberlist returns the running memberlist, or ErrNotRunning.
 func (c *Cluster) getMemberlist() (*memberlist.Memberlist, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -235,50 +206,33 @@ func (c *Cluster) getMemberlist() (*memberlist.Memberlist, error) {
 	return c.list, nil
 }
 
-// noLeaveBroadcast is the timeout that makes stop skip the leave broadcast.
-const noLeaveBroadcast time.Duration = 0
-
-// stop signals Run to return. Only the first call has an effect, because memberlist panics on Leave after Shutdown.
-//
-// Unless leaveTimeout is noLeaveBroadcast, stop first leaves gracefully: it waits briefly for pending responses, and
-// then broadcasts that this member is leaving. It returns an error if the broadcast fails.
+// stop signals Run to return. Unless leaveTimeout is 0, it first waits briefly for pending responses, and broadcasts that
+// this member is leaving. Only the first call has an effect, because memberlist panics on Leave after Shutdown.
 func (c *Cluster) stop(leaveTimeout time.Duration) error {
-	list, wasRunning := c.markStopping()
-	if !wasRunning {
-		return nil
-	}
-	defer close(c.quit)
-
-	if leaveTimeout == noLeaveBroadcast {
-		return nil
-	}
-	c.drainResponses(deadline.Of(min(leaveTimeout, responseDrainTimeout)))
-	// Tests must not extend this timeout. It always expires if the last peer leaves during the broadcast.
-	return list.Leave(leaveTimeout)
-}
-
-// markStopping moves a running cluster to stateStopping and returns its memberlist. In any other state it returns false.
-// A cluster that was never started has nothing to shut down, and moves directly to stateStopped.
-func (c *Cluster) markStopping() (list *memberlist.Memberlist, wasRunning bool) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch c.state {
+	previous, list := c.state, c.list
+	switch previous {
 	case stateRunning:
 		c.state = stateStopping
-		return c.list, true
 	case stateIdle:
 		c.state = stateStopped
 		close(c.done)
 	}
-	return nil, false
+	c.mu.Unlock()
+	if previous != stateRunning {
+		return nil
+	}
+	defer close(c.quit)
+
+	if leaveTimeout == 0 {
+		return nil
+	}
+	c.drainResponses(deadline.Of(min(leaveTimeout, LeaveTimeout/2)))
+	// Tests must not extend this timeout. It always expires if the last peer leaves during the broadcast.
+	return list.Leave(leaveTimeout)
 }
 
-// responseDrainTimeout limits how long a leaving member waits for in-flight requests.
-const responseDrainTimeout = 500 * time.Millisecond
-
-// drainResponses waits until this member has sent the responses to all inbound requests, or the timeout expires. Each
-// request holds a slot of the c.inflight semaphore until its response is sent. drainResponses therefore waits by
-// acquiring every slot. It releases the slots before returning.
+// drainResponses waits until all inbound requests have their response, by acquiring every slot of c.inflight.
 func (c *Cluster) drainResponses(timeout time.Duration) {
 	acquired := 0
 	defer func() {
@@ -301,8 +255,7 @@ func (c *Cluster) drainResponses(timeout time.Duration) {
 // Leave broadcasts that this member is leaving, and waits for Run to finish. It returns an error if the broadcast timed
 // out; peers then detect the departure by probing. Leave is idempotent.
 func (c *Cluster) Leave(timeout time.Duration) error {
-	// Keep the timeout positive, because 0 is noLeaveBroadcast.
-	err := c.stop(max(timeout, time.Millisecond))
+	err := c.stop(max(timeout, time.Millisecond)) // 0 would skip the broadcast
 	<-c.done
 	if err != nil {
 		return fmt.Errorf("leave gossip: %w", err)
@@ -313,7 +266,7 @@ func (c *Cluster) Leave(timeout time.Duration) error {
 // Close stops the member without notifying peers, and waits for Run to finish. It is idempotent, and may be called
 // before Run.
 func (c *Cluster) Close() {
-	_ = c.stop(noLeaveBroadcast) // only a graceful leave can fail
+	_ = c.stop(0) // only a graceful leave can fail
 	<-c.done
 }
 
@@ -345,10 +298,7 @@ func (c *Cluster) SetEligible(eligible bool) {
 	c.updateMetadata(func(m *Metadata) { m.Eligible = eligible })
 }
 
-// SetConfig tells the other members which configuration this member runs:
-//   - hash is a prefix of the configuration's hash.
-//   - generation is the number of configurations that the process has applied.
-//   - rejected is true if the last reload was rejected.
+// SetConfig advertises the configuration that this member runs; see Metadata.
 func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected bool) {
 	c.updateMetadata(func(m *Metadata) {
 		m.ConfigHash = hash
@@ -357,7 +307,6 @@ func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected bool) {
 	})
 }
 
-// updateMetadata calls mutate on the local metadata. If the metadata has changed, updateMetadata schedules a broadcast.
 func (c *Cluster) updateMetadata(mutate func(*Metadata)) {
 	c.mu.Lock()
 	before := c.meta
@@ -369,14 +318,13 @@ func (c *Cluster) updateMetadata(mutate func(*Metadata)) {
 	}
 }
 
-// metadata returns a copy of the local metadata, including changes that have not been broadcast yet.
+// metadata includes changes that have not been broadcast yet.
 func (c *Cluster) metadata() Metadata {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.meta
 }
 
-// trySignal sends on c unless a signal is already pending.
 func trySignal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -384,19 +332,6 @@ func trySignal(c chan<- struct{}) {
 	}
 }
 
-// truncate returns the first maxBytes bytes of s, or all of s if it is shorter.
 func truncate(s string, maxBytes int) string {
 	return s[:min(len(s), maxBytes)]
-}
-
-// sleep waits for d. It returns ctx.Err() if ctx is canceled first.
-func sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-timer.C:
-		return nil
-	}
 }

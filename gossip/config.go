@@ -42,9 +42,6 @@ type Config struct {
 	// Peers returns host:port addresses to join; a subset of the agents is sufficient. It is called at startup and on
 	// each rejoin. If nil, the member waits to be joined.
 	Peers func(context.Context) ([]string, error)
-	// RejoinInterval is the period of attempts to join peers that are not members. Defaults to one minute. Each attempt
-	// runs with probability min(1, 3/members), so that the cluster-wide rate is constant.
-	RejoinInterval time.Duration
 
 	// Logger defaults to a no-op logger.
 	Logger *zap.Logger
@@ -54,51 +51,18 @@ type Config struct {
 }
 
 const (
-	maxNameLength         = 253 // node names are DNS subdomains
-	defaultRejoinInterval = time.Minute
-	// rejoinsPerInterval is the expected number of rejoin attempts per RejoinInterval in the whole cluster.
-	rejoinsPerInterval = 3
-	// maxJoinPeers limits the peers contacted per join attempt. One success is sufficient.
-	maxJoinPeers = 3
-	// initialJoinBackoff is the delay after the first failed join. It doubles up to RejoinInterval.
-	initialJoinBackoff = time.Second
-	// refuteDelay is the time allowed for one side of a partition to refute its dead state. A broadcast takes
-	// about a second.
-	refuteDelay = 2 * time.Second
-	// peersTimeout limits Config.Peers and the DNS lookups of its result.
-	peersTimeout = 10 * time.Second
-	// keyPollInterval is how often the key file is read. A watch would have to follow the symlinks of a Secret
-	// volume, and busy nodes run out of inotify instances.
-	keyPollInterval = 5 * time.Second
+	maxNameLength = 253 // node names are DNS subdomains
+
+	// broadcastTime is about how long a broadcast takes to reach all members.
+	broadcastTime = time.Second
 	// LeaveTimeout limits the leave broadcast when Run's context is canceled.
-	LeaveTimeout = time.Second
-	// reannouncePeriods is how long a member re-announces itself after a name conflict, in multiples of
-	// DeadNodeReclaimTime.
-	reannouncePeriods = 12
-	// conflictTTL is how long HasNameConflict reports a name conflict. It spans three announcements of the other claimant.
-	conflictTTL = 30 * time.Second
+	LeaveTimeout = broadcastTime
+	// tcpTimeout is how long joins, requests and pings to a dead address block. memberlist's 10 s are excessive on a LAN.
+	tcpTimeout = 2 * time.Second
+	// reclaimTime is how long a member must be dead before a new address can take its name. memberlist's default is never.
+	reclaimTime = 10 * time.Second
 )
 
-// setDefaults fills in the optional fields that are unset.
-func (cfg *Config) setDefaults() {
-	if cfg.Logger == nil {
-		cfg.Logger = zap.NewNop()
-	}
-	if cfg.RejoinInterval == 0 {
-		cfg.RejoinInterval = defaultRejoinInterval
-	}
-	if cfg.StartTime.IsZero() {
-		cfg.StartTime = time.Now()
-	}
-	if cfg.Transport == nil {
-		cfg.Transport = NewSocketTransport
-	}
-	if cfg.AdvertiseAddress == "" {
-		cfg.AdvertiseAddress = cfg.BindAddress
-	}
-}
-
-// validate returns all configuration errors, joined. Defaults must have been applied.
 func (cfg *Config) validate() error {
 	var errs []error
 	if cfg.Name == "" || len(cfg.Name) > maxNameLength {
@@ -110,8 +74,13 @@ func (cfg *Config) validate() error {
 	if cfg.Role != RoleAgent && cfg.Role != RolePruner {
 		errs = append(errs, errors.New("gossip: role is required"))
 	}
-	if err := cfg.validateAddresses(); err != nil {
-		errs = append(errs, fmt.Errorf("gossip: %w", err))
+	// Report one address at most, because AdvertiseAddress is often a copy of BindAddress.
+	if _, err := netip.ParseAddr(cfg.BindAddress); err != nil {
+		errs = append(errs, fmt.Errorf("gossip: bindAddress: %q is not an IP address", cfg.BindAddress))
+	} else if ip, err := netip.ParseAddr(cfg.AdvertiseAddress); err != nil {
+		errs = append(errs, fmt.Errorf("gossip: advertiseAddress: %q is not an IP address", cfg.AdvertiseAddress))
+	} else if ip.IsUnspecified() {
+		errs = append(errs, fmt.Errorf("gossip: advertiseAddress: peers cannot reach %s; set it to an address of this host", ip))
 	}
 	if cfg.Port < 0 || cfg.Port > math.MaxUint16 {
 		errs = append(errs, fmt.Errorf("gossip: port: %d is not a valid port", cfg.Port))
@@ -122,24 +91,9 @@ func (cfg *Config) validate() error {
 	return errors.Join(errs...)
 }
 
-// validateAddresses checks that BindAddress and AdvertiseAddress are IPs. AdvertiseAddress must not be a wildcard such
-// as 0.0.0.0. Only the first error is returned, because AdvertiseAddress is often a copy of BindAddress.
-func (cfg *Config) validateAddresses() error {
-	if _, err := netip.ParseAddr(cfg.BindAddress); err != nil {
-		return fmt.Errorf("bindAddress: %q is not an IP address", cfg.BindAddress)
-	}
-	ip, err := netip.ParseAddr(cfg.AdvertiseAddress)
-	if err != nil {
-		return fmt.Errorf("advertiseAddress: %q is not an IP address", cfg.AdvertiseAddress)
-	}
-	if ip.IsUnspecified() {
-		return fmt.Errorf("advertiseAddress: peers cannot reach %s; set it to an address of this host", ip)
-	}
-	return nil
-}
-
-// memberlistConfig returns memberlist's LAN defaults with this package's overrides.
-func (c *Cluster) memberlistConfig() *memberlist.Config {
+// createMemberlist starts memberlist on an encrypted transport. It also returns the address that peers connect to, whose
+// port the transport may have selected.
+func (c *Cluster) createMemberlist() (*memberlist.Memberlist, netip.AddrPort, error) {
 	cfg := memberlist.DefaultLANConfig()
 	cfg.Name = c.config.Name
 	cfg.BindAddr = c.config.BindAddress
@@ -147,21 +101,27 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	cfg.AdvertiseAddr = c.config.AdvertiseAddress
 	cfg.AdvertisePort = c.config.Port
 	cfg.Logger = newLogger(c.log, c.problems, c.enqueueTask)
-
-	// Each delegate is c converted to another type. This keeps memberlist's callbacks out of Cluster's exported
-	// methods.
-	cfg.Delegate = (*delegate)(c)
-	cfg.Events = (*eventDelegate)(c)
-	cfg.Conflict = (*conflictDelegate)(c)
-	cfg.Alive = (*aliveDelegate)(c)
-
+	d := delegate{c}
+	cfg.Delegate, cfg.Events, cfg.Conflict, cfg.Alive = d, d, d, d
+	cfg.DeadNodeReclaimTime = reclaimTime
+	cfg.TCPTimeout = deadline.Of(tcpTimeout)
 	// Leave room for encryption, so that packets stay within memberlist's default size.
 	cfg.UDPBufferSize -= transport.Overhead
 	// Compression is CPU-intensive: 300 members on 2 cores converged in 13 s without it, and not in 8 minutes with it.
 	cfg.EnableCompression = false
-	// The default of 0 never lets a new address reclaim the name of a dead member.
-	cfg.DeadNodeReclaimTime = 10 * time.Second
-	// Joins and requests to a dead address block for this long. The default of 10 s is excessive on a LAN.
-	cfg.TCPTimeout = deadline.Of(2 * time.Second)
-	return cfg
+
+	inner, err := c.config.Transport(cfg)
+	if err != nil {
+		return nil, netip.AddrPort{}, err
+	}
+	encrypted := transport.New(inner, c.cipher, c.recordRejected)
+	cfg.Transport = encrypted
+
+	list, err := memberlist.Create(cfg)
+	if err != nil {
+		_ = encrypted.Shutdown()
+		return nil, netip.AddrPort{}, fmt.Errorf("start gossip: %w", err)
+	}
+	ip := netip.MustParseAddr(cfg.AdvertiseAddr) // checked by validate
+	return list, netip.AddrPortFrom(ip.Unmap(), uint16(cfg.AdvertisePort)), nil
 }

@@ -16,19 +16,22 @@ import (
 
 	"github.com/unstale/unstale/gossip/transport"
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
 )
 
-// runJoinLoop joins peers until ctx is canceled. It has two phases:
-//   - Until it has seen another member, it retries with exponential backoff.
-//   - From then on, it may attempt a rejoin once per RejoinInterval; see rejoinProbability.
-//
-// Rejoins heal partitions. memberlist alone cannot, because it eventually forgets a dead member and never contacts that
-// member again.
-//
-// The loop also closes c.ready after the first attempt, and expires old departures.
+const (
+	rejoinInterval = time.Minute
+	// rejoinsPerInterval is the expected number of rejoin attempts per rejoinInterval in the whole cluster.
+	rejoinsPerInterval = 3
+	// maxJoinPeers limits the peers contacted per attempt. One success is sufficient.
+	maxJoinPeers = 3
+)
+
+// runJoinLoop joins peers with backoff until it has seen another member, and then rejoins occasionally. memberlist alone
+// cannot heal a partition, because it eventually forgets a dead member and never contacts it again.
 func (c *Cluster) runJoinLoop(ctx context.Context) {
 	markReady := sync.OnceFunc(func() { close(c.ready) })
-	backoff := min(initialJoinBackoff, c.config.RejoinInterval)
+	backoff := time.Second
 	hasSeenPeer := false
 	for {
 		// The count includes the local member. A peer may have joined this member since the last attempt.
@@ -45,39 +48,27 @@ func (c *Cluster) runJoinLoop(ctx context.Context) {
 		markReady()
 		c.cache.expireDepartures(time.Now())
 
-		delay := c.config.RejoinInterval
+		delay := rejoinInterval
 		if !hasSeenPeer {
 			delay = backoff
-			backoff = min(2*backoff, c.config.RejoinInterval)
+			backoff = min(2*backoff, rejoinInterval)
 		}
-		if err := sleep(ctx, addJitter(delay)); err != nil {
+		if sleep.For(ctx, delay*9/10+rand.N(delay/5)) != nil { // within 10% of delay
 			return
 		}
 	}
 }
 
-// addJitter returns a random duration within 10% of d.
-func addJitter(d time.Duration) time.Duration {
-	shortest, spread := d*9/10, d/5
-	return shortest + rand.N(spread+1) // rand.N panics on 0
-}
-
-// rejoinProbability returns the probability that this member attempts a rejoin in one RejoinInterval. It shrinks as
-// the number of members grows, so that the whole cluster makes about rejoinsPerInterval attempts per interval.
+// rejoinProbability keeps the rate of rejoins in the whole cluster constant.
 func rejoinProbability(members int) float64 {
 	return min(1, rejoinsPerInterval/float64(max(members, 1)))
 }
 
-// rejoin heals a partition. It joins peers that are not members, waits for refuteDelay, and joins the same peers again.
-// Two joins are needed, because each side of a partition lists the other side as dead. The first join makes the members
-// announce that they are alive. Those announcements spread only within each side. The second join carries the
-// announcements to the other side.
+// rejoin joins the same peers twice, because each side of a partition lists the other as dead. The first join makes the
+// members announce that they are alive, which spreads only within each side. The second carries that to the other side.
 func (c *Cluster) rejoin(ctx context.Context) {
 	joined := c.joinPeers(ctx)
-	if len(joined) == 0 {
-		return
-	}
-	if err := sleep(ctx, refuteDelay); err != nil {
+	if len(joined) == 0 || sleep.For(ctx, 2*broadcastTime) != nil {
 		return
 	}
 
@@ -90,17 +81,14 @@ func (c *Cluster) rejoin(ctx context.Context) {
 	}
 }
 
-// joinPeers tries to join up to maxJoinPeers random peers that are not members yet. It returns the addresses of the
-// successful joins. Unless ctx is canceled, it records a JoinFailed problem in two cases:
-//   - The lookup of the peers fails.
-//   - Every attempt fails, and this member knows no other live member.
+// joinPeers tries to join a few random peers that are not members, and returns those that it has joined.
 func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 	list, err := c.getMemberlist()
 	if c.config.Peers == nil || err != nil {
 		return nil
 	}
 
-	lookupCtx, cancel := context.WithTimeout(ctx, deadline.Of(peersTimeout))
+	lookupCtx, cancel := context.WithTimeout(ctx, deadline.Of(5*tcpTimeout))
 	defer cancel()
 	peers, err := c.config.Peers(lookupCtx)
 	if err != nil {
@@ -112,7 +100,8 @@ func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 
 	// Even if some peers do not resolve, the rest are worth trying.
 	newPeers, lastErr := resolveNewPeers(lookupCtx, net.DefaultResolver, peers, c.cache.liveAddresses())
-	for _, address := range pickRandomPeers(newPeers, maxJoinPeers) {
+	rand.Shuffle(len(newPeers), func(i, j int) { newPeers[i], newPeers[j] = newPeers[j], newPeers[i] })
+	for _, address := range newPeers[:min(len(newPeers), maxJoinPeers)] {
 		if ctx.Err() != nil {
 			return joined
 		}
@@ -127,23 +116,13 @@ func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 	}
 
 	// If other members are known, an unreachable peer is probably starting or stopping, which is not a problem.
-	allFailed := len(joined) == 0 && lastErr != nil
-	alone := c.cache.liveCount() <= 1
-	if allFailed && alone && ctx.Err() == nil {
+	if len(joined) == 0 && lastErr != nil && c.cache.liveCount() <= 1 && ctx.Err() == nil {
 		c.problems.record(JoinFailed, "", zap.Error(lastErr))
 	}
 	return joined
 }
 
-// pickRandomPeers shuffles peers in place, and returns at most n of them.
-func pickRandomPeers(peers []netip.AddrPort, n int) []netip.AddrPort {
-	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
-	return peers[:min(len(peers), n)]
-}
-
-// resolveNewPeers resolves host:port peers to distinct addresses. The result omits the addresses in the set named
-// known. If a peer fails to parse or resolve, resolveNewPeers continues with the other peers. It returns the last such
-// error together with the partial result.
+// resolveNewPeers resolves peers to distinct addresses that are not known. It returns the last error with a partial result.
 func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string,
 	known map[netip.AddrPort]bool) ([]netip.AddrPort, error) {
 	var found []netip.AddrPort
@@ -188,8 +167,7 @@ func ResolvePeer(ctx context.Context, resolver *net.Resolver, peer string) ([]ne
 	return addresses, nil
 }
 
-// wrapJoinError wraps a join error with the peer's address and the likely cause. It matches the error's text, because
-// memberlist does not wrap errors.
+// wrapJoinError adds the likely cause. It matches the error's text, because memberlist does not wrap errors.
 func wrapJoinError(address netip.AddrPort, err error) error {
 	hint := ""
 	switch text := err.Error(); {

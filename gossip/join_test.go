@@ -9,11 +9,28 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 )
+
+// manualRejoin is a context key that marks a rejoin as the test's own.
+type manualRejoin struct{}
+
+// startWithoutRejoins starts a member that finds peers only in its first join attempt, and in a manualRejoin.
+func (f *fixture) startWithoutRejoins(name string) *testMember {
+	var started atomic.Bool
+	cfg := f.newConfig(name)
+	cfg.Peers = func(ctx context.Context) ([]string, error) {
+		if started.Swap(true) && ctx.Value(manualRejoin{}) == nil {
+			return nil, nil
+		}
+		return f.listPeers(ctx)
+	}
+	return f.start(cfg)
+}
 
 // TestRejoinWithNewAddress verifies that the other members learn the new IP of a node that crashes and returns before its
 // failure is detected.
@@ -21,11 +38,7 @@ func TestRejoinWithNewAddress(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		// Push/pull and rejoin take minutes in a large cluster, so recovery must not depend on them.
 		f.tune = func(m *memberlist.Config) { m.PushPullInterval = time.Hour }
-		start := func(name string) *testMember {
-			cfg := f.newConfig(name)
-			cfg.RejoinInterval = time.Hour
-			return f.start(cfg)
-		}
+		start := f.startWithoutRejoins
 		a, b, c := start("a"), start("b"), start("c")
 		waitForMembers(t, "a b c", a, b, c)
 
@@ -110,9 +123,7 @@ func TestRejoinAfterPartition(t *testing.T) {
 				m.PushPullInterval = time.Hour
 				m.ProbeInterval = probeInterval
 			}
-			cfg := f.newConfig(name)
-			cfg.RejoinInterval = time.Hour
-			return f.start(cfg)
+			return f.startWithoutRejoins(name)
 		}
 		// Only the probe loop forgets dead members, so b and d keep listing them as dead.
 		a, b := start("a", time.Second), start("b", time.Hour)
@@ -140,7 +151,7 @@ func TestRejoinAfterPartition(t *testing.T) {
 		isLeft := func(ip netip.Addr) bool { return ip == a.Address().Addr() || ip == b.Address().Addr() }
 		f.setDrop(func(network string, from, to netip.Addr) bool { return network == "udp" && isLeft(from) != isLeft(to) })
 		f.setPeers([]string{d.Address().String()})
-		b.rejoin(t.Context())
+		b.rejoin(context.WithValue(t.Context(), manualRejoin{}, true))
 		waitForMembers(t, "a b c d", a, b, c, d)
 	})
 }
@@ -159,7 +170,7 @@ func TestTwoClustersNeverMerge(t *testing.T) {
 		waitForMembers(t, "n1 n2 n3", left...)
 		waitForMembers(t, "other-n1 other-n2 other-n3", right...)
 
-		time.Sleep(5 * defaultRejoinInterval) // each rejoin tries the other cluster
+		time.Sleep(5 * rejoinInterval) // each rejoin tries the other cluster
 
 		// The subscriptions list every member that ever joined, however briefly.
 		inRightCluster := func(name string) bool { return strings.HasPrefix(name, "other-") }

@@ -12,8 +12,11 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/unstale/unstale/internal/sleep"
 )
 
 const (
@@ -21,6 +24,9 @@ const (
 	keySize = sha256.Size
 	// minKeyLength is the minimum length of a key line. Even in hex, 32 random characters hold 128 bits.
 	minKeyLength = 32
+	// keyPollInterval is how often the key file is read. A watch would have to follow the symlinks of a Secret
+	// volume, and busy nodes run out of inotify instances.
+	keyPollInterval = 5 * time.Second
 )
 
 // Keys is a non-empty list of encryption keys. The first key encrypts, and all keys decrypt.
@@ -57,7 +63,7 @@ func ParseKeys(data []byte) (Keys, error) {
 		}
 
 		key := sha256.Sum256([]byte(line))
-		if keys.contains(key[:]) {
+		if slices.ContainsFunc(keys.list, func(other []byte) bool { return bytes.Equal(other, key[:]) }) {
 			return Keys{}, fmt.Errorf("line %d: duplicate key", lineNumber)
 		}
 		keys.list = append(keys.list, key[:])
@@ -107,16 +113,12 @@ func (k Keys) Hash() uint32 {
 
 	h := sha256.New()
 	h.Write([]byte("unstale gossip key set v1\x00"))
-	h.Write(k.primary())
+	h.Write(k.list[0])
 	for _, key := range secondary {
 		h.Write(key)
 	}
-	fingerprint := binary.BigEndian.Uint32(h.Sum(nil))
-	return max(1, fingerprint)
+	return max(1, binary.BigEndian.Uint32(h.Sum(nil)))
 }
-
-// primary returns the key that encrypts.
-func (k Keys) primary() []byte { return k.list[0] }
 
 // String returns only the number of keys, to keep key material out of logs.
 func (k Keys) String() string { return fmt.Sprintf("%d keys", len(k.list)) }
@@ -124,66 +126,26 @@ func (k Keys) String() string { return fmt.Sprintf("%d keys", len(k.list)) }
 // GoString redacts the keys for the %#v verb.
 func (k Keys) GoString() string { return k.String() }
 
-func (k Keys) contains(key []byte) bool {
-	return slices.ContainsFunc(k.list, func(other []byte) bool { return bytes.Equal(other, key) })
-}
-
-// equal reports whether k and other have the same primary key, and the same secondary keys in any order.
-func (k Keys) equal(other Keys) bool {
-	if len(k.list) != len(other.list) || !bytes.Equal(k.primary(), other.primary()) {
-		return false
-	}
-	for _, key := range k.list {
-		if !other.contains(key) {
-			return false
-		}
-	}
-	return true
-}
-
-// watchKeys polls the key file and applies changes until ctx is canceled. If the file is missing or invalid, it keeps the
-// previous keys and reports the error. It returns at once if no key file is configured.
+// watchKeys polls the key file until ctx is canceled. If the file is missing or invalid, the previous keys stay in use.
 func (c *Cluster) watchKeys(ctx context.Context) {
-	if c.config.KeyFile == "" {
-		return
-	}
-
-	current := c.initialKeys
-	for {
-		if err := sleep(ctx, keyPollInterval); err != nil {
-			return
-		}
+	current, lastErr := c.initialKeys, ""
+	for c.config.KeyFile != "" && sleep.For(ctx, keyPollInterval) == nil {
 		keys, err := LoadKeys(c.config.KeyFile)
-		if err == nil && !keys.equal(current) {
-			c.applyKeys(keys)
-			current = keys
+		if err != nil {
+			if err.Error() != lastErr {
+				c.log.Warn("failed to reload gossip keys; keeping the previous keys", zap.Error(err))
+			}
+			lastErr = err.Error()
+			continue
 		}
-		c.recordKeyReload(err)
-	}
-}
 
-// applyKeys starts using keys, and advertises their hash so that an operator can track the rotation.
-func (c *Cluster) applyKeys(keys Keys) {
-	hash := keys.Hash()
-	c.cipher.SetKeys(keys.list)
-	c.log.Info("reloaded gossip keys", zap.Int("keys", len(keys.list)), zap.String("keySet", fmt.Sprintf("%08x", hash)))
-	c.updateMetadata(func(m *Metadata) { m.KeySet = hash })
-}
-
-// recordKeyReload stores the error from reading the key file, so that Stats can report it. A nil err clears the
-// previous error. An unchanged error is not logged again, so a broken file does not cause a warning on every poll.
-func (c *Cluster) recordKeyReload(err error) {
-	errText := ""
-	if err != nil {
-		errText = err.Error()
-	}
-
-	c.mu.Lock()
-	changed := errText != c.keyError
-	c.keyError = errText
-	c.mu.Unlock()
-
-	if err != nil && changed {
-		c.log.Warn("failed to reload gossip keys; keeping the previous keys", zap.Error(err))
+		lastErr = ""
+		if !slices.EqualFunc(keys.list, current.list, bytes.Equal) {
+			current = keys
+			hash := keys.Hash()
+			c.cipher.SetKeys(keys.list)
+			c.log.Info("reloaded gossip keys", zap.Int("keys", len(keys.list)), zap.String("keySet", fmt.Sprintf("%08x", hash)))
+			c.updateMetadata(func(m *Metadata) { m.KeySet = hash })
+		}
 	}
 }

@@ -6,8 +6,12 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
+
+	"go.uber.org/zap/zapcore"
 
 	"github.com/unstale/unstale/gossip/transport"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // mustParseKeys returns the keys of a key file with the given lines, or fails the test.
@@ -62,7 +66,7 @@ func TestParseKeys(t *testing.T) {
 		text := fmt.Sprintf("%v %+v %#v %s %d", keys, keys, keys, keys, keys.Hash())
 
 		// Without redaction, %v would print the key as decimal bytes, and %#v as a []uint8 literal.
-		decimalBytes := strings.Trim(fmt.Sprint(keys.primary()[:4]), "[]")
+		decimalBytes := strings.Trim(fmt.Sprint(keys.list[0][:4]), "[]")
 		if containsAny(text, one[:leakLength], decimalBytes, "uint8") {
 			t.Errorf("a key is printed: %s", text)
 		}
@@ -144,31 +148,23 @@ func TestKeyRotation(t *testing.T) {
 			}
 		}
 
-		// An invalid file is reported.
+		// An invalid file is reported once.
 		member := members[0]
 		writeKeys(t, member.config.KeyFile, "not a key") // 9 characters, which is too short
-		eventually(t, func() (bool, string) {
-			warnings := member.logs.FilterMessage("failed to reload gossip keys; keeping the previous keys").Len()
-			inStats := strings.Contains(member.Stats().KeyError, "line 1: 9 characters")
-			return warnings == 1 && inStats, "the invalid key file was not reported"
-		})
-
+		warnings := func() int {
+			time.Sleep(3 * keyPollInterval)
+			return member.logs.FilterLevelExact(zapcore.WarnLevel).FilterFieldKey("error").Len()
+		}
+		framework.Equal(t, warnings(), 1)
 		checkCalls(t, members)
 
 		// A missing file is reported too.
 		os.Remove(member.config.KeyFile)
-		eventually(t, func() (bool, string) {
-			keyError := member.Stats().KeyError
-			return strings.Contains(keyError, "no such file"), keyError
-		})
+		framework.Equal(t, warnings(), 2)
 		checkCalls(t, members)
 
-		// A valid file clears the error.
-		writeKeys(t, member.config.KeyFile, newKey)
-		eventually(t, func() (bool, string) {
-			keyError := member.Stats().KeyError
-			return keyError == "", keyError
-		})
+		// A valid file is applied again.
+		rollOutKeys(t, members, newKey, oldKey)
 
 		// No message was undecryptable and no member was declared dead at any point.
 		for _, member := range members {

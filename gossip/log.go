@@ -17,47 +17,35 @@ type logAdapter struct {
 	enqueue  func(func())
 }
 
-// newLogger returns the logger for memberlist.Config. The result forwards memberlist's lines to the given zap logger.
-// If a line indicates a Problem, the problemRecorder records it. Each line becomes a task, and the enqueue callback
-// schedules that task. The callback must not block.
+// newLogger returns the logger for memberlist.Config. enqueue must not block.
 func newLogger(logger *zap.Logger, problems *problemRecorder, enqueue func(func())) *log.Logger {
 	return log.New(&logAdapter{log: logger, problems: problems, enqueue: enqueue}, "", 0)
 }
 
-// maxLogLineSize truncates log lines, in bytes. They can contain data from peers.
-const maxLogLineSize = 1000
-
 // logInterval is the minimum interval between similar log lines. A failed node or a port scan causes many.
 const logInterval = 10 * time.Second
 
-// Write queues one log line, truncated to maxLogLineSize. It never blocks or fails.
-func (a *logAdapter) Write(line []byte) (int, error) {
-	text := string(line[:min(len(line), maxLogLineSize)])
-	a.enqueue(func() { a.handleLine(text) })
-	return len(line), nil
-}
+func (a *logAdapter) Write(data []byte) (int, error) {
+	line := string(data[:min(len(data), 1000)]) // it can contain data from peers
+	a.enqueue(func() {
+		level, text := parseLine(line)
+		problem, peer, isProblem := classifyLogLine(text)
+		if isProblem {
+			a.problems.record(problem, peer)
+		}
 
-// handleLine forwards a memberlist log line to zap. If the line indicates a Problem, handleLine also records that
-// Problem. Lines above the debug level are rate-limited: similar lines appear at most once per logInterval.
-func (a *logAdapter) handleLine(line string) {
-	level, text := parseLine(line)
-	problem, peer, isProblem := classifyLogLine(text)
-	if isProblem {
-		a.problems.record(problem, peer)
-	}
+		// Each problem gets its own warning with advice, so demote the original line. NotifyConflict warns of conflicts.
+		if isProblem || strings.HasPrefix(text, "Conflicting address") {
+			level = zapcore.DebugLevel
+		}
 
-	// Each problem gets its own warning with advice, so demote the original line. NotifyConflict logs the warning for a
-	// "Conflicting address".
-	if isProblem || strings.HasPrefix(text, "Conflicting address") {
-		level = zapcore.DebugLevel
-	}
-
-	if level > zapcore.DebugLevel && !a.problems.allowLog("line "+rateLimitKey(text), logInterval) {
-		return
-	}
-	if entry := a.log.Check(level, text); entry != nil {
-		entry.Write()
-	}
+		// Similar lines start with the same three words.
+		words := strings.Fields(text)
+		if level == zapcore.DebugLevel || a.problems.allowLog("line "+strings.Join(words[:min(len(words), 3)], " "), logInterval) {
+			a.log.Log(level, text)
+		}
+	})
+	return len(data), nil
 }
 
 // parseLine splits a memberlist log line, such as "[WARN] memberlist: text", into its level and text. Errors become
@@ -81,10 +69,4 @@ func parseLine(line string) (zapcore.Level, string) {
 
 	text = strings.TrimPrefix(text, "memberlist:")
 	return level, strings.TrimSpace(text)
-}
-
-// rateLimitKey returns the first three words of text, which identify similar lines.
-func rateLimitKey(text string) string {
-	words := strings.Fields(text)
-	return strings.Join(words[:min(len(words), 3)], " ")
 }

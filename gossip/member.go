@@ -73,8 +73,7 @@ const (
 	metadataMajor      = 1
 	metadataMinor      = 0
 	metadataHeaderSize = 27
-	// maxVersionSize is the number of bytes left for the binary version.
-	maxVersionSize = MaxMetadataSize - metadataHeaderSize
+	maxVersionSize     = MaxMetadataSize - metadataHeaderSize
 
 	offsetMajor            = 0
 	offsetRole             = 2
@@ -89,7 +88,7 @@ const (
 	flagConfigRejected = 1 << 1
 )
 
-// encode returns the wire format of m. It truncates Version to fit MaxMetadataSize.
+// encode truncates Version to fit MaxMetadataSize.
 func (m Metadata) encode() []byte {
 	var flags byte
 	if m.Eligible {
@@ -109,9 +108,8 @@ func (m Metadata) encode() []byte {
 	return append(data, version...)
 }
 
-// decodeMetadata parses untrusted metadata. It returns empty Metadata and an error if the data is truncated or has an
-// unknown major version. To stay compatible with newer minor versions, it ignores trailing bytes and unknown flags, and
-// maps an unknown role to RoleUnknown.
+// decodeMetadata parses untrusted metadata. To stay compatible with newer minor versions, it ignores trailing bytes and
+// unknown flags and roles.
 func decodeMetadata(data []byte) (Metadata, error) {
 	if len(data) == 0 {
 		return Metadata{}, errors.New("empty metadata: not an unstale agent")

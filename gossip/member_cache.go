@@ -13,15 +13,9 @@ import (
 // into it deadlocks and blocking stalls gossip. Callbacks therefore only update the cache and signal subscribers.
 type memberCache struct {
 	mu          sync.Mutex
-	alive       []*Member                  // guarded by mu; kept sorted by name, because Members is called often
-	departed    map[string]departure       // guarded by mu; disjoint from alive
-	subscribers map[*Subscription]struct{} // guarded by mu
-}
-
-// departure records the last address of a member, and when it left or failed.
-type departure struct {
-	address netip.AddrPort
-	at      time.Time
+	alive       []*Member            // immutable members, kept sorted by name, because Members is called often
+	departed    map[string]Departure // disjoint from alive
+	subscribers map[*Subscription]struct{}
 }
 
 // Departure describes a member that left or failed in the last 24 hours and has not rejoined.
@@ -37,21 +31,17 @@ const departureTTL = 24 * time.Hour
 
 func newMemberCache() *memberCache {
 	return &memberCache{
-		departed:    make(map[string]departure),
+		departed:    make(map[string]Departure),
 		subscribers: make(map[*Subscription]struct{}),
 	}
 }
 
-// searchLocked looks up the named member in mc.alive. It returns the member's index and true. If the member is missing,
-// it returns the insertion index and false. The caller must hold mc.mu.
 func (mc *memberCache) searchLocked(name string) (int, bool) {
 	return slices.BinarySearchFunc(mc.alive, name, func(m *Member, name string) int {
 		return strings.Compare(m.Name, name)
 	})
 }
 
-// addMember adds or replaces a live member, and reports the join to the subscribers. The cache forgets any earlier
-// departure of the member. The cache keeps the pointer m, so the caller must not modify the member afterward.
 func (mc *memberCache) addMember(m *Member) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -62,29 +52,22 @@ func (mc *memberCache) addMember(m *Member) {
 	}
 	delete(mc.departed, m.Name)
 	for s := range mc.subscribers {
-		s.pending.joined.Insert(m.Name)
-		s.signal()
+		s.joined.Insert(m.Name)
+		trySignal(s.signals)
 	}
 }
 
-// updateMember replaces a live member and signals the subscribers. The subscribers see neither a join nor a departure.
-// If the member is not live, updateMember does nothing and returns false.
-func (mc *memberCache) updateMember(m *Member) bool {
+func (mc *memberCache) updateMember(m *Member) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
-	i, ok := mc.searchLocked(m.Name)
-	if !ok {
-		return false
+	if i, ok := mc.searchLocked(m.Name); ok {
+		mc.alive[i] = m
+		for s := range mc.subscribers {
+			trySignal(s.signals)
+		}
 	}
-	mc.alive[i] = m
-	for s := range mc.subscribers {
-		s.signal()
-	}
-	return true
 }
 
-// removeMember records that a live member has left or failed, and reports the departure to the subscribers. The cache
-// keeps the member's last address. removeMember does nothing if the member is not live.
 func (mc *memberCache) removeMember(name string, now time.Time) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -92,22 +75,20 @@ func (mc *memberCache) removeMember(name string, now time.Time) {
 	if !ok {
 		return
 	}
-	mc.departed[name] = departure{address: mc.alive[i].Address, at: now}
+	mc.departed[name] = Departure{Name: name, Address: mc.alive[i].Address, At: now}
 	mc.alive = slices.Delete(mc.alive, i, i+1)
 	for s := range mc.subscribers {
-		s.pending.departed.Insert(name)
-		s.signal()
+		s.departed.Insert(name)
+		trySignal(s.signals)
 	}
 }
 
-// expireDepartures drops departures older than departureTTL.
 func (mc *memberCache) expireDepartures(now time.Time) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
-	maps.DeleteFunc(mc.departed, func(_ string, departed departure) bool { return now.Sub(departed.at) > departureTTL })
+	maps.DeleteFunc(mc.departed, func(_ string, d Departure) bool { return now.Sub(d.At) > departureTTL })
 }
 
-// getMember returns a copy of the named member, or false if it is not live.
 func (mc *memberCache) getMember(name string) (Member, bool) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -118,8 +99,7 @@ func (mc *memberCache) getMember(name string) (Member, bool) {
 	return *mc.alive[i], true
 }
 
-// lastAddress returns the current address of a live member, or the last address of a departed one. It returns false if
-// the name is unknown.
+// lastAddress returns the address of a live or departed member.
 func (mc *memberCache) lastAddress(name string) (netip.AddrPort, bool) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -127,23 +107,18 @@ func (mc *memberCache) lastAddress(name string) (netip.AddrPort, bool) {
 		return mc.alive[i].Address, true
 	}
 	departed, ok := mc.departed[name]
-	return departed.address, ok
+	return departed.Address, ok
 }
 
-// listMembers returns the live members, sorted by name. The slice is a copy, but the members are shared with the cache.
 func (mc *memberCache) listMembers() []*Member {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
 	return slices.Clone(mc.alive)
 }
 
-// listDepartures returns the members that left or failed and have not rejoined, sorted by name.
 func (mc *memberCache) listDepartures() []Departure {
 	mc.mu.Lock()
-	departed := make([]Departure, 0, len(mc.departed))
-	for name, entry := range mc.departed {
-		departed = append(departed, Departure{Name: name, Address: entry.address, At: entry.at})
-	}
+	departed := slices.Collect(maps.Values(mc.departed))
 	mc.mu.Unlock()
 	slices.SortFunc(departed, func(a, b Departure) int { return strings.Compare(a.Name, b.Name) })
 	return departed
@@ -155,14 +130,12 @@ func (mc *memberCache) liveCount() int {
 	return len(mc.alive)
 }
 
-// knownCount returns the number of live and departed members.
 func (mc *memberCache) knownCount() int {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
 	return len(mc.alive) + len(mc.departed)
 }
 
-// liveAddresses returns the set of the live members' addresses.
 func (mc *memberCache) liveAddresses() map[netip.AddrPort]bool {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()

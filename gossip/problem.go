@@ -3,7 +3,6 @@ package gossip
 import (
 	"maps"
 	"net"
-	"regexp"
 	"strings"
 	"sync"
 	"time"
@@ -25,51 +24,25 @@ const (
 	Overloaded      Problem = "Overloaded"      // the local member is dropping messages
 )
 
-// senderPattern matches the sender's address in a memberlist log line.
-var senderPattern = regexp.MustCompile(`from=(\S+)`)
-
-// classifyLogLine detects problems that memberlist reports only in its log. It returns the problem and the address or name
-// of the peer involved, or false for any other line. TestUDPBlocked and TestTCPBlocked verify the patterns against the
-// current memberlist version.
+// classifyLogLine detects problems that memberlist reports only in its log, and the address or name of the peer involved.
+// TestUDPBlocked and TestTCPBlocked verify the patterns against the current memberlist version.
 func classifyLogLine(line string) (problem Problem, peer string, ok bool) {
-	// A push/pull is memberlist's periodic exchange of all members, which uses TCP.
-	isPushPull := strings.Contains(line, "Push/Pull with ")
-	isUnreachable := strings.Contains(line, "dial ") || strings.Contains(line, "timeout")
-
+	wordAfter := func(marker string) string {
+		_, rest, _ := strings.Cut(line, marker)
+		word, _, _ := strings.Cut(rest, " ")
+		return word
+	}
 	switch {
 	case strings.Contains(line, "over TCP but UDP probes failed"):
-		return UDPBlocked, substringBetween(line, "able to connect to ", " over TCP"), true
-	case isPushPull && isUnreachable:
-		return TCPBlocked, substringBetween(line, "Push/Pull with ", " failed"), true
+		return UDPBlocked, wordAfter("able to connect to "), true
+	case strings.Contains(line, "Push/Pull with ") && containsAny(line, "dial ", "timeout"):
+		return TCPBlocked, wordAfter("Push/Pull with "), true
 	case strings.Contains(line, "handler queue full"):
-		return Overloaded, parseSender(line), true
+		return Overloaded, wordAfter("from="), true
 	}
 	return "", "", false
 }
 
-// parseSender returns the address after "from=" in a memberlist log line, or "" if there is none.
-func parseSender(line string) string {
-	match := senderPattern.FindStringSubmatch(line)
-	if match == nil {
-		return ""
-	}
-	return match[1]
-}
-
-// substringBetween returns the part of s between two markers, or "" if either is missing.
-func substringBetween(s, startMarker, endMarker string) string {
-	_, rest, ok := strings.Cut(s, startMarker)
-	if !ok {
-		return ""
-	}
-	between, _, ok := strings.Cut(rest, endMarker)
-	if !ok {
-		return ""
-	}
-	return between
-}
-
-// problemMessages holds the warning logged for each problem.
 var problemMessages = map[Problem]string{
 	KeyMismatch:     "a peer uses an unknown gossip key, or only one side has a key file; configure the same keys on all agents, and distribute a new key before moving it to the first line",
 	ClusterMismatch: "ignoring gossip from another cluster (the kube-system namespace UID differs); check the sender's peer list",
@@ -93,8 +66,8 @@ type problemRecorder struct {
 	log *zap.Logger
 
 	mu         sync.Mutex
-	counts     map[Problem]int64    // guarded by mu
-	lastLogged map[string]time.Time // guarded by mu; by rate limit key
+	counts     map[Problem]int64
+	lastLogged map[string]time.Time // by rate limit key
 }
 
 func newProblemRecorder(log *zap.Logger) *problemRecorder {
@@ -105,9 +78,7 @@ func newProblemRecorder(log *zap.Logger) *problemRecorder {
 	}
 }
 
-// record counts a problem and logs the problem's warning. Each combination of problem and host gets at most one warning
-// per warnInterval. The peer argument is an address or a member name. It is empty if the problem concerns no particular
-// peer.
+// record counts a problem, and warns once per host and warnInterval. peer is an address, a member name or empty.
 func (r *problemRecorder) record(problem Problem, peer string, extraFields ...zap.Field) {
 	r.mu.Lock()
 	r.counts[problem]++
@@ -123,14 +94,10 @@ func (r *problemRecorder) record(problem Problem, peer string, extraFields ...za
 	}
 
 	fields := []zap.Field{zap.String("problem", string(problem)), zap.String("peer", peer)}
-	fields = append(fields, extraFields...)
-	r.log.Warn(problemMessages[problem], fields...)
+	r.log.Warn(problemMessages[problem], append(fields, extraFields...)...)
 }
 
-// allowLog rate-limits log messages by key. If a message may be logged now, allowLog records the time and returns true.
-// It returns false in two cases:
-//   - The same key was logged less than the given interval ago.
-//   - maxWarnings distinct keys were logged within the last warnInterval.
+// allowLog reports whether a message with this key may be logged now, and if so, assumes that it is.
 func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
 	now := time.Now()
 	r.mu.Lock()
@@ -139,7 +106,6 @@ func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
 		return false
 	}
 
-	// When the map is full, try to make room by dropping expired keys.
 	if len(r.lastLogged) >= maxWarnings {
 		maps.DeleteFunc(r.lastLogged, func(_ string, last time.Time) bool { return now.Sub(last) >= warnInterval })
 	}
@@ -150,7 +116,6 @@ func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
 	return true
 }
 
-// count returns how often a problem was recorded, including the occurrences that were not logged.
 func (r *problemRecorder) count(problem Problem) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()

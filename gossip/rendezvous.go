@@ -51,13 +51,11 @@ func Rank(names []string, key string, n int) []string {
 	return ranked
 }
 
-// scoredName is a member name with its Score for one key.
 type scoredName struct {
 	name  string
 	score uint64
 }
 
-// compareRank sorts the higher score first, and breaks ties in favor of the smaller name.
 func compareRank(a, b scoredName) int {
 	return cmp.Or(cmp.Compare(b.score, a.score), strings.Compare(a.name, b.name))
 }

@@ -79,8 +79,7 @@ func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 		return fmt.Errorf("request to %s: %w", to, ErrNotMember)
 	}
 
-	err := c.sendRequest(ctx, to, member.Address, method, payload)
-	if err != nil {
+	if err := c.sendRequest(ctx, to, member.Address, method, payload); err != nil {
 		c.stats.failed.Add(1)
 		return fmt.Errorf("request to %s: %w", to, err)
 	}
@@ -88,30 +87,39 @@ func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 	return nil
 }
 
-// sendRequest sends a request to the member at the given address, and returns the result of that member's handler. A
-// request to the local member bypasses the network. sendRequest fails if:
-//   - the request cannot be sent
-//   - the cluster stops
-//   - ctx or requestTimeout expires before the response arrives
+// sendRequest returns the result of the recipient's handler. A request to the local member bypasses the network.
 func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.AddrPort, method, payload string) error {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))
 	defer cancel()
 
-	request, pending := c.registerRequest(to, method, payload)
-	defer c.unregisterRequest(request.ID)
+	pending := pendingRequest{to: to, result: make(chan error, 1)}
+	c.mu.Lock()
+	c.lastID++
+	request := message{
+		Version:     messageVersion,
+		ID:          c.lastID,
+		From:        c.config.Name,
+		Incarnation: c.meta.Incarnation,
+		To:          to,
+		Method:      method,
+		Payload:     payload,
+	}
+	c.pending[request.ID] = pending
+	c.mu.Unlock()
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.pending, request.ID)
+	}()
 
 	if to == c.config.Name {
 		c.handleRequest(request, pending.complete)
 	} else {
-		running := c.sendMessage(request, address, func(sendErr error) {
-			// After a successful send, the request stays pending until handleResponse completes it.
-			if sendErr != nil {
-				pending.complete(sendErr)
+		c.sendMessage(request, address, func(err error) {
+			if err != nil { // otherwise, handleResponse completes the request
+				pending.complete(err)
 			}
 		})
-		if !running {
-			return ErrNotRunning
-		}
 	}
 
 	select {
@@ -124,84 +132,45 @@ func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.Addr
 	}
 }
 
-// registerRequest builds a request with a new ID. It adds the request to c.pending, where handleResponse looks it up.
-// After waiting for the response, the caller must call unregisterRequest.
-func (c *Cluster) registerRequest(to, method, payload string) (message, pendingRequest) {
-	pending := pendingRequest{to: to, result: make(chan error, 1)}
-
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.lastID++
-	request := message{
-		Version:     messageVersion,
-		ID:          c.lastID,
-		From:        c.config.Name,
-		Incarnation: c.meta.Incarnation,
-		To:          to,
-		Method:      method,
-		Payload:     payload,
-	}
-	c.pending[request.ID] = pending
-	return request, pending
-}
-
-// unregisterRequest forgets a pending request, so that a late response to it is ignored.
-func (c *Cluster) unregisterRequest(id uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.pending, id)
-}
-
-// sendMessage sends m over TCP in the background, and returns true. The callback done runs exactly once. It receives
-// the encoding or send error, or nil on success. If the cluster is not running, sendMessage returns false and never
-// calls done.
-func (c *Cluster) sendMessage(m message, address netip.AddrPort, done func(error)) (running bool) {
+// sendMessage sends m over TCP in the background, and calls done exactly once with the outcome.
+func (c *Cluster) sendMessage(m message, address netip.AddrPort, done func(error)) {
 	list, err := c.getMemberlist()
 	if err != nil {
-		return false
+		done(err)
+		return
 	}
-	data, err := encodeMessage(m)
+	data, err := json.Marshal(m)
+	if len(data) > maxMessageSize {
+		err = fmt.Errorf("message of %d bytes exceeds the limit of %d", len(data), maxMessageSize)
+	}
 	if err != nil {
 		done(err)
-		return true
+		return
 	}
 
 	recipient := &memberlist.Node{Name: m.To, Addr: address.Addr().AsSlice(), Port: address.Port()}
-	return c.startWorker(func() {
-		done(list.SendReliable(recipient, data))
-	})
+	if !c.startWorker(func() { done(list.SendReliable(recipient, data)) }) {
+		done(ErrNotRunning)
+	}
 }
 
-// encodeMessage returns the wire format of m. It fails if that exceeds maxMessageSize.
-func encodeMessage(m message) ([]byte, error) {
-	data, err := json.Marshal(m)
-	if err != nil {
-		return nil, err
-	}
-	if len(data) > maxMessageSize {
-		return nil, fmt.Errorf("message of %d bytes exceeds the limit of %d", len(data), maxMessageSize)
-	}
-	return data, nil
-}
-
-// decodeMessage parses an untrusted message of at most maxMessageSize. On error, the result may be partially filled in.
-func decodeMessage(data []byte) (message, error) {
-	if len(data) > maxMessageSize {
-		return message{}, fmt.Errorf("message exceeds the limit of %d bytes", maxMessageSize)
-	}
-	var m message
-	err := json.Unmarshal(data, &m)
-	return m, err
-}
-
-// handleMessage decodes an inbound message, and dispatches it as a request or a response. It does not block. It counts
-// and drops the following without responding:
-//   - an invalid message
-//   - a request that arrives while maxInflightRequests others are in flight
+// handleMessage dispatches an untrusted message. It does not block.
 func (c *Cluster) handleMessage(data []byte) {
-	m, err := decodeMessage(data)
+	var m message
+	var err error
+	size := len(data)
+	if size > maxMessageSize {
+		err = fmt.Errorf("message exceeds the limit of %d bytes", maxMessageSize)
+	} else {
+		err = json.Unmarshal(data, &m)
+	}
 	if err != nil || m.Version != messageVersion || m.From == "" {
-		c.recordInvalidMessage(len(data), m.Version, err)
+		c.stats.invalid.Add(1)
+		c.enqueueTask(func() {
+			if c.problems.allowLog("invalid message", logInterval) {
+				c.log.Warn("failed to decode gossip message", zap.Int("bytes", size), zap.Int("version", m.Version), zap.Error(err))
+			}
+		})
 		return
 	}
 
@@ -218,24 +187,9 @@ func (c *Cluster) handleMessage(data []byte) {
 	}
 }
 
-// recordInvalidMessage counts an invalid message, and queues a rate-limited warning. The warning includes the message's
-// size in bytes, its version, and the decoding error err. err is nil if decoding succeeded, but the version is unknown
-// or the sender is missing.
-func (c *Cluster) recordInvalidMessage(size, version int, err error) {
-	c.stats.invalid.Add(1)
-	c.enqueueTask(func() {
-		if c.problems.allowLog("invalid message", logInterval) {
-			c.log.Warn("failed to decode gossip message", zap.Int("bytes", size), zap.Int("version", version), zap.Error(err))
-		}
-	})
-}
-
-// sendResponse sends a handler's result to the sender of a request. It sends nothing if the sender's address is
-// unknown. The request holds a slot of the c.inflight semaphore. sendResponse releases the slot once the response has
-// been sent, or cannot be sent.
+// sendResponse releases the request's slot of c.inflight once the response has been sent, or cannot be sent. The
+// requester then times out.
 func (c *Cluster) sendResponse(request message, handlerErr error) {
-	releaseSlot := func() { <-c.inflight }
-
 	response := message{Version: messageVersion, ID: request.ID, From: c.config.Name, To: request.From}
 	if handlerErr != nil {
 		response.Error = truncate(handlerErr.Error(), maxErrorSize)
@@ -243,19 +197,12 @@ func (c *Cluster) sendResponse(request message, handlerErr error) {
 
 	address, known := c.cache.lastAddress(request.From)
 	if !known {
-		releaseSlot()
+		<-c.inflight
 		return
 	}
-	// sendMessage calls the callback only if the cluster is running. If the send fails, the requester times out.
-	running := c.sendMessage(response, address, func(error) { releaseSlot() })
-	if !running {
-		releaseSlot()
-	}
+	c.sendMessage(response, address, func(error) { <-c.inflight })
 }
 
-// handleRequest passes the request m to the handler of its method. The callback respond receives the result.
-// handleRequest answers a ping directly. It responds with an error if m is addressed to another member or has an
-// unknown method.
 func (c *Cluster) handleRequest(m message, respond func(error)) {
 	handler := c.handlers[m.Method]
 	switch {
@@ -273,8 +220,6 @@ func (c *Cluster) handleRequest(m message, respond func(error)) {
 	}
 }
 
-// handleResponse completes the pending request with the same ID as the response. It ignores the response if no such
-// request exists, or if the response is addressed to another member.
 func (c *Cluster) handleResponse(response message) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -293,13 +238,6 @@ func (c *Cluster) handleResponse(response message) {
 	}
 }
 
-const (
-	// udpPingAttempts is the number of UDP probes that Ping sends before it falls back to TCP.
-	udpPingAttempts = 2
-	// pingTimeout limits the TCP fallback of Ping.
-	pingTimeout = 2 * time.Second
-)
-
 // Ping reports whether the named agent responds. It tries UDP twice and then TCP, which takes up to 3 seconds. An agent
 // that departed in the last 24 hours is probed at its last known address.
 func (c *Cluster) Ping(ctx context.Context, name string) bool {
@@ -315,7 +253,7 @@ func (c *Cluster) Ping(ctx context.Context, name string) bool {
 		return false
 	}
 
-	for range udpPingAttempts {
+	for range 2 {
 		if ctx.Err() != nil {
 			return false
 		}
@@ -326,7 +264,7 @@ func (c *Cluster) Ping(ctx context.Context, name string) bool {
 	}
 
 	// UDP may be blocked, so fall back to a request over TCP.
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(pingTimeout))
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(tcpTimeout))
 	defer cancel()
 	return c.sendRequest(ctx, name, address, pingMethod, "") == nil
 }
@@ -337,7 +275,7 @@ type pendingRequest struct {
 	result chan error // size 1
 }
 
-// complete delivers the result of the request, unless another result is already waiting. It never blocks.
+// complete keeps the first result, and never blocks.
 func (r pendingRequest) complete(err error) {
 	select {
 	case r.result <- err:

@@ -174,7 +174,7 @@ func TestLeaveDrainsResponses(t *testing.T) {
 		b := f.start(f.newConfig("b"), func(c *Cluster) {
 			c.Handle("test", func(_ Request, respond func(error)) {
 				go func() { leaveErr <- c.Leave(10 * time.Second) }()
-				time.AfterFunc(responseDrainTimeout/2, func() { respond(nil) })
+				time.AfterFunc(LeaveTimeout/4, func() { respond(nil) })
 			})
 		})
 		waitForMembers(t, "a b", a, b)

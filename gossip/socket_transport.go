@@ -29,16 +29,17 @@ type socketTransport struct {
 // streamTimeout limits an outbound stream once it is connected. Push/pull overrides it with its own deadline.
 const streamTimeout = 5 * time.Second
 
-// maxListenAttempts limits the attempts to find a port that is free for both TCP and UDP.
-const maxListenAttempts = 10
-
 // NewSocketTransport returns a UDP and TCP transport that listens on cfg.BindAddr and cfg.BindPort. Port 0 selects a
 // free port. The bound port is written back to cfg.
 func NewSocketTransport(cfg *memberlist.Config) (memberlist.NodeAwareTransport, error) {
-	inner, err := listenOnSockets(cfg)
+	listen := &memberlist.NetTransportConfig{BindAddrs: []string{cfg.BindAddr}, BindPort: cfg.BindPort, Logger: cfg.Logger}
+	inner, err := memberlist.NewNetTransport(listen)
+	// The port that the kernel selects for TCP may be in use for UDP.
+	for attempts := 1; err != nil && cfg.BindPort == 0 && attempts < 10; attempts++ {
+		inner, err = memberlist.NewNetTransport(listen)
+	}
 	if err != nil {
-		address := net.JoinHostPort(cfg.BindAddr, strconv.Itoa(cfg.BindPort))
-		return nil, wrapListenError(address, err)
+		return nil, wrapListenError(net.JoinHostPort(cfg.BindAddr, strconv.Itoa(cfg.BindPort)), err)
 	}
 	cfg.BindPort = inner.GetAutoBindPort()
 	cfg.AdvertisePort = cfg.BindPort
@@ -52,29 +53,10 @@ func NewSocketTransport(cfg *memberlist.Config) (memberlist.NodeAwareTransport, 
 	}, nil
 }
 
-// listenOnSockets opens the TCP and UDP listeners. It tries a fixed port once. Port 0 gets up to maxListenAttempts,
-// because the port that the kernel selects for TCP may be in use for UDP.
-func listenOnSockets(cfg *memberlist.Config) (*memberlist.NetTransport, error) {
-	for attempt := 1; ; attempt++ {
-		inner, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
-			BindAddrs: []string{cfg.BindAddr},
-			BindPort:  cfg.BindPort,
-			Logger:    cfg.Logger,
-		})
-		canRetry := cfg.BindPort == 0 && attempt < maxListenAttempts
-		if err == nil || !canRetry {
-			return inner, err
-		}
-	}
-}
-
-// DialTimeout is DialAddressTimeout for a host:port address.
 func (t *socketTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
-// DialAddressTimeout opens a TCP connection that expires after streamTimeout. The transport tracks the connection, so
-// that Shutdown can close it. After Shutdown, DialAddressTimeout returns ErrNotRunning.
 func (t *socketTransport) DialAddressTimeout(address memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if t.dialCtx.Err() != nil {
 		return nil, ErrNotRunning
@@ -113,7 +95,6 @@ func (t *socketTransport) Shutdown() error {
 	return t.NodeAwareTransport.Shutdown()
 }
 
-// trackedConn is an outbound connection that unregisters itself from its transport on Close.
 type trackedConn struct {
 	net.Conn
 	transport *socketTransport
@@ -144,7 +125,6 @@ func wrapListenError(address string, err error) error {
 	return fmt.Errorf("gossip cannot listen on %s: %s: %w", address, advice, err)
 }
 
-// containsAny reports whether text contains at least one of the substrings.
 func containsAny(text string, substrings ...string) bool {
 	return slices.ContainsFunc(substrings, func(substring string) bool { return strings.Contains(text, substring) })
 }

@@ -4,7 +4,6 @@ import (
 	"sync/atomic"
 )
 
-// counters holds the cumulative values of Stats.
 type counters struct {
 	sent        atomic.Int64
 	failed      atomic.Int64
@@ -28,8 +27,6 @@ type Stats struct {
 	Health      int   // memberlist's health score; 0 is healthy
 	// Problems counts the occurrences of each known Problem.
 	Problems map[Problem]int64
-	KeySet   uint32 // Keys.Hash of the keys in use, or 0 without a key file
-	KeyError string // error of the last key reload; the previous keys remain in use
 }
 
 // Stats returns the current metrics. Problems has an entry for every known Problem, even if it never occurred.
@@ -51,8 +48,6 @@ func (c *Cluster) Stats() Stats {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	stats.KeySet = c.meta.KeySet
-	stats.KeyError = c.keyError
 	if c.list != nil {
 		// This is safe under c.mu, because GetHealthScore does not take memberlist's node lock.
 		stats.Health = c.list.GetHealthScore()

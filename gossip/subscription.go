@@ -13,16 +13,9 @@ type Subscription struct {
 	// C is signaled after a change. It has a buffer of one.
 	C <-chan struct{}
 
-	signals chan struct{} // the sending side of C
-	cache   *memberCache
-	pending pendingChanges // guarded by cache.mu
-}
-
-// pendingChanges accumulates member names until the next Drain.
-type pendingChanges struct{ joined, departed sets.Set[string] }
-
-func newPendingChanges() pendingChanges {
-	return pendingChanges{joined: sets.New[string](), departed: sets.New[string]()}
+	signals          chan struct{} // the sending side of C
+	cache            *memberCache
+	joined, departed sets.Set[string] // since the last Drain; guarded by cache.mu
 }
 
 // Changes holds the sorted names of the members that changed between two calls to Drain. Use Cluster.Members for the
@@ -32,34 +25,27 @@ type Changes struct {
 	Departed []string // left or failed at least once
 }
 
-// subscribe registers a new subscription. Its first Drain reports all current members as joined, so that the subscriber
-// needs no separate initial list.
 func (mc *memberCache) subscribe() *Subscription {
 	signals := make(chan struct{}, 1)
-	s := &Subscription{C: signals, signals: signals, cache: mc, pending: newPendingChanges()}
+	s := &Subscription{C: signals, signals: signals, cache: mc, joined: sets.New[string](), departed: sets.New[string]()}
 
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
 	mc.subscribers[s] = struct{}{}
 	for _, m := range mc.alive {
-		s.pending.joined.Insert(m.Name)
-		s.signal()
+		s.joined.Insert(m.Name)
+		trySignal(s.signals)
 	}
 	return s
 }
 
-func (s *Subscription) signal() { trySignal(s.signals) }
-
 // Drain returns and clears the pending changes.
 func (s *Subscription) Drain() Changes {
 	s.cache.mu.Lock()
-	pending := s.pending
-	s.pending = newPendingChanges()
+	joined, departed := s.joined, s.departed
+	s.joined, s.departed = sets.New[string](), sets.New[string]()
 	s.cache.mu.Unlock()
-	return Changes{
-		Joined:   slices.Sorted(maps.Keys(pending.joined)),
-		Departed: slices.Sorted(maps.Keys(pending.departed)),
-	}
+	return Changes{Joined: slices.Sorted(maps.Keys(joined)), Departed: slices.Sorted(maps.Keys(departed))}
 }
 
 // Close unsubscribes. It does not close C.

@@ -62,25 +62,17 @@ func NewCipher(label string, keys [][]byte) *Cipher {
 func (c *Cipher) SetKeys(keys [][]byte) {
 	aeads := make([]cipher.AEAD, len(keys))
 	for i, key := range keys {
-		aead, err := newAEAD(key)
+		block, err := aes.NewCipher(key)
+		if err == nil {
+			aeads[i], err = cipher.NewGCMWithRandomNonce(block)
+		}
 		if err != nil {
 			panic(fmt.Sprintf("gossip: invalid key of %d bytes: %v", len(key), err))
 		}
-		aeads[i] = aead
 	}
 	c.keys.Store(&aeads)
 }
 
-// newAEAD returns AES-GCM for a key. It generates a random nonce for each message, and prepends it to the ciphertext.
-func newAEAD(key []byte) (cipher.AEAD, error) {
-	block, err := aes.NewCipher(key)
-	if err != nil {
-		return nil, err
-	}
-	return cipher.NewGCMWithRandomNonce(block)
-}
-
-// newHeader returns a message header in a buffer of the given capacity.
 func (c *Cipher) newHeader(kind byte, capacity int) []byte {
 	header := make([]byte, 0, capacity)
 	header = append(header, kind)

@@ -60,7 +60,6 @@ const (
 	formatMinNegativeFixint = 0xe0
 )
 
-// errMalformed is returned for messages that the filter rejects.
 var errMalformed = errors.New("malformed message")
 
 // checkPacket returns an error unless a decrypted packet consists of an optional checksum, and either one message or a
@@ -106,13 +105,11 @@ type reader struct {
 	err  error
 }
 
-// fail marks the message as malformed and discards the rest of it.
 func (r *reader) fail() {
 	r.rest = nil
 	r.err = errMalformed
 }
 
-// finish returns an error if a read failed or data remains.
 func (r *reader) finish() error {
 	if r.err == nil && len(r.rest) > 0 {
 		return fmt.Errorf("%w: %d trailing bytes", errMalformed, len(r.rest))
@@ -120,7 +117,7 @@ func (r *reader) finish() error {
 	return r.err
 }
 
-// readBytes consumes and returns the next n bytes, without copying them. If fewer remain, it fails and returns nil.
+// readBytes does not copy.
 func (r *reader) readBytes(n uint64) []byte {
 	if n > uint64(len(r.rest)) {
 		r.fail()
@@ -142,7 +139,6 @@ func (r *reader) readUint(size uint64) (n uint64) {
 // readCompound consumes the body of a compound message: a count, the length of each inner message, and then the inner
 // messages. Each of them must fill its length exactly.
 func (r *reader) readCompound() {
-	// The count is one byte.
 	count := r.readUint(1)
 	lengths := reader{rest: r.readBytes(count * compoundLengthSize)}
 	for len(lengths.rest) > 0 && r.err == nil {
@@ -175,8 +171,6 @@ func (r *reader) readPushPull(header streamHeader) {
 	}
 }
 
-// readPacketMessage consumes the body of a probe or membership message. The body is a single map. kind is the message
-// type; any other type makes the reader fail.
 func (r *reader) readPacketMessage(kind uint64) {
 	switch kind {
 	case pingMsg, indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, nackMsg:

@@ -26,7 +26,6 @@ type streamLimiter struct {
 	closed  bool             // guarded by mu
 }
 
-// inboundStream is a connection tracked by a streamLimiter.
 type inboundStream struct {
 	net.Conn
 	limiter       *streamLimiter
@@ -68,9 +67,8 @@ func (s *inboundStream) grow(bytes int) bool {
 	return s.limiter.reserveLocked(s, bytes)
 }
 
-// reserveLocked reserves the given number of bytes for s. Until the bytes fit, it evicts other streams or waits. If s
-// or the limiter is closed, reserveLocked returns false and leaves s closed. The caller must hold l.mu, which is
-// released while waiting.
+// reserveLocked evicts other streams or waits until the bytes fit, releasing l.mu meanwhile. If s or the limiter is
+// closed, it returns false and leaves s closed.
 func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 	for !s.closed && !l.closed && l.used+bytes > l.capacity {
 		victim, delay := l.selectVictimLocked(s)
@@ -78,7 +76,13 @@ func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 		case victim == nil: // no stream can be evicted, so wait for one to be closed
 			l.freed.Wait()
 		case delay > 0: // the victim still has time to authenticate
-			l.waitForCapacityLocked(delay)
+			timer := time.AfterFunc(delay, func() { // sync.Cond has no timeout
+				l.mu.Lock()
+				defer l.mu.Unlock()
+				l.freed.Broadcast()
+			})
+			l.freed.Wait()
+			timer.Stop()
 		default:
 			_ = l.removeLocked(victim)
 		}
@@ -95,26 +99,8 @@ func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 	return true
 }
 
-// waitForCapacityLocked waits until l.freed is signaled, for at most timeout. It may return without any capacity having
-// been freed. The caller must hold l.mu, which is released while waiting.
-func (l *streamLimiter) waitForCapacityLocked(timeout time.Duration) {
-	// sync.Cond has no timeout, so a timer signals it instead.
-	timer := time.AfterFunc(timeout, func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.freed.Broadcast()
-	})
-	defer timer.Stop()
-	l.freed.Wait()
-}
-
-// selectVictimLocked returns a stream to evict, so that the requester stream can get more memory. It returns nil if no
-// stream is evictable. The caller must hold l.mu.
-//
-// Only unauthenticated streams count. selectVictimLocked finds the host with the most reserved bytes, and picks that
-// host's oldest stream. The caller must wait for the returned delay before evicting the victim:
-//   - If the host exceeds l.hostShare, the delay is zero.
-//   - Otherwise, the delay lasts until the victim is evictionDelay old. It is negative for an older victim.
+// selectVictimLocked returns the oldest unauthenticated stream of the host with the most unauthenticated bytes, or nil.
+// The caller must not evict it before the delay, which can be negative, has passed.
 func (l *streamLimiter) selectVictimLocked(requester *inboundStream) (victim *inboundStream, delay time.Duration) {
 	isEvictable := func(s *inboundStream) bool {
 		return !s.authenticated && s != requester && s.reserved > 0
@@ -143,8 +129,6 @@ func (l *streamLimiter) selectVictimLocked(requester *inboundStream) (victim *in
 	return victim, evictionDelay - time.Since(victim.admitted)
 }
 
-// removeLocked closes a stream, releases its bytes, and wakes the streams that wait for capacity. It does nothing if the
-// stream is already closed. The caller must hold l.mu.
 func (l *streamLimiter) removeLocked(s *inboundStream) error {
 	if s.closed {
 		return nil

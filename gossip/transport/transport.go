@@ -94,8 +94,6 @@ func (t *Transport) Shutdown() error {
 	return err
 }
 
-// receivePackets decrypts the inner transport's packets, passes the valid ones to memberlist, and reports the rest to
-// onReject. It runs until the inner transport has shut down, and discards packets once Shutdown has started.
 func (t *Transport) receivePackets() {
 	for {
 		select {
@@ -115,7 +113,6 @@ func (t *Transport) receivePackets() {
 	}
 }
 
-// openPacket returns the plaintext of a packet. It fails if the packet is too large, not authentic, or malformed.
 func (t *Transport) openPacket(sealed []byte) ([]byte, error) {
 	if len(sealed) > maxPacketSize {
 		return nil, errMalformed
@@ -130,9 +127,7 @@ func (t *Transport) openPacket(sealed []byte) ([]byte, error) {
 	return data, nil
 }
 
-// acceptStreams starts a goroutine for each inbound stream, until the inner transport has shut down. t.limiter holds
-// the memory budget for all inbound streams. Each new stream reserves streamCost bytes of that budget. While the budget
-// is exhausted, acceptStreams blocks, which applies backpressure to the peers.
+// acceptStreams blocks while the limiter's budget is exhausted, which applies backpressure to the peers.
 func (t *Transport) acceptStreams() {
 	for {
 		select {
@@ -147,8 +142,7 @@ func (t *Transport) acceptStreams() {
 	}
 }
 
-// handleStream reads and validates the request of an inbound stream. It then hands the stream over to memberlist. If
-// the request is invalid or the transport is shutting down, handleStream closes the stream instead.
+// handleStream hands a stream over to memberlist once its request is validated.
 func (t *Transport) handleStream(stream *inboundStream) {
 	request, err := t.readRequest(stream)
 	if err != nil {
@@ -158,9 +152,8 @@ func (t *Transport) handleStream(stream *inboundStream) {
 	}
 	conn := &encryptedConn{Conn: stream, transport: t, unread: request, received: true}
 
-	// A push/pull is an exchange of all members. The response is large, so the t.pushPulls semaphore limits how many
-	// run at a time. Wait for a slot, and hold the slot until the stream is closed.
-	if messageType := request[0]; messageType == pushPullMsg {
+	// Hold a slot until the stream is closed.
+	if request[0] == pushPullMsg {
 		select {
 		case t.pushPulls <- struct{}{}:
 			conn.onClose = sync.OnceFunc(func() { <-t.pushPulls })
@@ -175,8 +168,7 @@ func (t *Transport) handleStream(stream *inboundStream) {
 	}
 }
 
-// reportRejected passes the error of a failed read to onReject. It skips EOFs and network errors, which mean that the
-// connection broke, not that the peer sent an invalid message.
+// reportRejected skips EOFs and network errors, which do not mean that the peer sent an invalid message.
 func (t *Transport) reportRejected(from net.Addr, err error) {
 	var netErr net.Error
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &netErr) {
@@ -185,8 +177,6 @@ func (t *Transport) reportRejected(from net.Addr, err error) {
 	t.onReject(from, err)
 }
 
-// readRequest reads, authenticates and validates the message of an inbound stream. If the key or label does not match,
-// it sends a rejection to the peer.
 func (t *Transport) readRequest(stream *inboundStream) ([]byte, error) {
 	if err := stream.SetDeadline(time.Now().Add(deadline.Of(readTimeout))); err != nil {
 		return nil, err
@@ -213,9 +203,7 @@ func encodeFrame(message []byte) []byte {
 	return append(frame, message...)
 }
 
-// readMessage reads and decrypts one length-prefixed message. A message above smallMessageSize needs extra memory, so
-// readMessage first requests that memory from the reserve callback. If the callback returns false, readMessage returns
-// net.ErrClosed.
+// readMessage reads and decrypts one length-prefixed message. It first reserves the memory for a large one.
 func (t *Transport) readMessage(stream io.Reader, reserve func(bytes int) bool) ([]byte, error) {
 	var length [frameHeaderSize]byte
 	if _, err := io.ReadFull(stream, length[:]); err != nil {
@@ -226,11 +214,9 @@ func (t *Transport) readMessage(stream io.Reader, reserve func(bytes int) bool) 
 		return nil, errUnknownFormat
 	}
 
-	if size > smallMessageSize {
-		reserved := reserve(2 * int(size)) // the ciphertext and the plaintext are in memory at the same time
-		if !reserved {
-			return nil, net.ErrClosed
-		}
+	// The ciphertext and the plaintext are in memory at the same time.
+	if size > smallMessageSize && !reserve(2*int(size)) {
+		return nil, net.ErrClosed
 	}
 
 	// The buffer grows with the bytes received, not with the untrusted length prefix.
@@ -277,7 +263,6 @@ type encryptedConn struct {
 	onClose   func() // optional
 }
 
-// Close calls onClose, if it is set, and closes the connection.
 func (c *encryptedConn) Close() error {
 	if c.onClose != nil {
 		c.onClose()
@@ -303,7 +288,10 @@ func (c *encryptedConn) Write(data []byte) (int, error) {
 func (c *encryptedConn) Read(data []byte) (int, error) {
 	if !c.received {
 		c.received = true
-		response, err := c.readResponse()
+		response, err := c.transport.readMessage(c.Conn, func(int) bool { return true }) // only inbound streams are limited
+		if err == nil {
+			err = checkStream(response)
+		}
 		if err != nil {
 			c.transport.reportRejected(c.RemoteAddr(), err)
 			return 0, err
@@ -317,14 +305,4 @@ func (c *encryptedConn) Read(data []byte) (int, error) {
 	n := copy(data, c.unread)
 	c.unread = c.unread[n:]
 	return n, nil
-}
-
-// readResponse reads, authenticates and validates the peer's message on an outbound stream.
-func (c *encryptedConn) readResponse() ([]byte, error) {
-	unlimited := func(int) bool { return true } // the limiter covers only inbound streams
-	response, err := c.transport.readMessage(c.Conn, unlimited)
-	if err != nil {
-		return nil, err
-	}
-	return response, checkStream(response)
 }
