@@ -26,8 +26,7 @@ const (
 	// hundreds of API requests per second.
 	allowTTL = 5 * time.Minute
 	// denyTTL is how long a denial is cached. It is short, so that new permissions take effect quickly.
-	denyTTL = 10 * time.Second
-	// authCacheSize limits the cached authorization results.
+	denyTTL       = 10 * time.Second
 	authCacheSize = 1000
 	// maxReviews limits concurrent reviews. Further requests wait.
 	maxReviews = 4
@@ -47,14 +46,13 @@ type Authorizer struct {
 	reviews chan struct{} // semaphore with the capacity maxReviews
 
 	mu      sync.Mutex
-	cache   map[authCacheKey]authResult // guarded by mu
-	lastErr string                      // last error logged; guarded by mu
+	cache   map[authCacheKey]authResult
+	lastErr string // last error logged
 }
 
 // authCacheKey is the SHA-256 of a token and a path. Tokens are not kept in memory.
 type authCacheKey [sha256.Size]byte
 
-// authResult is the outcome of a review.
 type authResult struct {
 	code    int    // http.StatusOK if the request is allowed
 	message string // reason for a denial
@@ -71,8 +69,6 @@ func NewAuthorizer(client *kube.Client, log *zap.Logger) *Authorizer {
 	}
 }
 
-// withAuth wraps a handler so that only authorized requests reach it. Health checks are exempt, because the kubelet
-// sends no token.
 func (a *Authorizer) withAuth(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isProbePath(r.URL.Path) {
@@ -92,15 +88,12 @@ func (a *Authorizer) withAuth(handler http.Handler) http.Handler {
 	})
 }
 
-// authorize decides whether the request's bearer token may get the request's path. It asks the API server only if no
-// result is cached. The result has one of these codes:
-//   - 200: the request is allowed.
-//   - 401: the token is missing or invalid.
-//   - 403: the token's user lacks the permission.
-//   - 503: the review could not be completed.
+// authorize decides whether the request's bearer token may get the request's path. A review that cannot be completed
+// yields a 503, which is not cached.
 func (a *Authorizer) authorize(r *http.Request) authResult {
-	token, ok := parseBearerToken(r)
-	if !ok {
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	token = strings.TrimSpace(token)
+	if !strings.EqualFold(scheme, "Bearer") || token == "" {
 		return authResult{
 			code:    http.StatusUnauthorized,
 			message: "a bearer token is required; get one with kubectl create token, and send Authorization: Bearer TOKEN",
@@ -111,20 +104,7 @@ func (a *Authorizer) authorize(r *http.Request) authResult {
 	if result, ok := a.getCached(key); ok {
 		return result
 	}
-	return a.reviewAndCache(r, token, key)
-}
 
-// parseBearerToken returns the token in the Authorization header, and whether the header holds a bearer token.
-func parseBearerToken(r *http.Request) (string, bool) {
-	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	token = strings.TrimSpace(token)
-	return token, strings.EqualFold(scheme, "Bearer") && token != ""
-}
-
-// reviewAndCache asks the API server whether the token may get the request's path, and caches the result under key. At
-// most maxReviews reviews run at a time, so the call may have to wait. A timeout or an API error yields a 503, which is
-// not cached.
-func (a *Authorizer) reviewAndCache(r *http.Request, token string, key authCacheKey) authResult {
 	ctx, cancel := context.WithTimeout(r.Context(), deadline.Of(reviewTimeout))
 	defer cancel()
 	select {
@@ -141,9 +121,12 @@ func (a *Authorizer) reviewAndCache(r *http.Request, token string, key authCache
 
 	result, err := a.review(ctx, token, r.URL.Path)
 	if err != nil {
+		a.mu.Lock()
+		defer a.mu.Unlock()
 		// A client that disconnects cancels its own review, which is not worth a warning.
-		if r.Context().Err() == nil {
-			a.logError(err)
+		if r.Context().Err() == nil && err.Error() != a.lastErr {
+			a.lastErr = err.Error()
+			a.log.Warn("access review failed; denying HTTP requests", zap.Error(err))
 		}
 		return authResult{code: http.StatusServiceUnavailable, message: "the token could not be reviewed; see the agent's log"}
 	}
@@ -157,17 +140,6 @@ func (a *Authorizer) reviewAndCache(r *http.Request, token string, key authCache
 	return result
 }
 
-// logError logs a failed review, unless the previous error was the same.
-func (a *Authorizer) logError(err error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if text := err.Error(); text != a.lastErr {
-		a.lastErr = text
-		a.log.Warn("access review failed; denying HTTP requests", zap.Error(err))
-	}
-}
-
-// getCached returns a cached result, unless it has expired.
 func (a *Authorizer) getCached(key authCacheKey) (authResult, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -175,8 +147,6 @@ func (a *Authorizer) getCached(key authCacheKey) (authResult, bool) {
 	return result, ok && time.Now().Before(result.expires)
 }
 
-// addToCache stores a result. If the cache is full, it first evicts denials and expired results. If that frees no
-// space, it clears the cache.
 func (a *Authorizer) addToCache(key authCacheKey, result authResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -193,9 +163,7 @@ func (a *Authorizer) addToCache(key authCacheKey, result authResult) {
 	a.cache[key] = result
 }
 
-// review asks the API server whether the token may get the path. A TokenReview identifies the user, and a
-// SubjectAccessReview checks the user's permission. A denial is a result with the code 401 or 403. An error means that
-// an API request failed.
+// review returns a denial as a result, and an error only if an API request fails.
 func (a *Authorizer) review(ctx context.Context, token, path string) (authResult, error) {
 	tokenReview := authenticationv1.TokenReview{
 		TypeMeta: metav1.TypeMeta{APIVersion: "authentication.k8s.io/v1", Kind: "TokenReview"},
@@ -209,7 +177,20 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 	}
 
 	user := tokenReview.Status.User
-	accessReview := newAccessReview(user, path)
+	extra := make(map[string]authorizationv1.ExtraValue, len(user.Extra))
+	for key, value := range user.Extra {
+		extra[key] = authorizationv1.ExtraValue(value)
+	}
+	accessReview := authorizationv1.SubjectAccessReview{
+		TypeMeta: metav1.TypeMeta{APIVersion: "authorization.k8s.io/v1", Kind: "SubjectAccessReview"},
+		Spec: authorizationv1.SubjectAccessReviewSpec{
+			User:                  user.Username,
+			UID:                   user.UID,
+			Groups:                user.Groups,
+			Extra:                 extra,
+			NonResourceAttributes: &authorizationv1.NonResourceAttributes{Path: path, Verb: "get"},
+		},
+	}
 	if err := a.createReview(ctx, accessReviews, &accessReview); err != nil {
 		return authResult{}, fmt.Errorf("create SubjectAccessReview: %w", kube.Explain(err))
 	}
@@ -221,26 +202,7 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 	return authResult{code: http.StatusOK}, nil
 }
 
-// newAccessReview returns a SubjectAccessReview that asks whether user may get the non-resource URL path.
-func newAccessReview(user authenticationv1.UserInfo, path string) authorizationv1.SubjectAccessReview {
-	extra := make(map[string]authorizationv1.ExtraValue, len(user.Extra))
-	for key, value := range user.Extra {
-		extra[key] = authorizationv1.ExtraValue(value)
-	}
-	return authorizationv1.SubjectAccessReview{
-		TypeMeta: metav1.TypeMeta{APIVersion: "authorization.k8s.io/v1", Kind: "SubjectAccessReview"},
-		Spec: authorizationv1.SubjectAccessReviewSpec{
-			User:                  user.Username,
-			UID:                   user.UID,
-			Groups:                user.Groups,
-			Extra:                 extra,
-			NonResourceAttributes: &authorizationv1.NonResourceAttributes{Path: path, Verb: "get"},
-		},
-	}
-}
-
-// createReview sends a review to the API server, and decodes the response into the same object. That fills in the
-// review's status. The object must be a pointer to a TokenReview or a SubjectAccessReview.
+// createReview decodes the response into review, which must be a pointer.
 func (a *Authorizer) createReview(ctx context.Context, resource schema.GroupVersionResource, review any) error {
 	request, err := json.Marshal(review)
 	if err != nil {

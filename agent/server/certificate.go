@@ -17,12 +17,8 @@ import (
 	"github.com/unstale/unstale/agent/config"
 )
 
-const (
-	// certificateReloadInterval is the minimum time between reads of the certificate files.
-	certificateReloadInterval = time.Minute
-	// selfSignedValidity is long because clients cannot verify the certificate, so rotation would not help.
-	selfSignedValidity = 10 * 365 * 24 * time.Hour
-)
+// certificateReloadInterval is the minimum time between reads of the certificate files.
+const certificateReloadInterval = time.Minute
 
 // certificateProvider holds the serving certificate, which is either reloaded from files or self-signed. It is safe for
 // concurrent use.
@@ -31,12 +27,11 @@ type certificateProvider struct {
 	log               *zap.Logger
 
 	mu       sync.Mutex
-	current  *tls.Certificate // guarded by mu
-	loadedAt time.Time        // time of the last attempt to load the files; guarded by mu
-	lastErr  string           // last error logged; guarded by mu
+	current  *tls.Certificate
+	loadedAt time.Time // time of the last attempt to load the files
+	lastErr  string    // last error logged
 }
 
-// newCertificateProvider loads the configured files, or generates a self-signed certificate if there are none.
 func newCertificateProvider(cfg config.HTTP, node string, log *zap.Logger) (*certificateProvider, error) {
 	p := &certificateProvider{certFile: cfg.CertFile, keyFile: cfg.KeyFile, log: log, loadedAt: time.Now()}
 
@@ -61,9 +56,7 @@ func (p *certificateProvider) load() (*tls.Certificate, error) {
 	return &pair, nil
 }
 
-// getCertificate implements tls.Config.GetCertificate. If the certificate comes from files, it reloads the files at
-// most once per certificateReloadInterval. If a reload fails, the previous certificate stays in use. A repeated error
-// is logged only once.
+// getCertificate implements tls.Config.GetCertificate.
 func (p *certificateProvider) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -95,8 +88,8 @@ func generateSelfSigned(node string) (*tls.Certificate, error) {
 		SerialNumber: big.NewInt(now.UnixNano()),
 		Subject:      pkix.Name{CommonName: "unstale"},
 		DNSNames:     []string{node},
-		NotBefore:    now.Add(-time.Hour), // allow for clock skew
-		NotAfter:     now.Add(selfSignedValidity),
+		NotBefore:    now.Add(-time.Hour),   // allow for clock skew
+		NotAfter:     now.AddDate(10, 0, 0), // clients cannot verify the certificate, so rotation would not help
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}

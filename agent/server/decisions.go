@@ -23,8 +23,8 @@ type DecisionRecord struct {
 // DecisionLog is a ring buffer of recent decisions. It is safe for concurrent use.
 type DecisionLog struct {
 	mu   sync.Mutex
-	ring []DecisionRecord // guarded by mu; grows to maxDecisions, then the oldest is replaced
-	next int              // index of the oldest record once the ring is full; guarded by mu
+	ring []DecisionRecord // grows to maxDecisions, then the oldest is replaced
+	next int              // index of the oldest record once the ring is full
 }
 
 // NewDecisionLog returns an empty log.
@@ -53,9 +53,7 @@ func (l *DecisionLog) Find(q Query) (found []DecisionRecord, more int) {
 	l.mu.Unlock()
 
 	slices.Reverse(records)
-	return filterItems(records, q.Limit, q.matchesDecision)
-}
-
-func (q *Query) matchesDecision(d *DecisionRecord) bool {
-	return matches(q.Target, d.Target) && matches(q.Key, d.Key) && matches(q.Reason, string(d.Reason))
+	return filterItems(records, q.Limit, func(d *DecisionRecord) bool {
+		return matches(q.Target, d.Target) && matches(q.Key, d.Key) && matches(q.Reason, string(d.Reason))
+	})
 }

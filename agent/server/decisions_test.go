@@ -120,7 +120,7 @@ func TestListDecisionsCountsOmittedMatches(t *testing.T) {
 		{query: Query{Limit: 2, Target: "a"}, wantMore: 3},
 		{query: Query{Limit: 8}, wantMore: 0},
 	} {
-		if _, more := v.listDecisions(test.query); more != test.wantMore {
+		if _, more := v.Decisions.Find(test.query); more != test.wantMore {
 			t.Errorf("%+v: got %d more, want %d", test.query, more, test.wantMore)
 		}
 	}

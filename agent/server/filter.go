@@ -8,13 +8,7 @@ import (
 	"strings"
 )
 
-// filterRequests wraps a handler. It marks all responses as uncacheable, and rejects these requests:
-//   - A request with a method other than GET or HEAD.
-//   - A request for a path that is not canonical.
-//   - A request on a loopback address with a DNS name other than localhost in the Host header.
-//
-// The last rule prevents DNS rebinding. The debug server needs no token on loopback, so a web page could read the
-// endpoints by pointing its own name at 127.0.0.1.
+// filterRequests rejects writes and ambiguous requests, and marks all responses as uncacheable.
 func filterRequests(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
@@ -24,6 +18,7 @@ func filterRequests(handler http.Handler) http.Handler {
 			w.Header().Set("Allow", "GET, HEAD")
 			http.Error(w, "this endpoint is read-only; use GET or HEAD", http.StatusMethodNotAllowed)
 		case onLoopback(r) && !isIPOrLocalhost(r.Host):
+			// Loopback needs no token, so a web page could otherwise read it by pointing its own name at 127.0.0.1.
 			http.Error(w, "on a loopback address the Host header must be an IP address or localhost", http.StatusForbidden)
 		case !isCanonicalPath(r):
 			// Authorization is by path, so one path must not resolve to another.
@@ -34,8 +29,6 @@ func filterRequests(handler http.Handler) http.Handler {
 	})
 }
 
-// isCanonicalPath reports whether the request's path is absolute, has no ".", ".." or repeated slashes, and has no
-// unnecessary escapes such as %2F. A trailing slash is allowed.
 func isCanonicalPath(r *http.Request) bool {
 	// net/url sets RawPath only if the path was sent in an encoding other than the default one.
 	if r.URL.RawPath != "" || !strings.HasPrefix(r.URL.Path, "/") {

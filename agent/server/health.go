@@ -13,33 +13,16 @@ func serveHealthz(w http.ResponseWriter, _ *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-// serveReadyz responds with 503 if any readiness condition fails. With the query parameter "verbose", the response also
-// lists the conditions that pass.
+// serveReadyz lists the conditions that fail, or all of them with the query parameter "verbose".
 func (v *View) serveReadyz(w http.ResponseWriter, r *http.Request) {
-	conditions := v.Conditions()
-	if !onLoopback(r) { // do not reveal details to unauthenticated remote clients
-		for i := range conditions {
-			if conditions[i].Message != "" {
-				conditions[i].Message = "see /debug/status or the agent's log"
-			}
-		}
-	}
-	text, ready := formatReadiness(conditions, r.URL.Query().Has("verbose"))
-	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	if !ready {
-		w.WriteHeader(http.StatusServiceUnavailable)
-	}
-	fmt.Fprint(w, text)
-}
-
-// formatReadiness returns the body of a /readyz response, and whether all conditions pass. By default, the body is
-// either "ready" or a list of the failed conditions. If verbose is set, it lists every condition, marked with [+] or
-// [-], followed by "ready" or "not ready".
-func formatReadiness(conditions []Condition, verbose bool) (string, bool) {
+	verbose := r.URL.Query().Has("verbose")
 	ready := true
 	var text strings.Builder
-	for _, c := range conditions {
+	for _, c := range v.Conditions() {
 		ready = ready && c.OK
+		if c.Message != "" && !onLoopback(r) { // do not reveal details to unauthenticated remote clients
+			c.Message = "see /debug/status or the agent's log"
+		}
 		switch {
 		case verbose && c.OK:
 			fmt.Fprintf(&text, "[+] %s: %s\n", c.Name, cmp.Or(c.Message, "ok"))
@@ -55,5 +38,10 @@ func formatReadiness(conditions []Condition, verbose bool) (string, bool) {
 	case verbose:
 		text.WriteString("not ready\n")
 	}
-	return text.String(), ready
+
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	if !ready {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}
+	fmt.Fprint(w, text.String())
 }

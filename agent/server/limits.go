@@ -21,10 +21,9 @@ const maxRequests = maxConnections / 2
 // connection, so that idle clients cannot block probes. The zero value is ready to use.
 type connTracker struct {
 	mu   sync.Mutex
-	open map[net.Conn]*connState // guarded by mu
+	open map[net.Conn]*connState
 }
 
-// connState is the state of an open connection.
 type connState struct {
 	idleSince time.Time
 	active    bool // whether a request is being handled
@@ -33,16 +32,12 @@ type connState struct {
 // connectionKey is the context key of a request's net.Conn.
 type connectionKey struct{}
 
-// connContext implements http.Server.ConnContext. It stores conn in the context, where limitRequests finds it.
 func (c *connTracker) connContext(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connectionKey{}, conn)
 }
 
-// onStateChange implements http.Server.ConnState. It tracks the open connections, and when each became idle. If a new
-// connection exceeds maxConnections, it evicts a connection.
-//
-// onStateChange ignores StateActive. A connection counts as active only once limitRequests has admitted its request. A
-// client that never completes its headers can therefore still be evicted.
+// onStateChange implements http.Server.ConnState. It ignores StateActive: a connection counts as active only once
+// limitRequests has admitted its request, so a client that never completes its headers can still be evicted.
 func (c *connTracker) onStateChange(conn net.Conn, state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -64,11 +59,13 @@ func (c *connTracker) onStateChange(conn net.Conn, state http.ConnState) {
 	}
 }
 
-// evictLocked closes the longest-idle connection, or the incoming one if all are active. The caller must hold c.mu.
+// evictLocked closes the longest-idle connection, or the incoming one if all are active.
 func (c *connTracker) evictLocked(incoming net.Conn) {
-	victim := c.findLongestIdleLocked()
-	if victim == nil {
-		victim = incoming
+	victim := incoming
+	for conn, state := range c.open {
+		if !state.active && (victim == incoming || state.idleSince.Before(c.open[victim].idleSince)) {
+			victim = conn
+		}
 	}
 	delete(c.open, victim)
 
@@ -78,25 +75,6 @@ func (c *connTracker) evictLocked(incoming net.Conn) {
 	victim.Close()
 }
 
-// findLongestIdleLocked returns the connection that has been idle the longest, or nil if all are active. The caller
-// must hold c.mu.
-func (c *connTracker) findLongestIdleLocked() net.Conn {
-	var oldest net.Conn
-	var oldestIdleSince time.Time
-	for conn, state := range c.open {
-		if state.active {
-			continue
-		}
-		if oldest == nil || state.idleSince.Before(oldestIdleSince) {
-			oldest = conn
-			oldestIdleSince = state.idleSince
-		}
-	}
-	return oldest
-}
-
-// limitRequests wraps a handler with a limit on active requests. While maxRequests requests are active, further
-// requests get a 503. Health checks are always admitted.
 func (c *connTracker) limitRequests(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, _ := r.Context().Value(connectionKey{}).(net.Conn)
@@ -108,8 +86,7 @@ func (c *connTracker) limitRequests(handler http.Handler) http.Handler {
 	})
 }
 
-// tryActivate admits a request and marks conn as active. An active connection cannot be evicted. If maxRequests
-// connections are already active, tryActivate returns false instead. Health checks (probe) are always admitted.
+// tryActivate admits a request, and protects conn from eviction. Health checks are always admitted.
 func (c *connTracker) tryActivate(conn net.Conn, probe bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -143,20 +120,17 @@ const (
 func limitConcurrency(handler http.Handler, limit int) http.Handler {
 	semaphore := make(chan struct{}, limit)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		timer := time.NewTimer(deadline.Of(queueTimeout))
-		defer timer.Stop()
 		select {
 		case semaphore <- struct{}{}:
 			defer func() { <-semaphore }()
 			handler.ServeHTTP(w, r)
-		case <-timer.C:
+		case <-time.After(deadline.Of(queueTimeout)):
 			rejectOverloaded(w)
 		case <-r.Context().Done():
 		}
 	})
 }
 
-// rejectOverloaded responds with a 503 that asks the client to retry.
 func rejectOverloaded(w http.ResponseWriter) {
 	w.Header().Set("Retry-After", "1")
 	http.Error(w, "too many concurrent requests; try again", http.StatusServiceUnavailable)

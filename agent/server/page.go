@@ -46,7 +46,6 @@ var pageTemplate = sync.OnceValue(func() *template.Template {
 	return template.Must(template.New("page.html").Funcs(funcs).ParseFS(assets, "assets/page.html"))
 })
 
-// registerPage adds the handlers of the status page and its static files to mux.
 func registerPage(mux *http.ServeMux, v *View) {
 	mux.HandleFunc("/{$}", v.servePage)
 	for name, contentType := range assetTypes {
@@ -57,7 +56,6 @@ func registerPage(mux *http.ServeMux, v *View) {
 	}
 }
 
-// servePage renders the status page, filtered by the search parameter q.
 func (v *View) servePage(w http.ResponseWriter, r *http.Request) {
 	params, err := parseParameters(r.URL.RawQuery, "q")
 	if err != nil {
@@ -79,38 +77,28 @@ func (v *View) servePage(w http.ResponseWriter, r *http.Request) {
 	_, _ = body.WriteTo(w) // fails only if the client disconnects
 }
 
-// CSS classes that set the color of a status.
-const (
-	classNeutral = "neutral"
-	classOK      = "ok"
-	classWarning = "warning"
-	classError   = "error"
-	classAction  = "action"
-)
-
-// healthClass returns the CSS class for a health.
+// healthClass and verdictClass return classes of page.css.
 func healthClass(health v1alpha1.Health) string {
 	switch health {
 	case v1alpha1.Healthy:
-		return classOK
+		return "ok"
 	case v1alpha1.Degraded:
-		return classError
+		return "error"
 	default:
-		return classWarning
+		return "warning"
 	}
 }
 
-// verdictClass returns the CSS class for a verdict.
 func verdictClass(v verdict.Verdict) string {
 	switch v {
 	case verdict.Keep:
-		return classNeutral
+		return "neutral"
 	case verdict.Wait:
-		return classWarning
+		return "warning"
 	case noderecovery.Refuse:
-		return classError
+		return "error"
 	default:
-		return classAction
+		return "action"
 	}
 }
 

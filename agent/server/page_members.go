@@ -5,16 +5,6 @@ import (
 	"time"
 )
 
-const (
-	// maxMemberRows limits the members that are listed with a warning.
-	maxMemberRows = 10
-	// maxMemberNames limits the list of live members.
-	maxMemberNames = 1000
-	// maxExpandedNames is the largest list of live members that is expanded by default.
-	maxExpandedNames = 60
-)
-
-// memberSection summarizes the gossip members.
 type memberSection struct {
 	Alive, Departed int
 	Versions        []valueCount         // of live members
@@ -24,7 +14,6 @@ type memberSection struct {
 	Domain          string               // DNS suffix of all names, which ShortName omits
 }
 
-// memberRow is a member as shown on the page.
 type memberRow struct {
 	Member
 	ShortName  string
@@ -32,8 +21,7 @@ type memberRow struct {
 	DepartedAt timestamp
 }
 
-// newMemberSection builds the page's section about gossip members. The counts and the list of names cover the whole
-// cluster. The table holds the members that have a warning. During a search, it holds the matching members instead.
+// newMemberSection counts all members, even during a search.
 func newMemberSection(members []Member, term searchTerm, now time.Time) memberSection {
 	alive := 0
 	aliveByVersion := map[string]int{}
@@ -52,13 +40,21 @@ func newMemberSection(members []Member, term searchTerm, now time.Time) memberSe
 		row := memberRow{
 			Member:     m,
 			ShortName:  strings.TrimSuffix(m.Name, domain),
-			Warning:    memberWarning(&m, aliveByKeySet[m.KeySet], alive),
 			DepartedAt: timestamp{time: m.Since, now: now},
 		}
+		switch {
+		case m.State != MemberAlive:
+			row.Warning = "Departed"
+		case !m.Eligible:
+			row.Warning = "Ineligible"
+		case 2*aliveByKeySet[m.KeySet] < alive:
+			row.Warning = "Gossip keys differ"
+		}
+
 		if m.State == MemberAlive {
 			aliveRows = append(aliveRows, row)
 		}
-		if row.belongsInTable(term) {
+		if (term != "" || row.Warning != "") && term.matches(m.Name, m.Address, m.Version) {
 			tableRows = append(tableRows, row)
 		}
 	}
@@ -74,32 +70,7 @@ func newMemberSection(members []Member, term searchTerm, now time.Time) memberSe
 	}
 }
 
-// memberWarning returns the warning that the page shows for m, or "" if m is healthy. The argument alive counts all
-// live members. aliveWithSameKeys counts the live members that have the same gossip keys as m.
-func memberWarning(m *Member, aliveWithSameKeys, alive int) string {
-	switch {
-	case m.State != MemberAlive:
-		return "Departed"
-	case !m.Eligible:
-		return "Ineligible"
-	case 2*aliveWithSameKeys < alive: // fewer than half of the live members have these keys
-		return "Gossip keys differ"
-	default:
-		return ""
-	}
-}
-
-// belongsInTable reports whether the member matches the search term or, if there is no search, has a warning.
-func (r *memberRow) belongsInTable(term searchTerm) bool {
-	if term == "" {
-		return r.Warning != ""
-	}
-	return term.matches(r.Name, r.Address, r.Version)
-}
-
-// commonDomain returns the domain that all members' names share, such as ".ec2.internal". The domain starts at the
-// first dot of the first member's name. The result is "" if there are fewer than two members, or if some name lacks
-// that suffix.
+// commonDomain returns the domain that two or more members all share, such as ".ec2.internal", or "".
 func commonDomain(members []Member) string {
 	if len(members) < 2 {
 		return ""

@@ -12,10 +12,14 @@ import (
 
 // Row limits keep the page small and readable in a cluster of any size. The debug API serves the omitted rows.
 const (
-	// maxRecentRows limits the decisions and the released IPs.
-	maxRecentRows = 20
-	// maxSearchRows replaces the default limit of each table during a search.
-	maxSearchRows = 200
+	maxRecentRows    = 20   // decisions, and released IPs
+	maxMemberRows    = 10   // members with a warning
+	maxMemberNames   = 1000 // live members
+	maxExpandedNames = 60   // live members, for their list to be expanded by default
+	maxFindingRows   = 10   // current findings per target
+	maxRemovedRows   = 5    // recently removed entries per target
+	maxStaleNames    = 10   // stale names of a target that has other owners
+	maxSearchRows    = 200  // replaces the limit of each table during a search
 )
 
 // page is the data of assets/page.html.
@@ -36,13 +40,11 @@ type page struct {
 	Decisions    truncated[decisionRow]
 }
 
-// releasedIPRow is a row of the released IPs table.
 type releasedIPRow struct {
 	kernel.ReleasedIP
 	ReleasedAt timestamp
 }
 
-// decisionRow is a row of the decisions table.
 type decisionRow struct {
 	DecisionRecord
 	Resource  string
@@ -65,8 +67,27 @@ func newPage(v *View, search string, now time.Time) *page {
 	p.Summary = summarize(&p.Status, targets)
 	p.addTargets(targets, decisions, term, now)
 	p.Members = newMemberSection(v.Members(), term, now)
-	p.ReleasedIPs = newReleasedIPRows(v.ReleasedIPs(), term, now)
-	p.Decisions = newDecisionRows(decisions, term, now)
+
+	var released []releasedIPRow
+	matchesTable := func(table kernel.ReleasedIPTable) bool { return term.matches(table.Target, table.Reason) }
+	for _, r := range v.ReleasedIPs() {
+		if term.matches(r.IP, r.Pod.Name, r.Pod.Namespace, r.Reason) || slices.ContainsFunc(r.Tables, matchesTable) {
+			released = append(released, releasedIPRow{ReleasedIP: r, ReleasedAt: timestamp{time: r.Since, now: now}})
+		}
+	}
+	p.ReleasedIPs = truncate(released, term.rowLimit(maxRecentRows))
+
+	var decided []decisionRow
+	for _, d := range decisions {
+		if term.matches(d.Key, d.Target, d.Name, d.Namespace, string(d.Reason)) {
+			decided = append(decided, decisionRow{
+				DecisionRecord: d,
+				Resource:       qualifiedName(d.Namespace, d.Name),
+				DecidedAt:      timestamp{time: d.Time, now: now},
+			})
+		}
+	}
+	p.Decisions = truncate(decided, term.rowLimit(maxRecentRows))
 	return p
 }
 
@@ -78,39 +99,6 @@ func (p *page) HasResults() bool {
 		len(p.Members.Rows.Items) > 0 ||
 		len(p.ReleasedIPs.Items) > 0 ||
 		len(p.Decisions.Items) > 0
-}
-
-// newReleasedIPRows builds the table of the IPs that pods on this node have released. It lists an IP if the search term
-// matches any of these:
-//   - The IP, its pod, or the reason for the release.
-//   - The name or the reason of one of the IP's kernel tables.
-func newReleasedIPRows(released []kernel.ReleasedIP, term searchTerm, now time.Time) truncated[releasedIPRow] {
-	matchesTable := func(table kernel.ReleasedIPTable) bool { return term.matches(table.Target, table.Reason) }
-
-	var rows []releasedIPRow
-	for _, r := range released {
-		matchesRelease := term.matches(r.IP, r.Pod.Name, r.Pod.Namespace, r.Reason)
-		if matchesRelease || slices.ContainsFunc(r.Tables, matchesTable) {
-			rows = append(rows, releasedIPRow{ReleasedIP: r, ReleasedAt: timestamp{time: r.Since, now: now}})
-		}
-	}
-	return truncate(rows, term.rowLimit(maxRecentRows))
-}
-
-// newDecisionRows builds the table of recent decisions. It lists the decisions that match the search term, in the given
-// order.
-func newDecisionRows(decisions []DecisionRecord, term searchTerm, now time.Time) truncated[decisionRow] {
-	var rows []decisionRow
-	for _, d := range decisions {
-		if term.matches(d.Key, d.Target, d.Name, d.Namespace, string(d.Reason)) {
-			rows = append(rows, decisionRow{
-				DecisionRecord: d,
-				Resource:       qualifiedName(d.Namespace, d.Name),
-				DecidedAt:      timestamp{time: d.Time, now: now},
-			})
-		}
-	}
-	return truncate(rows, term.rowLimit(maxRecentRows))
 }
 
 // summary is the overview at the top of the page. It covers all targets, even during a search.
@@ -151,14 +139,12 @@ func summarize(agent *Status, targets []Target) summary {
 // searchTerm is the content of the search box in lowercase. The empty term matches everything.
 type searchTerm string
 
-// matches reports whether any field contains the term, ignoring case.
 func (s searchTerm) matches(fields ...string) bool {
 	return slices.ContainsFunc(fields, func(field string) bool {
-		return strings.Contains(strings.ToLower(field), string(s)) // s is already in lowercase
+		return strings.Contains(strings.ToLower(field), string(s))
 	})
 }
 
-// rowLimit returns maxSearchRows during a search, and defaultLimit otherwise.
 func (s searchTerm) rowLimit(defaultLimit int) int {
 	if s == "" {
 		return defaultLimit
@@ -172,13 +158,11 @@ type truncated[T any] struct {
 	More  int // number of omitted items
 }
 
-// truncate keeps the first limit items, and counts the rest.
 func truncate[T any](items []T, limit int) truncated[T] {
 	n := min(len(items), limit)
 	return truncated[T]{Items: items[:n], More: len(items) - n}
 }
 
-// qualifiedName returns NAMESPACE/NAME, or only the name for a cluster-scoped object.
 func qualifiedName(namespace, name string) string {
 	if namespace == "" {
 		return name
@@ -186,13 +170,11 @@ func qualifiedName(namespace, name string) string {
 	return namespace + "/" + name
 }
 
-// valueCount is the number of occurrences of a value, such as a reason or a version.
 type valueCount struct {
 	Value string
 	Count int
 }
 
-// sortByCount returns the counts in descending order. Ties are sorted by value.
 func sortByCount(counts map[string]int) []valueCount {
 	sorted := make([]valueCount, 0, len(counts))
 	for value, count := range counts {

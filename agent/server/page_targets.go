@@ -8,15 +8,7 @@ import (
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
-)
-
-// Limits on what the page lists for each target.
-const (
-	maxFindingRows = 10 // current findings
-	maxRemovedRows = 5  // recently removed entries
-	maxStaleNames  = 10 // stale names, if the target has other owners
 )
 
 // targetRow is a row of the targets table or the kernel tables table.
@@ -33,7 +25,6 @@ type findingGroup struct {
 	Rows    truncated[findingRow] // current findings, oldest first, followed by recent removals
 }
 
-// findingRow is a row of a findings table.
 type findingRow struct {
 	verdict.Finding
 	Resource   string
@@ -43,42 +34,45 @@ type findingRow struct {
 	ReportOnly bool      // the verdict would be carried out in Enforce mode
 }
 
-// addTargets fills the page's tables of targets, kernel tables and findings, in the order of displayRank. It lists a
-// target if the search term matches the target itself, a finding of the target, or a recent removal from the target.
+// addTargets lists the targets that match the search term, or that have a matching finding, removal or stale name.
+// decisions must be sorted newest first.
 func (p *page) addTargets(targets []Target, decisions []DecisionRecord, term searchTerm, now time.Time) {
 	targets = slices.Clone(targets)
 	slices.SortStableFunc(targets, func(a, b Target) int { return cmp.Compare(displayRank(&a), displayRank(&b)) })
 
-	for i := range targets {
-		target := &targets[i]
-		row := newTargetRow(target, term, now)
-		targetMatched := term.matches(target.Target, target.Key, target.Resource.String(), string(target.State)) ||
-			term.matches(target.Owners...)
-
-		group := newFindingGroup(target, term, targetMatched, now)
-		group.Rows.Items = append(group.Rows.Items, newRemovedRows(target, decisions, term, now)...)
-		hasFindings := len(group.Rows.Items) > 0
-		if !targetMatched && !hasFindings && !term.matches(target.StaleNames...) {
+	for _, t := range targets {
+		targetMatched := term.matches(t.Target, t.Key, t.Resource.String(), string(t.State)) || term.matches(t.Owners...)
+		group := newFindingGroup(&t, term, targetMatched, now)
+		removals, _ := filterItems(decisions, maxRemovedRows, func(d *DecisionRecord) bool {
+			return d.Removed && d.Target == t.Target && term.matches(d.Key, d.Target, string(d.Reason))
+		})
+		for _, d := range removals {
+			row := newFindingRow(&d.Finding, t.GracePeriod.Duration, d.Time, now)
+			row.Resource = qualifiedName(d.Namespace, d.Name)
+			group.Rows.Items = append(group.Rows.Items, row)
+		}
+		if len(group.Rows.Items) > 0 {
+			p.Findings = append(p.Findings, group)
+		} else if !targetMatched && !term.matches(t.StaleNames...) {
 			continue
 		}
 
-		if hasFindings {
-			p.Findings = append(p.Findings, group)
+		row := targetRow{Target: t, SweptAt: timestamp{time: t.LastSweepTime.Time, now: now}}
+		if t.HasOtherOwners {
+			row.ShownNames.Items, row.ShownNames.More = filterItems(t.StaleNames, term.rowLimit(maxStaleNames),
+				func(name *string) bool { return term.matches(*name, t.Target) })
 		}
 		switch {
-		case target.Kind == kernel.Kind:
+		case t.Kind == kernel.Kind:
 			p.KernelTables = append(p.KernelTables, row)
-		case target.State == status.NotInstalled && term == "":
-			// Outside a search, a target whose resource the cluster lacks is only mentioned by name.
-			p.NotInstalled = append(p.NotInstalled, target.Target)
+		case t.State == status.NotInstalled && term == "":
+			p.NotInstalled = append(p.NotInstalled, t.Target)
 		default:
 			p.Targets = append(p.Targets, row)
 		}
 	}
 }
 
-// displayRank returns the sort key of a target on the page. Targets with problems come first, then those with stale
-// or blocked entries, and then the rest.
 func displayRank(t *Target) int {
 	switch {
 	case t.State.Health() == v1alpha1.Degraded:
@@ -90,125 +84,48 @@ func displayRank(t *Target) int {
 	}
 }
 
-// newTargetRow builds the table row of t. If the search term matches the target's name, all stale names match.
-func newTargetRow(t *Target, term searchTerm, now time.Time) targetRow {
-	var staleNames []string
-	for _, name := range t.StaleNames {
-		if t.HasOtherOwners && term.matches(name, t.Target) {
-			staleNames = append(staleNames, name)
+// newFindingGroup lists the current findings that match a search. If the term matches the target itself, as the empty one
+// does, it also lists all that are not routine.
+func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Time) findingGroup {
+	// A target can have 100,000 findings, so rows are built only after truncation.
+	type match struct {
+		*verdict.Finding
+		resource *status.ResourceReport
+	}
+	var selected []match
+	countByReason := map[string]int{}
+	for i := range t.Resources {
+		resource := &t.Resources[i]
+		// In a target of per-node objects, each resource belongs to one node, so its name is searchable too.
+		objectMatched := t.Kind == status.KindObjects && term.matches(resource.Name)
+		for j := range resource.Findings {
+			f := &resource.Findings[j]
+			searched := term != "" && (objectMatched || term.matches(f.Key, string(f.Reason)))
+			if !f.Removed && (searched || targetMatched && !IsRoutine(f)) {
+				selected = append(selected, match{f, resource})
+				countByReason[string(f.Reason)]++
+			}
 		}
 	}
-
-	return targetRow{
-		Target:     *t,
-		SweptAt:    timestamp{time: t.LastSweepTime.Time, now: now},
-		ShownNames: truncate(staleNames, term.rowLimit(maxStaleNames)),
-	}
-}
-
-// newFindingGroup builds the findings table of t. selectFindings chooses the findings, based on term and targetMatched.
-// The finding with the oldest grace period comes first. The counts by reason include the findings that do not fit in
-// the table.
-func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Time) findingGroup {
-	selected := selectFindings(t, term, targetMatched)
-	slices.SortStableFunc(selected, func(a, b resourceFinding) int {
-		return compareGracePeriodStarts(a.finding.Since, b.finding.Since)
+	slices.SortStableFunc(selected, func(a, b match) int {
+		if a.Since.IsZero() || b.Since.IsZero() {
+			return b.Since.Compare(a.Since) // findings without a grace period come last
+		}
+		return a.Since.Compare(b.Since)
 	})
 
-	countByReason := map[string]int{}
-	for _, item := range selected {
-		countByReason[string(item.finding.Reason)]++
-	}
-
-	// A target can have 100,000 findings, so rows are built only after truncation.
 	shown := truncate(selected, term.rowLimit(maxFindingRows))
 	rows := truncated[findingRow]{More: shown.More}
-	for _, item := range shown.Items {
-		var removedAt time.Time // unset, because selectFindings omits removed entries
-		row := newFindingRow(item.finding, t.GracePeriod.Duration, removedAt, now)
-		row.Resource = qualifiedName(item.resource.Namespace, item.resource.Name)
-		row.ReportOnly = t.Mode == status.Report && isAction(row.Verdict)
+	for _, f := range shown.Items {
+		row := newFindingRow(f.Finding, t.GracePeriod.Duration, time.Time{}, now)
+		row.Resource = qualifiedName(f.resource.Namespace, f.resource.Name)
+		row.ReportOnly = t.Mode == status.Report && verdictClass(f.Verdict) == "action"
 		rows.Items = append(rows.Items, row)
 	}
 	return findingGroup{Target: t.Target, Reasons: sortByCount(countByReason), Rows: rows}
 }
 
-// resourceFinding is a finding together with the resource that it is about.
-type resourceFinding struct {
-	finding  *verdict.Finding
-	resource *status.ResourceReport
-}
-
-// selectFindings returns the findings of t that the page shows:
-//   - During a search, the findings that match the term.
-//   - If targetMatched is set, all findings except those about ordinary live state (see IsRoutine).
-//
-// targetMatched means that the term matches the target itself. It is always true outside a search. The findings of
-// removed entries are never returned.
-func selectFindings(t *Target, term searchTerm, targetMatched bool) []resourceFinding {
-	searching := term != ""
-	var selected []resourceFinding
-	for i := range t.Resources {
-		resource := &t.Resources[i]
-		// In a target of per-node objects, each resource belongs to one node, so its name is searchable too.
-		objectMatched := searching && t.Kind == status.KindObjects && term.matches(resource.Name)
-
-		for j := range resource.Findings {
-			finding := &resource.Findings[j]
-			if finding.Removed {
-				continue // newRemovedRows lists it, with the time of the removal
-			}
-			findingMatched := searching && term.matches(finding.Key, string(finding.Reason))
-			shownWithTarget := targetMatched && !IsRoutine(finding)
-			if findingMatched || objectMatched || shownWithTarget {
-				selected = append(selected, resourceFinding{finding: finding, resource: resource})
-			}
-		}
-	}
-	return selected
-}
-
-// compareGracePeriodStarts orders the start times of grace periods from oldest to newest, with unset times last.
-func compareGracePeriodStarts(a, b time.Time) int {
-	if a.IsZero() || b.IsZero() {
-		// The zero time is earlier than any real start time, so reverse the comparison to sort it last.
-		return b.Compare(a)
-	}
-	return a.Compare(b)
-}
-
-// isAction reports whether the verdict causes a write in Enforce mode.
-func isAction(v verdict.Verdict) bool {
-	return v != verdict.Keep && v != verdict.Wait && v != noderecovery.Refuse
-}
-
-// newRemovedRows returns rows for the latest removals from t. It includes only removals that match the search term, and
-// at most maxRemovedRows. The given decisions must be sorted newest first.
-func newRemovedRows(t *Target, decisions []DecisionRecord, term searchTerm, now time.Time) []findingRow {
-	var rows []findingRow
-	for i := range decisions {
-		decision := &decisions[i]
-		removedFromTarget := decision.Removed && decision.Target == t.Target
-		if !removedFromTarget || !term.matches(decision.Key, decision.Target, string(decision.Reason)) {
-			continue
-		}
-
-		row := newFindingRow(&decision.Finding, t.GracePeriod.Duration, decision.Time, now)
-		row.Resource = qualifiedName(decision.Namespace, decision.Name)
-		rows = append(rows, row)
-		if len(rows) == maxRemovedRows {
-			break
-		}
-	}
-	return rows
-}
-
-// newFindingRow returns the row of a finding. Once the finding's grace period has started, the row shows one of these:
-//   - The time left in the grace period.
-//   - The time since the grace period ended.
-//   - For a removed entry, the time from the start of the grace period to removedAt.
-//
-// removedAt is ignored unless f.Removed is set.
+// newFindingRow ignores removedAt unless f.Removed is set.
 func newFindingRow(f *verdict.Finding, gracePeriod time.Duration, removedAt, now time.Time) findingRow {
 	row := findingRow{Finding: *f, FirstSeen: timestamp{time: f.Since, now: now}}
 	if f.Since.IsZero() {

@@ -38,8 +38,7 @@ func parseParameters(raw string, allowed ...string) (url.Values, error) {
 	return params, nil
 }
 
-// parseQuery parses the query string of a list request. It accepts only the parameter names in allowed. maxLimit is
-// both the default and the maximum of the "limit" parameter.
+// parseQuery uses maxLimit as both the default and the maximum of the limit.
 func parseQuery(raw string, maxLimit int, allowed ...string) (Query, error) {
 	params, err := parseParameters(raw, allowed...)
 	if err != nil {
@@ -56,11 +55,9 @@ func parseQuery(raw string, maxLimit int, allowed ...string) (Query, error) {
 	return q, nil
 }
 
-// matches reports whether the filter is empty or equals value.
 func matches(filter, value string) bool { return filter == "" || filter == value }
 
-// filterItems returns the items for which include returns true. It returns at most limit items, and counts the further
-// matches in more. The returned slice is never nil.
+// filterItems returns up to limit matching items, never nil, and the number of further matches.
 func filterItems[T any](items []T, limit int, include func(*T) bool) (found []T, more int) {
 	found = []T{}
 	for i := range items {

@@ -28,11 +28,3 @@ func NewHandler(v *View, profiling bool) http.Handler {
 	}
 	return mux
 }
-
-// newMetricsHandler returns the handler of the metrics server: /metrics and /healthz.
-func newMetricsHandler(metrics http.Handler) http.Handler {
-	mux := http.NewServeMux()
-	mux.Handle("/metrics", metrics)
-	mux.HandleFunc("/healthz", serveHealthz)
-	return mux
-}

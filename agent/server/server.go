@@ -19,14 +19,7 @@ import (
 )
 
 const (
-	// readTimeout limits the time to read a request.
 	readTimeout = 5 * time.Second
-	// writeTimeout limits the time to write a response. pprof handlers extend it by the duration of the profile.
-	writeTimeout = 20 * time.Second
-	// idleTimeout is how long an unused keep-alive connection stays open.
-	idleTimeout = 2 * time.Minute
-	// maxHeaderBytes limits the request line and headers.
-	maxHeaderBytes = 16 << 10
 	// shutdownTimeout is how long active requests can continue during shutdown.
 	shutdownTimeout = 1500 * time.Millisecond
 )
@@ -36,7 +29,6 @@ type Servers struct {
 	servers []*httpServer
 }
 
-// httpServer is an HTTP server with its bound listener.
 type httpServer struct {
 	field    string // configuration field that sets the address, for error messages
 	listener net.Listener
@@ -62,13 +54,16 @@ func Listen(o Options) (*Servers, error) {
 	s := &Servers{}
 	if o.DebugAddress != "" {
 		handler := NewHandler(o.View, o.Profiling)
-		if err := s.listen("http.debugAddress", o.DebugAddress, handler, o, isNotLoopback); err != nil {
+		needsAuth := func(a net.Addr) bool { return !isLoopback(a) }
+		if err := s.listen("http.debugAddress", o.DebugAddress, handler, o, needsAuth); err != nil {
 			return nil, err
 		}
 	}
 
 	if o.MetricsAddress != "" {
-		handler := newMetricsHandler(o.Metrics)
+		handler := http.NewServeMux()
+		handler.Handle("/metrics", o.Metrics)
+		handler.HandleFunc("/healthz", serveHealthz)
 		needsAuth := func(net.Addr) bool { return o.SecureMetrics }
 		if err := s.listen("http.metricsAddress", o.MetricsAddress, handler, o, needsAuth); err != nil {
 			s.close()
@@ -78,11 +73,7 @@ func Listen(o Options) (*Servers, error) {
 	return s, nil
 }
 
-func isNotLoopback(a net.Addr) bool { return !isLoopback(a) }
-
-// listen binds an address and adds a server for it to s.servers. Error messages refer to the address by field, the name
-// of its configuration field. If needsAuth returns true for the bound address, the server requires TLS and a bearer
-// token.
+// listen adds a server. If needsAuth returns true for the bound address, the server requires TLS and a bearer token.
 func (s *Servers) listen(field, address string, handler http.Handler, o Options, needsAuth func(net.Addr) bool) error {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
@@ -108,22 +99,16 @@ func (s *Servers) listen(field, address string, handler http.Handler, o Options,
 	return nil
 }
 
-// newLimitedServer returns a server that passes requests through filterRequests to handler. The server has timeouts,
-// and limits the number of connections and concurrent requests.
 func newLimitedServer(handler http.Handler, logger *zap.Logger) *http.Server {
 	conns := &connTracker{}
-	handler = filterRequests(handler)
-	handler = conns.limitRequests(handler)
-	// AllowQuerySemicolons keeps the server from logging each query that contains a semicolon.
-	handler = http.AllowQuerySemicolons(handler)
-
 	return &http.Server{
-		Handler:           handler,
+		// AllowQuerySemicolons keeps the server from logging each query that contains a semicolon.
+		Handler:           http.AllowQuerySemicolons(conns.limitRequests(filterRequests(handler))),
 		ReadHeaderTimeout: deadline.Of(readTimeout),
 		ReadTimeout:       deadline.Of(readTimeout),
-		WriteTimeout:      deadline.Of(writeTimeout),
-		IdleTimeout:       idleTimeout,
-		MaxHeaderBytes:    maxHeaderBytes,
+		WriteTimeout:      deadline.Of(4 * readTimeout), // pprof adds the duration of a profile
+		IdleTimeout:       2 * time.Minute,              // outlasts the usual scrape intervals
+		MaxHeaderBytes:    16 << 10,
 		ConnState:         conns.onStateChange,
 		ConnContext:       conns.connContext,
 		ErrorLog:          log.New(errorLogWriter{log: logger}, "", 0),
@@ -134,7 +119,6 @@ func newLimitedServer(handler http.Handler, logger *zap.Logger) *http.Server {
 // errors.
 type errorLogWriter struct{ log *zap.Logger }
 
-// Write logs one message of the HTTP server: a panic as an error, and anything else at debug level.
 func (l errorLogWriter) Write(text []byte) (int, error) {
 	logFunc := l.log.Debug
 	if bytes.Contains(text, []byte("panic")) {
@@ -170,7 +154,6 @@ func (s *Servers) Run(ctx context.Context) error {
 	case err = <-errCh:
 	}
 
-	// Shut the servers down in parallel. ctx may already be done, so the timeout must not inherit its cancellation.
 	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), deadline.Of(shutdownTimeout))
 	defer cancel()
 	for _, srv := range s.servers {

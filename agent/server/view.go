@@ -10,7 +10,7 @@ import (
 type View struct {
 	Node        string
 	Decisions   *DecisionLog
-	Conditions  func() []Condition // must return a slice that the caller may modify
+	Conditions  func() []Condition
 	Status      func() Status
 	Members     func() []Member
 	Owners      func() []Owner
