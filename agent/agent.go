@@ -127,7 +127,11 @@ func New(opts Options) (*Agent, error) {
 		return nil, err
 	}
 
-	log, auditLog := newLoggers(opts)
+	auditLog := cmp.Or(opts.Log, zap.NewNop()).With(zap.String("node", opts.Node))
+	log := auditLog
+	if opts.LogLevel > auditLog.Level() {
+		log = auditLog.WithOptions(zap.IncreaseLevel(opts.LogLevel))
+	}
 	a := &Agent{
 		opts:      opts,
 		log:       log,
@@ -141,19 +145,6 @@ func New(opts Options) (*Agent, error) {
 	}
 	a.config.Store(&appliedConfig{Config: cfg, targets: cfg.StatusTargets()})
 	return a, nil
-}
-
-// newLoggers returns the agent's two loggers:
-//   - log drops entries below opts.LogLevel.
-//   - auditLog ignores opts.LogLevel, so that the records of removals are not filtered out.
-func newLoggers(opts Options) (log, auditLog *zap.Logger) {
-	baseLog := cmp.Or(opts.Log, zap.NewNop())
-	auditLog = baseLog.With(zap.String("node", opts.Node))
-	log = auditLog
-	if opts.LogLevel > auditLog.Level() {
-		log = auditLog.WithOptions(zap.IncreaseLevel(opts.LogLevel))
-	}
-	return log, auditLog
 }
 
 // Run runs the agent until ctx is done or a component fails, and then shuts it down within StopTimeout. The error is
@@ -173,11 +164,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	return errors.Join(err, a.shutdown(stages))
 }
 
-// start starts the components in dependency order: the HTTP servers, gossip, and then everything that needs the member
-// list. Each component joins one of the given stages, which determines when shutdown stops the component.
-//
-// start blocks until the API server has responded and gossip is ready. It returns nil early if ctx is done. The caller
-// must always call shutdown afterward, even on an error.
+// start starts the components in dependency order. It blocks until the API server has responded and gossip is ready, and
+// returns nil early if ctx is done. The caller must call shutdown afterward, even on an error.
 func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 	// Serve HTTP first, so that the health checks can report which phase the agent is in.
 	cfg := a.config.Load()
@@ -205,10 +193,8 @@ func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 		return err
 	}
 	// Advertise the first configuration before joining. applyConfig then has no metadata change to broadcast.
-	const firstGeneration, rejected = 1, false
-	a.cluster.SetConfig(cfg.Hash(), firstGeneration, rejected)
-	events := telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events"))
-	a.buildComponents(events)
+	a.cluster.SetConfig(cfg.Hash(), 1, false)
+	a.buildComponents(telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events")), cfg.Gossip)
 
 	a.setPhase("joining the other agents")
 	stages.base.start(stages.fatal("gossip", a.cluster.Run))
@@ -230,79 +216,51 @@ func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 	return nil
 }
 
-// getOwnNode requests the metadata of this agent's Node from the API server, and returns only the error.
 func (a *Agent) getOwnNode(ctx context.Context) error {
 	_, err := a.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node})
 	return err
 }
 
 // buildComponents creates the components that outlive a configuration reload, without starting them. They read the
-// current configuration through callbacks. a.cluster must be set.
-func (a *Agent) buildComponents(events record.EventRecorder) {
+// current configuration through callbacks.
+func (a *Agent) buildComponents(events record.EventRecorder, cfg config.Gossip) {
 	a.recorder = telemetry.NewRecorder(telemetry.Options{
 		Metrics:    a.metrics,
 		Events:     events,
 		Decisions:  a.decisions,
-		ReportName: a.reportName,
+		ReportName: func() string { return a.config.Load().Report.Name },
 		Logger:     a.log.Named("sweep"),
 	})
-	a.elector = a.newElector()
-	a.reporter = a.newReporter()
-	a.cleanup = a.newCleanupService()
 
-	a.metrics.RegisterSources(telemetry.Sources{
-		Eligible:    func() bool { return a.elector.State().Ineligible == "" },
-		Active:      func() bool { return a.elector.State().IsActive },
-		Gossip:      a.cluster.Stats,
-		ReleasedIPs: a.releasedIPs,
-		Tombstones:  a.countTombstones,
-	})
-}
-
-// reportName returns the name of the SweepReport in the current configuration, or "" if there is none.
-func (a *Agent) reportName() string { return a.config.Load().Report.Name }
-
-func (a *Agent) newElector() *election.Elector {
-	cfg := a.config.Load().Gossip
 	roster := election.PeerRoster(cfg.Peers, net.DefaultResolver, func() gossip.Member {
 		return gossip.Member{Name: a.opts.Node, Address: a.cluster.Address()}
 	})
-	service := cfg.Service
-	if service != nil {
-		roster = election.ServiceRoster(a.client, serviceName(service))
+	if cfg.Service != nil {
+		roster = election.ServiceRoster(a.client, serviceName(cfg.Service))
 	}
-	return election.New(election.Options{
+	a.elector = election.New(election.Options{
 		Node:          a.opts.Node,
 		Cluster:       a.cluster,
 		Settings:      func() election.Settings { return a.config.Load().electionSettings() },
 		Roster:        roster,
-		VerifyMembers: service != nil,
+		VerifyMembers: cfg.Service != nil,
 		HealthCheck:   a.checkHealth,
 		SettleTime:    a.opts.settleTime,
 		Logger:        a.log.Named("election"),
 	})
-}
 
-// newReporter creates the writer of the SweepReport. a.elector must be set.
-func (a *Agent) newReporter() *report.Reporter {
-	return report.New(report.Options{
-		Node:     a.opts.Node,
-		Client:   a.client,
-		Cluster:  a.cluster,
-		Elector:  a.elector,
-		Settings: func() report.Settings { return a.config.Load().reportSettings() },
-		Tracker:  a.tracker,
-		IsRunning: func(ctx context.Context, name string) bool {
-			return selfcleanup.IsRunning(ctx, a.cluster, name)
-		},
-		Logger: a.log.Named("report"),
+	a.reporter = report.New(report.Options{
+		Node:      a.opts.Node,
+		Client:    a.client,
+		Cluster:   a.cluster,
+		Elector:   a.elector,
+		Settings:  func() report.Settings { return a.config.Load().reportSettings() },
+		Tracker:   a.tracker,
+		IsRunning: func(ctx context.Context, name string) bool { return selfcleanup.IsRunning(ctx, a.cluster, name) },
+		Logger:    a.log.Named("report"),
 	})
-}
 
-// newCleanupService creates the service that clears the entries of agents that shut down. a.elector and a.reporter must
-// be set.
-func (a *Agent) newCleanupService() *selfcleanup.Service {
-	return selfcleanup.New(selfcleanup.Options{
+	a.cleanup = selfcleanup.New(selfcleanup.Options{
 		Node:        a.opts.Node,
 		Client:      a.client,
 		Cluster:     a.cluster,
@@ -313,13 +271,23 @@ func (a *Agent) newCleanupService() *selfcleanup.Service {
 			a.recorder.RecordCleared(cleared)
 			a.reporter.AddRemoved(cleared.Target, cleared.Removed())
 		},
-		Undo:     a.undoLog(),
-		Timeouts: cleanupTimeouts,
+		Undo: a.undoLog(),
+	})
+
+	a.metrics.RegisterSources(telemetry.Sources{
+		Eligible:    func() bool { return a.elector.State().Ineligible == "" },
+		Active:      func() bool { return a.elector.State().IsActive },
+		Gossip:      a.cluster.Stats,
+		ReleasedIPs: a.releasedIPs,
+		Tombstones: func() map[string]int {
+			if cleaner := a.config.Load().kernel; cleaner != nil {
+				return cleaner.Tombstones()
+			}
+			return nil
+		},
 	})
 }
 
-// undoLog returns the log that records each entry before its removal. The records make it possible to restore the
-// entries.
 func (a *Agent) undoLog() status.UndoLog {
 	return status.UndoLog{
 		ClusterUID: a.clusterUID,
@@ -328,9 +296,7 @@ func (a *Agent) undoLog() status.UndoLog {
 	}
 }
 
-// waitForClusterUID returns the UID of the kube-system namespace. Gossip uses this UID to keep different clusters
-// apart. waitForClusterUID retries with backoff until the request succeeds, and returns false if ctx is done first. It
-// does not log the same error twice in a row.
+// waitForClusterUID retries until it has the UID of the kube-system namespace, or returns false if ctx is done first.
 func (a *Agent) waitForClusterUID(ctx context.Context) (types.UID, bool) {
 	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Jitter: 0.2, Steps: 10, Cap: 30 * time.Second}
 	lastErr := ""
@@ -352,9 +318,7 @@ func (a *Agent) waitForClusterUID(ctx context.Context) (types.UID, bool) {
 	}
 }
 
-// newCluster creates this agent's gossip member, without starting it. The member finds peers through the agents'
-// Service, or else in the static list cfg.Peers. The label identifies the Kubernetes cluster; members with different
-// labels reject each other.
+// newCluster creates this agent's gossip member. Members with different labels reject each other.
 func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, error) {
 	bind, advertise, err := gossipAddresses(cfg, a.opts.API.Host, os.Getenv)
 	if err != nil {

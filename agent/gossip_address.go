@@ -2,7 +2,6 @@ package agent
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -17,14 +16,10 @@ import (
 // hostIPEnv is set to status.hostIP in the agent's pod.
 const hostIPEnv = "HOST_IP"
 
-// gossipAddresses returns the IPs to bind and to advertise. Unset addresses get these defaults:
-//   - The advertise address defaults to the configured bind address, unless the bind address is a wildcard.
-//   - Any address that is still unset defaults to the node's IP.
-//
-// nodeAddress uses apiServer (a rest.Config.Host) and getenv to find the node's IP.
+// gossipAddresses returns the IPs to bind and to advertise. apiServer is a rest.Config.Host.
 func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) string) (bind, advertise string, err error) {
 	bind, advertise = cfg.BindAddress, cfg.AdvertiseAddress
-	if advertise == "" && isSpecificIP(bind) {
+	if ip, err := netip.ParseAddr(bind); advertise == "" && err == nil && !ip.IsUnspecified() {
 		advertise = bind
 	}
 	if bind != "" && advertise != "" {
@@ -38,14 +33,7 @@ func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) st
 	return cmp.Or(bind, nodeIP), cmp.Or(advertise, nodeIP), nil
 }
 
-// isSpecificIP reports whether address is a valid IP other than the wildcards 0.0.0.0 and ::.
-func isSpecificIP(address string) bool {
-	ip, err := netip.ParseAddr(address)
-	return err == nil && !ip.IsUnspecified()
-}
-
-// nodeAddress returns this node's IP: HOST_IP if it is set, or else the source IP of the route to the API server. It
-// fails if HOST_IP is invalid or a wildcard, or if the route is missing or uses the loopback interface.
+// nodeAddress returns this node's IP: HOST_IP if it is set, or else the source IP of the route to the API server.
 func nodeAddress(apiServer string, getenv func(string) string) (string, error) {
 	if value := getenv(hostIPEnv); value != "" {
 		ip, err := netip.ParseAddr(value)
@@ -73,8 +61,7 @@ func nodeAddress(apiServer string, getenv func(string) string) (string, error) {
 
 // routeAddress returns the source IP of the route to the API server, without contacting it.
 func routeAddress(apiServer string) (netip.Addr, error) {
-	const defaultTLS = true
-	serverURL, _, err := rest.DefaultServerURL(apiServer, "", schema.GroupVersion{}, defaultTLS)
+	serverURL, _, err := rest.DefaultServerURL(apiServer, "", schema.GroupVersion{}, true)
 	if err != nil {
 		return netip.Addr{}, fmt.Errorf("parse API server address %q: %w", apiServer, err)
 	}
@@ -86,15 +73,9 @@ func routeAddress(apiServer string) (netip.Addr, error) {
 		return netip.Addr{}, fmt.Errorf("no route to the API server %s: %w", apiServer, err)
 	}
 	defer conn.Close()
-
-	local, ok := conn.LocalAddr().(*net.UDPAddr)
-	if !ok {
-		return netip.Addr{}, errors.New("the route to the API server has no local IP address")
-	}
-	return local.AddrPort().Addr().Unmap(), nil
+	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
 }
 
-// familyOf returns the address family of an IP. It returns IPv4 if the IP is invalid.
 func familyOf(address string) discoveryv1.AddressType {
 	if ip, err := netip.ParseAddr(address); err == nil && !ip.Unmap().Is4() {
 		return discoveryv1.AddressTypeIPv6

@@ -17,8 +17,7 @@ const (
 	phaseStopping = "stopping"
 )
 
-// setPhase sets the agent's phase. Every phase except phaseRunning is a reason why the agent is not ready.
-// phaseStopping is final, so that a concurrent reload cannot make the agent ready again.
+// setPhase treats phaseStopping as final, so that a concurrent reload cannot make the agent ready again.
 func (a *Agent) setPhase(phase string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -81,36 +80,22 @@ func (a *Agent) conditions() []server.Condition {
 	return conditions
 }
 
-// checkHealth returns an error if the agent cannot write undo records, or cannot get or watch Nodes. The Elector calls it
-// to decide whether this agent may own resources.
+// checkHealth returns an error if the agent cannot write undo records, or cannot get or watch Nodes.
 func (a *Agent) checkHealth(ctx context.Context) error {
-	// Begin fails if the log is known to be unwritable. Discard the verification function that Begin returns, because
-	// this check writes no records.
-	if _, err := a.opts.LogVerifier.Begin(); err != nil {
+	if _, err := a.opts.LogVerifier.Begin(); err != nil { // writes no records, so there is nothing to verify
 		return err
 	}
-
-	// NotFound also shows that the agent can get Nodes.
-	err := a.getOwnNode(ctx)
-	if err == nil || kube.IsNotFound(err) {
-		err = a.checkNodeWatch(ctx)
+	if err := a.getOwnNode(ctx); err != nil && !kube.IsNotFound(err) {
+		return kube.Explain(err, status.NodeRules()...)
 	}
-	return kube.Explain(err, status.NodeRules()...)
-}
 
-// checkNodeWatch returns an error if the agent cannot watch Nodes. Normally, it returns the error of the controller's
-// Node watch.
-//
-// A failed watch makes the agent ineligible, which stops the controller. The agent must stay ineligible until watches
-// work again. checkNodeWatch therefore remembers the failure in a.watchFailed, and probes the API server until a watch
-// succeeds.
-func (a *Agent) checkNodeWatch(ctx context.Context) error {
+	// A failed watch makes the agent ineligible, which stops the controller. It must stay so until watches work again.
 	var err error
-	if ctrl := a.controller.Load(); ctrl != nil {
-		err = ctrl.Tracker().WatchErr()
+	if tracker := a.tracker(); tracker != nil {
+		err = tracker.WatchErr()
 	} else if a.watchFailed.Load() {
 		err = liveness.ProbeNodeWatch(ctx, a.client)
 	}
 	a.watchFailed.Store(err != nil)
-	return err
+	return kube.Explain(err, status.NodeRules()...)
 }

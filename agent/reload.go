@@ -49,8 +49,6 @@ func (c *appliedConfig) targetNames() []string {
 	return names
 }
 
-// clearOnStopTargets returns the targets that set clearOnStop and are in Enforce mode. When this agent shuts down, its
-// entries are removed from these targets.
 func (c *appliedConfig) clearOnStopTargets() []status.Target {
 	var targets []status.Target
 	for i, entries := range c.Entries {
@@ -94,7 +92,10 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 
 		components := newStage(ctx)
 		components.start(cfg.kernel.Run)
-		components.start(func(ctx context.Context) { a.runControllerWhileActive(ctx, cfg) })
+		components.start(func(ctx context.Context) {
+			isActive := func(state *election.State) bool { return state.IsActive }
+			a.elector.RunWhile(ctx, isActive, func(ctx context.Context) { a.runController(ctx, cfg) })
+		})
 		if cfg.NodeRecovery != nil && a.opts.Role == gossip.RolePruner {
 			components.start(func(ctx context.Context) { a.runRecoveryWhilePruner(ctx, cfg) })
 		}
@@ -105,9 +106,7 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 	return nil
 }
 
-// applyConfig switches the agent to the configuration in next. It publishes the configuration in metrics and gossip,
-// and marks the agent as started. The caller must stop the old configuration's components before the call, and start
-// the new configuration's components afterward.
+// applyConfig publishes a configuration, and marks the agent as started. No configuration's components may be running.
 func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	previous := a.config.Load()
 	cleaner, err := a.newKernelCleaner(previous, next)
@@ -144,10 +143,8 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	return cfg, nil
 }
 
-// newKernelCleaner creates the Cleaner for the kernel section of the next configuration.
-//
-// A reload may remove the kernel section while the previous Cleaner still has tombstones. A tombstone records a removed
-// entry that a later pod may need. In that case, the new Cleaner keeps restoring those entries, but removes nothing.
+// newKernelCleaner creates the Cleaner for next. If a reload removes the kernel section while there are tombstones, the new
+// Cleaner keeps restoring their entries, but removes nothing.
 func (a *Agent) newKernelCleaner(previous *appliedConfig, next *config.Config) (*kernel.Cleaner, error) {
 	kernelCfg := next.Kernel
 	if kernelCfg == nil && previous.kernel != nil {
@@ -174,17 +171,15 @@ func (a *Agent) newKernelCleaner(previous *appliedConfig, next *config.Config) (
 	})
 }
 
-// setConfigError publishes that the configuration file was rejected with err. It updates the readiness conditions, the
-// metrics and the gossip metadata. A nil err clears the rejection.
+// setConfigError publishes that the configuration file was rejected, or with nil, that it is in use.
 func (a *Agent) setConfigError(err error) {
 	a.mu.Lock()
 	a.configErr = err
 	a.mu.Unlock()
 
 	cfg := a.config.Load()
-	rejected := err != nil
 	a.metrics.SetConfigError(err)
-	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), rejected)
+	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), err != nil)
 }
 
 // reloader polls the configuration file. An invalid file is reported and otherwise ignored.
@@ -199,8 +194,7 @@ type reloader struct {
 	lastErr    string         // empty if the file was valid
 }
 
-// waitForChange polls the file until it yields a new configuration, and returns that configuration. If ctx is done
-// first, waitForChange returns the current configuration.
+// waitForChange returns the next configuration, or current if ctx is done first.
 func (r *reloader) waitForChange(ctx context.Context, current *config.Config) *config.Config {
 	for sleep.For(ctx, r.interval) == nil {
 		next := r.poll(current)
@@ -214,14 +208,16 @@ func (r *reloader) waitForChange(ctx context.Context, current *config.Config) *c
 	return current
 }
 
-// poll reads the file once, and returns the configuration to apply. It returns nil if the file:
-//   - is invalid
-//   - has not changed since the last poll
-//   - differs from the current configuration only in fields that require a restart
+// poll reads the file once, and returns the configuration to apply, or nil if there is none.
 func (r *reloader) poll(current *config.Config) *config.Config {
 	loaded, err := config.Load(r.file)
 	if err != nil {
-		r.rejectFile(current, err)
+		r.lastLoaded = nil // so that a restored file is noticed
+		if err.Error() != r.lastErr {
+			r.lastErr = err.Error()
+			r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("configHash", current.Hash()), zap.Error(err))
+			r.onError(err)
+		}
 		return nil
 	}
 	if reflect.DeepEqual(loaded, r.lastLoaded) {
@@ -231,33 +227,6 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 	r.lastLoaded = loaded
 	r.lastErr = ""
 
-	next := r.keepImmutableFields(loaded, current)
-	if !reflect.DeepEqual(next, current) {
-		return next
-	}
-	// There is nothing to apply, but the error of the rejected file must be cleared.
-	if wasRejected {
-		r.log.Info("configuration file matches the one in use again", zap.Stringer("configHash", current.Hash()))
-		r.onError(nil)
-	}
-	return nil
-}
-
-// rejectFile records that loading the file failed with err. It logs the error and calls r.onError, unless the previous
-// poll failed with the same error. The log entry names the current configuration, which stays in use.
-func (r *reloader) rejectFile(current *config.Config, err error) {
-	r.lastLoaded = nil // so that poll notices if the last valid file is restored
-	if err.Error() == r.lastErr {
-		return
-	}
-	r.lastErr = err.Error()
-	r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("configHash", current.Hash()), zap.Error(err))
-	r.onError(err)
-}
-
-// keepImmutableFields returns a copy of the loaded configuration. Some fields can change only with a restart, so the
-// copy takes those fields from the current configuration. A warning is logged if the file changes such a field.
-func (r *reloader) keepImmutableFields(loaded, current *config.Config) *config.Config {
 	next := *loaded
 	if !reflect.DeepEqual(next.Gossip, current.Gossip) || !reflect.DeepEqual(next.HTTP, current.HTTP) {
 		r.log.Warn("changes to gossip and http take effect when the agent is restarted")
@@ -270,5 +239,14 @@ func (r *reloader) keepImmutableFields(loaded, current *config.Config) *config.C
 		kernelCfg.StateDir = current.Kernel.StateDir
 		next.Kernel = &kernelCfg
 	}
-	return &next
+	if !reflect.DeepEqual(&next, current) {
+		return &next
+	}
+
+	// There is nothing to apply, but the error of the rejected file must be cleared.
+	if wasRejected {
+		r.log.Info("configuration file matches the one in use again", zap.Stringer("configHash", current.Hash()))
+		r.onError(nil)
+	}
+	return nil
 }

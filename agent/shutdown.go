@@ -8,8 +8,17 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/unstale/unstale/agent/selfcleanup"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
+)
+
+const (
+	// stepTimeout is the unit of the shutdown steps that do not wait for an owner.
+	stepTimeout = time.Second
+	// StopTimeout is the longest time that a shutdown takes, 56 seconds: the steps of shutdown, and one unit of slack. It
+	// must stay below the DaemonSet's terminationGracePeriodSeconds, which is 60.
+	StopTimeout = selfcleanup.ClearTimeout + gossip.LeaveTimeout + 11*stepTimeout
 )
 
 // EntriesLeftError indicates that the agent shut down without clearing all of its node's entries.
@@ -33,7 +42,6 @@ func newStage(parent context.Context) *stage {
 	return &stage{ctx: ctx, cancel: cancel}
 }
 
-// start calls run in a new goroutine. run must return when its context is canceled.
 func (s *stage) start(run func(context.Context)) {
 	s.wg.Go(func() { run(s.ctx) })
 }
@@ -70,8 +78,7 @@ type shutdownStages struct {
 	failed chan error
 }
 
-// newStages returns empty stages. Each stage has its own context, independent of the context of Agent.Run. This lets
-// shutdown stop the stages one at a time.
+// newStages gives each stage a context that is independent of Agent.Run's, so that shutdown can stop them one at a time.
 func newStages() *shutdownStages {
 	ctx := context.Background()
 	return &shutdownStages{
@@ -82,8 +89,7 @@ func newStages() *shutdownStages {
 	}
 }
 
-// fatal wraps a component's run function, so that a failure shuts the agent down. The wrapper prefixes the error with
-// the component's name, and sends the error to s.failed. It ignores the error if the component was being stopped.
+// fatal wraps a component's run function, so that a failure shuts the agent down.
 func (s *shutdownStages) fatal(name string, run func(context.Context) error) func(context.Context) {
 	return func(ctx context.Context) {
 		err := run(ctx)
@@ -97,40 +103,32 @@ func (s *shutdownStages) fatal(name string, run func(context.Context) error) fun
 	}
 }
 
-// shutdown makes the agent unready, asks the owners to clear this node's entries, and stops all components. Every step
-// runs, even if an earlier step fails. shutdown returns an *EntriesLeftError if the entries were not cleared. Other
-// errors are only logged.
+// shutdown runs every step, even if an earlier one fails. It returns an *EntriesLeftError if this node's entries were not
+// cleared, and only logs other errors. StopTimeout must cover the timeouts of all steps.
 func (a *Agent) shutdown(stages *shutdownStages) error {
 	a.setPhase(phaseStopping)
 	a.log.Info("shutting down; a second signal exits immediately", zap.Duration("timeout", StopTimeout))
-	_ = a.runStep("stop sweeping", stopSweepingTimeout, stages.work.stop)
+	_ = a.runStep("stop sweeping", 2*stepTimeout, stages.work.stop)
 
 	// An agent that never started must clear nothing. The entries may belong to another agent on the same node.
-	var cleanupErr error
+	var clearErr error
 	if cfg := a.config.Load(); cfg.isApplied() {
-		cleanupErr = a.runCleanupSteps(cfg)
+		end := time.Now().Add(selfcleanup.ClearTimeout + 3*stepTimeout) // the second step also gets what the first leaves unused
+		clearErr = a.runStep("clear own entries", selfcleanup.ClearTimeout, func(ctx context.Context) error {
+			return a.cleanup.ClearSelf(ctx, cfg.Report.Name != "")
+		})
+		_ = a.runStep("serve other agents", time.Until(end), a.cleanup.WaitUntilQuiet)
 	}
 
-	_ = a.runStep("stop reporting", stopReportingTimeout, stages.reporting.stop)
+	_ = a.runStep("stop reporting", stepTimeout, stages.reporting.stop)
 	if a.cluster != nil {
-		_ = a.runStep("leave gossip", leaveGossipTimeout, a.leaveGossip)
+		_ = a.runStep("leave gossip", gossip.LeaveTimeout+stepTimeout, func(ctx context.Context) error {
+			return runUntilDone(ctx, func() error { return a.cluster.Leave(gossip.LeaveTimeout) })
+		})
 	}
 	// "stop sweeping" may have timed out during a kernel removal, so wait for stages.work again.
-	_ = a.runStep("finish kernel removals", finishRemovalsTimeout, stages.work.stop)
-	_ = a.runStep("close HTTP", closeHTTPTimeout, stages.base.stop)
-	return cleanupErr
-}
-
-// runCleanupSteps asks the owners to clear this node's entries, and then serves other agents that are shutting down. It
-// returns an *EntriesLeftError if the entries were not cleared.
-func (a *Agent) runCleanupSteps(cfg *appliedConfig) error {
-	end := time.Now().Add(clearTimeout + serveOthersTimeout) // the second step also gets what the first leaves unused
-	hasReport := cfg.Report.Name != ""
-
-	clearErr := a.runStep("clear own entries", clearTimeout, func(ctx context.Context) error {
-		return a.cleanup.ClearSelf(ctx, hasReport)
-	})
-	_ = a.runStep("serve other agents", time.Until(end), a.cleanup.WaitUntilQuiet)
+	_ = a.runStep("finish kernel removals", stepTimeout, stages.work.stop)
+	_ = a.runStep("close HTTP", 2*stepTimeout, stages.base.stop)
 
 	if clearErr != nil {
 		return &EntriesLeftError{cause: clearErr}
@@ -138,13 +136,7 @@ func (a *Agent) runCleanupSteps(cfg *appliedConfig) error {
 	return nil
 }
 
-// leaveGossip announces to the other members that this agent is leaving. It stops waiting when ctx is done.
-func (a *Agent) leaveGossip(ctx context.Context) error {
-	return runUntilDone(ctx, func() error { return a.cluster.Leave(gossip.LeaveTimeout) })
-}
-
-// runStep runs one shutdown step with a context that expires after timeout, and logs its outcome and duration. It
-// returns the step's error, which has already been logged.
+// runStep logs the error that it returns.
 func (a *Agent) runStep(name string, timeout time.Duration, step func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), deadline.Of(timeout))
 	defer cancel()

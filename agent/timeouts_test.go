@@ -4,12 +4,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/agent/selfcleanup"
 	"github.com/unstale/unstale/test/framework"
 )
 
 // TestShutdownTimeouts pins the derived timeouts that the documentation quotes. If StopTimeout grows, the DaemonSet's
 // terminationGracePeriodSeconds must stay above it.
 func TestShutdownTimeouts(t *testing.T) {
-	framework.Equal(t, clearTimeout, 44*time.Second)
+	framework.Equal(t, selfcleanup.ClearTimeout, 44*time.Second)
 	framework.Equal(t, StopTimeout, 56*time.Second)
 }

@@ -11,7 +11,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/server"
@@ -28,30 +27,32 @@ func (a *Agent) view() *server.View {
 		Decisions:   a.decisions,
 		Conditions:  a.conditions,
 		Status:      a.status,
-		Members:     a.members,
 		Owners:      a.owners,
 		Targets:     a.targets,
 		ReleasedIPs: a.releasedIPs,
 		Config:      func() *config.Config { return a.config.Load().Config },
+		Members: func() []server.Member {
+			if !a.config.Load().isApplied() {
+				return nil
+			}
+			return server.ConvertMembers(a.cluster.Members(), a.cluster.Departures())
+		},
 	}
 }
 
-// status describes this agent. The election fields are unset until the first configuration is applied.
 func (a *Agent) status() server.Status {
 	cfg := a.config.Load()
 	conditions := a.conditions()
-	isFailing := func(c server.Condition) bool { return !c.OK }
-	uptime := time.Since(a.started).Round(time.Second)
 	agentStatus := server.Status{
 		Version:    a.opts.Version,
 		Role:       a.opts.Role.String(),
 		StartTime:  a.started.UTC(),
-		Uptime:     metav1.Duration{Duration: uptime},
+		Uptime:     metav1.Duration{Duration: time.Since(a.started).Round(time.Second)},
 		Config:     cfg.Hash().String(),
 		Generation: cfg.generation,
 		Mode:       cfg.EffectiveMode(runtime.GOOS),
 		Conditions: conditions,
-		Ready:      !slices.ContainsFunc(conditions, isFailing),
+		Ready:      !slices.ContainsFunc(conditions, func(c server.Condition) bool { return !c.OK }),
 	}
 	if !cfg.isApplied() {
 		return agentStatus
@@ -69,16 +70,6 @@ func (a *Agent) status() server.Status {
 	return agentStatus
 }
 
-// members returns the live and the recently departed gossip members.
-func (a *Agent) members() []server.Member {
-	if !a.config.Load().isApplied() {
-		return nil
-	}
-	return server.ConvertMembers(a.cluster.Members(), a.cluster.Departures())
-}
-
-// owners returns the agent that is elected for each resource of each target, and for node recovery. The list is empty
-// until the first configuration is applied.
 func (a *Agent) owners() []server.Owner {
 	cfg := a.config.Load()
 	owners := []server.Owner{}
@@ -89,7 +80,30 @@ func (a *Agent) owners() []server.Owner {
 	state := a.elector.State()
 	ctrl := a.controller.Load()
 	for _, target := range cfg.targets {
-		owners = append(owners, listTargetOwners(&target, state, ctrl)...)
+		keys := target.FixedKeys()
+		if len(keys) == 0 && ctrl != nil {
+			keys = ctrl.Keys(target.Name)
+		}
+
+		// An inactive agent lists no resources, so any active agent could be an owner. A target of objects has only one.
+		if len(keys) == 0 && ctrl == nil && target.Objects == nil && len(state.Active) > 0 {
+			wildcard := election.Key(target.Resource, types.NamespacedName{}) + "/*"
+			for _, name := range state.Active {
+				owners = append(owners, server.Owner{Key: wildcard, Target: target.Name, Owner: name})
+			}
+			continue
+		}
+
+		if len(keys) == 0 {
+			keys = []types.NamespacedName{{}} // stands for the whole target
+		}
+		for _, key := range keys {
+			owners = append(owners, server.Owner{
+				Key:    election.Key(target.Resource, key),
+				Target: target.Name,
+				Owner:  state.Owner(&target, key),
+			})
+		}
 	}
 	if cfg.NodeRecovery != nil {
 		owners = append(owners, server.Owner{Key: election.PrunerKey, Target: noderecovery.Target, Owner: state.Pruner})
@@ -97,75 +111,21 @@ func (a *Agent) owners() []server.Owner {
 	return owners
 }
 
-// listTargetOwners returns the agent that owns each resource of a target. The names of the resources come from the
-// configuration, or else from ctrl's last list. If there are no names, it returns one owner for the whole target.
-//
-// ctrl is nil on an inactive agent (one that is not elected to own resources), which lists nothing. If that leaves the
-// names unknown, any active agent could be an owner, so the result has one wildcard item for each active agent.
-func listTargetOwners(target *status.Target, state *election.State, ctrl *controller.Controller) []server.Owner {
-	keys := target.FixedKeys()
-	if len(keys) == 0 && ctrl != nil {
-		keys = ctrl.Keys(target.Name)
-	}
-
-	var owners []server.Owner
-	namesUnknown := len(keys) == 0 && ctrl == nil
-	ownedPerResource := target.Objects == nil // a target that deletes whole objects has a single owner
-	if namesUnknown && ownedPerResource && len(state.Active) > 0 {
-		wildcard := election.Key(target.Resource, types.NamespacedName{}) + "/*" // GROUP/RESOURCE/*
-		for _, name := range state.Active {
-			owners = append(owners, server.Owner{Key: wildcard, Target: target.Name, Owner: name})
-		}
-		return owners
-	}
-
-	if len(keys) == 0 {
-		var wholeTarget types.NamespacedName // in the election, the empty name stands for the whole target
-		keys = append(keys, wholeTarget)
-	}
-	for _, key := range keys {
-		owners = append(owners, server.Owner{
-			Key:    election.Key(target.Resource, key),
-			Target: target.Name,
-			Owner:  state.Owner(target, key),
-		})
-	}
-	return owners
-}
-
-// targets returns all configured targets with their owners and results. This agent's results come from its last sweeps.
-// The results of other owners come from the SweepReport. The list is empty until the first configuration is applied.
+// targets returns this agent's results from its last sweeps, and those of other owners from the SweepReport.
 func (a *Agent) targets() []server.Target {
 	cfg := a.config.Load()
+	targets := []server.Target{}
 	if !cfg.isApplied() {
-		return []server.Target{}
+		return targets
 	}
 
-	ownersByTarget := map[string][]string{}
+	owners := map[string][]string{}
 	for _, owner := range a.owners() {
 		if owner.Owner != "" {
-			ownersByTarget[owner.Target] = append(ownersByTarget[owner.Target], owner.Owner)
+			owners[owner.Target] = append(owners[owner.Target], owner.Owner)
 		}
 	}
-	targets := describeElectedTargets(cfg)
-	for _, target := range describeKernelTargets(cfg) {
-		ownersByTarget[target.Target] = []string{a.opts.Node} // every agent owns the tables of its node
-		targets = append(targets, target)
-	}
 
-	reported := a.reporter.Get(context.Background())
-	for i := range targets {
-		name := targets[i].Target
-		uniqueOwners := sets.New(ownersByTarget[name]...)
-		targets[i].Owners = sets.List(uniqueOwners)
-		targets[i].SetResults(a.opts.Node, a.recorder.Status(name), reported)
-	}
-	return targets
-}
-
-// describeElectedTargets describes the targets that have an elected owner. The caller fills in the owners and results.
-func describeElectedTargets(cfg *appliedConfig) []server.Target {
-	targets := []server.Target{}
 	for _, target := range cfg.targets {
 		targets = append(targets, server.Target{
 			TargetReport: status.TargetReport{
@@ -183,36 +143,27 @@ func describeElectedTargets(cfg *appliedConfig) []server.Target {
 			Key: election.PrunerKey,
 		})
 	}
-	return targets
-}
-
-// describeKernelTargets describes the kernel tables that are configured for this OS. The caller fills in the owners and
-// results.
-func describeKernelTargets(cfg *appliedConfig) []server.Target {
-	if cfg.Kernel == nil {
-		return nil
-	}
-	var targets []server.Target
-	for _, target := range cfg.Kernel.Targets(cfg.Mode, runtime.GOOS) {
-		mode := status.Report
-		if target.Enforce {
-			mode = status.Enforce
+	if cfg.Kernel != nil {
+		for _, target := range cfg.Kernel.Targets(cfg.Mode, runtime.GOOS) {
+			mode := status.Report
+			if target.Enforce {
+				mode = status.Enforce
+			}
+			targets = append(targets, server.Target{
+				TargetReport: status.TargetReport{Target: target.Name, Kind: kernel.Kind, Result: v1alpha1.Result{Mode: mode}},
+				GracePeriod:  cfg.Kernel.GracePeriod,
+			})
+			owners[target.Name] = []string{a.opts.Node} // every agent owns the tables of its node
 		}
-		targets = append(targets, server.Target{
-			TargetReport: status.TargetReport{Target: target.Name, Kind: kernel.Kind, Result: v1alpha1.Result{Mode: mode}},
-			GracePeriod:  cfg.Kernel.GracePeriod,
-		})
+	}
+
+	reported := a.reporter.Get(context.Background())
+	for i := range targets {
+		name := targets[i].Target
+		targets[i].Owners = sets.List(sets.New(owners[name]...))
+		targets[i].SetResults(a.opts.Node, a.recorder.Status(name), reported)
 	}
 	return targets
-}
-
-// countTombstones returns the number of tombstones for each target, or nil if kernel cleanup is off. A tombstone
-// records a removed kernel entry that can still be restored.
-func (a *Agent) countTombstones() map[string]int {
-	if cleaner := a.config.Load().kernel; cleaner != nil {
-		return cleaner.Tombstones()
-	}
-	return nil
 }
 
 // releasedIPs returns the IPs that this node's pods recently released, or nil if kernel cleanup is off.

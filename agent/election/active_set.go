@@ -68,20 +68,15 @@ func (s *State) Owner(target *status.Target, name types.NamespacedName) string {
 // ReportOwner returns the owner of the SweepReport, or "" if the active set is empty.
 func (s *State) ReportOwner() string { return gossip.Owner(s.Active, ReportKey) }
 
-// elect returns the active set and the pruner:
-//   - The active set holds at most size agents, in rank order. It can include members with the pruner role.
-//   - The pruner performs node recovery. It is "" if no member can take that role.
-//
-// Members that started after cutoff are considered only if there are no older candidates.
+// elect returns the active set in rank order, which can include pruners, and the pruner or "".
 func elect(members []*gossip.Member, size int, cutoff time.Time) (active []string, pruner string) {
 	activeCandidates := selectCandidates(members, cutoff, gossip.RoleAgent, gossip.RolePruner)
 	prunerCandidates := selectCandidates(members, cutoff, gossip.RolePruner)
 	return gossip.Rank(activeCandidates, activeSetKey, size), gossip.Owner(prunerCandidates, PrunerKey)
 }
 
-// selectCandidates returns the names of the eligible members that have one of the given roles. It prefers established
-// members, because an agent in a crash loop would never complete a grace period. Members that started after cutoff are
-// returned only if there is no established candidate.
+// selectCandidates returns members that started after cutoff only if there are no others, because an agent in a crash loop
+// would never complete a grace period.
 func selectCandidates(members []*gossip.Member, cutoff time.Time, roles ...gossip.Role) []string {
 	var established, recent []string
 	for _, m := range members {
@@ -100,7 +95,6 @@ func selectCandidates(members []*gossip.Member, cutoff time.Time, roles ...gossi
 	return established
 }
 
-// startedAfter reports whether the member's process started after t. An incarnation is a start time in Unix nanoseconds.
 func startedAfter(m *gossip.Member, t time.Time) bool { return m.Incarnation > uint64(t.UnixNano()) }
 
 func namesOf(members []*gossip.Member) []string {

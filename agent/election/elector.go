@@ -17,14 +17,9 @@ import (
 
 const (
 	defaultSettleTime = 3 * time.Second
-	// debounce coalesces membership changes, which come in bursts in a large cluster.
-	debounce = 250 * time.Millisecond
-	// debouncePerMember slows down the election on agents that are neither active nor the pruner. In a large cluster,
-	// each election hashes thousands of names.
-	debouncePerMember = 3 * time.Millisecond
 	// busyTick is the resolution of the Elector's timeouts. idleTick applies while none of them concerns this agent.
 	busyTick = 500 * time.Millisecond
-	idleTick = 10 * time.Second
+	idleTick = 20 * busyTick
 )
 
 // Settings holds the election parameters that a configuration reload can change.
@@ -57,7 +52,7 @@ type Elector struct {
 
 	// These fields are used only by Run.
 	checker     checker
-	rankedSince time.Time // since when this agent has been active or the pruner (see updateRank); zero if it is neither
+	rankedSince time.Time // since when this agent has been active or the pruner; zero if it is neither
 	lastActive  time.Time // when it was last in the active set
 
 	mu      sync.Mutex
@@ -95,7 +90,6 @@ func (e *Elector) Watch() (*State, <-chan struct{}) {
 // RunWhile calls the function run each time that condition becomes true. When condition becomes false, RunWhile cancels
 // the context of that call. The calls never overlap. RunWhile returns once ctx is done and the last call has returned.
 func (e *Elector) RunWhile(ctx context.Context, condition func(*State) bool, run func(context.Context)) {
-	conditionLost := func(state *State) bool { return !condition(state) }
 	for {
 		e.waitForState(ctx, condition)
 		if ctx.Err() != nil {
@@ -105,13 +99,12 @@ func (e *Elector) RunWhile(ctx context.Context, condition func(*State) bool, run
 		runCtx, cancel := context.WithCancel(ctx)
 		var wg sync.WaitGroup
 		wg.Go(func() { run(runCtx) })
-		e.waitForState(ctx, conditionLost)
+		e.waitForState(ctx, func(state *State) bool { return !condition(state) })
 		cancel()
 		wg.Wait()
 	}
 }
 
-// waitForState blocks until the current state satisfies condition, or ctx is done.
 func (e *Elector) waitForState(ctx context.Context, condition func(*State) bool) {
 	state, changed := e.Watch()
 	for ctx.Err() == nil && !condition(state) {
@@ -168,9 +161,12 @@ func (e *Elector) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		memberChanges.Drain() // sync reads the full member list
 		nextSyncDelay := e.sync(ctx)
-		minDelay := debounce
+
+		// Membership changes come in bursts, and in a large cluster each election hashes thousands of names. An agent
+		// without a role can afford to wait longer.
+		minDelay := busyTick / 2
 		if e.rankedSince.IsZero() {
-			minDelay = max(debounce, time.Duration(e.opts.Cluster.Stats().Members)*debouncePerMember)
+			minDelay = max(minDelay, time.Duration(e.opts.Cluster.Stats().Members)*3*time.Millisecond)
 		}
 		select {
 		case <-ctx.Done():
@@ -193,7 +189,19 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 
 	state := &State{}
 	state.Active, state.Pruner = elect(verified, settings.ActiveAgents, cutoff)
-	active, settled := e.updateRank(state, now)
+	active := slices.Contains(state.Active, e.opts.Node)
+	if active {
+		e.lastActive = now
+	} else {
+		// An active agent keeps its Node watch if it drops out briefly, although it owns nothing meanwhile.
+		active = e.State().IsActive && now.Sub(e.lastActive) < e.opts.SettleTime
+	}
+	if !active && state.Pruner != e.opts.Node {
+		e.rankedSince = time.Time{}
+	} else if e.rankedSince.IsZero() {
+		e.rankedSince = now
+	}
+	settled := !e.rankedSince.IsZero() && now.Sub(e.rankedSince) >= e.opts.SettleTime
 
 	// The roster may be outdated if it has no endpoints, if this agent is alone, or if it omits members that would
 	// change the outcome.
@@ -221,30 +229,6 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	return idleTick
 }
 
-// updateRank records this agent's position in the outcome of an election. It returns two values:
-//   - active is true if the agent is in the active set. A working agent (State.IsActive) also counts as active for
-//     SettleTime after it drops out.
-//   - settled is true if the agent has been active, or been the pruner, for at least SettleTime.
-func (e *Elector) updateRank(state *State, now time.Time) (active, settled bool) {
-	if slices.Contains(state.Active, e.opts.Node) {
-		e.lastActive = now
-		active = true
-	} else {
-		// An active agent keeps its Node watch if it drops out briefly, although it owns nothing meanwhile.
-		active = e.State().IsActive && now.Sub(e.lastActive) < e.opts.SettleTime
-	}
-
-	if !active && state.Pruner != e.opts.Node {
-		e.rankedSince = time.Time{}
-		return false, false
-	}
-	if e.rankedSince.IsZero() {
-		e.rankedSince = now
-	}
-	return active, now.Sub(e.rankedSince) >= e.opts.SettleTime
-}
-
-// publishState stores state and notifies watchers if it has changed.
 func (e *Elector) publishState(state *State) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -20,15 +20,11 @@ const (
 	// retryInterval is the minimum time between two checks, and the initial backoff of an ineligible agent.
 	retryInterval = 2 * time.Second
 	// An owner repeats its checks twice per grace period, within these bounds.
-	minCheckInterval = 10 * time.Second
 	maxCheckInterval = time.Minute
-	// minSlowInterval is the lower bound of slowInterval.
-	minSlowInterval = 30 * time.Second
-	// backoffReset is how long an agent must stay eligible to reset its backoff. It dampens a flapping connection.
-	backoffReset = 3 * time.Minute
+	minCheckInterval = maxCheckInterval / 6
 	// unreachableAfter is how long an expected agent must be missing before that is reported. The endpoint of a failed
-	// node keeps serving for node-monitor-grace-period (50s), and the roster can be a minute old.
-	unreachableAfter = 2 * time.Minute
+	// node keeps serving for node-monitor-grace-period (50s), and the roster can be maxCheckInterval old.
+	unreachableAfter = 2 * maxCheckInterval
 	// startupSpread is how long after the first agent of an installation the others may appear in the Service.
 	startupSpread = 30 * time.Second
 )
@@ -38,7 +34,7 @@ var errMinority = errors.New("this agent is in a minority")
 // slowInterval returns the longest time between the checks of an agent that owns nothing. The interval grows with the
 // cluster, so that all such agents together perform about one check per second.
 func slowInterval(agents int) time.Duration {
-	return max(minSlowInterval, time.Duration(agents)*time.Second)
+	return max(maxCheckInterval/2, time.Duration(agents)*time.Second)
 }
 
 // checker decides whether this agent is eligible to own resources. A check has two parts: the agent's health check, and
@@ -72,22 +68,17 @@ func (c *checker) sync(ctx context.Context, members []*gossip.Member, settled, r
 	if !settled {
 		c.passed = false // the agent must pass a new check when it is next elected
 	}
-	if !settled && c.err == nil {
-		return c.refreshRoster(ctx, now, len(members), rosterOutdated)
+	if settled || c.err != nil {
+		due := now.Sub(c.lastCheck) >= c.checkInterval(members, rosterOutdated)
+		if due {
+			c.checkEligibility(ctx)
+		}
+		return due
 	}
-	if now.Sub(c.lastCheck) < c.checkInterval(members, rosterOutdated) {
-		return false
-	}
-	c.checkEligibility(ctx)
-	return true
-}
 
-// refreshRoster reloads the outdated roster of an agent that runs no checks, and reports whether it did. Such an agent
-// would otherwise not notice if unverified members filled the active set.
-//
-// The first reload waits for a random time, so that the agents do not all send their requests at once.
-func (c *checker) refreshRoster(ctx context.Context, now time.Time, memberCount int, rosterOutdated bool) bool {
-	interval := slowInterval(memberCount)
+	// The other agents still reload an outdated roster, or they would not notice if unverified members filled the active
+	// set. The first reload waits for a random time, so that they do not all send their requests at once.
+	interval := slowInterval(len(members))
 	switch {
 	case !rosterOutdated:
 		c.nextRefresh = time.Time{}
@@ -95,8 +86,7 @@ func (c *checker) refreshRoster(ctx context.Context, now time.Time, memberCount 
 		c.nextRefresh = now.Add(rand.N(interval))
 	case now.After(c.nextRefresh):
 		c.nextRefresh = now.Add(interval)
-		err := c.loadRoster(ctx) // a failure is reported by the active agents
-		return err == nil
+		return c.loadRoster(ctx) == nil // a failure is reported by the active agents
 	}
 	return false
 }
@@ -166,7 +156,8 @@ func (c *checker) checkEligibility(ctx context.Context) {
 			return
 		}
 		c.opts.Logger.Warn("agent is ineligible and owns no resources", zap.Error(err))
-		if c.lastCheck.Sub(c.lastFailure) >= c.backoff+backoffReset {
+		// Only a long time without failures resets the backoff, which dampens a flapping connection.
+		if c.lastCheck.Sub(c.lastFailure) >= c.backoff+3*maxCheckInterval {
 			c.backoff = 0
 		}
 	}

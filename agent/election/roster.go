@@ -19,12 +19,6 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// gossipPortName is the name of the gossip port in the agents' Service.
-const gossipPortName = "gossip"
-
-// defaultPageSize makes eachSlice use the client's default page size.
-const defaultPageSize = 0
-
 var endpointSlices = discoveryv1.SchemeGroupVersion.WithResource("endpointslices")
 
 // Endpoint is the node name and IP of an agent.
@@ -43,8 +37,7 @@ type Roster struct {
 // RosterFunc loads the Roster.
 type RosterFunc func(context.Context) (Roster, error)
 
-// verify returns the members whose name and IP match an agent pod. If r.Endpoints is nil, it returns all members. It
-// does not modify the given slice.
+// verify returns the members whose name and IP match an agent pod. It does not modify the given slice.
 func (r *Roster) verify(members []*gossip.Member) []*gossip.Member {
 	if r.Endpoints == nil {
 		return members
@@ -71,32 +64,22 @@ func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[strin
 func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc {
 	return func(ctx context.Context) (Roster, error) {
 		roster := Roster{Endpoints: sets.New[Endpoint](), Expected: sets.New[string]()}
-		err := eachSlice(ctx, client, service, defaultPageSize, func(slice *discoveryv1.EndpointSlice) error {
-			roster.addEndpoints(slice)
+		err := eachSlice(ctx, client, service, 0, func(slice *discoveryv1.EndpointSlice) error {
+			for _, endpoint := range slice.Endpoints {
+				if endpoint.NodeName == nil {
+					continue
+				}
+				for _, ip := range endpoint.Addresses {
+					roster.Endpoints.Insert(Endpoint{Node: *endpoint.NodeName, IP: ip})
+				}
+				// Ready is always true, because the Service publishes unready addresses.
+				if ptr.Deref(endpoint.Conditions.Serving, true) && !ptr.Deref(endpoint.Conditions.Terminating, false) {
+					roster.Expected.Insert(*endpoint.NodeName)
+				}
+			}
 			return nil
 		})
 		return roster, err
-	}
-}
-
-// addEndpoints adds the agent pods of an EndpointSlice to r.Endpoints. If a pod is serving and is not terminating, its
-// node is also added to r.Expected. Endpoints without a node are ignored.
-func (r *Roster) addEndpoints(slice *discoveryv1.EndpointSlice) {
-	for _, endpoint := range slice.Endpoints {
-		if endpoint.NodeName == nil {
-			continue
-		}
-		node := *endpoint.NodeName
-		for _, ip := range endpoint.Addresses {
-			r.Endpoints.Insert(Endpoint{Node: node, IP: ip})
-		}
-
-		// Use Serving instead of Ready. Ready is always true, because the Service publishes unready addresses.
-		serving := ptr.Deref(endpoint.Conditions.Serving, true)
-		terminating := ptr.Deref(endpoint.Conditions.Terminating, false)
-		if serving && !terminating {
-			r.Expected.Insert(node)
-		}
 	}
 }
 
@@ -144,7 +127,17 @@ func ServicePeers(
 		if slice.AddressType != family {
 			return nil
 		}
-		peers = peerAddresses(slice, defaultPort)
+		port := defaultPort
+		for _, p := range slice.Ports {
+			if ptr.Deref(p.Name, "") == "gossip" && p.Port != nil {
+				port = int(*p.Port)
+			}
+		}
+		for _, endpoint := range slice.Endpoints {
+			if len(endpoint.Addresses) > 0 { // the API defines no meaning for further addresses
+				peers = append(peers, net.JoinHostPort(endpoint.Addresses[0], strconv.Itoa(port)))
+			}
+		}
 		if len(peers) > 0 {
 			return kube.ErrStop
 		}
@@ -157,33 +150,12 @@ func ServicePeers(
 	if len(seenFamilies) == 0 {
 		return nil, fmt.Errorf("the Service %s has no EndpointSlices; check that it exists and selects the agents' pods", service)
 	}
-	otherFamily := sets.List(seenFamilies)[0]
 	return nil, fmt.Errorf(
 		"the Service %s has %s endpoints, but this agent gossips over %s; set gossip.advertiseAddress or the Service's ipFamilies",
-		service, otherFamily, family)
+		service, sets.List(seenFamilies)[0], family)
 }
 
-// peerAddresses returns a host:port address for each endpoint in slice, ready or not. It uses the port named "gossip", or
-// else defaultPort.
-func peerAddresses(slice *discoveryv1.EndpointSlice, defaultPort int) []string {
-	port := defaultPort
-	for _, p := range slice.Ports {
-		if ptr.Deref(p.Name, "") == gossipPortName && p.Port != nil {
-			port = int(*p.Port)
-		}
-	}
-
-	var peers []string
-	for _, endpoint := range slice.Endpoints {
-		if len(endpoint.Addresses) > 0 {
-			ip := endpoint.Addresses[0] // the API defines no meaning for further addresses
-			peers = append(peers, net.JoinHostPort(ip, strconv.Itoa(port)))
-		}
-	}
-	return peers
-}
-
-// eachSlice lists the EndpointSlices of the Service, and calls fn for each. fn can return kube.ErrStop to end the list early.
+// eachSlice uses the client's page size if pageSize is 0. fn can return kube.ErrStop to end the list early.
 func eachSlice(
 	ctx context.Context, client *kube.Client, service types.NamespacedName, pageSize int64, fn func(*discoveryv1.EndpointSlice) error,
 ) error {

@@ -27,22 +27,26 @@ const (
 	// confirmParallelism and confirmTimeout limit the requests to new members in one sync. The rest wait for the next.
 	confirmParallelism = 50
 	confirmTimeout     = 3 * time.Second
-	// clearRetries and clearRetryDelay fit in a requester's timeout. The delay is the API server's usual Retry-After.
-	clearRetries    = 2
+	// clearRetryDelay is the API server's usual Retry-After. Two retries fit in a requester's timeout.
 	clearRetryDelay = time.Second
 )
 
-// ClearAgents removes the keys of stopping agents from status.nodes. The map incarnations holds the node name and
-// incarnation of each such agent. An incarnation identifies one agent process.
-//
-// Any agent can call ClearAgents, regardless of the election. ClearAgents retries if the API server is busy. It
-// succeeds if the report does not exist.
+// ClearAgents removes the keys of stopping agents from status.nodes, given their incarnations by node name. Any agent can
+// call it, regardless of the election. It retries if the API server is busy, and succeeds if the report does not exist.
 func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint64) error {
 	name := r.opts.Settings().Name
 	if name == "" {
 		return errors.New("no SweepReport is configured")
 	}
-	r.markStopped(incarnations)
+
+	// The agents remain members for a while, so keep a sync from adding their keys back.
+	r.mu.Lock()
+	maps.DeleteFunc(r.stopped, func(node string, incarnation uint64) bool {
+		member, _ := r.opts.Cluster.Member(node) // the zero value if the agent has left
+		return member.Incarnation != incarnation
+	})
+	maps.Copy(r.stopped, incarnations)
+	r.mu.Unlock()
 
 	removeKeys := func(report *v1alpha1.SweepReport) {
 		s := &report.Status
@@ -56,7 +60,7 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 	}
 
 	err := r.updateReport(ctx, name, removeKeys)
-	for retries := 0; retries < clearRetries && isServerBusy(err); retries++ {
+	for retries := 0; retries < 2 && isServerBusy(err); retries++ {
 		if sleep.For(ctx, clearRetryDelay) != nil {
 			break
 		}
@@ -77,19 +81,6 @@ func (r *Reporter) hasSuccessor(ctx context.Context) bool {
 	others := slices.DeleteFunc(r.opts.Cluster.Members(), func(m *gossip.Member) bool { return r.stopped[m.Name] == m.Incarnation })
 	r.mu.Unlock()
 	return len(r.filterRunning(ctx, others)) > 0
-}
-
-// markStopped records agents that are shutting down in r.stopped. They remain gossip members for a while, and the
-// record keeps a sync from adding their keys back. markStopped also deletes the records of agents that have since left
-// or restarted.
-func (r *Reporter) markStopped(incarnations map[string]uint64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	maps.DeleteFunc(r.stopped, func(node string, incarnation uint64) bool {
-		member, _ := r.opts.Cluster.Member(node) // the zero value if the agent has left
-		return member.Incarnation != incarnation
-	})
-	maps.Copy(r.stopped, incarnations)
 }
 
 // isServerBusy reports whether err is a transient failure of the API server. Other agents would get the same error, so
@@ -116,15 +107,13 @@ func (r *Reporter) confirmNewAgents(ctx context.Context, in *syncInput) sets.Set
 	r.mu.Lock()
 	newMembers := slices.DeleteFunc(r.opts.Elector.VerifiedMembers(), func(m *gossip.Member) bool {
 		_, hasKey := keys[m.Name]
-		isStopping := r.stopped[m.Name] == m.Incarnation
-		return hasKey || isStopping
+		return hasKey || r.stopped[m.Name] == m.Incarnation
 	})
 	r.mu.Unlock()
 	return r.filterRunning(ctx, newMembers)
 }
 
-// filterRunning asks the given members in parallel whether they are running. It returns the names of the members that
-// confirm within confirmTimeout. It shuffles the given slice in place.
+// filterRunning returns the members that confirm in time that they are running. It shuffles the given slice.
 func (r *Reporter) filterRunning(ctx context.Context, members []*gossip.Member) sets.Set[string] {
 	// Shuffle, so that the same unresponsive members do not use up the timeout in every sync.
 	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
@@ -145,16 +134,12 @@ func (r *Reporter) filterRunning(ctx context.Context, members []*gossip.Member) 
 	return running
 }
 
-// setAgents reconciles status.nodes with the gossip members:
-//   - It updates the existing keys of members.
-//   - It adds a key for each new member that has confirmed that it is running (in.running).
-//   - It removes the key of each agent that has stopped, or is absent and either has no Node or has timed out.
+// setAgents reconciles status.nodes with the gossip members.
 func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	agents := map[string]v1alpha1.AgentStatus{}
 	for _, m := range r.opts.Cluster.Members() {
-		// An incarnation identifies one agent process. r.stopped lists the processes whose keys this agent has cleared.
 		if r.stopped[m.Name] == m.Incarnation {
 			continue // the member is shutting down
 		}
@@ -170,12 +155,18 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		}
 	}
 
+	tracker := r.opts.Tracker()
 	absentSince := map[string]time.Time{}
 	for name, agent := range s.Nodes {
 		_, isMember := agents[name]
 		_, stopped := r.stopped[name]
-		if isMember || stopped || r.isNodeDeleted(name) {
+		if isMember || stopped {
 			continue
+		}
+		if tracker != nil {
+			if observation := tracker.Lookup(name); observation.Err == nil && observation.Node != name {
+				continue // no Node has the name, not counting aliases
+			}
 		}
 		absentSince[name] = cmp.Or(r.absentSince[name], in.now)
 		if in.now.Sub(absentSince[name]) < absentTimeout {
@@ -184,14 +175,4 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	}
 	r.absentSince = absentSince
 	s.Nodes = agents
-}
-
-// isNodeDeleted reports whether it is known that no Node has the name, not counting aliases.
-func (r *Reporter) isNodeDeleted(name string) bool {
-	tracker := r.opts.Tracker()
-	if tracker == nil {
-		return false
-	}
-	observation := tracker.Lookup(name)
-	return observation.Err == nil && observation.Node != name
 }

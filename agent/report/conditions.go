@@ -12,9 +12,6 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-// maxListedNames limits the names in a condition's message.
-const maxListedNames = 5
-
 // overallState returns the most severe state of the agents and targets. isReporter is true if this agent sends the
 // report's heartbeat. previous and previousMessage are from before this update.
 func overallState(
@@ -81,11 +78,10 @@ func setReady(s *v1alpha1.SweepReportStatus, state v1alpha1.State, message strin
 	})
 }
 
-// listNames joins up to maxListedNames names, and counts the rest, as in "a, b, c, d, e and 2 more".
 func listNames(names []string) string {
-	if len(names) <= maxListedNames {
+	const limit = 5
+	if len(names) <= limit {
 		return strings.Join(names, ", ")
 	}
-	listed := strings.Join(names[:maxListedNames], ", ")
-	return fmt.Sprintf("%s and %d more", listed, len(names)-maxListedNames)
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }

@@ -29,13 +29,12 @@ import (
 )
 
 const (
-	// debounce and minWriteInterval batch changes into one write about every 2s.
-	debounce         = 250 * time.Millisecond
-	minWriteInterval = 1750 * time.Millisecond
-	// syncInterval is how often the desired status is computed. That sends no request unless a write or read is due.
-	syncInterval = 10 * time.Second
-	// cacheTTL is how long Get reuses the last read.
-	cacheTTL = 10 * time.Second
+	// writeInterval batches changes. It includes a debounce before each sync.
+	writeInterval = 2 * time.Second
+	debounce      = writeInterval / 8
+	// syncInterval is how often the desired status is computed, which sends no request unless a write or read is due. It is
+	// also how long Get reuses the last read.
+	syncInterval = 5 * writeInterval
 )
 
 // Settings holds the parameters that a configuration reload can change.
@@ -92,8 +91,7 @@ func New(opts Options) *Reporter {
 	}
 }
 
-// SetStatus sets this agent's row for a target. A row is an item of status.targets[].owners. If s is nil, SetStatus
-// deletes the row. It never blocks: Run writes the change later.
+// SetStatus sets this agent's row for a target, or deletes it if s is nil. It never blocks: Run writes the change later.
 func (r *Reporter) SetStatus(target string, s *status.TargetReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -115,7 +113,6 @@ func (r *Reporter) AddRemoved(target string, entries int) {
 	}
 }
 
-// notify wakes Run without blocking. If a wakeup is already pending, the two are coalesced.
 func (r *Reporter) notify() {
 	select {
 	case r.wake <- struct{}{}:
@@ -146,7 +143,7 @@ func (r *Reporter) Run(ctx context.Context) {
 		case updated:
 			// Sync again soon, because the update may have found that the report differs from the previous read.
 			lastErr = ""
-			_ = sleep.For(ctx, minWriteInterval)
+			_ = sleep.For(ctx, writeInterval-debounce)
 		default:
 			select {
 			case <-ctx.Done():
@@ -159,17 +156,15 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
-// syncInput holds the inputs of one update.
 type syncInput struct {
 	Settings
-	now         time.Time
-	state       *election.State
-	isOwner     bool                            // this agent is the elected owner of the report
-	rows        map[string]v1alpha1.OwnerStatus // this agent's rows, by target
-	removed     map[string]int64                // removals that have not been written yet, by target
-	previous    *v1alpha1.SweepReport           // the result of the last update; nil before the first one
-	previousAge time.Duration                   // the time since that update
-	running     sets.Set[string]                // members that have confirmed that their key may be added
+	now      time.Time
+	state    *election.State
+	isOwner  bool                            // this agent is the elected owner of the report
+	rows     map[string]v1alpha1.OwnerStatus // this agent's rows, by target
+	removed  map[string]int64                // removals that have not been written yet, by target
+	previous *v1alpha1.SweepReport           // the result of the last update; nil before the first one
+	running  sets.Set[string]                // members that have confirmed that their key may be added
 }
 
 // sync updates the report if the status needs a change, or if the last update is no longer recent. The result updated
@@ -177,7 +172,15 @@ type syncInput struct {
 //
 // An agent without a role in the election updates the report only when it has removals to add.
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
-	in := r.newSyncInput(state, settings)
+	in := &syncInput{Settings: settings, now: time.Now(), state: state, isOwner: state.IsActive && state.ReportOwner() == r.opts.Node}
+	r.mu.Lock()
+	in.rows, in.removed, in.previous = maps.Clone(r.rows), maps.Clone(r.removed), r.latest
+	previousAge := in.now.Sub(r.updatedAt)
+	if !in.isOwner {
+		r.absentSince = nil // the timers start over if this agent becomes the owner again
+	}
+	r.mu.Unlock()
+
 	if in.Name == "" {
 		return false, nil
 	}
@@ -186,11 +189,14 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 		return false, nil
 	}
 
+	// Agents do not watch the report, so they must read it periodically to repair changes by other clients.
+	maxAge := v1alpha1.HeartbeatInterval
 	if in.isOwner {
+		maxAge = min(maxAge, in.SweepInterval)
 		in.running = r.confirmNewAgents(ctx, in)
 	}
-	// Try the changes on a copy of the last known report, and send no request if they make no difference.
-	if in.hasRecentReport() {
+	// Try the changes on a copy of a recent report, and send no request if they make no difference.
+	if in.previous != nil && in.previous.Name == in.Name && previousAge < maxAge {
 		desired := in.previous.DeepCopy()
 		r.applyStatus(desired, in)
 		if equality.Semantic.DeepEqual(desired.Status, in.previous.Status) {
@@ -207,73 +213,24 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	if err != nil {
 		return false, err
 	}
-	r.subtractWrittenRemovals(in.removed)
-	return true, nil
-}
-
-// newSyncInput takes a snapshot of the Reporter's state. If this agent does not own the report, newSyncInput also
-// resets the timers of absent agents. The timers then start over if this agent becomes the owner again.
-func (r *Reporter) newSyncInput(state *election.State, settings Settings) *syncInput {
-	now := time.Now()
-	isOwner := state.IsActive && state.ReportOwner() == r.opts.Node
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !isOwner {
-		r.absentSince = nil
-	}
-	return &syncInput{
-		Settings:    settings,
-		now:         now,
-		state:       state,
-		isOwner:     isOwner,
-		rows:        maps.Clone(r.rows),
-		removed:     maps.Clone(r.removed),
-		previous:    r.latest,
-		previousAge: now.Sub(r.updatedAt),
-	}
-}
-
-// hasRecentReport reports whether in.previous is recent enough to stand in for the report on the API server. Agents do
-// not watch the report. They must read it periodically to notice and repair changes by other clients.
-func (in *syncInput) hasRecentReport() bool {
-	if in.previous == nil || in.previous.Name != in.Name {
-		return false
-	}
-	maxAge := v1alpha1.HeartbeatInterval
-	if in.isOwner {
-		maxAge = min(maxAge, in.SweepInterval) // the report's owner reads it at least once per sweep interval
-	}
-	return in.previousAge < maxAge
-}
-
-// subtractWrittenRemovals subtracts the removal counts that an update has written from the pending counts in r.removed.
-// Removals that were added during the update remain pending.
-func (r *Reporter) subtractWrittenRemovals(written map[string]int64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for target, count := range written {
-		r.removed[target] -= count
+	for target, count := range in.removed {
+		r.removed[target] -= count // removals that were added during the update remain pending
 		if r.removed[target] == 0 {
 			delete(r.removed, target)
 		}
 	}
+	return true, nil
 }
 
-// applyStatus sets the parts of the status that this agent is responsible for. The parts depend on the agent's roles:
-//   - Every agent sets its own rows (its items in status.targets[].owners), adds its removals, and recomputes the
-//     totals.
-//   - An active agent merges status.deletedNodes with the deletions and holds that it knows of.
-//   - The owner of the report sets status.nodes.
-//   - The reporter sends the heartbeat and drops the rows of former owners. The reporter is normally the report's
-//     owner.
-//   - The reporter, the active agents and the pruner set the Ready condition.
+// applyStatus sets the parts of the status that this agent's roles make it responsible for.
 func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	s := &report.Status
 	previous, previousMessage := s.State(in.now)
-	wasRecreated := in.previous != nil && in.previous.UID != report.UID
-	if wasRecreated && len(s.Targets) == 0 {
-		s.Targets = in.previous.DeepCopy().Status.Targets // keep the removal counts
+	if in.previous != nil && in.previous.UID != report.UID && len(s.Targets) == 0 {
+		s.Targets = in.previous.DeepCopy().Status.Targets // the report was recreated, so keep the removal counts
 	}
 	setRows(s, r.opts.Node, in)
 
@@ -320,8 +277,7 @@ func heartbeatAge(s *v1alpha1.SweepReportStatus, now time.Time) time.Duration {
 	return now.Sub(s.LastHeartbeatTime.Time).Abs()
 }
 
-// updateReport reads the report from the API server, calls mutate on it, and patches any difference. After a conflict,
-// it calls mutate again. It caches the resulting report. Only one updateReport runs at a time.
+// updateReport patches the changes that mutate makes to the current report. It calls mutate again after a conflict.
 func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
 	if err := r.writing.Acquire(ctx, 1); err != nil {
 		return err
@@ -343,13 +299,12 @@ func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v
 	return nil
 }
 
-// Get returns the status of the report. It reads the report from the API server if the cached copy is older than
-// cacheTTL. If that read fails, Get returns the last known status, which may be empty. The caller must not modify the
-// result.
+// Get returns the status of the report, which may be syncInterval old. If the read fails, it returns the last known status,
+// which may be empty. The caller must not modify the result.
 func (r *Reporter) Get(ctx context.Context) *v1alpha1.SweepReportStatus {
 	r.mu.Lock()
 	report := r.cached
-	expired := time.Since(r.cachedAt) >= cacheTTL
+	expired := time.Since(r.cachedAt) >= syncInterval
 	r.mu.Unlock()
 
 	name := r.opts.Settings().Name
@@ -371,7 +326,6 @@ func (r *Reporter) Get(ctx context.Context) *v1alpha1.SweepReportStatus {
 	return statusOf(report)
 }
 
-// statusOf returns the status of a report, or an empty status if report is nil.
 func statusOf(report *v1alpha1.SweepReport) *v1alpha1.SweepReportStatus {
 	if report == nil {
 		return &v1alpha1.SweepReportStatus{}

@@ -20,10 +20,7 @@ const (
 	handOverTimeout = 2 * time.Minute
 )
 
-// setRows writes the results of the agent on the given node to status.targets:
-//   - It adds missing targets.
-//   - It adds the agent's new removals to each target's count.
-//   - It sets the agent's row in each target that the agent owns, and deletes the row from all other targets.
+// setRows writes the rows and the new removals of the agent on node to status.targets.
 func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 	// A target that is no longer configured can still have removals to report.
 	targetNames := sets.KeySet(in.removed).Insert(in.Targets...)
@@ -40,29 +37,17 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 			target.Removed += removed
 			target.LastRemovalTime = new(metav1.NewTime(in.now))
 		}
-		if row, isOwner := in.rows[target.Name]; isOwner {
-			setRow(target, node, row)
-		} else {
-			deleteRow(target, node)
+
+		row, isOwner := in.rows[target.Name]
+		if isOwner && slices.ContainsFunc(target.Owners, func(current v1alpha1.OwnerStatus) bool { return isUpToDate(current, row) }) {
+			continue
+		}
+		target.Owners = slices.DeleteFunc(target.Owners, func(o v1alpha1.OwnerStatus) bool { return o.Name == node })
+		if isOwner {
+			target.Owners = append(target.Owners, row)
+			slices.SortFunc(target.Owners, func(a, b v1alpha1.OwnerStatus) int { return strings.Compare(a.Name, b.Name) })
 		}
 	}
-}
-
-// setRow adds or replaces the node's row in target.Owners, unless the existing row is up to date. It keeps the rows
-// sorted by name.
-func setRow(target *v1alpha1.TargetStatus, node string, row v1alpha1.OwnerStatus) {
-	for _, current := range target.Owners {
-		if isUpToDate(current, row) { // also compares the names, so only the row of the same node can match
-			return
-		}
-	}
-	deleteRow(target, node)
-	target.Owners = append(target.Owners, row)
-	slices.SortFunc(target.Owners, func(a, b v1alpha1.OwnerStatus) int { return strings.Compare(a.Name, b.Name) })
-}
-
-func deleteRow(target *v1alpha1.TargetStatus, node string) {
-	target.Owners = slices.DeleteFunc(target.Owners, func(row v1alpha1.OwnerStatus) bool { return row.Name == node })
 }
 
 // isUpToDate reports whether a row needs no write. It ignores small differences in lastSweepTime, so that an idle cluster

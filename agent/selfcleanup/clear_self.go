@@ -24,6 +24,17 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
+const (
+	// ownerTimeout is the time that one owner gets for one write: the wait for its next batch, and a slow request.
+	ownerTimeout = 2 * batchInterval
+	// targetTimeout is the time that one owner gets for a target, which takes one write per resource and per maxRemovals
+	// nodes: 20 writes of up to a second each for 1,000 nodes. Giving up on a busy owner would only add a competing writer.
+	// gossip.Cluster.Call has its own limit of 30s.
+	targetTimeout = 8 * ownerTimeout
+	// ClearTimeout is the time to allow for ClearSelf, 44 seconds. It leaves some for the successor of a target's owner.
+	ClearTimeout = targetTimeout + 3*ownerTimeout
+)
+
 // Gossip RPC methods.
 const (
 	methodClear   = "clear"
@@ -43,32 +54,9 @@ type clearRequest struct {
 	Active []string `json:"active,omitempty"`
 }
 
-// covers reports whether the request applies to a resource. That is the case if an election among r.Active assigns the
-// resource to r.Owner.
 func (r *clearRequest) covers(target *status.Target, resource types.NamespacedName) bool {
 	key := election.Key(target.Resource, resource)
 	return gossip.Owner(r.Active, key) == r.Owner
-}
-
-// mayCoverAny reports whether the request may apply to any resource of the target. It returns false only if the target
-// has a fixed list of resources, and r.Owner owns none of those resources.
-func (r *clearRequest) mayCoverAny(target *status.Target) bool {
-	keys := target.FixedKeys()
-	if keys == nil {
-		return true
-	}
-	return slices.ContainsFunc(keys, func(key types.NamespacedName) bool { return r.covers(target, key) })
-}
-
-// Timeouts limits how long an agent waits for other members to clear its entries. All fields are required. Package agent
-// derives them from its shutdown budget.
-type Timeouts struct {
-	// ReportOwner limits the request to one owner of the SweepReport, and ReportTotal the requests to all of them.
-	ReportOwner, ReportTotal time.Duration
-	// TargetOwner limits the request to one owner of a target.
-	TargetOwner time.Duration
-	// FirstPingDelay and PingInterval schedule the pings that detect the crash of a target's owner.
-	FirstPingDelay, PingInterval time.Duration
 }
 
 // Options configures a Service. All fields but Undo are required.
@@ -84,7 +72,6 @@ type Options struct {
 	// OnRemoved receives the entries that this agent has cleared from a target.
 	OnRemoved func(*status.TargetReport)
 	Undo      status.UndoLog
-	Timeouts  Timeouts
 }
 
 // IsRunning reports whether a member responds and has not started to clear its entries.
@@ -119,13 +106,19 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 
 	var group errgroup.Group
 	if hasReport {
-		group.Go(func() error { return s.clearOwnReportKey(ctx, active, others) })
+		group.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, deadline.Of(4*ownerTimeout)) // give up after four unresponsive owners
+			defer cancel()
+			owners := gossip.Rank(active, election.ReportKey, len(active))
+			return s.sendRequest(ctx, clearRequest{Target: reportTarget}, slices.Concat(owners, others))
+		})
 	}
 	// The resources of a target are spread over the active agents, so each of them gets a request for its share.
 	for _, target := range targets {
+		keys := target.FixedKeys()
 		for i, owner := range active {
 			req := clearRequest{Target: target.Name, Owner: owner, Active: active}
-			if !req.mayCoverAny(&target) {
+			if keys != nil && !slices.ContainsFunc(keys, func(key types.NamespacedName) bool { return req.covers(&target, key) }) {
 				continue
 			}
 			// Try the owner first, then the other active agents, then the remaining members.
@@ -136,37 +129,15 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	return group.Wait()
 }
 
-// clearOwnReportKey asks a member to remove this node's key from the SweepReport. It tries the report's owner first,
-// then the other active agents in their order of succession, and then the remaining members.
-func (s *Service) clearOwnReportKey(ctx context.Context, active, others []string) error {
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(s.opts.Timeouts.ReportTotal))
-	defer cancel()
-	reportOwners := gossip.Rank(active, election.ReportKey, len(active))
-	return s.sendRequest(ctx, clearRequest{Target: reportTarget}, slices.Concat(reportOwners, others))
-}
-
-// timeoutFor returns how long to wait for one owner to clear the target, which may be reportTarget.
-func (s *Service) timeoutFor(target string) time.Duration {
+// timeoutFor returns how long to wait for one owner.
+func timeoutFor(target string) time.Duration {
 	if target == reportTarget {
-		return s.opts.Timeouts.ReportOwner
+		return ownerTimeout
 	}
-	return s.opts.Timeouts.TargetOwner
+	return targetTimeout
 }
 
-// cancelIfUnreachable pings a member until ctx is done, and calls cancel if the member does not respond. Pings tell a
-// crashed owner from a busy owner much sooner than gossip does. The next recipient then still has time for the writes.
-func (s *Service) cancelIfUnreachable(ctx context.Context, member string, cancel context.CancelFunc) {
-	delay := s.opts.Timeouts.FirstPingDelay
-	for sleep.For(ctx, delay) == nil {
-		if !s.opts.Cluster.Ping(ctx, member) {
-			cancel()
-		}
-		delay = s.opts.Timeouts.PingInterval
-	}
-}
-
-// sendRequest sends req to each of the members in turn, until a call succeeds or ctx is done. If no call succeeds, it
-// returns the last error.
+// sendRequest tries each of the members in turn, until one succeeds or ctx is done.
 func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string) error {
 	payload, err := json.Marshal(req)
 	if err != nil {
@@ -196,14 +167,19 @@ func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []s
 	return fmt.Errorf("clear this node's entries in %s: %w", description, err)
 }
 
-// callWithTimeout sends an encoded clearRequest to one member, and gives up in time to try another member. A request
-// for a target has a longer timeout than a request for the SweepReport (reportTarget). It is therefore also canceled as
-// soon as the member stops responding to pings.
+// callWithTimeout gives up in time to try another member.
 func (s *Service) callWithTimeout(ctx context.Context, member, target, payload string) error {
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(s.timeoutFor(target)))
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(timeoutFor(target)))
 	defer cancel()
 	if target != reportTarget {
-		go s.cancelIfUnreachable(ctx, member, cancel)
+		// Pings tell a crashed owner from a busy one much sooner than gossip does, which leaves time for the next recipient.
+		go func() {
+			for delay := ownerTimeout / 4; sleep.For(ctx, delay) == nil; delay = ownerTimeout {
+				if !s.opts.Cluster.Ping(ctx, member) {
+					cancel()
+				}
+			}
+		}()
 	}
 	return s.opts.Cluster.Call(ctx, member, methodClear, payload)
 }

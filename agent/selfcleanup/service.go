@@ -23,13 +23,10 @@ import (
 )
 
 const (
-	// batchDelay precedes the first write, and batchInterval separates later ones. With these values, 1,000 agents that
-	// stop at 20 per second need about 25 writes.
-	batchDelay    = 250 * time.Millisecond
+	// batchInterval separates the writes to one target. 1,000 agents that stop at 20 per second need about 25 writes.
 	batchInterval = 2 * time.Second
 	// quietPeriod is how long an agent that is shutting down waits for further requests.
-	quietPeriod       = time.Second
-	quietPollInterval = 50 * time.Millisecond
+	quietPeriod = batchInterval / 2
 )
 
 var (
@@ -71,7 +68,6 @@ func New(opts Options) *Service {
 	return s
 }
 
-// handleRunning serves the request that IsRunning sends. It responds with an error once ClearSelf has been called.
 func (s *Service) handleRunning(_ gossip.Request, respond func(error)) {
 	if s.stopping.Load() {
 		respond(errors.New("the agent is shutting down"))
@@ -80,8 +76,7 @@ func (s *Service) handleRunning(_ gossip.Request, respond func(error)) {
 	respond(nil)
 }
 
-// handleClear serves a request to clear the sender's entries. It rejects the request if the entries may belong to a
-// different agent process on the sender's node. Otherwise, it queues the request, and serveBatch responds later.
+// handleClear queues a request, unless the entries may belong to a different agent process on the sender's node.
 func (s *Service) handleClear(call gossip.Request, respond func(error)) {
 	req := &pendingRequest{node: call.From, incarnation: call.Incarnation, respond: respond}
 	err := json.Unmarshal([]byte(call.Payload), &req.clearRequest)
@@ -93,21 +88,15 @@ func (s *Service) handleClear(call gossip.Request, respond func(error)) {
 	case req.node == s.opts.Node && s.opts.Cluster.HasNameConflict():
 		respond(errNameConflict)
 	default:
-		s.enqueueRequest(req)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if req.node != s.opts.Node { // its own requests do not suggest that others are shutting down
+			s.lastRequest = time.Now()
+		}
+		s.inFlight++
+		s.pending[req.Target] = append(s.pending[req.Target], req)
+		s.queue.Add(req.Target)
 	}
-}
-
-// enqueueRequest adds req to the next batch for its target.
-func (s *Service) enqueueRequest(req *pendingRequest) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	// This agent's own requests do not suggest that others are shutting down, so they do not extend the quiet period.
-	if req.node != s.opts.Node {
-		s.lastRequest = time.Now()
-	}
-	s.inFlight++
-	s.pending[req.Target] = append(s.pending[req.Target], req)
-	s.queue.Add(req.Target)
 }
 
 // isCurrent reports whether the process that sent req is still a member. If that process has left, the entries may
@@ -138,42 +127,34 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// processTarget waits briefly for more requests, and then serves all of the target's requests as one batch. It calls
-// queue.Done only after batchInterval has passed. That keeps the queue from starting the target's next batch earlier.
+// processTarget serves all of the target's requests as one batch. It delays queue.Done, and with that the next batch,
+// until batchInterval has passed.
 func (s *Service) processTarget(ctx context.Context, target string) {
 	defer s.queue.Done(target)
 	nextBatchTime := time.Now().Add(batchInterval)
-	if sleep.For(ctx, batchDelay) != nil {
+	if sleep.For(ctx, batchInterval/8) != nil { // wait for more requests
 		return
 	}
 
-	batch := s.takeBatch(target)
+	s.mu.Lock()
+	batch := s.pending[target]
+	delete(s.pending, target)
+	s.mu.Unlock()
 	if len(batch) == 0 {
 		return // the previous batch included the requests that queued the target again
 	}
-	s.serveBatch(ctx, target, batch)
-	_ = sleep.For(ctx, time.Until(nextBatchTime))
-}
 
-// takeBatch removes and returns the pending requests for a target.
-func (s *Service) takeBatch(target string) []*pendingRequest {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	batch := s.pending[target]
-	delete(s.pending, target)
-	return batch
-}
-
-// serveBatch clears the entries of all senders in batch from the target, and responds to each request.
-func (s *Service) serveBatch(ctx context.Context, target string, batch []*pendingRequest) {
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(2*s.timeoutFor(target))) // requesters have given up by then
+	writeCtx, cancel := context.WithTimeout(ctx, deadline.Of(2*timeoutFor(target))) // requesters have given up by then
 	defer cancel()
-
 	var err error
 	if target == reportTarget {
-		err = s.clearReportKeys(ctx, batch)
+		incarnations := map[string]uint64{}
+		for _, req := range batch {
+			incarnations[req.node] = req.incarnation
+		}
+		err = s.opts.ClearReport(writeCtx, incarnations)
 	} else {
-		err = s.clearTarget(ctx, target, batch)
+		err = s.clearTarget(writeCtx, target, batch)
 	}
 
 	for _, req := range batch {
@@ -186,23 +167,12 @@ func (s *Service) serveBatch(ctx context.Context, target string, batch []*pendin
 	}
 
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.inFlight -= len(batch)
+	s.mu.Unlock()
+	_ = sleep.For(ctx, time.Until(nextBatchTime))
 }
 
-// clearReportKeys removes the keys of the requesting nodes from the SweepReport.
-func (s *Service) clearReportKeys(ctx context.Context, batch []*pendingRequest) error {
-	incarnations := map[string]uint64{}
-	for _, req := range batch {
-		incarnations[req.node] = req.incarnation
-	}
-	return s.opts.ClearReport(ctx, incarnations)
-}
-
-// clearTarget removes the entries of the requesting nodes from the named target. It removes a node's entry only if both
-// of these hold:
-//   - A request from that node covers the entry's resource.
-//   - The sender of that request is still a member at the time of the removal.
+// clearTarget removes an entry only if a request covers its resource, and the sender is still a member at that time.
 func (s *Service) clearTarget(ctx context.Context, name string, batch []*pendingRequest) error {
 	targets := s.opts.Targets()
 	i := slices.IndexFunc(targets, func(t status.Target) bool { return t.Name == name })
@@ -231,8 +201,7 @@ func (s *Service) clearTarget(ctx context.Context, name string, batch []*pending
 // WaitUntilQuiet blocks until all requests have been served and no other agent has sent a request for quietPeriod. It
 // returns an error if ctx is done first.
 func (s *Service) WaitUntilQuiet(ctx context.Context) error {
-	const immediate = true
-	return wait.PollUntilContextCancel(ctx, quietPollInterval, immediate, func(context.Context) (bool, error) {
+	return wait.PollUntilContextCancel(ctx, quietPeriod/20, true, func(context.Context) (bool, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return s.inFlight == 0 && time.Since(s.lastRequest) >= quietPeriod, nil

@@ -42,21 +42,18 @@ type eventSink struct {
 	logged sets.Set[metav1.StatusReason] // the reasons of the failures that have been logged
 }
 
-// Create implements record.EventSink.
 func (s *eventSink) Create(event *corev1.Event) (*corev1.Event, error) {
 	return s.writeEvent(event, func(ctx context.Context, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
 		return s.eventsIn(event.Namespace).Create(ctx, obj, metav1.CreateOptions{})
 	})
 }
 
-// Update implements record.EventSink.
 func (s *eventSink) Update(event *corev1.Event) (*corev1.Event, error) {
 	return s.writeEvent(event, func(ctx context.Context, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
 		return s.eventsIn(event.Namespace).Update(ctx, obj, metav1.UpdateOptions{})
 	})
 }
 
-// Patch implements record.EventSink.
 func (s *eventSink) Patch(event *corev1.Event, patch []byte) (*corev1.Event, error) {
 	return s.writeEvent(event, func(ctx context.Context, _ *unstructured.Unstructured) (*unstructured.Unstructured, error) {
 		return s.eventsIn(event.Namespace).Patch(ctx, event.Name, types.StrategicMergePatchType, patch, metav1.PatchOptions{})
@@ -67,11 +64,9 @@ func (s *eventSink) eventsIn(namespace string) dynamic.ResourceInterface {
 	return s.client.Dynamic.Resource(kube.Events).Namespace(namespace)
 }
 
-// writeFunc sends one request for an Event, and returns the Event from the response.
-type writeFunc func(context.Context, *unstructured.Unstructured) (*unstructured.Unstructured, error)
-
-// writeEvent converts event for the dynamic client, calls send with a timeout, and converts the response back.
-func (s *eventSink) writeEvent(event *corev1.Event, send writeFunc) (*corev1.Event, error) {
+func (s *eventSink) writeEvent(
+	event *corev1.Event, send func(context.Context, *unstructured.Unstructured) (*unstructured.Unstructured, error),
+) (*corev1.Event, error) {
 	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(event)
 	if err != nil {
 		return nil, err
@@ -83,25 +78,17 @@ func (s *eventSink) writeEvent(event *corev1.Event, send writeFunc) (*corev1.Eve
 	defer cancel()
 	response, err := send(ctx, obj)
 	if err != nil {
-		s.logFailure(event, err)
+		// NotFound means that the Event has expired, and the broadcaster recreates it.
+		if reason := apierrors.ReasonForError(err); !s.logged.Has(reason) && !apierrors.IsNotFound(err) && s.ctx.Err() == nil {
+			s.logged.Insert(reason)
+			rule := kube.Allow(event.Namespace, corev1.GroupName, "events", "create", "patch")
+			s.log.Warn("failed to write an Event; similar failures are not logged",
+				zap.String("message", event.Message), zap.Error(kube.Explain(err, rule)))
+		}
 		return nil, err
 	}
 
 	written := &corev1.Event{}
 	err = runtime.DefaultUnstructuredConverter.FromUnstructured(response.Object, written)
 	return written, err
-}
-
-// logFailure logs the first failure for each status reason. It ignores failures during shutdown. It also ignores
-// NotFound, which means that the Event has expired. The broadcaster recreates an expired Event.
-func (s *eventSink) logFailure(event *corev1.Event, err error) {
-	reason := apierrors.ReasonForError(err)
-	if s.logged.Has(reason) || apierrors.IsNotFound(err) || s.ctx.Err() != nil {
-		return
-	}
-	s.logged.Insert(reason)
-
-	requiredRule := kube.Allow(event.Namespace, corev1.GroupName, "events", "create", "patch")
-	s.log.Warn("failed to write an Event; similar failures are not logged",
-		zap.String("message", event.Message), zap.Error(kube.Explain(err, requiredRule)))
 }

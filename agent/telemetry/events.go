@@ -14,7 +14,7 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// emitChanges writes the log entries and Events for the changed findings of one resource, depending on the kind of target.
+// emitChanges writes the log entries and Events for the changed findings of one resource.
 func (r *Recorder) emitChanges(report *status.TargetReport, resource *status.ResourceReport, changes []verdict.Finding) {
 	object := resource.ObjectReference()
 	log := r.opts.Logger.With(zap.String("target", report.Target))
@@ -32,13 +32,7 @@ func (r *Recorder) emitChanges(report *status.TargetReport, resource *status.Res
 	}
 }
 
-// emitSweepChanges reports the changed findings of one resource. The resource belongs to a target of kind entries or
-// objects. emitSweepChanges emits:
-//   - An Event for a deleted object.
-//   - One Event for all removed entries together.
-//   - A Warning Event and a log entry for each agent that runs without a Node.
-//
-// It does not log removals, because their undo records are already in the log.
+// emitSweepChanges does not log removals, because their undo records are already in the log.
 func (r *Recorder) emitSweepChanges(
 	log *zap.Logger, report *status.TargetReport, object corev1.ObjectReference, changes []verdict.Finding,
 ) {
@@ -74,18 +68,12 @@ func (r *Recorder) emitSweepChanges(
 	}
 }
 
-// recoveryEvents holds the Event for each node recovery action.
 var recoveryEvents = map[verdict.Verdict]struct{ reason, message string }{
 	noderecovery.Taint:   {reason: "NodeTainted", message: "added the taint node.kubernetes.io/out-of-service=unstale"},
 	noderecovery.Untaint: {reason: "NodeUntainted", message: "removed the taint node.kubernetes.io/out-of-service=unstale"},
 	noderecovery.Prune:   {reason: "NodeDeleted", message: "deleted the Node"},
 }
 
-// emitRecovery updates a metric and emits an Event for two kinds of node recovery findings:
-//   - An action was carried out (finding.Done).
-//   - A safety check refused an action. emitRecovery also logs the refusal.
-//
-// It ignores all other findings.
 func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, finding verdict.Finding) {
 	switch {
 	case finding.Done:
@@ -101,8 +89,7 @@ func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, fi
 	}
 }
 
-// removalMessage returns the message of the Event for removed entries. The message lists at most maxEventKeys keys,
-// with a total length of at most maxEventKeysLength. It always lists the first key, and counts the omitted keys.
+// removalMessage always lists the first key.
 func removalMessage(target string, keys []string) string {
 	listed := keys[:min(len(keys), maxEventKeys)]
 	for len(listed) > 1 && len(strings.Join(listed, "")) > maxEventKeysLength {

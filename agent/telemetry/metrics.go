@@ -16,12 +16,6 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// maxConcurrentScrapes limits requests to the metrics handler. Further requests get a 503.
-const maxConcurrentScrapes = 4
-
-// sweepBuckets are in seconds.
-var sweepBuckets = []float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300}
-
 // Metrics holds an agent's metrics in their own registry. To bound cardinality, no label contains a node, key or pod
 // name. All methods but SetConfig are safe for concurrent use.
 type Metrics struct {
@@ -96,7 +90,7 @@ func NewMetrics(version string) *Metrics {
 		durations: factory.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "unstale_sweep_duration_seconds",
 			Help:    "Time taken to reconcile one resource, in seconds.",
-			Buckets: sweepBuckets,
+			Buckets: []float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300},
 		}, []string{"target"}),
 	}
 
@@ -136,7 +130,7 @@ func (m *Metrics) RegisterSources(s Sources) {
 
 // Handler serves the metrics.
 func (m *Metrics) Handler() http.Handler {
-	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxConcurrentScrapes})
+	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4}) // further requests get a 503
 }
 
 // SetConfig records a successful reload. It initializes the series of each configured target, and deletes the series of
@@ -173,7 +167,6 @@ func (m *Metrics) SetConfigError(err error) {
 	m.reloadSuccessful.Set(boolToFloat(err == nil))
 }
 
-// observeSweep counts one sweep of a target, with its duration, removals and decisions.
 func (m *Metrics) observeSweep(report *status.TargetReport, elapsed time.Duration) {
 	target := report.Target
 	m.sweeps.WithLabelValues(target, string(report.State)).Inc()

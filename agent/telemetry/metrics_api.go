@@ -13,13 +13,11 @@ func (m *Metrics) InstrumentTransport(next http.RoundTripper) http.RoundTripper 
 	return countingTransport{RoundTripper: next, requests: m.requests}
 }
 
-// countingTransport counts the requests that pass through another transport.
 type countingTransport struct {
 	http.RoundTripper
 	requests *prometheus.CounterVec
 }
 
-// RoundTrip sends the request, and counts it by verb and status code. The code is "none" if there is no response.
 func (t countingTransport) RoundTrip(request *http.Request) (*http.Response, error) {
 	response, err := t.RoundTripper.RoundTrip(request)
 	code := "none"

@@ -13,7 +13,6 @@ type gossipCollector struct {
 	members, messages, droppedLogs, problems, rejoins, health *prometheus.Desc
 }
 
-// newGossipCollector returns a collector that calls stats once per scrape.
 func newGossipCollector(stats func() gossip.Stats) *gossipCollector {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(name, help, labels, nil)
@@ -37,14 +36,12 @@ func newGossipCollector(stats func() gossip.Stats) *gossipCollector {
 	}
 }
 
-// Describe implements prometheus.Collector.
 func (c *gossipCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{c.members, c.messages, c.droppedLogs, c.problems, c.rejoins, c.health} {
 		ch <- d
 	}
 }
 
-// Collect implements prometheus.Collector.
 func (c *gossipCollector) Collect(ch chan<- prometheus.Metric) {
 	s := c.stats()
 	gauge := func(d *prometheus.Desc, value int) {

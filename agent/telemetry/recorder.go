@@ -59,15 +59,11 @@ type findingKey struct {
 	since                      time.Time // distinguishes successive releases of an IP
 }
 
-// reportedReason is the reason of a finding, and the time at which that was last reported.
 type reportedReason struct {
 	reason verdict.Reason
 	time   time.Time
 }
 
-// keyOf returns the key that identifies a finding across sweeps. The argument kind is the kind of the finding's target.
-// For a kernel target, the key includes the time at which a pod released the IP. A later release of the same IP is
-// therefore reported again.
 func keyOf(kind string, resource *status.ResourceReport, f *verdict.Finding) findingKey {
 	key := findingKey{namespace: resource.Namespace, name: resource.Name, key: f.Key, path: f.Path}
 	if kind == kernel.Kind {
@@ -156,7 +152,15 @@ func (r *Recorder) Status(target string) *status.TargetReport {
 // SetStatus stores the status of a target, updates the target's gauges, and reports changes of ownership and state. If
 // current is nil, this agent owns no part of the target, and SetStatus deletes the gauges.
 func (r *Recorder) SetStatus(target string, current *status.TargetReport) {
-	previous := r.swapStatus(target, current)
+	r.mu.Lock()
+	previous := r.statuses[target]
+	if current == nil {
+		delete(r.statuses, target)
+		delete(r.reported, target)
+	} else {
+		r.statuses[target] = current
+	}
+	r.mu.Unlock()
 	if previous == nil {
 		// Compare with a healthy target without resources, so that a first status of OK is not logged as a change of state.
 		previous = &status.TargetReport{Result: v1alpha1.Result{State: status.OK}}
@@ -184,27 +188,7 @@ func (r *Recorder) SetStatus(target string, current *status.TargetReport) {
 		metrics.entries.WithLabelValues(target, string(v1alpha1.Blocked)).Set(float64(current.Blocked))
 		metrics.entries.WithLabelValues(target, string(v1alpha1.Unverified)).Set(float64(current.Unverified))
 	}
-	r.reportStateChange(log, target, previous, current)
-}
 
-// swapStatus stores the status of a target, and returns the previous one or nil. If current is nil, it forgets the target,
-// including the findings that have been reported for it.
-func (r *Recorder) swapStatus(target string, current *status.TargetReport) *status.TargetReport {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	previous := r.statuses[target]
-	if current == nil {
-		delete(r.statuses, target)
-		delete(r.reported, target)
-	} else {
-		r.statuses[target] = current
-	}
-	return previous
-}
-
-// reportStateChange logs a change of a target's state or message. If the state has become TooManyStale, it also emits a
-// Warning Event for the SweepReport, if there is one.
-func (r *Recorder) reportStateChange(log *zap.Logger, target string, previous, current *status.TargetReport) {
 	stateChanged := current.State != previous.State
 	if stateChanged || current.Message != previous.Message {
 		level := zap.InfoLevel
@@ -213,17 +197,14 @@ func (r *Recorder) reportStateChange(log *zap.Logger, target string, previous, c
 		}
 		log.Log(level, "target state changed", zap.String("state", string(current.State)), zap.String("message", current.Message))
 	}
-
-	reportName := r.opts.ReportName()
-	if stateChanged && current.State == status.TooManyStale && reportName != "" {
-		sweepReport := corev1.ObjectReference{APIVersion: v1alpha1.GroupVersion.String(), Kind: "SweepReport", Name: reportName}
+	if name := r.opts.ReportName(); stateChanged && current.State == status.TooManyStale && name != "" {
+		sweepReport := corev1.ObjectReference{APIVersion: v1alpha1.GroupVersion.String(), Kind: "SweepReport", Name: name}
 		r.Warn(sweepReport, string(current.State), "target "+target+": "+current.Message)
 	}
 }
 
-// reportChanges passes changed findings to the decision log, the log and Events. To detect changes, it compares the
-// report with the set before, which holds the earlier findings. It returns the set for the next comparison. It ignores
-// routine findings, such as the entry of an existing Node.
+// reportChanges passes the findings that differ from before to the decision log, the log and Events, unless they are
+// routine. It returns the set for the next comparison.
 func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet) findingSet {
 	now := time.Now()
 	after := findingSet{}
@@ -240,7 +221,8 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 			}
 			key := keyOf(report.Kind, &resource, &finding)
 			reported := before[key]
-			if shouldReport(&finding, reported, now) {
+			repeat := finding.Verdict == noderecovery.Refuse && now.Sub(reported.time) >= refusalRepeatInterval
+			if finding.Reason != reported.reason || finding.Removed || finding.Done || repeat {
 				changes = append(changes, finding)
 				reported = reportedReason{reason: finding.Reason, time: now}
 			}
@@ -258,15 +240,4 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 		}
 	}
 	return after
-}
-
-// shouldReport returns true in any of these cases:
-//   - The finding's reason differs from the last reported reason. For a new finding, last is the zero value.
-//   - The finding records a removal (Removed) or an action on a Node (Done).
-//   - The finding is a refused node recovery, and was last reported at least refusalRepeatInterval ago.
-func shouldReport(finding *verdict.Finding, last reportedReason, now time.Time) bool {
-	if finding.Reason != last.reason || finding.Removed || finding.Done {
-		return true
-	}
-	return finding.Verdict == noderecovery.Refuse && now.Sub(last.time) >= refusalRepeatInterval
 }

@@ -278,7 +278,7 @@ var mutants = []mutant{
 	{"the key of an absent agent expires", simulation, "TestKeysOfKilledAgents",
 		"agent/report/agents.go", "in.now.Sub(absentSince[name]) < absentTimeout", "true"},
 	{"owners read the report periodically", simulation, "TestEditedReportIsRepaired",
-		"agent/report/reporter.go", "in.previousAge < maxAge", "in.previousAge < in.SweepInterval"},
+		"agent/report/reporter.go", "previousAge < maxAge", "previousAge < in.SweepInterval"},
 	{"a lost response counts once", simulation, "TestLostResponseCountsOnce",
 		"status/kube/sweepreport.go", "patch == nil && err == nil", "patch == nil && err != nil"},
 	{"shutdown falls back to recently started agents", simulation, "TestShutdownAmongRecentlyStartedAgents",
