@@ -155,6 +155,13 @@ linters:
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        agent-telemetry:
+          list-mode: lax
+          files:
+            - "${config-path}/agent/telemetry/**"
+            - "!$test"
+          deny:
+            - {pkg: github.com/unstale/unstale/agent/server, desc: see the layers in ARCHITECTURE.md}
         test-helpers:
           list-mode: lax
           files:

@@ -225,11 +225,11 @@ func (a *Agent) getOwnNode(ctx context.Context) error {
 // current configuration through callbacks.
 func (a *Agent) buildComponents(events record.EventRecorder, cfg config.Gossip) {
 	a.recorder = telemetry.NewRecorder(telemetry.Options{
-		Metrics:    a.metrics,
-		Events:     events,
-		Decisions:  a.decisions,
-		ReportName: func() string { return a.config.Load().Report.Name },
-		Logger:     a.log.Named("sweep"),
+		Metrics:     a.metrics,
+		Events:      events,
+		OnDecisions: a.decisions.Add,
+		ReportName:  func() string { return a.config.Load().Report.Name },
+		Logger:      a.log.Named("sweep"),
 	})
 
 	roster := election.PeerRoster(cfg.Peers, net.DefaultResolver, func() gossip.Member {

@@ -96,7 +96,7 @@ func (v *View) listTargets(q Query) (targets []Target, more int) {
 	unfiltered := q.Key == "" && q.Reason == ""
 	include := func(f *verdict.Finding) bool {
 		if unfiltered {
-			return !IsRoutine(f)
+			return !f.IsRoutine()
 		}
 		return matches(q.Key, f.Key) && matches(q.Reason, string(f.Reason))
 	}

@@ -410,7 +410,7 @@ func TestIsRoutine(t *testing.T) {
 		"recovered Node": {verdict.Finding{Class: v1alpha1.Live, Verdict: noderecovery.Untaint}, false},
 		"blocked entry":  {verdict.Finding{Class: v1alpha1.Blocked, Verdict: verdict.Keep}, false},
 	} {
-		if got := IsRoutine(&test.finding); got != test.want {
+		if got := test.finding.IsRoutine(); got != test.want {
 			t.Errorf("%s: got %t, want %t", name, got, test.want)
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // The types in this file are the debug API. Their JSON format is stable, and docs/reference/debug.md is generated from
@@ -136,10 +135,4 @@ func (t *Target) SetResults(node string, local *status.TargetReport, report *v1a
 	case t.HasOtherOwners && t.Message == "":
 		t.Message = "more details are available from the agents on " + strings.Join(otherOwners, ", ")
 	}
-}
-
-// IsRoutine reports whether a finding describes live state to which nothing has happened. Such findings are not listed
-// by default. The entry of a reused IP and a Node that loses its taint are live too, but not routine.
-func IsRoutine(f *verdict.Finding) bool {
-	return f.Class == v1alpha1.Live && f.Verdict == verdict.Keep && f.Since.IsZero()
 }

@@ -11,7 +11,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 )
@@ -174,7 +173,7 @@ func (m *Metrics) observeSweep(report *status.TargetReport, elapsed time.Duratio
 	m.removed.WithLabelValues(target).Add(float64(report.Removed()))
 
 	for finding := range report.Findings() {
-		if !server.IsRoutine(&finding) {
+		if !finding.IsRoutine() {
 			m.decisions.WithLabelValues(target, string(finding.Verdict), string(finding.Reason)).Inc()
 		}
 	}

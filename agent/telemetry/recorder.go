@@ -13,7 +13,6 @@ import (
 	"k8s.io/client-go/tools/record"
 
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -33,9 +32,10 @@ const (
 
 // Options configures a Recorder. All fields are required.
 type Options struct {
-	Metrics   *Metrics
-	Events    record.EventRecorder
-	Decisions *server.DecisionLog
+	Metrics *Metrics
+	Events  record.EventRecorder
+	// OnDecisions receives the changed findings of one resource.
+	OnDecisions func(now time.Time, target, namespace, name string, findings []verdict.Finding)
 	// ReportName returns the name of the SweepReport, which may be empty.
 	ReportName func() string
 	Logger     *zap.Logger
@@ -203,7 +203,7 @@ func (r *Recorder) SetStatus(target string, current *status.TargetReport) {
 	}
 }
 
-// reportChanges passes the findings that differ from before to the decision log, the log and Events, unless they are
+// reportChanges passes the findings that differ from before to OnDecisions, the log and Events, unless they are
 // routine. It returns the set for the next comparison.
 func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet) findingSet {
 	now := time.Now()
@@ -216,7 +216,7 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 	for _, resource := range report.Resources {
 		var changes []verdict.Finding
 		for _, finding := range resource.Findings {
-			if server.IsRoutine(&finding) {
+			if finding.IsRoutine() {
 				continue
 			}
 			key := keyOf(report.Kind, &resource, &finding)
@@ -235,7 +235,7 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 		}
 
 		if len(changes) > 0 {
-			r.opts.Decisions.Add(now, report.Target, resource.Namespace, resource.Name, changes)
+			r.opts.OnDecisions(now, report.Target, resource.Namespace, resource.Name, changes)
 			r.emitChanges(report, &resource, changes)
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/record"
 
-	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
@@ -21,11 +20,11 @@ import (
 // channel is nil, the Recorder drops Events.
 func newTestRecorder(m *Metrics, events chan string) *Recorder {
 	return NewRecorder(Options{
-		Metrics:    m,
-		Events:     &record.FakeRecorder{Events: events},
-		Decisions:  server.NewDecisionLog(),
-		ReportName: func() string { return "" },
-		Logger:     zap.NewNop(),
+		Metrics:     m,
+		Events:      &record.FakeRecorder{Events: events},
+		OnDecisions: func(time.Time, string, string, string, []verdict.Finding) {},
+		ReportName:  func() string { return "" },
+		Logger:      zap.NewNop(),
 	})
 }
 

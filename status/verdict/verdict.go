@@ -44,3 +44,9 @@ type Finding struct {
 	NotBefore time.Time      `json:"notBefore,omitzero"` // node recovery only: earliest time of the action
 	Done      bool           `json:"done,omitempty"`     // node recovery only: whether this sweep performed the action
 }
+
+// IsRoutine reports whether the finding describes live state to which nothing has happened. Such findings are not listed
+// by default. The entry of a reused IP and a Node that loses its taint are live too, but not routine.
+func (f *Finding) IsRoutine() bool {
+	return f.Class == v1alpha1.Live && f.Verdict == Keep && f.Since.IsZero()
+}

@@ -12,7 +12,6 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
@@ -60,7 +59,7 @@ func (p *Plan) Print(out, errOut io.Writer, format Format) error {
 func (p *Plan) WriteText(out *Buffer) {
 	p.writeContext(out)
 	isListed := func(_ *status.ResourceReport, f *verdict.Finding) bool {
-		return p.ShowAll || (!server.IsRoutine(f) && f.Reason != verdict.NoNodeName)
+		return p.ShowAll || (!f.IsRoutine() && f.Reason != verdict.NoNodeName)
 	}
 	var sum v1alpha1.Result
 	for _, target := range p.Targets {
@@ -283,7 +282,7 @@ func (p *Plan) writeTable(out *Buffer) {
 	for _, target := range p.Targets {
 		for _, resource := range target.Resources {
 			for _, f := range resource.Findings {
-				if !p.ShowAll && server.IsRoutine(&f) {
+				if !p.ShowAll && f.IsRoutine() {
 					continue
 				}
 				fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
