@@ -76,7 +76,7 @@ func (c *Cluster) toMember(node *memberlist.Node) *Member {
 	member := &Member{Name: node.Name, Address: netip.AddrPortFrom(ip.Unmap(), node.Port), Metadata: metadata}
 	if err != nil {
 		c.enqueueTask(func() {
-			if c.problems.allowLog("metadata "+member.Name, warnInterval) {
+			if c.problems.allowLog("metadata " + member.Name) {
 				c.log.Warn("failed to decode member metadata; treating the member as live but not eligible",
 					zap.String("member", member.Name), zap.Stringer("address", member.Address), zap.Error(err))
 			}
@@ -95,7 +95,7 @@ func (c *Cluster) recordRejected(from net.Addr, err error) {
 			c.problems.record(ClusterMismatch, from.String())
 		default:
 			c.stats.invalid.Add(1)
-			if c.problems.allowLog("rejected", logInterval) {
+			if c.problems.allowLog("rejected") {
 				c.log.Info("rejected invalid gossip message", zap.Stringer("from", from), zap.Error(err))
 			}
 		}

@@ -3,7 +3,6 @@ package gossip
 import (
 	"log"
 	"strings"
-	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -22,9 +21,6 @@ func newLogger(logger *zap.Logger, problems *problemRecorder, enqueue func(func(
 	return log.New(&logAdapter{log: logger, problems: problems, enqueue: enqueue}, "", 0)
 }
 
-// logInterval is the minimum interval between similar log lines. A failed node or a port scan causes many.
-const logInterval = 10 * time.Second
-
 func (a *logAdapter) Write(data []byte) (int, error) {
 	line := string(data[:min(len(data), 1000)]) // it can contain data from peers
 	a.enqueue(func() {
@@ -41,7 +37,7 @@ func (a *logAdapter) Write(data []byte) (int, error) {
 
 		// Similar lines start with the same three words.
 		words := strings.Fields(text)
-		if level == zapcore.DebugLevel || a.problems.allowLog("line "+strings.Join(words[:min(len(words), 3)], " "), logInterval) {
+		if level == zapcore.DebugLevel || a.problems.allowLog("line "+strings.Join(words[:min(len(words), 3)], " ")) {
 			a.log.Log(level, text)
 		}
 	})

@@ -54,7 +54,7 @@ var problemMessages = map[Problem]string{
 }
 
 const (
-	// warnInterval is the minimum interval between warnings for the same problem and peer.
+	// warnInterval is the minimum interval between similar log lines. A failed node or a port scan causes many.
 	warnInterval = time.Minute
 	// maxWarnings limits distinct warnings per warnInterval, so that spoofed addresses cannot flood the log and rotate
 	// out undo records.
@@ -89,7 +89,7 @@ func (r *problemRecorder) record(problem Problem, peer string, extraFields ...za
 	if err != nil {
 		host = peer
 	}
-	if !r.allowLog(string(problem)+" "+host, warnInterval) {
+	if !r.allowLog(string(problem) + " " + host) {
 		return
 	}
 
@@ -98,11 +98,11 @@ func (r *problemRecorder) record(problem Problem, peer string, extraFields ...za
 }
 
 // allowLog reports whether a message with this key may be logged now, and if so, assumes that it is.
-func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
+func (r *problemRecorder) allowLog(key string) bool {
 	now := time.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if last, ok := r.lastLogged[key]; ok && now.Sub(last) < interval {
+	if last, ok := r.lastLogged[key]; ok && now.Sub(last) < warnInterval {
 		return false
 	}
 

@@ -167,7 +167,7 @@ func (c *Cluster) handleMessage(data []byte) {
 	if err != nil || m.Version != messageVersion || m.From == "" {
 		c.stats.invalid.Add(1)
 		c.enqueueTask(func() {
-			if c.problems.allowLog("invalid message", logInterval) {
+			if c.problems.allowLog("invalid message") {
 				c.log.Warn("failed to decode gossip message", zap.Int("bytes", size), zap.Int("version", m.Version), zap.Error(err))
 			}
 		})

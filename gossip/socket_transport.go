@@ -26,9 +26,6 @@ type socketTransport struct {
 	conns map[*trackedConn]struct{} // guarded by mu; nil after Shutdown
 }
 
-// streamTimeout limits an outbound stream once it is connected. Push/pull overrides it with its own deadline.
-const streamTimeout = 5 * time.Second
-
 // NewSocketTransport returns a UDP and TCP transport that listens on cfg.BindAddr and cfg.BindPort. Port 0 selects a
 // free port. The bound port is written back to cfg.
 func NewSocketTransport(cfg *memberlist.Config) (memberlist.NodeAwareTransport, error) {
@@ -66,7 +63,8 @@ func (t *socketTransport) DialAddressTimeout(address memberlist.Address, timeout
 	if err != nil {
 		return nil, err
 	}
-	if err := conn.SetDeadline(time.Now().Add(deadline.Of(streamTimeout))); err != nil {
+	// A push/pull overrides this deadline with its own.
+	if err := conn.SetDeadline(time.Now().Add(deadline.Of(3 * tcpTimeout))); err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("set stream deadline: %w", err)
 	}

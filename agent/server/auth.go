@@ -30,8 +30,6 @@ const (
 	authCacheSize = 1000
 	// maxReviews limits concurrent reviews. Further requests wait.
 	maxReviews = 4
-	// reviewTimeout limits a review, including the time spent waiting for maxReviews.
-	reviewTimeout = 5 * time.Second
 )
 
 var (
@@ -105,7 +103,7 @@ func (a *Authorizer) authorize(r *http.Request) authResult {
 		return result
 	}
 
-	ctx, cancel := context.WithTimeout(r.Context(), deadline.Of(reviewTimeout))
+	ctx, cancel := context.WithTimeout(r.Context(), deadline.Of(requestTimeout)) // includes the wait for a slot
 	defer cancel()
 	select {
 	case a.reviews <- struct{}{}:

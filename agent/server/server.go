@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	readTimeout = 5 * time.Second
+	// requestTimeout limits each step before a request is served: reading it, and reviewing its token.
+	requestTimeout = 5 * time.Second
 	// shutdownTimeout is how long active requests can continue during shutdown.
 	shutdownTimeout = 1500 * time.Millisecond
 )
@@ -104,10 +105,10 @@ func newLimitedServer(handler http.Handler, logger *zap.Logger) *http.Server {
 	return &http.Server{
 		// AllowQuerySemicolons keeps the server from logging each query that contains a semicolon.
 		Handler:           http.AllowQuerySemicolons(conns.limitRequests(filterRequests(handler))),
-		ReadHeaderTimeout: deadline.Of(readTimeout),
-		ReadTimeout:       deadline.Of(readTimeout),
-		WriteTimeout:      deadline.Of(4 * readTimeout), // pprof adds the duration of a profile
-		IdleTimeout:       2 * time.Minute,              // outlasts the usual scrape intervals
+		ReadHeaderTimeout: deadline.Of(requestTimeout),
+		ReadTimeout:       deadline.Of(requestTimeout),
+		WriteTimeout:      deadline.Of(4 * requestTimeout), // pprof adds the duration of a profile
+		IdleTimeout:       2 * time.Minute,                 // outlasts the usual scrape intervals
 		MaxHeaderBytes:    16 << 10,
 		ConnState:         conns.onStateChange,
 		ConnContext:       conns.connContext,
