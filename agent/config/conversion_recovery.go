@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/clientcmd"
 
@@ -32,22 +31,14 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 		Interval: c.SweepInterval.Duration,
 		Machines: newClientFactory(c.NodeRecovery.ClusterAPI.Kubeconfig, userAgent),
 	}
-	for _, condition := range prune.UnhealthyConditions {
-		opts.Policy.UnhealthyConditions = append(opts.Policy.UnhealthyConditions, noderecovery.Condition{
-			Type:   corev1.NodeConditionType(condition.Type),
-			Status: condition.Status,
-			After:  durationOrZero(condition.After),
-		})
-	}
 	for _, source := range c.NodeRecovery.Infrastructure {
 		opts.Infrastructure = append(opts.Infrastructure, noderecovery.InfrastructureSource{
-			Name:            source.Name,
-			Resource:        source.Resource.GroupVersionResource(),
-			Namespace:       source.Namespace,
-			ProviderID:      mustParseFieldPath(source.Match.ProviderID),
-			Annotation:      source.Match.Annotation,
-			DeletedWithNode: source.DeletedWithNode,
-			Open:            newClientFactory(source.Kubeconfig, userAgent),
+			Name:       source.Name,
+			Resource:   source.Resource.GroupVersionResource(),
+			Namespace:  source.Namespace,
+			ProviderID: mustParseFieldPath(source.Match.ProviderID),
+			Annotation: source.Match.Annotation,
+			Open:       newClientFactory(source.Kubeconfig, userAgent),
 		})
 	}
 	return opts

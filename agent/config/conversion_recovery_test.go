@@ -27,7 +27,6 @@ nodeRecovery:
     minReadyEtcdMembers: 0
     maxUnhealthy: 25%
     interval: 2m
-    unhealthyConditions: [{type: KernelDeadlock, status: "True", after: 30m}]
   infrastructure:
   - name: hosts
     resource: {group: metal3.io, version: v1, resource: hosts}
@@ -36,14 +35,13 @@ nodeRecovery:
 `)
 	framework.Equal(t, cfg.RecoveryOptions("test"), noderecovery.Options{
 		Policy: noderecovery.Policy{
-			TaintAfter:          2 * time.Minute,
-			ConfirmByLabel:      true,
-			TaintSelector:       map[string]string{"a": "b"},
-			PruneAfter:          10 * time.Minute,
-			Label:               "example.com/opt-in",
-			MaxUnhealthy:        25,
-			PruneInterval:       2 * time.Minute,
-			UnhealthyConditions: []noderecovery.Condition{{Type: "KernelDeadlock", Status: "True", After: 30 * time.Minute}},
+			TaintAfter:     2 * time.Minute,
+			ConfirmByLabel: true,
+			TaintSelector:  map[string]string{"a": "b"},
+			PruneAfter:     10 * time.Minute,
+			Label:          "example.com/opt-in",
+			MaxUnhealthy:   25,
+			PruneInterval:  2 * time.Minute,
 		},
 		Mode:     status.Enforce,
 		Report:   "unstale",       // the default of report.name

@@ -1,7 +1,6 @@
 package config
 
 import (
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -59,20 +58,6 @@ type PrunePolicy struct {
 	MaxUnhealthy Percent `json:"maxUnhealthy"`
 	// Interval is the minimum time between two deletions. Must be between 1s and 24h. Defaults to 1m.
 	Interval metav1.Duration `json:"interval"`
-	// UnhealthyConditions lists conditions for which a Node is deleted even though it is still running. This applies
-	// only to Nodes whose infrastructure has deletedWithNode set; other Nodes are reported. Requires prune.after.
-	UnhealthyConditions []UnhealthyCondition `json:"unhealthyConditions,omitempty"`
-}
-
-// UnhealthyCondition matches a condition in the status of a Node.
-type UnhealthyCondition struct {
-	// Type is the condition type, such as KernelDeadlock. Required.
-	Type string `json:"type"`
-	// Status is "True", "False" or "Unknown". Ready=Unknown is not allowed, because prune.after covers it. Required.
-	Status corev1.ConditionStatus `json:"status"`
-	// After is how long the condition must have had this status. Must be a whole number of seconds, and at least 1s.
-	// Required.
-	After *metav1.Duration `json:"after,omitempty"`
 }
 
 // ClusterAPI locates the management cluster, which holds the Cluster API Machines.
@@ -91,9 +76,6 @@ type InfrastructureSource struct {
 	Namespace string `json:"namespace"`
 	// Match associates a Node with its object. Required.
 	Match InfrastructureMatch `json:"match"`
-	// DeletedWithNode declares that deleting the Node terminates the machine and then deletes the object, as with
-	// Karpenter's NodeClaims. Must be true for the group karpenter.sh. Defaults to false.
-	DeletedWithNode bool `json:"deletedWithNode"`
 	// Kubeconfig is the path of a kubeconfig file for the cluster that holds the objects. Defaults to the agent's own
 	// cluster.
 	Kubeconfig string `json:"kubeconfig"`

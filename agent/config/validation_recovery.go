@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
@@ -51,40 +50,15 @@ func validateTaintPolicy(taint *TaintPolicy, fldPath *field.Path) field.ErrorLis
 	return allErrs
 }
 
-// validatePrunePolicy checks the settings for deleting Nodes. prune.unhealthyConditions requires prune.after, because
-// deletion is disabled without prune.after.
+// validatePrunePolicy checks the settings for deleting Nodes.
 func validatePrunePolicy(prune *PrunePolicy, fldPath *field.Path) field.ErrorList {
-	allErrs := slices.Concat(
+	return slices.Concat(
 		validateConditionDuration(prune.After, fldPath.Child("after")),
 		validateName(prune.Label, validation.IsQualifiedName, fldPath.Child("label")),
 		validateNonNegative(prune.MinReadyEtcdMembers, fldPath.Child("minReadyEtcdMembers")),
 		validateRange(prune.MaxUnhealthy, 1, 100, fldPath.Child("maxUnhealthy")),
 		validateInterval(prune.Interval, fldPath.Child("interval")),
 	)
-	if len(prune.UnhealthyConditions) > 0 && prune.After == nil {
-		allErrs = append(allErrs, field.Required(fldPath.Child("after"), "unhealthyConditions has no effect without it"))
-	}
-	for i, condition := range prune.UnhealthyConditions {
-		allErrs = append(allErrs, validateUnhealthyCondition(condition, fldPath.Child("unhealthyConditions").Index(i))...)
-	}
-	return allErrs
-}
-
-// validateUnhealthyCondition checks that a condition has a type, a status and a duration. It rejects Ready=Unknown,
-// because prune.after already sets the duration for that condition.
-func validateUnhealthyCondition(condition UnhealthyCondition, fldPath *field.Path) field.ErrorList {
-	allErrs := slices.Concat(
-		validateName(condition.Type, validation.IsQualifiedName, fldPath.Child("type")),
-		validateEnum(condition.Status, fldPath.Child("status"), corev1.ConditionTrue, corev1.ConditionFalse, corev1.ConditionUnknown),
-		validateConditionDuration(condition.After, fldPath.Child("after")),
-	)
-	if condition.Type == string(corev1.NodeReady) && condition.Status == corev1.ConditionUnknown {
-		allErrs = append(allErrs, field.Forbidden(fldPath.Child("status"), "Ready=Unknown is covered by prune.after"))
-	}
-	if condition.After == nil {
-		allErrs = append(allErrs, field.Required(fldPath.Child("after"), ""))
-	}
-	return allErrs
 }
 
 // validateConditionDuration checks that d is nil or a positive number of whole seconds. The timestamps of Node
@@ -119,10 +93,6 @@ func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.P
 		allErrs = append(allErrs, field.Required(matchPath, detail))
 	case match.ProviderID != "" && match.Annotation != "":
 		allErrs = append(allErrs, field.Forbidden(matchPath, "must not set both providerID and annotation"))
-	}
-	if source.Resource.Group == "karpenter.sh" && !source.DeletedWithNode {
-		const detail = "must be true, because Karpenter keeps its objects until the Node is deleted"
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("deletedWithNode"), false, detail))
 	}
 	return allErrs
 }

@@ -72,8 +72,6 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 // that explains why not, and false.
 func (r *run) revalidateAction(ctx context.Context, a action) (result Decision, ok bool) {
 	name := r.nodes[a.index].Name
-	// Only an Unknown Node needs the ping and the Lease check. An untaint, or a deletion for an unhealthy condition,
-	// applies to a Node that is known to be running.
 	nodeIsUnknown := a.decision.Reason == UnknownTimeoutExceeded
 	if nodeIsUnknown && r.Members != nil {
 		responded := r.Members.Ping(ctx, name)
@@ -83,7 +81,7 @@ func (r *run) revalidateAction(ctx context.Context, a action) (result Decision, 
 		}
 	}
 
-	node, err := getNode(ctx, r.client, name, r.Policy.UnhealthyConditions)
+	node, err := getNode(ctx, r.client, name)
 	if kube.IsNotFound(err) {
 		return alreadyDeleted, false
 	}
@@ -119,7 +117,6 @@ func (r *run) refreshEvidence(e *Evidence, i int) {
 	e.Node = current.Node
 	e.AgentAlive = current.AgentAlive
 	e.Observed = current.Observed
-	e.UnhealthyObserved = current.UnhealthyObserved
 	e.Counts = current.Counts
 	e.Paused = current.Paused
 	e.LastDeletionTime = current.LastDeletionTime
@@ -223,7 +220,7 @@ func notApplied(err error) Decision {
 // wasApplied reads the Node to determine whether an unconfirmed write took effect. The verdict v names the attempted
 // action, and prev is the Node before the write. wasApplied returns false if it cannot tell.
 func (r *run) wasApplied(ctx context.Context, v verdict.Verdict, prev *NodeView) bool {
-	current, err := getNode(ctx, r.client, prev.Name, nil)
+	current, err := getNode(ctx, r.client, prev.Name)
 	if v == Prune {
 		if err != nil {
 			return kube.IsNotFound(err)

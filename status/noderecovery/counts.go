@@ -6,13 +6,20 @@ import (
 
 // ClusterCounts holds the Node counts for the cluster-wide guards.
 type ClusterCounts struct {
-	Total, Unhealthy int // unhealthy Nodes are not Ready or have a configured condition
+	Total, Unhealthy int // unhealthy Nodes are not Ready
 	HighWaterMark    int // largest Total observed
 	ReadyEtcd        int // Ready Nodes with the etcd role
 	ZoneTotal        int // Nodes in this Node's zone; 0 if it has no zone
 	ZoneUnhealthy    int
 	// ReadyMembers is the number of Ready Nodes whose agent is a live gossip member.
 	ReadyMembers int
+}
+
+// inMinority reports whether at most half of the Ready Nodes have a live agent. This agent may then be cut off from the
+// others, so a missing agent does not indicate a failed machine. If no Node is Ready, another guard applies.
+func (c ClusterCounts) inMinority() bool {
+	ready := c.Total - c.Unhealthy
+	return ready > 0 && 2*c.ReadyMembers <= ready
 }
 
 // clusterSummary summarizes one list of Nodes.
@@ -24,8 +31,8 @@ type clusterSummary struct {
 
 type zoneCounts struct{ total, unhealthy int }
 
-// countNodes counts all Nodes and the unhealthy ones, in the cluster and in each zone. A Node is unhealthy if it is not Ready
-// or has one of the policy's unhealthy conditions. countNodes does not set HighWaterMark or ReadyMembers.
+// countNodes counts all Nodes and the unhealthy ones, in the cluster and in each zone. A Node is unhealthy if it is not Ready.
+// countNodes does not set HighWaterMark or ReadyMembers.
 func countNodes(nodes []NodeView) clusterSummary {
 	c := clusterSummary{zones: map[string]zoneCounts{}}
 	c.counts.Total = len(nodes)
@@ -33,8 +40,7 @@ func countNodes(nodes []NodeView) clusterSummary {
 		n := &nodes[i]
 		zone := c.zones[n.zone()]
 		zone.total++
-		hasUnhealthyCondition := n.Unhealthy != Condition{}
-		if n.Ready != corev1.ConditionTrue || hasUnhealthyCondition {
+		if n.Ready != corev1.ConditionTrue {
 			c.counts.Unhealthy++
 			zone.unhealthy++
 		} else {

@@ -31,11 +31,7 @@ const (
 	LeaseObservationPending verdict.Reason = "LeaseObservationPending" // Keep: the Lease has not been idle for a minute yet
 
 	UnknownTimeoutExceeded verdict.Reason = "UnknownTimeoutExceeded" // Taint, Prune: Ready is Unknown past the threshold
-	// Prune: a configured condition is past its threshold, and deleting the Node terminates the machine
-	UnhealthyTimeoutExceeded verdict.Reason = "UnhealthyTimeoutExceeded"
-	// Refuse: the condition has had no heartbeat for an hour
-	ConditionOutdated verdict.Reason = "ConditionOutdated"
-	NodeRecovered     verdict.Reason = "NodeRecovered" // Untaint: Ready for a minute
+	NodeRecovered          verdict.Reason = "NodeRecovered"          // Untaint: Ready for a minute
 
 	NoReadyCondition verdict.Reason = "NoReadyCondition" // Refuse: the Ready condition is missing
 	LocalNode        verdict.Reason = "LocalNode"        // Refuse: this agent runs on the Node
@@ -86,7 +82,6 @@ type Policy struct {
 	MinReadyEtcdMembers int               // minimum number of Ready Nodes with the etcd role
 	MaxUnhealthy        int               // percentage of unhealthy Nodes above which recovery stops
 	PruneInterval       time.Duration     // minimum time between deletions; does not apply to taints
-	UnhealthyConditions []Condition       // conditions that cause a running Node to be deleted
 }
 
 // enablesRecovery reports whether the policy allows Nodes to be tainted or deleted.
@@ -115,17 +110,12 @@ var notApplicable = Decision{}
 // Decide returns the next action for a Node, or the reason why there is none. It has no side effects.
 //
 // A Node whose Ready condition is Unknown is tainted first and deleted later, but a refused taint does not block the
-// deletion. A Node whose kubelet is running is deleted only if it has one of the policy's unhealthy conditions.
+// deletion.
 func Decide(e Evidence) Decision {
-	d, decided := e.checkNodeState()
-	if !decided {
-		d = e.decideTaintOrPrune()
+	if d, decided := e.checkNodeState(); decided {
+		return d
 	}
-	// So far, only the Ready condition was considered. A running Node may still have an unhealthy condition.
-	if e.needsReplacement(d) {
-		return e.decideUnhealthy()
-	}
-	return d
+	return e.decideTaintOrPrune()
 }
 
 // decideTaintOrPrune chooses between tainting and deleting an Unknown Node. The first matching case wins:
@@ -151,14 +141,6 @@ func (e *Evidence) decideTaintOrPrune() Decision {
 	default:
 		return prune
 	}
-}
-
-// Precheck tries to decide from the Node and its agent alone. If it can, it returns the same decision as Decide, and
-// true. If it returns false, the caller must gather the remaining evidence and call Decide.
-func Precheck(e Evidence) (decision Decision, decided bool) {
-	d, decided := e.checkNodeState()
-	// The decision is not final for a running Node with an unhealthy condition, which may have to be deleted.
-	return d, decided && !e.needsReplacement(d)
 }
 
 // checkNodeState tries to decide from the Node and its agent alone. If it can, it returns the decision and true. It
@@ -252,11 +234,6 @@ func (e *Evidence) decideTaint() Decision {
 	if d, refused := e.checkCommonGuards("tainted", e.Policy.TaintAfter); refused {
 		return d
 	}
-	// InfrastructureDeletedWithNode means that the machine still exists. Only deleting the Node terminates the machine.
-	if e.Infrastructure == InfrastructureDeletedWithNode {
-		return newDecision(Refuse, MachineExists, "its machine may be running until the Node is deleted: %s",
-			e.InfrastructureMessage)
-	}
 	if e.Infrastructure == InfrastructureNone {
 		if !e.Policy.ConfirmByLabel {
 			return newDecision(Refuse, NoInfrastructure,
@@ -273,8 +250,7 @@ func (e *Evidence) decideTaint() Decision {
 // decidePrune decides whether to delete an Unknown Node. It returns notApplicable if deletion is disabled or the Node
 // has not opted in. A deletion requires all of the following:
 //   - The guards in checkCommonGuards pass.
-//   - A finalizer terminates the machine, if the state is InfrastructureDeletedWithNode. In any other state, the Node
-//     has no attached volume.
+//   - The Node has no attached volume.
 //   - PruneInterval has passed since the last deletion.
 func (e *Evidence) decidePrune() Decision {
 	if !e.mayPrune() {
@@ -284,10 +260,6 @@ func (e *Evidence) decidePrune() Decision {
 		return d
 	}
 	switch {
-	case e.Infrastructure == InfrastructureDeletedWithNode: // terminating the machine also detaches its volumes
-		if d, refused := e.checkFinalizer(); refused {
-			return d
-		}
 	case e.VolumesError != "":
 		return newDecision(Refuse, VolumeAttachmentsUnavailable, "cannot check for attached volumes: %s", e.VolumesError)
 	case len(e.Volumes) > 0:

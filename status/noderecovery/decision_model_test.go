@@ -2,7 +2,6 @@ package noderecovery
 
 import (
 	"math/rand/v2"
-	"slices"
 	"testing"
 	"time"
 
@@ -63,12 +62,6 @@ func (m *model) zoneUnhealthy() bool {
 	return m.Counts.ZoneTotal >= 2 && m.Counts.ZoneUnhealthy == m.Counts.ZoneTotal
 }
 
-// hasTerminationFinalizer reports whether the Node has the finalizer of karpenter.sh, the only infrastructure group that the
-// inputs use.
-func (m *model) hasTerminationFinalizer() bool {
-	return slices.Contains(m.Node.Finalizers, "karpenter.sh/termination")
-}
-
 // violatedInvariant describes the first safety invariant that the decision violates, or returns "" if there is none.
 // The invariants only state what must be true for a write, regardless of the order of the checks.
 func violatedInvariant(e Evidence, d Decision) string {
@@ -78,9 +71,9 @@ func violatedInvariant(e Evidence, d Decision) string {
 	case Untaint:
 		invariants = m.untaintInvariants()
 	case Taint:
-		invariants = append(m.commonInvariants(d), m.taintInvariants()...)
+		invariants = append(m.commonInvariants(), m.taintInvariants()...)
 	case Prune:
-		invariants = append(m.commonInvariants(d), m.pruneInvariants(d)...)
+		invariants = append(m.commonInvariants(), m.pruneInvariants()...)
 	}
 	for _, inv := range invariants {
 		if inv.violated {
@@ -112,23 +105,22 @@ func (m *model) untaintInvariants() []invariant {
 }
 
 // commonInvariants returns the invariants for both tainting and deleting a Node.
-func (m *model) commonInvariants(d Decision) []invariant {
+func (m *model) commonInvariants() []invariant {
 	counts := m.Counts
 	ready := counts.Total - counts.Unhealthy
 	peak := max(counts.Total, counts.HighWaterMark)
 	unhealthyOrDeleted := peak - ready
 	machineDeleted := m.Infrastructure == InfrastructureDeleted
-	machineMayExist := !machineDeleted && m.Infrastructure != InfrastructureNone
-	mustBeDown := !m.replacesRunningMachine(d) // any other action requires a Node that shows no sign of running
+	hasMachineObject := m.Infrastructure != InfrastructureNone
 	return []invariant{
 		unsafeIf(m.Node.Terminating, "the Node is terminating"),
-		unsafeIf(mustBeDown && m.Node.Ready != corev1.ConditionUnknown, "the Node is not Unknown"),
-		unsafeIf(mustBeDown && m.AgentAlive, "the Node's agent is alive"),
-		unsafeIf(mustBeDown && m.Lease != LeaseIdle, "the Lease is not idle"),
+		unsafeIf(m.Node.Ready != corev1.ConditionUnknown, "the Node is not Unknown"),
+		unsafeIf(m.AgentAlive, "the Node's agent is alive"),
+		unsafeIf(m.Lease != LeaseIdle, "the Lease is not idle"),
 		unsafeIf(m.optedOut(), "the Node has opted out"),
 		unsafeIf(m.IsLocalNode, "the pruner runs on the Node"),
 		unsafeIf(m.isControlPlane(), "the Node has a control plane role"),
-		unsafeIf(machineMayExist && !m.terminatesMachine(d), "the machine may exist"),
+		unsafeIf(hasMachineObject && !machineDeleted, "the machine's object is not confirmed deleted"),
 		unsafeIf(m.ReportError != "", "the SweepReport is unavailable"),
 		unsafeIf(m.Paused != "", "recovery is paused"),
 		unsafeIf(counts.ReadyEtcd < m.Policy.MinReadyEtcdMembers, "too few etcd members are Ready"),
@@ -151,49 +143,22 @@ func (m *model) taintInvariants() []invariant {
 	}
 }
 
-// pruneInvariants returns the invariants for deleting a Node, in addition to commonInvariants. If the deletion replaces
-// a running machine, the unhealthy condition's threshold must have elapsed. Otherwise, PruneAfter must have elapsed.
-func (m *model) pruneInvariants(d Decision) []invariant {
+// pruneInvariants returns the invariants for deleting a Node, in addition to commonInvariants.
+func (m *model) pruneInvariants() []invariant {
 	volumesMayBeAttached := len(m.Volumes) > 0 || m.VolumesError != ""
 	recentDeletion := !m.LastDeletionTime.IsZero() && m.ServerNow.Sub(m.LastDeletionTime) < m.Policy.PruneInterval
-	invariants := []invariant{
+	return []invariant{
+		unsafeIf(m.Policy.PruneAfter <= 0 || !m.readyHasLasted(m.Policy.PruneAfter), "PruneAfter has not elapsed"),
 		unsafeIf(!m.hasOptInLabel(), "the Node is not opted in"),
-		unsafeIf(volumesMayBeAttached && !m.terminatesMachine(d), "volumes may be attached"),
+		unsafeIf(volumesMayBeAttached, "volumes may be attached"),
 		unsafeIf(recentDeletion, "PruneInterval has not elapsed"),
 	}
-	if !m.replacesRunningMachine(d) {
-		elapsed := m.Policy.PruneAfter > 0 && m.readyHasLasted(m.Policy.PruneAfter)
-		return append(invariants, unsafeIf(!elapsed, "PruneAfter has not elapsed"))
-	}
-
-	heartbeat := m.Node.UnhealthyHeartbeat
-	threshold := m.Node.Unhealthy.After
-	elapsed := m.UnhealthyObserved >= threshold && !m.ServerNow.Before(m.Node.UnhealthySince.Add(threshold))
-	return append(invariants,
-		unsafeIf(m.Policy.PruneAfter <= 0, "deletion is disabled"),
-		unsafeIf(m.Node.Unhealthy.Type == "", "the Node has no unhealthy condition"),
-		unsafeIf(m.Node.Ready != "True" && m.Node.Ready != "False", "the conditions are outdated without a kubelet"),
-		unsafeIf(m.Lease == LeasePending, "the Lease has not been observed long enough"),
-		unsafeIf(!heartbeat.IsZero() && m.ServerNow.Sub(heartbeat) > time.Hour, "the condition has no recent heartbeat"),
-		unsafeIf(!elapsed, "the condition's threshold has not elapsed"),
-	)
 }
 
 // readyHasLasted reports whether the Ready condition has been unchanged for at least the threshold. Both the observed
 // time and the condition's lastTransitionTime must show this.
 func (m *model) readyHasLasted(threshold time.Duration) bool {
 	return m.Observed >= threshold && !m.ServerNow.Before(m.Node.ReadySince.Add(threshold))
-}
-
-// terminatesMachine reports whether d deletes a Node whose finalizer terminates the machine before the Node is removed.
-func (m *model) terminatesMachine(d Decision) bool {
-	return d.Verdict == Prune && m.Infrastructure == InfrastructureDeletedWithNode && m.hasTerminationFinalizer()
-}
-
-// replacesRunningMachine reports whether d terminates a machine because of an unhealthy condition. This is the only case in
-// which a Node may be deleted while its kubelet or agent is running.
-func (m *model) replacesRunningMachine(d Decision) bool {
-	return m.terminatesMachine(d) && d.Reason == UnhealthyTimeoutExceeded
 }
 
 // generator produces the random values for one Evidence.
@@ -310,12 +275,12 @@ func (g generator) randomNode(policyLabel string) NodeView {
 	}
 
 	if g.flipCoin() {
-		// The first finalizer terminates the machine, and the Rancher one is unrelated.
+		// Karpenter's finalizer terminates the machine, which is no reason to delete the Node of an existing machine.
 		node.Finalizers = []string{oneOf(g, "karpenter.sh/termination", "karpenter.sh/termination", "wrangler.cattle.io/node")}
 	}
 	node.Terminating = g.rarely() && g.flipCoin()
 	if g.rarely() {
-		node.Ready = oneOf[corev1.ConditionStatus](g, "True", "True", "False", "", "unknown") // the last two are missing and invalid
+		node.Ready = oneOf[corev1.ConditionStatus](g, "True", "True", "True", "False", "", "unknown") // the last two are missing and invalid
 	}
 	// Any number of taints. The value of an out-of-service taint shows whether unstale or an operator added it.
 	for g.IntN(3) == 0 {
@@ -328,9 +293,7 @@ func (g generator) randomNode(policyLabel string) NodeView {
 	return node
 }
 
-// setConditionTimes sets the age and the observed time of the Ready condition, each to a value near a threshold. It
-// also gives one in three Nodes an unhealthy condition. Those Nodes get a new Ready status, which usually shows a
-// running kubelet.
+// setConditionTimes sets the age and the observed time of the Ready condition, each to a value near a threshold.
 func (g generator) setConditionTimes(e *Evidence) {
 	node := &e.Node
 	// A minute is the delay before the taint is removed. An hour exceeds every threshold, and is twice as likely.
@@ -341,31 +304,19 @@ func (g generator) setConditionTimes(e *Evidence) {
 	if g.rarely() {
 		node.ReadySince = g.extremeTime()
 	}
-
-	if g.IntN(3) == 0 {
-		node.Unhealthy = Condition{Type: "KernelDeadlock", Status: "True", After: 10 * time.Minute}
-		node.UnhealthySince = e.ServerNow.Add(-g.near(node.Unhealthy.After))
-		e.UnhealthyObserved = g.near(node.Unhealthy.After)
-		node.Ready = oneOf(g, corev1.ConditionTrue, corev1.ConditionFalse, corev1.ConditionUnknown)
-		// The heartbeat is missing, current, or close to the age at which the condition counts as outdated.
-		aboutAnHourAgo := e.ServerNow.Add(-g.near(time.Hour))
-		node.UnhealthyHeartbeat = oneOf(g, time.Time{}, e.ServerNow, aboutAnHourAgo)
-	}
 }
 
 // setRequestResults sets the evidence that comes from the Lease, the infrastructure, the VolumeAttachments and the
 // SweepReport.
 func (g generator) setRequestResults(e *Evidence) {
 	e.Lease = LeaseIdle
-	e.Infrastructure = oneOf(g, InfrastructureNone, InfrastructureDeleted, InfrastructureDeletedWithNode)
+	e.Infrastructure = oneOf(g, InfrastructureNone, InfrastructureDeleted)
 	if g.rarely() {
 		e.Lease = oneOf(g, LeasePending, LeaseIdle, LeaseChanged, LeaseUnknown)
 	}
 	if g.rarely() {
-		e.Infrastructure = oneOf(g, InfrastructureNone, InfrastructureExists, InfrastructureDeleted, InfrastructureUnknown,
-			InfrastructureDeletedWithNode)
+		e.Infrastructure = oneOf(g, InfrastructureNone, InfrastructureExists, InfrastructureDeleted, InfrastructureUnknown)
 	}
-	e.InfrastructureGroup = "karpenter.sh" // matches one of the finalizers of randomNode
 	// The next two only appear in messages, so they must not affect the verdict.
 	e.InfrastructureMessage = oneOf(g, "", "i-1")
 	e.LeaseError = oneOf(g, "", "down")
@@ -443,7 +394,6 @@ func TestNodeModel(t *testing.T) {
 		NoReadyCondition, LocalNode, ControlPlane, NotOptedIn, InsufficientMembers, LeaseRenewed, LeaseUnavailable,
 		MachineExists, MachineUnconfirmed, NoInfrastructure, VolumeAttached, VolumeAttachmentsUnavailable,
 		TooFewEtcdMembers, TooManyUnhealthy, NoReadyNodes, ZoneUnhealthy, ReportUnavailable, RateLimited, Paused,
-		UnhealthyTimeoutExceeded, ConditionOutdated,
 	} {
 		if reasons[reason] < 10 {
 			t.Errorf("got the reason %s only %d times, want at least 10", reason, reasons[reason])

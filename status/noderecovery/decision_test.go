@@ -50,32 +50,11 @@ func enableOnlyTaint(e *Evidence) {
 	e.Infrastructure = InfrastructureDeleted
 }
 
-// setDeletedWithNode gives the Node a machine that still exists. It also adds the finalizer that terminates the machine
-// when the Node is deleted.
-func setDeletedWithNode(e *Evidence) {
-	e.Infrastructure = InfrastructureDeletedWithNode
-	e.InfrastructureGroup = "karpenter.sh"
-	// The first finalizer is unrelated. The second matches InfrastructureGroup.
-	e.Node.Finalizers = []string{"wrangler.cattle.io/node", "karpenter.sh/termination"}
-}
-
-// setUnhealthy makes the Node Ready, and gives the Node an unhealthy condition that is past its threshold. It also
-// calls setDeletedWithNode, so deleting the Node terminates the machine.
-func setUnhealthy(e *Evidence) {
-	setDeletedWithNode(e)
-	e.Node.Ready = corev1.ConditionTrue
-	e.Node.Unhealthy = Condition{Type: "KernelDeadlock", Status: "True", After: 10 * time.Minute}
-	e.Node.UnhealthySince = testTime.Add(-30 * time.Minute)
-	e.UnhealthyObserved = 30 * time.Minute
-}
-
 // TestDecideNode verifies the verdict, reason and message that Decide returns. Together, the cases must cover every
 // reason in decision.go. Each case modifies prunableEvidence, which by itself results in Prune:
 //   - One of ten Nodes is unhealthy, and maxUnhealthy is 40%.
 //   - The Node has opted in, has been Unknown for an hour, and has no infrastructure object.
 //   - The policy deletes a Node after ten minutes, and at most one Node per minute. It does not taint Nodes.
-//
-// In the case names, DeletedWithNode means that the machine still exists, and that deleting the Node terminates it.
 func TestDecideNode(t *testing.T) {
 	ownTaint := corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: "unstale", Effect: corev1.TaintEffectNoExecute}
 	operatorTaint := corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: "nodeshutdown", Effect: corev1.TaintEffectNoExecute}
@@ -621,152 +600,23 @@ func TestDecideNode(t *testing.T) {
 			wantMessage: "karpenter.sh/do-not-repair",
 		},
 		{
-			name: "DeletedWithNode ignores volumes",
-			change: func(e *Evidence) {
-				setDeletedWithNode(e)
-				e.Volumes = []string{"csi-1"}
-			},
-			wantVerdict: Prune,
-			wantReason:  UnknownTimeoutExceeded,
-		},
-		{
-			name: "DeletedWithNode without finalizer",
-			change: func(e *Evidence) {
-				setDeletedWithNode(e)
-				e.Node.Finalizers = []string{"wrangler.cattle.io/node"}
-			},
-			wantVerdict: Refuse,
-			wantReason:  MachineExists,
-			wantMessage: "no finalizer",
-		},
-		{
 			name: "no taint while its machine may run",
 			change: func(e *Evidence) {
 				enableOnlyTaint(e)
-				setDeletedWithNode(e)
+				e.Infrastructure = InfrastructureExists
 				e.Policy.ConfirmByLabel = true
 			},
 			wantVerdict: Refuse,
 			wantReason:  MachineExists,
-			wantMessage: "may be running",
-		},
-
-		{
-			name:        "Ready and unhealthy",
-			change:      setUnhealthy,
-			wantVerdict: Prune,
-			wantReason:  UnhealthyTimeoutExceeded,
-			wantMessage: "KernelDeadlock=True for 30m",
 		},
 		{
-			// The agent is expected to run on a Ready Node, so it does not block the deletion.
-			name: "unhealthy, and agent alive",
+			name: "no deletion in order to terminate the machine",
 			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.AgentAlive = true
-			},
-			wantVerdict: Prune,
-			wantReason:  UnhealthyTimeoutExceeded,
-		},
-		{
-			name: "unhealthy below the threshold",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.UnhealthyObserved = time.Minute
-			},
-			wantVerdict: verdict.Keep,
-			wantReason:  BelowThreshold,
-			wantMessage: "KernelDeadlock=True for 1m0s",
-		},
-		{
-			name: "unhealthy without infrastructure",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.Infrastructure = InfrastructureNone
-			},
-			wantVerdict: Refuse,
-			wantReason:  NoInfrastructure,
-			wantMessage: "replace it yourself",
-		},
-		{
-			name: "unhealthy, and its machine outlives the Node",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
 				e.Infrastructure = InfrastructureExists
+				e.Node.Finalizers = []string{"karpenter.sh/termination"}
 			},
 			wantVerdict: Refuse,
 			wantReason:  MachineExists,
-			wantMessage: "replace it yourself",
-		},
-		{
-			name: "unhealthy with outdated heartbeat",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.Node.UnhealthyHeartbeat = testTime.Add(-2 * time.Hour)
-			},
-			wantVerdict: Refuse,
-			wantReason:  ConditionOutdated,
-			wantMessage: "since 2026",
-		},
-		{
-			name: "unhealthy, and gossip minority",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.Counts.ReadyMembers = 4
-			},
-			wantVerdict: Refuse,
-			wantReason:  InsufficientMembers,
-		},
-		{
-			name: "unhealthy and not opted in",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.Node.Labels = nil
-			},
-			wantVerdict: verdict.Keep,
-			wantReason:  NodeReady,
-		},
-		{
-			name: "unhealthy in an unhealthy zone",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.Counts.ZoneTotal = 2
-				e.Counts.ZoneUnhealthy = 2
-			},
-			wantVerdict: Refuse,
-			wantReason:  ZoneUnhealthy,
-		},
-		{
-			name: "Unknown overrides the unhealthy condition",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.Node.Ready = corev1.ConditionUnknown
-				e.Node.ReadySince = testTime.Add(-time.Hour)
-				e.Observed = time.Hour
-				e.AgentAlive = true
-			},
-			wantVerdict: Refuse,
-			wantReason:  verdict.AgentRunning,
-		},
-		{
-			name: "unhealthy with pending Lease",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.Lease = LeasePending
-			},
-			wantVerdict: verdict.Keep,
-			wantReason:  LeaseObservationPending,
-		},
-		{
-			name: "unhealthy with unknown infrastructure",
-			change: func(e *Evidence) {
-				setUnhealthy(e)
-				e.Infrastructure = InfrastructureUnknown
-				e.InfrastructureMessage = "injected error"
-			},
-			wantVerdict: Refuse,
-			wantReason:  MachineUnconfirmed,
-			wantMessage: "injected error",
 		},
 	}
 

@@ -24,13 +24,10 @@ type Evidence struct {
 	// Observed is how long this agent has observed the Ready condition unchanged. It restarts after an outage, and
 	// whenever the Node's agent or kubelet is seen running.
 	Observed time.Duration
-	// UnhealthyObserved is how long this agent has observed Node.Unhealthy without an outage.
-	UnhealthyObserved time.Duration
 
 	Lease                 LeaseState
 	Infrastructure        InfrastructureState
 	InfrastructureMessage string    // explains Infrastructure
-	InfrastructureGroup   string    // API group of the object, for InfrastructureDeletedWithNode
 	Volumes               []string  // names of the Node's VolumeAttachments
 	LeaseError            string    // set if the Lease could not be read
 	VolumesError          string    // set if VolumeAttachments could not be listed
@@ -46,12 +43,6 @@ type Evidence struct {
 func (e *Evidence) readyAge() time.Duration {
 	sinceTransition := e.ServerNow.Sub(e.Node.ReadySince)
 	return max(min(sinceTransition, e.Observed), 0)
-}
-
-// unhealthyAge returns how long the Node has had its unhealthy condition, with the same limits as readyAge.
-func (e *Evidence) unhealthyAge() time.Duration {
-	sinceTransition := e.ServerNow.Sub(e.Node.UnhealthySince)
-	return max(min(sinceTransition, e.UnhealthyObserved), 0)
 }
 
 // serverTimeAfter returns the API server's current time plus d. It returns zero if the server's time is unknown.
@@ -87,10 +78,8 @@ func (r *run) cachedEvidence(i int) Evidence {
 	}
 
 	e.Observed = r.observations.observedFor(node.Name, r.Now())
-	e.UnhealthyObserved = r.observations.unhealthyFor(node.Name, r.Now())
 	if r.dryRun { // a dry run does not wait, so it relies on the timestamps of the conditions alone
 		e.Observed = math.MaxInt64
-		e.UnhealthyObserved = math.MaxInt64
 	}
 	return e
 }
@@ -116,7 +105,6 @@ func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 	result := r.infrastructure.checkNode(ctx, node, r.nodes)
 	e.Infrastructure = result.state
 	e.InfrastructureMessage = result.message
-	e.InfrastructureGroup = result.group
 	e.ServerNow = r.serverNow() // the requests took time
 
 	// Listing VolumeAttachments is expensive, so do it only if nothing but the prune interval blocks the deletion.
@@ -142,7 +130,6 @@ func (r *run) addLeaseEvidence(ctx context.Context, e *Evidence) {
 		if isTransient(err) {
 			r.resetObservations(err.Error())
 			e.Observed = 0
-			e.UnhealthyObserved = 0
 		}
 		return
 	}
@@ -152,19 +139,11 @@ func (r *run) addLeaseEvidence(ctx context.Context, e *Evidence) {
 }
 
 // mayLeadToAction reports whether an infrastructure check could get the Node tainted or deleted. If not, the caller can
-// save the requests for that check. To find out, mayLeadToAction calls Decide with the two most permissive
-// infrastructure states.
+// save the requests for that check.
 func mayLeadToAction(e Evidence) bool {
-	// Assume that the Node has the finalizer that InfrastructureDeletedWithNode requires.
-	e.Node.Finalizers = []string{"example.com/termination"}
-	e.InfrastructureGroup = "example.com"
-	for _, state := range []InfrastructureState{InfrastructureDeleted, InfrastructureDeletedWithNode} {
-		e.Infrastructure = state
-		if v := Decide(e).Verdict; v == Taint || v == Prune {
-			return true
-		}
-	}
-	return false
+	e.Infrastructure = InfrastructureDeleted // the most permissive state
+	v := Decide(e).Verdict
+	return v == Taint || v == Prune
 }
 
 // attachedVolumes returns the names of the Node's VolumeAttachments. The first successful call lists those of all Nodes,

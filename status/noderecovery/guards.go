@@ -30,8 +30,10 @@ func (e *Evidence) checkExemptions() (refusal Decision, exempt bool) {
 // The action argument, "tainted" or "deleted", appears in messages. The Node must have been Unknown for the given
 // threshold.
 func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (refusal Decision, refused bool) {
-	if d, refused := e.checkGossipMajority(); refused {
-		return d, true
+	if e.Counts.inMinority() {
+		return newDecision(Refuse, InsufficientMembers,
+			"only %d of %d Ready Nodes have a reachable agent, so this agent may be partitioned",
+			e.Counts.ReadyMembers, e.Counts.Total-e.Counts.Unhealthy), true
 	}
 	if e.Lease == LeaseChanged {
 		return newDecision(Refuse, LeaseRenewed, "the Node is Unknown, but its kubelet is renewing its Lease"), true
@@ -58,7 +60,7 @@ func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (re
 	case e.Infrastructure == InfrastructureDeleted:
 		// The machine is confirmed deleted, so a network failure in its zone cannot be the cause.
 		return Decision{}, false
-	case e.Infrastructure == InfrastructureNone, e.Infrastructure == InfrastructureDeletedWithNode:
+	case e.Infrastructure == InfrastructureNone:
 		return e.checkZone()
 	default: // any other state is inconclusive
 		return newDecision(Refuse, MachineUnconfirmed,
@@ -98,19 +100,6 @@ func (e *Evidence) checkClusterGuards() (refusal Decision, refused bool) {
 	return Decision{}, false
 }
 
-// checkGossipMajority returns a refusal and true if at most half of the Ready Nodes have a live agent in the gossip
-// cluster. The check passes if no Node is Ready, because checkClusterGuards refuses that case with a more precise
-// reason.
-func (e *Evidence) checkGossipMajority() (refusal Decision, refused bool) {
-	ready := e.Counts.Total - e.Counts.Unhealthy
-	if ready > 0 && 2*e.Counts.ReadyMembers <= ready {
-		return newDecision(Refuse, InsufficientMembers,
-			"only %d of %d Ready Nodes have a reachable agent, so this agent may be partitioned",
-			e.Counts.ReadyMembers, ready), true
-	}
-	return Decision{}, false
-}
-
 // checkZone returns a refusal and true if the Node's zone has at least two Nodes and all are unhealthy, which suggests a
 // network failure.
 func (e *Evidence) checkZone() (refusal Decision, refused bool) {
@@ -120,19 +109,6 @@ func (e *Evidence) checkZone() (refusal Decision, refused bool) {
 			"all %d Nodes in its zone are unhealthy, which suggests a network failure", total), true
 	}
 	return Decision{}, false
-}
-
-// checkFinalizer guards a machine in the state InfrastructureDeletedWithNode. The controller of such a machine
-// terminates the machine when the Node is deleted, and needs a Node finalizer to do so. checkFinalizer returns a
-// refusal and true if the Node lacks that finalizer, because the Node could then disappear while the machine keeps
-// running.
-func (e *Evidence) checkFinalizer() (refusal Decision, refused bool) {
-	if e.Node.hasFinalizerOf(e.InfrastructureGroup) {
-		return Decision{}, false
-	}
-	return newDecision(Refuse, MachineExists,
-		"its machine may be running (%s), and the Node has no finalizer of %s to terminate it",
-		e.InfrastructureMessage, e.InfrastructureGroup), true
 }
 
 // checkPruneInterval returns a refusal and true if any Node was deleted less than PruneInterval ago.

@@ -21,9 +21,6 @@ type InfrastructureSource struct {
 	ProviderID document.FieldPath
 	// Annotation is the Node annotation that holds the object's namespace/name.
 	Annotation string
-	// DeletedWithNode is true if a Node finalizer terminates the machine and the object is deleted afterward. The object's
-	// existence then does not imply that the machine is running.
-	DeletedWithNode bool
 	// Open returns a client for the cluster with the objects. It is called for each Node list, to pick up kubeconfig
 	// changes. Defaults to the local cluster.
 	Open func() (*kube.Client, error)
@@ -34,11 +31,10 @@ type InfrastructureState int
 
 // Valid infrastructure states.
 const (
-	InfrastructureNone            InfrastructureState = iota // no object represents the Node's machine
-	InfrastructureExists                                     // the machine exists
-	InfrastructureDeleted                                    // the machine is confirmed deleted
-	InfrastructureUnknown                                    // the check is inconclusive
-	InfrastructureDeletedWithNode                            // deleting the Node terminates the machine
+	InfrastructureNone    InfrastructureState = iota // no object represents the Node's machine
+	InfrastructureExists                             // the machine exists
+	InfrastructureDeleted                            // the machine is confirmed deleted
+	InfrastructureUnknown                            // the check is inconclusive
 )
 
 // maxClusterProbes limits the objects that are read to rule out that a NotFound came from the wrong cluster.
@@ -48,7 +44,6 @@ const maxClusterProbes = 3
 type machineStatus struct {
 	state   InfrastructureState
 	message string
-	group   string // API group of the object, for InfrastructureDeletedWithNode
 }
 
 // noMachineObject is the result of a check that found no object for the Node's machine, and no sign that one is missing.
@@ -163,7 +158,6 @@ func (i *infrastructure) matchNodes(nodes []NodeView) {
 var statesByCaution = []InfrastructureState{
 	InfrastructureExists,
 	InfrastructureUnknown,
-	InfrastructureDeletedWithNode,
 	InfrastructureDeleted,
 }
 
@@ -178,7 +172,14 @@ func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, allNodes []
 		results = append(results, i.checkMachine(ctx, n, allNodes))
 	}
 	for _, s := range i.sources {
-		results = append(results, s.checkNode(ctx, n))
+		result := s.checkNode(ctx, n)
+		// A provider that has a finalizer on the Node terminates the machine when the Node is deleted, as Karpenter does.
+		// If its object is missing before then, it was force-deleted, and the machine may be running.
+		missing := result.state == InfrastructureDeleted || result.state == InfrastructureNone
+		if missing && n.hasFinalizerOf(s.Resource.Group) {
+			result = cannotConfirm("%s: its object is missing, but the Node still has a finalizer of %s", s.Name, s.Resource.Group)
+		}
+		results = append(results, result)
 	}
 
 	for _, state := range statesByCaution {

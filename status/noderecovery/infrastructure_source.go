@@ -208,15 +208,9 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 
 // checkMissingObject interprets a NotFound response for a Node's object. The machine counts as deleted only if all of
 // the following hold. Otherwise, the result is inconclusive.
-//   - The source does not set DeletedWithNode.
 //   - The source has observed the object before.
 //   - The client still points at the same cluster.
 func (s *source) checkMissingObject(ctx context.Context, client *kube.Client, name types.NamespacedName) machineStatus {
-	// With DeletedWithNode, an object normally outlives its Node. If the object is gone first, someone may have
-	// force-deleted the object while the machine is still running.
-	if s.DeletedWithNode {
-		return cannotConfirm("%s %s not found, although it should outlive the Node", s.Name, name)
-	}
 	if _, seen := s.seen[name]; !seen {
 		return cannotConfirm("%s %s not found, and it was never observed", s.Name, name)
 	}
@@ -244,12 +238,7 @@ func (s *source) checkExistingObject(n *NodeView, name types.NamespacedName, bod
 		return cannotConfirm("%s %s was recreated with a different UID", s.Name, name)
 	}
 	s.observeObject(object)
-
-	state := InfrastructureExists
-	if s.DeletedWithNode {
-		state = InfrastructureDeletedWithNode // the machine exists, but deleting the Node terminates it
-	}
-	return machineStatus{state: state, message: fmt.Sprintf("%s %s exists", s.Name, name), group: s.Resource.Group}
+	return machineStatus{state: InfrastructureExists, message: fmt.Sprintf("%s %s exists", s.Name, name)}
 }
 
 // objectForNode returns the name of the object that represents the Node's machine. found is false if the source has no
@@ -314,8 +303,6 @@ func (s *source) verifyNoObject(n *NodeView) error {
 		return s.listErr
 	case s.listHadObjects && !s.listMatchedNode: // the configured field is probably wrong
 		return fmt.Errorf("no object's %s matches a Node's providerID; check match.providerID", s.ProviderID)
-	case s.DeletedWithNode && n.hasFinalizerOf(s.Resource.Group): // the object may have been force-deleted
-		return errors.New("the Node has a finalizer but no matching object")
 	case !s.listHadObjects: // the client may point at the wrong cluster
 		return errors.New("no objects found, so the cluster cannot be verified")
 	}

@@ -438,11 +438,6 @@ func TestInfrastructureSources(t *testing.T) {
 	byAnnotation := func(h *hostFixture) InfrastructureSource {
 		return InfrastructureSource{Name: "hosts", Resource: hostCRD.GVR(), Annotation: "example.com/host"}
 	}
-	deletedWithNode := func(h *hostFixture) InfrastructureSource {
-		s := h.sourceByProviderID()
-		s.DeletedWithNode = true
-		return s
-	}
 	tests := map[string]struct {
 		source      func(*hostFixture) InfrastructureSource
 		before      func(*hostFixture) // runs before the first reconcile
@@ -452,28 +447,23 @@ func TestInfrastructureSources(t *testing.T) {
 		wantMessage string             // substring
 	}{
 		"by providerID, exists": {source: byProviderID, want: "Refuse/MachineExists", wantMessage: "hosts "},
-		// With DeletedWithNode, the machine runs until a Node finalizer terminates it. The object outlives its Node, as a
-		// Karpenter NodeClaim does.
-		"DeletedWithNode allows deletion": {
-			source: deletedWithNode,
-			before: (*hostFixture).addNodeFinalizer,
-			want:   actionApplied,
-		},
-		"DeletedWithNode blocks the taint": {
-			source:      deletedWithNode,
-			before:      (*hostFixture).addNodeFinalizer,
-			testTaint:   true,
-			want:        "Refuse/MachineExists",
-			wantMessage: "may be running",
-		},
-		"DeletedWithNode without finalizer": {source: deletedWithNode, want: "Refuse/MachineExists", wantMessage: "no finalizer"},
-		"DeletedWithNode with deleted object": {
-			source:      deletedWithNode,
+		// A provider with a finalizer on the Node deletes its object last. If the object is missing, it was force-deleted.
+		"finalizer, object exists": {source: byProviderID, before: (*hostFixture).addNodeFinalizer, want: "Refuse/MachineExists"},
+		"finalizer blocks the taint after the object was deleted": {
+			source:      byProviderID,
 			before:      (*hostFixture).addNodeFinalizer,
 			after:       func(h *hostFixture) { h.deleteHost(deadHost) },
 			testTaint:   true,
 			want:        "Refuse/MachineUnconfirmed",
-			wantMessage: "should outlive the Node",
+			wantMessage: "still has a finalizer",
+		},
+		"finalizer of another API group": {
+			source: byProviderID,
+			before: func(h *hostFixture) {
+				h.mergePatch(kube.Nodes, "dead", `{"metadata": {"finalizers": ["wrangler.cattle.io/node"]}}`)
+			},
+			after: func(h *hostFixture) { h.deleteHost(deadHost) },
+			want:  actionApplied,
 		},
 		"by providerID, deleted": {
 			source:    byProviderID,
@@ -653,71 +643,40 @@ func TestInfrastructureSources(t *testing.T) {
 	}
 }
 
-// TestKarpenterDeletionOrder verifies that the pruner deletes a Node exactly once while the Node's NodeClaim still
-// exists. After the deletion, Karpenter terminates the machine, finalizes the Node, and finalizes the NodeClaim, in
-// that order.
-func TestKarpenterDeletionOrder(t *testing.T) {
+// TestKarpenter verifies that the pruner leaves a Node alone while Karpenter manages it, because deleting the Node would
+// terminate a machine that may be running.
+func TestKarpenter(t *testing.T) {
 	f := newFixture(t)
 	claims := apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}
 	f.server.Install(t, claims.YAML())
-	f.options.Policy.Label = "karpenter.sh/registered"
 	f.options.Infrastructure = []InfrastructureSource{{
-		Name:            "nodeclaims",
-		Resource:        claims.GVR(),
-		ProviderID:      document.FieldPath{"status", "providerID"},
-		DeletedWithNode: true,
+		Name:       "nodeclaims",
+		Resource:   claims.GVR(),
+		ProviderID: document.FieldPath{"status", "providerID"},
 	}}
+	f.enableTaintAndPruneAfter(3 * time.Minute)
+
+	f.createFailedNode("dead")
+	for _, name := range []string{"dead", "worker-0"} {
+		f.applyf("", "{apiVersion: karpenter.sh/v1, kind: NodeClaim, metadata: {name: %s}, status: {providerID: 'x://%[1]s'}}", name)
+		f.mergePatch(apiserver.Nodes, name,
+			`{"metadata": {"finalizers": ["karpenter.sh/termination"]}, "spec": {"providerID": "x://`+name+`"}}`)
+	}
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineExists")
+
+	// The NodeClaim is force-deleted. A new pruner has never seen it, and must not fall back to the opt-in label.
+	f.server.Delete(t, claims.GVR(), "", "dead")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "finalizer of karpenter.sh")
 	f.restart()
-
-	const claim = "default-sfpsl"
-	f.applyf("", `
-apiVersion: karpenter.sh/v1
-kind: NodeClaim
-metadata: {name: %s, finalizers: [karpenter.sh/termination]}
-status: {providerID: "aws:///a/i-1"}
-`, claim)
-	f.createNode("dead", "Unknown", time.Hour)
-	f.server.Apply(t, "", `
-apiVersion: v1
-kind: Node
-metadata: {name: dead, labels: {karpenter.sh/registered: "true"}, finalizers: [karpenter.sh/termination]}
-spec: {providerID: "aws:///a/i-1"}
-`)
-
-	f.expectDecision(f.advance(9*time.Minute), "dead", "Keep/BelowThreshold")
-
-	// The Node is deleted after the threshold, and its finalizer retains it. The response to the deletion is lost.
-	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}).Times(1))
-	f.advance(2 * time.Minute)
-	terminating := f.getNode("dead").Terminating
-	logEntries := f.logs.FilterMessage("node action applied").All()
-	if !terminating || len(logEntries) != 1 {
-		t.Fatalf("got terminating = %t and log entries %v, want a terminating Node and one entry", terminating, logEntries)
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "finalizer of karpenter.sh")
+	if writes := len(f.proxy.Matching("PATCH nodes")) + len(f.proxy.Matching("DELETE nodes")); writes > 0 {
+		t.Fatalf("got %d writes to Nodes, want none", writes)
 	}
 
-	// The deletion is not repeated while the Node is terminating.
-	f.expectDecision(f.advance(10*time.Minute), "dead", "Keep/DeletionInProgress") // Karpenter is terminating the machine
-	deletions := 0
-	for _, r := range f.proxy.Requests() {
-		if r.Method == http.MethodDelete {
-			deletions++
-		}
-	}
-	if deletions != 1 {
-		t.Errorf("got %d deletions, want 1", deletions)
-	}
-
-	// Karpenter finalizes the Node first.
+	// Nothing of Karpenter's is left.
 	f.mergePatch(apiserver.Nodes, "dead", removeFinalizersPatch)
-	if f.nodeExists("dead") || !f.server.Exists(t, claims.GVR(), "", claim) {
-		t.Error("want the Node deleted and the claim kept")
-	}
-
-	// Karpenter then finalizes the NodeClaim, which causes no further action.
-	f.mergePatch(claims.GVR(), claim, removeFinalizersPatch)
-	f.server.Delete(t, claims.GVR(), "", claim)
-	report := f.advance(10 * time.Minute)
-	if report.Removed() > 0 || report.Count(Refuse) > 0 {
-		t.Errorf("got report %+v, want no removals or refusals", report)
+	f.advance(7 * time.Minute)
+	if f.nodeExists("dead") {
+		t.Error("the Node was not deleted")
 	}
 }

@@ -23,10 +23,7 @@ const (
 // pollLeases reads the Leases of the watched Nodes between Node lists, and schedules an early list if one was renewed.
 // If a read fails with a transient error, pollLeases discards all observations and skips the remaining Leases.
 func (r *Recovery) pollLeases(ctx context.Context) {
-	if r.inMinority() {
-		// This agent may be partitioned. The reads below still run, but record nothing until the next Node list.
-		r.resetObservations("too few agents are reachable")
-	}
+	r.observeMembers() // in a minority, the reads below record nothing until the next Node list
 	for _, name := range r.watched {
 		before := r.observations.leaseState(name, r.Now())
 		err := r.pollLease(ctx, name)

@@ -30,9 +30,6 @@ type NodeView struct {
 	Taints                     []corev1.Taint
 	Terminating                bool // deletionTimestamp is set
 	Finalizers                 []string
-	Unhealthy                  Condition // matching condition of the policy, if any
-	UnhealthySince             time.Time // lastTransitionTime of Unhealthy
-	UnhealthyHeartbeat         time.Time // lastHeartbeatTime of Unhealthy; may be zero
 }
 
 // hasFinalizerOf reports whether the Node has a finalizer that belongs to an API group. The finalizer's domain must be
@@ -115,10 +112,7 @@ func (n *NodeView) isEtcdMember() bool {
 
 // newNodeView converts a Node to a NodeView. It fails if the Node lacks a name, UID or resourceVersion, because writes
 // need these fields.
-//
-// The unhealthy argument holds the policy's unhealthy conditions. If the Node has several of these conditions,
-// NodeView.Unhealthy is the condition that reaches its threshold first.
-func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
+func newNodeView(node *corev1.Node) (NodeView, error) {
 	if node.Name == "" || node.UID == "" || node.ResourceVersion == "" {
 		return NodeView{}, errors.New("a Node has no name, UID or resourceVersion")
 	}
@@ -139,38 +133,24 @@ func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
 			view.Ready = actual.Status
 			view.ReadySince = actual.LastTransitionTime.Time
 		}
-		for _, configured := range unhealthy {
-			if configured.Type != actual.Type || configured.Status != actual.Status {
-				continue
-			}
-			isFirstMatch := view.Unhealthy == Condition{}
-			deadline := actual.LastTransitionTime.Add(configured.After)
-			earliestDeadline := view.UnhealthySince.Add(view.Unhealthy.After)
-			if isFirstMatch || deadline.Before(earliestDeadline) {
-				view.Unhealthy = configured
-				view.UnhealthySince = actual.LastTransitionTime.Time
-				view.UnhealthyHeartbeat = actual.LastHeartbeatTime.Time
-			}
-		}
 	}
 	return view, nil
 }
 
-// getNode reads a Node from the API server. It sets NodeView.Unhealthy if the Node has one of the unhealthy conditions.
-func getNode(ctx context.Context, c *kube.Client, name string, unhealthy []Condition) (NodeView, error) {
+// getNode reads a Node from the API server.
+func getNode(ctx context.Context, c *kube.Client, name string) (NodeView, error) {
 	var node corev1.Node
 	if err := getObject(ctx, c, nodeRef(name), &node); err != nil {
 		return NodeView{}, err
 	}
-	return newNodeView(&node, unhealthy)
+	return newNodeView(&node)
 }
 
-// listNodes returns all Nodes, and never a partial list. It retries once after a transient error. It sets
-// NodeView.Unhealthy for each Node that has one of the unhealthy conditions.
-func listNodes(ctx context.Context, c *kube.Client, unhealthy []Condition) ([]NodeView, error) {
+// listNodes returns all Nodes, and never a partial list. It retries once after a transient error.
+func listNodes(ctx context.Context, c *kube.Client) ([]NodeView, error) {
 	var nodes []NodeView
 	appendNode := func(node *corev1.Node) error {
-		view, err := newNodeView(node, unhealthy)
+		view, err := newNodeView(node)
 		if err != nil {
 			return err
 		}

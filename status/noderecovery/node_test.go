@@ -9,13 +9,13 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// parseNodeView converts the JSON of a Node, without any configured unhealthy conditions.
+// parseNodeView converts the JSON of a Node.
 func parseNodeView(text string) (NodeView, error) {
 	var node corev1.Node
 	if err := json.Unmarshal([]byte(text), &node); err != nil {
 		return NodeView{}, err
 	}
-	return newNodeView(&node, nil)
+	return newNodeView(&node)
 }
 
 // FuzzNodeView verifies that every successfully parsed Node has a name, UID and resourceVersion. The decision for the

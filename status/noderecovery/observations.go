@@ -14,13 +14,10 @@ type observations struct {
 
 // observation is the observed state of one Node.
 type observation struct {
-	uid                 string
-	ready               corev1.ConditionStatus
-	readySince          time.Time // lastTransitionTime of Ready
-	readyObservedAt     time.Time // first observation of ready, or when the agent or kubelet was last seen running
-	unhealthy           Condition
-	unhealthySince      time.Time // lastTransitionTime of unhealthy
-	unhealthyObservedAt time.Time // first observation of unhealthy
+	uid             string
+	ready           corev1.ConditionStatus
+	readySince      time.Time // lastTransitionTime of Ready
+	readyObservedAt time.Time // first observation of ready, or when the agent or kubelet was last seen running
 	// refused is when an action was last refused. The least recently refused Nodes are watched first.
 	refused time.Time
 
@@ -29,10 +26,8 @@ type observation struct {
 	leaseChanged bool      // the Lease has been renewed since the first read
 }
 
-// observeNodes records a complete list of Nodes, and forgets all unlisted Nodes. Changes restart a Node's timers at the
-// given time:
-//   - A new Node, a new UID or a changed Ready condition restarts the Node's whole observation.
-//   - A changed unhealthy condition restarts only the timer for that condition.
+// observeNodes records a complete list of Nodes, and forgets all unlisted Nodes. A new UID or a changed Ready
+// condition restarts the Node's observation.
 func (o *observations) observeNodes(nodes []NodeView, now time.Time) {
 	byNode := make(map[string]*observation, len(nodes))
 	for i := range nodes {
@@ -41,34 +36,21 @@ func (o *observations) observeNodes(nodes []NodeView, now time.Time) {
 		if node == nil || !node.matchesReady(n) {
 			node = &observation{uid: n.UID, ready: n.Ready, readySince: n.ReadySince, readyObservedAt: now}
 		}
-		if !node.matchesUnhealthy(n) {
-			node.unhealthy = n.Unhealthy
-			node.unhealthySince = n.UnhealthySince
-			node.unhealthyObservedAt = now
-		}
 		byNode[n.Name] = node
 	}
 	o.byNode = byNode
 }
 
-// isUnchanged reports whether the Node's UID, Ready condition and unhealthy condition are as recorded by observeNodes. It
+// isUnchanged reports whether the Node's UID and Ready condition are as recorded by observeNodes. It
 // returns false if the observations have been reset since then.
 func (o *observations) isUnchanged(n *NodeView) bool {
 	node := o.byNode[n.Name]
-	return node != nil && node.matchesReady(n) && node.matchesUnhealthy(n)
+	return node != nil && node.matchesReady(n)
 }
 
 // matchesReady reports whether the Node's UID and Ready condition are the same as in this observation.
 func (o *observation) matchesReady(n *NodeView) bool {
 	return o.uid == n.UID && o.ready == n.Ready && o.readySince.Equal(n.ReadySince)
-}
-
-// matchesUnhealthy reports whether the Node's unhealthy condition, or its absence, is the same as in this observation.
-func (o *observation) matchesUnhealthy(n *NodeView) bool {
-	if o.unhealthyObservedAt.IsZero() { // nothing has been recorded yet
-		return false
-	}
-	return o.unhealthy == n.Unhealthy && o.unhealthySince.Equal(n.UnhealthySince)
 }
 
 // reset discards all observations.
@@ -103,14 +85,6 @@ func (o *observations) lastRefused(name string) time.Time {
 func (o *observations) observedFor(name string, now time.Time) time.Duration {
 	if node := o.byNode[name]; node != nil {
 		return now.Sub(node.readyObservedAt)
-	}
-	return 0
-}
-
-// unhealthyFor returns how long the current unhealthy condition has been observed. It is undefined for a healthy Node.
-func (o *observations) unhealthyFor(name string, now time.Time) time.Duration {
-	if node := o.byNode[name]; node != nil {
-		return now.Sub(node.unhealthyObservedAt)
 	}
 	return 0
 }

@@ -23,7 +23,6 @@ type run struct {
 	dryRun    bool // set by Plan: write nothing, and assume that all observation periods are complete
 	startTime time.Time
 	nodes     []NodeView
-	summary   clusterSummary
 	volumes   map[string][]string // VolumeAttachment names by node; nil until listed
 	report    status.TargetReport
 }
@@ -67,7 +66,7 @@ func (r *run) observeCluster(ctx context.Context) bool {
 
 	r.startTime = r.Now()
 	r.scheduleNextList()
-	nodes, err := listNodes(ctx, r.client, r.Policy.UnhealthyConditions)
+	nodes, err := listNodes(ctx, r.client)
 	if err != nil {
 		if ctx.Err() == nil { // cancellation is not an outage
 			r.resetObservations(err.Error())
@@ -78,9 +77,7 @@ func (r *run) observeCluster(ctx context.Context) bool {
 	}
 	r.setNodes(nodes)
 
-	if r.inMinority() {
-		r.resetObservations("too few agents are reachable")
-	}
+	r.observeMembers()
 	// Thresholds are checked against the API server's clock, which is derived from the Date header of its responses.
 	if r.serverNow().IsZero() {
 		r.report.AddMessage(status.Unavailable,
@@ -110,9 +107,6 @@ func (r *run) setNodes(nodes []NodeView) {
 	r.nodes = nodes
 	r.summary = countNodes(nodes)
 	r.infrastructure.matchNodes(nodes)
-	r.nodeCount = len(nodes)
-	r.healthyNodes = r.summary.healthyNames
-	r.summary.counts.ReadyMembers = r.countMembers(r.healthyNodes)
 }
 
 // addError records a failed request in the report, naming the missing RBAC rule if there is one.
@@ -133,7 +127,7 @@ func (r *run) decideAll(ctx context.Context) {
 	stable := true       // no Node is a candidate, or would be one if its agent were not running
 	for i := range r.nodes {
 		e := r.cachedEvidence(i)
-		d, decided := Precheck(e)
+		d, decided := e.checkNodeState()
 		decisions[i] = d
 		switch {
 		case !decided:

@@ -89,9 +89,8 @@ type Recovery struct {
 	paused         string    // reason for pausing; empty if not paused
 	stableSince    time.Time // zero while a Node eligible for recovery is Unknown
 
-	nodeCount    int      // number of Nodes in the last list
-	healthyNodes []string // names of the Nodes that are Ready and have no configured unhealthy condition
-	watched      []string // names of Nodes whose Leases are polled
+	summary clusterSummary // of the last list
+	watched []string       // names of Nodes whose Leases are polled
 	// departed holds the departure time of each member until a list reflects it.
 	departed      map[string]time.Time
 	lastList      time.Time // start of the last list
@@ -159,7 +158,7 @@ func (r *Recovery) nextList() time.Time {
 		}
 	}
 
-	earliest := r.lastList.Add(minListInterval(r.nodeCount))
+	earliest := r.lastList.Add(minListInterval(r.summary.counts.Total))
 	if next.Before(earliest) {
 		return earliest
 	}
@@ -227,25 +226,19 @@ func (r *Recovery) Plan(ctx context.Context) status.TargetReport {
 	return run.reconcileNodes(ctx)
 }
 
-// inMinority reports whether at most half of the healthy Nodes have a live agent in the gossip cluster. This agent may
-// then be cut off from the other agents, so a missing agent does not indicate a failed machine. inMinority returns
-// false if it knows of no healthy Node, for example before the first list.
-func (r *Recovery) inMinority() bool {
-	return len(r.healthyNodes) > 0 && 2*r.countMembers(r.healthyNodes) <= len(r.healthyNodes)
-}
-
-// countMembers returns how many of the named Nodes have a live agent. Without Members, it assumes that all do.
-func (r *Recovery) countMembers(names []string) int {
-	if r.Members == nil {
-		return len(names)
-	}
-	n := 0
-	for _, name := range names {
-		if r.Members.Alive(name) {
-			n++
+// observeMembers counts the Ready Nodes that have a live agent, and discards all observations if they are a minority.
+// Without Members, it assumes that all have one.
+func (r *Recovery) observeMembers() {
+	counts := &r.summary.counts
+	counts.ReadyMembers = 0
+	for _, name := range r.summary.healthyNames {
+		if r.Members == nil || r.Members.Alive(name) {
+			counts.ReadyMembers++
 		}
 	}
-	return n
+	if counts.inMinority() {
+		r.resetObservations("too few agents are reachable")
+	}
 }
 
 // minListInterval returns the minimum time between two lists of the given number of Nodes. It grows with the cluster,

@@ -727,11 +727,15 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 		t.Errorf("got taints %q and actions %q, want the taint applied once", got, appliedActions())
 	}
 
-	// The Node is deleted, but the response is lost. The deletion counts as applied too.
+	// The Node is deleted, but the response is lost, and a finalizer retains the Node. The deletion counts as applied
+	// too, and is not repeated.
+	f.mergePatch(apiserver.Nodes, "dead", `{"metadata": {"finalizers": ["example.com/f"]}}`)
 	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}))
 	f.advance(10 * time.Minute)
-	if f.nodeExists("dead") || appliedActions() != "Taint Prune" {
-		t.Errorf("Node exists: %t; got actions %q, want Taint and Prune", f.nodeExists("dead"), appliedActions())
+	f.expirePruneInterval()
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/DeletionInProgress")
+	if n := len(f.proxy.Matching("DELETE nodes")); n != 1 || appliedActions() != "Taint Prune" {
+		t.Errorf("got %d deletions and actions %q, want one, and Taint and Prune", n, appliedActions())
 	}
 
 	// The request to taint another Node never reaches the API server. It does not count as applied.
@@ -740,5 +744,12 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 	f.advance(10 * time.Minute)
 	if appliedActions() != "Taint Prune" {
 		t.Errorf("after a dropped request: got actions %q, want no new one", appliedActions())
+	}
+
+	// That Node is deleted without a finalizer, and the response is lost.
+	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}))
+	f.advance(20 * time.Minute)
+	if want := "Taint Prune Taint Prune"; f.nodeExists("other") || appliedActions() != want {
+		t.Errorf("Node exists: %t; got actions %q, want %q", f.nodeExists("other"), appliedActions(), want)
 	}
 }

@@ -69,7 +69,7 @@ func patchNode(ctx context.Context, c *kube.Client, name string, ops []document.
 // UntaintAll removes unstale's taint from all Nodes, whatever their conditions are. It returns the names of the Nodes
 // that it untainted. It continues after a failure, and returns the joined errors.
 func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, err error) {
-	nodes, err := listNodes(ctx, client, nil)
+	nodes, err := listNodes(ctx, client)
 	if err != nil {
 		return nil, err
 	}
@@ -102,7 +102,7 @@ func untaintWithRetry(ctx context.Context, c *kube.Client, n NodeView) (hadTaint
 			return hadTaint, err
 		}
 
-		n, err = getNode(ctx, c, n.Name, nil)
+		n, err = getNode(ctx, c, n.Name)
 		switch {
 		case kube.IsNotFound(err):
 			return hadTaint, nil

@@ -3,7 +3,7 @@ package verdict
 // nodeHelp follows the order of the rules in package noderecovery, which also declares most of these reasons.
 var nodeHelp = HelpSection{
 	Title:       "Nodes",
-	Description: "[Node recovery](../concepts/node-recovery.md) adds the out-of-service taint to failed Nodes and deletes them. The agent that does this is called the pruner.\n\nFor a Node whose Ready condition is Unknown, the pruner checks the following rules in order, and reports the first rule that matches. It decides separately whether to taint the Node and whether to delete it, so it can delete a Node that it refused to taint. If the pruner cannot carry out an action, it reports `Modified` or `Unconfirmed`.\n\nThe pruner also evaluates running Nodes that match `prune.unhealthyConditions`. It applies the same safety checks to them, except for the checks of the agent, the Lease and volumes. `ConditionOutdated` and `UnhealthyTimeoutExceeded` apply only to these Nodes.",
+	Description: "[Node recovery](../concepts/node-recovery.md) adds the out-of-service taint to failed Nodes and deletes them. The agent that does this is called the pruner.\n\nFor a Node whose Ready condition is Unknown, the pruner checks the following rules in order, and reports the first rule that matches. It decides separately whether to taint the Node and whether to delete it, so it can delete a Node that it refused to taint. If the pruner cannot carry out an action, it reports `Modified` or `Unconfirmed`.",
 	Items: []Help{
 		{
 			Name: "DeletionInProgress", Verdict: "Keep",
@@ -56,11 +56,6 @@ var nodeHelp = HelpSection{
 			Advice:  "Repair the kubelet, or restart or replace the machine.",
 		},
 		{
-			Name: "ConditionOutdated", Verdict: "Refuse",
-			Meaning: "The Node has a condition that matches `prune.unhealthyConditions`, but the condition has had no heartbeat for one hour, so it might no longer be accurate.",
-			Advice:  "Check the component that reports the condition, or remove the condition from the Node.",
-		},
-		{
 			Name: "InsufficientMembers", Verdict: "Refuse",
 			Meaning: "At most half of the Ready Nodes have an agent that the pruner can reach. A network partition might have isolated the pruner, so it cannot tell which nodes have failed.",
 			Advice:  "Restore network connectivity between the agents. To find the cause, check the `unstale_gossip_problems_total` metric and the logs of the agents.",
@@ -72,7 +67,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "BelowThreshold", Verdict: "Keep",
-			Meaning: "The pruner has not yet observed the Node's condition for the required time. That time is `taint.after` or `prune.after` for an Unknown Node, the configured time for a condition in `prune.unhealthyConditions`, and one minute to remove the taint from a Ready Node.",
+			Meaning: "The pruner has not yet observed the Node's condition for the required time. That time is `taint.after` or `prune.after` for an Unknown Node, and one minute to remove the taint from a Ready Node.",
 		},
 		{
 			Name: "ReportUnavailable", Verdict: "Refuse",
@@ -86,7 +81,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "NoReadyNodes", Verdict: "Refuse",
-			Meaning: "Each Node in the cluster either is not Ready or matches `prune.unhealthyConditions`, which suggests that the control plane or the network has failed.",
+			Meaning: "No Node is Ready, which suggests that the control plane or the network has failed.",
 			Advice:  "Check that the control plane is healthy, and that the kubelets can reach the API server.",
 		},
 		{
@@ -106,16 +101,16 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "LeaseObservationPending", Verdict: "Keep",
-			Meaning: "The pruner has not yet observed the Node's Lease unchanged for one minute. It polls the Leases of at most 20 Nodes at a time, so a Node also has this reason while it waits for its turn. A running Node that matches `prune.unhealthyConditions` can have this reason too.",
+			Meaning: "The pruner has not yet observed the Node's Lease unchanged for one minute. It polls the Leases of at most 20 Nodes at a time, so a Node also has this reason while it waits for its turn.",
 		},
 		{
 			Name: "MachineExists", Verdict: "Refuse",
-			Meaning: "The Node's machine still exists, so it might be running. The pruner never taints such a Node, and deletes it only if the deletion is known to terminate the machine. The message names the object that represents the machine.",
+			Meaning: "The Node's machine still exists, so it might be running. The pruner never taints or deletes such a Node. The message names the object that represents the machine.",
 			Advice:  "Repair, replace or delete the machine.",
 		},
 		{
 			Name: "MachineUnconfirmed", Verdict: "Refuse",
-			Meaning: "The pruner cannot confirm that the Node's machine was deleted. If the Node is running and matches `prune.unhealthyConditions`, this reason instead means that the pruner cannot confirm that deleting the Node would terminate the machine.",
+			Meaning: "The pruner cannot confirm that the Node's machine was deleted.",
 			Advice:  "Resolve the error shown in the message, or delete the Node manually.",
 		},
 		{
@@ -125,7 +120,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "NoInfrastructure", Verdict: "Refuse",
-			Meaning: "The pruner found no object that represents the Node's machine. Both `taint.confirm: Infrastructure` and `prune.unhealthyConditions` require such an object.",
+			Meaning: "The pruner found no object that represents the Node's machine. `taint.confirm: Infrastructure` requires such an object.",
 			Advice:  "Use the `infrastructure` setting to specify which resource represents your machines. To taint Nodes that have no such resource, set `taint.confirm: Label`.",
 		},
 		{
@@ -149,10 +144,6 @@ var nodeHelp = HelpSection{
 		{
 			Name: "UnknownTimeoutExceeded", Verdict: "Prune",
 			Meaning: "The Node's Ready condition has been Unknown for at least `prune.after`, and all safety checks for deleting the Node have passed.",
-		},
-		{
-			Name: "UnhealthyTimeoutExceeded", Verdict: "Prune",
-			Meaning: "The Node is running, but it has had one of the conditions in `prune.unhealthyConditions` for the configured time. The pruner deletes such a Node only if the deletion terminates the machine. For that, the infrastructure source must set `deletedWithNode`, and the Node must have a finalizer of the machine's controller.",
 		},
 		{
 			Name: "Modified", Verdict: "Keep",

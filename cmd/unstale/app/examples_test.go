@@ -82,10 +82,10 @@ kind: NodeClaim
 metadata: {name: default-sfpsl, finalizers: [karpenter.sh/termination]}
 status: {providerID: 'aws:///a/i-1'}
 `)
-				const metadata = "name: dead-karpenter, finalizers: [karpenter.sh/termination], labels: {karpenter.sh/registered: 'true'}"
+				const metadata = "name: dead-karpenter, finalizers: [karpenter.sh/termination], labels: {unstale.dev/removable: 'true'}"
 				applyNode("Unknown", metadata, "providerID: 'aws:///a/i-1'")
 			},
-			wantPlan: []string{"dead-karpenter", "Prune", "UnknownTimeoutExceeded"},
+			wantPlan: []string{"dead-karpenter", "Refuse", "MachineExists"},
 		},
 		"cluster-api": {
 			setup: func() {

@@ -3,7 +3,7 @@ kind: AgentConfiguration
 report: {name: ""}
 nodeRecovery:
   taint: {after: 90500ms, confirm: None, nodeSelector: {"not a label": "a", "": d, unstale.dev/removable: "not a value", b: true}}
-  prune: {after: 60s, label: "", minReadyEtcdMembers: -1, maxUnhealthy: 0%, interval: 0s, unhealthyConditions: [{type: "", status: Yes}, {type: Ready, status: "False", after: 1500ms}, {type: Ready, status: Unknown, after: 30m}]}
+  prune: {after: 60s, label: "", minReadyEtcdMembers: -1, maxUnhealthy: 0%, interval: 0s}
   infrastructure:
   - name: metal
     resource: {version: v1, resource: machines}
@@ -14,8 +14,5 @@ nodeRecovery:
   - name: ""
     namespace: A
     match: {providerID: spec.providerID}
-  - name: claims
-    resource: {group: karpenter.sh, version: v1, resource: nodeclaims}
-    match: {providerID: status.providerID}
   - resource: {version: v1, resource: machines}
     match: {annotation: example.com/machine}

@@ -217,11 +217,7 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- if ($recovery.prune).after }}
 {{- $validations := append $requireBoundToken $requireNotKept }}
 {{- $validations = append $validations (dict "expression" $optedIn "message" "the Node is not opted in") }}
-{{- $failureConditions := list "variables.readyUnknown" }}
-{{- range ($recovery.prune).unhealthyConditions }}
-{{- $failureConditions = append $failureConditions (printf "oldObject.?status.?conditions.orValue([]).exists(c, c.type == %s && c.status == %s)" (toJson .type) (toJson .status)) }}
-{{- end }}
-{{- $validations = append $validations (dict "expression" (join " || " $failureConditions) "message" "the Node must have Ready=Unknown or one of config.nodeRecovery.prune.unhealthyConditions") }}
+{{- $validations = append $validations (dict "expression" "variables.readyUnknown" "message" "the Node must have Ready=Unknown") }}
 {{- $validations = append $validations (dict "expression" "!variables.controlPlane" "message" "cannot delete a control plane or etcd Node") }}
 {{- $validations = append $validations (dict "expression" "variables.callerNode != oldObject.metadata.name" "message" "a pruner cannot delete its own Node") }}
 {{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid && request.?options.?preconditions.?resourceVersion.orValue("") == oldObject.metadata.resourceVersion` "message" "a Node deletion requires UID and resourceVersion preconditions") }}
