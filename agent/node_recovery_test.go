@@ -7,6 +7,7 @@ import (
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -22,7 +23,7 @@ func TestNodeRecovery(t *testing.T) {
 	f.server.PatchStatus(t, apiserver.Nodes, "", a.name, `{"status": {"conditions": [`+unknown+`]}}`)
 	a.start(func(o *Options) { o.Role = gossip.RolePruner })
 
-	f.waitForEvent("default", a.name, string(noderecovery.LocalNode))
+	f.waitForEvent("default", a.name, string(verdict.AgentRunning))
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return s.Recovery != nil && s.Recovery.HighWaterMark > 0 })
 	f.waitForTarget(noderecovery.Target, func(s *v1alpha1.TargetStatus) bool {
 		return len(s.Owners) == 1 && s.Owners[0].Name == a.name

@@ -24,7 +24,6 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 			Label:               prune.Label,
 			MinReadyEtcdMembers: prune.MinReadyEtcdMembers,
 			MaxUnhealthy:        int(prune.MaxUnhealthy),
-			PruneInterval:       prune.Interval.Duration,
 		},
 		Mode:     c.AgentMode(),
 		Report:   c.Report.Name,
@@ -33,7 +32,6 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 	}
 	for _, source := range c.NodeRecovery.Infrastructure {
 		opts.Infrastructure = append(opts.Infrastructure, noderecovery.InfrastructureSource{
-			Name:       source.Name,
 			Resource:   source.Resource.GroupVersionResource(),
 			Namespace:  source.Namespace,
 			ProviderID: mustParseFieldPath(source.Match.ProviderID),

@@ -26,10 +26,8 @@ nodeRecovery:
     label: example.com/opt-in
     minReadyEtcdMembers: 0
     maxUnhealthy: 25%
-    interval: 2m
   infrastructure:
-  - name: hosts
-    resource: {group: metal3.io, version: v1, resource: hosts}
+  - resource: {group: metal3.io, version: v1, resource: hosts}
     namespace: metal
     match: {providerID: spec.id}
 `)
@@ -41,13 +39,11 @@ nodeRecovery:
 			PruneAfter:     10 * time.Minute,
 			Label:          "example.com/opt-in",
 			MaxUnhealthy:   25,
-			PruneInterval:  2 * time.Minute,
 		},
 		Mode:     status.Enforce,
 		Report:   "unstale",       // the default of report.name
 		Interval: 5 * time.Minute, // the default of sweepInterval
 		Infrastructure: []noderecovery.InfrastructureSource{{
-			Name:       "hosts",
 			Resource:   schema.GroupVersionResource{Group: "metal3.io", Version: "v1", Resource: "hosts"},
 			Namespace:  "metal",
 			ProviderID: document.FieldPath{"spec", "id"},
@@ -70,7 +66,7 @@ func TestKubeconfigIsLoadedLazily(t *testing.T) {
 nodeRecovery:
   clusterAPI: {kubeconfig: /nonexistent/management}
   infrastructure:
-  - {name: hosts, resource: {version: v1, resource: hosts}, match: {annotation: a/b}, kubeconfig: /nonexistent/hosts}
+  - {resource: {version: v1, resource: hosts}, match: {annotation: a/b}, kubeconfig: /nonexistent/hosts}
 `).RecoveryOptions("test")
 	// Machines creates the client for clusterAPI, and Open creates the client for an infrastructure source.
 	for path, newClient := range map[string]func() (*kube.Client, error){

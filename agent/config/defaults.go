@@ -52,7 +52,6 @@ var fieldDefaults = map[reflect.Type]map[string]any{
 		"label":               RemovableLabel,
 		"minReadyEtcdMembers": 3,
 		"maxUnhealthy":        "40%",
-		"interval":            "1m",
 	},
 }
 

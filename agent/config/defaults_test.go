@@ -105,7 +105,6 @@ func TestNodeRecoveryDefaults(t *testing.T) {
 			Label:               "unstale.dev/removable",
 			MinReadyEtcdMembers: 3,
 			MaxUnhealthy:        40,
-			Interval:            metav1.Duration{Duration: time.Minute},
 		},
 	})
 }

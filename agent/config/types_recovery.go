@@ -56,8 +56,6 @@ type PrunePolicy struct {
 	// MaxUnhealthy is the percentage of unhealthy Nodes above which no Node is tainted or deleted. Must be between 1%
 	// and 100%. Defaults to 40%.
 	MaxUnhealthy Percent `json:"maxUnhealthy"`
-	// Interval is the minimum time between two deletions. Must be between 1s and 24h. Defaults to 1m.
-	Interval metav1.Duration `json:"interval"`
 }
 
 // ClusterAPI locates the management cluster, which holds the Cluster API Machines.
@@ -68,8 +66,6 @@ type ClusterAPI struct {
 
 // InfrastructureSource is a resource whose objects represent the machines of Nodes.
 type InfrastructureSource struct {
-	// Name identifies the source in messages. Must be a DNS label and unique in the list. Required.
-	Name string `json:"name"`
 	// Resource is the API resource of the objects. Required.
 	Resource Resource `json:"resource"`
 	// Namespace limits the source to one namespace. Defaults to all namespaces.

@@ -6,13 +6,12 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
 // validateNodeRecovery checks the taint and prune policies and the infrastructure sources. If both delays are set,
-// prune.after must be longer than taint.after. The names of the sources must be unique.
+// prune.after must be longer than taint.after.
 func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateTaintPolicy(&recovery.Taint, fldPath.Child("taint")),
@@ -23,15 +22,8 @@ func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.Err
 		allErrs = append(allErrs, field.Invalid(fldPath.Child("prune", "after"), pruneAfter, "must be longer than taint.after"))
 	}
 
-	seen := sets.New[string]()
 	for i := range recovery.Infrastructure {
-		source := &recovery.Infrastructure[i]
-		itemPath := fldPath.Child("infrastructure").Index(i)
-		allErrs = append(allErrs, validateInfrastructureSource(source, itemPath)...)
-		if source.Name != "" && seen.Has(source.Name) {
-			allErrs = append(allErrs, field.Duplicate(itemPath.Child("name"), source.Name))
-		}
-		seen.Insert(source.Name)
+		allErrs = append(allErrs, validateInfrastructureSource(&recovery.Infrastructure[i], fldPath.Child("infrastructure").Index(i))...)
 	}
 	return allErrs
 }
@@ -57,7 +49,6 @@ func validatePrunePolicy(prune *PrunePolicy, fldPath *field.Path) field.ErrorLis
 		validateName(prune.Label, validation.IsQualifiedName, fldPath.Child("label")),
 		validateNonNegative(prune.MinReadyEtcdMembers, fldPath.Child("minReadyEtcdMembers")),
 		validateRange(prune.MaxUnhealthy, 1, 100, fldPath.Child("maxUnhealthy")),
-		validateInterval(prune.Interval, fldPath.Child("interval")),
 	)
 }
 
@@ -81,7 +72,6 @@ func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.P
 	match := source.Match
 	matchPath := fldPath.Child("match")
 	allErrs := slices.Concat(
-		validateName(source.Name, validation.IsDNS1123Label, fldPath.Child("name")),
 		validateResource(source.Resource, fldPath.Child("resource")),
 		validateOptionalName(source.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
 		validateOptionalFieldPath(match.ProviderID, matchPath.Child("providerID")),

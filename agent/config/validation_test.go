@@ -75,13 +75,13 @@ objects:
   expect: {type: LPMTrie},
   prefixLength: {offset: 0, baseBits: 640}`),
 
-		"shortest recovery delays":  "nodeRecovery: {taint: {after: 1s, confirm: Label, nodeSelector: {a: ''}}, prune: {after: 2s, interval: 1s}}",
+		"shortest recovery delays":  "nodeRecovery: {taint: {after: 1s, confirm: Label, nodeSelector: {a: ''}}, prune: {after: 2s}}",
 		"loosest recovery guards":   "nodeRecovery: {prune: {minReadyEtcdMembers: 0, maxUnhealthy: 100%}}",
-		"strictest recovery guards": "nodeRecovery: {taint: {after: 10m}, prune: {maxUnhealthy: 1%, interval: 24h}}",
+		"strictest recovery guards": "nodeRecovery: {taint: {after: 10m}, prune: {maxUnhealthy: 1%}}",
 		"match by annotation": `
 nodeRecovery:
   infrastructure:
-  - {name: a, resource: {version: v1, resource: things}, match: {annotation: example.com/a}}`,
+  - {resource: {version: v1, resource: things}, match: {annotation: example.com/a}}`,
 	} {
 		t.Run(name, func(t *testing.T) { mustParse(t, body) })
 	}
@@ -141,7 +141,6 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		// prune.after must be longer than taint.after.
 		{path: "nodeRecovery.prune.after", body: "nodeRecovery: {taint: {after: 60s}, prune: {after: 60s}}"},
 		{path: "nodeRecovery.prune.maxUnhealthy", body: "nodeRecovery: {prune: {maxUnhealthy: 101%}}"},
-		{path: "nodeRecovery.prune.interval", body: "nodeRecovery: {prune: {interval: 24h1s}}"},
 	} {
 		t.Run(test.path, func(t *testing.T) { assertSingleError(t, test.body, test.path+": ") })
 	}

@@ -115,7 +115,7 @@ func newPopulatedMetrics() *Metrics {
 	m.SetConfig(3, []string{"nri"}, 5*time.Minute)
 	m.SetConfigError(errors.New("bad"))
 	m.recoveries.WithLabelValues("Taint").Inc()
-	m.refusals.WithLabelValues("LocalNode").Inc()
+	m.refusals.WithLabelValues("ControlPlane").Inc()
 	m.requests.WithLabelValues("get", "200").Inc()
 	return m
 }

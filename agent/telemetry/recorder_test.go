@@ -88,8 +88,8 @@ func TestRefusalIsRepeatedHourly(t *testing.T) {
 			{name: "just under an hour", delay: 59 * time.Minute, reason: verdict.AgentRunning, wantEvents: 1},
 			{name: "one hour", delay: time.Minute, reason: verdict.AgentRunning, wantEvents: 2},
 			{name: "within the second hour", delay: 30 * time.Minute, reason: verdict.AgentRunning, wantEvents: 2},
-			{name: "new reason", delay: time.Minute, reason: noderecovery.LeaseRenewed, wantEvents: 3},
-			{name: "new reason restarts the hour", delay: 30 * time.Minute, reason: noderecovery.LeaseRenewed, wantEvents: 3},
+			{name: "new reason", delay: time.Minute, reason: noderecovery.MachineExists, wantEvents: 3},
+			{name: "new reason restarts the hour", delay: 30 * time.Minute, reason: noderecovery.MachineExists, wantEvents: 3},
 		} {
 			time.Sleep(step.delay) // advances the fake clock
 			refusal := verdict.Finding{Key: "n2", Verdict: noderecovery.Refuse, Reason: step.reason}

@@ -146,7 +146,7 @@ tests:
   - {series: 'unstale_gossip_members{job="unstale", instance="c"}', values: 1x120}
   - {series: 'unstale_config_last_reload_successful{job="unstale", instance="a"}', values: 0x120}
   - {series: 'unstale_config_last_reload_successful{job="unstale", instance="b"}', values: 1x120}
-  - {series: 'unstale_decisions_total{job="unstale", instance="a", target="nodeRecovery", verdict="Refuse", reason="LocalNode"}', values: 0+1x120}
+  - {series: 'unstale_decisions_total{job="unstale", instance="a", target="nodeRecovery", verdict="Refuse", reason="ControlPlane"}', values: 0+1x120}
   promql_expr_test:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 4m
@@ -162,7 +162,7 @@ tests:
     - {labels: 'ALERTS{alertname="UnstaleGossipDegraded", alertstate="firing", severity="warning", job="unstale", problem="KeyMismatch"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleMembersInconsistent", alertstate="firing", severity="warning", job="unstale"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleConfigReloadFailed", alertstate="firing", severity="warning", job="unstale"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleNodeRecoveryBlocked", alertstate="firing", severity="info", job="unstale", reason="LocalNode"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleNodeRecoveryBlocked", alertstate="firing", severity="info", job="unstale", reason="ControlPlane"}', value: 1}
 
 - name: a restore fails at runtime, or before the first scrape
   interval: 1m

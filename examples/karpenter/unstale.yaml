@@ -4,6 +4,5 @@ mode: Enforce
 nodeRecovery:
   prune: {after: 15m, minReadyEtcdMembers: 0}
   infrastructure: # protects the Nodes that Karpenter manages
-  - name: nodeclaims
-    resource: {group: karpenter.sh, version: v1, resource: nodeclaims}
+  - resource: {group: karpenter.sh, version: v1, resource: nodeclaims}
     match: {providerID: status.providerID}

@@ -205,7 +205,7 @@ func (r *run) recordDeletion(ctx context.Context) (refusal Decision, ok bool) {
 	if r.paused != "" {
 		return newDecision(Refuse, Paused, "paused: %s", r.paused), false
 	}
-	return newDecision(Refuse, ReportUnavailable,
+	return newDecision(Refuse, verdict.Unconfirmed,
 		"the deletion could not be recorded in the SweepReport, so it was skipped: %s", r.stateError), false
 }
 

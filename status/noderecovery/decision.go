@@ -20,42 +20,24 @@ const (
 	Refuse  verdict.Verdict = "Refuse"  // a guard blocks the taint or deletion
 )
 
-// Reasons for Node verdicts, in addition to KeptByAnnotation, AgentRunning and DeletionInProgress from package verdict. Each
-// must have an item in verdict.HelpSections.
+// Reasons for Node verdicts, in addition to those of package verdict. verdict.HelpSections explains each of them.
 const (
-	NodeReady    verdict.Reason = "NodeReady"    // Keep: Ready is True
-	NodeNotReady verdict.Reason = "NodeNotReady" // Keep: Ready is False, so the kubelet is running
-	// Keep: every action is disabled or already applied
-	RecoveryDisabled        verdict.Reason = "RecoveryDisabled"
-	BelowThreshold          verdict.Reason = "BelowThreshold"          // Keep: the condition has not lasted long enough
-	LeaseObservationPending verdict.Reason = "LeaseObservationPending" // Keep: the Lease has not been idle for a minute yet
-
-	UnknownTimeoutExceeded verdict.Reason = "UnknownTimeoutExceeded" // Taint, Prune: Ready is Unknown past the threshold
-	NodeRecovered          verdict.Reason = "NodeRecovered"          // Untaint: Ready for a minute
-
-	NoReadyCondition verdict.Reason = "NoReadyCondition" // Refuse: the Ready condition is missing
-	LocalNode        verdict.Reason = "LocalNode"        // Refuse: this agent runs on the Node
-	ControlPlane     verdict.Reason = "ControlPlane"     // Refuse: the Node has a control-plane or etcd role
-	NotOptedIn       verdict.Reason = "NotOptedIn"       // Refuse: the Node lacks the opt-in labels
-	// Refuse: this agent may be in a minority partition
-	InsufficientMembers verdict.Reason = "InsufficientMembers"
-	LeaseRenewed        verdict.Reason = "LeaseRenewed"       // Refuse: the kubelet is renewing its Lease
-	LeaseUnavailable    verdict.Reason = "LeaseUnavailable"   // Refuse: the Lease cannot be read
-	MachineExists       verdict.Reason = "MachineExists"      // Refuse: the infrastructure object exists
-	MachineUnconfirmed  verdict.Reason = "MachineUnconfirmed" // Refuse: the infrastructure check is inconclusive
-	// Refuse: the action requires an infrastructure object, and the Node has none
-	NoInfrastructure             verdict.Reason = "NoInfrastructure"
-	VolumeAttached               verdict.Reason = "VolumeAttached"               // Refuse: a VolumeAttachment refers to the Node
-	VolumeAttachmentsUnavailable verdict.Reason = "VolumeAttachmentsUnavailable" // Refuse: VolumeAttachments cannot be read
-	TooFewEtcdMembers            verdict.Reason = "TooFewEtcdMembers"            // Refuse: too few Ready Nodes with the etcd role
-	TooManyUnhealthy             verdict.Reason = "TooManyUnhealthy"             // Refuse: maxUnhealthy is exceeded
-	NoReadyNodes                 verdict.Reason = "NoReadyNodes"                 // Refuse: every zone is down
-	// Refuse: the entire zone is unhealthy, and the machine is not confirmed deleted
-	ZoneUnhealthy verdict.Reason = "ZoneUnhealthy"
-	// Refuse: the SweepReport cannot be read or written
-	ReportUnavailable verdict.Reason = "ReportUnavailable"
-	RateLimited       verdict.Reason = "RateLimited" // Refuse: the prune interval has not elapsed
-	Paused            verdict.Reason = "Paused"      // Refuse: the SweepReport has PausedAnnotation
+	NodeReady              verdict.Reason = "NodeReady"
+	NodeNotReady           verdict.Reason = "NodeNotReady"
+	RecoveryDisabled       verdict.Reason = "RecoveryDisabled"
+	BelowThreshold         verdict.Reason = "BelowThreshold"
+	UnknownTimeoutExceeded verdict.Reason = "UnknownTimeoutExceeded"
+	NodeRecovered          verdict.Reason = "NodeRecovered"
+	ControlPlane           verdict.Reason = "ControlPlane"
+	NotOptedIn             verdict.Reason = "NotOptedIn"
+	InsufficientMembers    verdict.Reason = "InsufficientMembers"
+	MachineExists          verdict.Reason = "MachineExists"
+	NoInfrastructure       verdict.Reason = "NoInfrastructure"
+	VolumeAttached         verdict.Reason = "VolumeAttached"
+	TooFewEtcdMembers      verdict.Reason = "TooFewEtcdMembers"
+	TooManyUnhealthy       verdict.Reason = "TooManyUnhealthy"
+	RateLimited            verdict.Reason = "RateLimited"
+	Paused                 verdict.Reason = "Paused"
 )
 
 const (
@@ -66,6 +48,8 @@ const (
 	leaseQuietPeriod = time.Minute
 	// untaintDelay is how long a Node must be Ready before the taint is removed.
 	untaintDelay = time.Minute
+	// pruneInterval is the minimum time between two deletions, by any pruners. It does not apply to taints.
+	pruneInterval = time.Minute
 	// etcdRole is the label of Nodes that run an etcd member.
 	etcdRole = "node-role.kubernetes.io/etcd"
 )
@@ -81,7 +65,6 @@ type Policy struct {
 	Label               string            // label that opts a Node in to deletion when "true"
 	MinReadyEtcdMembers int               // minimum number of Ready Nodes with the etcd role
 	MaxUnhealthy        int               // percentage of unhealthy Nodes above which recovery stops
-	PruneInterval       time.Duration     // minimum time between deletions; does not apply to taints
 }
 
 // enablesRecovery reports whether the policy allows Nodes to be tainted or deleted.
@@ -159,15 +142,15 @@ func (e *Evidence) checkNodeState() (decision Decision, decided bool) {
 		return Decision{Decision: verdict.Keep.Because(NodeReady, "Ready")}, true
 	case node.Ready == corev1.ConditionFalse:
 		return newDecision(verdict.Keep, NodeNotReady, "Ready is False, so the kubelet is running"), true
+	case node.Ready != corev1.ConditionUnknown:
+		return newDecision(verdict.Keep, NodeNotReady, "the Node has no Ready condition"), true
 	case !e.Policy.enablesRecovery():
 		return newDecision(verdict.Keep, RecoveryDisabled, "neither taint.after nor prune.after is set"), true
-	case node.Ready != corev1.ConditionUnknown:
-		return newDecision(Refuse, NoReadyCondition, "the Node has no Ready condition"), true
 	case exempt:
 		return exemption, true
 	case !e.mayTaint() && !e.mayPrune():
 		return newDecision(Refuse, NotOptedIn, "%s", e.notOptedInMessage()), true
-	case e.AgentAlive:
+	case e.AgentAlive || e.IsLocalNode:
 		return newDecision(Refuse, verdict.AgentRunning,
 			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine"), true
 	}
@@ -251,7 +234,7 @@ func (e *Evidence) decideTaint() Decision {
 // has not opted in. A deletion requires all of the following:
 //   - The guards in checkCommonGuards pass.
 //   - The Node has no attached volume.
-//   - PruneInterval has passed since the last deletion.
+//   - pruneInterval has passed since the last deletion.
 func (e *Evidence) decidePrune() Decision {
 	if !e.mayPrune() {
 		return notApplicable
@@ -261,7 +244,7 @@ func (e *Evidence) decidePrune() Decision {
 	}
 	switch {
 	case e.VolumesError != "":
-		return newDecision(Refuse, VolumeAttachmentsUnavailable, "cannot check for attached volumes: %s", e.VolumesError)
+		return newDecision(Refuse, verdict.Unconfirmed, "cannot check for attached volumes: %s", e.VolumesError)
 	case len(e.Volumes) > 0:
 		return newDecision(Refuse, VolumeAttached, "volumes are attached to it: %s", strings.Join(e.Volumes, ", "))
 	}

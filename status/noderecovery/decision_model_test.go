@@ -146,12 +146,12 @@ func (m *model) taintInvariants() []invariant {
 // pruneInvariants returns the invariants for deleting a Node, in addition to commonInvariants.
 func (m *model) pruneInvariants() []invariant {
 	volumesMayBeAttached := len(m.Volumes) > 0 || m.VolumesError != ""
-	recentDeletion := !m.LastDeletionTime.IsZero() && m.ServerNow.Sub(m.LastDeletionTime) < m.Policy.PruneInterval
+	recentDeletion := !m.LastDeletionTime.IsZero() && m.ServerNow.Sub(m.LastDeletionTime) < time.Minute
 	return []invariant{
 		unsafeIf(m.Policy.PruneAfter <= 0 || !m.readyHasLasted(m.Policy.PruneAfter), "PruneAfter has not elapsed"),
 		unsafeIf(!m.hasOptInLabel(), "the Node is not opted in"),
 		unsafeIf(volumesMayBeAttached, "volumes may be attached"),
-		unsafeIf(recentDeletion, "PruneInterval has not elapsed"),
+		unsafeIf(recentDeletion, "a Node was deleted within the last minute"),
 	}
 }
 
@@ -230,7 +230,6 @@ func (g generator) randomPolicy() Policy {
 	policy.TaintSelector = oneOf(g, selectors...)
 	policy.MinReadyEtcdMembers = oneOf(g, 0, 3)
 	policy.MaxUnhealthy = oneOf(g, 0, 20, 25, 50, 50, 100)
-	policy.PruneInterval = oneOf(g, 0, time.Minute, time.Minute)
 	return policy
 }
 
@@ -327,7 +326,7 @@ func (g generator) setRequestResults(e *Evidence) {
 		e.Volumes = oneOf(g, []string{"csi-1"}, []string{"csi-1", "csi-2"})
 	}
 	if g.flipCoin() {
-		e.LastDeletionTime = e.ServerNow.Add(-g.near(e.Policy.PruneInterval))
+		e.LastDeletionTime = e.ServerNow.Add(-g.near(time.Minute))
 	}
 	if g.rarely() {
 		e.LastDeletionTime = g.extremeTime()
@@ -390,10 +389,8 @@ func TestNodeModel(t *testing.T) {
 	}
 	for _, reason := range []verdict.Reason{
 		verdict.DeletionInProgress, verdict.KeptByAnnotation, verdict.AgentRunning, NodeReady, NodeNotReady, RecoveryDisabled,
-		BelowThreshold, LeaseObservationPending, UnknownTimeoutExceeded, NodeRecovered,
-		NoReadyCondition, LocalNode, ControlPlane, NotOptedIn, InsufficientMembers, LeaseRenewed, LeaseUnavailable,
-		MachineExists, MachineUnconfirmed, NoInfrastructure, VolumeAttached, VolumeAttachmentsUnavailable,
-		TooFewEtcdMembers, TooManyUnhealthy, NoReadyNodes, ZoneUnhealthy, ReportUnavailable, RateLimited, Paused,
+		BelowThreshold, UnknownTimeoutExceeded, NodeRecovered, ControlPlane, NotOptedIn, InsufficientMembers, MachineExists,
+		verdict.Unconfirmed, NoInfrastructure, VolumeAttached, TooFewEtcdMembers, TooManyUnhealthy, RateLimited, Paused,
 	} {
 		if reasons[reason] < 10 {
 			t.Errorf("got the reason %s only %d times, want at least 10", reason, reasons[reason])

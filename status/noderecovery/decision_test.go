@@ -25,7 +25,6 @@ func prunableEvidence() Evidence {
 			TaintSelector:       map[string]string{"unstale.dev/removable": "true"},
 			MinReadyEtcdMembers: 3,
 			MaxUnhealthy:        40,
-			PruneInterval:       time.Minute,
 		},
 		Node: NodeView{
 			Name:            "node-1",
@@ -244,8 +243,9 @@ func TestDecideNode(t *testing.T) {
 		{
 			name:        "no Ready condition",
 			change:      func(e *Evidence) { e.Node.Ready = "" },
-			wantVerdict: Refuse,
-			wantReason:  NoReadyCondition,
+			wantVerdict: verdict.Keep,
+			wantReason:  NodeNotReady,
+			wantMessage: "no Ready condition",
 		},
 		{
 			name:        "keep annotation",
@@ -257,7 +257,7 @@ func TestDecideNode(t *testing.T) {
 			name:        "own Node",
 			change:      func(e *Evidence) { e.IsLocalNode = true },
 			wantVerdict: Refuse,
-			wantReason:  LocalNode,
+			wantReason:  verdict.AgentRunning,
 		},
 		{
 			name:        "control plane",
@@ -355,7 +355,8 @@ func TestDecideNode(t *testing.T) {
 				e.Observed = time.Minute
 			},
 			wantVerdict: Refuse,
-			wantReason:  LeaseRenewed,
+			wantReason:  MachineExists,
+			wantMessage: "renewing its Lease",
 		},
 		{
 			name:        "server time unknown",
@@ -367,13 +368,15 @@ func TestDecideNode(t *testing.T) {
 			name:        "Lease observation pending",
 			change:      func(e *Evidence) { e.Lease = LeasePending },
 			wantVerdict: verdict.Keep,
-			wantReason:  LeaseObservationPending,
+			wantReason:  BelowThreshold,
+			wantMessage: "its Lease",
 		},
 		{
 			name:        "the Lease is renewed",
 			change:      func(e *Evidence) { e.Lease = LeaseChanged },
 			wantVerdict: Refuse,
-			wantReason:  LeaseRenewed,
+			wantReason:  MachineExists,
+			wantMessage: "renewing its Lease",
 		},
 		{
 			name: "the Lease cannot be read",
@@ -382,20 +385,22 @@ func TestDecideNode(t *testing.T) {
 				e.LeaseError = "injected error"
 			},
 			wantVerdict: Refuse,
-			wantReason:  LeaseUnavailable,
+			wantReason:  verdict.Unconfirmed,
 			wantMessage: "injected error",
 		},
 		{
 			name:        "the Lease state is invalid",
 			change:      func(e *Evidence) { e.Lease = -1 },
 			wantVerdict: Refuse,
-			wantReason:  LeaseUnavailable,
+			wantReason:  verdict.Unconfirmed,
+			wantMessage: "its Lease",
 		},
 		{
 			name:        "the infrastructure state is invalid",
 			change:      func(e *Evidence) { e.Infrastructure = -1 },
 			wantVerdict: Refuse,
-			wantReason:  MachineUnconfirmed,
+			wantReason:  verdict.Unconfirmed,
+			wantMessage: "its machine",
 		},
 		{
 			name: "the machine exists",
@@ -414,7 +419,7 @@ func TestDecideNode(t *testing.T) {
 				e.InfrastructureMessage = "injected error"
 			},
 			wantVerdict: Refuse,
-			wantReason:  MachineUnconfirmed,
+			wantReason:  verdict.Unconfirmed,
 			wantMessage: "injected error",
 		},
 		{
@@ -437,7 +442,7 @@ func TestDecideNode(t *testing.T) {
 			name:        "volumes cannot be read",
 			change:      func(e *Evidence) { e.VolumesError = "injected error" },
 			wantVerdict: Refuse,
-			wantReason:  VolumeAttachmentsUnavailable,
+			wantReason:  verdict.Unconfirmed,
 			wantMessage: "injected error",
 		},
 		{
@@ -507,7 +512,8 @@ func TestDecideNode(t *testing.T) {
 				e.Policy.MinReadyEtcdMembers = 0
 			},
 			wantVerdict: Refuse,
-			wantReason:  NoReadyNodes,
+			wantReason:  TooManyUnhealthy,
+			wantMessage: "no Node is Ready",
 		},
 		{
 			name: "unhealthy zone",
@@ -516,7 +522,7 @@ func TestDecideNode(t *testing.T) {
 				e.Counts.ZoneUnhealthy = 2
 			},
 			wantVerdict: Refuse,
-			wantReason:  ZoneUnhealthy,
+			wantReason:  TooManyUnhealthy,
 			wantMessage: "zone",
 		},
 		{
@@ -551,7 +557,7 @@ func TestDecideNode(t *testing.T) {
 			name:        "SweepReport unavailable",
 			change:      func(e *Evidence) { e.ReportError = "injected error" },
 			wantVerdict: Refuse,
-			wantReason:  ReportUnavailable,
+			wantReason:  verdict.Unconfirmed,
 			wantMessage: "injected error",
 		},
 		{

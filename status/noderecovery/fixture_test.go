@@ -119,7 +119,6 @@ func newFixture(t *testing.T) *fixture {
 			TaintSelector:       map[string]string{removableLabel: "true"},
 			MinReadyEtcdMembers: 3,
 			MaxUnhealthy:        40,
-			PruneInterval:       time.Minute,
 		},
 		Mode:     status.Enforce,
 		Report:   apiserver.Unique("report"),
@@ -263,7 +262,7 @@ func failFast(next http.RoundTripper) http.RoundTripper {
 }
 
 // freezeServerClock sets the Date header of each response to f.serverNow. Recovery derives the server time from that
-// header, so real time would otherwise shift its schedule and expire PruneInterval.
+// header, so real time would otherwise shift its schedule and expire pruneInterval.
 func (f *fixture) freezeServerClock(next http.RoundTripper) http.RoundTripper {
 	return roundTripper(func(r *http.Request) (*http.Response, error) {
 		resp, err := next.RoundTrip(r)

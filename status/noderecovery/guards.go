@@ -9,14 +9,11 @@ import (
 // Each method in this file evaluates one or more safety checks. If the action must not proceed, it returns a decision
 // that explains why, and true.
 
-// checkExemptions returns a refusal and true for the Nodes that are never tainted or deleted: opted-out Nodes, this
-// agent's own Node and control plane Nodes.
+// checkExemptions returns a refusal and true for the Nodes that are never tainted or deleted: opted-out Nodes and
+// control plane Nodes.
 func (e *Evidence) checkExemptions() (refusal Decision, exempt bool) {
 	if marker := e.Node.optOutMarker(); marker != "" {
 		return newDecision(Refuse, verdict.KeptByAnnotation, "the Node is opted out by %s", marker), true
-	}
-	if e.IsLocalNode {
-		return newDecision(Refuse, LocalNode, "this agent runs on the Node"), true
 	}
 	if role := e.Node.controlPlaneRole(); role != "" {
 		return newDecision(Refuse, ControlPlane, "the Node has the label %s", role), true
@@ -36,7 +33,7 @@ func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (re
 			e.Counts.ReadyMembers, e.Counts.Total-e.Counts.Unhealthy), true
 	}
 	if e.Lease == LeaseChanged {
-		return newDecision(Refuse, LeaseRenewed, "the Node is Unknown, but its kubelet is renewing its Lease"), true
+		return newDecision(Refuse, MachineExists, "the Node is Unknown, but its kubelet is renewing its Lease"), true
 	}
 
 	age := e.readyAge()
@@ -51,10 +48,10 @@ func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (re
 	}
 	switch {
 	case e.Lease == LeasePending:
-		return newDecision(verdict.Keep, LeaseObservationPending,
+		return newDecision(verdict.Keep, BelowThreshold,
 			"waiting for its Lease to be unchanged for %s", leaseQuietPeriod), true
 	case e.Lease != LeaseIdle:
-		return newDecision(Refuse, LeaseUnavailable, "cannot read its Lease: %s", e.LeaseError), true
+		return newDecision(Refuse, verdict.Unconfirmed, "cannot read its Lease: %s", e.LeaseError), true
 	case e.Infrastructure == InfrastructureExists:
 		return newDecision(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureMessage), true
 	case e.Infrastructure == InfrastructureDeleted:
@@ -63,7 +60,7 @@ func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (re
 	case e.Infrastructure == InfrastructureNone:
 		return e.checkZone()
 	default: // any other state is inconclusive
-		return newDecision(Refuse, MachineUnconfirmed,
+		return newDecision(Refuse, verdict.Unconfirmed,
 			"cannot confirm that its machine was deleted: %s", e.InfrastructureMessage), true
 	}
 }
@@ -82,14 +79,14 @@ func (e *Evidence) checkClusterGuards() (refusal Decision, refused bool) {
 
 	switch {
 	case e.ReportError != "":
-		return newDecision(Refuse, ReportUnavailable,
+		return newDecision(Refuse, verdict.Unconfirmed,
 			"the recovery state in the SweepReport is unavailable: %s", e.ReportError), true
 	case counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
 		return newDecision(Refuse, TooFewEtcdMembers,
 			"%d Ready Nodes have the label %s, fewer than %d; if the cluster does not use this label, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0",
 			counts.ReadyEtcd, etcdRole, e.Policy.MinReadyEtcdMembers), true
 	case ready == 0:
-		return newDecision(Refuse, NoReadyNodes, "no Node is Ready, which suggests a control plane or network failure"), true
+		return newDecision(Refuse, TooManyUnhealthy, "no Node is Ready, which suggests a control plane or network failure"), true
 	case 100*unhealthy > e.Policy.MaxUnhealthy*peak:
 		return newDecision(Refuse, TooManyUnhealthy,
 			"%d of %d Nodes are unhealthy or deleted, which exceeds maxUnhealthy (%d%%)", unhealthy, peak,
@@ -105,20 +102,20 @@ func (e *Evidence) checkClusterGuards() (refusal Decision, refused bool) {
 func (e *Evidence) checkZone() (refusal Decision, refused bool) {
 	total := e.Counts.ZoneTotal
 	if total > 1 && e.Counts.ZoneUnhealthy == total {
-		return newDecision(Refuse, ZoneUnhealthy,
+		return newDecision(Refuse, TooManyUnhealthy,
 			"all %d Nodes in its zone are unhealthy, which suggests a network failure", total), true
 	}
 	return Decision{}, false
 }
 
-// checkPruneInterval returns a refusal and true if any Node was deleted less than PruneInterval ago.
+// checkPruneInterval returns a refusal and true if any Node was deleted less than pruneInterval ago.
 func (e *Evidence) checkPruneInterval() (refusal Decision, refused bool) {
 	// A LastDeletionTime in the future indicates clock skew, and also blocks deletion.
-	notBefore := e.LastDeletionTime.Add(e.Policy.PruneInterval)
+	notBefore := e.LastDeletionTime.Add(pruneInterval)
 	if e.LastDeletionTime.IsZero() || !e.ServerNow.Before(notBefore) {
 		return Decision{}, false
 	}
-	d := newDecision(Refuse, RateLimited, "another Node was deleted at %s, and prune.interval requires %s between two deletions",
-		e.LastDeletionTime.UTC().Format(time.RFC3339), e.Policy.PruneInterval)
+	d := newDecision(Refuse, RateLimited, "another Node was deleted at %s, and %s must pass between two deletions",
+		e.LastDeletionTime.UTC().Format(time.RFC3339), pruneInterval)
 	return d.withNotBefore(notBefore), true
 }

@@ -14,7 +14,6 @@ import (
 
 // InfrastructureSource is a resource with one object per machine.
 type InfrastructureSource struct {
-	Name      string // used in messages
 	Resource  schema.GroupVersionResource
 	Namespace string // empty for all namespaces
 	// ProviderID is the field that equals the Node's spec.providerID. It is used if Annotation is empty.
@@ -112,6 +111,7 @@ func newInfrastructure(local *kube.Client, openManagement func() (*kube.Client, 
 	for _, s := range sources {
 		i.sources = append(i.sources, &source{
 			InfrastructureSource: s,
+			name:                 s.Resource.GroupResource().String(),
 			connection:           newConnection(s.Open),
 			seen:                 map[types.NamespacedName]seenObject{},
 		})
@@ -133,7 +133,7 @@ func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 	for _, s := range i.sources {
 		s.refresh(ctx)
 		if s.listErr != nil {
-			problems = append(problems, fmt.Sprintf("infrastructure %s: %v", s.Name, s.listErr))
+			problems = append(problems, fmt.Sprintf("infrastructure %s: %v", s.name, s.listErr))
 		}
 	}
 	return problems
@@ -177,7 +177,7 @@ func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, allNodes []
 		// If its object is missing before then, it was force-deleted, and the machine may be running.
 		missing := result.state == InfrastructureDeleted || result.state == InfrastructureNone
 		if missing && n.hasFinalizerOf(s.Resource.Group) {
-			result = cannotConfirm("%s: its object is missing, but the Node still has a finalizer of %s", s.Name, s.Resource.Group)
+			result = cannotConfirm("%s: its object is missing, but the Node still has a finalizer of %s", s.name, s.Resource.Group)
 		}
 		results = append(results, result)
 	}

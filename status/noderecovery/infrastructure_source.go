@@ -21,6 +21,7 @@ import (
 type source struct {
 	InfrastructureSource
 	connection
+	name       string         // for messages
 	listed     []sourceObject // result of the last list, until matchNodes
 	listErr    error          // error of the last list
 	generation int            // number of successful lists
@@ -185,7 +186,7 @@ func (s *source) parseObject(raw json.RawMessage) (sourceObject, error) {
 func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 	name, found, err := s.objectForNode(n)
 	if err != nil {
-		return cannotConfirm("%s: %v", s.Name, err)
+		return cannotConfirm("%s: %v", s.name, err)
 	}
 	if !found {
 		return noMachineObject
@@ -193,7 +194,7 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 
 	client, err := s.getClient()
 	if err != nil {
-		return cannotConfirm("%s: %v", s.Name, err)
+		return cannotConfirm("%s: %v", s.name, err)
 	}
 	var body json.RawMessage
 	err = getObject(ctx, client, objectRef(s.Resource, name), &body)
@@ -201,7 +202,7 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 		return s.checkMissingObject(ctx, client, name)
 	}
 	if err != nil {
-		return cannotConfirm("%s: %v", s.Name, s.recordError(err))
+		return cannotConfirm("%s: %v", s.name, s.recordError(err))
 	}
 	return s.checkExistingObject(n, name, body)
 }
@@ -212,12 +213,12 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 //   - The client still points at the same cluster.
 func (s *source) checkMissingObject(ctx context.Context, client *kube.Client, name types.NamespacedName) machineStatus {
 	if _, seen := s.seen[name]; !seen {
-		return cannotConfirm("%s %s not found, and it was never observed", s.Name, name)
+		return cannotConfirm("%s %s not found, and it was never observed", s.name, name)
 	}
 	if !s.verifyCluster(ctx, client, name) {
-		return cannotConfirm("%s %s not found, and no previously listed object remains to verify the cluster", s.Name, name)
+		return cannotConfirm("%s %s not found, and no previously listed object remains to verify the cluster", s.name, name)
 	}
-	return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("%s %s was deleted", s.Name, name)}
+	return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("%s %s was deleted", s.name, name)}
 }
 
 // checkExistingObject interprets the JSON body of a Node's object. If the object still represents the Node's machine,
@@ -226,19 +227,19 @@ func (s *source) checkMissingObject(ctx context.Context, client *kube.Client, na
 func (s *source) checkExistingObject(n *NodeView, name types.NamespacedName, body json.RawMessage) machineStatus {
 	object, err := s.parseObject(body)
 	if err != nil {
-		return cannotConfirm("%s %s: %v", s.Name, name, err)
+		return cannotConfirm("%s %s: %v", s.name, name, err)
 	}
 	// Check that the object still represents the same machine. A source that matches by annotation has no provider ID
 	// to compare, so compare the object's UID instead.
 	if s.matchesByProviderID() {
 		if object.providerID != n.ProviderID {
-			return cannotConfirm("%s %s now refers to another machine, %q", s.Name, name, object.providerID)
+			return cannotConfirm("%s %s now refers to another machine, %q", s.name, name, object.providerID)
 		}
 	} else if prev, seen := s.seen[name]; seen && prev.uid != object.uid {
-		return cannotConfirm("%s %s was recreated with a different UID", s.Name, name)
+		return cannotConfirm("%s %s was recreated with a different UID", s.name, name)
 	}
 	s.observeObject(object)
-	return machineStatus{state: InfrastructureExists, message: fmt.Sprintf("%s %s exists", s.Name, name)}
+	return machineStatus{state: InfrastructureExists, message: fmt.Sprintf("%s %s exists", s.name, name)}
 }
 
 // objectForNode returns the name of the object that represents the Node's machine. found is false if the source has no

@@ -176,7 +176,7 @@ func TestClusterAPIConfirmation(t *testing.T) {
 		// The infrastructure object may not have been created yet.
 		"live Machine whose infrastructure was never seen": {
 			before:      func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "not being deleted",
 		},
 		"live Machine whose infrastructure was seen": {
@@ -215,7 +215,7 @@ func TestClusterAPIConfirmation(t *testing.T) {
 				f.forceDelete(machineCRD, "m-dead")
 				f.forceDelete(machineCRD, "m-live")
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "verify the management cluster",
 		},
 		"Machine belongs to another Node": {
@@ -223,42 +223,42 @@ func TestClusterAPIConfirmation(t *testing.T) {
 				f.forceDelete(machineCRD, "m-dead")
 				f.applyMachine("m-dead", "i-dead", "worker-3")
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "belongs to Node worker-3",
 		},
 		"not a valid Machine name": {
 			before:      func(f *capiFixture) { f.linkNode("dead", `"../x"`) },
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "not a valid Machine name",
 		},
 		"no infrastructureRef": {
 			before: func(f *capiFixture) {
 				f.applyObject(machineCRD, "m-dead", "spec: {infrastructureRef: null}")
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "has no valid infrastructureRef",
 		},
 		"infrastructure CRD uninstalled": {
 			after: func(f *capiFixture) { f.uninstall(infraCRD) },
-			want:  "Refuse/MachineUnconfirmed",
+			want:  "Refuse/Unconfirmed",
 		},
 		"Machine CRD uninstalled": {
 			after:       func(f *capiFixture) { f.uninstall(machineCRD) },
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "set nodeRecovery.clusterAPI.kubeconfig",
 		},
 		"failed request for the Machine": {
 			after: func(f *capiFixture) {
 				f.proxy.SetFault(apiserver.On("GET machines.cluster.x-k8s.io", &apiserver.Fault{Drop: true}))
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "connection failed",
 		},
 		"failed request for its infrastructure": {
 			after: func(f *capiFixture) {
 				f.proxy.SetFault(apiserver.On("GET testmachines.infrastructure.cluster.x-k8s.io", apiserver.HTMLNotFound))
 			},
-			want: "Refuse/MachineUnconfirmed",
+			want: "Refuse/Unconfirmed",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -320,7 +320,7 @@ func TestManagementClusterUnreachable(t *testing.T) {
 	// The client for the management cluster cannot be created.
 	f.options.Machines = func() (*kube.Client, error) { return nil, errors.New("kubeconfig /etc/m: no such file") }
 	f.restart()
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "kubeconfig /etc/m: no such file")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/Unconfirmed", "kubeconfig /etc/m: no such file")
 
 	// The client can be created, but cannot connect.
 	config := f.proxy.Config()
@@ -328,7 +328,7 @@ func TestManagementClusterUnreachable(t *testing.T) {
 	config.Host = "http://127.0.0.1:1" // unlike a closed ephemeral port, this cannot be reassigned to another test
 	f.options.Machines = func() (*kube.Client, error) { return kube.NewClient(config, "t") }
 	f.restart()
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "connection failed")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/Unconfirmed", "connection failed")
 	if !f.nodeExists("dead") {
 		t.Error("the Node was deleted")
 	}
@@ -369,7 +369,7 @@ func TestManagementClusterFailsFast(t *testing.T) {
 
 	// After the threshold, a Node with a Machine is kept, and a Node without one is deleted.
 	report = f.advance(6 * time.Minute)
-	f.expectDecision(report, "dead", "Refuse/MachineUnconfirmed", "connection failed")
+	f.expectDecision(report, "dead", "Refuse/Unconfirmed", "connection failed")
 	if f.nodeExists("plain") {
 		t.Errorf("Node plain was not deleted: %s", messageFor(report, "plain"))
 	}
@@ -423,7 +423,6 @@ func (h *hostFixture) addNodeFinalizer() {
 // sourceByProviderID returns a source that matches Hosts with Nodes by their provider ID.
 func (h *hostFixture) sourceByProviderID() InfrastructureSource {
 	return InfrastructureSource{
-		Name:       "hosts",
 		Resource:   hostCRD.GVR(),
 		Namespace:  infraNamespace,
 		ProviderID: document.FieldPath{"spec", "id"},
@@ -436,7 +435,7 @@ func (h *hostFixture) sourceByProviderID() InfrastructureSource {
 func TestInfrastructureSources(t *testing.T) {
 	byProviderID := (*hostFixture).sourceByProviderID
 	byAnnotation := func(h *hostFixture) InfrastructureSource {
-		return InfrastructureSource{Name: "hosts", Resource: hostCRD.GVR(), Annotation: "example.com/host"}
+		return InfrastructureSource{Resource: hostCRD.GVR(), Annotation: "example.com/host"}
 	}
 	tests := map[string]struct {
 		source      func(*hostFixture) InfrastructureSource
@@ -446,7 +445,7 @@ func TestInfrastructureSources(t *testing.T) {
 		want        string             // Verdict/Reason, or actionApplied if the Node must be tainted or deleted
 		wantMessage string             // substring
 	}{
-		"by providerID, exists": {source: byProviderID, want: "Refuse/MachineExists", wantMessage: "hosts "},
+		"by providerID, exists": {source: byProviderID, want: "Refuse/MachineExists", wantMessage: "hosts.example.com "},
 		// A provider with a finalizer on the Node deletes its object last. If the object is missing, it was force-deleted.
 		"finalizer, object exists": {source: byProviderID, before: (*hostFixture).addNodeFinalizer, want: "Refuse/MachineExists"},
 		"finalizer blocks the taint after the object was deleted": {
@@ -454,7 +453,7 @@ func TestInfrastructureSources(t *testing.T) {
 			before:      (*hostFixture).addNodeFinalizer,
 			after:       func(h *hostFixture) { h.deleteHost(deadHost) },
 			testTaint:   true,
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "still has a finalizer",
 		},
 		"finalizer of another API group": {
@@ -474,7 +473,7 @@ func TestInfrastructureSources(t *testing.T) {
 		"by providerID, object refers to another machine": {
 			source:      byProviderID,
 			after:       func(h *hostFixture) { h.applyHost(deadHost, "x://other") },
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "another machine",
 		},
 		"by providerID, moved to another object": {
@@ -505,7 +504,7 @@ func TestInfrastructureSources(t *testing.T) {
 				h.deleteHost(deadHost)
 				h.applyHost(liveHost, "y://b")
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "check match.providerID",
 		},
 		"by providerID, no objects": {
@@ -514,7 +513,7 @@ func TestInfrastructureSources(t *testing.T) {
 				h.deleteHost(deadHost)
 				h.deleteHost(liveHost)
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "no objects found",
 		},
 		"by providerID, another cluster": {
@@ -523,7 +522,7 @@ func TestInfrastructureSources(t *testing.T) {
 				h.deleteHost(deadHost)
 				h.deleteHost(liveHost)
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "remains to verify the cluster",
 		},
 		"by providerID, the list fails": {
@@ -536,13 +535,13 @@ func TestInfrastructureSources(t *testing.T) {
 					return nil
 				})
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "connection failed",
 		},
 		"by providerID, CRD uninstalled": {
 			source: byProviderID,
 			after:  func(h *hostFixture) { h.uninstall(hostCRD) },
-			want:   "Refuse/MachineUnconfirmed",
+			want:   "Refuse/Unconfirmed",
 		},
 		"by providerID, empty IDs": {
 			source: byProviderID,
@@ -550,7 +549,7 @@ func TestInfrastructureSources(t *testing.T) {
 				h.applyHost(deadHost, "")
 				h.applyHost(liveHost, "")
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "check match.providerID",
 		},
 		"by annotation, another cluster": {
@@ -560,7 +559,7 @@ func TestInfrastructureSources(t *testing.T) {
 				h.deleteHost(liveHost)
 				h.applyHost("other", "")
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "remains to verify the cluster",
 		},
 		// The Host of worker-0 exists, but with a new UID, so it does not verify the cluster.
@@ -571,7 +570,7 @@ func TestInfrastructureSources(t *testing.T) {
 				h.deleteHost(liveHost)
 				h.applyHost(liveHost, "")
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "remains to verify the cluster",
 		},
 		"by annotation, exists": {source: byAnnotation, want: "Refuse/MachineExists"},
@@ -593,7 +592,7 @@ func TestInfrastructureSources(t *testing.T) {
 		"by annotation, never observed": {
 			source:      byAnnotation,
 			before:      func(h *hostFixture) { h.deleteHost(deadHost) },
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "never observed",
 		},
 		"by annotation, invalid name": {
@@ -601,7 +600,7 @@ func TestInfrastructureSources(t *testing.T) {
 			before: func(h *hostFixture) {
 				h.linkNode("dead", "../../x")
 			},
-			want:        "Refuse/MachineUnconfirmed",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "not a valid namespace/name",
 		},
 	}
@@ -650,7 +649,6 @@ func TestKarpenter(t *testing.T) {
 	claims := apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}
 	f.server.Install(t, claims.YAML())
 	f.options.Infrastructure = []InfrastructureSource{{
-		Name:       "nodeclaims",
 		Resource:   claims.GVR(),
 		ProviderID: document.FieldPath{"status", "providerID"},
 	}}
@@ -666,9 +664,9 @@ func TestKarpenter(t *testing.T) {
 
 	// The NodeClaim is force-deleted. A new pruner has never seen it, and must not fall back to the opt-in label.
 	f.server.Delete(t, claims.GVR(), "", "dead")
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "finalizer of karpenter.sh")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/Unconfirmed", "finalizer of karpenter.sh")
 	f.restart()
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "finalizer of karpenter.sh")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/Unconfirmed", "finalizer of karpenter.sh")
 	if writes := len(f.proxy.Matching("PATCH nodes")) + len(f.proxy.Matching("DELETE nodes")); writes > 0 {
 		t.Fatalf("got %d writes to Nodes, want none", writes)
 	}

@@ -72,12 +72,11 @@ func simulateMachines(t *testing.T, random *rand.Rand) {
 }
 
 // newSimulation returns a simulation with five running machines. Its pruners delete a Node after two minutes, with no limit
-// on the rate or on the number of unhealthy Nodes.
+// on the number of unhealthy Nodes.
 func newSimulation(t *testing.T) *simulation {
 	s := &simulation{hostFixture: newHostFixture(t)}
 	s.options.Policy.PruneAfter = 2 * time.Minute
 	s.options.Policy.MaxUnhealthy = 100
-	s.options.Policy.PruneInterval = 0 // measured on the API server's clock, which is frozen
 	s.options.Infrastructure = []InfrastructureSource{s.sourceByProviderID()}
 	s.restart()
 	s.pruners = []*Recovery{s.recovery, s.newRecovery()}
@@ -190,6 +189,7 @@ func (s *simulation) runPruners(d time.Duration) {
 					s.Fatalf("Node %s was deleted although its machine exists: %+v", m.name, *m)
 				}
 			}
+			s.expirePruneInterval()
 		}
 		s.proxy.Reset()
 	}

@@ -241,7 +241,7 @@ func classOf(v verdict.Verdict) v1alpha1.Class {
 // scheduleRecheck schedules a Node list for the time when r.nodes[i] stops waiting. The decision d may make the Node
 // wait for a threshold, for the prune interval, or for an idle Lease. Other decisions schedule nothing.
 func (r *run) scheduleRecheck(i int, d Decision) {
-	if d.Reason == LeaseObservationPending {
+	if d.Reason == BelowThreshold && d.NotBefore.IsZero() { // the Node waits for its Lease to be idle
 		observed := r.observations.byNode[r.nodes[i].Name]
 		if observed == nil {
 			return

@@ -15,6 +15,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -81,7 +82,7 @@ func TestPruneEligibleNodes(t *testing.T) {
 		"not-yet":       "Keep/BelowThreshold",
 		"ready":         "Keep/NodeReady",
 		"not-ready":     "Keep/NodeNotReady",
-		"no-condition":  "Refuse/NoReadyCondition",
+		"no-condition":  "Keep/NodeNotReady",
 		"control-plane": "Refuse/ControlPlane",
 		"etcd":          "Refuse/ControlPlane",
 		"cp-0":          "Keep/NodeReady",
@@ -116,7 +117,7 @@ func TestPruneEligibleNodes(t *testing.T) {
 	f.optIn("worker-0")
 	f.options.Self = "worker-0"
 	f.restart()
-	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/LocalNode")
+	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/AgentRunning")
 }
 
 // TestPruneGuards verifies that each source of evidence can block a deletion. TestDecideNode covers the rules. Each
@@ -142,14 +143,14 @@ func TestPruneGuards(t *testing.T) {
 			want:        "Refuse/AgentRunning",
 			wantMessage: "responds",
 		},
-		"Lease renewed": {setup: createLease, beforeThreshold: renewLease, want: "Refuse/LeaseRenewed"},
+		"Lease renewed": {setup: createLease, beforeThreshold: renewLease, want: "Refuse/MachineExists", wantMessage: "Lease"},
 		"Lease idle":    {setup: createLease, want: actionApplied},
 		"Leases forbidden": {
 			setup: func(f *fixture) {
 				fault := forbidden(`User "u" cannot get resource "leases"`)
 				f.proxy.SetFault(apiserver.On("GET leases.coordination.k8s.io", fault))
 			},
-			want:        "Refuse/LeaseUnavailable",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "cannot get resource",
 		},
 		"volume attached": {
@@ -165,7 +166,8 @@ func TestPruneGuards(t *testing.T) {
 			setup: func(f *fixture) {
 				f.proxy.SetFault(apiserver.On("LIST volumeattachments.storage.k8s.io", forbidden("no")))
 			},
-			want: "Refuse/VolumeAttachmentsUnavailable",
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "attached volumes",
 		},
 		"etcd member not Ready": {
 			setup: func(f *fixture) { f.setReady("cp-2", "False", time.Hour) },
@@ -179,7 +181,8 @@ func TestPruneGuards(t *testing.T) {
 				}
 				f.setReady("worker-0", "Unknown", time.Hour)
 			},
-			want: "Refuse/ZoneUnhealthy",
+			want:        "Refuse/TooManyUnhealthy",
+			wantMessage: "zone",
 		},
 		"gossip minority": {
 			setup: func(f *fixture) { f.members.alive = map[string]bool{"cp-0": true, "cp-1": true} },
@@ -194,14 +197,15 @@ func TestPruneGuards(t *testing.T) {
 		},
 		"no SweepReport": {
 			setup:       func(f *fixture) { f.server.Delete(f, v1alpha1.SweepReports, "", f.options.Report) },
-			want:        "Refuse/ReportUnavailable",
+			want:        "Refuse/Unconfirmed",
 			wantMessage: "unstale crd", // the command that the message recommends
 		},
 		"SweepReport forbidden": {
 			setup: func(f *fixture) {
 				f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status", forbidden("no")))
 			},
-			want: "Refuse/ReportUnavailable",
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "SweepReport",
 		},
 		"Node recovers between the list and the deletion": {
 			beforeThreshold: func(f *fixture) {
@@ -221,7 +225,8 @@ func TestPruneGuards(t *testing.T) {
 			beforeThreshold: func(f *fixture) {
 				f.beforeNodeRequest("GET nodes", "dead", func() { renewLease(f) })
 			},
-			want: "Refuse/LeaseRenewed",
+			want:        "Refuse/MachineExists",
+			wantMessage: "Lease",
 		},
 		"concurrent deletion": {
 			beforeThreshold: func(f *fixture) {
@@ -410,7 +415,7 @@ func TestTwoPruners(t *testing.T) {
 	}
 	reportsConflict := false
 	for finding := range report.Findings() {
-		if finding.Reason == ReportUnavailable && strings.Contains(finding.Message, "another pruner") {
+		if finding.Reason == verdict.Unconfirmed && strings.Contains(finding.Message, "another pruner") {
 			reportsConflict = true
 		}
 	}
@@ -646,7 +651,7 @@ func TestUnavailableState(t *testing.T) {
 		return nil
 	})
 	report := f.advance(2 * time.Minute)
-	f.expectDecision(report, "dead", "Refuse/ReportUnavailable", "could not be recorded")
+	f.expectDecision(report, "dead", "Refuse/Unconfirmed", "could not be recorded")
 	if n := len(f.proxy.Matching("PATCH sweepreports.unstale.dev/status")); n != 1 || !f.nodeExists("dead") {
 		t.Errorf("got %d writes (Node exists: %t), want one write and no deletion", n, f.nodeExists("dead"))
 	}
@@ -657,7 +662,7 @@ func TestUnavailableState(t *testing.T) {
 
 	// A high-water mark far above maxHighWaterMark blocks the deletion, even without the prune interval.
 	f.patchState(`{"highWaterMark": 92233720368547758, "lastDeletionTime": null}`)
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/ReportUnavailable", "out of range")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/Unconfirmed", "out of range")
 
 	// Once the invalid state is cleared, the Node is deleted.
 	f.patchState(`null`)

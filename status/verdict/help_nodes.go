@@ -1,9 +1,9 @@
 package verdict
 
-// nodeHelp follows the order of the rules in package noderecovery, which also declares most of these reasons.
+// nodeHelp roughly follows the order of the checks in package noderecovery, which also declares most of these reasons.
 var nodeHelp = HelpSection{
 	Title:       "Nodes",
-	Description: "[Node recovery](../concepts/node-recovery.md) adds the out-of-service taint to failed Nodes and deletes them. The agent that does this is called the pruner.\n\nFor a Node whose Ready condition is Unknown, the pruner checks the following rules in order, and reports the first rule that matches. It decides separately whether to taint the Node and whether to delete it, so it can delete a Node that it refused to taint. If the pruner cannot carry out an action, it reports `Modified` or `Unconfirmed`.",
+	Description: "[Node recovery](../concepts/node-recovery.md) adds the out-of-service taint to failed Nodes and deletes them. The agent that does this is called the pruner.\n\nFor a Node whose Ready condition is Unknown, the pruner reports the first check that blocks an action. It decides separately whether to taint the Node and whether to delete it, so it can delete a Node that it refused to taint. If the pruner cannot carry out an action, it reports `Modified` or `Unconfirmed`.",
 	Items: []Help{
 		{
 			Name: "DeletionInProgress", Verdict: "Keep",
@@ -19,26 +19,17 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "NodeNotReady", Verdict: "Keep",
-			Meaning: "The Node's Ready condition is False. The kubelet is still running and reporting its status, so node recovery does not apply.",
-			Advice:  "To see why the kubelet reports that the Node is not ready, run `kubectl describe node`.",
+			Meaning: "The Node's Ready condition is False, so the kubelet is still running, or the Node has no such condition yet. Node recovery does not apply.",
+			Advice:  "To see why the Node is not ready, run `kubectl describe node`.",
 		},
 		{
 			Name: "RecoveryDisabled", Verdict: "Keep",
 			Meaning: "No recovery action is enabled for the Node. Either you have set neither `taint.after` nor `prune.after`, or the Node already has the out-of-service taint and deletion is not enabled for it.",
 		},
 		{
-			Name: "NoReadyCondition", Verdict: "Refuse",
-			Meaning: "The Node has no Ready condition, so the pruner cannot tell whether it has failed.",
-			Advice:  "Check the kubelet's logs for errors in reporting the status of the Node.",
-		},
-		{
 			Name: "KeptByAnnotation", Verdict: "Refuse",
 			Meaning: "The Node is excluded from recovery. It has the annotation `unstale.dev/keep: \"true\"`, or a label or annotation that excludes it from remediation by medik8s, Karpenter or NVSentinel.",
 			Advice:  "To allow recovery, remove the label or annotation named in the message.",
-		},
-		{
-			Name: "LocalNode", Verdict: "Refuse",
-			Meaning: "The pruner runs on this Node, and never acts on its own Node. If the machine fails, another pruner takes over.",
 		},
 		{
 			Name: "ControlPlane", Verdict: "Refuse",
@@ -61,18 +52,13 @@ var nodeHelp = HelpSection{
 			Advice:  "Restore network connectivity between the agents. To find the cause, check the `unstale_gossip_problems_total` metric and the logs of the agents.",
 		},
 		{
-			Name: "LeaseRenewed", Verdict: "Refuse",
-			Meaning: "The kubelet renewed the Node's Lease within the last minute, so the machine is running.",
-			Advice:  "Check the kubelet's logs for errors in updating the status of the Node.",
-		},
-		{
 			Name: "BelowThreshold", Verdict: "Keep",
-			Meaning: "The pruner has not yet observed the Node's condition for the required time. That time is `taint.after` or `prune.after` for an Unknown Node, and one minute to remove the taint from a Ready Node.",
+			Meaning: "The pruner has not yet observed the Node for the required time: `taint.after` or `prune.after` for an Unknown Node, one minute without a change to its Lease, or one minute to remove the taint from a Ready Node. The pruner polls the Leases of at most 20 Nodes at a time, so a Node also has this reason while it waits for its turn.",
 		},
 		{
-			Name: "ReportUnavailable", Verdict: "Refuse",
-			Meaning: "The pruner cannot read or update the SweepReport, in which it stores the state of node recovery.",
-			Advice:  "Resolve the error shown in the message. If the SweepReport is missing, apply the output of `unstale crd`.",
+			Name: "Unconfirmed", Verdict: "Refuse",
+			Meaning: "A safety check failed or was inconclusive. The pruner cannot read the Node's Lease, list VolumeAttachments, read or update its state in the SweepReport, or confirm that the Node's machine was deleted.",
+			Advice:  "Resolve the error shown in the message, or delete the Node manually.",
 		},
 		{
 			Name: "TooFewEtcdMembers", Verdict: "Refuse",
@@ -80,14 +66,9 @@ var nodeHelp = HelpSection{
 			Advice:  "Restore the etcd Nodes. If your cluster does not use this label, set `prune.minReadyEtcdMembers: 0`.",
 		},
 		{
-			Name: "NoReadyNodes", Verdict: "Refuse",
-			Meaning: "No Node is Ready, which suggests that the control plane or the network has failed.",
-			Advice:  "Check that the control plane is healthy, and that the kubelets can reach the API server.",
-		},
-		{
 			Name: "TooManyUnhealthy", Verdict: "Refuse",
-			Meaning: "The share of Nodes that are unhealthy or deleted exceeds `prune.maxUnhealthy`. The share is relative to the largest size of the cluster that the pruner has recorded.",
-			Advice:  "Check for a shared cause, such as a network or zone outage. If you scaled the cluster down on purpose, reset the recorded size by clearing `status.recovery` in the SweepReport.",
+			Meaning: "So many Nodes have failed that the control plane or the network might be the cause. Either no Node is Ready, or the Nodes that are unhealthy or deleted exceed `prune.maxUnhealthy` of the peak cluster size, or all Nodes in the Node's zone are unhealthy. The zone does not matter if it has only one Node, or if the Node's machine is confirmed deleted.",
+			Advice:  "Check for a shared cause, such as a network or zone outage. If you scaled the cluster down on purpose, reset the peak by clearing `status.recovery` in the SweepReport.",
 		},
 		{
 			Name: "Paused", Verdict: "Refuse",
@@ -95,28 +76,9 @@ var nodeHelp = HelpSection{
 			Advice:  "To resume node recovery, remove the annotation.",
 		},
 		{
-			Name: "LeaseUnavailable", Verdict: "Refuse",
-			Meaning: "The pruner cannot read the Node's Lease, so it cannot tell whether the kubelet is running.",
-			Advice:  "Resolve the error shown in the message.",
-		},
-		{
-			Name: "LeaseObservationPending", Verdict: "Keep",
-			Meaning: "The pruner has not yet observed the Node's Lease unchanged for one minute. It polls the Leases of at most 20 Nodes at a time, so a Node also has this reason while it waits for its turn.",
-		},
-		{
 			Name: "MachineExists", Verdict: "Refuse",
-			Meaning: "The Node's machine still exists, so it might be running. The pruner never taints or deletes such a Node. The message names the object that represents the machine.",
-			Advice:  "Repair, replace or delete the machine.",
-		},
-		{
-			Name: "MachineUnconfirmed", Verdict: "Refuse",
-			Meaning: "The pruner cannot confirm that the Node's machine was deleted.",
-			Advice:  "Resolve the error shown in the message, or delete the Node manually.",
-		},
-		{
-			Name: "ZoneUnhealthy", Verdict: "Refuse",
-			Meaning: "All Nodes in the Node's zone are unhealthy, which suggests a network failure. This check does not apply if the zone has only one Node, or if the pruner has confirmed that the Node's machine was deleted.",
-			Advice:  "Check for an outage of the zone, and that its kubelets can reach the API server.",
+			Meaning: "The Node's machine might be running, because its kubelet renewed the Node's Lease within the last minute, or because the object that represents the machine still exists.",
+			Advice:  "Repair the kubelet, or replace or delete the machine.",
 		},
 		{
 			Name: "NoInfrastructure", Verdict: "Refuse",
@@ -128,18 +90,13 @@ var nodeHelp = HelpSection{
 			Meaning: "The Node's Ready condition has been Unknown for at least `taint.after`, and all safety checks for the out-of-service taint have passed.",
 		},
 		{
-			Name: "VolumeAttachmentsUnavailable", Verdict: "Refuse",
-			Meaning: "The pruner cannot list VolumeAttachments, so it cannot tell whether volumes are attached to the Node.",
-			Advice:  "Resolve the error shown in the message.",
-		},
-		{
 			Name: "VolumeAttached", Verdict: "Refuse",
 			Meaning: "A VolumeAttachment still refers to the Node, so the pruner does not delete the Node.",
 			Advice:  "Detach the volume, or add the out-of-service taint to the Node so that Kubernetes detaches it.",
 		},
 		{
 			Name: "RateLimited", Verdict: "Refuse",
-			Meaning: "Another Node was deleted less than `prune.interval` ago. The pruner waits for that interval between deletions.",
+			Meaning: "Another Node was deleted less than one minute ago. The pruner waits that long between deletions.",
 		},
 		{
 			Name: "UnknownTimeoutExceeded", Verdict: "Prune",

@@ -94,14 +94,12 @@ kernel:
   hns: {enabled: true, aclPrefix: "azure-acl-", deleteOrphanEndpoints: false, mode: Report}
 nodeRecovery:
   taint: {after: 120s, confirm: Infrastructure, nodeSelector: {unstale.dev/removable: "true"}}
-  prune: {after: 600s, label: unstale.dev/removable, minReadyEtcdMembers: 3, maxUnhealthy: 40%, interval: 1m}
+  prune: {after: 600s, label: unstale.dev/removable, minReadyEtcdMembers: 3, maxUnhealthy: 40%}
   clusterAPI: {kubeconfig: ""}
   infrastructure:
-  - name: metal3
-    resource: {group: infrastructure.cluster.x-k8s.io, version: v1beta1, resource: metal3machines}
+  - resource: {group: infrastructure.cluster.x-k8s.io, version: v1beta1, resource: metal3machines}
     namespace: ""
     match: {providerID: spec.providerID}
     kubeconfig: ""
-  - name: by-annotation
-    resource: {group: example.com, version: v1, resource: hosts}
+  - resource: {group: example.com, version: v1, resource: hosts}
     match: {annotation: example.com/host}

@@ -94,11 +94,11 @@ func TestPlanShowsEarliestNodeDeletion(t *testing.T) {
 func TestPlanReportsBrokenInfrastructureSources(t *testing.T) {
 	f := newRecoveryFixture(t)
 	const (
-		missingCRD        = "infrastructure: [{name: hosts, resource: {group: no.such, version: v1, resource: hosts}, match: {annotation: a/b}}]"
+		missingCRD        = "infrastructure: [{resource: {group: no.such, version: v1, resource: hosts}, match: {annotation: a/b}}]"
 		missingKubeconfig = "clusterAPI: {kubeconfig: /nonexistent}"
 	)
 	f.configurePrune("10m", missingCRD+", "+missingKubeconfig)
 	f.run("plan").
-		expect(t, exitFailed, "Prune", "infrastructure hosts: the API group no.such is not installed", "clusterAPI: ",
+		expect(t, exitFailed, "Prune", "infrastructure hosts.no.such: the API group no.such is not installed", "clusterAPI: ",
 			"/nonexistent")
 }

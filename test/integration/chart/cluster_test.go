@@ -40,7 +40,7 @@ config:
   presets: [%s]
   nodeRecovery:
     taint: {after: 1s, confirm: Label}
-    prune: {after: 2s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%, interval: 1s}
+    prune: {after: 2s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}
   entries:
   - name: widgets
     resource: {group: chart.test, version: v1, resource: widgets}

@@ -177,8 +177,8 @@ const allTargetKindsConfig = `
     taint: {after: 120s}
     prune: {after: 600s}
     infrastructure:
-    - {name: metal3, resource: {group: metal3.io, version: v1alpha1, resource: baremetalhosts}, namespace: metal, match: {providerID: spec.providerID}}
-    - {name: other, resource: {group: other.io, version: v1, resource: hosts}, match: {annotation: a/b}, kubeconfig: /etc/other}
+    - {resource: {group: metal3.io, version: v1alpha1, resource: baremetalhosts}, namespace: metal, match: {providerID: spec.providerID}}
+    - {resource: {group: other.io, version: v1, resource: hosts}, match: {annotation: a/b}, kubeconfig: /etc/other}
 `
 
 // TestRBAC verifies that the chart grants exactly the permissions that the Go code requires for each configuration.
