@@ -8,15 +8,13 @@ import (
 
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
 // recoveryDelay postpones a new pruner's first sweep, in case it has just started and does not see all members yet.
 const recoveryDelay = 10 * time.Second
 
-// runRecoveryWhilePruner runs node recovery whenever this agent is the elected pruner. The pruner is the one agent that
-// taints and deletes failed Nodes. runRecoveryWhilePruner returns when ctx is done.
+// runRecoveryWhilePruner runs node recovery whenever this agent is the elected pruner, until ctx is done.
 func (a *Agent) runRecoveryWhilePruner(ctx context.Context, cfg *appliedConfig) {
 	// Subscribe before being elected, so that the changes include the departure of the previous pruner.
 	memberChanges := a.cluster.Subscribe()
@@ -26,9 +24,7 @@ func (a *Agent) runRecoveryWhilePruner(ctx context.Context, cfg *appliedConfig) 
 	a.elector.RunWhile(ctx, isPruner, func(ctx context.Context) { a.runRecovery(ctx, cfg, memberChanges) })
 }
 
-// runRecovery taints and deletes failed Nodes until ctx is done. It runs each time this agent is elected as the pruner.
-// A new pruner does not inherit the previous pruner's observations, only status.recovery in the SweepReport.
-// memberChanges reports departures from gossip, which can trigger an earlier sweep.
+// runRecovery runs for one term. A new pruner inherits only status.recovery in the SweepReport, and no observations.
 func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChanges *gossip.Subscription) {
 	defer a.setTargetStatus(noderecovery.Target, nil)
 
@@ -49,39 +45,24 @@ func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChang
 		}
 
 		start := time.Now()
-		// swept is false if Reconcile only polled Leases, which yields no result to record.
 		result, swept := recovery.Reconcile(ctx)
-
-		// A sweep that was canceled is still recorded if it changed a Node.
-		interrupted := ctx.Err() != nil && !hasChangedNode(&result)
-		if swept && !interrupted {
-			result.Mode = cfg.AgentMode()
-			a.recordRecovery(&result, start)
+		changedNode := false
+		for finding := range result.Findings() {
+			changedNode = changedNode || finding.Done
 		}
-	}
-}
-
-// hasChangedNode reports whether a node recovery sweep has tainted, untainted or deleted a Node.
-func hasChangedNode(result *status.TargetReport) bool {
-	for finding := range result.Findings() {
-		if finding.Done {
-			return true
+		if !swept || (ctx.Err() != nil && !changedNode) {
+			continue
 		}
-	}
-	return false
-}
 
-// recordRecovery passes the result of a node recovery sweep to telemetry and the SweepReport. If the sweep failed, it
-// asks the Elector to check whether this agent is still healthy.
-func (a *Agent) recordRecovery(result *status.TargetReport, start time.Time) {
-	a.recorder.RecordSweep(result, time.Since(start))
-	a.reporter.AddRemoved(noderecovery.Target, result.Removed())
-	// All Nodes together count as one resource.
-	result.SweptResources, result.TotalResources = 1, 1
-	result.LastSweepTime = metav1.NewTime(start)
-	a.setTargetStatus(noderecovery.Target, result)
-	if result.State.Failed() {
-		a.elector.Recheck()
+		result.Mode = cfg.AgentMode()
+		a.recorder.RecordSweep(&result, time.Since(start))
+		a.reporter.AddRemoved(noderecovery.Target, result.Removed())
+		result.SweptResources, result.TotalResources = 1, 1 // all Nodes together count as one resource
+		result.LastSweepTime = metav1.NewTime(start)
+		a.setTargetStatus(noderecovery.Target, &result)
+		if result.State.Failed() {
+			a.elector.Recheck()
+		}
 	}
 }
 
@@ -91,10 +72,8 @@ type recoveryMembers struct {
 	changes *gossip.Subscription
 }
 
-// Departed returns the members that have left or failed since the last call.
 func (m recoveryMembers) Departed() []string { return m.changes.Drain().Departed }
 
-// Alive reports whether the named agent is a gossip member.
 func (m recoveryMembers) Alive(name string) bool {
 	_, alive := m.Member(name)
 	return alive

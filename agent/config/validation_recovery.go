@@ -10,46 +10,34 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
-// validateNodeRecovery checks the taint and prune policies and the infrastructure sources. If both delays are set,
-// prune.after must be longer than taint.after.
 func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.ErrorList {
+	taint, taintPath := recovery.Taint, fldPath.Child("taint")
 	allErrs := slices.Concat(
-		validateTaintPolicy(&recovery.Taint, fldPath.Child("taint")),
-		validatePrunePolicy(&recovery.Prune, fldPath.Child("prune")),
-	)
-	taintAfter, pruneAfter := recovery.Taint.After, recovery.Prune.After
-	if taintAfter != nil && pruneAfter != nil && pruneAfter.Duration <= taintAfter.Duration {
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("prune", "after"), pruneAfter, "must be longer than taint.after"))
-	}
-
-	for i := range recovery.Infrastructure {
-		allErrs = append(allErrs, validateInfrastructureSource(&recovery.Infrastructure[i], fldPath.Child("infrastructure").Index(i))...)
-	}
-	return allErrs
-}
-
-// validateTaintPolicy checks the delay, the confirmation method, and the label keys and values of the Node selector.
-func validateTaintPolicy(taint *TaintPolicy, fldPath *field.Path) field.ErrorList {
-	allErrs := slices.Concat(
-		validateConditionDuration(taint.After, fldPath.Child("after")),
-		validateEnum(taint.Confirm, fldPath.Child("confirm"), ConfirmInfrastructure, ConfirmLabel),
+		validateConditionDuration(taint.After, taintPath.Child("after")),
+		validateEnum(taint.Confirm, taintPath.Child("confirm"), ConfirmInfrastructure, ConfirmLabel),
 	)
 	for _, key := range slices.Sorted(maps.Keys(taint.NodeSelector)) {
-		keyPath := fldPath.Child("nodeSelector").Key(key)
+		keyPath := taintPath.Child("nodeSelector").Key(key)
 		allErrs = append(allErrs, validateName(key, validation.IsQualifiedName, keyPath)...)
 		allErrs = append(allErrs, validateOptionalName(taint.NodeSelector[key], validation.IsValidLabelValue, keyPath)...)
 	}
-	return allErrs
-}
 
-// validatePrunePolicy checks the settings for deleting Nodes.
-func validatePrunePolicy(prune *PrunePolicy, fldPath *field.Path) field.ErrorList {
-	return slices.Concat(
-		validateConditionDuration(prune.After, fldPath.Child("after")),
-		validateName(prune.Label, validation.IsQualifiedName, fldPath.Child("label")),
-		validateNonNegative(prune.MinReadyEtcdMembers, fldPath.Child("minReadyEtcdMembers")),
-		validateRange(prune.MaxUnhealthy, 1, 100, fldPath.Child("maxUnhealthy")),
+	prune, prunePath := recovery.Prune, fldPath.Child("prune")
+	allErrs = slices.Concat(allErrs,
+		validateConditionDuration(prune.After, prunePath.Child("after")),
+		validateName(prune.Label, validation.IsQualifiedName, prunePath.Child("label")),
+		validateNonNegative(prune.MinReadyEtcdMembers, prunePath.Child("minReadyEtcdMembers")),
+		validateRange(prune.MaxUnhealthy, 1, 100, prunePath.Child("maxUnhealthy")),
 	)
+	if taint.After != nil && prune.After != nil && prune.After.Duration <= taint.After.Duration {
+		allErrs = append(allErrs, field.Invalid(prunePath.Child("after"), prune.After, "must be longer than taint.after"))
+	}
+
+	for i := range recovery.Infrastructure {
+		sourcePath := fldPath.Child("infrastructure").Index(i)
+		allErrs = append(allErrs, validateInfrastructureSource(&recovery.Infrastructure[i], sourcePath)...)
+	}
+	return allErrs
 }
 
 // validateConditionDuration checks that d is nil or a positive number of whole seconds. The timestamps of Node
@@ -66,8 +54,6 @@ func validateConditionDuration(d *metav1.Duration, fldPath *field.Path) field.Er
 	return nil
 }
 
-// validateInfrastructureSource checks an infrastructure source, which is a resource with one object per machine. The
-// source must match its objects to Nodes either by provider ID or by annotation, but not both.
 func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.Path) field.ErrorList {
 	match := source.Match
 	matchPath := fldPath.Child("match")

@@ -2,8 +2,6 @@ package noderecovery
 
 import (
 	"context"
-	"errors"
-	"net"
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -16,31 +14,27 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// readBackoff retries a read once, because a failed read restarts the observation period of every Node.
-var readBackoff = wait.Backoff{Duration: 100 * time.Millisecond, Jitter: 1, Steps: 2}
+const (
+	// pageSize keeps pages small. A full Node with its image list takes 10 to 30 kB.
+	pageSize = 100
+	// writeTimeout limits a single write.
+	writeTimeout = 5 * time.Second
+)
 
 // isTransient reports whether err indicates an unreachable or overloaded API server rather than a rejected request.
 func isTransient(err error) bool {
 	return kube.IsAmbiguous(err) || apierrors.IsTooManyRequests(err)
 }
 
-// isUnreachable reports whether err is a transient error that came from the network or the API server. Unlike isTransient,
-// it excludes client-side errors, such as a malformed reference in one object, which say nothing about the cluster.
-func isUnreachable(err error) bool {
-	var netErr net.Error
-	var apiStatus apierrors.APIStatus
-	return isTransient(err) && (errors.As(err, &netErr) || errors.As(err, &apiStatus))
-}
-
-// retryRead calls read, and calls it once more after a transient error or an expired continue token.
+// retryRead retries once after a transient error or an expired continue token, because a failed read restarts the wait
+// of every Node.
 func retryRead(ctx context.Context, read func() error) error {
 	retriable := func(err error) bool {
 		return ctx.Err() == nil && (isTransient(err) || apierrors.IsResourceExpired(err))
 	}
-	return retry.OnError(readBackoff, retriable, read)
+	return retry.OnError(wait.Backoff{Duration: 100 * time.Millisecond, Jitter: 1, Steps: 2}, retriable, read)
 }
 
-// getObject reads an object into obj within kube.CheckTimeout.
 func getObject(ctx context.Context, client *kube.Client, ref kube.Ref, obj any) error {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()

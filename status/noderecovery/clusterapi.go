@@ -1,6 +1,7 @@
 package noderecovery
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -37,12 +38,6 @@ type infrastructureRef struct {
 	seen       bool // the object has been observed
 }
 
-// sameObject reports whether r and other are equal in all fields except seen.
-func (r infrastructureRef) sameObject(other infrastructureRef) bool {
-	r.seen = other.seen
-	return r == other
-}
-
 // machine holds the relevant fields of a Cluster API Machine, which avoids a dependency on sigs.k8s.io/cluster-api.
 type machine struct {
 	Metadata metav1.ObjectMeta `json:"metadata"`
@@ -65,9 +60,6 @@ type machine struct {
 // checkMachine determines whether the Node's machine exists according to Cluster API. It follows the Node's annotations
 // to the Machine, and the Machine's infrastructureRef to the infrastructure object. It remembers the infrastructureRef,
 // because the Machine may be deleted first. Any failure makes the result inconclusive.
-//
-// If the Machine is missing, checkMachine reads the Machines of other Nodes in allNodes to verify that it is asking the
-// right management cluster.
 func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes []NodeView) machineStatus {
 	key, err := machineKey(n)
 	if err != nil {
@@ -75,19 +67,23 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes
 	}
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(machineTimeout))
 	defer cancel()
-	client, resource, err := i.machinesResource(ctx)
+	resource, err := i.machinesResource(ctx)
 	if err != nil {
 		return cannotConfirm("Machine %s: %v", key, err)
 	}
 
 	var m machine
-	err = getObject(ctx, client, objectRef(resource, key), &m)
+	err = getObject(ctx, i.machines.client, objectRef(resource, key), &m)
 	if kube.IsNotFound(err) {
-		if !i.verifyManagementCluster(ctx, client, resource, key, allNodes) {
+		if !i.verifyManagementCluster(ctx, resource, key, allNodes) {
 			return cannotConfirm(
 				"Machine %s not found, and no Machine of another Node was found to verify the management cluster", key)
 		}
-		return i.checkDeletedMachine(ctx, client, key)
+		if ref, known := i.refs[key]; known {
+			return i.checkInfrastructureRef(ctx, key, ref, true)
+		}
+		// Cluster API deletes the infrastructure before it finalizes the Machine.
+		return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("Machine %s was deleted", key)}
 	}
 	if err != nil {
 		return cannotConfirm("Machine %s: %v", key, i.machines.recordError(err))
@@ -99,25 +95,7 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes
 	if name := m.Status.NodeRef.Name; name != "" && name != n.Name {
 		return cannotConfirm("Machine %s belongs to Node %s", key, name)
 	}
-	return i.checkExistingMachine(ctx, client, key, &m)
-}
 
-// checkDeletedMachine determines whether a machine exists after its Machine object was deleted. If an earlier check
-// saved the Machine's infrastructureRef, checkDeletedMachine reads the infrastructure object. Otherwise, the machine
-// counts as deleted, because Cluster API deletes the infrastructure before it finalizes the Machine.
-func (i *infrastructure) checkDeletedMachine(ctx context.Context, client *kube.Client, key types.NamespacedName) machineStatus {
-	ref, known := i.refs[key]
-	if !known {
-		return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("Machine %s was deleted", key)}
-	}
-	const machineDeleting = true
-	return i.checkInfrastructureRef(ctx, client, key, ref, machineDeleting)
-}
-
-// checkExistingMachine checks whether the infrastructure object of Machine m exists. It saves the Machine's
-// infrastructureRef in i.refs, so that later checks can find the object after the Machine is deleted.
-func (i *infrastructure) checkExistingMachine(ctx context.Context, client *kube.Client, key types.NamespacedName,
-	m *machine) machineStatus {
 	specRef := m.Spec.InfrastructureRef
 	if specRef.Kind == "" || len(validation.IsDNS1123Subdomain(specRef.Name)) > 0 {
 		return cannotConfirm("Machine %s has no valid infrastructureRef", key)
@@ -126,41 +104,33 @@ func (i *infrastructure) checkExistingMachine(ctx context.Context, client *kube.
 		machineUID: m.Metadata.UID,
 		apiVersion: specRef.APIVersion,
 		kind:       specRef.Kind,
-		namespace:  specRef.Namespace,
+		namespace:  cmp.Or(specRef.Namespace, key.Namespace),
 		name:       specRef.Name,
 	}
-
-	// Since v1beta2, the reference has neither a version nor a namespace.
 	if ref.apiVersion == "" {
-		gv, err := client.PreferredVersion(ctx, specRef.APIGroup)
+		gv, err := i.machines.client.PreferredVersion(ctx, specRef.APIGroup)
 		if err != nil {
 			return cannotConfirm("infrastructure %s %s of Machine %s: %v", ref.kind, ref.name, key, i.machines.recordError(err))
 		}
 		ref.apiVersion = gv.String()
 	}
-	if ref.namespace == "" {
-		ref.namespace = key.Namespace
-	}
 
 	// An earlier observation counts only if it was of the same Machine and the same infrastructure object.
-	if prev := i.refs[key]; prev.sameObject(ref) {
-		ref.seen = prev.seen
+	prev := i.refs[key]
+	ref.seen = prev.seen
+	if ref != prev {
+		ref.seen = false
 	}
 	i.refs[key] = ref
-
-	machineDeleting := m.Metadata.DeletionTimestamp != nil
-	return i.checkInfrastructureRef(ctx, client, key, ref, machineDeleting)
+	return i.checkInfrastructureRef(ctx, key, ref, m.Metadata.DeletionTimestamp != nil)
 }
 
-// checkInfrastructureRef determines whether a machine exists by reading the infrastructure object that ref names. The
-// key identifies the object's Machine. machineDeleting is true if that Machine is terminating or deleted.
-//
-// A missing infrastructure object may not have been created yet. NotFound therefore confirms a deletion only if
-// machineDeleting is true, or if an earlier check saw the object (ref.seen).
-func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kube.Client, key types.NamespacedName,
+// checkInfrastructureRef reads the infrastructure object of the Machine key. A missing object may not have been created
+// yet, so NotFound confirms a deletion only if the Machine is terminating or deleted, or an earlier check saw the object.
+func (i *infrastructure) checkInfrastructureRef(ctx context.Context, key types.NamespacedName,
 	ref infrastructureRef, machineDeleting bool) machineStatus {
 	description := fmt.Sprintf("infrastructure %s %s of Machine %s", ref.kind, ref.name, key)
-	resource, err := client.ResourceForKind(ctx, ref.apiVersion, ref.kind)
+	resource, err := i.machines.client.ResourceForKind(ctx, ref.apiVersion, ref.kind)
 	if err != nil {
 		return cannotConfirm("%s: %v", description, i.machines.recordError(err))
 	}
@@ -169,7 +139,7 @@ func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kub
 		name.Namespace = ""
 	}
 
-	_, err = client.GetMetadata(ctx, objectRef(resource.GroupVersionResource, name))
+	_, err = i.machines.client.GetMetadata(ctx, objectRef(resource.GroupVersionResource, name))
 	switch {
 	case kube.IsNotFound(err):
 		if !ref.seen && !machineDeleting {
@@ -180,7 +150,6 @@ func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kub
 		return cannotConfirm("%s: %v", description, i.machines.recordError(err))
 	}
 
-	// Remember that the object exists, so that a later NotFound confirms its deletion.
 	ref.seen = true
 	i.refs[key] = ref
 	if machineDeleting {
@@ -189,8 +158,6 @@ func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kub
 	return machineStatus{state: InfrastructureExists, message: description + " exists"}
 }
 
-// machineKey returns the namespace and name of the Machine in the Node's annotations. It fails if either annotation is
-// missing or invalid.
 func machineKey(n *NodeView) (types.NamespacedName, error) {
 	key := types.NamespacedName{Namespace: n.Annotations[namespaceAnnotation], Name: n.Annotations[machineAnnotation]}
 	if len(validation.IsDNS1123Label(key.Namespace)) > 0 || len(validation.IsDNS1123Subdomain(key.Name)) > 0 {
@@ -200,12 +167,9 @@ func machineKey(n *NodeView) (types.NamespacedName, error) {
 	return key, nil
 }
 
-// verifyManagementCluster reports whether the client points at the right management cluster. The caller got NotFound
-// for one Machine, the missing argument, and the wrong cluster would give the same response.
-//
-// The proof is the Machine of another Ready Node in allNodes. Nodes that are not Ready are skipped, because their
-// Machines may have been deleted too. verifyManagementCluster reads at most maxClusterProbes Machines.
-func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *kube.Client,
+// verifyManagementCluster rules out that the missing Machine was sought in the wrong cluster. The proof is the Machine of
+// another Node. Nodes that are not Ready are skipped, because their Machines may have been deleted too.
+func (i *infrastructure) verifyManagementCluster(ctx context.Context,
 	resource schema.GroupVersionResource, missing types.NamespacedName, allNodes []NodeView) bool {
 	tried := 0
 	for k := range allNodes {
@@ -213,7 +177,7 @@ func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *ku
 		if err != nil || key == missing || allNodes[k].Ready != corev1.ConditionTrue {
 			continue
 		}
-		if _, err := client.GetMetadata(ctx, objectRef(resource, key)); err == nil {
+		if _, err := i.machines.client.GetMetadata(ctx, objectRef(resource, key)); err == nil {
 			return true
 		}
 		tried++
@@ -224,18 +188,16 @@ func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *ku
 	return false
 }
 
-// machinesResource returns a client for the management cluster, and the Machine resource in the cluster's preferred version.
-// If the cluster is unreachable, later calls fail immediately until the connection is reset.
-func (i *infrastructure) machinesResource(ctx context.Context) (*kube.Client, schema.GroupVersionResource, error) {
-	client, err := i.machines.getClient()
-	if err != nil {
-		return nil, schema.GroupVersionResource{}, err
+// machinesResource returns the Machine resource in the management cluster's preferred version.
+func (i *infrastructure) machinesResource(ctx context.Context) (schema.GroupVersionResource, error) {
+	if i.machines.err != nil {
+		return schema.GroupVersionResource{}, i.machines.err
 	}
-	gv, err := client.PreferredVersion(ctx, machineGroup)
+	gv, err := i.machines.client.PreferredVersion(ctx, machineGroup)
 	if apierrors.IsNotFound(err) {
 		err = fmt.Errorf(
 			"API group %s is not installed; set nodeRecovery.clusterAPI.kubeconfig to the management cluster's kubeconfig",
 			machineGroup)
 	}
-	return client, gv.WithResource("machines"), i.machines.recordError(err)
+	return gv.WithResource("machines"), i.machines.recordError(err)
 }

@@ -26,13 +26,12 @@ func (c ClusterCounts) inMinority() bool {
 type clusterSummary struct {
 	counts       ClusterCounts
 	zones        map[string]zoneCounts // by NodeView.zone
-	healthyNames []string              // names of the healthy Nodes
+	healthyNames []string
 }
 
 type zoneCounts struct{ total, unhealthy int }
 
-// countNodes counts all Nodes and the unhealthy ones, in the cluster and in each zone. A Node is unhealthy if it is not Ready.
-// countNodes does not set HighWaterMark or ReadyMembers.
+// countNodes sets all counts but HighWaterMark and ReadyMembers.
 func countNodes(nodes []NodeView) clusterSummary {
 	c := clusterSummary{zones: map[string]zoneCounts{}}
 	c.counts.Total = len(nodes)
@@ -45,7 +44,7 @@ func countNodes(nodes []NodeView) clusterSummary {
 			zone.unhealthy++
 		} else {
 			c.healthyNames = append(c.healthyNames, n.Name)
-			if n.isEtcdMember() && !n.Terminating {
+			if value, ok := n.Labels[etcdRole]; ok && value != "false" && !n.Terminating {
 				c.counts.ReadyEtcd++
 			}
 		}

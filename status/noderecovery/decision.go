@@ -2,12 +2,11 @@ package noderecovery
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -41,17 +40,11 @@ const (
 )
 
 const (
-	// taintValue distinguishes unstale's out-of-service taint from one that an operator added. The taint makes
-	// Kubernetes force-delete the Node's pods and detach its volumes.
-	taintValue = "unstale"
-	// leaseQuietPeriod is how long a Lease must be unchanged. By default, kubelets renew it every 10s.
-	leaseQuietPeriod = time.Minute
-	// untaintDelay is how long a Node must be Ready before the taint is removed.
-	untaintDelay = time.Minute
+	// settlePeriod is how long a change must last to count: a Lease that is no longer renewed, a Node that is Ready
+	// again, or an agent that has left. It exceeds the node-monitor-grace-period of 50s (40s before Kubernetes 1.32).
+	settlePeriod = time.Minute
 	// pruneInterval is the minimum time between two deletions, by any pruners. It does not apply to taints.
 	pruneInterval = time.Minute
-	// etcdRole is the label of Nodes that run an etcd member.
-	etcdRole = "node-role.kubernetes.io/etcd"
 )
 
 // Policy configures when Nodes are tainted and deleted.
@@ -67,8 +60,46 @@ type Policy struct {
 	MaxUnhealthy        int               // percentage of unhealthy Nodes above which recovery stops
 }
 
-// enablesRecovery reports whether the policy allows Nodes to be tainted or deleted.
 func (p *Policy) enablesRecovery() bool { return p.TaintAfter != 0 || p.PruneAfter != 0 }
+
+// Evidence holds all inputs of the decision for one Node.
+type Evidence struct {
+	Policy      Policy
+	Node        NodeView
+	IsLocalNode bool // this agent runs on the Node
+	AgentAlive  bool // the Node's agent is a live gossip member
+
+	// ServerNow is the current time according to the API server, or zero if it is unknown.
+	ServerNow time.Time
+	// Observed is how long this agent has observed the Ready condition unchanged. It restarts after an outage, and
+	// whenever the Node's agent or kubelet is seen running.
+	Observed time.Duration
+
+	Lease                 LeaseState
+	Infrastructure        InfrastructureState
+	InfrastructureMessage string    // explains Infrastructure
+	Volumes               []string  // names of the Node's VolumeAttachments
+	LeaseError            string    // set if the Lease could not be read
+	VolumesError          string    // set if VolumeAttachments could not be listed
+	ReportError           string    // set if the SweepReport could not be read or written
+	Paused                string    // reason for pausing; empty if not paused
+	LastDeletionTime      time.Time // when any pruner last deleted a Node
+	Counts                ClusterCounts
+}
+
+// readyAge returns how long the Ready condition has had its status. The result never exceeds e.Observed, so that clock
+// skew or an outage cannot inflate it.
+func (e *Evidence) readyAge() time.Duration {
+	return max(min(e.ServerNow.Sub(e.Node.ReadySince), e.Observed), 0)
+}
+
+func (e *Evidence) isOptedIn() bool { return e.Node.Labels[e.Policy.Label] == "true" }
+
+func (e *Evidence) mayPrune() bool { return e.Policy.PruneAfter > 0 && e.isOptedIn() }
+
+func (e *Evidence) mayTaint() bool {
+	return e.Policy.TaintAfter > 0 && labels.ValidatedSetSelector(e.Policy.TaintSelector).Matches(labels.Set(e.Node.Labels))
+}
 
 // Decision is the decision for a Node.
 type Decision struct {
@@ -81,75 +112,74 @@ func newDecision(v verdict.Verdict, r verdict.Reason, format string, args ...any
 	return Decision{Decision: v.Because(r, fmt.Sprintf(format, args...))}
 }
 
-// withNotBefore returns a copy of d with NotBefore set.
-func (d Decision) withNotBefore(at time.Time) Decision {
-	d.NotBefore = at
+// waitUntilAge returns the decision to wait until readyAge reaches the threshold.
+func (e *Evidence) waitUntilAge(threshold time.Duration, format string, args ...any) Decision {
+	d := newDecision(verdict.Keep, BelowThreshold, format, args...)
+	if !e.ServerNow.IsZero() {
+		d.NotBefore = e.ServerNow.Add(threshold - e.readyAge())
+	}
 	return d
 }
-
-// notApplicable is the result of decideTaint or decidePrune if the action does not apply to the Node.
-var notApplicable = Decision{}
 
 // Decide returns the next action for a Node, or the reason why there is none. It has no side effects.
 //
 // A Node whose Ready condition is Unknown is tainted first and deleted later, but a refused taint does not block the
-// deletion.
+// deletion. If an object represents the Node's machine, both actions require that the machine is confirmed deleted.
 func Decide(e Evidence) Decision {
 	if d, decided := e.checkNodeState(); decided {
 		return d
 	}
-	return e.decideTaintOrPrune()
-}
 
-// decideTaintOrPrune chooses between tainting and deleting an Unknown Node. The first matching case wins:
-//   - If the taint can be applied now, it returns the taint decision.
-//   - If only one action applies to the Node, it returns the decision for that action.
-//   - If the Node is below the threshold for deletion, it returns the taint decision.
-//   - Otherwise, it returns the deletion decision.
-func (e *Evidence) decideTaintOrPrune() Decision {
-	taint := e.decideTaint()
-	prune := e.decidePrune()
-	switch {
-	case taint.Verdict == Taint:
+	if !e.mayTaint() || e.Node.hasOutOfServiceTaint() {
 		if e.mayPrune() {
-			taint.Message += fmt.Sprintf("; the Node itself is deleted after %s, unless a guard blocks it", e.Policy.PruneAfter)
+			return e.decidePrune()
 		}
+		return newDecision(verdict.Keep, RecoveryDisabled, "the Node already has the taint %s", corev1.TaintNodeOutOfService)
+	}
+
+	taint := e.decideTaint()
+	if !e.mayPrune() {
 		return taint
-	case prune == notApplicable:
+	}
+	if taint.Verdict == Taint {
+		taint.Message += fmt.Sprintf("; the Node itself is deleted after %s, unless a guard blocks it", e.Policy.PruneAfter)
 		return taint
-	case taint == notApplicable:
-		return prune
-	case prune.Reason == BelowThreshold: // the taint is the next step, so report why it has not been applied
-		return taint
-	default:
+	}
+	if prune := e.decidePrune(); prune.Reason != BelowThreshold {
 		return prune
 	}
+	return taint // the next step, so report why it has not been applied
 }
 
-// checkNodeState tries to decide from the Node and its agent alone. If it can, it returns the decision and true. It
-// returns false if the Node may need a taint or deletion. Such a Node is Unknown, has opted in, is not exempt, and has
-// no running agent.
+// checkNodeState tries to decide from the Node and its agent alone, which needs no requests. It returns false if the
+// Node may need a taint or deletion: it is Unknown, has opted in, is not exempt, and has no running agent.
 func (e *Evidence) checkNodeState() (decision Decision, decided bool) {
 	node := &e.Node
-	exemption, exempt := e.checkExemptions()
 	switch {
 	case node.Terminating:
 		return newDecision(verdict.Keep, verdict.DeletionInProgress, "the Node is being deleted"), true
-	case node.Ready == corev1.ConditionTrue && node.hasOwnTaint():
-		return e.decideUntaint(), true
+	case node.Ready == corev1.ConditionTrue && !node.hasOwnTaint():
+		return newDecision(verdict.Keep, NodeReady, "Ready"), true
+	case node.Ready == corev1.ConditionTrue && e.readyAge() < settlePeriod:
+		return e.waitUntilAge(settlePeriod, "Ready again; the taint is removed after %s", settlePeriod), true
 	case node.Ready == corev1.ConditionTrue:
-		// This is the case for almost every Node, so it avoids formatting a message.
-		return Decision{Decision: verdict.Keep.Because(NodeReady, "Ready")}, true
+		return newDecision(Untaint, NodeRecovered, "Ready for a minute, so the taint is removed"), true
 	case node.Ready == corev1.ConditionFalse:
 		return newDecision(verdict.Keep, NodeNotReady, "Ready is False, so the kubelet is running"), true
 	case node.Ready != corev1.ConditionUnknown:
 		return newDecision(verdict.Keep, NodeNotReady, "the Node has no Ready condition"), true
 	case !e.Policy.enablesRecovery():
 		return newDecision(verdict.Keep, RecoveryDisabled, "neither taint.after nor prune.after is set"), true
-	case exempt:
-		return exemption, true
+	case node.optOutMarker() != "":
+		return newDecision(Refuse, verdict.KeptByAnnotation, "the Node is opted out by %s", node.optOutMarker()), true
+	case node.controlPlaneRole() != "":
+		return newDecision(Refuse, ControlPlane, "the Node has the label %s", node.controlPlaneRole()), true
 	case !e.mayTaint() && !e.mayPrune():
-		return newDecision(Refuse, NotOptedIn, "%s", e.notOptedInMessage()), true
+		if e.Policy.PruneAfter > 0 {
+			return newDecision(Refuse, NotOptedIn, "the Node lacks the label %s=true", e.Policy.Label), true
+		}
+		return newDecision(Refuse, NotOptedIn,
+			"the Node lacks the labels of taint.nodeSelector, %s", labels.Set(e.Policy.TaintSelector)), true
 	case e.AgentAlive || e.IsLocalNode:
 		return newDecision(Refuse, verdict.AgentRunning,
 			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine"), true
@@ -157,99 +187,89 @@ func (e *Evidence) checkNodeState() (decision Decision, decided bool) {
 	return Decision{}, false
 }
 
-// decideUntaint returns the decision for a Ready Node that has unstale's taint. The taint is removed once the Node has
-// been Ready for untaintDelay.
-func (e *Evidence) decideUntaint() Decision {
-	if remaining := untaintDelay - e.readyAge(); remaining > 0 {
-		d := newDecision(verdict.Keep, BelowThreshold, "Ready again; the taint is removed after %s", untaintDelay)
-		return d.withNotBefore(e.serverTimeAfter(remaining))
-	}
-	return newDecision(Untaint, NodeRecovered, "Ready for a minute, so the taint is removed")
-}
-
-// mayTaint reports whether tainting is enabled and selects the Node.
-func (e *Evidence) mayTaint() bool {
-	for key, value := range e.Policy.TaintSelector {
-		if got, ok := e.Node.Labels[key]; !ok || got != value {
-			return false
-		}
-	}
-	return e.Policy.TaintAfter > 0
-}
-
-// mayPrune reports whether deletion is enabled and the Node has opted in.
-func (e *Evidence) mayPrune() bool { return e.Policy.PruneAfter > 0 && e.isOptedIn() }
-
-// isOptedIn reports whether the Node has the opt-in label.
-func (e *Evidence) isOptedIn() bool { return e.Node.Labels[e.Policy.Label] == "true" }
-
-// notOptedInMessage explains why a Node has opted in to neither action. It names the opt-in label if deletion is enabled,
-// and otherwise the labels that select a Node for the taint.
-func (e *Evidence) notOptedInMessage() string {
-	if e.Policy.PruneAfter > 0 {
-		return fmt.Sprintf("the Node lacks the label %s=true", e.Policy.Label)
-	}
-	var wanted []string
-	for _, key := range slices.Sorted(maps.Keys(e.Policy.TaintSelector)) {
-		wanted = append(wanted, key+"="+e.Policy.TaintSelector[key])
-	}
-	return "the Node lacks the labels of taint.nodeSelector, " + strings.Join(wanted, ",")
-}
-
-// decideTaint decides whether to add the out-of-service taint to an Unknown Node. The taint detaches the Node's volumes,
-// so its machine must be confirmed deleted. If the Node has no infrastructure object, the policy can accept the opt-in
-// label as that confirmation.
-//
-// It returns notApplicable if the policy does not taint this Node, or if the Node is already tainted and its deletion
-// comes next.
+// decideTaint requires more than decidePrune of a Node without an infrastructure object, because the taint detaches
+// the Node's volumes.
 func (e *Evidence) decideTaint() Decision {
-	if !e.mayTaint() {
-		return notApplicable
-	}
-	if e.Node.hasOutOfServiceTaint() {
-		if e.mayPrune() {
-			return notApplicable
-		}
-		// RecoveryDisabled also means that the only action that applies to the Node has already been taken.
-		return newDecision(verdict.Keep, RecoveryDisabled, "the Node already has the taint %s", corev1.TaintNodeOutOfService)
-	}
-
-	if d, refused := e.checkCommonGuards("tainted", e.Policy.TaintAfter); refused {
+	if d, refused := e.checkGuards("tainted", e.Policy.TaintAfter); refused {
 		return d
 	}
-	if e.Infrastructure == InfrastructureNone {
-		if !e.Policy.ConfirmByLabel {
-			return newDecision(Refuse, NoInfrastructure,
-				"the Node has no infrastructure object, and taint.confirm requires its machine to be confirmed deleted")
-		}
-		if !e.isOptedIn() {
-			return newDecision(Refuse, NotOptedIn,
-				"the Node lacks the label %s=true, required by taint.confirm: Label", e.Policy.Label)
-		}
+	switch {
+	case e.Infrastructure == InfrastructureNone && !e.Policy.ConfirmByLabel:
+		return newDecision(Refuse, NoInfrastructure,
+			"the Node has no infrastructure object, and taint.confirm requires its machine to be confirmed deleted")
+	case e.Infrastructure == InfrastructureNone && !e.isOptedIn():
+		return newDecision(Refuse, NotOptedIn, "the Node lacks the label %s=true, required by taint.confirm: Label", e.Policy.Label)
 	}
 	return newDecision(Taint, UnknownTimeoutExceeded, "Unknown for %s", e.readyAge().Round(time.Second))
 }
 
-// decidePrune decides whether to delete an Unknown Node. It returns notApplicable if deletion is disabled or the Node
-// has not opted in. A deletion requires all of the following:
-//   - The guards in checkCommonGuards pass.
-//   - The Node has no attached volume.
-//   - pruneInterval has passed since the last deletion.
 func (e *Evidence) decidePrune() Decision {
-	if !e.mayPrune() {
-		return notApplicable
-	}
-	if d, refused := e.checkCommonGuards("deleted", e.Policy.PruneAfter); refused {
+	if d, refused := e.checkGuards("deleted", e.Policy.PruneAfter); refused {
 		return d
 	}
+	notBefore := e.LastDeletionTime.Add(pruneInterval)
 	switch {
 	case e.VolumesError != "":
 		return newDecision(Refuse, verdict.Unconfirmed, "cannot check for attached volumes: %s", e.VolumesError)
 	case len(e.Volumes) > 0:
 		return newDecision(Refuse, VolumeAttached, "volumes are attached to it: %s", strings.Join(e.Volumes, ", "))
-	}
-	if d, refused := e.checkPruneInterval(); refused {
+	case !e.LastDeletionTime.IsZero() && e.ServerNow.Before(notBefore): // also if clock skew put it in the future
+		d := newDecision(Refuse, RateLimited, "another Node was deleted at %s, and %s must pass between two deletions",
+			e.LastDeletionTime.UTC().Format(time.RFC3339), pruneInterval)
+		d.NotBefore = notBefore
 		return d
 	}
 	return newDecision(Prune, UnknownTimeoutExceeded, "Unknown for %s", e.readyAge().Round(time.Second))
+}
+
+// checkGuards runs the checks that the taint and the deletion share. The action, "tainted" or "deleted", appears in
+// messages.
+func (e *Evidence) checkGuards(action string, threshold time.Duration) (refusal Decision, refused bool) {
+	counts := e.Counts
+	ready := counts.Total - counts.Unhealthy
+	// Nodes that were deleted since the cluster was at its largest count as unhealthy. Otherwise each deletion would make
+	// room for another one under maxUnhealthy.
+	peak := max(counts.HighWaterMark, counts.Total)
+	unhealthy := peak - ready
+
+	switch {
+	case counts.inMinority():
+		return newDecision(Refuse, InsufficientMembers,
+			"only %d of %d Ready Nodes have a reachable agent, so this agent may be partitioned", counts.ReadyMembers, ready), true
+	case e.Lease == LeaseChanged:
+		return newDecision(Refuse, MachineExists, "the Node is Unknown, but its kubelet is renewing its Lease"), true
+	case e.readyAge() < threshold:
+		return e.waitUntilAge(threshold, "Unknown and silent for %s as observed by this agent; it is %s after %s",
+			e.readyAge().Round(time.Second), action, threshold), true
+
+	case e.ReportError != "":
+		return newDecision(Refuse, verdict.Unconfirmed, "the recovery state in the SweepReport is unavailable: %s", e.ReportError), true
+	case counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
+		return newDecision(Refuse, TooFewEtcdMembers,
+			"%d Ready Nodes have the label %s, fewer than %d; if the cluster does not use this label, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0",
+			counts.ReadyEtcd, etcdRole, e.Policy.MinReadyEtcdMembers), true
+	case ready == 0:
+		return newDecision(Refuse, TooManyUnhealthy, "no Node is Ready, which suggests a control plane or network failure"), true
+	case 100*unhealthy > e.Policy.MaxUnhealthy*peak:
+		return newDecision(Refuse, TooManyUnhealthy,
+			"%d of %d Nodes are unhealthy or deleted, which exceeds maxUnhealthy (%d%%)", unhealthy, peak, e.Policy.MaxUnhealthy), true
+	case e.Paused != "":
+		return newDecision(Refuse, Paused, "paused: %s", e.Paused), true
+
+	case e.Lease == LeasePending:
+		return newDecision(verdict.Keep, BelowThreshold, "waiting for its Lease to be unchanged for %s", settlePeriod), true
+	case e.Lease != LeaseIdle:
+		return newDecision(Refuse, verdict.Unconfirmed, "cannot read its Lease: %s", e.LeaseError), true
+
+	case e.Infrastructure == InfrastructureDeleted: // so a network failure in its zone cannot be the cause
+		return Decision{}, false
+	case e.Infrastructure == InfrastructureExists:
+		return newDecision(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureMessage), true
+	case e.Infrastructure != InfrastructureNone:
+		return newDecision(Refuse, verdict.Unconfirmed, "cannot confirm that its machine was deleted: %s", e.InfrastructureMessage), true
+	case counts.ZoneTotal > 1 && counts.ZoneUnhealthy == counts.ZoneTotal:
+		return newDecision(Refuse, TooManyUnhealthy,
+			"all %d Nodes in its zone are unhealthy, which suggests a network failure", counts.ZoneTotal), true
+	}
+	return Decision{}, false
 }

@@ -199,7 +199,7 @@ func TestDecideNode(t *testing.T) {
 			wantReason:  NodeRecovered,
 		},
 		{
-			name: "Ready for less than untaintDelay",
+			name: "Ready for less than settlePeriod",
 			change: func(e *Evidence) {
 				e.Node.Ready = corev1.ConditionTrue
 				e.Node.Taints = []corev1.Taint{ownTaint}

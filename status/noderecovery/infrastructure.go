@@ -2,9 +2,12 @@ package noderecovery
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"net"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -28,12 +31,12 @@ type InfrastructureSource struct {
 // InfrastructureState describes whether a Node's machine exists.
 type InfrastructureState int
 
-// Valid infrastructure states.
+// Valid infrastructure states, from the least to the most cautious. If several objects disagree, the last state wins.
 const (
 	InfrastructureNone    InfrastructureState = iota // no object represents the Node's machine
-	InfrastructureExists                             // the machine exists
 	InfrastructureDeleted                            // the machine is confirmed deleted
 	InfrastructureUnknown                            // the check is inconclusive
+	InfrastructureExists                             // the machine exists
 )
 
 // maxClusterProbes limits the objects that are read to rule out that a NotFound came from the wrong cluster.
@@ -45,40 +48,26 @@ type machineStatus struct {
 	message string
 }
 
-// noMachineObject is the result of a check that found no object for the Node's machine, and no sign that one is missing.
-var noMachineObject = machineStatus{state: InfrastructureNone}
-
-// cannotConfirm returns an inconclusive result with the given message.
 func cannotConfirm(format string, args ...any) machineStatus {
 	return machineStatus{state: InfrastructureUnknown, message: fmt.Sprintf(format, args...)}
 }
 
-// connection is a lazily created client. Once the cluster is unreachable, it fails fast until reset, so that timeouts
-// do not delay other Nodes.
+// connection is a client that is created anew for each Node list. Once the cluster is unreachable, err stays set until
+// then, so that timeouts do not delay other Nodes.
 type connection struct {
 	open   func() (*kube.Client, error)
 	client *kube.Client
 	err    error
 }
 
-// reset discards the client and any recorded error, so that the next getClient creates a new client.
-func (c *connection) reset() {
-	c.client = nil
-	c.err = nil
-}
+func (c *connection) reconnect() { c.client, c.err = c.open() }
 
-// getClient returns the client, and creates the client on first use. If the creation fails, or if recordError finds the
-// cluster unreachable, getClient keeps returning that error until the next reset.
-func (c *connection) getClient() (*kube.Client, error) {
-	if c.client == nil && c.err == nil {
-		c.client, c.err = c.open()
-	}
-	return c.client, c.err
-}
-
-// recordError returns err unchanged. If err indicates an unreachable cluster, getClient also returns it until the next reset.
+// recordError returns err, and sets c.err if the cluster is unreachable. Client-side errors, such as a malformed
+// reference in one object, say nothing about the cluster.
 func (c *connection) recordError(err error) error {
-	if isUnreachable(err) {
+	var netErr net.Error
+	var apiStatus apierrors.APIStatus
+	if isTransient(err) && (errors.As(err, &netErr) || errors.As(err, &apiStatus)) {
 		c.err = err
 	}
 	return err
@@ -92,8 +81,7 @@ type infrastructure struct {
 	sources  []*source
 }
 
-// newInfrastructure returns a tracker that has observed no objects yet. openManagement returns a client for the Cluster API
-// management cluster. The local client is used if openManagement is nil, and for each source whose Open is nil.
+// newInfrastructure uses the local client if openManagement is nil, and for each source whose Open is nil.
 func newInfrastructure(local *kube.Client, openManagement func() (*kube.Client, error),
 	sources []InfrastructureSource) *infrastructure {
 	newConnection := func(open func() (*kube.Client, error)) connection {
@@ -113,20 +101,17 @@ func newInfrastructure(local *kube.Client, openManagement func() (*kube.Client, 
 			InfrastructureSource: s,
 			name:                 s.Resource.GroupResource().String(),
 			connection:           newConnection(s.Open),
-			seen:                 map[types.NamespacedName]seenObject{},
+			seen:                 map[types.NamespacedName]sourceObject{},
 		})
 	}
 	return i
 }
 
-// refresh prepares for a Node list, and returns a message for each step that fails:
-//   - It resets the connections.
-//   - If the management cluster is remote, it verifies that the cluster serves Machines.
-//   - It lists the objects of each source, so that the source can later detect their deletion.
+// refresh prepares for a Node list, and returns a message for each cluster or source that cannot be read.
 func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
-	i.machines.reset()
+	i.machines.reconnect()
 	if i.remote {
-		if _, _, err := i.machinesResource(ctx); err != nil {
+		if _, err := i.machinesResource(ctx); err != nil {
 			problems = append(problems, fmt.Sprintf("clusterAPI: %v", err))
 		}
 	}
@@ -139,8 +124,7 @@ func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 	return problems
 }
 
-// matchNodes updates the tracked objects after a Node list. It drops the cached infrastructureRef of each Machine that
-// no longer has a Node. It then passes the Nodes to each source, and the source matches its listed objects with them.
+// matchNodes forgets the objects that no longer have a Node, and matches the listed ones with the Nodes.
 func (i *infrastructure) matchNodes(nodes []NodeView) {
 	machines := map[types.NamespacedName]bool{}
 	for k := range nodes {
@@ -154,40 +138,22 @@ func (i *infrastructure) matchNodes(nodes []NodeView) {
 	}
 }
 
-// statesByCaution lists the results of an infrastructure check, starting with the one that allows the least.
-var statesByCaution = []InfrastructureState{
-	InfrastructureExists,
-	InfrastructureUnknown,
-	InfrastructureDeleted,
-}
-
-// checkNode determines whether the Node's machine exists. It asks Cluster API and every source, and returns the most
-// cautious answer. The state is InfrastructureNone if neither Cluster API nor any source has an object for the Node.
-//
-// If the Node's Machine is missing, checkNode reads the Machines of other Nodes in allNodes to verify that it is asking
-// the right management cluster.
+// checkNode asks Cluster API and every source whether the Node's machine exists, and returns the most cautious answer.
 func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, allNodes []NodeView) machineStatus {
-	var results []machineStatus
+	var combined machineStatus
 	if n.Annotations[machineAnnotation] != "" {
-		results = append(results, i.checkMachine(ctx, n, allNodes))
+		combined = i.checkMachine(ctx, n, allNodes)
 	}
 	for _, s := range i.sources {
 		result := s.checkNode(ctx, n)
 		// A provider that has a finalizer on the Node terminates the machine when the Node is deleted, as Karpenter does.
 		// If its object is missing before then, it was force-deleted, and the machine may be running.
-		missing := result.state == InfrastructureDeleted || result.state == InfrastructureNone
-		if missing && n.hasFinalizerOf(s.Resource.Group) {
+		if result.state < InfrastructureUnknown && n.hasFinalizerOf(s.Resource.Group) {
 			result = cannotConfirm("%s: its object is missing, but the Node still has a finalizer of %s", s.name, s.Resource.Group)
 		}
-		results = append(results, result)
-	}
-
-	for _, state := range statesByCaution {
-		for _, result := range results {
-			if result.state == state {
-				return result
-			}
+		if result.state > combined.state {
+			combined = result
 		}
 	}
-	return noMachineObject
+	return combined
 }

@@ -14,14 +14,13 @@ type LeaseState int
 
 // Valid Lease states.
 const (
-	LeasePending LeaseState = iota // not read yet, or observed for less than leaseQuietPeriod
-	LeaseIdle                      // unchanged or missing for leaseQuietPeriod
-	LeaseChanged                   // renewed within leaseQuietPeriod
+	LeasePending LeaseState = iota // not read yet, or observed for less than settlePeriod
+	LeaseIdle                      // unchanged or missing for settlePeriod
+	LeaseChanged                   // renewed within settlePeriod
 	LeaseUnknown                   // the read failed
 )
 
-// pollLeases reads the Leases of the watched Nodes between Node lists, and schedules an early list if one was renewed.
-// If a read fails with a transient error, pollLeases discards all observations and skips the remaining Leases.
+// pollLeases reads the Leases of the watched Nodes between Node lists.
 func (r *Recovery) pollLeases(ctx context.Context) {
 	r.observeMembers() // in a minority, the reads below record nothing until the next Node list
 	for _, name := range r.watched {
@@ -43,11 +42,7 @@ func (r *Recovery) pollLeases(ctx context.Context) {
 	}
 }
 
-// missingLeaseVersion is the version that is recorded for a Lease that does not exist.
-const missingLeaseVersion = "none"
-
-// pollLease reads a Node's Lease. It records the Lease's UID and resourceVersion, so that the next poll can detect a
-// renewal. A missing Lease is not an error, and counts as unchanged while it stays missing.
+// pollLease records the version of a Node's Lease. A missing Lease counts as unchanged while it stays missing.
 func (r *Recovery) pollLease(ctx context.Context, name string) error {
 	ref := kube.Ref{Resource: leases, Namespace: corev1.NamespaceNodeLease, Name: name}
 	var lease *metav1.PartialObjectMetadata
@@ -55,15 +50,13 @@ func (r *Recovery) pollLease(ctx context.Context, name string) error {
 		lease, err = r.client.GetMetadata(ctx, ref)
 		return err
 	})
-	if kube.IsNotFound(err) {
-		r.observations.observeLease(name, missingLeaseVersion, r.Now())
-		return nil
-	}
-	if err != nil {
+	switch {
+	case kube.IsNotFound(err):
+		r.observations.observeLease(name, "none", r.Now())
+	case err != nil:
 		return err
+	default:
+		r.observations.observeLease(name, string(lease.UID)+" "+lease.ResourceVersion, r.Now())
 	}
-
-	version := string(lease.UID) + " " + lease.ResourceVersion
-	r.observations.observeLease(name, version, r.Now())
 	return nil
 }

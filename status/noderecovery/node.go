@@ -16,8 +16,7 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// nodePageSize keeps pages small. A full Node with its image list takes 10 to 30 kB.
-const nodePageSize = 100
+const etcdRole = "node-role.kubernetes.io/etcd"
 
 // NodeView holds the fields of a Node that affect decisions.
 type NodeView struct {
@@ -32,18 +31,15 @@ type NodeView struct {
 	Finalizers                 []string
 }
 
-// hasFinalizerOf reports whether the Node has a finalizer that belongs to an API group. The finalizer's domain must be
-// the group, a parent domain of the group, or a subdomain of the group. For example, the group karpenter.sh matches the
-// finalizer karpenter.sh/termination. An empty group matches nothing.
+// hasFinalizerOf reports whether the domain of one of the Node's finalizers is the API group, or a parent domain or
+// subdomain of it. For example, the group karpenter.sh matches the finalizer karpenter.sh/termination.
 func (n *NodeView) hasFinalizerOf(group string) bool {
 	if group == "" {
 		return false
 	}
 	for _, finalizer := range n.Finalizers {
 		domain, _, _ := strings.Cut(finalizer, "/")
-		isParent := strings.HasSuffix(group, "."+domain)
-		isSubdomain := strings.HasSuffix(domain, "."+group)
-		if domain == group || isParent || isSubdomain {
+		if domain == group || strings.HasSuffix(group, "."+domain) || strings.HasSuffix(domain, "."+group) {
 			return true
 		}
 	}
@@ -78,10 +74,8 @@ func (n *NodeView) hasOutOfServiceTaint() bool {
 	return slices.ContainsFunc(n.Taints, func(t corev1.Taint) bool { return t.Key == corev1.TaintNodeOutOfService })
 }
 
-// hasOwnTaint reports whether the Node has the out-of-service taint that unstale adds.
 func (n *NodeView) hasOwnTaint() bool { return n.ownTaintIndex() >= 0 }
 
-// ownTaintIndex returns the index in n.Taints of the out-of-service taint that unstale adds, or -1.
 func (n *NodeView) ownTaintIndex() int {
 	return slices.IndexFunc(n.Taints, func(t corev1.Taint) bool {
 		return t.Key == corev1.TaintNodeOutOfService && t.Value == taintValue
@@ -94,7 +88,6 @@ var controlPlaneRoles = []string{
 	"node-role.kubernetes.io/controlplane",
 }
 
-// controlPlaneRole returns the Node's control-plane label, or "".
 func (n *NodeView) controlPlaneRole() string {
 	for _, role := range controlPlaneRoles {
 		if _, ok := n.Labels[role]; ok {
@@ -104,14 +97,7 @@ func (n *NodeView) controlPlaneRole() string {
 	return ""
 }
 
-// isEtcdMember reports whether the Node has the etcd role.
-func (n *NodeView) isEtcdMember() bool {
-	value, ok := n.Labels[etcdRole]
-	return ok && value != "false"
-}
-
-// newNodeView converts a Node to a NodeView. It fails if the Node lacks a name, UID or resourceVersion, because writes
-// need these fields.
+// newNodeView fails if the Node lacks a name, UID or resourceVersion, because writes need them.
 func newNodeView(node *corev1.Node) (NodeView, error) {
 	if node.Name == "" || node.UID == "" || node.ResourceVersion == "" {
 		return NodeView{}, errors.New("a Node has no name, UID or resourceVersion")
@@ -137,7 +123,6 @@ func newNodeView(node *corev1.Node) (NodeView, error) {
 	return view, nil
 }
 
-// getNode reads a Node from the API server.
 func getNode(ctx context.Context, c *kube.Client, name string) (NodeView, error) {
 	var node corev1.Node
 	if err := getObject(ctx, c, nodeRef(name), &node); err != nil {
@@ -146,20 +131,16 @@ func getNode(ctx context.Context, c *kube.Client, name string) (NodeView, error)
 	return newNodeView(&node)
 }
 
-// listNodes returns all Nodes, and never a partial list. It retries once after a transient error.
+// listNodes never returns a partial list.
 func listNodes(ctx context.Context, c *kube.Client) ([]NodeView, error) {
 	var nodes []NodeView
-	appendNode := func(node *corev1.Node) error {
-		view, err := newNodeView(node)
-		if err != nil {
-			return err
-		}
-		nodes = append(nodes, view)
-		return nil
-	}
 	err := retryRead(ctx, func() error {
 		nodes = nil // discard the pages of a failed attempt
-		return kube.Each(ctx, c, kube.Ref{Resource: kube.Nodes}, metav1.ListOptions{Limit: nodePageSize}, appendNode)
+		return kube.Each(ctx, c, kube.Ref{Resource: kube.Nodes}, metav1.ListOptions{Limit: pageSize}, func(node *corev1.Node) error {
+			view, err := newNodeView(node)
+			nodes = append(nodes, view)
+			return err
+		})
 	})
 	if err != nil {
 		return nil, err

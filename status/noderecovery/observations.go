@@ -12,7 +12,6 @@ type observations struct {
 	byNode map[string]*observation
 }
 
-// observation is the observed state of one Node.
 type observation struct {
 	uid             string
 	ready           corev1.ConditionStatus
@@ -41,19 +40,16 @@ func (o *observations) observeNodes(nodes []NodeView, now time.Time) {
 	o.byNode = byNode
 }
 
-// isUnchanged reports whether the Node's UID and Ready condition are as recorded by observeNodes. It
-// returns false if the observations have been reset since then.
+// isUnchanged returns false if the Node's UID or Ready condition has changed, or the observations were reset.
 func (o *observations) isUnchanged(n *NodeView) bool {
 	node := o.byNode[n.Name]
 	return node != nil && node.matchesReady(n)
 }
 
-// matchesReady reports whether the Node's UID and Ready condition are the same as in this observation.
 func (o *observation) matchesReady(n *NodeView) bool {
 	return o.uid == n.UID && o.ready == n.Ready && o.readySince.Equal(n.ReadySince)
 }
 
-// reset discards all observations.
 func (o *observations) reset() { o.byNode = nil }
 
 // observeAlive records that the Node's agent or kubelet is running. If the Node is not Ready, this restarts the wait
@@ -65,15 +61,13 @@ func (o *observations) observeAlive(name string, now time.Time) {
 	}
 }
 
-// recordRefusal records that an action on the Node was refused or failed, which gives other Nodes priority in the next run.
+// recordRefusal gives other Nodes priority in the next run.
 func (o *observations) recordRefusal(name string, now time.Time) {
 	if node := o.byNode[name]; node != nil {
 		node.refused = now
 	}
 }
 
-// lastRefused returns when an action on the named Node was last refused or failed. It returns zero if no refusal is
-// recorded.
 func (o *observations) lastRefused(name string) time.Time {
 	if node := o.byNode[name]; node != nil {
 		return node.refused
@@ -81,7 +75,6 @@ func (o *observations) lastRefused(name string) time.Time {
 	return time.Time{}
 }
 
-// observedFor returns how long the Node's Ready condition has been observed unchanged. observeAlive restarts this period.
 func (o *observations) observedFor(name string, now time.Time) time.Duration {
 	if node := o.byNode[name]; node != nil {
 		return now.Sub(node.readyObservedAt)
@@ -89,17 +82,14 @@ func (o *observations) observedFor(name string, now time.Time) time.Duration {
 	return 0
 }
 
-// observeLease records the version of a Node's Lease. The version must be non-empty, and must change with each renewal.
-// A renewal shows that the kubelet is running, so observeLease then calls observeAlive to restart the Node's wait.
-// observeLease ignores Nodes that were not in the last list.
+// observeLease records the version of a Node's Lease, which must be non-empty and change with each renewal.
 func (o *observations) observeLease(name, version string, now time.Time) {
 	node := o.byNode[name]
 	if node == nil || node.leaseVersion == version {
 		return
 	}
 
-	isFirstRead := node.leaseVersion == ""
-	if !isFirstRead {
+	if node.leaseVersion != "" { // a renewal, not the first read
 		node.leaseChanged = true
 		o.observeAlive(name, now)
 	}
@@ -107,14 +97,12 @@ func (o *observations) observeLease(name, version string, now time.Time) {
 	node.leaseSince = now
 }
 
-// leaseState returns LeaseIdle if the Node's Lease has been unchanged for leaseQuietPeriod, and LeaseChanged if a renewal
-// was seen within that period. It returns LeasePending if the Lease has not been read yet, or was first read too recently.
 func (o *observations) leaseState(name string, now time.Time) LeaseState {
 	node := o.byNode[name]
 	switch {
 	case node == nil || node.leaseVersion == "":
 		return LeasePending
-	case now.Sub(node.leaseSince) >= leaseQuietPeriod:
+	case now.Sub(node.leaseSince) >= settlePeriod:
 		return LeaseIdle
 	case node.leaseChanged:
 		return LeaseChanged

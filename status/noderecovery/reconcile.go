@@ -27,36 +27,11 @@ type run struct {
 	report    status.TargetReport
 }
 
-// enforces reports whether the run may write.
 func (r *run) enforces() bool { return !r.dryRun && r.Mode == status.Enforce }
-
-// newRun returns a run with an empty report.
-func (r *Recovery) newRun() *run {
-	return &run{
-		Recovery: r,
-		report:   status.TargetReport{Target: Target, Kind: Kind, Result: v1alpha1.Result{State: status.OK}, Resources: []status.ResourceReport{}},
-	}
-}
 
 // reconcileNodes lists and evaluates all Nodes, applies the decisions if the run may write, and returns the report.
 func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
-	listed := r.observeCluster(ctx)
-	if !listed {
-		return r.report
-	}
-	r.decideAll(ctx)
-
-	r.report.CountFindings()
-	actions := r.report.Count(Taint) + r.report.Count(Untaint) + r.report.Count(Prune)
-	if !r.dryRun && r.Mode != status.Enforce && actions > 0 {
-		r.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
-	}
-	return r.report
-}
-
-// observeCluster lists the infrastructure objects and the Nodes, updates the observations, and schedules the next list.
-// If the Nodes cannot be listed, it stops polling Leases, restarts the waiting period of every Node, and returns false.
-func (r *run) observeCluster(ctx context.Context) bool {
+	r.report = status.TargetReport{Target: Target, Kind: Kind, Result: v1alpha1.Result{State: status.OK}, Resources: []status.ResourceReport{}}
 	if r.Policy.enablesRecovery() {
 		// A remote cluster can be slow, so query it first to keep the Node list recent.
 		for _, problem := range r.infrastructure.refresh(ctx) {
@@ -65,7 +40,12 @@ func (r *run) observeCluster(ctx context.Context) bool {
 	}
 
 	r.startTime = r.Now()
-	r.scheduleNextList()
+	r.lastList = r.startTime
+	r.listDeadline = r.startTime.Add(wait.Jitter(r.Interval*9/10, 2.0/9)) // Interval ±10%
+	maps.DeleteFunc(r.departed, func(_ string, departedAt time.Time) bool {
+		return r.startTime.Sub(departedAt) >= settlePeriod // this list covers the departure
+	})
+
 	nodes, err := listNodes(ctx, r.client)
 	if err != nil {
 		if ctx.Err() == nil { // cancellation is not an outage
@@ -73,148 +53,118 @@ func (r *run) observeCluster(ctx context.Context) bool {
 			r.addError(err)
 		}
 		r.watched = nil
-		return false
+		return r.report
 	}
-	r.setNodes(nodes)
-
-	r.observeMembers()
-	// Thresholds are checked against the API server's clock, which is derived from the Date header of its responses.
 	if r.serverNow().IsZero() {
 		r.report.AddMessage(status.Unavailable,
 			"nothing is tainted or deleted, because the API server's responses have no Date header")
 	}
-	r.observations.observeNodes(nodes, r.startTime)
-	return true
-}
-
-// scheduleNextList records that a Node list starts at r.startTime, and schedules the next periodic one.
-func (r *run) scheduleNextList() {
-	// A departure triggers a list after departureDelay. This list already covers the departures that are at least that
-	// old, so forget them.
-	maps.DeleteFunc(r.departed, func(_ string, departedAt time.Time) bool {
-		return r.startTime.Sub(departedAt) >= departureDelay
-	})
-	r.lastList = r.startTime
-
-	// The result is Interval ±10%: Jitter starts at 90% of Interval, and adds up to 2/9 of that value.
-	interval := wait.Jitter(r.Interval*9/10, 2.0/9)
-	r.listDeadline = r.startTime.Add(interval)
-}
-
-// setNodes sorts the listed Nodes by name, stores and counts them, and matches them with the infrastructure objects.
-func (r *run) setNodes(nodes []NodeView) {
 	slices.SortFunc(nodes, func(a, b NodeView) int { return strings.Compare(a.Name, b.Name) })
 	r.nodes = nodes
 	r.summary = countNodes(nodes)
 	r.infrastructure.matchNodes(nodes)
+	r.observeMembers()
+	r.observations.observeNodes(nodes, r.startTime)
+
+	actions := r.decideAll(ctx)
+	if r.enforces() {
+		r.applyActions(ctx, actions)
+	} else if !r.dryRun && len(actions) > 0 {
+		r.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
+	}
+	r.report.CountFindings()
+	return r.report
 }
 
 // addError records a failed request in the report, naming the missing RBAC rule if there is one.
 func (r *run) addError(err error) {
-	rules := append(Rules(&r.Options), NodeRules()...)
-	explained := kube.Explain(err, rules...)
+	explained := kube.Explain(err, append(Rules(&r.Options), NodeRules()...)...)
 	r.report.AddMessage(status.StateOf(err), explained.Error())
 }
 
-// decideAll evaluates every Node, records the decisions in the report and, in Enforce mode, applies them. It also
-// selects the Leases to poll, updates the persistent state and schedules the next list.
-func (r *run) decideAll(ctx context.Context) {
-	decisions := make([]Decision, len(r.nodes))
-	var actions []action
+// decideAll records a decision for every Node in the report, and returns those that are actions. It also selects the
+// Leases to poll, and updates the persistent state.
+func (r *run) decideAll(ctx context.Context) (actions []action) {
+	r.report.Resources = make([]status.ResourceReport, len(r.nodes))
+	record := func(i int, d Decision, e *Evidence) {
+		r.recordFinding(i, d, false)
+		r.scheduleRecheck(r.nodes[i].Name, d)
+		if d.Verdict == Taint || d.Verdict == Untaint || d.Verdict == Prune {
+			actions = append(actions, action{index: i, decision: d, evidence: *e})
+		}
+	}
 
 	// Most Nodes can be decided without further requests. The rest are candidates for a taint or deletion.
 	var candidates []int // indexes into r.nodes
-	stable := true       // no Node is a candidate, or would be one if its agent were not running
+	stable := true
 	for i := range r.nodes {
 		e := r.cachedEvidence(i)
 		d, decided := e.checkNodeState()
-		decisions[i] = d
-		switch {
-		case !decided:
+		if decided {
+			record(i, d, &e)
+		} else {
 			candidates = append(candidates, i)
+		}
+		// Nodes that have not opted in do not affect stability, because they can be unhealthy for months.
+		if !decided || d.Reason == verdict.AgentRunning {
 			stable = false
-		case d.Verdict == Refuse && d.Reason == verdict.AgentRunning:
-			stable = false
-		case d.Verdict == Untaint:
-			actions = append(actions, action{index: i, decision: d, evidence: e})
 		}
 	}
-
-	// To limit the load, only the first maxWatched candidates are watched, which means that their Leases are polled.
-	r.sortCandidates(candidates)
-	r.watchCandidates(candidates)
-	needsCurrentState := len(candidates) > 0
-	r.syncState(ctx, needsCurrentState, stable)
-
-	// Decide the candidates with the full evidence.
-	for position, i := range candidates {
-		watched := position < maxWatched
-		e := r.gatherEvidence(ctx, i, watched)
-		d := Decide(e)
-		decisions[i] = d
-		switch {
-		case d.Verdict == Taint || d.Verdict == Prune:
-			actions = append(actions, action{index: i, decision: d, evidence: e})
-		case watched && d.Verdict == Refuse && d.Reason != RateLimited:
-			// Let other candidates be watched first. A rate-limited Node keeps its place, because it only has to wait.
-			r.observations.recordRefusal(r.nodes[i].Name, r.Now())
-		}
+	if r.Policy.enablesRecovery() {
+		r.syncState(ctx, len(candidates) > 0, stable)
 	}
 
-	r.report.Resources = make([]status.ResourceReport, len(r.nodes))
-	for i, d := range decisions {
-		r.recordFinding(i, outcome{Decision: d})
-		r.scheduleRecheck(i, d)
-	}
-	if r.enforces() {
-		r.applyActions(ctx, actions)
-	}
-}
-
-// sortCandidates sorts the candidates by priority. A candidate is the index in r.nodes of a Node that may need
-// recovery. The least recently refused Node comes first, so that blocked Nodes cannot starve the other Nodes. The Node
-// with the oldest Ready condition wins a tie.
-func (r *run) sortCandidates(candidates []int) {
+	// Only the first maxWatched candidates are watched. The least recently refused ones come first, so that blocked Nodes
+	// cannot starve the others.
 	slices.SortStableFunc(candidates, func(i, j int) int {
 		a, b := &r.nodes[i], &r.nodes[j]
 		aRefused := r.observations.lastRefused(a.Name)
 		bRefused := r.observations.lastRefused(b.Name)
 		return cmp.Or(aRefused.Compare(bRefused), a.ReadySince.Compare(b.ReadySince))
 	})
-}
-
-// watchCandidates sets r.watched to the first maxWatched candidates. Each candidate is an index into r.nodes. Reconcile
-// polls the Leases of the watched Nodes until the next list. A dry run watches no Nodes.
-func (r *run) watchCandidates(candidates []int) {
 	r.watched = nil
-	if r.dryRun {
-		return
+	for position, i := range candidates {
+		name := r.nodes[i].Name
+		watched := position < maxWatched && !r.dryRun
+		if watched {
+			r.watched = append(r.watched, name)
+		}
+		e := r.gatherEvidence(ctx, i, watched)
+		d := Decide(e)
+		record(i, d, &e)
+		if watched && d.Verdict == Refuse && d.Reason != RateLimited { // a rate-limited Node only has to wait
+			r.observations.recordRefusal(name, r.Now())
+		}
 	}
-	for _, i := range candidates[:min(len(candidates), maxWatched)] {
-		r.watched = append(r.watched, r.nodes[i].Name)
-	}
+	return actions
 }
 
-// recordFinding stores the outcome for r.nodes[i] in the report, replacing any earlier one.
-func (r *run) recordFinding(i int, result outcome) {
+// recordFinding stores the decision for r.nodes[i] in the report, replacing any earlier one.
+func (r *run) recordFinding(i int, d Decision, applied bool) {
 	node := &r.nodes[i]
 	finding := verdict.Finding{
 		Key:       node.Name,
 		Entries:   1,
-		Class:     classOf(result.Verdict),
-		Verdict:   result.Verdict,
-		Reason:    result.Reason,
-		Message:   result.Message,
-		NotBefore: result.NotBefore.UTC(),
-		Done:      result.applied,
-		Removed:   result.applied && result.Verdict == Prune,
+		Class:     v1alpha1.Live,
+		Verdict:   d.Verdict,
+		Reason:    d.Reason,
+		Message:   d.Message,
+		NotBefore: d.NotBefore.UTC(),
+		Done:      applied,
+		Removed:   applied && d.Verdict == Prune,
 	}
-	if result.Reason != NodeReady {
+	switch d.Verdict {
+	case Taint, Prune:
+		finding.Class = v1alpha1.Stale
+	case Refuse:
+		finding.Class = v1alpha1.Blocked
+	}
+	if d.Reason != NodeReady {
 		finding.Since = node.ReadySince.UTC()
 	}
 
 	// The report format is shared with sweeps, so a Node appears as a resource with a single entry.
-	report := status.ResourceReport{
+	r.report.Resources[i] = status.ResourceReport{
 		Type:     metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},
 		Name:     node.Name,
 		UID:      node.UID,
@@ -222,42 +172,21 @@ func (r *run) recordFinding(i int, result outcome) {
 		Findings: []verdict.Finding{finding},
 	}
 	if finding.Removed {
-		report.Removed = 1
+		r.report.Resources[i].Removed = 1
 	}
-	r.report.Resources[i] = report
 }
 
-// classOf returns what a Node with the given verdict counts as.
-func classOf(v verdict.Verdict) v1alpha1.Class {
-	switch v {
-	case verdict.Wait, Taint, Prune:
-		return v1alpha1.Stale
-	case Refuse:
-		return v1alpha1.Blocked
-	}
-	return v1alpha1.Live
-}
-
-// scheduleRecheck schedules a Node list for the time when r.nodes[i] stops waiting. The decision d may make the Node
-// wait for a threshold, for the prune interval, or for an idle Lease. Other decisions schedule nothing.
-func (r *run) scheduleRecheck(i int, d Decision) {
-	if d.Reason == BelowThreshold && d.NotBefore.IsZero() { // the Node waits for its Lease to be idle
-		observed := r.observations.byNode[r.nodes[i].Name]
-		if observed == nil {
-			return
-		}
-		// If the Lease has never been read, this time is in the past and the Node waits for the next periodic list.
-		idleAt := observed.leaseSince.Add(leaseQuietPeriod)
-		if r.Now().Before(idleAt) {
+// scheduleRecheck schedules a Node list for the end of the wait, if d is a decision to wait.
+func (r *run) scheduleRecheck(name string, d Decision) {
+	observed := r.observations.byNode[name]
+	switch {
+	case !d.NotBefore.IsZero():
+		r.scheduleListBy(r.Now().Add(d.NotBefore.Sub(r.serverNow()))) // converted to the local clock
+	case d.Reason == BelowThreshold && observed != nil:
+		// The Lease is not idle yet. If it has never been read, this time is in the past, and the Node waits for the next
+		// periodic list.
+		if idleAt := observed.leaseSince.Add(settlePeriod); r.Now().Before(idleAt) {
 			r.scheduleListBy(idleAt)
 		}
-		return
-	}
-
-	if !d.NotBefore.IsZero() {
-		// NotBefore uses the API server's clock. Convert it to the local clock, which schedules the lists.
-		now := r.Now()
-		remaining := d.NotBefore.Sub(r.serverNow())
-		r.scheduleListBy(now.Add(remaining))
 	}
 }

@@ -2,7 +2,7 @@ package noderecovery
 
 import (
 	"context"
-	"net/http"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -26,18 +26,11 @@ const (
 	Kind = "nodeRecovery"
 	// leasePollInterval is the interval between reads of watched Leases. Polling also detects API server outages.
 	leasePollInterval = 20 * time.Second
-	// stallTimeout is the longest gap between two reconciles that counts as continuous observation while Leases are
-	// being polled.
-	stallTimeout = 3 * leasePollInterval
+	// maxEvidenceAge limits the age of the Node list when an action starts, and the gap between two polls that still
+	// counts as continuous observation.
+	maxEvidenceAge = 3 * leasePollInterval
 	// maxWatched limits the Nodes whose Leases are polled. If more Nodes may need recovery, they take turns.
 	maxWatched = 20
-	// departureDelay is the time from a member's departure to the next list. It exceeds the node-monitor-grace-period
-	// of 50s (40s before Kubernetes 1.32).
-	departureDelay = time.Minute
-	// volumePageSize is the page size for VolumeAttachments.
-	volumePageSize = 200
-	// maxListAge is the maximum age of the Node list when an action starts.
-	maxListAge = time.Minute
 	// stablePeriod is how long the cluster must be stable before the high-water mark is lowered. Without it, a
 	// deliberate scale-down would block recovery forever.
 	stablePeriod = time.Hour
@@ -78,9 +71,10 @@ type Recovery struct {
 	// Now returns the current time. It may be replaced before first use.
 	Now func() time.Time
 
-	client *kube.Client // records the Date header of each response in clock
+	client *kube.Client // updates clockOffset
 	log    *zap.Logger
-	clock  serverClock
+	// clockOffset is how far the local clock is ahead of the API server's, or nil if that is unknown.
+	clockOffset atomic.Pointer[time.Duration]
 
 	observations   observations
 	infrastructure *infrastructure
@@ -110,11 +104,8 @@ func New(options Options, client *kube.Client, log *zap.Logger) *Recovery {
 		departed:       map[string]time.Time{},
 	}
 
-	now := func() time.Time { return r.Now() } // the caller may still replace r.Now
 	config := client.Config()
-	config.Wrap(func(next http.RoundTripper) http.RoundTripper {
-		return r.clock.wrapTransport(next, now)
-	})
+	config.Wrap(r.trackServerClock)
 	var err error
 	r.client, err = kube.NewClient(config, config.UserAgent)
 	if err != nil {
@@ -124,9 +115,6 @@ func New(options Options, client *kube.Client, log *zap.Logger) *Recovery {
 	}
 	return r
 }
-
-// serverNow returns the API server's time, or zero if it is unknown.
-func (r *Recovery) serverNow() time.Time { return r.clock.serverTime(r.Now()) }
 
 // Next returns the time at which Reconcile should be called next: when the Nodes must be listed or the watched Leases
 // must be polled, whichever comes first. Call it again after a membership change.
@@ -140,12 +128,8 @@ func (r *Recovery) Next() time.Time {
 	return nextList
 }
 
-// nextList returns when to list the Nodes next. It picks the earlier of two times:
-//   - The scheduled time, r.listDeadline.
-//   - departureDelay after an agent left the gossip cluster. By then, the agent's Node may have become Unknown.
-//
-// The result is at least minListInterval after the previous list. As a side effect, nextList forgets the departures of
-// agents that have rejoined.
+// nextList returns when to list the Nodes next: at r.listDeadline, or as soon as the Node of a departed agent may have
+// become Unknown. It forgets the departures of agents that have rejoined.
 func (r *Recovery) nextList() time.Time {
 	next := r.listDeadline
 	for name, departedAt := range r.departed {
@@ -153,21 +137,22 @@ func (r *Recovery) nextList() time.Time {
 			delete(r.departed, name) // the agent only restarted
 			continue
 		}
-		if listTime := departedAt.Add(departureDelay); listTime.Before(next) {
+		if listTime := departedAt.Add(settlePeriod); listTime.Before(next) {
 			next = listTime
 		}
 	}
 
-	earliest := r.lastList.Add(minListInterval(r.summary.counts.Total))
+	// To bound the load on the API server, lists are further apart in large clusters.
+	const maxNodesPerSecond = 80
+	earliest := r.lastList.Add(max(15*time.Second, time.Duration(r.summary.counts.Total)*time.Second/maxNodesPerSecond))
 	if next.Before(earliest) {
 		return earliest
 	}
 	return next
 }
 
-// observeDepartures records the agents that have left the gossip cluster since the last call. nextList uses these
-// records to schedule an early list. A departed agent's machine was running until now, so observeDepartures also
-// restarts the wait before that Node is tainted or deleted.
+// observeDepartures records the agents that have left since the last call. Their machines were running until now, so
+// their Nodes' waits restart.
 func (r *Recovery) observeDepartures() {
 	if r.Members == nil {
 		return
@@ -181,15 +166,13 @@ func (r *Recovery) observeDepartures() {
 // DelayStart delays the first list by d, to let gossip converge.
 func (r *Recovery) DelayStart(d time.Duration) { r.listDeadline = r.Now().Add(d) }
 
-// scheduleListBy schedules a Node list for the given time, unless one is already scheduled earlier.
 func (r *Recovery) scheduleListBy(at time.Time) {
 	if at.Before(r.listDeadline) {
 		r.listDeadline = at
 	}
 }
 
-// resetObservations discards all observations and logs the reason. Every Node's waiting period starts over, because
-// time during which the Node was not observed must not count.
+// resetObservations restarts every Node's wait, because time during which a Node was not observed must not count.
 func (r *Recovery) resetObservations(reason string) {
 	if len(r.observations.byNode) > 0 {
 		r.log.Info("observation was interrupted; restarting all thresholds", zap.String("reason", reason))
@@ -205,8 +188,7 @@ func (r *Recovery) Reconcile(ctx context.Context) (status.TargetReport, bool) {
 	now := r.Now()
 
 	// While Leases are watched, Reconcile runs every leasePollInterval. A much longer gap may have hidden an outage.
-	longGap := !r.lastReconcile.IsZero() && now.Sub(r.lastReconcile) > stallTimeout
-	if longGap && len(r.watched) > 0 {
+	if len(r.watched) > 0 && now.Sub(r.lastReconcile) > maxEvidenceAge {
 		r.resetObservations("the process was stalled")
 	}
 	defer func() { r.lastReconcile = r.Now() }()
@@ -215,15 +197,12 @@ func (r *Recovery) Reconcile(ctx context.Context) (status.TargetReport, bool) {
 		r.pollLeases(ctx)
 		return status.TargetReport{}, false
 	}
-	run := r.newRun()
-	return run.reconcileNodes(ctx), true
+	return (&run{Recovery: r}).reconcileNodes(ctx), true
 }
 
 // Plan reports the actions that would be taken if nothing changed. It writes nothing.
 func (r *Recovery) Plan(ctx context.Context) status.TargetReport {
-	run := r.newRun()
-	run.dryRun = true
-	return run.reconcileNodes(ctx)
+	return (&run{Recovery: r, dryRun: true}).reconcileNodes(ctx)
 }
 
 // observeMembers counts the Ready Nodes that have a live agent, and discards all observations if they are a minority.
@@ -239,14 +218,4 @@ func (r *Recovery) observeMembers() {
 	if counts.inMinority() {
 		r.resetObservations("too few agents are reachable")
 	}
-}
-
-// minListInterval returns the minimum time between two lists of the given number of Nodes. It grows with the cluster,
-// to bound the load on the API server.
-func minListInterval(nodeCount int) time.Duration {
-	const (
-		smallClusterInterval = 15 * time.Second
-		maxNodesPerSecond    = 80
-	)
-	return max(smallClusterInterval, time.Duration(nodeCount)*time.Second/maxNodesPerSecond)
 }

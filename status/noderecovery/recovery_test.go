@@ -243,7 +243,7 @@ func TestPruneGuards(t *testing.T) {
 
 		// Each of the following interrupts the observation, so the wait starts over.
 		"process stalled": {
-			beforeThreshold: func(f *fixture) { f.now = f.now.Add(2 * time.Minute) }, // longer than stallTimeout
+			beforeThreshold: func(f *fixture) { f.now = f.now.Add(2 * time.Minute) }, // longer than maxEvidenceAge
 			want:            "Keep/BelowThreshold",
 		},
 		"pruner restarted": {
@@ -622,7 +622,7 @@ func TestDepartures(t *testing.T) {
 	}
 	advanceAndExpectLists(2*time.Minute, 0)
 
-	// An agent that stays away causes exactly one list, after departureDelay.
+	// An agent that stays away causes exactly one list, after settlePeriod.
 	f.members.depart("worker-0")
 	advanceAndExpectLists(59*time.Second, 0)
 	advanceAndExpectLists(time.Second, 1)

@@ -17,14 +17,12 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// nodeWriteTimeout limits a single write.
-const nodeWriteTimeout = 5 * time.Second
+// taintValue distinguishes unstale's out-of-service taint from one that an operator added. The taint makes Kubernetes
+// force-delete the Node's pods and detach its volumes.
+const taintValue = "unstale"
 
-// maxUntaintAttempts limits the attempts of UntaintAll per Node.
-const maxUntaintAttempts = 3
+const maxUntaintAttempts = 3 // per Node, in UntaintAll
 
-// taintNode appends unstale's out-of-service taint, with now as its timeAdded. It fails if the Node has changed since n was
-// read.
 func taintNode(ctx context.Context, c *kube.Client, n *NodeView, now time.Time) error {
 	timeAdded := metav1.NewTime(now.Truncate(time.Second))
 	taint, err := json.Marshal(corev1.Taint{
@@ -37,33 +35,23 @@ func taintNode(ctx context.Context, c *kube.Client, n *NodeView, now time.Time) 
 		return err
 	}
 
-	ops := []document.Operation{testResourceVersion(n)}
 	if len(n.Taints) == 0 { // a JSON Patch cannot append to a missing array
-		ops = append(ops, document.Add("/spec/taints", json.RawMessage("["+string(taint)+"]")))
-	} else {
-		ops = append(ops, document.Add("/spec/taints/-", taint))
+		return patchNode(ctx, c, n, document.Add("/spec/taints", json.RawMessage("["+string(taint)+"]")))
 	}
-	return patchNode(ctx, c, n.Name, ops)
+	return patchNode(ctx, c, n, document.Add("/spec/taints/-", taint))
 }
 
-// untaintNode removes unstale's taint, which n must have. It fails if the Node has changed since n was read, so the index in
-// the patch cannot refer to another taint.
+// untaintNode removes unstale's taint, which n must have.
 func untaintNode(ctx context.Context, c *kube.Client, n *NodeView) error {
-	path := fmt.Sprintf("/spec/taints/%d", n.ownTaintIndex())
-	ops := []document.Operation{testResourceVersion(n), document.Remove(path)}
-	return patchNode(ctx, c, n.Name, ops)
+	return patchNode(ctx, c, n, document.Remove(fmt.Sprintf("/spec/taints/%d", n.ownTaintIndex())))
 }
 
-// testResourceVersion returns a patch operation that fails if the Node has changed since it was read.
-func testResourceVersion(n *NodeView) document.Operation {
-	return document.Test("/metadata/resourceVersion", document.Quote(n.ResourceVersion))
-}
-
-// patchNode sends a JSON Patch for the named Node, within nodeWriteTimeout.
-func patchNode(ctx context.Context, c *kube.Client, name string, ops []document.Operation) error {
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(nodeWriteTimeout))
+// patchNode fails if the Node has changed since n was read, so an index in op cannot refer to another taint.
+func patchNode(ctx context.Context, c *kube.Client, n *NodeView, op document.Operation) error {
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(writeTimeout))
 	defer cancel()
-	return c.Patch(ctx, nodeRef(name), "", types.JSONPatchType, document.Encode(ops))
+	ops := []document.Operation{document.Test("/metadata/resourceVersion", document.Quote(n.ResourceVersion)), op}
+	return c.Patch(ctx, nodeRef(n.Name), "", types.JSONPatchType, document.Encode(ops))
 }
 
 // UntaintAll removes unstale's taint from all Nodes, whatever their conditions are. It returns the names of the Nodes
@@ -74,41 +62,39 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 		return nil, err
 	}
 	var failures []error
-	for i := range nodes {
-		hadTaint, err := untaintWithRetry(ctx, client, nodes[i])
-		switch {
-		case err != nil:
-			failures = append(failures, fmt.Errorf("untaint Node %s: %w", nodes[i].Name, err))
-		case hadTaint:
-			untainted = append(untainted, nodes[i].Name)
+	for _, node := range nodes {
+		if !node.hasOwnTaint() {
+			continue
+		}
+		if err := untaintWithRetry(ctx, client, node); err != nil {
+			failures = append(failures, fmt.Errorf("untaint Node %s: %w", node.Name, err))
+		} else {
+			untainted = append(untainted, node.Name)
 		}
 	}
 	return untainted, errors.Join(failures...)
 }
 
-// untaintWithRetry removes unstale's taint from a Node, and reports whether the Node had the taint. After each attempt,
-// it rereads the Node to check that the taint is gone. If that read returns NotFound, the Node counts as untainted.
-// untaintWithRetry gives up after a permanent error, or after maxUntaintAttempts.
-func untaintWithRetry(ctx context.Context, c *kube.Client, n NodeView) (hadTaint bool, err error) {
+// untaintWithRetry succeeds once a read shows that the taint or the Node is gone.
+func untaintWithRetry(ctx context.Context, c *kube.Client, n NodeView) error {
 	for attempt := 1; n.hasOwnTaint(); attempt++ {
-		hadTaint = true
 		if attempt > maxUntaintAttempts {
-			return hadTaint, errors.New("the taint keeps returning; check that no agent or webhook adds it")
+			return errors.New("the taint keeps returning; check that no agent or webhook adds it")
 		}
 		err := untaintNode(ctx, c, &n)
 		// The API server reports a failed resourceVersion test in a JSON Patch as Invalid.
 		retriable := apierrors.IsInvalid(err) || apierrors.IsConflict(err) || isTransient(err)
 		if err != nil && (!retriable || attempt == maxUntaintAttempts) {
-			return hadTaint, err
+			return err
 		}
 
 		n, err = getNode(ctx, c, n.Name)
-		switch {
-		case kube.IsNotFound(err):
-			return hadTaint, nil
-		case err != nil:
-			return hadTaint, err
+		if kube.IsNotFound(err) {
+			return nil
+		}
+		if err != nil {
+			return err
 		}
 	}
-	return hadTaint, nil
+	return nil
 }

@@ -65,7 +65,7 @@ func TestTaintAndUntaint(t *testing.T) {
 	}
 }
 
-// TestExpiredListDefersActions verifies that the pruner stops acting once the Node list is older than maxListAge. The
+// TestExpiredListDefersActions verifies that the pruner stops acting once the Node list is older than maxEvidenceAge. The
 // remaining actions must wait for the next list.
 func TestExpiredListDefersActions(t *testing.T) {
 	f := newFixture(t)
@@ -83,8 +83,8 @@ func TestExpiredListDefersActions(t *testing.T) {
 		return n
 	}
 
-	// The check before the first taint takes longer than maxListAge, so the second taint is deferred.
-	f.members.onPing = func() { f.now = f.now.Add(maxListAge + time.Second) }
+	// The check before the first taint takes longer than maxEvidenceAge, so the second taint is deferred.
+	f.members.onPing = func() { f.now = f.now.Add(maxEvidenceAge + time.Second) }
 	report := f.reconcileUntil(func() bool { return countTainted() > 0 })
 	if countTainted() != 1 || !strings.Contains(report.Message, "took too long") {
 		t.Errorf("got %d tainted Nodes and message %q, want one and a deferral", countTainted(), report.Message)
