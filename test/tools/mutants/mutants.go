@@ -9,11 +9,23 @@ const (
 	cli        = "./cmd/unstale/app"
 	election   = "./agent/election"
 	report     = "./agent/report"
+	recovery   = "./status/noderecovery"
 	presets    = "./test/integration/presets"
 	simulation = "./test/integration/simulation"
 )
 
 var mutants = []mutant{
+	// Node recovery.
+	{"a Node is kept while its machine exists", recovery, "TestNodeModel",
+		"status/noderecovery/decision.go", "case e.Infrastructure == InfrastructureDeleted:",
+		"case e.Infrastructure == InfrastructureDeleted, e.Infrastructure == InfrastructureExists:"},
+	{"a Node is kept while its machine is unconfirmed", recovery, "TestNodeModel",
+		"status/noderecovery/decision.go", "case e.Infrastructure != InfrastructureNone:", "case false:"},
+	{"a Node is kept while its provider has a finalizer", recovery, "TestKarpenter",
+		"status/noderecovery/infrastructure.go", "n.hasFinalizerOf(s.Resource.Group)", "false"},
+	{"a Node is kept without a strict majority", recovery, "TestNodeModel",
+		"status/noderecovery/counts.go", "2*c.ReadyMembers <= ready", "2*c.ReadyMembers < ready"},
+
 	// The removal rule.
 	{"the Node is absent for the whole grace period", sweep, "TestCandidateMatchesModel",
 		"status/sweep/decide.go", "c.start.Add(c.gracePeriod)", "c.start.Add(c.gracePeriod / 2)"},
