@@ -622,15 +622,12 @@ func TestKernelUnwritableStateDir(t *testing.T) {
 	f.waitForKeys(f.name)
 }
 
-// TestKernelEnforceModeIsReported verifies that the agent's status and the SweepReport show the mode Enforce if only the
-// kernel tables are enforced, and all other targets are in Report mode.
+// TestKernelEnforceModeIsReported verifies that the agent's status and the SweepReport show the mode Enforce if the
+// kernel tables are enforced.
 func TestKernelEnforceModeIsReported(t *testing.T) {
 	f := newKernelFixture(t)
 	f.createReport()
-	// The fixture enforces the kernel tables. Leave the top-level mode empty, so that other targets default to Report.
-	f.options += "\nmode: ''"
 	f.start()
-	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.Mode == v1alpha1.Report })
 
 	apiserver.Eventually(t, "the agent and the SweepReport to show Enforce", func() error {
 		report := f.getReport()

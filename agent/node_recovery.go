@@ -54,7 +54,7 @@ func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChang
 			continue
 		}
 
-		result.Mode = cfg.AgentMode()
+		result.Mode = cfg.Mode
 		a.recorder.RecordSweep(&result, time.Since(start))
 		a.reporter.AddRemoved(noderecovery.Target, result.Removed())
 		result.SweptResources, result.TotalResources = 1, 1 // all Nodes together count as one resource

@@ -51,23 +51,25 @@ func (c *appliedConfig) targetNames() []string {
 
 func (c *appliedConfig) clearOnStopTargets() []status.Target {
 	var targets []status.Target
-	for i, entries := range c.Entries {
-		target := c.targets[i] // c.targets starts with one target for each item of c.Entries, in the same order
-		if entries.ClearOnStop && target.Mode == status.Enforce {
+	for _, target := range c.targets {
+		if target.ClearOnStop && target.Mode == status.Enforce {
 			targets = append(targets, target)
 		}
 	}
 	return targets
 }
 
+// activeAgents is the number of agents that watch Nodes and sweep targets. Each adds a Node watch to the API server.
+const activeAgents = 5
+
 func (c *appliedConfig) electionSettings() election.Settings {
-	return election.Settings{ActiveAgents: c.ActiveAgents, MinAge: c.GracePeriod.Duration}
+	return election.Settings{ActiveAgents: activeAgents, MinAge: c.GracePeriod.Duration}
 }
 
 func (c *appliedConfig) reportSettings() report.Settings {
 	return report.Settings{
 		Name:          c.Report.Name,
-		Mode:          c.AgentMode(),
+		Mode:          c.Mode,
 		KernelMode:    c.KernelMode(runtime.GOOS),
 		Targets:       c.targetNames(),
 		SweepInterval: c.SweepInterval.Duration,
@@ -135,7 +137,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	a.log.Info("configuration applied",
 		zap.Stringer("configHash", cfg.Hash()),
 		zap.Int64("generation", cfg.generation),
-		zap.String("mode", string(cfg.EffectiveMode(runtime.GOOS))),
+		zap.String("mode", string(cfg.Mode)),
 		zap.Strings("targets", targetNames))
 	if len(targetNames) == 0 && cfg.Kernel == nil {
 		a.log.Warn("the configuration has no targets; set presets, entries or objects")

@@ -50,7 +50,7 @@ func (a *Agent) status() server.Status {
 		Uptime:     metav1.Duration{Duration: time.Since(a.started).Round(time.Second)},
 		Config:     cfg.Hash().String(),
 		Generation: cfg.generation,
-		Mode:       cfg.EffectiveMode(runtime.GOOS),
+		Mode:       cfg.Mode,
 		Conditions: conditions,
 		Ready:      !slices.ContainsFunc(conditions, func(c server.Condition) bool { return !c.OK }),
 	}
@@ -138,7 +138,7 @@ func (a *Agent) targets() []server.Target {
 	if cfg.NodeRecovery != nil {
 		targets = append(targets, server.Target{
 			TargetReport: status.TargetReport{
-				Target: noderecovery.Target, Kind: noderecovery.Kind, Result: v1alpha1.Result{Mode: cfg.AgentMode()},
+				Target: noderecovery.Target, Kind: noderecovery.Kind, Result: v1alpha1.Result{Mode: cfg.Mode},
 			},
 			Key: election.PrunerKey,
 		})

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
@@ -33,73 +33,95 @@ const (
 
 // Defaults and limits of a Target.
 const (
-	DefaultGracePeriod      = time.Minute
-	DefaultMaxStale         = 50
-	DefaultMaxRemovals      = 50
-	DefaultDeletesPerSecond = 20
+	DefaultGracePeriod = time.Minute
+	DefaultMaxStale    = 50
+	DefaultMaxRemovals = 50
 	// MaxRemovalsLimit is the maximum number of entries in one JSON Patch. Each takes two operations, and the API server
 	// accepts 10,000 (maxJSONPatchOperations in k8s.io/apiserver/pkg/endpoints/handlers).
 	MaxRemovalsLimit = 4500
+	// DeletesPerSecond limits the rate at which the objects of one target are deleted.
+	DeletesPerSecond = 20
 )
 
-// Target describes a resource that holds per-node state. Resource and either Paths or Objects are required.
+// Target describes a resource that holds per-node state. A target of entries sets paths, and removes items from maps or
+// lists in shared resources. A target of objects sets nodeName, and deletes objects that each belong to one node.
 type Target struct {
-	// Name is unique among all targets. Defaults to the name of the resource.
-	Name     string
-	Resource schema.GroupVersionResource
-	// Namespace limits the target to one namespace. It must be empty for a cluster-scoped resource.
-	Namespace string
-	// Names limits a target with Paths to the resources with these names.
-	Names []string
-	// LabelSelector limits the target to the resources or objects with matching labels.
-	LabelSelector string
-	// Paths locates the maps and lists with per-node entries. Either all or none must be under status.
-	Paths []document.EntryPath
-	// Objects is set if each object of the resource belongs to one node.
-	Objects *Objects
-	// Trusted declares that every name in the target is a node name. Otherwise, only names that were observed as Nodes
-	// are removed.
-	Trusted bool
-	// Mode defaults to Report.
-	Mode Mode
+	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
+	// Required in a file. In Go, it defaults to the plural name of the resource.
+	Name string `json:"name"`
+	// Resource is the API resource that holds the state. Required.
+	Resource schema.GroupVersionResource `json:"resource"`
+	// Namespace limits the target to one namespace. Leave it empty for a cluster-scoped resource. Defaults to all
+	// namespaces.
+	Namespace string `json:"namespace,omitempty"`
+	// Trusted declares that every name that the target finds is a node name. If false, only names that were observed as
+	// Nodes are removed. Defaults to false.
+	Trusted bool `json:"trusted,omitempty"`
+	// Mode is Enforce or Report. In a file, it defaults to Enforce, which leaves the decision to the top-level mode. In
+	// Go, it defaults to Report. Must be Report for PersistentVolumes, PersistentVolumeClaims and VolumeAttachments, and
+	// for their finalizers.
+	Mode Mode `json:"mode,omitempty"`
+	// GracePeriod is how long an entry or object must be stale before it is removed. Must be between 1s and 1h.
+	// Defaults to the file's top-level value, or in Go to one minute.
+	GracePeriod time.Duration `json:"gracePeriod,omitempty"`
+
+	// Paths locates the maps and lists that hold the entries. A node's entries are removed from all paths in one
+	// write, so the paths must not overlap, and must be either all in the status or all in the metadata. Required for
+	// entries.
+	Paths []document.EntryPath `json:"paths,omitempty"`
+	// Names limits a target of entries to the resources with these names. Must not be an empty list. Defaults to all
+	// names.
+	Names []string `json:"names,omitempty"`
+	// ClearOnStop removes a node's entries whenever the unstale agent on that node stops, including for a restart. Use
+	// it only if their writer refreshes them periodically. Requires paths in the status. Defaults to false.
+	ClearOnStop bool `json:"clearOnStop,omitempty"`
+
+	// Objects is nil for a target of entries.
+	*Objects
+	// LabelSelector limits the target to matching objects, in the syntax of `kubectl --selector`. In a file, only a
+	// target of objects can set it. Defaults to all objects.
+	LabelSelector string `json:"labelSelector,omitempty"`
+
 	// ReportOnly marks a target that is never enforced. The items of deleted nodes are Blocked instead of Stale.
-	ReportOnly bool
-	// GracePeriod is how long an entry must be stale before it is removed. Defaults to one minute.
-	GracePeriod time.Duration
+	ReportOnly bool `json:"-"`
 	// MaxStale is the percentage of stale items, or of Nodes deleted within an hour, above which removals are held for an
-	// hour. Defaults to 50.
-	MaxStale int
-	// MaxRemovals is the maximum number of items in one batch. Defaults to 50.
-	MaxRemovals int
+	// hour. Must be between 1 and 100. Defaults to 50.
+	MaxStale int `json:"-"`
+	// MaxRemovals is the maximum number of items in one batch, up to MaxRemovalsLimit. Defaults to 50.
+	MaxRemovals int `json:"-"`
 }
 
 // Objects holds the settings of a target of per-node objects.
 type Objects struct {
-	NodeName NodeNameSource
-	// KeepAnnotation protects objects that have this annotation. If KeepValue is set, the value must also match.
-	KeepAnnotation, KeepValue string
-	// DeletesPerSecond limits the delete rate. Defaults to 20.
-	DeletesPerSecond int
-	// DeleteManaged allows the deletion of objects that Argo CD, Flux or Helm manages.
-	DeleteManaged bool
-	// IgnoreOwnerKinds lists kinds of owners that outlive nodes, and so do not protect an object. Such an owner usually
-	// has other dependents too, so the target's LabelSelector must have an = or in requirement.
-	IgnoreOwnerKinds []schema.GroupKind
+	// NodeName locates the node name in an object. Required for objects. The resource must not be Nodes.
+	NodeName NodeNameSource `json:"nodeName"`
+	// KeepIfAnnotated is the key of an annotation that protects an object from deletion, whatever its value.
+	KeepIfAnnotated string `json:"keepIfAnnotated,omitempty"`
+	// IgnoreOwnerKinds lists kinds of owners that outlive nodes, such as {group: ceph.rook.io, kind: CephCluster}. An
+	// owner of these kinds does not protect an object from deletion, but any other owner still does. Such an owner usually
+	// has other dependents too, so labelSelector must have an = or in requirement.
+	IgnoreOwnerKinds []metav1.GroupKind `json:"ignoreOwnerKinds,omitempty"`
 }
 
-// NodeNameSource locates the node name in an object. Exactly one of Name, Label and Field must be set.
+// NodeNameSource locates the node name in an object. Exactly one of name, label and field must be set.
 type NodeNameSource struct {
-	Name  bool               // use metadata.name
-	Label string             // use the value of this label
-	Field document.FieldPath // use this field; see CanNameNode
-	// Pattern, if set, extracts the node name from the value with its first group.
-	Pattern *regexp.Regexp
+	// Name takes the node name from metadata.name. In a file, its value is {}.
+	Name Flag `json:"name,omitempty"`
+	// Label is the key of the label that holds the node name.
+	Label string `json:"label,omitempty"`
+	// Field is the path of the field that holds the node name, such as spec.nodeName. In the metadata, only the name,
+	// the namespace, labels and annotations are supported, and metadata.ownerReferences.Node refers to the name of the
+	// owning Node.
+	Field document.FieldPath `json:"field,omitzero"`
+	// Pattern is an RE2 regular expression whose only capture group extracts the node name from the label, name or
+	// field. Objects that do not match are kept. If unset, the whole string is the node name.
+	Pattern *regexp.Regexp `json:"pattern,omitempty"`
 }
 
 // Path returns the field that holds the node name.
 func (s *NodeNameSource) Path() document.FieldPath {
 	switch {
-	case s.Name:
+	case bool(s.Name):
 		return document.FieldPath{"metadata", "name"}
 	case s.Label != "":
 		return document.FieldPath{"metadata", "labels", s.Label}
@@ -129,45 +151,18 @@ func CanNameNode(p document.FieldPath) bool {
 
 // Complete sets the defaults of unset fields, and returns an error if the target is invalid.
 func (t *Target) Complete() error {
-	t.Name = cmp.Or(t.Name, t.Resource.GroupResource().String())
+	t.Name = cmp.Or(t.Name, t.Resource.Resource)
+	t.Mode = cmp.Or(t.Mode, Report)
 	t.GracePeriod = cmp.Or(t.GracePeriod, DefaultGracePeriod)
 	t.MaxStale = cmp.Or(t.MaxStale, DefaultMaxStale)
 	t.MaxRemovals = cmp.Or(t.MaxRemovals, DefaultMaxRemovals)
-	if t.Mode != Enforce || t.ReportOnly {
+	if t.ReportOnly {
 		t.Mode = Report
 	}
-
-	var pathErrs field.ErrorList
-	for i := range t.Paths {
-		pathErrs = append(pathErrs, t.Paths[i].Validate(field.NewPath("Paths").Index(i))...)
+	if errs := t.Validate(nil); len(errs) > 0 {
+		return fmt.Errorf("invalid target %q: %w", t.Name, errs.ToAggregate())
 	}
-	deletionErrs := t.ValidateDeletion(nil)
-	// One patch removes the entries at all paths, so the paths cannot mix, for example, status and metadata.
-	hasMixedPaths := slices.ContainsFunc(t.Paths, func(p document.EntryPath) bool {
-		return len(p.Path) == 0 || p.Path[0] != t.Paths[0].Path[0]
-	})
-	hasNegativeDeleteRate := t.Objects != nil && t.Objects.DeletesPerSecond < 0
-
-	var problem string
-	switch {
-	case t.Resource.Version == "" || t.Resource.Resource == "":
-		problem = "Resource needs a version and a resource name"
-	case (len(t.Paths) == 0) == (t.Objects == nil):
-		problem = "exactly one of Paths and Objects must be set"
-	case hasMixedPaths:
-		problem = "all Paths must start with the same field"
-	case len(pathErrs) > 0:
-		problem = pathErrs.ToAggregate().Error()
-	case len(deletionErrs) > 0:
-		problem = deletionErrs.ToAggregate().Error()
-	case t.Objects != nil && (!CanNameNode(t.Objects.NodeName.Path()) || len(t.Names) > 0):
-		problem = "Objects needs a valid NodeName and does not support Names"
-	case t.GracePeriod < 0 || t.MaxStale < 0 || t.MaxRemovals < 0 || hasNegativeDeleteRate:
-		problem = "durations and limits must not be negative"
-	default:
-		return nil
-	}
-	return fmt.Errorf("invalid target %q: %s", t.Name, problem)
+	return nil
 }
 
 // Restrict limits the target to a namespace and to a label selector, either of which may be empty. It returns false if
@@ -196,7 +191,7 @@ func (t *Target) RemovesFinalizers() bool {
 
 // Subresource returns "status" if the target's paths are under status, and "" otherwise.
 func (t *Target) Subresource() string {
-	if len(t.Paths) > 0 && t.Paths[0].Path[0] == "status" {
+	if len(t.Paths) > 0 && len(t.Paths[0].Path) > 0 && t.Paths[0].Path[0] == "status" {
 		return "status"
 	}
 	return ""

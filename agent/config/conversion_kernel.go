@@ -18,11 +18,11 @@ import (
 // enabled built-in tables of that OS. topLevelMode is Config.Mode.
 //
 // A target is enforced only if all of the following hold:
-//   - kernel.mode is Enforce.
-//   - Neither the target's own mode nor topLevelMode is Report. Either may be unset.
+//   - kernel.mode and topLevelMode are Enforce.
+//   - The target's own mode is not Report.
 //   - The target can be scrubbed safely.
 func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
-	kernelEnforced := c.Mode == status.Enforce && topLevelMode != status.Report
+	kernelEnforced := c.Mode == status.Enforce && topLevelMode == status.Enforce
 
 	var targets []scrub.Target
 	for _, table := range slices.Concat(c.customTables(), c.builtinTables(goos)) {
@@ -102,15 +102,6 @@ func (c *Config) KernelMode(goos string) status.Mode {
 	return status.Report
 }
 
-// EffectiveMode returns the mode to display for an agent on the given GOOS. It is Enforce if either AgentMode or
-// KernelMode is Enforce, and Report otherwise.
-func (c *Config) EffectiveMode(goos string) status.Mode {
-	if c.KernelMode(goos) == status.Enforce {
-		return status.Enforce
-	}
-	return c.AgentMode()
-}
-
 // writer describes the component, such as a network policy agent, that writes the entries of the sets.
 func (c *IPSet) writer() scrub.Writer {
 	return scrub.Writer{Behavior: c.Writer, Contents: c.Contents, Membership: c.Membership}
@@ -181,4 +172,9 @@ func (k *KeepBits) effectiveMask() uint64 {
 		return *k.Mask
 	}
 	return maxUint(8 * k.Size)
+}
+
+// maxUint returns the largest unsigned integer of the given width, which must be between 1 and 64 bits.
+func maxUint(bits int) uint64 {
+	return ^uint64(0) >> (64 - bits)
 }

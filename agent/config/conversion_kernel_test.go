@@ -77,11 +77,11 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 		body: "kernel: {mode: Enforce, conntrack: {enabled: false}, neighbors: {enabled: false}}",
 	}, {
 		name: "Report on a built-in table",
-		body: "kernel: {mode: Enforce, conntrack: {mode: Report}}",
+		body: "mode: Enforce\nkernel: {mode: Enforce, conntrack: {mode: Report}}",
 		want: []kernelTargetSummary{connections, neighbors.enforced()},
 	}, {
 		name: "Report on a custom table",
-		body: "kernel:\n  mode: Enforce" + customTables,
+		body: "mode: Enforce\nkernel:\n  mode: Enforce" + customTables,
 		want: []kernelTargetSummary{sets.enforced(), maps, connections.enforced(), neighbors.enforced()},
 	}, {
 		name: "top-level Report overrides kernel mode",
@@ -89,7 +89,7 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 		want: allReport,
 	}, {
 		name: "default kernel mode overrides table mode",
-		body: "kernel:\n  neighbors: {mode: Enforce}" + customTables,
+		body: "mode: Enforce\nkernel:\n  neighbors: {mode: Enforce}" + customTables,
 		want: allReport,
 	}} {
 		t.Run(test.name, func(t *testing.T) {
@@ -132,7 +132,7 @@ func TestKernelTargetsOnWindows(t *testing.T) {
 		{kernel: "{hns: {enabled: false, deleteOrphanEndpoints: true}}", want: nil},
 	} {
 		t.Run(test.kernel, func(t *testing.T) {
-			framework.Equal(t, summarizeKernelTargets(mustParse(t, "kernel: "+test.kernel), "windows"), test.want)
+			framework.Equal(t, summarizeKernelTargets(mustParse(t, "mode: Enforce\nkernel: "+test.kernel), "windows"), test.want)
 		})
 	}
 }
@@ -245,7 +245,7 @@ func TestReportOnlyTablesRejectEnforce(t *testing.T) {
 	} {
 		// A table without a mode is always valid, but inherits Enforce only if it is enforceable.
 		table := fmt.Sprintf(test.format, test.fields)
-		cfg := mustParse(t, "kernel: {mode: Enforce, "+table+"}")
+		cfg := mustParse(t, "mode: Enforce\nkernel: {mode: Enforce, "+table+"}")
 		target := cfg.Kernel.Targets(cfg.Mode, "linux")[0]
 		if target.Enforce != test.enforceable {
 			t.Errorf("%s: Enforce = %v, want %v", table, target.Enforce, test.enforceable)
@@ -260,23 +260,6 @@ func TestReportOnlyTablesRejectEnforce(t *testing.T) {
 			}
 		} else if err == nil || !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("%s: error = %v, want it to contain %q", table, err, wantErr)
-		}
-	}
-}
-
-// TestEffectiveMode verifies that an agent displays Enforce only if the top-level mode is Enforce or a kernel table is
-// enforced.
-func TestEffectiveMode(t *testing.T) {
-	for text, want := range map[string]status.Mode{
-		"kernel: {}":                            status.Report,
-		"kernel: {mode: Enforce}":               status.Enforce,
-		"mode: Enforce":                         status.Enforce,
-		"mode: Report\nkernel: {mode: Enforce}": status.Report,
-		// kernel.mode is Enforce, but no table is left to enforce.
-		"kernel: {mode: Enforce, conntrack: {mode: Report}, neighbors: {enabled: false}}": status.Report,
-	} {
-		if got := mustParse(t, text).EffectiveMode("linux"); got != want {
-			t.Errorf("%q: got %s, want %s", text, got, want)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 )
@@ -25,7 +26,7 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 			MinReadyEtcdMembers: prune.MinReadyEtcdMembers,
 			MaxUnhealthy:        int(prune.MaxUnhealthy),
 		},
-		Mode:     c.AgentMode(),
+		Mode:     c.Mode,
 		Report:   c.Report.Name,
 		Interval: c.SweepInterval.Duration,
 		Machines: newClientFactory(c.NodeRecovery.ClusterAPI.Kubeconfig, userAgent),
@@ -62,4 +63,16 @@ func newClientFactory(kubeconfig, userAgent string) func() (*kube.Client, error)
 		}
 		return kube.NewClient(restConfig, userAgent)
 	}
+}
+
+// mustParseFieldPath parses a validated field path. It returns nil if text is empty.
+func mustParseFieldPath(text string) document.FieldPath {
+	if text == "" {
+		return nil
+	}
+	path, err := document.ParseFieldPath(text)
+	if err != nil {
+		panic(fmt.Sprintf("configuration was not validated: %v", err))
+	}
+	return path
 }

@@ -71,7 +71,7 @@ func TestDecodeErrors(t *testing.T) {
 		{
 			name:    "YAML 1.1 boolean in map",
 			body:    "nodeRecovery: {taint: {nodeSelector: {a: yes}}}",
-			wantErr: "nodeRecovery.taint.nodeSelector[a]: Invalid value: true",
+			wantErr: "nodeRecovery.taint.nodeSelector.a: Invalid value: true",
 		},
 		{
 			name:    "string for boolean",
@@ -96,20 +96,58 @@ func TestDecodeErrors(t *testing.T) {
 		{
 			name:    "null list item",
 			body:    minimalEntryTarget + "  names: [~]",
-			wantErr: "entries[0].names[0]: Invalid value: null",
+			wantErr: "entries[0].names[0]: Required value",
+		},
+		{
+			name:    "malformed path",
+			body:    editTarget("status.nodes", "status..nodes"),
+			wantErr: `entries[0].paths[0].path: Invalid value: "status..nodes": a name is missing`,
+		},
+		{
+			name:    "malformed pattern",
+			body:    editTarget("status.nodes", "status.nodes, pattern: ("),
+			wantErr: "entries[0].paths[0].pattern: Invalid value: error parsing regexp",
+		},
+		{
+			name:    "boolean for nodeName.name",
+			body:    "objects: [{nodeName: {name: false}}]",
+			wantErr: "objects[0].nodeName.name: Invalid value: false: must be an object",
+		},
+		{
+			name:    "field that only Go can set",
+			body:    minimalEntryTarget + "  MaxStale: 100",
+			wantErr: "entries[0].MaxStale: Forbidden: unknown field",
+		},
+		{
+			name:    "unknown field in a type that decodes itself",
+			body:    bpfMapConfig("ipFields: [{size: 4, rol: Source}]"),
+			wantErr: "kernel.bpfMaps[0].ipFields[0].rol: Forbidden: unknown field",
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) { assertSingleError(t, test.body, test.wantErr) })
 	}
 }
 
-// TestInvalidListItemsKeepTheirIndexes verifies that an error about the third item of a list has the index 2, even
-// though the first two items cannot be decoded.
-func TestInvalidListItemsKeepTheirIndexes(t *testing.T) {
-	const wantErr = "entries[2].paths: Required value"
-	_, err := Parse([]byte(header + "entries: [wrong, ~, {name: a, resource: {version: v1, resource: things}}]"))
-	if err == nil || !strings.Contains(err.Error(), wantErr) {
-		t.Errorf("error = %v, want it to contain %q", err, wantErr)
+// TestNullListItemsAreRejected verifies that no list treats null as an item with default values.
+func TestNullListItemsAreRejected(t *testing.T) {
+	for _, body := range []string{
+		"presets: [~]",
+		"gossip: {peers: [~]}",
+		"entries: [~]",
+		"objects: [~]",
+		entryTargetConfig("name: a, paths: [~]"),
+		entryTargetConfig("name: a, paths: [{path: metadata.labels, nodeField: ., keys: [~]}]"),
+		"objects: [{name: a, resource: {version: v1, resource: things}, nodeName: {name: {}}, labelSelector: a=b, ignoreOwnerKinds: [~]}]",
+		"kernel: {podIPAnnotations: [~]}",
+		"kernel: {ipsets: [~]}",
+		"kernel: {bpfMaps: [~]}",
+		bpfMapConfig("ipFields: [~]"),
+		bpfMapConfig("ipFields: [{size: 4}], keepIf: [~]"),
+		"nodeRecovery: {infrastructure: [~]}",
+	} {
+		if _, err := Parse([]byte(header + body)); err == nil || !strings.Contains(err.Error(), "[0]") {
+			t.Errorf("%s: got error %v, want one for the item", body, err)
+		}
 	}
 }
 

@@ -1,7 +1,12 @@
 package config
 
 import (
-	"reflect"
+	"cmp"
+	"encoding/json"
+	"slices"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/status"
@@ -15,51 +20,71 @@ const RemovableLabel = "unstale.dev/removable"
 // annotations before the IPs appear in the pod's status.
 var DefaultPodIPAnnotations = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"}
 
-// fieldDefaults holds the defaults of each struct type, by JSON field name. As for custom resources, they replace
-// fields that are absent or null before the document is decoded. An explicit zero value is kept, so that an empty mode
-// fails validation instead of becoming Enforce.
-var fieldDefaults = map[reflect.Type]map[string]any{
-	reflect.TypeFor[Config](): {
-		"sweepInterval": "5m",
-		"gracePeriod":   status.DefaultGracePeriod.String(),
-		"maxStale":      Percent(status.DefaultMaxStale),
-		"maxRemovals":   status.DefaultMaxRemovals,
-		"activeAgents":  5,
-	},
-	reflect.TypeFor[SweepReportReference](): {"name": v1alpha1.DefaultReportName},
-	reflect.TypeFor[Gossip]():               {"port": 7947}, // memberlist's default, 7946, conflicts with Docker Swarm
-	reflect.TypeFor[HTTP]():                 {"debugAddress": "127.0.0.1:9810", "metricsAddress": "127.0.0.1:9811"},
-
-	reflect.TypeFor[EntryTarget]():  {"mode": status.Enforce},
-	reflect.TypeFor[ObjectTarget](): {"mode": status.Enforce, "deletesPerSecond": status.DefaultDeletesPerSecond},
-
-	reflect.TypeFor[Kernel](): {
-		"mode":             status.Report,
-		"gracePeriod":      "10s",
-		"stateDir":         "/var/lib/unstale",
-		"podIPAnnotations": DefaultPodIPAnnotations,
-		"maxRemovals":      64,
-	},
-	reflect.TypeFor[IPSet]():     {"onSandboxLoss": SandboxLossReport},
-	reflect.TypeFor[BPFMap]():    {"onSandboxLoss": SandboxLossReport},
-	reflect.TypeFor[IPField]():   {"role": bpfmap.RoleOwner},
-	reflect.TypeFor[Conntrack](): {"enabled": true},
-	reflect.TypeFor[Neighbors](): {"enabled": true},
-	reflect.TypeFor[HNS]():       {"enabled": true, "aclPrefix": "azure-acl-"},
-
-	reflect.TypeFor[TaintPolicy](): {"confirm": ConfirmInfrastructure},
-	reflect.TypeFor[PrunePolicy](): {
-		"label":               RemovableLabel,
-		"minReadyEtcdMembers": 3,
-		"maxUnhealthy":        "40%",
-	},
+func defaultConfig() *Config {
+	return &Config{
+		Mode:          status.Report,
+		SweepInterval: metav1.Duration{Duration: 5 * time.Minute},
+		GracePeriod:   metav1.Duration{Duration: status.DefaultGracePeriod},
+		MaxStale:      status.DefaultMaxStale,
+		MaxRemovals:   status.DefaultMaxRemovals,
+		Report:        SweepReportReference{Name: v1alpha1.DefaultReportName},
+		Gossip:        Gossip{Port: 7947}, // memberlist's default, 7946, conflicts with Docker Swarm
+		HTTP:          HTTP{DebugAddress: "127.0.0.1:9810", MetricsAddress: "127.0.0.1:9811"},
+	}
 }
 
-// setDependentDefaults sets the defaults that depend on other fields.
-func setDependentDefaults(cfg *Config) {
-	// By default, only Nodes with the prune label are tainted. An explicitly empty selector is kept, and selects all Nodes.
-	recovery := cfg.NodeRecovery
-	if recovery != nil && recovery.Taint.NodeSelector == nil {
+func defaultKernel() *Kernel {
+	return &Kernel{
+		Mode:        status.Report,
+		GracePeriod: metav1.Duration{Duration: 10 * time.Second},
+		StateDir:    "/var/lib/unstale",
+		MaxRemovals: 64,
+		Conntrack:   Conntrack{Enabled: true},
+		Neighbors:   Neighbors{Enabled: true},
+		HNS:         HNS{Enabled: true, ACLPrefix: "azure-acl-"},
+	}
+}
+
+func defaultNodeRecovery() *NodeRecovery {
+	return &NodeRecovery{
+		Taint: TaintPolicy{Confirm: ConfirmInfrastructure},
+		Prune: PrunePolicy{
+			Label:               RemovableLabel,
+			MinReadyEtcdMembers: 3,
+			MaxUnhealthy:        40,
+		},
+	}
+}
+
+// setRemainingDefaults sets the defaults that cannot be set before decoding: those of lists, maps and their items.
+func setRemainingDefaults(cfg *Config) {
+	for _, targets := range [][]status.Target{cfg.Entries, cfg.Objects} {
+		for i := range targets {
+			targets[i].Mode = cmp.Or(targets[i].Mode, status.Enforce) // decoding rejects an explicit ""
+		}
+	}
+
+	if kernel := cfg.Kernel; kernel != nil {
+		if kernel.PodIPAnnotations == nil {
+			kernel.PodIPAnnotations = slices.Clone(DefaultPodIPAnnotations)
+		}
+		for i := range kernel.IPSets {
+			kernel.IPSets[i].OnSandboxLoss = cmp.Or(kernel.IPSets[i].OnSandboxLoss, SandboxLossReport)
+		}
+		for i := range kernel.BPFMaps {
+			kernel.BPFMaps[i].OnSandboxLoss = cmp.Or(kernel.BPFMaps[i].OnSandboxLoss, SandboxLossReport)
+		}
+	}
+
+	// An explicitly empty selector is kept, and selects all Nodes.
+	if recovery := cfg.NodeRecovery; recovery != nil && recovery.Taint.NodeSelector == nil {
 		recovery.Taint.NodeSelector = map[string]string{recovery.Prune.Label: "true"}
 	}
+}
+
+// UnmarshalJSON defaults the role. It keeps an explicit empty role, which fails validation instead of becoming Owner.
+func (f *IPField) UnmarshalJSON(data []byte) error {
+	type fields IPField
+	f.Role = bpfmap.RoleOwner
+	return decodeStrict(json.RawMessage(data), (*fields)(f))
 }

@@ -6,23 +6,9 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/test/framework"
 )
-
-// TestFieldDefaultsNameExistingFields catches a misspelled key in fieldDefaults, which would be ignored silently.
-func TestFieldDefaultsNameExistingFields(t *testing.T) {
-	for typ, defaults := range fieldDefaults {
-		unknown := sets.KeySet(defaults)
-		for f := range typ.Fields() {
-			unknown.Delete(jsonName(f))
-		}
-		if len(unknown) > 0 {
-			t.Errorf("%s has defaults for unknown fields %v", typ, sets.List(unknown))
-		}
-	}
-}
 
 func TestTopLevelDefaults(t *testing.T) {
 	framework.Equal(t, mustParse(t, ""), &Config{
@@ -32,37 +18,11 @@ func TestTopLevelDefaults(t *testing.T) {
 		GracePeriod:   metav1.Duration{Duration: time.Minute},
 		MaxStale:      50,
 		MaxRemovals:   50,
-		ActiveAgents:  5,
+		Mode:          "Report",
 		Report:        SweepReportReference{Name: "unstale"},
 		Gossip:        Gossip{Port: 7947},
 		HTTP:          HTTP{DebugAddress: "127.0.0.1:9810", MetricsAddress: "127.0.0.1:9811"},
 	})
-}
-
-// TestTargetDefaults verifies the defaults of entry and object targets.
-func TestTargetDefaults(t *testing.T) {
-	cfg := mustParse(t, `
-entries:
-- name: entries
-  resource: {version: v1, resource: things}
-  paths: [{path: status.nodes}]
-objects:
-- name: objects
-  resource: {version: v1, resource: things}
-  nodeName: {name: {}}
-`)
-	things := Resource{Version: "v1", Resource: "things"}
-	paths := []EntryPath{{Path: "status.nodes"}}
-	framework.Equal(t, cfg.Entries, []EntryTarget{
-		{Name: "entries", Resource: things, Paths: paths, Mode: "Enforce"},
-	})
-	framework.Equal(t, cfg.Objects, []ObjectTarget{{
-		Name:             "objects",
-		Resource:         things,
-		NodeName:         NodeNameSource{Name: &struct{}{}},
-		DeletesPerSecond: 20,
-		Mode:             "Enforce",
-	}})
 }
 
 // TestKernelDefaults verifies the defaults of the kernel section, including those within its ipsets and BPF maps.
@@ -135,7 +95,7 @@ func TestNodeSelectorDefault(t *testing.T) {
 // TestNullEqualsOmittedField verifies that a null field, in any YAML spelling, gets the same default as an omitted one.
 func TestNullEqualsOmittedField(t *testing.T) {
 	for _, test := range []struct{ withNulls, omitted string }{
-		{withNulls: "mode:\ngracePeriod: ~\nmaxStale: null\npresets: null\nentries:", omitted: ""},
+		{withNulls: "mode:\nmaxRemovals: ~\nmaxStale: null\npresets: null\nentries:", omitted: ""},
 		{withNulls: "report: null\ngossip: {port: null, service: null}", omitted: ""},
 		{withNulls: "kernel: null\nnodeRecovery: null", omitted: ""},
 		{withNulls: "kernel: {mode: null, podIPAnnotations: null, hns: {aclPrefix: null}}", omitted: "kernel: {}"},
@@ -155,6 +115,9 @@ func TestInvalidZeroValueIsNotDefaulted(t *testing.T) {
 		{body: "maxStale: 0%", path: "maxStale"},
 		{body: "gossip: {port: 0}", path: "gossip.port"},
 		{body: minimalEntryTarget + "  mode: ''", path: "entries[0].mode"},
+		{body: "mode: ''", path: "mode"},
+		{body: minimalEntryTarget + "  gracePeriod: 0s", path: "entries[0].gracePeriod"},
+		{body: "kernel: {mode: ''}", path: "kernel.mode"},
 		{body: "kernel: {maxRemovals: 0}", path: "kernel.maxRemovals"},
 		{
 			body: "kernel: {bpfMaps: [{name: a, pinPath: /x, scope: Node, ipFields: [{size: 4, role: ''}]}]}",

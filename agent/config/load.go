@@ -1,6 +1,9 @@
 package config
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -9,9 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
-
-	"k8s.io/apimachinery/pkg/util/sets"
-	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
 const (
@@ -25,9 +25,18 @@ const (
 
 // Load reads the configuration file at path and parses it with Parse. The file must not exceed 1 MiB.
 func Load(path string) (*Config, error) {
-	data, err := readFile(path)
+	file, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("read configuration file: %w", err)
+	}
+	defer file.Close()
+
+	data, err := io.ReadAll(io.LimitReader(file, maxFileSize+1))
+	if err != nil {
+		return nil, fmt.Errorf("read configuration file: %w", err)
+	}
+	if len(data) > maxFileSize {
+		return nil, fmt.Errorf("read configuration file: %s is larger than %d bytes", path, maxFileSize)
 	}
 	cfg, err := Parse(data)
 	if err != nil {
@@ -36,88 +45,28 @@ func Load(path string) (*Config, error) {
 	return cfg, nil
 }
 
-// readFile is like os.ReadFile, but fails if the file exceeds maxFileSize.
-func readFile(path string) ([]byte, error) {
-	file, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-
-	// Reading one extra byte reveals whether the file exceeds the limit.
-	data, err := io.ReadAll(io.LimitReader(file, maxFileSize+1))
-	if err != nil {
-		return nil, err
-	}
-	if len(data) > maxFileSize {
-		return nil, fmt.Errorf("%s is larger than %d bytes", path, maxFileSize)
-	}
-	return data, nil
-}
-
-// Parse decodes a YAML or JSON configuration, applies defaults, validates it, and adds the targets of its presets. If
-// the document is well-formed but invalid, the error lists every invalid field with its path, one per line.
+// Parse decodes a YAML or JSON configuration, applies defaults, validates it, and adds the targets of its presets. The
+// error has one line for each field that cannot be decoded or, if all can, for each invalid field.
 func Parse(data []byte) (*Config, error) {
-	cfg, decodeErrs, err := decode(data)
+	cfg, errs, err := decode(data)
 	if err != nil {
-		// A YAML error can have many lines that quote the file, so limit and escape the lines as for field errors.
 		return nil, joinErrorLines(strings.Split(err.Error(), "\n"))
 	}
-	if errs := validateTypeMeta(cfg); len(errs) > 0 {
-		// The document has another schema, so errors about its fields would be noise.
-		return nil, joinFieldErrors(errs)
-	}
-
-	validationErrs := validateConfig(cfg)
-	presetErrs := addPresets(cfg, loadPreset)
-	allErrs := mergeErrors(decodeErrs, slices.Concat(validationErrs, presetErrs))
-	if len(allErrs) > 0 {
-		return nil, joinFieldErrors(allErrs)
-	}
-	return cfg, nil
-}
-
-// mergeErrors concatenates the decoding errors and the validation errors. It omits a validation error if the same field
-// or one of its ancestors failed to decode. Validation saw a zero value there instead of the value in the file.
-func mergeErrors(decodeErrs, validationErrs field.ErrorList) field.ErrorList {
-	undecoded := sets.New[string]()
-	for _, err := range decodeErrs {
-		undecoded.Insert(err.Field)
-	}
-
-	merged := slices.Clone(decodeErrs)
-	for _, err := range validationErrs {
-		if !hasPathOrAncestor(undecoded, err.Field) {
-			merged = append(merged, err)
+	if cfg != nil {
+		errs = slices.Concat(validateConfig(cfg), addPresets(cfg))
+		if len(errs) == 0 {
+			return cfg, nil
 		}
 	}
-	return merged
-}
 
-// hasPathOrAncestor reports whether paths contains a field path or one of its ancestors. For example, the ancestors of
-// entries[0].name are entries and entries[0].
-func hasPathOrAncestor(paths sets.Set[string], path string) bool {
-	for i, char := range path {
-		startsSegment := char == '.' || char == '['
-		if startsSegment && paths.Has(path[:i]) {
-			return true
-		}
-	}
-	return paths.Has(path)
-}
-
-// joinFieldErrors returns an error with one line per field error, so that a long list stays readable.
-// ErrorList.ToAggregate would put all errors on a single line.
-func joinFieldErrors(errs field.ErrorList) error {
 	lines := make([]string, len(errs))
 	for i, err := range errs {
 		lines[i] = err.Error()
 	}
-	return joinErrorLines(lines)
+	return nil, joinErrorLines(lines)
 }
 
-// joinErrorLines joins the given lines into one error. It limits the number and the length of the lines, and escapes
-// control characters.
+// joinErrorLines limits the number and the length of the lines, and escapes control characters.
 func joinErrorLines(lines []string) error {
 	var out []string
 	for _, line := range lines[:min(len(lines), maxErrorLines)] {
@@ -134,4 +83,18 @@ func joinErrorLines(lines []string) error {
 		out = append(out, fmt.Sprintf("and %d more", omitted))
 	}
 	return errors.New(strings.Join(out, "\n"))
+}
+
+// Hash identifies a configuration. It is a prefix of the SHA-256 of the configuration after defaults and presets are
+// applied, so it does not depend on the formatting of the file.
+type Hash [6]byte
+
+// String returns the hash as 12 hexadecimal digits.
+func (h Hash) String() string { return hex.EncodeToString(h[:]) }
+
+// Hash returns the hash of c.
+func (c *Config) Hash() Hash {
+	data, _ := json.Marshal(c) // every field can be encoded
+	sum := sha256.Sum256(data)
+	return Hash(sum[:len(Hash{})])
 }

@@ -1,14 +1,16 @@
 package config
 
 import (
+	"cmp"
 	"embed"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation/field"
+
+	"github.com/unstale/unstale/status"
 )
 
 // presetFiles holds one configuration file per preset. A file sets nothing but targets, and starts with a comment of
@@ -31,9 +33,9 @@ type Preset struct {
 	// YAML is the preset's source, a valid configuration file.
 	YAML string
 	// Entries holds the preset's entry targets, with defaults applied.
-	Entries []EntryTarget
+	Entries []status.Target
 	// Objects holds the preset's object targets, with defaults applied.
-	Objects []ObjectTarget
+	Objects []status.Target
 	// Kernel holds the preset's kernel tables and the default kernel settings. It is nil if there are no tables.
 	Kernel *Kernel
 }
@@ -96,116 +98,49 @@ func joinCommentLines(comment string) string {
 	return strings.ReplaceAll(comment, "\n# ", " ")
 }
 
-// addPresets reads each preset in cfg.Presets with the load function, and inserts the preset's targets before cfg's own
-// targets. It skips a preset's target if cfg has a target of the same name. It returns an error for:
-//   - a repeated or unknown preset;
-//   - two presets that define different targets of the same name.
-func addPresets(cfg *Config, load func(name string) (Preset, bool)) field.ErrorList {
-	merger := newPresetMerger(cfg)
+// addPresets inserts the targets of cfg.Presets before cfg's own. It skips a target whose name the file or an earlier
+// preset already uses. Presets that share a name define the same target.
+func addPresets(cfg *Config) field.ErrorList {
+	names := sets.New(cfg.TargetNames()...)
+	isTaken := func(name string) bool {
+		taken := names.Has(name)
+		names.Insert(name)
+		return taken
+	}
+	isTargetTaken := func(t status.Target) bool { return isTaken(t.Name) }
+
 	var allErrs field.ErrorList
-	seen := sets.New[string]()
+	var entries, objects []status.Target
+	var ipSets []IPSet
+	var bpfMaps []BPFMap
 	for i, name := range cfg.Presets {
 		fldPath := field.NewPath("presets").Index(i)
-		if seen.Has(name) {
+		if slices.Index(cfg.Presets, name) < i {
 			allErrs = append(allErrs, field.Duplicate(fldPath, name))
 			continue
 		}
-		seen.Insert(name)
-
-		preset, ok := load(name)
+		preset, ok := loadPreset(name)
 		if !ok {
 			allErrs = append(allErrs, field.NotSupported(fldPath, name, presetNames()))
 			continue
 		}
-		allErrs = append(allErrs, merger.addPreset(name, &preset, fldPath)...)
 
-		// The preset's kernel tables need a kernel section. If the file has none, copy the preset's section, whose settings
-		// are all defaults. Leave out its tables, because prependTargets adds them below.
-		if preset.Kernel != nil && cfg.Kernel == nil {
-			defaults := *preset.Kernel
-			defaults.IPSets, defaults.BPFMaps = nil, nil
-			cfg.Kernel = &defaults
+		entries = append(entries, slices.DeleteFunc(preset.Entries, isTargetTaken)...)
+		objects = append(objects, slices.DeleteFunc(preset.Objects, isTargetTaken)...)
+		if kernel := preset.Kernel; kernel != nil {
+			ipSets = append(ipSets, slices.DeleteFunc(kernel.IPSets, func(s IPSet) bool { return isTaken(s.Name) })...)
+			bpfMaps = append(bpfMaps, slices.DeleteFunc(kernel.BPFMaps, func(m BPFMap) bool { return isTaken(m.Name) })...)
+			// Without its tables, the preset's kernel section has only the defaults.
+			kernel.IPSets, kernel.BPFMaps = nil, nil
+			cfg.Kernel = cmp.Or(cfg.Kernel, kernel)
 		}
 	}
-	merger.prependTargets(cfg)
-	return allErrs
-}
 
-// presetMerger collects the targets of presets, and resolves name collisions among them and with the configuration file.
-type presetMerger struct {
-	overridden sets.Set[string]        // names of the targets in the file
-	added      map[string]presetTarget // collected targets, by name
-
-	// The collected targets, in the order of their presets.
-	entries []EntryTarget
-	objects []ObjectTarget
-	ipSets  []IPSet
-	bpfMaps []BPFMap
-}
-
-// presetTarget is a target of any kind, and the name of the preset that defines it.
-type presetTarget struct {
-	preset string
-	target any
-}
-
-// newPresetMerger returns a merger that skips a preset's target if cfg has a target of the same name.
-func newPresetMerger(cfg *Config) *presetMerger {
-	merger := &presetMerger{overridden: sets.New[string](), added: map[string]presetTarget{}}
-	for _, target := range cfg.namedTargets() {
-		merger.overridden.Insert(target.name)
-	}
-	return merger
-}
-
-// addPreset collects the targets of a preset. It returns an error at fldPath for each target that conflicts with an
-// earlier preset.
-func (m *presetMerger) addPreset(presetName string, preset *Preset, fldPath *field.Path) field.ErrorList {
-	var allErrs field.ErrorList
-	for _, target := range preset.Entries {
-		allErrs = append(allErrs, mergeTarget(m, &m.entries, presetName, target.Name, target, fldPath)...)
-	}
-	for _, target := range preset.Objects {
-		allErrs = append(allErrs, mergeTarget(m, &m.objects, presetName, target.Name, target, fldPath)...)
-	}
-	if preset.Kernel != nil {
-		for _, target := range preset.Kernel.IPSets {
-			allErrs = append(allErrs, mergeTarget(m, &m.ipSets, presetName, target.Name, target, fldPath)...)
-		}
-		for _, target := range preset.Kernel.BPFMaps {
-			allErrs = append(allErrs, mergeTarget(m, &m.bpfMaps, presetName, target.Name, target, fldPath)...)
-		}
-	}
-	return allErrs
-}
-
-// mergeTarget appends a preset's target to *list, which is one of the target lists in m. It skips the target if the
-// file or an earlier preset already uses the target's name. If the earlier preset defines the target differently,
-// mergeTarget also returns an error at fldPath.
-func mergeTarget[T any](m *presetMerger, list *[]T, presetName, targetName string, target T, fldPath *field.Path) field.ErrorList {
-	if m.overridden.Has(targetName) {
-		return nil
-	}
-	earlier, exists := m.added[targetName]
-	if !exists {
-		m.added[targetName] = presetTarget{preset: presetName, target: target}
-		*list = append(*list, target)
-		return nil
-	}
-	if reflect.DeepEqual(target, earlier.target) {
-		return nil
-	}
-	detail := fmt.Sprintf("target %s conflicts with preset %s; remove one of the presets, or override the target in this file",
-		targetName, earlier.preset)
-	return field.ErrorList{field.Invalid(fldPath, presetName, detail)}
-}
-
-// prependTargets inserts the collected targets before the targets of cfg.
-func (m *presetMerger) prependTargets(cfg *Config) {
-	cfg.Entries = slices.Concat(m.entries, cfg.Entries)
-	cfg.Objects = slices.Concat(m.objects, cfg.Objects)
+	cfg.Entries = slices.Concat(entries, cfg.Entries)
+	cfg.Objects = slices.Concat(objects, cfg.Objects)
 	if cfg.Kernel != nil {
-		cfg.Kernel.IPSets = slices.Concat(m.ipSets, cfg.Kernel.IPSets)
-		cfg.Kernel.BPFMaps = slices.Concat(m.bpfMaps, cfg.Kernel.BPFMaps)
+		cfg.Kernel.IPSets = slices.Concat(ipSets, cfg.Kernel.IPSets)
+		cfg.Kernel.BPFMaps = slices.Concat(bpfMaps, cfg.Kernel.BPFMaps)
 	}
+	return allErrs
 }

@@ -170,30 +170,31 @@ kernel: {ipsets: [{name: calico-pods, namePattern: custom, types: ["hash:ip"], s
 	})
 }
 
-// TestConflictingPresets verifies that two presets may define the same target identically, but not differently, unless
-// the file overrides that target.
-func TestConflictingPresets(t *testing.T) {
-	presets := map[string]Preset{
-		"one": {Entries: []EntryTarget{{Name: "conflict"}, {Name: "first"}, {Name: "identical"}}},
-		"two": {Entries: []EntryTarget{{Name: "conflict", Trusted: true}, {Name: "second"}, {Name: "identical"}}},
+// TestPresetsAgreeOnSharedNames verifies that all presets define a target name in the same way, because only the first
+// definition is used. A shared target must appear once.
+func TestPresetsAgreeOnSharedNames(t *testing.T) {
+	targets := map[string]any{}
+	add := func(name string, target any) {
+		if earlier, ok := targets[name]; ok {
+			framework.Equal(t, target, earlier)
+		}
+		targets[name] = target
 	}
-	load := func(name string) (Preset, bool) { return presets[name], true }
-
-	t.Run("rejected", func(t *testing.T) {
-		const wantErr = `presets[1]: Invalid value: "two": target conflict conflicts with preset one`
-		errs := addPresets(&Config{Presets: []string{"one", "two"}}, load)
-		if len(errs) != 1 || !strings.HasPrefix(errs[0].Error(), wantErr) {
-			t.Errorf("errors = %v, want a single error that starts with %q", errs, wantErr)
+	for _, preset := range Presets() {
+		for _, target := range slices.Concat(preset.Entries, preset.Objects) {
+			add(target.Name, target)
 		}
-	})
-	t.Run("resolved by a custom target", func(t *testing.T) {
-		cfg := &Config{Presets: []string{"one", "two"}, Entries: []EntryTarget{{Name: "conflict"}}}
-		if errs := addPresets(cfg, load); len(errs) > 0 {
-			t.Fatal(errs)
+		if preset.Kernel != nil {
+			for _, set := range preset.Kernel.IPSets {
+				add(set.Name, set)
+			}
+			for _, bpfMap := range preset.Kernel.BPFMaps {
+				add(bpfMap.Name, bpfMap)
+			}
 		}
-		// The presets' targets come first, with the shared one only once. The custom target is last.
-		framework.Equal(t, entryTargetNames(cfg), []string{"first", "identical", "second", "conflict"})
-	})
+	}
+	all := mustParse(t, "presets: ["+strings.Join(presetNames(), ",")+"]")
+	framework.Equal(t, len(all.TargetNames()), len(targets))
 }
 
 // TestPresetsReturnsIndependentCopies verifies that modifying the result of Presets does not affect later calls.
@@ -204,10 +205,10 @@ func TestPresetsReturnsIndependentCopies(t *testing.T) {
 		return presets[i]
 	}
 
-	getPreset("nfd").Entries[0].Paths[0].Path = "status.modified"
+	getPreset("nfd").Entries[0].Paths[0].Path[1] = "modified"
 	getPreset("calico").Kernel.IPSets[0].NamePattern = "modified"
 
-	framework.Equal(t, getPreset("nfd").Entries[0].Paths[0].Path, "status.nodes")
+	framework.Equal(t, getPreset("nfd").Entries[0].Paths[0].Path.String(), "status.nodes")
 	framework.Equal(t, getPreset("calico").Kernel.IPSets[0].NamePattern, "^cali[46]0")
 }
 

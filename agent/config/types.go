@@ -1,6 +1,10 @@
 package config
 
 import (
+	"errors"
+	"strconv"
+	"strings"
+
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
@@ -19,9 +23,9 @@ type Config struct {
 	APIVersion string `json:"apiVersion"`
 	// Kind must be AgentConfiguration.
 	Kind string `json:"kind"`
-	// Mode is Enforce or Report. Enforce allows agents to remove stale state. Report disables all removals, regardless
-	// of any other setting. If unset, agents only report on entries, objects and Nodes, kernel tables follow
-	// kernel.mode, and `unstale sweep` can still remove stale state.
+	// Mode is Enforce or Report. Agents and `unstale sweep` remove nothing unless it is Enforce. Even then, they only
+	// report on a target whose own mode is Report, and on kernel tables unless kernel.mode is also Enforce. Defaults to
+	// Report.
 	Mode status.Mode `json:"mode"`
 	// SweepInterval is the period between sweeps of a target, with ±10% jitter. Must be between 1s and 24h. Defaults
 	// to 5m.
@@ -36,8 +40,6 @@ type Config struct {
 	// MaxRemovals is the maximum number of entries or objects removed in one batch. Must be between 1 and 4500.
 	// Defaults to 50.
 	MaxRemovals int `json:"maxRemovals"`
-	// ActiveAgents is the number of agents that watch Nodes and sweep targets. Must be between 1 and 10. Defaults to 5.
-	ActiveAgents int `json:"activeAgents"`
 	// Presets lists the built-in sets of targets to enable. A target in this file replaces a preset's target of the
 	// same name.
 	Presets []string `json:"presets,omitempty"`
@@ -48,9 +50,9 @@ type Config struct {
 	// HTTP configures the debug and metrics endpoints.
 	HTTP HTTP `json:"http"`
 	// Entries lists the targets that remove per-node entries from shared resources.
-	Entries []EntryTarget `json:"entries,omitempty"`
+	Entries []status.Target `json:"entries,omitempty"`
 	// Objects lists the targets that delete per-node objects.
-	Objects []ObjectTarget `json:"objects,omitempty"`
+	Objects []status.Target `json:"objects,omitempty"`
 	// Kernel configures the cleanup of kernel tables that hold pod IPs. If unset, kernel cleanup is disabled, unless a
 	// preset adds kernel tables.
 	Kernel *Kernel `json:"kernel,omitempty"`
@@ -129,3 +131,23 @@ type Resource struct {
 func (r Resource) GroupVersionResource() schema.GroupVersionResource {
 	return schema.GroupVersionResource{Group: r.Group, Version: r.Version, Resource: r.Resource}
 }
+
+// Percent is an integer percentage. Its text form includes the percent sign, as in "40%".
+type Percent int
+
+// UnmarshalText implements encoding.TextUnmarshaler. It does not check the range.
+func (p *Percent) UnmarshalText(text []byte) error {
+	number, hasSuffix := strings.CutSuffix(string(text), "%")
+	parsed, err := strconv.Atoi(number)
+	if err != nil || !hasSuffix {
+		return errors.New("must be a whole percentage such as 40%")
+	}
+	*p = Percent(parsed)
+	return nil
+}
+
+// MarshalText implements encoding.TextMarshaler.
+func (p Percent) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
+
+// String returns the percentage with its percent sign.
+func (p Percent) String() string { return strconv.Itoa(int(p)) + "%" }

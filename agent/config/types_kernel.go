@@ -10,8 +10,8 @@ import (
 
 // Kernel configures the cleanup of kernel tables that hold pod IPs.
 type Kernel struct {
-	// Mode is Enforce, which removes stale entries unless the top-level mode is Report, or Report, which only logs
-	// them. Defaults to Report.
+	// Mode is Enforce, which removes stale entries if the top-level mode is also Enforce, or Report, which only
+	// logs them. Defaults to Report.
 	Mode status.Mode `json:"mode"`
 	// GracePeriod is the time between the release of an IP and the removal of its entries. Must be between 1s and 1h.
 	// Defaults to 10s.

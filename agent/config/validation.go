@@ -17,46 +17,21 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
-const (
-	// MaxActiveAgents is the upper limit of Config.ActiveAgents. Each active agent adds a Node watch to the API server.
-	MaxActiveAgents = 10
-
-	maxPort = 65535
-	// A listener may use port 0, which selects a free port. The address of a peer may not.
-	minListenPort = 0
-	minPeerPort   = 1
-)
-
-// validateTypeMeta rejects a document that declares another apiVersion or kind. validateConfig reports missing values.
-func validateTypeMeta(cfg *Config) field.ErrorList {
-	return slices.Concat(
-		validateOptionalEnum(cfg.APIVersion, field.NewPath("apiVersion"), APIVersion),
-		validateOptionalEnum(cfg.Kind, field.NewPath("kind"), Kind),
-	)
-}
+const maxPort = 65535
 
 // validateConfig validates a configuration after defaults are applied, and before presets are added.
 func validateConfig(cfg *Config) field.ErrorList {
 	allErrs := slices.Concat(
-		validateEnum(cfg.APIVersion, field.NewPath("apiVersion"), APIVersion),
-		validateEnum(cfg.Kind, field.NewPath("kind"), Kind),
-		validateOptionalEnum(cfg.Mode, field.NewPath("mode"), status.Enforce, status.Report),
+		validateEnum(cfg.Mode, field.NewPath("mode"), status.Enforce, status.Report),
 		validateInterval(cfg.SweepInterval, field.NewPath("sweepInterval")),
 		validateGracePeriod(&cfg.GracePeriod, field.NewPath("gracePeriod")),
 		validateRange(cfg.MaxStale, 1, 100, field.NewPath("maxStale")),
 		validateRange(cfg.MaxRemovals, 1, status.MaxRemovalsLimit, field.NewPath("maxRemovals")),
-		validateRange(cfg.ActiveAgents, 1, MaxActiveAgents, field.NewPath("activeAgents")),
 		validateOptionalName(cfg.Report.Name, validation.IsDNS1123Subdomain, field.NewPath("report", "name")),
 		validateGossip(&cfg.Gossip, field.NewPath("gossip")),
 		validateHTTP(&cfg.HTTP, field.NewPath("http")),
-		validateTargetNames(cfg),
+		validateTargets(cfg),
 	)
-	for i := range cfg.Entries {
-		allErrs = append(allErrs, validateEntryTarget(&cfg.Entries[i], field.NewPath("entries").Index(i))...)
-	}
-	for i := range cfg.Objects {
-		allErrs = append(allErrs, validateObjectTarget(&cfg.Objects[i], field.NewPath("objects").Index(i))...)
-	}
 	if cfg.Kernel != nil {
 		allErrs = append(allErrs, validateKernel(cfg.Kernel, field.NewPath("kernel"))...)
 	}
@@ -70,8 +45,6 @@ func validateConfig(cfg *Config) field.ErrorList {
 	return allErrs
 }
 
-// validateGossip checks the addresses and the port. It also rejects two combinations of settings: "insecure" together
-// with "keyFile", and "service" together with "peers".
 func validateGossip(gossip *Gossip, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateOptionalIP(gossip.BindAddress, fldPath.Child("bindAddress")),
@@ -87,7 +60,11 @@ func validateGossip(gossip *Gossip, fldPath *field.Path) field.ErrorList {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("insecure"), "must not be true when keyFile is set"))
 	}
 	for i, peer := range gossip.Peers {
-		allErrs = append(allErrs, validatePeer(peer, fldPath.Child("peers").Index(i))...)
+		peerPath := fldPath.Child("peers").Index(i)
+		allErrs = append(allErrs, validateHostPort(peer, 1, peerPath)...)
+		if strings.HasPrefix(peer, ":") {
+			allErrs = append(allErrs, field.Invalid(peerPath, peer, "must include a host"))
+		}
 	}
 	if service := gossip.Service; service != nil {
 		servicePath := fldPath.Child("service")
@@ -100,29 +77,16 @@ func validateGossip(gossip *Gossip, fldPath *field.Path) field.ErrorList {
 	return allErrs
 }
 
-// validatePeer checks that peer has the form host:port. Unlike a listen address, it must include the host.
-func validatePeer(peer string, fldPath *field.Path) field.ErrorList {
-	if errs := validateHostPort(peer, minPeerPort, fldPath); len(errs) > 0 {
-		return errs
-	}
-	if strings.HasPrefix(peer, ":") {
-		return field.ErrorList{field.Invalid(fldPath, peer, "must include a host")}
-	}
-	return nil
-}
-
-// validateHTTP checks the listen addresses and the TLS files. An empty address disables its listener, so the options of
-// that listener must then be unset.
 func validateHTTP(http *HTTP, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	if http.DebugAddress != "" {
-		allErrs = append(allErrs, validateHostPort(http.DebugAddress, minListenPort, fldPath.Child("debugAddress"))...)
+		allErrs = append(allErrs, validateHostPort(http.DebugAddress, 0, fldPath.Child("debugAddress"))...)
 	} else if http.Profiling {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("profiling"), "requires debugAddress"))
 	}
 
 	if http.MetricsAddress != "" {
-		allErrs = append(allErrs, validateHostPort(http.MetricsAddress, minListenPort, fldPath.Child("metricsAddress"))...)
+		allErrs = append(allErrs, validateHostPort(http.MetricsAddress, 0, fldPath.Child("metricsAddress"))...)
 		// With port 0, each listener gets its own free port.
 		if http.MetricsAddress == http.DebugAddress && !strings.HasSuffix(http.MetricsAddress, ":0") {
 			const detail = "must differ from debugAddress"
@@ -146,24 +110,16 @@ func validateHTTP(http *HTTP, fldPath *field.Path) field.ErrorList {
 func validateHostPort(address string, minPort uint64, fldPath *field.Path) field.ErrorList {
 	host, portText, splitErr := net.SplitHostPort(address)
 	port, portErr := strconv.ParseUint(portText, 10, 32) // unlike Atoi, ParseUint rejects a sign
+	_, ipErr := netip.ParseAddr(host)
 	switch {
 	case splitErr != nil || portErr != nil:
 		return field.ErrorList{field.Invalid(fldPath, address, "must be host:port, such as 192.0.2.1:9810 or [2001:db8::1]:9810")}
 	case port < minPort || port > maxPort:
 		return field.ErrorList{field.Invalid(fldPath, address, fmt.Sprintf("port must be between %d and %d", minPort, maxPort))}
-	case host != "" && !isIPOrDNSName(host):
+	case host != "" && ipErr != nil && len(validation.IsDNS1123Subdomain(strings.ToLower(host))) > 0:
 		return field.ErrorList{field.Invalid(fldPath, address, "host must be an IP address or a DNS name")}
 	}
 	return nil
-}
-
-// isIPOrDNSName reports whether host is an IP address, or a DNS name in upper or lower case.
-func isIPOrDNSName(host string) bool {
-	if _, err := netip.ParseAddr(host); err == nil {
-		return true
-	}
-	problems := validation.IsDNS1123Subdomain(strings.ToLower(host))
-	return len(problems) == 0
 }
 
 func validateOptionalIP(ip string, fldPath *field.Path) field.ErrorList {
@@ -176,43 +132,22 @@ func validateOptionalIP(ip string, fldPath *field.Path) field.ErrorList {
 	return nil
 }
 
-// validateResource checks the syntax of a group, version and resource. The group is empty for the core group.
 func validateResource(resource Resource, fldPath *field.Path) field.ErrorList {
-	allErrs := slices.Concat(
-		validateOptionalName(resource.Group, validation.IsDNS1123Subdomain, fldPath.Child("group")),
-		validateName(resource.Version, validation.IsDNS1123Label, fldPath.Child("version")),
-	)
-	if resource.Resource == "" {
-		allErrs = append(allErrs, field.Required(fldPath.Child("resource"), ""))
-	} else if len(validation.IsDNS1123Label(resource.Resource)) > 0 {
-		const detail = "must be a lowercase plural name, such as widgets, without a subresource"
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("resource"), resource.Resource, detail))
-	}
-	return allErrs
+	return status.ValidateResource(resource.GroupVersionResource(), fldPath)
 }
 
-// validateOptionalFieldPath checks that path is empty or accepted by document.ParseFieldPath.
 func validateOptionalFieldPath(path string, fldPath *field.Path) field.ErrorList {
 	if path == "" {
 		return nil
 	}
 	if _, err := document.ParseFieldPath(path); err != nil {
-		return field.ErrorList{newFieldPathError(fldPath, err)}
+		return field.ErrorList{field.Invalid(fldPath, field.OmitValueType{}, err.Error())} // err quotes the path
 	}
 	return nil
 }
 
-// newFieldPathError converts an error from document.ParseFieldPath, which already quotes the invalid value.
-func newFieldPathError(fldPath *field.Path, err error) *field.Error {
-	return field.Invalid(fldPath, field.OmitValueType{}, err.Error())
-}
-
-// validateGracePeriod checks the range of a grace period. A nil period is valid.
 func validateGracePeriod(period *metav1.Duration, fldPath *field.Path) field.ErrorList {
-	if period != nil && (period.Duration < time.Second || period.Duration > time.Hour) {
-		return field.ErrorList{field.Invalid(fldPath, period, "must be between 1s and 1h")}
-	}
-	return nil
+	return status.ValidateGracePeriod(period.Duration, fldPath)
 }
 
 func validateInterval(interval metav1.Duration, fldPath *field.Path) field.ErrorList {
@@ -222,7 +157,6 @@ func validateInterval(interval metav1.Duration, fldPath *field.Path) field.Error
 	return nil
 }
 
-// validateRange checks that value is between minValue and maxValue, inclusive.
 func validateRange[T ~int](value, minValue, maxValue T, fldPath *field.Path) field.ErrorList {
 	if value < minValue || value > maxValue {
 		return field.ErrorList{field.Invalid(fldPath, value, fmt.Sprintf("must be between %v and %v", minValue, maxValue))}
@@ -237,7 +171,6 @@ func validateNonNegative(value int, fldPath *field.Path) field.ErrorList {
 	return nil
 }
 
-// validateEnum checks that value is one of the supported values.
 func validateEnum[T ~string](value T, fldPath *field.Path, supported ...T) field.ErrorList {
 	if slices.Contains(supported, value) {
 		return nil
@@ -249,7 +182,6 @@ func validateEnum[T ~string](value T, fldPath *field.Path, supported ...T) field
 	return field.ErrorList{err}
 }
 
-// validateOptionalEnum is like validateEnum, but accepts an empty value.
 func validateOptionalEnum[T ~string](value T, fldPath *field.Path, supported ...T) field.ErrorList {
 	if value == "" {
 		return nil
@@ -257,8 +189,6 @@ func validateOptionalEnum[T ~string](value T, fldPath *field.Path, supported ...
 	return validateEnum(value, fldPath, supported...)
 }
 
-// validateName rejects an empty name, and reports each problem that the check function finds in the name. An example of
-// such a function is validation.IsDNS1123Label.
 func validateName(name string, check func(string) []string, fldPath *field.Path) field.ErrorList {
 	if name == "" {
 		return field.ErrorList{field.Required(fldPath, "")}
@@ -266,7 +196,6 @@ func validateName(name string, check func(string) []string, fldPath *field.Path)
 	return validateOptionalName(name, check, fldPath)
 }
 
-// validateOptionalName is like validateName, but accepts an empty name.
 func validateOptionalName(name string, check func(string) []string, fldPath *field.Path) field.ErrorList {
 	if name == "" {
 		return nil

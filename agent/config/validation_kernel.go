@@ -75,7 +75,7 @@ func isAbsolutePath(file string) bool {
 	return path.IsAbs(file) || windowsAbsolutePath.MatchString(file)
 }
 
-// validateIPSet checks all fields of an ipset target except its name, which validateTargetNames checks.
+// validateIPSet checks all fields of an ipset target except its name, which validateTargets checks.
 func validateIPSet(set *IPSet, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	if set.NamePattern == "" {
@@ -124,7 +124,7 @@ func validateTableMode(mode status.Mode, reportOnlyReason string, fldPath *field
 	return validateOptionalEnum(mode, fldPath, status.Enforce, status.Report)
 }
 
-// validateBPFMap checks all fields of a BPF map target except its name, which validateTargetNames checks.
+// validateBPFMap checks all fields of a BPF map target except its name, which validateTargets checks.
 func validateBPFMap(bpfMap *BPFMap, fldPath *field.Path) field.ErrorList {
 	return slices.Concat(
 		validatePinPath(bpfMap.PinPath, fldPath.Child("pinPath")),

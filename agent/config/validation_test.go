@@ -19,8 +19,8 @@ func entryTargetConfig(fields string) string {
 // combinations of fields, are accepted.
 func TestValidationAcceptsBoundaryValues(t *testing.T) {
 	for name, body := range map[string]string{
-		"minimum values":           "gracePeriod: 1s\nsweepInterval: 1s\nmaxStale: 1%\nmaxRemovals: 1\nactiveAgents: 1",
-		"maximum values":           "gracePeriod: 1h\nsweepInterval: 24h\nmaxStale: 100%\nmaxRemovals: 4500\nactiveAgents: 10",
+		"minimum values":           "gracePeriod: 1s\nsweepInterval: 1s\nmaxStale: 1%\nmaxRemovals: 1",
+		"maximum values":           "gracePeriod: 1h\nsweepInterval: 24h\nmaxStale: 100%\nmaxRemovals: 4500",
 		"report disabled":          "report: {name: ''}",
 		"gossip over IPv6":         "gossip: {port: 1, bindAddress: '::', advertiseAddress: '2001:db8::1', insecure: true}",
 		"gossip peers":             "gossip: {port: 65535, bindAddress: 0.0.0.0, peers: ['[2001:db8::1]:1', 'Host.example.com:65535']}",
@@ -33,18 +33,12 @@ func TestValidationAcceptsBoundaryValues(t *testing.T) {
 		"names and namespace":      minimalEntryTarget + "  names: [a.b]\n  namespace: a",
 		"paths with shared prefix": entryTargetConfig("name: a, paths: [{path: status.a}, {path: status.ab, nodeField: node_name}]"),
 
-		"keepIf with value": `
-objects:
-- name: a
-  resource: {version: v1, resource: things}
-  nodeName: {field: spec.nodeName}
-  keepIf: {annotation: example.com/a, value: b}`,
 		"nodes of another group": `
 objects:
 - name: a
   resource: {group: example.com, version: v1, resource: nodes}
   nodeName: {name: {}}
-  keepIf: {annotation: example.com/a}`,
+  keepIfAnnotated: example.com/a`,
 
 		"kernel minimum values":   "kernel: {gracePeriod: 1s, maxRemovals: 1}",
 		"kernel maximum values":   "kernel: {gracePeriod: 1h, maxRemovals: 4096}",
@@ -98,8 +92,6 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		{path: "maxStale", body: "maxStale: 101%"},
 		{path: "maxRemovals", body: "maxRemovals: -1"},
 		{path: "maxRemovals", body: "maxRemovals: 4501"},
-		{path: "activeAgents", body: "activeAgents: 0"},
-		{path: "activeAgents", body: "activeAgents: 11"},
 		{path: "report.name", body: "report: {name: ''}\nnodeRecovery: {}"}, // nodeRecovery needs the report
 		{path: "gossip.port", body: "gossip: {port: 65536}"},
 		{path: "gossip.advertiseAddress", body: "gossip: {advertiseAddress: '::'}"}, // a wildcard address

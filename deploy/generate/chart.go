@@ -39,9 +39,9 @@ func chartFiles() (map[string][]byte, error) {
 // chartPreset is a preset as the chart's templates see it, with defaults applied to its targets.
 type chartPreset struct {
 	// Group is the API group whose presence enables the preset by default. If empty, users must enable the preset.
-	Group   string                `json:"group,omitempty"`
-	Entries []config.EntryTarget  `json:"entries,omitempty"`
-	Objects []config.ObjectTarget `json:"objects,omitempty"`
+	Group   string          `json:"group,omitempty"`
+	Entries []status.Target `json:"entries,omitempty"`
+	Objects []status.Target `json:"objects,omitempty"`
 	// IPSets and BPFMaps are the names of kernel tables.
 	IPSets  []string `json:"ipsets,omitempty"`
 	BPFMaps []string `json:"bpfMaps,omitempty"`

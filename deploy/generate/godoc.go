@@ -190,6 +190,8 @@ func findSharedComment(earlier []goField, goName string) string {
 // typeName returns the qualified name of a type that is referenced from package pkg, or "" for an unnamed type.
 func typeName(pkg string, expr ast.Expr) string {
 	switch e := expr.(type) {
+	case *ast.StarExpr:
+		return typeName(pkg, e.X)
 	case *ast.Ident:
 		return pkg + "." + e.Name
 	case *ast.SelectorExpr:
@@ -216,6 +218,9 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structNa
 	}
 
 	name := typeName(pkg, expr)
+	if name == "schema.GroupVersionResource" {
+		name = "config.Resource" // which documents its JSON form
+	}
 	// A named struct has a section of its own, so link to it.
 	if _, ok := types[name].expr.(*ast.StructType); ok {
 		_, short, _ := strings.Cut(name, ".")
@@ -228,7 +233,9 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structNa
 		return "timestamp", ""
 	case "metav1.Condition":
 		return "[Condition](https://pkg.go.dev/k8s.io/apimachinery/pkg/apis/meta/v1#Condition)", ""
-	case "metav1.Duration":
+	case "status.Flag", "metav1.GroupKind":
+		return "object", ""
+	case "metav1.Duration", "time.Duration":
 		return "duration", ""
 	case "config.Percent":
 		return "percentage", ""

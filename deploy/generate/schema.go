@@ -3,13 +3,17 @@ package main
 import (
 	"maps"
 	"reflect"
+	"regexp"
 	"strings"
+	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	apischema "k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 )
 
 // schema is a JSON Schema (draft 7).
@@ -33,12 +37,10 @@ var enumValues = map[reflect.Type][]string{
 
 // requiredFields lists the fields that Helm requires for each type. The agent performs the full validation.
 var requiredFields = map[reflect.Type][]string{
-	reflect.TypeFor[config.EntryTarget]():  {"name", "resource", "paths"},
-	reflect.TypeFor[config.ObjectTarget](): {"name", "resource", "nodeName"},
-	reflect.TypeFor[config.Resource]():     {"version", "resource"},
-	reflect.TypeFor[config.EntryPath]():    {"path"},
-	reflect.TypeFor[config.IPSet]():        {"name", "scope"},
-	reflect.TypeFor[config.BPFMap]():       {"name", "pinPath", "scope"},
+	reflect.TypeFor[config.Resource]():    {"version", "resource"},
+	reflect.TypeFor[document.EntryPath](): {"path"},
+	reflect.TypeFor[config.IPSet]():       {"name", "scope"},
+	reflect.TypeFor[config.BPFMap]():      {"name", "pinPath", "scope"},
 }
 
 // fieldOverrides replaces the schemas of fields from which the chart derives privileges. They are stricter than the Go
@@ -50,7 +52,7 @@ var fieldOverrides = map[reflect.Type]schema{
 		"resource": schema{"type": "string", "pattern": "^[a-z0-9-]+$"},
 	},
 	// An empty list of names would result in RBAC rules without resourceNames, which apply to every resource.
-	reflect.TypeFor[config.EntryTarget](): {
+	reflect.TypeFor[status.Target](): {
 		"names": schema{"type": "array", "minItems": 1, "items": schema{"type": "string"}},
 	},
 	// stateDir is mounted from the host, so it must not be the root directory or contain "." or ".." segments.
@@ -143,11 +145,21 @@ func configSchema() schema {
 		presetNames = append(presetNames, preset.Name)
 	}
 	properties["presets"] = schema{"type": "array", "uniqueItems": true, "items": enumSchema(presetNames...)}
-	properties["activeAgents"] = schema{"type": "integer", "minimum": 1, "maximum": config.MaxActiveAgents}
 	properties["maxRemovals"] = schema{"type": "integer", "minimum": 1, "maximum": status.MaxRemovalsLimit}
 
-	// An object target for Nodes would allow every agent to delete them.
+	// Both lists have the same Go type.
+	entryTarget := cfg.property("entries")["items"].(schema)
+	entryTarget["required"] = []string{"name", "resource", "paths"}
+	for _, name := range []string{"nodeName", "labelSelector", "keepIfAnnotated", "ignoreOwnerKinds"} {
+		delete(entryTarget["properties"].(schema), name)
+	}
 	objectTarget := cfg.property("objects")["items"].(schema)
+	objectTarget["required"] = []string{"name", "resource", "nodeName"}
+	for _, name := range []string{"paths", "names", "clearOnStop"} {
+		delete(objectTarget["properties"].(schema), name)
+	}
+
+	// An object target for Nodes would allow every agent to delete them.
 	nodesResource := schema{"properties": schema{"group": schema{"const": ""}, "resource": schema{"const": "nodes"}}}
 	objectTarget.property("resource")["not"] = nodesResource
 	return cfg
@@ -168,8 +180,15 @@ func schemaForType(t reflect.Type) schema {
 	if values, ok := enumValues[t]; ok {
 		return enumSchema(values...)
 	}
-	if t == reflect.TypeFor[metav1.Duration]() || t == reflect.TypeFor[config.Percent]() {
+	switch t {
+	case reflect.TypeFor[metav1.Duration](), reflect.TypeFor[time.Duration]():
 		return schema{"type": "string"}
+	case reflect.TypeFor[config.Percent](), reflect.TypeFor[document.FieldPath](), reflect.TypeFor[regexp.Regexp]():
+		return schema{"type": "string"}
+	case reflect.TypeFor[status.Flag]():
+		return strictObject(schema{})
+	case reflect.TypeFor[apischema.GroupVersionResource]():
+		return schemaForStruct(reflect.TypeFor[config.Resource]())
 	}
 
 	switch t.Kind() {
@@ -195,7 +214,12 @@ func schemaForStruct(t reflect.Type) schema {
 	properties := schema{}
 	for field := range t.Fields() {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		properties[name] = schemaForType(field.Type)
+		switch {
+		case field.Anonymous:
+			maps.Copy(properties, schemaForType(field.Type)["properties"].(schema))
+		case name != "-":
+			properties[name] = schemaForType(field.Type)
+		}
 	}
 	maps.Copy(properties, fieldOverrides[t])
 

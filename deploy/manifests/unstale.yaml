@@ -49,7 +49,6 @@ metadata:
     app.kubernetes.io/version: "dev"
 data:
   unstale.yaml: |
-    activeAgents: 5
     apiVersion: unstale.dev/v1alpha1
     gossip:
       keyFile: /etc/unstale-gossip/gossip.key

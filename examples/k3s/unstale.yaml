@@ -1,5 +1,6 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+mode: Enforce
 objects:
 - name: k3s-node-passwords
   resource: {version: v1, resource: secrets}

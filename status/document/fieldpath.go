@@ -3,7 +3,10 @@ package document
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+
+	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
 // FieldPath identifies a nested field. For example, status.nodes is {"status", "nodes"}. Segments with special
@@ -84,6 +87,33 @@ func needsBrackets(r rune) bool {
 	isLetter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z')
 	isDigit := r >= '0' && r <= '9'
 	return !isLetter && !isDigit && r != '-' && r != '_' && r != '$'
+}
+
+// UnmarshalText implements encoding.TextUnmarshaler. In addition to the syntax of ParseFieldPath, it accepts "." for the
+// empty path, which selects a value itself.
+func (p *FieldPath) UnmarshalText(text []byte) (err error) {
+	if string(text) == "." {
+		*p = FieldPath{}
+		return nil
+	}
+	*p, err = ParseFieldPath(string(text))
+	return err
+}
+
+// MarshalText implements encoding.TextMarshaler.
+func (p FieldPath) MarshalText() ([]byte, error) {
+	if len(p) == 0 {
+		return []byte("."), nil
+	}
+	return []byte(p.String()), nil
+}
+
+// Validate checks that the path has a text form. A nil or empty path is valid.
+func (p FieldPath) Validate(fldPath *field.Path) field.ErrorList {
+	if parsed, _ := ParseFieldPath(p.String()); !slices.Equal(parsed, p) {
+		return field.ErrorList{field.Invalid(fldPath, []string(p), "must have one field name per segment")}
+	}
+	return nil
 }
 
 // String returns the form that ParseFieldPath accepts.

@@ -59,54 +59,60 @@ func (p *EntryPath) IsFinalizers() bool { return p.inMetadata() && p.Path.String
 
 func (p *EntryPath) inMetadata() bool { return len(p.Path) > 0 && p.Path[0] == "metadata" }
 
-// Validate checks that a path in the metadata selects only the entries of one writer, because many controllers share an
-// object's labels, annotations and finalizers. The rules depend on where the node names are:
-//   - In the values of labels or annotations: the path must list the Keys.
-//   - In label keys, annotation keys or finalizers: the path needs a strict Pattern.
-//   - Outside the metadata: the path must not have Keys.
-//
-// The errors refer to children of fldPath, which may be nil.
+// Validate checks that the path is under status, or that it selects the entries of only one writer in the metadata,
+// which many controllers share. The errors refer to children of fldPath, which may be nil.
 func (p *EntryPath) Validate(fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		p.Path.Validate(fldPath.Child("path")),
+		p.NodeField.Validate(fldPath.Child("nodeField")),
+		ValidatePattern(p.Pattern, fldPath.Child("pattern")),
+	)
+	if len(allErrs) > 0 {
+		return allErrs
+	}
+
 	path := p.Path.String()
+	underStatus := len(p.Path) > 1 && p.Path[0] == "status"
 	isMetadataMap := path == AnnotationsPath || path == LabelsPath
-	if isMetadataMap && p.NodeField != nil {
-		return validateKeys(p.Keys, fldPath.Child("keys"))
-	}
-
-	var err *field.Error
+	keysPath := fldPath.Child("keys")
 	switch {
-	case len(p.Keys) > 0:
-		err = field.Forbidden(fldPath.Child("keys"), "requires nodeField, and the path metadata.annotations or metadata.labels")
-	case !p.inMetadata():
-		return nil
-	case !isMetadataMap && path != FinalizersPath:
-		err = field.Invalid(fldPath.Child("path"), path, "only annotations, finalizers and labels are supported in the metadata")
-	case p.NodeField != nil:
-		err = field.Forbidden(fldPath.Child("nodeField"), "must not be set for metadata.finalizers")
-	case p.Pattern == nil:
-		err = field.Required(fldPath.Child("pattern"), "must select the per-node entries of "+path+`, such as ^example\.com/node-(.+)$`)
-	default:
-		problem := checkMetadataPattern(p.Pattern)
-		if problem == "" {
-			return nil
+	case path == "":
+		allErrs = append(allErrs, field.Required(fldPath.Child("path"), ""))
+	case !underStatus && !isMetadataMap && path != FinalizersPath:
+		const detail = "must be metadata.annotations, metadata.labels, metadata.finalizers, or a path under status"
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("path"), path, detail))
+	case isMetadataMap && p.NodeField != nil:
+		if len(p.Keys) == 0 {
+			allErrs = append(allErrs, field.Required(keysPath, "must list the labels or annotations whose value holds a node name"))
 		}
-		err = field.Invalid(fldPath.Child("pattern"), p.Pattern.String(), problem)
-	}
-	return field.ErrorList{err}
-}
-
-// validateKeys checks that there is at least one key, and that each is a valid label or annotation key.
-func validateKeys(keys []string, fldPath *field.Path) field.ErrorList {
-	if len(keys) == 0 {
-		return field.ErrorList{field.Required(fldPath, "must list the labels or annotations whose value holds a node name")}
-	}
-	var allErrs field.ErrorList
-	for i, key := range keys {
-		for _, msg := range validation.IsQualifiedName(strings.ToLower(key)) { // the prefix of an annotation may use any case
-			allErrs = append(allErrs, field.Invalid(fldPath.Index(i), key, msg))
+		for i, key := range p.Keys {
+			for _, msg := range validation.IsQualifiedName(strings.ToLower(key)) { // the prefix of an annotation may use any case
+				allErrs = append(allErrs, field.Invalid(keysPath.Index(i), key, msg))
+			}
+		}
+	case len(p.Keys) > 0:
+		allErrs = append(allErrs, field.Forbidden(keysPath, "requires nodeField, and the path metadata.annotations or metadata.labels"))
+	case underStatus:
+	case p.NodeField != nil:
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("nodeField"), "must not be set for metadata.finalizers"))
+	case p.Pattern == nil:
+		detail := "must select the per-node entries of " + path + `, such as ^example\.com/node-(.+)$`
+		allErrs = append(allErrs, field.Required(fldPath.Child("pattern"), detail))
+	default:
+		if problem := checkMetadataPattern(p.Pattern); problem != "" {
+			allErrs = append(allErrs, field.Invalid(fldPath.Child("pattern"), p.Pattern.String(), problem))
 		}
 	}
 	return allErrs
+}
+
+// ValidatePattern checks that a pattern for FirstGroup is nil or has exactly one capture group.
+func ValidatePattern(pattern *regexp.Regexp, fldPath *field.Path) field.ErrorList {
+	if pattern != nil && pattern.NumSubexp() != 1 {
+		const detail = "must have exactly one capture group, for the node name; use (?:...) for other groups"
+		return field.ErrorList{field.Invalid(fldPath, pattern.String(), detail)}
+	}
+	return nil
 }
 
 // checkMetadataPattern explains why a pattern could select the finalizers or keys of other writers, or returns "".
@@ -127,13 +133,12 @@ func checkMetadataPattern(pattern *regexp.Regexp) string {
 }
 
 // splitPattern returns the literal text before and after the capture group of a pattern. It returns false unless the
-// pattern has the form ^PREFIX(GROUP)SUFFIX$. With this form, only one finalizer or key matches for each node. An
-// admission policy can then count the affected nodes by counting the removed finalizers or keys.
+// pattern has the form ^PREFIX(GROUP)SUFFIX$. With this form, only one finalizer or key matches for each node.
 //
 // splitPattern inspects the syntax tree, because patterns such as ^a|(b)$ and (?m)^a(b)$ only look anchored.
 func splitPattern(pattern *regexp.Regexp) (prefix, suffix string, ok bool) {
 	re, err := syntax.Parse(pattern.String(), syntax.Perl)
-	if err != nil || re.Op != syntax.OpConcat || pattern.NumSubexp() != 1 {
+	if err != nil || re.Op != syntax.OpConcat {
 		return "", "", false
 	}
 	last := len(re.Sub) - 1

@@ -37,8 +37,8 @@ func TestValidateMetadataPattern(t *testing.T) {
 		`^example\.com/(.+)?$`:     form,
 		`^example\.com/(.+)-.*$`:   form,
 		// There is not exactly one group.
-		`^example\.com/(.+)-(.+)$`: form,
-		`^example\.com/node$`:      form,
+		`^example\.com/(.+)-(.+)$`: "exactly one capture group",
+		`^example\.com/node$`:      "exactly one capture group",
 		// A flag weakens an anchor or the literal text.
 		`(?m)^example\.com/(.+)$`: form,
 		`^example\.com/(.+)(?m)$`: form,

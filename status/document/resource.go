@@ -33,17 +33,22 @@ type Resource struct {
 	deletionTimestamp *string // nil unless the resource is terminating
 }
 
-// EntryPath locates a map or list of per-node entries.
+// EntryPath locates a map or a list of per-node entries.
 type EntryPath struct {
-	Path FieldPath
-	// NodeField is the field of an entry that holds the node name. If nil, the map key or list item is used. If empty
-	// but not nil, the entry's value is used.
-	NodeField FieldPath
-	// Pattern optionally extracts the node name with its first group. It is required for finalizers, and for labels
-	// and annotations without NodeField; see Validate.
-	Pattern *regexp.Regexp
-	// Keys limits the entries to these map keys. It is required for labels and annotations with NodeField.
-	Keys []string
+	// Path is a field path under status, such as status.nodes, or else metadata.annotations, metadata.labels or
+	// metadata.finalizers. Required.
+	Path FieldPath `json:"path"`
+	// NodeField is the path of the node name within each entry, such as nodeRef.name. Use "." (in Go, an empty path that
+	// is not nil) for the value of the entry itself. Defaults to the key in a map, and to the item in a list of strings.
+	NodeField FieldPath `json:"nodeField,omitzero"`
+	// Pattern is an RE2 regular expression whose only capture group extracts the node name from the key or field.
+	// Entries that do not match are kept. If unset, the whole string is the node name. Required for finalizers, and for
+	// labels and annotations without nodeField. It must then consist of ^, literal text around the capture group, and $,
+	// and must not match names that belong to Kubernetes.
+	Pattern *regexp.Regexp `json:"pattern,omitempty"`
+	// Keys lists the labels or annotations whose value holds a node name. Required for labels and annotations with
+	// nodeField, and not allowed otherwise.
+	Keys []string `json:"keys,omitempty"`
 }
 
 // Entry is an element of a map or list.

@@ -157,7 +157,7 @@ func outlivesNodes(ref metav1.OwnerReference) bool {
 }
 
 // hasKind reports whether an owner has one of the kinds, in any version.
-func hasKind(ref metav1.OwnerReference, kinds []schema.GroupKind) bool {
+func hasKind(ref metav1.OwnerReference, kinds []metav1.GroupKind) bool {
 	gv, err := schema.ParseGroupVersion(ref.APIVersion)
-	return err == nil && slices.Contains(kinds, gv.WithKind(ref.Kind).GroupKind())
+	return err == nil && slices.Contains(kinds, metav1.GroupKind{Group: gv.Group, Kind: ref.Kind})
 }

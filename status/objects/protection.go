@@ -39,16 +39,13 @@ func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.D
 		return verdict.Keep.Because(verdict.HasFinalizers, "the object has finalizers: "+finalizers)
 	}
 
-	value, annotated := obj.Annotations[settings.KeepAnnotation]
-	valueMatches := settings.KeepValue == "" || value == settings.KeepValue // without a KeepValue, any value matches
-	if annotated && valueMatches {
-		message := fmt.Sprintf("the annotation %s: %.100q matches keepIf", settings.KeepAnnotation, value)
+	if _, ok := obj.Annotations[settings.KeepIfAnnotated]; ok {
+		message := "the object has the annotation " + settings.KeepIfAnnotated
 		return verdict.Keep.Because(verdict.KeepIfMatched, message)
 	}
 
-	tool := deploymentTool(obj)
-	if tool != "" && !settings.DeleteManaged {
-		message := "the object is managed by " + tool + "; remove it there, or set deleteManaged: true"
+	if tool := deploymentTool(obj); tool != "" {
+		message := "the object is managed by " + tool + "; remove it there"
 		return verdict.Keep.Because(verdict.ExternallyManaged, message)
 	}
 	return verdict.Decision{}

@@ -39,14 +39,13 @@ type Store struct {
 
 // NewStore returns a Store for a completed target.
 func NewStore(client *kube.Client, target status.Target, undo status.UndoLog, clk clock.PassiveClock) *Store {
-	deletesPerSecond := cmp.Or(target.Objects.DeletesPerSecond, status.DefaultDeletesPerSecond)
 	return &Store{
 		client:  client,
 		target:  target,
 		undo:    undo.ForTarget(target.Name),
 		clock:   clk,
 		field:   target.Objects.NodeName.Path(),
-		limiter: rate.NewLimiter(rate.Limit(deletesPerSecond), 1),
+		limiter: rate.NewLimiter(status.DeletesPerSecond, 1),
 		owners: &ownerChecker{
 			client: client,
 			clock:  clk,

@@ -16,7 +16,7 @@ import (
 // newTestStore returns a Store without a client, for objects that hold their node name in field. The annotation "keep"
 // protects an object.
 func newTestStore(field document.FieldPath) *Store {
-	target := status.Target{Objects: &status.Objects{NodeName: status.NodeNameSource{Field: field}, KeepAnnotation: "keep"}}
+	target := status.Target{Objects: &status.Objects{NodeName: status.NodeNameSource{Field: field}, KeepIfAnnotated: "keep"}}
 	return NewStore(nil, target, status.UndoLog{}, clock.RealClock{})
 }
 

@@ -1,7 +1,6 @@
 package sweep
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -18,7 +17,7 @@ const (
 	writeWindow = 6 * time.Second
 	// minWriteTime is how much of writeWindow must remain for a write to be attempted. With less, it would often time out.
 	minWriteTime = 500 * time.Millisecond
-	// objectBatchDuration is how much of writeWindow a batch of objects may take at the target's delete rate.
+	// objectBatchDuration is how much of writeWindow a batch of objects may take at the delete rate.
 	objectBatchDuration = 3 * time.Second
 )
 
@@ -57,8 +56,7 @@ func (r *run) maxBatchItems() int {
 	if r.target.Objects == nil {
 		return r.target.MaxRemovals // a single patch removes all entries of a batch, so no delete rate applies
 	}
-	deletesPerSecond := cmp.Or(r.target.Objects.DeletesPerSecond, status.DefaultDeletesPerSecond)
-	return min(r.target.MaxRemovals, deletesPerSecond*int(objectBatchDuration.Seconds()))
+	return min(r.target.MaxRemovals, status.DeletesPerSecond*int(objectBatchDuration.Seconds()))
 }
 
 // confirmBatch checks the items against a list of Nodes that starts after their grace periods have ended. It returns a

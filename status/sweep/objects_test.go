@@ -9,7 +9,6 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
@@ -27,8 +26,7 @@ func newObjectFixture(t *testing.T, nodes []string, objects ...string) *fixture 
 	f := newFixture(t, nodes, noWidget)
 	f.target.Paths = nil
 	f.target.Objects = &status.Objects{
-		NodeName:         status.NodeNameSource{Name: true},
-		DeletesPerSecond: 1000, // the rate limiter uses the real clock
+		NodeName: status.NodeNameSource{Name: true},
 	}
 	f.createObjects(objects...)
 	return f
@@ -92,8 +90,7 @@ func TestNodeNameSources(t *testing.T) {
 // reason that is reported for each.
 func TestObjectProtection(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
-	f.target.Objects.KeepAnnotation = "keep"
-	f.target.Objects.KeepValue = "always"
+	f.target.Objects.KeepIfAnnotated = "keep"
 	f.applyObject("live-0", "", "")
 
 	cases := f.newProtectionCases()
@@ -144,7 +141,7 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 		"finalizer":        {metadata: "finalizers: [example.com/f]", want: verdict.HasFinalizers},
 		"terminating":      {metadata: "finalizers: [example.com/f]", want: verdict.DeletionInProgress},
 		"keep-if":          {metadata: "annotations: {keep: always}", want: verdict.KeepIfMatched},
-		"keep-if-mismatch": {metadata: "annotations: {keep: never}", want: verdict.NodeNotFound},
+		"keep-if-mismatch": {metadata: "annotations: {other: always}", want: verdict.NodeNotFound},
 		"annotated":        {metadata: `annotations: {unstale.dev/keep: "true"}`, want: verdict.KeptByAnnotation},
 
 		// Any owner that exists keeps the object, even if the reference uses an API version that is no longer served.
@@ -185,7 +182,7 @@ func TestIgnoreOwnerKinds(t *testing.T) {
 	pod := f.createOwnerPod()
 
 	f.target.LabelSelector = "app=exporter"
-	f.target.Objects.IgnoreOwnerKinds = []schema.GroupKind{
+	f.target.Objects.IgnoreOwnerKinds = []metav1.GroupKind{
 		{Group: "example.com", Kind: "Widget"},
 		{Group: "example.com", Kind: "Pod"}, // has the kind of the pod, but another group
 		{Group: "", Kind: "Secret"},         // has the group of the pod, but another kind

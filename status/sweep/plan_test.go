@@ -19,10 +19,10 @@ import (
 )
 
 // newPlan starts a Tracker that runs until the test ends, and returns a plan for the fixture's target. Execute really
-// sleeps, so the plan uses the real clock and a short grace period.
+// sleeps, so the plan uses the real clock and the shortest grace period.
 func (f *fixture) newPlan() *Plan {
 	f.Helper()
-	f.target.GracePeriod = 20 * time.Millisecond
+	f.target.GracePeriod = time.Second
 	client := f.newClient()
 	f.tracker = liveness.NewTracker(client, nil)
 	var wg sync.WaitGroup

@@ -28,7 +28,7 @@ func TestTargetDefaults(t *testing.T) {
 	reconciler := must(NewReconciler(nil, liveness.NewTracker(nil, nil), target, Options{}))
 
 	got := reconciler.Target()
-	expectEqual(t, "Name", got.Name, "widgets.example.com")
+	expectEqual(t, "Name", got.Name, "widgets")
 	expectEqual(t, "Mode", got.Mode, status.Report)
 	expectEqual(t, "GracePeriod", got.GracePeriod, time.Minute)
 	expectEqual(t, "MaxStale", got.MaxStale, 50)
@@ -52,6 +52,7 @@ func TestInvalidTargets(t *testing.T) {
 		"unsupported field":     {Resource: gvr, Objects: byGeneration},
 		"objects with names":    {Resource: gvr, Objects: byName, Names: []string{"a"}},
 		"negative grace period": {Resource: gvr, Paths: paths, GracePeriod: -1},
+		"misspelled mode":       {Resource: gvr, Paths: paths, Mode: "enforce"},
 		"negative batch size":   {Resource: gvr, Paths: paths, MaxRemovals: -1},
 	} {
 		if _, err := NewReconciler(nil, liveness.NewTracker(nil, nil), target, Options{}); err == nil {
@@ -63,11 +64,10 @@ func TestInvalidTargets(t *testing.T) {
 	}
 }
 
-// TestOnlyEnforceWrites verifies that any mode other than Enforce, including a misspelling of it, reports stale items
-// without removing them.
+// TestOnlyEnforceWrites verifies that an unset mode, like Report, reports stale items without removing them.
 func TestOnlyEnforceWrites(t *testing.T) {
 	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "gone"), func(f *fixture) {
-		for _, mode := range []status.Mode{"", status.Report, "enforce"} {
+		for _, mode := range []status.Mode{"", status.Report} {
 			f.target.Mode = mode
 			f.start()
 
@@ -432,7 +432,7 @@ func (f *driver) countCandidates() int {
 // TestBacklogExceedsMemoryBounds verifies that when more items are stale than may be kept in memory, all of them are
 // reported and eventually removed, without ever exceeding the limits.
 func TestBacklogExceedsMemoryBounds(t *testing.T) {
-	const maxSweeps = 100
+	const maxSweeps = 300
 	inVirtualTime(t, liveNodes(1), nil, func(f *virtualCluster) {
 		// Exceed the limit of each key and that of the target. A target of objects has only one key.
 		keys := maxStalePerTarget/maxStalePerKey + 1

@@ -93,7 +93,7 @@ func newVirtualCluster(t *testing.T, kind string, nodes, items []string) *virtua
 	c.clock = virtualClock{mu: &c.mu}
 	if kind == "objects" {
 		c.target.Paths = nil
-		c.target.Objects = &status.Objects{NodeName: status.NodeNameSource{Name: true}, DeletesPerSecond: 1000}
+		c.target.Objects = &status.Objects{NodeName: status.NodeNameSource{Name: true}}
 	}
 	for _, item := range items {
 		c.items[item] = initialValue

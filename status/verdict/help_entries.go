@@ -45,13 +45,13 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "KeepIfMatched", Verdict: "Keep",
-			Meaning: "An annotation of the object matches the target's `keepIf` setting.",
+			Meaning: "The object has the annotation that the target's `keepIfAnnotated` setting names.",
 			Advice:  "Wait for the object's controller to delete it. To let unstale delete it instead, remove the annotation.",
 		},
 		{
 			Name: "ExternallyManaged", Verdict: "Keep",
 			Meaning: "The object is managed by Argo CD, Flux or Helm, which might create it again if unstale deleted it.",
-			Advice:  "Remove the object from the repository or chart that defines it. To let unstale delete it anyway, set `deleteManaged: true` on the target.",
+			Advice:  "Remove the object from the repository or chart that defines it.",
 		},
 		{
 			Name: "AgentRunning", Verdict: "Keep",
@@ -93,11 +93,11 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "BatchFull", Verdict: "Wait",
-			Meaning: "The entry or object is stale, but unstale deferred it to a later batch of removals. The usual cause is that `maxRemovals` or `deletesPerSecond` limits the size of a batch.",
+			Meaning: "The entry or object is stale, but unstale deferred it to a later batch of removals. The usual cause is that `maxRemovals` limits the size of a batch.",
 		},
 		{
 			Name: "NodeNotFound", Verdict: "Remove",
-			Meaning: "The Node was deleted. If the target has `mode: Enforce`, unstale logs an undo record and then removes the entry or object. With `mode: Report`, unstale only reports it.",
+			Meaning: "The Node was deleted. In Enforce mode, unstale logs an undo record and then removes the entry or object. In Report mode, unstale only reports it.",
 		},
 		{
 			Name: "AgentStopped", Verdict: "Remove",

@@ -39,11 +39,10 @@ var objectsConfig = map[string]any{
 	"maxStale":    "100%", // do not delay the deletions when most objects are stale
 	"report":      map[string]any{"name": ""},
 	"objects": []any{map[string]any{
-		"name":             "nfd-features",
-		"resource":         map[string]any{"group": apiserver.NodeFeatures.Group, "version": "v1alpha1", "resource": "nodefeatures"},
-		"nodeName":         map[string]any{"label": nodeFeatureLabel},
-		"trusted":          true, // delete an object even if no agent has ever seen its Node
-		"deletesPerSecond": 100,  // the QPS limit of the baseline
+		"name":     "nfd-features",
+		"resource": map[string]any{"group": apiserver.NodeFeatures.Group, "version": "v1alpha1", "resource": "nodefeatures"},
+		"nodeName": map[string]any{"label": nodeFeatureLabel},
+		"trusted":  true, // delete an object even if no agent has ever seen its Node
 	}},
 }
 

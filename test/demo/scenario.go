@@ -24,6 +24,7 @@ var (
 
 const planConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+mode: Enforce
 gracePeriod: %s
 presets: [nri-plugins]
 `

@@ -24,6 +24,7 @@ const (
 
 const scrubConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+mode: Enforce
 presets: [azure-npm]
 kernel:
   mode: Enforce

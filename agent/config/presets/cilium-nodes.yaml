@@ -11,5 +11,5 @@ objects:
   resource: {group: cilium.io, version: v2, resource: ciliumnodes}
   nodeName: {name: {}}
   trusted: true
-  keepIf: {annotation: cilium.io/do-not-gc}
+  keepIfAnnotated: cilium.io/do-not-gc
   mode: Report

@@ -10,5 +10,5 @@ objects:
   resource: {group: sriovnetwork.openshift.io, version: v1, resource: sriovnetworknodestates}
   nodeName: {name: {}}
   trusted: true
-  keepIf: {annotation: sriovnetwork.openshift.io/keep-state-until}
+  keepIfAnnotated: sriovnetwork.openshift.io/keep-state-until
   mode: Report

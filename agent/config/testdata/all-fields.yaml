@@ -6,7 +6,6 @@ sweepInterval: 5m
 gracePeriod: 60s
 maxStale: 50%
 maxRemovals: 50
-activeAgents: 5
 presets: []
 report:
   name: unstale
@@ -32,8 +31,8 @@ entries:
   names: [default]
   paths:
   - path: status.nodes
-    nodeField: ""
-    pattern: ""
+    nodeField: .
+    pattern: ^node-(.+)$
     keys: []
   trusted: false
   clearOnStop: false
@@ -46,13 +45,11 @@ objects:
 - name: nfd-features
   resource: {group: nfd.k8s-sigs.io, version: v1alpha1, resource: nodefeatures}
   namespace: ""
-  nodeName: {label: nfd.node.kubernetes.io/node-name, pattern: ""}
+  nodeName: {label: nfd.node.kubernetes.io/node-name, pattern: "^node-(.+)$"}
   labelSelector: app=x
   trusted: true
-  keepIf: {annotation: "", value: ""}
-  deletesPerSecond: 20
+  keepIfAnnotated: example.com/keep
   ignoreOwnerKinds: [{group: example.com, kind: Cluster}]
-  deleteManaged: false
   gracePeriod: 30s
   mode: Enforce
 - name: by-name

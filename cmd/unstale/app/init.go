@@ -127,10 +127,11 @@ func formatConfig(resource kube.APIResource, locations []scan.Location) (string,
 	}
 
 	var file strings.Builder
-	fmt.Fprintf(&file, "# Generated for %s. Review this file, and then pass it to plan and sweep with --config.\n#\n", resource)
+	fmt.Fprintf(&file, "# Generated for %s. Review this file, and pass it to plan with --config.\n", resource)
+	file.WriteString("# Then change the mode to Enforce, and pass it to sweep.\n#\n")
 	file.WriteString(comments.String())
-	file.WriteString("# For the Helm chart, copy the fields after kind into the config value.\n")
-	fmt.Fprintf(&file, "apiVersion: %s\nkind: %s\n", config.APIVersion, config.Kind)
+	file.WriteString("# For the Helm chart, copy the fields after mode into the config value.\n")
+	fmt.Fprintf(&file, "apiVersion: %s\nkind: %s\nmode: Report\n", config.APIVersion, config.Kind)
 	file.WriteString(formatTargets("entries", targets.entries))
 	file.WriteString(formatTargets("objects", targets.objects))
 	return file.String(), nil

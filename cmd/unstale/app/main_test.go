@@ -298,6 +298,9 @@ status:
 // configure writes the fixture's configuration file. The file sets a grace period of one second, names the fixture's
 // SweepReport, and ends with the given text.
 func (f *fixture) configure(text string) {
+	if !strings.HasPrefix(text, "mode:") {
+		text = "mode: Enforce\n" + text
+	}
 	f.config = writeFile(f.T, fmt.Sprintf("%sgracePeriod: 1s\nreport: {name: %s}\n%s\n", configHeader, f.namespace, text))
 }
 

@@ -102,7 +102,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 
 // planHints suggests the commands to run after the plan command:
 //   - init, for each resource that has no preset;
-//   - sweep, if the plan has removals and no resource needs init;
+//   - sweep, if the plan has removals and no resource needs init, or if only the top-level mode prevents them;
 //   - presets --rbac, if a report is Forbidden.
 //
 // The sweep hint repeats args, the arguments of the plan command. The reports slice must hold plan.Reports, plus the
@@ -116,6 +116,10 @@ func (c *cluster) planHints(plan *sweep.Plan, reports []status.TargetReport, arg
 	// The sweep command would reject an argument that names a resource without a preset.
 	if plan.Size() > 0 && len(c.uncovered) == 0 {
 		hints = append(hints, c.newHint("To remove the stale entries", "sweep", args...))
+	}
+	if c.cfg.Mode != status.Enforce && slices.ContainsFunc(plan.Reports, func(r status.TargetReport) bool { return r.Stale > 0 }) {
+		description := "To remove the stale entries, set \"mode: Enforce\" at the top level of " + c.opts.configFile + ", and run"
+		hints = append(hints, c.newHint(description, "sweep", args...))
 	}
 
 	isForbidden := func(report status.TargetReport) bool { return report.State == status.Forbidden }

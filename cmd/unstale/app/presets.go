@@ -138,7 +138,7 @@ func unknownPresetError(name string) error {
 // Do not add a target that relies on its namespace. For example, a Lease belongs to a node only in kube-node-lease.
 var anyNamespaceTargets = sets.New("rook-node-daemons", "trivy-node-collectors")
 
-// presetConfig returns the configuration of a file that lists only the named presets. Repeated names are ignored, and
+// presetConfig returns the configuration of a file that enforces the named presets. Repeated names are ignored, and
 // an unknown name is a usage error.
 //
 // Unlike in a file, the anyNamespaceTargets cover all namespaces.
@@ -153,6 +153,7 @@ func presetConfig(names ...string) (*config.Config, error) {
 	text, err := json.Marshal(map[string]any{
 		"apiVersion": config.APIVersion,
 		"kind":       config.Kind,
+		"mode":       status.Enforce,
 		"presets":    sets.List(sets.New(names...)),
 	})
 	if err != nil {
@@ -186,7 +187,6 @@ func presetRoles(name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	cfg.Mode = status.Enforce
 
 	var rules []kube.Rule
 	if targets := cfg.StatusTargets(); len(targets) > 0 {

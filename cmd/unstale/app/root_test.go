@@ -88,8 +88,8 @@ func openDevFull(t *testing.T) *os.File {
 	return full
 }
 
-// TestValidateCommand verifies that validate accepts valid files, and that validate, plan and sweep report all errors
-// of an invalid file at once.
+// TestValidateCommand verifies that validate accepts valid files, and that validate, plan and sweep report all malformed
+// fields of a file at once.
 func TestValidateCommand(t *testing.T) {
 	t.Parallel()
 
@@ -111,8 +111,7 @@ entries:
 `)
 	for _, command := range [][]string{{"validate"}, {"plan", "--config"}, {"sweep", "--config"}} {
 		runCLI(t, append(command, invalid)...).
-			expect(t, exitUsage, "gracePeriod: ", "sweepIntervall: Forbidden: unknown field", "maxRemovals: ", "entries[1].name: ",
-				"entries[1].paths[0].path: ")
+			expect(t, exitUsage, "gracePeriod: ", "sweepIntervall: Forbidden: unknown field", "maxRemovals: ", "entries[1].paths[0].path: ")
 		runCLI(t, append(command, filepath.Join(t.TempDir(), "absent.yaml"))...).expect(t, exitUsage, "absent.yaml", "no such file")
 	}
 }

@@ -439,7 +439,7 @@ func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
 	runCLI(t, "init", "widgets."+inventory.Group, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "no per-node entries")
 
 	config := runCLI(t, "init", "widgets."+states.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK).stdout
-	f.config = writeFile(t, config+"gracePeriod: 1s\n")
+	f.config = writeFile(t, strings.Replace(config, "mode: Report", "mode: Enforce", 1)+"gracePeriod: 1s\n")
 	f.sweep().expect(t, exitOK, "Nothing to remove")
 	f.sweep("--trusted").expect(t, exitOK)
 	framework.Equal(t, f.widgetNames(states), strings.Join(live, " "))
@@ -473,7 +473,7 @@ func TestDiscoveryOfFinalizers(t *testing.T) {
 	f.applyWidgetWithMetadata(crd, "loose", fmt.Sprintf("finalizers: [%s-x, %s-x, gone-1-x]", f.nodes[0], f.nodes[1]), "")
 	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).
 		expect(t, exitOK, "was left out", `pattern: '^rules\.example\.com/finalizer-(.+)$'`).stdout
-	f.config = writeFile(t, config+"gracePeriod: 1s\n")
+	f.config = writeFile(t, strings.Replace(config, "mode: Report", "mode: Enforce", 1)+"gracePeriod: 1s\n")
 	f.sweep().expect(t, exitOK)
 
 	want := slices.DeleteFunc(finalizers, func(s string) bool { return strings.Contains(s, "gone-1") })
@@ -609,7 +609,7 @@ func TestInitDoesNotTrustOrdinaryWords(t *testing.T) {
 	}
 
 	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK).stdout
-	f.config = writeFile(t, config+"gracePeriod: 1s\n")
+	f.config = writeFile(t, strings.Replace(config, "mode: Report", "mode: Enforce", 1)+"gracePeriod: 1s\n")
 	f.sweep().expect(t, exitOK)
 	framework.Equal(t, f.widgetNames(crd), strings.Join(names, " "))
 }

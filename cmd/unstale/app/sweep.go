@@ -57,7 +57,8 @@ Each item is verified again before its removal. Items that become stale or chang
 skipped. Each removal is first saved to an undo file. This command needs no agents, and is safe to interrupt and repeat.
 
 By default, it sweeps all presets whose resources are installed, or all targets of --config. A target whose own grace
-period exceeds 5 minutes is skipped unless you name it.
+period exceeds 5 minutes is skipped unless you name it. With --config, it removes nothing unless the file sets
+"mode: Enforce" at the top level.
 
 With --yes, it skips the resources for which agents would hold removals because of maxStale, cleans the others, and
 fails. Use --max-stale to override that limit.
@@ -209,6 +210,9 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan
 		return nil, err
 	}
 	c.warnings = append(c.warnings, plan.OverLimit...) // the resources that exceed maxStale
+	if c.cfg.Mode != status.Enforce {
+		c.addWarning(fmt.Errorf("nothing is removed, because the mode is Report; set \"mode: Enforce\" at the top level of %s", o.configFile))
+	}
 
 	out, format := o.planOutput(c.cmd)
 	printed := &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, ShowAll: o.showAll, Hints: hints}

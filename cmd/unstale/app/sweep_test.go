@@ -79,7 +79,7 @@ func TestSweepRequiresConfirmation(t *testing.T) {
 
 func TestSweepInReportMode(t *testing.T) {
 	f := newFixture(t, "mode: Report")
-	f.sweep().expect(t, exitOK, "Remove NodeNotFound 3; report only", "Nothing to remove.")
+	f.sweep().expect(t, exitOK, "Remove NodeNotFound 3; report only", "Nothing was removed.")
 	f.expectNoWrites()
 }
 
@@ -392,7 +392,7 @@ func TestSweepRefreshesAgents(t *testing.T) {
 }
 
 // TestSweepObjects verifies that a sweep deletes the objects of deleted nodes and records an Event for each. It keeps
-// objects with finalizers, and without deleteManaged also those that Argo CD, Flux or Helm manage.
+// objects with finalizers, and those that Argo CD, Flux or Helm manage.
 func TestSweepObjects(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
@@ -425,11 +425,31 @@ func TestSweepObjects(t *testing.T) {
 	want := corev1.ObjectReference{APIVersion: crd.Group + "/v1", Kind: "Widget", Namespace: f.namespace, Name: "gone-a", UID: uid}
 	framework.Equal(t, event.InvolvedObject, want)
 
-	// deleteManaged includes the managed objects. A failure to record their Events does not stop the sweep.
+	// A failure to record an Event does not stop the sweep.
 	f.proxy.SetFault(apiserver.On("CREATE events", forbiddenFault("create", "events")))
-	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}, deleteManaged: true"))
+	f.applyWidgetWithMetadata(crd, "gone-b", "", "")
 	f.sweep().expect(t, exitOK, "not recorded as Events")
-	framework.Equal(t, f.widgetNames(crd), "gone-finalizer n0")
+	framework.Equal(t, f.widgetNames(crd), "gone-argo gone-finalizer gone-flux gone-helm n0")
+}
+
+// TestSweepNeedsEnforceMode verifies that a file removes nothing unless its top-level mode is Enforce, and that plan and
+// sweep say what to set.
+func TestSweepNeedsEnforceMode(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.applyWidgetWithMetadata(crd, f.nodes[0], "", "")
+	f.applyWidgetWithMetadata(crd, "gone", "", "")
+	targets := "objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}, mode: Enforce")
+
+	for _, mode := range []string{"mode:\n", "mode: Report\n"} {
+		f.configure(mode + targets)
+		f.run("plan").expect(t, exitOK, `set "mode: Enforce"`)
+		f.sweep().expect(t, exitOK, "Nothing was removed", `set "mode: Enforce"`)
+		framework.Equal(t, f.widgetNames(crd), "gone n0")
+	}
+	f.configure(targets)
+	f.sweep().expect(t, exitOK).expectAbsent(t, "mode: Enforce")
+	framework.Equal(t, f.widgetNames(crd), "n0")
 }
 
 // TestSweepDeletesOnlyExpiredNodeLeases verifies that the kubernetes preset deletes only expired kubelet Leases in

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -57,8 +56,7 @@ func (o *targetOptions) scope() scan.Scope {
 	return scan.Scope{Namespace: o.overrides.Context.Namespace, LabelSelector: o.labelSelector}
 }
 
-// loadConfig loads the file in --config. Without that flag, it returns a configuration with all presets. The mode
-// defaults to Enforce, because the user confirms each sweep. Agents have a different default.
+// loadConfig loads the file in --config. Without that flag, it returns a configuration with all presets.
 func (o *targetOptions) loadConfig() (cfg *config.Config, err error) {
 	if o.configFile == "" {
 		cfg, err = presetConfig(presetNames()...)
@@ -68,7 +66,6 @@ func (o *targetOptions) loadConfig() (cfg *config.Config, err error) {
 	if err != nil {
 		return nil, usageErrorf("%w", err)
 	}
-	cfg.Mode = cmp.Or(cfg.Mode, status.Enforce)
 	return cfg, nil
 }
 

@@ -183,7 +183,7 @@ func (o *undoOptions) filterRecords(cmd *cobra.Command, client *kube.Client, rec
 // that switch is the first step after an incident.
 func restorableTargets(cfg *config.Config) []status.Target {
 	return slices.DeleteFunc(cfg.StatusTargets(), func(t status.Target) bool {
-		return t.Mode == status.Report && isReportOnlyInPreset(t.Name)
+		return t.ReportOnly && isReportOnlyInPreset(t.Name)
 	})
 }
 
@@ -193,7 +193,7 @@ func isReportOnlyInPreset(targetName string) bool {
 	if !ok {
 		return false
 	}
-	isReportOnlyEntry := func(t config.EntryTarget) bool { return t.Name == targetName && t.Mode == status.Report }
-	isReportOnlyObject := func(t config.ObjectTarget) bool { return t.Name == targetName && t.Mode == status.Report }
-	return slices.ContainsFunc(preset.Entries, isReportOnlyEntry) || slices.ContainsFunc(preset.Objects, isReportOnlyObject)
+	return slices.ContainsFunc(slices.Concat(preset.Entries, preset.Objects), func(t status.Target) bool {
+		return t.Name == targetName && t.Mode == status.Report
+	})
 }

@@ -547,3 +547,15 @@ func TestUndoWorksInReportMode(t *testing.T) {
 	f.run("undo", file, "--yes").expect(t, exitOK)
 	f.expectKeys(allKeys)
 }
+
+// TestUndoOfOverriddenPresetInReportMode verifies that the top-level mode does not make a target count as the
+// report-only target of a preset, which it overrides.
+func TestUndoOfOverriddenPresetInReportMode(t *testing.T) {
+	f := newFixture(t)
+	targets := "entries:\n" + strings.Replace(f.policyTarget("trusted: true"), "name: nri,", "name: kruise-placements,", 1)
+	f.configure(targets)
+	file := f.sweepToFile()
+	f.configure("mode: Report\n" + targets)
+	f.run("undo", file, "--yes").expect(t, exitOK)
+	f.expectKeys(allKeys)
+}

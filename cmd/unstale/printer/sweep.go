@@ -26,7 +26,7 @@ type Sweep struct {
 // that had planned removals, deviations or errors, and writes the totals.
 func (s *Sweep) WriteText(out *Buffer) {
 	if s.Approved == 0 {
-		if slices.ContainsFunc(s.Targets, func(t status.TargetReport) bool { return t.Mode == status.Enforce && t.Stale > 0 }) {
+		if slices.ContainsFunc(s.Targets, func(t status.TargetReport) bool { return t.Stale > 0 }) {
 			out.Printf("Nothing was removed.\n")
 		} else {
 			out.Printf("Nothing to remove.\n")

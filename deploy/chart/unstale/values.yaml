@@ -16,8 +16,6 @@ cronJob:
 config:
   # Report only reports stale state. Enforce also removes it.
   mode: Report
-  # Number of agents that watch Nodes and sweep targets, from 1 to 10. The others stand by.
-  activeAgents: 5
   # Built-in targets, such as [nfd, nri-plugins]. Run "unstale presets" for the list.
   # Required in Enforce mode. If unset in Report mode, the chart selects the presets whose API groups the cluster serves.
   # presets: []

@@ -35,6 +35,7 @@ const (
 
 const configTemplate = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+mode: Enforce
 presets: [%s]
 %s
 gossip: {bindAddress: 127.0.0.1, insecure: true}

@@ -164,11 +164,11 @@ func TestManyResources(t *testing.T) {
 func TestLoadIsIndependentOfClusterSize(t *testing.T) {
 	skipUnderRace(t)
 	requestsBySize := map[int]int{}
-	for _, size := range []int{3, 50} {
+	for _, size := range []int{6, 50} {
 		runScenario(t, func(f *fixture) {
-			f.extraConfig = "activeAgents: 2\nsweepInterval: 30s"
+			f.extraConfig = "sweepInterval: 30s"
 			nodes := f.startCluster(size)
-			active := nodes[:2]
+			active := nodes[:5]
 			f.advance(time.Minute)
 
 			f.inject = func(req request) fault {
@@ -188,7 +188,7 @@ func TestLoadIsIndependentOfClusterSize(t *testing.T) {
 		})
 	}
 	// The margin covers the jitter of the intervals.
-	if small, large := requestsBySize[3], requestsBySize[50]; small == 0 || large > small*3/2 {
-		t.Errorf("got %d requests from 50 agents and %d from 3, want about the same", large, small)
+	if small, large := requestsBySize[6], requestsBySize[50]; small == 0 || large > small*3/2 {
+		t.Errorf("got %d requests from 50 agents and %d from 6, want about the same", large, small)
 	}
 }

@@ -152,6 +152,7 @@ func (f *fixture) startAgent(hnsOptions string) (stop func(), log *logBuffer) {
 	config := filepath.Join(f.stateDir, "unstale.yaml")
 	text := fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+mode: Enforce
 report: {name: ""}
 gossip: {bindAddress: %s, insecure: true}
 http: {debugAddress: "", metricsAddress: ""}

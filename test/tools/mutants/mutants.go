@@ -74,9 +74,13 @@ var mutants = []mutant{
 	{"a recreated entry waits twice as long", sweep, "TestGracePeriodAfter",
 		"status/sweep/decide.go", "2*period", "period"},
 	{"only the listed owner kinds are ignored", sweep, "TestIgnoreOwnerKinds",
-		"status/objects/item.go", "slices.Contains(kinds, gv.WithKind(ref.Kind).GroupKind())", "len(kinds) > 0 && !gv.Empty()"},
+		"status/objects/item.go", "slices.Contains(kinds, metav1.GroupKind{Group: gv.Group, Kind: ref.Kind})", "len(kinds) > 0 && !gv.Empty()"},
+	{"a target needs the top-level mode Enforce", "./agent/config", "TestModes",
+		"agent/config/targets.go", "c.Mode != status.Enforce", "false"},
+	{"no target deletes Nodes", "./agent/config", "TestFileAndLibraryRejectTheSameTargets",
+		"status/target_validation.go", "if t.Resource.GroupResource() == kube.Nodes", "if false && t.Resource.GroupResource() == kube.Nodes"},
 	{"ignoring owners requires a label selector", "./status", "TestCompleteValidatesOwnerKinds",
-		"status/target_deletion.go", "len(t.Objects.IgnoreOwnerKinds) > 0", "false"},
+		"status/target_validation.go", "len(t.IgnoreOwnerKinds) > 0", "false"},
 	{"dependents are not orphaned", presets, "TestPresets/rook",
 		"status/kube/client.go", "metav1.DeletePropagationBackground", "metav1.DeletePropagationOrphan"},
 
@@ -200,7 +204,7 @@ var mutants = []mutant{
 
 	// Finalizers, labels and annotations.
 	{"a target selects its entries in the metadata", sweep, "TestAnnotationKeysAreSelected",
-		"status/target.go", "case len(pathErrs) > 0:", "case false:"},
+		"status/target_validation.go", "item.Validate(itemPath); len(errs) > 0", "item.Validate(itemPath); false"},
 	{"only the listed keys are entries", sweep, "TestAnnotationKeysAreSelected",
 		"status/document/resource.go", "if len(p.Keys) > 0 && (", "if false && ("},
 	{"a metadata pattern is anchored at the start", document, "TestValidateMetadataPattern",
@@ -218,7 +222,7 @@ var mutants = []mutant{
 	{"a plan says that it completes a deletion", sweep, "TestPlanSaysWhatCannotBeUndone",
 		"status/sweep/decide.go", "message = status.CompletesDeletion", ""},
 	{"no finalizer of a storage object is removed", "./status", "TestTargetsCannotDeleteStorage",
-		"status/target_deletion.go", " || t.RemovesFinalizers()", ""},
+		"status/target_validation.go", " || t.RemovesFinalizers()", ""},
 	{"the write tests that the resource is not terminating", sweep, "TestFinalizersChangeBetweenReadAndPatch/becomes_terminating",
 		"status/document/patch.go", `Test("/metadata/deletionTimestamp", json.RawMessage("null"))`, ""},
 	{"the write tests that a finalizer remains", sweep, "TestFinalizersChangeBetweenReadAndPatch/live_node_finalizes",

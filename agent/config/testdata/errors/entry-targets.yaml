@@ -10,22 +10,18 @@ entries:
   namespace: a.b
   names: [ok, Not OK, ok]
   paths:
-  - path: status..nodes
-  - path: ""
+  - {}
   - path: status
   - path: spec.nodes
   - path: status.nodes
-    nodeField: a..b
   - path: status.nodes
   - path: status.nodes.inner
   - path: status.list.items
     nodeField: "."
-    pattern: "("
-  - path: metadata.annotations
+    pattern: "(.+)"
+  - {path: metadata.annotations, pattern: "^node-(.+)$"}
   - path: status.list
     nodeField: name
-  trusted: keep
-  clearOnStop: Sometimes
   mode: Disabled
 - name: conntrack
   resource: {version: v1, resource: pods/status}

@@ -9,20 +9,19 @@ kernel:
   maxRemovals: 0
   ipsets:
   - {}
-  - {name: npm, namePattern: "(", types: ["list:set"], excludeMaxElem: 4294967296, scope: nodes, onSandboxLoss: scrub, mode: Disabled}
+  - {name: npm, namePattern: "(", types: ["list:set"], scope: nodes, onSandboxLoss: scrub, mode: Disabled}
   bpfMaps:
   - name: npm
     pinPath: sys/fs/bpf/x
     expect: {type: Array, keySize: -1, valueSize: -1, name: a_name_of_sixteen}
     keepIf: [{size: 3, offset: 0}]
     scope: Node
-    onSandboxLoss: ""
   - name: bounds
     pinPath: "/sys/fs/bpf/["
     expect: {type: Hash, keySize: 20, valueSize: 8}
     ipFields:
     - {offset: 5, size: 16, family: {offset: 20, ipv4: 2, ipv6: 2}, role: both}
-    - {offset: -1, size: 4, family: {offset: 1, ipv4: 256, ipv6: 2}}
+    - {offset: -1, size: 4, family: {offset: 1, ipv4: 1, ipv6: 2}}
     - {offset: 0, size: 6}
     - {offset: 0, size: 4, family: {offset: 4, ipv4: 1, ipv6: 2}}
     - {offset: 1, size: 16, family: {offset: 1, ipv4: 1, ipv6: 2}}

@@ -4,29 +4,22 @@ entries:
 - name: things
   resource: {version: v1, resource: things}
   paths: [{path: status.nodes}]
-  gracePeriod: 0s
 objects:
 - name: things
   resource: {version: v1, resource: nodes}
   namespace: A
   nodeName: {}
-  trusted: Purge
   labelSelector: "=="
-  keepIf: {value: "true"}
   mode: Dry
 - name: neighbors
   resource: {group: a.example.com, version: v1}
   nodeName: {label: "not a label", name: {}}
-  keepIf: {annotation: "not an annotation"}
+  keepIfAnnotated: not an annotation
   gracePeriod: 2h
 - name: fields
   resource: {group: a.example.com, version: v1, resource: things}
-  nodeName: {field: spec..nodeName, pattern: "node-.*"}
-- name: misspelled
-  resource: {group: a.example.com, version: v1, resource: things}
-  nodeName: {lable: example.com/node}
+  nodeName: {field: spec.nodeName, pattern: "node-.*"}
 - name: metadata
-  deletesPerSecond: 0
   resource: {group: example.com, version: v1, resource: things}
   nodeName: {field: metadata.generation}
 - name: owner

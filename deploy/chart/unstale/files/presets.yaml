@@ -24,23 +24,14 @@ calico:
 calico-ipam:
   group: crd.projectcalico.org
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: calico-block-affinities
-    namespace: ""
     nodeName:
       field: spec.node
-      label: ""
-      pattern: ""
     resource:
       group: crd.projectcalico.org
       resource: blockaffinities
       version: v1
-    trusted: false
 cilium:
   bpfMaps:
   - cilium-lxc
@@ -49,27 +40,19 @@ cilium:
   - cilium-ipcache
 cilium-legacy:
   entries:
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: cilium-network-policies
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodes
-      pattern: ""
+    - path: status.nodes
     resource:
       group: cilium.io
       resource: ciliumnetworkpolicies
       version: v2
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: cilium-clusterwide-network-policies
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodes
-      pattern: ""
+    - path: status.nodes
     resource:
       group: cilium.io
       resource: ciliumclusterwidenetworkpolicies
@@ -78,19 +61,11 @@ cilium-legacy:
 cilium-nodes:
   group: cilium.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: cilium.io/do-not-gc
-      value: ""
-    labelSelector: ""
+  - keepIfAnnotated: cilium.io/do-not-gc
     mode: Report
     name: cilium-nodes
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: cilium.io
       resource: ciliumnodes
@@ -98,52 +73,31 @@ cilium-nodes:
     trusted: true
 csi-capacities:
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
+  - labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
     mode: Enforce
     name: csi-capacities-scylla
-    namespace: ""
     nodeName:
       field: nodeTopology.matchLabels[local.csi.scylladb.com/node]
-      label: ""
-      pattern: ""
     resource:
       group: storage.k8s.io
       resource: csistoragecapacities
       version: v1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
+  - labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
     mode: Enforce
     name: csi-capacities-azure
-    namespace: ""
     nodeName:
       field: nodeTopology.matchLabels[topology.localdisk.csi.acstor.io/node]
-      label: ""
-      pattern: ""
     resource:
       group: storage.k8s.io
       resource: csistoragecapacities
       version: v1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
+  - labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
     mode: Enforce
     name: csi-capacities-hostpath
-    namespace: ""
     nodeName:
       field: nodeTopology.matchLabels[topology.hostpath.csi/node]
-      label: ""
-      pattern: ""
     resource:
       group: storage.k8s.io
       resource: csistoragecapacities
@@ -151,39 +105,30 @@ csi-capacities:
     trusted: true
 falco-operator:
   entries:
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: falco-rulesfiles
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: metadata.finalizers
+    - path: metadata.finalizers
       pattern: ^rulesfile\.artifact\.falcosecurity\.dev/finalizer-(.+)$
     resource:
       group: artifact.falcosecurity.dev
       resource: rulesfiles
       version: v1alpha1
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: falco-plugins
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: metadata.finalizers
+    - path: metadata.finalizers
       pattern: ^plugin\.artifact\.falcosecurity\.dev/finalizer-(.+)$
     resource:
       group: artifact.falcosecurity.dev
       resource: plugins
       version: v1alpha1
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: falco-configs
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: metadata.finalizers
+    - path: metadata.finalizers
       pattern: ^config\.artifact\.falcosecurity\.dev/finalizer-(.+)$
     resource:
       group: artifact.falcosecurity.dev
@@ -194,19 +139,10 @@ falco-operator:
 frr-k8s:
   group: frrk8s.metallb.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: frr-node-states
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: frrk8s.metallb.io
       resource: frrnodestates
@@ -214,14 +150,11 @@ frr-k8s:
     trusted: true
 kruise:
   entries:
-  - clearOnStop: false
-    mode: Report
+  - mode: Report
     name: kruise-placements
-    namespace: ""
     paths:
     - nodeField: nodeName
       path: status.podStates
-      pattern: ""
     resource:
       group: apps.kruise.io
       resource: persistentpodstates
@@ -230,27 +163,19 @@ kruise:
   group: apps.kruise.io
 kserve:
   entries:
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: kserve-model-caches
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodeStatus
-      pattern: ""
+    - path: status.nodeStatus
     resource:
       group: serving.kserve.io
       resource: localmodelcaches
       version: v1alpha1
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: kserve-model-namespace-caches
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodeStatus
-      pattern: ""
+    - path: status.nodeStatus
     resource:
       group: serving.kserve.io
       resource: localmodelnamespacecaches
@@ -258,19 +183,10 @@ kserve:
     trusted: true
   group: serving.kserve.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kserve-model-nodes
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: serving.kserve.io
       resource: localmodelnodes
@@ -282,54 +198,30 @@ kube-router:
 kubernetes:
   group: coordination.k8s.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: '!k0s.k0sproject.io/lease-type'
+  - labelSelector: '!k0s.k0sproject.io/lease-type'
     mode: Enforce
     name: node-leases
     namespace: kube-node-lease
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: coordination.k8s.io
       resource: leases
       version: v1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: csi-nodes
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: storage.k8s.io
       resource: csinodes
       version: v1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: resource-slices
-    namespace: ""
     nodeName:
       field: spec.nodeName
-      label: ""
-      pattern: ""
     resource:
       group: resource.k8s.io
       resource: resourceslices
@@ -338,181 +230,91 @@ kubernetes:
 kubescape:
   group: hostdata.kubescape.cloud
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-cloudproviderinfos
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: cloudproviderinfos
       version: v1beta1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-cniinfos
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: cniinfos
       version: v1beta1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-controlplaneinfos
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: controlplaneinfos
       version: v1beta1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-kernelversions
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: kernelversions
       version: v1beta1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-kubeletinfos
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: kubeletinfos
       version: v1beta1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-kubeproxyinfos
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: kubeproxyinfos
       version: v1beta1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-linuxkernelvariables
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: linuxkernelvariables
       version: v1beta1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-linuxsecurityhardeningstatuses
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: linuxsecurityhardeningstatuses
       version: v1beta1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-openportslists
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: openportslists
       version: v1beta1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: kubescape-osreleasefiles
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: hostdata.kubescape.cloud
       resource: osreleasefiles
@@ -520,8 +322,7 @@ kubescape:
     trusted: true
 kured:
   entries:
-  - clearOnStop: false
-    gracePeriod: 1h0m0s
+  - gracePeriod: 1h0m0s
     mode: Enforce
     name: kured-lock
     names:
@@ -541,19 +342,10 @@ kured:
 longhorn:
   group: longhorn.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: longhorn-nodes
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: longhorn.io
       resource: nodes
@@ -562,18 +354,10 @@ longhorn:
 metallb:
   group: metallb.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: metallb-configuration-states
-    namespace: ""
     nodeName:
-      field: ""
       label: metallb.io/node-name
-      pattern: ""
     resource:
       group: metallb.io
       resource: configurationstates
@@ -581,14 +365,11 @@ metallb:
     trusted: true
 nfd:
   entries:
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: nfd-feature-groups
-    namespace: ""
     paths:
     - nodeField: name
       path: status.nodes
-      pattern: ""
     resource:
       group: nfd.k8s-sigs.io
       resource: nodefeaturegroups
@@ -596,36 +377,19 @@ nfd:
     trusted: true
   group: nfd.k8s-sigs.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: nfd-features
-    namespace: ""
     nodeName:
-      field: ""
       label: nfd.node.kubernetes.io/node-name
-      pattern: ""
     resource:
       group: nfd.k8s-sigs.io
       resource: nodefeatures
       version: v1alpha1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: node-resource-topologies
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: topology.node.k8s.io
       resource: noderesourcetopologies
@@ -634,19 +398,10 @@ nfd:
 nmstate:
   group: nmstate.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: node-network-states
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: nmstate.io
       resource: nodenetworkstates
@@ -654,17 +409,13 @@ nmstate:
     trusted: true
 node-readiness:
   entries:
-  - clearOnStop: false
-    mode: Report
+  - mode: Report
     name: node-readiness-rules
-    namespace: ""
     paths:
     - nodeField: nodeName
       path: status.nodeEvaluations
-      pattern: ""
     - nodeField: nodeName
       path: status.failedNodes
-      pattern: ""
     resource:
       group: readiness.node.x-k8s.io
       resource: nodereadinessrules
@@ -673,65 +424,41 @@ node-readiness:
   group: readiness.node.x-k8s.io
 nodewright:
   entries:
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: nodewright-skyhooks
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodeState
-      pattern: ""
-    - nodeField: ""
-      path: status.nodeStatus
-      pattern: ""
-    - nodeField: ""
-      path: status.nodeBootIds
-      pattern: ""
+    - path: status.nodeState
+    - path: status.nodeStatus
+    - path: status.nodeBootIds
     resource:
       group: skyhook.nvidia.com
       resource: skyhooks
       version: v1alpha1
     trusted: true
-  - clearOnStop: false
-    mode: Report
+  - mode: Report
     name: nodewright-skyhooks-priority
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodePriority
-      pattern: ""
+    - path: status.nodePriority
     resource:
       group: skyhook.nvidia.com
       resource: skyhooks
       version: v1alpha1
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: nodewright-nodewrights
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodeState
-      pattern: ""
-    - nodeField: ""
-      path: status.nodeStatus
-      pattern: ""
-    - nodeField: ""
-      path: status.nodeBootIds
-      pattern: ""
+    - path: status.nodeState
+    - path: status.nodeStatus
+    - path: status.nodeBootIds
     resource:
       group: nodewright.nvidia.com
       resource: nodewrights
       version: v1alpha1
     trusted: true
-  - clearOnStop: false
-    mode: Report
+  - mode: Report
     name: nodewright-nodewrights-priority
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodePriority
-      pattern: ""
+    - path: status.nodePriority
     resource:
       group: nodewright.nvidia.com
       resource: nodewrights
@@ -740,40 +467,28 @@ nodewright:
   group: skyhook.nvidia.com
 nri-plugins:
   entries:
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: nri-topology-aware
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodes
-      pattern: ""
+    - path: status.nodes
     resource:
       group: config.nri
       resource: topologyawarepolicies
       version: v1alpha1
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: nri-balloons
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodes
-      pattern: ""
+    - path: status.nodes
     resource:
       group: config.nri
       resource: balloonspolicies
       version: v1alpha1
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: nri-template
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.nodes
-      pattern: ""
+    - path: status.nodes
     resource:
       group: config.nri
       resource: templatepolicies
@@ -781,35 +496,18 @@ nri-plugins:
     trusted: true
   group: config.nri
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: node-resource-topologies
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: topology.node.k8s.io
       resource: noderesourcetopologies
       version: v1alpha2
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: nri-topology-aware-of-node
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
       pattern: ^node\.(.+)$
     resource:
@@ -817,17 +515,9 @@ nri-plugins:
       resource: topologyawarepolicies
       version: v1alpha1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: nri-balloons-of-node
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
       pattern: ^node\.(.+)$
     resource:
@@ -835,17 +525,9 @@ nri-plugins:
       resource: balloonspolicies
       version: v1alpha1
     trusted: true
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: nri-template-of-node
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
       pattern: ^node\.(.+)$
     resource:
@@ -855,10 +537,8 @@ nri-plugins:
     trusted: true
 ovn-kubernetes:
   entries:
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: ovn-admin-network-policies
-    namespace: ""
     paths:
     - nodeField: type
       path: status.conditions
@@ -867,11 +547,8 @@ ovn-kubernetes:
       group: policy.networking.k8s.io
       resource: adminnetworkpolicies
       version: v1alpha1
-    trusted: false
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: ovn-baseline-admin-network-policies
-    namespace: ""
     paths:
     - nodeField: type
       path: status.conditions
@@ -880,11 +557,8 @@ ovn-kubernetes:
       group: policy.networking.k8s.io
       resource: baselineadminnetworkpolicies
       version: v1alpha1
-    trusted: false
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: ovn-egress-qos
-    namespace: ""
     paths:
     - nodeField: type
       path: status.conditions
@@ -893,11 +567,8 @@ ovn-kubernetes:
       group: k8s.ovn.org
       resource: egressqoses
       version: v1
-    trusted: false
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: ovn-network-qos
-    namespace: ""
     paths:
     - nodeField: type
       path: status.conditions
@@ -906,50 +577,32 @@ ovn-kubernetes:
       group: k8s.ovn.org
       resource: networkqoses
       version: v1alpha1
-    trusted: false
-  - clearOnStop: false
-    mode: Report
+  - mode: Report
     name: ovn-egress-firewalls
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.messages
+    - path: status.messages
       pattern: '^([^:]+): '
     resource:
       group: k8s.ovn.org
       resource: egressfirewalls
       version: v1
-    trusted: false
-  - clearOnStop: false
-    mode: Report
+  - mode: Report
     name: ovn-external-routes
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: status.messages
+    - path: status.messages
       pattern: '^([^:]+): '
     resource:
       group: k8s.ovn.org
       resource: adminpolicybasedexternalroutes
       version: v1
-    trusted: false
   group: policy.networking.k8s.io
 piraeus:
   group: piraeus.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: piraeus-satellites
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: piraeus.io
       resource: linstorsatellites
@@ -957,21 +610,15 @@ piraeus:
     trusted: true
 rook:
   objects:
-  - deletesPerSecond: 20
-    ignoreOwnerKinds:
+  - ignoreOwnerKinds:
     - group: ceph.rook.io
       kind: CephCluster
-    keepIf:
-      annotation: ""
-      value: ""
     labelSelector: app in (rook-ceph-exporter,rook-ceph-crashcollector)
     mode: Enforce
     name: rook-node-daemons
     namespace: rook-ceph
     nodeName:
-      field: ""
       label: node_name
-      pattern: ""
     resource:
       group: apps
       resource: deployments
@@ -979,52 +626,40 @@ rook:
     trusted: true
 security-profiles-operator:
   entries:
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: spo-seccomp-profiles
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: metadata.finalizers
+    - path: metadata.finalizers
       pattern: ^([^/]{1,54})-deleted$
     resource:
       group: security-profiles-operator.x-k8s.io
       resource: seccompprofiles
       version: v1
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: spo-selinux-profiles
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: metadata.finalizers
+    - path: metadata.finalizers
       pattern: ^([^/]{1,54})-deleted$
     resource:
       group: security-profiles-operator.x-k8s.io
       resource: selinuxprofiles
       version: v1
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: spo-raw-selinux-profiles
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: metadata.finalizers
+    - path: metadata.finalizers
       pattern: ^([^/]{1,54})-deleted$
     resource:
       group: security-profiles-operator.x-k8s.io
       resource: rawselinuxprofiles
       version: v1
     trusted: true
-  - clearOnStop: false
-    mode: Enforce
+  - mode: Enforce
     name: spo-apparmor-profiles
-    namespace: ""
     paths:
-    - nodeField: ""
-      path: metadata.finalizers
+    - path: metadata.finalizers
       pattern: ^([^/]{1,54})-deleted$
     resource:
       group: security-profiles-operator.x-k8s.io
@@ -1035,19 +670,11 @@ security-profiles-operator:
 sriov:
   group: sriovnetwork.openshift.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: sriovnetwork.openshift.io/keep-state-until
-      value: ""
-    labelSelector: ""
+  - keepIfAnnotated: sriovnetwork.openshift.io/keep-state-until
     mode: Report
     name: sriov-node-states
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: sriovnetwork.openshift.io
       resource: sriovnetworknodestates
@@ -1056,19 +683,10 @@ sriov:
 trident:
   group: trident.netapp.io
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Report
+  - mode: Report
     name: trident-nodes
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: trident.netapp.io
       resource: tridentnodes
@@ -1076,18 +694,12 @@ trident:
     trusted: true
 trivy-operator:
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: node-info.collector=Trivy,trivy-operator.resource.kind=Node
+  - labelSelector: node-info.collector=Trivy,trivy-operator.resource.kind=Node
     mode: Enforce
     name: trivy-node-collectors
     namespace: trivy-system
     nodeName:
-      field: ""
       label: trivy-operator.resource.name
-      pattern: ""
     resource:
       group: batch
       resource: jobs
@@ -1096,19 +708,10 @@ trivy-operator:
 volcano:
   group: nodeinfo.volcano.sh
   objects:
-  - deletesPerSecond: 20
-    keepIf:
-      annotation: ""
-      value: ""
-    labelSelector: ""
-    mode: Enforce
+  - mode: Enforce
     name: volcano-numatopologies
-    namespace: ""
     nodeName:
-      field: ""
-      label: ""
       name: {}
-      pattern: ""
     resource:
       group: nodeinfo.volcano.sh
       resource: numatopologies
