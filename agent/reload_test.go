@@ -84,21 +84,21 @@ func TestReload(t *testing.T) {
 // TestReloadKeepsImmutableFields verifies that a reload ignores changes to the gossip and http sections, which require a
 // restart, and still applies the rest of the file.
 func TestReloadKeepsImmutableFields(t *testing.T) {
-	r, initial := newTestReloader(t, "gossip: {port: 7001, peers: [\"10.0.0.1:7947\"]}\nhttp: {profiling: true}")
+	r, initial := newTestReloader(t, "gossip: {port: 7001, peers: [\"10.0.0.1:7947\"]}\nhttp: {secureMetrics: true}")
 	core, warnings := observer.New(zap.WarnLevel)
 	r.log = zap.New(core)
 	framework.Equal(t, r.poll(initial), nil) // the file has not changed yet
 
 	// The new file sets the mode, changes gossip and drops http. Only the mode is applied, with one warning about the
 	// rest.
-	writeFile(t, r.file, minimalConfig+"mode: Report\ngossip: {port: 7002, insecure: true}")
+	writeFile(t, r.file, minimalConfig+"mode: Enforce\ngossip: {port: 7002, insecure: true}")
 	next := r.poll(initial)
-	framework.Equal(t, next.Mode, "Report")
+	framework.Equal(t, next.Mode, "Enforce")
 	framework.Equal(t, next.Gossip, initial.Gossip)
 	framework.Equal(t, next.HTTP, initial.HTTP)
 	framework.Equal(t, warnings.Len(), 1)
 
 	// A change to immutable fields alone yields no new configuration.
-	writeFile(t, r.file, minimalConfig+"mode: Report\ngossip: {port: 7003}")
+	writeFile(t, r.file, minimalConfig+"mode: Enforce\ngossip: {port: 7003}")
 	framework.Equal(t, r.poll(next), nil)
 }

@@ -29,8 +29,7 @@ func getDebug(t *testing.T, a *Agent, path string) string {
 }
 
 func newDebugHandler(a *Agent) http.Handler {
-	const profiling = false
-	return server.NewHandler(a.view(), profiling)
+	return server.NewHandler(a.view())
 }
 
 // serveGet returns the body of the handler's response to a GET, and fails the test unless the status is 200.

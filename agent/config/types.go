@@ -105,8 +105,6 @@ type HTTP struct {
 	DebugAddress string `json:"debugAddress"`
 	// MetricsAddress serves /metrics. Defaults to 127.0.0.1:9811.
 	MetricsAddress string `json:"metricsAddress"`
-	// Profiling enables the pprof handlers on DebugAddress. Defaults to false.
-	Profiling bool `json:"profiling"`
 	// SecureMetrics requires HTTPS and a bearer token on MetricsAddress. Defaults to false, because metrics contain no
 	// names or IPs of nodes and pods.
 	SecureMetrics bool `json:"secureMetrics,omitempty"`

@@ -81,8 +81,6 @@ func validateHTTP(http *HTTP, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	if http.DebugAddress != "" {
 		allErrs = append(allErrs, validateHostPort(http.DebugAddress, 0, fldPath.Child("debugAddress"))...)
-	} else if http.Profiling {
-		allErrs = append(allErrs, field.Forbidden(fldPath.Child("profiling"), "requires debugAddress"))
 	}
 
 	if http.MetricsAddress != "" {

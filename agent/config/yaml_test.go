@@ -35,7 +35,7 @@ func TestParseRejectsDocument(t *testing.T) {
 		{name: "alias without anchor", text: header + "mode: *mode", wantErr: "unknown anchor"},
 		{name: "alias bomb", text: header + aliasBomb, wantErr: "YAML anchors and aliases are not supported"},
 		{name: "tag", text: header + "gossip: {keyFile: !!str 17}", wantErr: "YAML tags are not supported"},
-		{name: "merge key", text: header + "http: {<<: {profiling: true}}", wantErr: "YAML merge keys are not supported"},
+		{name: "merge key", text: header + "http: {<<: {secureMetrics: true}}", wantErr: "YAML merge keys are not supported"},
 		{name: "list as key", text: header + "? [mode]\n: Report", wantErr: "keys must be strings"},
 		{
 			name:    "number as key",

@@ -43,7 +43,7 @@ func TestPageInBrowser(t *testing.T) {
 		counter.Removed = extraRemovals.Load()
 		return append([]Target{counter}, targets...)
 	}
-	handler := NewHandler(v, withoutProfiling)
+	handler := NewHandler(v)
 	url := serveView(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if failing.Load() {
 			rejectOverloaded(w)
@@ -111,7 +111,7 @@ func testPageLayout(t *testing.T, b *browser) {
 		"large cluster": newLargeView(1000, 2000),
 		"hostile names": newHostileView(`"><script>alert(1)</script>` + strings.Repeat("x", 200)),
 	} {
-		url := serveView(t, NewHandler(v, withoutProfiling))
+		url := serveView(t, NewHandler(v))
 		for _, width := range []int{phoneWidth, desktopWidth} {
 			for _, scheme := range []string{"light", "dark"} {
 				t.Run(fmt.Sprintf("layout/%s/%dpx/%s", name, width, scheme), func(t *testing.T) {

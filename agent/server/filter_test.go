@@ -53,7 +53,7 @@ func FuzzHTTP(f *testing.F) {
 	var handler http.Handler
 	f.Fuzz(func(t *testing.T, method, path, query, host string) {
 		if handler == nil {
-			handler = filterRequests(NewHandler(newSampleView(t), withoutProfiling))
+			handler = filterRequests(NewHandler(newSampleView(t)))
 		}
 
 		r := httptest.NewRequest(http.MethodGet, "/", nil)

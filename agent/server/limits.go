@@ -110,8 +110,6 @@ func (c *connTracker) tryActivate(conn net.Conn, probe bool) bool {
 const (
 	// maxDebugRequests limits concurrent debug requests. Encoding 10,000 findings takes up to 14 MB.
 	maxDebugRequests = 2
-	// maxProfileRequests limits concurrent pprof requests.
-	maxProfileRequests = 2
 	// queueTimeout is how long a request waits in limitConcurrency.
 	queueTimeout = 2 * time.Second
 )

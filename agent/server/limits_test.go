@@ -20,7 +20,7 @@ import (
 // that health checks keep succeeding, and that the server closes the excess connections.
 func TestConnectionFlood(t *testing.T) {
 	// Without read timeouts, only the connection limit can close a connection.
-	f := newHTTPFixture(t, withoutProfiling, func(s *http.Server) {
+	f := newHTTPFixture(t, func(s *http.Server) {
 		s.ReadHeaderTimeout = 0
 		s.ReadTimeout = 0
 	})

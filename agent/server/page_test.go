@@ -209,7 +209,7 @@ func newLargeFindings(n int, now time.Time) []verdict.Finding {
 func mustGet(t testing.TB, v *View, path string) *httptest.ResponseRecorder {
 	t.Helper()
 	w := httptest.NewRecorder()
-	handler := filterRequests(NewHandler(v, withoutProfiling))
+	handler := filterRequests(NewHandler(v))
 	handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost"+path, nil))
 	if w.Code != http.StatusOK {
 		t.Fatalf("GET %s: got status %d, want 200: %s", path, w.Code, w.Body)

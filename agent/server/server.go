@@ -54,7 +54,7 @@ type Options struct {
 func Listen(o Options) (*Servers, error) {
 	s := &Servers{}
 	if o.DebugAddress != "" {
-		handler := NewHandler(o.View, o.Profiling)
+		handler := NewHandler(o.View)
 		needsAuth := func(a net.Addr) bool { return !isLoopback(a) }
 		if err := s.listen("http.debugAddress", o.DebugAddress, handler, o, needsAuth); err != nil {
 			return nil, err
@@ -107,7 +107,7 @@ func newLimitedServer(handler http.Handler, logger *zap.Logger) *http.Server {
 		Handler:           http.AllowQuerySemicolons(conns.limitRequests(filterRequests(handler))),
 		ReadHeaderTimeout: deadline.Of(requestTimeout),
 		ReadTimeout:       deadline.Of(requestTimeout),
-		WriteTimeout:      deadline.Of(4 * requestTimeout), // pprof adds the duration of a profile
+		WriteTimeout:      deadline.Of(4 * requestTimeout),
 		IdleTimeout:       2 * time.Minute,                 // outlasts the usual scrape intervals
 		MaxHeaderBytes:    16 << 10,
 		ConnState:         conns.onStateChange,

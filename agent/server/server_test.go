@@ -26,12 +26,6 @@ const (
 	metricsIndex = 1
 )
 
-// Values of the profiling argument of NewHandler and newHTTPFixture.
-const (
-	withProfiling    = true
-	withoutProfiling = false
-)
-
 // loopbackConfig enables both servers on free loopback ports.
 var loopbackConfig = config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"}
 
@@ -44,16 +38,14 @@ type httpFixture struct {
 
 // newHTTPFixture runs the debug and metrics servers until the test ends. They serve a ready agent on the node n1, which
 // has made one decision, about the key k1. Each adjust function is applied to both servers before they start.
-func newHTTPFixture(t *testing.T, profiling bool, adjust ...func(*http.Server)) *httpFixture {
+func newHTTPFixture(t *testing.T, adjust ...func(*http.Server)) *httpFixture {
 	t.Helper()
 	f := &httpFixture{T: t, conditions: []Condition{{Name: "started", OK: true}}}
 	v := newEmptyView("n1")
 	v.Conditions = func() []Condition { return f.conditions }
 	v.Decisions.Add(time.Now(), "nri", "ns", "one", []verdict.Finding{{Key: "k1"}})
 
-	cfg := loopbackConfig
-	cfg.Profiling = profiling
-	servers := mustListen(t, newOptions(cfg, v))
+	servers := mustListen(t, newOptions(loopbackConfig, v))
 	f.debug = servers.servers[debugIndex].listener.Addr().String()
 	f.metrics = servers.servers[metricsIndex].listener.Addr().String()
 
@@ -118,8 +110,7 @@ func (f *httpFixture) doRequest(method, address, path, host string) (int, string
 // response has the security headers. The servers belong to an agent on the node n1, whose only decision is about the key
 // k1.
 func TestHTTPResponses(t *testing.T) {
-	f := newHTTPFixture(t, withoutProfiling)
-	profiled := newHTTPFixture(t, withProfiling)
+	f := newHTTPFixture(t)
 	for _, test := range []struct {
 		method, address, path string
 		host                  string // overrides the Host header
@@ -160,16 +151,7 @@ func TestHTTPResponses(t *testing.T) {
 		{method: "GET", address: f.metrics, path: "/", wantCode: 404},
 		{method: "GET", address: f.debug, path: "/healthz/more", wantCode: 404},
 
-		// Only a debug server with profiling enabled serves pprof.
 		{method: "GET", address: f.debug, path: "/debug/pprof/", wantCode: 404},
-		{method: "GET", address: f.debug, path: "/debug/pprof/cmdline", wantCode: 404},
-		{method: "GET", address: profiled.debug, path: "/debug/pprof/", wantCode: 200, wantText: "goroutine"},
-		{method: "GET", address: profiled.debug, path: "/debug/pprof/heap?debug=1", wantCode: 200, wantText: "heap profile"},
-		{method: "GET", address: profiled.debug, path: "/debug/pprof/cmdline", wantCode: 200, wantText: ".test"},
-		{method: "GET", address: profiled.debug, path: "/debug/pprof/symbol", wantCode: 200, wantText: "num_symbols"},
-		{method: "GET", address: profiled.debug, path: "/debug/pprof/trace?seconds=0.01", wantCode: 200},
-		{method: "GET", address: profiled.metrics, path: "/debug/pprof/", wantCode: 404},
-		{method: "POST", address: profiled.debug, path: "/debug/pprof/symbol", wantCode: 405},
 
 		// Methods other than GET and HEAD are rejected.
 		{method: "POST", address: f.debug, path: "/debug/decisions", wantCode: 405, wantText: "this endpoint is read-only"},
@@ -220,7 +202,7 @@ func TestHTTPResponses(t *testing.T) {
 
 // TestReadiness verifies the status code and the exact body of /readyz, with and without the parameter verbose.
 func TestReadiness(t *testing.T) {
-	f := newHTTPFixture(t, withoutProfiling)
+	f := newHTTPFixture(t)
 	for _, test := range []struct {
 		name                  string
 		conditions            []Condition

@@ -20,7 +20,6 @@ gossip:
 http:
   debugAddress: 127.0.0.1:9810
   metricsAddress: 127.0.0.1:9811
-  profiling: false
   secureMetrics: false
   certFile: ""
   keyFile: ""

@@ -1,7 +1,7 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 report: {}
-http: {debugAddress: "", profiling: true}
+http: {metricsAddress: "", secureMetrics: true}
 gossip: {service: {}}
 entries:
 - {}

@@ -13,7 +13,7 @@ gossip:
   peers: [1, ~, [a]]
 http:
   debugAddress: 9810
-  profiling: 1
+  secureMetrics: 1
 entries:
 - not a target
 - name: 17
