@@ -103,23 +103,11 @@ const (
 // TableError reports that all or part of a table cannot be read or modified, for a reason an operator may be able to
 // fix.
 type TableError struct {
-	State   TableState
+	State   v1alpha1.State
 	Message string // the operation, the cause and the remedy
 }
 
 func (e *TableError) Error() string { return string(e.State) + ": " + e.Message }
-
-// TableState indicates whether a table is readable.
-type TableState = v1alpha1.State
-
-// States that a table can be in.
-const (
-	StateOK           = v1alpha1.OK
-	StateNotInstalled = v1alpha1.NotInstalled // the table does not exist, but may be created later
-	StateForbidden    = v1alpha1.Forbidden    // the process lacks privileges
-	StateUnavailable  = v1alpha1.Unavailable  // the table is temporarily unreadable
-	StateInvalid      = v1alpha1.Invalid      // the table does not match the configuration
-)
 
 // maxMessages limits the messages in a joined error to keep it readable.
 const maxMessages = 3
@@ -130,7 +118,7 @@ func JoinErrors(errs []*TableError) error {
 	if len(errs) == 0 {
 		return nil
 	}
-	joined := TableError{State: StateOK}
+	joined := TableError{State: v1alpha1.OK}
 	for i, e := range errs {
 		if e.State.WorseThan(joined.State) {
 			joined.State = e.State

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // TestIPFilter verifies which IPs a filter matches, including IPv4-mapped and zoned addresses, and empty and nil filters.
@@ -77,11 +78,11 @@ func TestIPFilter(t *testing.T) {
 // the states are NotInstalled, Invalid, Unavailable and Forbidden.
 func TestJoinErrors(t *testing.T) {
 	errs := []*dataplane.TableError{
-		{State: dataplane.StateNotInstalled, Message: "m0"},
-		{State: dataplane.StateUnavailable, Message: "m1"},
-		{State: dataplane.StateInvalid, Message: "m2"},
-		{State: dataplane.StateForbidden, Message: "m3"},
-		{State: dataplane.StateInvalid, Message: "m4"},
+		{State: v1alpha1.NotInstalled, Message: "m0"},
+		{State: v1alpha1.Unavailable, Message: "m1"},
+		{State: v1alpha1.Invalid, Message: "m2"},
+		{State: v1alpha1.Forbidden, Message: "m3"},
+		{State: v1alpha1.Invalid, Message: "m4"},
 	}
 	tests := []struct {
 		name string

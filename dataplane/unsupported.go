@@ -2,10 +2,14 @@
 
 package dataplane
 
-import "runtime"
+import (
+	"runtime"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+)
 
 // ErrUnsupported is returned by Linux-only tables on other platforms.
-var ErrUnsupported = &TableError{State: StateNotInstalled, Message: "this table type is not supported on " + runtime.GOOS}
+var ErrUnsupported = &TableError{State: v1alpha1.NotInstalled, Message: "this table type is not supported on " + runtime.GOOS}
 
 // UnsupportedOutcomes returns a Failed outcome with ErrUnsupported for each entry.
 func UnsupportedOutcomes(entries []Entry) []Outcome {

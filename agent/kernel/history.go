@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -72,7 +72,7 @@ func (h *ReleaseHistory) Add(reports []scrub.TargetReport) {
 // addReportLocked records the sweep results of one target, as described for Add. The caller must hold h.mu.
 func (h *ReleaseHistory) addReportLocked(report *scrub.TargetReport) {
 	// A partial read may omit existing entries, so only a complete read can replace the kept counts.
-	readWholeTable := report.State == dataplane.StateOK
+	readWholeTable := report.State == v1alpha1.OK
 	if readWholeTable {
 		for key, release := range h.releases {
 			if report.SweptIPs[key.ip] {

@@ -11,6 +11,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -19,7 +20,7 @@ import (
 // entries with the reason InterfaceExists.
 func sweepReports(ipText string, since time.Time, counts entryCounts) []scrub.TargetReport {
 	ip := netip.MustParseAddr(ipText)
-	report := scrub.TargetReport{Target: "pods", State: dataplane.StateOK, SweptIPs: map[netip.Addr]bool{ip: true}}
+	report := scrub.TargetReport{Target: "pods", State: v1alpha1.OK, SweptIPs: map[netip.Addr]bool{ip: true}}
 	for i := range counts.removed + counts.kept {
 		f := scrub.Finding{
 			Entry:         dataplane.Entry{IP: ip},
@@ -76,7 +77,7 @@ func TestReleaseHistoryCountsEntries(t *testing.T) {
 
 	// A partial read adds its removals, but leaves the kept count alone.
 	partial := sweepReports(ip, now, entryCounts{removed: 1, kept: 1})
-	partial[0].State = dataplane.StateUnavailable
+	partial[0].State = v1alpha1.Unavailable
 	history.Add(partial)
 	expectRows(removedRow(3), keptRow)
 

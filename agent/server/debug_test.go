@@ -227,7 +227,7 @@ func newSampleReleasedIPs(now time.Time) []kernel.ReleasedIP {
 	kept.Removed = false
 
 	var history kernel.ReleaseHistory
-	history.Add([]scrub.TargetReport{{Target: "npm-pods", State: dataplane.StateOK, Findings: []scrub.Finding{removed, kept}}})
+	history.Add([]scrub.TargetReport{{Target: "npm-pods", State: v1alpha1.OK, Findings: []scrub.Finding{removed, kept}}})
 
 	pending := podip.Release{
 		IP:     netip.MustParseAddr("10.0.0.2"),

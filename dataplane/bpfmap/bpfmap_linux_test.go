@@ -21,6 +21,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -323,119 +324,119 @@ func TestMapStates(t *testing.T) {
 		name        string
 		table       Table
 		wantEntries int
-		wantState   dataplane.TableState
+		wantState   v1alpha1.State
 		wantMessage string
 	}{
-		{name: "valid", table: Table{PinPath: pin("good-1"), Layout: strict}, wantEntries: 1, wantState: dataplane.StateOK},
-		{name: "valid glob", table: Table{PinPath: pin("good-*"), Layout: strict}, wantEntries: 1, wantState: dataplane.StateOK},
+		{name: "valid", table: Table{PinPath: pin("good-1"), Layout: strict}, wantEntries: 1, wantState: v1alpha1.OK},
+		{name: "valid glob", table: Table{PinPath: pin("good-*"), Layout: strict}, wantEntries: 1, wantState: v1alpha1.OK},
 		{
 			name:        "missing pin",
 			table:       Table{PinPath: pin("none"), Layout: strict},
-			wantState:   dataplane.StateNotInstalled,
+			wantState:   v1alpha1.NotInstalled,
 			wantMessage: "may not be running on this node",
 		},
 		{
 			name:        "glob without matches",
 			table:       Table{PinPath: pin("none*"), Layout: strict},
-			wantState:   dataplane.StateNotInstalled,
+			wantState:   v1alpha1.NotInstalled,
 			wantMessage: "may not be running on this node",
 		},
 		{
 			name:        "parent is a file",
 			table:       Table{PinPath: regularFile + "/x", Layout: strict},
-			wantState:   dataplane.StateNotInstalled,
+			wantState:   v1alpha1.NotInstalled,
 			wantMessage: "no BPF file system",
 		},
 		{
 			name:        "no BPF file system",
 			table:       Table{PinPath: filepath.Join(t.TempDir(), "x", "y"), Layout: strict},
-			wantState:   dataplane.StateNotInstalled,
+			wantState:   v1alpha1.NotInstalled,
 			wantMessage: "no BPF file system",
 		},
 		{
 			name:        "regular file",
 			table:       Table{PinPath: regularFile, Layout: strict},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "not on a BPF file system",
 		},
 		{
 			name:        "key size",
 			table:       Table{PinPath: pin("key-size"), Layout: strict},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "its key size is 8, expected 4",
 		},
 		{
 			name:        "value size",
 			table:       Table{PinPath: pin("value-size"), Layout: strict},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "its value size is 4, expected 8",
 		},
 		{
 			name:        "name",
 			table:       Table{PinPath: pin("name"), Layout: strict},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "its name is other, expected plain",
 		},
 		{
 			name:        "type",
 			table:       Table{PinPath: pin("type"), Layout: strict},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "its type is LRUHash, expected Hash",
 		},
 		{
 			name:        "array",
 			table:       Table{PinPath: pin("array"), Layout: ipv4Layout},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "its type is Array",
 		},
 		{
 			name:        "per-CPU values",
 			table:       Table{PinPath: pin("per-cpu"), Layout: ipv4Layout},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "its type is PerCPUHash",
 		},
 		{
 			name:        "a map of maps",
 			table:       Table{PinPath: pin("map-in-map"), Layout: ipv4Layout},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "its type is HashOfMaps",
 		},
 		{
 			name:        "a trie without a prefix length",
 			table:       Table{PinPath: pin("trie"), Layout: ipv4Layout},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "prefixLength is not set",
 		},
 		{
 			name:        "field out of bounds",
 			table:       Table{PinPath: pin("good-1"), Layout: outOfBounds},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "offset 1 with 4 bytes",
 		},
 		{
 			name:        "a family in 4 bytes",
 			table:       Table{PinPath: pin("good-1"), Layout: ipv4WithFamily},
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "cannot have a family",
 		},
 		{
 			name:        "frozen",
 			table:       Table{PinPath: pin("frozen"), Layout: strict},
 			wantEntries: 1,
-			wantState:   dataplane.StateForbidden,
+			wantState:   v1alpha1.Forbidden,
 			wantMessage: "is frozen",
 		},
 		{
 			name:        "one invalid map in glob",
 			table:       Table{PinPath: pin("[gk]*"), Layout: strict}, // good-1 and key-size
 			wantEntries: 1,
-			wantState:   dataplane.StateInvalid,
+			wantState:   v1alpha1.Invalid,
 			wantMessage: "its key size is 8",
 		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			wantOK := test.wantState == dataplane.StateOK
+			wantOK := test.wantState == v1alpha1.OK
 			entries, err := readEntries(t, &test.table, testutil.IPFilter("10.0.0.1"))
 			if len(entries) != test.wantEntries {
 				t.Errorf("got %d entries, want %d", len(entries), test.wantEntries)
@@ -470,7 +471,7 @@ func TestMapStates(t *testing.T) {
 		chmod(t, table.PinPath, 0)
 		testutil.RunUnprivileged(t, func() {
 			_, err := readEntries(t, table, nil)
-			testutil.ExpectTableError(t, err, dataplane.StateForbidden, "CAP_BPF")
+			testutil.ExpectTableError(t, err, v1alpha1.Forbidden, "CAP_BPF")
 		})
 	})
 }
@@ -514,7 +515,7 @@ func TestNonMapPins(t *testing.T) {
 	for name, wantMessage := range wantMessages {
 		t.Run(name, func(t *testing.T) {
 			entries, err := readEntries(t, &Table{PinPath: pin(name), Layout: ipv4Layout}, nil)
-			testutil.ExpectTableError(t, err, dataplane.StateInvalid, wantMessage)
+			testutil.ExpectTableError(t, err, v1alpha1.Invalid, wantMessage)
 			if len(entries) != 0 {
 				t.Errorf("unexpected entries %v", testutil.EntryTexts(entries))
 			}
@@ -529,7 +530,7 @@ func TestNonMapPins(t *testing.T) {
 	})
 }
 
-// TestMapPermissions checks that read-only maps return their entries along with StateForbidden, and that unreadable
+// TestMapPermissions checks that read-only maps return their entries along with Forbidden, and that unreadable
 // directories are reported.
 func TestMapPermissions(t *testing.T) {
 	pins := framework.NewBPFFS(t)
@@ -542,7 +543,7 @@ func TestMapPermissions(t *testing.T) {
 	expectForbidden := func(table *Table, wantEntries int, wantMessage string) {
 		t.Helper()
 		entries, err := readEntries(t, table, nil)
-		testutil.ExpectTableError(t, err, dataplane.StateForbidden, wantMessage)
+		testutil.ExpectTableError(t, err, v1alpha1.Forbidden, wantMessage)
 		if len(entries) != wantEntries {
 			t.Errorf("got %d entries, want %d", len(entries), wantEntries)
 		}
@@ -793,7 +794,7 @@ func testConcurrentWriter(t *testing.T, mapType ebpf.MapType) {
 		putEntry(t, m, newKey(staleIP), u32(1))
 		entries, err := readEntries(t, table, dataplane.NewIPFilter(stableIP, staleIP))
 		tableErr, isTableErr := errors.AsType[*dataplane.TableError](err)
-		if isTableErr && tableErr.State == dataplane.StateUnavailable && len(entries) == 0 {
+		if isTableErr && tableErr.State == v1alpha1.Unavailable && len(entries) == 0 {
 			interrupted++
 			continue
 		}

@@ -13,19 +13,20 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // mapTypes lists the supported map types.
 var mapTypes = map[ebpf.MapType]MapType{ebpf.Hash: MapHash, ebpf.LRUHash: MapLRUHash, ebpf.LPMTrie: MapLPMTrie}
 
-// isForbidden reports whether err is a TableError with the state StateForbidden.
+// isForbidden reports whether err is a TableError with the state Forbidden.
 func isForbidden(err error) bool {
 	tableErr, ok := errors.AsType[*dataplane.TableError](err)
-	return ok && tableErr.State == dataplane.StateForbidden
+	return ok && tableErr.State == v1alpha1.Forbidden
 }
 
 // tableErrorf returns a TableError with a formatted message.
-func tableErrorf(state dataplane.TableState, format string, args ...any) *dataplane.TableError {
+func tableErrorf(state v1alpha1.State, format string, args ...any) *dataplane.TableError {
 	return &dataplane.TableError{State: state, Message: fmt.Sprintf(format, args...)}
 }
 
@@ -41,7 +42,7 @@ func (t *Table) resolvePins() ([]string, error) {
 
 	pins, err := filepath.Glob(t.PinPath)
 	if err != nil {
-		return nil, tableErrorf(dataplane.StateInvalid, "find maps %s: %v; check the pin path", t.PinPath, err)
+		return nil, tableErrorf(v1alpha1.Invalid, "find maps %s: %v; check the pin path", t.PinPath, err)
 	}
 	// The glob may also match directories.
 	pins = slices.DeleteFunc(pins, isDirectory)
@@ -79,15 +80,15 @@ func (t *Table) diagnoseMissingPin() error {
 
 	foundParent := err == nil
 	if foundParent && !onBPFFS {
-		return tableErrorf(dataplane.StateNotInstalled,
+		return tableErrorf(v1alpha1.NotInstalled,
 			"map %s not found: no BPF file system at %s; mount it into the pod or wait for the network plugin to start",
 			t.PinPath, dir)
 	}
 	if foundParent && t.isGlob() && isPermissionDenied(dir) {
-		return tableErrorf(dataplane.StateForbidden,
+		return tableErrorf(v1alpha1.Forbidden,
 			"find maps %s: permission denied for %s; grant the agent read access to the directory", t.PinPath, dir)
 	}
-	return tableErrorf(dataplane.StateNotInstalled,
+	return tableErrorf(v1alpha1.NotInstalled,
 		"map %s not found; the network plugin may not be running on this node", t.PinPath)
 }
 
@@ -113,26 +114,26 @@ func openMap(pin string) (*ebpf.Map, error) {
 // diagnoseOpenError converts an error from opening pin read-write to a TableError that names the likely cause.
 func diagnoseOpenError(pin string, err error) error {
 	if errors.Is(err, fs.ErrNotExist) { // unpinned since resolvePins
-		return tableErrorf(dataplane.StateNotInstalled, "map %s no longer exists", pin)
+		return tableErrorf(v1alpha1.NotInstalled, "map %s no longer exists", pin)
 	}
 
 	onBPFFS, statErr := isOnBPFFS(pin)
 	switch {
 	case statErr == nil && !onBPFFS:
-		return tableErrorf(dataplane.StateInvalid, "open map %s: file is not on a BPF file system; check the pin path", pin)
+		return tableErrorf(v1alpha1.Invalid, "open map %s: file is not on a BPF file system; check the pin path", pin)
 	case isDirectory(pin):
-		return tableErrorf(dataplane.StateInvalid, "open map %s: path is a directory; check the pin path", pin)
+		return tableErrorf(v1alpha1.Invalid, "open map %s: path is a directory; check the pin path", pin)
 	case errors.Is(err, unix.EROFS):
-		return tableErrorf(dataplane.StateForbidden,
+		return tableErrorf(v1alpha1.Forbidden,
 			"open map %s for writing: %v; mount the BPF file system read-write to allow removals", pin, err)
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EACCES):
-		return tableErrorf(dataplane.StateForbidden,
+		return tableErrorf(v1alpha1.Forbidden,
 			"open map %s for writing: %v; the agent needs CAP_BPF (CAP_SYS_ADMIN before Linux 5.8) and access to the file",
 			pin, err)
 	case strings.Contains(err.Error(), "is not a Map"): // cilium/ebpf has no sentinel error for this
-		return tableErrorf(dataplane.StateInvalid, "open map %s: pinned object is not a map; check the pin path", pin)
+		return tableErrorf(v1alpha1.Invalid, "open map %s: pinned object is not a map; check the pin path", pin)
 	default:
-		return tableErrorf(dataplane.StateUnavailable, "open map %s: %v", pin, err)
+		return tableErrorf(v1alpha1.Unavailable, "open map %s: %v", pin, err)
 	}
 }
 
@@ -140,7 +141,7 @@ func diagnoseOpenError(pin string, err error) error {
 // values that are large enough for the fields of the layout.
 func (t *Table) validateMap(pin string, m *ebpf.Map) error {
 	mismatch := func(property string, got, want any) error {
-		return tableErrorf(dataplane.StateInvalid,
+		return tableErrorf(v1alpha1.Invalid,
 			"skipping map %s: its %s is %v, expected %v; check that the layout matches the network plugin version",
 			pin, property, got, want)
 	}
@@ -172,17 +173,17 @@ func (t *Table) validateMap(pin string, m *ebpf.Map) error {
 	}
 
 	if err := t.Layout.checkSizes(keySize, valueSize); err != nil {
-		return tableErrorf(dataplane.StateInvalid, "skipping map %s: %v", pin, err)
+		return tableErrorf(v1alpha1.Invalid, "skipping map %s: %v", pin, err)
 	}
 	return nil
 }
 
-// checkFrozen returns a StateForbidden error if m is frozen, that is, read-only for user space. If the map's info is
+// checkFrozen returns a Forbidden error if m is frozen, that is, read-only for user space. If the map's info is
 // unavailable, it assumes that m is not frozen.
 func checkFrozen(pin string, m *ebpf.Map) error {
 	info, err := m.Info()
 	if err == nil && info.Frozen() {
-		return tableErrorf(dataplane.StateForbidden, "map %s is frozen: entries cannot be removed", pin)
+		return tableErrorf(v1alpha1.Forbidden, "map %s is frozen: entries cannot be removed", pin)
 	}
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // Read calls visit for each entry that matches filter. A failure in one map does not prevent reading the remaining
@@ -66,10 +67,10 @@ func toTableError(pin string, err error) *dataplane.TableError {
 		return tableErr
 	}
 	if errors.Is(err, unix.EPERM) {
-		return tableErrorf(dataplane.StateForbidden,
+		return tableErrorf(v1alpha1.Forbidden,
 			"read map %s: %v; the agent needs CAP_BPF and read access to the map", pin, err)
 	}
-	return tableErrorf(dataplane.StateUnavailable, "read map %s: %v; will retry", pin, err)
+	return tableErrorf(v1alpha1.Unavailable, "read map %s: %v; will retry", pin, err)
 }
 
 // directKeys returns the map keys for the filter's IPs. It returns false if the caller must scan the map instead:

@@ -21,6 +21,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // testFlow describes a conntrack entry to create.
@@ -210,11 +211,11 @@ func TestConntrackStates(t *testing.T) {
 	testutil.DropCapabilities(t)
 	for _, filter := range []*dataplane.IPFilter{nil, emptyFilter} {
 		err := table.Read(t.Context(), filter, ignoreEntry)
-		testutil.ExpectTableError(t, err, dataplane.StateForbidden, "CAP_NET_ADMIN")
+		testutil.ExpectTableError(t, err, v1alpha1.Forbidden, "CAP_NET_ADMIN")
 	}
 	outcomes := table.Remove(t.Context(), entries)
 	testutil.ExpectOutcomes(t, outcomes, dataplane.Failed)
-	testutil.ExpectTableError(t, outcomes[0].Err, dataplane.StateForbidden, "CAP_NET_ADMIN")
+	testutil.ExpectTableError(t, outcomes[0].Err, v1alpha1.Forbidden, "CAP_NET_ADMIN")
 }
 
 // TestManyConnections checks that a removal that spans many batches reports the right outcome for each entry, even if one

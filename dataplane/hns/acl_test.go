@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // FuzzHNSEntry checks that only ACLs with a network policy Id, which has the form <prefix><namespace>-<name>, become entries.
@@ -42,8 +43,8 @@ func TestNoHNS(t *testing.T) {
 	table := &ACLTable{Prefix: "azure-acl-"}
 	err := table.Read(t.Context(), nil, func(dataplane.Entry) {})
 	var tableErr *dataplane.TableError
-	if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateNotInstalled {
-		t.Errorf("Read() = %v, want StateNotInstalled", err)
+	if !errors.As(err, &tableErr) || tableErr.State != v1alpha1.NotInstalled {
+		t.Errorf("Read() = %v, want v1alpha1.NotInstalled", err)
 	}
 
 	entries := []dataplane.Entry{{Table: "endpoint-id"}}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // Service abstracts the HNS API. Calls may block indefinitely and cannot be canceled.
@@ -88,7 +89,7 @@ func callHNS[T any](ctx context.Context, c *Client, timeout time.Duration, op st
 	var zero T
 	if c == nil {
 		message := "the Host Networking Service is not available on " + runtime.GOOS
-		return zero, &dataplane.TableError{State: dataplane.StateNotInstalled, Message: message}
+		return zero, &dataplane.TableError{State: v1alpha1.NotInstalled, Message: message}
 	}
 	select {
 	case c.inFlight <- struct{}{}: // released by the goroutine below when the call returns
@@ -122,10 +123,10 @@ func callHNS[T any](ctx context.Context, c *Client, timeout time.Duration, op st
 }
 
 // newTableError prefixes the message of err with op. It keeps the state of a *dataplane.TableError, and reports any other
-// error as StateUnavailable.
+// error as Unavailable.
 func newTableError(op string, err error) *dataplane.TableError {
 	if tableErr, ok := errors.AsType[*dataplane.TableError](err); ok {
 		return &dataplane.TableError{State: tableErr.State, Message: op + ": " + tableErr.Message}
 	}
-	return &dataplane.TableError{State: dataplane.StateUnavailable, Message: op + ": " + err.Error()}
+	return &dataplane.TableError{State: v1alpha1.Unavailable, Message: op + ": " + err.Error()}
 }

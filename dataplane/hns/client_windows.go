@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/windows"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // DefaultClient is the client for the local HNS.
@@ -143,20 +144,20 @@ func modifyEndpoint(id string, requestType hcn.RequestType, policies []Policy) e
 	return classifyError(hcn.ModifyEndpointSettings(id, &request))
 }
 
-// checkInstalled returns a StateNotInstalled error if the HNS API is missing, in which case hcn would panic.
+// checkInstalled returns a NotInstalled error if the HNS API is missing, in which case hcn would panic.
 func checkInstalled() error {
 	proc := windows.NewLazySystemDLL("computenetwork.dll").NewProc("HcnEnumerateEndpoints")
 	if err := proc.Find(); err != nil {
-		return &dataplane.TableError{State: dataplane.StateNotInstalled,
+		return &dataplane.TableError{State: v1alpha1.NotInstalled,
 			Message: fmt.Sprintf("the Host Networking Service is not installed (%v); enable the Windows Containers feature", err)}
 	}
 	return nil
 }
 
-// classifyError converts ERROR_ACCESS_DENIED to a StateForbidden error, and returns any other error unchanged.
+// classifyError converts ERROR_ACCESS_DENIED to a Forbidden error, and returns any other error unchanged.
 func classifyError(err error) error {
 	if hcn.CheckErrorWithCode(err, hcn.ErrorCode(windows.ERROR_ACCESS_DENIED)) {
-		return &dataplane.TableError{State: dataplane.StateForbidden,
+		return &dataplane.TableError{State: v1alpha1.Forbidden,
 			Message: fmt.Sprintf("%v; run the agent as an administrator or in a HostProcess container", err)}
 	}
 	return err

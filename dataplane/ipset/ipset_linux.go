@@ -12,6 +12,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 const (
@@ -47,7 +48,7 @@ var ipsetErrors = map[int]string{
 
 // Read calls visit for each single-IP entry of the selected sets that matches filter. With an empty filter it only lists
 // the sets. A failure in one set does not prevent reading the others. Errors are of type *dataplane.TableError, with
-// StateNotInstalled if no set is selected.
+// NotInstalled if no set is selected.
 func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	c, err := dialIPSet()
 	if err != nil {
@@ -62,7 +63,7 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 	if len(sets) == 0 {
 		message := fmt.Sprintf("no ipset matches %q with a type in %v; the network plugin may not be running on this node",
 			t.NamePattern, t.Types)
-		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: message}
+		return &dataplane.TableError{State: v1alpha1.NotInstalled, Message: message}
 	}
 	if filter.Empty() {
 		return nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 var allIPSetTypes = []string{"hash:ip", "hash:net", "hash:ip,port", "hash:ip,port,ip", "hash:net,port"}
@@ -273,7 +274,7 @@ func TestIPSetStates(t *testing.T) {
 	}
 
 	// The table is not installed until a set matches.
-	testutil.ExpectTableError(t, checkState(), dataplane.StateNotInstalled, "no ipset matches")
+	testutil.ExpectTableError(t, checkState(), v1alpha1.NotInstalled, "no ipset matches")
 	runIPSet(t, "create a hash:ip\nadd a 10.0.0.1\n")
 	if err := checkState(); err != nil {
 		t.Errorf("existing set: unexpected error: %v", err)
@@ -282,10 +283,10 @@ func TestIPSetStates(t *testing.T) {
 
 	// Without privileges, Read and Remove name the missing capability.
 	testutil.DropCapabilities(t)
-	testutil.ExpectTableError(t, checkState(), dataplane.StateForbidden, "CAP_NET_ADMIN")
+	testutil.ExpectTableError(t, checkState(), v1alpha1.Forbidden, "CAP_NET_ADMIN")
 	outcomes := table.Remove(t.Context(), entries)
 	testutil.ExpectOutcomes(t, outcomes, dataplane.Failed)
-	testutil.ExpectTableError(t, outcomes[0].Err, dataplane.StateForbidden, "CAP_NET_ADMIN")
+	testutil.ExpectTableError(t, outcomes[0].Err, v1alpha1.Forbidden, "CAP_NET_ADMIN")
 }
 
 // TestLargeIPSet checks that a dump of many messages is complete, and that a removal of several batches reports the right

@@ -20,6 +20,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // gracePeriod is the time between the release of an IP and the removal of its entries, unless a test changes it.
@@ -648,7 +649,7 @@ func (f *fixture) expectFinding(target, text, want string) Finding {
 }
 
 // expectState checks that the latest sweep reported the given state for a target, with a message that contains wantMessage.
-func (f *fixture) expectState(target string, want dataplane.TableState, wantMessage string) {
+func (f *fixture) expectState(target string, want v1alpha1.State, wantMessage string) {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()

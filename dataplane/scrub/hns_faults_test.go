@@ -9,6 +9,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/hns"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // TestHNSErrors verifies that HNS errors are reported and leave the ACLs intact, and that scrubbing resumes afterward.
@@ -16,21 +17,21 @@ func TestHNSErrors(t *testing.T) {
 	for _, test := range []struct {
 		name        string
 		inject      func(recovered chan struct{}) error // runs before every call; recovered is closed when the outage ends
-		wantState   dataplane.TableState
+		wantState   v1alpha1.State
 		wantMessage string
 	}{
 		{
 			name:        "error",
 			inject:      func(chan struct{}) error { return errors.New("injected error") },
-			wantState:   dataplane.StateUnavailable,
+			wantState:   v1alpha1.Unavailable,
 			wantMessage: "list endpoints: injected error",
 		},
 		{
 			name: "access denied",
 			inject: func(chan struct{}) error {
-				return &dataplane.TableError{State: dataplane.StateForbidden, Message: "not an administrator"}
+				return &dataplane.TableError{State: v1alpha1.Forbidden, Message: "not an administrator"}
 			},
-			wantState:   dataplane.StateForbidden,
+			wantState:   v1alpha1.Forbidden,
 			wantMessage: "not an administrator",
 		},
 		{
@@ -39,7 +40,7 @@ func TestHNSErrors(t *testing.T) {
 				<-recovered
 				return nil
 			},
-			wantState:   dataplane.StateUnavailable,
+			wantState:   v1alpha1.Unavailable,
 			wantMessage: "timed out waiting",
 		},
 	} {

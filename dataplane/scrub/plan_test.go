@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // newSnapshot returns a Snapshot of local and remote pods. See parsePodSpec for the format.
@@ -79,9 +80,9 @@ func TestPlan(t *testing.T) {
 	protected := newEntry("t", "10.0.0.1,tcp:53")
 	protected.Protected = "host flag is set"
 	f.tables["t"].add(protected)
-	f.tables["bad"].setErrAfterRead(&dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_BPF"})
+	f.tables["bad"].setErrAfterRead(&dataplane.TableError{State: v1alpha1.Forbidden, Message: "needs CAP_BPF"})
 	f.tables["away"].beforeRead = func(context.Context) error {
-		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: "no such set"}
+		return &dataplane.TableError{State: v1alpha1.NotInstalled, Message: "no such set"}
 	}
 	before := fmt.Sprint(f.tables)
 

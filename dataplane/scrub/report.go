@@ -6,13 +6,14 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
 // TargetReport is the result of sweeping one target.
 type TargetReport struct {
 	Target   string
-	State    dataplane.TableState
+	State    v1alpha1.State
 	Message  string
 	Findings []Finding
 	// SweptIPs are the IPs that the sweep covered. Findings supersedes earlier findings for these IPs.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -316,7 +317,7 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 			continue
 		}
 		if err := s.removeStale(ctx, sw, target, report.Findings); err != nil {
-			report.State = dataplane.StateUnavailable
+			report.State = v1alpha1.Unavailable
 			report.Message = err.Error()
 		}
 	}

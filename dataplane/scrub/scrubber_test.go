@@ -14,6 +14,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // TestScrubAfterGracePeriod verifies that only the entries of a released IP are removed, exactly one grace period later
@@ -393,37 +394,37 @@ func TestScrubCooldown(t *testing.T) {
 func TestScrubTableStates(t *testing.T) {
 	for name, test := range map[string]struct {
 		err             error
-		wantState       dataplane.TableState
+		wantState       v1alpha1.State
 		wantMessage     string
 		wantReleaseDone bool // the Scrubber stops tracking the IP despite the error
 	}{
 		"not installed": {
-			err:             &dataplane.TableError{State: dataplane.StateNotInstalled, Message: "no set matches"},
-			wantState:       dataplane.StateNotInstalled,
+			err:             &dataplane.TableError{State: v1alpha1.NotInstalled, Message: "no set matches"},
+			wantState:       v1alpha1.NotInstalled,
 			wantMessage:     "no set matches",
 			wantReleaseDone: true,
 		},
 		"forbidden": {
-			err:             &dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_NET_ADMIN"},
-			wantState:       dataplane.StateForbidden,
+			err:             &dataplane.TableError{State: v1alpha1.Forbidden, Message: "needs CAP_NET_ADMIN"},
+			wantState:       v1alpha1.Forbidden,
 			wantMessage:     "needs CAP_NET_ADMIN",
 			wantReleaseDone: false,
 		},
 		"unavailable": {
-			err:             fmt.Errorf("read: %w", &dataplane.TableError{State: dataplane.StateUnavailable, Message: "interrupted"}),
-			wantState:       dataplane.StateUnavailable,
+			err:             fmt.Errorf("read: %w", &dataplane.TableError{State: v1alpha1.Unavailable, Message: "interrupted"}),
+			wantState:       v1alpha1.Unavailable,
 			wantMessage:     "interrupted",
 			wantReleaseDone: false,
 		},
 		"invalid": {
-			err:             &dataplane.TableError{State: dataplane.StateInvalid, Message: "key size 8"},
-			wantState:       dataplane.StateInvalid,
+			err:             &dataplane.TableError{State: v1alpha1.Invalid, Message: "key size 8"},
+			wantState:       v1alpha1.Invalid,
 			wantMessage:     "key size 8",
 			wantReleaseDone: false,
 		},
 		"untyped error": {
 			err:             errors.New("injected error"),
-			wantState:       dataplane.StateUnavailable,
+			wantState:       v1alpha1.Unavailable,
 			wantMessage:     "injected error",
 			wantReleaseDone: false,
 		},
@@ -443,7 +444,7 @@ func TestScrubTableStates(t *testing.T) {
 				synctest.Wait()
 				f.wait(recheckInterval)
 				f.expectState("bad", test.wantState, test.wantMessage)
-				f.expectState("t", dataplane.StateOK, "")
+				f.expectState("t", v1alpha1.OK, "")
 
 				// Both tables are still scrubbed.
 				f.releaseIPsOf("A")
@@ -476,7 +477,7 @@ func TestScrubTableStates(t *testing.T) {
 				f.tables["bad"].beforeRead = nil
 				f.tables["bad"].setErrAfterRead(nil)
 				f.wait(recheckInterval)
-				f.expectState("bad", dataplane.StateOK, "")
+				f.expectState("bad", v1alpha1.OK, "")
 				f.expectEntries("bad", "10.0.0.2")
 				f.wait(time.Minute)
 				f.expectNoReleases()

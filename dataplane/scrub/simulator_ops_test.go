@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // op is one simulation step. Each kind uses only the fields that it needs.
@@ -621,7 +622,7 @@ func (sim *simulator) catchUp() {
 
 // setTableError makes reads of a table succeed, fail after they have returned the entries, or fail immediately.
 func (sim *simulator) setTableError(o op) {
-	states := []dataplane.TableState{dataplane.StateForbidden, dataplane.StateUnavailable, dataplane.StateInvalid}
+	states := []v1alpha1.State{v1alpha1.Forbidden, v1alpha1.Unavailable, v1alpha1.Invalid}
 	err := &dataplane.TableError{State: states[o.variant%len(states)], Message: "injected error"}
 
 	sim.hadErrors = true

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -57,16 +58,16 @@ func (sw *sweep) readTables(ctx context.Context, targets []Target, filter *datap
 }
 
 // state returns the table's state and a message for the user, based on the read error. An error that does not carry a state
-// counts as StateUnavailable.
-func (t *tableScan) state() (dataplane.TableState, string) {
+// counts as Unavailable.
+func (t *tableScan) state() (v1alpha1.State, string) {
 	var tableErr *dataplane.TableError
 	switch {
 	case t.err == nil:
-		return dataplane.StateOK, ""
+		return v1alpha1.OK, ""
 	case errors.As(t.err, &tableErr):
 		return tableErr.State, tableErr.Message
 	}
-	return dataplane.StateUnavailable, t.err.Error()
+	return v1alpha1.Unavailable, t.err.Error()
 }
 
 // report returns a TargetReport with the table's state but no findings. The message is the read error, if any.
@@ -83,7 +84,7 @@ func (t *tableScan) report() TargetReport {
 // isComplete reports whether the scan found all matching entries. A table that is not installed has none to miss.
 func (t *tableScan) isComplete() bool {
 	state, _ := t.state()
-	return state == dataplane.StateOK || state == dataplane.StateNotInstalled
+	return state == v1alpha1.OK || state == v1alpha1.NotInstalled
 }
 
 // buildReports decides on every entry and returns one report per target, in the order of sw.tables.

@@ -16,6 +16,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // The entries of these writers are removed only with a tombstone, which is a saved record from which the Scrubber restores
@@ -302,21 +303,21 @@ func TestSetMembersAreKept(t *testing.T) {
 	for _, tc := range []struct {
 		name        string
 		wantFinding string
-		wantState   dataplane.TableState
+		wantState   v1alpha1.State
 		setup       func(*fixture)
 	}{
 		{
 			// A host route shows that a sandbox still has the IP.
 			name:        "route to the IP",
 			wantFinding: "Keep SandboxExists",
-			wantState:   dataplane.StateOK,
+			wantState:   v1alpha1.OK,
 			setup:       func(f *fixture) { f.routeWebIP("veth0") },
 		},
 		{
 			// Without the Node's pod CIDRs, the Scrubber cannot tell whether the IP will stay on this node.
 			name:        "Node unreadable",
 			wantFinding: "Keep Unconfirmed",
-			wantState:   dataplane.StateOK,
+			wantState:   v1alpha1.OK,
 			setup:       func(f *fixture) { f.api.cidrErr = errors.New("forbidden") },
 		},
 		{
@@ -324,7 +325,7 @@ func TestSetMembersAreKept(t *testing.T) {
 			// either.
 			name:        "report-only",
 			wantFinding: "Keep ReportOnly",
-			wantState:   dataplane.StateOK,
+			wantState:   v1alpha1.OK,
 			setup:       func(f *fixture) { f.targets[0].Writer.Membership = "" },
 		},
 		{
@@ -332,7 +333,7 @@ func TestSetMembersAreKept(t *testing.T) {
 			// A's labels are too large to cache.
 			name:        "oversized labels",
 			wantFinding: "Keep Unattributed",
-			wantState:   dataplane.StateOK,
+			wantState:   v1alpha1.OK,
 			setup: func(f *fixture) {
 				f.targets[0].Writer = resyncingWriter
 				// The spec omits the IP, so this update also releases it.
@@ -342,7 +343,7 @@ func TestSetMembersAreKept(t *testing.T) {
 		{
 			name:        "journal unwritable",
 			wantFinding: "Keep Unconfirmed",
-			wantState:   dataplane.StateUnavailable,
+			wantState:   v1alpha1.Unavailable,
 			setup: func(f *fixture) {
 				// A directory in place of the temporary file makes saves fail.
 				testutil.NoError(f.T, os.MkdirAll(filepath.Join(f.dir, tombstonesName+".new"), 0o700))
@@ -352,7 +353,7 @@ func TestSetMembersAreKept(t *testing.T) {
 			// The store already holds the maximum number of tombstones.
 			name:        "journal full",
 			wantFinding: "Keep JournalFull",
-			wantState:   dataplane.StateUnavailable,
+			wantState:   v1alpha1.Unavailable,
 			setup: func(f *fixture) {
 				f.tombstones.mu.Lock()
 				defer f.tombstones.mu.Unlock()

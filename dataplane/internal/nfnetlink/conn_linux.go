@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // timeout bounds each send and receive. The kernel normally responds within milliseconds.
@@ -131,13 +132,13 @@ func TableError(op, unsupportedFormat string, err error) *dataplane.TableError {
 	switch {
 	case errors.Is(err, unix.EPERM):
 		return &dataplane.TableError{
-			State:   dataplane.StateForbidden,
+			State:   v1alpha1.Forbidden,
 			Message: op + ": operation not permitted; the agent needs the capability CAP_NET_ADMIN",
 		}
 	case unsupportedFormat != "" && isUnsupported(err):
-		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: op + ": " + fmt.Sprintf(unsupportedFormat, err)}
+		return &dataplane.TableError{State: v1alpha1.NotInstalled, Message: op + ": " + fmt.Sprintf(unsupportedFormat, err)}
 	default:
-		return &dataplane.TableError{State: dataplane.StateUnavailable, Message: fmt.Sprintf("%s: %v; will retry", op, err)}
+		return &dataplane.TableError{State: v1alpha1.Unavailable, Message: fmt.Sprintf("%s: %v; will retry", op, err)}
 	}
 }
 

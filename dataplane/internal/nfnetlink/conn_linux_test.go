@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // dumpSeq is the sequence number of the dump request in TestDumpState.
@@ -127,22 +128,22 @@ func TestTableError(t *testing.T) {
 	tests := []struct {
 		hint        string
 		err         error
-		wantState   dataplane.TableState
+		wantState   v1alpha1.State
 		wantMessage string
 	}{
-		{hint: hint, err: unix.EPERM, wantState: dataplane.StateForbidden, wantMessage: "CAP_NET_ADMIN"},
+		{hint: hint, err: unix.EPERM, wantState: v1alpha1.Forbidden, wantMessage: "CAP_NET_ADMIN"},
 		// The kernel reports a missing subsystem with any of these three errors.
-		{hint: hint, err: unix.EINVAL, wantState: dataplane.StateNotInstalled, wantMessage: "module not loaded (invalid argument)"},
-		{hint: hint, err: unix.EPROTONOSUPPORT, wantState: dataplane.StateNotInstalled, wantMessage: "module not loaded"},
-		{hint: hint, err: unix.EOPNOTSUPP, wantState: dataplane.StateNotInstalled, wantMessage: "module not loaded"},
+		{hint: hint, err: unix.EINVAL, wantState: v1alpha1.NotInstalled, wantMessage: "module not loaded (invalid argument)"},
+		{hint: hint, err: unix.EPROTONOSUPPORT, wantState: v1alpha1.NotInstalled, wantMessage: "module not loaded"},
+		{hint: hint, err: unix.EOPNOTSUPP, wantState: v1alpha1.NotInstalled, wantMessage: "module not loaded"},
 		{
 			hint:        hint,
 			err:         dataplane.ErrDumpInterrupted,
-			wantState:   dataplane.StateUnavailable,
+			wantState:   v1alpha1.Unavailable,
 			wantMessage: dataplane.ErrDumpInterrupted.Error(),
 		},
 		// Without a hint, the subsystem is always available, so EINVAL does not mean that it is missing.
-		{hint: "", err: unix.EINVAL, wantState: dataplane.StateUnavailable, wantMessage: "invalid argument"},
+		{hint: "", err: unix.EINVAL, wantState: v1alpha1.Unavailable, wantMessage: "invalid argument"},
 	}
 	for _, test := range tests {
 		got := TableError("read", test.hint, test.err)

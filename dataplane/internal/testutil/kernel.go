@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // EnterNetNS moves the calling goroutine into a new network namespace. Other goroutines do not inherit it.
@@ -81,7 +82,7 @@ func ExpectOutcomes(t testing.TB, got []dataplane.Outcome, want ...dataplane.Res
 }
 
 // ExpectTableError checks that err is a *dataplane.TableError with the given state and a message that contains substring.
-func ExpectTableError(t testing.TB, err error, state dataplane.TableState, substring string) {
+func ExpectTableError(t testing.TB, err error, state v1alpha1.State, substring string) {
 	t.Helper()
 	tableErr, ok := errors.AsType[*dataplane.TableError](err)
 	if !ok || tableErr.State != state || !strings.Contains(tableErr.Message, substring) {
