@@ -49,12 +49,11 @@ func (s kernelTargetSummary) enforced() kernelTargetSummary {
 }
 
 // TestKernelTargetsOnLinux verifies which tables become targets on Linux, and in which mode. Enforcement requires
-// kernel.mode to be Enforce; the default is Report. Report as the top-level mode or as the table's mode turns
-// enforcement off.
+// kernel.mode to be Enforce; the default is Report. Report as the top-level mode turns enforcement off.
 func TestKernelTargetsOnLinux(t *testing.T) {
 	const customTables = `
   ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox, onSandboxLoss: Scrub}]
-  bpfMaps: [{name: maps, pinPath: /x, ipFields: [{size: 4}], scope: Cluster, writer: PerSandbox, mode: Report}]
+  bpfMaps: [{name: maps, pinPath: /x, ipFields: [{size: 4}], scope: Cluster, writer: Caching}]
 `
 	// The expected targets in Report mode.
 	var (
@@ -76,11 +75,7 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 		name: "built-in tables disabled",
 		body: "kernel: {mode: Enforce, conntrack: {enabled: false}, neighbors: {enabled: false}}",
 	}, {
-		name: "Report on a built-in table",
-		body: "mode: Enforce\nkernel: {mode: Enforce, conntrack: {mode: Report}}",
-		want: []kernelTargetSummary{connections, neighbors.enforced()},
-	}, {
-		name: "Report on a custom table",
+		name: "report-only custom table",
 		body: "mode: Enforce\nkernel:\n  mode: Enforce" + customTables,
 		want: []kernelTargetSummary{sets.enforced(), maps, connections.enforced(), neighbors.enforced()},
 	}, {
@@ -88,8 +83,8 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 		body: "mode: Report\nkernel:\n  mode: Enforce" + customTables,
 		want: allReport,
 	}, {
-		name: "default kernel mode overrides table mode",
-		body: "mode: Enforce\nkernel:\n  neighbors: {mode: Enforce}" + customTables,
+		name: "default kernel mode",
+		body: "mode: Enforce\nkernel:" + customTables,
 		want: allReport,
 	}} {
 		t.Run(test.name, func(t *testing.T) {
@@ -99,7 +94,7 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 }
 
 // TestKernelTargetsOnWindows verifies which HNS tables become targets on Windows, and in which mode.
-// Enforcement requires kernel.mode to be Enforce. hns.mode can only turn it off.
+// Enforcement requires kernel.mode to be Enforce.
 func TestKernelTargetsOnWindows(t *testing.T) {
 	// The expected targets in Report mode.
 	var (
@@ -113,19 +108,16 @@ func TestKernelTargetsOnWindows(t *testing.T) {
 	}{
 		{kernel: "{}", want: []kernelTargetSummary{acls}},
 		{kernel: "{mode: Enforce}", want: []kernelTargetSummary{acls.enforced()}},
-		{kernel: "{hns: {mode: Enforce}}", want: []kernelTargetSummary{acls}},
-		{kernel: "{mode: Enforce, hns: {mode: Enforce}}", want: []kernelTargetSummary{acls.enforced()}},
-		{kernel: "{mode: Enforce, hns: {mode: Report}}", want: []kernelTargetSummary{acls}},
 		{
 			kernel: "{hns: {aclPrefix: x-}}",
 			want:   []kernelTargetSummary{{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "x-"}},
 		},
 		{
-			kernel: "{mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Enforce}}",
+			kernel: "{mode: Enforce, hns: {deleteOrphanEndpoints: true}}",
 			want:   []kernelTargetSummary{acls.enforced(), orphans.enforced()},
 		},
 		{
-			kernel: "{mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Report}}",
+			kernel: "{hns: {deleteOrphanEndpoints: true}}",
 			want:   []kernelTargetSummary{acls, orphans},
 		},
 		{kernel: "{hns: {enabled: false}}", want: nil},
@@ -146,30 +138,30 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
   - name: maps
     pinPath: /x/*
     expect: {type: LPMTrie, keySize: 24, valueSize: 12, name: trie}
-    ipFields: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}, role: Owner}]
-    prefixLength: {offset: 0, baseBits: 32}
+    ipFields: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}, peer: true}]
+    prefixBaseBits: 32
     keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}, {in: Key, offset: 4, size: 2, equals: 0x3}]
-    ownerInterface: {offset: 4}
+    interfaceOffset: 4
     scope: Node
 `)
-	sets := cfg.Kernel.IPSets[0].newTable().(*ipset.Table)
-	framework.Equal(t, sets.NamePattern.String(), "^x")
+	targets := cfg.Kernel.Targets(cfg.Mode, "linux")
+	sets := targets[0].Table.(*ipset.Table)
+	framework.Equal(t, sets.NamePattern, "^x")
 	framework.Equal(t, sets.Types, []string{"hash:ip", "hash:net"})
 	framework.Equal(t, sets.ExcludeMaxElem, 7)
 
-	maps := cfg.Kernel.BPFMaps[0].newTable().(*bpfmap.Table)
+	maps := targets[1].Table.(*bpfmap.Table)
 	framework.Equal(t, maps.Layout, bpfmap.Layout{
-		Expect: bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "trie"},
+		Expect: bpfmap.MapProperties{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "trie"},
 		IPFields: []bpfmap.IPField{
-			{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1, IPv6: 2}, Role: bpfmap.RoleOwner},
+			{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1, IPv6: 2}, Peer: true},
 		},
-		PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 32},
+		PrefixBaseBits: new(32),
 		KeepIf: []bpfmap.KeepBits{
 			{In: bpfmap.InValue, Offset: 8, Size: 4, Mask: 1, Equals: 1},
-			// The omitted mask covers both bytes.
-			{In: bpfmap.InKey, Offset: 4, Size: 2, Mask: 0xffff, Equals: 3},
+			{In: bpfmap.InKey, Offset: 4, Size: 2, Equals: 3},
 		},
-		OwnerInterface: &bpfmap.InterfaceField{Offset: 4},
+		InterfaceOffset: new(4),
 	})
 	framework.Equal(t, maps.PinPath, "/x/*")
 }
@@ -210,15 +202,14 @@ func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
 	}
 }
 
-// TestReportOnlyTablesRejectEnforce verifies which writer settings allow a table to be enforced. With any other
-// settings, the table stays in Report mode, and an explicit Enforce on the table is an error.
-func TestReportOnlyTablesRejectEnforce(t *testing.T) {
+// TestReportOnlyTables verifies which writer settings allow a table to be enforced. With any other
+// settings, the table stays in Report mode.
+func TestReportOnlyTables(t *testing.T) {
 	// These are formats for a list with one table. Their argument holds additional fields of the table.
 	const (
 		sets = `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node, %s}]`
 		maps = `bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node, %s}]`
 	)
-	const wantErr = `[0].mode: Invalid value: "Enforce": the table is report-only`
 
 	for _, test := range []struct {
 		format, fields string
@@ -235,31 +226,32 @@ func TestReportOnlyTablesRejectEnforce(t *testing.T) {
 		// A caching writer never recreates an entry, so unstale needs a membership rule to restore it.
 		{format: sets, fields: "writer: Caching, contents: AllowedPods"},
 		{format: sets, fields: "writer: Caching, membership: AzureNPM", enforceable: true},
-		// unstale cannot restore the entries of a BPF map, so the writer must be PerSandbox. ownerInterface implies
-		// that, unless another writer is declared.
+		// unstale cannot restore the entries of a BPF map, so the writer must be PerSandbox.
 		{format: maps},
 		{format: maps, fields: "writer: PerSandbox", enforceable: true},
-		{format: maps, fields: "ownerInterface: {offset: 0}", enforceable: true},
-		{format: maps, fields: "ownerInterface: {offset: 0}, writer: Caching"},
+		{format: maps, fields: "interfaceOffset: 0"},
+		{format: maps, fields: "writer: Caching"},
 		{format: maps, fields: "writer: Resyncing, contents: AllowedPods"},
 	} {
-		// A table without a mode is always valid, but inherits Enforce only if it is enforceable.
 		table := fmt.Sprintf(test.format, test.fields)
 		cfg := mustParse(t, "mode: Enforce\nkernel: {mode: Enforce, "+table+"}")
 		target := cfg.Kernel.Targets(cfg.Mode, "linux")[0]
 		if target.Enforce != test.enforceable {
 			t.Errorf("%s: Enforce = %v, want %v", table, target.Enforce, test.enforceable)
 		}
+	}
+}
 
-		// A table that sets Enforce itself is valid only if it is enforceable.
-		table = fmt.Sprintf(test.format, "mode: Enforce, "+test.fields)
-		_, err := Parse([]byte(header + "kernel: {" + table + "}"))
-		if test.enforceable {
-			if err != nil {
-				t.Errorf("%s: unexpected error: %v", table, err)
-			}
-		} else if err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%s: error = %v, want it to contain %q", table, err, wantErr)
-		}
+// TestTableModeIsRejected verifies that a file that tries to exempt one table from Enforce mode is invalid. Ignoring the
+// field would enforce the table.
+func TestTableModeIsRejected(t *testing.T) {
+	for path, table := range map[string]string{
+		"ipsets[0]":  `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node, mode: Report}]`,
+		"bpfMaps[0]": "bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node, mode: Report}]",
+		"conntrack":  "conntrack: {mode: Report}",
+		"neighbors":  "neighbors: {mode: Report}",
+		"hns":        "hns: {mode: Report}",
+	} {
+		assertSingleError(t, "kernel: {mode: Enforce, "+table+"}", "kernel."+path+".mode: ")
 	}
 }

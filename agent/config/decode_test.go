@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -152,7 +153,7 @@ func TestNullListItemsAreRejected(t *testing.T) {
 }
 
 // TestDecode64BitIntegers verifies that the largest uint64 is decoded exactly, in hexadecimal and in decimal, and that
-// an omitted mask stays nil.
+// an omitted mask stays 0.
 func TestDecode64BitIntegers(t *testing.T) {
 	cfg := mustParse(t, `
 kernel:
@@ -165,8 +166,8 @@ kernel:
     - {in: Key, size: 8, mask: 0xffffffffffffffff, equals: 18446744073709551615}
     - {in: Key, size: 8}
 `)
-	framework.Equal(t, cfg.Kernel.BPFMaps[0].KeepIf, []KeepBits{
-		{In: "Key", Size: 8, Mask: new(uint64(math.MaxUint64)), Equals: math.MaxUint64},
+	framework.Equal(t, cfg.Kernel.BPFMaps[0].KeepIf, []bpfmap.KeepBits{
+		{In: "Key", Size: 8, Mask: math.MaxUint64, Equals: math.MaxUint64},
 		{In: "Key", Size: 8},
 	})
 }

@@ -2,13 +2,11 @@ package config
 
 import (
 	"cmp"
-	"encoding/json"
 	"slices"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
@@ -38,7 +36,6 @@ func defaultKernel() *Kernel {
 		Mode:        status.Report,
 		GracePeriod: metav1.Duration{Duration: 10 * time.Second},
 		StateDir:    "/var/lib/unstale",
-		MaxRemovals: 64,
 		Conntrack:   Conntrack{Enabled: true},
 		Neighbors:   Neighbors{Enabled: true},
 		HNS:         HNS{Enabled: true, ACLPrefix: "azure-acl-"},
@@ -64,27 +61,12 @@ func setRemainingDefaults(cfg *Config) {
 		}
 	}
 
-	if kernel := cfg.Kernel; kernel != nil {
-		if kernel.PodIPAnnotations == nil {
-			kernel.PodIPAnnotations = slices.Clone(DefaultPodIPAnnotations)
-		}
-		for i := range kernel.IPSets {
-			kernel.IPSets[i].OnSandboxLoss = cmp.Or(kernel.IPSets[i].OnSandboxLoss, SandboxLossReport)
-		}
-		for i := range kernel.BPFMaps {
-			kernel.BPFMaps[i].OnSandboxLoss = cmp.Or(kernel.BPFMaps[i].OnSandboxLoss, SandboxLossReport)
-		}
+	if cfg.Kernel != nil && cfg.Kernel.PodIPAnnotations == nil {
+		cfg.Kernel.PodIPAnnotations = slices.Clone(DefaultPodIPAnnotations)
 	}
 
 	// An explicitly empty selector is kept, and selects all Nodes.
 	if recovery := cfg.NodeRecovery; recovery != nil && recovery.Taint.NodeSelector == nil {
 		recovery.Taint.NodeSelector = map[string]string{recovery.Prune.Label: "true"}
 	}
-}
-
-// UnmarshalJSON defaults the role. It keeps an explicit empty role, which fails validation instead of becoming Owner.
-func (f *IPField) UnmarshalJSON(data []byte) error {
-	type fields IPField
-	f.Role = bpfmap.RoleOwner
-	return decodeStrict(json.RawMessage(data), (*fields)(f))
 }

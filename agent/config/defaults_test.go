@@ -7,6 +7,8 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/unstale/unstale/dataplane/bpfmap"
+	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -37,20 +39,13 @@ kernel:
 		GracePeriod:      metav1.Duration{Duration: 10 * time.Second},
 		StateDir:         "/var/lib/unstale",
 		PodIPAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
-		MaxRemovals:      64,
 		IPSets: []IPSet{{
-			Name:          "a",
-			NamePattern:   "x",
-			Types:         []string{"hash:ip"},
-			Scope:         "Node",
-			OnSandboxLoss: "Report",
+			KernelTarget: KernelTarget{Name: "a", Scope: "Node"},
+			Selector:     ipset.Selector{NamePattern: "x", Types: []string{"hash:ip"}},
 		}},
 		BPFMaps: []BPFMap{{
-			Name:          "b",
-			PinPath:       "/x",
-			IPFields:      []IPField{{Size: 4, Role: "Owner"}},
-			Scope:         "Node",
-			OnSandboxLoss: "Report",
+			KernelTarget: KernelTarget{Name: "b", Scope: "Node"},
+			Table:        bpfmap.Table{PinPath: "/x", Layout: bpfmap.Layout{IPFields: []bpfmap.IPField{{Size: 4}}}},
 		}},
 		Conntrack: Conntrack{Enabled: true},
 		Neighbors: Neighbors{Enabled: true},
@@ -118,11 +113,6 @@ func TestInvalidZeroValueIsNotDefaulted(t *testing.T) {
 		{body: "mode: ''", path: "mode"},
 		{body: minimalEntryTarget + "  gracePeriod: 0s", path: "entries[0].gracePeriod"},
 		{body: "kernel: {mode: ''}", path: "kernel.mode"},
-		{body: "kernel: {maxRemovals: 0}", path: "kernel.maxRemovals"},
-		{
-			body: "kernel: {bpfMaps: [{name: a, pinPath: /x, scope: Node, ipFields: [{size: 4, role: ''}]}]}",
-			path: "kernel.bpfMaps[0].ipFields[0].role",
-		},
 		{body: "nodeRecovery: {prune: {maxUnhealthy: 0%}}", path: "nodeRecovery.prune.maxUnhealthy"},
 		// The default nodeSelector would inherit the empty label and cause a second error.
 		{body: "nodeRecovery: {prune: {label: ''}, taint: {nodeSelector: {a: b}}}", path: "nodeRecovery.prune.label"},

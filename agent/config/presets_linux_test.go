@@ -33,7 +33,7 @@ func pinTestMap(t *testing.T, path string, mapType ebpf.MapType, entries []mapEn
 		spec.Flags = unix.BPF_F_NO_PREALLOC // the kernel requires this flag for a trie
 	}
 	// Some presets also check the map's name. Leave it unset if it exceeds the kernel's limit.
-	if name := filepath.Base(path); len(name) <= maxMapNameLength {
+	if name := filepath.Base(path); len(name) < unix.BPF_OBJ_NAME_LEN {
 		spec.Name = name
 	}
 	m, err := ebpf.NewMap(&spec)
@@ -175,7 +175,7 @@ func TestPresetBPFMapLayouts(t *testing.T) {
 			pinTestMap(t, target.PinPath, test.mapType, test.entries)
 
 			var got []string
-			err := target.newTable().Read(t.Context(), nil, func(entry dataplane.Entry) {
+			err := target.Read(t.Context(), nil, func(entry dataplane.Entry) {
 				got = append(got, describeEntry(entry))
 			})
 			if err != nil {

@@ -223,24 +223,19 @@ type bpfMapSummary struct {
 }
 
 func summarizeBPFMap(bpfMap BPFMap) bpfMapSummary {
-	summary := bpfMapSummary{
-		Name:          bpfMap.Name,
-		PinPath:       bpfMap.PinPath,
-		Type:          string(bpfMap.Expect.Type),
-		KeySize:       bpfMap.Expect.KeySize,
-		IPOffset:      bpfMap.IPFields[0].Offset,
-		IPSize:        bpfMap.IPFields[0].Size,
-		Scope:         string(bpfMap.Scope),
-		OnSandboxLoss: string(bpfMap.OnSandboxLoss),
-		KeepRules:     len(bpfMap.KeepIf),
+	return bpfMapSummary{
+		Name:            bpfMap.Name,
+		PinPath:         bpfMap.PinPath,
+		Type:            string(bpfMap.Expect.Type),
+		KeySize:         bpfMap.Expect.KeySize,
+		IPOffset:        bpfMap.IPFields[0].Offset,
+		IPSize:          bpfMap.IPFields[0].Size,
+		Scope:           string(bpfMap.Scope),
+		OnSandboxLoss:   string(bpfMap.OnSandboxLoss),
+		KeepRules:       len(bpfMap.KeepIf),
+		BaseBits:        bpfMap.PrefixBaseBits,
+		InterfaceOffset: bpfMap.InterfaceOffset,
 	}
-	if bpfMap.PrefixLength != nil {
-		summary.BaseBits = &bpfMap.PrefixLength.BaseBits
-	}
-	if bpfMap.OwnerInterface != nil {
-		summary.InterfaceOffset = &bpfMap.OwnerInterface.Offset
-	}
-	return summary
 }
 
 // TestKernelPresetTables guards against accidental changes to the tables that the presets select.
@@ -249,39 +244,42 @@ func TestKernelPresetTables(t *testing.T) {
 	kernel := mustParse(t, "presets: [azure-npm, calico, cilium, kube-router, aws-network-policy]").Kernel
 
 	t.Run("ipsets", func(t *testing.T) {
-		var got []IPSet
+		type summary struct {
+			Name, NamePattern    string
+			Types                []string
+			ExcludeMaxElem       uint32
+			Scope, OnSandboxLoss string
+		}
+		var got []summary
 		for _, set := range kernel.IPSets {
-			got = append(got, IPSet{
+			got = append(got, summary{
 				Name:           set.Name,
 				NamePattern:    set.NamePattern,
 				Types:          set.Types,
 				ExcludeMaxElem: set.ExcludeMaxElem,
-				Scope:          set.Scope,
-				OnSandboxLoss:  set.OnSandboxLoss,
+				Scope:          string(set.Scope),
+				OnSandboxLoss:  string(set.OnSandboxLoss),
 			})
 		}
-		framework.Equal(t, got, []IPSet{
+		framework.Equal(t, got, []summary{
 			{
 				Name:           "npm-pods",
 				NamePattern:    "^azure-npm-",
 				Types:          []string{"hash:net", "hash:ip,port"},
 				ExcludeMaxElem: 4294967295, // the maxelem of the sets that hold CIDRs
 				Scope:          "Cluster",
-				OnSandboxLoss:  "Report",
 			},
 			{
-				Name:          "calico-pods",
-				NamePattern:   "^cali[46]0",
-				Types:         []string{"hash:net", "hash:ip,port"},
-				Scope:         "Cluster",
-				OnSandboxLoss: "Report",
+				Name:        "calico-pods",
+				NamePattern: "^cali[46]0",
+				Types:       []string{"hash:net", "hash:ip,port"},
+				Scope:       "Cluster",
 			},
 			{
-				Name:          "kube-router-pods",
-				NamePattern:   "^(inet6:)?KUBE-(SRC|DST)-",
-				Types:         []string{"hash:ip"},
-				Scope:         "Cluster",
-				OnSandboxLoss: "Report",
+				Name:        "kube-router-pods",
+				NamePattern: "^(inet6:)?KUBE-(SRC|DST)-",
+				Types:       []string{"hash:ip"},
+				Scope:       "Cluster",
 			},
 		})
 	})
@@ -295,42 +293,42 @@ func TestKernelPresetTables(t *testing.T) {
 			{
 				Name: "calico-routes", PinPath: "/sys/fs/bpf/tc/globals/cali_v4_routes*",
 				Type: "LPMTrie", KeySize: 8, IPOffset: 4, IPSize: 4, BaseBits: new(0), InterfaceOffset: new(4),
-				Scope: "Node", OnSandboxLoss: "Report", KeepRules: 3,
+				Scope: "Node", KeepRules: 3,
 			},
 			{
 				Name: "calico-ip-sets", PinPath: "/sys/fs/bpf/tc/globals/cali_v4_ip_sets*",
 				Type: "LPMTrie", KeySize: 20, IPOffset: 12, IPSize: 4, BaseBits: new(64),
-				Scope: "Cluster", OnSandboxLoss: "Report",
+				Scope: "Cluster",
 			},
 			{
 				Name: "calico-named-ports", PinPath: "/sys/fs/bpf/tc/globals/cali_v4_ip_sets*",
 				Type: "LPMTrie", KeySize: 20, IPOffset: 12, IPSize: 4, BaseBits: new(88),
-				Scope: "Cluster", OnSandboxLoss: "Report",
+				Scope: "Cluster",
 			},
 			{
 				Name: "cilium-lxc", PinPath: "/sys/fs/bpf/tc/globals/cilium_lxc",
 				Type: "Hash", KeySize: 20, IPOffset: 0, IPSize: 16, InterfaceOffset: new(0),
-				Scope: "Node", OnSandboxLoss: "Report", KeepRules: 1,
+				Scope: "Node", KeepRules: 1,
 			},
 			{
 				Name: "cilium-ipcache", PinPath: "/sys/fs/bpf/tc/globals/cilium_ipcache*",
 				Type: "LPMTrie", KeySize: 24, IPOffset: 8, IPSize: 16, BaseBits: new(32),
-				Scope: "Cluster", OnSandboxLoss: "Report",
+				Scope: "Cluster",
 			},
 			{
 				Name: "aws-policy-ingress", PinPath: "/sys/fs/bpf/globals/aws/maps/*_ingress_map",
 				Type: "LPMTrie", KeySize: 8, IPOffset: 4, IPSize: 4, BaseBits: new(0),
-				Scope: "Cluster", OnSandboxLoss: "Report",
+				Scope: "Cluster",
 			},
 			{
 				Name: "aws-policy-egress", PinPath: "/sys/fs/bpf/globals/aws/maps/*_egress_map",
 				Type: "LPMTrie", KeySize: 8, IPOffset: 4, IPSize: 4, BaseBits: new(0),
-				Scope: "Cluster", OnSandboxLoss: "Report",
+				Scope: "Cluster",
 			},
 			{
 				Name: "aws-policy-connections", PinPath: "/sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map",
 				Type: "LRUHash", KeySize: 24, IPOffset: 16, IPSize: 4,
-				Scope: "Node", OnSandboxLoss: "Report",
+				Scope: "Node",
 			},
 		})
 	})

@@ -40,8 +40,8 @@ objects:
   nodeName: {name: {}}
   keepIfAnnotated: example.com/a`,
 
-		"kernel minimum values":   "kernel: {gracePeriod: 1s, maxRemovals: 1}",
-		"kernel maximum values":   "kernel: {gracePeriod: 1h, maxRemovals: 4096}",
+		"kernel minimum values":   "kernel: {gracePeriod: 1s}",
+		"kernel maximum values":   "kernel: {gracePeriod: 1h}",
 		"Windows state directory": `kernel: {stateDir: 'C:\unstale'}`,
 		"runtime endpoint":        "kernel: {runtimeEndpoint: 'unix:///run/containerd/containerd.sock'}",
 		"HNS disabled":            "kernel: {hns: {enabled: false, aclPrefix: ''}}",
@@ -56,18 +56,18 @@ objects:
 		"fields at the end": bpfMapConfig(`
   ipFields: [{size: 4}],
   expect: {keySize: 17, valueSize: 8},
-  ownerInterface: {offset: 4},
+  interfaceOffset: 4,
   keepIf: [{in: Value, offset: 7, size: 1, mask: 0xff, equals: 0xff}, {in: Key, offset: 9, size: 8}]`),
 		// The 24 bytes hold the 4-byte prefix length, the 32 base bits and the 16-byte IP.
 		"prefix fills the key": bpfMapConfig(`
   ipFields: [{offset: 8, size: 16}],
   expect: {type: LPMTrie, keySize: 24},
-  prefixLength: {offset: 0, baseBits: 32}`),
+  prefixBaseBits: 32`),
 		// Without a key size, baseBits has no upper limit.
 		"prefix without a key size": bpfMapConfig(`
   ipFields: [{offset: 4, size: 4}],
   expect: {type: LPMTrie},
-  prefixLength: {offset: 0, baseBits: 640}`),
+  prefixBaseBits: 640`),
 
 		"shortest recovery delays":  "nodeRecovery: {taint: {after: 1s, confirm: Label, nodeSelector: {a: ''}}, prune: {after: 2s}}",
 		"loosest recovery guards":   "nodeRecovery: {prune: {minReadyEtcdMembers: 0, maxUnhealthy: 100%}}",
@@ -126,7 +126,6 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		},
 		{path: "entries[0].names[0]", body: minimalEntryTarget + "  names: ['']"},
 		{path: "kernel.gracePeriod", body: "kernel: {gracePeriod: 999ms}"},
-		{path: "kernel.maxRemovals", body: "kernel: {maxRemovals: 4097}"},
 		{path: "kernel.hns.aclPrefix", body: "kernel: {hns: {aclPrefix: ''}}"},
 		{path: "kernel.stateDir", body: "kernel: {stateDir: //}"},  // equivalent to /
 		{path: "kernel.stateDir", body: "kernel: {stateDir: /..}"}, // equivalent to /

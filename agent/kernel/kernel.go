@@ -29,6 +29,9 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
+// maxIPsPerSweep bounds the duration of a sweep, and paces bulk removals.
+const maxIPsPerSweep = 64
+
 // Options configures a Cleaner.
 type Options struct {
 	API       *rest.Config       // used to watch the node's pods
@@ -273,7 +276,7 @@ func (c *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime
 	if client != nil {
 		scrubRuntime = client
 	}
-	scrubber.Configure(targets, cfg.GracePeriod.Duration, cfg.MaxRemovals, scrubRuntime)
+	scrubber.Configure(targets, cfg.GracePeriod.Duration, maxIPsPerSweep, scrubRuntime)
 	return client, nil
 }
 

@@ -34,9 +34,9 @@ func BenchmarkHash(b *testing.B) {
 func BenchmarkTrie(b *testing.B) {
 	spec := ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 20, ValueSize: 4, MaxEntries: 500_000}
 	layout := Layout{
-		Expect:       Expect{Type: MapLPMTrie, KeySize: 20},
-		IPFields:     []IPField{{Offset: 12, Size: 4, Role: RoleOwner}},
-		PrefixLength: &PrefixLengthField{Offset: 0, BaseBits: 64},
+		Expect:         MapProperties{Type: MapLPMTrie, KeySize: 20},
+		IPFields:       []IPField{{Offset: 12, Size: 4}},
+		PrefixBaseBits: new(64),
 	}
 	benchmarkMap[[20]byte, [4]byte](b, spec, layout, 10, func(ip [4]byte, setID byte) (key [20]byte) {
 		copy(key[:], u32(64+32))

@@ -71,7 +71,7 @@ func dumpMap(t testing.TB, m *ebpf.Map) []string {
 }
 
 // ipv4Layout is the layout of a map whose key starts with the IPv4 address of its owner.
-var ipv4Layout = Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}
+var ipv4Layout = Layout{IPFields: []IPField{{Offset: 0, Size: 4}}}
 
 // readEntries returns both the entries that Read visits and its error.
 func readEntries(t *testing.T, table *Table, filter *dataplane.IPFilter) ([]dataplane.Entry, error) {
@@ -105,10 +105,10 @@ const lxcHostFlag = 1
 
 // lxc is the layout of Cilium's endpoint map.
 var lxc = Layout{
-	Expect:         Expect{Type: MapHash, KeySize: 20, Name: "cilium_lxc"},
-	IPFields:       []IPField{{Offset: 0, Size: 16, Family: familyAt(16), Role: RoleOwner}},
-	KeepIf:         []KeepBits{{In: InValue, Offset: 8, Size: 4, Mask: lxcHostFlag, Equals: lxcHostFlag}},
-	OwnerInterface: &InterfaceField{Offset: 0},
+	Expect:          MapProperties{Type: MapHash, KeySize: 20, Name: "cilium_lxc"},
+	IPFields:        []IPField{{Offset: 0, Size: 16, Family: familyAt(16)}},
+	KeepIf:          []KeepBits{{In: InValue, Offset: 8, Size: 4, Mask: lxcHostFlag, Equals: lxcHostFlag}},
+	InterfaceOffset: new(0),
 }
 
 // TestHashMap runs testHashMap for both hash map types, with and without batch operations.
@@ -220,9 +220,9 @@ func TestDirectKeys(t *testing.T) {
 
 // ipcache is the layout of Cilium's IP cache. A key has a prefix length, three bytes of padding, a family byte and an IP.
 var ipcache = Layout{
-	Expect:       Expect{Type: MapLPMTrie, KeySize: 24},
-	IPFields:     []IPField{{Offset: 8, Size: 16, Family: familyAt(7), Role: RoleOwner}},
-	PrefixLength: &PrefixLengthField{Offset: 0, BaseBits: 32},
+	Expect:         MapProperties{Type: MapLPMTrie, KeySize: 24},
+	IPFields:       []IPField{{Offset: 8, Size: 16, Family: familyAt(7)}},
+	PrefixBaseBits: new(32),
 }
 
 // ipcacheKey builds a key of Cilium's ipcache map for a CIDR: a prefix length, three zero bytes, a family byte and a 16-byte
@@ -235,7 +235,7 @@ func ipcacheKey(cidr string) []byte {
 	}
 	ipField := make([]byte, 16)
 	copy(ipField, prefix.Addr().AsSlice())
-	prefixLength := uint32(ipcache.PrefixLength.BaseBits + prefix.Bits())
+	prefixLength := uint32(*ipcache.PrefixBaseBits + prefix.Bits())
 	return slices.Concat(u32(prefixLength), []byte{0, 0, 0, family}, ipField)
 }
 
@@ -294,7 +294,7 @@ func TestMapStates(t *testing.T) {
 	key, value := []byte{10, 0, 0, 1}, make([]byte, 8)
 	// strict matches the maps "good-1" and "frozen". Each of the other maps differs from it in the way its pin name says.
 	strict := Layout{
-		Expect:   Expect{Type: MapHash, KeySize: 4, ValueSize: 8, Name: "plain"},
+		Expect:   MapProperties{Type: MapHash, KeySize: 4, ValueSize: 8, Name: "plain"},
 		IPFields: ipv4Layout.IPFields,
 	}
 	good := newMap(t, pin("good-1"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
@@ -318,8 +318,8 @@ func TestMapStates(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	outOfBounds := Layout{IPFields: []IPField{{Offset: 1, Size: 4, Role: RoleOwner}}}
-	ipv4WithFamily := Layout{IPFields: []IPField{{Offset: 0, Size: 4, Family: familyAt(3), Role: RoleOwner}}}
+	outOfBounds := Layout{IPFields: []IPField{{Offset: 1, Size: 4}}}
+	ipv4WithFamily := Layout{IPFields: []IPField{{Offset: 0, Size: 4, Family: familyAt(3)}}}
 	tests := []struct {
 		name        string
 		table       Table
@@ -405,19 +405,19 @@ func TestMapStates(t *testing.T) {
 			name:        "a trie without a prefix length",
 			table:       Table{PinPath: pin("trie"), Layout: ipv4Layout},
 			wantState:   v1alpha1.Invalid,
-			wantMessage: "prefixLength is not set",
+			wantMessage: "prefixBaseBits: Required value",
 		},
 		{
 			name:        "field out of bounds",
 			table:       Table{PinPath: pin("good-1"), Layout: outOfBounds},
 			wantState:   v1alpha1.Invalid,
-			wantMessage: "offset 1 with 4 bytes",
+			wantMessage: "ipFields[0].offset: Invalid value: 1",
 		},
 		{
 			name:        "a family in 4 bytes",
 			table:       Table{PinPath: pin("good-1"), Layout: ipv4WithFamily},
 			wantState:   v1alpha1.Invalid,
-			wantMessage: "cannot have a family",
+			wantMessage: "ipFields[0].family: Forbidden",
 		},
 		{
 			name:        "frozen",
@@ -711,8 +711,8 @@ func TestLargeMap(t *testing.T) {
 		t.Fatal(err)
 	}
 	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{
-		{Offset: 4, Size: 4, Role: RoleSource},
-		{Offset: 0, Size: 4, Role: RoleOwner},
+		{Offset: 4, Size: 4, Peer: true},
+		{Offset: 0, Size: 4},
 	}}}
 
 	// The filter has two owner IPs and one source IP. An entry that matches only by its source IP is marked as Peer.
@@ -772,9 +772,9 @@ func testConcurrentWriter(t *testing.T, mapType ebpf.MapType) {
 		putEntry(t, m, otherKey(i), u32(1))
 	}
 	putEntry(t, m, newKey(stableIP), u32(1))
-	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 4, Size: 4, Role: RoleOwner}}}}
+	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 4, Size: 4}}}}
 	if mapType == ebpf.LPMTrie {
-		table.Layout.PrefixLength = &PrefixLengthField{Offset: 0, BaseBits: 0}
+		table.Layout.PrefixBaseBits = new(0)
 	}
 
 	stopWriter := testutil.RunInLoop(t, func(round int) error {

@@ -3,6 +3,7 @@ package bpfmap
 import (
 	"encoding/binary"
 	"encoding/hex"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -31,13 +32,16 @@ const (
 	familyIPv6 = 2
 )
 
+// Values of IPField.Peer.
+const ownerField, peerField = false, true
+
 // familyAt returns a FamilyField that uses Cilium's values.
 func familyAt(offset int) *FamilyField {
 	return &FamilyField{Offset: offset, IPv4: familyIPv4, IPv6: familyIPv6}
 }
 
-// TestLayoutFindIP checks which IP findIP picks from a key, for each IP encoding, prefix length and order of roles. A tagged
-// field is one that has a family byte, and a peer is an IP in any role other than RoleOwner.
+// TestLayoutFindIP checks which IP findIP picks from a key, for each IP encoding, prefix length and order of fields. A tagged
+// field is one that has a family byte.
 func TestLayoutFindIP(t *testing.T) {
 	// Parts of keys, in hexadecimal.
 	const (
@@ -55,21 +59,21 @@ func TestLayoutFindIP(t *testing.T) {
 
 	hash := func(fields ...IPField) Layout { return Layout{IPFields: fields} }
 	trie := func(fields ...IPField) Layout {
-		return Layout{IPFields: fields, PrefixLength: &PrefixLengthField{Offset: 0, BaseBits: baseBits}}
+		return Layout{IPFields: fields, PrefixBaseBits: new(baseBits)}
 	}
-	ipv4At := func(offset int, role Role) IPField { return IPField{Offset: offset, Size: 4, Role: role} }
-	untagged := hash(IPField{Offset: 0, Size: 16, Role: RoleOwner})
-	tagged := hash(IPField{Offset: 0, Size: 16, Family: familyAt(16), Role: RoleOwner})
-	ipv4Trie := trie(ipv4At(4, RoleOwner))
-	untaggedTrie := trie(IPField{Offset: 4, Size: 16, Role: RoleOwner})
-	taggedTrie := trie(IPField{Offset: 4, Size: 16, Family: familyAt(20), Role: RoleOwner})
+	ipv4At := func(offset int, peer bool) IPField { return IPField{Offset: offset, Size: 4, Peer: peer} }
+	untagged := hash(IPField{Offset: 0, Size: 16})
+	tagged := hash(IPField{Offset: 0, Size: 16, Family: familyAt(16)})
+	ipv4Trie := trie(ipv4At(4, ownerField))
+	untaggedTrie := trie(IPField{Offset: 4, Size: 16})
+	taggedTrie := trie(IPField{Offset: 4, Size: 16, Family: familyAt(20)})
 
 	type match struct {
 		ip   string
-		role Role
+		peer bool
 	}
-	ownerIPv4 := match{ip: "10.0.0.1", role: RoleOwner}
-	ownerIPv6 := match{ip: "fd00::1", role: RoleOwner}
+	ownerIPv4 := match{ip: "10.0.0.1"}
+	ownerIPv6 := match{ip: "fd00::1"}
 	noMatch := match{}
 
 	tests := []struct {
@@ -80,8 +84,8 @@ func TestLayoutFindIP(t *testing.T) {
 		want   match
 	}{
 		// The IP is at offset 1, after an unrelated byte.
-		{name: "IPv4", layout: hash(ipv4At(1, RoleOwner)), key: "ff" + ipv4, want: ownerIPv4},
-		{name: "unspecified address", layout: hash(ipv4At(0, RoleOwner)), key: "00000000", want: noMatch},
+		{name: "IPv4", layout: hash(ipv4At(1, ownerField)), key: "ff" + ipv4, want: ownerIPv4},
+		{name: "unspecified address", layout: hash(ipv4At(0, ownerField)), key: "00000000", want: noMatch},
 		{name: "16 bytes", layout: untagged, key: ipv6, want: ownerIPv6},
 		{name: "IPv4 in IPv6", layout: untagged, key: mappedIPv4, want: ownerIPv4},
 
@@ -105,35 +109,35 @@ func TestLayoutFindIP(t *testing.T) {
 
 		{
 			name:   "the owner before the peer",
-			layout: hash(ipv4At(0, RoleSource), ipv4At(4, RoleOwner)),
+			layout: hash(ipv4At(0, peerField), ipv4At(4, ownerField)),
 			key:    ipv4 + secondIPv4,
-			want:   match{ip: "10.0.0.2", role: RoleOwner},
+			want:   match{ip: "10.0.0.2"},
 		},
 		{
 			name:   "the first of two owners",
-			layout: hash(ipv4At(0, RoleOwner), ipv4At(4, RoleOwner)),
+			layout: hash(ipv4At(0, ownerField), ipv4At(4, ownerField)),
 			key:    ipv4 + secondIPv4,
 			want:   ownerIPv4,
 		},
 		{
 			name:   "a peer only",
-			layout: hash(ipv4At(0, RoleSource), ipv4At(4, RoleDestination)),
+			layout: hash(ipv4At(0, peerField), ipv4At(4, peerField)),
 			key:    ipv4 + secondIPv4,
-			want:   match{ip: "10.0.0.1", role: RoleSource},
+			want:   match{ip: "10.0.0.1", peer: true},
 		},
 		{
 			name:   "the peer if the filter excludes the owner",
-			layout: hash(ipv4At(0, RoleOwner), ipv4At(4, RoleSource)),
+			layout: hash(ipv4At(0, ownerField), ipv4At(4, peerField)),
 			key:    ipv4 + secondIPv4,
 			filter: testutil.IPFilter("10.0.0.2"),
-			want:   match{ip: "10.0.0.2", role: RoleSource},
+			want:   match{ip: "10.0.0.2", peer: true},
 		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			got := noMatch
-			if ip, role, found := test.layout.findIP(unhex(t, test.key), test.filter); found {
-				got = match{ip: ip.String(), role: role}
+			if ip, peer, found := test.layout.findIP(unhex(t, test.key), test.filter); found {
+				got = match{ip: ip.String(), peer: peer}
 			}
 			if got != test.want {
 				t.Errorf("findIP() = %+v, want %+v", got, test.want)
@@ -148,10 +152,10 @@ func TestLayoutNewEntry(t *testing.T) {
 	// The key is an IPv4 address and a kind byte. The value is a flags word and an interface index.
 	const protectedKind, protectedFlag, interfaceIndex = 0x07, 0x10, 42
 	layout := Layout{
-		IPFields:       []IPField{{Offset: 0, Size: 4, Role: RoleOwner}},
-		OwnerInterface: &InterfaceField{Offset: 4},
+		IPFields:        []IPField{{Offset: 0, Size: 4}},
+		InterfaceOffset: new(4),
 		KeepIf: []KeepBits{
-			{In: InKey, Offset: 4, Size: 1, Mask: 0xff, Equals: protectedKind},
+			{In: InKey, Offset: 4, Size: 1, Equals: protectedKind}, // all bits are compared
 			{In: InValue, Offset: 0, Size: 4, Mask: protectedFlag, Equals: protectedFlag},
 		},
 	}
@@ -163,7 +167,7 @@ func TestLayoutNewEntry(t *testing.T) {
 	protectedValue := slices.Concat(u32(unrelatedFlags|protectedFlag), u32(interfaceIndex))
 
 	t.Run("owner protected by its value", func(t *testing.T) {
-		e := layout.newEntry("map", ip, RoleOwner, plainKey, protectedValue)
+		e := layout.newEntry("map", ip, ownerField, plainKey, protectedValue)
 		if want := "10.0.0.1 key hex 0a 00 00 01 06"; e.Text != want {
 			t.Errorf("got text %q, want %q", e.Text, want)
 		}
@@ -176,13 +180,13 @@ func TestLayoutNewEntry(t *testing.T) {
 		}
 	})
 	t.Run("unprotected peer", func(t *testing.T) {
-		e := layout.newEntry("map", ip, RoleSource, plainKey, plainValue)
+		e := layout.newEntry("map", ip, peerField, plainKey, plainValue)
 		if e.Protected != "" || !e.Peer {
 			t.Errorf("got %+v, want an unprotected peer entry", e)
 		}
 	})
 	t.Run("owner protected by its key", func(t *testing.T) {
-		e := layout.newEntry("map", ip, RoleOwner, protectedKey, plainValue)
+		e := layout.newEntry("map", ip, ownerField, protectedKey, plainValue)
 		if !strings.Contains(e.Protected, "key") {
 			t.Errorf("got %+v, want an entry that is protected by its key", e)
 		}
@@ -190,20 +194,20 @@ func TestLayoutNewEntry(t *testing.T) {
 }
 
 // referenceFindIPs is a naive reference implementation of findIP. It returns all host IPs in key, in field order. The
-// IPs of RoleOwner fields go into owners, and all other IPs go into peers.
+// IPs of peer fields go into peers, and all other IPs go into owners.
 func referenceFindIPs(l *Layout, key []byte) (owners, peers []netip.Addr) {
 	for _, field := range l.IPFields {
 		ip, hostBits, ok := referenceDecodeIP(field, key)
 		if !ok || ip.IsUnspecified() {
 			continue
 		}
-		if l.PrefixLength != nil {
-			prefixLength := binary.NativeEndian.Uint32(key[l.PrefixLength.Offset:])
-			if prefixLength != uint32(l.PrefixLength.BaseBits+hostBits) {
+		if l.PrefixBaseBits != nil {
+			prefixLength := binary.NativeEndian.Uint32(key)
+			if prefixLength != uint32(*l.PrefixBaseBits+hostBits) {
 				continue
 			}
 		}
-		if field.Role == RoleOwner {
+		if !field.Peer {
 			owners = append(owners, ip)
 		} else {
 			peers = append(peers, ip)
@@ -236,25 +240,25 @@ func referenceDecodeIP(field IPField, key []byte) (ip netip.Addr, hostBits int, 
 }
 
 // FuzzLayout builds layouts with a source and an owner IP field from arbitrary offsets and sizes. For each one that passes
-// checkSizes, it runs checkFindIP.
+// validation, it runs checkFindIP.
 func FuzzLayout(f *testing.F) {
-	const absent = -1 // any negative offset omits a family or prefix length field
+	const absent = -1 // any negative number omits a family or prefix length field
 	f.Add(
 		0, 4, absent, // source: a plain IPv4 address
 		4, 16, 20, // owner: an IPv6 address, followed by its family
-		absent, 0, // no prefix length
+		absent, // no prefix length
 		unhex(f, "0a000001 fd000000000000000000000000000001 02"), // key: 10.0.0.1, fd00::1, family
 		[]byte{1, 2, 3, 4}) // an arbitrary value
 	f.Add(
 		8, 16, 7, // source: an IPv4 address in 16 bytes, preceded by its family
 		8, 16, 7, // owner: the same field
-		0, 32, // a prefix length at the start, with 32 base bits
+		32, // base bits
 		unhex(f, "40000000 00000001 0a010203 000000000000000000000000"), // key: prefix length 64, family, 10.1.2.3
 		[]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12})                   // an arbitrary value
 
-	newField := func(offset, size, familyOffset int, role Role) IPField {
-		field := IPField{Offset: offset, Size: size, Role: role}
-		if familyOffset >= 0 && size == ipv6Size {
+	newField := func(offset, size, familyOffset int, peer bool) IPField {
+		field := IPField{Offset: offset, Size: size, Peer: peer}
+		if familyOffset >= 0 && size == net.IPv6len {
 			field.Family = familyAt(familyOffset)
 		}
 		return field
@@ -262,29 +266,33 @@ func FuzzLayout(f *testing.F) {
 	f.Fuzz(func(t *testing.T,
 		sourceOffset, sourceSize, sourceFamilyOffset int,
 		ownerOffset, ownerSize, ownerFamilyOffset int,
-		prefixOffset, baseBits int,
+		baseBits int,
 		key, value []byte,
 	) {
 		// The interface and KeepIf fields reuse the numbers of the IP fields. 16 is not a valid KeepIf size.
 		layout := Layout{
 			IPFields: []IPField{
-				newField(sourceOffset, sourceSize, sourceFamilyOffset, RoleSource),
-				newField(ownerOffset, ownerSize, ownerFamilyOffset, RoleOwner),
+				newField(sourceOffset, sourceSize, sourceFamilyOffset, peerField),
+				newField(ownerOffset, ownerSize, ownerFamilyOffset, ownerField),
 			},
-			OwnerInterface: &InterfaceField{Offset: sourceOffset},
+			InterfaceOffset: new(sourceOffset),
 		}
-		if sourceSize != ipv6Size && ownerSize != ipv6Size {
+		if sourceSize != net.IPv6len && ownerSize != net.IPv6len {
 			layout.KeepIf = []KeepBits{
 				{In: InKey, Offset: sourceOffset, Size: ownerSize, Mask: 0xff, Equals: 1},
 				{In: InValue, Offset: ownerOffset, Size: sourceSize, Mask: 0xff, Equals: 1},
 			}
 		}
-		if prefixOffset >= 0 {
-			// Keep BaseBits small and non-negative, so that a host prefix length fits in a uint32.
-			layout.PrefixLength = &PrefixLengthField{Offset: prefixOffset, BaseBits: baseBits & 0xffff}
+		m := MapProperties{Type: MapHash, KeySize: len(key), ValueSize: len(value)}
+		if baseBits >= 0 {
+			// Keep BaseBits small, so that a host prefix length fits in a uint32.
+			layout.PrefixBaseBits = new(baseBits & 0xfff8)
+			layout.IPFields = layout.IPFields[1:] // a trie has only one IP
+			m.Type = MapLPMTrie
 		}
 
-		if err := layout.checkSizes(len(key), len(value)); err != nil {
+		// The kernel rejects maps with empty keys or values.
+		if len(key) == 0 || len(value) == 0 || len(layout.validateFor(m, nil)) > 0 {
 			return
 		}
 		checkFindIP(t, &layout, key, value)
@@ -300,16 +308,16 @@ func checkFindIP(t *testing.T, layout *Layout, key, value []byte) {
 	owners, peers := referenceFindIPs(layout, key)
 	candidates := slices.Concat(owners, peers) // in findIP's order of preference
 
-	ip, role, found := layout.findIP(key, nil)
+	ip, peer, found := layout.findIP(key, nil)
 	if wantFound := len(candidates) > 0; found != wantFound {
 		t.Fatalf("%+v %x: findIP() found an IP: %v, but the key contains %v", layout, key, found, candidates)
 	}
 	if !found {
 		return
 	}
-	isOwner, wantOwner := role == RoleOwner, len(owners) > 0
+	isOwner, wantOwner := !peer, len(owners) > 0
 	if ip != candidates[0] || isOwner != wantOwner {
-		t.Fatalf("%+v %x: findIP() = %v, %v, want the first of owners %v or peers %v", layout, key, ip, role, owners, peers)
+		t.Fatalf("%+v %x: findIP() = %v, %v, want the first of owners %v or peers %v", layout, key, ip, peer, owners, peers)
 	}
 
 	for _, candidate := range candidates {
@@ -319,5 +327,5 @@ func checkFindIP(t *testing.T, layout *Layout, key, value []byte) {
 			t.Errorf("%s does not match its own filter", candidate)
 		}
 	}
-	_ = layout.newEntry("map", ip, role, key, value)
+	_ = layout.newEntry("map", ip, peer, key, value)
 }

@@ -154,8 +154,6 @@ func (t *Table) validateMap(pin string, m *ebpf.Map) error {
 		return mismatch("type", m.Type(), "Hash, LRUHash or LPMTrie")
 	case want.Type != "" && want.Type != mapType:
 		return mismatch("type", mapType, want.Type)
-	case mapType == MapLPMTrie && t.Layout.PrefixLength == nil:
-		return mismatch("type", mapType, "Hash or LRUHash because prefixLength is not set")
 	case want.KeySize != 0 && want.KeySize != keySize:
 		return mismatch("key size", keySize, want.KeySize)
 	case want.ValueSize != 0 && want.ValueSize != valueSize:
@@ -172,8 +170,9 @@ func (t *Table) validateMap(pin string, m *ebpf.Map) error {
 		}
 	}
 
-	if err := t.Layout.checkSizes(keySize, valueSize); err != nil {
-		return tableErrorf(v1alpha1.Invalid, "skipping map %s: %v", pin, err)
+	actual := MapProperties{Type: mapType, KeySize: keySize, ValueSize: valueSize}
+	if errs := t.validateFor(actual, nil); len(errs) > 0 {
+		return tableErrorf(v1alpha1.Invalid, "skipping map %s: %v", pin, errs[0])
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package bpfmap
 import (
 	"context"
 	"errors"
+	"net"
 	"net/netip"
 
 	"github.com/cilium/ebpf"
@@ -104,8 +105,8 @@ func (t *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(da
 			return err
 		}
 		// No filter is needed, because the keys were built from the wanted IPs.
-		if ip, role, ok := t.Layout.findIP(key, nil); ok {
-			visit(t.Layout.newEntry(pin, ip, role, key, value))
+		if ip, peer, ok := t.Layout.findIP(key, nil); ok {
+			visit(t.Layout.newEntry(pin, ip, peer, key, value))
 		}
 	}
 	return nil
@@ -128,7 +129,7 @@ func (l *Layout) buildKey(ip netip.Addr, keySize int) []byte {
 		ipv6 := ip.As16()
 		copy(key[f.Offset:], ipv6[:])
 		key[f.Family.Offset] = f.Family.IPv6
-	case f.Size == ipv4Size && ip.Is4():
+	case f.Size == net.IPv4len && ip.Is4():
 		ipv4 := ip.As4()
 		copy(key[f.Offset:], ipv4[:])
 	default: // without a family, canBuildKey allows only a 4-byte field, which cannot hold an IPv6 address
@@ -140,14 +141,14 @@ func (l *Layout) buildKey(ip netip.Addr, keySize int) []byte {
 // canBuildKey reports whether a key consists only of one IP and an optional family byte, so that it can be computed
 // from the IP.
 func (l *Layout) canBuildKey(keySize int) bool {
-	if len(l.IPFields) != 1 || l.PrefixLength != nil {
+	if len(l.IPFields) != 1 || l.PrefixBaseBits != nil {
 		return false
 	}
 
 	field := &l.IPFields[0]
 	if field.Family != nil {
-		return keySize == field.Size+familySize
+		return keySize == field.Size+1
 	}
 	// A 16-byte field without a family does not qualify, because the layout does not say how it stores an IPv4 address.
-	return field.Size == ipv4Size && keySize == ipv4Size
+	return field.Size == net.IPv4len && keySize == net.IPv4len
 }

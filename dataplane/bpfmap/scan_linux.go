@@ -80,8 +80,8 @@ func (t *Table) newMatcher(pin string, filter *dataplane.IPFilter, visit func(da
 		if !t.Layout.mayMatch(key, filter) {
 			return
 		}
-		if ip, role, ok := t.Layout.findIP(key, filter); ok {
-			visit(t.Layout.newEntry(pin, ip, role, key, value))
+		if ip, peer, ok := t.Layout.findIP(key, filter); ok {
+			visit(t.Layout.newEntry(pin, ip, peer, key, value))
 		}
 	}
 }

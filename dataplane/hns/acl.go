@@ -25,9 +25,6 @@ type ACLTable struct {
 	pendingRestore map[string][]Policy // policies that failed to restore, by endpoint ID
 }
 
-// NewACLTable returns an ACLTable that uses DefaultClient.
-func NewACLTable(prefix string) *ACLTable { return &ACLTable{Prefix: prefix, Client: DefaultClient} }
-
 // ACLTargetName is the target name for ACLTable.
 const ACLTargetName = "hns"
 

@@ -13,9 +13,6 @@ type OrphanTable struct {
 	Client *Client // nil on platforms without HNS
 }
 
-// NewOrphanTable returns an OrphanTable that uses DefaultClient.
-func NewOrphanTable() OrphanTable { return OrphanTable{DefaultClient} }
-
 // OrphanTargetName is the target name for OrphanTable.
 const OrphanTargetName = "hnsOrphans"
 

@@ -10,19 +10,55 @@ import (
 	"strconv"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/util/validation/field"
+
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
 )
 
-// Table selects ipsets by name and type. The first IP of an entry is treated as the pod IP. Each call opens its own
-// netlink socket, so a Table is safe for concurrent use.
+// Selector selects ipsets. Sets with a netmask or bitmask are never selected.
+type Selector struct {
+	// NamePattern is an unanchored RE2 regular expression that selects sets by name. Required.
+	NamePattern string `json:"namePattern"`
+	// Types selects sets by type. The supported types are `hash:ip`, `hash:net`, `hash:ip,port`, `hash:ip,port,ip` and
+	// `hash:net,port`. Required.
+	Types []string `json:"types,omitempty"`
+	// ExcludeMaxElem excludes the sets whose maxelem option has this value. Defaults to 0, which excludes none.
+	ExcludeMaxElem uint32 `json:"excludeMaxElem"`
+}
+
+var supportedTypes = []string{"hash:ip", "hash:net", "hash:ip,port", "hash:ip,port,ip", "hash:net,port"}
+
+// Validate checks the pattern and the types.
+func (s *Selector) Validate(fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	if s.NamePattern == "" {
+		allErrs = append(allErrs, field.Required(fldPath.Child("namePattern"), ""))
+	} else if _, err := regexp.Compile(s.NamePattern); err != nil {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("namePattern"), s.NamePattern, err.Error()))
+	}
+
+	if len(s.Types) == 0 {
+		allErrs = append(allErrs, field.Required(fldPath.Child("types"), "must have at least one item, such as hash:ip"))
+	}
+	for i, setType := range s.Types {
+		if !slices.Contains(supportedTypes, setType) {
+			allErrs = append(allErrs, field.NotSupported(fldPath.Child("types").Index(i), setType, supportedTypes))
+		}
+	}
+	return allErrs
+}
+
+// Table is the selected ipsets. The first IP of an entry is treated as the pod IP. Only Read uses the selector, so the
+// zero Table can look up, remove and restore the members of any set. A Table is safe for concurrent use.
 type Table struct {
-	// NamePattern selects the sets by name.
-	NamePattern *regexp.Regexp
-	// Types lists the set types to read, such as "hash:ip". Sets with a netmask or bitmask are always skipped.
-	Types []string
-	// ExcludeMaxElem excludes sets with this maxelem. Zero excludes no sets.
-	ExcludeMaxElem uint32
+	Selector
+	names *regexp.Regexp
+}
+
+// NewTable returns the Table for a selector. It panics if the name pattern is invalid.
+func NewTable(selector Selector) *Table {
+	return &Table{Selector: selector, names: regexp.MustCompile(selector.NamePattern)}
 }
 
 // Constants from linux/netfilter/ipset/ip_set.h. The definitions in vishvananda/netlink/nl are incomplete and partly

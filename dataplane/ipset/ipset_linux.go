@@ -99,7 +99,7 @@ func (t *Table) selectsSet(header setMessage) bool {
 	if t.ExcludeMaxElem != 0 && header.maxElem == t.ExcludeMaxElem {
 		return false
 	}
-	return t.NamePattern.MatchString(header.name) && slices.Contains(t.Types, header.typeName)
+	return t.names.MatchString(header.name) && slices.Contains(t.Types, header.typeName)
 }
 
 func newTableError(op string, err error) *dataplane.TableError {

@@ -19,7 +19,7 @@ var allIPSetTypes = []string{"hash:ip", "hash:net", "hash:ip,port", "hash:ip,por
 
 // newTestTable returns a Table for the sets of any type in allIPSetTypes whose names match namePattern.
 func newTestTable(namePattern string) *Table {
-	return &Table{NamePattern: regexp.MustCompile(namePattern), Types: allIPSetTypes}
+	return NewTable(Selector{NamePattern: namePattern, Types: allIPSetTypes})
 }
 
 // runIPSet runs ipset(8) commands, given one per line.

@@ -35,16 +35,11 @@ const (
 	ContentsCIDRs Contents = "CIDRs"
 )
 
-// ReportOnlyReason explains why the target cannot be scrubbed safely. It returns "" if it can.
+// ReportOnlyReason explains why the target cannot be scrubbed safely, or returns "" if it can. Removing an entry is safe
+// only if the writer or the Scrubber gives the entry back to the next pod with the same IP.
 func (t *Target) ReportOnlyReason() string {
+	w := t.Writer
 	_, restorable := t.Table.(SetStore)
-	return t.Writer.ReportOnlyReason(restorable)
-}
-
-// ReportOnlyReason explains why a table with this writer cannot be scrubbed safely, or returns "" if scrubbing is safe.
-// Removing an entry is safe only if the writer or the Scrubber gives the entry back to the next pod with the same IP.
-// The restorable argument is true if the table implements SetStore, which lets the Scrubber add entries back.
-func (w Writer) ReportOnlyReason(restorable bool) string {
 	switch {
 	case w.Contents == ContentsCIDRs:
 		return "a pod's entry cannot be distinguished from a CIDR rule for the same IP"

@@ -24,7 +24,7 @@ var typePages = map[string][]string{
 
 // typePackages are the directories that declare the types on those pages.
 var typePackages = []string{
-	"agent/config", "agent/kernel", "agent/server", "dataplane/podip",
+	"agent/config", "agent/kernel", "agent/server", "dataplane/bpfmap", "dataplane/ipset", "dataplane/podip",
 	"status", "status/api/v1alpha1", "status/document", "status/noderecovery", "status/verdict",
 }
 

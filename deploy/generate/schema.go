@@ -212,7 +212,10 @@ func schemaForType(t reflect.Type) schema {
 // and requiredFields applied.
 func schemaForStruct(t reflect.Type) schema {
 	properties := schema{}
-	for field := range t.Fields() {
+	for _, field := range reflect.VisibleFields(t) {
+		if field.Anonymous {
+			continue // its fields are listed next
+		}
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		switch {
 		case field.Anonymous:

@@ -37,7 +37,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "BatchFull", Verdict: "Wait",
-			Meaning: "This sweep has already reached the number of IP addresses that `kernel.maxRemovals` allows. The agent handles the entry in the next sweep.",
+			Meaning: "This sweep has already reached its limit of 64 IP addresses. The agent handles the entry in the next sweep.",
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",

@@ -16,7 +16,7 @@ kernel:
     pinPath: /sys/fs/bpf/globals/aws/maps/*_ingress_map
     expect: {type: LPMTrie, keySize: 8}
     ipFields: [{offset: 4, size: 4}]
-    prefixLength: {offset: 0, baseBits: 0}
+    prefixBaseBits: 0
     scope: Cluster
   - name: aws-policy-egress
     writer: Caching
@@ -24,7 +24,7 @@ kernel:
     pinPath: /sys/fs/bpf/globals/aws/maps/*_egress_map
     expect: {type: LPMTrie, keySize: 8}
     ipFields: [{offset: 4, size: 4}]
-    prefixLength: {offset: 0, baseBits: 0}
+    prefixBaseBits: 0
     scope: Cluster
   # Connections allowed by the AWS agent's BPF programs. Each key includes the IP of the owning pod.
   # The key layout varies by release, so maps with a different key size are skipped.
@@ -32,5 +32,5 @@ kernel:
     writer: PerSandbox
     pinPath: /sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map
     expect: {type: LRUHash, keySize: 24}
-    ipFields: [{offset: 16, size: 4}, {offset: 0, size: 4, role: Source}, {offset: 8, size: 4, role: Destination}]
+    ipFields: [{offset: 16, size: 4}, {offset: 0, size: 4, peer: true}, {offset: 8, size: 4, peer: true}]
     scope: Node

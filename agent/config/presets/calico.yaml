@@ -21,12 +21,12 @@ kernel:
     pinPath: /sys/fs/bpf/tc/globals/cali_v4_routes*
     expect: {type: LPMTrie, keySize: 8}
     ipFields: [{offset: 4, size: 4}]
-    prefixLength: {offset: 0, baseBits: 0}
+    prefixBaseBits: 0
     keepIf:
     - {in: Value, offset: 0, size: 4, mask: 0x8, equals: 0}     # remote route: holds a next hop instead of an ifindex
     - {in: Value, offset: 0, size: 4, mask: 0x4, equals: 0}     # not a workload route
     - {in: Value, offset: 0, size: 4, mask: 0x10, equals: 0x10} # host route
-    ownerInterface: {offset: 4}
+    interfaceOffset: 4
     scope: Node
   - name: calico-ip-sets
     writer: Resyncing
@@ -34,7 +34,7 @@ kernel:
     pinPath: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
     ipFields: [{offset: 12, size: 4}]
-    prefixLength: {offset: 0, baseBits: 64}
+    prefixBaseBits: 64
     scope: Cluster
   # The prefix of a named port entry also covers the port and protocol that follow the IP.
   - name: calico-named-ports
@@ -42,5 +42,5 @@ kernel:
     pinPath: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
     ipFields: [{offset: 12, size: 4}]
-    prefixLength: {offset: 0, baseBits: 88}
+    prefixBaseBits: 88
     scope: Cluster

@@ -14,7 +14,7 @@ kernel:
     expect: {type: Hash, keySize: 20, name: cilium_lxc}
     ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}]
     keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}] # host endpoint
-    ownerInterface: {offset: 0}
+    interfaceOffset: 0
     scope: Node
   - name: cilium-ipcache
     writer: Caching
@@ -22,5 +22,5 @@ kernel:
     pinPath: /sys/fs/bpf/tc/globals/cilium_ipcache*
     expect: {type: LPMTrie, keySize: 24}
     ipFields: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}}]
-    prefixLength: {offset: 0, baseBits: 32}
+    prefixBaseBits: 32
     scope: Cluster

@@ -63,31 +63,29 @@ kernel:
   stateDir: /var/lib/unstale
   runtimeEndpoint: ""
   podIPAnnotations: [cni.projectcalico.org/podIP, vpc.amazonaws.com/pod-ips]
-  maxRemovals: 64
   nodeLocalIPs: false
   ipsets:
-  - {name: npm-pods, namePattern: "^azure-npm-", types: ["hash:net", "hash:ip,port"], excludeMaxElem: 4294967295, writer: Caching, contents: Pods, membership: AzureNPM, scope: Cluster, onSandboxLoss: Report, mode: Report}
+  - {name: npm-pods, namePattern: "^azure-npm-", types: ["hash:net", "hash:ip,port"], excludeMaxElem: 4294967295, writer: Caching, contents: Pods, membership: AzureNPM, scope: Cluster, onSandboxLoss: Report}
   bpfMaps:
   - name: cilium-lxc
     pinPath: /sys/fs/bpf/tc/globals/cilium_lxc
     expect: {type: Hash, keySize: 20, valueSize: 0, name: cilium_lxc}
-    ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}, role: Owner}]
+    ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}, peer: false}]
     keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}]
-    ownerInterface: {offset: 0}
+    interfaceOffset: 0
     scope: Node
     onSandboxLoss: Scrub
-    mode: Report
   - name: calico-ip-sets
     pinPath: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
     ipFields: [{offset: 12, size: 4}]
-    prefixLength: {offset: 0, baseBits: 64}
+    prefixBaseBits: 64
     writer: Caching
     contents: CIDRs
     scope: Cluster
-  conntrack: {enabled: true, mode: Report}
-  neighbors: {enabled: true, mode: Report}
-  hns: {enabled: true, aclPrefix: "azure-acl-", deleteOrphanEndpoints: false, mode: Report}
+  conntrack: {enabled: true}
+  neighbors: {enabled: true}
+  hns: {enabled: true, aclPrefix: "azure-acl-", deleteOrphanEndpoints: false}
 nodeRecovery:
   taint: {after: 120s, confirm: Infrastructure, nodeSelector: {unstale.dev/removable: "true"}}
   prune: {after: 600s, label: unstale.dev/removable, minReadyEtcdMembers: 3, maxUnhealthy: 40%}

@@ -156,7 +156,7 @@ mode: Enforce
 report: {name: ""}
 gossip: {bindAddress: %s, insecure: true}
 http: {debugAddress: "", metricsAddress: ""}
-kernel: {mode: Enforce, hns: {mode: Enforce, %s}, gracePeriod: 1s, stateDir: '%s'}
+kernel: {mode: Enforce, hns: {%s}, gracePeriod: 1s, stateDir: '%s'}
 `, apiserver.LoopbackIP(), hnsOptions, windowsPath(f.stateDir))
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 		f.Fatal(err)

@@ -6,10 +6,9 @@ kernel:
   stateDir: var/lib
   runtimeEndpoint: tcp://127.0.0.1:1
   podIPAnnotations: [a b]
-  maxRemovals: 0
   ipsets:
   - {}
-  - {name: npm, namePattern: "(", types: ["list:set"], scope: nodes, onSandboxLoss: scrub, mode: Disabled}
+  - {name: npm, namePattern: "(", types: ["list:set"], scope: nodes, onSandboxLoss: scrub}
   bpfMaps:
   - name: npm
     pinPath: sys/fs/bpf/x
@@ -20,18 +19,18 @@ kernel:
     pinPath: "/sys/fs/bpf/["
     expect: {type: Hash, keySize: 20, valueSize: 8}
     ipFields:
-    - {offset: 5, size: 16, family: {offset: 20, ipv4: 2, ipv6: 2}, role: both}
+    - {offset: 5, size: 16, family: {offset: 20, ipv4: 2, ipv6: 2}}
     - {offset: -1, size: 4, family: {offset: 1, ipv4: 1, ipv6: 2}}
     - {offset: 0, size: 6}
     - {offset: 0, size: 4, family: {offset: 4, ipv4: 1, ipv6: 2}}
     - {offset: 1, size: 16, family: {offset: 1, ipv4: 1, ipv6: 2}}
-    prefixLength: {offset: 0, baseBits: 0}
+    prefixBaseBits: 0
     keepIf:
     - {in: Key, offset: 13, size: 8, mask: 0, equals: 0}
     - {in: Value, offset: 7, size: 2, mask: 0x10000, equals: 0}
     - {in: Value, offset: 4, size: 4, mask: 0x1, equals: 0x2}
     - {in: both, offset: -1, size: 1, equals: 0x100}
-    ownerInterface: {offset: 5}
+    interfaceOffset: 5
     scope: Cluster
   - name: trie
     pinPath: /sys/fs/bpf/trie
@@ -42,14 +41,18 @@ kernel:
     pinPath: /sys/fs/bpf/trie
     expect: {type: LPMTrie, keySize: 8}
     ipFields: [{offset: 4, size: 4}]
-    prefixLength: {offset: 4, baseBits: 8}
+    prefixBaseBits: 8
     scope: Cluster
   - name: trie-two
     pinPath: /sys/fs/bpf/trie
     expect: {type: LPMTrie}
     ipFields: [{offset: 4, size: 4}, {offset: 8, size: 4}]
-    prefixLength: {offset: 0, baseBits: 4}
+    prefixBaseBits: 0
     scope: Cluster
-  conntrack: {mode: Disabled}
-  neighbors: {mode: Disabled}
-  hns: {mode: Disabled, aclPrefix: ""}
+  - name: trie-bits
+    pinPath: /sys/fs/bpf/trie
+    expect: {type: LPMTrie}
+    ipFields: [{offset: 4, size: 4}]
+    prefixBaseBits: 4
+    scope: Cluster
+  hns: {aclPrefix: ""}
