@@ -20,6 +20,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/neighbor"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -234,4 +235,48 @@ func TestKernelConnections(t *testing.T) {
 	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
+}
+
+// TestKernelModeReload changes the mode of a running agent from Report to Enforce and back. Only Enforce mode may enable
+// conntrack timestamps or remove connections.
+func TestKernelModeReload(t *testing.T) {
+	if !inNetworkNamespace(t) {
+		return
+	}
+	const first, second = 1, 2 // the last byte of each pod's IP
+	const peer = "192.0.2.1:80"
+	expectTimestamps := func(want string) {
+		t.Helper()
+		got, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_timestamp")
+		if err != nil || strings.TrimSpace(string(got)) != want {
+			t.Fatalf("got nf_conntrack_timestamp %q and error %v, want %s", got, err, want)
+		}
+	}
+	f := newKernelFixture(t)
+	f.options = f.kernelConfig("Report", nodeTable)
+	f.createPod("a", first)
+	f.createPod("b", second)
+	addConnection(t, unix.IPPROTO_UDP, f.podAddress(first, 4000), peer)
+	addConnection(t, unix.IPPROTO_UDP, f.podAddress(second, 4000), peer)
+	firstConnection := "udp " + f.podAddress(first, 4000) + " > " + peer
+	secondConnection := "udp " + f.podAddress(second, 4000) + " > " + peer
+	f.start()
+	f.waitForJournal(first, second)
+
+	f.clearPodIP("a")
+	f.waitForDecision(conntrack.TargetName, first, verdict.IPReleased)
+	f.waitForConnections("Report mode", firstConnection, secondConnection)
+	expectTimestamps("0")
+
+	f.options = f.kernelConfig("Enforce", nodeTable)
+	f.writeConfig()
+	f.waitForConnections("Enforce mode", secondConnection)
+	expectTimestamps("1")
+
+	f.options = f.kernelConfig("Report", nodeTable)
+	f.writeConfig()
+	f.waitFor("the reload", func() bool { return f.agent.config.Load().Kernel.Mode == v1alpha1.Report })
+	f.clearPodIP("b")
+	f.waitForDecision(conntrack.TargetName, second, verdict.IPReleased)
+	f.waitForConnections("Report mode again", secondConnection)
 }
