@@ -37,13 +37,12 @@ func ReadHost() (HostState, error) {
 		}
 	}
 
-	const noFilterFields = 0
-	err = netlink.RouteListFilteredIter(netlink.FAMILY_ALL, &netlink.Route{}, noFilterFields, func(route netlink.Route) bool {
+	err = netlink.RouteListFilteredIter(netlink.FAMILY_ALL, &netlink.Route{}, 0, func(route netlink.Route) bool {
 		if ip, ok := hostRouteDestination(&route); ok {
 			// The interface has no name if it was created after the links were listed.
 			host.Routes[ip] = cmp.Or(namesByIndex[route.LinkIndex], fmt.Sprint("if", route.LinkIndex))
 		}
-		return true // continue with the next route
+		return true
 	})
 	if err != nil {
 		return host, fmt.Errorf("list routes: %w", err)
@@ -51,8 +50,7 @@ func ReadHost() (HostState, error) {
 	return host, nil
 }
 
-// hostRouteDestination returns the destination of a unicast route that leads to a single IP directly through an interface. It
-// returns false for any other route, such as one to a subnet or through a gateway.
+// hostRouteDestination returns the destination of a unicast route to a single IP without a gateway.
 func hostRouteDestination(route *netlink.Route) (netip.Addr, bool) {
 	onLink := route.Gw == nil && route.Via == nil && route.LinkIndex != 0
 	if route.Dst == nil || route.Type != unix.RTN_UNICAST || !onLink {

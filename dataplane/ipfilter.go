@@ -39,24 +39,16 @@ func (f *IPFilter) Add(ip netip.Addr) {
 	}
 }
 
-// addSuffix records that the filter contains an IP that ends in the given two bytes.
 func (f *IPFilter) addSuffix(secondLast, last byte) {
-	word, mask := suffixBit(secondLast, last)
-	f.suffixes[word] |= mask
-}
-
-// suffixBit locates the bit of IPFilter.suffixes that stands for all IPs ending in the given two bytes. It returns the index of
-// the 64-bit word, and the mask of the bit within that word.
-func suffixBit(secondLast, last byte) (word int, mask uint64) {
 	suffix := int(secondLast)<<8 | int(last)
-	return suffix / 64, 1 << (suffix % 64)
+	f.suffixes[suffix/64] |= 1 << (suffix % 64)
 }
 
 // MayEndWith reports whether the filter contains an IP that ends in the given two bytes. It is a cheap way to rule out most IPs
 // without a map lookup. The filter must not be nil.
 func (f *IPFilter) MayEndWith(secondLast, last byte) bool {
-	word, mask := suffixBit(secondLast, last)
-	return f.suffixes[word]&mask != 0
+	suffix := int(secondLast)<<8 | int(last)
+	return f.suffixes[suffix/64]&(1<<(suffix%64)) != 0
 }
 
 // Has reports whether the filter matches ip.
@@ -65,7 +57,15 @@ func (f *IPFilter) Has(ip netip.Addr) bool {
 	if ip.Is4() {
 		return f.Has4(ip.As4())
 	}
-	return ip.IsValid() && f.Has6(ip.As16())
+	if f == nil || !ip.IsValid() {
+		return ip.IsValid()
+	}
+	raw := ip.As16()
+	if !f.MayEndWith(raw[14], raw[15]) {
+		return false
+	}
+	_, ok := f.v6[raw]
+	return ok
 }
 
 // Empty reports whether the filter matches no IP. A nil filter is not empty, because it matches every IP.
@@ -96,17 +96,5 @@ func (f *IPFilter) Has4(ip [4]byte) bool {
 		return false
 	}
 	_, ok := f.v4[ip]
-	return ok
-}
-
-// Has6 is like Has for a raw IPv6 address. It does not unmap IPv4-mapped addresses.
-func (f *IPFilter) Has6(ip [16]byte) bool {
-	if f == nil {
-		return true
-	}
-	if !f.MayEndWith(ip[14], ip[15]) {
-		return false
-	}
-	_, ok := f.v6[ip]
 	return ok
 }

@@ -66,6 +66,15 @@ func (e *Entry) AnyIP(match func(netip.Addr) bool) bool {
 	return match(e.IP) || slices.ContainsFunc(e.OtherIPs, match)
 }
 
+// GroupByTable returns the indexes of entries, keyed by Entry.Table.
+func GroupByTable(entries []Entry) map[string][]int {
+	indexes := map[string][]int{}
+	for i := range entries {
+		indexes[entries[i].Table] = append(indexes[entries[i].Table], i)
+	}
+	return indexes
+}
+
 // Connection holds the conntrack fields of an Entry.
 type Connection struct {
 	TCP     bool
@@ -86,6 +95,11 @@ const (
 type Outcome struct {
 	Result Result
 	Err    error // set for Failed, and for Conflict if the newer entry was lost
+}
+
+// FailAll returns n Failed outcomes with the given error.
+func FailAll(n int, err error) []Outcome {
+	return slices.Repeat([]Outcome{{Result: Failed, Err: err}}, n)
 }
 
 // Result classifies an Outcome.
@@ -109,8 +123,14 @@ type TableError struct {
 
 func (e *TableError) Error() string { return string(e.State) + ": " + e.Message }
 
-// maxMessages limits the messages in a joined error to keep it readable.
-const maxMessages = 3
+// Errorf returns a TableError with a formatted message. state is one of:
+//   - NotInstalled: the table does not exist, but may be created later.
+//   - Forbidden: the process lacks privileges.
+//   - Unavailable: the table is temporarily unreadable.
+//   - Invalid: the table does not match the configuration.
+func Errorf(state v1alpha1.State, format string, args ...any) *TableError {
+	return &TableError{State: state, Message: fmt.Sprintf(format, args...)}
+}
 
 // JoinErrors returns a *TableError with the most severe state and the first few messages of errs, or nil if errs is
 // empty.
@@ -118,6 +138,7 @@ func JoinErrors(errs []*TableError) error {
 	if len(errs) == 0 {
 		return nil
 	}
+	const maxMessages = 3
 	joined := TableError{State: v1alpha1.OK}
 	for i, e := range errs {
 		if e.State.WorseThan(joined.State) {

@@ -10,12 +10,3 @@ import (
 
 // ErrUnsupported is returned by Linux-only tables on other platforms.
 var ErrUnsupported = &TableError{State: v1alpha1.NotInstalled, Message: "this table type is not supported on " + runtime.GOOS}
-
-// UnsupportedOutcomes returns a Failed outcome with ErrUnsupported for each entry.
-func UnsupportedOutcomes(entries []Entry) []Outcome {
-	outcomes := make([]Outcome, len(entries))
-	for i := range outcomes {
-		outcomes[i] = Outcome{Result: Failed, Err: ErrUnsupported}
-	}
-	return outcomes
-}

@@ -1,6 +1,7 @@
 package bpfmap
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"net"
@@ -54,84 +55,40 @@ func (l *Layout) findIP(key []byte, filter *dataplane.IPFilter) (ip netip.Addr, 
 // matchField returns the IP that f locates in key, if it matches filter. It returns false for the unspecified address,
 // and for a key that describes a subnet or has an unknown family.
 func (l *Layout) matchField(f *IPField, key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
+	raw := key[f.Offset : f.Offset+f.Size]
 	var ip netip.Addr
-	var ok bool
 	switch {
-	case f.Size == net.IPv4len, f.Family != nil && key[f.Family.Offset] == f.Family.IPv4:
-		// A 4-byte field, or a 16-byte field whose family byte says IPv4.
-		ip, ok = f.matchIPv4(key, filter)
-	case f.Family == nil, key[f.Family.Offset] == f.Family.IPv6:
-		// A 16-byte field that has no family byte, or whose family byte says IPv6.
-		ip, ok = f.matchIPv6(key, filter)
-	default: // unknown family
+	case f.Family == nil:
+		ip, _ = netip.AddrFromSlice(raw)
+	case key[f.Family.Offset] == f.Family.IPv4 && [12]byte(raw[4:]) == [12]byte{}:
+		ip = netip.AddrFrom4([4]byte(raw))
+	case key[f.Family.Offset] == f.Family.IPv6:
+		ip = netip.AddrFrom16([16]byte(raw))
+		if ip.Is4In6() { // declared to be IPv6, so it is not a valid pod IP
+			return netip.Addr{}, false
+		}
+	default:
 		return netip.Addr{}, false
-	}
-
-	if !ok || ip.IsUnspecified() || l.isSubnetKey(f, key, ip) {
-		return netip.Addr{}, false
-	}
-	return ip, true
-}
-
-// matchIPv4 returns the IPv4 address in the first 4 bytes of the field, if it matches filter. In a 16-byte field, the
-// address must be followed by zeros.
-func (f *IPField) matchIPv4(key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
-	ipv4 := [net.IPv4len]byte(key[f.Offset:])
-	if !filter.Has4(ipv4) {
-		return netip.Addr{}, false
-	}
-	padding := key[f.Offset+net.IPv4len : f.Offset+f.Size]
-	return netip.AddrFrom4(ipv4), isZero(padding)
-}
-
-// matchIPv6 returns the address in a 16-byte field, if the filter matches the address. matchIPv6 converts an
-// IPv4-mapped address to IPv4. If the field has a family byte, an IPv4-mapped address never matches: the byte declares
-// the address to be IPv6, so it is not a valid pod IP.
-func (f *IPField) matchIPv6(key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
-	ip := netip.AddrFrom16([net.IPv6len]byte(key[f.Offset:]))
-	if ip.Is4In6() && f.Family != nil {
-		return netip.Addr{}, false
-	}
-	ip = ip.Unmap()
-	return ip, filter.Has(ip)
-}
-
-// isSubnetKey reports whether the prefix length in key differs from the prefix length of a single host. ip is the
-// address in field f of the key. The field and the address determine how many bits a single host has.
-func (l *Layout) isSubnetKey(f *IPField, key []byte, ip netip.Addr) bool {
-	if l.PrefixBaseBits == nil {
-		return false
 	}
 
 	// With a family byte, an IPv4 address counts as 32 bits even in a 16-byte field, as in Cilium's maps. Without one, the
 	// whole field counts, even if it holds an IPv4-mapped address.
-	ipBits := ip.BitLen()
-	if f.Family == nil {
-		ipBits = 8 * f.Size
+	if l.PrefixBaseBits != nil && int64(binary.NativeEndian.Uint32(key)) != int64(*l.PrefixBaseBits+ip.BitLen()) {
+		return netip.Addr{}, false
 	}
-	prefixLength := binary.NativeEndian.Uint32(key)
-	return int64(prefixLength) != int64(*l.PrefixBaseBits+ipBits)
+	ip = ip.Unmap()
+	return ip, !ip.IsUnspecified() && filter.Has(ip)
 }
 
-func isZero(b []byte) bool {
-	for _, x := range b {
-		if x != 0 {
-			return false
-		}
-	}
-	return true
-}
-
-// newEntry builds the Entry for a key matched by findIP, and marks it as protected if a KeepIf rule applies. It copies
-// key and value.
+// newEntry copies key and value.
 func (l *Layout) newEntry(table string, ip netip.Addr, peer bool, key, value []byte) dataplane.Entry {
 	e := dataplane.Entry{
 		Table: table,
 		IP:    ip,
 		Peer:  peer,
 		Text:  fmt.Sprintf("%s key hex % x", ip, key), // bpftool's key syntax
-		Key:   append([]byte(nil), key...),
-		Value: append([]byte(nil), value...),
+		Key:   bytes.Clone(key),
+		Value: bytes.Clone(value),
 	}
 	for _, keep := range l.KeepIf {
 		if number, protected := keep.matchEntry(key, value); protected {
@@ -146,9 +103,7 @@ func (l *Layout) newEntry(table string, ip netip.Addr, peer bool, key, value []b
 	return e
 }
 
-// matchEntry reads the integer that k describes from an entry's key or value. ok is true if that integer marks the
-// entry as protected.
-func (k *KeepBits) matchEntry(key, value []byte) (number uint64, ok bool) {
+func (k *KeepBits) matchEntry(key, value []byte) (number uint64, protected bool) {
 	part := key
 	if k.In == InValue {
 		part = value

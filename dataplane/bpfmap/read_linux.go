@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"net/netip"
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
@@ -29,12 +28,11 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 	return dataplane.JoinErrors(errs)
 }
 
-// readMap is Read for a single map. It looks up the keys directly if it can compute them from the filter's IPs, and scans
-// the map otherwise. If the map is readable but not writable, readMap visits the entries and also returns an error.
+// readMap visits the entries of a map that is readable but not writable, and also returns an error for it.
 func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	var err error
 	m, openErr := openMap(pin)
-	if isForbidden(openErr) { // reading may still be allowed
+	if openErr != nil && openErr.State == v1alpha1.Forbidden { // reading may still be allowed
 		m, err = ebpf.LoadPinnedMap(pin, &ebpf.LoadPinOptions{ReadOnly: true})
 		if err != nil {
 			return openErr // unlike err, it says how to grant access
@@ -58,7 +56,10 @@ func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFil
 	if openErr != nil { // the map was opened read-only
 		return openErr
 	}
-	return checkFrozen(pin, m)
+	if info, err := m.Info(); err == nil && info.Frozen() {
+		return dataplane.Errorf(v1alpha1.Forbidden, "map %s is frozen: entries cannot be removed", pin)
+	}
+	return nil
 }
 
 // toTableError returns err if it is a TableError. Any other error comes from reading an open map, and is considered
@@ -68,32 +69,41 @@ func toTableError(pin string, err error) *dataplane.TableError {
 		return tableErr
 	}
 	if errors.Is(err, unix.EPERM) {
-		return tableErrorf(v1alpha1.Forbidden,
+		return dataplane.Errorf(v1alpha1.Forbidden,
 			"read map %s: %v; the agent needs CAP_BPF and read access to the map", pin, err)
 	}
-	return tableErrorf(v1alpha1.Unavailable, "read map %s: %v; will retry", pin, err)
+	return dataplane.Errorf(v1alpha1.Unavailable, "read map %s: %v; will retry", pin, err)
 }
 
-// directKeys returns the map keys for the filter's IPs. It returns false if the caller must scan the map instead:
-//   - The filter is nil.
-//   - An IP does not determine the whole key.
-//   - The map is a trie, where a lookup is a longest prefix match.
+// directKeys returns the map keys for the filter's IPs. It returns false if the map must be scanned instead, because the
+// filter is nil or an IP does not determine the whole key.
 func (t *Table) directKeys(m *ebpf.Map, filter *dataplane.IPFilter) ([][]byte, bool) {
-	size := int(m.KeySize())
-	// canBuildKey also rules out tries, because their keys include a prefix length.
-	if filter == nil || !t.Layout.canBuildKey(size) {
+	if filter == nil || len(t.IPFields) != 1 || t.PrefixBaseBits != nil {
 		return nil, false
 	}
+	// A 16-byte field without a family does not qualify, because the layout does not say how it stores an IPv4 address.
+	f, size := &t.IPFields[0], int(m.KeySize())
+	if f.Family == nil && size != net.IPv4len || f.Family != nil && size != f.Size+1 {
+		return nil, false
+	}
+
 	var keys [][]byte
 	for ip := range filter.All() {
-		if key := t.Layout.buildKey(ip, size); key != nil {
-			keys = append(keys, key)
+		if f.Family == nil && !ip.Is4() {
+			continue
 		}
+		key := make([]byte, size)
+		copy(key[f.Offset:], ip.AsSlice())
+		if f.Family != nil && ip.Is4() {
+			key[f.Family.Offset] = f.Family.IPv4
+		} else if f.Family != nil {
+			key[f.Family.Offset] = f.Family.IPv6
+		}
+		keys = append(keys, key)
 	}
 	return keys, true
 }
 
-// lookupKeys calls visit for each of the keys that exists in m.
 func (t *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(dataplane.Entry)) error {
 	value := make([]byte, m.ValueSize())
 	for _, key := range keys {
@@ -105,50 +115,9 @@ func (t *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(da
 			return err
 		}
 		// No filter is needed, because the keys were built from the wanted IPs.
-		if ip, peer, ok := t.Layout.findIP(key, nil); ok {
-			visit(t.Layout.newEntry(pin, ip, peer, key, value))
+		if ip, peer, ok := t.findIP(key, nil); ok {
+			visit(t.newEntry(pin, ip, peer, key, value))
 		}
 	}
 	return nil
-}
-
-// buildKey returns the key for an IP, or nil if the IP does not determine the key or does not fit the layout.
-func (l *Layout) buildKey(ip netip.Addr, keySize int) []byte {
-	if !l.canBuildKey(keySize) {
-		return nil
-	}
-
-	f := &l.IPFields[0] // canBuildKey ensures that this is the only field
-	key := make([]byte, keySize)
-	switch {
-	case f.Family != nil && ip.Is4():
-		ipv4 := ip.As4()
-		copy(key[f.Offset:], ipv4[:])
-		key[f.Family.Offset] = f.Family.IPv4
-	case f.Family != nil:
-		ipv6 := ip.As16()
-		copy(key[f.Offset:], ipv6[:])
-		key[f.Family.Offset] = f.Family.IPv6
-	case f.Size == net.IPv4len && ip.Is4():
-		ipv4 := ip.As4()
-		copy(key[f.Offset:], ipv4[:])
-	default: // without a family, canBuildKey allows only a 4-byte field, which cannot hold an IPv6 address
-		return nil
-	}
-	return key
-}
-
-// canBuildKey reports whether a key consists only of one IP and an optional family byte, so that it can be computed
-// from the IP.
-func (l *Layout) canBuildKey(keySize int) bool {
-	if len(l.IPFields) != 1 || l.PrefixBaseBits != nil {
-		return false
-	}
-
-	field := &l.IPFields[0]
-	if field.Family != nil {
-		return keySize == field.Size+1
-	}
-	// A 16-byte field without a family does not qualify, because the layout does not say how it stores an IPv4 address.
-	return field.Size == net.IPv4len && keySize == net.IPv4len
 }

@@ -37,12 +37,10 @@ func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outco
 	// a subnet that covers it. The subnet is safe, because Delete requires an exact match.
 	value := make([]byte, m.ValueSize())
 	err := m.Lookup(e.Key, value)
-	switch {
-	case errors.Is(err, ebpf.ErrKeyNotExist):
-		return dataplane.Outcome{Result: dataplane.NotFound}
-	case err != nil:
-		return failedOutcome(e, err)
-	case !bytes.Equal(value, e.Value):
+	if err != nil {
+		return deleteOutcome(e, err)
+	}
+	if !bytes.Equal(value, e.Value) {
 		return dataplane.Outcome{Result: dataplane.Conflict}
 	}
 
@@ -54,8 +52,7 @@ func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outco
 	if errors.Is(err, ebpf.ErrNotSupported) { // before Linux 5.14
 		return deleteOutcome(e, m.Delete(e.Key))
 	}
-	deletedNewerValue := err == nil && !bytes.Equal(value, e.Value)
-	if !deletedNewerValue {
+	if err != nil || bytes.Equal(value, e.Value) {
 		return deleteOutcome(e, err)
 	}
 
@@ -68,7 +65,6 @@ func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outco
 	return outcome
 }
 
-// addIfAbsent adds an entry to m. If the key already exists, it keeps the existing value and returns nil.
 func addIfAbsent(m *ebpf.Map, key, value []byte) error {
 	err := m.Update(key, value, ebpf.UpdateNoExist)
 	if errors.Is(err, ebpf.ErrKeyExist) {
@@ -77,12 +73,6 @@ func addIfAbsent(m *ebpf.Map, key, value []byte) error {
 	return err
 }
 
-func failedOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
-	return dataplane.Outcome{Result: dataplane.Failed,
-		Err: fmt.Errorf("delete entry %s from map %s: %w", e.Text, e.Table, err)}
-}
-
-// deleteOutcome converts the result of a delete syscall to an Outcome.
 func deleteOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
 	switch {
 	case err == nil:
@@ -90,7 +80,7 @@ func deleteOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
 	case errors.Is(err, ebpf.ErrKeyNotExist):
 		return dataplane.Outcome{Result: dataplane.NotFound}
 	}
-	return failedOutcome(e, err)
+	return dataplane.Outcome{Result: dataplane.Failed, Err: fmt.Errorf("delete entry %s from map %s: %w", e.Text, e.Table, err)}
 }
 
 // Restore re-adds entries. Existing keys are not overwritten.
@@ -109,27 +99,20 @@ func (t *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
 	return errors.Join(errs...)
 }
 
-// forEachEntry calls fn once per entry, with the entry's map and the entry's index in entries. It opens and validates
-// each map only once. If a map cannot be opened or is invalid, forEachEntry still calls fn for that map's entries. In
-// that case, mapErr is non-nil and fn must not use m.
+// forEachEntry calls fn with the index and the map of each entry. If mapErr is set, fn must not use m.
 func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i int, mapErr error)) {
-	indexesByPin := map[string][]int{}
-	for i := range entries {
-		pin := entries[i].Table
-		indexesByPin[pin] = append(indexesByPin[pin], i)
-	}
-
-	for pin, indexes := range indexesByPin {
-		m, mapErr := openMap(pin)
-		if mapErr == nil {
-			// The pin may refer to a different map than it did during Read.
-			mapErr = t.validateMap(pin, m)
+	for pin, indexes := range dataplane.GroupByTable(entries) {
+		m, openErr := openMap(pin)
+		if openErr != nil {
+			for _, i := range indexes {
+				fn(nil, i, openErr)
+			}
+			continue
 		}
+		mapErr := t.validateMap(pin, m) // the pin may refer to a different map than it did during Read
 		for _, i := range indexes {
 			fn(m, i, mapErr)
 		}
-		if m != nil {
-			m.Close()
-		}
+		m.Close()
 	}
 }

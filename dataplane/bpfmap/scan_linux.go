@@ -25,38 +25,38 @@ const (
 // batchOpsEnabled is set to false by tests to simulate a kernel without batch operations.
 var batchOpsEnabled = true
 
-// scanMap iterates over the entire map and calls visit for each entry that matches filter.
-//
-// Batch lookups on a hash map return each entry exactly once, so their results are streamed to visit. Tries and
-// key-by-key iteration can skip or repeat entries under concurrent writes, so they go through scanBuffered.
+// scanMap calls visit once for each entry that matches filter.
 func (t *Table) scanMap(ctx context.Context, m *ebpf.Map, pin string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) error {
-	if !batchOpsEnabled {
-		return t.scanBuffered(ctx, m, pin, filter, scanKeys, visit)
-	}
-	if m.Type() == ebpf.LPMTrie {
-		return t.scanBuffered(ctx, m, pin, filter, scanBatchesOrKeys, visit)
+	matching := func(visit func(dataplane.Entry)) func(key, value []byte) {
+		return func(key, value []byte) {
+			if !t.mayMatch(key, filter) {
+				return
+			}
+			if ip, peer, ok := t.findIP(key, filter); ok {
+				visit(t.newEntry(pin, ip, peer, key, value))
+			}
+		}
 	}
 
-	err := scanBatches(ctx, m, t.newMatcher(pin, filter, visit))
-	if errors.Is(err, ebpf.ErrNotSupported) { // before Linux 5.6
-		return t.scanBuffered(ctx, m, pin, filter, scanKeys, visit)
+	// Batch lookups on a hash map return each entry exactly once, so their results can be streamed.
+	if batchOpsEnabled && m.Type() != ebpf.LPMTrie {
+		if err := scanBatches(ctx, m, matching(visit)); !errors.Is(err, ebpf.ErrNotSupported) { // before Linux 5.6
+			return err
+		}
 	}
-	return err
-}
 
-// scanFunc iterates over m and calls fn with the raw key and value of each entry.
-type scanFunc func(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error
-
-// scanBuffered runs the given scan function and buffers the entries that match the filter. After a complete scan,
-// scanBuffered calls visit once per key. If concurrent writes interrupt the scan, scanBuffered starts over. It makes at
-// most maxScanAttempts attempts.
-func (t *Table) scanBuffered(ctx context.Context, m *ebpf.Map, pin string, filter *dataplane.IPFilter, scan scanFunc,
-	visit func(dataplane.Entry)) error {
+	// Tries and key-by-key iteration can skip or repeat entries under concurrent writes.
 	for range maxScanAttempts {
 		entriesByKey := map[string]dataplane.Entry{}
-		collect := func(e dataplane.Entry) { entriesByKey[string(e.Key)] = e }
-		err := scan(ctx, m, t.newMatcher(pin, filter, collect))
+		collect := matching(func(e dataplane.Entry) { entriesByKey[string(e.Key)] = e })
+		err := ebpf.ErrNotSupported
+		if batchOpsEnabled {
+			err = scanBatches(ctx, m, collect)
+		}
+		if errors.Is(err, ebpf.ErrNotSupported) {
+			err = scanKeys(ctx, m, collect)
+		}
 		if errors.Is(err, dataplane.ErrDumpInterrupted) {
 			continue
 		}
@@ -72,35 +72,11 @@ func (t *Table) scanBuffered(ctx context.Context, m *ebpf.Map, pin string, filte
 	return dataplane.ErrDumpInterrupted
 }
 
-// newMatcher returns the callback that a scanFunc calls for each raw key and value. The callback skips a key unless the
-// filter matches an IP in the key. For a match, the callback builds an Entry and calls visit. pin becomes the Entry's
-// Table field.
-func (t *Table) newMatcher(pin string, filter *dataplane.IPFilter, visit func(dataplane.Entry)) func(key, value []byte) {
-	return func(key, value []byte) {
-		if !t.Layout.mayMatch(key, filter) {
-			return
-		}
-		if ip, peer, ok := t.Layout.findIP(key, filter); ok {
-			visit(t.Layout.newEntry(pin, ip, peer, key, value))
-		}
-	}
-}
-
-// scanBatchesOrKeys iterates over m using batch lookups, or one key at a time if the kernel does not support them for m.
-func scanBatchesOrKeys(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error {
-	err := scanBatches(ctx, m, fn)
-	if errors.Is(err, ebpf.ErrNotSupported) {
-		return scanKeys(ctx, m, fn)
-	}
-	return err
-}
-
 // scanBatches calls fn for each entry of m, using batch lookups. key and value are only valid until fn returns. It
 // returns dataplane.ErrDumpInterrupted if a lookup is interrupted or the iteration keeps restarting.
 func scanBatches(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error {
 	keySize, valueSize := int(m.KeySize()), int(m.ValueSize())
-	entriesThatFit := batchBytes / (keySize + valueSize)
-	batchSize := max(1, min(batchEntries, entriesThatFit))
+	batchSize := max(1, min(batchEntries, batchBytes/(keySize+valueSize)))
 	keys, keyBytes := newBatchBuffer(batchSize, keySize)
 	values, valueBytes := newBatchBuffer(batchSize, valueSize)
 
@@ -159,7 +135,6 @@ func scanKeys(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) erro
 	var key, value []byte
 	iterator := m.Iterate()
 	for n := 0; iterator.Next(&key, &value); n++ {
-		// Check for cancellation once per batchEntries keys, as a batched scan would.
 		if n%batchEntries == 0 && ctx.Err() != nil {
 			return ctx.Err()
 		}

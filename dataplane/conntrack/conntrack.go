@@ -51,7 +51,6 @@ type tuple struct {
 	sourcePort, destinationPort []byte // 2 bytes; nil if the protocol has no ports
 }
 
-// flow is a parsed conntrack entry.
 type flow struct {
 	original, reply tuple
 	started         time.Time // zero if timestamps are disabled
@@ -94,8 +93,7 @@ func extractKey(b []byte) []byte {
 	return key
 }
 
-// parse fills t from the payload of CTA_TUPLE_ORIG or CTA_TUPLE_REPLY. It returns nfnetlink.ErrMalformed unless the
-// tuple has a source and a destination of the same IP family.
+// parse fills t from the payload of CTA_TUPLE_ORIG or CTA_TUPLE_REPLY.
 func (t *tuple) parse(b []byte) error {
 	err := nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
 		switch kind {
@@ -115,7 +113,6 @@ func (t *tuple) parse(b []byte) error {
 	return nil
 }
 
-// parseIP stores one attribute of CTA_TUPLE_IP in t. It is a callback for nfnetlink.ForEachAttr.
 func (t *tuple) parseIP(kind uint16, value, _ []byte) (err error) {
 	switch kind {
 	case ctaV4Source:
@@ -130,36 +127,31 @@ func (t *tuple) parseIP(kind uint16, value, _ []byte) (err error) {
 	return err
 }
 
-// parseProtocol stores one attribute of CTA_TUPLE_PROTO in t. It is a callback for nfnetlink.ForEachAttr.
 func (t *tuple) parseProtocol(kind uint16, value, _ []byte) (err error) {
-	const protocolSize, portSize = 1, 2
 	switch kind {
 	case ctaProtoNumber:
-		if len(value) != protocolSize {
+		if len(value) != 1 {
 			return nfnetlink.ErrMalformed
 		}
 		t.protocol = value[0]
 	case ctaSourcePort:
-		t.sourcePort, err = nfnetlink.CheckSize(value, portSize)
+		t.sourcePort, err = nfnetlink.CheckSize(value, 2)
 	case ctaDestinationPort:
-		t.destinationPort, err = nfnetlink.CheckSize(value, portSize)
+		t.destinationPort, err = nfnetlink.CheckSize(value, 2)
 	}
 	return err
 }
 
-// parseStart returns the start time in the payload of CTA_TIMESTAMP, or the zero time if there is none.
 func parseStart(b []byte) (time.Time, error) {
-	const timestampSize = 8
 	var start time.Time
 	err := nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
 		if kind != ctaTimestampStart {
 			return nil
 		}
-		if len(value) != timestampSize {
+		if len(value) != 8 {
 			return nfnetlink.ErrMalformed
 		}
-		unixNanos := int64(binary.BigEndian.Uint64(value))
-		start = time.Unix(0, unixNanos)
+		start = time.Unix(0, int64(binary.BigEndian.Uint64(value)))
 		return nil
 	})
 	return start, err
@@ -186,14 +178,17 @@ func (f *flow) matchIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 func (f *flow) format() string {
 	source := formatAddrPort(f.original.source, f.original.sourcePort)
 	destination := formatAddrPort(f.original.destination, f.original.destinationPort)
-	text := formatProtocol(f.original.protocol) + " " + source + " > " + destination
+	protocol, ok := protocolNames[f.original.protocol]
+	if !ok {
+		protocol = "protocol " + strconv.Itoa(int(f.original.protocol))
+	}
+	text := protocol + " " + source + " > " + destination
 	if replySource := formatAddrPort(f.reply.source, f.reply.sourcePort); replySource != destination {
 		text += " (" + replySource + ")"
 	}
 	return text
 }
 
-// formatAddrPort formats a raw IP and a big-endian port, which may be nil.
 func formatAddrPort(rawIP, port []byte) string {
 	ip, _ := netip.AddrFromSlice(rawIP)
 	if port == nil {
@@ -205,15 +200,7 @@ func formatAddrPort(rawIP, port []byte) string {
 // protocolNames maps IANA protocol numbers to names.
 var protocolNames = map[byte]string{1: "icmp", 6: "tcp", 17: "udp", 58: "icmpv6", 132: "sctp", 136: "udplite"}
 
-func formatProtocol(n byte) string {
-	if name, ok := protocolNames[n]; ok {
-		return name
-	}
-	return "protocol " + strconv.Itoa(int(n))
-}
-
-// newEntry builds the Entry for a flow that matched ip. The Entry's Key is the address family byte, followed by
-// keyAttrs. keyAttrs comes from extractKey, and identifies the flow in a later delete request.
+// newEntry returns an Entry whose Key is the address family byte, followed by the result of extractKey.
 func (f *flow) newEntry(ip netip.Addr, family byte, keyAttrs []byte) dataplane.Entry {
 	return dataplane.Entry{
 		Table:      TargetName,

@@ -2,7 +2,6 @@ package conntrack
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -14,12 +13,11 @@ import (
 )
 
 const (
-	// conntrackSubsystem is NFNL_SUBSYS_CTNETLINK from linux/netfilter/nfnetlink.h.
-	conntrackSubsystem = 1
-	// IPCTNL_MSG_CT_{GET,DELETE,GET_STATS} from linux/netfilter/nfnetlink_conntrack.h.
-	conntrackGet    = 1
-	conntrackDelete = 2
-	conntrackStats  = 5
+	// Message types: NFNL_SUBSYS_CTNETLINK (linux/netfilter/nfnetlink.h) in the high byte, and IPCTNL_MSG_CT_*
+	// (nfnetlink_conntrack.h) in the low byte.
+	conntrackGet    = 1<<8 | 1
+	conntrackDelete = 1<<8 | 2
+	conntrackStats  = 1<<8 | 5
 	// deleteBatchSize limits the deletes in flight, so that their acknowledgments fit in the socket's receive buffer.
 	deleteBatchSize = 100
 )
@@ -42,9 +40,23 @@ func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(da
 	defer conn.Close()
 
 	if filter.Empty() {
-		err = checkAccess(ctx, conn)
+		var ack nfnetlink.Message
+		ack, err = conn.Request(ctx, conntrackStats, 0, newHeader(unix.AF_UNSPEC))
+		if err == nil && ack.Errno() != 0 {
+			err = ack.Errno()
+		}
 	} else {
-		err = dumpFlows(ctx, conn, filter, visit)
+		// Flows that do not match cause no allocation.
+		err = conn.Dump(ctx, conntrackGet, newHeader(unix.AF_UNSPEC), func(family byte, attributes []byte) error {
+			f, err := parseFlow(attributes)
+			if err != nil {
+				return err
+			}
+			if ip, ok := f.matchIP(filter); ok {
+				visit(f.newEntry(ip, family, extractKey(attributes)))
+			}
+			return nil
+		})
 	}
 	if err != nil {
 		return newTableError(op, err)
@@ -55,33 +67,6 @@ func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(da
 // newHeader encodes a struct nfgenmsg for an address family, with version 0 and resource ID 0.
 func newHeader(family byte) []byte { return []byte{family, 0, 0, 0} }
 
-// checkAccess verifies that the table is readable without dumping it, by requesting its statistics.
-func checkAccess(ctx context.Context, conn *nfnetlink.Conn) error {
-	ack, err := conn.Request(ctx, nfnetlink.MessageType(conntrackSubsystem, conntrackStats), 0, newHeader(unix.AF_UNSPEC))
-	if err != nil {
-		return err
-	}
-	if errno := ack.Errno(); errno != 0 {
-		return errno
-	}
-	return nil
-}
-
-// dumpFlows calls visit for each flow of either IP family that matches filter. Other flows cause no allocation.
-func dumpFlows(ctx context.Context, conn *nfnetlink.Conn, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
-	handleFlow := func(family byte, attributes []byte) error {
-		f, err := parseFlow(attributes)
-		if err != nil {
-			return err
-		}
-		if ip, ok := f.matchIP(filter); ok {
-			visit(f.newEntry(ip, family, extractKey(attributes)))
-		}
-		return nil
-	}
-	return conn.Dump(ctx, nfnetlink.MessageType(conntrackSubsystem, conntrackGet), newHeader(unix.AF_UNSPEC), handleFlow)
-}
-
 func newTableError(op string, err error) *dataplane.TableError {
 	return nfnetlink.TableError(op, "kernel does not support ctnetlink (%v); load the nf_conntrack_netlink module", err)
 }
@@ -89,36 +74,23 @@ func newTableError(op string, err error) *dataplane.TableError {
 // Remove deletes entries in batches and returns one outcome per entry. Requests include the conntrack ID, so a new
 // connection that reuses the tuple is kept. After a socket error, the remaining entries fail without being attempted.
 func (Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
-	// An entry counts as failed until the kernel acknowledges its deletion.
-	outcomes := make([]dataplane.Outcome, len(entries))
-	for i := range outcomes {
-		outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: errors.New("not attempted")}
-	}
-
 	conn, err := nfnetlink.Dial()
 	if err != nil {
-		explainFailures(entries, outcomes, err)
-		return outcomes
+		return dataplane.FailAll(len(entries), newTableError("delete conntrack entries", err))
 	}
 	defer conn.Close()
 
-	for start := 0; start < len(entries); start += deleteBatchSize {
+	outcomes := make([]dataplane.Outcome, len(entries))
+	for start := 0; start < len(entries) && err == nil; start += deleteBatchSize {
 		end := min(start+deleteBatchSize, len(entries))
-		if err := deleteFlows(ctx, conn, entries[start:end], outcomes[start:end]); err != nil {
-			explainFailures(entries[start:], outcomes[start:], err)
-			break
+		err = deleteFlows(ctx, conn, entries[start:end], outcomes[start:end])
+	}
+	for i := range outcomes {
+		if outcomes[i].Result == "" { // not acknowledged
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("delete "+entries[i].Text, err)}
 		}
 	}
 	return outcomes
-}
-
-// explainFailures sets err as the cause of each Failed outcome. outcomes[i] belongs to entries[i].
-func explainFailures(entries []dataplane.Entry, outcomes []dataplane.Outcome, err error) {
-	for i := range outcomes {
-		if outcomes[i].Result == dataplane.Failed {
-			outcomes[i].Err = newTableError("delete "+entries[i].Text, err)
-		}
-	}
 }
 
 // deleteFlows sends all delete requests before it reads any acknowledgment, and stores the result for entries[i] in
@@ -128,7 +100,7 @@ func deleteFlows(ctx context.Context, conn *nfnetlink.Conn, entries []dataplane.
 	for i, e := range entries {
 		family, keyAttrs := e.Key[0], e.Key[1:] // see flow.newEntry
 		body := append(newHeader(family), keyAttrs...)
-		seq, err := conn.Send(nfnetlink.MessageType(conntrackSubsystem, conntrackDelete), unix.NLM_F_ACK, body)
+		seq, err := conn.Send(conntrackDelete, unix.NLM_F_ACK, body)
 		if err != nil {
 			return err
 		}

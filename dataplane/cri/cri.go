@@ -24,8 +24,6 @@ const (
 	requestTimeout = 5 * time.Second
 	// maxMessageBytes limits the response size. It matches maxMsgSize in k8s.io/cri-client.
 	maxMessageBytes = 16 << 20
-	// maxReconnectDelay caps the backoff between connection attempts.
-	maxReconnectDelay = 5 * time.Second
 )
 
 // Client is a client for CRI v1, which requires containerd 1.6 or CRI-O 1.23 or later. It is safe for concurrent use.
@@ -54,7 +52,7 @@ func New(endpoint string) (*Client, error) {
 	}
 
 	backoffConfig := backoff.DefaultConfig
-	backoffConfig.MaxDelay = maxReconnectDelay
+	backoffConfig.MaxDelay = requestTimeout
 	conn, err := grpc.NewClient("unix:"+path,
 		grpc.WithTransportCredentials(insecure.NewCredentials()), // local Unix socket
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes)),
@@ -104,9 +102,12 @@ func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	newCache := make(map[string]cachedSandbox, len(list.Items))
 	var live []podip.Sandbox
 	for _, item := range list.Items {
-		sandbox, cacheable, err := c.getSandboxLocked(ctx, item)
-		if err != nil {
-			return nil, err
+		sandbox, cacheable := c.cache[item.Id]
+		if !cacheable || sandbox.state != item.State {
+			sandbox, cacheable, err = c.fetchSandbox(ctx, item)
+			if err != nil {
+				return nil, err
+			}
 		}
 		if cacheable {
 			newCache[item.Id] = sandbox
@@ -119,19 +120,8 @@ func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	return live, nil
 }
 
-// getSandboxLocked returns the status of a listed sandbox. It uses the cache if the sandbox's state is unchanged.
-// Otherwise, it calls fetchSandbox. The caller must hold c.mu.
-func (c *Client) getSandboxLocked(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
-	cached, found := c.cache[item.Id]
-	if found && cached.state == item.State {
-		return cached, true, nil
-	}
-	return c.fetchSandbox(ctx, item)
-}
-
-// fetchSandbox gets the status of a listed sandbox from the runtime. If the sandbox no longer exists, fetchSandbox
-// reports it as stopped and without IPs. cacheable is true only if the IPs will stay the same until the sandbox changes
-// state.
+// fetchSandbox reports a sandbox that no longer exists as stopped and without IPs. cacheable is true only if the IPs will
+// stay the same until the sandbox changes state.
 func (c *Client) fetchSandbox(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
 	metadata := item.GetMetadata()
 	sandbox.Pod = podip.PodRef{Namespace: metadata.GetNamespace(), Name: metadata.GetName(), UID: metadata.GetUid()}
@@ -153,38 +143,25 @@ func (c *Client) fetchSandbox(ctx context.Context, item *cri.PodSandbox) (sandbo
 		return sandbox, true, nil // a host-network sandbox never has IPs of its own
 	}
 
-	sandbox.IPs, err = c.parseSandboxIPs(sandbox.Pod, sandboxStatus.GetNetwork())
-	if err != nil {
-		return sandbox, false, err
-	}
-	awaitsSetup := sandbox.Ready && len(sandbox.IPs) == 0
-	awaitsTeardown := !sandbox.Ready && len(sandbox.IPs) > 0
-	return sandbox, !awaitsSetup && !awaitsTeardown, nil
-}
-
-// parseSandboxIPs returns the primary and additional IPs in a sandbox's network status, which may be nil. pod is used only in
-// the error for an invalid IP.
-func (c *Client) parseSandboxIPs(pod podip.PodRef, network *cri.PodSandboxNetworkStatus) ([]netip.Addr, error) {
-	texts := []string{network.GetIp()}
-	for _, additional := range network.GetAdditionalIps() {
+	texts := []string{sandboxStatus.GetNetwork().GetIp()}
+	for _, additional := range sandboxStatus.GetNetwork().GetAdditionalIps() {
 		texts = append(texts, additional.GetIp())
 	}
-
-	var ips []netip.Addr
 	for _, text := range texts {
 		if text == "" {
 			continue
 		}
 		ip, err := netip.ParseAddr(text)
 		if err != nil {
-			return nil, fmt.Errorf("container runtime at %s reported pod %s with invalid IP %q", c.endpoint, pod, text)
+			return sandbox, false, fmt.Errorf("container runtime at %s reported pod %s with invalid IP %q", c.endpoint, sandbox.Pod, text)
 		}
-		ips = append(ips, ip.Unmap().WithZone(""))
+		sandbox.IPs = append(sandbox.IPs, ip.Unmap().WithZone(""))
 	}
-	return ips, nil
+	awaitsSetup := sandbox.Ready && len(sandbox.IPs) == 0
+	awaitsTeardown := !sandbox.Ready && len(sandbox.IPs) > 0
+	return sandbox, !awaitsSetup && !awaitsTeardown, nil
 }
 
-// describeError adds the endpoint and a troubleshooting hint to a gRPC error.
 func (c *Client) describeError(err error) error {
 	st := status.Convert(err)
 	text := st.Message()

@@ -1,6 +1,7 @@
 package hns
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -21,15 +22,12 @@ type ACLTable struct {
 	// Client is nil on platforms without HNS.
 	Client *Client
 
-	lastRead       map[string][]Policy // policies from the last Read, by endpoint ID
+	lastRead       map[string][]Policy // policies from the last Read, by endpoint ID; lets Remove detect changes
 	pendingRestore map[string][]Policy // policies that failed to restore, by endpoint ID
 }
 
 // ACLTargetName is the target name for ACLTable.
 const ACLTargetName = "hns"
-
-// probeEndpointID is the nil GUID. It matches no endpoint and is used to check that HNS responds.
-const probeEndpointID = "00000000-0000-0000-0000-000000000000"
 
 // Read calls visit for each network policy ACL on the endpoints that match the filter. Read first retries any restores
 // that failed earlier. If a restore fails again, Read returns an error, so that the caller keeps retrying.
@@ -41,35 +39,21 @@ func (t *ACLTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit f
 		}
 	}
 
-	if err := t.listEntries(ctx, filter, visit); err != nil {
-		return err
-	}
-	return restoreErr
-}
-
-// listEntries calls visit for each network policy ACL on the endpoints that match filter, and remembers the policies of
-// these endpoints so that Remove can detect changes. With an empty filter, it only checks that HNS responds.
-func (t *ACLTable) listEntries(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	if filter.Empty() {
-		_, err := t.getEndpoints(ctx, "probe the Host Networking Service", probeEndpointID)
-		return err
+		// The nil GUID matches no endpoint.
+		_, err := t.getEndpoints(ctx, "probe the Host Networking Service", "00000000-0000-0000-0000-000000000000")
+		return cmp.Or(err, restoreErr)
 	}
 
-	const anyID = ""
-	listAll := func(s Service) ([]Endpoint, error) { return s.Endpoints(anyID) }
-	endpoints, err := callHNS(ctx, t.Client, ListTimeout, "list endpoints", listAll)
+	endpoints, err := callHNS(ctx, t.Client, ListTimeout, "list endpoints", func(s Service) ([]Endpoint, error) { return s.Endpoints("") })
 	t.lastRead = map[string][]Policy{} // the previous Read is outdated even if this one failed
 	if err != nil {
 		return err
 	}
-
-	for i := range endpoints {
-		endpoint := &endpoints[i]
-		if _, seen := t.lastRead[endpoint.ID]; seen {
-			continue // an endpoint that changes state can be listed twice
-		}
+	for _, endpoint := range endpoints {
+		_, seen := t.lastRead[endpoint.ID] // an endpoint that changes state can be listed twice
 		ip, otherIPs, ok := endpoint.matchIP(filter)
-		if !ok {
+		if seen || !ok {
 			continue
 		}
 
@@ -83,7 +67,7 @@ func (t *ACLTable) listEntries(ctx context.Context, filter *dataplane.IPFilter, 
 			}
 		}
 	}
-	return nil
+	return restoreErr
 }
 
 // parseEntry converts a network policy ACL to an Entry. It returns false for any other policy, including the base ACLs
@@ -113,30 +97,21 @@ func (t *ACLTable) parseEntry(p Policy) (dataplane.Entry, bool) {
 	}, true
 }
 
-// forEachEndpoint groups entries by endpoint, and calls fn with each endpoint's ID and the indexes of its entries.
-// Endpoints are visited in order of first appearance.
-func forEachEndpoint(entries []dataplane.Entry, fn func(id string, indexes []int)) {
-	indexesByID := map[string][]int{}
-	var ids []string
-	for i, e := range entries {
-		id := e.Table
-		if _, seen := indexesByID[id]; !seen {
-			ids = append(ids, id)
+// forEachEndpoint calls fn for each endpoint in order of first appearance, with the indexes of its entries and the policies
+// that they were parsed from.
+func forEachEndpoint(entries []dataplane.Entry, fn func(id string, indexes []int, policies []Policy)) {
+	indexesByID := dataplane.GroupByTable(entries)
+	for first, e := range entries {
+		indexes := indexesByID[e.Table]
+		if indexes[0] != first {
+			continue
 		}
-		indexesByID[id] = append(indexesByID[id], i)
+		policies := make([]Policy, len(indexes))
+		for position, i := range indexes {
+			policies[position] = Policy{Type: PolicyTypeACL, Settings: string(entries[i].Value)}
+		}
+		fn(e.Table, indexes, policies)
 	}
-	for _, id := range ids {
-		fn(id, indexesByID[id])
-	}
-}
-
-// policiesAt converts the entries at the given indexes back to the HNS policies that they were parsed from.
-func policiesAt(entries []dataplane.Entry, indexes []int) []Policy {
-	policies := make([]Policy, 0, len(indexes))
-	for _, i := range indexes {
-		policies = append(policies, Policy{Type: PolicyTypeACL, Settings: string(entries[i].Value)})
-	}
-	return policies
 }
 
 // removalWindow is the time after which Remove defers the remaining entries. HNS calls can be slow, and by then the
@@ -149,7 +124,7 @@ const removalWindow = time.Second
 func (t *ACLTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
 	start := time.Now()
-	forEachEndpoint(entries, func(id string, indexes []int) {
+	forEachEndpoint(entries, func(id string, indexes []int, policies []Policy) {
 		if time.Since(start) > removalWindow {
 			for _, i := range indexes {
 				outcomes[i] = dataplane.Outcome{Result: dataplane.Deferred}
@@ -157,7 +132,7 @@ func (t *ACLTable) Remove(ctx context.Context, entries []dataplane.Entry) []data
 			return
 		}
 
-		endpointOutcomes := t.removePolicies(ctx, id, policiesAt(entries, indexes))
+		endpointOutcomes := t.removePolicies(ctx, id, policies)
 		for position, i := range indexes {
 			outcomes[i] = endpointOutcomes[position]
 		}
@@ -165,36 +140,26 @@ func (t *ACLTable) Remove(ctx context.Context, entries []dataplane.Entry) []data
 	return outcomes
 }
 
-// removePolicies removes policies from one endpoint, and returns one outcome per element of toDelete. It removes
-// nothing if the endpoint was deleted or changed since Read. In that case, the outcome is Conflict for a policy that
-// still exists, and NotFound for any other policy.
+// removePolicies removes policies from one endpoint, and returns one outcome per element of toDelete.
 func (t *ACLTable) removePolicies(ctx context.Context, id string, toDelete []Policy) []dataplane.Outcome {
 	current, exists, err := t.getPolicies(ctx, id)
 	if err != nil {
-		failed := dataplane.Outcome{Result: dataplane.Failed, Err: err}
-		return slices.Repeat([]dataplane.Outcome{failed}, len(toDelete))
-	}
-	if exists && slices.Equal(current, t.lastRead[id]) {
-		return t.replacePolicies(ctx, id, current, toDelete)
+		return dataplane.FailAll(len(toDelete), err)
 	}
 
 	// HNS has no conditional update. Skip an endpoint that changed since Read: the network plugin may still be adding
 	// policies, which Replace would overwrite.
 	outcomes := make([]dataplane.Outcome, len(toDelete))
-	for i, policy := range toDelete {
-		if slices.Contains(current, policy) {
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict}
-		} else {
-			outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
+	if !exists || !slices.Equal(current, t.lastRead[id]) {
+		for i, policy := range toDelete {
+			outcomes[i].Result = dataplane.NotFound
+			if slices.Contains(current, policy) {
+				outcomes[i].Result = dataplane.Conflict
+			}
 		}
+		return outcomes
 	}
-	return outcomes
-}
 
-// replacePolicies removes the policies in toDelete from an endpoint, and returns one outcome per element of toDelete.
-// current must list all policies of the endpoint, because the update replaces the whole list. replacePolicies reads the
-// list back to verify the result. If a failed update has dropped other policies, replacePolicies restores them.
-func (t *ACLTable) replacePolicies(ctx context.Context, id string, current, toDelete []Policy) []dataplane.Outcome {
 	toKeep := subtractPolicies(current, toDelete)
 	updateErr := t.Client.mutate(ctx, "remove stale policies from endpoint "+id, func(s Service) error {
 		return s.Replace(id, toKeep)
@@ -203,23 +168,17 @@ func (t *ACLTable) replacePolicies(ctx context.Context, id string, current, toDe
 
 	// A failed update may be partial. If the endpoint cannot be read either, any policy may be missing.
 	missing := subtractPolicies(toKeep, after)
-	mayExist := exists || readErr != nil
-	if updateErr != nil && mayExist && len(missing) > 0 {
-		restoreErr := t.restorePolicies(ctx, id, missing)
-		updateErr = errors.Join(updateErr, restoreErr)
+	if updateErr != nil && (exists || readErr != nil) && len(missing) > 0 {
+		updateErr = errors.Join(updateErr, t.restorePolicies(ctx, id, missing))
+	}
+	if readErr != nil {
+		return dataplane.FailAll(len(toDelete), errors.Join(updateErr, readErr))
 	}
 
-	outcomes := make([]dataplane.Outcome, len(toDelete))
 	for i, policy := range toDelete {
-		switch {
-		case readErr != nil:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: errors.Join(updateErr, readErr)}
-		case !slices.Contains(after, policy):
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
-		case updateErr != nil:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: updateErr}
-		default:
-			err := errors.New("ACL still exists after the Host Networking Service accepted its removal")
+		outcomes[i].Result = dataplane.Removed
+		if slices.Contains(after, policy) {
+			err := cmp.Or(updateErr, errors.New("ACL still exists after the Host Networking Service accepted its removal"))
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: err}
 		}
 	}
@@ -241,21 +200,24 @@ func subtractPolicies(policies, exclude []Policy) []Policy {
 // Restore re-adds ACLs that are missing from their endpoints. Failed restores are retried by the next Read.
 func (t *ACLTable) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	var errs []error
-	forEachEndpoint(entries, func(id string, indexes []int) {
-		if err := t.restorePolicies(ctx, id, policiesAt(entries, indexes)); err != nil {
+	forEachEndpoint(entries, func(id string, _ []int, policies []Policy) {
+		if err := t.restorePolicies(ctx, id, policies); err != nil {
 			errs = append(errs, err)
 		}
 	})
 	return errors.Join(errs...)
 }
 
-// restorePolicies ensures that an endpoint has the given policies. It also retries the endpoint's earlier failed
-// restores. On failure, it records both groups of policies in pendingRestore, so that the next Read retries them.
+// restorePolicies adds the given policies, and those of earlier failed restores, if the endpoint exists and lacks them.
 func (t *ACLTable) restorePolicies(ctx context.Context, id string, policies []Policy) error {
 	wanted := subtractPolicies(t.pendingRestore[id], policies) // avoid adding a policy twice
 	wanted = append(wanted, policies...)
 
-	if err := t.addMissingPolicies(ctx, id, wanted); err != nil {
+	current, exists, err := t.getPolicies(ctx, id)
+	if missing := subtractPolicies(wanted, current); exists && len(missing) > 0 {
+		err = t.Client.mutate(ctx, "restore policies of endpoint "+id, func(s Service) error { return s.Add(id, missing) })
+	}
+	if err != nil {
 		if t.pendingRestore == nil {
 			t.pendingRestore = map[string][]Policy{}
 		}
@@ -266,29 +228,12 @@ func (t *ACLTable) restorePolicies(ctx context.Context, id string, policies []Po
 	return nil
 }
 
-// addMissingPolicies adds each wanted policy that the endpoint lacks. It does nothing if the endpoint was deleted.
-func (t *ACLTable) addMissingPolicies(ctx context.Context, id string, wanted []Policy) error {
-	current, exists, err := t.getPolicies(ctx, id)
-	if err != nil {
-		return err
-	}
-	missing := subtractPolicies(wanted, current)
-	if !exists || len(missing) == 0 {
-		return nil
-	}
-	return t.Client.mutate(ctx, "restore policies of endpoint "+id, func(s Service) error {
-		return s.Add(id, missing)
-	})
-}
-
-// getEndpoints returns a list with the endpoint that has the given ID, or an empty list. op describes the call in errors.
 func (t *ACLTable) getEndpoints(ctx context.Context, op, id string) ([]Endpoint, error) {
 	return callHNS(ctx, t.Client, CallTimeout, op, func(s Service) ([]Endpoint, error) {
 		return s.Endpoints(id)
 	})
 }
 
-// getPolicies returns the policies of an endpoint and whether the endpoint exists.
 func (t *ACLTable) getPolicies(ctx context.Context, id string) (policies []Policy, exists bool, err error) {
 	endpoints, err := t.getEndpoints(ctx, "read endpoint "+id, id)
 	if err != nil || len(endpoints) == 0 {

@@ -73,23 +73,18 @@ func NewClient(s Service) *Client {
 	return &Client{Service: s, inFlight: make(chan struct{}, 1)}
 }
 
-// mutate wraps callHNS for calls that return only an error.
 func (c *Client) mutate(ctx context.Context, op string, fn func(Service) error) error {
 	_, err := callHNS(ctx, c, CallTimeout, op, func(s Service) (struct{}, error) { return struct{}{}, fn(s) })
 	return err
 }
 
-// callHNS runs the given function in a goroutine, and waits for the result. It stops waiting when the timeout expires
-// or ctx is canceled. An HNS call cannot be canceled, so the abandoned call keeps running. Until that call returns,
-// further calls fail immediately.
-//
-// c is nil on platforms without HNS. Errors are of type *dataplane.TableError. op names the call in error messages.
+// callHNS waits for a call until the timeout expires or ctx is canceled. An HNS call cannot be canceled, so an abandoned
+// call keeps running, and further calls fail until it returns. c is nil on platforms without HNS.
 func callHNS[T any](ctx context.Context, c *Client, timeout time.Duration, op string,
 	call func(Service) (T, error)) (T, error) {
 	var zero T
 	if c == nil {
-		message := "the Host Networking Service is not available on " + runtime.GOOS
-		return zero, &dataplane.TableError{State: v1alpha1.NotInstalled, Message: message}
+		return zero, dataplane.Errorf(v1alpha1.NotInstalled, "the Host Networking Service is not available on %s", runtime.GOOS)
 	}
 	select {
 	case c.inFlight <- struct{}{}: // released by the goroutine below when the call returns
@@ -122,11 +117,9 @@ func callHNS[T any](ctx context.Context, c *Client, timeout time.Duration, op st
 	}
 }
 
-// newTableError prefixes the message of err with op. It keeps the state of a *dataplane.TableError, and reports any other
-// error as Unavailable.
 func newTableError(op string, err error) *dataplane.TableError {
 	if tableErr, ok := errors.AsType[*dataplane.TableError](err); ok {
-		return &dataplane.TableError{State: tableErr.State, Message: op + ": " + tableErr.Message}
+		return dataplane.Errorf(tableErr.State, "%s: %s", op, tableErr.Message)
 	}
-	return &dataplane.TableError{State: v1alpha1.Unavailable, Message: op + ": " + err.Error()}
+	return dataplane.Errorf(v1alpha1.Unavailable, "%s: %v", op, err)
 }

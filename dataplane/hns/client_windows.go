@@ -2,7 +2,6 @@ package hns
 
 import (
 	"encoding/json"
-	"fmt"
 	"net/netip"
 
 	"github.com/Microsoft/hnslib/hcn"
@@ -18,12 +17,13 @@ var DefaultClient = NewClient(hostHNS{})
 // hostHNS implements Service using computenetwork.dll.
 type hostHNS struct{}
 
-// attachedStates are the HNS endpoint states Attached and AttachedSharing. Query results omit the state, so endpoints
-// are listed with a state filter.
-var attachedStates = []int{2, 3}
-
-// unattachedStates are the HNS endpoint states Created and Detached.
-var unattachedStates = []int{1, 4}
+// HNS endpoint states. Query results omit the state, so endpoints are listed with a state filter.
+const (
+	stateCreated         = 1
+	stateAttached        = 2
+	stateAttachedSharing = 3
+	stateDetached        = 4
+)
 
 // maxListAttempts limits the attempts at a list that fails because an endpoint was deleted concurrently, which is
 // common on busy nodes.
@@ -33,16 +33,15 @@ const maxListAttempts = 5
 // package issues one query per endpoint.
 func (hostHNS) Endpoints(id string) ([]Endpoint, error) {
 	if id == "" {
-		return listByState(attachedStates)
+		return listByState(stateAttached, stateAttachedSharing)
 	}
 	return listEndpoints(map[string]any{"ID": id})
 }
 
 // Orphans implements Service.
-func (hostHNS) Orphans() ([]Endpoint, error) { return listByState(unattachedStates) }
+func (hostHNS) Orphans() ([]Endpoint, error) { return listByState(stateCreated, stateDetached) }
 
-// listByState returns the local endpoints that are in any of the given states. It runs one query per state.
-func listByState(states []int) (all []Endpoint, err error) {
+func listByState(states ...int) (all []Endpoint, err error) {
 	for _, state := range states {
 		endpoints, err := listEndpoints(map[string]any{"State": state})
 		if err != nil {
@@ -53,11 +52,12 @@ func listByState(states []int) (all []Endpoint, err error) {
 	return all, nil
 }
 
-// listEndpoints returns the local endpoints whose properties match filter. If an endpoint is deleted while the query
-// runs, the whole query fails with a not-found error, so it is attempted up to maxListAttempts times.
+// listEndpoints returns the local endpoints whose properties match filter.
 func listEndpoints(filter map[string]any) ([]Endpoint, error) {
-	if err := checkInstalled(); err != nil {
-		return nil, err
+	// hcn would panic if the API is missing.
+	if err := windows.NewLazySystemDLL("computenetwork.dll").NewProc("HcnEnumerateEndpoints").Find(); err != nil {
+		return nil, dataplane.Errorf(v1alpha1.NotInstalled,
+			"the Host Networking Service is not installed (%v); enable the Windows Containers feature", err)
 	}
 	filterJSON, err := json.Marshal(filter)
 	if err != nil {
@@ -75,20 +75,17 @@ func listEndpoints(filter map[string]any) ([]Endpoint, error) {
 
 	var local []Endpoint
 	for i := range endpoints {
-		isRemote := endpoints[i].Flags&hcn.EndpointFlagsRemoteEndpoint != 0
-		if !isRemote {
+		if endpoints[i].Flags&hcn.EndpointFlagsRemoteEndpoint == 0 {
 			local = append(local, convertEndpoint(&endpoints[i]))
 		}
 	}
 	return local, nil
 }
 
-// isNotFound reports whether err is any of the hcn not-found errors.
 func isNotFound(err error) bool {
 	return hcn.IsNotFoundError(err) || hcn.IsEndpointNotFoundError(err) || hcn.IsElementNotFoundError(err)
 }
 
-// convertEndpoint converts an hcn endpoint to an Endpoint. It normalizes IPs and skips invalid ones.
 func convertEndpoint(e *hcn.HostComputeEndpoint) Endpoint {
 	result := Endpoint{ID: e.Id}
 	for _, c := range e.IpConfigurations {
@@ -123,7 +120,6 @@ func (hostHNS) Delete(id string) error {
 	return nil
 }
 
-// modifyEndpoint adds policies to an endpoint or replaces its policies, depending on requestType.
 func modifyEndpoint(id string, requestType hcn.RequestType, policies []Policy) error {
 	// hcn.PolicyEndpointRequest omits an empty list, which would make removing the last policy a no-op.
 	var list struct{ Policies []hcn.EndpointPolicy }
@@ -144,21 +140,9 @@ func modifyEndpoint(id string, requestType hcn.RequestType, policies []Policy) e
 	return classifyError(hcn.ModifyEndpointSettings(id, &request))
 }
 
-// checkInstalled returns a NotInstalled error if the HNS API is missing, in which case hcn would panic.
-func checkInstalled() error {
-	proc := windows.NewLazySystemDLL("computenetwork.dll").NewProc("HcnEnumerateEndpoints")
-	if err := proc.Find(); err != nil {
-		return &dataplane.TableError{State: v1alpha1.NotInstalled,
-			Message: fmt.Sprintf("the Host Networking Service is not installed (%v); enable the Windows Containers feature", err)}
-	}
-	return nil
-}
-
-// classifyError converts ERROR_ACCESS_DENIED to a Forbidden error, and returns any other error unchanged.
 func classifyError(err error) error {
 	if hcn.CheckErrorWithCode(err, hcn.ErrorCode(windows.ERROR_ACCESS_DENIED)) {
-		return &dataplane.TableError{State: v1alpha1.Forbidden,
-			Message: fmt.Sprintf("%v; run the agent as an administrator or in a HostProcess container", err)}
+		return dataplane.Errorf(v1alpha1.Forbidden, "%v; run the agent as an administrator or in a HostProcess container", err)
 	}
 	return err
 }

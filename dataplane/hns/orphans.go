@@ -50,8 +50,7 @@ func (t OrphanTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit
 func (t OrphanTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	orphans, err := t.listOrphans(ctx)
 	if err != nil {
-		failed := dataplane.Outcome{Result: dataplane.Failed, Err: err}
-		return slices.Repeat([]dataplane.Outcome{failed}, len(entries))
+		return dataplane.FailAll(len(entries), err)
 	}
 
 	outcomes := make([]dataplane.Outcome, len(entries))
@@ -65,19 +64,13 @@ func (t OrphanTable) Remove(ctx context.Context, entries []dataplane.Entry) []da
 		case time.Since(start) > removalWindow:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Deferred}
 		default:
-			outcomes[i] = t.deleteEndpoint(ctx, id)
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
+			if err := t.Client.mutate(ctx, "delete endpoint "+id, func(s Service) error { return s.Delete(id) }); err != nil {
+				outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: err}
+			}
 		}
 	}
 	return outcomes
-}
-
-// deleteEndpoint deletes an endpoint unconditionally. The result is either Removed or Failed.
-func (t OrphanTable) deleteEndpoint(ctx context.Context, id string) dataplane.Outcome {
-	err := t.Client.mutate(ctx, "delete endpoint "+id, func(s Service) error { return s.Delete(id) })
-	if err != nil {
-		return dataplane.Outcome{Result: dataplane.Failed, Err: err}
-	}
-	return dataplane.Outcome{Result: dataplane.Removed}
 }
 
 // Restore returns dataplane.ErrRecreated, because every new pod gets a new endpoint.

@@ -96,13 +96,6 @@ const (
 	ipsetFlagNoMatch    = 1 << 2 // entry flag
 )
 
-// Sizes of attribute payloads in bytes.
-const (
-	uint8Size  = 1
-	uint16Size = 2
-	uint32Size = 4
-)
-
 // IANA protocol numbers.
 const (
 	protocolICMP   = 1
@@ -119,16 +112,15 @@ type setMessage struct {
 	entries  []byte // one nested attribute per entry
 }
 
-// parseSetMessage parses the attributes of a dump message. It returns nfnetlink.ErrMalformed on invalid input.
 func parseSetMessage(b []byte) (m setMessage, err error) {
 	err = nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
 		switch kind {
 		case ipsetAttrSetName:
-			m.name = parseCString(value)
+			m.name, _, _ = strings.Cut(string(value), "\x00")
 		case ipsetAttrTypeName:
-			m.typeName = parseCString(value)
+			m.typeName, _, _ = strings.Cut(string(value), "\x00")
 		case ipsetAttrData:
-			return m.parseHeader(value)
+			return nfnetlink.ForEachAttr(value, m.parseHeaderAttr)
 		case ipsetAttrADT:
 			m.entries = value
 		}
@@ -140,33 +132,25 @@ func parseSetMessage(b []byte) (m setMessage, err error) {
 	return m, err
 }
 
-// parseHeader fills in the properties of the set from the payload of IPSET_ATTR_DATA.
-func (m *setMessage) parseHeader(b []byte) error {
-	return nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
-		switch kind {
-		case ipsetAttrMaxElem:
-			if len(value) < uint32Size {
-				return nfnetlink.ErrMalformed
-			}
-			m.maxElem = binary.BigEndian.Uint32(value)
-		case ipsetAttrInitVal:
-			if len(value) < uint32Size {
-				return nfnetlink.ErrMalformed
-			}
-			m.initVal = binary.BigEndian.Uint32(value)
-		case ipsetAttrNetmask, ipsetAttrBitmask:
-			m.masked = true
-		}
-		return nil
-	})
+func (m *setMessage) parseHeaderAttr(kind uint16, value, _ []byte) (err error) {
+	switch kind {
+	case ipsetAttrMaxElem:
+		m.maxElem, err = parseUint32(value)
+	case ipsetAttrInitVal:
+		m.initVal, err = parseUint32(value)
+	case ipsetAttrNetmask, ipsetAttrBitmask:
+		m.masked = true
+	}
+	return err
 }
 
-func parseCString(b []byte) string {
-	text, _, _ := strings.Cut(string(b), "\x00")
-	return text
+func parseUint32(value []byte) (uint32, error) {
+	if len(value) != 4 {
+		return 0, nfnetlink.ErrMalformed
+	}
+	return binary.BigEndian.Uint32(value), nil
 }
 
-// forEachEntry calls fn for each entry in setMessage.entries and stops at the first error.
 func forEachEntry(entries []byte, fn func(data []byte) error) error {
 	return nfnetlink.ForEachAttr(entries, func(kind uint16, data, _ []byte) error {
 		if kind != ipsetAttrData {
@@ -184,8 +168,7 @@ type member struct {
 	flags       uint32
 }
 
-// parseMember parses the attributes of an entry. It returns nfnetlink.ErrMalformed if an attribute is invalid or the
-// entry has no IP. The result aliases data.
+// parseMember parses the attributes of an entry. The result aliases data.
 func parseMember(data []byte) (m member, err error) {
 	err = nfnetlink.ForEachAttr(data, func(kind uint16, value, _ []byte) (err error) {
 		switch kind {
@@ -194,16 +177,13 @@ func parseMember(data []byte) (m member, err error) {
 		case ipsetAttrIP2:
 			m.ip2, err = parseIP(value)
 		case ipsetAttrCIDR:
-			m.cidr, err = nfnetlink.CheckSize(value, uint8Size)
+			m.cidr, err = nfnetlink.CheckSize(value, 1)
 		case ipsetAttrPort:
-			m.port, err = nfnetlink.CheckSize(value, uint16Size)
+			m.port, err = nfnetlink.CheckSize(value, 2)
 		case ipsetAttrProto:
-			m.proto, err = nfnetlink.CheckSize(value, uint8Size)
+			m.proto, err = nfnetlink.CheckSize(value, 1)
 		case ipsetAttrCADTFlags:
-			if len(value) != uint32Size {
-				return nfnetlink.ErrMalformed
-			}
-			m.flags = binary.BigEndian.Uint32(value)
+			m.flags, err = parseUint32(value)
 		}
 		return err
 	})
@@ -229,36 +209,23 @@ func parseIP(b []byte) ([]byte, error) {
 	}
 }
 
-// isSubnet reports whether the entry's first IP has a prefix length that covers more than one host.
 func (m *member) isSubnet() bool {
-	hostBits := 8 * len(m.ip)
-	return m.cidr != nil && int(m.cidr[0]) != hostBits
+	return m.cidr != nil && int(m.cidr[0]) != 8*len(m.ip)
 }
 
-// matchHostIP returns the entry's first IP if the filter matches that IP. These entries never match:
-//   - a subnet
-//   - the unspecified address
-//   - a nomatch entry, which excludes an IP from the set
+// matchHostIP returns the entry's first IP if it matches filter. Subnets, the unspecified address and nomatch entries,
+// which exclude an IP from the set, never match.
 func (m *member) matchHostIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
-	isNoMatch := m.flags&ipsetFlagNoMatch != 0
-	if m.isSubnet() || isNoMatch {
+	if m.isSubnet() || m.flags&ipsetFlagNoMatch != 0 {
 		return netip.Addr{}, false
 	}
-
-	var ip netip.Addr
-	if len(m.ip) == net.IPv4len {
-		ipv4 := [net.IPv4len]byte(m.ip)
-		if !filter.Has4(ipv4) {
-			return netip.Addr{}, false
-		}
-		ip = netip.AddrFrom4(ipv4)
-	} else {
-		ip = netip.AddrFrom16([net.IPv6len]byte(m.ip)).Unmap()
-		if !filter.Has(ip) {
-			return netip.Addr{}, false
-		}
+	// Fast path: reject an IPv4 address without converting it.
+	if len(m.ip) == net.IPv4len && !filter.Has4([net.IPv4len]byte(m.ip)) {
+		return netip.Addr{}, false
 	}
-	return ip, !ip.IsUnspecified()
+	ip, _ := netip.AddrFromSlice(m.ip)
+	ip = ip.Unmap()
+	return ip, !ip.IsUnspecified() && filter.Has(ip)
 }
 
 // format returns the entry in ipset(8) syntax, such as "10.0.0.0/24" or "10.0.0.1,tcp:80,10.0.0.2".
@@ -281,25 +248,18 @@ func (m *member) format() string {
 // protocolNames maps the IANA numbers of protocols that have ports to their names.
 var protocolNames = map[byte]string{6: "tcp", 17: "udp", 132: "sctp", 136: "udplite"}
 
-// formatPort formats the protocol and port as ipset(8) does, such as "tcp:80" or "icmp:8/0". m.port must not be nil.
 func (m *member) formatPort() string {
 	port := binary.BigEndian.Uint16(m.port)
 	if m.proto == nil {
 		return strconv.Itoa(int(port))
 	}
-	proto := m.proto[0]
-	if name, ok := protocolNames[proto]; ok {
-		return fmt.Sprintf("%s:%d", name, port)
-	}
-
-	// For ICMP, the two bytes of the port hold the type and the code.
-	icmpType, icmpCode := m.port[0], m.port[1]
-	isIPv6 := len(m.ip) == net.IPv6len
-	switch {
-	case proto == protocolICMP && !isIPv6:
-		return fmt.Sprintf("icmp:%d/%d", icmpType, icmpCode)
-	case proto == protocolICMPv6 && isIPv6:
-		return fmt.Sprintf("icmpv6:%d/%d", icmpType, icmpCode)
+	switch proto := m.proto[0]; {
+	case protocolNames[proto] != "":
+		return fmt.Sprintf("%s:%d", protocolNames[proto], port)
+	case proto == protocolICMP && len(m.ip) == net.IPv4len: // the two bytes of the port hold the type and the code
+		return fmt.Sprintf("icmp:%d/%d", m.port[0], m.port[1])
+	case proto == protocolICMPv6 && len(m.ip) == net.IPv6len:
+		return fmt.Sprintf("icmpv6:%d/%d", m.port[0], m.port[1])
 	default:
 		return fmt.Sprintf("%d:%d", proto, port)
 	}
@@ -319,20 +279,14 @@ func splitAttrs(data []byte) (key, value []byte) {
 			// The kernel omits NLA_F_NET_BYTEORDER from nested IPs in dumps but requires it in requests.
 			nestedOffset := len(key) + nfnetlink.SizeofAttrHeader
 			key = append(key, raw...)
-			setNetByteOrderFlag(key[nestedOffset:])
+			nestedType := key[nestedOffset+2:] // follows the length
+			binary.NativeEndian.PutUint16(nestedType, binary.NativeEndian.Uint16(nestedType)|nfnetlink.AttrNetByteOrder)
 		default:
 			key = append(key, raw...)
 		}
 		return nil
 	})
 	return key, value
-}
-
-// setNetByteOrderFlag sets NLA_F_NET_BYTEORDER on an encoded attribute, in place.
-func setNetByteOrderFlag(attr []byte) {
-	typeField := attr[uint16Size:] // follows the length field
-	kind := binary.NativeEndian.Uint16(typeField)
-	binary.NativeEndian.PutUint16(typeField, kind|nfnetlink.AttrNetByteOrder)
 }
 
 // newRequest encodes the nfgenmsg header, the protocol version and, unless it is empty, the set name.
@@ -349,7 +303,7 @@ func newRequest(set string) []byte {
 // to identify a failed entry. It does not modify entries.
 func newEntriesRequest(set string, entries [][]byte) []byte {
 	// On failure, the kernel echoes the request and writes the entry's line number into this placeholder.
-	request := nfnetlink.AppendAttr(newRequest(set), ipsetAttrLineNo, make([]byte, uint32Size))
+	request := nfnetlink.AppendAttr(newRequest(set), ipsetAttrLineNo, make([]byte, 4))
 
 	var batch []byte
 	for i, entry := range entries {
@@ -361,9 +315,7 @@ func newEntriesRequest(set string, entries [][]byte) []byte {
 	return nfnetlink.AppendAttr(request, ipsetAttrADT|nfnetlink.AttrNested, batch)
 }
 
-// parseErrorLineNo returns the line number of the entry that made a request fail. payload is the body of an NLMSG_ERROR
-// message, in which the kernel echoes the request. parseErrorLineNo returns false if the payload is malformed or names
-// no entry.
+// parseErrorLineNo returns the line number of the entry that made a request fail, from the body of an NLMSG_ERROR message.
 func parseErrorLineNo(payload []byte) (int, bool) {
 	// The attributes follow the errno and the headers of the echoed request.
 	const sizeofErrno, sizeofNlmsghdr = 4, 16
@@ -378,7 +330,7 @@ func parseErrorLineNo(payload []byte) (int, bool) {
 		if err != nil {
 			return 0, false
 		}
-		if kind == ipsetAttrLineNo && len(value) == uint32Size {
+		if kind == ipsetAttrLineNo && len(value) == 4 {
 			lineNo := binary.NativeEndian.Uint32(value)
 			return int(lineNo), lineNo > 0 // 0 is the placeholder from newEntriesRequest
 		}

@@ -18,13 +18,12 @@ import (
 const (
 	// deleteBatchSize is the maximum number of entries per request. It keeps requests to tens of kilobytes.
 	deleteBatchSize = 500
-	// ipsetSubsystem is NFNL_SUBSYS_IPSET from linux/netfilter/nfnetlink.h.
-	ipsetSubsystem = 6
-	// IPSET_CMD_* from linux/netfilter/ipset/ip_set.h.
-	ipsetCmdList = 7
-	ipsetCmdAdd  = 9
-	ipsetCmdDel  = 10
-	ipsetCmdTest = 11
+	// Message types: NFNL_SUBSYS_IPSET (linux/netfilter/nfnetlink.h) in the high byte, and IPSET_CMD_* (ipset/ip_set.h) in
+	// the low byte.
+	ipsetCmdList = 6<<8 | 7
+	ipsetCmdAdd  = 6<<8 | 9
+	ipsetCmdDel  = 6<<8 | 10
+	ipsetCmdTest = 6<<8 | 11
 	// ipsetErrExist is IPSET_ERR_EXIST: the entry is missing on delete, or already exists on add.
 	ipsetErrExist = 4103
 )
@@ -56,14 +55,21 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 	}
 	defer c.Close()
 
-	sets, err := t.listSets(ctx, c)
+	var sets []string
+	err = c.dumpSets(ctx, newHeadersRequest(""), func(header setMessage) error {
+		// The entries of a masked set stand for more than one IP.
+		excluded := header.masked || t.ExcludeMaxElem != 0 && header.maxElem == t.ExcludeMaxElem
+		if !excluded && t.names.MatchString(header.name) && slices.Contains(t.Types, header.typeName) {
+			sets = append(sets, header.name)
+		}
+		return nil
+	})
 	if err != nil {
 		return newTableError("list ipsets", err)
 	}
 	if len(sets) == 0 {
-		message := fmt.Sprintf("no ipset matches %q with a type in %v; the network plugin may not be running on this node",
-			t.NamePattern, t.Types)
-		return &dataplane.TableError{State: v1alpha1.NotInstalled, Message: message}
+		return dataplane.Errorf(v1alpha1.NotInstalled,
+			"no ipset matches %q with a type in %v; the network plugin may not be running on this node", t.NamePattern, t.Types)
 	}
 	if filter.Empty() {
 		return nil
@@ -78,30 +84,6 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 	return dataplane.JoinErrors(errs)
 }
 
-// listSets returns the names of the sets that t selects. It reads only their headers.
-func (t *Table) listSets(ctx context.Context, c *ipsetConn) ([]string, error) {
-	const allSets = ""
-	var names []string
-	err := c.dumpSets(ctx, newHeadersRequest(allSets), func(header setMessage) error {
-		if t.selectsSet(header) {
-			names = append(names, header.name)
-		}
-		return nil
-	})
-	return names, err
-}
-
-// selectsSet reports whether the set with the given header belongs to t.
-func (t *Table) selectsSet(header setMessage) bool {
-	if header.masked {
-		return false // its entries stand for more than one IP
-	}
-	if t.ExcludeMaxElem != 0 && header.maxElem == t.ExcludeMaxElem {
-		return false
-	}
-	return t.names.MatchString(header.name) && slices.Contains(t.Types, header.typeName)
-}
-
 func newTableError(op string, err error) *dataplane.TableError {
 	return nfnetlink.TableError(op, "kernel does not support ipsets (%v); load the ip_set module", err)
 }
@@ -112,49 +94,28 @@ func newHeadersRequest(set string) []byte {
 	return nfnetlink.AppendAttr(newRequest(set), ipsetAttrFlags|nfnetlink.AttrNetByteOrder, flags)
 }
 
-// Remove deletes entries and returns one outcome per entry, based on the kernel's acknowledgments. Sets that support the
-// nomatch flag are read again first: a delete ignores that flag, and would remove an exception added since Read.
+// Remove deletes entries and returns one outcome per entry, based on the kernel's acknowledgments.
 func (t *Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
-	outcomes := make([]dataplane.Outcome, len(entries))
 	c, err := dialIPSet()
 	if err != nil {
-		for i := range outcomes {
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("delete ipset entries", err)}
-		}
-		return outcomes
+		return dataplane.FailAll(len(entries), newTableError("delete ipset entries", err))
 	}
 	defer c.Close()
 
-	for set, indexes := range groupBySet(entries) {
-		c.removeFromSet(ctx, set, entries, indexes, outcomes)
+	outcomes := make([]dataplane.Outcome, len(entries))
+	for set, indexes := range dataplane.GroupByTable(entries) {
+		unchanged, err := c.filterUnchanged(ctx, set, entries, indexes, outcomes)
+		if err != nil {
+			for _, i := range indexes {
+				outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("read ipset "+set+" again", err)}
+			}
+			continue
+		}
+		for batch := range slices.Chunk(unchanged, deleteBatchSize) {
+			c.deleteBatch(ctx, set, entries, batch, outcomes)
+		}
 	}
 	return outcomes
-}
-
-// groupBySet returns the indexes of entries, keyed by the name of their set.
-func groupBySet(entries []dataplane.Entry) map[string][]int {
-	indexesBySet := map[string][]int{}
-	for i := range entries {
-		set := entries[i].Table
-		indexesBySet[set] = append(indexesBySet[set], i)
-	}
-	return indexesBySet
-}
-
-// removeFromSet deletes entries[i] for each i in indexes, and stores the result in outcomes[i]. All of these entries
-// must belong to the named set. removeFromSet skips the entries that filterUnchanged rejects.
-func (c *ipsetConn) removeFromSet(ctx context.Context, set string, entries []dataplane.Entry, indexes []int,
-	outcomes []dataplane.Outcome) {
-	unchanged, err := c.filterUnchanged(ctx, set, entries, indexes, outcomes)
-	if err != nil {
-		for _, i := range indexes {
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("read ipset "+set+" again", err)}
-		}
-		return
-	}
-	for batch := range slices.Chunk(unchanged, deleteBatchSize) {
-		c.deleteBatch(ctx, set, entries, batch, outcomes)
-	}
 }
 
 // deleteBatch deletes entries[i] from the named set for each i in pending, and stores the result in outcomes[i]. The
@@ -195,14 +156,14 @@ func (c *ipsetConn) deleteBatch(ctx context.Context, set string, entries []datap
 	}
 }
 
-// filterUnchanged returns the indexes of the entries that are safe to delete from the named set.
-//
-// A nomatch entry may have replaced a regular entry since Read. A delete ignores the nomatch flag, and would remove the
-// new entry. filterUnchanged therefore reads the set again if the set supports the flag. If entries[i] is no longer a
-// regular member, filterUnchanged sets outcomes[i] to Conflict.
+// filterUnchanged returns the indexes of the entries that are safe to delete, and sets the other outcomes to Conflict. A
+// nomatch entry may have replaced a regular entry since Read, and a delete ignores that flag.
 func (c *ipsetConn) filterUnchanged(ctx context.Context, set string, entries []dataplane.Entry, indexes []int,
 	outcomes []dataplane.Outcome) ([]int, error) {
-	supportsNoMatch := slices.ContainsFunc(indexes, func(i int) bool { return mayBeNoMatch(entries[i].Key) })
+	supportsNoMatch := slices.ContainsFunc(indexes, func(i int) bool {
+		m, err := parseMember(entries[i].Key)
+		return err == nil && m.cidr != nil // only types with a CIDR attribute have the flag
+	})
 	if !supportsNoMatch {
 		return indexes, nil
 	}
@@ -228,12 +189,6 @@ func (c *ipsetConn) filterUnchanged(ctx context.Context, set string, entries []d
 	return unchanged, nil
 }
 
-// mayBeNoMatch reports whether the set type of key supports the nomatch flag. Only types with a CIDR attribute do.
-func mayBeNoMatch(key []byte) bool {
-	m, err := parseMember(key)
-	return err == nil && m.cidr != nil
-}
-
 // Restore re-adds entries with their extensions. Existing entries are not overwritten.
 func (t *Table) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	c, err := dialIPSet()
@@ -244,10 +199,8 @@ func (t *Table) Restore(ctx context.Context, entries []dataplane.Entry) error {
 
 	var errs []error
 	for _, e := range entries {
-		attrs := slices.Concat(e.Key, e.Value)
-		_, err := c.modifySet(ctx, ipsetCmdAdd, e.Table, [][]byte{attrs})
-		alreadyExists := errors.Is(err, unix.Errno(ipsetErrExist))
-		if err != nil && !alreadyExists {
+		_, err := c.modifySet(ctx, ipsetCmdAdd, e.Table, [][]byte{slices.Concat(e.Key, e.Value)})
+		if err != nil && !errors.Is(err, unix.Errno(ipsetErrExist)) {
 			errs = append(errs, newTableError("restore "+e.Text+" to ipset "+e.Table, err))
 		}
 	}
@@ -269,7 +222,7 @@ func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 	}
 
 	presence := make([]dataplane.Presence, len(entries))
-	for set, indexes := range groupBySet(entries) {
+	for set, indexes := range dataplane.GroupByTable(entries) {
 		// Dumping a large set would delay a restore, so test the entries one by one first. If all are absent, read only the
 		// set's generation, which shows whether another set has taken its name.
 		anyMayBePresent := slices.ContainsFunc(indexes, func(i int) bool { return !c.isAbsent(ctx, &entries[i]) })
@@ -278,7 +231,10 @@ func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 		if anyMayBePresent {
 			generation, err = c.dumpEntries(ctx, set, filter, func(e dataplane.Entry) { found[e.Text] = true })
 		} else {
-			generation, err = c.readGeneration(ctx, set)
+			err = c.dumpSets(ctx, newHeadersRequest(set), func(m setMessage) error {
+				generation = cmp.Or(generation, m.initVal)
+				return nil
+			})
 		}
 		setDestroyed := errors.Is(err, unix.ENOENT)
 		if err != nil && !setDestroyed {
@@ -305,7 +261,6 @@ func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 // ipsetConn is a netlink connection to the ipset subsystem. It is not safe for concurrent use.
 type ipsetConn struct{ *nfnetlink.Conn }
 
-// dialIPSet opens a connection in the network namespace of the calling thread. The caller must call Close.
 func dialIPSet() (*ipsetConn, error) {
 	conn, err := nfnetlink.Dial()
 	if err != nil {
@@ -314,7 +269,6 @@ func dialIPSet() (*ipsetConn, error) {
 	return &ipsetConn{Conn: conn}, nil
 }
 
-// ipsetError returns errno as an error, with a description if it is specific to ipset.
 func ipsetError(errno unix.Errno) error {
 	if description, ok := ipsetErrors[int(errno)]; ok {
 		return fmt.Errorf("%s (%w)", description, errno)
@@ -322,9 +276,8 @@ func ipsetError(errno unix.Errno) error {
 	return errno
 }
 
-// dumpSets sends a list request and calls fn for each message. On error the results may be incomplete.
 func (c *ipsetConn) dumpSets(ctx context.Context, body []byte, fn func(setMessage) error) error {
-	err := c.Conn.Dump(ctx, nfnetlink.MessageType(ipsetSubsystem, ipsetCmdList), body, func(_ byte, attributes []byte) error {
+	err := c.Conn.Dump(ctx, ipsetCmdList, body, func(_ byte, attributes []byte) error {
 		m, err := parseSetMessage(attributes)
 		if err != nil {
 			return err
@@ -337,7 +290,7 @@ func (c *ipsetConn) dumpSets(ctx context.Context, body []byte, fn func(setMessag
 	return err
 }
 
-// readSet calls visit for each host entry that matches filter. A missing set is treated as empty.
+// readSet treats a missing set as empty.
 func (c *ipsetConn) readSet(ctx context.Context, set string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) error {
 	_, err := c.dumpEntries(ctx, set, filter, visit)
@@ -347,18 +300,8 @@ func (c *ipsetConn) readSet(ctx context.Context, set string, filter *dataplane.I
 	return err
 }
 
-// readGeneration returns the generation of a set without reading its entries, or ENOENT if the set is missing. The
-// generation is the set's random hash seed, so it changes when another set takes the name. It is 0 before Linux 5.11.
-func (c *ipsetConn) readGeneration(ctx context.Context, set string) (generation uint32, err error) {
-	err = c.dumpSets(ctx, newHeadersRequest(set), func(m setMessage) error {
-		generation = cmp.Or(generation, m.initVal) // only the first message has a header
-		return nil
-	})
-	return generation, err
-}
-
-// dumpEntries calls visit for each single-IP entry of set that matches filter. It returns the set's generation (see
-// readGeneration), or ENOENT if the set is missing.
+// dumpEntries calls visit for each single-IP entry of set that matches filter. It returns the set's generation,
+// which is setMessage.initVal, or ENOENT if the set is missing.
 func (c *ipsetConn) dumpEntries(ctx context.Context, set string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) (generation uint32, err error) {
 	visitIfMatching := func(data []byte) error {
@@ -384,7 +327,7 @@ func (c *ipsetConn) dumpEntries(ctx context.Context, set string, filter *datapla
 // or deleting a missing one fails with ipsetErrExist.
 func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, entries [][]byte) (done int, err error) {
 	// Without NLM_F_EXCL, the kernel would accept a duplicate add and a delete of a missing entry.
-	ack, err := c.Request(ctx, nfnetlink.MessageType(ipsetSubsystem, command), unix.NLM_F_EXCL, newEntriesRequest(set, entries))
+	ack, err := c.Request(ctx, command, unix.NLM_F_EXCL, newEntriesRequest(set, entries))
 	if err != nil {
 		return 0, err
 	}
@@ -403,7 +346,7 @@ func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, e
 // because IPSET_CMD_TEST also matches a subnet that contains the IP.
 func (c *ipsetConn) isAbsent(ctx context.Context, e *dataplane.Entry) bool {
 	body := nfnetlink.AppendAttr(newRequest(e.Table), ipsetAttrData|nfnetlink.AttrNested, e.Key)
-	ack, err := c.Request(ctx, nfnetlink.MessageType(ipsetSubsystem, ipsetCmdTest), 0, body)
+	ack, err := c.Request(ctx, ipsetCmdTest, 0, body)
 	// Despite its name, ipsetErrExist is the kernel's answer to a test for a missing entry.
 	return err == nil && ack.Errno() == ipsetErrExist
 }

@@ -30,8 +30,7 @@ func (Table) Read(_ context.Context, filter *dataplane.IPFilter, visit func(data
 		return nil
 	}
 
-	const allInterfaces = 0
-	neighbors, err := netlink.NeighList(allInterfaces, netlink.FAMILY_ALL)
+	neighbors, err := netlink.NeighList(0, netlink.FAMILY_ALL) // on all interfaces
 	if err != nil {
 		return newTableError("list neighbors", err)
 	}
@@ -44,8 +43,7 @@ func (Table) Read(_ context.Context, filter *dataplane.IPFilter, visit func(data
 	return nil
 }
 
-// neighborEntry converts n to an Entry. It returns false if n must not be removed. A removable neighbor is unicast, is
-// resolved, was learned by the kernel itself, and has no special flags.
+// neighborEntry returns false if n must not be removed.
 func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
 	ip, ok := netip.AddrFromSlice(n.IP)
 	ip = ip.Unmap()
@@ -72,8 +70,6 @@ func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
 	}, true
 }
 
-// newTableError converts the netlink error of the named operation to a TableError. It replaces
-// netlink.ErrDumpInterrupted with dataplane.ErrDumpInterrupted, which all tables use.
 func newTableError(op string, err error) *dataplane.TableError {
 	if errors.Is(err, netlink.ErrDumpInterrupted) {
 		err = dataplane.ErrDumpInterrupted
@@ -85,14 +81,14 @@ func newTableError(op string, err error) *dataplane.TableError {
 // one outcome per entry.
 func (t Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	currentByKey := map[string]dataplane.Entry{}
-	readErr := t.Read(ctx, nil, func(e dataplane.Entry) { currentByKey[string(e.Key)] = e })
+	if err := t.Read(ctx, nil, func(e dataplane.Entry) { currentByKey[string(e.Key)] = e }); err != nil {
+		return dataplane.FailAll(len(entries), err)
+	}
 
 	outcomes := make([]dataplane.Outcome, len(entries))
 	for i, e := range entries {
 		current, found := currentByKey[string(e.Key)]
 		switch {
-		case readErr != nil:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: readErr}
 		case !found: // deleted, or no longer removable
 			outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
 		case !bytes.Equal(current.Value, e.Value): // the IP now resolves to another MAC address
@@ -104,7 +100,6 @@ func (t Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplan
 	return outcomes
 }
 
-// deleteNeighbor deletes one neighbor from the kernel. The result is NotFound if the neighbor or its interface no longer exists.
 func deleteNeighbor(e dataplane.Entry) dataplane.Outcome {
 	index := binary.NativeEndian.Uint32(e.Key) // the key starts with the interface index
 	err := netlink.NeighDel(&netlink.Neigh{LinkIndex: int(index), IP: e.IP.AsSlice()})

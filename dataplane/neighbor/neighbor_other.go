@@ -15,7 +15,7 @@ func (Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) e
 
 // Remove reports every entry as unsupported on this platform.
 func (Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
-	return dataplane.UnsupportedOutcomes(entries)
+	return dataplane.FailAll(len(entries), dataplane.ErrUnsupported)
 }
 
 // Restore returns dataplane.ErrUnsupported on this platform.

@@ -1,6 +1,7 @@
 package podip
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -28,8 +29,7 @@ type Release struct {
 	NotBefore time.Time
 }
 
-// ReadyAt returns the later of r.Since plus gracePeriod, and r.NotBefore. The containers of a force-deleted pod may
-// keep running until r.NotBefore.
+// ReadyAt returns the later of r.Since plus gracePeriod, and r.NotBefore.
 func (r *Release) ReadyAt(gracePeriod time.Duration) time.Time {
 	if at := r.Since.Add(gracePeriod); at.After(r.NotBefore) {
 		return at
@@ -37,9 +37,8 @@ func (r *Release) ReadyAt(gracePeriod time.Duration) time.Time {
 	return r.NotBefore
 }
 
-// DueAt returns the earliest time at which the IP's entries may be removed. DueAt always waits for gracePeriod after
-// the release. If hasRuntime is false, DueAt also waits until r.NotBefore, because the containers of a force-deleted
-// pod may still be running. If hasRuntime is true, the caller can ask the container runtime instead.
+// DueAt returns the earliest time at which the IP's entries may be removed. That is ReadyAt, unless the caller can ask the
+// container runtime whether a force-deleted pod is still running.
 func (r *Release) DueAt(gracePeriod time.Duration, hasRuntime bool) time.Time {
 	if hasRuntime {
 		return r.Since.Add(gracePeriod)
@@ -63,24 +62,16 @@ type Tracker struct {
 	changed bool                   // since the last Checkpoint
 }
 
-// trackedPod is the last observed state of a pod and its IP history.
 type trackedPod struct {
 	Pod
-	deleted        bool // from the API server
-	fromCheckpoint bool // loaded from a checkpoint and not yet observed
-	ips            map[netip.Addr]*trackedIP
-	secondary      map[netip.Addr]bool // IPs ever observed as secondary
+	deleted        bool                    // from the API server
+	fromCheckpoint bool                    // loaded from a checkpoint and not yet observed
+	ips            map[netip.Addr]*Release // nil while the pod holds the IP
+	secondary      map[netip.Addr]bool     // IPs ever observed as secondary
 }
 
-// trackedIP is an IP that a pod holds or has released.
-type trackedIP struct {
-	primary bool     // first in status.podIPs in every observation
-	release *Release // nil while the pod holds the IP
-}
-
-// newTrackedPod returns a trackedPod that has no state and no IPs yet.
 func newTrackedPod() *trackedPod {
-	return &trackedPod{ips: map[netip.Addr]*trackedIP{}, secondary: map[netip.Addr]bool{}}
+	return &trackedPod{ips: map[netip.Addr]*Release{}, secondary: map[netip.Addr]bool{}}
 }
 
 // NewTracker returns a Tracker initialized from checkpoint, which may be empty. The checkpointed pods are assumed to still hold
@@ -97,10 +88,10 @@ func NewTracker(checkpoint Checkpoint) *Tracker {
 			Stopped:     record.Stopped,
 		}
 		for _, ip := range record.PrimaryIPs {
-			tracked.ips[ip] = &trackedIP{primary: true}
+			tracked.ips[ip] = nil
 		}
 		for _, ip := range record.SecondaryIPs {
-			tracked.ips[ip] = &trackedIP{primary: false}
+			tracked.ips[ip] = nil
 			tracked.secondary[ip] = true
 		}
 		t.pods[record.UID] = tracked
@@ -115,30 +106,26 @@ func (t *Tracker) Checkpoint(bootID string) Checkpoint {
 	checkpoint := Checkpoint{BootID: bootID}
 	for _, uid := range slices.Sorted(maps.Keys(t.pods)) {
 		tracked := t.pods[uid]
-		if len(tracked.ips) > 0 {
-			checkpoint.Pods = append(checkpoint.Pods, tracked.toRecord())
+		if len(tracked.ips) == 0 {
+			continue
 		}
+		record := PodRecord{
+			PodRef:       tracked.PodRef,
+			GraceSeconds: int64(tracked.GracePeriod / time.Second),
+			Stopped:      tracked.Stopped,
+			Identity:     tracked.Identity,
+		}
+		// Current and released IPs are listed alike, because releases are detected again after a restart.
+		for _, ip := range slices.SortedFunc(maps.Keys(tracked.ips), netip.Addr.Compare) {
+			if tracked.secondary[ip] {
+				record.SecondaryIPs = append(record.SecondaryIPs, ip)
+			} else {
+				record.PrimaryIPs = append(record.PrimaryIPs, ip)
+			}
+		}
+		checkpoint.Pods = append(checkpoint.Pods, record)
 	}
 	return checkpoint
-}
-
-// toRecord converts the pod to its checkpointed form. The record lists current and released IPs alike, because releases are
-// detected again after a restart.
-func (tracked *trackedPod) toRecord() PodRecord {
-	record := PodRecord{
-		PodRef:       tracked.PodRef,
-		GraceSeconds: int64(tracked.GracePeriod / time.Second),
-		Stopped:      tracked.Stopped,
-		Identity:     tracked.Identity,
-	}
-	for _, ip := range slices.SortedFunc(maps.Keys(tracked.ips), netip.Addr.Compare) {
-		if tracked.ips[ip].primary {
-			record.PrimaryIPs = append(record.PrimaryIPs, ip)
-		} else {
-			record.SecondaryIPs = append(record.SecondaryIPs, ip)
-		}
-	}
-	return record
 }
 
 // Changed reports whether the state may have changed since the last Checkpoint.
@@ -151,9 +138,19 @@ func (t *Tracker) Update(p Pod, now time.Time) {
 	if tracked != nil && tracked.deleted {
 		return
 	}
-	replaced := t.resolveNameReuse(&p, now)
-	if replaced {
-		return
+
+	// Two pods with the same name cannot exist at once. If they were created in the same second, their order is unknown.
+	for uid, other := range t.pods {
+		if other.Namespace != p.Namespace || other.Name != p.Name || uid == p.UID || other.deleted {
+			continue
+		}
+		// A checkpointed pod has no creation time. It counts as older, because it was observed before the restart.
+		if other.fromCheckpoint || other.Created.Before(p.Created) {
+			t.Delete(uid, now)
+		} else if p.Created.Before(other.Created) {
+			t.Delete(p.UID, now)
+			return
+		}
 	}
 
 	if tracked == nil {
@@ -162,63 +159,23 @@ func (t *Tracker) Update(p Pod, now time.Time) {
 	}
 	tracked.observeStatus(p, now)
 
-	// An older, force-deleted pod cannot be using an IP that p holds, so stop waiting for the older pod.
+	// An older, force-deleted pod cannot be using an IP that p holds, so stop waiting for its containers. If the deleted pod
+	// is not older, the status of p may be outdated.
 	for _, ip := range p.IPs {
-		state := tracked.ips[ip]
-		holdsIP := state != nil && state.release == nil
-		if holdsIP {
-			t.expediteReleases(ip, p.Created, now)
+		if release, ok := tracked.ips[ip]; !ok || release != nil {
+			continue
+		}
+		for _, other := range t.pods {
+			if release := other.ips[ip]; other.deleted && release != nil && release.NotBefore.After(now) && other.Created.Before(p.Created) {
+				other.renewRelease(ip).NotBefore = now
+			}
 		}
 	}
 	t.changed = true
 }
 
-// resolveNameReuse looks for tracked pods that have the same name as p but another UID. Two such pods cannot exist at
-// once, so resolveNameReuse records the older pod as deleted. It returns true if p is the older pod. It keeps both pods
-// if they were created in the same second, because their order is unknown.
-func (t *Tracker) resolveNameReuse(p *Pod, now time.Time) (replaced bool) {
-	for uid, other := range t.pods {
-		sameName := other.Namespace == p.Namespace && other.Name == p.Name
-		if !sameName || uid == p.UID || other.deleted {
-			continue
-		}
-		// A checkpointed pod has no creation time. It counts as older, because it was observed before the restart.
-		if other.fromCheckpoint || other.Created.Before(p.Created) {
-			t.Delete(uid, now)
-		} else if p.Created.Before(other.Created) {
-			t.Delete(p.UID, now)
-			return true
-		}
-	}
-	return false
-}
-
-// expediteReleases stops waiting for the containers of force-deleted pods that used ip. Call it when a live pod holds
-// ip. The live pod proves that the containers of an older pod no longer use the IP.
-//
-// holderCreated is the creation time of the live pod. expediteReleases skips any deleted pod that is not older, because
-// the live pod's status may then be outdated.
-func (t *Tracker) expediteReleases(ip netip.Addr, holderCreated, now time.Time) {
-	for _, tracked := range t.pods {
-		state := tracked.ips[ip]
-		if !tracked.deleted || state == nil {
-			continue
-		}
-		// Every IP of a deleted pod has a release. NotBefore is in the future only after a force deletion.
-		waitingForContainers := state.release.NotBefore.After(now)
-		// Only a newer holder proves that the containers have stopped. Renew the release to trigger another sweep.
-		if waitingForContainers && tracked.Created.Before(holderCreated) {
-			state.renewRelease()
-			state.release.NotBefore = now
-		}
-	}
-}
-
-// observeStatus stores p as the pod's latest state. It records the IPs that the pod holds, and releases the IPs that
-// the pod no longer holds.
 func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
-	seenBefore := tracked.UID != ""
-	wasActive := seenBefore && !tracked.IsTerminal()
+	wasActive := tracked.UID != "" && !tracked.IsTerminal()
 	tracked.Pod = p
 	tracked.fromCheckpoint = false
 
@@ -226,7 +183,16 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	case p.HostNetwork: // the status lists the node's IPs
 		clear(tracked.ips)
 	case p.IsTerminal() && wasActive:
-		tracked.observeFinish(now)
+		// A short-lived pod may first report its IP in a terminal phase.
+		for i, ip := range p.IPs {
+			if _, known := tracked.ips[ip]; !known {
+				tracked.observeIP(ip, i == 0, now)
+			}
+		}
+		for ip := range tracked.ips {
+			tracked.releaseIP(ip, verdict.PodFinished, now, now)
+			tracked.renewRelease(ip)
+		}
 	case p.IsTerminal():
 		// The pod finished before this update. Its status still lists IPs that other pods may have reused, so release
 		// only the IPs that are already tracked.
@@ -241,84 +207,53 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 			}
 		}
 		for i, ip := range p.IPs {
-			isFirst := i == 0
-			tracked.observeIP(ip, isFirst, now)
+			tracked.observeIP(ip, i == 0, now)
 		}
 	}
 }
 
-// observeFinish releases all IPs of a pod that has just entered a terminal phase. It also renews the pod's earlier
-// releases. An earlier sweep may have kept entries because the pod was still active, so those IPs need another sweep.
-func (tracked *trackedPod) observeFinish(now time.Time) {
-	// A short-lived pod may first report its IP in a terminal phase.
-	for i, ip := range tracked.IPs {
-		if tracked.ips[ip] == nil {
-			isFirst := i == 0
-			tracked.observeIP(ip, isFirst, now)
-		}
-	}
-	for ip, state := range tracked.ips {
-		tracked.releaseIP(ip, verdict.PodFinished, now, now)
-		state.renewRelease()
-	}
-}
-
-// observeIP records that status.podIPs lists ip. isFirst says whether ip comes first in that list.
-//   - If the pod has a sandbox, observeIP cancels any earlier release of ip.
-//   - If the pod has lost its sandbox, the list is outdated, so observeIP releases ip with reason SandboxLost.
+// observeIP records that status.podIPs lists ip. That cancels a release, unless the pod has lost its sandbox, in which case
+// the list is outdated.
 func (tracked *trackedPod) observeIP(ip netip.Addr, isFirst bool, now time.Time) {
-	state := tracked.ips[ip]
-	if state == nil {
-		state = &trackedIP{}
-		tracked.ips[ip] = state
-	}
-
-	// Once an IP has been secondary, it stays so; see Release.Primary.
 	if !isFirst {
-		tracked.secondary[ip] = true
+		tracked.secondary[ip] = true // for good; see Release.Primary
 	}
-	state.primary = !tracked.secondary[ip]
 
-	if !tracked.HasLostSandbox() {
-		state.release = nil
+	// Keep a release that already records the loss, so that its grace period does not restart.
+	existing := tracked.ips[ip]
+	switch {
+	case !tracked.HasLostSandbox():
+		tracked.ips[ip] = nil
+	case existing == nil || existing.Reason != verdict.SandboxLost || existing.Primary == tracked.secondary[ip]:
+		tracked.ips[ip] = nil
+		tracked.releaseIP(ip, verdict.SandboxLost, now, now)
+	}
+}
+
+// releaseIP keeps an existing release, unless its reason is SandboxLost, which applies only while a running pod's status
+// still lists the IP.
+func (tracked *trackedPod) releaseIP(ip netip.Addr, reason verdict.Reason, now, notBefore time.Time) {
+	if existing := tracked.ips[ip]; existing != nil && existing.Reason != verdict.SandboxLost {
 		return
 	}
-	// Keep a release that already records the loss, so that its grace period does not restart.
-	existing := state.release
-	upToDate := existing != nil && existing.Reason == verdict.SandboxLost && existing.Primary == state.primary
-	if !upToDate {
-		state.release = tracked.newRelease(ip, verdict.SandboxLost, now, now)
-	}
-}
-
-// releaseIP records that the pod no longer holds ip, which must be in tracked.ips. releaseIP keeps an existing release,
-// but replaces a SandboxLost release. That reason applies only while a running pod's status still lists the IP.
-func (tracked *trackedPod) releaseIP(ip netip.Addr, reason verdict.Reason, now, notBefore time.Time) {
-	state := tracked.ips[ip]
-	if state.release == nil || state.release.Reason == verdict.SandboxLost {
-		state.release = tracked.newRelease(ip, reason, now, notBefore)
-	}
-}
-
-// newRelease returns a Release of ip by this pod. ip must be in tracked.ips.
-func (tracked *trackedPod) newRelease(ip netip.Addr, reason verdict.Reason, now, notBefore time.Time) *Release {
-	return &Release{
+	tracked.ips[ip] = &Release{
 		Pod:       tracked.PodRef,
 		IP:        ip,
 		Identity:  tracked.Identity,
-		Primary:   tracked.ips[ip].primary,
+		Primary:   !tracked.secondary[ip],
 		Reason:    reason,
 		Since:     now,
 		NotBefore: notBefore,
 	}
 }
 
-// renewRelease triggers another sweep of the IP, because an earlier sweep may have kept entries while the pod was
-// active. It replaces the release with a copy. Releases are compared by pointer, so the copy counts as a new release.
-// The caller may modify the copy. A sweep in progress may still be reading the original.
-func (state *trackedIP) renewRelease() {
-	renewed := *state.release
-	state.release = &renewed
+// renewRelease triggers another sweep of a released IP, because an earlier one may have kept entries while the pod was
+// active. Releases are compared by pointer, so it makes a copy, which the caller may modify. A sweep may still be reading
+// the original.
+func (tracked *trackedPod) renewRelease(ip netip.Addr) *Release {
+	renewed := *tracked.ips[ip]
+	tracked.ips[ip] = &renewed
+	return &renewed
 }
 
 // Delete records the deletion of a pod and releases all of the pod's IPs. If the pod's containers may still be running,
@@ -332,17 +267,16 @@ func (t *Tracker) Delete(uid string, now time.Time) {
 	tracked.deleted = true
 
 	notBefore := now
-	mayStillRun := !tracked.Stopped && !tracked.IsTerminal()
-	if mayStillRun {
+	if !tracked.Stopped && !tracked.IsTerminal() {
 		notBefore = now.Add(tracked.GracePeriod + killTimeout)
 	}
-	for ip, state := range tracked.ips {
+	for ip := range tracked.ips {
 		tracked.releaseIP(ip, verdict.PodNotFound, now, notBefore)
-		state.renewRelease() // even an IP that was released earlier needs another sweep
-		if notBefore.After(now) && state.release.NotBefore.Before(notBefore) {
+		release := tracked.renewRelease(ip) // even an IP that was released earlier needs another sweep
+		if notBefore.After(now) && release.NotBefore.Before(notBefore) {
 			// The IP was released earlier, but it may have been missing from the status only transiently. The containers may
 			// therefore still be using it.
-			state.release.NotBefore = notBefore
+			release.NotBefore = notBefore
 		}
 	}
 	t.changed = true
@@ -362,15 +296,8 @@ func (t *Tracker) MarkSynced(now time.Time) {
 //   - The release has since been canceled or replaced.
 //   - The reason is SandboxLost. The next update would recreate such a release until the pod's status changes.
 func (t *Tracker) Done(r *Release) {
-	if r.Reason == verdict.SandboxLost {
-		return
-	}
 	tracked := t.pods[r.Pod.UID]
-	if tracked == nil {
-		return
-	}
-	state := tracked.ips[r.IP]
-	if state == nil || state.release != r {
+	if r.Reason == verdict.SandboxLost || tracked == nil || tracked.ips[r.IP] != r {
 		return
 	}
 	delete(tracked.ips, r.IP)
@@ -401,20 +328,14 @@ func (t *Tracker) Prune() []*Release {
 func (t *Tracker) Releases() []*Release {
 	var releases []*Release
 	for _, tracked := range t.pods {
-		for _, state := range tracked.ips {
-			if state.release != nil {
-				releases = append(releases, state.release)
+		for _, release := range tracked.ips {
+			if release != nil {
+				releases = append(releases, release)
 			}
 		}
 	}
 	slices.SortFunc(releases, func(a, b *Release) int {
-		if c := a.Since.Compare(b.Since); c != 0 {
-			return c
-		}
-		if c := a.IP.Compare(b.IP); c != 0 {
-			return c
-		}
-		return strings.Compare(a.Pod.UID, b.Pod.UID)
+		return cmp.Or(a.Since.Compare(b.Since), a.IP.Compare(b.IP), strings.Compare(a.Pod.UID, b.Pod.UID))
 	})
 	return releases
 }
@@ -430,22 +351,16 @@ func (t *Tracker) Pods() []Pod {
 		}
 		p := tracked.Pod
 		if p.ipsUnknown() {
-			p.IPs = tracked.unreleasedIPs()
+			p.IPs = nil
+			for ip, release := range tracked.ips {
+				if release == nil {
+					p.IPs = append(p.IPs, ip)
+				}
+			}
 		}
 		pods = append(pods, p)
 	}
 	return pods
-}
-
-// unreleasedIPs returns the IPs that the pod has reported and not released, in unspecified order.
-func (tracked *trackedPod) unreleasedIPs() []netip.Addr {
-	var ips []netip.Addr
-	for ip, state := range tracked.ips {
-		if state.release == nil {
-			ips = append(ips, ip)
-		}
-	}
-	return ips
 }
 
 // IsRelevantUpdate reports whether a pod update can affect which IPs the pod holds, or which NetworkPolicies select the

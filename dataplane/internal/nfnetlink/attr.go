@@ -28,7 +28,6 @@ var ErrMalformed = errors.New("malformed netlink message")
 // NextAttr parses the first attribute in b, or returns ErrMalformed. kind is the attribute type without its flags, and
 // rest holds the following attributes. value and rest alias b.
 func NextAttr(b []byte) (kind uint16, value, rest []byte, err error) {
-	// The header consists of two uint16 fields: the attribute's size, including the header, and its type.
 	if len(b) < SizeofAttrHeader {
 		return 0, nil, nil, ErrMalformed
 	}

@@ -1,6 +1,7 @@
 package nfnetlink
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -48,11 +49,8 @@ func Dial() (*Conn, error) {
 // Close closes the socket.
 func (c *Conn) Close() { c.socket.Close() }
 
-// MessageType returns the netlink message type for a command of a netfilter subsystem.
-func MessageType(subsystem, command uint16) uint16 { return subsystem<<8 | command }
-
-// Send sends a request without waiting for the response, and returns the request's sequence number. Use MessageType to
-// build msgType. body must start with a struct nfgenmsg.
+// Send sends a request without waiting for the response, and returns the request's sequence number. msgType has the subsystem in
+// its high byte and the command in its low byte. body must start with a struct nfgenmsg.
 func (c *Conn) Send(msgType, flags uint16, body []byte) (seq uint32, err error) {
 	request := nl.NewNetlinkRequest(int(msgType), int(flags))
 	request.RawData = body
@@ -117,34 +115,25 @@ func describeTimeout(err error) error {
 
 // Errno returns the error code of an NLMSG_ERROR or NLMSG_DONE message, or 0 on success.
 func (m *Message) Errno() unix.Errno {
-	const errnoSize = 4
-	if len(m.Data) < errnoSize {
+	if len(m.Data) < 4 {
 		return 0 // NLMSG_DONE without a payload
 	}
-	negatedErrno := int32(binary.NativeEndian.Uint32(m.Data))
-	return unix.Errno(-negatedErrno)
+	return unix.Errno(-int32(binary.NativeEndian.Uint32(m.Data)))
 }
 
 // TableError converts an error from operation op to a table state with a troubleshooting hint. unsupportedFormat is the
 // hint for a kernel that lacks the subsystem. It must have one formatting verb, which receives err. Pass "" for a
 // subsystem that is always available.
 func TableError(op, unsupportedFormat string, err error) *dataplane.TableError {
+	unsupported := errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EPROTONOSUPPORT)
 	switch {
 	case errors.Is(err, unix.EPERM):
-		return &dataplane.TableError{
-			State:   v1alpha1.Forbidden,
-			Message: op + ": operation not permitted; the agent needs the capability CAP_NET_ADMIN",
-		}
-	case unsupportedFormat != "" && isUnsupported(err):
-		return &dataplane.TableError{State: v1alpha1.NotInstalled, Message: op + ": " + fmt.Sprintf(unsupportedFormat, err)}
+		return dataplane.Errorf(v1alpha1.Forbidden, "%s: operation not permitted; the agent needs the capability CAP_NET_ADMIN", op)
+	case unsupported && unsupportedFormat != "":
+		return dataplane.Errorf(v1alpha1.NotInstalled, "%s: "+unsupportedFormat, op, err)
 	default:
-		return &dataplane.TableError{State: v1alpha1.Unavailable, Message: fmt.Sprintf("%s: %v; will retry", op, err)}
+		return dataplane.Errorf(v1alpha1.Unavailable, "%s: %v; will retry", op, err)
 	}
-}
-
-// isUnsupported reports whether err is one of the errors that the kernel returns for a missing netlink subsystem.
-func isUnsupported(err error) bool {
-	return errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EPROTONOSUPPORT)
 }
 
 // Dump sends a dump request and calls fn with the family and attributes of each message. On error the results may be
@@ -159,7 +148,6 @@ func (c *Conn) Dump(ctx context.Context, msgType uint16, body []byte, fn func(fa
 	return dump.finalError(err)
 }
 
-// dumpState tracks a multipart dump response.
 type dumpState struct {
 	seq         uint32
 	fn          func(family byte, attributes []byte) error
@@ -196,16 +184,10 @@ func (d *dumpState) handleMessage(m Message) (last bool, err error) {
 	return false, nil
 }
 
-// finalError returns nil if the dump was complete and consistent. err is the result of Receive, and takes precedence
-// over the failures that handleMessage saved.
+// finalError takes the result of Receive, and returns nil if the dump was complete and consistent.
 func (d *dumpState) finalError(err error) error {
-	switch {
-	case err != nil:
-		return err
-	case d.handleErr != nil:
-		return d.handleErr
-	case d.interrupted:
+	if err = cmp.Or(err, d.handleErr); err == nil && d.interrupted {
 		return dataplane.ErrDumpInterrupted
 	}
-	return nil
+	return err
 }
