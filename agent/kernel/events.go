@@ -56,11 +56,6 @@ func PodEvents(reports []scrub.TargetReport) []PodEvent {
 	return events
 }
 
-// reasonRestoreFailed is the reason of the Warning Event for a failed restore.
-const reasonRestoreFailed = "RestoreFailed"
-
-// recordRestore counts an attempt to restore an entry. If the attempt failed, recordRestore emits an Event on the pod,
-// or on the Node if the pod is unknown.
 func (c *Cleaner) recordRestore(r scrub.Restoration) {
 	c.Metrics.ObserveRestore(r)
 	if r.Err == nil {
@@ -71,7 +66,7 @@ func (c *Cleaner) recordRestore(r scrub.Restoration) {
 		// Use the Node's name as its UID, as the kubelet does. "kubectl describe node" looks for Events with that UID.
 		object = corev1.ObjectReference{APIVersion: "v1", Kind: "Node", Name: c.Node, UID: types.UID(c.Node)}
 	}
-	c.Warn(object, reasonRestoreFailed, fmt.Sprintf(
+	c.Warn(object, "RestoreFailed", fmt.Sprintf(
 		"NetworkPolicies may be applied incorrectly until the policy agent on node %s is restarted or the restore succeeds: %v",
 		c.Node, r.Err))
 }

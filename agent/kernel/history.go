@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -43,7 +44,6 @@ type ReleasedIPTable struct {
 	Message string `json:"message"` // human-readable explanation of the verdict
 }
 
-// releaseKey identifies one release of an IP by a pod.
 type releaseKey struct {
 	ip    netip.Addr
 	pod   string // UID
@@ -65,37 +65,30 @@ func (h *ReleaseHistory) Add(reports []scrub.TargetReport) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for i := range reports {
-		h.addReportLocked(&reports[i])
-	}
-}
-
-// addReportLocked records the sweep results of one target, as described for Add. The caller must hold h.mu.
-func (h *ReleaseHistory) addReportLocked(report *scrub.TargetReport) {
-	// A partial read may omit existing entries, so only a complete read can replace the kept counts.
-	readWholeTable := report.State == v1alpha1.OK
-	if readWholeTable {
+		report := &reports[i]
+		readWholeTable := report.State == v1alpha1.OK
 		for key, release := range h.releases {
-			if report.SweptIPs[key.ip] {
-				release.resetKept(report.Target) // remaining entries are counted again below
+			if !readWholeTable || !report.SweptIPs[key.ip] {
+				continue
+			}
+			// The remaining entries are counted again below.
+			for j := range release.Tables {
+				if release.Tables[j].Target == report.Target {
+					release.Tables[j].Kept = 0
+				}
+			}
+			release.Tables = slices.DeleteFunc(release.Tables, func(row ReleasedIPTable) bool { return row.Removed+row.Kept == 0 })
+		}
+
+		for j := range report.Findings {
+			// After a partial read, the kept counts were not reset, so a kept entry could be counted twice.
+			if f := &report.Findings[j]; !f.Since.IsZero() && (readWholeTable || f.Removed) {
+				h.getOrCreateLocked(f).addFinding(report.Target, f)
 			}
 		}
 	}
-
-	for i := range report.Findings {
-		finding := &report.Findings[i]
-		if finding.Since.IsZero() {
-			continue // the finding is not about a released IP
-		}
-		// After a partial read the kept counts were not reset, so adding a kept entry could count it twice.
-		if readWholeTable || finding.Removed {
-			release := h.getOrCreateLocked(finding)
-			release.addFinding(report.Target, finding)
-		}
-	}
 }
 
-// getOrCreateLocked returns the record of the IP release that the finding belongs to. It creates a missing record, and
-// evicts the oldest record if the history is full. The caller must hold h.mu.
 func (h *ReleaseHistory) getOrCreateLocked(f *scrub.Finding) *ReleasedIP {
 	key := newReleaseKey(f.IP, f.Pod, f.Since)
 	if existing, ok := h.releases[key]; ok {
@@ -106,8 +99,7 @@ func (h *ReleaseHistory) getOrCreateLocked(f *scrub.Finding) *ReleasedIP {
 		h.releases = map[releaseKey]*ReleasedIP{}
 	}
 	if len(h.order) == maxReleases {
-		oldest := h.order[0]
-		delete(h.releases, oldest)
+		delete(h.releases, h.order[0])
 		h.order = slices.Delete(h.order, 0, 1)
 	}
 
@@ -117,20 +109,6 @@ func (h *ReleaseHistory) getOrCreateLocked(f *scrub.Finding) *ReleasedIP {
 	return &release
 }
 
-// resetKept sets the kept counts of a target to zero, and drops the rows that become empty.
-func (r *ReleasedIP) resetKept(target string) {
-	for i := range r.Tables {
-		if r.Tables[i].Target == target {
-			r.Tables[i].Kept = 0
-		}
-	}
-	r.Tables = slices.DeleteFunc(r.Tables, func(row ReleasedIPTable) bool {
-		return row.Target == target && row.Removed == 0
-	})
-}
-
-// addFinding counts a finding as removed or kept. Each combination of target and reason has its own row in r.Tables,
-// and addFinding adds a missing row. The row keeps the message of the latest finding.
 func (r *ReleasedIP) addFinding(target string, f *scrub.Finding) {
 	i := slices.IndexFunc(r.Tables, func(row ReleasedIPTable) bool {
 		return row.Target == target && row.Reason == string(f.Reason)
@@ -152,7 +130,16 @@ func (r *ReleasedIP) addFinding(target string, f *scrub.Finding) {
 //   - each recorded release that has removed or kept entries;
 //   - each of the given pending releases, marked as Pending. The scrubber is still working on these releases.
 func (h *ReleaseHistory) All(pending []podip.Release) []ReleasedIP {
-	releases := h.copyNonEmpty()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	releases := make(map[releaseKey]ReleasedIP, len(h.releases))
+	for key, recorded := range h.releases {
+		if len(recorded.Tables) > 0 {
+			release := *recorded
+			release.Tables = slices.Clone(recorded.Tables)
+			releases[key] = release
+		}
+	}
 	for _, p := range pending {
 		key := newReleaseKey(p.IP, p.Pod, p.Since)
 		release, recorded := releases[key]
@@ -164,24 +151,6 @@ func (h *ReleaseHistory) All(pending []podip.Release) []ReleasedIP {
 	}
 
 	return slices.SortedFunc(maps.Values(releases), func(a, b ReleasedIP) int {
-		if newestFirst := b.Since.Compare(a.Since); newestFirst != 0 {
-			return newestFirst
-		}
-		return strings.Compare(a.IP+a.Pod.UID, b.IP+b.Pod.UID) // break ties deterministically
+		return cmp.Or(b.Since.Compare(a.Since), strings.Compare(a.IP+a.Pod.UID, b.IP+b.Pod.UID))
 	})
-}
-
-// copyNonEmpty returns a deep copy of the recorded releases that have removed or kept entries.
-func (h *ReleaseHistory) copyNonEmpty() map[releaseKey]ReleasedIP {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	releases := make(map[releaseKey]ReleasedIP, len(h.releases))
-	for key, recorded := range h.releases {
-		if len(recorded.Tables) > 0 {
-			release := *recorded
-			release.Tables = slices.Clone(recorded.Tables)
-			releases[key] = release
-		}
-	}
-	return releases
 }

@@ -8,13 +8,13 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-logr/logr"
 	"go.uber.org/zap"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/klog/v2"
@@ -22,9 +22,11 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
+	"github.com/unstale/unstale/dataplane/cri"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -53,10 +55,8 @@ type Options struct {
 // concurrently with Run.
 type Cleaner struct {
 	Options
-	pods *podClient
-
-	mu       sync.Mutex
-	scrubber *scrub.Scrubber // nil until Run has loaded the journal; guarded by mu
+	pods     *podClient
+	scrubber atomic.Pointer[scrub.Scrubber] // nil until Run has loaded the journal
 }
 
 // New creates a Cleaner. Call Run to start it. If options.Config is nil, the Cleaner does nothing.
@@ -77,25 +77,18 @@ func (c *Cleaner) Run(ctx context.Context) {
 		return
 	}
 
-	attempt := func(ctx context.Context) (done bool, _ error) {
-		if err := c.runScrubber(ctx); err != nil {
-			c.Log.Error("failed to start kernel table cleanup; retrying", zap.Error(err))
-			return false, nil
+	for delay := time.Second; ctx.Err() == nil; delay = min(2*delay, time.Minute) {
+		err := c.runScrubber(ctx)
+		if err == nil {
+			return
 		}
-		return true, nil
+		c.Log.Error("failed to start kernel table cleanup; retrying", zap.Error(err))
+		_ = sleep.For(ctx, delay)
 	}
-	// Make the first attempt without a delay, and measure each delay from the end of the previous attempt.
-	const immediate, sliding = true, true
-	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Steps: 10, Cap: time.Minute}
-	_ = backoff.DelayFunc().Until(ctx, immediate, sliding, attempt) // fails only on cancellation
 }
 
-// RestoreOnlyConfig returns the configuration to use when a reload removes the kernel section. That configuration has
-// no tables, so the next Cleaner removes nothing. The next Cleaner still restores the entries that c removed, once a
-// pod needs them again.
-//
-// RestoreOnlyConfig returns nil if c has no tombstones. A tombstone is a removed entry that may have to be restored.
-// Call RestoreOnlyConfig after Run has returned.
+// RestoreOnlyConfig returns the configuration to use when a reload removes the kernel section. It has no tables, so the next
+// Cleaner only restores the entries that c removed. It returns nil if there are none. Call it after Run has returned.
 func (c *Cleaner) RestoreOnlyConfig() *config.Kernel {
 	if len(c.Tombstones()) == 0 {
 		return nil
@@ -105,30 +98,59 @@ func (c *Cleaner) RestoreOnlyConfig() *config.Kernel {
 
 // runScrubber runs the pod informer and the scrubber until ctx is canceled. It returns only startup errors.
 func (c *Cleaner) runScrubber(ctx context.Context) error {
-	scrubber, err := c.newScrubber()
+	bootID, err := dataplane.BootID()
 	if err != nil {
 		return err
 	}
-	c.setScrubber(scrubber)
+	scrubber, err := scrub.New(scrub.Options{
+		Cluster:   c.pods,
+		Host:      dataplane.ReadHost,
+		Journal:   scrub.JournalDir(c.Config.StateDir),
+		BootID:    bootID,
+		Recorder:  scrub.Recorder(c.Recorder),
+		Sets:      &ipset.Table{},
+		GetPod:    c.pods.getPod,
+		OnRelease: c.Metrics.ObserveRelease,
+		OnReports: c.OnReports,
+		OnRestore: c.recordRestore,
+		OnRevoke:  c.Metrics.observeRevocation,
+		Log:       c.Log,
+		Now:       time.Now,
+	})
+	if err != nil {
+		return fmt.Errorf("create scrubber: %w", err)
+	}
+	c.scrubber.Store(scrubber)
 
-	informer, registration, err := c.pods.newInformer(c.newPodHandler(scrubber))
+	informer, registration, err := c.pods.newInformer(c.newPodHandler(scrubber), c.newWatchErrorHandler())
 	if err != nil {
 		return fmt.Errorf("watch the node's pods: %w", err)
-	}
-	if err := informer.SetWatchErrorHandlerWithContext(c.newWatchErrorHandler()); err != nil {
-		return fmt.Errorf("watch the node's pods: %w", err)
-	}
-
-	runtimeClient, err := c.configureScrubber(scrubber)
-	if err != nil {
-		return err
 	}
 
 	var wg sync.WaitGroup
-	if runtimeClient != nil {
-		defer runtimeClient.Close()
-		wg.Go(func() { runtimeClient.checkConnection(ctx) })
+	var sandboxes scrub.Runtime
+	if endpoint := c.Config.RuntimeEndpoint; endpoint != "" {
+		client, err := cri.New(endpoint)
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		logged := &containerRuntime{Client: client, endpoint: endpoint, log: c.Log}
+		wg.Go(func() { logged.checkConnection(ctx) })
+		sandboxes = logged
 	}
+
+	targets := c.Config.Targets(c.Mode, runtime.GOOS)
+	if slices.ContainsFunc(targets, func(t scrub.Target) bool { return t.Name == conntrack.TargetName && t.Enforce }) {
+		// Once an IP is reused, start times tell the previous pod's connections from the new pod's. Without them, all are kept.
+		if changed, err := conntrack.EnableTimestamps(); err != nil {
+			c.Log.Warn("failed to enable conntrack timestamps; connections of reused IPs are kept", zap.Error(err))
+		} else if changed {
+			c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to detect stale connections of reused IPs; it is not reset on exit")
+		}
+	}
+	scrubber.Configure(targets, c.Config.GracePeriod.Duration, maxIPsPerSweep, sandboxes)
+
 	// Discard client-go's log output. The watch error handler reports failures.
 	informerCtx := klog.NewContext(ctx, logr.Discard())
 	wg.Go(func() { informer.RunWithContext(informerCtx) })
@@ -142,36 +164,6 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	return nil
 }
 
-// newScrubber creates a Scrubber that keeps its journal in the state directory and reports to c's callbacks and
-// metrics. The Scrubber has no tables until configureScrubber is called.
-func (c *Cleaner) newScrubber() (*scrub.Scrubber, error) {
-	bootID, err := dataplane.BootID()
-	if err != nil {
-		return nil, err
-	}
-	scrubber, err := scrub.New(scrub.Options{
-		Cluster:   c.pods,
-		Host:      dataplane.ReadHost,
-		Journal:   scrub.JournalDir(c.Config.StateDir),
-		BootID:    bootID,
-		Recorder:  scrub.Recorder(c.Recorder),
-		Sets:      &ipset.Table{}, // removes and restores members of any ipset, so it selects none
-		GetPod:    c.pods.getPod,
-		OnRelease: c.Metrics.ObserveRelease,
-		OnReports: c.OnReports,
-		OnRestore: c.recordRestore,
-		OnRevoke:  c.Metrics.observeRevocation,
-		Log:       c.Log,
-		Now:       time.Now,
-	})
-	if err != nil {
-		return nil, fmt.Errorf("create scrubber: %w", err)
-	}
-	return scrubber, nil
-}
-
-// newPodHandler returns a handler that forwards pod events to the scrubber. The handler counts every update in the
-// metrics, but forwards only the updates that can affect a decision of the scrubber.
 func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
 	onUpdate := func(oldPod, newPod *watchedPod) {
 		if oldPod == nil { // an add event
@@ -180,8 +172,7 @@ func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
 		}
 
 		relevant := podip.IsRelevantUpdate(oldPod.pod, newPod.pod)
-		hasIP := len(newPod.pod.IPs) > 0
-		c.Metrics.ObservePodUpdate(relevant, hasIP)
+		c.Metrics.ObservePodUpdate(relevant, len(newPod.pod.IPs) > 0)
 		if !relevant {
 			return
 		}
@@ -198,7 +189,7 @@ func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
 // Pending returns the IPs that pods have released and that may still have entries in a kernel table. It returns nil
 // until Run has created the scrubber.
 func (c *Cleaner) Pending() []podip.Release {
-	scrubber := c.getScrubber()
+	scrubber := c.scrubber.Load()
 	if scrubber == nil {
 		return nil
 	}
@@ -208,23 +199,11 @@ func (c *Cleaner) Pending() []podip.Release {
 // Tombstones returns the number of removed entries that may still have to be restored, by target name. It returns nil
 // until Run has created the scrubber.
 func (c *Cleaner) Tombstones() map[string]int {
-	scrubber := c.getScrubber()
+	scrubber := c.scrubber.Load()
 	if scrubber == nil {
 		return nil
 	}
 	return scrubber.Tombstones()
-}
-
-func (c *Cleaner) getScrubber() *scrub.Scrubber {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.scrubber
-}
-
-func (c *Cleaner) setScrubber(scrubber *scrub.Scrubber) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.scrubber = scrubber
 }
 
 // newWatchErrorHandler returns a handler that logs watch errors. The handler logs the same error again only if the
@@ -235,8 +214,8 @@ func (c *Cleaner) setScrubber(scrubber *scrub.Scrubber) {
 func (c *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
 	var lastMessage, lastVersion string
 	return func(ctx context.Context, reflector *cache.Reflector, err error) {
-		if ctx.Err() != nil || isNormalWatchEnd(err) {
-			return
+		if ctx.Err() != nil || errors.Is(err, io.EOF) || apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
+			return // the watch ended normally
 		}
 		message := err.Error()
 		version := reflector.LastSyncResourceVersion()
@@ -246,49 +225,5 @@ func (c *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
 		lastMessage = message
 		lastVersion = version
 		c.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kube.Explain(err)))
-	}
-}
-
-// isNormalWatchEnd reports whether err only means that the server closed the watch or that its resource version expired.
-func isNormalWatchEnd(err error) bool {
-	return errors.Is(err, io.EOF) || apierrors.IsResourceExpired(err) || apierrors.IsGone(err)
-}
-
-// configureScrubber applies the configuration to the scrubber. If the conntrack table is enforced, it also enables
-// conntrack timestamps. It returns the container runtime client, or nil if no endpoint is configured. The caller must
-// close the client.
-func (c *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime, error) {
-	cfg := c.Config
-	client, err := newContainerRuntime(cfg.RuntimeEndpoint, c.Log)
-	if err != nil {
-		return nil, err
-	}
-
-	targets := cfg.Targets(c.Mode, runtime.GOOS)
-	enforcesConntrack := slices.ContainsFunc(targets, func(t scrub.Target) bool {
-		return t.Name == conntrack.TargetName && t.Enforce
-	})
-	if enforcesConntrack {
-		c.enableConntrackTimestamps()
-	}
-
-	var scrubRuntime scrub.Runtime // avoid a typed nil in the interface
-	if client != nil {
-		scrubRuntime = client
-	}
-	scrubber.Configure(targets, cfg.GracePeriod.Duration, maxIPsPerSweep, scrubRuntime)
-	return client, nil
-}
-
-// enableConntrackTimestamps makes the kernel record when each connection starts. Once an IP is reused, the start time
-// tells the previous pod's connections from the new pod's connections. A failure is safe, and is only logged: without
-// timestamps, the scrubber keeps the connections of reused IPs.
-func (c *Cleaner) enableConntrackTimestamps() {
-	changed, err := conntrack.EnableTimestamps()
-	switch {
-	case err != nil:
-		c.Log.Warn("failed to enable conntrack timestamps; connections of reused IPs are kept", zap.Error(err))
-	case changed:
-		c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to detect stale connections of reused IPs; it is not reset on exit")
 	}
 }

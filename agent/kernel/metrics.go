@@ -89,70 +89,52 @@ func (m *Metrics) ObserveRestore(r scrub.Restoration) {
 	m.restored.WithLabelValues(r.Target).Inc()
 }
 
-// keptCollector reports the number of entries that are kept for released IPs.
-type keptCollector struct {
-	listReleases func() []ReleasedIP
-	desc         *prometheus.Desc
-}
-
-// NewKeptCollector returns a collector for the number of kept entries. A kept entry remains in a kernel table although
-// a pod has released its IP. On each scrape, the collector sums the kept counts that listReleases reports for pending
-// releases.
-func NewKeptCollector(listReleases func() []ReleasedIP) prometheus.Collector {
-	desc := prometheus.NewDesc("unstale_kernel_kept_entries",
-		"Kernel table entries currently kept for IPs released on this node, by reason.",
-		[]string{"target", "reason"}, nil)
-	return &keptCollector{listReleases: listReleases, desc: desc}
-}
-
-// Describe implements prometheus.Collector.
-func (c *keptCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
-
-// Collect implements prometheus.Collector. It sums the kept entries of all pending releases by target and reason.
-func (c *keptCollector) Collect(ch chan<- prometheus.Metric) {
-	type series struct{ target, reason string }
-	kept := map[series]int{}
-	for _, release := range c.listReleases() {
-		if !release.Pending {
-			continue // the scrubber no longer tracks this IP, so its counts are only history
-		}
-		for _, table := range release.Tables {
-			if table.Kept > 0 {
-				kept[series{target: table.Target, reason: table.Reason}] += table.Kept
-			}
-		}
-	}
-
-	for s, count := range kept {
-		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(count), s.target, s.reason)
-	}
-}
-
 // ObservePodUpdate counts an update event for a pod on this node.
 // relevant is true if the update can affect a decision of the scrubber, and hasIP if the pod's status has an IP.
 func (m *Metrics) ObservePodUpdate(relevant, hasIP bool) {
 	m.updates.WithLabelValues(strconv.FormatBool(relevant), strconv.FormatBool(hasIP)).Inc()
 }
 
-// NewTombstoneCollector returns a collector for the number of tombstones. A tombstone is a removed entry that may still
-// have to be restored. On each scrape, the collector calls the count function to get the numbers by target name.
+// collector is like prometheus.CollectorFunc, but does not collect on registration, when the agent has not started yet.
+type collector struct {
+	desc    *prometheus.Desc
+	collect func(chan<- prometheus.Metric)
+}
+
+func (c *collector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
+
+func (c *collector) Collect(ch chan<- prometheus.Metric) { c.collect(ch) }
+
+// NewKeptCollector returns a collector for the number of entries that remain in kernel tables although a pod has released
+// their IP. It calls listReleases on each scrape.
+func NewKeptCollector(listReleases func() []ReleasedIP) prometheus.Collector {
+	desc := prometheus.NewDesc("unstale_kernel_kept_entries",
+		"Kernel table entries currently kept for IPs released on this node, by reason.",
+		[]string{"target", "reason"}, nil)
+	return &collector{desc: desc, collect: func(ch chan<- prometheus.Metric) {
+		type series struct{ target, reason string }
+		kept := map[series]int{}
+		for _, release := range listReleases() {
+			for _, table := range release.Tables {
+				if release.Pending && table.Kept > 0 { // the counts of other releases are only history
+					kept[series{target: table.Target, reason: table.Reason}] += table.Kept
+				}
+			}
+		}
+		for s, count := range kept {
+			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(count), s.target, s.reason)
+		}
+	}}
+}
+
+// NewTombstoneCollector returns a collector for the number of tombstones. On each scrape, it calls count to get the numbers
+// by target name.
 func NewTombstoneCollector(count func() map[string]int) prometheus.Collector {
 	desc := prometheus.NewDesc("unstale_kernel_tombstones",
 		"Removed kernel table entries that may still have to be restored.", []string{"target"}, nil)
-	return &tombstoneCollector{count: count, desc: desc}
-}
-
-type tombstoneCollector struct {
-	count func() map[string]int
-	desc  *prometheus.Desc
-}
-
-// Describe implements prometheus.Collector.
-func (c *tombstoneCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
-
-// Collect implements prometheus.Collector.
-func (c *tombstoneCollector) Collect(ch chan<- prometheus.Metric) {
-	for target, n := range c.count() {
-		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(n), target)
-	}
+	return &collector{desc: desc, collect: func(ch chan<- prometheus.Metric) {
+		for target, n := range count() {
+			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(n), target)
+		}
+	}}
 }

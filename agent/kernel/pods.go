@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -23,9 +24,6 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// podsPageSize is the page size for listing pods. It exceeds the kubelet's default limit of 110 pods per node.
-const podsPageSize = 500
-
 // podsTimeout limits one pod list, including pagination and retries.
 const podsTimeout = 10 * time.Second
 
@@ -43,24 +41,8 @@ type podClient struct {
 	nodeLocalIPs bool
 }
 
-// newPodClient creates a podClient for the given node. It sends no requests.
 func newPodClient(restConfig *rest.Config, api *kube.Client, userAgent, node string, cfg *config.Kernel) (*podClient, error) {
-	watchClient, err := newWatchClient(restConfig, userAgent)
-	if err != nil {
-		return nil, err
-	}
-	return &podClient{
-		api:          api,
-		watchClient:  watchClient,
-		node:         node,
-		annotations:  cfg.PodIPAnnotations,
-		nodeLocalIPs: cfg.NodeLocalIPs,
-	}, nil
-}
-
-// newWatchClient creates a REST client for core/v1 that prefers protobuf and has no request timeout. It is used instead of
-// the typed clientset, which would link every built-in API group into the binary.
-func newWatchClient(restConfig *rest.Config, userAgent string) (*rest.RESTClient, error) {
+	// The typed clientset would link every built-in API group into the binary.
 	scheme := runtime.NewScheme()
 	if err := corev1.AddToScheme(scheme); err != nil {
 		return nil, err
@@ -75,12 +57,18 @@ func newWatchClient(restConfig *rest.Config, userAgent string) (*rest.RESTClient
 	restConfig.AcceptContentTypes = runtime.ContentTypeProtobuf + "," + runtime.ContentTypeJSON
 	restConfig.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	restConfig.Timeout = 0 // watches are long-running
-
-	client, err := rest.RESTClientFor(restConfig)
+	watchClient, err := rest.RESTClientFor(restConfig)
 	if err != nil {
 		return nil, fmt.Errorf("create REST client for %s: %w", restConfig.Host, err)
 	}
-	return client, nil
+
+	return &podClient{
+		api:          api,
+		watchClient:  watchClient,
+		node:         node,
+		annotations:  cfg.PodIPAnnotations,
+		nodeLocalIPs: cfg.NodeLocalIPs,
+	}, nil
 }
 
 // listPods lists the pods that match selector, bypassing the informer cache.
@@ -88,7 +76,7 @@ func (c *podClient) listPods(ctx context.Context, selector fields.Selector) ([]p
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(podsTimeout))
 	defer cancel()
 	var pods []podip.Pod
-	opts := metav1.ListOptions{FieldSelector: selector.String(), Limit: podsPageSize}
+	opts := metav1.ListOptions{FieldSelector: selector.String(), Limit: 500} // the kubelet's default limit is 110 pods
 	err := kube.Each(ctx, c.api, kube.Ref{Resource: podsResource}, opts, func(pod *corev1.Pod) error {
 		pods = append(pods, convertPod(pod, c.annotations))
 		return nil
@@ -99,7 +87,6 @@ func (c *podClient) listPods(ctx context.Context, selector fields.Selector) ([]p
 	return pods, nil
 }
 
-// getObject reads an object into obj within kube.CheckTimeout.
 func (c *podClient) getObject(ctx context.Context, ref kube.Ref, obj any) error {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
@@ -133,9 +120,7 @@ func (c *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, er
 	return pod, nil
 }
 
-// PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs. The setting kernel.nodeLocalIPs declares that
-// no pod IP is ever reused on another node. With that setting, PodCIDRs returns prefixes that cover every IP, and does
-// not read the Node.
+// PodCIDRs returns the Node's spec.podCIDRs or, if kernel.nodeLocalIPs is set, prefixes that cover every IP.
 func (c *podClient) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
 	if c.nodeLocalIPs {
 		return []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, nil
@@ -155,7 +140,6 @@ func (c *podClient) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
 	return cidrs, nil
 }
 
-// podHandler receives events for the node's pods. Calls are serialized.
 type podHandler struct {
 	onUpdate func(oldPod, newPod *watchedPod) // oldPod is nil for an add event
 	onDelete func(last *watchedPod)
@@ -170,12 +154,12 @@ type watchedPod struct {
 // newInformer creates an informer that stores the node's pods as *watchedPod and sends their events to the handler.
 // Callers must wait for HasSynced of the returned registration. The informer's own HasSynced can return true before the
 // handler has received the initial list.
-func (c *podClient) newInformer(h podHandler) (cache.SharedInformer, cache.ResourceEventHandlerRegistration, error) {
-	const noResync = 0
+func (c *podClient) newInformer(h podHandler, onError cache.WatchErrorHandlerWithContext,
+) (cache.SharedInformer, cache.ResourceEventHandlerRegistration, error) {
 	onThisNode := fields.OneTermEqualSelector("spec.nodeName", c.node)
 	source := cache.NewListWatchFromClient(c.watchClient, "pods", metav1.NamespaceAll, onThisNode)
-	informer := cache.NewSharedInformer(source, &corev1.Pod{}, noResync)
-	if err := informer.SetTransform(c.trimPod); err != nil {
+	informer := cache.NewSharedInformer(source, &corev1.Pod{}, 0)
+	if err := errors.Join(informer.SetTransform(c.trimPod), informer.SetWatchErrorHandlerWithContext(onError)); err != nil {
 		return nil, nil, err
 	}
 
@@ -216,7 +200,12 @@ const mirrorPodGracePeriod = 2 * time.Minute
 // convertPod extracts the fields of p that determine which IPs the pod owns, and until when. It also reads pod IPs from
 // the annotations that annotationKeys names.
 func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
-	sandboxStatus := sandboxConditionStatus(p)
+	sandboxStatus := corev1.ConditionUnknown
+	for _, condition := range p.Status.Conditions {
+		if condition.Type == corev1.PodReadyToStartContainers { // True while the pod has a sandbox with a network
+			sandboxStatus = condition.Status
+		}
+	}
 	pod := podip.Pod{
 		PodRef:      podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
 		Created:     p.CreationTimestamp.Time,
@@ -225,60 +214,33 @@ func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
 		Terminating: p.DeletionTimestamp != nil,
 		Stopped:     allContainersTerminated(p),
 		SandboxLost: sandboxStatus == corev1.ConditionFalse,
-		GracePeriod: podGracePeriod(p),
-		IPs:         statusIPs(p),
 		Identity:    podIdentity(p).Bounded(),
 	}
 	if p.Status.StartTime != nil {
 		pod.Started = p.Status.StartTime.Time
 	}
+	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
+		pod.GracePeriod = podip.GracePeriod(*seconds)
+	}
+	if _, isMirror := p.Annotations[corev1.MirrorPodAnnotationKey]; isMirror {
+		pod.GracePeriod += mirrorPodGracePeriod
+	}
+	for _, podIP := range p.Status.PodIPs {
+		pod.IPs = appendIP(pod.IPs, podIP.IP)
+	}
+	if len(p.Status.PodIPs) == 0 { // the API server sets both fields, but a client may set only podIP
+		pod.IPs = appendIP(nil, p.Status.PodIP)
+	}
 
 	// CNI plugins set the default annotations before the kubelet reports the same IP in the status. Ignore the default
 	// annotations once the status is current, because the pod's creator can put any IP in an annotation.
-	statusIsCurrent := sandboxStatus == corev1.ConditionTrue && len(pod.IPs) > 0
-	if statusIsCurrent {
+	if sandboxStatus == corev1.ConditionTrue && len(pod.IPs) > 0 {
 		annotationKeys = slices.DeleteFunc(slices.Clone(annotationKeys), func(key string) bool {
 			return slices.Contains(config.DefaultPodIPAnnotations, key)
 		})
 	}
 	pod.AnnotatedIPs = parseAnnotatedIPs(p.Annotations, annotationKeys)
 	return pod
-}
-
-// sandboxConditionStatus returns the status of the PodReadyToStartContainers condition, which is true while the pod has a
-// sandbox with a network. It returns ConditionUnknown if the condition is absent.
-func sandboxConditionStatus(p *corev1.Pod) corev1.ConditionStatus {
-	result := corev1.ConditionUnknown
-	for _, condition := range p.Status.Conditions {
-		if condition.Type == corev1.PodReadyToStartContainers {
-			result = condition.Status
-		}
-	}
-	return result
-}
-
-// podGracePeriod returns the termination grace period of p, extended by mirrorPodGracePeriod for a mirror pod.
-func podGracePeriod(p *corev1.Pod) time.Duration {
-	var period time.Duration
-	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
-		period = podip.GracePeriod(*seconds)
-	}
-	if _, isMirror := p.Annotations[corev1.MirrorPodAnnotationKey]; isMirror {
-		period += mirrorPodGracePeriod
-	}
-	return period
-}
-
-// statusIPs returns the valid IPs in the status of p.
-func statusIPs(p *corev1.Pod) []netip.Addr {
-	if len(p.Status.PodIPs) == 0 { // the API server sets both fields, but a client may set only podIP
-		return appendIP(nil, p.Status.PodIP)
-	}
-	var ips []netip.Addr
-	for _, podIP := range p.Status.PodIPs {
-		ips = appendIP(ips, podIP.IP)
-	}
-	return ips
 }
 
 // podIdentity returns the fields of p that a NetworkPolicy can select: its namespace, its labels and the named ports of
@@ -320,7 +282,6 @@ func allContainersTerminated(p *corev1.Pod) bool {
 	return terminated > 0 && terminated >= declared
 }
 
-// appendIP parses text and appends the normalized IP to ips. Invalid text is ignored.
 func appendIP(ips []netip.Addr, text string) []netip.Addr {
 	ip, err := netip.ParseAddr(text)
 	if err != nil {

@@ -6,10 +6,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/cri"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/dataplane/scrub"
 )
 
 // containerRuntime wraps a CRI client and logs changes in its availability. It is safe for concurrent use.
@@ -20,18 +18,6 @@ type containerRuntime struct {
 
 	mu      sync.Mutex
 	lastErr string // message of the last logged error; empty while the runtime is available; guarded by mu
-}
-
-// newContainerRuntime creates a client for endpoint. It returns nil, nil if endpoint is empty.
-func newContainerRuntime(endpoint string, log *zap.Logger) (*containerRuntime, error) {
-	if endpoint == "" {
-		return nil, nil
-	}
-	client, err := cri.New(endpoint)
-	if err != nil {
-		return nil, err
-	}
-	return &containerRuntime{Client: client, endpoint: endpoint, log: log}, nil
 }
 
 // checkConnection requests the runtime's version, so that a misconfigured endpoint is logged at startup.
@@ -50,8 +36,6 @@ func (r *containerRuntime) Sandboxes(ctx context.Context) ([]podip.Sandbox, erro
 	return sandboxes, err
 }
 
-// logAvailability logs changes in the availability of the container runtime. err is the result of the latest request.
-// logAvailability logs each error that differs from the previous error, and the first success after a failure.
 func (r *containerRuntime) logAvailability(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		return // the caller gave up, which says nothing about the runtime
@@ -78,20 +62,4 @@ type runtimeSnapshot struct {
 // Sandboxes implements scrub.Runtime.
 func (s runtimeSnapshot) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	return s.sandboxes, s.err
-}
-
-// snapshotRuntime lists the sandboxes once, and returns a scrub.Runtime whose Sandboxes method always repeats that
-// result. A failure to list the sandboxes is part of the result, so only Sandboxes returns that error. snapshotRuntime
-// returns nil, nil if no endpoint is configured.
-func snapshotRuntime(ctx context.Context, cfg *config.Kernel) (scrub.Runtime, error) {
-	if cfg.RuntimeEndpoint == "" {
-		return nil, nil
-	}
-	client, err := cri.New(cfg.RuntimeEndpoint)
-	if err != nil {
-		return nil, err
-	}
-	defer client.Close()
-	sandboxes, err := client.Sandboxes(ctx)
-	return runtimeSnapshot{sandboxes: sandboxes, err: err}, nil
 }

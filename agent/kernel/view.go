@@ -11,6 +11,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/cri"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
@@ -37,57 +38,42 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 		return nil, err
 	}
 
-	v := &View{targets: cfg.Kernel.Targets(cfg.Mode, runtime.GOOS), gracePeriod: cfg.Kernel.GracePeriod.Duration}
-	v.journal, err = loadJournal(cfg.Kernel.StateDir)
-	if err != nil {
-		return nil, err
+	v := &View{
+		targets:     cfg.Kernel.Targets(cfg.Mode, runtime.GOOS),
+		gracePeriod: cfg.Kernel.GracePeriod.Duration,
+		pods:        scrub.Snapshot{Policies: pods.ListPoliciesForPod, CIDRs: pods.PodCIDRs, GetPod: pods.getPod},
 	}
-	if err := v.snapshotPods(ctx, pods, cfg.Kernel); err != nil {
-		return nil, err
-	}
-	return v, nil
-}
 
-// loadJournal reads the agent's journal from stateDir. If the journal predates the last boot, loadJournal returns an
-// empty journal, because kernel tables do not survive a reboot.
-func loadJournal(stateDir string) (podip.Checkpoint, error) {
-	journal, err := scrub.JournalDir(stateDir).Load()
+	journal, err := scrub.JournalDir(cfg.Kernel.StateDir).Load()
 	if err != nil {
-		return podip.Checkpoint{}, err
+		return nil, err
 	}
 	bootID, err := dataplane.BootID()
 	if err != nil {
-		return podip.Checkpoint{}, err
+		return nil, err
 	}
-	if journal.BootID != bootID {
-		return podip.Checkpoint{}, nil
-	}
-	return journal, nil
-}
-
-// snapshotPods fills v.pods with the node's sandboxes and pods. It lists the pods of all nodes only if a target is
-// cluster-scoped.
-func (v *View) snapshotPods(ctx context.Context, client *podClient, cfg *config.Kernel) error {
-	v.pods.Policies = client.ListPoliciesForPod
-	v.pods.CIDRs = client.PodCIDRs
-	v.pods.GetPod = client.getPod
-
-	var err error
-	v.pods.Runtime, err = snapshotRuntime(ctx, cfg)
-	if err != nil {
-		return err
-	}
-	v.pods.Node, err = client.ListNodePods(ctx)
-	if err != nil {
-		return err
+	if journal.BootID == bootID { // kernel tables do not survive a reboot
+		v.journal = journal
 	}
 
-	needsAllPods := slices.ContainsFunc(v.targets, func(t scrub.Target) bool { return t.Scope == scrub.ScopeCluster })
-	if !needsAllPods {
-		return nil
+	if cfg.Kernel.RuntimeEndpoint != "" {
+		runtimeClient, err := cri.New(cfg.Kernel.RuntimeEndpoint)
+		if err != nil {
+			return nil, err
+		}
+		defer runtimeClient.Close()
+		sandboxes, err := runtimeClient.Sandboxes(ctx)
+		v.pods.Runtime = runtimeSnapshot{sandboxes: sandboxes, err: err} // the findings report the error
 	}
-	v.pods.All, err = client.listPods(ctx, fields.Everything())
-	return err
+	if v.pods.Node, err = pods.ListNodePods(ctx); err != nil {
+		return nil, err
+	}
+	if slices.ContainsFunc(v.targets, func(t scrub.Target) bool { return t.Scope == scrub.ScopeCluster }) {
+		if v.pods.All, err = pods.listPods(ctx, fields.Everything()); err != nil {
+			return nil, err
+		}
+	}
+	return v, nil
 }
 
 // Plan performs a dry run. It returns the verdict that each entry would get once the grace period has expired.

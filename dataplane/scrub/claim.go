@@ -12,26 +12,9 @@ import (
 )
 
 // findLocalClaim returns a possible owner of e on this node, or nil. In order of precedence, it checks host interfaces,
-// pod statuses, sandboxes, routes and pod annotations.
-//
-// The given releases identify the pods that lost their sandbox. findLocalClaim ignores the status and annotations of
-// those pods, because both may still list the old IP.
+// pod statuses, sandboxes, routes and pod annotations. It ignores the status and annotations of a pod that lost its sandbox
+// according to one of the given releases, because both may still list the old IP.
 func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
-	if claim := live.findHostClaim(e); claim != nil {
-		return claim
-	}
-	statusClaim, annotationClaim := live.findPodClaims(e, releases)
-	if statusClaim != nil {
-		return statusClaim
-	}
-	if claim := live.findSandboxClaim(e); claim != nil {
-		return claim
-	}
-	return annotationClaim
-}
-
-// findHostClaim returns the host interface that has one of the entry's IPs, or nil.
-func (live *liveState) findHostClaim(e *dataplane.Entry) *Claim {
 	if name, ok := live.network.IPs[e.IP]; ok {
 		return &Claim{Reason: verdict.HostIP, Owner: name}
 	}
@@ -40,34 +23,24 @@ func (live *liveState) findHostClaim(e *dataplane.Entry) *Claim {
 			return &Claim{Reason: verdict.HostIP, Owner: name}
 		}
 	}
-	return nil
-}
 
-// findPodClaims looks for pods that list one of the entry's IPs. statusClaim is the oldest pod with the IP in its
-// status. annotationClaim is the first pod with the IP in an annotation. Either may be nil. Two kinds of pods do not
-// count:
-//   - A pod that the entry's NetworkPolicy does not select.
-//   - A pod that lost its sandbox, if one of the given releases records the loss.
-func (live *liveState) findPodClaims(e *dataplane.Entry, releases []*podip.Release) (statusClaim, annotationClaim *Claim) {
+	var statusClaim, annotationClaim *Claim
 	for i := range live.pods {
 		pod := &live.pods[i]
 		if hasSandboxLossRelease(releases, pod) || !live.mayOwnEntry(pod.PodRef, e) {
 			continue
 		}
 		if e.AnyIP(pod.HasIP) {
-			claim := &Claim{Reason: verdict.IPInUse, Owner: pod.PodRef.String(), Started: pod.Started}
-			statusClaim = olderClaim(statusClaim, claim)
+			statusClaim = olderClaim(statusClaim, &Claim{Reason: verdict.IPInUse, Owner: pod.PodRef.String(), Started: pod.Started})
 		}
 		if annotationClaim == nil && live.isAnnotated(pod, e) {
 			annotationClaim = &Claim{Reason: verdict.IPInAnnotation, Owner: pod.PodRef.String()}
 		}
 	}
-	return statusClaim, annotationClaim
-}
+	if statusClaim != nil {
+		return statusClaim
+	}
 
-// findSandboxClaim returns a sandbox that may own the entry, or nil. Besides the sandboxes that the container runtime reports, a
-// host route to the IP counts as one, because routed CNI plugins create a route for each sandbox.
-func (live *liveState) findSandboxClaim(e *dataplane.Entry) *Claim {
 	for i := range live.sandboxes {
 		sandbox := &live.sandboxes[i]
 		if !e.AnyIP(sandbox.HasIP) || !live.mayOwnEntry(sandbox.Pod, e) {
@@ -79,14 +52,13 @@ func (live *liveState) findSandboxClaim(e *dataplane.Entry) *Claim {
 		}
 		return &Claim{Reason: verdict.SandboxExists, Owner: owner}
 	}
-
+	// Routed CNI plugins create a host route for each sandbox.
 	if link := live.network.Routes[e.IP]; link != "" {
 		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox routed through interface " + link}
 	}
-	return nil
+	return annotationClaim
 }
 
-// isAnnotated reports whether the annotations of p list an IP of e.
 func (live *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {
 	return e.AnyIP(func(ip netip.Addr) bool { return p.HasAnnotatedIP(ip, live.at) })
 }
@@ -103,8 +75,7 @@ func (live *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
 
 	for i := range live.sandboxes {
 		sandbox := &live.sandboxes[i]
-		usesIP := sandbox.Ready && e.AnyIP(sandbox.HasIP)
-		if usesIP && !slices.ContainsFunc(holders, sandbox.BelongsTo) {
+		if sandbox.Ready && e.AnyIP(sandbox.HasIP) && !slices.ContainsFunc(holders, sandbox.BelongsTo) {
 			return nil
 		}
 	}
@@ -122,8 +93,7 @@ func (live *liveState) checkPodsWithoutIP() string {
 	return ""
 }
 
-// mayOwnEntry reports whether a pod with the entry's IP may also own the entry. The result is false only if a
-// NetworkPolicy produced the entry, and that policy is known not to select the pod.
+// mayOwnEntry returns false only if a NetworkPolicy produced the entry, and is known not to select the pod.
 func (live *liveState) mayOwnEntry(pod podip.PodRef, e *dataplane.Entry) bool {
 	if e.Policy == "" {
 		return true
@@ -144,18 +114,8 @@ func olderClaim(current, candidate *Claim) *Claim {
 	return current
 }
 
-// isTerminating reports whether the pod that released the IP is being deleted but has not finished yet.
-func (live *liveState) isTerminating(r *podip.Release) bool {
-	return slices.ContainsFunc(live.pods, func(p podip.Pod) bool {
-		return p.UID == r.Pod.UID && p.Terminating && !p.IsTerminal()
-	})
-}
-
-// verifyRuntime checks that the kubelet uses the configured container runtime. The wrong runtime would make every IP
-// look unused. It returns:
-//   - True if a running pod has a sandbox.
-//   - False and an error if pods are running, but none has a sandbox.
-//   - False and no error if no pod is running, because there is nothing to compare.
+// verifyRuntime checks that the kubelet uses the configured container runtime, because the wrong one would make every IP
+// look unused. It returns false without an error if no pod is running, so that there is nothing to compare.
 func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
 	running := 0
 	for i := range pods {
@@ -176,17 +136,6 @@ func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
 	return false, nil
 }
 
-// mayHaveSandbox reports whether the pod that released the IP may still have a sandbox. The result is always true if
-// verifyRuntime could not confirm that the kubelet uses this runtime.
-func (live *liveState) mayHaveSandbox(release *podip.Release) bool {
-	if !live.runtimeVerified {
-		return true
-	}
-	return slices.ContainsFunc(live.sandboxes, func(s podip.Sandbox) bool { return s.Pod.UID == release.Pod.UID })
-}
-
-// hasSandboxLossRelease reports whether p lost its sandbox according to one of the given releases, and still has no new
-// sandbox. If so, p no longer owns the IP in its status.
 func hasSandboxLossRelease(releases []*podip.Release, p *podip.Pod) bool {
 	return slices.ContainsFunc(releases, func(r *podip.Release) bool { return r.Overrides(p) })
 }

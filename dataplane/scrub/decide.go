@@ -99,11 +99,12 @@ func decideStaleness(e Evidence) verdict.Decision {
 
 	// An entry that cannot belong to the IP's new owner is stale although the IP is in use.
 	ipReused := e.Claim != nil || e.RemoteClaim != nil
+	interfaceDeleted := e.Entry.Interface != 0 && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
 	switch {
 	case e.NonMember != "":
 		return verdict.Remove.Because(verdict.NotMember,
 			"pod "+e.NonMember+" now holds the IP and is not selected by the entry's set or policy")
-	case ipReused && e.isInterfaceDeleted():
+	case ipReused && interfaceDeleted:
 		return verdict.Remove.Because(verdict.InterfaceDeleted,
 			fmt.Sprintf("the IP was reused, but the entry refers to deleted interface %d", e.Entry.Interface))
 	}
@@ -113,39 +114,32 @@ func decideStaleness(e Evidence) verdict.Decision {
 			return verdict.Keep.Because(verdict.PodTerminating,
 				e.Release.Describe()+", but is still terminating and TCP connections may be closing")
 		}
-		if claim := e.podClaim(); claim != nil {
-			return decideByAge(*connection, *claim)
+		// Only a claim from a pod status has a start time to compare with the connection's.
+		if e.Claim != nil && e.Claim.Reason == verdict.IPInUse {
+			return decideByAge(*connection, *e.Claim)
+		}
+		if e.Claim == nil && e.RemoteClaim != nil {
+			return decideByAge(*connection, *e.RemoteClaim)
 		}
 	}
 
-	if e.Claim != nil {
-		return keepForLocalOwner(e.Claim)
+	if claim := e.Claim; claim != nil {
+		switch claim.Reason {
+		case verdict.SandboxExists:
+			return verdict.Keep.Because(verdict.SandboxExists, claim.Owner+" holds the IP")
+		case verdict.IPInAnnotation:
+			return verdict.Keep.Because(verdict.IPInAnnotation, "an annotation of pod "+claim.Owner+" lists the IP")
+		default:
+			return verdict.Keep.Because(verdict.IPInUse, "pod "+claim.Owner+" now holds the IP and may own the entry")
+		}
 	}
-	return decideWithoutLocalOwner(e)
-}
 
-// keepForLocalOwner returns the Keep decision for an entry whose IP is used by a pod or sandbox on this node.
-func keepForLocalOwner(claim *Claim) verdict.Decision {
-	switch claim.Reason {
-	case verdict.SandboxExists:
-		return verdict.Keep.Because(verdict.SandboxExists, claim.Owner+" holds the IP")
-	case verdict.IPInAnnotation:
-		return verdict.Keep.Because(verdict.IPInAnnotation, "an annotation of pod "+claim.Owner+" lists the IP")
-	default:
-		return verdict.Keep.Because(verdict.IPInUse, "pod "+claim.Owner+" now holds the IP and may own the entry")
-	}
-}
-
-// decideWithoutLocalOwner decides on an entry for which no owner was found on this node. The entry is stale, unless its
-// endpoint or interface may still be in use, or a pod on another node may have its IP.
-func decideWithoutLocalOwner(e Evidence) verdict.Decision {
-	interfaceMayExist := e.Entry.Interface != 0 && !e.isInterfaceDeleted()
-	interfaceServesOtherIP := e.InterfaceOwner != ""
+	// No owner was found on this node.
 	switch {
 	case e.Entry.Policy != "":
 		// HNS ACLs are read only from attached endpoints, and the policy agent would not recreate a removed one.
 		return verdict.Keep.Because(verdict.SandboxExists, "the endpoint is still attached to a sandbox")
-	case interfaceMayExist && !interfaceServesOtherIP:
+	case e.Entry.Interface != 0 && !interfaceDeleted && e.InterfaceOwner == "":
 		return verdict.Keep.Because(verdict.InterfaceExists,
 			fmt.Sprintf("interface %d of the entry still exists", e.Entry.Interface))
 	case e.Scope == ScopeCluster && !e.Release.Primary:
@@ -157,30 +151,11 @@ func decideWithoutLocalOwner(e Evidence) verdict.Decision {
 	return verdict.Remove.Because(e.Release.Reason, e.Release.Describe())
 }
 
-// isInterfaceDeleted reports whether the entry refers to a host interface that is known to no longer exist.
-func (e *Evidence) isInterfaceDeleted() bool {
-	return e.Entry.Interface != 0 && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
-}
-
-// podClaim returns the IP's owner if a pod status revealed that owner, and nil otherwise. An owner on this node takes
-// precedence over an owner on another node. A claim from an annotation or a sandbox does not count, because such a
-// claim has no start time to compare with a connection's.
-func (e *Evidence) podClaim() *Claim {
-	switch {
-	case e.Claim == nil:
-		return e.RemoteClaim
-	case e.Claim.Reason == verdict.IPInUse:
-		return e.Claim
-	}
-	return nil
-}
-
 // startMargin is the amount by which a connection must predate a pod to be stale. status.startTime has one-second
 // precision.
 const startMargin = time.Second
 
-// decideByAge decides on a connection whose IP has a new owner. The claim describes that pod. The connection is stale
-// only if it started before the pod did. If either start time is unknown, the verdict is Keep.
+// decideByAge decides on a connection whose IP has a new owner. It is stale only if it started before that pod did.
 func decideByAge(connection dataplane.Connection, claim Claim) verdict.Decision {
 	if connection.Started.IsZero() {
 		return verdict.Keep.Because(verdict.AgeUnknown, fmt.Sprintf(
@@ -188,9 +163,7 @@ func decideByAge(connection dataplane.Connection, claim Claim) verdict.Decision 
 			claim.Owner))
 	}
 
-	cutoff := claim.Started.Add(-startMargin)
-	predatesPod := !claim.Started.IsZero() && connection.Started.Before(cutoff)
-	if !predatesPod {
+	if claim.Started.IsZero() || !connection.Started.Before(claim.Started.Add(-startMargin)) {
 		return verdict.Keep.Because(claim.Reason, "pod "+claim.Owner+" now holds the IP and may own the connection")
 	}
 
@@ -237,7 +210,6 @@ func Precheck(e Evidence) (verdict.Decision, bool) {
 	return verdict.Decision{}, false
 }
 
-// describeGracePeriod returns a message that says why the IP was released, and how much of the grace period has elapsed.
 func (e *Evidence) describeGracePeriod() string {
 	elapsed := e.Now.Sub(e.Release.Since).Round(time.Second)
 	return fmt.Sprintf("%s; %s of %s grace period elapsed", e.Release.Describe(), elapsed, e.GracePeriod)

@@ -53,8 +53,7 @@ func (d JournalDir) Load() (podip.Checkpoint, error) {
 
 func (d JournalDir) filePath(name string) string { return filepath.Join(string(d), name) }
 
-// readFile returns the contents of the named file in the journal directory. A missing file is not an error, and sets found to
-// false. It returns a *CorruptError if the file is not a regular file or is too large.
+// readFile returns a *CorruptError if the file is not a regular file or is too large.
 func (d JournalDir) readFile(name string) (data []byte, found bool, err error) {
 	file := d.filePath(name)
 	info, err := os.Stat(file)
@@ -101,26 +100,18 @@ func (d JournalDir) writeAtomic(name string, data []byte) error {
 
 	file := d.filePath(name)
 	tempFile := file + ".new" // a fixed name, so that crashes leave at most one temporary file
-	if err := writeAndSync(tempFile, data); err != nil {
+	f, err := os.OpenFile(tempFile, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
 	if err := replaceFile(tempFile, file); err != nil {
 		return err
 	}
 	return syncDir(string(d))
-}
-
-// writeAndSync creates or truncates a file, writes data to it and flushes it to disk.
-func writeAndSync(file string, data []byte) error {
-	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
 }
 
 // formatJournal encodes checkpoint as a checksum header followed by JSON with one line per pod.
@@ -138,17 +129,14 @@ func formatJournal(checkpoint podip.Checkpoint) []byte {
 	return prependChecksum(body.Bytes())
 }
 
-// mustJSON marshals a value that consists of strings, numbers and IPs.
 func mustJSON(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
-		// Unreachable: strings, numbers and IPs always marshal.
-		panic(fmt.Sprintf("scrub: marshal journal: %v", err))
+		panic(fmt.Sprintf("scrub: marshal journal: %v", err)) // strings, numbers and IPs always marshal
 	}
 	return text
 }
 
-// checksum returns the SHA-256 digest of data in hex.
 func checksum(data []byte) string {
 	sum := sha256.Sum256(data)
 	return hex.EncodeToString(sum[:])
@@ -160,7 +148,6 @@ func prependChecksum(body []byte) []byte {
 	return append([]byte(header), body...)
 }
 
-// verifyChecksum validates the header line that prependChecksum added, and returns the body.
 func verifyChecksum(data []byte) ([]byte, error) {
 	header, body, _ := bytes.Cut(data, []byte{'\n'})
 	sum, ok := bytes.CutPrefix(header, []byte(journalHeader))
@@ -175,7 +162,6 @@ func verifyChecksum(data []byte) ([]byte, error) {
 	return body, nil
 }
 
-// parseJournal decodes the output of formatJournal. It returns an error if the checksum, the JSON or a pod record is invalid.
 func parseJournal(data []byte) (podip.Checkpoint, error) {
 	body, err := verifyChecksum(data)
 	if err != nil {
@@ -189,30 +175,19 @@ func parseJournal(data []byte) (podip.Checkpoint, error) {
 	seenUIDs := map[string]bool{}
 	for i := range checkpoint.Pods {
 		pod := &checkpoint.Pods[i]
-		hasUniqueUID := pod.UID != "" && !seenUIDs[pod.UID]
-		hasIP := len(pod.PrimaryIPs)+len(pod.SecondaryIPs) > 0
-		if !hasUniqueUID || !hasIP || pod.GraceSeconds < 0 {
+		if pod.UID == "" || seenUIDs[pod.UID] || len(pod.PrimaryIPs)+len(pod.SecondaryIPs) == 0 || pod.GraceSeconds < 0 {
 			return podip.Checkpoint{}, fmt.Errorf("invalid record for pod %s (UID %s)", pod.PodRef, pod.UID)
 		}
 		seenUIDs[pod.UID] = true
 
-		if err := normalizeRecordIPs(pod); err != nil {
-			return podip.Checkpoint{}, err
+		for _, ips := range [][]netip.Addr{pod.PrimaryIPs, pod.SecondaryIPs} {
+			for i, ip := range ips {
+				if !ip.IsValid() {
+					return podip.Checkpoint{}, fmt.Errorf("pod %s has an empty IP", pod.PodRef)
+				}
+				ips[i] = ip.Unmap().WithZone("") // as in dataplane.Entry
+			}
 		}
 	}
 	return checkpoint, nil
-}
-
-// normalizeRecordIPs converts the pod's IPs in place to the form that table entries use: not IPv4-mapped, and without a zone. It
-// returns an error if an IP is empty.
-func normalizeRecordIPs(pod *podip.PodRecord) error {
-	for _, ips := range [][]netip.Addr{pod.PrimaryIPs, pod.SecondaryIPs} {
-		for i, ip := range ips {
-			if !ip.IsValid() {
-				return fmt.Errorf("pod %s has an empty IP", pod.PodRef)
-			}
-			ips[i] = ip.Unmap().WithZone("")
-		}
-	}
-	return nil
 }

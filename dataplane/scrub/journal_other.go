@@ -7,7 +7,6 @@ import (
 	"os"
 )
 
-// replaceFile renames a file, overwriting the destination.
 func replaceFile(from, to string) error { return os.Rename(from, to) }
 
 // syncDir fsyncs dir so that a rename survives a power failure.

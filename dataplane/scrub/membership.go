@@ -17,19 +17,16 @@ type Membership string
 // AzureNPM is the membership rule of Azure Network Policy Manager v2 on Linux.
 const AzureNPM Membership = "AzureNPM"
 
-// membershipRules maps each rule to a function that visits all set members of a pod.
-var membershipRules = map[Membership]func(*podip.Identity, func(setMember)){AzureNPM: visitAzureNPMMembers}
-
 // setMember identifies an ipset entry independently of its IP.
 type setMember struct {
 	set  string
 	port string // such as "tcp:80"; empty in sets of plain IPs
 }
 
-// membershipCache memoizes the membership rules. The zero value is ready to use. It is not safe for concurrent use.
+// membershipCache memoizes the sets of each pod. The zero value is ready to use. It is not safe for concurrent use.
 type membershipCache struct {
 	sets    map[string]bool // if not nil, the only sets that will be queried; bounds memory for pods with many labels
-	members map[membershipKey]map[setMember]bool
+	members map[*podip.Identity]map[setMember]bool
 }
 
 // newMembershipCache returns a cache that is limited to the sets of the given tombstones.
@@ -41,43 +38,27 @@ func newMembershipCache(tombstones []tombstone) *membershipCache {
 	return c
 }
 
-type membershipKey struct {
-	rule     Membership
-	identity *podip.Identity
-}
-
 // belongs reports whether, under the given rule, a pod with this identity is a member of the set of e. For a set of IPs and
 // ports, the port must match too. It returns false if the rule is unknown or the identity is nil.
 func (c *membershipCache) belongs(rule Membership, identity *podip.Identity, e *dataplane.Entry) bool {
-	if membershipRules[rule] == nil || identity == nil {
+	if rule != AzureNPM || identity == nil {
 		return false
 	}
-	_, port, _ := strings.Cut(e.Text, ",") // the text is "10.0.0.1" or "10.0.0.1,tcp:80"
-	members := c.getMembers(rule, identity)
-	return members[setMember{set: e.Table, port: port}]
-}
-
-// getMembers returns the set members that rule yields for a pod with this identity, and computes them on first use. The rule
-// must be in membershipRules.
-func (c *membershipCache) getMembers(rule Membership, identity *podip.Identity) map[setMember]bool {
-	key := membershipKey{rule: rule, identity: identity}
-	if members, ok := c.members[key]; ok {
-		return members
-	}
-
-	members := map[setMember]bool{}
-	visitMembers := membershipRules[rule]
-	visitMembers(identity, func(m setMember) {
-		if c.sets == nil || c.sets[m.set] {
-			members[m] = true
+	members, ok := c.members[identity]
+	if !ok {
+		members = map[setMember]bool{}
+		visitAzureNPMMembers(identity, func(m setMember) {
+			if c.sets == nil || c.sets[m.set] {
+				members[m] = true
+			}
+		})
+		if c.members == nil {
+			c.members = map[*podip.Identity]map[setMember]bool{}
 		}
-	})
-
-	if c.members == nil {
-		c.members = map[membershipKey]map[setMember]bool{}
+		c.members[identity] = members
 	}
-	c.members[key] = members
-	return members
+	_, port, _ := strings.Cut(e.Text, ",") // the text is "10.0.0.1" or "10.0.0.1,tcp:80"
+	return members[setMember{set: e.Table, port: port}]
 }
 
 // visitAzureNPMMembers calls visit for each set that Azure NPM adds the pod to: one for its namespace, two for each label
@@ -89,11 +70,10 @@ func visitAzureNPMMembers(pod *podip.Identity, visit func(setMember)) {
 		}
 	}
 
-	const noPort = ""
-	add("ns-"+pod.Namespace, noPort)
+	add("ns-"+pod.Namespace, "")
 	for key, value := range pod.Labels {
-		add("podlabel-"+key, noPort)
-		add("podlabel-"+key+":"+value, noPort)
+		add("podlabel-"+key, "")
+		add("podlabel-"+key+":"+value, "")
 	}
 	for _, p := range pod.NamedPorts {
 		add("namedport:"+p.Name, fmt.Sprintf("%s:%d", strings.ToLower(p.Protocol), p.Port))

@@ -35,16 +35,13 @@ type liveState struct {
 	identityErrors map[netip.Addr]string // GetPod errors
 }
 
-// podEntry identifies a pair of a pod and a table entry.
 type podEntry struct{ uid, table, text string }
 
-// ruleEntry is an entry of a target that has a membership rule.
 type ruleEntry struct {
 	rule Membership
 	dataplane.Entry
 }
 
-// ipQueries holds the queries required for each IP.
 type ipQueries map[netip.Addr]ipQuery
 
 // ipQuery describes the queries that an IP requires in addition to the node-wide ones.
@@ -55,7 +52,6 @@ type ipQuery struct {
 	ruleEntries   []ruleEntry       // entries to evaluate membership rules for
 }
 
-// add records the queries needed to decide on the target's entry e. It keeps the queries already recorded for e.IP.
 func (q ipQueries) add(target *Target, e dataplane.Entry) {
 	query := q[e.IP]
 	if target.Scope == ScopeCluster {
@@ -74,22 +70,11 @@ func (q ipQueries) add(target *Target, e dataplane.Entry) {
 	q[e.IP] = query
 }
 
-// needPodCIDRs reports whether any IP has to be compared with the node's pod CIDRs.
-func (q ipQueries) needPodCIDRs() bool {
-	for _, query := range q {
-		if query.podCIDRs {
-			return true
-		}
-	}
-	return false
-}
-
 // maxClusterQueries limits the IPs looked up cluster-wide per sweep. Each lookup makes the API server scan all pods.
 const maxClusterQueries = 8
 
-// queryOwners looks for a current owner of each IP whose entries might be removed, and stores the results in sw.liveState. It
-// makes no requests if there is no such IP. If more than maxClusterQueries IPs need a cluster-wide lookup, the rest are dropped
-// from this sweep and left for a later one.
+// queryOwners looks for a current owner of each IP whose entries might be removed. It makes no requests if there is none.
+// IPs beyond maxClusterQueries are left for a later sweep.
 func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
 	sw.queries = ipQueries{}
 	clusterQueries := 0
@@ -99,8 +84,7 @@ func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now ti
 			if !sw.needsQuery(target, e) {
 				continue
 			}
-			addsClusterQuery := target.Scope == ScopeCluster && !sw.queries[e.IP].clusterWide
-			if addsClusterQuery {
+			if target.Scope == ScopeCluster && !sw.queries[e.IP].clusterWide {
 				if clusterQueries == maxClusterQueries {
 					delete(sw.due, e.IP)
 					delete(sw.queries, e.IP)
@@ -117,7 +101,6 @@ func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now ti
 	}
 }
 
-// refreshLiveState runs the queries that queryOwners selected, and replaces any earlier results.
 func (sw *sweep) refreshLiveState(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
 	sw.queriedAt = now // the results are as old as the first query, not the last
 	sw.liveState = sw.fetchLiveState(ctx, sw.queries, cachedPods)
@@ -194,10 +177,12 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 		return live
 	}
 
-	if queries.needPodCIDRs() {
-		live.podCIDRs, err = sw.cluster.PodCIDRs(ctx)
-		if err != nil {
-			live.podCIDRsError = err.Error()
+	for _, query := range queries {
+		if query.podCIDRs {
+			if live.podCIDRs, err = sw.cluster.PodCIDRs(ctx); err != nil {
+				live.podCIDRsError = err.Error()
+			}
+			break
 		}
 	}
 
@@ -216,11 +201,8 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 	return live
 }
 
-// fetchNodeState reads the host's network, the sandboxes and the node's pods into live. If a container runtime is
-// configured, it then compares the sandboxes with the pods, to verify that the kubelet uses that runtime. It stops at the
-// first error, which includes a runtime that has none of the running pods.
-//
-// It adds cachedPods to the listed pods, so that an IP counts as in use if either source shows it.
+// fetchNodeState reads the host's network, the sandboxes and the node's pods into live. It adds cachedPods to the listed
+// pods, so that an IP counts as in use if either source shows it.
 func (s *sources) fetchNodeState(ctx context.Context, live *liveState, cachedPods []podip.Pod) error {
 	var err error
 	live.network, err = s.host()
@@ -249,14 +231,10 @@ func (s *sources) fetchNodeState(ctx context.Context, live *liveState, cachedPod
 	return nil
 }
 
-// fetchRemoteClaim searches all nodes for pods that use ip. It records the oldest pod in live.remoteClaims, or the
-// error in live.remoteErrors. It skips the search in two cases:
-//   - The IP is secondary, so the API server cannot look it up.
-//   - The IP has an owner on this node, so the expensive search is unnecessary.
-//
-// The given releases of ip show whether the IP is secondary, and which pods to ignore because they lost their sandbox.
+// fetchRemoteClaim searches all nodes for the oldest pod that uses ip. It skips the expensive search if the IP has an owner
+// on this node, or is secondary, so that the API server cannot look it up.
 func (s *sources) fetchRemoteClaim(ctx context.Context, live *liveState, ip netip.Addr, releases []*podip.Release) {
-	if !allPrimary(releases) {
+	if slices.ContainsFunc(releases, func(r *podip.Release) bool { return !r.Primary }) {
 		return
 	}
 	if live.findLocalClaim(&dataplane.Entry{IP: ip}, releases) != nil {
@@ -279,10 +257,7 @@ func (s *sources) fetchRemoteClaim(ctx context.Context, live *liveState, ip neti
 	}
 }
 
-// fetchPolicies lists the NetworkPolicies that select each possible owner of the given entries. All entries are for ip
-// and come from NetworkPolicies. A possible owner is in the namespace of an entry's policy, and lists one of that
-// entry's IPs in its status or annotations. fetchPolicies records the results in live.policies, and any error in
-// live.policyErrors.
+// fetchPolicies lists the NetworkPolicies that select each possible owner of the given entries of ip.
 func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
 	for i := range live.pods {
 		pod := &live.pods[i]
@@ -290,10 +265,7 @@ func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.A
 			continue
 		}
 		mayOwn := func(e dataplane.Entry) bool {
-			if !matchesPolicyNamespace(&e, pod.PodRef) {
-				return false
-			}
-			return e.AnyIP(pod.HasIP) || live.isAnnotated(pod, &e)
+			return matchesPolicyNamespace(&e, pod.PodRef) && (e.AnyIP(pod.HasIP) || live.isAnnotated(pod, &e))
 		}
 		if !slices.ContainsFunc(entries, mayOwn) {
 			continue
@@ -340,14 +312,4 @@ func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip ne
 			live.excluded[key] = !cache.belongs(e.rule, pod.Identity, &e.Entry)
 		}
 	}
-}
-
-// allPrimary reports whether each release is of a pod's first IP. The API server can look up pods only by that IP.
-func allPrimary(releases []*podip.Release) bool {
-	for _, release := range releases {
-		if !release.Primary {
-			return false
-		}
-	}
-	return true
 }

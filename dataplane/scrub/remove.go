@@ -18,9 +18,8 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// removeStale removes the entries whose verdict is Remove, and updates findings in place with the outcomes. Each entry is first
-// confirmed to be still stale, and then logged. If logging fails, all entries are kept. It returns an error only if tombstones
-// could not be saved.
+// removeStale removes the entries whose verdict is Remove, and updates findings in place. It returns an error only if
+// tombstones could not be saved.
 func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findings []Finding) error {
 	var toRemove []*Finding
 	for i := range findings {
@@ -51,21 +50,7 @@ func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findin
 	return nil
 }
 
-// removeEntries removes the findings' entries and returns one outcome for each. If the target needs tombstones, it saves them
-// first, and returns an error without removing anything if that fails. It ignores cancellation so that every outcome is known.
-func (s *Scrubber) removeEntries(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) ([]dataplane.Outcome, error) {
-	if !t.needsTombstones() {
-		return t.Table.Remove(context.WithoutCancel(ctx), findingEntries(toRemove)), nil
-	}
-	tombstones := make([]tombstone, len(toRemove))
-	for i, f := range toRemove {
-		tombstones[i] = newTombstone(t, f, sw.releases[f.IP])
-	}
-	return s.removeWithTombstones(ctx, tombstones)
-}
-
-// undoRemovals restores entries that removeEntries has just removed. If they have tombstones, it goes through the tombstone
-// store, so that the tombstones are updated too.
+// undoRemovals restores entries that removeBatch has just removed, and updates their tombstones.
 func (s *Scrubber) undoRemovals(ctx context.Context, t *Target, findings []*Finding) error {
 	if !t.needsTombstones() {
 		return t.Table.Restore(ctx, findingEntries(findings))
@@ -76,9 +61,7 @@ func (s *Scrubber) undoRemovals(ctx context.Context, t *Target, findings []*Find
 	for _, f := range findings {
 		ids = append(ids, tombstoneID(f.Table, f.Text))
 	}
-	errorsByID := s.tombstones.restore(ctx, ids)
-	errs := slices.Collect(maps.Values(errorsByID))
-	return errors.Join(errs...)
+	return errors.Join(slices.Collect(maps.Values(s.tombstones.restore(ctx, ids)))...)
 }
 
 func findingEntries(findings []*Finding) []dataplane.Entry {
@@ -92,7 +75,17 @@ func findingEntries(findings []*Finding) []dataplane.Entry {
 // removeBatch makes one attempt to remove the entries, records the outcomes in the findings, and verifies the removals. It
 // returns the findings that the table did not get to in time, or an error if tombstones could not be saved.
 func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) (deferred []*Finding, err error) {
-	outcomes, err := s.removeEntries(ctx, sw, t, toRemove)
+	// Cancellation is ignored, so that every outcome is known.
+	var outcomes []dataplane.Outcome
+	if t.needsTombstones() {
+		tombstones := make([]tombstone, len(toRemove))
+		for i, f := range toRemove {
+			tombstones[i] = newTombstone(t, f, sw.releases[f.IP])
+		}
+		outcomes, err = s.removeWithTombstones(ctx, tombstones)
+	} else {
+		outcomes = t.Table.Remove(context.WithoutCancel(ctx), findingEntries(toRemove))
+	}
 	if err != nil {
 		reason := verdict.Unconfirmed
 		if errors.Is(err, errJournalFull) {
@@ -137,8 +130,7 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 // maxLiveStateAge is the age at which live query results are refreshed before a removal.
 const maxLiveStateAge = time.Second
 
-// confirmRemovals decides on each finding again, updates it, and returns the ones that are still stale. It uses the latest
-// state of the pod cache, and repeats the live queries if their results are older than maxLiveStateAge.
+// confirmRemovals decides on each finding again with the latest state, and returns the ones that are still stale.
 func (s *Scrubber) confirmRemovals(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) []*Finding {
 	if len(toRemove) == 0 {
 		return nil
@@ -146,8 +138,7 @@ func (s *Scrubber) confirmRemovals(ctx context.Context, sw *sweep, t *Target, to
 
 	cachedPods, releases := s.snapshotTracker()
 	sw.releases = releases
-	liveStateAge := s.Now().Sub(sw.queriedAt)
-	if liveStateAge > maxLiveStateAge {
+	if s.Now().Sub(sw.queriedAt) > maxLiveStateAge {
 		sw.refreshLiveState(ctx, cachedPods, s.Now())
 	} else {
 		// The cache may have learned of a new pod since the queries.
@@ -164,7 +155,6 @@ func (s *Scrubber) confirmRemovals(ctx context.Context, sw *sweep, t *Target, to
 	return stillStale
 }
 
-// snapshotTracker returns the current pods, and the releases by IP. They can differ from those at the start of the sweep.
 func (s *Scrubber) snapshotTracker() ([]podip.Pod, map[netip.Addr][]*podip.Release) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -176,9 +166,6 @@ const verifyTimeout = 3 * time.Second
 
 // verifyRemovals repeats the live queries after a removal, and restores the entries that are no longer confirmed stale.
 // A pod that acquired the IP during the removal may rely on the old entry.
-//
-// The attempted list includes failed removals, because a failed removal may still have taken effect. verifyRemovals
-// updates the findings in place.
 func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 	if len(attempted) == 0 {
 		return
@@ -186,7 +173,15 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 	// Verification must complete even during shutdown.
 	ctx, cancel := context.WithTimeout(context.Background(), deadline.Of(verifyTimeout))
 	defer cancel()
-	afterRemoval := s.repeatQueries(ctx, sw, t, attempted)
+
+	queries := ipQueries{}
+	for _, f := range attempted {
+		queries.add(t, f.Entry)
+	}
+	cachedPods, releases := s.snapshotTracker()
+	afterRemoval := *sw
+	afterRemoval.releases = releases
+	afterRemoval.liveState = afterRemoval.fetchLiveState(ctx, queries, cachedPods)
 
 	var toRestore []*Finding
 	var reverted []*Finding // excludes failed removals, which keep the message that describes their failure
@@ -208,7 +203,16 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 
 	err := s.undoRemovals(context.WithoutCancel(ctx), t, toRestore) // verifyTimeout covers only the queries
 	for _, f := range reverted {
-		f.recordUndo(err)
+		switch {
+		case err == nil:
+			f.Message = "restored after removal: " + f.Message
+		case errors.Is(err, dataplane.ErrRecreated):
+			f.Removed = true // the table restores nothing, so the removal stands
+			f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; %v", f.Message, err)
+		default:
+			f.Reason = verdict.Unconfirmed // makes the schedule sweep the IP again soon
+			f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; the restore failed: %v", f.Message, err)
+		}
 	}
 	if err != nil && !errors.Is(err, dataplane.ErrRecreated) {
 		for _, f := range toRestore {
@@ -217,42 +221,7 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 	}
 }
 
-// repeatQueries runs the live queries for the findings' IPs again. It returns a new sweep that holds the results, and leaves
-// sw unchanged.
-func (s *Scrubber) repeatQueries(ctx context.Context, sw *sweep, t *Target, findings []*Finding) *sweep {
-	queries := ipQueries{}
-	for _, f := range findings {
-		queries.add(t, f.Entry)
-	}
-	cachedPods, releases := s.snapshotTracker()
-	repeated := &sweep{
-		sources:         sw.sources,
-		now:             sw.now,
-		gracePeriod:     sw.gracePeriod,
-		releases:        releases,
-		due:             sw.due,
-		interfaceOwners: sw.interfaceOwners,
-	}
-	repeated.liveState = repeated.fetchLiveState(ctx, queries, cachedPods)
-	return repeated
-}
-
-// recordUndo updates the finding after an attempt to restore its entry. err is the result of the attempt.
-func (f *Finding) recordUndo(err error) {
-	switch {
-	case err == nil:
-		f.Message = "restored after removal: " + f.Message
-	case errors.Is(err, dataplane.ErrRecreated):
-		f.Removed = true // the table restores nothing, so the removal stands
-		f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; %v", f.Message, err)
-	default:
-		f.Reason = verdict.Unconfirmed // makes the schedule sweep the IP again soon
-		f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; the restore failed: %v", f.Message, err)
-	}
-}
-
-// logRemovals logs each entry with the data needed to restore it. If there is a Recorder, it also verifies that the log was
-// written. If it returns an error, the log may be incomplete and the entries must not be removed.
+// logRemovals logs each entry with the data needed to restore it. If it fails, the entries must not be removed.
 func (s *Scrubber) logRemovals(target string, toRemove []*Finding) error {
 	checkWritten := func() error { return nil }
 	if s.Recorder != nil {

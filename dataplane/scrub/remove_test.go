@@ -312,7 +312,7 @@ func TestScrubRestoresAfterFailedRecheck(t *testing.T) {
 		f.setAPIError(nil)
 		f.tables["t"].afterRemove = func() { f.setAPIPods("B run 10.0.0.1") }
 		f.tables["t"].beforeRestore = func(context.Context) error { return errors.New("full") }
-		f.wait(initialBackoff)
+		f.wait(retryInterval)
 		f.expectNoEntries("t")
 		finding = f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
 		if want := "; the restore failed: full"; !strings.HasSuffix(finding.Message, want) {

@@ -11,16 +11,11 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/internal/sleep"
 )
 
-const (
-	// restoreRetryInterval is the delay after a failed restore. It does not back off, because a pod may be unprotected.
-	restoreRetryInterval = 2 * time.Second
-	// maintenanceInterval is how often tombstones are checked against sandboxes.
-	maintenanceInterval = 2 * time.Second
-	// pruneInterval is how often all tombstones are compared with the kernel.
-	pruneInterval = time.Minute
-)
+// pruneInterval is how often all tombstones are compared with the kernel.
+const pruneInterval = time.Minute
 
 // Restoration is the result of an attempt to restore an entry.
 type Restoration struct {
@@ -43,8 +38,8 @@ func (s *Scrubber) Tombstones() map[string]int {
 	return counts
 }
 
-// runOnSignal calls the reconcile function after each signal until ctx is canceled. If the function returns false,
-// runOnSignal retries after restoreRetryInterval or at the next signal, whichever comes first.
+// runOnSignal calls reconcile after each signal until ctx is canceled, and after retryInterval if it returned false. It does
+// not back off, because a pod may be unprotected.
 func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(context.Context) bool) {
 	var retry <-chan time.Time
 	for {
@@ -56,9 +51,8 @@ func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(co
 		}
 
 		retry = nil
-		succeeded := reconcile(ctx)
-		if !succeeded {
-			retry = time.After(restoreRetryInterval)
+		if succeeded := reconcile(ctx); !succeeded {
+			retry = time.After(retryInterval)
 		}
 	}
 }
@@ -77,7 +71,6 @@ func (s *Scrubber) restoreFromCache(ctx context.Context) bool {
 	return s.restoreForHolders(ctx, holders)
 }
 
-// snapshotPods returns a copy of the cached pods.
 func (s *Scrubber) snapshotPods() []podip.Pod {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,7 +137,6 @@ func (s *Scrubber) restoreBatch(ctx context.Context, batch []tombstone) bool {
 	return allRestored
 }
 
-// reportRestore logs the result of a restore and passes it to OnRestore.
 func (s *Scrubber) reportRestore(r Restoration) {
 	log := s.Log.With(zap.String("target", r.Target), zap.String("table", r.Entry.Table),
 		zap.String("entry", r.Entry.Text), zap.Stringer("pod", r.Pod))
@@ -174,7 +166,6 @@ func holdersByIP(pods []podip.Pod) map[netip.Addr][]*podip.Pod {
 	return holders
 }
 
-// findMatchingPod returns a pod that uses the tombstone's IP and belongs in its set, or nil.
 func (t *tombstone) findMatchingPod(holders map[netip.Addr][]*podip.Pod, cache *membershipCache) *podip.Pod {
 	for _, pod := range holders[t.IP] {
 		if t.matches(pod, cache) {
@@ -189,13 +180,7 @@ func (t *tombstone) findMatchingPod(holders map[netip.Addr][]*podip.Pod, cache *
 func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 	var pruneAt time.Time
 	var inferredHolders map[netip.Addr][]*podip.Pod // from the previous iteration
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(maintenanceInterval):
-		}
-
+	for sleep.For(ctx, retryInterval) == nil {
 		now := s.Now()
 		if !now.Before(pruneAt) {
 			pruneAt = now.Add(pruneInterval)

@@ -62,8 +62,7 @@ func (s *Scrubber) recheckHolders(ctx context.Context) bool {
 	return allSucceeded
 }
 
-// recheckInput summarizes the pods and tombstones of an IP. An IP is rechecked only if its summary has changed, so that
-// updates of unrelated pods cause no API requests.
+// recheckInput summarizes the pods and tombstones of an IP.
 type recheckInput struct {
 	identities []*podip.Identity // compared by pointer, which changes with each update of the pod
 	tombstones int               // number of tombstones
@@ -102,7 +101,6 @@ func (s *Scrubber) recheckIP(ctx context.Context, cached []*podip.Pod, revocable
 	return allRestored
 }
 
-// refreshHolders reads the given pods from the API server and indexes them by IP.
 func (s *Scrubber) refreshHolders(ctx context.Context, cached []*podip.Pod) (map[netip.Addr][]*podip.Pod, error) {
 	var pods []podip.Pod
 	for _, p := range cached {
@@ -141,7 +139,6 @@ func findRevocableMembers(tombstones []tombstone, targets []Target, holders map[
 	return revocable
 }
 
-// isTargetEnforced reports whether the named target is configured and is not in Report mode.
 func isTargetEnforced(targets []Target, name string) bool {
 	return slices.ContainsFunc(targets, func(target Target) bool { return target.Name == name && target.Enforce })
 }

@@ -43,7 +43,7 @@ func TestRuntimeConfirmsSandboxRemoval(t *testing.T) {
 		// The new list omits pod A's sandbox. The next retry removes the entry, without waiting for the termination
 		// grace period.
 		r.setSandboxes("B 10.0.0.2")
-		f.wait(initialBackoff)
+		f.wait(retryInterval)
 		f.expectFinding("t", "10.0.0.1", "Remove PodNotFound, removed")
 		f.expectNoEntries("t")
 	})

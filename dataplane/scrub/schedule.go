@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	// initialBackoff is the delay after a failed sweep. It doubles up to recheckInterval.
-	initialBackoff = 2 * time.Second
+	// retryInterval is the delay after a failed sweep or restore, and between checks of tombstones against sandboxes. For
+	// sweeps, it doubles up to recheckInterval.
+	retryInterval = 2 * time.Second
 	// recheckInterval is the delay before a kept entry is re-evaluated. It doubles up to maxRecheckInterval so that
 	// long-lived entries, as in Report mode, cause little API server load.
 	recheckInterval    = 5 * time.Minute
@@ -34,7 +35,6 @@ type schedule struct {
 	hasRuntime    bool      // a container runtime is configured
 }
 
-// scheduleEntry holds the time of a release's next sweep, and its backoff state.
 type scheduleEntry struct {
 	at             time.Time
 	failureBackoff time.Duration // current delay after a failure
@@ -69,7 +69,6 @@ func (s *schedule) update(releases []*podip.Release, gracePeriod time.Duration) 
 	return added
 }
 
-// makeAllDue schedules every released IP to be swept now, and resets its backoff. It is called after a configuration change.
 func (s *schedule) makeAllDue(now time.Time) {
 	for _, e := range s.entries {
 		e.at = now
@@ -78,9 +77,8 @@ func (s *schedule) makeAllDue(now time.Time) {
 	}
 }
 
-// skipBackoff makes each of the given IPs due now if the IP is backing off after a failure. UpdatePod calls it with the
-// IPs in a pod's status. An earlier sweep may have kept the entries because an unidentified sandbox had the IP. Now
-// that the pod is known, a sweep can decide.
+// skipBackoff makes the IPs of an updated pod due if they are backing off. An earlier sweep may have kept their entries
+// because an unidentified sandbox had the IP.
 func (s *schedule) skipBackoff(ips []netip.Addr, now time.Time) {
 	for r, e := range s.entries {
 		if e.failureBackoff > 0 && slices.Contains(ips, r.IP) {
@@ -130,20 +128,13 @@ func (s *schedule) dueIPs(releases []*podip.Release, now time.Time, limit int) m
 	return selected
 }
 
-// startCooldown delays the next sweep so that pod churn does not cause continuous table reads. The delay is
-// proportional to the took argument, which is the duration of the last sweep.
 func (s *schedule) startCooldown(now time.Time, took time.Duration) {
 	minInterval := minCooldown
 	if s.batchFull { // pace bulk removals so that an operator can intervene
 		minInterval = pollInterval
 	}
-	cooldown := clampDuration(cooldownFactor*took, minInterval, maxCooldown)
+	cooldown := min(max(cooldownFactor*took, minInterval), maxCooldown)
 	s.cooldownUntil = now.Add(cooldown)
-}
-
-// clampDuration limits d to the range from lower to upper.
-func clampDuration(d, lower, upper time.Duration) time.Duration {
-	return min(max(d, lower), upper)
 }
 
 // sweepResult summarizes a sweep's findings for one IP.
@@ -168,7 +159,7 @@ func (s *schedule) reschedule(
 	}
 
 	if result.failed {
-		entry.failureBackoff = clampDuration(2*entry.failureBackoff, initialBackoff, recheckInterval)
+		entry.failureBackoff = min(max(2*entry.failureBackoff, retryInterval), recheckInterval)
 		entry.at = now.Add(entry.failureBackoff)
 		return false
 	}
@@ -182,7 +173,7 @@ func (s *schedule) reschedule(
 	case result.waiting:
 		entry.at = now.Add(pollInterval)
 	case result.kept, release.Reason == verdict.SandboxLost: // a sandbox loss is tracked until the pod's status changes
-		entry.recheckBackoff = clampDuration(2*entry.recheckBackoff, recheckInterval, maxRecheckInterval)
+		entry.recheckBackoff = min(max(2*entry.recheckBackoff, recheckInterval), maxRecheckInterval)
 		entry.at = now.Add(entry.recheckBackoff)
 	case now.Before(release.NotBefore): // running containers may still create entries
 		entry.at = release.NotBefore

@@ -210,7 +210,7 @@ func TestScheduleMakeAllDue(t *testing.T) {
 	expectNextSweep(t, sched, "after makeAllDue", 3*time.Second)
 
 	finishSweep(sched, r, sweepResult{failed: true}, 0)
-	expectNextSweep(t, sched, "backoff reset", initialBackoff)
+	expectNextSweep(t, sched, "backoff reset", retryInterval)
 }
 
 // TestScheduleOldestFirst verifies that a batch takes the most overdue IPs, and counts each IP once.
@@ -265,13 +265,13 @@ func TestScheduleReschedule(t *testing.T) {
 			name:      "failed",
 			reason:    verdict.IPReleased,
 			result:    sweepResult{failed: true},
-			wantDelay: initialBackoff,
+			wantDelay: retryInterval,
 		},
 		{
 			name:      "partly failed",
 			reason:    verdict.IPReleased,
 			result:    sweepResult{failed: true, removed: true, kept: true, waiting: true},
-			wantDelay: initialBackoff,
+			wantDelay: retryInterval,
 		},
 		{
 			name:      "removed",
@@ -388,5 +388,5 @@ func TestScheduleFailureBackoff(t *testing.T) {
 	// A sweep that does not fail resets the backoff.
 	finishSweep(sched, r, sweepResult{kept: true}, now)
 	finishSweep(sched, r, sweepResult{failed: true}, now)
-	expectNextSweep(t, sched, "failed after a success", now+initialBackoff)
+	expectNextSweep(t, sched, "failed after a success", now+retryInterval)
 }

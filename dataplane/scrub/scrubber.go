@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -78,9 +80,16 @@ func New(options Options) (*Scrubber, error) {
 		schedule:        newSchedule(),
 	}
 
-	// Load the pod checkpoint, and then the tombstones. loadCheckpoint quarantines its own file, so a CorruptError below is
-	// always about the tombstones file.
-	checkpoint, err := s.loadCheckpoint()
+	checkpoint, err := s.Journal.Load()
+	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
+		s.Log.Error("ignoring corrupt journal; entries of previously released IPs are only reported", zap.Error(err))
+		err = corrupt.quarantine()
+	}
+	if checkpoint.BootID != "" && checkpoint.BootID != s.BootID {
+		s.Log.Info("ignoring journal from a previous boot", zap.Int("pods", len(checkpoint.Pods)))
+		checkpoint = podip.Checkpoint{}
+	}
+
 	if err == nil {
 		s.tombstones.items, err = s.Journal.loadTombstones(s.BootID)
 	}
@@ -97,24 +106,6 @@ func New(options Options) (*Scrubber, error) {
 
 	s.tracker = podip.NewTracker(checkpoint)
 	return s, nil
-}
-
-// loadCheckpoint reads the saved IPs of the node's pods from the journal. It returns an empty checkpoint if the file is from
-// a previous boot or is corrupt. A corrupt file is also renamed for inspection.
-func (s *Scrubber) loadCheckpoint() (podip.Checkpoint, error) {
-	checkpoint, err := s.Journal.Load()
-	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
-		s.Log.Error("ignoring corrupt journal; entries of previously released IPs are only reported", zap.Error(err))
-		return podip.Checkpoint{}, corrupt.quarantine()
-	}
-	if err != nil {
-		return podip.Checkpoint{}, err
-	}
-	if checkpoint.BootID != "" && checkpoint.BootID != s.BootID {
-		s.Log.Info("ignoring journal from a previous boot", zap.Int("pods", len(checkpoint.Pods)))
-		return podip.Checkpoint{}, nil
-	}
-	return checkpoint, nil
 }
 
 // Configure replaces the configuration and triggers a sweep of all released IPs. gracePeriod is the delay between the release
@@ -193,15 +184,9 @@ func (s *Scrubber) Run(ctx context.Context) {
 	defer s.saveJournal()
 	defer workers.Wait()
 
-	s.runSweepLoop(ctx)
-}
-
-// runSweepLoop runs each sweep at its scheduled time until ctx is canceled.
-func (s *Scrubber) runSweepLoop(ctx context.Context) {
 	for {
 		var timer <-chan time.Time // nil blocks forever if no sweep is scheduled
-		sweepAt, scheduled := s.nextSweepTime()
-		if scheduled {
+		if sweepAt, scheduled := s.nextSweepTime(); scheduled {
 			timer = time.After(sweepAt.Sub(s.Now()))
 		}
 		select {
@@ -212,8 +197,7 @@ func (s *Scrubber) runSweepLoop(ctx context.Context) {
 		}
 
 		// The schedule may have changed during the wait.
-		sweepAt, scheduled = s.nextSweepTime()
-		if scheduled && !sweepAt.After(s.Now()) {
+		if sweepAt, scheduled := s.nextSweepTime(); scheduled && !sweepAt.After(s.Now()) {
 			s.runSweep(ctx)
 		}
 	}
@@ -249,7 +233,6 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 // saveInterval rate-limits journal writes on nodes with high pod churn.
 const saveInterval = 200 * time.Millisecond
 
-// runJournalWriter saves the journal after each change, at most once per saveInterval, until ctx is canceled.
 func (s *Scrubber) runJournalWriter(ctx context.Context) {
 	for {
 		select {
@@ -258,15 +241,11 @@ func (s *Scrubber) runJournalWriter(ctx context.Context) {
 		case <-s.saveNeeded:
 			s.saveJournal()
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(saveInterval):
-		}
+		_ = sleep.For(ctx, saveInterval)
 	}
 }
 
-// saveJournal writes the tombstones and the pod checkpoint to disk, each only if it has changed. It logs a failed
-// write, and the next call retries the write.
+// saveJournal writes the tombstones and the pod checkpoint if they have changed. The next call retries a failed write.
 func (s *Scrubber) saveJournal() {
 	if err := s.tombstones.flush(); err != nil {
 		s.Log.Warn("failed to save tombstones", zap.Error(err))
@@ -295,10 +274,25 @@ func (s *Scrubber) saveJournal() {
 	s.mu.Unlock()
 }
 
-// runSweep performs one sweep. It reads the entries of the released IPs that are due, checks whether those IPs have a new
-// owner, and removes the stale entries of enforced targets. It then reschedules the IPs and passes the results to OnReports.
+// runSweep reads the entries of the IPs that are due, removes the stale ones from enforced targets, and reschedules the IPs.
 func (s *Scrubber) runSweep(ctx context.Context) {
-	sw, targets, cachedPods := s.startSweep()
+	s.mu.Lock()
+	now := s.Now()
+	for _, release := range s.tracker.Prune() {
+		s.Log.Warn("too many released IPs are pending; dropping the oldest",
+			zap.Stringer("ip", release.IP), zap.Stringer("pod", release.Pod))
+	}
+	s.checkAt = now.Add(recheckInterval) // every sweep checks the table states
+	releases := s.tracker.Releases()
+	sw := &sweep{
+		sources:     sources{cluster: s.Cluster, host: s.Host, runtime: s.runtime, getPod: s.GetPod},
+		now:         now,
+		gracePeriod: s.gracePeriod,
+		due:         s.schedule.dueIPs(releases, now, s.maxIPs),
+		releases:    groupByIP(releases),
+	}
+	targets, cachedPods := s.targets, s.tracker.Pods()
+	s.mu.Unlock()
 
 	filter := dataplane.NewIPFilter()
 	for ip := range sw.due {
@@ -326,42 +320,41 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	s.OnReports(reports, s.Now().Sub(sw.now))
 }
 
-// startSweep returns a sweep of the IPs that are due now, and a snapshot of the targets and cached pods. It prunes the
-// tracker first. Every sweep checks the table states, so startSweep also postpones the periodic check.
-func (s *Scrubber) startSweep() (sw *sweep, targets []Target, cachedPods []podip.Pod) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	now := s.Now()
-	evicted := s.tracker.Prune()
-	for _, release := range evicted {
-		s.Log.Warn("too many released IPs are pending; dropping the oldest",
-			zap.Stringer("ip", release.IP), zap.Stringer("pod", release.Pod))
+var (
+	// promptRetryReasons stand for a failure, a conflict, or a sandbox that may be about to be torn down.
+	promptRetryReasons = []verdict.Reason{
+		verdict.Unconfirmed, verdict.Modified, verdict.SandboxRunning, verdict.SandboxExists, verdict.JournalFull,
 	}
-	s.checkAt = now.Add(recheckInterval)
-
-	releases := s.tracker.Releases()
-	sw = &sweep{
-		sources:     sources{cluster: s.Cluster, host: s.Host, runtime: s.runtime, getPod: s.GetPod},
-		now:         now,
-		gracePeriod: s.gracePeriod,
-		due:         s.schedule.dueIPs(releases, now, s.maxIPs),
-		releases:    groupByIP(releases),
+	// recheckReasons keep an entry that may become removable, for example when its interface is deleted. Any other reason
+	// to keep an entry calls for no further sweep.
+	recheckReasons = []verdict.Reason{
+		verdict.InterfaceExists, verdict.IPInAnnotation, verdict.SandboxLost, verdict.PodTerminating,
+		verdict.ReportOnly, verdict.NotNodeLocal, verdict.Unattributed,
 	}
-	return sw, s.targets, s.tracker.Pods()
-}
+)
 
-// scheduleNext uses the findings of a finished sweep to decide when to sweep each IP again. It drops a release from the
-// tracker if the release needs no further sweeps.
+// scheduleNext decides when to sweep each IP again, and drops the releases that need no further sweeps.
 func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	results := map[netip.Addr]sweepResult{}
 	readFailed := false
 	for i := range sw.tables {
-		if !sw.tables[i].isComplete() {
+		// The unread part of a table may hold any IP. A table that is not installed has no entries to miss.
+		if state, _ := sw.tables[i].state(); state != v1alpha1.OK && state != v1alpha1.NotInstalled {
 			readFailed = true
 		}
-		for _, finding := range reports[i].Findings {
-			results[finding.IP] = results[finding.IP].withFinding(finding)
+		for _, f := range reports[i].Findings {
+			result := results[f.IP]
+			switch {
+			case f.Removed:
+				result.removed = true
+			case slices.Contains(promptRetryReasons, f.Reason):
+				result.failed = true
+			case f.Verdict == verdict.Wait:
+				result.waiting = true
+			case f.Verdict == verdict.Remove, slices.Contains(recheckReasons, f.Reason): // Remove as in Report mode
+				result.kept = true
+			}
+			results[f.IP] = result
 		}
 	}
 
@@ -371,13 +364,17 @@ func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	s.schedule.startCooldown(s.Now(), s.Now().Sub(sw.now))
 	for ip := range sw.due {
 		result := results[ip]
-		if readFailed {
-			result.failed = true // the unread part of the table may hold any IP
-		}
-		removableAt := sw.earliestRemovalTime(ip)
+		result.failed = result.failed || readFailed
+
+		// Several pods may have released the IP in turn.
+		var removableAt time.Time
 		for _, release := range sw.releases[ip] {
-			done := s.schedule.reschedule(release, result, removableAt, sw.now, sw.gracePeriod)
-			if done {
+			if dueAt := release.DueAt(sw.gracePeriod, sw.runtime != nil); dueAt.After(removableAt) {
+				removableAt = dueAt
+			}
+		}
+		for _, release := range sw.releases[ip] {
+			if done := s.schedule.reschedule(release, result, removableAt, sw.now, sw.gracePeriod); done {
 				s.tracker.Done(release)
 			}
 		}
@@ -385,58 +382,6 @@ func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	if s.tracker.Changed() {
 		notify(s.saveNeeded)
 	}
-}
-
-// earliestRemovalTime returns the time from which the entries of ip may be removed. Several pods may have released the IP in
-// turn, so this is when the last of their waiting periods ends.
-func (sw *sweep) earliestRemovalTime(ip netip.Addr) time.Time {
-	hasRuntime := sw.runtime != nil
-	var latest time.Time
-	for _, release := range sw.releases[ip] {
-		dueAt := release.DueAt(sw.gracePeriod, hasRuntime)
-		if dueAt.After(latest) {
-			latest = dueAt
-		}
-	}
-	return latest
-}
-
-// withFinding returns a copy of the result that also accounts for f. A finding that calls for no further sweep, such as an
-// entry that now belongs to another pod, leaves the result unchanged.
-func (result sweepResult) withFinding(f Finding) sweepResult {
-	switch {
-	case f.Removed:
-		result.removed = true
-	case needsPromptRetry(f.Reason):
-		result.failed = true
-	case f.Verdict == verdict.Wait:
-		result.waiting = true
-	case f.Verdict == verdict.Remove: // stale, but not removed by this sweep, as in Report mode
-		result.kept = true
-	case needsPeriodicRecheck(f.Reason):
-		result.kept = true
-	}
-	return result
-}
-
-// needsPromptRetry reports whether reason is a failure, a conflict, or a sandbox that may be about to be torn down.
-func needsPromptRetry(reason verdict.Reason) bool {
-	switch reason {
-	case verdict.Unconfirmed, verdict.Modified, verdict.SandboxRunning, verdict.SandboxExists, verdict.JournalFull:
-		return true
-	}
-	return false
-}
-
-// needsPeriodicRecheck reports whether an entry that is kept for this reason may become removable later, for example when
-// its interface is deleted or the configuration changes.
-func needsPeriodicRecheck(reason verdict.Reason) bool {
-	switch reason {
-	case verdict.InterfaceExists, verdict.IPInAnnotation, verdict.SandboxLost, verdict.PodTerminating,
-		verdict.ReportOnly, verdict.NotNodeLocal, verdict.Unattributed:
-		return true
-	}
-	return false
 }
 
 // notify does a non-blocking send on c, which must have capacity 1.

@@ -30,7 +30,6 @@ type sweep struct {
 	memberships     membershipCache
 }
 
-// tableScan is the result of reading one target.
 type tableScan struct {
 	target  Target
 	entries []dataplane.Entry
@@ -45,8 +44,7 @@ func groupByIP(releases []*podip.Release) map[netip.Addr][]*podip.Release {
 	return byIP
 }
 
-// readTables reads the entries that match filter from every target, and appends one tableScan per target to sw.tables. A read
-// error is recorded in the scan. A nil filter matches all entries.
+// readTables appends one tableScan per target to sw.tables.
 func (sw *sweep) readTables(ctx context.Context, targets []Target, filter *dataplane.IPFilter) {
 	for _, target := range targets {
 		var entries []dataplane.Entry
@@ -57,8 +55,6 @@ func (sw *sweep) readTables(ctx context.Context, targets []Target, filter *datap
 	}
 }
 
-// state returns the table's state and a message for the user, based on the read error. An error that does not carry a state
-// counts as Unavailable.
 func (t *tableScan) state() (v1alpha1.State, string) {
 	var tableErr *dataplane.TableError
 	switch {
@@ -70,53 +66,33 @@ func (t *tableScan) state() (v1alpha1.State, string) {
 	return v1alpha1.Unavailable, t.err.Error()
 }
 
-// report returns a TargetReport with the table's state but no findings. The message is the read error, if any.
-// Otherwise, the message of a report-only target explains why the target is report-only.
-func (t *tableScan) report() TargetReport {
-	r := TargetReport{Target: t.target.Name}
-	r.State, r.Message = t.state()
-	if reason := t.target.ReportOnlyReason(); reason != "" && r.Message == "" {
-		r.Message = "report-only: " + reason
-	}
-	return r
-}
-
-// isComplete reports whether the scan found all matching entries. A table that is not installed has none to miss.
-func (t *tableScan) isComplete() bool {
-	state, _ := t.state()
-	return state == v1alpha1.OK || state == v1alpha1.NotInstalled
-}
-
 // buildReports decides on every entry and returns one report per target, in the order of sw.tables.
 func (sw *sweep) buildReports() []TargetReport {
 	reports := make([]TargetReport, len(sw.tables))
 	for i := range sw.tables {
 		t := &sw.tables[i]
-		reports[i] = t.report()
-		reports[i].SweptIPs = sw.due
-		for _, e := range t.entries {
-			reports[i].Findings = append(reports[i].Findings, sw.buildFinding(&t.target, e))
+		report := TargetReport{Target: t.target.Name, SweptIPs: sw.due}
+		report.State, report.Message = t.state()
+		if reason := t.target.ReportOnlyReason(); reason != "" && report.Message == "" {
+			report.Message = "report-only: " + reason
 		}
+		for _, e := range t.entries {
+			decision, release := sw.decideEntry(&t.target, e)
+			finding := Finding{Entry: e, Decision: decision}
+			if release != nil {
+				finding.Since = release.Since
+				finding.Pod = release.Pod
+				finding.ReleaseReason = release.Reason
+			}
+			report.Findings = append(report.Findings, finding)
+		}
+		reports[i] = report
 	}
 	return reports
 }
 
-// buildFinding decides on an entry. If its IP was released, the finding also says when, why and by which pod.
-func (sw *sweep) buildFinding(target *Target, e dataplane.Entry) Finding {
-	decision, release := sw.decideEntry(target, e)
-	finding := Finding{Entry: e, Decision: decision}
-	if release != nil {
-		finding.Since = release.Since
-		finding.Pod = release.Pod
-		finding.ReleaseReason = release.Reason
-	}
-	return finding
-}
-
-// decideEntry returns the decision on an entry, and the release behind that decision. Several pods may have released
-// the IP in turn, and any of those pods may have owned the entry. decideEntry therefore evaluates each release and
-// picks the most conservative decision. If no release applies to the entry, the verdict is Keep and the returned
-// release is nil.
+// decideEntry returns the decision on an entry, and the release behind it, if any. Several pods may have released the IP in
+// turn, and any of them may have owned the entry, so the most conservative decision wins.
 func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decision, *podip.Release) {
 	releases := sw.releasesFor(&e)
 	if len(releases) == 0 {
@@ -167,8 +143,7 @@ func (sw *sweep) releasesFor(e *dataplane.Entry) []*podip.Release {
 // verdictPriority ranks verdicts. Higher is more conservative.
 var verdictPriority = map[verdict.Verdict]int{verdict.Remove: 0, verdict.Wait: 1, verdict.Keep: 2}
 
-// needsQuery reports whether e might be removed, in which case its IP must be checked for a current owner. It returns false if
-// the IP was not released, or if Precheck already yields Keep or Wait for one of its releases.
+// needsQuery reports whether e might be removed, in which case its IP must be checked for a current owner.
 func (sw *sweep) needsQuery(target *Target, e dataplane.Entry) bool {
 	releases := sw.releasesFor(&e)
 	for _, release := range releases {
@@ -180,8 +155,6 @@ func (sw *sweep) needsQuery(target *Target, e dataplane.Entry) bool {
 	return len(releases) > 0
 }
 
-// buildEvidence collects the input to Decide for an entry and one release of its IP. The results of live queries are
-// included only if the queries have run and succeeded.
 func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) Evidence {
 	evidence := Evidence{
 		Entry:              e,
@@ -206,13 +179,15 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 	return evidence
 }
 
-// addOwnerEvidence fills in what the live queries found out about the current owner of the entry's IP, and about the pod that
-// released it. It sets QueryError if the results are not sufficient to decide on this entry.
+// addOwnerEvidence sets QueryError if the live queries are not sufficient to decide on this entry.
 func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
 	e, release := &evidence.Entry, evidence.Release
 	evidence.Claim = sw.findLocalClaim(e, sw.releases[e.IP])
-	evidence.PodTerminating = sw.isTerminating(release)
-	evidence.SandboxMayExist = sw.runtime != nil && sw.mayHaveSandbox(release)
+	evidence.PodTerminating = slices.ContainsFunc(sw.pods, func(p podip.Pod) bool {
+		return p.UID == release.Pod.UID && p.Terminating && !p.IsTerminal()
+	})
+	hasSandbox := slices.ContainsFunc(sw.sandboxes, func(s podip.Sandbox) bool { return s.Pod.UID == release.Pod.UID })
+	evidence.SandboxMayExist = sw.runtime != nil && (hasSandbox || !sw.runtimeVerified)
 	evidence.InterfaceOwner = sw.interfaceOwners[e.Interface]
 
 	if evidence.Claim != nil {
@@ -241,15 +216,8 @@ func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
 	}
 }
 
-// addTombstoneEvidence fills in the evidence for a set member whose removal would leave a tombstone. A tombstone is the
-// agent's record of a removed member. The agent uses it to restore the member if the IP goes to a pod that belongs in the
-// set, because the set's writer may not do so. addTombstoneEvidence sets these fields:
-//   - MayLeaveNode, if the IP is outside this node's pod CIDRs. A restore works only if the IP stays on this node.
-//   - Unattributed, if the agent cannot tell which pods to restore the member for.
-//   - NonMember, if rule shows that none of the pods that now hold the IP belongs in the set.
-//   - QueryError, unless it is already set, if a query that these checks depend on has failed.
-//
-// rule is the target's membership rule, which says which pods belong in a set. It may be empty.
+// addTombstoneEvidence fills in the evidence for a set member that the agent would have to restore for a later pod. That
+// works only if the IP stays on this node, and if it is known which pods belong in the set. rule may be empty.
 func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 	e := &evidence.Entry
 	evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError, sw.identityErrors[e.IP])
@@ -270,17 +238,13 @@ func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 	evidence.Unattributed = !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
 
 	holders := sw.findHolders(e) // the pods that now hold the IP
-	mayBelong := func(pod *podip.Pod) bool { return sw.mayBelongInSet(pod, rule, e) }
+	mayBelong := func(pod *podip.Pod) bool {
+		if !pod.Identity.IsComplete() { // assume that it belongs, unless fetchTruncatedPods has shown otherwise
+			return !sw.excluded[podEntry{uid: pod.UID, table: e.Table, text: e.Text}]
+		}
+		return sw.memberships.belongs(rule, pod.Identity, e)
+	}
 	if len(holders) > 0 && !slices.ContainsFunc(holders, mayBelong) {
 		evidence.NonMember = holders[0].PodRef.String()
 	}
-}
-
-// mayBelongInSet reports whether rule puts the pod in the set of e. A pod whose labels and ports are not cached is assumed to
-// belong, unless fetchTruncatedPods has shown otherwise.
-func (sw *sweep) mayBelongInSet(pod *podip.Pod, rule Membership, e *dataplane.Entry) bool {
-	if !pod.Identity.IsComplete() {
-		return !sw.excluded[podEntry{uid: pod.UID, table: e.Table, text: e.Text}]
-	}
-	return sw.memberships.belongs(rule, pod.Identity, e)
 }

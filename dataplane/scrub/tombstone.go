@@ -43,9 +43,7 @@ type tombstone struct {
 	Value      []byte     `json:"value,omitempty"`
 }
 
-// newTombstone returns the record that the Scrubber needs to restore the finding's entry after a removal. The caller
-// passes all releases of the entry's IP. If the target has no membership rule, the tombstone stores a hash of each
-// releasing pod's namespace and labels. The Scrubber later restores the entry for a pod with the same hash.
+// newTombstone takes all releases of the entry's IP.
 func newTombstone(target *Target, f *Finding, releases []*podip.Release) tombstone {
 	t := tombstone{
 		Target:     target.Name,
@@ -81,39 +79,19 @@ func labelsHash(identity *podip.Identity) string {
 
 func (t *tombstone) id() string { return tombstoneID(t.Set, t.Text) }
 
-// tombstoneID returns the key of a tombstone in the store, from the name of the set and the text of the member.
 func tombstoneID(set, text string) string { return set + " " + text }
 
 func (t *tombstone) entry() dataplane.Entry {
 	return dataplane.Entry{Table: t.Set, Generation: t.Generation, IP: t.IP, Text: t.Text, Key: t.Key, Value: t.Value}
 }
 
-// matches reports whether the pod belongs in the tombstone's set. The pod must be a current user of the tombstone's IP.
-// If the tombstone has a membership rule, the rule decides. Otherwise, the pod must be t.Pod, or have the same
-// namespace and labels as a pod that released the IP.
+// matches reports whether a pod that uses the tombstone's IP belongs in its set.
 func (t *tombstone) matches(pod *podip.Pod, cache *membershipCache) bool {
 	if t.Membership != "" {
 		entry := t.entry()
 		return cache.belongs(t.Membership, pod.Identity, &entry)
 	}
 	return pod.UID == t.Pod.UID || slices.Contains(t.LabelHashes, labelsHash(pod.Identity))
-}
-
-// isObsolete reports whether the tombstone is no longer needed. The presence argument says whether the kernel's set
-// currently has the member.
-func (t *tombstone) isObsolete(presence dataplane.Presence) bool {
-	switch presence {
-	case dataplane.Present:
-		// With a membership rule, keep the tombstone. The Scrubber needs it to remove the member again if the pod stops
-		// belonging in the set. Without a rule, the writer's next resync removes such a member.
-		return t.Membership == ""
-	case dataplane.Absent:
-		// A restored member is absent only if the writer deleted it. The writer then knows that the member is missing.
-		return t.Restored
-	default:
-		// The set was destroyed or rebuilt.
-		return true
-	}
 }
 
 // tombstoneFile is the JSON body of the tombstones file. It is separate from the pod checkpoint because it is written
@@ -131,7 +109,11 @@ func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) 
 	if err != nil || !found {
 		return tombstones, err
 	}
-	file, err := parseTombstoneFile(data)
+	var file tombstoneFile
+	body, err := verifyChecksum(data)
+	if err == nil {
+		err = json.Unmarshal(body, &file)
+	}
 	if err != nil {
 		return tombstones, &CorruptError{File: d.filePath(tombstonesName), Reason: err.Error()}
 	}
@@ -143,17 +125,6 @@ func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) 
 		tombstones[t.id()] = t
 	}
 	return tombstones, nil
-}
-
-// parseTombstoneFile verifies the checksum of a tombstones file and decodes it.
-func parseTombstoneFile(data []byte) (tombstoneFile, error) {
-	body, err := verifyChecksum(data)
-	if err != nil {
-		return tombstoneFile{}, err
-	}
-	var file tombstoneFile
-	err = json.Unmarshal(body, &file)
-	return file, err
 }
 
 func (d JournalDir) hasTombstonesFile() bool {

@@ -39,7 +39,6 @@ func (s *tombstoneStore) isEmpty() bool {
 	return len(s.items) == 0
 }
 
-// list returns a copy of all tombstones.
 func (s *tombstoneStore) list() []tombstone {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -122,16 +121,20 @@ func (s *tombstoneStore) restore(ctx context.Context, ids []string) map[string]e
 	return errorsByID
 }
 
-// observeLocked records whether the tombstone's member is in its set. It drops an obsolete tombstone. Otherwise, it
-// marks the tombstone as restored if the member is present. The caller must hold s.mu.
+// observeLocked records whether the tombstone's member is in its set, and drops a tombstone that is no longer needed.
 func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence) {
 	switch {
-	case t.isObsolete(presence):
-		delete(s.items, t.id())
-		s.dirty = true
-	case presence == dataplane.Present && !t.Restored:
+	case presence == dataplane.Absent && !t.Restored:
+		// The member may still have to be restored.
+	case presence == dataplane.Present && t.Membership != "":
+		// Keep the tombstone, to remove the member again if the pod stops belonging in the set.
+		s.dirty = s.dirty || !t.Restored
 		t.Restored = true
 		s.items[t.id()] = t
+	default:
+		// The set was destroyed or rebuilt, or the writer deleted a restored member and so knows that it is missing, or the
+		// member is present and has no rule, in which case the writer's next resync takes care of it.
+		delete(s.items, t.id())
 		s.dirty = true
 	}
 }
@@ -151,8 +154,7 @@ func (s *tombstoneStore) prune(ctx context.Context) (lastErr error) {
 	return lastErr
 }
 
-// dropObsolete checks the given tombstones against the kernel, and deletes the obsolete ones from the store. It returns the
-// ones that are still in the store.
+// dropObsolete compares the candidates with the kernel, and returns the ones that are still needed.
 func (s *tombstoneStore) dropObsolete(ctx context.Context, candidates []tombstone) ([]tombstone, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -169,8 +171,7 @@ func (s *tombstoneStore) dropObsolete(ctx context.Context, candidates []tombston
 	return remaining, nil
 }
 
-// pruneLocked looks up the members of the given tombstones in the kernel. It drops the tombstones that are no longer needed, and
-// marks the others as restored if their member is present. Unknown IDs are ignored. The caller must hold s.mu.
+// pruneLocked compares the given tombstones with the kernel. It ignores unknown IDs.
 func (s *tombstoneStore) pruneLocked(ctx context.Context, ids []string) error {
 	var tombstones []tombstone
 	for _, id := range ids {

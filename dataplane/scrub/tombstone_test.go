@@ -528,7 +528,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			withWebIPRemoved(t, npmWriter, func(f *fixture) {
 				tc.setup(f)
-				f.wait(2 * maintenanceInterval) // two consecutive checks must find the IP in use
+				f.wait(2 * retryInterval) // two consecutive checks must find the IP in use
 				f.expectSets(tc.wantSets...)
 			})
 		})
@@ -596,7 +596,7 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 }
 
 // TestFailedRestoreIsReportedAndRetried verifies that the Scrubber passes each failed restore to OnRestore, and retries
-// after restoreRetryInterval.
+// after retryInterval.
 func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	withWebIPRemoved(t, npmWriter, func(f *fixture) {
 		f.sets.setRestoreErr(errors.New("set is full"))
@@ -607,7 +607,7 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 		}
 
 		f.sets.setRestoreErr(nil)
-		f.wait(restoreRetryInterval)
+		f.wait(retryInterval)
 		f.expectSets(webSets...)
 	})
 }
@@ -716,7 +716,7 @@ func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
 		testutil.NoError(t, f.Journal.saveTombstones(f.BootID, beforeRestore))
 		f.updatePods("A run 10.0.0.1 label=app:db")
 		f.startAndSync()
-		f.wait(maintenanceInterval)
+		f.wait(retryInterval)
 		f.expectSets(namespaceSet, appKeySet)
 	})
 }
