@@ -82,8 +82,7 @@ func classOf(d verdict.Decision) v1alpha1.Class {
 	case verdict.IPInUse, verdict.IPInUseOnOtherNode, verdict.SandboxExists, verdict.IPInAnnotation, verdict.HostIP,
 		verdict.PodTerminating, verdict.PeerOnly:
 		return v1alpha1.Live
-	case verdict.ReportOnly, verdict.SandboxLost, verdict.Protected, verdict.Unattributed, verdict.NotNodeLocal,
-		verdict.JournalFull:
+	case verdict.ReportOnly, verdict.SandboxLost, verdict.Protected, verdict.NotNodeLocal:
 		return v1alpha1.Blocked
 	}
 	return v1alpha1.Unverified

@@ -536,7 +536,7 @@ func TestScrubMultipleReleases(t *testing.T) {
 		f.wait(5 * time.Second)
 		f.deletePods("B")
 		f.wait(5 * time.Second)
-		f.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
+		f.expectFinding("t", "10.0.0.1", "Wait GracePeriodActive")
 
 		// Pod B's containers may run for 10m30s after the deletion, and 5s have passed. Until then, the Scrubber keeps
 		// the entry and runs only the table check every five minutes.

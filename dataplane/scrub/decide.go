@@ -68,7 +68,7 @@ func Decide(e Evidence) verdict.Decision {
 	case e.ReportOnlyReason != "":
 		return verdict.Keep.Because(verdict.ReportOnly, decision.Message+", but the table is report-only: "+e.ReportOnlyReason)
 	case e.Unattributed:
-		return verdict.Keep.Because(verdict.Unattributed,
+		return verdict.Keep.Because(verdict.ReportOnly,
 			e.Release.Describe()+", but the set cannot be attributed to its namespace, labels or ports")
 	case e.MayLeaveNode:
 		return verdict.Keep.Because(verdict.NotNodeLocal,
@@ -200,7 +200,7 @@ func Precheck(e Evidence) (verdict.Decision, bool) {
 	case e.Now.Before(release.NotBefore) && !e.HasRuntime:
 		// Only the container runtime could show that a force-deleted pod has already stopped.
 		deadline := release.NotBefore.UTC().Format(time.RFC3339)
-		return verdict.Wait.Because(verdict.TerminationPending,
+		return verdict.Wait.Because(verdict.GracePeriodActive,
 			fmt.Sprintf("%s, but its containers may run until %s", release.Describe(), deadline)), true
 	case tooEarly:
 		return verdict.Wait.Because(verdict.GracePeriodActive, e.describeGracePeriod()), true

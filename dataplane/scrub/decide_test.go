@@ -75,7 +75,7 @@ func TestDecide(t *testing.T) {
 			name:        "set not attributed",
 			change:      func(e *Evidence) { e.Unattributed = true },
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.Unattributed,
+			wantReason:  verdict.ReportOnly,
 		},
 		{
 			name:        "IP outside pod CIDRs",
@@ -189,7 +189,7 @@ func TestDecide(t *testing.T) {
 			name:        "clock stepped back",
 			change:      func(e *Evidence) { e.Now = testutil.Epoch.Add(-time.Hour) },
 			wantVerdict: verdict.Wait,
-			wantReason:  verdict.TerminationPending,
+			wantReason:  verdict.GracePeriodActive,
 		},
 		{
 			name: "before NotBefore",
@@ -197,7 +197,7 @@ func TestDecide(t *testing.T) {
 				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
 			},
 			wantVerdict: verdict.Wait,
-			wantReason:  verdict.TerminationPending,
+			wantReason:  verdict.GracePeriodActive,
 		},
 		{
 			name: "just before NotBefore",
@@ -206,7 +206,7 @@ func TestDecide(t *testing.T) {
 				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
 			},
 			wantVerdict: verdict.Wait,
-			wantReason:  verdict.TerminationPending,
+			wantReason:  verdict.GracePeriodActive,
 		},
 		{
 			name: "at NotBefore",
@@ -747,7 +747,7 @@ func TestDecideOrder(t *testing.T) {
 			advance:    func() { release.Reason = verdict.PodNotFound },
 		},
 		{
-			wantReason: verdict.TerminationPending,
+			wantReason: verdict.GracePeriodActive,
 			advance: func() {
 				e.HasRuntime = true
 				e.SandboxMayExist = true
@@ -824,7 +824,7 @@ func TestDecideOrder(t *testing.T) {
 			advance:    func() { e.ReportOnlyReason = "" },
 		},
 		{
-			wantReason: verdict.Unattributed,
+			wantReason: verdict.ReportOnly,
 			advance:    func() { e.Unattributed = false },
 		},
 		{

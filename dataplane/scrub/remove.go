@@ -87,12 +87,8 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 		outcomes = t.Table.Remove(context.WithoutCancel(ctx), findingEntries(toRemove))
 	}
 	if err != nil {
-		reason := verdict.Unconfirmed
-		if errors.Is(err, errJournalFull) {
-			reason = verdict.JournalFull
-		}
 		for _, f := range toRemove {
-			f.Decision = verdict.Keep.Because(reason, "not removed: "+err.Error())
+			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: "+err.Error())
 		}
 		return nil, err
 	}

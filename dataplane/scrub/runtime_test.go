@@ -240,7 +240,7 @@ func TestRuntimeDisabled(t *testing.T) {
 		f.runtime = nil
 		f.configure()
 		f.wait(24 * time.Second) // past the grace period, but within the 60s for which the containers may run
-		f.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
+		f.expectFinding("t", "10.0.0.1", "Wait GracePeriodActive")
 
 		// With the runtime back, it finds that A has no sandbox.
 		f.runtime = r

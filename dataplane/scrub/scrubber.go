@@ -322,14 +322,12 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 
 var (
 	// promptRetryReasons stand for a failure, a conflict, or a sandbox that may be about to be torn down.
-	promptRetryReasons = []verdict.Reason{
-		verdict.Unconfirmed, verdict.Modified, verdict.SandboxRunning, verdict.SandboxExists, verdict.JournalFull,
-	}
+	promptRetryReasons = []verdict.Reason{verdict.Unconfirmed, verdict.Modified, verdict.SandboxRunning, verdict.SandboxExists}
 	// recheckReasons keep an entry that may become removable, for example when its interface is deleted. Any other reason
 	// to keep an entry calls for no further sweep.
 	recheckReasons = []verdict.Reason{
 		verdict.InterfaceExists, verdict.IPInAnnotation, verdict.SandboxLost, verdict.PodTerminating,
-		verdict.ReportOnly, verdict.NotNodeLocal, verdict.Unattributed,
+		verdict.ReportOnly, verdict.NotNodeLocal,
 	}
 )
 

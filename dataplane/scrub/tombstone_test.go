@@ -332,7 +332,7 @@ func TestSetMembersAreKept(t *testing.T) {
 			// resyncingWriter has no membership rule, so a later restore would compare a pod's labels with pod A's. Pod
 			// A's labels are too large to cache.
 			name:        "oversized labels",
-			wantFinding: "Keep Unattributed",
+			wantFinding: "Keep ReportOnly",
 			wantState:   v1alpha1.OK,
 			setup: func(f *fixture) {
 				f.targets[0].Writer = resyncingWriter
@@ -352,7 +352,7 @@ func TestSetMembersAreKept(t *testing.T) {
 		{
 			// The store already holds the maximum number of tombstones.
 			name:        "journal full",
-			wantFinding: "Keep JournalFull",
+			wantFinding: "Keep Unconfirmed",
 			wantState:   v1alpha1.Unavailable,
 			setup: func(f *fixture) {
 				f.tombstones.mu.Lock()
@@ -389,7 +389,7 @@ func TestForeignSetsAndIPsAreKept(t *testing.T) {
 		f.updatePods("A run 10.0.0.1", "B run 10.9.0.1")
 		f.releaseIPsOf("A", "B")
 		f.wait(f.gracePeriod + time.Second)
-		f.expectFinding("sets", "10.0.0.1", "Keep Unattributed")
+		f.expectFinding("sets", "10.0.0.1", "Keep ReportOnly")
 		f.expectFinding("sets", "10.9.0.1", "Keep NotNodeLocal")
 	})
 }

@@ -28,12 +28,8 @@ var kernelHelp = HelpSection{
 			Meaning: "The pod's sandbox no longer exists, and the target has `onSandboxLoss: Scrub`. The agent is waiting for the grace period to end.",
 		},
 		{
-			Name: "TerminationPending", Verdict: "Wait",
-			Meaning: "The pod was deleted before the kubelet reported that its containers had terminated. Without `kernel.runtimeEndpoint`, the agent cannot check whether they have stopped, so it waits for the pod's termination grace period plus 30 seconds.",
-		},
-		{
 			Name: "GracePeriodActive", Verdict: "Wait",
-			Meaning: "A pod released the IP address, and the agent is waiting for the grace period to end.",
+			Meaning: "A pod released the IP address, and the agent is waiting for the grace period to end. If the pod was deleted before its containers had terminated, an agent without `kernel.runtimeEndpoint` also waits for the pod's termination grace period plus 30 seconds.",
 		},
 		{
 			Name: "BatchFull", Verdict: "Wait",
@@ -41,7 +37,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",
-			Meaning: "The agent cannot safely remove the entry. Either the agent could not log the removal, or a request to the API server, the container runtime or the kernel failed. The agent also reports this reason if the IP address might have been assigned to a pod that does not report an address yet.",
+			Meaning: "The agent cannot safely remove the entry. Either the agent could not log the removal or save a tombstone for it, or a request to the API server, the container runtime or the kernel failed. The agent also reports this reason if the IP address might have been assigned to a pod that does not report an address yet.",
 			Advice:  "Resolve the error shown in the message. The agent retries automatically.",
 		},
 		{
@@ -117,23 +113,13 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "ReportOnly", Verdict: "Keep",
-			Meaning: "The entry is stale, but the agent only reports the entries of this table, because a removed entry might not be recreated for a pod or rule that needs it. The message gives the cause.",
-			Advice:  "If the entry affects traffic, restart the component that manages the table.",
-		},
-		{
-			Name: "Unattributed", Verdict: "Keep",
-			Meaning: "The agent cannot confirm that the entry was added for the pod that released the IP address. Either the target's membership rule does not place that pod in the set, or the agent did not record the pod's labels.",
+			Meaning: "The entry is stale, but the agent only reports it, because it might not be recreated or restored for a pod or rule that needs it. The message gives the cause: either the table cannot be scrubbed safely, or the entry cannot be attributed to the pod that released the IP address.",
 			Advice:  "If the entry affects traffic, restart the component that manages the table.",
 		},
 		{
 			Name: "NotNodeLocal", Verdict: "Keep",
 			Meaning: "The agent would have to restore the entry if another pod received the IP address. The address is outside the Node's `spec.podCIDRs`, so that pod might be on another node, where this agent would not notice it.",
 			Advice:  "If pod IP addresses never move between nodes in your cluster, set `kernel.nodeLocalIPs`. Do not set it otherwise.",
-		},
-		{
-			Name: "JournalFull", Verdict: "Keep",
-			Meaning: "Before it removes this entry, the agent must save a copy (a tombstone) so that it can restore the entry later. The agent cannot save the tombstone, because its journal has reached the size limit or the limit of 10,240 tombstones.",
-			Advice:  "Restart the component that manages the table. On Linux 5.11 and later, the agent then drops the tombstones of the sets that the component recreates.",
 		},
 		{
 			Name: "Modified", Verdict: "Wait",

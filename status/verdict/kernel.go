@@ -15,7 +15,6 @@ const (
 
 // Reasons for keeping a kernel table entry or delaying its removal.
 const (
-	TerminationPending Reason = "TerminationPending" // the deleted pod's containers may still be running
 	// SandboxRunning means that the deleted pod still has a sandbox, or that the container runtime is unverified.
 	SandboxRunning     Reason = "SandboxRunning"
 	IPInUse            Reason = "IPInUse"            // a pod on this node holds the IP
@@ -32,8 +31,6 @@ const (
 	SecondaryIP        Reason = "SecondaryIP"        // the API server cannot look up pods by secondary IP
 	ReleaseNotObserved Reason = "ReleaseNotObserved" // the IP has no owner, but no release was observed
 
-	ReportOnly   Reason = "ReportOnly"   // the entry would be removed, but its table or target is never enforced
-	Unattributed Reason = "Unattributed" // the set cannot be attributed to a pod that released the IP
+	ReportOnly   Reason = "ReportOnly"   // the entry would be removed, but its target is never enforced or could not restore it
 	NotNodeLocal Reason = "NotNodeLocal" // the IP may be reused on another node, where the agent would not observe it
-	JournalFull  Reason = "JournalFull"  // there is no room for the entry's tombstone
 )
