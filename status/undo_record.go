@@ -12,7 +12,6 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -35,7 +34,7 @@ type UndoRecord struct {
 	Object ObjectRef `json:"object"`
 	// Entries is empty for a deleted object.
 	Entries []RemovedEntry `json:"entries,omitempty"`
-	// Manifest is the JSON of a deleted object. It is never logged, because it may be confidential.
+	// Manifest is the JSON of a deleted object, without managedFields. It may be confidential, so only Save receives it.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 }
 
@@ -63,8 +62,6 @@ type RemovedEntry struct {
 	Index *int    `json:"index,omitempty"`
 	// Value is the JSON of the entry, exactly as the API server sent it.
 	Value json.RawMessage `json:"value"`
-	// FieldManager is nil if managedFields did not cover the entry.
-	FieldManager *document.FieldManager `json:"fieldManager,omitempty"`
 }
 
 // NewUndoRecord returns a record that identifies an item of the target. The caller adds the Entries or the Manifest,

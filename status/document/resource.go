@@ -27,7 +27,6 @@ type Resource struct {
 	Found     []bool  // whether each of the target's paths exists
 	annotated bool    // metadata.annotations is present
 	keep      *string // value of KeepAnnotation, or nil
-	raw       []byte  // the input of ParseResource
 
 	finalizers        []string
 	deletionTimestamp *string // nil unless the resource is terminating
@@ -79,7 +78,7 @@ type LayoutError struct {
 func (e *LayoutError) Error() string { return e.Path.String() + " " + e.Text }
 
 // ParseResource extracts the entries at paths from untrusted JSON. A missing or null path has no entries. A value of
-// the wrong type results in a *LayoutError. The result refers to data, which must not be modified.
+// the wrong type results in a *LayoutError.
 func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 	var header struct {
 		metav1.TypeMeta
@@ -105,7 +104,6 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 		Type:              header.TypeMeta,
 		UID:               metadata.UID,
 		annotated:         metadata.Annotations != nil,
-		raw:               data,
 		finalizers:        metadata.Finalizers,
 		deletionTimestamp: metadata.DeletionTimestamp,
 	}

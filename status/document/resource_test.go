@@ -260,8 +260,7 @@ func TestKept(t *testing.T) {
 	}
 }
 
-// FuzzParseResource verifies that any resource that parses yields a removal patch that is valid JSON, and one field
-// manager result per entry.
+// FuzzParseResource verifies that any resource that parses yields a removal patch that is valid JSON.
 func FuzzParseResource(f *testing.F) {
 	f.Add([]byte(resourcePrefix + `"status":{"nodes":{"a":{"x":[1,2]}},"l":[{"name":"a"}],"s":["a"]}}`))
 	f.Add([]byte(`{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"true"}},"status":{"l":[null]}}`))
@@ -278,9 +277,6 @@ func FuzzParseResource(f *testing.F) {
 		}
 		if patch := Encode(RemovalPatch(r, paths, r.Entries)); !json.Valid(patch) {
 			t.Errorf("invalid JSON patch: %s", patch)
-		}
-		if managers := r.FieldManagers(paths, r.Entries); len(managers) != len(r.Entries) {
-			t.Errorf("got %d field managers for %d entries", len(managers), len(r.Entries))
 		}
 	})
 }

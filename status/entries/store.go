@@ -254,18 +254,11 @@ func (s *Store) removalPatch(resource *document.Resource, nodes []string) []byte
 	return document.Encode(document.RemovalPatch(resource, s.target.Paths, entries))
 }
 
-// undoRecords returns one undo record for each item. A record holds the position, value and field manager of each of
-// the item's entries. The items must belong to one resource. The entries argument holds the entries of all items.
 func (s *Store) undoRecords(items []*status.Item, entries []document.Entry) []status.UndoRecord {
-	managers := items[0].Resource.FieldManagers(s.target.Paths, entries)
 	byNode := map[string][]status.RemovedEntry{}
 	for i := range entries {
 		entry := &entries[i]
-		removed := status.RemovedEntry{
-			Path:         s.target.Paths[entry.PathIndex].Path.String(),
-			Value:        entry.Raw,
-			FieldManager: managers[i],
-		}
+		removed := status.RemovedEntry{Path: s.target.Paths[entry.PathIndex].Path.String(), Value: entry.Raw}
 		if entry.InMap() {
 			removed.Key = &entry.Key
 		} else {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/time/rate"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/utils/clock"
 
@@ -209,11 +210,15 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 func (s *Store) writeUndoRecord(ctx context.Context, item *status.Item, reason verdict.Reason) error {
 	record := s.target.NewUndoRecord(item)
 	if s.undo.Save != nil {
-		manifest, err := s.client.GetRaw(ctx, record.Object.Ref())
+		var manifest unstructured.Unstructured
+		err := s.client.Get(ctx, record.Object.Ref(), &manifest)
 		if err != nil {
 			return err
 		}
-		record.Manifest = manifest
+		manifest.SetManagedFields(nil)
+		if record.Manifest, err = json.Marshal(manifest.Object); err != nil {
+			return err
+		}
 	}
 	return s.undo.Write(reason, record)
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -101,10 +100,9 @@ func (c *Change) recordedEntries() (entries []recordedEntry, superseded bool) {
 
 // entriesDiff is the difference between a resource and the changes for it.
 type entriesDiff struct {
-	metadata  metav1.ObjectMeta               // of the resource
-	errs      map[*Change]error               // why a change cannot be restored
-	missing   map[*Change][]recordedEntry     // entries that the resource lacks
-	transfers map[*Change][]ownershipTransfer // entries that exist, but are not yet owned by their original field manager
+	metadata metav1.ObjectMeta           // of the resource
+	errs     map[*Change]error           // why a change cannot be restored
+	missing  map[*Change][]recordedEntry // entries that the resource lacks
 
 	operations     []document.Operation // add the missing entries
 	createdParents sets.Set[string]     // JSON pointers of the empty maps and lists that the operations add
@@ -117,7 +115,6 @@ func diffEntries(raw []byte, readErr error, changes []*Change) *entriesDiff {
 	d := &entriesDiff{
 		errs:           map[*Change]error{},
 		missing:        map[*Change][]recordedEntry{},
-		transfers:      map[*Change][]ownershipTransfer{},
 		createdParents: sets.New[string](),
 	}
 	metadata, err := decodeResourceMetadata(raw, readErr, changes[0].Object.UID)
@@ -178,7 +175,6 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*Change) {
 
 	// Handle the newest change first. If two nodes had the same key at different times, the later node gets the key.
 	slices.SortStableFunc(changes, func(a, b *Change) int { return b.newestSource().Time.Compare(a.newestSource().Time) })
-	var restorable []*Change
 	var allMissing []recordedEntry
 	for _, c := range changes {
 		missing, err := current.findMissing(c)
@@ -192,10 +188,8 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*Change) {
 			d.errs[c] = errTerminating
 			continue
 		}
-		restorable = append(restorable, c)
 		allMissing = append(allMissing, missing...)
 	}
-	maps.Copy(d.transfers, findTransfers(d.metadata.ManagedFields, path, restorable))
 	if len(allMissing) == 0 {
 		return
 	}
@@ -426,11 +420,6 @@ func (d *entriesDiff) updatePlan(c *Change) {
 			c.planned.Insert(entry.RemovedEntry)
 			c.Entries = append(c.Entries, *entry.RemovedEntry)
 		}
-	case len(d.transfers[c]) > 0:
-		// An earlier run added the entries, but did not get to return them to their field managers.
-		for _, transfer := range d.transfers[c] {
-			c.addNote(fmt.Sprintf("only the field manager %q is restored", transfer.manager))
-		}
 	default:
 		c.State = Unchanged
 	}
@@ -450,7 +439,7 @@ func (d *entriesDiff) updateStates(changes []*Change) (pending []*Change) {
 			c.fail(d.errs[c])
 		case slices.ContainsFunc(d.missing[c], unplanned):
 			c.fail(errPlanOutdated)
-		case len(d.missing[c]) == 0 && len(d.transfers[c]) == 0:
+		case len(d.missing[c]) == 0:
 			c.State = Restored
 		default:
 			pending = append(pending, c)
@@ -459,29 +448,16 @@ func (d *entriesDiff) updateStates(changes []*Change) (pending []*Change) {
 	return pending
 }
 
-// nextPatch returns the next JSON Patch for the changes, and the subresource that must receive the patch. While entries
-// are missing, the patch adds a batch of entries. After that, the patch restores the entries' field managers. Every
-// patch tests the object's UID, so that it cannot modify a recreated object.
-func (d *entriesDiff) nextPatch(changes []*Change) (subresource string, patch []byte) {
-	var operations []document.Operation
-	if len(d.operations) > 0 {
-		subresource = changes[0].subresource()
-		operations = d.operations[:min(len(d.operations), maxPatchOperations)]
-	} else {
-		// This patch goes to the main resource, because a subresource ignores changes to managedFields.
-		operations = transferOperations(&d.metadata, changes, d.transfers)
-	}
-
+// nextPatch returns a JSON Patch that adds a batch of the missing entries.
+func (d *entriesDiff) nextPatch() []byte {
 	sameUID := document.Test("/metadata/uid", document.Quote(string(d.metadata.UID)))
-	return subresource, document.Encode(append([]document.Operation{sameUID}, operations...))
+	return document.Encode(append([]document.Operation{sameUID}, d.operations[:min(len(d.operations), maxPatchOperations)]...))
 }
 
-// remainingWork returns the number of steps that the changes may still need. A missing entry counts as two steps, because
-// it must be added and may then need an ownership transfer. Every write that takes effect therefore reduces the number.
 func (d *entriesDiff) remainingWork(changes []*Change) int {
 	steps := 0
 	for _, c := range changes {
-		steps += 2*len(d.missing[c]) + len(d.transfers[c])
+		steps += len(d.missing[c])
 	}
 	return steps
 }
@@ -525,14 +501,14 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 
 		// Invalid has two causes: a test operation lost a race, or the API server rejected the content. If a new read
 		// yields the same patch, the test operations still hold, so the content is the cause.
-		subresource, patch := diff.nextPatch(changes)
+		patch := diff.nextPatch()
 		if apierrors.IsInvalid(lastPatchErr) && bytes.Equal(patch, lastPatch) {
 			bisectRejectedChanges(ctx, client, changes, lastPatchErr)
 			return
 		}
 
 		lastPatch = patch
-		lastPatchErr = client.Patch(ctx, ref, subresource, types.JSONPatchType, patch)
+		lastPatchErr = client.Patch(ctx, ref, changes[0].subresource(), types.JSONPatchType, patch)
 		if lastPatchErr == nil {
 			workBeforeWrite = work
 			continue

@@ -2,6 +2,7 @@ package undo
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -91,8 +92,7 @@ func (c *Change) savedObject() *unstructured.Unstructured {
 // review. The caller reads the object by name, and passes the JSON as raw and the error as readErr. If the change stays
 // Pending, evaluateObject sets c.Manifest to the object that Apply would create.
 func evaluateObject(c *Change, raw []byte, readErr error) {
-	saved := c.savedObject()
-	want := withoutGeneratedFields(saved)
+	want := withoutGeneratedFields(c.savedObject())
 	switch {
 	case kube.IsNotFound(readErr):
 		// The object must be created, so the change stays Pending.
@@ -104,9 +104,6 @@ func evaluateObject(c *Change, raw []byte, readErr error) {
 
 	if c.State == Pending {
 		c.Manifest = want.Object
-		for _, entry := range saved.GetManagedFields() {
-			c.addNote(fmt.Sprintf("the field manager %q is restored", entry.Manager))
-		}
 	}
 	// If several objects with this name were deleted, undo restores only the last object. Tell the user about the older
 	// objects.
@@ -137,7 +134,7 @@ func evaluateExistingObject(c *Change, raw []byte, want *unstructured.Unstructur
 	}
 }
 
-// restoreObject creates the object with a new UID, and then restores its status and field managers. The object carries
+// restoreObject creates the object with a new UID, and then restores its status. The object carries
 // restoringAnnotation until the last step, so that another run can resume after a failure.
 func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
 	if err := createIncomplete(ctx, client, c); err != nil {
@@ -205,17 +202,19 @@ func statusOperations(c *Change, current *unstructured.Unstructured) ([]document
 	return []document.Operation{document.Add("/status", mustMarshal(savedStatus))}, nil
 }
 
-// metadataOperations returns the patch operations that finish a restoration. The operations remove restoringAnnotation.
-// They also restore the saved managedFields, unless another manager has written to the object since undo created it.
-func metadataOperations(c *Change, current *unstructured.Unstructured) ([]document.Operation, error) {
+// metadataOperations returns the patch operation that finishes a restoration.
+func metadataOperations(*Change, *unstructured.Unstructured) ([]document.Operation, error) {
 	annotation := document.Pointer(document.FieldPath{"metadata", "annotations", restoringAnnotation})
-	operations := []document.Operation{document.Remove(annotation)}
+	return []document.Operation{document.Remove(annotation)}, nil
+}
 
-	savedManagers := c.savedObject().GetManagedFields()
-	if len(savedManagers) > 0 && len(otherManagers(current)) == 0 {
-		operations = append(operations, document.Add("/metadata/managedFields", mustMarshal(savedManagers)))
+// mustMarshal encodes a value that was decoded from JSON, and that therefore cannot fail to encode.
+func mustMarshal(value any) json.RawMessage {
+	text, err := json.Marshal(value)
+	if err != nil {
+		panic("marshal decoded value: " + err.Error())
 	}
-	return operations, nil
+	return text
 }
 
 // otherManagers returns the managedFields entries of all managers except undo.

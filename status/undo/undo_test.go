@@ -2,7 +2,6 @@ package undo
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -14,7 +13,6 @@ import (
 	"testing"
 
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
@@ -220,11 +218,6 @@ func TestValidate(t *testing.T) {
 			record:  mustReplace(mapRecord, `{"node": "a"}`, `{"node": "a", "x": `+deeplyNested+"}"),
 			wantErr: "nesting",
 		},
-		{
-			name:    "invalid field manager",
-			record:  mustReplace(mapRecord, `"key"`, `"fieldManager": {"name": "a\u0007"}, "key"`),
-			wantErr: "invalid field manager",
-		},
 		{name: "no node", record: mustReplace(mapRecord, `"a"`, `""`), wantErr: "no valid node"},
 		{name: "deleted by an agent", record: mustReplace(objectRecord, `"manifest"`, `"ignored"`), wantErr: "no manifest"},
 		{name: "another resource", record: mustReplace(mapRecord, "widgets", "secrets"), wantErr: noTarget},
@@ -280,7 +273,7 @@ func applyChanges(t *testing.T, resource []byte, changes []*Change) ([]byte, *en
 		return resource, diff
 	}
 
-	_, text := diff.nextPatch(changes)
+	text := diff.nextPatch()
 	patch, err := jsonpatch.DecodePatch(text)
 	if err != nil {
 		t.Fatalf("decode %s: %v", text, err)
@@ -459,9 +452,6 @@ func FuzzUndo(f *testing.F) {
 		mustReplace(mapRecord, "k/~", "../../spec"),
 		mustReplace(mapRecord, "k/~", "live"),
 		mustReplace(mapRecord, "k/~", ""),
-		// Transfers to an existing and to a new field manager.
-		mustReplace(mapRecord, `"key"`, `"fieldManager": {"name": "live", "operation": "Apply"}, "key"`),
-		mustReplace(listRecord, `"index"`, `"fieldManager": {"name": "new", "operation": "Apply"}, "index"`),
 		// A map key for a list.
 		mustReplace(listRecord, `"index": 1`, `"key": "a-0"`),
 		// Attempts to create objects outside of the target.
@@ -493,7 +483,6 @@ func FuzzUndo(f *testing.F) {
 			if got := withoutAdditions(t, after); got != document.Canonical(resource) {
 				t.Fatalf("got %s, want only additions to %s", after, resource)
 			}
-			checkTransfers(t, after, group)
 		}
 	})
 }
@@ -508,61 +497,6 @@ func checkObjectIsInTarget(t *testing.T, c *Change) {
 	isSelected := obj.GetLabels()["app"] == "a"
 	if !isGadget || !inNamespace || !isSelected || obj.GetName() != c.Node {
 		t.Fatalf("accepted the object %+v: %v", c.Object, obj)
-	}
-}
-
-// withManagedFields returns the resource with two field managers:
-//   - The manager "live" owns the key "live" in status.map.
-//   - Undo's manager owns mapRecord's key in status.map, status.list and status.phase. No target covers status.phase.
-func withManagedFields(resource []byte) []byte {
-	newEntry := func(manager, operation, fields string) any {
-		return map[string]any{
-			"manager":     manager,
-			"operation":   operation,
-			"subresource": "status",
-			"fieldsType":  "FieldsV1",
-			"fieldsV1":    json.RawMessage(fields),
-		}
-	}
-	obj, _ := decodeObject(resource)
-	metadata := obj.Object["metadata"].(map[string]any)
-	metadata["managedFields"] = []any{
-		newEntry("live", "Apply", `{"f:status": {"f:map": {"f:live": {}}}}`),
-		newEntry(fieldManager, "Update", `{"f:status": {"f:phase": {}, "f:list": {}, "f:map": {"f:k/~": {}}}}`),
-	}
-	return mustMarshal(obj.Object)
-}
-
-// checkTransfers verifies the patch that restores the changes' field managers. The patch must write only managedFields.
-// Two fields from withManagedFields must keep their owners:
-//   - status.map.live, which another manager owns.
-//   - status.phase, which undo owns but no target covers.
-func checkTransfers(t *testing.T, resource []byte, changes []*Change) {
-	t.Helper()
-	diff := diffEntries(withManagedFields(resource), nil, changes)
-	if len(diff.transfers) == 0 {
-		return
-	}
-
-	operations := transferOperations(&diff.metadata, changes, diff.transfers)
-	if len(operations) != 2 || operations[1].Path != "/metadata/managedFields" {
-		t.Fatalf("got %s, want a precondition and a write of managedFields", document.Encode(operations))
-	}
-	written := operations[1].Value
-	var managedFields []metav1.ManagedFieldsEntry
-	if err := json.Unmarshal(written, &managedFields); err != nil {
-		t.Fatalf("decode %s: %v", written, err)
-	}
-
-	const liveIndex, undoIndex = 0, 1 // the order in withManagedFields
-	for i := range managedFields {
-		fields := document.ParseFieldSet(&managedFields[i])
-		hasOneTopLevelField := len(fields) == 1 // status
-		ownsLiveEntry := fields.At(document.FieldPath{"status", "map", "live"}) != nil
-		ownsPhase := fields.At(document.FieldPath{"status", "phase"}) != nil
-		if !hasOneTopLevelField || ownsLiveEntry != (i == liveIndex) || ownsPhase != (i == undoIndex) {
-			t.Fatalf("got managedFields %s", written)
-		}
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	metav1validation "k8s.io/apimachinery/pkg/apis/meta/v1/validation"
 	"k8s.io/apimachinery/pkg/labels"
 	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/validation"
@@ -72,15 +71,8 @@ func validateContent(record *status.UndoRecord) error {
 		if isTooDeep(entry.Value) {
 			return errTooDeep
 		}
-		if entry.FieldManager != nil && !isValidManagerName(entry.FieldManager.Name) {
-			return errors.New("the record has an invalid field manager")
-		}
 	}
 	return nil
-}
-
-func isValidManagerName(name string) bool {
-	return name != "" && len(metav1validation.ValidateFieldManager(name, nil)) == 0
 }
 
 // isTooDeep reports whether the objects and arrays in a JSON value are nested more than maxDepth levels deep.

@@ -276,88 +276,28 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 		expect(t, exitFailed, "2 restored", "node recreated: an object with this name exists")
 	for _, name := range []string{"defaulted", "interrupted"} {
 		after := f.getWidget(crd, name)
-		framework.Equal(t, after.GetManagedFields(), before[name].GetManagedFields())
 		framework.Equal(t, comparableYAML(t, after), comparableYAML(t, before[name]))
 	}
 	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "recreated").Object["status"]), "map[]") // still the default of the CRD
 }
 
-// TestUndoRestoresFieldManagers verifies that undo restores the field managers of the entries, even if it takes two
-// runs. Each writer can then change and remove its own entry without forcing conflicts.
-func TestUndoRestoresFieldManagers(t *testing.T) {
-	t.Parallel()
-	const item = "{type: object, required: [type], properties: {type: {type: string}, value: {type: integer}}}"
-	for name, tc := range map[string]struct{ schema, path, entry string }{
-		"map": {
-			schema: "{type: object, additionalProperties: " + item + "}",
-			path:   "{path: status.nodes}",
-			entry:  `{"NODE": {"type": "t", "value": VALUE}}`,
-		},
-		"list": {
-			schema: "{type: array, x-kubernetes-list-type: map, x-kubernetes-list-map-keys: [type], items: " + item + "}",
-			path:   "{path: status.nodes, nodeField: type}",
-			entry:  `[{"type": "NODE", "value": VALUE}]`,
-		},
-		"set": {
-			schema: "{type: array, x-kubernetes-list-type: set, items: {type: string}}",
-			path:   "{path: status.nodes}",
-			entry:  `["NODE"]`,
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := newFixture(t)
-			crd := f.installCRDWithStatus("{type: object, properties: {nodes: " + tc.schema + "}}")
-			f.applyWidget(crd, "shared", "")
-			// Each node applies its own entry, with its name as the field manager.
-			write := func(node, value string) {
-				t.Helper()
-				entry := strings.NewReplacer("NODE", node, "VALUE", value).Replace(tc.entry)
-				f.applyStatus(crd, node, `{"nodes": `+entry+"}")
-			}
-			for _, node := range []string{"gone-a", f.nodes[0], "gone-b"} {
-				write(node, "1")
-			}
-			before := comparableYAML(t, f.getWidget(crd, "shared"))
-			f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: ["+tc.path+"]"))
-			file := f.sweepToFile()
-
-			// The first run adds the entries, but cannot patch managedFields. The second run resumes from there.
-			f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group, forbiddenFault("patch", "widgets")))
-			f.run("undo", file, "--yes").expect(t, exitFailed, "# field manager gone-a")
-			f.proxy.SetFault(nil)
-			f.run("undo", file, "--yes").expect(t, exitOK, `only the field manager "gone-a" is restored`)
-			f.run("undo", file, "--yes").expect(t, exitOK, "2 unchanged")
-			framework.Equal(t, comparableYAML(t, f.getWidget(crd, "shared")), before)
-
-			// One writer changes its entry, and another removes its own.
-			write("gone-a", "2")
-			f.applyStatus(crd, "gone-b", "{}")
-			got := comparableYAML(t, f.getWidget(crd, "shared"))
-			if strings.Contains(got, "gone-b") || !strings.Contains(got, "gone-a") || !strings.Contains(got, f.nodes[0]) {
-				t.Errorf("got the following Widget, want only the entry of gone-b removed:\n%s", got)
-			}
-		})
-	}
-}
-
-// TestUndoDoesNotTransferAtomicList verifies that undo does not return an atomic list to its former manager. That
-// writer no longer applies the list, so its next apply would delete all of it.
-func TestUndoDoesNotTransferAtomicList(t *testing.T) {
+// TestUndoWritesOnlyEntries verifies that undo needs no access beyond the status, and leaves the entries of other
+// writers with their field managers.
+func TestUndoWritesOnlyEntries(t *testing.T) {
 	f := newFixture(t)
-	crd := f.installCRDWithStatus("{type: object, properties: {phase: {type: string}, nodes: {type: array, items: {type: string}}}}")
+	crd := f.installCRDWithStatus("{type: object, properties: {nodes: {type: object, additionalProperties: {type: integer}}}}")
 	f.applyWidget(crd, "shared", "")
-	f.applyStatus(crd, "first", `{"phase": "x", "nodes": ["gone-a"]}`)
+	f.applyStatus(crd, "gone-a", `{"nodes": {"gone-a": 1}}`)
+	f.applyStatus(crd, "live", `{"nodes": {"`+f.nodes[0]+`": 1}}`)
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
 	file := f.sweepToFile()
 
-	// Another writer takes over the list before the undo.
-	f.server.PatchStatus(t, crd.GVR(), f.namespace, "shared", `{"status": {"nodes": ["live"]}}`)
-	f.run("undo", file, "--yes").expect(t, exitOK)
+	f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group, forbiddenFault("patch", "widgets")))
+	f.run("undo", file, "--yes").expect(t, exitOK, "1 restored")
 
-	// The former manager applies its status without the list. If undo had made it the owner again, that would delete
-	// the list.
-	f.applyStatus(crd, "first", `{"phase": "x"}`)
-	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "shared").Object["status"]), "map[nodes:[gone-a live] phase:x]")
+	// The live writer removes its own entry, and only that.
+	f.applyStatus(crd, "live", "{}")
+	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-a"})
 }
 
 // applyStatus writes the status of the Widget "shared" with server-side apply, without forcing conflicts.

@@ -195,11 +195,7 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 
 	t.Run("undo", func(t *testing.T) {
 		object := status.ObjectRef{Group: hostile, Resource: hostile, Namespace: hostile, Name: hostile}
-		entry := status.RemovedEntry{
-			Key:          &hostile,
-			Value:        document.Quote(hostile),
-			FieldManager: &document.FieldManager{Name: hostile, Operation: "Apply"},
-		}
+		entry := status.RemovedEntry{Key: &hostile, Value: document.Quote(hostile)}
 		result := &Undo{Changes: []*undo.Change{
 			{Object: object, State: undo.Failed, Node: hostile, Message: hostile},
 			{Object: object, State: undo.Pending, Manifest: map[string]any{hostile: hostile, "hostPID": true}},

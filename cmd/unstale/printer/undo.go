@@ -77,15 +77,10 @@ func writeChangeContent(out *Buffer, change *undo.Change) {
 	}
 }
 
-// writeEntry writes an entry as an added line of a diff. If the entry was written with server-side apply, undo also
-// restores its field manager, so the line names that manager.
 func writeEntry(out *Buffer, entry *status.RemovedEntry) {
 	line := document.Canonical(entry.Value)
 	if entry.Key != nil {
 		line = Quote(*entry.Key) + ": " + line
-	}
-	if manager := entry.FieldManager; manager != nil && manager.Operation == "Apply" {
-		line += "  # field manager " + Quote(manager.Name)
 	}
 	out.Printf("  + %s\n", document.Printable(line))
 }
