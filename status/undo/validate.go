@@ -25,8 +25,8 @@ const maxDepth = 200
 var (
 	errTooDeep    = fmt.Errorf("the record has more than %d levels of nesting", maxDepth)
 	errNoTarget   = errors.New("no target allows this write; if a configuration file defines one, pass it with --config")
-	errNoManifest = errors.New("the record has no manifest, because logs do not include the content of deleted objects")
-	errNoCreate   = errors.New("restoring an object requires --create-objects; do not use that flag with a log: agents never log manifests, so a manifest in a log is forged")
+	errNoManifest = errors.New("the record has no manifest, because agents do not log the content of deleted objects")
+	errNoCreate   = errors.New("restoring an object requires --create-objects; use it only if you trust the machine that wrote these records")
 )
 
 // validateRecord returns a target that allows all of the record's writes. It returns an error if the record must be

@@ -223,6 +223,31 @@ objects:
 	}
 }
 
+// TestUndoFromJobLog follows docs/tasks/run-as-a-cronjob.md. A Job's log mixes the records with the other output of the
+// sweep and, unlike an agent's log, has the manifests of deleted objects.
+func TestUndoFromJobLog(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.applyWidget(crd, "gone-a", "spec: {gpus: 8}")
+	before := comparableYAML(t, f.getWidget(crd, "gone-a"))
+	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\nobjects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
+
+	output, err := f.command("sweep", "--yes", "--undo-file=-").CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
+	f.expectKeys(liveKeys)
+	result{stdout: string(output)}.expectAbsent(t, "managedFields")
+	log := writeFile(t, string(output))
+
+	f.run("undo", log, "--yes").expect(t, exitFailed, "3 restored", "requires --create-objects").expectAbsent(t, "forged", "Warning")
+	f.expectKeys(allKeys)
+	framework.Equal(t, f.server.Exists(t, crd.GVR(), f.namespace, "gone-a"), false)
+
+	f.run("undo", log, "--yes", "--create-objects").expect(t, exitOK, "1 restored").expectAbsent(t, "forged", "Warning")
+	framework.Equal(t, comparableYAML(t, f.getWidget(crd, "gone-a")), before)
+}
+
 // TestUndoRestoresJob verifies that undo recreates a deleted Job as it was, but only with --create-objects.
 func TestUndoRestoresJob(t *testing.T) {
 	f := newFixture(t)
