@@ -10,6 +10,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 )
@@ -91,7 +92,8 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 			DeletionTimestamp *string           `json:"deletionTimestamp"`
 		} `json:"metadata"`
 	}
-	if err := json.Unmarshal(data, &header); err != nil {
+	// Unlike encoding/json, this matches field names exactly. A custom resource can also have a field such as "Metadata".
+	if err := utiljson.Unmarshal(data, &header); err != nil {
 		return nil, fmt.Errorf("decode resource: %w", err)
 	}
 	metadata := header.Metadata

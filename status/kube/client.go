@@ -211,8 +211,7 @@ func (c *Client) getMetadata(ctx context.Context, ref Ref) (*metav1.PartialObjec
 	if err != nil {
 		return nil, err
 	}
-	obj := &metav1.PartialObjectMetadata{}
-	err = json.Unmarshal(body, obj)
+	obj, err := DecodeMetadata(body)
 	if err != nil || obj.Name != ref.Name || obj.UID == "" {
 		return nil, wrapError("get", ref, errUnexpectedResponse)
 	}

@@ -25,11 +25,13 @@ func Each[T any](ctx context.Context, c *Client, collection Ref, opts metav1.Lis
 	return streamList(ctx, c, collection, opts, runtime.ContentTypeJSON, fn)
 }
 
-// EachMetadata is like Each, but requests only the metadata of each item. An item without a name or UID is an error.
+// EachMetadata is like Each, but requests only the metadata of each item, with managedFields reduced as by
+// DecodeMetadata. An item without a name or UID is an error.
 func EachMetadata(
 	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*metav1.PartialObjectMetadata) error,
 ) error {
-	return streamList(ctx, c, collection, opts, acceptMetadataList, func(item *metav1.PartialObjectMetadata) error {
+	return streamList(ctx, c, collection, opts, acceptMetadataList, func(metadata *wireMetadata) error {
+		item := metadata.object()
 		if item.Name == "" || item.UID == "" {
 			return errors.New("an item has no name or UID")
 		}

@@ -6,120 +6,147 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/validation"
-	"k8s.io/client-go/rest"
-	"k8s.io/utils/clock"
 
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 )
 
 const (
-	// maxOwnerTTL limits how long the state of an owner is cached.
+	// maxOwners bounds the memory and requests for one object.
+	maxOwners   = 16
 	maxOwnerTTL = time.Hour
-	// maxOwnerFailures is the number of failed requests per kind and namespace after which a read gives up on them.
-	maxOwnerFailures = 5
 )
 
-type ownerKind struct{ apiVersion, kind string }
+// sharedOwnerKinds own the objects of all nodes, and so protect none of them. For example, Node Feature Discovery makes
+// a Namespace the owner of its topology objects.
+var sharedOwnerKinds = []metav1.GroupKind{{Group: "apps", Kind: "DaemonSet"}, {Kind: "Namespace"}}
 
-// ownerRef is an owner reference together with the namespace of the dependent.
-type ownerRef struct {
-	ownerKind
-	namespace, name, uid string
+// owner is a pod or a Node.
+type owner struct {
+	kind string
+	ref  kube.Ref
+	uid  types.UID
 }
 
-func (o ownerRef) String() string { return o.kind + " " + o.name }
+func (o owner) keep() verdict.Decision {
+	return verdict.Keep.Because(verdict.OwnerExists, fmt.Sprintf("the object is owned by %s %s, which exists", o.kind, o.ref.Name))
+}
 
-// ownerState is the cached result of reading an owner.
+// ownersToRead returns the owners that protect an object while they exist, or a decision to keep the object.
+//
+// Whoever can write the object chooses its owners, so they are read only if they are pods or Nodes, which every target
+// may read. Any other reference keeps the object. The garbage collector removes the reference, or the whole object, once
+// that owner is deleted.
+func ownersToRead(obj *metav1.ObjectMeta, node string, ignoredKinds []metav1.GroupKind) ([]owner, verdict.Decision) {
+	var owners []owner
+	for _, ref := range obj.OwnerReferences {
+		isOwnNode := isNode(ref) && ref.Name == node // the sweep checks that Node anyway
+		if isOwnNode || hasKind(ref, sharedOwnerKinds) || hasKind(ref, ignoredKinds) {
+			continue
+		}
+
+		o := owner{kind: ref.Kind, uid: types.UID(truncateName(string(ref.UID)))}
+		switch {
+		case len(validation.IsDNS1123Subdomain(ref.Name)) > 0: // such as ../secrets/x
+		case isNode(ref):
+			o.ref = kube.Ref{Resource: kube.Nodes, Name: ref.Name}
+		case ref.APIVersion == "v1" && ref.Kind == "Pod" && obj.Namespace != "":
+			o.ref = kube.Ref{Resource: kube.Pods, Namespace: obj.Namespace, Name: ref.Name}
+		}
+		if o.ref.Name == "" {
+			message := fmt.Sprintf("the object has an owner reference to %s %s", truncateName(ref.Kind), truncateName(ref.Name))
+			return nil, verdict.Keep.Because(verdict.OwnerExists, message)
+		}
+		owners = append(owners, o)
+	}
+	if len(owners) > maxOwners {
+		return nil, verdict.Keep.Because(verdict.OwnerExists, "the object has too many owners to check")
+	}
+	return owners, verdict.Decision{}
+}
+
+func isNode(ref metav1.OwnerReference) bool { return ref.APIVersion == "v1" && ref.Kind == "Node" }
+
+func hasKind(ref metav1.OwnerReference, kinds []metav1.GroupKind) bool {
+	gv, err := schema.ParseGroupVersion(ref.APIVersion)
+	return err == nil && slices.Contains(kinds, gv.WithKind(ref.Kind).GroupKind())
+}
+
+// truncateName bounds the memory for an untrusted string. The limit exceeds the length of any valid name, so a truncated
+// name stays invalid.
+func truncateName(s string) string { return strings.Clone(s[:min(len(s), 300)]) }
+
 type ownerState struct {
 	exists    bool
 	firstRead time.Time
 	expires   time.Time // the result is valid for reads that start no later than this
 }
 
-// ownerChecker determines whether the owners of objects exist. It is not safe for concurrent use.
+// ownerChecker determines whether owners exist. It is not safe for concurrent use.
 type ownerChecker struct {
 	client *kube.Client
-	clock  clock.PassiveClock
-	cache  map[ownerRef]ownerState
+	cache  map[owner]ownerState
 
-	// The remaining fields are reset for each read.
-	now       time.Time
-	resources map[ownerKind]discoveryResult
-	failures  map[ownerScope][]error // consecutive failed requests
+	now      time.Time          // when the current read of the target's objects started
+	failures map[string][]error // consecutive failed requests since then, by kind
 }
 
-// discoveryResult is the outcome of looking up the resource for a kind of owner.
-type discoveryResult struct {
-	resource kube.APIResource
-	err      error
+// reset must be called before each read of the target's objects.
+func (c *ownerChecker) reset(now time.Time) {
+	c.now = now
+	c.failures = map[string][]error{}
+	maps.DeleteFunc(c.cache, func(_ owner, s ownerState) bool { return now.Sub(s.expires) > maxOwnerTTL })
 }
 
-// ownerScope groups the owners of one kind in one namespace. Requests for them tend to fail for the same reason.
-type ownerScope struct {
-	ownerKind
-	namespace string
-}
-
-// reset must be called before each read of the target's objects. It forgets discovery results and failed requests, and
-// drops the cached owners that expired more than maxOwnerTTL ago.
-func (c *ownerChecker) reset() {
-	c.now = c.clock.Now()
-	c.resources = map[ownerKind]discoveryResult{}
-	c.failures = map[ownerScope][]error{}
-	maps.DeleteFunc(c.cache, func(_ ownerRef, s ownerState) bool { return c.now.Sub(s.expires) > maxOwnerTTL })
-}
-
-func keepForOwner(owner ownerRef) verdict.Decision {
-	return verdict.Keep.Because(verdict.OwnerExists, "the object is owned by "+owner.String()+", which exists")
-}
-
-// checkCached returns a decision to keep the object if the cache shows that one of its owners exists, and otherwise the
-// zero Decision. It sends no requests.
-func (c *ownerChecker) checkCached(owners []ownerRef) verdict.Decision {
-	for _, owner := range owners {
-		if state := c.cache[owner]; state.exists && !c.now.After(state.expires) {
-			return keepForOwner(owner)
+// checkCached returns a decision to keep an object if the cache shows that one of its owners exists.
+func (c *ownerChecker) checkCached(owners []owner) verdict.Decision {
+	for _, o := range owners {
+		if state := c.cache[o]; state.exists && !c.now.After(state.expires) {
+			return o.keep()
 		}
 	}
 	return verdict.Decision{}
 }
 
-// check returns a decision to keep an object, unless all of the object's owners are confirmed to be deleted. In that
-// case, it returns the zero Decision.
-//
-// If an owner cannot be read, check also returns the error.
-func (c *ownerChecker) check(ctx context.Context, owners []ownerRef) (verdict.Decision, error) {
-	for _, owner := range owners {
-		exists, err := c.existsCached(ctx, owner)
-		switch {
-		case err != nil:
-			message := fmt.Sprintf("cannot confirm that the owner %s is deleted: %v", owner, err)
+// check returns a decision to keep an object, unless all of its owners are confirmed to be deleted. If an owner cannot be
+// read, it also returns the error.
+func (c *ownerChecker) check(ctx context.Context, owners []owner) (verdict.Decision, error) {
+	for _, o := range owners {
+		exists, err := c.exists(ctx, o)
+		if err != nil {
+			message := fmt.Sprintf("cannot confirm that the owner %s %s is deleted: %v", o.kind, o.ref.Name, err)
 			return verdict.Keep.Because(verdict.Unconfirmed, message), err
-		case exists:
-			return keepForOwner(owner), nil
+		}
+		if exists {
+			return o.keep(), nil
 		}
 	}
 	return verdict.Decision{}, nil
 }
 
-// existsCached is like exists, but reuses an earlier result until it expires. Errors are not cached.
-func (c *ownerChecker) existsCached(ctx context.Context, owner ownerRef) (bool, error) {
-	previous, ok := c.cache[owner]
+func (c *ownerChecker) exists(ctx context.Context, o owner) (bool, error) {
+	previous, ok := c.cache[o]
 	if ok && !c.now.After(previous.expires) {
 		return previous.exists, nil
 	}
-	exists, err := c.exists(ctx, owner)
-	if err != nil {
+	if errs := c.failures[o.kind]; len(errs) >= maxFailures {
+		return false, errs[len(errs)-1]
+	}
+
+	obj, err := c.client.GetMetadata(ctx, o.ref)
+	if err != nil && !kube.IsNotFound(err) {
+		c.failures[o.kind] = append(c.failures[o.kind], err)
 		return false, err
 	}
+	delete(c.failures, o.kind)
+	exists := err == nil && obj.UID == o.uid
 
 	firstRead := cmp.Or(previous.firstRead, c.now)
 	ttl := maxOwnerTTL // a deleted UID never returns
@@ -128,77 +155,6 @@ func (c *ownerChecker) existsCached(ctx context.Context, owner ownerRef) (bool, 
 		// checks are frequent because the pods of a deleted Node follow it within about a minute.
 		ttl = min(ttl, c.now.Sub(firstRead))
 	}
-	c.cache[owner] = ownerState{exists: exists, firstRead: firstRead, expires: c.now.Add(ttl)}
+	c.cache[o] = ownerState{exists: exists, firstRead: firstRead, expires: c.now.Add(ttl)}
 	return exists, nil
-}
-
-// exists asks the API server whether an object with the owner's name and UID exists.
-//
-// Failures are counted for each kind and namespace of owners. After one 403 or maxOwnerFailures consecutive failures,
-// exists stops reading such owners, and returns the last error until reset is called.
-func (c *ownerChecker) exists(ctx context.Context, owner ownerRef) (bool, error) {
-	ref, err := c.resolveOwner(ctx, owner)
-	if err != nil {
-		return false, err
-	}
-
-	scope := ownerScope{ownerKind: owner.ownerKind, namespace: ref.Namespace}
-	errs := c.failures[scope]
-	if len(errs) >= maxOwnerFailures || slices.ContainsFunc(errs, apierrors.IsForbidden) {
-		return false, errs[len(errs)-1]
-	}
-
-	obj, err := c.client.GetMetadata(ctx, ref)
-	notFound := kube.IsNotFound(err)
-	if err != nil && !notFound {
-		c.failures[scope] = append(c.failures[scope], err)
-		return false, err
-	}
-	delete(c.failures, scope)
-	if notFound {
-		return false, nil
-	}
-	return string(obj.UID) == owner.uid, nil
-}
-
-// resolveOwner uses discovery to turn an owner reference into a kube.Ref for a request. It returns an error if the
-// owner reference is invalid or names an uninstalled kind. Such an error affects only one object, so the error carries
-// the state status.OK and does not fail the whole target.
-func (c *ownerChecker) resolveOwner(ctx context.Context, owner ownerRef) (kube.Ref, error) {
-	gv, err := schema.ParseGroupVersion(owner.apiVersion)
-	if err != nil || slices.ContainsFunc([]string{gv.Group, gv.Version, owner.name}, isInvalidSegment) {
-		return kube.Ref{}, status.Errorf(status.OK, "invalid owner reference to %.100q", owner)
-	}
-	resource, err := c.discoverResource(ctx, owner.ownerKind)
-	if apierrors.IsNotFound(err) || meta.IsNoMatchError(err) {
-		return kube.Ref{}, status.Errorf(status.OK, "the owner kind %s of %s is not installed", owner.kind, owner.apiVersion)
-	}
-	if err != nil {
-		return kube.Ref{}, err
-	}
-
-	ref := kube.Ref{Resource: resource.GroupVersionResource, Name: owner.name}
-	if !resource.Namespaced {
-		return ref, nil
-	}
-	if owner.namespace == "" {
-		return kube.Ref{}, status.Errorf(status.OK, "a cluster-scoped object cannot be owned by a %s, which is namespaced", owner.kind)
-	}
-	ref.Namespace = owner.namespace
-	return ref, nil
-}
-
-// discoverResource returns the resource for a kind of owner. It remembers the result, even an error, until reset.
-func (c *ownerChecker) discoverResource(ctx context.Context, kind ownerKind) (kube.APIResource, error) {
-	result, ok := c.resources[kind]
-	if !ok {
-		result.resource, result.err = c.client.ResourceForKind(ctx, kind.apiVersion, kind.kind)
-		c.resources[kind] = result
-	}
-	return result.resource, result.err
-}
-
-// isInvalidSegment reports whether s is too long for a name, or is unsafe as a segment of a URL path.
-func isInvalidSegment(s string) bool {
-	return len(s) > validation.DNS1123SubdomainMaxLength || len(rest.IsValidPathSegmentName(s)) > 0
 }

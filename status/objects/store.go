@@ -23,8 +23,9 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// maxDeleteFailures is the number of failed deletions after which the rest of a batch is deferred.
-const maxDeleteFailures = 5
+// maxFailures is the number of failed requests after which the remaining deletions of a batch, or the remaining reads of
+// one kind of owner, are left to the next sweep.
+const maxFailures = 5
 
 // Store accesses the objects of one target. Only Keys is safe for concurrent use.
 type Store struct {
@@ -47,11 +48,7 @@ func NewStore(client *kube.Client, target status.Target, undo status.UndoLog, cl
 		clock:   clk,
 		field:   target.Objects.NodeName.Path(),
 		limiter: rate.NewLimiter(status.DeletesPerSecond, 1),
-		owners: &ownerChecker{
-			client: client,
-			clock:  clk,
-			cache:  map[ownerRef]ownerState{},
-		},
+		owners:  &ownerChecker{client: client, cache: map[owner]ownerState{}},
 	}
 }
 
@@ -63,8 +60,7 @@ func (s *Store) Keys(context.Context) ([]types.NamespacedName, error) {
 
 // Read lists the objects of the target, and calls visit for each.
 func (s *Store) Read(ctx context.Context, _ types.NamespacedName, visit func(*status.Item)) (status.ReadInfo, error) {
-	// Let this read retry the owner lookups that failed after the previous read.
-	s.owners.reset()
+	s.owners.reset(s.clock.Now())
 	usage := status.PathEmpty
 	err := s.list(ctx, func(obj *metav1.ObjectMeta, raw json.RawMessage) error {
 		item, err := s.newItem(obj, raw)
@@ -94,8 +90,8 @@ func (s *Store) list(ctx context.Context, fn func(obj *metav1.ObjectMeta, raw js
 		})
 	}
 	return kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
-		var obj metav1.PartialObjectMetadata
-		if err := json.Unmarshal(*raw, &obj); err != nil {
+		obj, err := kube.DecodeMetadata(*raw)
+		if err != nil {
 			return err
 		}
 		return fn(&obj.ObjectMeta, *raw)
@@ -132,7 +128,7 @@ deleteLoop:
 			// Throttling affects the remaining objects too, and so does a 404. A missing object was handled above, so a
 			// 404 here suggests that the resource type was uninstalled.
 			affectsAll := apierrors.IsTooManyRequests(err) || apierrors.IsNotFound(err)
-			if affectsAll || len(errs) == maxDeleteFailures {
+			if affectsAll || len(errs) == maxFailures {
 				break deleteLoop
 			}
 		}

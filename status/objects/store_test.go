@@ -57,7 +57,8 @@ func TestNewItem(t *testing.T) {
 			json: objectPrefix + `, "ownerReferences": [
 				{"apiVersion": "apps/v1", "kind": "Node", "name": "x"},
 				{"apiVersion": "v1", "kind": "Node", "name": "n"}]}}`,
-			wantNode: "n",
+			wantNode:       "n",
+			wantProtection: verdict.OwnerExists,
 		},
 		{
 			name:           "finalizer",

@@ -155,7 +155,11 @@ func AddPendingPods(ctx context.Context, client *kube.Client, namespace string, 
 	}
 
 	pods := kube.Ref{Resource: corev1.SchemeGroupVersion.WithResource("pods"), Namespace: namespace}
-	return kube.Each(ctx, client, pods, metav1.ListOptions{FieldSelector: "status.phase=Pending"}, func(pod *corev1.Pod) error {
+	return kube.Each(ctx, client, pods, metav1.ListOptions{FieldSelector: "status.phase=Pending"}, func(p *pendingPod) error {
+		pod := &corev1.Pod{
+			ObjectMeta: metav1.ObjectMeta{Namespace: p.Metadata.Namespace, Name: p.Metadata.Name},
+			Spec:       corev1.PodSpec{Volumes: p.Spec.Volumes},
+		}
 		for _, name := range claimNames(pod) {
 			for _, f := range byClaim[pod.Namespace+"/"+name] {
 				f.PendingPods = append(f.PendingPods, pod.Namespace+"/"+pod.Name)

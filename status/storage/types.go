@@ -6,6 +6,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -46,7 +47,18 @@ func (f *Finding) DependsOn(name string) bool {
 	return f.Reason == verdict.PinnedToDeletedNode && slices.Contains(f.Nodes, hostname)
 }
 
-// The following types hold only the fields that decisions need, so that thousands of them fit in memory.
+// The following types hold only the fields that decisions need, so that thousands of them fit in memory, and so that
+// no other field can fail the decoding of a list.
+
+type pendingPod struct {
+	Metadata struct {
+		Namespace string `json:"namespace"`
+		Name      string `json:"name"`
+	} `json:"metadata"`
+	Spec struct {
+		Volumes []corev1.Volume `json:"volumes"`
+	} `json:"spec"`
+}
 
 // attachment is a VolumeAttachment.
 type attachment struct {
@@ -113,5 +125,7 @@ type claim struct {
 func (c *claim) selectedNode() string { return c.Metadata.Annotations.SelectedNode }
 
 // awaitsProvisioning reports whether the claim waits for a volume on its selected node. A bound claim keeps the
-// annotation, but the scheduler ignores it.
-func (c *claim) awaitsProvisioning() bool { return c.Spec.VolumeName == "" && c.selectedNode() != "" }
+// annotation, but the scheduler ignores it. A tenant can write the annotation, so it counts only if it is a valid name.
+func (c *claim) awaitsProvisioning() bool {
+	return c.Spec.VolumeName == "" && len(validation.IsDNS1123Subdomain(c.selectedNode())) == 0
+}

@@ -144,29 +144,29 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 		"keep-if-mismatch": {metadata: "annotations: {other: always}", want: verdict.NodeNotFound},
 		"annotated":        {metadata: `annotations: {unstale.dev/keep: "true"}`, want: verdict.KeptByAnnotation},
 
-		// Any owner that exists keeps the object, even if the reference uses an API version that is no longer served.
+		// Any owner that exists keeps the object.
 		"first-owner": {metadata: ownedBy(livePod, deletedPod), want: verdict.OwnerExists},
 		"last-owner":  {metadata: ownedBy(deletedPod, livePod), want: verdict.OwnerExists},
 		"two-nodes":   {metadata: ownedBy(ownerRef("v1", "Node", "two-nodes", staleUID), liveNode), want: verdict.OwnerExists},
 		"old-version": {metadata: ownedBy(liveWidget), want: verdict.OwnerExists},
 
 		// Deleted and replaced owners do not, and neither do DaemonSets or the object's own Node.
-		"deleted-owner":    {metadata: ownedBy(deletedPod), want: verdict.NodeNotFound},
-		"replaced-owner":   {metadata: ownedBy(deletedPod, replacedPod), want: verdict.NodeNotFound},
-		"daemonset":        {metadata: ownedBy(ownerRef("apps/v1", "DaemonSet", "d", staleUID)), want: verdict.NodeNotFound},
-		"own-node":         {metadata: ownedBy(ownerRef("v1", "Node", "own-node", staleUID)), want: verdict.NodeNotFound},
-		"deleted-node":     {metadata: ownedBy(ownerRef("v1", "Node", "deleted", staleUID)), want: verdict.NodeNotFound},
-		"replaced-node":    {metadata: ownedBy(ownerRef("v1", "Node", "live-0", "old")), want: verdict.NodeNotFound},
-		"old-version-gone": {metadata: ownedBy(deletedWidget), want: verdict.NodeNotFound},
+		"deleted-owner":  {metadata: ownedBy(deletedPod), want: verdict.NodeNotFound},
+		"replaced-owner": {metadata: ownedBy(deletedPod, replacedPod), want: verdict.NodeNotFound},
+		"daemonset":      {metadata: ownedBy(ownerRef("apps/v1", "DaemonSet", "d", staleUID)), want: verdict.NodeNotFound},
+		"own-node":       {metadata: ownedBy(ownerRef("v1", "Node", "own-node", staleUID)), want: verdict.NodeNotFound},
+		"deleted-node":   {metadata: ownedBy(ownerRef("v1", "Node", "deleted", staleUID)), want: verdict.NodeNotFound},
+		"replaced-node":  {metadata: ownedBy(ownerRef("v1", "Node", "live-0", "old")), want: verdict.NodeNotFound},
 
-		// An owner that cannot be looked up keeps the object.
-		"unknown-kind":  {metadata: ownedBy(ownerRef("v1", "Unknown", "x", staleUID)), want: verdict.Unconfirmed},
-		"unknown-group": {metadata: ownedBy(unknownGroup), want: verdict.Unconfirmed},
-		"invalid-group": {metadata: ownedBy(ownerRef("../v1", "Pod", "x", staleUID)), want: verdict.Unconfirmed},
+		// Only pods and Nodes with valid names are read.
+		"deleted-widget": {metadata: ownedBy(replacedPod, deletedWidget), want: verdict.OwnerExists},
+		"unknown-kind":   {metadata: ownedBy(ownerRef("v1", "Unknown", "x", staleUID)), want: verdict.OwnerExists},
+		"unknown-group":  {metadata: ownedBy(unknownGroup), want: verdict.OwnerExists},
+		"invalid-group":  {metadata: ownedBy(ownerRef("../v1", "Pod", "x", staleUID)), want: verdict.OwnerExists},
 	}
 	for i, invalidName := range []string{"../secrets/x", "..", "a/b", "%2e%2e", ".", "../../x"} {
 		owner := ownerRef("v1", "Pod", invalidName, staleUID)
-		cases[fmt.Sprint("invalid-name-", i)] = protectionCase{metadata: ownedBy(owner), want: verdict.Unconfirmed}
+		cases[fmt.Sprint("invalid-name-", i)] = protectionCase{metadata: ownedBy(owner), want: verdict.OwnerExists}
 	}
 	return cases
 }
@@ -207,13 +207,11 @@ func TestIgnoreOwnerKinds(t *testing.T) {
 	f.expectRemaining("cluster", "finalizer", "live-0", "second-owner", "unselected")
 }
 
-// TestReportOnlyTargetToleratesForbiddenOwner verifies that a report-only target does not fail if it may not read an
-// owner. The RBAC rules of a target cover only owners that are pods.
-func TestReportOnlyTargetToleratesForbiddenOwner(t *testing.T) {
+// TestReportOnlyTargetIgnoresOwners verifies that a report-only target gives the reason that an operator cannot change.
+func TestReportOnlyTargetIgnoresOwners(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
 	f.target.ReportOnly = true
 	f.applyObject("gone", ownedBy(ownerRef("v1", "Secret", "owner", staleUID)), "")
-	f.proxy.SetFault(apiserver.On("GET secrets", deniedError))
 	result := f.sweep()
 	f.expectState(result, status.OK)
 	f.expectFindings(result, wantKeep("gone", verdict.ReportOnly))
@@ -265,26 +263,23 @@ func TestOwnersAreCached(t *testing.T) {
 //   - still removes objects whose owners have another kind.
 func TestUnreadableOwners(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
-	ownedBySecrets := numbered("gone-%d", 7)
-	for _, name := range ownedBySecrets {
-		f.applyObject(name, ownedBy(ownerRef("v1", "Secret", name, staleUID)), "")
+	ownedByPods := numbered("gone-%d", 7)
+	for _, name := range ownedByPods {
+		f.applyObject(name, ownedBy(ownerRef("v1", "Pod", name, staleUID)), "")
 	}
-	f.applyObject("other", ownedBy(ownerRef("v1", "Pod", "deleted", staleUID)), "")
+	f.applyObject("other", ownedBy(ownerRef("v1", "Node", "deleted", staleUID)), "")
 
-	// After one 403, the sweep reads no more Secrets.
-	f.proxy.SetFault(apiserver.On("GET secrets", deniedError))
+	f.proxy.SetFault(apiserver.On("GET pods", deniedError))
 	f.expectState(f.sweep(), status.Forbidden)
-	f.expectRequests("GET secrets", 1)
-	f.expectRequests("GET /api/v1", 2) // discovery, once for each kind of owner
+	f.expectRequests("GET pods", 5)
 
-	// After other errors, it gives up on Secrets at the fifth failure.
 	f.proxy.Reset()
-	f.proxy.SetFault(apiserver.On("GET secrets", serverError))
-	f.expectState(f.sweepAfter(gracePeriod), status.Unavailable, "get secrets")
-	f.expectRequests("GET secrets", 5)
-	f.expectRemaining(ownedBySecrets...)
+	f.proxy.SetFault(apiserver.On("GET pods", serverError))
+	f.expectState(f.sweepAfter(gracePeriod), status.Unavailable, "get pods")
+	f.expectRequests("GET pods", 5)
+	f.expectRemaining(ownedByPods...)
 
-	// Once the Secrets are confirmed absent, their objects are removed too.
+	// Once the pods are confirmed absent, their objects are removed too.
 	f.proxy.SetFault(nil)
 	f.sweepUntilIdle()
 	f.expectRemaining()

@@ -145,8 +145,8 @@ func decodeResourceMetadata(raw []byte, readErr error, wantUID types.UID) (metav
 		return metav1.ObjectMeta{}, readErr
 	}
 
-	var obj metav1.PartialObjectMetadata
-	if err := json.Unmarshal(raw, &obj); err != nil {
+	obj, err := kube.DecodeMetadata(raw)
+	if err != nil {
 		return metav1.ObjectMeta{}, err
 	}
 	if obj.UID != wantUID {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -97,7 +98,8 @@ func (c *Change) addNote(note string) {
 // fail marks the change as Failed, and replaces its message with an explanation of err, which must not be nil.
 func (c *Change) fail(err error) {
 	c.State = Failed
-	c.Message = kube.Explain(err).Error()
+	// The API server quotes the values that it rejects, and one error can be repeated for thousands of changes.
+	c.Message = fmt.Sprintf("%.1000s", kube.Explain(err).Error())
 }
 
 // Plan is a set of changes for a user to review.

@@ -218,6 +218,17 @@ func TestValidate(t *testing.T) {
 			record:  mustReplace(mapRecord, `{"node": "a"}`, `{"node": "a", "x": `+deeplyNested+"}"),
 			wantErr: "nesting",
 		},
+		{
+			name: "many items at a great depth",
+			record: mustReplace(mapRecord, `{"node": "a"}`,
+				`{"node": "a", "x": `+strings.Repeat("[", 100)+strings.Repeat("1,", 10000)+"1"+strings.Repeat("]", 100)+"}"),
+			wantErr: "nesting",
+		},
+		{
+			name:    "deep manifest with padding",
+			record:  mustReplace(objectRecord, `"kind": "Gadget"`, `"x": "`+strings.Repeat("x", 3<<20)+`", "y": `+deeplyNested),
+			wantErr: "nesting",
+		},
 		{name: "no node", record: mustReplace(mapRecord, `"a"`, `""`), wantErr: "no valid node"},
 		{name: "deleted by an agent", record: mustReplace(objectRecord, `"manifest"`, `"ignored"`), wantErr: "no manifest"},
 		{name: "another resource", record: mustReplace(mapRecord, "widgets", "secrets"), wantErr: noTarget},

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 	utiljson "k8s.io/apimachinery/pkg/util/json"
@@ -15,15 +14,21 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/objects"
 )
 
-// maxDepth limits the nesting of values. Near Go's limit of 10,000 levels, the API server can store an object that it
-// then fails to decode.
-const maxDepth = 200
+const (
+	// maxDepth limits the nesting of values. Near Go's limit of 10,000 levels, the API server can store an object that
+	// it then fails to decode.
+	maxDepth = 200
+	// maxIndentPerByte limits the levels of indentation in the output for each byte of a value. Many short items deep
+	// inside a value would otherwise inflate the output by a factor of maxDepth.
+	maxIndentPerByte = 10
+)
 
 var (
-	errTooDeep    = fmt.Errorf("the record has more than %d levels of nesting", maxDepth)
+	errTooDeep    = errors.New("the record has too many levels of nesting")
 	errNoTarget   = errors.New("no target allows this write; if a configuration file defines one, pass it with --config")
 	errNoManifest = errors.New("the record has no manifest, because agents do not log the content of deleted objects")
 	errNoCreate   = errors.New("restoring an object requires --create-objects; use it only if you trust the machine that wrote these records")
@@ -75,13 +80,12 @@ func validateContent(record *status.UndoRecord) error {
 	return nil
 }
 
-// isTooDeep reports whether the objects and arrays in a JSON value are nested more than maxDepth levels deep.
 func isTooDeep(value json.RawMessage) bool {
 	decoder := json.NewDecoder(bytes.NewReader(value))
 	decoder.UseNumber() // otherwise, a number that overflows a float64 would end the check early
 
-	depth := 0
-	for depth <= maxDepth {
+	depth, indent := 0, 0
+	for depth <= maxDepth && indent <= maxIndentPerByte*len(value) {
 		token, err := decoder.Token()
 		if err != nil {
 			return false // the end of the value, or invalid JSON, which other checks refuse
@@ -92,6 +96,7 @@ func isTooDeep(value json.RawMessage) bool {
 		case json.Delim('}'), json.Delim(']'):
 			depth--
 		}
+		indent += depth
 	}
 	return true
 }
@@ -156,8 +161,8 @@ func allowsManifest(target *status.Target, record *status.UndoRecord) bool {
 	if err != nil {
 		return false
 	}
-	var manifest metav1.PartialObjectMetadata
-	if err := utiljson.Unmarshal(raw, &manifest); err != nil {
+	manifest, err := kube.DecodeMetadata(raw)
+	if err != nil {
 		return false
 	}
 

@@ -74,7 +74,7 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "OwnerExists", Verdict: "Keep",
-			Meaning: "An owner in the object's `ownerReferences` still exists, or the object has more than 16 owners to check. unstale ignores the object's own Node, DaemonSets and Namespaces as owners.",
+			Meaning: "The object has an owner in its `ownerReferences`. unstale ignores the object's own Node, DaemonSets, Namespaces, and pods and Nodes that are deleted. It does not check whether owners of other kinds exist, because Kubernetes removes the references to deleted owners.",
 			Advice:  "Remove the node through the owner's controller, so that the controller deletes the object. If the owner outlives nodes and never cleans up after them, add its kind to the target's `ignoreOwnerKinds`.",
 		},
 		{

@@ -330,7 +330,7 @@ func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
 	f.applyWidgetWithMetadata(crd, f.nodes[0], owner, "")
 
 	// Two of the three Widgets are blocked. The columns are STALE, BLOCKED and TOTAL.
-	f.run("-n", f.namespace).expect(t, exitOK, "0        2      3  Widget", "Blocked by KeptByAnnotation: 1", "Blocked by Unconfirmed: 1").
+	f.run("-n", f.namespace).expect(t, exitOK, "0        2      3  Widget", "Blocked by KeptByAnnotation: 1", "Blocked by OwnerExists: 1").
 		expectAbsent(t, "No stale entries")
 }
 

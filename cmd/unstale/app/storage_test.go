@@ -10,6 +10,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/scan"
@@ -218,6 +219,31 @@ func TestStorageIsNeverDeleted(t *testing.T) {
   paths: [{path: metadata.finalizers, pattern: '^example\.com/(.+)$'}]`)
 	f.sweep("-l", selector).expect(t, exitUsage, "entries[0].mode", "must be Report")
 	f.expectNoWrites()
+}
+
+// TestStorageOfHostileTenant verifies that a tenant's claims and pods neither inflate nor fail the scan.
+func TestStorageOfHostileTenant(t *testing.T) {
+	f := newFixture(t)
+	for name, node := range map[string]string{"data": "lost-1", "huge": strings.Repeat("x", 200_000)} {
+		f.applyLabeled("v1", "PersistentVolumeClaim", name, "annotations: {volume.kubernetes.io/selected-node: "+node+"}",
+			"spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}")
+	}
+	f.applyLabeled("v1", "Pod", "web", "",
+		"spec: {containers: [{name: c, image: none}], volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}")
+	t.Cleanup(func() { f.server.Delete(t, apiserver.Pods, f.namespace, "web") })
+
+	// The API server returns this time with a five-digit year.
+	patch := []byte(`[
+		{"op": "replace", "path": "/metadata/managedFields/0/manager", "value": "tenant"},
+		{"op": "add", "path": "/metadata/managedFields/0/time", "value": "9999-12-31T23:59:59-23:00"}]`)
+	pods := f.server.Dynamic().Resource(apiserver.Pods).Namespace(f.namespace)
+	if _, err := pods.Patch(t.Context(), "web", types.JSONPatchType, patch, metav1.PatchOptions{}); err != nil {
+		t.Fatal(err)
+	}
+
+	var result scan.Result
+	f.run("-n", f.namespace, "-o", "json").expect(t, exitOK).decode(t, &result)
+	framework.Equal(t, f.summarizeStorage(result.Storage), "data[web]")
 }
 
 // TestStorageOfJoiningNodeIsNotReported verifies that a claim is not reported if its selected Node joins the cluster

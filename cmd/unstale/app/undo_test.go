@@ -468,6 +468,39 @@ func TestUndoRefusesForgedRecords(t *testing.T) {
 	f.expectKeys(allKeys)
 }
 
+// TestUndoOutputIsBounded verifies that hostile records do not inflate the output in any format, and do not block a
+// valid record.
+func TestUndoOutputIsBounded(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\nobjects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
+	input := framework.ReadFile(t, f.sweepToFile())
+	for i, depth := range []int{150, 9000} {
+		value := strings.Repeat("[", depth) + strings.Repeat("1,", 20000) + "1" + strings.Repeat("]", depth)
+		entry := f.newRecord(apiserver.TopologyAwarePolicies, f.getPolicyObject())
+		entry.Node = fmt.Sprint("gone-", i)
+		entry.Entries = []status.RemovedEntry{{Path: "status.nodes", Key: &entry.Node, Value: json.RawMessage(value)}}
+
+		object := entry
+		object.Object.Group, object.Object.Version, object.Object.Resource = crd.Group, "v1", "widgets"
+		object.Object.Name, object.Entries = object.Node, nil
+		object.Manifest = fmt.Appendf(nil, `{"apiVersion": "%s/v1", "metadata": {"namespace": %q, "name": %q, "uid": %q}, "spec": %s}`,
+			crd.Group, f.namespace, object.Node, object.Object.UID, value)
+		input += framework.ReadFile(t, f.writeRecords(entry, object))
+	}
+	input += `{"kind": "UndoRecord", "manifest": ` + strings.Repeat("[", 100000) + "\n"
+
+	file := writeFile(t, input)
+	for _, args := range [][]string{{"--dry-run", "-o", "json"}, {"--dry-run", "-o", "yaml"}, {"--yes"}} {
+		r := f.run(append([]string{"undo", file, "--create-objects"}, args...)...)
+		if size := len(r.stdout) + len(r.stderr); size > len(input) {
+			t.Fatalf("%v: got %d bytes of output for %d bytes of input", args, size, len(input))
+		}
+		r.expect(t, exitFailed, "5 items cannot be restored")
+	}
+	f.expectKeys(allKeys)
+}
+
 // forgeRecords returns four well-formed undo records for writes that no target allows.
 func (f *fixture) forgeRecords() []status.UndoRecord {
 	bindings := schema.GroupVersionResource{Group: "rbac.authorization.k8s.io", Version: "v1", Resource: "clusterrolebindings"}

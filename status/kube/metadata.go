@@ -1,0 +1,36 @@
+package kube
+
+import (
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	utiljson "k8s.io/apimachinery/pkg/util/json"
+)
+
+// wireMetadata is a PartialObjectMetadata with only the names of the field managers. Any writer of an object can put a
+// time in managedFields that the API server returns with a five-digit year, which metav1.Time cannot decode.
+type wireMetadata struct {
+	metav1.TypeMeta
+	Metadata struct {
+		metav1.ObjectMeta
+		ManagedFields []struct {
+			Manager string `json:"manager"`
+		} `json:"managedFields"`
+	} `json:"metadata"`
+}
+
+func (w *wireMetadata) object() *metav1.PartialObjectMetadata {
+	obj := &metav1.PartialObjectMetadata{TypeMeta: w.TypeMeta, ObjectMeta: w.Metadata.ObjectMeta}
+	for _, entry := range w.Metadata.ManagedFields {
+		obj.ManagedFields = append(obj.ManagedFields, metav1.ManagedFieldsEntry{Manager: entry.Manager})
+	}
+	return obj
+}
+
+// DecodeMetadata returns the metadata in the JSON of an untrusted object. Of managedFields, it keeps only the names of
+// the managers. It matches field names exactly, because a custom resource can also have a field such as "Metadata".
+func DecodeMetadata(raw []byte) (*metav1.PartialObjectMetadata, error) {
+	var metadata wireMetadata
+	if err := utiljson.Unmarshal(raw, &metadata); err != nil {
+		return nil, err
+	}
+	return metadata.object(), nil
+}
