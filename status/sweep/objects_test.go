@@ -553,7 +553,7 @@ zones: []
 
 	f.expectFindings(f.sweepAcrossGracePeriod(),
 		wantRemove("gone", verdict.NodeNotFound),
-		wantKeep("pod-owned", verdict.Unconfirmed),
+		wantKeep("pod-owned", verdict.OwnerExists),
 	)
 	f.expectRemaining("live-0", "pod-owned")
 	f.expectRequests("GET pods", 0)
