@@ -2,6 +2,7 @@ package document
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strconv"
@@ -42,14 +43,13 @@ func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 
 	// Remove the items of each list from last to first, so that a removal does not shift the indexes of later operations.
 	ordered := slices.Clone(entries)
-	slices.SortStableFunc(ordered, func(a, b Entry) int {
-		if a.PathIndex != b.PathIndex {
-			return a.PathIndex - b.PathIndex
-		}
-		return b.Index - a.Index
-	})
+	slices.SortStableFunc(ordered, func(a, b Entry) int { return cmp.Or(a.PathIndex-b.PathIndex, b.Index-a.Index) })
 	for _, e := range ordered {
-		pointer := e.pointer(paths)
+		keyOrIndex := escapePointer(e.Key)
+		if !e.InMap() {
+			keyOrIndex = strconv.Itoa(e.Index)
+		}
+		pointer := Pointer(paths[e.PathIndex].Path) + "/" + keyOrIndex
 		ops = append(ops, Test(pointer, e.Raw), Remove(pointer))
 	}
 	return ops
@@ -91,15 +91,6 @@ func testFinalizers(r *Resource, removed sets.Set[int]) []Operation {
 	return nil
 }
 
-// pointer returns the JSON Pointer of the entry: the path of its map or list, followed by its key or index.
-func (e Entry) pointer(paths []EntryPath) string {
-	keyOrIndex := e.Key
-	if !e.InMap() {
-		keyOrIndex = strconv.Itoa(e.Index)
-	}
-	return Pointer(paths[e.PathIndex].Path) + "/" + escapePointer(keyOrIndex)
-}
-
 // Canonical returns a form of a JSON value that is equal for equivalent values, or "" if the value is invalid.
 func Canonical(raw json.RawMessage) string {
 	var value any
@@ -124,10 +115,7 @@ func escapePointer(segment string) string {
 
 // Quote returns s as a JSON string.
 func Quote(s string) json.RawMessage {
-	text, err := json.Marshal(s)
-	if err != nil {
-		panic("marshal string: " + err.Error()) // unreachable
-	}
+	text, _ := json.Marshal(s) // cannot fail for a string
 	return text
 }
 

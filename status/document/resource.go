@@ -128,8 +128,7 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 // A map cannot hold much more, because its keys are unique.
 const maxListItems = 150000
 
-// parseEntries returns the entries of the map or list at the path, and whether the path exists in data. Map entries
-// are sorted by key. pathIndex is the position of p among the target's paths, and is stored in each entry.
+// parseEntries returns the entries at the path, with those of a map sorted by key, and whether the path exists.
 func (p *EntryPath) parseEntries(data json.RawMessage, pathIndex int) (entries []Entry, found bool, err error) {
 	value, err := Lookup(data, p.Path)
 	if err != nil || value == nil {
@@ -188,9 +187,7 @@ func (p *EntryPath) NodeName(key *string, entry json.RawMessage) string {
 	return FirstGroup(p.Pattern, text)
 }
 
-// nodeText returns the text that holds an entry's node name, before p.Pattern is applied. If p.NodeField is set, the
-// text is the value of that field. Otherwise, the text is the map key or the list item. nodeText returns "" if the
-// value is missing or not a string. The key is nil for a list item.
+// nodeText returns the text that holds an entry's node name, before p.Pattern is applied.
 func (p *EntryPath) nodeText(key *string, entry json.RawMessage) string {
 	if key != nil && p.NodeField == nil {
 		return *key
@@ -199,8 +196,7 @@ func (p *EntryPath) nodeText(key *string, entry json.RawMessage) string {
 }
 
 // mayBeTruncated reports whether the writer of an entry may have truncated or hashed the node name to fit a length
-// limit of the API server. Such limits apply to finalizers, label and annotation keys, and label values. key is nil for
-// a list item.
+// limit of the API server.
 func (p *EntryPath) mayBeTruncated(key *string, entry json.RawMessage) bool {
 	switch {
 	case !p.inMetadata():
@@ -248,12 +244,9 @@ func Lookup(data json.RawMessage, path FieldPath) (json.RawMessage, error) {
 
 // LookupString returns the string at path, or "" if the value is missing or not a string.
 func LookupString(data json.RawMessage, path FieldPath) string {
-	value, err := Lookup(data, path)
-	if err != nil {
-		return ""
-	}
 	var text string
-	if err := json.Unmarshal(value, &text); err != nil {
+	value, err := Lookup(data, path)
+	if err != nil || json.Unmarshal(value, &text) != nil {
 		return ""
 	}
 	return text

@@ -6,8 +6,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"io"
-	"iter"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -85,77 +83,38 @@ func (s *Store) Read(ctx context.Context, key types.NamespacedName, visit func(*
 		pathNames[i] = path.Path.String()
 	}
 
-	slices.SortStableFunc(resource.Entries, func(a, b document.Entry) int { return strings.Compare(a.Node, b.Node) })
-	hasher := sha256.New()
-	for entries := range groupByNode(resource.Entries) {
-		item := newItem(resource, object, entries, pathNames)
-		hasher.Reset()
-		s.writeHashInput(hasher, resource, entries)
-		hasher.Sum(item.Hash[:0]) // fills item.Hash
-		visit(item)
-	}
-	return status.ReadInfo{Object: object, PathUsage: pathUsage(resource)}, nil
-}
-
-// groupByNode iterates over the entries of one node at a time. The entries must be sorted by node.
-func groupByNode(entries []document.Entry) iter.Seq[[]document.Entry] {
-	return func(yield func([]document.Entry) bool) {
-		for start := 0; start < len(entries); {
-			end := start + 1
-			for end < len(entries) && entries[end].Node == entries[start].Node {
-				end++
-			}
-			if !yield(entries[start:end]) {
-				return
-			}
-			start = end
-		}
-	}
-}
-
-// newItem returns the item for the entries of one node, without its hash. entries must not be empty. pathNames holds
-// the text form of each of the target's paths.
-func newItem(resource *document.Resource, object *corev1.ObjectReference, entries []document.Entry, pathNames []string) *status.Item {
-	node := entries[0].Node
-	item := &status.Item{ID: node, Node: node, Object: object, Resource: resource}
-	if resource.Kept() {
-		item.Protection = verdict.Keep.Because(verdict.KeptByAnnotation, "the resource has the annotation "+document.KeepAnnotation)
-	}
-	for _, entry := range entries {
-		if entry.Truncated {
-			item.Truncated = true
-		}
-		item.Paths = append(item.Paths, pathNames[entry.PathIndex])
-	}
-	return item
-}
-
-// writeHashInput writes the data that an item's hash covers. The hash changes if one of the entries is modified or the
-// resource is recreated, which restarts the item's grace period and voids a user's approval to remove it.
-func (s *Store) writeHashInput(w io.Writer, resource *document.Resource, entries []document.Entry) {
-	if resource.Terminating() && s.target.RemovesFinalizers() {
-		// Finalizers can no longer be restored, so an earlier approval or grace period does not count.
-		fmt.Fprint(w, "terminating ")
-	}
-	for _, entry := range entries {
-		// The list index is not hashed, because it changes when other entries are added or removed.
-		fmt.Fprintf(w, "%s %d %q %d %s", resource.UID, entry.PathIndex, entry.Key, len(entry.Raw), entry.Raw)
-	}
-}
-
-// pathUsage returns, for each of the target's paths, whether it exists in the resource and holds any node names.
-func pathUsage(resource *document.Resource) []status.PathUsage {
 	usage := make([]status.PathUsage, len(resource.Found))
 	for i, found := range resource.Found {
-		usage[i] = status.PathMissing
 		if found {
 			usage[i] = status.PathEmpty
 		}
 	}
-	for _, entry := range resource.Entries {
-		usage[entry.PathIndex].Observe(entry.Node)
+
+	slices.SortStableFunc(resource.Entries, func(a, b document.Entry) int { return strings.Compare(a.Node, b.Node) })
+	hasher := sha256.New()
+	for rest := resource.Entries; len(rest) > 0; {
+		item := &status.Item{ID: rest[0].Node, Node: rest[0].Node, Object: object, Resource: resource}
+		if resource.Kept() {
+			item.Protection = verdict.Keep.Because(verdict.KeptByAnnotation, "the resource has the annotation "+document.KeepAnnotation)
+		}
+
+		// A new hash restarts the item's grace period, and voids a user's approval to remove it.
+		hasher.Reset()
+		if resource.Terminating() && s.target.RemovesFinalizers() {
+			fmt.Fprint(hasher, "terminating ") // finalizers can no longer be restored
+		}
+		for ; len(rest) > 0 && rest[0].Node == item.Node; rest = rest[1:] {
+			entry := &rest[0]
+			item.Truncated = item.Truncated || entry.Truncated
+			item.Paths = append(item.Paths, pathNames[entry.PathIndex])
+			usage[entry.PathIndex].Observe(entry.Node)
+			// The list index is not hashed, because it changes when other entries are added or removed.
+			fmt.Fprintf(hasher, "%s %d %q %d %s", resource.UID, entry.PathIndex, entry.Key, len(entry.Raw), entry.Raw)
+		}
+		hasher.Sum(item.Hash[:0])
+		visit(item)
 	}
-	return usage
+	return status.ReadInfo{Object: object, PathUsage: usage}, nil
 }
 
 // Remove logs the undo records of a batch, and then removes all of its items with one JSON Patch, which tests the
@@ -207,11 +166,8 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	return outcomes, nil
 }
 
-// resolveFailure determines the outcome of a patch that failed with patchErr, reading the resource again if necessary.
-// before is the resource that the patch was built from. It returns:
-//   - true if the nodes' entries are gone, so the patch is assumed to have been applied;
-//   - false and no error if a concurrent write made the patch fail;
-//   - false and an error otherwise.
+// resolveFailure reports whether a failed patch was applied anyway. If not, the error is nil if a concurrent write was the
+// cause.
 func (s *Store) resolveFailure(ctx context.Context, before *document.Resource, nodes []string, patchErr error) (applied bool, err error) {
 	switch {
 	case apierrors.IsConflict(patchErr):
@@ -246,8 +202,7 @@ func (s *Store) resolveFailure(ctx context.Context, before *document.Resource, n
 	}
 }
 
-// removalPatch returns the encoded patch that removes the nodes' entries. It is deterministic, so that resolveFailure
-// can compare two patches.
+// removalPatch is deterministic, so that resolveFailure can compare two patches.
 func (s *Store) removalPatch(resource *document.Resource, nodes []string) []byte {
 	entries := resource.EntriesOf(nodes)
 	slices.SortFunc(entries, func(a, b document.Entry) int { return strings.Compare(a.Key, b.Key) })
@@ -275,7 +230,6 @@ func (s *Store) undoRecords(items []*status.Item, entries []document.Entry) []st
 	return records
 }
 
-// getResource reads and parses a resource.
 func (s *Store) getResource(ctx context.Context, key types.NamespacedName) (*document.Resource, error) {
 	body, err := s.client.GetRaw(ctx, s.ref(key))
 	if err != nil {

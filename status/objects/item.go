@@ -17,21 +17,18 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// newItem returns the Item for an object, with its node name and the checks that can keep it, such as its finalizers,
-// owners and Lease expiry. raw is the object's JSON, which is required only for Leases, and if the node name is outside
-// the metadata. It returns an error if the object lacks a field that is needed to delete it safely.
+// newItem requires raw, the JSON of the object, only for Leases and if the node name is outside the metadata.
 func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.Item, error) {
 	if obj.Name == "" || obj.UID == "" || obj.ResourceVersion == "" {
 		return nil, errors.New("an item has no name, uid or resourceVersion")
 	}
 	value := nodeField(s.field, obj, raw)
 	node := truncateName(document.FirstGroup(s.target.Objects.NodeName.Pattern, value))
-	// The writer of a label may have shortened a long node name to fit the limit for label values.
-	mayBeTruncated := s.nodeLabel() != "" && len(value) >= document.TruncatedLabelLength
+	inLabel := s.field[0] == "metadata" && s.field[1] == "labels"
 	item := &status.Item{
 		ID:        obj.Namespace + "/" + obj.Name,
 		Node:      node,
-		Truncated: mayBeTruncated,
+		Truncated: inLabel && len(value) >= document.TruncatedLabelLength,
 		Object: &corev1.ObjectReference{
 			Namespace:       obj.Namespace,
 			Name:            obj.Name,
@@ -43,7 +40,6 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 		Protection: checkProtection(obj, s.target.Objects),
 	}
 
-	// The checks below use cmp.Or, so that the first reason to keep the object is the one that is reported.
 	var leaseExpiry time.Time // zero unless the object is a Lease that a kubelet has renewed
 	if obj.Namespace == corev1.NamespaceNodeLease && mayHoldNodeLeases(&s.target) {
 		var decision verdict.Decision
@@ -74,16 +70,7 @@ func NodeName(source *status.NodeNameSource, obj *metav1.ObjectMeta, raw json.Ra
 	return document.FirstGroup(source.Pattern, nodeField(source.Path(), obj, raw))
 }
 
-// nodeLabel returns the key of the label that holds the node name, or "" if another field holds it.
-func (s *Store) nodeLabel() string {
-	if len(s.field) == 3 && s.field[0] == "metadata" && s.field[1] == "labels" {
-		return s.field[2]
-	}
-	return ""
-}
-
-// nodeField returns the value of the field that holds the node name, or "" if it is missing or not a string. field must
-// satisfy status.CanNameNode. Metadata fields are read from obj, and all others from raw, the JSON of the object.
+// nodeField returns "" if the field, which must satisfy status.CanNameNode, is missing or not a string.
 func nodeField(field document.FieldPath, obj *metav1.ObjectMeta, raw json.RawMessage) string {
 	if field[0] != "metadata" {
 		return document.LookupString(raw, field)

@@ -17,19 +17,14 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// maxListedFinalizers limits the finalizers named in a message.
-const maxListedFinalizers = 5
-
-// checkProtection returns a decision to keep the object regardless of its node, or the zero Decision if there is no
-// reason to. An object is kept if an annotation protects it, it is already terminating, it has finalizers, or a
-// deployment tool manages it.
+// checkProtection returns a decision to keep the object regardless of its node, or the zero Decision.
 func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.Decision {
 	if obj.Annotations[document.KeepAnnotation] == "true" {
 		return verdict.Keep.Because(verdict.KeptByAnnotation, "the object has the annotation "+document.KeepAnnotation)
 	}
 
-	listed := obj.Finalizers[:min(len(obj.Finalizers), maxListedFinalizers)]
-	finalizers := strings.Join(listed, ", ")
+	const maxListed = 5
+	finalizers := strings.Join(obj.Finalizers[:min(len(obj.Finalizers), maxListed)], ", ")
 	if obj.DeletionTimestamp != nil {
 		since := obj.DeletionTimestamp.UTC().Format(time.RFC3339)
 		message := fmt.Sprintf("the object has been terminating since %s; finalizers: %s", since, cmp.Or(finalizers, "none"))
@@ -72,30 +67,21 @@ func deploymentTool(obj *metav1.ObjectMeta) string {
 	return ""
 }
 
-// mayHoldNodeLeases reports whether the target's objects are Leases, and can include those in the kube-node-lease
-// namespace, where kubelets write their heartbeats.
+// mayHoldNodeLeases reports whether the target can include the heartbeats of kubelets.
 func mayHoldNodeLeases(t *status.Target) bool {
 	isLeases := t.Resource.GroupResource() == coordinationv1.Resource("leases")
 	coversNamespace := t.Namespace == metav1.NamespaceAll || t.Namespace == corev1.NamespaceNodeLease
 	return isLeases && coversNamespace
 }
 
-// checkNodeLease returns when a kubelet's Lease expires, or the zero time if the Lease was never renewed. raw is the
-// JSON of a Lease in kube-node-lease.
-//
-// Other components use that namespace too, so checkNodeLease returns a decision to keep any Lease that no kubelet
-// wrote. There are two signs of such a Lease:
-//   - The holder differs from the name of the Lease.
-//   - The Lease was renewed, but has no duration.
+// checkNodeLease returns when a Lease in kube-node-lease expires, or the zero time if it was never renewed. Other
+// components use that namespace too, so it returns a decision to keep any Lease that no kubelet wrote.
 func checkNodeLease(raw json.RawMessage) (expiry time.Time, keep verdict.Decision) {
 	var lease coordinationv1.Lease
 	err := json.Unmarshal(raw, &lease)
 	spec := lease.Spec
-	// A kubelet uses its node name both as the name of the Lease and as the holder.
-	holderMatchesName := spec.HolderIdentity != nil && *spec.HolderIdentity == lease.Name
-
 	switch {
-	case err != nil || !holderMatchesName:
+	case err != nil || spec.HolderIdentity == nil || *spec.HolderIdentity != lease.Name:
 		const message = "the holder of the Lease differs from its name, so it is not a kubelet's"
 		return time.Time{}, verdict.Keep.Because(verdict.NotNodeLease, message)
 	case spec.RenewTime == nil:

@@ -62,47 +62,49 @@ func (s *Store) Keys(context.Context) ([]types.NamespacedName, error) {
 func (s *Store) Read(ctx context.Context, _ types.NamespacedName, visit func(*status.Item)) (status.ReadInfo, error) {
 	s.owners.reset(s.clock.Now())
 	usage := status.PathEmpty
-	err := s.list(ctx, func(obj *metav1.ObjectMeta, raw json.RawMessage) error {
-		item, err := s.newItem(obj, raw)
+	add := func(obj *metav1.PartialObjectMetadata, raw json.RawMessage) error {
+		item, err := s.newItem(&obj.ObjectMeta, raw)
 		if err != nil {
 			return err
 		}
 		usage.Observe(item.Node)
 		visit(item)
 		return nil
-	})
+	}
+
+	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
+	opts := metav1.ListOptions{LabelSelector: s.target.LabelSelector}
+	var err error
+	if s.field[0] == "metadata" && !mayHoldNodeLeases(&s.target) {
+		err = kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error { return add(obj, nil) })
+	} else {
+		err = kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
+			obj, err := kube.DecodeMetadata(*raw)
+			if err != nil {
+				return err
+			}
+			return add(obj, *raw)
+		})
+	}
 	if err != nil {
 		return status.ReadInfo{}, status.DiagnoseNotServed(ctx, s.client, &s.target, err)
 	}
 	return status.ReadInfo{PathUsage: []status.PathUsage{usage}}, nil
 }
 
-// list lists the target's objects, and calls fn with the metadata and the JSON of each object. The JSON
-// is needed only for a node name outside the metadata, or for the expiry of a Lease. For other targets, list requests
-// only the metadata, and passes nil as the JSON.
-func (s *Store) list(ctx context.Context, fn func(obj *metav1.ObjectMeta, raw json.RawMessage) error) error {
-	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
-	opts := metav1.ListOptions{LabelSelector: s.target.LabelSelector}
-	nodeNameInMetadata := s.field[0] == "metadata"
-	if nodeNameInMetadata && !mayHoldNodeLeases(&s.target) {
-		return kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
-			return fn(&obj.ObjectMeta, nil)
-		})
-	}
-	return kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
-		obj, err := kube.DecodeMetadata(*raw)
-		if err != nil {
-			return err
-		}
-		return fn(&obj.ObjectMeta, *raw)
-	})
-}
-
 // Remove deletes the objects of a batch one at a time, at the target's delete rate and with UID and resourceVersion
 // preconditions. It returns the outcome for each item ID, and the first error. A skipped item has no outcome. Remove
 // skips an item if the item's time has run out, or if earlier failures have ended the batch.
 func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verdict.Decision, error) {
-	s.setKind(ctx, batch.Items)
+	// Events need the kind, which a list of metadata omits. If discovery fails, this batch has no Events.
+	if s.kind == "" {
+		s.kind = s.discoverKind(ctx)
+	}
+	for _, item := range batch.Items {
+		item.Object.APIVersion = s.target.Resource.GroupVersion().String()
+		item.Object.Kind = s.kind
+	}
+
 	outcomes := map[string]verdict.Decision{}
 	var errs []error
 deleteLoop:
@@ -120,7 +122,7 @@ deleteLoop:
 			outcomes[item.ID] = verdict.Decision{Verdict: verdict.Remove}
 		case kube.IsNotFound(err):
 			outcomes[item.ID] = verdict.Keep.Because(batch.Reason, "the object was already deleted")
-		case isPreconditionFailure(err):
+		case apierrors.IsConflict(err) && strings.Contains(err.Error(), "precondition"): // a webhook can also deny with 409
 			outcomes[item.ID] = verdict.Wait.Because(verdict.Modified, "the object was modified after it was read")
 		case err != nil:
 			outcomes[item.ID] = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
@@ -133,24 +135,9 @@ deleteLoop:
 			}
 		}
 	}
-	firstErr := cmp.Or(errs...)
-	return outcomes, status.DiagnoseNotServed(ctx, s.client, &s.target, firstErr)
+	return outcomes, status.DiagnoseNotServed(ctx, s.client, &s.target, cmp.Or(errs...))
 }
 
-// setKind sets the API version and kind in each item's object reference, so that Events can refer to the objects. A
-// metadata-only list omits the kind, so setKind gets it from discovery. If discovery fails, the kind stays empty and no
-// Events are recorded for this batch.
-func (s *Store) setKind(ctx context.Context, items []*status.Item) {
-	if s.kind == "" {
-		s.kind = s.discoverKind(ctx)
-	}
-	for _, item := range items {
-		item.Object.APIVersion = s.target.Resource.GroupVersion().String()
-		item.Object.Kind = s.kind
-	}
-}
-
-// discoverKind returns the kind of the target's resource, or "" if discovery fails or does not list the resource.
 func (s *Store) discoverKind(ctx context.Context) string {
 	// The timeout is short because the request uses up the time that is left to delete the batch.
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
@@ -167,14 +154,7 @@ func (s *Store) discoverKind(ctx context.Context) string {
 	return ""
 }
 
-// isPreconditionFailure distinguishes a failed precondition from a webhook that denies a request with 409.
-func isPreconditionFailure(err error) bool {
-	return apierrors.IsConflict(err) && strings.Contains(err.Error(), "precondition")
-}
-
-// delete writes the undo record for one object, and then deletes the object. It reports whether the object was deleted.
-// If the confirmation of the node's absence has become too old, delete sends no DELETE request, and returns false and
-// no error.
+// delete returns false and no error if the confirmation of the node's absence has become too old.
 func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Item) (bool, error) {
 	obj := item.Object
 	ref := kube.Ref{Resource: s.target.Resource, Namespace: obj.Namespace, Name: obj.Name}
@@ -201,8 +181,7 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 	return true, nil
 }
 
-// writeUndoRecord logs the undo record for an object, and saves it if saving is enabled. Only a saved record includes
-// the manifest, so the full object is read only in that case.
+// writeUndoRecord reads the full object only if the record is saved, because the log omits the manifest.
 func (s *Store) writeUndoRecord(ctx context.Context, item *status.Item, reason verdict.Reason) error {
 	record := s.target.NewUndoRecord(item)
 	if s.undo.Save != nil {

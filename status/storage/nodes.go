@@ -19,7 +19,6 @@ var knownNodeKeys = sets.New(
 // nameKey is the key under which the name of a Node is indexed, as if it were a label. No real label has an empty key.
 const nameKey = ""
 
-// label is a Node label, or the Node's name if key is nameKey.
 type label struct{ key, value string }
 
 // node holds a Node's name, and the labels that some volume's affinity refers to.
@@ -40,7 +39,6 @@ func newNodeIndex() *nodeIndex {
 	return &nodeIndex{keys: sets.New(corev1.LabelHostname), byLabel: map[label][]*node{}, holdsName: map[string]bool{}}
 }
 
-// trackKeys adds the label keys of a selector to the keys to index.
 func (x *nodeIndex) trackKeys(selector *corev1.NodeSelector) {
 	for _, term := range selector.NodeSelectorTerms {
 		for _, requirement := range term.MatchExpressions {
@@ -49,8 +47,6 @@ func (x *nodeIndex) trackKeys(selector *corev1.NodeSelector) {
 	}
 }
 
-// add indexes an existing Node by its name and its labels. It keeps only the hostname label and the labels whose keys
-// trackKeys has registered.
 func (x *nodeIndex) add(name string, labels map[string]string) {
 	n := &node{name: name, labels: map[string]string{}}
 	x.byLabel[label{key: nameKey, value: name}] = []*node{n}
@@ -63,8 +59,6 @@ func (x *nodeIndex) add(name string, labels map[string]string) {
 		nodeLabel := label{key: key, value: value}
 		x.byLabel[nodeLabel] = append(x.byLabel[nodeLabel], n)
 
-		// holdsName[key] is true only if the label's value is the Node's name on every Node with the label. One
-		// mismatch therefore makes it false for good.
 		if value != name {
 			x.holdsName[key] = false
 		} else if _, seen := x.holdsName[key]; !seen {
@@ -73,7 +67,6 @@ func (x *nodeIndex) add(name string, labels map[string]string) {
 	}
 }
 
-// exists reports whether a Node with this name was added.
 func (x *nodeIndex) exists(name string) bool {
 	return len(x.byLabel[label{key: nameKey, value: name}]) > 0
 }
@@ -86,11 +79,11 @@ func (x *nodeIndex) identifiesNode(key string) bool {
 	return knownNodeKeys.Has(key) || (x.holdsName[key] && !isZoneOrRegion)
 }
 
-// lookup returns the Nodes that have the label l. A Node that merely lacks the label must not appear deleted. If no
-// Node has the label, lookup therefore tries l.value as a Node name, and then as a hostname.
-func (x *nodeIndex) lookup(l label) []*node {
-	for _, key := range []string{l.key, nameKey, corev1.LabelHostname} {
-		if nodes := x.byLabel[label{key: key, value: l.value}]; len(nodes) > 0 {
+// lookup returns the Nodes that have a label. A Node that merely lacks the label must not appear deleted, so lookup
+// falls back to the value as a Node name, and then as a hostname.
+func (x *nodeIndex) lookup(labelKey, value string) []*node {
+	for _, key := range []string{labelKey, nameKey, corev1.LabelHostname} {
+		if nodes := x.byLabel[label{key: key, value: value}]; len(nodes) > 0 {
 			return nodes
 		}
 	}

@@ -6,7 +6,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -60,7 +59,6 @@ type pendingPod struct {
 	} `json:"spec"`
 }
 
-// attachment is a VolumeAttachment.
 type attachment struct {
 	Metadata struct {
 		Name              string       `json:"name"`
@@ -80,7 +78,20 @@ type attachment struct {
 	} `json:"status"`
 }
 
-// volume is a PersistentVolume.
+func (a *attachment) describe() string {
+	message := "driver " + a.Spec.Attacher
+	if volumeName := a.Spec.Source.PersistentVolumeName; volumeName != "" {
+		message = "volume " + volumeName + ", " + message
+	}
+	if a.Metadata.DeletionTimestamp != nil {
+		message += ", terminating"
+	}
+	if a.Status.DetachError.Message != "" {
+		message += ", detach failed: " + a.Status.DetachError.Message
+	}
+	return message
+}
+
 type volume struct {
 	Metadata struct {
 		Name string `json:"name"`
@@ -107,7 +118,6 @@ func (v *volume) boundClaim() string {
 	return v.Spec.ClaimRef.Namespace + "/" + v.Spec.ClaimRef.Name
 }
 
-// claim is a PersistentVolumeClaim.
 type claim struct {
 	Metadata struct {
 		Namespace   string `json:"namespace"`
@@ -119,13 +129,4 @@ type claim struct {
 	Spec struct {
 		VolumeName string `json:"volumeName"`
 	} `json:"spec"`
-}
-
-// selectedNode returns the node on which the scheduler asked for the volume to be provisioned, or "".
-func (c *claim) selectedNode() string { return c.Metadata.Annotations.SelectedNode }
-
-// awaitsProvisioning reports whether the claim waits for a volume on its selected node. A bound claim keeps the
-// annotation, but the scheduler ignores it. A tenant can write the annotation, so it counts only if it is a valid name.
-func (c *claim) awaitsProvisioning() bool {
-	return c.Spec.VolumeName == "" && len(validation.IsDNS1123Subdomain(c.selectedNode())) == 0
 }

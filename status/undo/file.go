@@ -32,19 +32,12 @@ func Create(name string) (*Writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	syncDirectory(filepath.Dir(name))
-	return &Writer{out: file, file: file}, nil
-}
-
-// syncDirectory flushes a directory to disk, so that a new file in the directory survives a crash. It ignores errors,
-// because some platforms cannot sync directories.
-func syncDirectory(path string) {
-	dir, err := os.Open(path)
-	if err != nil {
-		return
+	// Sync the directory, so that the file survives a crash. Some platforms cannot do that.
+	if dir, err := os.Open(filepath.Dir(name)); err == nil {
+		_ = dir.Sync()
+		_ = dir.Close()
 	}
-	defer dir.Close()
-	_ = dir.Sync()
+	return &Writer{out: file, file: file}, nil
 }
 
 // Write appends the records and syncs them to disk. A failure, such as a full disk, does not affect earlier or later
@@ -69,8 +62,8 @@ func (w *Writer) Write(records ...status.UndoRecord) error {
 	if err == nil {
 		err = syncRegularFile(w.out)
 	}
-	if err != nil {
-		if discarded := w.truncateLocked(); discarded {
+	if err != nil && w.file != nil && w.file.Truncate(w.size) == nil {
+		if _, seekErr := w.file.Seek(w.size, io.SeekStart); seekErr == nil {
 			return err
 		}
 	}
@@ -83,20 +76,6 @@ func (w *Writer) Write(records ...status.UndoRecord) error {
 	return err
 }
 
-// truncateLocked discards a failed write, and reports whether that was possible. The caller must hold w.mu.
-func (w *Writer) truncateLocked() bool {
-	if w.file == nil {
-		return false
-	}
-	if err := w.file.Truncate(w.size); err != nil {
-		return false
-	}
-	_, err := w.file.Seek(w.size, io.SeekStart)
-	return err == nil
-}
-
-// syncRegularFile flushes the writer to disk if the writer is a regular file. It does nothing for a pipe, a terminal or
-// any other writer.
 func syncRegularFile(out io.Writer) error {
 	file, ok := out.(interface {
 		Stat() (os.FileInfo, error)
@@ -107,11 +86,8 @@ func syncRegularFile(out io.Writer) error {
 	}
 
 	info, err := file.Stat()
-	if err != nil {
+	if err != nil || !info.Mode().IsRegular() {
 		return err
-	}
-	if !info.Mode().IsRegular() {
-		return nil
 	}
 	return file.Sync()
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// fieldManager is the field manager of all writes.
 const fieldManager = "unstale-undo"
 
 // Options defines which records may be restored.
@@ -47,7 +46,7 @@ type Change struct {
 	// Path is empty for an object, and for a record that was refused.
 	Path  string `json:"path,omitempty"`
 	State State  `json:"state"`
-	// Message explains a failure, or a write that Entries and Manifest do not show.
+	// Message explains a failure, or notes what Entries and Manifest do not show.
 	Message string `json:"message,omitempty"`
 	// Entries lists the entries that are added.
 	Entries []status.RemovedEntry `json:"entries,omitempty"`
@@ -56,8 +55,8 @@ type Change struct {
 
 	// sources holds the valid records, newest first.
 	sources []source
-	// planned holds the entries of sources that the user reviews as Entries. Apply adds no others.
-	planned sets.Set[*status.RemovedEntry]
+	// recorded holds the merged entries of sources.
+	recorded []*recordedEntry
 }
 
 // source is a valid record and the target that allows it.
@@ -66,36 +65,12 @@ type source struct {
 	target *status.Target
 }
 
-// noteSuperseded is the note for a change whose records disagree.
 const noteSuperseded = "an older record with different content is ignored"
 
-// restoresObject reports whether the change creates an object, rather than adding entries. The change must be valid.
 func (c *Change) restoresObject() bool { return c.Path == "" }
 
-// newestSource returns the most recent record of the change. The change must be valid.
-func (c *Change) newestSource() source { return c.sources[0] }
+func (c *Change) subresource() string { return c.sources[0].target.Subresource() }
 
-// subresource returns the subresource to which the change's entries are written, or "" for the main resource.
-func (c *Change) subresource() string { return c.newestSource().target.Subresource() }
-
-// addSource appends a record to c.sources. The record must not be newer than the existing sources. addSource ignores a
-// repeat of the last record. Repeats occur when a record has several entries at one path.
-func (c *Change) addSource(s source) {
-	alreadyAdded := len(c.sources) > 0 && c.sources[len(c.sources)-1].UndoRecord == s.UndoRecord
-	if !alreadyAdded {
-		c.sources = append(c.sources, s)
-	}
-}
-
-// addNote appends a note to the message.
-func (c *Change) addNote(note string) {
-	if c.Message != "" {
-		c.Message += "; "
-	}
-	c.Message += note
-}
-
-// fail marks the change as Failed, and replaces its message with an explanation of err, which must not be nil.
 func (c *Change) fail(err error) {
 	c.State = Failed
 	// The API server quotes the values that it rejects, and one error can be repeated for thousands of changes.
@@ -116,19 +91,15 @@ func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoReco
 	p := &Plan{Changes: collectChanges(records, &opts), client: client.WithFieldManager(fieldManager)}
 	for _, group := range p.pendingGroups() {
 		first := group[0]
-		raw, readErr := p.client.GetRaw(ctx, first.Object.Ref())
-
-		if first.restoresObject() { // the group has no other changes
-			evaluateObject(first, raw, readErr)
-			if first.State == Pending && !opts.CreateObjects {
-				first.fail(errNoCreate)
-			}
+		if !first.restoresObject() {
+			planEntries(ctx, p.client, group)
 			continue
 		}
 
-		diff := diffEntries(raw, readErr, group)
-		for _, c := range group {
-			diff.updatePlan(c)
+		if err := planObject(ctx, p.client, first); err != nil {
+			first.fail(err)
+		} else if first.State == Pending && !opts.CreateObjects {
+			first.fail(errNoCreate)
 		}
 	}
 	return p
@@ -139,9 +110,7 @@ func (p *Plan) Apply(ctx context.Context) {
 	for _, group := range p.pendingGroups() {
 		first := group[0]
 		if err := status.CheckLossless(ctx, p.client, first.Object.Ref().Resource); err != nil {
-			for _, c := range group {
-				c.fail(err)
-			}
+			failAll(group, err)
 			continue
 		}
 		if !first.restoresObject() {
@@ -193,20 +162,13 @@ func (p *Plan) pendingGroups() [][]*Change {
 	return groups
 }
 
-// changeKey identifies a change. Records with the same key are merged into one change.
-type changeKey struct {
-	object  status.ObjectRef
-	path    string
-	node    string
-	refusal string // why the record is invalid; empty for a valid one
-}
-
-// collectChanges validates the records and merges them into a sorted list of changes. It does not read the cluster. The
-// list has:
-//   - One Pending change for each deleted object.
-//   - One Pending change for each combination of object, path and node that lost entries.
-//   - One Failed change for each combination of object, node and error among the invalid records.
+// collectChanges validates the records, and merges them into one change for each deleted object, and for each object, path
+// and node that lost entries. Invalid records yield Failed changes. It does not read the cluster.
 func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
+	type changeKey struct {
+		object              status.ObjectRef
+		path, node, refusal string
+	}
 	changes := map[changeKey]*Change{}
 	for _, record := range newestFirst(records) {
 		target, err := validateRecord(record, opts)
@@ -217,48 +179,43 @@ func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
 			continue
 		}
 
-		for _, key := range changeKeys(record, target) {
+		keys := sets.New[changeKey]()
+		for _, entry := range record.Entries {
+			keys.Insert(changeKey{object: record.Object, path: entry.Path, node: record.Node})
+		}
+		if target.Objects != nil {
+			object := record.Object
+			object.UID = "" // only one of the deleted objects with this name can be restored
+			keys.Insert(changeKey{object: object})
+		}
+		for key := range keys {
 			if changes[key] == nil {
 				changes[key] = &Change{Object: record.Object, Node: record.Node, Path: key.path, State: Pending}
 			}
-			changes[key].addSource(source{UndoRecord: record, target: target})
+			c := changes[key]
+			c.sources = append(c.sources, source{UndoRecord: record, target: target})
+			if record.Object.UID != c.Object.UID {
+				c.Message = noteSuperseded
+			}
 		}
 	}
-	return slices.SortedFunc(maps.Values(changes), compareChanges)
-}
 
-// changeKeys returns the keys of the changes that a valid record contributes to. A record of a deleted object yields
-// one key. Any other record yields one key per removed entry, and entries at the same path yield equal keys.
-func changeKeys(record *status.UndoRecord, target *status.Target) []changeKey {
-	if target.Objects != nil {
-		// Undo can restore only one object per name. Clear the UID, so that all deleted objects with this name share
-		// one change.
-		object := record.Object
-		object.UID = ""
-		return []changeKey{{object: object}}
+	for _, c := range changes {
+		c.mergeRecords()
 	}
-
-	var keys []changeKey
-	for _, entry := range record.Entries {
-		keys = append(keys, changeKey{object: record.Object, path: entry.Path, node: record.Node})
-	}
-	return keys
+	return slices.SortedFunc(maps.Values(changes), func(a, b *Change) int {
+		return cmp.Or(
+			strings.Compare(a.Object.Ref().String(), b.Object.Ref().String()),
+			strings.Compare(a.Path, b.Path),
+			strings.Compare(a.Node, b.Node),
+			strings.Compare(a.Object.Version, b.Object.Version),
+			cmp.Compare(a.Object.UID, b.Object.UID),
+			strings.Compare(a.Message, b.Message),
+		)
+	})
 }
 
-// compareChanges orders changes by object, path and node. The other fields break ties, so that the order is deterministic.
-func compareChanges(a, b *Change) int {
-	return cmp.Or(
-		strings.Compare(a.Object.Ref().String(), b.Object.Ref().String()),
-		strings.Compare(a.Path, b.Path),
-		strings.Compare(a.Node, b.Node),
-		strings.Compare(a.Object.Version, b.Object.Version),
-		cmp.Compare(a.Object.UID, b.Object.UID),
-		strings.Compare(a.Message, b.Message),
-	)
-}
-
-// newestFirst returns pointers to the records, newest first. Ties are broken by content, so that the order of the input
-// is irrelevant.
+// newestFirst breaks ties by content, so that the order of the input is irrelevant.
 func newestFirst(records []status.UndoRecord) []*status.UndoRecord {
 	content := make(map[*status.UndoRecord]string, len(records))
 	for i := range records {

@@ -502,7 +502,7 @@ func FuzzUndo(f *testing.F) {
 // selects. The object must be a gadget in the namespace "ns", have the label app=a, and be named after its node.
 func checkObjectIsInTarget(t *testing.T, c *Change) {
 	t.Helper()
-	obj := withoutGeneratedFields(c.savedObject())
+	obj := c.newManifest()
 	isGadget := c.Object.Ref().Resource == gadgets && obj.GetAPIVersion() == "example.com/v1"
 	inNamespace := c.Object.Namespace == "ns" && obj.GetNamespace() == "ns"
 	isSelected := obj.GetLabels()["app"] == "a"

@@ -37,18 +37,23 @@ var (
 // validateRecord returns a target that allows all of the record's writes. It returns an error if the record must be
 // refused. The record's own target name is untrusted, so that name only breaks a tie between several such targets.
 func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, error) {
-	if record.ClusterUID != opts.ClusterUID {
+	switch {
+	case record.ClusterUID != opts.ClusterUID:
 		return nil, fmt.Errorf("the record is from another cluster: its cluster UID is %.40q, not %q", record.ClusterUID, opts.ClusterUID)
-	}
-	if err := validateContent(record); err != nil {
-		return nil, err
+	case record.Object.Name == "" || record.Object.UID == "":
+		return nil, errors.New("the record does not identify an object")
+	case len(validation.IsDNS1123Subdomain(record.Node)) > 0:
+		return nil, errors.New("the record has no valid node name")
+	case len(record.Entries) == 0 && record.Manifest == nil:
+		return nil, errNoManifest
+	case isTooDeep(record.Manifest), slices.ContainsFunc(record.Entries, func(e status.RemovedEntry) bool { return isTooDeep(e.Value) }):
+		return nil, errTooDeep
 	}
 
 	var match *status.Target
 	for i := range opts.Targets {
 		target := &opts.Targets[i]
-		preferred := match == nil || target.Name == record.Target // the first match, unless the record names another
-		if allowsRecord(target, record) && preferred {
+		if (match == nil || target.Name == record.Target) && allowsRecord(target, record) {
 			match = target
 		}
 	}
@@ -56,28 +61,6 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 		return nil, errNoTarget
 	}
 	return match, nil
-}
-
-// validateContent performs the checks that do not depend on a target. The record must identify an object and a node, have
-// something to restore, and contain neither excessive nesting nor an invalid field manager.
-func validateContent(record *status.UndoRecord) error {
-	switch {
-	case record.Object.Name == "" || record.Object.UID == "":
-		return errors.New("the record does not identify an object")
-	case len(validation.IsDNS1123Subdomain(record.Node)) > 0:
-		return errors.New("the record has no valid node name")
-	case len(record.Entries) == 0 && record.Manifest == nil:
-		return errNoManifest
-	case isTooDeep(record.Manifest):
-		return errTooDeep
-	}
-
-	for _, entry := range record.Entries {
-		if isTooDeep(entry.Value) {
-			return errTooDeep
-		}
-	}
-	return nil
 }
 
 func isTooDeep(value json.RawMessage) bool {
@@ -101,9 +84,7 @@ func isTooDeep(value json.RawMessage) bool {
 	return true
 }
 
-// allowsRecord reports whether a sweep of the target could have produced the record. The target must cover the record's
-// object. A target that deletes objects must also allow the record's manifest. Any other target must allow each of the
-// record's entries.
+// allowsRecord reports whether a sweep of the target could have produced the record.
 func allowsRecord(target *status.Target, record *status.UndoRecord) bool {
 	ref := record.Object.Ref()
 	namespaceMatches := target.Namespace == "" || ref.Namespace == target.Namespace
@@ -116,26 +97,15 @@ func allowsRecord(target *status.Target, record *status.UndoRecord) bool {
 		return len(record.Entries) == 0 && allowsManifest(target, record)
 	}
 	for _, entry := range record.Entries {
-		if !allowsEntry(target, &entry, record.Node) {
+		path := findPath(target, entry.Path)
+		wellFormed := (entry.Key == nil) != (entry.Index == nil) && document.Canonical(entry.Value) != ""
+		if path == nil || !wellFormed || path.NodeName(entry.Key, entry.Value) != record.Node {
 			return false
 		}
 	}
 	return len(record.Entries) > 0
 }
 
-// allowsEntry reports whether an entry is well-formed, is at one of the target's paths, and belongs to the node.
-func allowsEntry(target *status.Target, entry *status.RemovedEntry, node string) bool {
-	path := findPath(target, entry.Path)
-	if path == nil {
-		return false
-	}
-	isMapEntry := entry.Key != nil && entry.Index == nil
-	isListItem := entry.Key == nil && entry.Index != nil
-	hasValidValue := document.Canonical(entry.Value) != ""
-	return (isMapEntry || isListItem) && hasValidValue && path.NodeName(entry.Key, entry.Value) == node
-}
-
-// findPath returns the target's path with the given string form, such as "status.nodes", or nil if it has none.
 func findPath(target *status.Target, path string) *document.EntryPath {
 	for i := range target.Paths {
 		if target.Paths[i].Path.String() == path {
@@ -145,11 +115,6 @@ func findPath(target *status.Target, path string) *document.EntryPath {
 	return nil
 }
 
-// allowsManifest reports whether the target allows undo to create the record's manifest. All of the following must
-// hold:
-//   - The manifest matches the target's API version and label selector.
-//   - The manifest has the same namespace, name and UID as record.Object.
-//   - The manifest belongs to record.Node.
 func allowsManifest(target *status.Target, record *status.UndoRecord) bool {
 	// Undo sends the manifest after decoding and re-encoding it, so check that form. The input may have duplicate keys,
 	// and a map and a struct decode duplicate keys differently.

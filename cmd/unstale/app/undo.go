@@ -16,7 +16,6 @@ import (
 	"github.com/unstale/unstale/status/undo"
 )
 
-// undoOptions holds the flags of the undo command.
 type undoOptions struct {
 	targetOptions
 	writeOptions
@@ -57,8 +56,6 @@ The exit code is 1 if anything could not be restored.`,
 	return cmd
 }
 
-// run restores removed items from the undo records in the file args[0]. It filters the records by the flags, compares
-// the records with the cluster, and restores what is missing.
 func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	file := args[0]
 	cfg, err := o.loadConfig()
@@ -101,9 +98,8 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	return o.confirmAndApply(cmd, plan, o.newHeader("Undo", client.Config().Host), malformed)
 }
 
-// confirmAndApply prints the plan, with a warning for each malformed input line. Unless this is a dry run, it then asks
-// for confirmation, applies the plan and prints the outcome. It returns nil if the user declines. Otherwise, it returns
-// an error if a change cannot be restored or an input line is malformed.
+// confirmAndApply returns nil if the user declines. Otherwise, it returns an error if a change cannot be restored or an
+// input line is malformed.
 func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, header printer.Header, malformed []error) error {
 	for _, err := range malformed {
 		header.Warnings = append(header.Warnings, err.Error())
@@ -145,7 +141,6 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, heade
 	return nil
 }
 
-// readRecords reads the undo records in a file, or in standard input if name is "-". See undo.Read for the results.
 func readRecords(cmd *cobra.Command, name string) (records []status.UndoRecord, malformed []error, err error) {
 	if name == stdioName {
 		return undo.Read(cmd.InOrStdin())

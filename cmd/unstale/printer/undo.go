@@ -32,8 +32,7 @@ func (u *Undo) WriteText(out *Buffer) {
 	out.Printf("%d to restore, %d unchanged, %d cannot be restored.\n", counts[undo.Pending], counts[undo.Unchanged], counts[undo.Failed])
 }
 
-// writeChanges writes the pending changes as a diff. Consecutive changes to the same location share a heading. A change
-// in the Unchanged state appears only if it has a message for the user.
+// writeChanges writes the pending changes as a diff, in which consecutive changes to one location share a heading.
 func writeChanges(out *Buffer, changes []*undo.Change) {
 	currentHeading := ""
 	for _, change := range changes {
@@ -43,46 +42,33 @@ func writeChanges(out *Buffer, changes []*undo.Change) {
 				describeObject(change.Object), Quote(change.Node), document.Printable(change.Message))
 			currentHeading = "" // this line interrupts the diff, so the next pending change needs its heading again
 		case change.State == undo.Pending:
-			if heading := changeHeading(change); heading != currentHeading {
+			heading := fmt.Sprintf("Add to %s, %s:", describeObject(change.Object), change.Path)
+			if change.Path == "" {
+				heading = fmt.Sprintf("Create %s:", describeObject(change.Object))
+			}
+			if heading != currentHeading {
 				out.Printf("%s\n", heading)
 				currentHeading = heading
 			}
-			writeChangeContent(out, change)
+
+			if change.Message != "" {
+				out.Printf("  # %s: %s\n", Quote(change.Node), document.Printable(change.Message))
+			}
+			for _, entry := range change.Entries {
+				line := document.Canonical(entry.Value)
+				if entry.Key != nil {
+					line = Quote(*entry.Key) + ": " + line
+				}
+				out.Printf("  + %s\n", document.Printable(line))
+			}
+			if change.Manifest != nil {
+				manifest, _ := json.MarshalIndent(change.Manifest, "", "  ") // cannot fail, because it was decoded from JSON
+				for line := range strings.SplitSeq(string(manifest), "\n") {
+					out.Printf("  + %s\n", document.Printable(line))
+				}
+			}
 		}
 	}
-}
-
-// changeHeading returns the diff heading for a change. The heading names the object. If the change adds entries, the
-// heading also names their path.
-func changeHeading(change *undo.Change) string {
-	if change.Path == "" {
-		return fmt.Sprintf("Create %s:", describeObject(change.Object))
-	}
-	return fmt.Sprintf("Add to %s, %s:", describeObject(change.Object), change.Path)
-}
-
-// writeChangeContent writes the message of a change as a comment, and its entries or manifest as added lines of a diff.
-func writeChangeContent(out *Buffer, change *undo.Change) {
-	if change.Message != "" {
-		out.Printf("  # %s: %s\n", Quote(change.Node), document.Printable(change.Message))
-	}
-	for _, entry := range change.Entries {
-		writeEntry(out, &entry)
-	}
-	if change.Manifest != nil {
-		manifest, _ := json.MarshalIndent(change.Manifest, "", "  ") // cannot fail, because the manifest was decoded from JSON
-		for line := range strings.SplitSeq(string(manifest), "\n") {
-			out.Printf("  + %s\n", document.Printable(line))
-		}
-	}
-}
-
-func writeEntry(out *Buffer, entry *status.RemovedEntry) {
-	line := document.Canonical(entry.Value)
-	if entry.Key != nil {
-		line = Quote(*entry.Key) + ": " + line
-	}
-	out.Printf("  + %s\n", document.Printable(line))
 }
 
 // UndoSummary is the output of the undo command after it has applied the plan.
@@ -102,7 +88,6 @@ func (u *UndoSummary) WriteText(out *Buffer) {
 	}
 }
 
-// writeFailures writes a line with the cause for each change that has failed.
 func writeFailures(out *Buffer, changes []*undo.Change) {
 	for _, change := range changes {
 		if change.State != undo.Failed {
