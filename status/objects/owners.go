@@ -76,7 +76,7 @@ func isNode(ref metav1.OwnerReference) bool { return ref.APIVersion == "v1" && r
 
 func hasKind(ref metav1.OwnerReference, kinds []metav1.GroupKind) bool {
 	gv, err := schema.ParseGroupVersion(ref.APIVersion)
-	return err == nil && slices.Contains(kinds, gv.WithKind(ref.Kind).GroupKind())
+	return err == nil && slices.Contains(kinds, metav1.GroupKind{Group: gv.Group, Kind: ref.Kind})
 }
 
 // truncateName bounds the memory for an untrusted string. The limit exceeds the length of any valid name, so a truncated
