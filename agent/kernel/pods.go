@@ -71,14 +71,24 @@ func newPodClient(restConfig *rest.Config, api *kube.Client, userAgent, node str
 	}, nil
 }
 
+type untrustedPod struct {
+	Metadata kube.ObjectMeta  `json:"metadata"`
+	Spec     corev1.PodSpec   `json:"spec"`
+	Status   corev1.PodStatus `json:"status"`
+}
+
+func (p *untrustedPod) object() *corev1.Pod {
+	return &corev1.Pod{ObjectMeta: p.Metadata.ObjectMeta, Spec: p.Spec, Status: p.Status}
+}
+
 // listPods lists the pods that match selector, bypassing the informer cache.
 func (c *podClient) listPods(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(podsTimeout))
 	defer cancel()
 	var pods []podip.Pod
 	opts := metav1.ListOptions{FieldSelector: selector.String(), Limit: 500} // the kubelet's default limit is 110 pods
-	err := kube.Each(ctx, c.api, kube.Ref{Resource: podsResource}, opts, func(pod *corev1.Pod) error {
-		pods = append(pods, convertPod(pod, c.annotations))
+	err := kube.Each(ctx, c.api, kube.Ref{Resource: podsResource}, opts, func(pod *untrustedPod) error {
+		pods = append(pods, convertPod(pod.object(), c.annotations))
 		return nil
 	})
 	if err != nil {
@@ -106,17 +116,18 @@ func (c *podClient) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Po
 // getPod reads a pod from the API server. The result's Identity has all labels and named ports, whereas a cached or
 // listed pod has a size limit. getPod fails if the pod has been deleted, or replaced by a pod with the same name.
 func (c *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
-	var object corev1.Pod
+	var raw untrustedPod
 	objectRef := kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name}
-	if err := c.getObject(ctx, objectRef, &object); err != nil {
+	if err := c.getObject(ctx, objectRef, &raw); err != nil {
 		return podip.Pod{}, kube.Explain(err)
 	}
+	object := raw.object()
 	if string(object.UID) != ref.UID {
 		return podip.Pod{}, fmt.Errorf("get pod %s: it was replaced by a pod with the same name", ref)
 	}
 
-	pod := convertPod(&object, c.annotations)
-	pod.Identity = podIdentity(&object) // convertPod may have truncated it
+	pod := convertPod(object, c.annotations)
+	pod.Identity = podIdentity(object) // convertPod may have truncated it
 	return pod, nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
+	"net/http"
 	"net/netip"
 	"strings"
 	"testing"
@@ -14,7 +15,9 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func parsePod(t testing.TB, text string) *corev1.Pod {
@@ -278,5 +281,36 @@ func TestPodIdentity(t *testing.T) {
 	after := convertPod(pod, nil)
 	if !podip.IsRelevantUpdate(before, after) {
 		t.Error("IsRelevantUpdate() = false for a label change, want true")
+	}
+}
+
+// TestUndecodableManagedFields verifies that a tenant cannot make the pods of a node, or the policies of a namespace,
+// unreadable with a time that the API server accepts but metav1.Time does not.
+func TestUndecodableManagedFields(t *testing.T) {
+	const object = `{
+		"metadata": {"namespace": "ns", "name": "p", "uid": "u", "managedFields": [{"time": "10000-01-01T22:59:59Z"}]},
+		"status": {"podIP": "10.0.0.1"}}`
+	api, err := kube.NewClient(apiserver.HandlerConfig(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		if strings.HasSuffix(r.URL.Path, "/p") {
+			fmt.Fprint(w, object)
+		} else {
+			fmt.Fprintf(w, `{"kind": "List", "items": [%s]}`, object)
+		}
+	}), "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	client := &podClient{api: api}
+	ref := podip.PodRef{Namespace: "ns", Name: "p", UID: "u"}
+
+	if pods, err := client.ListNodePods(t.Context()); err != nil || len(pods) != 1 || len(pods[0].IPs) != 1 {
+		t.Errorf("got pods %v and error %v, want one pod with an IP", pods, err)
+	}
+	if _, err := client.getPod(t.Context(), ref); err != nil {
+		t.Error(err)
+	}
+	if policies, err := client.ListPoliciesForPod(t.Context(), ref); err != nil || len(policies) != 1 {
+		t.Errorf("got policies %v and error %v, want one policy", policies, err)
 	}
 }

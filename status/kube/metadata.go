@@ -5,16 +5,18 @@ import (
 	utiljson "k8s.io/apimachinery/pkg/util/json"
 )
 
-// wireMetadata is a PartialObjectMetadata with only the names of the field managers. Any writer of an object can put a
-// time in managedFields that the API server returns with a five-digit year, which metav1.Time cannot decode.
+// ObjectMeta decodes the metadata of an untrusted object, with only the names of its field managers. Any writer of an
+// object can put a time in managedFields that the API server returns with a five-digit year, which metav1.Time rejects.
+type ObjectMeta struct {
+	metav1.ObjectMeta
+	ManagedFields []struct {
+		Manager string `json:"manager"`
+	} `json:"managedFields"`
+}
+
 type wireMetadata struct {
 	metav1.TypeMeta
-	Metadata struct {
-		metav1.ObjectMeta
-		ManagedFields []struct {
-			Manager string `json:"manager"`
-		} `json:"managedFields"`
-	} `json:"metadata"`
+	Metadata ObjectMeta `json:"metadata"`
 }
 
 func (w *wireMetadata) object() *metav1.PartialObjectMetadata {

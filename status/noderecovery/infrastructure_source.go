@@ -131,11 +131,11 @@ func (s *source) observeObject(o sourceObject) {
 
 // parseObject leaves the provider ID empty if its field is missing or not a string.
 func (s *source) parseObject(raw json.RawMessage) (sourceObject, error) {
-	var metadata metav1.PartialObjectMetadata
-	if err := json.Unmarshal(raw, &metadata); err != nil {
+	metadata, err := kube.DecodeMetadata(raw)
+	if err != nil {
 		return sourceObject{}, err
 	}
-	object, err := newSourceObject(&metadata)
+	object, err := newSourceObject(metadata)
 	if err != nil {
 		return sourceObject{}, err
 	}
