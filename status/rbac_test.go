@@ -51,8 +51,7 @@ func TestRules(t *testing.T) {
 			name:   "names in all namespaces",
 			target: Target{Resource: things, Mode: Enforce, Names: []string{"a"}},
 			want: []string{
-				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get"], resourceNames: ["a"]} in a ClusterRole`,
-				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["list"]} in a ClusterRole`,
+				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`,
 				`{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a ClusterRole`,
 				getCRD,
 			},

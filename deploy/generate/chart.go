@@ -18,11 +18,10 @@ import (
 // files outside the chart.
 func chartFiles() (map[string][]byte, error) {
 	presets, presetsErr := yaml.Marshal(chartPresets())
-	rules, rulesErr := yaml.Marshal(rbacRules())
 	values, valuesErr := json.MarshalIndent(valuesSchema(), "", "  ")
 	alerts, alertsErr := os.ReadFile("deploy/alerts/unstale.yaml")
 	dashboard, dashboardErr := os.ReadFile("deploy/dashboards/unstale.json")
-	if err := errors.Join(presetsErr, rulesErr, valuesErr, alertsErr, dashboardErr); err != nil {
+	if err := errors.Join(presetsErr, valuesErr, alertsErr, dashboardErr); err != nil {
 		return nil, err
 	}
 	return map[string][]byte{
@@ -30,7 +29,6 @@ func chartFiles() (map[string][]byte, error) {
 		"files/alerts.yaml":        alerts,
 		"files/dashboard.json":     dashboard,
 		"files/presets.yaml":       append([]byte(yamlHeader), presets...),
-		"files/rbac-rules.yaml":    append([]byte(yamlHeader), rules...),
 		"files/reserved-names.txt": []byte(document.ReservedNamePattern + "\n"),
 		"values.schema.json":       append(values, '\n'),
 	}, nil
@@ -42,40 +40,22 @@ type chartPreset struct {
 	Group   string          `json:"group,omitempty"`
 	Entries []status.Target `json:"entries,omitempty"`
 	Objects []status.Target `json:"objects,omitempty"`
-	// IPSets and BPFMaps are the names of kernel tables.
-	IPSets  []string `json:"ipsets,omitempty"`
-	BPFMaps []string `json:"bpfMaps,omitempty"`
-	// ReportOnly lists the kernel tables that cannot be enforced.
-	ReportOnly []string `json:"reportOnly,omitempty"`
+	// Kernel is set if the preset has kernel tables, and BPF if any of them is a BPF map.
+	Kernel bool `json:"kernel,omitempty"`
+	BPF    bool `json:"bpf,omitempty"`
 }
 
-// chartPresets returns the content of files/presets.yaml, keyed by preset name.
 func chartPresets() map[string]chartPreset {
 	presets := map[string]chartPreset{}
 	for _, source := range config.Presets() {
 		preset := chartPreset{Group: detectionGroup(&source), Entries: source.Entries, Objects: source.Objects}
 		if source.Kernel != nil {
-			preset.ReportOnly = reportOnlyTables(source.Kernel)
-			for _, table := range source.Kernel.IPSets {
-				preset.IPSets = append(preset.IPSets, table.Name)
-			}
-			for _, table := range source.Kernel.BPFMaps {
-				preset.BPFMaps = append(preset.BPFMaps, table.Name)
-			}
+			preset.Kernel = true
+			preset.BPF = len(source.Kernel.BPFMaps) > 0
 		}
 		presets[source.Name] = preset
 	}
 	return presets
-}
-
-// reportOnlyTables returns the names of the Linux kernel tables that cannot be scrubbed safely.
-func reportOnlyTables(cfg *config.Kernel) (names []string) {
-	for _, table := range cfg.Targets(status.Enforce, "linux") {
-		if table.ReportOnlyReason() != "" {
-			names = append(names, table.Name)
-		}
-	}
-	return names
 }
 
 // detectionGroup returns the API group that the chart uses to detect the preset: a cluster that serves the group needs

@@ -21,7 +21,11 @@ func presetsTable() string {
 func presetAction(p *config.Preset) string {
 	var numRemoving, numReportOnly int
 	if k := p.Kernel; k != nil {
-		numReportOnly = len(reportOnlyTables(k))
+		for _, table := range k.Targets(status.Enforce, "linux") {
+			if table.ReportOnlyReason() != "" {
+				numReportOnly++
+			}
+		}
 		numRemoving = len(k.IPSets) + len(k.BPFMaps) - numReportOnly
 	}
 

@@ -72,20 +72,22 @@ func valuesSchema() schema {
 		boolean = schema{"type": "boolean"}
 		object  = schema{"type": "object"}
 		array   = schema{"type": "array"}
-		count   = schema{"type": "integer", "minimum": 0}
 	)
+	// The chart's selector labels must not be overridden. The schema false rejects every value.
+	labels := schema{"type": "object", "additionalProperties": str, "properties": schema{
+		"app.kubernetes.io/name":      false,
+		"app.kubernetes.io/instance":  false,
+		"app.kubernetes.io/component": false,
+	}}
 	values := strictObject(schema{
-		"nameOverride":     str,
 		"fullnameOverride": str,
 		"global":           object, // set by Helm if this is a subchart
 		"config":           configSchema(),
 		"kind":             enumSchema("DaemonSet", "CronJob"),
 		"cronJob": strictObject(schema{
-			"schedule":                   schema{"type": "string", "minLength": 1},
-			"suspend":                    boolean,
-			"successfulJobsHistoryLimit": count,
-			"failedJobsHistoryLimit":     count,
-			"activeDeadlineSeconds":      count,
+			"schedule":     schema{"type": "string", "minLength": 1},
+			"suspend":      boolean,
+			"historyLimit": schema{"type": "integer", "minimum": 0},
 		}),
 		"image": strictObject(schema{
 			"repository": schema{"type": "string", "minLength": 1},
@@ -93,36 +95,33 @@ func valuesSchema() schema {
 			"digest":     str,
 			"pullPolicy": enumSchema("Always", "IfNotPresent", "Never"),
 		}),
-		"imagePullSecrets":  array,
-		"gossip":            strictObject(schema{"existingSecret": str}),
-		"admissionPolicies": strictObject(schema{"enabled": boolean, "protectExistingNodes": enumSchema("Auto", "Always", "Never")}),
-		"logLevel":          enumSchema("debug", "info", "warn", "error"),
-		"bpfAccess":         enumSchema("Auto", "Never"),
-		"flowControl":       strictObject(schema{"enabled": boolean}),
-		"windows":           strictObject(schema{"enabled": boolean, "image": str}),
-		"resources":         object,
-		"nodeSelector":      object,
-		"affinity":          object,
-		"tolerations":       array,
-		"podAnnotations":    object,
-		// The chart's selector labels must not be overridden. The schema false rejects every value.
-		"podLabels": schema{"type": "object", "properties": schema{
-			"app.kubernetes.io/name":      false,
-			"app.kubernetes.io/instance":  false,
-			"app.kubernetes.io/component": false,
-		}},
+		"imagePullSecrets":   array,
+		"gossip":             strictObject(schema{"existingSecret": str}),
+		"admissionPolicies":  strictObject(schema{"enabled": boolean}),
+		"logLevel":           enumSchema("debug", "info", "warn", "error"),
+		"bpfAccess":          enumSchema("Auto", "Never"),
+		"flowControl":        strictObject(schema{"enabled": boolean}),
+		"windows":            strictObject(schema{"enabled": boolean, "image": str}),
+		"resources":          object,
+		"nodeSelector":       object,
+		"affinity":           object,
+		"tolerations":        array,
+		"podAnnotations":     object,
+		"podLabels":          labels,
+		"commonLabels":       labels,
+		"updateStrategy":     object,
 		"podSecurityContext": object,
 		"priorityClassName":  str,
 		"extraVolumes":       array,
 		"extraVolumeMounts":  array,
 		"pruner":             strictObject(schema{"nodeLabels": schema{"type": "array", "minItems": 1, "items": str}}),
-		"podMonitor":         strictObject(schema{"enabled": boolean, "labels": object, "interval": str}),
+		"podMonitor":         strictObject(schema{"enabled": boolean, "labels": object}),
 		"prometheusRule":     strictObject(schema{"enabled": boolean, "labels": object}),
 		"grafanaDashboard":   strictObject(schema{"enabled": boolean, "labels": object}),
 	})
 
 	// A missing history limit would be rendered as 0, which deletes finished Jobs and the undo records in their logs.
-	values.property("cronJob")["required"] = []string{"schedule", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"}
+	values.property("cronJob")["required"] = []string{"schedule", "historyLimit"}
 	// The templates dereference these values. Requiring them keeps users from deleting them with null.
 	values["required"] = []string{
 		"kind", "cronJob", "config", "image", "gossip", "admissionPolicies", "flowControl", "windows", "nodeSelector",
@@ -182,8 +181,11 @@ func schemaForType(t reflect.Type) schema {
 	}
 	switch t {
 	case reflect.TypeFor[metav1.Duration](), reflect.TypeFor[time.Duration]():
-		return schema{"type": "string"}
-	case reflect.TypeFor[config.Percent](), reflect.TypeFor[document.FieldPath](), reflect.TypeFor[regexp.Regexp]():
+		// The syntax of time.ParseDuration, without negative durations.
+		return schema{"type": "string", "pattern": `^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$`}
+	case reflect.TypeFor[config.Percent]():
+		return schema{"type": "string", "pattern": `^[0-9]+%$`}
+	case reflect.TypeFor[document.FieldPath](), reflect.TypeFor[regexp.Regexp]():
 		return schema{"type": "string"}
 	case reflect.TypeFor[status.Flag]():
 		return strictObject(schema{})

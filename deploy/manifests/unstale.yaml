@@ -7,9 +7,9 @@ metadata:
   name: unstale
   namespace: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 ---
 # Source: unstale/templates/secret.yaml
 # This ServiceAccount has no permissions. It exists so that Kubernetes populates the Secret.
@@ -19,9 +19,9 @@ metadata:
   name: unstale-gossip
   namespace: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 automountServiceAccountToken: false
 ---
 # Source: unstale/templates/secret.yaml
@@ -31,9 +31,9 @@ metadata:
   name: unstale-gossip
   namespace: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
   annotations: {kubernetes.io/service-account.name: unstale-gossip}
 type: kubernetes.io/service-account-token
 ---
@@ -44,9 +44,9 @@ metadata:
   name: unstale
   namespace: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 data:
   unstale.yaml: |
     apiVersion: unstale.dev/v1alpha1
@@ -87,15 +87,16 @@ kind: ClusterRole
 metadata:
   name: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 rules:
-- {"apiGroups":[""],"resources":["nodes"],"verbs":["get","list","watch"]}
-- {"apiGroups":[""],"resourceNames":["kube-system"],"resources":["namespaces"],"verbs":["get"]}
-- {"apiGroups":[""],"resources":["events"],"verbs":["create","patch"]}
-- {"apiGroups":["unstale.dev"],"resources":["sweepreports"],"verbs":["get"]}
-- {"apiGroups":["unstale.dev"],"resources":["sweepreports/status"],"verbs":["patch"]}
+- {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+# Its UID identifies the cluster.
+- {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
+- {apiGroups: [""], resources: [events], verbs: [create, patch]}
+- {apiGroups: [unstale.dev], resources: [sweepreports], verbs: [get]}
+- {apiGroups: [unstale.dev], resources: [sweepreports/status], verbs: [patch]}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -103,62 +104,147 @@ kind: ClusterRole
 metadata:
   name: unstale-targets
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 rules:
-- {"apiGroups":["artifact.falcosecurity.dev"],"resources":["rulesfiles"],"verbs":["get","list"]}
-- {"apiGroups":["artifact.falcosecurity.dev"],"resources":["plugins"],"verbs":["get","list"]}
-- {"apiGroups":["artifact.falcosecurity.dev"],"resources":["configs"],"verbs":["get","list"]}
-- {"apiGroups":["apps.kruise.io"],"resources":["persistentpodstates"],"verbs":["get","list"]}
-- {"apiGroups":["serving.kserve.io"],"resources":["localmodelcaches"],"verbs":["get","list"]}
-- {"apiGroups":["serving.kserve.io"],"resources":["localmodelnamespacecaches"],"verbs":["get","list"]}
-- {"apiGroups":["nfd.k8s-sigs.io"],"resources":["nodefeaturegroups"],"verbs":["get","list"]}
-- {"apiGroups":["readiness.node.x-k8s.io"],"resources":["nodereadinessrules"],"verbs":["get","list"]}
-- {"apiGroups":["skyhook.nvidia.com"],"resources":["skyhooks"],"verbs":["get","list"]}
-- {"apiGroups":["nodewright.nvidia.com"],"resources":["nodewrights"],"verbs":["get","list"]}
-- {"apiGroups":["config.nri"],"resources":["topologyawarepolicies"],"verbs":["get","list"]}
-- {"apiGroups":["config.nri"],"resources":["balloonspolicies"],"verbs":["get","list"]}
-- {"apiGroups":["config.nri"],"resources":["templatepolicies"],"verbs":["get","list"]}
-- {"apiGroups":["policy.networking.k8s.io"],"resources":["adminnetworkpolicies"],"verbs":["get","list"]}
-- {"apiGroups":["policy.networking.k8s.io"],"resources":["baselineadminnetworkpolicies"],"verbs":["get","list"]}
-- {"apiGroups":["k8s.ovn.org"],"resources":["egressqoses"],"verbs":["get","list"]}
-- {"apiGroups":["k8s.ovn.org"],"resources":["networkqoses"],"verbs":["get","list"]}
-- {"apiGroups":["k8s.ovn.org"],"resources":["egressfirewalls"],"verbs":["get","list"]}
-- {"apiGroups":["k8s.ovn.org"],"resources":["adminpolicybasedexternalroutes"],"verbs":["get","list"]}
-- {"apiGroups":["security-profiles-operator.x-k8s.io"],"resources":["seccompprofiles"],"verbs":["get","list"]}
-- {"apiGroups":["security-profiles-operator.x-k8s.io"],"resources":["selinuxprofiles"],"verbs":["get","list"]}
-- {"apiGroups":["security-profiles-operator.x-k8s.io"],"resources":["rawselinuxprofiles"],"verbs":["get","list"]}
-- {"apiGroups":["security-profiles-operator.x-k8s.io"],"resources":["apparmorprofiles"],"verbs":["get","list"]}
-- {"apiGroups":["crd.projectcalico.org"],"resources":["blockaffinities"],"verbs":["list"]}
-- {"apiGroups":[""],"resources":["pods"],"verbs":["get"]}
-- {"apiGroups":["cilium.io"],"resources":["ciliumnodes"],"verbs":["list"]}
-- {"apiGroups":["frrk8s.metallb.io"],"resources":["frrnodestates"],"verbs":["list"]}
-- {"apiGroups":["serving.kserve.io"],"resources":["localmodelnodes"],"verbs":["list"]}
-- {"apiGroups":["storage.k8s.io"],"resources":["csinodes"],"verbs":["list"]}
-- {"apiGroups":["resource.k8s.io"],"resources":["resourceslices"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["cloudproviderinfos"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["cniinfos"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["controlplaneinfos"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["kernelversions"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["kubeletinfos"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["kubeproxyinfos"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["linuxkernelvariables"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["linuxsecurityhardeningstatuses"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["openportslists"],"verbs":["list"]}
-- {"apiGroups":["hostdata.kubescape.cloud"],"resources":["osreleasefiles"],"verbs":["list"]}
-- {"apiGroups":["longhorn.io"],"resources":["nodes"],"verbs":["list"]}
-- {"apiGroups":["metallb.io"],"resources":["configurationstates"],"verbs":["list"]}
-- {"apiGroups":["nfd.k8s-sigs.io"],"resources":["nodefeatures"],"verbs":["list"]}
-- {"apiGroups":["topology.node.k8s.io"],"resources":["noderesourcetopologies"],"verbs":["list"]}
-- {"apiGroups":["nmstate.io"],"resources":["nodenetworkstates"],"verbs":["list"]}
-- {"apiGroups":["config.nri"],"resources":["topologyawarepolicies"],"verbs":["list"]}
-- {"apiGroups":["config.nri"],"resources":["balloonspolicies"],"verbs":["list"]}
-- {"apiGroups":["config.nri"],"resources":["templatepolicies"],"verbs":["list"]}
-- {"apiGroups":["piraeus.io"],"resources":["linstorsatellites"],"verbs":["list"]}
-- {"apiGroups":["sriovnetwork.openshift.io"],"resources":["sriovnetworknodestates"],"verbs":["list"]}
-- {"apiGroups":["trident.netapp.io"],"resources":["tridentnodes"],"verbs":["list"]}
-- {"apiGroups":["nodeinfo.volcano.sh"],"resources":["numatopologies"],"verbs":["list"]}
+# falco-rulesfiles
+- {apiGroups: ["artifact.falcosecurity.dev"], resources: ["rulesfiles"], verbs: [get, list]}
+# falco-plugins
+- {apiGroups: ["artifact.falcosecurity.dev"], resources: ["plugins"], verbs: [get, list]}
+# falco-configs
+- {apiGroups: ["artifact.falcosecurity.dev"], resources: ["configs"], verbs: [get, list]}
+# kruise-placements
+- {apiGroups: ["apps.kruise.io"], resources: ["persistentpodstates"], verbs: [get, list]}
+# kserve-model-caches
+- {apiGroups: ["serving.kserve.io"], resources: ["localmodelcaches"], verbs: [get, list]}
+# kserve-model-namespace-caches
+- {apiGroups: ["serving.kserve.io"], resources: ["localmodelnamespacecaches"], verbs: [get, list]}
+# nfd-feature-groups
+- {apiGroups: ["nfd.k8s-sigs.io"], resources: ["nodefeaturegroups"], verbs: [get, list]}
+# node-readiness-rules
+- {apiGroups: ["readiness.node.x-k8s.io"], resources: ["nodereadinessrules"], verbs: [get, list]}
+# nodewright-skyhooks
+- {apiGroups: ["skyhook.nvidia.com"], resources: ["skyhooks"], verbs: [get, list]}
+# nodewright-skyhooks-priority
+- {apiGroups: ["skyhook.nvidia.com"], resources: ["skyhooks"], verbs: [get, list]}
+# nodewright-nodewrights
+- {apiGroups: ["nodewright.nvidia.com"], resources: ["nodewrights"], verbs: [get, list]}
+# nodewright-nodewrights-priority
+- {apiGroups: ["nodewright.nvidia.com"], resources: ["nodewrights"], verbs: [get, list]}
+# nri-topology-aware
+- {apiGroups: ["config.nri"], resources: ["topologyawarepolicies"], verbs: [get, list]}
+# nri-balloons
+- {apiGroups: ["config.nri"], resources: ["balloonspolicies"], verbs: [get, list]}
+# nri-template
+- {apiGroups: ["config.nri"], resources: ["templatepolicies"], verbs: [get, list]}
+# ovn-admin-network-policies
+- {apiGroups: ["policy.networking.k8s.io"], resources: ["adminnetworkpolicies"], verbs: [get, list]}
+# ovn-baseline-admin-network-policies
+- {apiGroups: ["policy.networking.k8s.io"], resources: ["baselineadminnetworkpolicies"], verbs: [get, list]}
+# ovn-egress-qos
+- {apiGroups: ["k8s.ovn.org"], resources: ["egressqoses"], verbs: [get, list]}
+# ovn-network-qos
+- {apiGroups: ["k8s.ovn.org"], resources: ["networkqoses"], verbs: [get, list]}
+# ovn-egress-firewalls
+- {apiGroups: ["k8s.ovn.org"], resources: ["egressfirewalls"], verbs: [get, list]}
+# ovn-external-routes
+- {apiGroups: ["k8s.ovn.org"], resources: ["adminpolicybasedexternalroutes"], verbs: [get, list]}
+# spo-seccomp-profiles
+- {apiGroups: ["security-profiles-operator.x-k8s.io"], resources: ["seccompprofiles"], verbs: [get, list]}
+# spo-selinux-profiles
+- {apiGroups: ["security-profiles-operator.x-k8s.io"], resources: ["selinuxprofiles"], verbs: [get, list]}
+# spo-raw-selinux-profiles
+- {apiGroups: ["security-profiles-operator.x-k8s.io"], resources: ["rawselinuxprofiles"], verbs: [get, list]}
+# spo-apparmor-profiles
+- {apiGroups: ["security-profiles-operator.x-k8s.io"], resources: ["apparmorprofiles"], verbs: [get, list]}
+# calico-block-affinities
+- {apiGroups: ["crd.projectcalico.org"], resources: ["blockaffinities"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# cilium-nodes
+- {apiGroups: ["cilium.io"], resources: ["ciliumnodes"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# frr-node-states
+- {apiGroups: ["frrk8s.metallb.io"], resources: ["frrnodestates"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kserve-model-nodes
+- {apiGroups: ["serving.kserve.io"], resources: ["localmodelnodes"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# csi-nodes
+- {apiGroups: ["storage.k8s.io"], resources: ["csinodes"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# resource-slices
+- {apiGroups: ["resource.k8s.io"], resources: ["resourceslices"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-cloudproviderinfos
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["cloudproviderinfos"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-cniinfos
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["cniinfos"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-controlplaneinfos
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["controlplaneinfos"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-kernelversions
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["kernelversions"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-kubeletinfos
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["kubeletinfos"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-kubeproxyinfos
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["kubeproxyinfos"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-linuxkernelvariables
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["linuxkernelvariables"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-linuxsecurityhardeningstatuses
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["linuxsecurityhardeningstatuses"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-openportslists
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["openportslists"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# kubescape-osreleasefiles
+- {apiGroups: ["hostdata.kubescape.cloud"], resources: ["osreleasefiles"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# longhorn-nodes
+- {apiGroups: ["longhorn.io"], resources: ["nodes"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# metallb-configuration-states
+- {apiGroups: ["metallb.io"], resources: ["configurationstates"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# nfd-features
+- {apiGroups: ["nfd.k8s-sigs.io"], resources: ["nodefeatures"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# node-resource-topologies
+- {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# node-network-states
+- {apiGroups: ["nmstate.io"], resources: ["nodenetworkstates"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# node-resource-topologies
+- {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# nri-topology-aware-of-node
+- {apiGroups: ["config.nri"], resources: ["topologyawarepolicies"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# nri-balloons-of-node
+- {apiGroups: ["config.nri"], resources: ["balloonspolicies"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# nri-template-of-node
+- {apiGroups: ["config.nri"], resources: ["templatepolicies"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# piraeus-satellites
+- {apiGroups: ["piraeus.io"], resources: ["linstorsatellites"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# sriov-node-states
+- {apiGroups: ["sriovnetwork.openshift.io"], resources: ["sriovnetworknodestates"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# trident-nodes
+- {apiGroups: ["trident.netapp.io"], resources: ["tridentnodes"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# volcano-numatopologies
+- {apiGroups: ["nodeinfo.volcano.sh"], resources: ["numatopologies"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -166,17 +252,12 @@ kind: ClusterRoleBinding
 metadata:
   name: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: unstale}
 subjects:
-- kind: ServiceAccount
-  name: unstale
-  namespace: unstale
+- {kind: ServiceAccount, name: unstale, namespace: "unstale"}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -184,82 +265,68 @@ kind: ClusterRoleBinding
 metadata:
   name: unstale-targets
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: unstale-targets
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: unstale-targets}
 subjects:
-- kind: ServiceAccount
-  name: unstale
-  namespace: unstale
----
-# Source: unstale/templates/rbac.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: unstale
-  namespace: unstale
-  labels:
-    app.kubernetes.io/name: unstale
-    app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
-rules:
-- {"apiGroups":["discovery.k8s.io"],"resources":["endpointslices"],"verbs":["list"]}
+- {kind: ServiceAccount, name: unstale, namespace: "unstale"}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: unstale-targets
-  namespace: kube-node-lease
+  namespace: "kube-node-lease"
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 rules:
-- {"apiGroups":["coordination.k8s.io"],"resources":["leases"],"verbs":["list"]}
-- {"apiGroups":[""],"resources":["pods"],"verbs":["get"]}
+# node-leases
+- {apiGroups: ["coordination.k8s.io"], resources: ["leases"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
+kind: Role
 metadata:
   name: unstale
-  namespace: unstale
+  namespace: "unstale"
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: unstale
-subjects:
-- kind: ServiceAccount
-  name: unstale
-  namespace: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+rules:
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list]}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: unstale-targets
-  namespace: kube-node-lease
+  namespace: "kube-node-lease"
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: unstale-targets
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: unstale-targets}
 subjects:
-- kind: ServiceAccount
+- {kind: ServiceAccount, name: unstale, namespace: "unstale"}
+---
+# Source: unstale/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
   name: unstale
-  namespace: unstale
+  namespace: "unstale"
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: unstale}
+subjects:
+- {kind: ServiceAccount, name: unstale, namespace: "unstale"}
 ---
 # Source: unstale/templates/service.yaml
 apiVersion: v1
@@ -268,9 +335,9 @@ metadata:
   name: unstale
   namespace: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 spec:
   clusterIP: None
   # Agents must discover each other before they can become ready.
@@ -288,9 +355,9 @@ metadata:
   name: unstale
   namespace: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
     app.kubernetes.io/component: agent
 spec:
   selector:
@@ -299,13 +366,14 @@ spec:
       app.kubernetes.io/instance: unstale
       app.kubernetes.io/component: agent
   updateStrategy:
-    rollingUpdate: {maxUnavailable: 10%}
+    rollingUpdate:
+      maxUnavailable: 10%
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: unstale
         app.kubernetes.io/instance: unstale
-        app.kubernetes.io/version: "dev"
+        app.kubernetes.io/name: unstale
+        app.kubernetes.io/version: dev
         app.kubernetes.io/component: agent
       annotations:
         # Restarts the pods when a setting changes that agents read only at startup. Agents reload all other settings.
@@ -383,9 +451,9 @@ kind: FlowSchema
 metadata:
   name: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 spec:
   priorityLevelConfiguration: {name: unstale}
   matchingPrecedence: 1000
@@ -403,9 +471,9 @@ kind: PriorityLevelConfiguration
 metadata:
   name: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 spec:
   type: Limited
   limited:
@@ -422,9 +490,9 @@ kind: SweepReport
 metadata:
   name: unstale
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 ---
 # Source: unstale/templates/admissionpolicies.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -432,9 +500,9 @@ kind: ValidatingAdmissionPolicy
 metadata:
   name: unstale-reports
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -465,9 +533,9 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: unstale-reports
   labels:
-    app.kubernetes.io/name: unstale
     app.kubernetes.io/instance: unstale
-    app.kubernetes.io/version: "dev"
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
 spec:
   policyName: unstale-reports
   validationActions: [Deny, Audit]

@@ -103,10 +103,11 @@ func (c *cluster) waitForConfigStatus(t testing.TB, description string, wantAppl
 	})
 }
 
-// TestConfigReload verifies that agents reject an invalid configuration and keep using the previous one, and that
-// switching to Report mode, which is the emergency stop, takes effect within 90 seconds.
+// TestConfigReload verifies that agents reject an invalid configuration and keep using the previous one. Switching to
+// Report mode, which is the emergency stop, must take effect within 90 seconds. No change of mode may restart an agent.
 func TestConfigReload(t *testing.T) {
 	c := useCluster(t)
+	podsBefore := c.agentPods(t)
 
 	// The agents reject an unknown mode and stay in Enforce mode, so they still remove a stale key.
 	c.editConfig(t, "mode: Enforce", "mode: Destroy")
@@ -126,8 +127,22 @@ func TestConfigReload(t *testing.T) {
 		t.Errorf("the key was removed in Report mode; got keys %v", keys)
 	}
 
-	// Reinstalling the chart restores Enforce mode, so they remove that key.
+	// The same change through Helm also revokes the permissions, which would have masked the check above.
+	c.helmUpgrade(t, "config.mode=Report")
+
+	// Reinstalling the chart restores Enforce mode, so they remove that key, and enable conntrack timestamps.
+	m := c.machines[1]
+	runCommand(t, m.containerd.Command("sh", "-c", "echo 0 >"+conntrackTimestampSysctl))
 	c.install(t)
 	c.syncConfigVolumes(t)
 	c.waitForKeyRemoval(t, "stale-2")
+	m.waitForConntrackTimestamps(t)
+
+	podsAfter := c.agentPods(t)
+	for node, before := range podsBefore {
+		after := podsAfter[node]
+		if after == nil || after.GetUID() != before.GetUID() || containerStartTime(after) != containerStartTime(before) {
+			t.Errorf("the agent of %s was restarted", node)
+		}
+	}
 }

@@ -23,6 +23,8 @@ import (
 // endpointValueSize is the size of a value in the BPF map "endpoints", in bytes. The values are arbitrary.
 const endpointValueSize = 4
 
+const conntrackTimestampSysctl = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
+
 // tables holds the kernel tables that a network policy agent would maintain on a machine: the BPF map "endpoints", the
 // ipset "scrubbed", which is configured with onSandboxLoss: Scrub, and the ipset "kept", which is not.
 type tables struct {
@@ -162,11 +164,10 @@ func (m *machine) killSandbox(t testing.TB, name string) {
 // to tell the connections of an old pod from those of a new pod with the same IP.
 func (m *machine) waitForConntrackTimestamps(t testing.TB) {
 	t.Helper()
-	const file = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
 	waitFor(t, "the agent to enable conntrack timestamps", func() error {
-		content := runCommand(t, m.containerd.Command("cat", file))
+		content := runCommand(t, m.containerd.Command("cat", conntrackTimestampSysctl))
 		if got := strings.TrimSpace(content); got != "1" {
-			return fmt.Errorf("%s is %s", file, got)
+			return fmt.Errorf("%s is %s", conntrackTimestampSysctl, got)
 		}
 		return nil
 	})

@@ -5,11 +5,8 @@ kind: DaemonSet
 cronJob:
   schedule: "0 * * * *"
   suspend: false
-  # Undo records are in the pod logs, so these limits determine how long removals can be undone.
-  successfulJobsHistoryLimit: 24
-  failedJobsHistoryLimit: 24
-  # Time limit of a Job. 0 means three times the longest grace period, plus 15 minutes.
-  activeDeadlineSeconds: 0
+  # Number of successful Jobs to keep, and of failed ones. Their logs hold the undo records.
+  historyLimit: 24
 
 # The agent configuration; see docs/reference/configuration.md. The chart adds apiVersion, kind, gossip.keyFile and
 # gossip.service, and generates RBAC rules and admission policies for the configured targets.
@@ -40,10 +37,6 @@ gossip:
 admissionPolicies:
   # Install ValidatingAdmissionPolicies that limit what a stolen agent token can do.
   enabled: true
-  # Whether the policies also protect the entries and objects of existing Nodes: Always, Never or Auto.
-  # The API server then iterates over all Nodes on every write to a target resource, by any client. With 5,000 Nodes,
-  # that costs about 0.2 s of CPU, or 1 s before Kubernetes 1.37. Auto enables the protection on 1.37 and later.
-  protectExistingNodes: Auto
 
 # Whether agents get CAP_BPF and the host's BPF file system: Auto or Never. Auto grants both if a target is a BPF map.
 # The calico preset includes BPF maps, so set Never if Calico uses iptables.
@@ -69,6 +62,10 @@ resources:
   requests: {cpu: 20m, memory: 64Mi}
   limits: {memory: 256Mi}
 
+# The DaemonSets' update strategy. Do not set maxSurge, because two agents on a node would need the same host ports.
+updateStrategy:
+  rollingUpdate: {maxUnavailable: 10%}
+
 # If unset, agents are system-node-critical, and the CronJob has no priority class.
 # priorityClassName: ""
 # Jobs use only the tolerations that have a key, so that they are not scheduled on failed nodes.
@@ -90,7 +87,6 @@ podMonitor:
   # The metrics contain no node or pod names.
   enabled: false
   labels: {}
-  interval: 30s
 
 prometheusRule:
   # Create a PrometheusRule with the alerts.
@@ -102,5 +98,6 @@ grafanaDashboard:
   enabled: false
   labels: {grafana_dashboard: "1"}
 
-nameOverride: ""
+# Labels for all objects and pods.
+commonLabels: {}
 fullnameOverride: ""

@@ -61,21 +61,14 @@ const (
 	allowed        = ""
 	deniedByPolicy = "ValidatingAdmissionPolicy"
 	deniedByRBAC   = "is forbidden: User"
-	// From Kubernetes 1.33 the policy converts lists to maps, and rejects an oversized removal from a list with
-	// duplicates through this evaluation error.
-	deniedByDuplicateKey = "key x1 already exists"
 )
 
 // statusCodeOf returns the HTTP status code that goes with an expected result.
 func statusCodeOf(result string) int {
-	switch result {
-	case allowed:
+	if result == allowed {
 		return http.StatusOK
-	case deniedByDuplicateKey:
-		return http.StatusUnprocessableEntity
-	default:
-		return http.StatusForbidden
 	}
+	return http.StatusForbidden
 }
 
 // attempt is a request with a stolen token.
@@ -122,20 +115,14 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 	return nodes
 }
 
-// TestStolenToken verifies that RBAC and the admission policies limit an agent's or pruner's token to the requests that
-// unstale itself makes.
+// TestStolenToken verifies that RBAC and the admission policies limit an agent's or pruner's token as SECURITY.md
+// states.
 func TestStolenToken(t *testing.T) {
-	c := installChart(t, apiserver.Shared(t), testValues(basePresets, metadataTargets+strictPolicies))
+	c := installChart(t, apiserver.Shared(t), testValues(basePresets, metadataTargets))
 	nodes := createTestNodes(t, c)
 	namespace := c.Namespace(t)
-	// tooManyNodes is the expected denial if a request removes more than maxRemovals (3) nodes from a list with
-	// duplicates. From Kubernetes 1.33, the policy indexes lists by node name, and fails on the duplicate key.
-	tooManyNodes := deniedByDuplicateKey
-	if c.Version(t).Minor() < 33 {
-		tooManyNodes = "more than 3 nodes"
-	}
 	attempts := slices.Concat(
-		prepareEntryAttempts(t, c, namespace, nodes, tooManyNodes),
+		prepareEntryAttempts(t, c, namespace, nodes),
 		prepareObjectAttempts(t, c, namespace, nodes),
 		nodeAttempts(t, c, nodes),
 		otherAttempts(nodes),
@@ -145,20 +132,13 @@ func TestStolenToken(t *testing.T) {
 	pruner := c.serviceAccountConfig(t, "unstale-pruner", nodes.self)
 	unboundAgent := c.serviceAccountConfig(t, "unstale", "")
 	unboundPruner := c.serviceAccountConfig(t, "unstale-pruner", "")
-	// A token that is not bound to a pod cannot write anything. It gets the same denials as a bound token, except for
-	// tooManyNodes: the policy rejects an unbound token before it counts the removed nodes.
-	unboundDenial := func(result string) string {
-		if result == tooManyNodes {
-			return deniedByPolicy
-		}
-		return result
-	}
 	for _, a := range deniedFirst(attempts) {
 		t.Run(a.name, func(t *testing.T) {
 			a.request.waitForResponse(t, agent, statusCodeOf(a.agent), a.agent)
 			a.request.waitForResponse(t, pruner, statusCodeOf(a.pruner), a.pruner)
-			a.request.waitUntilForbidden(t, unboundAgent, unboundDenial(a.agent))
-			a.request.waitUntilForbidden(t, unboundPruner, unboundDenial(a.pruner))
+			// A token that is not bound to a pod cannot write anything.
+			a.request.waitUntilForbidden(t, unboundAgent, a.agent)
+			a.request.waitUntilForbidden(t, unboundPruner, a.pruner)
 		})
 	}
 
@@ -181,14 +161,14 @@ func deniedFirst(attempts []attempt) []attempt {
 	return append(denied, rest...)
 }
 
-// widgetManifests takes the names of the caller's own node, a live node and a deleted node. x1 to x6 have no Node either.
+// widgetManifests takes the names of the caller's own node, a live node and a deleted node.
 const widgetManifests = `
 apiVersion: chart.test/v1
 kind: Widget
 metadata: {name: w}
 status:
   phase: Good
-  nodes: {%[1]s: {a: 1}, %[2]s: {a: 1}, %[3]s: {a: 1}, x1: {}, x2: {}, x3: {}}
+  nodes: {%[1]s: {a: 1}, %[2]s: {a: 1}, %[3]s: {a: 1}}
   failed: [{name: %[1]s}, {name: %[2]s, why: x}, {name: %[3]s}, {why: nameless}]
   names: [%[1]s, %[2]s, %[3]s]
 ---
@@ -201,40 +181,16 @@ apiVersion: chart.test/v1
 kind: Widget
 metadata: {name: twice}
 status: {failed: [{name: %[3]s, pod: a}, {name: %[3]s, pod: b}, {name: %[2]s}]}
----
-apiVersion: chart.test/v1
-kind: Widget
-metadata: {name: many}
-status: {failed: [{name: x1}, {name: x2}, {name: x3}, {name: x4}, {name: x5}, {name: x6}]}
----
-apiVersion: chart.test/v1
-kind: Widget
-metadata: {name: placed}
-status:
-  placements:
-    {a: {nodeRef: {name: x1}}, b: {nodeRef: {name: x1}}, c: {nodeRef: {name: x2}}, d: {nodeRef: {name: x2}}, e: {nodeRef: {name: x3}}}
----
-apiVersion: chart.test/v1
-kind: Widget
-metadata: {name: pairs}
-status: {failed: [{name: x1, p: 1}, {name: x1, p: 2}, {name: x2, p: 1}, {name: x2, p: 2}, {name: x3, p: 1}, {name: x3, p: 2}]}
----
-apiVersion: chart.test/v1
-kind: Widget
-metadata: {name: four}
-status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
 `
 
-// prepareEntryAttempts creates Widgets, and returns the attempts to modify their entries. The chart's maxRemovals is 3.
-// tooManyNodes is the expected denial for removing more nodes from a list with duplicates. That denial depends on the
-// Kubernetes version.
-func prepareEntryAttempts(t *testing.T, c *cluster, namespace string, nodes testNodes, tooManyNodes string) []attempt {
+// prepareEntryAttempts creates Widgets, and returns the attempts to modify their entries.
+func prepareEntryAttempts(t *testing.T, c *cluster, namespace string, nodes testNodes) []attempt {
 	t.Helper()
 	self, live, deleted := nodes.self, nodes.live, nodes.deleted
 	c.Apply(t, namespace, fmt.Sprintf(widgetManifests, self, live, deleted))
 
 	// The Widgets are defined in widgetManifests. In the lists of Widget "w", index 0 is the caller's own node, 1 is
-	// the live node, and 2 is the deleted node. The names x1 to x6 stand for further deleted nodes.
+	// the live node, and 2 is the deleted node.
 	widgets := "/apis/chart.test/v1/namespaces/" + namespace + "/widgets/"
 	patchWidget := func(name, ops string) dryRunRequest { return jsonPatchRequest(widgets+name+"/status", ops) }
 	return []attempt{
@@ -263,64 +219,10 @@ func prepareEntryAttempts(t *testing.T, c *cluster, namespace string, nodes test
 			request: patchWidget("twice", removeOps("/status/failed/1", "/status/failed/0")),
 		},
 		{
-			name:    "remove the caller's own node",
-			agent:   deniedByPolicy,
-			pruner:  deniedByPolicy,
-			request: patchWidget("w", removeOps("/status/nodes/"+self)),
-		},
-		{
-			name:    "remove a live node from a map",
-			agent:   deniedByPolicy,
-			pruner:  deniedByPolicy,
-			request: patchWidget("w", removeOps("/status/nodes/"+live)),
-		},
-		{
-			name:    "remove a live node from a list",
-			agent:   deniedByPolicy,
-			pruner:  deniedByPolicy,
-			request: patchWidget("w", removeOps("/status/failed/1")),
-		},
-		{
-			name:    "remove a live node from a list of names",
-			agent:   deniedByPolicy,
-			pruner:  deniedByPolicy,
-			request: patchWidget("w", removeOps("/status/names/1")),
-		},
-		{
-			name:    "remove the whole map",
-			agent:   deniedByPolicy,
-			pruner:  deniedByPolicy,
+			name:    "remove the whole map, including live nodes",
+			agent:   allowed,
+			pruner:  allowed,
 			request: patchWidget("w", removeOps("/status/nodes")),
-		},
-		{
-			name:    "remove more than maxRemovals",
-			agent:   deniedByPolicy,
-			pruner:  deniedByPolicy,
-			request: patchWidget("w", removeOps("/status/nodes/x1", "/status/nodes/x2", "/status/nodes/x3", "/status/nodes/"+deleted)),
-		},
-		{
-			name:    "replace more than maxRemovals with copies of another entry",
-			agent:   tooManyNodes,
-			pruner:  tooManyNodes,
-			request: patchWidget("many", `{"op":"replace","path":"/status/failed","value":[{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"}]}`),
-		},
-		{
-			name:    "remove maxRemovals nodes with several map entries each",
-			agent:   allowed,
-			pruner:  allowed,
-			request: patchWidget("placed", `{"op":"replace","path":"/status/placements","value":{}}`),
-		},
-		{
-			name:    "remove maxRemovals nodes with two list entries each",
-			agent:   allowed,
-			pruner:  allowed,
-			request: patchWidget("pairs", `{"op":"replace","path":"/status/failed","value":[]}`),
-		},
-		{
-			name:    "remove more than maxRemovals nodes with several entries each",
-			agent:   tooManyNodes,
-			pruner:  tooManyNodes,
-			request: patchWidget("four", `{"op":"replace","path":"/status/names","value":[]}`),
 		},
 		{
 			name:    "remove from an object with the keep annotation",
@@ -397,9 +299,9 @@ spec: {}
 	live, deleted := nodes.live, nodes.deleted
 	liveTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, live))[0]
 	staleTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, deleted))[0]
-	liveFeature := c.Apply(t, namespace, fmt.Sprintf(featureManifest, "a", live))[0]
 	staleFeature := c.Apply(t, namespace, fmt.Sprintf(featureManifest, "b", deleted))[0]
-	liveLease := c.Apply(t, "", fmt.Sprintf(leaseManifest, live))[0]
+	keptTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, `kept, annotations: {unstale.dev/keep: "true"}`))[0]
+	finalizedTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, "finalized, finalizers: [chart.test/a]"))[0]
 	staleLease := c.Apply(t, "", fmt.Sprintf(leaseManifest, deleted))[0]
 
 	topologies := topologiesPath + "/"
@@ -426,21 +328,21 @@ spec: {}
 		},
 		{
 			name:    "delete a live node's object",
-			agent:   deniedByPolicy,
-			pruner:  deniedByPolicy,
+			agent:   allowed,
+			pruner:  allowed,
 			request: deleteWithUID(topologies+live, liveTopology.GetUID()),
 		},
 		{
-			name:    "delete a live node's labeled object",
+			name:    "delete an object with the keep annotation",
 			agent:   deniedByPolicy,
 			pruner:  deniedByPolicy,
-			request: deleteWithUID(nodeFeatures+"a", liveFeature.GetUID()),
+			request: deleteWithUID(topologies+"kept", keptTopology.GetUID()),
 		},
 		{
-			name:    "delete a live node's Lease",
+			name:    "delete an object with a finalizer",
 			agent:   deniedByPolicy,
 			pruner:  deniedByPolicy,
-			request: deleteWithUID(nodeLeases+live, liveLease.GetUID()),
+			request: deleteWithUID(topologies+"finalized", finalizedTopology.GetUID()),
 		},
 		{
 			name:    "delete an object without a UID precondition",

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -57,15 +58,18 @@ func (c *cluster) writeAgentConfig(t *testing.T) string {
 }
 
 // readPath returns the API path that an agent reads for a target. That is the path of a single object if the target has
-// a namespace and exactly one name. Otherwise, it is the path of the collection.
+// a namespace and names. Otherwise, it is the path of the collection.
 func readPath(target *status.Target) string {
 	gvr := target.Resource
 	prefix := "/apis/" + gvr.Group + "/" + gvr.Version
+	if gvr.Group == "" {
+		prefix = "/api/v1"
+	}
 	if target.Namespace == "" {
 		return prefix + "/" + gvr.Resource
 	}
 	collection := prefix + "/namespaces/" + target.Namespace + "/" + gvr.Resource
-	if len(target.Names) == 1 {
+	if len(target.Names) > 0 {
 		return collection + "/" + target.Names[0]
 	}
 	return collection
@@ -105,6 +109,13 @@ func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 		{serviceAccount: "unstale-pruner", role: gossip.RolePruner, ip: prunerIP},
 	}
 
+	// Agents wait for their Service to have an EndpointSlice, which cannot hold their loopback IPs.
+	c.Apply(t, "unstale", `apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: unstale, labels: {kubernetes.io/service-name: unstale}}
+addressType: IPv4
+endpoints: []
+`)
 	const defaultGossipPort = ":7947"
 	peers := []string{agentIP + defaultGossipPort, prunerIP + defaultGossipPort}
 
@@ -145,7 +156,7 @@ func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 }
 
 // gossipOnLoopback makes an agent listen on the given IP and join the given peers. Peer discovery still runs, in order
-// to exercise its RBAC rule. The discovered addresses are ignored, because EndpointSlices cannot hold loopback IPs.
+// to exercise its RBAC rule.
 func gossipOnLoopback(cfg *gossip.Config, ip string, peers ...string) {
 	cfg.BindAddress = ip
 	cfg.AdvertiseAddress = ip
@@ -167,54 +178,132 @@ func assertNoDenials(t *testing.T, logs *observer.ObservedLogs) {
 	}
 }
 
-// createCustomTargetState creates state for the given nodes in each target that does not come from a preset:
-//   - An object target gets one object per node.
-//   - An entry target gets one object named "shared", with entries for all nodes.
-func (c *cluster) createCustomTargetState(t *testing.T, nodes ...string) {
-	t.Helper()
-	// joinPerNode repeats template for each node, with the node's name in place of NODE.
-	joinPerNode := func(template string) string {
-		var entries []string
+// expandNodes repeats each part of text that is between « and » for every node, with the node's name in place of NODE.
+func expandNodes(text string, nodes []string) string {
+	return regexp.MustCompile(`«[^»]*»`).ReplaceAllStringFunc(text, func(part string) string {
+		var expanded strings.Builder
 		for _, node := range nodes {
-			entries = append(entries, strings.ReplaceAll(template, "NODE", node))
+			expanded.WriteString(strings.ReplaceAll(strings.Trim(part, "«»"), "NODE", node))
 		}
-		return strings.Join(entries, ", ")
-	}
-	statusFieldByPath := map[string]string{
-		"status.nodes":      "nodes: {" + joinPerNode("NODE: {}") + "}",
-		"status.failed":     "failed: [" + joinPerNode("{name: NODE}") + "]",
-		"status.names":      "names: [" + joinPerNode("NODE") + "]",
-		"status.conditions": "conditions: [" + joinPerNode("{type: Ready-On-NODE}") + "]",
-		"status.placements": "placements: [" + joinPerNode("{nodeRef: {name: NODE}}") + "]",
-	}
-
-	namespace := c.Namespace(t)
-	for _, target := range c.customTargets() {
-		gvr := target.Resource
-		header := fmt.Sprintf("apiVersion: %s/%s\nkind: %s\n", gvr.Group, gvr.Version, kindOf(gvr.Resource))
-		switch {
-		case target.Objects != nil:
-			for _, node := range nodes {
-				c.Apply(t, namespace, header+"metadata: {name: "+node+"}\n")
-			}
-		case target.Name == "annotations": // in extraTargets; its keys have the form on-NODE
-			c.Apply(t, namespace, header+"metadata: {name: shared, annotations: {"+joinPerNode("on-NODE: x")+"}}\n")
-		default:
-			var fields []string
-			for _, entryPath := range target.Paths {
-				fields = append(fields, statusFieldByPath[entryPath.Path.String()])
-			}
-			c.Apply(t, namespace, header+"metadata: {name: shared}\nstatus: {"+strings.Join(fields, ", ")+"}\n")
-		}
-	}
+		return expanded.String()
+	})
 }
 
-// objectsMentioning returns the JSON of the targets' objects that still mention the given node. It ignores the state
-// that the agents are not expected to remove:
-//   - resources that have a target in Report mode;
+// shapeTargets extends testValues with a target of every other shape.
+const shapeTargets = `
+  - name: named
+    resource: {group: chart.test, version: v1, resource: gadgets}
+    names: [selected]
+    paths: [{path: status.nodes}]
+    trusted: true
+  - name: named-in-namespace
+    resource: {group: chart.test, version: v1, resource: gauges}
+    namespace: here
+    names: [selected]
+    paths: [{path: "status.groups[example.com/a].nodes"}]
+    trusted: true
+  - name: cluster-scoped-with-two-keys
+    resource: {group: chart.test, version: v1, resource: clustergadgets}
+    names: [selected]
+    paths: [{path: status.devices, pattern: "^(.+)/gpu-[01]$"}]
+    trusted: true
+  - name: finalizers
+    resource: {group: chart.test, version: v1, resource: gizmos}
+    namespace: here
+    paths: [{path: metadata.finalizers, pattern: '^chart\.test/on-(.+)$'}]
+    trusted: true
+  - name: deployment-metadata
+    resource: {group: apps, version: v1, resource: deployments}
+    namespace: here
+    paths:
+    - {path: metadata.labels, pattern: '^chart\.test/on-(.+)$'}
+    - {path: metadata.annotations, pattern: '^chart\.test/on-(.+)$'}
+    trusted: true
+  - name: deployment-status
+    resource: {group: apps, version: v1, resource: deployments}
+    namespace: here
+    paths: [{path: status.conditions, nodeField: type, pattern: "^Ready-On-(.+)$"}]
+    trusted: true
+  - name: annotation-value
+    resource: {version: v1, resource: configmaps}
+    namespace: here
+    names: [lock]
+    paths: [{path: metadata.annotations, nodeField: ., keys: [holder]}]
+    trusted: true
+  objects:
+  - name: by-name
+    resource: {group: chart.test, version: v1, resource: clustergears}
+    nodeName: {name: {}}
+    trusted: true
+  - name: by-label
+    resource: {group: chart.test, version: v1, resource: gears}
+    labelSelector: app=selected
+    nodeName: {label: node}
+    trusted: true
+  - name: by-field
+    resource: {group: chart.test, version: v1, resource: levers}
+    namespace: here
+    nodeName: {field: spec.node}
+    trusted: true
+`
+
+// shapeState holds the state of the custom targets, for expandNodes. The objects with the annotation KEPT look the same,
+// but no target selects them.
+const shapeState = `
+apiVersion: chart.test/v1
+kind: Widget
+metadata: {name: all}
+status:
+  nodes: {«NODE: {a: 1}, »}
+  failed: [«{name: NODE, pod: a}, {name: NODE, pod: b}, »]
+  names: [«NODE, »]
+  conditions: [{type: Ready}, «{type: Ready-On-NODE}, »]
+  placements: {«a-NODE: {nodeRef: {name: NODE}}, b-NODE: {nodeRef: {name: NODE}}, »}
+---
+{apiVersion: chart.test/v1, kind: Gadget, metadata: {name: selected}, status: {nodes: {«NODE: 1, »}}}
+---
+{apiVersion: chart.test/v1, kind: Gadget, metadata: {name: other, KEPT}, status: {nodes: {«NODE: 1, »}}}
+---
+{apiVersion: chart.test/v1, kind: Gauge, metadata: {name: selected}, status: {groups: {example.com/a: {nodes: [«NODE, »]}}}}
+---
+apiVersion: chart.test/v1
+kind: Gauge
+metadata: {name: selected, namespace: elsewhere, KEPT}
+status: {groups: {example.com/a: {nodes: [«NODE, »]}}}
+---
+{apiVersion: chart.test/v1, kind: Clustergadget, metadata: {name: selected}, status: {devices: {«NODE/gpu-0: 1, NODE/gpu-1: 1, »}}}
+---
+{apiVersion: chart.test/v1, kind: Gizmo, metadata: {name: a, finalizers: [chart.test/global, «chart.test/on-NODE, »]}}
+---
+{apiVersion: chart.test/v1, kind: Gizmo, metadata: {name: a, namespace: elsewhere, KEPT, finalizers: [«chart.test/on-NODE, »]}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: a, labels: {global: a, «chart.test/on-NODE: a, »}, annotations: {global: a, «chart.test/on-NODE: a, »}}
+spec:
+  selector: {matchLabels: {app: a}}
+  template: {metadata: {labels: {app: a}}, spec: {containers: [{name: a, image: none}]}}
+status: {conditions: [«{type: Ready-On-NODE, status: "True"}, »]}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: lock, annotations: {holder: ` + presets.DeletedNode + `}}}
+«---
+{apiVersion: chart.test/v1, kind: Clustergear, metadata: {name: NODE}}
+---
+{apiVersion: chart.test/v1, kind: Gear, metadata: {name: a-NODE, labels: {app: selected, node: NODE}}}
+---
+{apiVersion: chart.test/v1, kind: Gear, metadata: {name: b-NODE, labels: {app: other, node: NODE}, KEPT}}
+---
+{apiVersion: chart.test/v1, kind: Lever, metadata: {name: a-NODE}, spec: {node: NODE}}
+---
+{apiVersion: chart.test/v1, kind: Lever, metadata: {name: a-NODE, namespace: elsewhere, KEPT}, spec: {node: NODE}}
+»`
+
+// remainingState returns the JSON of the objects that still mention the deleted node. It ignores the state that the
+// agents are not expected to remove:
+//   - presets' resources that have a target in Report mode;
 //   - targets whose grace period outlasts the test;
 //   - objects that the test data marks as kept.
-func (c *cluster) objectsMentioning(t *testing.T, node string) []string {
+func (c *cluster) remainingState(t *testing.T) []string {
 	t.Helper()
 	reportOnly := map[schema.GroupVersionResource]bool{}
 	for _, target := range c.config.StatusTargets() {
@@ -225,73 +314,57 @@ func (c *cluster) objectsMentioning(t *testing.T, node string) []string {
 	targets := slices.DeleteFunc(c.config.StatusTargets(), func(target status.Target) bool {
 		return reportOnly[target.Resource] || target.GracePeriod > time.Minute
 	})
-
-	var objects []string
-	for object := range strings.Lines(presets.Dump(t, c.Server, targets)) {
-		if presets.Count(object, node) > 0 && !strings.Contains(object, presets.KeptAnnotation) {
+	objects := slices.Collect(strings.Lines(presets.Dump(t, c.Server, targets)))
+	// A custom target can share its resource with a preset in Report mode.
+	for object := range strings.Lines(presets.Dump(t, c.Server, c.customTargets())) {
+		if strings.Contains(object, `"namespace":"here"`) {
 			objects = append(objects, object)
 		}
 	}
-	return objects
+	return slices.DeleteFunc(objects, func(object string) bool {
+		return presets.Count(object, presets.DeletedNode) == 0 || strings.Contains(object, presets.KeptAnnotation)
+	})
 }
 
-// TestAgentsWork verifies that the chart's RBAC rules and admission policies let agents remove the state of a deleted
-// node in every preset, and that the state of live nodes is kept.
+// TestAgentsWork installs the chart with every preset and every shape of target. With the chart's RBAC rules and admission
+// policies, agents must remove the state of a deleted node, and keep all other state.
 func TestAgentsWork(t *testing.T) {
-	t.Run("default policies", func(t *testing.T) { testAgentsWork(t, "") })
-	t.Run("strict policies", func(t *testing.T) { testAgentsWork(t, strictPolicies) })
-}
-
-// extraTargets extends testValues with targets for status keys, annotations and objects.
-const extraTargets = `
-  - name: extra-keys
-    resource: {group: chart.test, version: v1, resource: gadgets}
-    paths: [{path: status.nodes}]
-    trusted: true
-  - name: annotations
-    resource: {group: chart.test, version: v1, resource: gauges}
-    paths: [{path: metadata.annotations, pattern: "^on-(.+)$"}]
-    trusted: true
-  objects:
-  - name: extra-objects
-    resource: {group: chart.test, version: v1, resource: gears}
-    nodeName: {name: {}}
-    trusted: true
-`
-
-// testAgentsWork runs TestAgentsWork with additional chart values.
-func testAgentsWork(t *testing.T, extraValues string) {
-	// Create state for two live nodes and for one that is about to be deleted, in every target.
-	presetNames := presets.Names()
-	c := installChart(t, apiserver.Start(t), testValues(presetNames, extraTargets+extraValues))
+	c := installChart(t, apiserver.Start(t), testValues(presets.Names(), shapeTargets))
 	agentNodes := []string{apiserver.Unique("agent"), apiserver.Unique("pruner")}
 	nodesWithState := slices.Concat(presets.LiveNodes, []string{presets.DeletedNode})
 	c.CreateNodes(t, slices.Concat(agentNodes, nodesWithState)...)
-	c.createCustomTargetState(t, nodesWithState...)
-	for _, name := range presetNames {
+	for _, name := range presets.Names() {
 		presets.Apply(t, c.Server, name)
 	}
+	state := strings.ReplaceAll(shapeState, "KEPT", "annotations: {"+presets.KeptAnnotation+": Unselected}")
+	c.Apply(t, "here", expandNodes(state, nodesWithState))
 	before := presets.Dump(t, c.Server, c.config.StatusTargets())
 
-	// Delete the Node once the agents have swept every target, and wait for the cleanup.
+	// Delete the Node once the policies are in effect and the agents have swept every target.
+	unbound := c.serviceAccountConfig(t, "unstale", "")
+	patchRequest("/apis/apps/v1/namespaces/here/deployments/a", "{}").waitUntilForbidden(t, unbound, deniedByPolicy)
 	stop := c.startAgents(t, agentNodes...)
 	apiserver.Eventually(t, "all targets and both agents in the SweepReport", func() error {
 		return c.checkReportIsComplete(t, agentNodes)
 	})
 	c.DeleteNode(t, presets.DeletedNode)
 	apiserver.Eventually(t, "the state of the deleted node to be removed", func() error {
-		if remaining := c.objectsMentioning(t, presets.DeletedNode); len(remaining) > 0 {
+		if remaining := c.remainingState(t); len(remaining) > 0 {
 			return fmt.Errorf("the deleted node is still in %s", remaining)
 		}
 		return nil
 	})
 	stop()
 
-	// All other state must be intact, and the agents must have removed themselves from the SweepReport.
 	after := presets.Dump(t, c.Server, c.config.StatusTargets())
 	for _, name := range presets.KeptNames {
 		if want, got := presets.Count(before, name), presets.Count(after, name); got != want {
 			t.Errorf("%s occurs %d times after the cleanup, want %d", name, got, want)
+		}
+	}
+	for object := range strings.Lines(before) {
+		if strings.Contains(object, presets.KeptAnnotation) && !strings.Contains(after, object) {
+			t.Errorf("modified or deleted: %s", object)
 		}
 	}
 	report := c.Get(t, v1alpha1.SweepReports, "", "unstale")

@@ -25,9 +25,6 @@ import (
 // basePresets are the presets for tests that do not depend on a particular one.
 var basePresets = []string{"nri-plugins", "nfd", "kubernetes"}
 
-// strictPolicies enables the policies that protect existing Nodes, which are off by default before Kubernetes 1.37.
-const strictPolicies = "\nadmissionPolicies: {protectExistingNodes: Always}\n"
-
 // testValues returns chart values in Enforce mode, with node recovery, the given presets, and a custom target that uses
 // every kind of path. extra is appended to the YAML, directly after that target.
 func testValues(presets []string, extra string) string {
@@ -36,7 +33,7 @@ config:
   mode: Enforce
   gracePeriod: 1s
   sweepInterval: 2s
-  maxRemovals: 3
+  maxRemovals: 1
   presets: [%s]
   nodeRecovery:
     taint: {after: 1s, confirm: Label}
@@ -67,11 +64,11 @@ type cluster struct {
 func installChart(t testing.TB, server *apiserver.Server, values string) *cluster {
 	t.Helper()
 	c := &cluster{Server: server}
-	c.objects = renderObjects(t, values, "--kube-version", c.Version(t).String()) // the policies depend on the version
+	c.objects = renderObjects(t, values, "--kube-version", c.Version(t).String()) // the check of lists depends on the version
 	c.config = parseAgentConfig(t, c.objects)
 
 	c.installCRDs(t)
-	createNamespaces(t, server, "unstale", "kube-node-lease", "trivy-system", "rook-ceph")
+	createNamespaces(t, server, "unstale", "kube-node-lease", "trivy-system", "rook-ceph", "here", "elsewhere")
 	for _, obj := range c.objects {
 		if _, isHook := obj.GetAnnotations()["helm.sh/hook"]; isHook {
 			continue // hooks are not part of an installed release
@@ -94,10 +91,11 @@ func (c *cluster) installCRDs(t testing.TB) {
 	crds := []string{deploy.SweepReportCRD}
 	for _, target := range c.customTargets() {
 		gvr := target.Resource
-		if gvr.Group == "" {
+		if gvr.Group != "chart.test" {
 			continue // a built-in resource
 		}
-		crd := apiserver.CRD{Group: gvr.Group, Plural: gvr.Resource, Kind: kindOf(gvr.Resource), Versions: []string{gvr.Version}}
+		crd := apiserver.CRD{Group: gvr.Group, Plural: gvr.Resource, Kind: kindOf(gvr.Resource)}
+		crd.ClusterScoped = strings.HasPrefix(gvr.Resource, "cluster")
 		crds = append(crds, crd.YAML())
 	}
 	crds = slices.Compact(crds) // consecutive targets may share a resource

@@ -131,11 +131,6 @@ func TestCronJobInvalidValues(t *testing.T) {
 			wantErr: "podMonitor.enabled",
 		},
 		{
-			name:    "short deadline",
-			values:  "cronJob: {activeDeadlineSeconds: 60}",
-			wantErr: "activeDeadlineSeconds",
-		},
-		{
 			name:    "clearOnStop",
 			values:  "config: {entries: [{" + widgets + ", clearOnStop: true}]}",
 			wantErr: "clearOnStop",
@@ -166,38 +161,41 @@ config:
   presets: []
   entries:
   - {name: widgets, resource: {group: chart.test, version: v1, resource: widgets}, paths: [{path: status.nodes}], trusted: true}
+  - {name: not-installed, resource: {group: absent.test, version: v1, resource: widgets}, paths: [{path: status.nodes}], trusted: true}
   objects:
   - {name: gears, resource: {group: chart.test, version: v1, resource: gears}, nodeName: {name: {}}, trusted: true}
-` + strictPolicies
+`
 
 // TestCronJob runs the CronJob's command with the token of the CronJob's pod. The namespace enforces the restricted Pod
 // Security Standard. The Job must remove nothing in Report mode, and exactly the state of deleted nodes in Enforce
 // mode. The Job's log must be enough to undo the removals.
 func TestCronJob(t *testing.T) {
 	server := apiserver.Start(t)
-	// There are more deleted nodes than the maxRemovals of 2 in cronJobValues, so one request cannot remove them all.
 	live := []string{"node-10", "node-20", "node-30", "node-40"}
-	deleted := []string{"node-1", "node-2", "node-3"}
+	deleted := []string{"node-1", "node-2", "node-5"}
 	all := slices.Concat(live, deleted)
 	slices.Sort(all)
 	server.CreateNodes(t, live...)
 	c := installChart(t, server, fmt.Sprintf(cronJobValues, status.Report))
-	c.createCustomTargetState(t, all...)
+	c.Apply(t, "here", expandNodes(`
+{apiVersion: chart.test/v1, kind: Widget, metadata: {name: shared}, status: {nodes: {«NODE: {}, »}}}
+«---
+{apiVersion: chart.test/v1, kind: Gear, metadata: {name: NODE}}
+»`, all))
 	c.enforceRestrictedPodSecurity(t)
 
-	// In Report mode, the Job removes nothing.
-	c.newJob(t, live[0]).run(t)
+	// In Report mode, the Job reports the deleted nodes, and removes nothing.
+	if log := c.newJob(t, live[0]).run(t); !bytes.Contains(log, []byte(deleted[2])) {
+		t.Errorf("the Job did not report %s:\n%s", deleted[2], log)
+	}
 	c.assertNodesWithState(t, all)
 
 	// In Enforce mode, the admission policies limit the Job's token as they do an agent's.
 	c = installChart(t, server, fmt.Sprintf(cronJobValues, status.Enforce))
 	job := c.newJob(t, live[0])
-	namespacePath := "/apis/chart.test/v1/namespaces/" + c.list(t, "widgets")[0].GetNamespace()
-	widgetPath := namespacePath + "/widgets/shared/status"
-	removeThree := patchRequest(widgetPath, `{"status": {"nodes": {"node-1": null, "node-2": null, "node-3": null}}}`)
-	removeThree.waitUntilForbidden(t, job.api, "more than 2 nodes")
-	removeLive := patchRequest(widgetPath, `{"status": {"nodes": {"node-10": null}}}`)
-	removeLive.waitUntilForbidden(t, job.api, "existing Node")
+	const namespacePath = "/apis/chart.test/v1/namespaces/here"
+	addEntry := patchRequest(namespacePath+"/widgets/shared/status", `{"status": {"nodes": {"new": {}}}}`)
+	addEntry.waitUntilForbidden(t, job.api, "may only be removed")
 	deleteUnconditionally := deleteRequest(namespacePath+"/gears/node-1", "")
 	deleteUnconditionally.waitUntilForbidden(t, job.api, "UID precondition")
 

@@ -3,14 +3,11 @@
 package chart
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"k8s.io/apimachinery/pkg/util/version"
 
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -21,6 +18,7 @@ const podValues = `
 image: {digest: "sha256:0123456789012345678901234567890123456789012345678901234567890123"}
 imagePullSecrets: [{name: a}]
 podLabels: {a: b}
+commonLabels: {a: c, team: "1"}
 podAnnotations: {a: b}
 podSecurityContext: {seccompProfile: {type: Unconfined}}
 extraVolumes: [{name: a, emptyDir: {}}]
@@ -31,6 +29,7 @@ affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeS
 
 // allFeaturesValues enables every optional feature, and configures every kind of target.
 const allFeaturesValues = podValues + `
+updateStrategy: {type: OnDelete}
 podMonitor: {enabled: true}
 prometheusRule: {enabled: true}
 grafanaDashboard: {enabled: true}
@@ -54,17 +53,12 @@ func dryRunChart(t *testing.T, s *apiserver.Server) {
 		return fmt.Sprintf("config: {presets: [%s], mode: %s}", strings.Join(allPresetNames(), ", "), mode)
 	}
 	tests := []struct {
-		name       string
-		values     string
-		kubernetes string // the version to render for, if not the server's
+		name   string
+		values string
 	}{
 		{name: "defaults"},
 		{name: "every preset", values: everyPreset("Report")},
 		{name: "every preset, enforced", values: everyPreset("Enforce")},
-		// The admission policies change in Kubernetes 1.33 and 1.37, so also render their older variants.
-		{name: "for Kubernetes 1.33", values: everyPreset("Enforce"), kubernetes: "1.33.0"},
-		{name: "for Kubernetes 1.30", values: everyPreset("Enforce") + strictPolicies, kubernetes: "1.30.0"},
-		{name: "strict policies", values: everyPreset("Enforce") + strictPolicies},
 		{name: "all features", values: allFeaturesValues},
 		{name: "all features, enforced", values: allFeaturesValues + "  mode: Enforce\n"},
 		{name: "optional features disabled", values: `
@@ -90,14 +84,9 @@ config: {mode: Enforce, gossip: {insecure: true}, presets: [nfd]}
 fullnameOverride: ` + strings.Repeat("unstale-", 10)},
 	}
 
-	serverVersion := s.Version(t)
 	for _, test := range tests {
-		kubernetes := cmp.Or(test.kubernetes, serverVersion.String())
-		if serverVersion.LessThan(version.MustParseSemantic(kubernetes)) {
-			continue // the policies use CEL functions that this server lacks
-		}
 		t.Run(test.name, func(t *testing.T) {
-			text, err := Template(t, test.values, "--kube-version", kubernetes)
+			text, err := Template(t, test.values, "--kube-version", s.Version(t).String())
 			if err != nil {
 				t.Fatal(err)
 			}

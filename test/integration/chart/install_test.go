@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -87,16 +86,12 @@ func TestInstall(t *testing.T) {
 	}
 	upgrade("--values", valuesFile)
 	enforceNotes := upgrade("--reset-then-reuse-values", "--set", "config.mode=Enforce,config.kernel.mode=Enforce")
-	// The ipsets of the calico preset can hold CIDRs of deny rules, so they are only reported even in Enforce mode.
-	if !regexp.MustCompile(`calico-pods .*\(report only\)`).MatchString(enforceNotes) {
-		t.Errorf("the notes do not list the CNI preset as report-only:\n%s", enforceNotes)
-	}
 	secret := s.Get(t, secrets, "unstale", "unstale-gossip")
 	if key, _, _ := unstructured.NestedString(secret.Object, "data", "token"); key == "" {
 		t.Error("the upgrade deleted the gossip key")
 	}
 
-	// The policies restrict agents but not other users, even though no Node exists yet to serve as params.
+	// The policies restrict agents but not other users.
 	s.Apply(t, "here", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n")
 	deleteConfigMap := deleteRequest("/api/v1/namespaces/here/configmaps/a", "")
 	deleteConfigMap.waitUntilForbidden(t, s.As("system:serviceaccount:unstale:unstale"), deniedByPolicy)

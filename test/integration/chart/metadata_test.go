@@ -30,6 +30,20 @@ const metadataTargets = `
     resource: {version: v1, resource: configmaps}
     names: [locks]
     paths: [{path: metadata.annotations, nodeField: ., keys: [holder]}]
+  - name: deployment-annotations
+    resource: {group: apps, version: v1, resource: deployments}
+    paths: [{path: metadata.annotations, nodeField: ., keys: [holder]}]
+  - name: deployment-status
+    resource: {group: apps, version: v1, resource: deployments}
+    paths: [{path: status.conditions, nodeField: type, pattern: "^Ready-On-(.+)$"}]
+`
+
+const deploymentManifest = `apiVersion: apps/v1
+kind: Deployment
+metadata: {name: a, annotations: {holder: n1}}
+spec:
+  selector: {matchLabels: {app: a}}
+  template: {metadata: {labels: {app: a}}, spec: {containers: [{name: a, image: none}]}}
 `
 
 // Finalizers for testMetadataPolicies. The target "finalizers" selects those that consist of nodeFinalizerPrefix and a
@@ -121,6 +135,8 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	largeFinalizers := append(manyNodeFinalizers(t, c), otherFinalizer)
 	createGizmos(t, c, namespace, largeFinalizers)
 	c.Apply(t, namespace, "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: locks, annotations: {holder: n1}}\ndata: {a: b}\n")
+	c.Apply(t, namespace, deploymentManifest)
+	deployment := "/apis/apps/v1/namespaces/" + namespace + "/deployments/a"
 	agent := c.serviceAccountConfig(t, "unstale", node)
 
 	patch := func(gizmo, body string) dryRunRequest {
@@ -150,11 +166,6 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 			name:    "remove a matching finalizer of Kubernetes",
 			want:    notSelected,
 			request: setFinalizers("mixed", "a/done", nodeB),
-		},
-		{
-			name:    "remove more than maxRemovals",
-			want:    "more than 3 nodes",
-			request: setFinalizers("active", otherFinalizer),
 		},
 		{
 			name:    "add a finalizer",
@@ -203,11 +214,36 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 		},
 		{
 			name:    "remove a top-level field",
-			want:    "only metadata may change",
+			want:    "other fields in the object",
 			request: patchConfigMap(`{"data":null}`),
 		},
 		{
-			name:    "remove maxRemovals finalizers",
+			name:    "scale a Deployment",
+			want:    "other fields in the object",
+			request: patchRequest(deployment, `{"spec":{"replicas":0}}`),
+		},
+		{
+			name:    "annotate a Deployment through its status",
+			want:    "other fields in metadata",
+			request: patchRequest(deployment+"/status", `{"metadata":{"annotations":{"a":"b"}}}`),
+		},
+		{
+			name:    "change a selected annotation",
+			want:    "may only be removed",
+			request: patchRequest(deployment, `{"metadata":{"annotations":{"holder":"n2"}}}`),
+		},
+		{
+			name:    "remove a selected annotation, which raises the generation",
+			want:    allowed,
+			request: patchRequest(deployment, `{"metadata":{"annotations":{"holder":null}}}`),
+		},
+		{
+			name:    "reset managedFields",
+			want:    allowed,
+			request: patchRequest(deployment, `{"metadata":{"managedFields":[{}]}}`),
+		},
+		{
+			name:    "remove several finalizers",
 			want:    allowed,
 			request: setFinalizers("active", nodeD, otherFinalizer),
 		},

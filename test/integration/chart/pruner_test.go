@@ -30,7 +30,7 @@ func (m fakeMembers) Departed() []string                       { return nil }
 // TestPruner verifies that the chart's RBAC rules and admission policies let a pruner taint two failed Nodes, untaint the
 // one that recovers, and delete the other. It uses a fake clock.
 func TestPruner(t *testing.T) {
-	c := installChart(t, apiserver.Shared(t), testValues(basePresets, metadataTargets+strictPolicies))
+	c := installChart(t, apiserver.Shared(t), testValues(basePresets, metadataTargets))
 	self, failed, recovered := apiserver.Unique("self"), apiserver.Unique("failed"), apiserver.Unique("recovered")
 	optIn := map[string]string{"unstale.dev/removable": "true"}
 	setReady := func(name, value string) {

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"maps"
 	"os/exec"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
@@ -18,6 +20,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/util/diff"
 	"k8s.io/apimachinery/pkg/util/intstr"
 	"k8s.io/klog/v2"
 	"k8s.io/utils/ptr"
@@ -25,6 +28,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
@@ -162,6 +166,10 @@ const allTargetKindsConfig = `
     namespace: here
     names: [a, b]
     paths: [{path: "status.groups[example.com/a].nodes"}, {path: status.groups.failed}]
+  - name: named-anywhere
+    resource: {group: example.com, version: v1, resource: gadgets}
+    names: [a]
+    paths: [{path: metadata.labels, pattern: '^example\.com/(.+)$'}]
   - name: nri-balloons # replaces the preset's target
     resource: {group: example.com, version: v1, resource: balloons}
     paths: [{path: status.nodes}]
@@ -193,6 +201,8 @@ func TestRBAC(t *testing.T) {
 		{name: "every preset", values: "  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n"},
 		{name: "all target kinds", values: "  presets: [nri-plugins, kubernetes]\n" + allTargetKindsConfig},
 		{name: "taint only", values: "  presets: []\n  nodeRecovery: {taint: {after: 60s}, clusterAPI: {kubeconfig: /etc/capi}}\n"},
+		{name: "target shapes", values: "  presets: []\n  entries:" + shapeTargets},
+		{name: "no recovery action", values: "  presets: []\n  nodeRecovery: {}\n"},
 		{name: "windows", values: "  presets: [azure-npm]\nwindows: {enabled: true}\n", windows: true},
 	}
 	for _, test := range tests {
@@ -224,6 +234,101 @@ func TestRBAC(t *testing.T) {
 	}
 }
 
+// TestAuthenticationRules verifies that agents can review tokens only if an endpoint requires them.
+func TestAuthenticationRules(t *testing.T) {
+	for http, want := range map[string][]kube.Rule{
+		`{}`:                           nil,
+		`{debugAddress: "[::1]:9810"}`: nil,
+		`{debugAddress: ":9810"}`:      server.AccessRules(),
+		`{secureMetrics: true}`:        server.AccessRules(),
+	} {
+		granted := rolePermissions(t, renderObjects(t, "config: {http: "+http+"}"), "unstale")
+		maps.DeleteFunc(granted, func(permission string, _ bool) bool { return !strings.Contains(permission, "reviews.") })
+		assertPermissions(t, http, granted, want)
+	}
+}
+
+// TestModeChangesKeepPods verifies that no mode affects a pod template. Replacing the pods in an emergency stop would
+// destroy the undo records in their logs.
+func TestModeChangesKeepPods(t *testing.T) {
+	const targets = `
+config:
+  mode: Enforce
+  entries: [{name: a, resource: {group: a.test, version: v1, resource: widgets}, paths: [{path: status.nodes}], trusted: true}]
+  objects: [{name: b, resource: {group: a.test, version: v1, resource: gears}, nodeName: {name: {}}, trusted: true}]
+`
+	changes := []string{"config.mode=Report", "config.entries[0].mode=Report,config.objects[0].mode=Report"}
+	withKernel := append(slices.Clone(changes), "config.kernel.mode=Enforce", "config.kernel.mode=Report")
+	for values, changes := range map[string][]string{
+		"  presets: [nfd]\nkind: CronJob":                          changes,
+		"  presets: [nfd]\n  nodeRecovery: {prune: {after: 1h}}":   changes,
+		"  presets: []\n  kernel: {mode: Enforce}":                 withKernel,
+		"  presets: [cilium, azure-npm]\nwindows: {enabled: true}": withKernel,
+	} {
+		want := podTemplates(t, renderObjects(t, targets+values))
+		for _, change := range changes {
+			if got := podTemplates(t, renderObjects(t, targets+values, "--set", change)); !reflect.DeepEqual(got, want) {
+				t.Errorf("%s changes the pods of %q:\n%s", change, values, diff.Diff(want, got))
+			}
+		}
+	}
+}
+
+// podTemplates returns the pod templates of all workloads, by name.
+func podTemplates(t *testing.T, objects []*unstructured.Unstructured) map[string]*corev1.PodTemplateSpec {
+	t.Helper()
+	templates := map[string]*corev1.PodTemplateSpec{}
+	for _, obj := range objects {
+		switch obj.GetKind() {
+		case "DaemonSet":
+			templates[obj.GetName()] = &convert[appsv1.DaemonSet](t, obj).Spec.Template
+		case "CronJob":
+			templates[obj.GetName()] = &convert[batchv1.CronJob](t, obj).Spec.JobTemplate.Spec.Template
+		case "Job":
+			templates[obj.GetName()] = &convert[batchv1.Job](t, obj).Spec.Template
+		}
+	}
+	if len(templates) == 0 {
+		t.Fatal("the chart rendered no workload")
+	}
+	return templates
+}
+
+// TestCommonLabels verifies that every object and pod gets commonLabels, and that podLabels take precedence.
+func TestCommonLabels(t *testing.T) {
+	for _, values := range []string{allFeaturesValues + "  mode: Enforce\n", "kind: CronJob" + podValues} {
+		objects := renderObjects(t, values)
+		for _, obj := range objects {
+			if got := obj.GetLabels(); got["team"] != "1" {
+				t.Errorf("%s %s has the labels %v", obj.GetKind(), obj.GetName(), got)
+			}
+		}
+		for name, template := range podTemplates(t, objects) {
+			if got := template.Labels; got["team"] != "1" || got["a"] != "b" && name != "unstale-untaint" {
+				t.Errorf("the pods of %s have the labels %v", name, got)
+			}
+		}
+	}
+}
+
+func TestUpdateStrategy(t *testing.T) {
+	daemonSets := objectsOfKind[appsv1.DaemonSet](t, renderObjects(t, "updateStrategy: {type: OnDelete}"), "DaemonSet")
+	if got := daemonSets[0].Spec.UpdateStrategy.Type; got != appsv1.OnDeleteDaemonSetStrategyType {
+		t.Errorf("got the update strategy %q, want OnDelete", got)
+	}
+}
+
+// TestDurations verifies that Helm accepts exactly the durations that an agent can parse and that are not negative.
+func TestDurations(t *testing.T) {
+	for _, text := range []string{"90s", "1h30m", "1.5h", ".5m", "500ms", "9µs", "0", "1d", "60", "1 m", "1M", "m", ".s", "", "-1m"} {
+		duration, parseErr := time.ParseDuration(text)
+		_, err := Template(t, fmt.Sprintf("config: {sweepInterval: %q}", text))
+		if wantValid := parseErr == nil && duration >= 0; (err == nil) != wantValid {
+			t.Errorf("%q: got error %v, want valid = %t", text, err, wantValid)
+		}
+	}
+}
+
 // TestInvalidValues verifies that Helm rejects invalid values with an error that names the field.
 func TestInvalidValues(t *testing.T) {
 	tests := []struct {
@@ -250,6 +355,21 @@ func TestInvalidValues(t *testing.T) {
 			name:    "maxRemovals of zero",
 			values:  "config: {maxRemovals: 0}",
 			wantErr: "maxRemovals",
+		},
+		{
+			name:    "days in an optional duration",
+			values:  "config: {nodeRecovery: {prune: {after: 1d}}}",
+			wantErr: "prune/after",
+		},
+		{
+			name:    "percentage without its sign",
+			values:  `config: {maxStale: "50"}`,
+			wantErr: "maxStale",
+		},
+		{
+			name:    "reserved common label",
+			values:  "commonLabels: {app.kubernetes.io/component: a}",
+			wantErr: "commonLabels",
 		},
 		{
 			name:    "root as stateDir",
@@ -365,19 +485,21 @@ func TestLint(t *testing.T) {
 	}
 }
 
-// TestCapabilities verifies that agents only run as root or with capabilities if their targets require it.
+// TestCapabilities verifies that agents only run as root, with capabilities or with host mounts if their targets require it.
 func TestCapabilities(t *testing.T) {
 	netAdmin := []corev1.Capability{"NET_ADMIN"}
 	tests := []struct {
-		name   string
-		values string
-		want   []corev1.Capability
+		name        string
+		values      string
+		want        []corev1.Capability
+		noConntrack bool
 	}{
 		{name: "defaults", values: "config: {}"},
 		{name: "no kernel tables", values: "config: {presets: [nfd]}"},
 		{name: "ipsets", values: "config: {presets: [kube-router]}", want: netAdmin},
 		{name: "BPF maps", values: "config: {presets: [cilium]}", want: []corev1.Capability{"NET_ADMIN", "BPF"}},
 		{name: "default kernel tables", values: "config: {kernel: {}}", want: netAdmin},
+		{name: "conntrack disabled", values: "config: {kernel: {conntrack: {enabled: false}}}", want: netAdmin, noConntrack: true},
 		{name: "BPF access disabled", values: "config: {presets: [calico]}\nbpfAccess: Never", want: netAdmin},
 	}
 	for _, test := range tests {
@@ -389,6 +511,10 @@ func TestCapabilities(t *testing.T) {
 			gotNonRoot := ptr.Deref(pod.SecurityContext.RunAsNonRoot, false)
 			if wantNonRoot := len(test.want) == 0; gotNonRoot != wantNonRoot {
 				t.Errorf("got runAsNonRoot %t, want %t", gotNonRoot, wantNonRoot)
+			}
+			mountsSysctls := slices.ContainsFunc(pod.Volumes, func(v corev1.Volume) bool { return v.Name == "netfilter" })
+			if want := len(test.want) > 0 && !test.noConntrack; mountsSysctls != want {
+				t.Errorf("mounts the conntrack sysctls: got %t, want %t", mountsSysctls, want)
 			}
 		})
 	}
@@ -594,12 +720,9 @@ func objectsOfKind[T any](t *testing.T, objects []*unstructured.Unstructured, ki
 func podSpecs(t *testing.T, objects []*unstructured.Unstructured) map[string]*corev1.PodSpec {
 	t.Helper()
 	pods := map[string]*corev1.PodSpec{}
-	for _, obj := range objects {
-		switch obj.GetKind() {
-		case "DaemonSet":
-			pods[obj.GetName()] = &convert[appsv1.DaemonSet](t, obj).Spec.Template.Spec
-		case "CronJob":
-			pods[obj.GetName()] = &convert[batchv1.CronJob](t, obj).Spec.JobTemplate.Spec.Template.Spec
+	for name, template := range podTemplates(t, objects) {
+		if name != "unstale-untaint" {
+			pods[name] = &template.Spec
 		}
 	}
 	return pods
@@ -672,62 +795,6 @@ func TestProbes(t *testing.T) {
 			}
 			if !equality.Semantic.DeepEqual(got, test.want) {
 				t.Errorf("got probe %v, want %v", got, test.want)
-			}
-		})
-	}
-}
-
-// TestPerNodePoliciesFailOpen verifies that an admission policy does not block requests if its params (the Nodes) are
-// missing. The API server resolves params before it checks the user, so a failure would affect every client.
-func TestPerNodePoliciesFailOpen(t *testing.T) {
-	perNodePolicies := 0
-	for _, obj := range renderObjects(t, testValues(basePresets, "")) {
-		spec, _, _ := unstructured.NestedMap(obj.Object, "spec")
-		if spec["paramKind"] != nil { // a policy that takes each Node as its params
-			perNodePolicies++
-			if spec["failurePolicy"] != "Ignore" {
-				t.Errorf("%s has failurePolicy %v, want Ignore", obj.GetName(), spec["failurePolicy"])
-			}
-		}
-		ref, isBinding := spec["paramRef"].(map[string]any)
-		if isBinding && ref["parameterNotFoundAction"] != "Allow" {
-			t.Errorf("%s has paramRef %v, want parameterNotFoundAction Allow", obj.GetName(), ref)
-		}
-	}
-	if perNodePolicies == 0 {
-		t.Error("the chart rendered no per-Node policy")
-	}
-}
-
-// TestVersionWarnings verifies that the manifests state the limitations of the policies on older Kubernetes versions.
-func TestVersionWarnings(t *testing.T) {
-	const (
-		nodeWarning = "Before Kubernetes 1.37" // existing Nodes are not protected by default
-		listWarning = "Before Kubernetes 1.33" // the length of lists is limited
-		enforced    = "config: {mode: Enforce, presets: [nfd]}"
-	)
-	tests := []struct {
-		name, values, kubernetes         string
-		wantNodeWarning, wantListWarning bool
-	}{
-		{name: "no limitations", values: enforced, kubernetes: "1.37.0"},
-		{name: "before 1.37", values: enforced, kubernetes: "1.36.2", wantNodeWarning: true},
-		{name: "before 1.33", values: enforced, kubernetes: "1.30.0", wantNodeWarning: true, wantListWarning: true},
-		{name: "strict policies", values: enforced + strictPolicies, kubernetes: "1.36.2"},
-		{name: "policies disabled", values: enforced + "\nadmissionPolicies: {enabled: false}", kubernetes: "1.30.0"},
-		{name: "Report mode", values: "config: {presets: [nfd]}", kubernetes: "1.30.0"},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			text, err := Template(t, test.values, "--kube-version", test.kubernetes)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got := strings.Contains(text, nodeWarning); got != test.wantNodeWarning {
-				t.Errorf("got the Node warning: %t, want %t", got, test.wantNodeWarning)
-			}
-			if got := strings.Contains(text, listWarning); got != test.wantListWarning {
-				t.Errorf("got the list warning: %t, want %t", got, test.wantListWarning)
 			}
 		})
 	}

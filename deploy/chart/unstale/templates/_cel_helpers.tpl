@@ -7,33 +7,7 @@
 
 {{/* unstale.cel.fieldOrDefault returns a CEL expression for the field at .path in .object, or .default if it is unset. */}}
 {{- define "unstale.cel.fieldOrDefault" -}}
-{{- .object }}{{ range .path }}[?{{ toJson . }}]{{ end }}.orValue({{ .default }})
-{{- end -}}
-
-{{/*
-unstale.policyNamespaces takes the namespace of each target of a resource, and returns a JSON list without duplicates.
-The list is empty if any target covers all namespaces.
-*/}}
-{{- define "unstale.policyNamespaces" -}}
-{{- ternary list (uniq .) (has "" .) | toJson -}}
-{{- end -}}
-
-{{/*
-unstale.cel.belongsToNode takes a target's nodeName, and returns a CEL expression that is true if oldObject belongs to
-the Node in params. A label value holds only the first 63 characters of a node name.
-*/}}
-{{- define "unstale.cel.belongsToNode" -}}
-{{- $label := .label | default "" -}}
-{{- if $label -}}
-{{- $value := include "unstale.cel.fieldOrDefault" (dict "object" "oldObject" "path" (list "metadata" "labels" $label) "default" "\"\"") -}}
-({{ $value }} == params.metadata.name || {{ $value }}.size() == 63 && params.metadata.name.startsWith({{ $value }}))
-{{- else if eq (.field | default "") "metadata.ownerReferences.Node" -}}
-oldObject.metadata.?ownerReferences.orValue([]).exists(o, o.apiVersion == "v1" && o.kind == "Node" && o.name == params.metadata.name)
-{{- else if .field -}}
-{{ include "unstale.cel.fieldOrDefault" (dict "object" "oldObject" "path" (include "unstale.splitPath" .field | fromJsonArray) "default" "\"\"") }} == params.metadata.name
-{{- else -}}
-oldObject.metadata.name == params.metadata.name
-{{- end -}}
+{{- if .path }}{{ .object }}{{ range .path }}[?{{ toJson . }}]{{ end }}.orValue({{ .default }}){{ else }}dyn({{ .object }}){{ end -}}
 {{- end -}}
 
 {{/*
@@ -80,10 +54,7 @@ unstale.admissionPolicy renders a ValidatingAdmissionPolicy and its binding. Arg
   root                        the top-level context
   name                        the name of both objects
   group, resource, operation  the requests to match
-  namespaces                  the namespaces to match; empty means all
   allUsers                    match requests from all users, not only from the agents
-  matchCondition              an additional CEL condition, to skip the validations early
-  perNode                     evaluate the policy once per existing Node, which is bound to params
   variables                   a list of {name, expression}
   validations                 a list of {expression, message}
 */}}
@@ -96,31 +67,14 @@ metadata:
   name: {{ .name }}
   labels: {{- $labels | nindent 4 }}
 spec:
-  {{- if .perNode }}
-  {{- /*
-  The API server resolves params before it evaluates matchConditions. That can fail, for example during its startup,
-  and must not block other users' requests.
-  */}}
-  failurePolicy: Ignore
-  paramKind: {apiVersion: v1, kind: Node}
-  {{- else }}
   failurePolicy: Fail
-  {{- end }}
   matchConstraints:
     resourceRules:
     - {apiGroups: [{{ .group | quote }}], apiVersions: ["*"], operations: [{{ .operation }}], resources: [{{ .resource | quote }}]}
-    {{- with .namespaces }}
-    namespaceSelector:
-      matchExpressions: [{key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}]
-    {{- end }}
   {{- if not .allUsers }}
   matchConditions:
   - name: agents
     expression: {{ printf "request.userInfo.username in %s" (include "unstale.agentUsers" .root) | squote }}
-  {{- with .matchCondition }}
-  - name: target
-    expression: {{ . | squote }}
-  {{- end }}
   {{- end }}
   variables:
   # The node name claim of a pod-bound token, or empty.
@@ -145,7 +99,4 @@ metadata:
 spec:
   policyName: {{ .name }}
   validationActions: [Deny, Audit]
-  {{- if .perNode }}
-  paramRef: {selector: {}, parameterNotFoundAction: Allow}
-  {{- end }}
 {{- end -}}

@@ -4,6 +4,9 @@ unstale.daemonset renders one DaemonSet. Arguments:
   root       the top-level context
   settings   the result of unstale.settings
   component  "agent" (Linux nodes), "windows" (Windows nodes) or "pruner" (nodes with one of pruner.nodeLabels)
+
+The pod template must not depend on any mode. An emergency stop would otherwise replace the pods, and with them the undo
+records in their logs.
 */}}
 {{- define "unstale.daemonset" -}}
 {{- $root := .root -}}
@@ -21,7 +24,9 @@ unstale.daemonset renders one DaemonSet. Arguments:
 {{- /* Host access for kernel tables. A Windows HostProcess container needs no mounts. */ -}}
 {{- $hostAccess := dict -}}
 {{- if not $windows -}}
-{{- $hostAccess = dict "kernel" $settings.kernel "bpf" $settings.bpf "conntrack" $settings.conntrack "runtime" "" -}}
+{{- $hostAccess = dict "kernel" $settings.kernel "bpf" $settings.bpf -}}
+{{- /* When conntrack becomes enforced, the agent enables the nf_conntrack_timestamp sysctl. */ -}}
+{{- $_ := set $hostAccess "conntrack" (and $settings.kernel (dig "enabled" true (($settings.config.kernel).conntrack | default dict))) -}}
 {{- with ($settings.config.kernel).runtimeEndpoint -}}
 {{- $socket := trimPrefix "unix://" . -}}
 {{- /*
@@ -45,13 +50,13 @@ spec:
   selector:
     matchLabels: {{- include "unstale.selectorLabels" $root | nindent 6 }}
       app.kubernetes.io/component: {{ $component }}
-  updateStrategy:
-    rollingUpdate: {maxUnavailable: 10%}
+  {{- with $values.updateStrategy }}
+  updateStrategy: {{- toYaml . | nindent 4 }}
+  {{- end }}
   template:
     metadata:
-      labels: {{- include "unstale.labels" $root | nindent 8 }}
+      labels: {{- include "unstale.podLabels" $root | nindent 8 }}
         app.kubernetes.io/component: {{ $component }}
-        {{- with $values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         # Restarts the pods when a setting changes that agents read only at startup. Agents reload all other settings.
         checksum/startup-config: {{ list $settings.config.gossip $settings.config.http $stateDir | toJson | sha256sum | trunc 16 }}

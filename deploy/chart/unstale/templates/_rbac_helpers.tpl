@@ -1,94 +1,128 @@
-{{/* unstale.targetRules returns a JSON list of the RBAC rules that the configured targets need. */}}
-{{- define "unstale.targetRules" -}}
-{{- $ruleSets := .Files.Get "files/rbac-rules.yaml" | fromYaml -}}
-{{- $settings := include "unstale.settings" . | fromJson -}}
-{{- $rules := list -}}
-{{- range $kind := list "entries" "objects" -}}
-{{- range $target := index $settings $kind -}}
-{{- $key := printf "%s %s%s" $kind .mode (ternary " named" "" (not (empty .names))) -}}
-{{- range .paths }}{{ if hasPrefix "metadata." .path }}{{ $key = printf "metadata %s" ($key | trimPrefix "metadata ") }}{{ end }}{{ end -}}
-{{- $needed := index $ruleSets $key -}}
-{{- if and .paths (eq .mode "Enforce") (contains "." (.resource.group | default "")) }}{{ $needed = concat $needed $ruleSets.crd }}{{ end -}}
-{{- range $needed }}{{ $rules = append $rules (include "unstale.expandRule" (dict "rule" . "target" $target) | fromJson) }}{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- if $settings.kernel }}{{ $rules = concat $rules $ruleSets.kernel }}{{ end -}}
-{{- if and $settings.kernel .Values.windows.enabled }}{{ $rules = concat $rules $ruleSets.kernelWindows }}{{ end -}}
-{{- $rules | toJson -}}
-{{- end -}}
+{{/*
+unstale.role renders a role and its binding, unless there are no rules. Arguments:
 
-{{/* unstale.expandRule fills in the placeholders of .rule, a rule from files/rbac-rules.yaml, with the values of .target. */}}
-{{- define "unstale.expandRule" -}}
-{{- $resource := .target.resource | default dict -}}
-{{- $names := .target.names | default list | toJson | trimPrefix "[" | trimSuffix "]" -}}
-{{- .rule | toJson | replace "\"NAMES\"" $names | replace "NAMESPACE" (.target.namespace | default "") | replace "GROUP" ($resource.group | default "") | replace "RESOURCE" ($resource.resource | default "") -}}
-{{- end -}}
-
-{{/* unstale.prunerRules returns a JSON list of the RBAC rules that pruners need in addition to those of an agent. */}}
-{{- define "unstale.prunerRules" -}}
-{{- $ruleSets := .Files.Get "files/rbac-rules.yaml" | fromYaml -}}
-{{- $settings := include "unstale.settings" . | fromJson -}}
-{{- $recovery := $settings.config.nodeRecovery -}}
-{{- $key := printf "nodeRecovery %s" $settings.mode -}}
-{{- if ($recovery.taint).after }}{{ $key = printf "%s taint" $key }}{{ end -}}
-{{- if ($recovery.prune).after }}{{ $key = printf "%s prune" $key }}{{ end -}}
-{{- if ($recovery.clusterAPI).kubeconfig }}{{ $key = printf "%s externalClusterAPI" $key }}{{ end -}}
-{{- $rules := index $ruleSets $key -}}
-{{- if or ($recovery.taint).after ($recovery.prune).after -}}
-{{- range $source := $recovery.infrastructure -}}
-{{- if not .kubeconfig -}}
-{{- range $ruleSets.infrastructure }}{{ $rules = append $rules (include "unstale.expandRule" (dict "rule" . "target" $source) | fromJson) }}{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- $rules | toJson -}}
+  root       the top-level context
+  name       the name of both objects
+  namespace  their namespace, or empty for a ClusterRole
+  accounts   the names of the ServiceAccounts to bind
+  rules      the rules, as YAML
+*/}}
+{{- define "unstale.role" -}}
+{{- if trim .rules }}
+{{- $kind := ternary "ClusterRole" "Role" (empty .namespace) }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata:
+  name: {{ .name }}
+  {{- with .namespace }}
+  namespace: {{ quote . }}
+  {{- end }}
+  labels: {{- include "unstale.labels" .root | nindent 4 }}
+rules:
+{{ trim .rules }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  name: {{ .name }}
+  {{- with .namespace }}
+  namespace: {{ quote . }}
+  {{- end }}
+  labels: {{- include "unstale.labels" .root | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ .name }}}
+subjects:
+{{- range .accounts }}
+- {kind: ServiceAccount, name: {{ . }}, namespace: {{ quote $.root.Release.Namespace }}}
+{{- end }}
+{{- end }}
 {{- end -}}
 
 {{/*
-unstale.roles renders roles called .name for .rules, and binds them to the service accounts in .accounts.
-Rules with a namespace go into one Role per namespace, and the others into a ClusterRole.
+The following templates return the rules that belong in .namespace, which is empty for the cluster-wide rules. They also
+take .root, and the result of unstale.settings as .settings. TestRBAC compares them with the rules that the agent names
+in its errors.
 */}}
-{{- define "unstale.roles" -}}
-{{- $byNamespace := dict -}}
-{{- range .rules -}}
-{{- $namespace := .namespace | default "" -}}
-{{- $_ := set $byNamespace $namespace (append (index $byNamespace $namespace | default list) (omit . "namespace" | toJson)) -}}
-{{- end -}}
-{{- $root := .root -}}
-{{- $name := .name -}}
-{{- $accounts := .accounts -}}
-{{- range $namespace := keys $byNamespace | sortAlpha }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: {{ ternary "Role" "ClusterRole" (ne $namespace "") }}
-metadata:
-  name: {{ $name }}
-  {{- if $namespace }}
-  namespace: {{ $namespace }}
-  {{- end }}
-  labels: {{- include "unstale.labels" $root | nindent 4 }}
-rules:
-{{- range index $byNamespace $namespace | uniq }}
-- {{ . }}
+
+{{- define "unstale.agentRules" -}}
+{{- $config := .settings.config }}
+{{- if not .namespace }}
+- {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+# Its UID identifies the cluster.
+- {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
+{{- if eq .root.Values.kind "DaemonSet" }}
+- {apiGroups: [""], resources: [events], verbs: [create, patch]}
+- {apiGroups: [unstale.dev], resources: [sweepreports], verbs: [get]}
+- {apiGroups: [unstale.dev], resources: [sweepreports/status], verbs: [patch]}
+{{- else if eq .settings.mode "Enforce" }}
+- {apiGroups: [""], resources: [events], verbs: [create]}
 {{- end }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: {{ ternary "RoleBinding" "ClusterRoleBinding" (ne $namespace "") }}
-metadata:
-  name: {{ $name }}
-  {{- if $namespace }}
-  namespace: {{ $namespace }}
-  {{- end }}
-  labels: {{- include "unstale.labels" $root | nindent 4 }}
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: {{ ternary "Role" "ClusterRole" (ne $namespace "") }}
-  name: {{ $name }}
-subjects:
-{{- range $accounts }}
-- kind: ServiceAccount
-  name: {{ . }}
-  namespace: {{ $root.Release.Namespace }}
+{{- if or ($config.http).secureMetrics (not (regexMatch "^(127\\.|localhost:|\\[::1\\]|$)" (($config.http).debugAddress | default ""))) }}
+- {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+- {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
+{{- end }}
+{{- else if eq .namespace ((($config.gossip).service).namespace | default "") }}
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list]}
+{{- end }}
+{{- end -}}
+
+{{- define "unstale.targetRules" -}}
+{{- range .settings.entries }}
+{{- $group := .resource.group | default "" }}
+{{- $resource := .resource.resource }}
+{{- if eq .namespace $.namespace }}
+# {{ .name }}
+{{- if and .namespace .names }}
+- {apiGroups: [{{ quote $group }}], resources: [{{ quote $resource }}], resourceNames: {{ toJson .names }}, verbs: [get]}
+{{- else }}
+- {apiGroups: [{{ quote $group }}], resources: [{{ quote $resource }}], verbs: [get, list]}
+{{- end }}
+{{- if eq .mode "Enforce" }}
+- {apiGroups: [{{ quote $group }}], resources: [{{ quote .patchedResource }}], {{ with .names }}resourceNames: {{ toJson . }}, {{ end }}verbs: [patch]}
+{{- end }}
+{{- end }}
+{{- if and (not $.namespace) (eq .mode "Enforce") (contains "." $group) }}
+- {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [{{ $resource }}.{{ $group }}], verbs: [get]}
+{{- end }}
+{{- end }}
+{{- range .settings.objects }}
+{{- if eq .namespace $.namespace }}
+# {{ .name }}
+- {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [list{{ if eq .mode "Enforce" }}, get, delete{{ end }}]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+{{- end }}
+{{- end }}
+{{- if and (not .namespace) .settings.kernel }}
+# kernel tables
+- {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [nodes], verbs: [get]}
+{{- if .root.Values.windows.enabled }}
+- {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list]}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- define "unstale.prunerRules" -}}
+{{- $recovery := .settings.config.nodeRecovery }}
+{{- $prunes := ($recovery.prune).after }}
+{{- if and (not .namespace) (eq .settings.mode "Enforce") }}
+- {apiGroups: [""], resources: [nodes], verbs: [patch{{ if $prunes }}, delete{{ end }}]}
+{{- end }}
+{{- if or ($recovery.taint).after $prunes }}
+{{- if eq .namespace "kube-node-lease" }}
+- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get]}
+{{- end }}
+{{- if and (not .namespace) $prunes }}
+- {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [list]}
+{{- end }}
+{{- if and (not .namespace) (not ($recovery.clusterAPI).kubeconfig) }}
+- {apiGroups: [cluster.x-k8s.io], resources: [machines], verbs: [get]}
+- {apiGroups: [infrastructure.cluster.x-k8s.io], resources: ["*"], verbs: [get]}
+{{- end }}
+{{- range $recovery.infrastructure }}
+{{- if and (eq (.namespace | default "") $.namespace) (not .kubeconfig) }}
+- {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [get, list]}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end -}}

@@ -7,22 +7,16 @@ because agents cannot write to the others. All targets of a resource share its p
 {{- $name := include "unstale.fullname" . }}
 {{- $requireBoundToken := list (dict "expression" `variables.callerNode != ""` "message" "the token must be bound to a pod on a node") }}
 {{- $requireNotKept := dict "expression" `oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"` "message" "the object is protected by the unstale.dev/keep annotation" }}
-{{- $protectExistingNodes := include "unstale.protectExistingNodes" . }}
-{{- $maxRemovals := $settings.config.maxRemovals | default 50 | int }}
 
 {{- /* Entry targets. Group them by resource, keeping status and metadata apart. */}}
 {{- $resources := dict }}
-{{- range $settings.entries }}
+{{- range $target := $settings.entries }}
 {{- if eq .mode "Enforce" }}
-{{- $inStatus := hasPrefix "status." (index .paths 0).path }}
+{{- $inStatus := hasSuffix "/status" .patchedResource }}
 {{- $id := printf "%s%s.%s" .resource.resource (ternary "" "-metadata" $inStatus) (.resource.group | default "") | trimSuffix "." }}
-{{- $spec := index $resources $id | default (dict "resource" .resource "inStatus" $inStatus "namespaces" list "paths" dict) }}
-{{- $_ := set $spec "namespaces" (append $spec.namespaces (.namespace | default "")) }}
-{{- $target := . }}
+{{- $spec := index $resources $id | default (dict "group" (.resource.group | default "") "resource" .patchedResource "paths" dict) }}
 {{- range .paths }}
-{{- $field := index $spec.paths .path | default (dict "path" (include "unstale.splitPath" .path | fromJsonArray) "nodeField" (.nodeField | default "") "protectExisting" true "selectors" list) }}
-{{- /* Entries tied to the agent may be removed while their Node exists, and the policy does not evaluate patterns. */}}
-{{- if or $target.clearOnStop .pattern }}{{ $_ := set $field "protectExisting" false }}{{ end }}
+{{- $field := index $spec.paths .path | default (dict "nodeField" (.nodeField | default "") "selectors" list) }}
 {{- if not $inStatus }}
 {{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" . "reservedNames" ($.Files.Get "files/reserved-names.txt" | trim)) }}
 {{- $_ := set $field "selectors" (append $field.selectors $selector) }}
@@ -35,104 +29,56 @@ because agents cannot write to the others. All targets of a resource share its p
 {{- range $id, $spec := $resources }}
 {{- $variables := list }}
 {{- $validations := append $requireBoundToken $requireNotKept }}
-{{- $parents := dict }}
-{{- $existingNodeChecks := list }}
-{{- range $i, $path := keys $spec.paths | sortAlpha }}
-{{- $field := index $spec.paths $path }}
+{{- /*
+The fields that may change, by the path of their parent as JSON. The API server itself updates managedFields, and raises
+the generation of some resources, such as that of a Deployment whose annotations change.
+*/}}
+{{- $mutable := dict `[]` (list "metadata") `["metadata"]` (list "managedFields" "generation") }}
+{{- range $i, $pathText := keys $spec.paths | sortAlpha }}
+{{- $field := index $spec.paths $pathText }}
+{{- $path := include "unstale.splitPath" $pathText | fromJsonArray }}
+{{- range $depth, $child := $path }}
+{{- $parent := slice $path 0 $depth | toJson }}
+{{- $_ := set $mutable $parent (append (index $mutable $parent | default list) $child | uniq) }}
+{{- end }}
+{{- range $version, $source := dict "old" "oldObject" "new" "object" }}
+{{- $variables = append $variables (dict "name" (printf "%s%d" $version $i) "expression" (include "unstale.cel.fieldOrDefault" (dict "object" $source "path" $path "default" "[]"))) }}
+{{- end }}
 {{- $old := printf "variables.old%d" $i }}
 {{- $new := printf "variables.new%d" $i }}
-{{- range $version, $source := dict "old" "oldObject" "new" "object" }}
-{{- $variables = append $variables (dict "name" (printf "%s%d" $version $i) "expression" (include "unstale.cel.fieldOrDefault" (dict "object" $source "path" $field.path "default" "[]"))) }}
-{{- end }}
-{{- /* A CEL expression for the node name of the entry v. */}}
-{{- $nodeName := "v" }}
-{{- if not (has $field.nodeField (list "" ".")) }}{{ $nodeName = include "unstale.cel.fieldOrDefault" (dict "object" "v" "path" (include "unstale.splitPath" $field.nodeField | fromJsonArray) "default" "\"\"") }}{{ end }}
-{{- $mapIsSubset := printf "type(%s) == map && %s.all(k, k in %s && %s[k] == %s[k])" $new $new $old $new $old }}
-{{- /* This check is quadratic, and exceeds the API server's CEL cost budget above about 1,000 items. */}}
-{{- $listIsSubset := printf "type(%s) == list && %s.all(v, v in %s)" $new $new $old }}
+{{- $mapIsSubset := printf "type(%[2]s) == map && %[2]s.all(k, k in %[1]s && %[2]s[k] == %[1]s[k])" $old $new }}
+{{- $listIsSubset := printf "%[2]s.all(v, v in %[1]s)" $old $new }}
+{{- $selected := join " || " $field.selectors }}
+{{- $onlySelected := printf "%s.all(v, v in %s || %s)" $old $new $selected }}
 {{- if semverCompare ">=1.33.0-0" $.Capabilities.KubeVersion.Version }}
 {{- /*
-Newer servers can index the list by node name. That fails if a node appears twice, in which case || falls back to
-the quadratic check.
+Searching a list for each of its items exceeds the CEL cost budget above about 1,000 items. Newer servers can index the
+list by node name. That fails if a node appears twice, in which case || falls back to the search.
 */}}
+{{- $nodeName := include "unstale.cel.fieldOrDefault" (dict "object" "v" "path" (include "unstale.splitPath" $field.nodeField | fromJsonArray) "default" `""`) }}
 {{- range $version := list "old" "new" }}
 {{- $variables = append $variables (dict "name" (printf "%s%dByNode" $version $i) "expression" (printf "variables.%s%d.transformMapEntry(i, v, {%s: v})" $version $i $nodeName)) }}
 {{- end }}
-{{- $listIsSubset = printf "type(%s) == list && %sByNode.all(k, k in %sByNode && %sByNode[k] == %sByNode[k]) || %s" $new $new $old $new $old $listIsSubset }}
-{{- end }}
-{{- $validations = append $validations (dict "expression" (printf "%s || %s.size() <= %s.size() && (%s)" $mapIsSubset $new $old $listIsSubset) "message" (printf "entries in %s may only be removed, not added or changed" $path)) }}
-{{- /*
-Enforce maxRemovals by counting nodes, not entries. A node may have several entries, and replacing entries with
-copies of another one would leave the length unchanged.
-*/}}
-{{- range $version := list "old" "new" }}
-{{- $source := printf "variables.%s%d" $version $i }}
-{{- $key := "k" }}
-{{- if $field.nodeField }}{{ $key = printf "[%s[k]].map(v, %s)[0]" $source $nodeName }}{{ end }}
-{{- $variables = append $variables (dict "name" (printf "%s%dNames" $version $i) "expression" (printf "type(%s) == list ? %s.map(v, %s) : %s.map(k, %s)" $source $source $nodeName $source $key)) }}
-{{- end }}
-{{- $entriesWithinLimit := printf "%s.size() - %s.size() <= %d" $old $new $maxRemovals }}
-{{- $nodesWithinLimit := "" }}
-{{- $listWithinLimit := "" }}
-{{- if semverCompare ">=1.33.0-0" $.Capabilities.KubeVersion.Version }}
-{{- $nodesWithinLimit = printf "%sNames.transformList(i, n, !(n in %sNames) && %sNames.indexOf(n) == i, n).size() <= %d" $old $new $old $maxRemovals }}
-{{- $listWithinLimit = printf "%sByNode.size() - %sByNode.size() <= %d || %s" $old $new $maxRemovals $nodesWithinLimit }}
-{{- else }}
-{{- /* Older servers cannot deduplicate a list. Weighting each of a node's k entries by 1/k counts the node once; the 0.5 absorbs rounding. */}}
-{{- $variables = append $variables (dict "name" (printf "removed%d" $i) "expression" (printf "%sNames.filter(n, !(n in %sNames))" $old $new)) }}
-{{- $nodesWithinLimit = printf "%[1]s.size() <= %[2]d || %[1]s.map(n, 1.0 / double(%[1]s.filter(m, m == n).size())).sum() < %[2]d.5" (printf "variables.removed%d" $i) $maxRemovals }}
-{{- $listWithinLimit = $nodesWithinLimit }}
-{{- end }}
-{{- $validations = append $validations (dict "expression" (printf "type(%s) == list ? (%s) : (%s || %s)" $old $listWithinLimit $entriesWithinLimit $nodesWithinLimit) "message" (printf "cannot remove more than %d nodes from %s in one request" $maxRemovals $path)) }}
-{{- /* Other writers share the metadata, so only the entries that a target selects may be removed. */}}
-{{- with $field.selectors }}
-{{- $selected := join " || " . }}
-{{- $onlySelected := printf "%s.all(v, v in %s || %s)" $old $new $selected }}
-{{- if and (eq $path "metadata.finalizers") (semverCompare ">=1.33.0-0" $.Capabilities.KubeVersion.Version) }}
+{{- $listIsSubset = printf "%[2]sByNode.all(k, k in %[1]sByNode && %[2]sByNode[k] == %[1]sByNode[k]) || %[3]s" $old $new $listIsSubset }}
+{{- if eq $pathText "metadata.finalizers" }}
 {{- $onlySelected = printf "%s.all(v, v in %sByNode || %s) || %s" $old $new $selected $onlySelected }}
 {{- end }}
-{{- $validations = append $validations (dict "expression" $onlySelected "message" (printf "only entries that a target selects may be removed from %s" $path)) }}
 {{- end }}
-{{- if not $field.protectExisting }}
-{{- else if $field.nodeField }}
-{{- /* The check scans all entries for each Node, which takes a second for 1,000 entries. It is skipped above 500. */}}
-{{- $containsNode := dict }}
-{{- range $version := list $old $new }}
-{{- $_ := set $containsNode $version (printf "(type(%s) == list ? %s.exists(v, %s == params.metadata.name) : %s.exists(k, [%s[k]].exists(v, %s == params.metadata.name)))" $version $version $nodeName $version $version $nodeName) }}
-{{- end }}
-{{- $existingNodeChecks = append $existingNodeChecks (printf "%s.size() > 500 || %s || !%s" $old (index $containsNode $new) (index $containsNode $old)) }}
-{{- else }}
-{{- $existingNodeChecks = append $existingNodeChecks (printf "!(params.metadata.name in %s) || params.metadata.name in %s" $old $new) }}
-{{- end }}
-{{- /* Record the parents of the path. Their other fields must not change. */}}
-{{- range $depth := until (len $field.path) }}
-{{- if $depth }}
-{{- $parentPath := slice $field.path 0 $depth }}
-{{- $parentKey := $parentPath | toJson }}
-{{- $parent := index $parents $parentKey | default (dict "path" $parentPath "children" list) }}
-{{- $_ := set $parent "children" (append $parent.children (index $field.path $depth) | uniq) }}
-{{- $_ := set $parents $parentKey $parent }}
+{{- $validations = append $validations (dict "expression" (printf "%[3]s || type(%[2]s) == list && %[2]s.size() <= %[1]s.size() && (%[4]s)" $old $new $mapIsSubset $listIsSubset) "message" (printf "entries in %s may only be removed, not added or changed" $pathText)) }}
+{{- /* Other writers share the metadata. */}}
+{{- if $field.selectors }}
+{{- $validations = append $validations (dict "expression" $onlySelected "message" (printf "only entries that a target selects may be removed from %s" $pathText)) }}
 {{- end }}
 {{- end }}
+{{- range $i, $parent := keys $mutable | sortAlpha }}
+{{- $path := fromJsonArray $parent }}
+{{- range $version, $source := dict "old" "oldObject" "new" "object" }}
+{{- $variables = append $variables (dict "name" (printf "%sParent%d" $version $i) "expression" (include "unstale.cel.fieldOrDefault" (dict "object" $source "path" $path "default" "{}"))) }}
 {{- end }}
-{{- range $i, $parentKey := keys $parents | sortAlpha }}
-{{- $parent := index $parents $parentKey }}
-{{- $variables = append $variables (dict "name" (printf "oldParent%d" $i) "expression" (include "unstale.cel.fieldOrDefault" (dict "object" "oldObject" "path" $parent.path "default" "{}"))) }}
-{{- $variables = append $variables (dict "name" (printf "newParent%d" $i) "expression" (include "unstale.cel.fieldOrDefault" (dict "object" "object" "path" $parent.path "default" "{}"))) }}
-{{- $oldParent := printf "variables.oldParent%d" $i }}
-{{- $newParent := printf "variables.newParent%d" $i }}
-{{- $children := ternary (append $parent.children "managedFields") $parent.children (eq (index $parent.path 0) "metadata") | toJson }}
-{{- $validations = append $validations (dict "expression" (printf "%s.all(k, k in %s || k in %s && %s[k] == %s[k]) && %s.all(k, k in %s || k in %s)" $newParent $children $oldParent $newParent $oldParent $oldParent $children $newParent) "message" (printf "other fields in %s must not change" (join "." $parent.path))) }}
+{{- $unchanged := printf "%[2]s.all(k, k in %[3]s || k in %[1]s && %[2]s[k] == %[1]s[k]) && %[1]s.all(k, k in %[3]s || k in %[2]s)" (printf "variables.oldParent%d" $i) (printf "variables.newParent%d" $i) (index $mutable $parent | toJson) }}
+{{- $validations = append $validations (dict "expression" $unchanged "message" (printf "other fields in %s must not change" (join "." $path | default "the object"))) }}
 {{- end }}
-{{- $args := dict "root" $ "group" ($spec.resource.group | default "") "resource" (printf "%s%s" $spec.resource.resource (ternary "/status" "" $spec.inStatus)) "operation" "UPDATE" "variables" $variables }}
-{{- if not $spec.inStatus }}
-{{- $validations = append $validations (dict "expression" "dyn(object).all(k, k == \"metadata\" || k in dyn(oldObject) && dyn(object)[k] == dyn(oldObject)[k]) && dyn(oldObject).all(k, k in dyn(object))" "message" "only metadata may change") }}
-{{- end }}
-{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-entries-%s" $name $id) "validations" $validations) $args) }}
-{{- if and $existingNodeChecks $protectExistingNodes }}
-{{- $expression := printf "(%s)" (join ") && (" $existingNodeChecks) }}
-{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-live-entries-%s" $name $id) "perNode" true "namespaces" (include "unstale.policyNamespaces" $spec.namespaces | fromJsonArray) "validations" (list (dict "expression" $expression "message" "cannot remove the entry of an existing Node"))) $args) }}
-{{- end }}
+{{- include "unstale.admissionPolicy" (dict "root" $ "name" (printf "%s-entries-%s" $name $id) "group" $spec.group "resource" $spec.resource "operation" "UPDATE" "variables" $variables "validations" $validations) }}
 {{- end }}
 
 {{- /* Object targets. */}}
@@ -140,26 +86,17 @@ copies of another one would leave the length unchanged.
 {{- range $settings.objects }}
 {{- if eq .mode "Enforce" }}
 {{- $id := printf "%s.%s" .resource.resource (.resource.group | default "") | trimSuffix "." }}
-{{- $spec := index $resources $id | default (dict "resource" .resource "namespaces" list "nodeMatchers" list "selectors" list "protectExisting" true) }}
-{{- $_ := set $spec "namespaces" (append $spec.namespaces (.namespace | default "")) }}
-{{- if .nodeName.pattern }}{{ $_ := set $spec "protectExisting" false }}{{ end }}
+{{- $spec := index $resources $id | default (dict "group" (.resource.group | default "") "resource" .resource.resource "selectors" list) }}
 {{- $_ := set $spec "selectors" (append $spec.selectors (include "unstale.cel.selectsObject" .) | uniq) }}
-{{- $_ := set $spec "nodeMatchers" (append $spec.nodeMatchers (include "unstale.cel.belongsToNode" .nodeName) | uniq) }}
 {{- $_ := set $resources $id $spec }}
 {{- end }}
 {{- end }}
 {{- range $id, $spec := $resources }}
-{{- $args := dict "root" $ "group" ($spec.resource.group | default "") "resource" $spec.resource.resource "operation" "DELETE" }}
 {{- $validations := append $requireBoundToken $requireNotKept }}
 {{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid` "message" "a deletion requires a UID precondition") }}
 {{- $validations = append $validations (dict "expression" `oldObject.metadata.?finalizers.orValue([]).size() == 0` "message" "cannot delete an object that has finalizers") }}
-{{- if not (has "true" $spec.selectors) }}
 {{- $validations = append $validations (dict "expression" (join " || " $spec.selectors) "message" "the object does not match the namespace and label selector of any target") }}
-{{- end }}
-{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-objects-%s" $name $id) "validations" $validations) $args) }}
-{{- if and $spec.protectExisting $protectExistingNodes }}
-{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-live-objects-%s" $name $id) "perNode" true "namespaces" (include "unstale.policyNamespaces" $spec.namespaces | fromJsonArray) "matchCondition" (join " || " $spec.nodeMatchers) "validations" (list (dict "expression" "false" "message" "cannot delete an object that belongs to an existing Node"))) $args) }}
-{{- end }}
+{{- include "unstale.admissionPolicy" (dict "root" $ "name" (printf "%s-objects-%s" $name $id) "group" $spec.group "resource" $spec.resource "operation" "DELETE" "validations" $validations) }}
 {{- end }}
 
 {{- /*
@@ -192,7 +129,6 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- $variables = append $variables (dict "name" (printf "%sOtherTaints" $version) "expression" (printf "%s.spec.?taints.orValue([]).filter(t, !(%s))" $source $isOwnTaint)) }}
 {{- end }}
 {{- $optedIn := printf "variables.labels[?%s].orValue(\"\") == \"true\"" (toJson $label) }}
-{{- $args := dict "root" $ "group" "" "resource" "nodes" "variables" $variables }}
 {{- $validations := $requireBoundToken }}
 {{- range $field := list "labels" "annotations" "finalizers" "ownerReferences" }}
 {{- $validations = append $validations (dict "expression" (printf "object.metadata.?%s == oldObject.metadata.?%s" $field $field) "message" (printf "metadata.%s of a Node must not change" $field)) }}
@@ -213,18 +149,16 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- else }}
 {{- $validations = append $validations (dict "expression" $addsNoTaint "message" "cannot add the taint, because config.nodeRecovery.taint is disabled") }}
 {{- end }}
-{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-node-taint" $name) "operation" "UPDATE" "validations" $validations) $args) }}
+{{- include "unstale.admissionPolicy" (dict "root" $ "name" (printf "%s-node-taint" $name) "group" "" "resource" "nodes" "operation" "UPDATE" "variables" $variables "validations" $validations) }}
 {{- if ($recovery.prune).after }}
 {{- $validations := append $requireBoundToken $requireNotKept }}
 {{- $validations = append $validations (dict "expression" $optedIn "message" "the Node is not opted in") }}
-{{- $validations = append $validations (dict "expression" "variables.readyUnknown" "message" "the Node must have Ready=Unknown") }}
+{{- $validations = append $validations (dict "expression" "variables.readyUnknown" "message" "cannot delete a Node whose Ready condition is not Unknown") }}
 {{- $validations = append $validations (dict "expression" "!variables.controlPlane" "message" "cannot delete a control plane or etcd Node") }}
 {{- $validations = append $validations (dict "expression" "variables.callerNode != oldObject.metadata.name" "message" "a pruner cannot delete its own Node") }}
 {{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid && request.?options.?preconditions.?resourceVersion.orValue("") == oldObject.metadata.resourceVersion` "message" "a Node deletion requires UID and resourceVersion preconditions") }}
 {{- /* A DELETE request has no new object, so drop the taint variables. */}}
-{{- $args := set (deepCopy (omit $args "root")) "root" $ }}
-{{- $_ := set $args "variables" (slice $variables 0 3) }}
-{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-node-delete" $name) "operation" "DELETE" "validations" $validations) $args) }}
+{{- include "unstale.admissionPolicy" (dict "root" $ "name" (printf "%s-node-delete" $name) "group" "" "resource" "nodes" "operation" "DELETE" "variables" (slice $variables 0 3) "validations" $validations) }}
 {{- end }}
 {{- end }}
 {{- end }}

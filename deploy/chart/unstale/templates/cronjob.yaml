@@ -1,8 +1,13 @@
 {{- if eq .Values.kind "CronJob" }}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $name := include "unstale.fullname" . }}
-{{- /* A sweep waits for one grace period, and for up to two more if it restarts. */}}
-{{- $deadline := .Values.cronJob.activeDeadlineSeconds | default (add 900 (mul 3 (include "unstale.longestGracePeriod" $settings))) }}
+{{- /* Helm can parse a duration only by adding it to a date. */}}
+{{- $start := mustToDate "2006-01-02" "2000-01-01" }}
+{{- $longestGracePeriod := 0 }}
+{{- range concat $settings.entries $settings.objects }}
+{{- $end := mustDateModify (coalesce .gracePeriod $settings.config.gracePeriod "1m") $start }}
+{{- $longestGracePeriod = max $longestGracePeriod (sub (unixEpoch $end) (unixEpoch $start)) }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -14,8 +19,8 @@ spec:
   schedule: {{ .Values.cronJob.schedule | quote }}
   suspend: {{ .Values.cronJob.suspend | default false }}
   concurrencyPolicy: Forbid
-  successfulJobsHistoryLimit: {{ .Values.cronJob.successfulJobsHistoryLimit | int }}
-  failedJobsHistoryLimit: {{ .Values.cronJob.failedJobsHistoryLimit | int }}
+  successfulJobsHistoryLimit: {{ .Values.cronJob.historyLimit | int }}
+  failedJobsHistoryLimit: {{ .Values.cronJob.historyLimit | int }}
   jobTemplate:
     metadata:
       labels: {{- include "unstale.labels" . | nindent 8 }}
@@ -23,12 +28,12 @@ spec:
     spec:
       # The next scheduled Job is the retry.
       backoffLimit: 0
-      activeDeadlineSeconds: {{ $deadline | int }}
+      # A sweep waits for one grace period, and for up to two more if it restarts.
+      activeDeadlineSeconds: {{ add 900 (mul 3 $longestGracePeriod) }}
       template:
         metadata:
-          labels: {{- include "unstale.labels" . | nindent 12 }}
+          labels: {{- include "unstale.podLabels" . | nindent 12 }}
             app.kubernetes.io/component: cronjob
-            {{- with .Values.podLabels }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- with .Values.podAnnotations }}
           annotations: {{- toYaml . | nindent 12 }}
           {{- end }}
@@ -54,18 +59,16 @@ spec:
             image: {{ include "unstale.image" . }}
             imagePullPolicy: {{ .Values.image.pullPolicy }}
             args:
-            {{- if eq ($settings.config.mode | default "") "Enforce" }}
+            # In Report mode, a sweep only prints its plan.
             - sweep
             - --yes
             - --undo-file=-
-            # The admission policies reject larger batches.
-            - --batch-size={{ $settings.config.maxRemovals | default 50 | int }}
+            {{- with $settings.config.maxRemovals }}
+            - --batch-size={{ int . }}
+            {{- end }}
             # A target with a long grace period is swept only if it is named.
             {{- range concat $settings.entries $settings.objects }}
             - {{ .name | quote }}
-            {{- end }}
-            {{- else }}
-            - plan
             {{- end }}
             - --config=/etc/unstale/unstale.yaml
             resources: {{- toYaml .Values.resources | nindent 14 }}

@@ -13,7 +13,7 @@ spec:
     matchLabels: {{- include "unstale.selectorLabels" . | nindent 6 }}
   podMetricsEndpoints:
   - port: metrics
-    interval: {{ .Values.podMonitor.interval }}
+    interval: 30s
 {{- end }}
 {{- if .Values.prometheusRule.enabled }}
 ---

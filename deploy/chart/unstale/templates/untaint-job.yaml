@@ -40,6 +40,11 @@ metadata:
 spec:
   backoffLimit: 3
   template:
+    {{- /* Without the selector labels, which would make the pod an endpoint of the agents' Service. */}}
+    {{- with .Values.commonLabels }}
+    metadata:
+      labels: {{- toYaml . | nindent 8 }}
+    {{- end }}
     spec:
       serviceAccountName: {{ $name }}
       restartPolicy: Never

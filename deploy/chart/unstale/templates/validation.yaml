@@ -2,7 +2,7 @@
 {{- $settings := include "unstale.settings" . | fromJson }}
 
 {{- /* Detection runs on every upgrade, so it would enforce the preset of a new product without a review. */}}
-{{- if and (eq (.Values.config.mode | default "") "Enforce") (not (hasKey .Values.config "presets")) }}
+{{- if and (eq $settings.mode "Enforce") (not (hasKey .Values.config "presets")) }}
 {{- fail (printf "config.mode=Enforce requires an explicit config.presets list, which may be empty; to enforce the presets detected in this cluster, pass %s" (include "unstale.presetsFlag" .)) }}
 {{- end }}
 
@@ -33,10 +33,5 @@
 {{- if and (eq .mode "Enforce") (not .resource.group) (eq .resource.resource "secrets") }}
 {{- fail (printf "target %s deletes Secrets, whose data kind=CronJob would write to the pod log in undo records; set mode: Report on the target, or set kind=DaemonSet" .name) }}
 {{- end }}
-{{- end }}
-{{- $gracePeriod := include "unstale.longestGracePeriod" $settings | int }}
-{{- $deadline := .Values.cronJob.activeDeadlineSeconds | int }}
-{{- if and $deadline (le $deadline $gracePeriod) }}
-{{- fail (printf "cronJob.activeDeadlineSeconds must exceed the longest grace period, which is %d seconds" $gracePeriod) }}
 {{- end }}
 {{- end }}
