@@ -15,7 +15,6 @@ import (
 	"unicode"
 )
 
-// goType is a type declaration and its doc comment.
 type goType struct {
 	expr ast.Expr
 	doc  string
@@ -24,7 +23,6 @@ type goType struct {
 // goTypes maps qualified names, such as config.Config, to their declarations.
 type goTypes map[string]goType
 
-// parseTypes returns the types that are declared in the given package directories.
 func parseTypes(packages []string) (goTypes, error) {
 	types := goTypes{}
 	for _, dir := range packages {
@@ -37,35 +35,28 @@ func parseTypes(packages []string) (goTypes, error) {
 			if err != nil {
 				return nil, err
 			}
-			types.addDeclarations(file)
+			for _, decl := range file.Decls {
+				group, ok := decl.(*ast.GenDecl)
+				if !ok || group.Tok != token.TYPE {
+					continue
+				}
+				for _, spec := range group.Specs {
+					typeSpec := spec.(*ast.TypeSpec)
+					// The parser attaches the comment to the group, unless the type is declared inside parentheses.
+					types[file.Name.Name+"."+typeSpec.Name.Name] = goType{expr: typeSpec.Type, doc: group.Doc.Text() + typeSpec.Doc.Text()}
+				}
+			}
 		}
 	}
 	return types, nil
 }
 
-// addDeclarations adds the top-level types of a file.
-func (types goTypes) addDeclarations(file *ast.File) {
-	for _, decl := range file.Decls {
-		group, ok := decl.(*ast.GenDecl)
-		if !ok || group.Tok != token.TYPE {
-			continue
-		}
-		for _, spec := range group.Specs {
-			typeSpec := spec.(*ast.TypeSpec)
-			name := file.Name.Name + "." + typeSpec.Name.Name
-			// The parser attaches the comment to the group, unless the type is declared inside parentheses.
-			types[name] = goType{expr: typeSpec.Type, doc: group.Doc.Text() + typeSpec.Doc.Text()}
-		}
-	}
-}
-
 // describeStructs returns a Markdown section for each of the named structs. It also describes the structs that their
 // fields refer to, in depth-first order. It fails if a field has no comment.
-func (types goTypes) describeStructs(names []string) (string, error) {
+func (types goTypes) describeStructs(pending []string) (string, error) {
 	var text strings.Builder
 	var errs []error
 	written := map[string]bool{}
-	pending := names
 	for len(pending) > 0 {
 		name := pending[0]
 		pending = pending[1:]
@@ -74,39 +65,30 @@ func (types goTypes) describeStructs(names []string) (string, error) {
 		}
 		written[name] = true
 
-		referenced, err := types.writeSection(&text, name)
-		errs = append(errs, err)
-		pending = slices.Concat(referenced, pending) // depth first
+		fields, err := types.jsonFields(name)
+		if err != nil {
+			return "", err
+		}
+		_, shortName, _ := strings.Cut(name, ".")
+		description := wrap(formatComment(types[name].doc, shortName, fields))
+		fmt.Fprintf(&text, "\n## %s\n\n%s\n\n| Field | Type | Description |\n|---|---|---|\n", shortName, description)
+
+		var referenced []string
+		for _, field := range fields {
+			if field.doc == "" {
+				errs = append(errs, fmt.Errorf("%s: field %s has no comment", name, field.jsonName))
+			}
+			markdown, structName := types.describeType(field.pkg, field.expr)
+			if structName != "" {
+				referenced = append(referenced, structName)
+			}
+			fmt.Fprintf(&text, "| `%s` | %s | %s |\n", field.jsonName, markdown, formatComment(field.doc, shortName, fields))
+		}
+		pending = slices.Concat(referenced, pending)
 	}
 	return text.String(), errors.Join(errs...)
 }
 
-// writeSection writes a heading, the doc comment and a table of fields for the named struct. It returns the names of the
-// structs that the fields refer to. If a field has no comment, it still writes the section, and also returns an error.
-func (types goTypes) writeSection(text *strings.Builder, name string) (referenced []string, err error) {
-	structType, ok := types[name].expr.(*ast.StructType)
-	if !ok {
-		return nil, fmt.Errorf("%s is not a struct", name)
-	}
-	pkg, shortName, _ := strings.Cut(name, ".")
-	fields, err := types.jsonFields(pkg, structType)
-	if err != nil {
-		err = fmt.Errorf("%s: %w", name, err)
-	}
-
-	description := wrap(formatComment(types[name].doc, shortName, fields))
-	fmt.Fprintf(text, "\n## %s\n\n%s\n\n| Field | Type | Description |\n|---|---|---|\n", shortName, description)
-	for _, field := range fields {
-		markdown, structName := types.describeType(field.pkg, field.expr)
-		if structName != "" {
-			referenced = append(referenced, structName)
-		}
-		fmt.Fprintf(text, "| `%s` | %s | %s |\n", field.jsonName, markdown, formatComment(field.doc, shortName, fields))
-	}
-	return referenced, err
-}
-
-// goField is a serialized struct field.
 type goField struct {
 	pkg      string // the package that declares the field
 	goName   string
@@ -115,21 +97,27 @@ type goField struct {
 	expr     ast.Expr // the field's type
 }
 
-// jsonFields returns the serialized fields of a struct in package pkg, including the fields of inlined embedded
-// structs. The error names each of the struct's own fields that has no comment. In that case, jsonFields still returns
-// all fields.
-func (types goTypes) jsonFields(pkg string, structType *ast.StructType) ([]goField, error) {
+// jsonFields returns the serialized fields of the named struct, including those of inlined embedded structs.
+func (types goTypes) jsonFields(name string) ([]goField, error) {
+	structType, ok := types[name].expr.(*ast.StructType)
+	if !ok {
+		return nil, fmt.Errorf("%s is not a struct", name)
+	}
+	pkg, _, _ := strings.Cut(name, ".")
+
 	var fields []goField
-	var errs []error
 	for _, decl := range structType.Fields.List {
-		jsonName := jsonTagName(decl)
+		var jsonName string
+		if decl.Tag != nil {
+			tag, _ := strconv.Unquote(decl.Tag.Value)
+			jsonName, _, _ = strings.Cut(reflect.StructTag(tag).Get("json"), ",")
+		}
 		isEmbedded := len(decl.Names) == 0
-		isUnexported := !isEmbedded && !decl.Names[0].IsExported()
-		if jsonName == "-" || isUnexported {
+		if jsonName == "-" || !isEmbedded && !decl.Names[0].IsExported() {
 			continue
 		}
 		if isEmbedded && jsonName == "" {
-			promoted, err := types.embeddedFields(typeName(pkg, decl.Type))
+			promoted, err := types.jsonFields(typeName(pkg, decl.Type))
 			if err != nil {
 				return nil, err
 			}
@@ -147,36 +135,12 @@ func (types goTypes) jsonFields(pkg string, structType *ast.StructType) ([]goFie
 		if field.doc == "" {
 			field.doc = findSharedComment(fields, field.goName)
 		}
-		if field.doc == "" {
-			errs = append(errs, fmt.Errorf("field %s has no comment", jsonName))
-		}
 		fields = append(fields, field)
 	}
-	return fields, errors.Join(errs...)
+	return fields, nil
 }
 
-// embeddedFields returns the serialized fields of the embedded struct with the given qualified name.
-func (types goTypes) embeddedFields(name string) ([]goField, error) {
-	structType, ok := types[name].expr.(*ast.StructType)
-	if !ok {
-		return nil, fmt.Errorf("embedded type %s is not a struct", name)
-	}
-	pkg, _, _ := strings.Cut(name, ".")
-	return types.jsonFields(pkg, structType)
-}
-
-// jsonTagName returns the name in a field's json tag, without options such as omitempty. It returns "" if there is none.
-func jsonTagName(field *ast.Field) string {
-	if field.Tag == nil {
-		return ""
-	}
-	tag, _ := strconv.Unquote(field.Tag.Value)
-	name, _, _ := strings.Cut(reflect.StructTag(tag).Get("json"), ",")
-	return name
-}
-
-// findSharedComment searches the comments of the earlier fields, from last to first, for a mention of goName. It
-// returns the first such comment, or "". This lets one comment, such as "Min and Max are ...", document several fields.
+// findSharedComment lets one comment, such as "Min and Max are ...", document several fields.
 func findSharedComment(earlier []goField, goName string) string {
 	mention := regexp.MustCompile(`\b` + goName + `\b`)
 	for _, field := range slices.Backward(earlier) {

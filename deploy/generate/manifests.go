@@ -10,17 +10,12 @@ import (
 	"github.com/unstale/unstale/deploy"
 )
 
-// manifestsKubeVersion is the minimum Kubernetes version for the static manifests. From this version on, admission
-// policies can index lists by node name.
-const manifestsKubeVersion = "1.33.0"
-
 // helmLabels matches the labels that mark an object as managed by Helm.
 var helmLabels = regexp.MustCompile(`(?m)^ +(app\.kubernetes\.io/managed-by|helm\.sh/chart): .*\n`)
 
-// renderManifests returns the static manifests. They use the default values, and enable every preset that the chart can
-// detect. helm is the path of the Helm binary.
+// renderManifests renders the chart with its default values, and with every preset that it can detect.
 func renderManifests(helm string) (map[string][]byte, error) {
-	args := []string{"template", "unstale", chartDir, "--namespace", "unstale", "--kube-version", manifestsKubeVersion}
+	args := []string{"template", "unstale", chartDir, "--namespace", "unstale", "--kube-version", "1.30.0"}
 	for _, p := range chartPresets() {
 		if p.Group != "" {
 			// The chart detects a preset by the prefix "GROUP/", so the version can be left out.

@@ -20,7 +20,13 @@ func reasonsPage() []byte {
 	var page strings.Builder
 	page.WriteString(reasonsIntro)
 	for _, section := range verdict.HelpSections() {
-		writeHelpIndex(&page, section)
+		fmt.Fprintf(&page, "\n## %s\n\n", section.Title)
+		for paragraph := range strings.SplitSeq(section.Description, "\n\n") {
+			fmt.Fprintf(&page, "%s\n\n", wrap(paragraph))
+		}
+		for i, help := range section.Items {
+			fmt.Fprintf(&page, "%d. [%s](#%s)%s\n", i+1, help.Name, strings.ToLower(help.Name), verdictSuffix(help))
+		}
 	}
 
 	// A name can occur in several sections, with a different meaning in each.
@@ -29,33 +35,17 @@ func reasonsPage() []byte {
 		fmt.Fprintf(&page, "\n### %s\n", name)
 		for _, section := range verdict.HelpSections() {
 			for _, help := range section.Items {
-				if help.Name == name {
-					writeHelp(&page, section.Title, help)
+				if help.Name != name {
+					continue
+				}
+				fmt.Fprintf(&page, "\n%s\n", wrap(fmt.Sprintf("**%s%s:** %s", section.Title, verdictSuffix(help), help.Meaning)))
+				if help.Advice != "" {
+					fmt.Fprintf(&page, "\n%s\n", wrap("Next step: "+help.Advice))
 				}
 			}
 		}
 	}
 	return []byte(page.String())
-}
-
-// writeHelpIndex writes the description of a section, followed by a numbered list of links to its items.
-func writeHelpIndex(page *strings.Builder, section verdict.HelpSection) {
-	fmt.Fprintf(page, "\n## %s\n\n", section.Title)
-	for paragraph := range strings.SplitSeq(section.Description, "\n\n") {
-		fmt.Fprintf(page, "%s\n\n", wrap(paragraph))
-	}
-	for i, help := range section.Items {
-		fmt.Fprintf(page, "%d. [%s](#%s)%s\n", i+1, help.Name, strings.ToLower(help.Name), verdictSuffix(help))
-	}
-}
-
-// writeHelp writes the meaning of a reason or state, followed by any advice. sectionTitle labels the meaning, because a
-// name can have a different meaning in each section.
-func writeHelp(page *strings.Builder, sectionTitle string, help verdict.Help) {
-	fmt.Fprintf(page, "\n%s\n", wrap(fmt.Sprintf("**%s%s:** %s", sectionTitle, verdictSuffix(help), help.Meaning)))
-	if help.Advice != "" {
-		fmt.Fprintf(page, "\n%s\n", wrap("Next step: "+help.Advice))
-	}
 }
 
 // verdictSuffix returns the verdict in parentheses, or "" for a state.

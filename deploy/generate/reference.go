@@ -30,28 +30,6 @@ var typePackages = []string{
 
 // referenceFiles returns the generated pages of docs/reference.
 func referenceFiles() (map[string][]byte, error) {
-	bodies, err := generatePageBodies()
-	if err != nil {
-		return nil, err
-	}
-	templates, err := template.ParseFS(pageTemplates, "pages/*")
-	if err != nil {
-		return nil, err
-	}
-
-	files := map[string][]byte{"reasons.md": reasonsPage()}
-	for name, body := range bodies {
-		var page bytes.Buffer
-		if err := templates.ExecuteTemplate(&page, name+".tmpl", body); err != nil {
-			return nil, err
-		}
-		files[name] = page.Bytes()
-	}
-	return files, nil
-}
-
-// generatePageBodies returns the generated part of each page that has a template, keyed by the page's file name.
-func generatePageBodies() (map[string]string, error) {
 	metrics, err := os.ReadFile("agent/telemetry/testdata/metrics.txt")
 	if err != nil {
 		return nil, err
@@ -63,13 +41,25 @@ func generatePageBodies() (map[string]string, error) {
 		return nil, err
 	}
 	for name, structs := range typePages {
-		body, err := types.describeStructs(structs)
+		bodies[name], err = types.describeStructs(structs)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		bodies[name] = body
 	}
-	return bodies, nil
+
+	templates, err := template.ParseFS(pageTemplates, "pages/*")
+	if err != nil {
+		return nil, err
+	}
+	files := map[string][]byte{"reasons.md": reasonsPage()}
+	for name, body := range bodies {
+		var page bytes.Buffer
+		if err := templates.ExecuteTemplate(&page, name+".tmpl", body); err != nil {
+			return nil, err
+		}
+		files[name] = page.Bytes()
+	}
+	return files, nil
 }
 
 var (
@@ -86,9 +76,8 @@ func metricsTable(exposition string) string {
 		name, help, metricType, sample := match[1], match[2], match[3], match[4]
 		var labels []string
 		for _, label := range labelPattern.FindAllStringSubmatch(sample, -1) {
-			labelName := label[1]
-			if labelName != "le" { // le is the bucket label of a histogram
-				labels = append(labels, labelName)
+			if label[1] != "le" { // le is the bucket label of a histogram
+				labels = append(labels, label[1])
 			}
 		}
 		fmt.Fprintf(&rows, "| `%s` | %s | %s | %s |\n", name, metricType, strings.Join(labels, ", "), help)
@@ -98,11 +87,10 @@ func metricsTable(exposition string) string {
 
 // wrap breaks a paragraph at spaces into lines of at most 120 bytes. A longer word is not split.
 func wrap(text string) string {
-	const maxLineLength = 120
 	var lines []string
 	line := ""
 	for word := range strings.FieldsSeq(text) {
-		if len(line)+1+len(word) > maxLineLength {
+		if len(line)+1+len(word) > 120 {
 			lines = append(lines, line)
 			line = ""
 		}

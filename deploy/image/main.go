@@ -22,7 +22,6 @@ func main() {
 	}
 }
 
-// run parses the command line, and writes the image archive. Each positional argument has the form ARCH=PATH.
 func run() error {
 	out := flag.String("o", "unstale-image.tar", "output `file`")
 	name := flag.String("name", "ghcr.io/unstale/unstale:dev", "fully qualified image `name`")
@@ -40,11 +39,31 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	return writeImage(image, *out)
+
+	// Replace the archive atomically.
+	tmp := fmt.Sprintf("%s.%d", *out, os.Getpid())
+	file, err := os.Create(tmp)
+	if err != nil {
+		return err
+	}
+	defer os.Remove(tmp)
+	defer file.Close()
+
+	digest, err := image.Write(file)
+	if err != nil {
+		return err
+	}
+	if err := file.Close(); err != nil {
+		return err
+	}
+	if err := os.Rename(tmp, *out); err != nil {
+		return err
+	}
+	fmt.Printf("%s: %s, %s\n", *out, image.Name, digest)
+	return nil
 }
 
-// newImage describes the unstale image, without its licenses. date is in RFC 3339 format, or "unknown". Each element
-// of binaries has the form ARCH=PATH, and the file at PATH is read into the image.
+// newImage describes the unstale image, without its licenses. Each element of binaries has the form ARCH=PATH.
 func newImage(name, version, commit, date string, binaries []string) (oci.Image, error) {
 	image := oci.Image{
 		Name:       name,
@@ -84,28 +103,4 @@ func newImage(name, version, commit, date string, binaries []string) (oci.Image,
 		image.Binaries = append(image.Binaries, oci.Binary{Architecture: architecture, Data: data})
 	}
 	return image, nil
-}
-
-// writeImage writes the image archive to path atomically, and prints the digest.
-func writeImage(image oci.Image, path string) error {
-	tmp := fmt.Sprintf("%s.%d", path, os.Getpid())
-	file, err := os.Create(tmp)
-	if err != nil {
-		return err
-	}
-	defer os.Remove(tmp)
-	defer file.Close()
-
-	digest, err := image.Write(file)
-	if err != nil {
-		return err
-	}
-	if err := file.Close(); err != nil {
-		return err
-	}
-	if err := os.Rename(tmp, path); err != nil {
-		return err
-	}
-	fmt.Printf("%s: %s, %s\n", path, image.Name, digest)
-	return nil
 }

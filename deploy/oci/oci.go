@@ -66,9 +66,21 @@ func (i Image) Write(w io.Writer) (digest string, err error) {
 	return hash.String(), err
 }
 
-// buildImage returns the single-layer image for one architecture.
 func (i Image) buildImage(binary Binary) (v1.Image, error) {
-	layer, err := i.buildLayer(binary)
+	var buf bytes.Buffer
+	tw := tar.NewWriter(&buf)
+	if err := addFile(tw, strings.TrimPrefix(i.Entrypoint, "/"), 0o755, binary.Data); err != nil {
+		return nil, err
+	}
+	if err := addFile(tw, "LICENSES", 0o644, i.Licenses); err != nil {
+		return nil, err
+	}
+	if err := tw.Close(); err != nil {
+		return nil, err
+	}
+	open := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(buf.Bytes())), nil }
+	layer, err := tarball.LayerFromOpener(open, tarball.WithMediaType(types.OCILayer),
+		tarball.WithCompressionLevel(gzip.DefaultCompression), tarball.WithCompressedCaching)
 	if err != nil {
 		return nil, err
 	}
@@ -94,25 +106,6 @@ func (i Image) buildImage(binary Binary) (v1.Image, error) {
 	return mutate.Annotations(image, i.Labels).(v1.Image), nil
 }
 
-// buildLayer returns a layer with the binary and the license file.
-func (i Image) buildLayer(binary Binary) (v1.Layer, error) {
-	var buf bytes.Buffer
-	tw := tar.NewWriter(&buf)
-	if err := addFile(tw, strings.TrimPrefix(i.Entrypoint, "/"), 0o755, binary.Data); err != nil {
-		return nil, err
-	}
-	if err := addFile(tw, "LICENSES", 0o644, i.Licenses); err != nil {
-		return nil, err
-	}
-	if err := tw.Close(); err != nil {
-		return nil, err
-	}
-
-	open := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(buf.Bytes())), nil }
-	return tarball.LayerFromOpener(open, tarball.WithMediaType(types.OCILayer),
-		tarball.WithCompressionLevel(gzip.DefaultCompression), tarball.WithCompressedCaching)
-}
-
 // writeArchive writes index to w as a tar archive of an OCI image layout. It goes through a temporary directory,
 // because go-containerregistry's own archive format cannot hold an image index.
 func writeArchive(w io.Writer, name string, index v1.ImageIndex) error {
@@ -132,13 +125,10 @@ func writeArchive(w io.Writer, name string, index v1.ImageIndex) error {
 		return err
 	}
 
-	return writeTar(w, os.DirFS(dir))
-}
-
-// writeTar writes all files to w as a tar archive. Unlike tar.Writer.AddFS, it records no owners or modification times.
-func writeTar(w io.Writer, files fs.FS) error {
+	// tar.Writer.AddFS would record owners and modification times.
+	files := os.DirFS(dir)
 	tw := tar.NewWriter(w)
-	err := fs.WalkDir(files, ".", func(file string, entry fs.DirEntry, err error) error {
+	err = fs.WalkDir(files, ".", func(file string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
 		}
