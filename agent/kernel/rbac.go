@@ -15,9 +15,3 @@ func Rules() []kube.Rule {
 		kube.Allow(metav1.NamespaceAll, corev1.GroupName, "nodes", "get"),
 	}
 }
-
-// PolicyRules returns the additional RBAC rules for Windows nodes, where the agent lists NetworkPolicies to determine
-// which ACLs on an HNS endpoint apply to its pod.
-func PolicyRules() []kube.Rule {
-	return []kube.Rule{kube.Allow(metav1.NamespaceAll, "networking.k8s.io", "networkpolicies", "list")}
-}

@@ -218,7 +218,7 @@ func TestRBAC(t *testing.T) {
 				if cfg.Kernel != nil {
 					agentRules = append(agentRules, kernel.Rules()...)
 					if test.windows {
-						agentRules = append(agentRules, kernel.PolicyRules()...)
+						agentRules = append(agentRules, kube.Allow("", "networking.k8s.io", "networkpolicies", "list"))
 					}
 				}
 				assertPermissions(t, "agents", rolePermissions(t, objects, "unstale-targets"), agentRules)
