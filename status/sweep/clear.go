@@ -70,7 +70,7 @@ func ClearNodes(
 		if !slices.ContainsFunc(nodes, mayClear) {
 			return
 		}
-		clearer := keyClearer{store: store, key: keys[i], nodes: sets.New(nodes...), mayClear: mayClear}
+		clearer := keyClearer{store: store, key: keys[i], nodes: sets.New(nodes...), mayClear: mayClear, maxItems: target.MaxRemovals}
 		isTransient := func(err error) bool { return status.StateOf(err) == status.Unavailable && !kube.IsNotFound(err) }
 		err := retry.OnError(retry.DefaultBackoff, isTransient, func() error {
 			for {
@@ -101,6 +101,7 @@ type keyClearer struct {
 	key      types.NamespacedName
 	nodes    sets.Set[string]
 	mayClear func(node string) bool // ClearOptions.Filter for this key
+	maxItems int                    // in one batch
 	cleared  snapshot               // the items that have been removed so far
 }
 
@@ -135,7 +136,7 @@ func (c *keyClearer) clearBatch(ctx context.Context) error {
 		},
 	}
 	entries := 0
-	for i, it := range items {
+	for i, it := range items[:min(len(items), c.maxItems)] {
 		entries += it.Size()
 		if i == 0 || entries <= status.MaxRemovalsLimit {
 			batch.Items = append(batch.Items, it)
