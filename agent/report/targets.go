@@ -78,12 +78,12 @@ func dropFormerOwners(s *v1alpha1.SweepReportStatus, in *syncInput) {
 // as during a change of owner, the target keeps its last result, if hadAgents says that agents have maintained it.
 func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 	// An owner rewrites its row about once per SweepInterval + rowRefreshInterval. A row is recent for twice that long.
-	cutoff := in.now.Add(-2 * (in.SweepInterval + rowRefreshInterval))
+	maxAge := 2 * (in.SweepInterval + rowRefreshInterval)
 	for i := range s.Targets {
 		target := &s.Targets[i]
 		var sum v1alpha1.Result
 		for _, row := range target.Owners {
-			if row.LastSweepTime.After(cutoff) {
+			if in.now.Sub(row.LastSweepTime.Time).Abs() < maxAge {
 				sum.Merge(&row.Result)
 			}
 		}

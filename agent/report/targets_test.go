@@ -86,6 +86,7 @@ func TestSumTargets(t *testing.T) {
 		"new target":                {want: "Pending 0"},
 		"partly swept":              {rows: rows{a}, previous: v1alpha1.Pending, want: "Pending 1"},
 		"outdated row":              {rows: rows{a, outdated}, want: "Pending 1"},
+		"row from the future":       {rows: rows{a, testRow("b", status.OK, -time.Hour)}, want: "Pending 1"},
 		"failed, partly swept":      {rows: rows{forbidden}, previous: status.OK, want: "Forbidden 1"},
 		"change of owner":           {previous: status.OK, want: "OK 7"},
 		"failed, change of owner":   {rows: rows{a}, previous: status.Forbidden, want: "Forbidden 7"},

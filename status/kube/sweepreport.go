@@ -5,12 +5,14 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"strings"
 	"time"
 
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/util/retry"
 
@@ -24,23 +26,109 @@ const reportTimeout = 5 * time.Second
 // reportBackoff spreads out the retries of agents that write the SweepReport at the same time, over at most 7s.
 var reportBackoff = wait.Backoff{Duration: 20 * time.Millisecond, Factor: 1.2, Jitter: 1, Steps: 20}
 
+// storedReport is a SweepReport whose status has not been decoded, because that can fail: the CRD's schema accepts times
+// that Go does not, such as 2026-01-01t00:00:00z.
+type storedReport struct {
+	v1alpha1.SweepReport
+	Status json.RawMessage `json:"status"`
+}
+
+// decode returns the report, and whether it had invalid times. Those are replaced, and Ready is then Unknown.
+func (s *storedReport) decode() (report *v1alpha1.SweepReport, damaged bool, err error) {
+	report = s.DeepCopy()
+	if len(s.Status) == 0 {
+		return report, false, nil
+	}
+	var fields any
+	if err := utiljson.Unmarshal(s.Status, &fields); err != nil { // unlike encoding/json, it preserves 64-bit integers
+		return nil, false, err
+	}
+	text := s.Status
+	if damaged = repairTimes(fields); damaged {
+		text, _ = json.Marshal(fields) // cannot fail for decoded JSON
+	}
+	if err := json.Unmarshal(text, &report.Status); err != nil {
+		return nil, false, wrapError("decode", Ref{Resource: v1alpha1.SweepReports, Name: s.Name}, err)
+	}
+
+	if damaged {
+		report.Status.Conditions = []metav1.Condition{{
+			Type:               v1alpha1.ConditionReady,
+			Status:             metav1.ConditionUnknown,
+			Reason:             string(v1alpha1.Pending),
+			Message:            "the SweepReport had an invalid time; waiting for the agents to update it",
+			LastTransitionTime: metav1.Now(),
+		}}
+	}
+	return report, damaged, nil
+}
+
+// repairTimes removes the times that cannot be decoded and written back, and reports whether there were any. The time
+// of a deletion starts a wait, so it becomes the current time instead.
+func repairTimes(value any) (damaged bool) {
+	switch value := value.(type) {
+	case []any:
+		for _, item := range value {
+			damaged = repairTimes(item) || damaged
+		}
+	case map[string]any:
+		for key, child := range value {
+			text, isString := child.(string)
+			if !isString || (!strings.HasSuffix(key, "Time") && !strings.HasSuffix(key, "Since")) {
+				damaged = repairTimes(child) || damaged
+				continue
+			}
+			layout := time.RFC3339
+			if key == "lastDeletionTime" {
+				layout = metav1.RFC3339Micro
+			}
+			// Year 1 would be encoded as null, and a time zone can move year 9999 out of the schema's range.
+			if t, err := time.Parse(layout, text); err == nil && t.UTC().Year() > 1 && t.UTC().Year() <= 9999 {
+				continue
+			}
+			damaged = true
+			delete(value, key)
+			if key == "deletionTime" || key == "lastDeletionTime" {
+				value[key] = time.Now().UTC().Format(layout)
+			}
+		}
+	}
+	return damaged
+}
+
 // GetReport reads a SweepReport. The error satisfies apierrors.IsNotFound if the object or its CRD is missing.
 func (c *Client) GetReport(ctx context.Context, name string) (*v1alpha1.SweepReport, error) {
+	report, _, err := c.getReport(ctx, name)
+	return report, err
+}
+
+// getReport also returns the JSON of the status that a patch must start from.
+func (c *Client) getReport(ctx context.Context, name string) (*v1alpha1.SweepReport, []byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(reportTimeout))
 	defer cancel()
-	report := &v1alpha1.SweepReport{}
+	var stored storedReport
 	ref := Ref{Resource: v1alpha1.SweepReports, Name: name}
-	err := c.Get(ctx, ref, report)
+	err := c.Get(ctx, ref, &stored)
 	switch {
 	case apierrors.IsNotFound(err):
 		message := fmt.Sprintf("there is no SweepReport %s; apply the output of `unstale crd`", name)
-		return nil, &explainedError{message: message, cause: err}
+		return nil, nil, &explainedError{message: message, cause: err}
 	case err != nil:
-		return nil, Explain(err)
-	case report.ResourceVersion == "":
-		return nil, wrapError("get", ref, errUnexpectedResponse)
+		return nil, nil, Explain(err)
 	}
-	return report, nil
+
+	report, damaged, err := stored.decode()
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case report.ResourceVersion == "":
+		return nil, nil, wrapError("get", ref, errUnexpectedResponse)
+	case damaged:
+		return report, stored.Status, nil
+	}
+	// Encode the status again, so that a patch leaves the fields of newer versions alone.
+	base, err := json.Marshal(report.Status)
+	return report, base, err
 }
 
 // FindReports returns the SweepReport with the given name, or all SweepReports if the name is empty. The result is
@@ -54,9 +142,10 @@ func (c *Client) FindReports(ctx context.Context, name string) ([]*v1alpha1.Swee
 	}
 
 	var reports []*v1alpha1.SweepReport
-	listErr := Each(ctx, c, Ref{Resource: v1alpha1.SweepReports}, metav1.ListOptions{}, func(report *v1alpha1.SweepReport) error {
+	listErr := Each(ctx, c, Ref{Resource: v1alpha1.SweepReports}, metav1.ListOptions{}, func(stored *storedReport) error {
+		report, _, err := stored.decode()
 		reports = append(reports, report)
-		return nil
+		return err
 	})
 	if listErr == nil || apierrors.IsNotFound(listErr) {
 		return reports, nil
@@ -87,20 +176,31 @@ func (c *Client) findReportByName(ctx context.Context, name string) ([]*v1alpha1
 	return []*v1alpha1.SweepReport{report}, nil
 }
 
-// UpdateReportStatus reads a SweepReport, applies mutate, and patches the status if it changed. It retries on conflict,
-// so mutate may be called more than once. It returns the updated report.
+// UpdateReportStatus reads a SweepReport, applies mutate, and patches the status if it changed or had invalid times. It
+// retries on conflict, so mutate may be called more than once. It returns the updated report.
 func (c *Client) UpdateReportStatus(
 	ctx context.Context, name string, mutate func(*v1alpha1.SweepReport),
 ) (*v1alpha1.SweepReport, error) {
 	var updated *v1alpha1.SweepReport
 	err := retry.RetryOnConflict(reportBackoff, func() error {
-		before, err := c.GetReport(ctx, name)
+		report, base, err := c.getReport(ctx, name)
 		if err != nil {
 			return err
 		}
-		updated = before.DeepCopy()
-		mutate(updated)
-		return c.patchReportStatus(ctx, name, before, updated)
+		mutate(report)
+		updated = report
+		patch, err := statusPatch(base, report)
+		if patch == nil {
+			return err
+		}
+
+		patchCtx, cancel := context.WithTimeout(ctx, deadline.Of(reportTimeout))
+		defer cancel()
+		err = c.Patch(patchCtx, Ref{Resource: v1alpha1.SweepReports, Name: name}, "status", types.MergePatchType, patch)
+		if IsAmbiguous(err) && c.hasStatus(ctx, report) {
+			return nil // only the response was lost, and a retry would increment counters twice
+		}
+		return err
 	})
 	if err != nil {
 		return nil, Explain(err)
@@ -108,29 +208,8 @@ func (c *Client) UpdateReportStatus(
 	return updated, nil
 }
 
-// patchReportStatus patches a SweepReport from before.Status to after.Status. It sends nothing if the two are equal. It
-// returns a Conflict error if the report no longer has before.ResourceVersion.
-func (c *Client) patchReportStatus(ctx context.Context, name string, before, after *v1alpha1.SweepReport) error {
-	patch, err := statusPatch(before, after)
-	if err != nil {
-		return err
-	}
-	if patch == nil {
-		return nil
-	}
-
-	patchCtx, cancel := context.WithTimeout(ctx, deadline.Of(reportTimeout))
-	defer cancel()
-	err = c.Patch(patchCtx, Ref{Resource: v1alpha1.SweepReports, Name: name}, "status", types.MergePatchType, patch)
-	if IsAmbiguous(err) && c.hasStatus(ctx, after) {
-		return nil // only the response was lost, and a retry would increment counters twice
-	}
-	return err
-}
-
-// hasStatus reads a SweepReport and reports whether its status equals want.Status. It returns false if the read fails.
 func (c *Client) hasStatus(ctx context.Context, want *v1alpha1.SweepReport) bool {
-	current, err := c.GetReport(ctx, want.Name)
+	_, current, err := c.getReport(ctx, want.Name)
 	if err != nil {
 		return false
 	}
@@ -138,26 +217,19 @@ func (c *Client) hasStatus(ctx context.Context, want *v1alpha1.SweepReport) bool
 	return patch == nil && err == nil
 }
 
-// statusPatch returns a merge patch with a resourceVersion precondition, or nil if the statuses are equal.
-func statusPatch(before, after *v1alpha1.SweepReport) ([]byte, error) {
-	beforeJSON, err := json.Marshal(before.Status)
-	if err != nil {
+// statusPatch returns a merge patch from base to the report's status, with the report's resourceVersion as a
+// precondition. It returns nil if they are equal.
+func statusPatch(base []byte, report *v1alpha1.SweepReport) ([]byte, error) {
+	desired, err := json.Marshal(report.Status)
+	if err != nil || bytes.Equal(base, desired) {
 		return nil, err
 	}
-	afterJSON, err := json.Marshal(after.Status)
-	if err != nil {
-		return nil, err
-	}
-	if bytes.Equal(beforeJSON, afterJSON) {
-		return nil, nil
-	}
-
-	diff, err := jsonpatch.CreateMergePatch(beforeJSON, afterJSON)
+	diff, err := jsonpatch.CreateMergePatch(base, desired)
 	if err != nil {
 		return nil, err
 	}
 	return json.Marshal(map[string]any{
-		"metadata": map[string]string{"resourceVersion": before.ResourceVersion},
+		"metadata": map[string]string{"resourceVersion": report.ResourceVersion},
 		"status":   json.RawMessage(diff),
 	})
 }

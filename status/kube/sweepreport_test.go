@@ -1,8 +1,11 @@
 package kube
 
 import (
+	"encoding/json"
 	"net/http"
 	"reflect"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -214,6 +217,49 @@ func TestUpdateReportStatusErrors(t *testing.T) {
 		_, err := f.client.UpdateReportStatus(t.Context(), f.name, incrementRemoved)
 		if err == nil || !strings.Contains(err.Error(), test.wantErr) {
 			t.Errorf("%s: got %v, want an error containing %q", test.name, err, test.wantErr)
+		}
+	}
+}
+
+// TestInvalidTimesAreRepaired writes times that the CRD's schema accepts, but that Go cannot decode or write back, to each
+// time field. The report must stay readable without being healthy, and the next update must repair it.
+func TestInvalidTimesAreRepaired(t *testing.T) {
+	f := newReportFixture(t)
+	var healthy v1alpha1.SweepReportStatus
+	fillValue(reflect.ValueOf(&healthy).Elem())
+	healthy.Conditions[0].Type, healthy.Conditions[0].Reason = v1alpha1.ConditionReady, string(v1alpha1.OK)
+	now := healthy.LastHeartbeatTime.Time
+	valid, err := json.Marshal(healthy)
+	if err != nil {
+		t.Fatal(err)
+	}
+	times := regexp.MustCompile(`2001-[^"]+`).FindAllIndex(valid, -1)
+	if len(times) == 0 {
+		t.Fatal("the status has no times")
+	}
+
+	for _, span := range times {
+		for _, invalid := range []string{"2026-01-01t00:00:00z", "0001-01-01T00:00:00.000000Z", "9999-12-31T23:00:00.000000-02:00"} {
+			stored := string(valid[:span[0]]) + invalid + string(valid[span[1]:])
+			f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.name, `{"status":`+stored+`}`)
+
+			reports, err := f.client.FindReports(t.Context(), "")
+			if err != nil {
+				t.Fatalf("read %s: %v", stored, err)
+			}
+			got := reports[slices.IndexFunc(reports, func(r *v1alpha1.SweepReport) bool { return r.Name == f.name })].Status
+			if state, _ := got.State(now); state.Health() != v1alpha1.Unknown {
+				t.Errorf("got state %s for %s", state, stored)
+			}
+			// An earlier time would shorten a hold, or the interval between the deletions of Nodes.
+			if !got.DeletedNodes[0].Held || got.DeletedNodes[0].DeletionTime.Time.Before(now) || got.Recovery.LastDeletionTime.Time.Before(now) {
+				t.Errorf("got %+v and %+v for %s", got.DeletedNodes, got.Recovery, stored)
+			}
+
+			f.updateStatus(func(*v1alpha1.SweepReport) {})
+			if after := f.server.GetJSON(t, "/apis/unstale.dev/v1alpha1/sweepreports/"+f.name); strings.Contains(string(after), invalid) {
+				t.Errorf("an update did not repair %s", after)
+			}
 		}
 	}
 }

@@ -15,7 +15,8 @@ const (
 	// 5,000 agents. deletedNodeOverhead is the JSON size of an item without its names.
 	maxDeletedNodesBytes = 256 << 10
 	deletedNodeOverhead  = 80
-	// maxClockSkew is how far in the future a reported deletion may be. A later one could prolong a hold indefinitely.
+	// maxClockSkew is how far in the future a reported deletion may be. A later one counts as observed just now:
+	// its time could prolong a hold indefinitely, and ignoring it would end the hold.
 	maxClockSkew = 10 * time.Minute
 )
 
@@ -46,10 +47,10 @@ func (t *Tracker) DeletedNodes() []v1alpha1.DeletedNode {
 func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	latest := t.clock.Now().Add(maxClockSkew)
+	now := t.clock.Now()
 	for _, node := range nodes {
 		known := t.nodes.records[node.Name]
-		if (known != nil && known.live) || node.DeletionTime.IsZero() || node.DeletionTime.After(latest) {
+		if (known != nil && known.live) || node.DeletionTime.IsZero() {
 			continue
 		}
 		r := t.nodes.add(node.Name, node.Hostname)
@@ -57,7 +58,11 @@ func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 			t.notify()
 		}
 		r.held = r.held || node.Held
-		if node.DeletionTime.After(r.deletionTime) {
+		ahead := node.DeletionTime.Sub(now)
+		r.skewed = r.skewed || ahead > time.Second // DeletedNodes rounds up
+		if ahead > maxClockSkew {
+			r.deletionTime = cmp.Or(r.deletionTime, now)
+		} else if node.DeletionTime.After(r.deletionTime) {
 			r.deletionTime = node.DeletionTime.Time
 		}
 	}
@@ -76,7 +81,7 @@ func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time) {
 		}
 		r := t.nodes.add(name, old.names[1:]...)
 		t.setLocked(t.nodes, r, old.live)
-		r.epoch, r.deletionTime, r.held = 0, old.deletionTime, old.held
+		r.epoch, r.deletionTime, r.held, r.skewed = 0, old.deletionTime, old.held, old.skewed
 	}
 }
 

@@ -38,16 +38,18 @@ func TestDeletedNodesAreBounded(t *testing.T) {
 	}
 }
 
-// TestAddDeletedNodesIgnoresImplausibleTimes verifies that a deletion far in the future, which could delay removals
-// indefinitely, is ignored, and so is one without a time. A clock that is slightly ahead is tolerated.
-func TestAddDeletedNodesIgnoresImplausibleTimes(t *testing.T) {
+func TestAddDeletedNodesLimitsImplausibleTimes(t *testing.T) {
 	tracker := NewTracker(nil, nil)
+	skewed := time.Now().Add(time.Minute)
 	tracker.AddDeletedNodes([]v1alpha1.DeletedNode{
 		{Name: "next-year", DeletionTime: metav1.NewTime(time.Now().AddDate(1, 0, 0))},
 		{Name: "no-time"},
-		{Name: "skewed", DeletionTime: metav1.NewTime(time.Now().Add(time.Minute))},
+		{Name: "skewed", DeletionTime: metav1.NewTime(skewed)},
 	})
-	if got := tracker.DeletedNodes(); len(got) != 1 || got[0].Name != "skewed" {
-		t.Errorf("got %v, want only skewed", got)
+	if got := tracker.DeletedNodes(); len(got) != 2 || tracker.Lookup("next-year").DeletionTime.After(time.Now()) {
+		t.Errorf("got %v, want skewed, and next-year with the current time", got)
+	}
+	if got := tracker.Lookup("skewed").DeletionTime; !got.Equal(skewed) {
+		t.Errorf("got %v for skewed, want %v", got, skewed)
 	}
 }

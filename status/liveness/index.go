@@ -31,6 +31,7 @@ type record struct {
 
 	deletionTime time.Time
 	held         bool
+	skewed       bool
 }
 
 // index finds records by any of their names or aliases. It is not safe for concurrent use.

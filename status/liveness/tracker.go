@@ -87,6 +87,8 @@ type Observation struct {
 	DeletionTime time.Time
 	// Held is true if a maxStale hold has started since that deletion. See SetHeld.
 	Held bool
+	// Skewed is true if the deletion was reported with a future time, so that it may well precede DeletionTime.
+	Skewed bool
 	// Epoch increases whenever the name may have been alive. If two observations of an absent name have the same
 	// epoch, the name was absent in between.
 	Epoch uint64
@@ -122,7 +124,7 @@ func (t *Tracker) Lookup(name string) Observation {
 	}
 	if node != nil {
 		o.DeletionTime = node.deletionTime
-		o.Held = node.held
+		o.Held, o.Skewed = node.held, node.skewed
 		o.Epoch = max(o.Epoch, node.epoch)
 		members = append(members, t.members.find(node.names[0])) // agents are not named after hostname labels
 	}

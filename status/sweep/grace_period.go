@@ -68,7 +68,7 @@ func (r *run) applyHold(stale []*item) string {
 	for _, it := range stale {
 		c := it.candidate
 		// Held does not say for which resource the hold started, so it counts only if the key had another owner then.
-		inherited := it.observation.Held && !it.observation.DeletionTime.After(r.state.ownedSince)
+		inherited := it.observation.Held && (it.observation.Skewed || !it.observation.DeletionTime.After(r.state.ownedSince))
 		if exceeded || now.Before(c.holdEnd) || inherited {
 			start := it.observation.DeletionTime
 			if start.IsZero() {

@@ -199,6 +199,39 @@ func TestHoldContinuesBelowMaxStale(t *testing.T) {
 	}
 }
 
+// TestHoldFromClockThatIsAhead verifies that a new owner continues a hold whose deletions are dated in the future, and
+// that this hold still ends.
+func TestHoldFromClockThatIsAhead(t *testing.T) {
+	for _, skew := range []time.Duration{5 * time.Minute, 24 * time.Hour} {
+		nodes := liveNodes(6)
+		inVirtualTime(t, nodes, nodes, func(f *virtualCluster) {
+			f.target.MaxStale = 50
+			f.start()
+			f.deleteNodes(nodes[1:]...)
+			f.expectState(f.sweep(), status.TooManyStale)
+			deleted := f.reportedDeletions()
+			for i := range deleted {
+				deleted[i].DeletionTime.Time = deleted[i].DeletionTime.Add(skew)
+			}
+
+			replacements := numbered("new-%d", 10)
+			f.createNodes(replacements...)
+			for _, node := range replacements {
+				f.items[node] = initialValue
+			}
+			f.start()
+			f.tracker.AddDeletedNodes(deleted)
+			f.sweep()
+			f.expectState(f.sweepAfter(time.Hour-time.Second), status.TooManyStale)
+			f.expectNoWrites()
+
+			f.tracker.AddDeletedNodes(deleted)
+			f.sweepAfter(10 * time.Minute)
+			f.expectRemaining(append(nodes[:1:1], replacements...)...)
+		})
+	}
+}
+
 // TestSecondDeletionDuringHold verifies that a held item whose Node returns and is deleted again between two sweeps is
 // held for an hour from that deletion, even if maxStale is no longer exceeded.
 func TestSecondDeletionDuringHold(t *testing.T) {

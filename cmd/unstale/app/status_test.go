@@ -1,6 +1,7 @@
 package app
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -43,6 +44,12 @@ func TestStatus(t *testing.T) {
 		rbacv1.PolicyRule{APIGroups: []string{"unstale.dev"}, Resources: []string{"sweepreports"}, Verbs: []string{"get"}})
 	runStatus("--as", user).expect(t, exitFailed, "lacks this rule")
 	runStatus("--as", user, f.namespace).expect(t, exitOK, "Healthy")
+
+	// Neither a heartbeat from the future nor an invalid time counts as healthy.
+	for _, heartbeat := range []string{"2099-01-01T00:00:00Z", strings.ToLower(time.Now().UTC().Format(time.RFC3339))} {
+		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"lastHeartbeatTime": "`+heartbeat+`"}}`)
+		runStatus("--exit-code").expect(t, exitAttention, "Unknown")
+	}
 
 	// An old heartbeat makes the report stale, which hides its details.
 	heartbeat := time.Now().Add(-8 * time.Hour).UTC().Format(time.RFC3339)

@@ -11,9 +11,9 @@ const (
 	maxHeartbeatAge = 3 * HeartbeatInterval
 )
 
-// IsFresh reports whether the last heartbeat is less than three minutes old.
+// IsFresh reports whether the last heartbeat is less than three minutes old. It allows as much for a clock that is ahead.
 func (s *SweepReportStatus) IsFresh(now time.Time) bool {
-	return now.Sub(s.LastHeartbeatTime.Time) < maxHeartbeatAge
+	return now.Sub(s.LastHeartbeatTime.Time).Abs() < maxHeartbeatAge
 }
 
 // DescribeHeartbeat returns the age of the last heartbeat as text, for example "last heartbeat 8m0s ago".
@@ -22,6 +22,9 @@ func (s *SweepReportStatus) DescribeHeartbeat(now time.Time) string {
 		return "no agent has written a heartbeat"
 	}
 	age := now.Sub(s.LastHeartbeatTime.Time).Round(time.Second)
+	if age < 0 {
+		return "last heartbeat " + age.Abs().String() + " in the future"
+	}
 	return "last heartbeat " + age.String() + " ago"
 }
 
