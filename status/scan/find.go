@@ -70,7 +70,7 @@ func collectNodes(ctx context.Context, listNodes nodeLister, visit nodeVisitor) 
 type FindResult struct {
 	// Locations lists the fields that appear to hold node names, sorted by path.
 	Locations []Location
-	// Complete is false if Find stopped early. Locations then describes only the objects that were read.
+	// Complete is false if Find stopped early or skipped deeply nested fields. Locations then describes only what was read.
 	Complete bool
 	// HasShortenedFinalizers is true if a finalizer is at the length limit and names no existing Node. It may hold a
 	// truncated or hashed node name, which Find cannot attribute to a node.
@@ -106,5 +106,5 @@ func (s *scanner) scan(ctx context.Context, client *kube.Client, resource kube.A
 	if err != nil {
 		return FindResult{}, err
 	}
-	return FindResult{Locations: s.locations(), Complete: complete, HasShortenedFinalizers: s.hasShortenedFinalizers()}, nil
+	return FindResult{Locations: s.locations(), Complete: complete && !s.skippedDeep, HasShortenedFinalizers: s.hasShortenedFinalizers()}, nil
 }

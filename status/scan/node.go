@@ -7,12 +7,12 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -42,6 +42,8 @@ var ignoredFields = []document.FieldPath{
 	{"metadata", "creationTimestamp"},
 }
 
+const maxReferenceFields = 100
+
 // Reference is an object that contains a node's name.
 type Reference struct {
 	// Resource is the plural name and the API group.
@@ -50,7 +52,7 @@ type Reference struct {
 	Name      string `json:"name"`
 	// Location describes the object for display.
 	Location string `json:"location"`
-	// Fields lists the paths of the keys and values that contain the name.
+	// Fields lists the paths of the first 100 keys and values that contain the name. A very long path ends with "…".
 	Fields []string `json:"fields"`
 	// Discoverable is true if discovery reads at least one of the fields.
 	Discoverable bool `json:"-"`
@@ -184,7 +186,7 @@ func (m *nameMatcher) searchObject(resource kube.APIResource, obj *unstructured.
 		}
 	}
 
-	reference.Fields = m.findFields(obj.Object, nil)
+	reference.Fields = m.appendFields(nil, obj.Object, "")
 	if len(reference.Fields) == 0 {
 		return Reference{}, false
 	}
@@ -211,7 +213,7 @@ func (m *nameMatcher) blankFinalizersOf(targets []status.Target, resource kube.A
 	obj.SetFinalizers(finalizers)
 }
 
-// isDiscoverableField reports whether a path from findFields is in a part of an object that Find reads: the finalizers,
+// isDiscoverableField reports whether a path from appendFields is in a part of an object that Find reads: the finalizers,
 // or a map or list in the status.
 func isDiscoverableField(path string) bool {
 	inStatusMapOrList := strings.HasPrefix(path, "status") && strings.Contains(path, "[") // as in [key] or [0]
@@ -245,39 +247,48 @@ func (m *nameMatcher) matches(text string) bool {
 	// whether m.name still occurs. The placeholder acts as a separator, and is not part of any name.
 	const placeholder = "\x00"
 	for _, other := range m.longer {
+		var blanked strings.Builder
 		for i := indexWord(text, other); i >= 0; i = indexWord(text, other) {
-			text = text[:i] + placeholder + text[i+len(other):]
+			blanked.WriteString(text[:i] + placeholder)
+			text = text[i+len(other):]
 		}
+		text = blanked.String() + text
 	}
 	return indexWord(text, m.name) >= 0
 }
 
-// findFields searches a JSON value for m.name, and returns the paths of the matching map keys and strings. It does not
-// search below a matching key. The path argument locates the value within its object, and is nil for the root.
-func (m *nameMatcher) findFields(value any, path *field.Path) []string {
-	var paths []string
+// appendFields appends the paths of the map keys and strings that contain m.name. It does not search below a matching
+// key. The path argument locates the value within its object.
+func (m *nameMatcher) appendFields(fields []string, value any, path string) []string {
+	if len(fields) == maxReferenceFields {
+		return fields
+	}
+	if len(path) > maxPathLength {
+		path = strings.ToValidUTF8(path[:maxPathLength], "") + "…"
+	}
+
 	switch value := value.(type) {
 	case string:
 		if m.matches(value) {
-			paths = append(paths, path.String())
+			fields = append(fields, strings.TrimPrefix(path, "."))
 		}
 	case []any:
 		for i, item := range value {
-			paths = append(paths, m.findFields(item, path.Index(i))...)
+			fields = m.appendFields(fields, item, path+"["+strconv.Itoa(i)+"]")
 		}
 	case map[string]any:
 		for _, key := range slices.Sorted(maps.Keys(value)) {
 			switch {
 			case m.matches(key):
-				paths = append(paths, path.Key(key).String())
+				fields = m.appendFields(fields, key, path+"["+key+"]")
 			case fieldName.MatchString(key):
-				paths = append(paths, m.findFields(value[key], path.Child(key))...)
-			default: // a key that is data is written as [key] rather than .key
-				paths = append(paths, m.findFields(value[key], path.Key(key))...)
+				fields = m.appendFields(fields, value[key], path+"."+key)
+			default: // a key that is data
+				fields = m.appendFields(fields, value[key], path+"["+key+"]")
 			}
 		}
 	}
-	return paths
+	return fields
 }
 
 // indexWord returns the index of the first occurrence of word in text that is delimited by separators, or -1.

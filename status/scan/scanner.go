@@ -23,6 +23,9 @@ const (
 	// dissimilarMargin is how far the names at a location that resemble no Node may outnumber the cluster's Nodes before
 	// the location is abandoned. It allows for deleted node pools with another naming scheme.
 	dissimilarMargin = 200
+	// maxPathLength limits field paths, in bytes. Otherwise, deep nesting or a huge key would take quadratic time and
+	// space. It leaves room for a key that is a node name.
+	maxPathLength = 512
 )
 
 // scanner accumulates statistics for the objects of one resource.
@@ -31,7 +34,8 @@ type scanner struct {
 	evaluations evaluations
 	stats       map[locationKey]*nameStats
 	finalizers  map[string]*finalizerStats
-	tracked     int // number of finalizers, and of names without a Node in stats
+	tracked     int  // number of finalizers, and of names without a Node in stats
+	skippedDeep bool // some value is beyond maxPathLength
 }
 
 func newScanner(nodes Nodes) *scanner {
@@ -145,13 +149,17 @@ type statusPath struct {
 
 // walk records the map keys and list items in a value as possible node names. It descends into maps, but not into lists.
 func (s *scanner) walk(value any, path statusPath, objectName types.NamespacedName) {
+	if len(path.text) > maxPathLength {
+		s.skippedDeep = true
+		return
+	}
 	switch value := value.(type) {
 	case map[string]any:
 		s.walkMap(value, path, objectName)
 	case []any:
 		entriesByField := map[string][]entry{}
 		for _, item := range value {
-			collectStrings(item, item, "", entriesByField)
+			s.collectStrings(item, item, "", entriesByField)
 		}
 		for field, entries := range entriesByField {
 			s.recordNames(locationKey{path: path.text, field: field}, objectName, entries)
@@ -185,7 +193,11 @@ func (s *scanner) walkMap(values map[string]any, path statusPath, objectName typ
 //
 // The value and field arguments track the recursion: they are the current part of the item and its path. To start, pass
 // the item itself and "".
-func collectStrings(item, value any, field string, entriesByField map[string][]entry) {
+func (s *scanner) collectStrings(item, value any, field string, entriesByField map[string][]entry) {
+	if len(field) > maxPathLength {
+		s.skippedDeep = true
+		return
+	}
 	switch value := value.(type) {
 	case string:
 		entriesByField[field] = append(entriesByField[field], entry{name: value, value: item})
@@ -193,7 +205,7 @@ func collectStrings(item, value any, field string, entriesByField map[string][]e
 		for key, child := range value {
 			if fieldName.MatchString(key) {
 				childField := strings.TrimPrefix(field+"."+key, ".")
-				collectStrings(item, child, childField, entriesByField)
+				s.collectStrings(item, child, childField, entriesByField)
 			}
 		}
 	}

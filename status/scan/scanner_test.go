@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -467,5 +468,36 @@ func TestNoFalsePositives(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestDeepObjectsTakeLinearSpace verifies that neither discovery nor the search for a node repeats a long path for each
+// value below it. Discovery must admit that it skipped something.
+func TestDeepObjectsTakeLinearSpace(t *testing.T) {
+	nest := func(level, end string) string {
+		return strings.Repeat(level, 3000) + `"n1"` + strings.Repeat(end, 3000)
+	}
+	for name, value := range map[string]string{
+		"maps":       nest(`{"a": "n1", "child": `, "}"),
+		"list item":  "[" + nest(`{"a": "n1", "child": `, "}") + "]",
+		"a huge key": `{"` + strings.Repeat("k", 50000) + `": {` + strings.Join(expand(`"a_#": ["n1"]`, 1, 3000), ",") + `}}`,
+	} {
+		var obj object
+		if err := json.Unmarshal([]byte(`{"status": `+value+`}`), &obj); err != nil {
+			t.Fatal(err)
+		}
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		s := newScanner(newNodes("n1", "n2"))
+		s.addObject(&obj)
+		fields := (&nameMatcher{name: "n1"}).appendFields(nil, obj.Status, "status")
+		runtime.ReadMemStats(&after)
+
+		if allocated := int(after.TotalAlloc - before.TotalAlloc); allocated > 100*len(value) {
+			t.Errorf("%s: allocated %d bytes for an object of %d", name, allocated, len(value))
+		}
+		if !s.skippedDeep || len(fields) != maxReferenceFields {
+			t.Errorf("%s: got skippedDeep %t and %d fields", name, s.skippedDeep, len(fields))
+		}
 	}
 }
