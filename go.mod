@@ -16,7 +16,7 @@ require (
 	github.com/spf13/pflag v1.0.10
 	github.com/vishvananda/netlink v1.3.1 // ipset, conntrack and neighbor tables
 	go.uber.org/zap v1.28.0 // logging
-	go.yaml.in/yaml/v3 v3.0.6 // rejects aliases and extra documents in the configuration
+	go.yaml.in/yaml/v3 v3.0.6 // rejects aliases and extra documents in the configuration, and quotes untrusted output
 	golang.org/x/net v0.58.0 // tests: parses HTML
 	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.47.0

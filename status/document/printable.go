@@ -5,12 +5,13 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf16"
+	"unicode/utf8"
 )
 
 // Printable escapes control characters, line breaks, bidirectional marks and unusual spaces as \uXXXX, for output to a
-// terminal. It preserves the meaning of compact JSON.
+// terminal. It replaces invalid UTF-8, and preserves the meaning of compact JSON.
 func Printable(text string) string {
-	if !strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
+	if utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return text
 	}
 	var b strings.Builder

@@ -71,7 +71,7 @@ func (w *writeOptions) confirm(cmd *cobra.Command, question string) (bool, error
 		return false, usageErrorf("cannot ask for confirmation, because standard input is not a terminal; review the plan and pass --yes")
 	}
 
-	fmt.Fprintf(cmd.ErrOrStderr(), "\n%s [y/N] ", question)
+	fmt.Fprint(cmd.ErrOrStderr(), printer.Sprintf("\n%s [y/N] ", question))
 	answers := make(chan string, 1)
 	// The read cannot be canceled. After a signal, the goroutine blocks until the process exits.
 	go func() {

@@ -143,6 +143,6 @@ func (l requestLogger) RoundTrip(req *http.Request) (*http.Response, error) {
 	} else {
 		outcome = resp.Status
 	}
-	fmt.Fprintf(l.out, "%s %s %s in %s\n", req.Method, req.URL.Redacted(), outcome, latency)
+	fmt.Fprint(l.out, printer.Sprintf("%s %s %s in %s\n", req.Method, req.URL.Redacted(), outcome, latency))
 	return resp, err
 }

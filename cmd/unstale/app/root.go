@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -15,7 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/cmd/unstale/printer"
 )
 
 // Exit codes. They are stable.
@@ -55,6 +54,8 @@ func execute(ctx context.Context, build BuildInfo, argv []string) int {
 
 	root := newRootCommand(build, program)
 	root.SetArgs(args)
+	root.SetOut(printer.NewStream(os.Stdout))
+	root.SetErr(printer.NewStream(os.Stderr))
 	// cobra has no error type for usage errors. Detect them with this hook, which runs only if the command line is
 	// valid.
 	commandLineValid := false
@@ -74,19 +75,26 @@ func execute(ctx context.Context, build BuildInfo, argv []string) int {
 		exit = &exitError{code: exitUsage, cause: fmt.Errorf("%w\nRun '%s --help' for usage", err, cmd.CommandPath())}
 	}
 	if exit.cause != nil {
-		printError(root.ErrOrStderr(), exit.cause)
+		fmt.Fprintf(root.ErrOrStderr(), "unstale: %s\n", formatError(exit.cause, exit.code == exitUsage))
 	}
 	return exit.code
 }
 
-// printError prints an error, which may contain untrusted text. It keeps line breaks, replaces tabs with spaces, and
-// escapes all other control characters.
-func printError(w io.Writer, err error) {
-	for line := range strings.Lines("unstale: " + err.Error()) {
-		line = strings.TrimSuffix(line, "\n")
-		line = strings.ReplaceAll(line, "\t", "  ")
-		fmt.Fprintln(w, document.Printable(line))
+// formatError escapes an error, which may quote the cluster. It keeps the line breaks of errors.Join, and those of a
+// usage error, which is about the user's own input.
+func formatError(err error, isUsage bool) string {
+	if isUsage {
+		return strings.TrimSuffix(strings.ReplaceAll(err.Error(), "\t", "  "), "\n")
 	}
+	joined, ok := err.(interface{ Unwrap() []error })
+	if !ok || errors.Join(joined.Unwrap()...).Error() != err.Error() { // fmt.Errorf can wrap several errors too
+		return printer.Sprintf("%v", err)
+	}
+	var lines []string
+	for _, cause := range joined.Unwrap() {
+		lines = append(lines, formatError(cause, false))
+	}
+	return strings.Join(lines, "\n")
 }
 
 // contextWithSignals returns a context that is canceled on the first signal. The context's cause is an *exitError with
@@ -125,8 +133,13 @@ func (e *exitError) Error() string {
 	return e.cause.Error()
 }
 
-// usageErrorf formats an error that results in exitUsage.
+// usageErrorf formats an error that results in exitUsage. Only the format and wrapped errors can start a new line.
 func usageErrorf(format string, args ...any) error {
+	for i, arg := range args {
+		if text, ok := arg.(string); ok {
+			args[i] = printer.Sprintf("%s", text)
+		}
+	}
 	return &exitError{code: exitUsage, cause: fmt.Errorf(format, args...)}
 }
 

@@ -18,7 +18,6 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/undo"
@@ -60,8 +59,8 @@ By default, it sweeps all presets whose resources are installed, or all targets 
 period exceeds 5 minutes is skipped unless you name it. With --config, it removes nothing unless the file sets
 "mode: Enforce" at the top level.
 
-With --yes, it skips the resources for which agents would hold removals because of maxStale, cleans the others, and
-fails. Use --max-stale to override that limit.
+With --yes, it skips the resources that exceed maxStale or whose removals agents hold, cleans the others, and fails.
+Use --max-stale to override that limit.
 
 The exit code is 1 if a target could not be evaluated or swept completely.`,
 		Example: `  unstale sweep
@@ -254,7 +253,7 @@ func confirmationQuestion(plan *sweep.Plan, contextName string) string {
 	if plan.Objects > 0 {
 		items = append(items, printer.Count(plan.Objects, "object"))
 	}
-	return fmt.Sprintf("Remove %s from context %s?", strings.Join(items, " and "), document.Printable(contextName))
+	return fmt.Sprintf("Remove %s from context %s?", strings.Join(items, " and "), contextName)
 }
 
 // executePlan waits for the grace period and removes the approved items. It saves each item to the undo file before the

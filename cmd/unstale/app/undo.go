@@ -11,7 +11,6 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/undo"
 )
@@ -120,7 +119,7 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, heade
 	shouldApply := !o.isDryRun() && len(result.Attempted) > 0
 	if shouldApply {
 		items := printer.Count(len(result.Attempted), "item")
-		question := fmt.Sprintf("Restore %s in context %s?", items, document.Printable(header.Context))
+		question := fmt.Sprintf("Restore %s in context %s?", items, header.Context)
 		approved, err := o.confirm(cmd, question)
 		if err != nil || !approved {
 			return err

@@ -1,8 +1,6 @@
 package printer
 
 import (
-	"fmt"
-
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -31,16 +29,14 @@ func (l *ReasonList) WriteText(out *Buffer) {
 		return
 	}
 
-	table := newTable(out)
-	defer table.Flush()
+	var rows [][]any
 	for i, item := range l.Items {
-		if i == 0 {
-			fmt.Fprintf(table, "%s:\n", item.Category)
-		} else if item.Category != l.Items[i-1].Category {
-			fmt.Fprintf(table, "\n%s:\n", item.Category)
+		if i == 0 || item.Category != l.Items[i-1].Category {
+			rows = append(rows, []any{""}, []any{item.Category + ":"})
 		}
-		fmt.Fprintf(table, "  %s\t%s\t%s\n", item.Name, item.Verdict, item.Meaning)
+		rows = append(rows, []any{"  " + item.Name, item.Verdict, item.Meaning})
 	}
+	out.Table(rows[1:])
 }
 
 // writeDetails writes the name that all items share, and its meaning and advice in each category.

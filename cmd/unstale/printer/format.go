@@ -1,21 +1,18 @@
-// Package printer formats the results of unstale's commands. It sends no requests. Names and messages can come from the
-// cluster or from untrusted files, so text output escapes control characters. JSON and YAML output is stable.
+// Package printer formats the results of unstale's commands. It sends no requests. JSON and YAML output is stable.
+//
+// Any name or message can come from an attacker. Callers need not escape them: Buffer and Sprintf escape every value, and
+// Stream catches whatever is written without them.
 package printer
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"strconv"
 	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
-	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/document"
 )
 
 // Format is a value of the --output flag.
@@ -38,18 +35,6 @@ type TextWriter interface {
 	WriteText(out *Buffer)
 }
 
-// Buffer collects text output, and describes the terminal that it is meant for.
-type Buffer struct {
-	strings.Builder
-	// Width is the number of columns available, or 0 if it is unlimited.
-	Width int
-	// Color enables ANSI colors.
-	Color bool
-}
-
-// Printf appends formatted text.
-func (b *Buffer) Printf(format string, args ...any) { fmt.Fprintf(b, format, args...) }
-
 // Print writes a result in the given format. Any format other than JSON and YAML selects text.
 func Print(w io.Writer, format Format, result TextWriter) error {
 	if format.IsStructured() {
@@ -57,51 +42,8 @@ func Print(w io.Writer, format Format, result TextWriter) error {
 	}
 	out := &Buffer{Width: terminalWidth(w), Color: useColor(w)}
 	result.WriteText(out)
-	_, err := io.WriteString(w, out.String())
+	_, err := io.WriteString(unfiltered(w), out.String())
 	return err
-}
-
-// Structured writes a value as YAML if format is YAML, and otherwise as JSON.
-func Structured(w io.Writer, format Format, value any) error {
-	text, err := json.MarshalIndent(value, "", "  ")
-	if err != nil {
-		return err
-	}
-	text = append(text, '\n')
-	if format == YAML {
-		text, err = yaml.JSONToYAML(text)
-		if err != nil {
-			return err
-		}
-	}
-	_, err = w.Write(text)
-	return err
-}
-
-// Manifests writes YAML documents unchanged, or converts them to a stream of JSON objects if format is JSON.
-func Manifests(w io.Writer, format Format, manifests string) error {
-	if format != JSON {
-		_, err := io.WriteString(w, manifests)
-		return err
-	}
-
-	decoder := utilyaml.NewYAMLToJSONDecoder(strings.NewReader(manifests))
-	for {
-		var manifest json.RawMessage
-		err := decoder.Decode(&manifest)
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if len(manifest) == 0 {
-			continue // an empty document
-		}
-		if err := Structured(w, JSON, manifest); err != nil {
-			return err
-		}
-	}
 }
 
 // Header starts the output of every command that reads a cluster.
@@ -122,7 +64,7 @@ func TypeOf(kind string) metav1.TypeMeta {
 
 // writeContext writes the first line of the text output, which names the cluster and the scope, and a blank line.
 func (h *Header) writeContext(out *Buffer) {
-	out.Printf("Context: %s", document.Printable(h.Context))
+	out.Printf("Context: %s", h.Context)
 	if h.Namespace != "" {
 		out.Printf(", namespace: %s", h.Namespace)
 	}
@@ -134,7 +76,7 @@ func (h *Header) writeContext(out *Buffer) {
 
 func (h *Header) writeWarnings(out *Buffer) {
 	for _, warning := range h.Warnings {
-		out.Printf("Warning: %s\n", document.Printable(warning))
+		out.Printf("Warning: %s\n", warning)
 	}
 }
 
@@ -146,12 +88,11 @@ type Hint struct {
 
 func writeHints(out *Buffer, hints []Hint) {
 	for _, hint := range hints {
-		out.Printf("\n%s:\n  %s\n", document.Printable(hint.Description), document.Printable(hint.Command))
+		out.Printf("\n%s:\n  %s\n", hint.Description, hint.Command)
 	}
 }
 
-// Quote returns s as a quoted Go string if it is empty, contains a space, or has characters that need escaping.
-// Otherwise, it returns s unchanged.
+// Quote makes a name unambiguous in a list: it quotes one that is empty, or has spaces or special characters.
 func Quote(s string) string {
 	quoted := strconv.Quote(s)
 	needsEscaping := quoted != `"`+s+`"`
@@ -189,10 +130,10 @@ func joinNames(names []string) string {
 	if omitted := len(names) - len(listed); omitted > 0 {
 		list += fmt.Sprintf(" and %d more", omitted)
 	}
-	return document.Printable(list)
+	return list
 }
 
-// qualifiedName returns NAMESPACE/NAME, or NAME for a cluster-scoped object. It does not escape them.
+// qualifiedName returns NAMESPACE/NAME, or NAME for a cluster-scoped object.
 func qualifiedName(namespace, name string) string {
 	return strings.TrimPrefix(namespace+"/"+name, "/")
 }

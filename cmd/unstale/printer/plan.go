@@ -7,14 +7,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -135,7 +133,7 @@ func writeNotInstalled(out *Buffer, targets []status.TargetReport) {
 
 // summarizeTarget returns a line such as "nri: OK: 8 entries in 1 resource; Keep NodeExists 5, Remove NodeNotFound 3".
 func summarizeTarget(target *status.TargetReport) string {
-	text := fmt.Sprintf("%s: %s: %s", target.Target, target.State, document.Printable(target.Message))
+	text := fmt.Sprintf("%s: %s: %s", target.Target, target.State, target.Message)
 	text = strings.TrimSuffix(text, ": ") // the message may be empty
 	if len(target.Resources) == 0 {
 		return text
@@ -243,7 +241,7 @@ func locateFinding(target *status.TargetReport, resource *status.ResourceReport,
 	kind := cmp.Or(resource.Type.Kind, target.Target)
 	location = kind + " " + resourceName(resource)
 	if f.Path != "" {
-		location += ", " + document.Printable(f.Path)
+		location += ", " + f.Path
 	}
 	return location, Quote(f.Key)
 }
@@ -267,30 +265,20 @@ func writeNameList(out *Buffer, names []string) {
 	out.Printf("%s\n", line)
 }
 
-// newTable returns a writer that aligns tab-separated columns with spaces. The caller must flush it.
-func newTable(out io.Writer) *tabwriter.Writer {
-	const padding = 2
-	return tabwriter.NewWriter(out, 0, 0, padding, ' ', 0)
-}
-
 // writeTable writes the Wide format, which has one row per finding. It omits ordinary live entries unless ShowAll is set.
 func (p *Plan) writeTable(out *Buffer) {
-	table := newTable(out)
-	defer table.Flush()
-
-	fmt.Fprintln(table, "TARGET\tRESOURCE\tPATH\tKEY\tVERDICT\tREASON\tMESSAGE")
+	rows := [][]any{{"TARGET", "RESOURCE", "PATH", "KEY", "VERDICT", "REASON", "MESSAGE"}}
 	for _, target := range p.Targets {
 		for _, resource := range target.Resources {
 			for _, f := range resource.Findings {
 				if !p.ShowAll && f.IsRoutine() {
 					continue
 				}
-				fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
-					target.Target, resourceName(&resource), document.Printable(f.Path), Quote(f.Key),
-					verdictOf(&f), f.Reason, messageOf(&f))
+				rows = append(rows, []any{target.Target, resourceName(&resource), f.Path, Quote(f.Key), verdictOf(&f), f.Reason, messageOf(&f)})
 			}
 		}
 	}
+	out.Table(rows)
 }
 
 // writeNames writes the Name format: the sorted node names or IPs that have a Remove verdict, once each.
@@ -322,18 +310,18 @@ func verdictOf(f *verdict.Finding) string {
 	return string(f.Verdict)
 }
 
-// messageOf returns the escaped message of a finding, followed by the earliest time of the action if that is known.
+// messageOf returns the message of a finding, followed by the earliest time of the action if that is known.
 func messageOf(f *verdict.Finding) string {
 	if f.NotBefore.IsZero() {
-		return document.Printable(f.Message)
+		return f.Message
 	}
-	return document.Printable(f.Message) + "; not before " + f.NotBefore.Format(time.RFC3339)
+	return f.Message + "; not before " + f.NotBefore.Format(time.RFC3339)
 }
 
 // resourceName returns NAMESPACE/NAME, or NAME for a cluster-scoped object.
 func resourceName(r *status.ResourceReport) string {
 	if r.Namespace == "" {
-		return document.Printable(r.Name)
+		return r.Name
 	}
-	return r.Namespace + "/" + document.Printable(r.Name)
+	return r.Namespace + "/" + r.Name
 }

@@ -1,8 +1,6 @@
 package printer
 
 import (
-	"fmt"
-
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -20,10 +18,9 @@ type PresetSummary struct {
 
 // WriteText writes a table of the presets.
 func (l *PresetList) WriteText(out *Buffer) {
-	table := newTable(out)
-	defer table.Flush()
-	fmt.Fprintln(table, "NAME\tSUMMARY")
+	rows := [][]any{{"NAME", "SUMMARY"}}
 	for _, item := range l.Items {
-		fmt.Fprintf(table, "%s\t%s\n", item.Name, item.Summary)
+		rows = append(rows, []any{item.Name, item.Summary})
 	}
+	out.Table(rows)
 }

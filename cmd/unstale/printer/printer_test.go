@@ -1,7 +1,13 @@
 package printer
 
 import (
+	"encoding/json"
 	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -9,13 +15,13 @@ import (
 	"unicode/utf8"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/undo"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -143,70 +149,120 @@ func TestShorten(t *testing.T) {
 	}
 }
 
-// TestUntrustedTextIsEscaped verifies that text from the cluster or from an undo file can neither control the terminal
-// nor forge a line of output.
+// fill sets every exported string in v to text, every number to 1, and gives every list and map one element.
+func fill(v reflect.Value, text string) {
+	switch v.Kind() {
+	case reflect.String:
+		v.SetString(text)
+	case reflect.Int, reflect.Int64:
+		v.SetInt(1)
+	case reflect.Interface:
+		v.Set(reflect.ValueOf(text))
+	case reflect.Pointer:
+		v.Set(reflect.New(v.Type().Elem()))
+		fill(v.Elem(), text)
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if v.Type().Field(i).IsExported() {
+				fill(v.Field(i), text)
+			}
+		}
+	case reflect.Slice:
+		if v.Type() == reflect.TypeFor[json.RawMessage]() {
+			v.SetBytes(document.Quote(text))
+			return
+		}
+		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
+		fill(v.Index(0), text)
+	case reflect.Map:
+		key, elem := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
+		fill(key, text)
+		fill(elem, text)
+		v.Set(reflect.MakeMap(v.Type()))
+		v.SetMapIndex(key, elem)
+	}
+}
+
+// capture returns what a function writes to a Stream.
+func capture(t *testing.T, write func(io.Writer) error) string {
+	t.Helper()
+	f, err := os.Create(filepath.Join(t.TempDir(), "out"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if err := write(NewStream(f)); err != nil {
+		t.Fatal(err)
+	}
+	return framework.ReadFile(t, f.Name())
+}
+
+// TestUntrustedTextIsEscaped puts hostile text in every field of every result. In no format may it control the terminal
+// or forge a line, and JSON and YAML must decode to the original.
 func TestUntrustedTextIsEscaped(t *testing.T) {
-	// DEL, a sequence that clears the screen, a right-to-left override, and a line break.
-	hostile := "a\x7f\x1b[2J\u202e\r\nINJECTED"
-	assertEscaped := func(t *testing.T, text string) {
-		t.Helper()
-		isUnprintable := func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }
-		if strings.Contains(text, "\nINJECTED") || strings.ContainsFunc(text, isUnprintable) {
-			t.Errorf("got %q, want control characters to be escaped", text)
+	for _, hostile := range []string{
+		"a\x7f\x1b[2J\u009b2J\u0085\u2028\U000e0001\t'\"\\\r\nINJECTED", "a\nINJECTED\n", "a\u202eb", "<<", "no", "1e3", "",
+	} {
+		pending, failed := &Undo{}, &UndoSummary{}
+		results := []TextWriter{&Plan{}, &Sweep{}, &Scan{}, &Why{}, &Status{}, &PresetList{}, &ReasonList{}, pending, failed}
+		for _, result := range results {
+			fill(reflect.ValueOf(result).Elem(), hostile)
+		}
+		pending.Changes[0].State, failed.Attempted[0].State = undo.Pending, undo.Failed
+
+		for _, result := range results {
+			want, err := json.Marshal(result)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, format := range []Format{Text, Wide, JSON, YAML} {
+				got := capture(t, func(w io.Writer) error {
+					if plan, ok := result.(*Plan); ok {
+						return plan.Print(w, w, format)
+					}
+					return Print(w, format, result)
+				})
+				isUnprintable := func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }
+				if regexp.MustCompile(`\n *INJECTED`).MatchString(got) || strings.ContainsFunc(got, isUnprintable) {
+					t.Errorf("%T as %s: got %q", result, format, got)
+				}
+
+				decoded := []byte(got)
+				if format == YAML {
+					decoded, err = yaml.YAMLToJSON(decoded)
+				}
+				if format.IsStructured() && document.Canonical(decoded) != document.Canonical(want) {
+					t.Errorf("%T as %s: got %s (%v), want the equivalent of %s", result, format, got, err, want)
+				}
+			}
 		}
 	}
+}
 
-	t.Run("plan", func(t *testing.T) {
-		resource := status.ResourceReport{
-			Name:     hostile,
-			Findings: []verdict.Finding{{Key: hostile, Path: hostile, Message: hostile}},
+func TestStreamReplacesInvalidUTF8(t *testing.T) {
+	got := capture(t, func(w io.Writer) error {
+		_, err := io.WriteString(w, "a\tb\x9b2J\n") // 0x9b starts a control sequence on an 8-bit terminal
+		return err
+	})
+	framework.Equal(t, got, "a\tb\ufffd2J\n")
+}
+
+// TestOutputIsLinear verifies that neither deep nesting nor one huge cell multiplies the size of the output.
+func TestOutputIsLinear(t *testing.T) {
+	manifest := map[string]any{"hostPID": true}
+	for range 3000 {
+		manifest = map[string]any{"a": []any{manifest}, "b": `]"]`}
+	}
+	deep := &Undo{Changes: []*undo.Change{{State: undo.Pending, Manifest: manifest}}}
+	wide := &Status{Report: &v1alpha1.SweepReportStatus{Targets: make([]v1alpha1.TargetStatus, 100)}}
+	wide.Report.Targets[0].Name = strings.Repeat("n", 50000) + "hostPID"
+
+	for _, result := range []TextWriter{deep, wide} {
+		for _, format := range []Format{Text, JSON, YAML} {
+			got := capture(t, func(w io.Writer) error { return Print(w, format, result) })
+			if len(got) > 200000 || !strings.Contains(got, "hostPID") {
+				t.Errorf("%T as %s: got %d bytes, want at most 200000, including hostPID", result, format, len(got))
+			}
 		}
-		plan := &Plan{
-			Header:  Header{Warnings: []string{hostile}},
-			Targets: []status.TargetReport{{Result: v1alpha1.Result{Message: hostile}, Resources: []status.ResourceReport{resource}}},
-		}
-		assertEscaped(t, render(plan, unlimitedWidth))
-	})
-
-	t.Run("scan", func(t *testing.T) {
-		finding := scan.Finding{
-			Location:   hostile,
-			Counts:     v1alpha1.Counts{Stale: 1},
-			ReportOnly: true,
-			Blockers:   []scan.Blocker{{Example: hostile, Message: hostile}},
-		}
-		result := &Scan{Result: &scan.Result{Findings: []scan.Finding{finding}}}
-		assertEscaped(t, render(result, unlimitedWidth))
-	})
-
-	t.Run("why", func(t *testing.T) {
-		why := &Why{Node: hostile, References: []scan.Reference{{Location: hostile, Fields: []string{hostile}}}}
-		why.Targets = []WhyTarget{{}}
-		why.SweepReports = []WhyReport{{Targets: map[string]v1alpha1.Result{"": {Mode: v1alpha1.Mode(hostile), State: v1alpha1.State(hostile)}}}}
-		assertEscaped(t, render(why, unlimitedWidth))
-	})
-
-	t.Run("status", func(t *testing.T) {
-		report := newDegradedReport(time.Now())
-		report.Status.Mode = v1alpha1.Mode(hostile)
-		report.Status.Conditions[0].Reason, report.Status.Conditions[0].Message = hostile, hostile
-		assertEscaped(t, render(NewStatus(Header{}, report, time.Now()), unlimitedWidth))
-	})
-
-	t.Run("undo", func(t *testing.T) {
-		object := status.ObjectRef{Group: hostile, Resource: hostile, Namespace: hostile, Name: hostile}
-		entry := status.RemovedEntry{Key: &hostile, Value: document.Quote(hostile)}
-		result := &Undo{Changes: []*undo.Change{
-			{Object: object, State: undo.Failed, Node: hostile, Message: hostile},
-			{Object: object, State: undo.Pending, Manifest: map[string]any{hostile: hostile, "hostPID": true}},
-			{Object: object, State: undo.Pending, Path: "status.nodes", Entries: []status.RemovedEntry{entry}},
-		}}
-
-		text := render(result, unlimitedWidth)
-		assertEscaped(t, text)
-		// A hostile field must not hide the rest of the manifest from the user who reviews it.
-		if !strings.Contains(text, "hostPID") {
-			t.Errorf("the manifest is missing from %q", text)
-		}
-	})
+	}
 }

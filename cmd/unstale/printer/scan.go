@@ -9,7 +9,6 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/storage"
 )
@@ -107,7 +106,7 @@ func (s *Scan) writeTable(out *Buffer, findings []scan.Finding) {
 
 	out.Printf("  %5s  %7s  %5s  %-*s  %s\n", "STALE", "BLOCKED", "TOTAL", locationWidth, "LOCATION", "PRESET")
 	for _, f := range findings {
-		location := shorten(document.Printable(f.Location), locationWidth)
+		location := shorten(f.Location, locationWidth)
 		preset := cmp.Or(s.Presets[f.Target], "none (discovered)")
 		if f.Uncertain {
 			preset = "none (uncertain)"
@@ -120,8 +119,8 @@ func (s *Scan) writeTable(out *Buffer, findings []scan.Finding) {
 func (s *Scan) writeBlockers(out *Buffer) {
 	for _, f := range s.Findings {
 		for _, b := range f.Blockers {
-			out.Printf("\nBlocked by %s: %s in %s\n", b.Reason, Count(b.Count, "entry"), document.Printable(f.Location))
-			out.Printf("  %s: %s\n", document.Printable(b.Example), document.Printable(b.Message))
+			out.Printf("\nBlocked by %s: %s in %s\n", b.Reason, Count(b.Count, "entry"), f.Location)
+			out.Printf("  %s: %s\n", b.Example, b.Message)
 			if b.Advice != "" {
 				out.Printf("  Next step: %s\n", b.Advice)
 			}
@@ -206,6 +205,6 @@ func writeNotChecked(out *Buffer, notChecked []scan.NotChecked) {
 	for _, reason := range slices.Sorted(maps.Keys(byReason)) {
 		names := byReason[reason]
 		slices.Sort(names)
-		out.Printf("Not checked (%s): %s\n", document.Printable(reason), joinNames(names))
+		out.Printf("Not checked (%s): %s\n", reason, joinNames(names))
 	}
 }

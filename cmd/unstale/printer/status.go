@@ -12,7 +12,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/document"
 )
 
 // Status is the output of the status command.
@@ -55,11 +54,11 @@ func (s *Status) WriteText(out *Buffer) {
 	out.Printf("SweepReport %s: %s (%s)\n", s.Name, s.Health, report.DescribeHeartbeat(s.now))
 
 	if s.Health != v1alpha1.Healthy {
-		out.Printf("%s: %s\n", Quote(string(s.Reason)), document.Printable(s.Message))
+		out.Printf("%s: %s\n", s.Reason, s.Message)
 	}
 	switch {
 	case s.Reason != v1alpha1.NoAgents:
-		out.Printf("Mode: %s\n", Quote(cmp.Or(string(report.Mode), "unknown")))
+		out.Printf("Mode: %s\n", cmp.Or(report.Mode, "unknown"))
 		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
 		out.Printf("%s, removed so far: %d\n\n", describeCounts(report.Counts), report.Removed)
 	case len(report.Targets) > 0:
@@ -74,23 +73,22 @@ func (s *Status) WriteText(out *Buffer) {
 
 // writeTargets writes a table of the targets, sorted by urgency. Targets that are not installed share one line.
 func (s *Status) writeTargets(out *Buffer) {
-	table := newTable(out)
-	fmt.Fprintln(table, "TARGET\tSTATE\tLIVE\tSTALE\tBLOCKED\tUNVERIFIED\tREMOVED\tLAST SWEEP\tMESSAGE")
+	rows := [][]any{{"TARGET", "STATE", "LIVE", "STALE", "BLOCKED", "UNVERIFIED", "REMOVED", "LAST SWEEP", "MESSAGE"}}
 	var notInstalled []string
 	for _, target := range slices.SortedFunc(slices.Values(s.Report.Targets), compareUrgency) {
 		if target.State == v1alpha1.NotInstalled {
 			notInstalled = append(notInstalled, target.Name)
 			continue
 		}
-		lastSweep := formatAge(target.LastSweepTime.Time, s.now)
-		message := cmp.Or(document.Printable(target.Message), "-")
-		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%s\t%s\n", Quote(target.Name), Quote(string(target.State)),
-			target.Live, target.Stale, target.Blocked, target.Unverified, target.Removed, lastSweep, message)
+		rows = append(rows, []any{
+			target.Name, target.State, target.Live, target.Stale, target.Blocked, target.Unverified, target.Removed,
+			formatAge(target.LastSweepTime.Time, s.now), cmp.Or(target.Message, "-"),
+		})
 	}
-	table.Flush()
+	out.Table(rows)
 
 	if len(notInstalled) > 0 {
-		out.Printf("\nNot installed: %s\n", document.Printable(strings.Join(notInstalled, ", ")))
+		out.Printf("\nNot installed: %s\n", strings.Join(notInstalled, ", "))
 	}
 }
 

@@ -1,7 +1,6 @@
 package printer
 
 import (
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -45,9 +44,9 @@ func writeStorageGroup(out *Buffer, findings []storage.Finding, limit int) {
 // is that claim. Last, it lists the pods that the object keeps Pending.
 func writeStorageFinding(out *Buffer, f *storage.Finding) {
 	name := qualifiedName(f.Namespace, f.Name)
-	out.Printf("  %s %s (node %s): %s\n", f.Kind, document.Printable(name), joinNames(f.Nodes), document.Printable(f.Message))
+	out.Printf("  %s %s (node %s): %s\n", f.Kind, name, joinNames(f.Nodes), f.Message)
 	if f.Claim != "" && f.Claim != name {
-		out.Printf("    Claim: %s\n", document.Printable(f.Claim))
+		out.Printf("    Claim: %s\n", f.Claim)
 	}
 	if len(f.PendingPods) > 0 {
 		out.Printf("    Pending pods: %s\n", joinNames(f.PendingPods))

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -47,7 +46,7 @@ func (s *Sweep) WriteText(out *Buffer) {
 	}
 
 	writeSummaries(out, summarized)
-	out.Printf("Removed %d of %s in context %s.\n", s.Removed, Count(s.Approved, "approved item"), document.Printable(s.Context))
+	out.Printf("Removed %d of %s in context %s.\n", s.Removed, Count(s.Approved, "approved item"), s.Context)
 	writeHints(out, s.Hints)
 }
 

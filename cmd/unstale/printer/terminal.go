@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"golang.org/x/term"
-
-	"github.com/unstale/unstale/status/document"
 )
 
 // logInterval limits how often progress is logged to a destination that is not a terminal.
@@ -17,17 +15,17 @@ const logInterval = 10 * time.Second
 
 // IsTerminal reports whether a reader or writer is a terminal.
 func IsTerminal(stream any) bool {
-	file, ok := stream.(*os.File)
-	return ok && term.IsTerminal(int(file.Fd()))
+	f, ok := stream.(file)
+	return ok && term.IsTerminal(int(f.Fd()))
 }
 
 // terminalWidth returns the number of columns, or 0 if w is not a terminal.
 func terminalWidth(w io.Writer) int {
-	file, ok := w.(*os.File)
+	f, ok := w.(file)
 	if !ok {
 		return 0
 	}
-	width, _, err := term.GetSize(int(file.Fd()))
+	width, _, err := term.GetSize(int(f.Fd()))
 	if err != nil {
 		return 0
 	}
@@ -55,14 +53,15 @@ var verdictColors = map[string]string{
 	"Keep":    ansiGreen,
 }
 
-// colorize wraps a verdict in the escape codes for its color. It returns the plain verdict if the verdict has no color,
-// or if colors are disabled.
-func (b *Buffer) colorize(verdict string) string {
+// colored is the only type whose ANSI sequences are not escaped.
+type colored string
+
+func (b *Buffer) colorize(verdict string) any {
 	color, hasColor := verdictColors[verdict]
 	if !b.Color || !hasColor {
 		return verdict
 	}
-	return color + verdict + ansiReset
+	return colored(color + verdict + ansiReset)
 }
 
 // Progress reports on a running operation. On a terminal, it shows a temporary status line, which each update
@@ -76,14 +75,16 @@ type Progress struct {
 }
 
 // NewProgress returns a Progress that writes to out.
-func NewProgress(out io.Writer) *Progress { return &Progress{out: out, lastLine: time.Now()} }
+func NewProgress(out io.Writer) *Progress {
+	return &Progress{out: unfiltered(out), lastLine: time.Now()}
+}
 
 // Status replaces the status line. It does nothing unless the output is a terminal.
 func (p *Progress) Status(format string, args ...any) {
 	if !IsTerminal(p.out) {
 		return
 	}
-	text := document.Printable(fmt.Sprintf(format, args...))
+	text := Sprintf(format, args...)
 	if width := terminalWidth(p.out); width > 1 {
 		text = shorten(text, width-1) // a wrapped line cannot be erased
 	}
@@ -115,7 +116,7 @@ func (p *Progress) Printf(format string, args ...any) {
 	p.Clear()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	fmt.Fprintln(p.out, document.Printable(fmt.Sprintf(format, args...)))
+	fmt.Fprintln(p.out, Sprintf(format, args...))
 	p.lastLine = time.Now()
 }
 

@@ -39,7 +39,7 @@ func writeChanges(out *Buffer, changes []*undo.Change) {
 		switch {
 		case change.State == undo.Unchanged && change.Message != "":
 			out.Printf("Unchanged: %s, node %s: %s\n",
-				describeObject(change.Object), Quote(change.Node), document.Printable(change.Message))
+				describeObject(change.Object), Quote(change.Node), change.Message)
 			currentHeading = "" // this line interrupts the diff, so the next pending change needs its heading again
 		case change.State == undo.Pending:
 			heading := fmt.Sprintf("Add to %s, %s:", describeObject(change.Object), change.Path)
@@ -52,19 +52,19 @@ func writeChanges(out *Buffer, changes []*undo.Change) {
 			}
 
 			if change.Message != "" {
-				out.Printf("  # %s: %s\n", Quote(change.Node), document.Printable(change.Message))
+				out.Printf("  # %s: %s\n", Quote(change.Node), change.Message)
 			}
 			for _, entry := range change.Entries {
 				line := document.Canonical(entry.Value)
 				if entry.Key != nil {
 					line = Quote(*entry.Key) + ": " + line
 				}
-				out.Printf("  + %s\n", document.Printable(line))
+				out.Printf("  + %s\n", line)
 			}
 			if change.Manifest != nil {
-				manifest, _ := json.MarshalIndent(change.Manifest, "", "  ") // cannot fail, because it was decoded from JSON
-				for line := range strings.SplitSeq(string(manifest), "\n") {
-					out.Printf("  + %s\n", document.Printable(line))
+				manifest, _ := json.Marshal(change.Manifest) // cannot fail, because it was decoded from JSON
+				for line := range strings.SplitSeq(indentJSON(manifest), "\n") {
+					out.Printf("  + %s\n", line)
 				}
 			}
 		}
@@ -97,7 +97,7 @@ func writeFailures(out *Buffer, changes []*undo.Change) {
 		if change.Path != "" {
 			location += ", " + change.Path
 		}
-		out.Printf("Cannot restore %s, node %s: %s\n", location, Quote(change.Node), document.Printable(change.Message))
+		out.Printf("Cannot restore %s, node %s: %s\n", location, Quote(change.Node), change.Message)
 	}
 }
 
@@ -109,8 +109,8 @@ func countStates(changes []*undo.Change) map[undo.State]int {
 	return counts
 }
 
-// describeObject returns the escaped resource and name of an object, such as "gpupools.acme.io default/main".
+// describeObject returns the resource and name of an object, such as "gpupools.acme.io default/main".
 func describeObject(object status.ObjectRef) string {
 	resource := object.Ref().Resource.GroupResource().String()
-	return document.Printable(resource + " " + qualifiedName(object.Namespace, object.Name))
+	return resource + " " + qualifiedName(object.Namespace, object.Name)
 }

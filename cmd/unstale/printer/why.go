@@ -8,7 +8,6 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/verdict"
@@ -86,7 +85,7 @@ func (w *Why) WriteText(out *Buffer) {
 	if len(w.References) > 0 {
 		out.Printf("Other fields that contain the name, which no target attributes to this node:\n")
 		for _, reference := range w.References {
-			out.Printf("  %s: %s\n", document.Printable(reference.Location), joinNames(reference.Fields))
+			out.Printf("  %s: %s\n", reference.Location, joinNames(reference.Fields))
 		}
 		out.Printf("\n")
 	}
@@ -121,7 +120,7 @@ func (w *Why) writeReport(out *Buffer, report *WhyReport) {
 			listed = fmt.Sprintf("unknown, because only the first %d stale nodes are listed", i)
 		}
 		out.Printf("  %s: %s (mode %s, state %s, last sweep %s)\n", target.Target, listed,
-			Quote(cmp.Or(string(result.Mode), "unknown")), Quote(string(result.State)), formatAge(result.LastSweepTime.Time, w.Now))
+			cmp.Or(result.Mode, "unknown"), result.State, formatAge(result.LastSweepTime.Time, w.Now))
 	}
 	out.Printf("\n")
 }
