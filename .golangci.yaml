@@ -170,6 +170,15 @@ linters:
             - "!$test"
           deny:
             - {pkg: github.com/unstale/unstale/test, desc: only tests may import test helpers}
+        printer:
+          list-mode: lax
+          files:
+            - "${config-path}/cmd/unstale/printer/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/status
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         client-go:
           list-mode: lax
           files:
