@@ -11,6 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
 )
 
 // presetFiles holds one configuration file per preset. A file sets nothing but targets, and starts with a comment of
@@ -30,6 +31,12 @@ type Preset struct {
 	// CheckedAgainst names the upstream repositories and revisions whose source was compared with the targets, such as
 	// "owner/repo@0123abc (2026-07-01)". It is empty if the preset has not been checked.
 	CheckedAgainst string
+	// DetectionGroup is the API group whose presence shows that a cluster needs the preset, or empty if there is none. It
+	// is the group of the first target if that is a custom resource, unless the file has "# +detectionGroup=GROUP".
+	DetectionGroup string
+	// AnyNamespace is true if the file has "# +anyNamespace": label selectors alone identify the product's objects, and
+	// the namespace of a target only limits the permissions of agents. The CLI then searches all namespaces.
+	AnyNamespace bool
 	// YAML is the preset's source, a valid configuration file.
 	YAML string
 	// Entries holds the preset's entry targets, with defaults applied.
@@ -77,6 +84,14 @@ func loadPreset(name string) (Preset, bool) {
 	}
 	preset := Preset{Name: name, YAML: string(data), Entries: cfg.Entries, Objects: cfg.Objects, Kernel: cfg.Kernel}
 	preset.Summary, preset.Origin, preset.CheckedAgainst = parsePresetHeader(preset.YAML)
+	preset.AnyNamespace = strings.Contains(preset.YAML, "\n# +anyNamespace\n")
+	if _, rest, ok := strings.Cut(preset.YAML, "\n# +detectionGroup="); ok {
+		preset.DetectionGroup, _, _ = strings.Cut(rest, "\n")
+	} else if targets := cfg.StatusTargets(); len(targets) > 0 {
+		if first := (kube.APIResource{GroupVersionResource: targets[0].Resource}); first.IsCustom() {
+			preset.DetectionGroup = first.Group
+		}
+	}
 	return preset, true
 }
 

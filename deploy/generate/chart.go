@@ -11,7 +11,6 @@ import (
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kube"
 )
 
 // chartFiles returns the chart's generated files. The CRD, alerts and dashboard are copies, because Helm cannot read
@@ -48,7 +47,7 @@ type chartPreset struct {
 func chartPresets() map[string]chartPreset {
 	presets := map[string]chartPreset{}
 	for _, source := range config.Presets() {
-		preset := chartPreset{Group: detectionGroup(&source), Entries: source.Entries, Objects: source.Objects}
+		preset := chartPreset{Group: source.DetectionGroup, Entries: source.Entries, Objects: source.Objects}
 		if source.Kernel != nil {
 			preset.Kernel = true
 			preset.BPF = len(source.Kernel.BPFMaps) > 0
@@ -56,28 +55,4 @@ func chartPresets() map[string]chartPreset {
 		presets[source.Name] = preset
 	}
 	return presets
-}
-
-// detectionGroup returns the API group that the chart uses to detect the preset: a cluster that serves the group needs
-// the preset. That is usually the group of the first target, if that target is a custom resource. detectionGroup
-// returns "" if the preset cannot be detected.
-func detectionGroup(p *config.Preset) string {
-	switch p.Name {
-	case "kubernetes": // applies to every cluster, so use a group that every cluster serves
-		return "coordination.k8s.io"
-	case "cilium-legacy": // current Cilium releases serve the same group, but leave no stale entries
-		return ""
-	}
-
-	var first kube.APIResource
-	switch {
-	case len(p.Entries) > 0:
-		first.Group = p.Entries[0].Resource.Group
-	case len(p.Objects) > 0:
-		first.Group = p.Objects[0].Resource.Group
-	}
-	if !first.IsCustom() {
-		return ""
-	}
-	return first.Group
 }

@@ -6,6 +6,8 @@
 # Checked against the CRDs of cilium/cilium v1.20.5 (2026-11-17), which do not define status.nodes.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+# The preset cannot be detected, because current releases serve the same group.
+# +detectionGroup=
 entries:
 - name: cilium-network-policies
   resource: {group: cilium.io, version: v2, resource: ciliumnetworkpolicies}

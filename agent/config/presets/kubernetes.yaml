@@ -8,6 +8,8 @@
 # Checked against kubernetes/kubernetes@v1.37.2.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+# The preset applies to every cluster, and every cluster serves this group.
+# +detectionGroup=coordination.k8s.io
 objects:
 - name: node-leases
   resource: {group: coordination.k8s.io, version: v1, resource: leases}

@@ -7,6 +7,8 @@
 # Checked against rook/rook@d0c3b9c (2026-08-21).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+# The labels identify these objects, so the CLI finds them in any namespace.
+# +anyNamespace
 objects:
 - name: rook-node-daemons
   resource: {group: apps, version: v1, resource: deployments}

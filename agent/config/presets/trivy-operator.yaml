@@ -7,6 +7,8 @@
 # Checked against aquasecurity/trivy-operator@1006872 (2026-07-08).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+# The labels identify these objects, so the CLI finds them in any namespace.
+# +anyNamespace
 objects:
 - name: trivy-node-collectors
   resource: {group: batch, version: v1, resource: jobs}

@@ -132,16 +132,10 @@ func unknownPresetError(name string) error {
 	return usageErrorf("unknown preset %q; the presets are: %s", name, strings.Join(presetNames(), ", "))
 }
 
-// anyNamespaceTargets lists the preset targets whose label selector alone identifies a product's objects. Their namespace
-// only limits the permissions of agents, so the CLI ignores it, and finds the product wherever it is installed.
-//
-// Do not add a target that relies on its namespace. For example, a Lease belongs to a node only in kube-node-lease.
-var anyNamespaceTargets = sets.New("rook-node-daemons", "trivy-node-collectors")
-
 // presetConfig returns the configuration of a file that enforces the named presets. Repeated names are ignored, and
 // an unknown name is a usage error.
 //
-// Unlike in a file, the anyNamespaceTargets cover all namespaces.
+// Unlike in a file, the objects of a preset with AnyNamespace are searched in all namespaces.
 func presetConfig(names ...string) (*config.Config, error) {
 	for _, name := range names {
 		if _, ok := findPreset(name); !ok {
@@ -165,7 +159,7 @@ func presetConfig(names ...string) (*config.Config, error) {
 	}
 
 	for i := range cfg.Objects {
-		if anyNamespaceTargets.Has(cfg.Objects[i].Name) {
+		if preset, _ := presetForTarget(cfg.Objects[i].Name); preset.AnyNamespace {
 			cfg.Objects[i].Namespace = ""
 		}
 	}
