@@ -43,7 +43,7 @@ type Options struct {
 	FailedGroups map[string]error
 	// Targets must already be restricted to the scope. Other custom resources are searched heuristically.
 	Targets []status.Target
-	// Tracker must have been created for Targets. Cluster loads it.
+	// Tracker is loaded by Cluster and Node.
 	Tracker *liveness.Tracker
 	// OnResource is optionally called before the resource at the given index is read.
 	OnResource func(index int)
@@ -54,7 +54,7 @@ type Options struct {
 // Cluster evaluates the targets and storage, and searches all other custom resources. A resource that cannot be read is
 // reported in Result.NotChecked. Cluster fails if the Nodes cannot be listed, a target is invalid or ctx is done.
 func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, error) {
-	s, err := newSearch(ctx, client, opts, listIntoTracker(opts.Tracker))
+	s, err := newSearch(ctx, client, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -88,11 +88,8 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 	return result, ctx.Err()
 }
 
-// scanResource returns the findings for one resource:
-//   - one for each of the resource's targets that has entries that are not live;
-//   - one for each discovered location with such entries that no target has evaluated.
-//
-// It adds the names of deleted nodes to deletedNodes. It fails only if a target is invalid.
+// scanResource returns the findings of a resource's targets, and of what they did not evaluate. It adds the names of
+// deleted nodes to deletedNodes, and fails only if a target is invalid.
 func (s *search) scanResource(ctx context.Context, resource kube.APIResource, deletedNodes sets.Set[string]) ([]Finding, error) {
 	var findings []Finding
 	var evaluated evaluations
@@ -158,14 +155,11 @@ type search struct {
 	failedTargets []string
 }
 
-// newSearch prepares a scan by listing the storage objects and then the Nodes. In this order, a node that joins in the
-// meantime cannot appear deleted. The search starts with these recorded as not checked:
-//   - API groups whose discovery failed;
-//   - cluster-scoped resources, if the scan is limited to a namespace;
-//   - the objects that the scan's label selector excludes.
-func newSearch(ctx context.Context, client *kube.Client, opts Options, listNodes nodeLister) (*search, error) {
+// newSearch lists the storage objects and then the Nodes. In this order, a node that joins in the meantime cannot appear
+// deleted.
+func newSearch(ctx context.Context, client *kube.Client, opts Options) (*search, error) {
 	inventory := storage.Read(ctx, client, opts.Namespace, opts.LabelSelector)
-	nodes, err := collectNodes(ctx, listNodes, inventory.AddNode)
+	nodes, err := ReadNodes(ctx, opts.Tracker, inventory.AddNode)
 	if err != nil {
 		return nil, err
 	}
@@ -210,7 +204,6 @@ func (s *search) recordSkipped() {
 	}
 }
 
-// recordRead records a resource as checked by the given method, or as not checked if err is not nil.
 func (s *search) recordRead(resource kube.APIResource, method Method, err error) {
 	if err != nil {
 		s.addNotChecked(resource.Kind, err)
@@ -219,7 +212,6 @@ func (s *search) recordRead(resource kube.APIResource, method Method, err error)
 	s.addChecked(Checked{Resource: resource.String(), Method: method})
 }
 
-// recordTargetRead records that a target has checked a resource, or the part of the resource that it selects.
 func (s *search) recordTargetRead(resource kube.APIResource, target *status.Target) {
 	checked := Checked{Resource: resource.String(), Method: MethodTarget}
 	if !s.isSelectedBy(target) {
@@ -229,15 +221,12 @@ func (s *search) recordTargetRead(resource kube.APIResource, target *status.Targ
 	s.addChecked(checked)
 }
 
-// addChecked adds to the list of checked resources. It ignores duplicates.
 func (s *search) addChecked(checked Checked) {
 	if !slices.Contains(s.checked, checked) {
 		s.checked = append(s.checked, checked)
 	}
 }
 
-// addNotChecked records that a kind or API group could not be read completely. The reason is ReasonForbidden for a 403,
-// and the text of err otherwise. It ignores duplicates.
 func (s *search) addNotChecked(name string, err error) {
 	entry := NotChecked{Name: name, Reason: err.Error()}
 	if apierrors.IsForbidden(err) {
@@ -248,7 +237,6 @@ func (s *search) addNotChecked(name string, err error) {
 	}
 }
 
-// coverage returns what the scan has and has not checked so far. neverSearched describes what it never looks at.
 func (s *search) coverage(neverSearched []string) Coverage {
 	resources := sets.New[string]()
 	for _, c := range s.checked {
@@ -262,13 +250,8 @@ func isThirdParty(resource kube.APIResource) bool {
 	return resource.IsCustom() && resource.Group != v1alpha1.SweepReports.Group
 }
 
-// discoverLocations searches a third-party resource heuristically, and returns the locations that appear to hold node
-// names. It records in the coverage whether the resource was checked completely.
-//
-// discoverLocations reads nothing in these cases:
-//   - The cluster has too few Nodes to recognize node names.
-//   - The resource is built in, or out of scope.
-//   - A target has attributed every object to a node. Per-node objects can be numerous and large.
+// discoverLocations searches a third-party resource heuristically. It skips one whose objects a target has all
+// attributed to nodes, because per-node objects can be numerous and large.
 func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource, evaluated evaluations) []Location {
 	if !s.nodes.supportDiscovery() || !isThirdParty(resource) || !s.Includes(resource) {
 		return nil

@@ -75,7 +75,6 @@ func (e *evaluation) coversAllObjects(scope Scope) bool {
 // evaluations holds the evaluations of all targets of one resource.
 type evaluations []*evaluation
 
-// hasEntry reports whether any target has evaluated the entry.
 func (all evaluations) hasEntry(id entryID) bool {
 	for _, e := range all {
 		if e.entries.Has(id) {
@@ -85,7 +84,6 @@ func (all evaluations) hasEntry(id entryID) bool {
 	return false
 }
 
-// hasFinalizer reports whether any target has evaluated a finalizer of the named object.
 func (all evaluations) hasFinalizer(objectName types.NamespacedName, finalizer string) bool {
 	for _, e := range all {
 		node := nodeOfFinalizer(&e.target, finalizer)

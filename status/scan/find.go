@@ -19,45 +19,17 @@ const pageSize = 500
 // gigabytes, and a sample is enough to detect node names.
 const maxBytesPerResource = 64 << 20
 
-// nodeVisitor receives the metadata of one Node.
-type nodeVisitor = func(*metav1.PartialObjectMetadata)
-
-// nodeLister calls visit for each Node of the cluster. It returns an error if the list is incomplete.
-type nodeLister func(ctx context.Context, visit nodeVisitor) error
-
-// listFromAPI returns a nodeLister that sends its own list request.
-func listFromAPI(client *kube.Client) nodeLister {
-	return func(ctx context.Context, visit nodeVisitor) error {
-		opts := metav1.ListOptions{Limit: pageSize}
-		return kube.EachMetadata(ctx, client, kube.Ref{Resource: kube.Nodes}, opts, func(node *metav1.PartialObjectMetadata) error {
-			visit(node)
-			return nil
-		})
-	}
-}
-
-// listIntoTracker returns a nodeLister that also loads the tracker, from the same list request.
-func listIntoTracker(tracker *liveness.Tracker) nodeLister {
-	return func(ctx context.Context, visit nodeVisitor) error {
-		tracker.LoadAndVisit(ctx, visit)
-		return tracker.WatchErr()
-	}
-}
-
-// ReadNodes lists the cluster's Nodes. It returns an error if there are none.
-func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
-	return collectNodes(ctx, listFromAPI(client), func(*metav1.PartialObjectMetadata) {})
-}
-
-// collectNodes calls listNodes and returns the listed Nodes. It also calls visit for each Node. An empty list is an
-// error.
-func collectNodes(ctx context.Context, listNodes nodeLister, visit nodeVisitor) (Nodes, error) {
+// ReadNodes loads the tracker, and returns the Nodes from the same list. It also calls visit for each Node, unless visit
+// is nil. It fails if there are no Nodes.
+func ReadNodes(ctx context.Context, tracker *liveness.Tracker, visit func(*metav1.PartialObjectMetadata)) (Nodes, error) {
 	nodes := Nodes{}
-	err := listNodes(ctx, func(node *metav1.PartialObjectMetadata) {
+	tracker.LoadAndVisit(ctx, func(node *metav1.PartialObjectMetadata) {
 		nodes[node.Name] = node.CreationTimestamp.Time
-		visit(node)
+		if visit != nil {
+			visit(node)
+		}
 	})
-	if err != nil {
+	if err := tracker.WatchErr(); err != nil {
 		return nil, kube.Explain(err)
 	}
 	if len(nodes) == 0 {
@@ -83,7 +55,6 @@ func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.A
 	return newScanner(nodes).scan(ctx, client, resource, scope)
 }
 
-// scan adds the objects of a resource to the scanner, and returns the result as described for Find.
 func (s *scanner) scan(ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope) (FindResult, error) {
 	bytesRead := 0
 	complete := true

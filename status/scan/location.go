@@ -34,8 +34,8 @@ type Location struct {
 	Uncertain bool
 	// Object is set if all entries are in a single object.
 	Object types.NamespacedName
-	// Entries is the total number of entries. Existing is the number of distinct existing Nodes among them.
-	Entries, Existing int
+	// Existing is the number of distinct existing Nodes that the entries name.
+	Existing int
 	// Stale lists the names without a Node, sorted.
 	Stale []string
 	// Unverified lists the names that ExcludeAliases could not attribute to a Node or rule out, sorted.
@@ -45,10 +45,9 @@ type Location struct {
 	evaluated map[string]int // number of those entries that a target has evaluated
 }
 
-// countEntries sets Entries, Existing and Stale by looking up each name of l.entries in nodes.
+// countEntries sets Existing and Stale.
 func (l *Location) countEntries(nodes Nodes) {
-	for name, count := range l.entries {
-		l.Entries += count
+	for name := range l.entries {
 		if _, exists := nodes[name]; exists {
 			l.Existing++
 		} else {

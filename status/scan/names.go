@@ -26,7 +26,6 @@ type nodeNames struct {
 	shapes map[string]int
 }
 
-// newNodeNames derives the naming conventions of a cluster from its existing Nodes.
 func newNodeNames(nodes Nodes) nodeNames {
 	shapes := map[string]int{}
 	withDigit := 0

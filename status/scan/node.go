@@ -12,19 +12,13 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/storage"
 )
-
-// isSearchedBuiltIn reports whether Node searches a built-in resource. It searches storage and Deployments, because
-// their objects can outlive a node that they name.
-func isSearchedBuiltIn(resource schema.GroupResource) bool {
-	return status.IsStorage(resource) || resource == schema.GroupResource{Group: "apps", Resource: "deployments"}
-}
 
 // nodeExclusions is Coverage.NeverSearched for Node.
 var nodeExclusions = []string{
@@ -74,21 +68,28 @@ type NodeResult struct {
 //
 // Node fails if the Nodes cannot be listed or ctx is done.
 func Node(ctx context.Context, client *kube.Client, name string, reports []status.TargetReport, opts Options) (*NodeResult, error) {
-	s, err := newSearch(ctx, client, opts, listFromAPI(client))
+	s, err := newSearch(ctx, client, opts)
 	if err != nil {
 		return nil, err
 	}
 	result := &NodeResult{Nodes: s.nodes, References: []Reference{}}
 	result.Storage = s.checkStorage(ctx, name)
 
-	matcher := newNameMatcher(name, s.nodes)
+	matcher := &nameMatcher{name: name}
+	for other := range s.nodes {
+		if other != name && indexWord(other, name) >= 0 {
+			matcher.longer = append(matcher.longer, other)
+		}
+	}
 	for _, resource := range opts.Resources {
 		for _, target := range opts.Targets {
-			if target.Resource.GroupResource() == resource.GroupResource() && hasSuccessfulReport(reports, target.Name) {
+			succeeded := func(r status.TargetReport) bool { return r.Target == target.Name && r.State == status.OK }
+			if target.Resource.GroupResource() == resource.GroupResource() && slices.ContainsFunc(reports, succeeded) {
 				s.recordTargetRead(resource, &target)
 			}
 		}
-		isSearched := isThirdParty(resource) || isSearchedBuiltIn(resource.GroupResource())
+		// Of the built-in resources, storage and Deployments can outlive a node that they name.
+		isSearched := isThirdParty(resource) || status.IsStorage(resource.GroupResource()) || resource.String() == "deployments.apps"
 		if !isSearched || !s.Includes(resource) {
 			continue
 		}
@@ -97,31 +98,20 @@ func Node(ctx context.Context, client *kube.Client, name string, reports []statu
 		result.References = append(result.References, references...)
 	}
 
-	result.References = slices.DeleteFunc(result.References, func(r Reference) bool { return hasStorageFinding(result.Storage, r) })
+	inStorage := sets.New[string]()
+	for _, finding := range result.Storage {
+		inStorage.Insert(finding.Kind + " " + qualifiedName(finding.Namespace, finding.Name))
+	}
+	result.References = slices.DeleteFunc(result.References, func(r Reference) bool { return inStorage.Has(r.Location) })
 	slices.SortStableFunc(result.References, func(a, b Reference) int { return cmp.Compare(a.Location, b.Location) })
 	result.Coverage = s.coverage(nodeExclusions)
 	return result, ctx.Err()
 }
 
-// hasSuccessfulReport reports whether the named target was evaluated completely.
-func hasSuccessfulReport(reports []status.TargetReport, target string) bool {
-	return slices.ContainsFunc(reports, func(report status.TargetReport) bool {
-		return report.Target == target && report.State == status.OK
-	})
-}
-
-// hasStorageFinding reports whether one of the findings is about the same object as a reference.
-func hasStorageFinding(findings []storage.Finding, reference Reference) bool {
-	return slices.ContainsFunc(findings, func(finding storage.Finding) bool {
-		return reference.Location == finding.Kind+" "+qualifiedName(finding.Namespace, finding.Name)
-	})
-}
-
 // pathsByObject maps the qualifiedName of an object to field paths in it. An empty path stands for the whole object.
 type pathsByObject map[string][]document.FieldPath
 
-// explainedPaths returns, for each object of a resource, the paths at which the target reports already have a finding
-// for the given node. The search for the node's name skips those paths.
+// explainedPaths returns the paths at which the reports already have a finding for the node.
 func explainedPaths(reports []status.TargetReport, resource kube.APIResource, node string) pathsByObject {
 	paths := pathsByObject{}
 	for _, report := range reports {
@@ -143,9 +133,7 @@ func explainedPaths(reports []status.TargetReport, resource kube.APIResource, no
 	return paths
 }
 
-// findReferences lists a resource, and returns the objects that contain the matcher's node name. It ignores the paths
-// in the explained argument, where a target has already reported the node. After an error, it returns the references
-// found so far.
+// findReferences returns the objects that contain the name outside of the explained paths, even after an error.
 func (s *search) findReferences(ctx context.Context, resource kube.APIResource, matcher *nameMatcher,
 	explained pathsByObject) ([]Reference, error) {
 	var references []Reference
@@ -168,9 +156,7 @@ func (s *search) findReferences(ctx context.Context, resource kube.APIResource, 
 	return references, err
 }
 
-// searchObject returns a reference that lists the fields of obj that contain m.name. It returns false if no field does.
-// Before searching, it modifies obj by removing ignoredFields and the explained paths, where a target has already
-// reported the node.
+// searchObject returns false if no field contains m.name. It removes ignoredFields and the explained paths from obj.
 func (m *nameMatcher) searchObject(resource kube.APIResource, obj *unstructured.Unstructured,
 	explained pathsByObject, targets []status.Target) (Reference, bool) {
 	reference := Reference{Resource: resource.String(), Namespace: obj.GetNamespace(), Name: obj.GetName()}
@@ -226,26 +212,13 @@ type nameMatcher struct {
 	longer []string // names of other Nodes that contain name, such as node-1-gpu for node-1
 }
 
-// newNameMatcher returns a matcher for name that does not confuse it with the longer names of existing Nodes.
-func newNameMatcher(name string, nodes Nodes) *nameMatcher {
-	m := &nameMatcher{name: name}
-	for other := range nodes {
-		if other != name && indexWord(other, name) >= 0 {
-			m.longer = append(m.longer, other)
-		}
-	}
-	return m
-}
-
 // matches reports whether text contains the name between separators, and not as part of another Node's name.
 func (m *nameMatcher) matches(text string) bool {
 	if indexWord(text, m.name) < 0 {
 		return false
 	}
 
-	// m.longer holds the Node names that contain m.name, such as n1-gpu for n1. Blank out those longer names, and check
-	// whether m.name still occurs. The placeholder acts as a separator, and is not part of any name.
-	const placeholder = "\x00"
+	const placeholder = "\x00" // a separator that is not part of any name
 	for _, other := range m.longer {
 		var blanked strings.Builder
 		for i := indexWord(text, other); i >= 0; i = indexWord(text, other) {

@@ -49,33 +49,22 @@ type Finding struct {
 	HasStatus bool `json:"hasStatus"`
 }
 
-// compareFindings defines the order of Result.Findings: first those of targets, then discovered ones, then uncertain
-// ones. Within each group, the most stale and blocked entries come first, and ties are sorted by location.
+// compareFindings defines the order of Result.Findings.
 func compareFindings(a, b Finding) int {
+	group := func(f Finding) int {
+		switch {
+		case f.Target != "":
+			return 0
+		case !f.Uncertain:
+			return 1
+		}
+		return 2
+	}
 	return cmp.Or(
-		cmp.Compare(a.sortGroup(), b.sortGroup()),
+		cmp.Compare(group(a), group(b)),
 		cmp.Compare(b.Stale+b.Blocked, a.Stale+a.Blocked),
 		cmp.Compare(a.Location, b.Location),
 	)
-}
-
-// The groups of Result.Findings, in order.
-const (
-	groupTargets = iota
-	groupDiscovered
-	groupUncertain
-)
-
-// sortGroup returns the group of Result.Findings that f belongs to.
-func (f *Finding) sortGroup() int {
-	switch {
-	case f.Target != "":
-		return groupTargets
-	case f.Uncertain:
-		return groupUncertain
-	default:
-		return groupDiscovered
-	}
 }
 
 // Blocker describes the entries of a target that are blocked for the same reason.

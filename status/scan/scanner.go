@@ -51,8 +51,6 @@ type occurrences struct {
 	object types.NamespacedName // empty if there are several objects
 }
 
-// add counts additional entries that were found in the named object. o.object names the only object with entries, and
-// stays empty once a second object has entries.
 func (o *occurrences) add(count int, objectName types.NamespacedName) {
 	if o.count == 0 {
 		o.object = objectName
@@ -75,7 +73,6 @@ type nameStats struct {
 	older      int            // number of objects that predate their Node
 }
 
-// existingNodes returns the number of distinct existing Nodes that the location names.
 func (n *nameStats) existingNodes() int { return len(n.entries) - n.unknown }
 
 // entry is a possible node name, and the map value, list item or object status that it identifies.
@@ -98,8 +95,6 @@ type object struct {
 	Status any `json:"status"`
 }
 
-// addObject records the possible node names in an object: its own name, its finalizers, and the maps and lists in its
-// status.
 func (s *scanner) addObject(obj *object) {
 	objectName := types.NamespacedName{Namespace: obj.Metadata.Namespace, Name: obj.Metadata.Name}
 	if obj.mayBePerNodeRecord() {
@@ -214,7 +209,6 @@ func (s *scanner) collectStrings(item, value any, field string, entriesByField m
 // spareStates holds the words that describe an unused machine in an inventory.
 var spareStates = sets.New("available", "free", "idle", "spare", "standby", "unallocated", "unassigned", "unprovisioned", "unused")
 
-// hasSpareState reports whether a value, or one of its nested fields, is one of spareStates.
 func hasSpareState(value any) bool {
 	switch value := value.(type) {
 	case string:

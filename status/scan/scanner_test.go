@@ -82,12 +82,16 @@ func scanObjects(t *testing.T, nodes Nodes, objects ...testObject) []locationSum
 
 	var summaries []locationSummary
 	for _, location := range s.locations() {
+		entries := 0
+		for _, count := range location.entries {
+			entries += count
+		}
 		summaries = append(summaries, locationSummary{
 			Path:      location.Path,
 			NodeField: location.NodeField,
 			Pattern:   location.Pattern(),
 			Existing:  location.Existing,
-			Entries:   location.Entries,
+			Entries:   entries,
 			Stale:     location.Stale,
 			Unrelated: location.Unrelated,
 			Object:    qualifiedName(location.Object.Namespace, location.Object.Name),

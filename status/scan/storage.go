@@ -13,7 +13,6 @@ const allNodes = ""
 // checkStorage returns the storage findings that depend on the given node, along with their Pending pods. Pass allNodes
 // to get all findings. checkStorage discards the inventory, so a search can call it only once.
 func (s *search) checkStorage(ctx context.Context, node string) []storage.Finding {
-	// Record which storage resources could be listed, for the coverage of the scan.
 	for _, list := range s.storage.Lists {
 		s.recordRead(list.Resource, MethodStorage, list.Err)
 	}

@@ -24,8 +24,12 @@ func (s *search) planTarget(ctx context.Context, target status.Target, resource 
 	}
 	report := reconciler.Plan(ctx)
 	s.total.Merge(&report.Result)
-	if err := errorFromReport(&report); err != nil {
-		s.addNotChecked(resource.Kind, err)
+	if report.State != status.OK {
+		reason := report.Message
+		if report.State == status.Forbidden {
+			reason = ReasonForbidden
+		}
+		s.addNotChecked(resource.Kind, errors.New(reason))
 		s.failedTargets = append(s.failedTargets, target.Name)
 		return report, nil
 	}
@@ -75,8 +79,6 @@ func summarizeReport(target status.Target, resource kube.APIResource, report *st
 	return summary
 }
 
-// describeTarget returns Finding.Location for a target. For a target of entries, it names the object that is affected,
-// or counts the objects if there are several.
 func describeTarget(target *status.Target, resource kube.APIResource, objectNames sets.Set[string]) string {
 	switch {
 	case target.Objects != nil && target.Namespace != "":
@@ -87,18 +89,6 @@ func describeTarget(target *status.Target, resource kube.APIResource, objectName
 		return resource.Kind + " " + objectNames.UnsortedList()[0]
 	default:
 		return fmt.Sprintf("%d %s", len(objectNames), resource.Resource)
-	}
-}
-
-// errorFromReport returns why a target was not evaluated completely, or nil.
-func errorFromReport(report *status.TargetReport) error {
-	switch report.State {
-	case status.OK:
-		return nil
-	case status.Forbidden:
-		return errors.New(ReasonForbidden)
-	default:
-		return errors.New(report.Message)
 	}
 }
 

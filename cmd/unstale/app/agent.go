@@ -16,7 +16,6 @@ import (
 	"github.com/unstale/unstale/internal/deadline"
 )
 
-// agentOptions holds the flags of the agent command.
 type agentOptions struct {
 	*globalOptions
 	configFile string
@@ -56,7 +55,6 @@ The exit code is 1 if the agent failed, 2 for invalid flags or configuration, an
 	return cmd
 }
 
-// run sets up logging, creates the agent, and runs it until it fails or the process receives a signal.
 func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 	if o.configFile == "" {
 		return usageErrorf("--config is required")
@@ -66,9 +64,12 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 
-	level, err := o.effectiveLogLevel(cmd)
+	level, err := zapcore.ParseLevel(o.logLevel)
 	if err != nil {
 		return err
+	}
+	if o.verbosity > 0 && !cmd.Flags().Changed("log-level") {
+		level = zap.DebugLevel
 	}
 	if o.logFile != "" {
 		file, err := openLogFile(o.logFile)
@@ -110,16 +111,7 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 	return runAgent(cmd.Context(), nodeAgent.Run, log, os.Exit)
 }
 
-// effectiveLogLevel returns the value of --log-level. If that flag is not set, -v selects the debug level.
-func (o *agentOptions) effectiveLogLevel(cmd *cobra.Command) (zapcore.Level, error) {
-	if o.verbosity > 0 && !cmd.Flags().Changed("log-level") {
-		return zap.DebugLevel, nil
-	}
-	return zapcore.ParseLevel(o.logLevel)
-}
-
-// runAgent runs the agent until the agent fails or ctx is canceled. The returned error carries the exit code. If the
-// agent does not stop within agent.StopTimeout of the cancellation, runAgent calls exit.
+// runAgent returns an error with the exit code. It calls exit if the agent outlives ctx by agent.StopTimeout.
 func runAgent(ctx context.Context, run func(context.Context) error, log *zap.Logger, exit func(code int)) error {
 	context.AfterFunc(ctx, func() {
 		// A shutdown only exceeds StopTimeout if it is stuck, for example writing its log to a full pipe.

@@ -41,10 +41,8 @@ type cluster struct {
 // uncoveredResourceFunc returns the targets for an argument that names a resource without a preset, or an error.
 type uncoveredResourceFunc func(*cluster, kube.APIResource) ([]status.Target, error)
 
-// connect loads the configuration, creates a client, and selects the targets. The arguments name the targets; without
-// arguments, connect selects all targets. If an argument names a resource without a preset, connect calls onUncovered
-// to get the targets for that resource. onUncovered may be nil if there are no arguments. Call loadTracker or
-// startTracker before evaluating the targets.
+// connect selects the targets that the arguments name, or all targets. onUncovered may be nil if there are no arguments.
+// Call loadTracker or startTracker before evaluating the targets.
 func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered uncoveredResourceFunc) (*cluster, error) {
 	cfg, err := o.loadConfig()
 	if err != nil {
@@ -60,34 +58,20 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered u
 		opts:     o,
 		cfg:      cfg,
 		client:   client,
-		discover: lazyDiscovery(cmd.Context(), client),
+		discover: sync.OnceValues(func() (*apiResources, error) { return discoverAPI(cmd.Context(), client) }),
 		progress: printer.NewProgress(cmd.ErrOrStderr()),
+		tracker:  liveness.NewTracker(client, nil),
 	}
-	if err := c.selectTargets(args, onUncovered); err != nil {
-		return nil, err
+	if name := cfg.Report.Name; name == v1alpha1.DefaultReportName {
+		// Read all reports, because the agents may run with another configuration than the CLI.
+		c.agents = liveness.NewAgentSource(client, c.tracker, "")
+	} else if name != "" {
+		c.agents = liveness.NewAgentSource(client, c.tracker, name)
 	}
-	c.tracker = liveness.NewTracker(client, nil)
-	c.agents = newAgentSource(client, c.tracker, cfg.Report.Name)
-	return c, nil
+	return c, c.selectTargets(args, onUncovered)
 }
 
-// newAgentSource returns a source that finds the running agents in the configured SweepReport. It returns nil if
-// reportName is empty, which means that the configuration disables the SweepReport.
-func newAgentSource(client *kube.Client, tracker *liveness.Tracker, reportName string) *liveness.AgentSource {
-	const allReports = ""
-	switch reportName {
-	case "":
-		return nil
-	case v1alpha1.DefaultReportName:
-		// The agents may run with another configuration than the CLI, and so use a report with another name.
-		return liveness.NewAgentSource(client, tracker, allReports)
-	default:
-		return liveness.NewAgentSource(client, tracker, reportName)
-	}
-}
-
-// refreshAgents tells the tracker which agents are running, so that their nodes count as live. It returns the
-// SweepReports that have a recent heartbeat. It does nothing if the SweepReport is disabled.
+// refreshAgents makes the nodes of running agents count as live, and returns the SweepReports with a recent heartbeat.
 func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, error) {
 	if c.agents == nil {
 		return nil, nil
@@ -95,9 +79,7 @@ func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, e
 	return c.agents.Refresh(ctx)
 }
 
-// loadTracker populates the tracker once, without starting watches. That is enough for a command that removes nothing.
-// loadTracker returns the SweepReports that have a recent heartbeat. If it cannot read the SweepReports, it adds a
-// warning.
+// loadTracker populates the tracker without a watch, which is enough for a command that removes nothing.
 func (c *cluster) loadTracker(ctx context.Context) []*v1alpha1.SweepReport {
 	c.tracker.Load(ctx)
 	reports, err := c.refreshAgents(ctx)
@@ -105,9 +87,8 @@ func (c *cluster) loadTracker(ctx context.Context) []*v1alpha1.SweepReport {
 	return reports
 }
 
-// startTracker starts the tracker's watch, and waits up to one request timeout for the cache to sync. Call the
-// returned function to stop the watch. startTracker fails only if the watch is forbidden. Other errors may be
-// transient, so they appear later in the reports of the affected targets.
+// startTracker waits up to one request timeout for the watch to sync. It fails only if the watch is forbidden. Other
+// errors may be transient, so they appear later in the reports of the affected targets.
 func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -127,15 +108,12 @@ func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 	return stop, nil
 }
 
-// addWarning adds err to the warnings of the result, unless it is nil.
 func (c *cluster) addWarning(err error) {
 	if err != nil {
 		c.warnings = append(c.warnings, err.Error())
 	}
 }
 
-// buildPlan reads each target and determines what a sweep would remove from it, while showing progress. It writes
-// nothing. The tracker must be loaded or running.
 func (c *cluster) buildPlan(ctx context.Context, targets []status.Target) (*sweep.Plan, error) {
 	defer c.progress.Clear()
 	plan := sweep.NewPlan(c.client, c.tracker)
@@ -149,7 +127,6 @@ func (c *cluster) buildPlan(ctx context.Context, targets []status.Target) (*swee
 	return plan, ctx.Err()
 }
 
-// scanOptions returns the options for searching the resources that no target covers.
 func (c *cluster) scanOptions() (scan.Options, error) {
 	api, err := c.discover()
 	if err != nil {
@@ -164,7 +141,6 @@ func (c *cluster) scanOptions() (scan.Options, error) {
 	}, nil
 }
 
-// newHeader returns the header for a result of the given kind, with the scope and the warnings so far.
 func (c *cluster) newHeader(kind string) printer.Header {
 	scope := c.opts.scope()
 	header := c.opts.newHeader(kind, c.client.Config().Host)
@@ -179,32 +155,23 @@ func (c *cluster) newHint(description, subcommand string, args ...string) printe
 	return printer.Hint{Description: description, Command: c.opts.suggestCommand(c.cmd, subcommand, args...)}
 }
 
-// checkReports returns an error that names each target with an incomplete result, or nil if all results are complete. A
-// result is incomplete if the target could not be read or written, or if the absence of a node could not be confirmed.
+// checkReports fails if a target could not be read or written, or if the absence of a node could not be confirmed.
 func checkReports(reports []status.TargetReport) error {
-	isUnconfirmed := func(f verdict.Finding) bool { return f.Reason == verdict.Unconfirmed }
-
 	var problems []string
 	for _, report := range reports {
-		switch {
-		case report.State.Failed():
+		if report.State.Failed() {
 			problems = append(problems, fmt.Sprintf("%s is %s", report.Target, report.State))
-		case hasFinding(&report, isUnconfirmed):
-			problems = append(problems, report.Target+" has unconfirmed entries")
+			continue
+		}
+		for f := range report.Findings() {
+			if f.Reason == verdict.Unconfirmed {
+				problems = append(problems, report.Target+" has unconfirmed entries")
+				break
+			}
 		}
 	}
 	if len(problems) == 0 {
 		return nil
 	}
 	return fmt.Errorf("the result is incomplete: %s", strings.Join(problems, ", "))
-}
-
-// hasFinding reports whether the match function returns true for any finding in the report.
-func hasFinding(report *status.TargetReport, match func(verdict.Finding) bool) bool {
-	for f := range report.Findings() {
-		if match(f) {
-			return true
-		}
-	}
-	return false
 }

@@ -26,13 +26,11 @@ type writeOptions struct {
 func (w *writeOptions) addFlags(cmd *cobra.Command) {
 	addOutputFlag(cmd, &w.output)
 	cmd.Flags().BoolVarP(&w.yes, "yes", "y", false, "Print the plan, but do not ask for confirmation")
-	dryRunFlag := addEnumFlag(cmd, &w.dryRun, "dry-run", "", "If client, only print the plan", "none", "client")
-	dryRunFlag.NoOptDefVal = "client" // the meaning of --dry-run without a value
+	addEnumFlag(cmd, &w.dryRun, "dry-run", "", "If client, only print the plan", "none", "client").NoOptDefVal = "client"
 }
 
 func (w *writeOptions) isDryRun() bool { return w.dryRun != "none" }
 
-// promptInput returns the stream from which the confirmation is read.
 func (w *writeOptions) promptInput(cmd *cobra.Command) io.Reader {
 	if w.terminal != nil {
 		return w.terminal
@@ -40,28 +38,21 @@ func (w *writeOptions) promptInput(cmd *cobra.Command) io.Reader {
 	return cmd.InOrStdin()
 }
 
-// planOutput returns the stream and the format in which to print the plan.
-//
-// In a dry run, the plan is the command's result, so it goes to standard output in the requested format. Otherwise, the
-// plan is text for the user to review. The text goes to standard error instead of standard output in two cases:
-//   - Standard output carries other data.
-//   - Standard output is redirected, so the user would not see the plan before the prompt.
+// planOutput returns the stream and the format for the plan. In a dry run, the plan is the command's result. Otherwise, it
+// is text for review, which goes to standard error if standard output has other data or would be hidden from the user.
 func (w *writeOptions) planOutput(cmd *cobra.Command) (io.Writer, printer.Format) {
 	if w.isDryRun() {
 		return cmd.OutOrStdout(), w.output
 	}
 
-	stdoutHasOtherData := w.stdoutReserved || w.output.IsStructured()
 	willPrompt := !w.yes && printer.IsTerminal(w.promptInput(cmd))
-	stdoutRedirected := !printer.IsTerminal(cmd.OutOrStdout())
-	if stdoutHasOtherData || (willPrompt && stdoutRedirected) {
+	if w.stdoutReserved || w.output.IsStructured() || (willPrompt && !printer.IsTerminal(cmd.OutOrStdout())) {
 		return cmd.ErrOrStderr(), printer.Text
 	}
 	return cmd.OutOrStdout(), printer.Text
 }
 
-// confirm asks the user a question, and returns true if the answer is yes. With --yes, it returns true without asking.
-// It returns an error if there is no terminal to read the answer from, or if a signal interrupts the prompt.
+// confirm returns true with --yes, or if the user answers yes. It fails without a terminal, or on a signal.
 func (w *writeOptions) confirm(cmd *cobra.Command, question string) (bool, error) {
 	if w.yes {
 		return true, nil

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -29,30 +28,14 @@ Without an argument, list all reasons and states.`,
 	return cmd
 }
 
-// runExplain prints the details of the reason or state that the argument names, ignoring case. Without an argument, it
-// lists all of them.
 func runExplain(cmd *cobra.Command, args []string, output printer.Format) error {
-	list := &printer.ReasonList{TypeMeta: printer.TypeOf("ReasonList"), Items: allReasonHelp()}
-	if len(args) == 0 {
-		return printer.Print(cmd.OutOrStdout(), output, list)
-	}
-
-	// A name can appear in several categories, so keep all matches.
-	name := args[0]
-	list.Items = slices.DeleteFunc(list.Items, func(help printer.ReasonHelp) bool { return !strings.EqualFold(help.Name, name) })
-	if len(list.Items) == 0 {
-		return unknownReasonError(name)
-	}
-	list.Detailed = true
-	return printer.Print(cmd.OutOrStdout(), output, list)
-}
-
-// allReasonHelp returns the help for every reason and target state, grouped by category.
-func allReasonHelp() []printer.ReasonHelp {
-	var items []printer.ReasonHelp
+	list := &printer.ReasonList{TypeMeta: printer.TypeOf("ReasonList"), Detailed: len(args) > 0}
 	for _, section := range verdict.HelpSections() {
 		for _, help := range section.Items {
-			items = append(items, printer.ReasonHelp{
+			if len(args) > 0 && !strings.EqualFold(help.Name, args[0]) {
+				continue
+			}
+			list.Items = append(list.Items, printer.ReasonHelp{
 				Name:     help.Name,
 				Category: section.Title,
 				Verdict:  help.Verdict,
@@ -61,13 +44,12 @@ func allReasonHelp() []printer.ReasonHelp {
 			})
 		}
 	}
-	return items
-}
-
-// unknownReasonError returns a usage error that suggests a similar reason or state, if there is one.
-func unknownReasonError(name string) error {
-	if nearest := suggestName(name, verdict.HelpNames()); nearest != "" {
-		return usageErrorf("unknown reason or state %.100q; did you mean %s?", name, nearest)
+	if len(list.Items) > 0 {
+		return printer.Print(cmd.OutOrStdout(), output, list)
 	}
-	return usageErrorf("unknown reason or state %.100q; omit the argument to list all of them", name)
+
+	if nearest := suggestName(args[0], verdict.HelpNames()); nearest != "" {
+		return usageErrorf("unknown reason or state %.100q; did you mean %s?", args[0], nearest)
+	}
+	return usageErrorf("unknown reason or state %.100q; omit the argument to list all of them", args[0])
 }

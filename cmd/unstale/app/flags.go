@@ -13,7 +13,6 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 )
 
-// enumFlag is a pflag.Value that accepts a fixed set of strings.
 type enumFlag[T ~string] struct {
 	value   *T
 	allowed []string
@@ -30,8 +29,7 @@ func (e enumFlag[T]) Set(value string) error {
 	return nil
 }
 
-// addEnumFlag adds a flag that accepts only the allowed values, and lists them in its usage text and shell completion.
-// The first allowed value is the default.
+// addEnumFlag adds a flag that accepts only the allowed values. The first one is the default.
 func addEnumFlag[T ~string](cmd *cobra.Command, value *T, name, shorthand, usage string, allowed ...T) *pflag.Flag {
 	*value = allowed[0]
 	enum := enumFlag[T]{value: value}
@@ -45,13 +43,11 @@ func addEnumFlag[T ~string](cmd *cobra.Command, value *T, name, shorthand, usage
 	return flag
 }
 
-// addOutputFlag adds --output, which accepts text (the default), JSON, YAML and the extra formats.
 func addOutputFlag(cmd *cobra.Command, format *printer.Format, extra ...printer.Format) {
 	formats := append([]printer.Format{printer.Text, printer.JSON, printer.YAML}, extra...)
 	addEnumFlag(cmd, format, "output", "o", "Output format", formats...)
 }
 
-// addManifestOutputFlag adds --output for a command that prints YAML by default.
 func addManifestOutputFlag(cmd *cobra.Command, format *printer.Format) {
 	addEnumFlag(cmd, format, "output", "o", "Output format", printer.YAML, printer.JSON)
 }
@@ -60,7 +56,6 @@ func addNodeFlag(cmd *cobra.Command, node *string) {
 	cmd.Flags().StringVar(node, "node", "", "The `name` of the local Node. Defaults to $NODE_NAME")
 }
 
-// localNodeName returns the value of --node, or else $NODE_NAME. It returns a usage error if both are empty.
 func localNodeName(flagValue string) (string, error) {
 	name := cmp.Or(flagValue, os.Getenv("NODE_NAME"))
 	if name == "" {

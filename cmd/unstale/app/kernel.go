@@ -1,8 +1,6 @@
 package app
 
 import (
-	"errors"
-
 	"github.com/spf13/cobra"
 
 	"github.com/unstale/unstale/agent/config"
@@ -10,7 +8,6 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 )
 
-// kernelOptions holds the flags of the kernel plan command.
 type kernelOptions struct {
 	*globalOptions
 	planOutputOptions
@@ -49,13 +46,20 @@ The exit code is 1 if a table could not be read completely.`,
 	return cmd
 }
 
-// runPlan reads the kernel tables that --config or the presets define, and prints the verdicts for their entries.
 func (o *kernelOptions) runPlan(cmd *cobra.Command, presets []string) error {
 	node, err := localNodeName(o.node)
 	if err != nil {
 		return err
 	}
-	cfg, err := o.loadConfig(presets)
+	var cfg *config.Config
+	switch {
+	case (o.configFile == "") == (len(presets) == 0):
+		return usageErrorf("specify either --config or presets, such as calico")
+	case o.configFile != "":
+		cfg, err = config.Load(o.configFile)
+	default:
+		cfg, err = presetConfig(presets...)
+	}
 	if err != nil {
 		return usageErrorf("%w", err)
 	}
@@ -73,17 +77,4 @@ func (o *kernelOptions) runPlan(cmd *cobra.Command, presets []string) error {
 	}
 	plan := &printer.Plan{Header: o.newHeader("Plan", restConfig.Host), Targets: view.Plan(cmd.Context())}
 	return o.printPlan(cmd, plan)
-}
-
-// loadConfig loads the file in --config, or builds a configuration from the named presets. The user must pass either
-// --config or presets, but not both.
-func (o *kernelOptions) loadConfig(presets []string) (*config.Config, error) {
-	switch {
-	case o.configFile != "" && len(presets) == 0:
-		return config.Load(o.configFile)
-	case o.configFile == "" && len(presets) > 0:
-		return presetConfig(presets...)
-	default:
-		return nil, errors.New("specify either --config or presets, such as calico")
-	}
 }

@@ -56,10 +56,10 @@ type checkedWriter struct {
 	out io.Writer
 
 	mu          sync.Mutex // guards the following fields
-	failures    int        // number of failed writes
-	lastFailure error      // error of the last failed write
-	lastErr     error      // result of the last write
-	partial     bool       // the output ends with an incomplete line
+	failures    int
+	lastFailure error // of the last failed write
+	lastErr     error // of the last write
+	partial     bool  // the output ends with an incomplete line
 }
 
 // Write writes p, which must consist of complete lines, and records the result. If an earlier failure left a line
@@ -83,14 +83,12 @@ func (c *checkedWriter) Write(p []byte) (n int, err error) {
 	return n, err
 }
 
-// lastWriteErr returns the error of the most recent write, or nil if it succeeded.
 func (c *checkedWriter) lastWriteErr() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.lastErr
 }
 
-// failureCount returns the number of failed writes so far, and the error of the last one.
 func (c *checkedWriter) failureCount() (failures int, lastFailure error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,29 +100,19 @@ func (c *checkedWriter) failureCount() (failures int, lastFailure error) {
 // belongs to, so one failed write fails all removals in progress.
 func (c *checkedWriter) newVerifier(log *zap.Logger) status.LogVerifier {
 	return func() (func() error, error) {
-		if err := c.checkWritable(log); err != nil {
-			return nil, err
+		if err := c.lastWriteErr(); err != nil {
+			log.Warn("log entries were lost", zap.Error(err)) // also probes whether the output works again
+			if err := c.lastWriteErr(); err != nil {
+				return nil, err
+			}
 		}
 
 		failuresBefore, _ := c.failureCount()
-		verify := func() error {
-			failures, lastFailure := c.failureCount()
-			if failures != failuresBefore {
+		return func() error {
+			if failures, lastFailure := c.failureCount(); failures != failuresBefore {
 				return lastFailure
 			}
 			return nil
-		}
-		return verify, nil
+		}, nil
 	}
-}
-
-// checkWritable returns an error if the log output is failing. If the last write failed, checkWritable logs a warning
-// to probe the output, and returns the result of that probe. The logger must write to c.
-func (c *checkedWriter) checkWritable(log *zap.Logger) error {
-	err := c.lastWriteErr()
-	if err == nil {
-		return nil
-	}
-	log.Warn("log entries were lost", zap.Error(err))
-	return c.lastWriteErr()
 }

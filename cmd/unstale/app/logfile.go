@@ -8,13 +8,6 @@ import (
 	"gopkg.in/natefinch/lumberjack.v2"
 )
 
-const (
-	// maxLogFileMiB is the size at which the log file is rotated. One backup is kept.
-	maxLogFileMiB = 50
-	// logFileMode is the mode of a new log file. lumberjack preserves the mode of an existing file when it rotates it.
-	logFileMode = 0o640
-)
-
 // logFile is a rotating log for an agent that has no standard error, such as a Windows service. It is not safe for
 // concurrent use.
 type logFile struct {
@@ -26,7 +19,7 @@ func openLogFile(path string) (logFile, error) {
 	if _, err := appendToFile(path, nil); err != nil {
 		return logFile{}, fmt.Errorf("open the log file: %w", err)
 	}
-	return logFile{&lumberjack.Logger{Filename: path, MaxSize: maxLogFileMiB, MaxBackups: 1}}, nil
+	return logFile{&lumberjack.Logger{Filename: path, MaxSize: 50 /* MiB */, MaxBackups: 1}}, nil
 }
 
 // Write appends p, and rotates the file first if necessary. Rotation fails on Windows while another process has the
@@ -43,9 +36,8 @@ func (l logFile) Write(p []byte) (int, error) {
 	return appendToFile(l.Filename, p)
 }
 
-// appendToFile appends p to a file, which it creates if necessary. It returns the number of bytes written.
 func appendToFile(path string, p []byte) (int, error) {
-	file, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, logFileMode)
+	file, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640) // lumberjack preserves the mode
 	if err != nil {
 		return 0, err
 	}

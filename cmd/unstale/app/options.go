@@ -18,13 +18,9 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-const (
-	// cliQPS exceeds the agents' limit because a user is waiting. The number of concurrent requests is small, and API
-	// Priority and Fairness protects the server.
-	cliQPS = 500
-	// requestVerbosity is the level from which requests are logged, as in kubectl.
-	requestVerbosity = 6
-)
+// cliQPS exceeds the agents' limit because a user is waiting. The number of concurrent requests is small, and API
+// Priority and Fairness protects the server.
+const cliQPS = 500
 
 // globalOptions holds the flags of all commands. It uses clientcmd rather than k8s.io/cli-runtime, which would link
 // every built-in API group and kustomize into an agent that runs on every node.
@@ -37,7 +33,6 @@ type globalOptions struct {
 	connectionFlags *pflag.FlagSet
 }
 
-// addFlags adds kubectl's connection flags and -v to the root command, from which all subcommands inherit them.
 func (o *globalOptions) addFlags(root *cobra.Command) {
 	flagInfo := clientcmd.RecommendedConfigOverrideFlags("")
 	flagInfo.ClusterOverrideFlags.APIServer.ShortName = "s"
@@ -54,15 +49,13 @@ func (o *globalOptions) addFlags(root *cobra.Command) {
 	registerCompletion(root, clientcmd.FlagNamespace, o.completeNamespaces)
 }
 
-// clientConfig returns a loader that finds the kubeconfig as kubectl does, and applies the connection flags.
 func (o *globalOptions) clientConfig() clientcmd.ClientConfig {
 	rules := clientcmd.NewDefaultClientConfigLoadingRules()
 	rules.ExplicitPath = o.kubeconfig
 	return clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, &o.overrides)
 }
 
-// restConfig returns the client configuration from the kubeconfig, or from the service account in a pod, with the
-// connection flags applied. With -v=6 or higher, each request is logged to errOut.
+// restConfig uses the kubeconfig, or the service account in a pod. Requests may be logged to errOut.
 func (o *globalOptions) restConfig(errOut io.Writer) (*rest.Config, error) {
 	cfg, err := o.clientConfig().ClientConfig()
 	if clientcmd.IsEmptyConfig(err) {
@@ -84,13 +77,12 @@ func (o *globalOptions) restConfig(errOut io.Writer) (*rest.Config, error) {
 		return nil, usageErrorf("invalid --request-timeout %q: must be a duration such as 30s", o.overrides.Timeout)
 	}
 
-	if o.verbosity >= requestVerbosity {
+	if o.verbosity >= 6 { // as in kubectl
 		cfg.Wrap(func(next http.RoundTripper) http.RoundTripper { return requestLogger{next: next, out: errOut} })
 	}
 	return cfg, nil
 }
 
-// newClient returns a client for the cluster that the flags select, limited to cliQPS. It sends no requests.
 func (o *globalOptions) newClient(cmd *cobra.Command) (*kube.Client, error) {
 	cfg, err := o.restConfig(cmd.ErrOrStderr())
 	if err != nil {
@@ -114,8 +106,7 @@ func (o *globalOptions) contextName() string {
 	return cmp.Or(o.overrides.CurrentContext, raw.CurrentContext)
 }
 
-// newHeader returns the header for a result of the given kind. The header identifies the cluster by its context name.
-// It also shows the host if there is no context, or if --server or --cluster overrides the context's cluster.
+// newHeader identifies the cluster by its context, and also by its host if the context is missing or overridden.
 func (o *globalOptions) newHeader(kind, host string) printer.Header {
 	name := o.contextName()
 	clusterOverridden := o.overrides.ClusterInfo.Server != "" || o.overrides.Context.Cluster != ""
@@ -131,16 +122,13 @@ type requestLogger struct {
 	out  io.Writer
 }
 
-// RoundTrip sends the request, and logs a line with its status or error and its latency.
 func (l requestLogger) RoundTrip(req *http.Request) (*http.Response, error) {
 	start := time.Now()
 	resp, err := l.next.RoundTrip(req)
 	latency := time.Since(start).Round(time.Millisecond)
 
-	var outcome string
-	if err != nil {
-		outcome = err.Error()
-	} else {
+	outcome := fmt.Sprint(err)
+	if err == nil {
 		outcome = resp.Status
 	}
 	fmt.Fprint(l.out, printer.Sprintf("%s %s %s in %s\n", req.Method, req.URL.Redacted(), outcome, latency))

@@ -32,8 +32,7 @@ func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
 	cmd.Flags().BoolVar(showAll, "all", false, "Also list live entries. JSON and YAML always include them")
 }
 
-// printPlan prints a plan. It returns an error if the plan is incomplete. With --exit-code, it also returns an error if
-// an item is not live.
+// printPlan fails if the plan is incomplete, or with --exit-code if an item is not live.
 func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) error {
 	plan.ShowAll = o.showAll
 	if err := plan.Print(cmd.OutOrStdout(), cmd.ErrOrStderr(), o.output); err != nil {
@@ -75,7 +74,6 @@ The exit code is 1 if a target could not be evaluated completely.`,
 	return cmd
 }
 
-// runPlan evaluates the targets that args select, and prints the plan with suggestions for the next command.
 func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutputOptions) error {
 	c, err := o.connect(cmd, args, (*cluster).discoverTargets)
 	if err != nil {
@@ -90,8 +88,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	c.warnings = append(c.warnings, plan.OverLimit...) // the resources that exceed maxStale
 
 	reports := plan.Reports
-	coversWholeCluster := len(args) == 0 && o.scope() == scan.Scope{}
-	if c.cfg.NodeRecovery != nil && coversWholeCluster {
+	if c.cfg.NodeRecovery != nil && len(args) == 0 && o.scope() == (scan.Scope{}) {
 		recovery := noderecovery.New(c.cfg.RecoveryOptions(o.userAgent()), c.client, zap.NewNop())
 		reports = append(reports, recovery.Plan(ctx))
 	}
@@ -100,13 +97,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	return out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 }
 
-// planHints suggests the commands to run after the plan command:
-//   - init, for each resource that has no preset;
-//   - sweep, if the plan has removals and no resource needs init, or if only the top-level mode prevents them;
-//   - presets --rbac, if a report is Forbidden.
-//
-// The sweep hint repeats args, the arguments of the plan command. The reports slice must hold plan.Reports, plus the
-// node recovery report if there is one.
+// planHints suggests the next commands. reports is plan.Reports, plus the report of node recovery if there is one.
 func (c *cluster) planHints(plan *sweep.Plan, reports []status.TargetReport, args []string) []printer.Hint {
 	var hints []printer.Hint
 	for _, resource := range c.uncovered {
@@ -132,8 +123,7 @@ func (c *cluster) planHints(plan *sweep.Plan, reports []status.TargetReport, arg
 	return hints
 }
 
-// discoverTargets returns targets for a resource that has no preset. It searches the resource for node names, and
-// generates the same targets as the init command. The targets are not trusted, because the user has not reviewed them.
+// discoverTargets returns the targets that init would generate. They are not trusted, because nobody has reviewed them.
 func (c *cluster) discoverTargets(resource kube.APIResource) ([]status.Target, error) {
 	text, err := generateConfig(c.cmd.Context(), c.client, resource, c.opts.scope())
 	if err != nil {

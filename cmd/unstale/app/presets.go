@@ -22,7 +22,6 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// presetsOptions holds the flags of the presets command.
 type presetsOptions struct {
 	rbac     bool
 	readOnly bool
@@ -51,44 +50,34 @@ sweeping it requires. With --rbac and --read-only, print one ClusterRole that ca
 	return cmd
 }
 
-// run lists the presets, or prints the manifests that the argument and the flags ask for.
-func (o *presetsOptions) run(cmd *cobra.Command, args []string) error {
-	if len(args) == 0 && !o.rbac && !o.readOnly {
-		return printer.Print(cmd.OutOrStdout(), o.output, newPresetList())
+func (o *presetsOptions) run(cmd *cobra.Command, args []string) (err error) {
+	var manifests string
+	switch {
+	case o.readOnly && (!o.rbac || len(args) > 0):
+		return usageErrorf("--read-only requires --rbac, and does not accept a preset")
+	case o.readOnly:
+		manifests, err = readOnlyRole()
+	case o.rbac && len(args) == 0:
+		return usageErrorf("--rbac requires the name of a preset, or --read-only")
+	case o.rbac:
+		manifests, err = presetRoles(args[0])
+	case len(args) == 0:
+		list := &printer.PresetList{TypeMeta: printer.TypeOf("PresetList")}
+		for _, preset := range builtinPresets() {
+			list.Items = append(list.Items, printer.PresetSummary{Name: preset.Name, Summary: preset.Summary})
+		}
+		return printer.Print(cmd.OutOrStdout(), o.output, list)
+	default:
+		preset, ok := findPreset(args[0])
+		if !ok {
+			return unknownPresetError(args[0])
+		}
+		manifests = preset.YAML
 	}
-	manifests, err := o.buildManifests(args)
 	if err != nil {
 		return err
 	}
 	return printer.Manifests(cmd.OutOrStdout(), o.output, manifests)
-}
-
-// buildManifests returns the YAML that the flags select:
-//   - with --rbac and --read-only, one read-only role for all presets;
-//   - with --rbac, the roles for the named preset;
-//   - otherwise, the named preset.
-//
-// It returns a usage error if the flags and the argument do not fit together.
-func (o *presetsOptions) buildManifests(args []string) (string, error) {
-	if o.readOnly {
-		if !o.rbac || len(args) > 0 {
-			return "", usageErrorf("--read-only requires --rbac, and does not accept a preset")
-		}
-		return readOnlyRole()
-	}
-	if len(args) == 0 {
-		return "", usageErrorf("--rbac requires the name of a preset, or --read-only")
-	}
-
-	name := args[0]
-	if o.rbac {
-		return presetRoles(name)
-	}
-	preset, ok := findPreset(name)
-	if !ok {
-		return "", unknownPresetError(name)
-	}
-	return preset.YAML, nil
 }
 
 // builtinPresets returns the presets, which are parsed once. Callers must not modify them.
@@ -107,18 +96,14 @@ func targetNames(preset config.Preset) []string {
 	return cfg.TargetNames()
 }
 
-// findPreset returns the built-in preset with this name, and whether there is one.
 func findPreset(name string) (config.Preset, bool) {
 	return firstPreset(func(p config.Preset) bool { return p.Name == name })
 }
 
-// presetForTarget returns the first preset that has a target with this name.
 func presetForTarget(target string) (config.Preset, bool) {
 	return firstPreset(func(p config.Preset) bool { return slices.Contains(targetNames(p), target) })
 }
 
-// firstPreset returns the first built-in preset for which the match function returns true. The second result is false
-// if no preset matches.
 func firstPreset(match func(config.Preset) bool) (config.Preset, bool) {
 	for _, preset := range builtinPresets() {
 		if match(preset) {
@@ -166,16 +151,7 @@ func presetConfig(names ...string) (*config.Config, error) {
 	return cfg, nil
 }
 
-func newPresetList() *printer.PresetList {
-	list := &printer.PresetList{TypeMeta: printer.TypeOf("PresetList")}
-	for _, preset := range builtinPresets() {
-		list.Items = append(list.Items, printer.PresetSummary{Name: preset.Name, Summary: preset.Summary})
-	}
-	return list
-}
-
-// presetRoles returns the manifests of the roles that a user needs to sweep a preset. Cluster-wide rules go into a
-// ClusterRole. If a target is limited to a namespace, its rules go into a Role in that namespace.
+// presetRoles returns the manifests of the roles that a user needs to sweep a preset.
 func presetRoles(name string) (string, error) {
 	cfg, err := presetConfig(name)
 	if err != nil {
@@ -183,19 +159,11 @@ func presetRoles(name string) (string, error) {
 	}
 
 	var rules []kube.Rule
-	if targets := cfg.StatusTargets(); len(targets) > 0 {
-		rules = sweepRules(targets)
+	targets := cfg.StatusTargets()
+	if len(targets) > 0 {
+		readReports := kube.Allow("", v1alpha1.SweepReports.Group, v1alpha1.SweepReports.Resource, "get", "list")
+		rules = append(status.NodeRules(), kube.ClusterUIDRule(), readReports)
 	}
-	if cfg.Kernel != nil {
-		rules = append(rules, kernel.Rules()...)
-	}
-	return formatRoles("unstale-"+name, rules)
-}
-
-// sweepRules returns the RBAC rules that the sweep command needs for the targets.
-func sweepRules(targets []status.Target) []kube.Rule {
-	readReports := kube.Allow("", v1alpha1.SweepReports.Group, v1alpha1.SweepReports.Resource, "get", "list")
-	rules := append(status.NodeRules(), kube.ClusterUIDRule(), readReports)
 	for _, target := range targets {
 		rules = append(rules, status.Rules(&target)...)
 		if target.Objects != nil && target.Mode == status.Enforce {
@@ -206,7 +174,10 @@ func sweepRules(targets []status.Target) []kube.Rule {
 			)
 		}
 	}
-	return rules
+	if cfg.Kernel != nil {
+		rules = append(rules, kernel.Rules()...)
+	}
+	return formatRoles("unstale-"+name, rules)
 }
 
 // readOnlyRole returns a ClusterRole for planning all presets and checking storage.
@@ -238,8 +209,7 @@ func readOnlyRole() (string, error) {
 	return formatRoles("unstale-read-only", rules)
 }
 
-// formatRoles returns YAML manifests that grant the rules: a ClusterRole for the rules without a namespace, and a Role
-// for each namespace. All roles get the same name. Duplicate rules are dropped.
+// formatRoles returns a ClusterRole for the rules without a namespace, and a Role for each namespace.
 func formatRoles(name string, rules []kube.Rule) (string, error) {
 	byNamespace := map[string][]rbacv1.PolicyRule{}
 	for _, rule := range rules {

@@ -38,16 +38,12 @@ type BuildInfo struct {
 func Main(build BuildInfo) int {
 	signals := make(chan os.Signal, 2) // the first signal cancels the command, and the second exits the process
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	return runAsService(signals, func() int {
-		return execute(contextWithSignals(signals), build, os.Args)
-	})
+	return runAsService(signals, func() int { return execute(contextWithSignals(signals), build) })
 }
 
-// execute runs a command line, prints its error if there is one, and returns the exit code. As in os.Args, the first
-// element of argv is the path of the binary.
-func execute(ctx context.Context, build BuildInfo, argv []string) int {
-	program := strings.TrimSuffix(filepath.Base(argv[0]), ".exe")
-	args := argv[1:]
+func execute(ctx context.Context, build BuildInfo) int {
+	program := strings.TrimSuffix(filepath.Base(os.Args[0]), ".exe")
+	args := os.Args[1:]
 	if program == "kubectl_complete-unstale" { // kubectl runs this to complete the arguments of a plugin
 		args = append([]string{cobra.ShellCompRequestCmd}, args...)
 	}
@@ -114,7 +110,6 @@ func contextWithSignals(signals <-chan os.Signal) context.Context {
 	return ctx
 }
 
-// signalExitCode returns the exit code that a shell reports for a process that the signal killed.
 func signalExitCode(sig os.Signal) int {
 	number, _ := sig.(syscall.Signal)
 	return exitSignal + int(number)
@@ -143,8 +138,7 @@ func usageErrorf(format string, args ...any) error {
 	return &exitError{code: exitUsage, cause: fmt.Errorf(format, args...)}
 }
 
-// newRootCommand returns the command tree. The program argument is the name of the binary. If that name starts with
-// "kubectl", the help and the hints show the command as a kubectl plugin.
+// newRootCommand returns the command tree. program is the name of the binary.
 func newRootCommand(build BuildInfo, program string) *cobra.Command {
 	o := &globalOptions{build: build}
 	root := newScanCommand(o)

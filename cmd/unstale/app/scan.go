@@ -35,8 +35,6 @@ Without a command, it scans the cluster and changes nothing. The exit code is 1 
 	return cmd
 }
 
-// runScan checks all targets, searches the other custom resources for node names, and prints a summary of the stale
-// state. It fails if Nodes cannot be listed, or if no resource could be checked.
 func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error {
 	c, err := o.connect(cmd, nil, nil)
 	if err != nil {
@@ -63,7 +61,10 @@ func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error 
 
 	presetByTarget := map[string]string{}
 	for _, target := range c.targets {
-		presetByTarget[target.Name] = c.argumentFor(target.Name)
+		presetByTarget[target.Name] = target.Name
+		if preset, ok := presetForTarget(target.Name); ok && o.configFile == "" {
+			presetByTarget[target.Name] = preset.Name
+		}
 	}
 	summary := &printer.Scan{Header: c.newHeader("Scan"), Result: result, Presets: presetByTarget, Hints: c.scanHints(result)}
 	if err := printer.Print(cmd.OutOrStdout(), output, summary); err != nil {
@@ -80,16 +81,6 @@ func checkCoverage(coverage *scan.Coverage) error {
 	return nil
 }
 
-// argumentFor returns the command-line argument that selects a target. With --config, the argument is the target's
-// name. Otherwise, it is the name of the target's preset.
-func (c *cluster) argumentFor(target string) string {
-	if preset, ok := presetForTarget(target); ok && c.opts.configFile == "" {
-		return preset.Name
-	}
-	return target
-}
-
-// scanHints suggests the commands to run next, given the result of a scan. It suggests none if the scan found nothing.
 func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
 	if len(result.Findings) == 0 && len(result.Storage) == 0 {
 		return nil
@@ -131,8 +122,7 @@ func (c *cluster) discoveredResourceHints(findings []scan.Finding) []printer.Hin
 	return hints
 }
 
-// reportOnlyHints suggests the presets command for each preset that has blocked entries in a report-only target. The
-// output of that command explains why the preset does not remove the entries.
+// reportOnlyHints points to the presets whose text explains why they do not remove their entries.
 func (c *cluster) reportOnlyHints(findings []scan.Finding) []printer.Hint {
 	presets := sets.New[string]()
 	for _, f := range findings {

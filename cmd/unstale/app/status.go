@@ -13,7 +13,6 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-// statusOptions holds the flags of the status command.
 type statusOptions struct {
 	*globalOptions
 	output   printer.Format
@@ -38,48 +37,31 @@ The health is Healthy, Degraded or Unknown. It says whether the agents work, not
 	return cmd
 }
 
-// run prints a summary of the SweepReport. With --exit-code, it fails unless the report is Healthy.
 func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
-	reportName := ""
+	name := ""
 	if len(args) > 0 {
-		reportName = args[0]
+		name = args[0]
 	}
-	summary, err := o.buildStatus(cmd, reportName)
-	if err != nil {
-		return err
-	}
-	if err := printer.Print(cmd.OutOrStdout(), o.output, summary); err != nil {
-		return err
-	}
-	if o.exitCode && summary.Health != v1alpha1.Healthy {
-		return &exitError{code: exitAttention}
-	}
-	return nil
-}
-
-// buildStatus reads the SweepReport with the given name, or the cluster's only one if name is empty, and summarizes it
-// for printing.
-func (o *statusOptions) buildStatus(cmd *cobra.Command, name string) (*printer.Status, error) {
 	client, err := o.newClient(cmd)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	header := o.newHeader("Status", client.Config().Host)
 
 	reports, err := client.FindReports(cmd.Context(), name)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if len(reports) == 0 {
 		wanted := strings.TrimSpace("SweepReport " + name)
-		return nil, fmt.Errorf("context %s has no %s; check that the agents are installed", header.Context, wanted)
+		return fmt.Errorf("context %s has no %s; check that the agents are installed", header.Context, wanted)
 	}
 	if len(reports) > 1 {
 		var names []string
 		for _, report := range reports {
 			names = append(names, report.Name)
 		}
-		return nil, usageErrorf("context %s has several SweepReports; specify one of: %s", header.Context, strings.Join(names, ", "))
+		return usageErrorf("context %s has several SweepReports; specify one of: %s", header.Context, strings.Join(names, ", "))
 	}
 
 	summary := printer.NewStatus(header, reports[0], time.Now())
@@ -91,5 +73,11 @@ func (o *statusOptions) buildStatus(cmd *cobra.Command, name string) (*printer.S
 			Command:     o.suggestCommand(cmd, "sweep"),
 		}}
 	}
-	return summary, nil
+	if err := printer.Print(cmd.OutOrStdout(), o.output, summary); err != nil {
+		return err
+	}
+	if o.exitCode && summary.Health != v1alpha1.Healthy {
+		return &exitError{code: exitAttention}
+	}
+	return nil
 }

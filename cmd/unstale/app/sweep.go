@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +33,6 @@ const (
 	stdioName = "-"
 )
 
-// sweepOptions holds the flags of the sweep command.
 type sweepOptions struct {
 	targetOptions
 	writeOptions
@@ -40,9 +40,6 @@ type sweepOptions struct {
 	maxStale  string
 	batchSize int
 	undoFile  string
-
-	// maxStalePercent is the parsed value of maxStale, or 0 if the flag is not set. complete sets it.
-	maxStalePercent int
 }
 
 func newSweepCommand(global *globalOptions) *cobra.Command {
@@ -81,41 +78,33 @@ The exit code is 1 if a target could not be evaluated or swept completely.`,
 	return cmd
 }
 
-// complete validates the flags, and sets the fields that are derived from them.
-func (o *sweepOptions) complete() error {
+func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
+	var maxStale config.Percent
 	if o.maxStale != "" {
-		withPercentSign := strings.TrimSuffix(o.maxStale, "%") + "%" // the sign is optional in the flag
-		var percent config.Percent
-		err := percent.UnmarshalText([]byte(withPercentSign))
-		if err != nil || percent < 1 || percent > 100 {
+		err := maxStale.UnmarshalText([]byte(strings.TrimSuffix(o.maxStale, "%") + "%")) // the sign is optional in the flag
+		if err != nil || maxStale < 1 || maxStale > 100 {
 			return usageErrorf("invalid --max-stale %q: must be between 1%% and 100%%", o.maxStale)
 		}
-		o.maxStalePercent = int(percent)
 	}
 	if o.batchSize < 1 || o.batchSize > status.MaxRemovalsLimit {
 		return usageErrorf("invalid --batch-size %d: must be between 1 and %d", o.batchSize, status.MaxRemovalsLimit)
 	}
-
 	o.stdoutReserved = o.undoFile == stdioName
 	if o.stdoutReserved && o.output.IsStructured() {
 		return usageErrorf("--undo-file - and --output %s cannot both use standard output", o.output)
 	}
-	return nil
-}
 
-// run prints the plan for the targets that args select. Unless this is a dry run, it then asks for confirmation and
-// removes the planned items.
-func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
-	if err := o.complete(); err != nil {
-		return err
-	}
-	c, err := o.connect(cmd, args, (*cluster).rejectUncoveredResource)
+	c, err := o.connect(cmd, args, func(c *cluster, resource kube.APIResource) ([]status.Target, error) {
+		// The user must review a discovered location before a sweep removes anything there.
+		return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s",
+			resource, c.opts.suggestCommand(cmd, "init", resource.String()))
+	})
 	if err != nil {
 		return err
 	}
-	if o.maxStalePercent != 0 {
+	if maxStale != 0 {
 		for i := range c.targets {
-			c.targets[i].MaxStale = o.maxStalePercent
+			c.targets[i].MaxStale = int(maxStale)
 		}
 	}
 
@@ -148,16 +137,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	return err
 }
 
-// rejectUncoveredResource returns an error that suggests the init command. The sweep command calls it for a resource
-// without a preset, because the user must review a discovered location before a sweep removes anything there.
-func (c *cluster) rejectUncoveredResource(resource kube.APIResource) ([]status.Target, error) {
-	initCommand := c.opts.suggestCommand(c.cmd, "init", resource.String())
-	return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s",
-		resource, initCommand)
-}
-
-// confirmAndExecute asks the user to approve the plan, executes it, and prints the result. An empty plan needs no
-// approval. If the user declines, it returns nil and changes nothing.
+// confirmAndExecute returns nil and changes nothing if the user declines. An empty plan needs no approval.
 func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan) error {
 	result := &printer.Sweep{
 		Header:   c.newHeader("Sweep"),
@@ -174,7 +154,14 @@ func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan) error {
 	if err != nil {
 		return fmt.Errorf("identify the cluster for the undo file: %w", err)
 	}
-	approved, err := o.confirm(c.cmd, confirmationQuestion(plan, result.Context))
+	var items []string
+	if plan.Entries > 0 {
+		items = append(items, printer.Count(plan.Entries, "entry"))
+	}
+	if plan.Objects > 0 {
+		items = append(items, printer.Count(plan.Objects, "object"))
+	}
+	approved, err := o.confirm(c.cmd, fmt.Sprintf("Remove %s from context %s?", strings.Join(items, " and "), result.Context))
 	if err != nil || !approved {
 		return err
 	}
@@ -185,25 +172,36 @@ func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan) error {
 	return o.printResult(c.cmd, result)
 }
 
-// buildAndPrintPlan evaluates the selected targets, prints the plan and returns it. If the command has no arguments,
-// the plan omits the targets with a long grace period. The output then suggests a separate sweep for those targets.
+// buildAndPrintPlan leaves out the targets with a long grace period unless they are named, and suggests separate sweeps.
 func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan, error) {
 	// Never skip a target that uses the configuration's default grace period, even if the default is long.
 	maxGracePeriod := max(longGracePeriod, c.cfg.GracePeriod.Duration)
 	var included, skipped []status.Target
 	for _, target := range c.targets {
-		delaysSweep := target.Mode == status.Enforce && target.GracePeriod > maxGracePeriod
-		if delaysSweep && len(args) == 0 {
+		if len(args) == 0 && target.Mode == status.Enforce && target.GracePeriod > maxGracePeriod {
 			skipped = append(skipped, target)
 		} else {
 			included = append(included, target)
 		}
 	}
 
-	hints, err := c.skippedTargetHints(skipped)
+	skippedPlan, err := c.buildPlan(c.cmd.Context(), skipped)
 	if err != nil {
 		return nil, err
 	}
+	var hints []printer.Hint
+	for i, report := range skippedPlan.Reports {
+		summary := printer.Count(int(report.Stale), "stale item")
+		if report.State.Failed() {
+			summary = string(report.State)
+		} else if report.Stale == 0 {
+			continue
+		}
+		description := fmt.Sprintf("Skipped %s (%s), because its grace period is %s. To sweep it",
+			report.Target, summary, skipped[i].GracePeriod)
+		hints = append(hints, c.newHint(description, "sweep", report.Target))
+	}
+
 	plan, err := c.buildPlan(c.cmd.Context(), included)
 	if err != nil {
 		return nil, err
@@ -218,50 +216,14 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan
 	return plan, printer.Print(out, format, printed)
 }
 
-// skippedTargetHints suggests a separate sweep for each skipped target that has stale items or cannot be read. A sweep
-// skips targets with a long grace period, so this function evaluates those targets itself.
-func (c *cluster) skippedTargetHints(skipped []status.Target) ([]printer.Hint, error) {
-	plan, err := c.buildPlan(c.cmd.Context(), skipped)
-	if err != nil {
-		return nil, err
-	}
-
-	var hints []printer.Hint
-	for i, report := range plan.Reports {
-		var summary string
-		switch {
-		case report.State.Failed():
-			summary = string(report.State)
-		case report.Stale > 0:
-			summary = printer.Count(int(report.Stale), "stale item")
-		default:
-			continue
-		}
-		description := fmt.Sprintf("Skipped %s (%s), because its grace period is %s. To sweep it",
-			report.Target, summary, skipped[i].GracePeriod)
-		hints = append(hints, c.newHint(description, "sweep", report.Target))
-	}
-	return hints, nil
-}
-
-// confirmationQuestion returns a question such as "Remove 3 entries and 1 object from context prod?".
-func confirmationQuestion(plan *sweep.Plan, contextName string) string {
-	var items []string
-	if plan.Entries > 0 {
-		items = append(items, printer.Count(plan.Entries, "entry"))
-	}
-	if plan.Objects > 0 {
-		items = append(items, printer.Count(plan.Objects, "object"))
-	}
-	return fmt.Sprintf("Remove %s from context %s?", strings.Join(items, " and "), contextName)
-}
-
-// executePlan waits for the grace period and removes the approved items. It saves each item to the undo file before the
-// removal. It stores the outcome in the result argument, including failures of individual targets. If executePlan
-// returns an error, nothing was removed.
+// executePlan stores the outcome in result, including failures of individual targets. After an error, nothing was removed.
 func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID types.UID, result *printer.Sweep) error {
-	undoWriter, undoFile, err := o.createUndoFile(c.cmd)
-	if err != nil {
+	undoFile := cmp.Or(o.undoFile, time.Now().UTC().Format("unstale-undo-20060102T150405Z.jsonl"))
+	var undoWriter *undo.Writer
+	var err error
+	if undoFile == stdioName {
+		undoWriter = undo.NewWriter(c.cmd.OutOrStdout())
+	} else if undoWriter, err = undo.Create(undoFile); err != nil {
 		return fmt.Errorf("create the undo file: %w; choose another with --undo-file", err)
 	}
 	undoLog := status.UndoLog{ClusterUID: clusterUID, Save: undoWriter.Write}
@@ -287,50 +249,32 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	}
 
 	result.Removed = int(run.removed.Load())
-	if !undoWriter.Empty() {
-		result.UndoFile = undoFile
-		result.Hints = []printer.Hint{c.undoHint(plan, undoFile)}
+	if undoWriter.Empty() {
+		return nil
 	}
-	return nil
-}
-
-// undoHint suggests the command that restores what the plan removed.
-func (c *cluster) undoHint(plan *sweep.Plan, undoFile string) printer.Hint {
-	if undoFile == stdioName {
-		undoFile = "FILE" // only the user knows where standard output was saved
-	}
+	result.UndoFile = undoFile
 	args := []string{undoFile}
+	if undoFile == stdioName {
+		args[0] = "FILE" // only the user knows where standard output was saved
+	}
 	if plan.Objects > 0 {
 		args = append(args, "--create-objects")
 	}
-	return c.newHint("To restore them", "undo", args...)
-}
-
-// createUndoFile returns a writer for --undo-file, and the name of the file. The default name includes a timestamp.
-func (o *sweepOptions) createUndoFile(cmd *cobra.Command) (_ *undo.Writer, name string, err error) {
-	name = o.undoFile
-	if name == stdioName {
-		return undo.NewWriter(cmd.OutOrStdout()), name, nil
-	}
-	if name == "" {
-		name = time.Now().UTC().Format("unstale-undo-20060102T150405Z.jsonl")
-	}
-	writer, err := undo.Create(name)
-	return writer, name, err
+	result.Hints = []printer.Hint{c.newHint("To restore them", "undo", args...)}
+	return nil
 }
 
 // sweepRun implements the callbacks of sweep.Plan.Execute. It is safe for concurrent use.
 type sweepRun struct {
 	cluster      *cluster
-	planned      int  // number of items in the plan
-	undoOnStdout bool // the undo records are written to standard output
+	planned      int
+	undoOnStdout bool
 
-	removed       atomic.Int64 // number of items removed so far
-	agentsWarning sync.Once    // limits the warning about a failed refresh of the agents
-	eventsFailed  atomic.Bool  // an Event could not be created
+	removed       atomic.Int64
+	agentsWarning sync.Once
+	eventsFailed  atomic.Bool
 }
 
-// refreshAgents tells the tracker which agents are running now. It prints a warning for the first failure only.
 func (r *sweepRun) refreshAgents(ctx context.Context) {
 	_, err := r.cluster.refreshAgents(ctx)
 	if err != nil && ctx.Err() == nil {
@@ -338,7 +282,6 @@ func (r *sweepRun) refreshAgents(ctx context.Context) {
 	}
 }
 
-// countDown shows the remaining seconds until the deadline. It returns at the deadline, or when ctx is done.
 func (r *sweepRun) countDown(ctx context.Context, deadline time.Time) {
 	progress := r.cluster.progress
 	progress.Printf("Waiting for the grace period. Nothing is removed before %s. Press Ctrl-C to cancel.",
@@ -352,14 +295,10 @@ func (r *sweepRun) countDown(ctx context.Context, deadline time.Time) {
 		}
 		roundedUp := (remaining + time.Second - 1).Truncate(time.Second)
 		progress.Status("Removal starts in %s", roundedUp)
-
-		// Sleep until the displayed number changes.
-		nextDisplayed := roundedUp - time.Second
-		_ = sleep.For(ctx, remaining-nextDisplayed)
+		_ = sleep.For(ctx, remaining-(roundedUp-time.Second)) // until the displayed number changes
 	}
 }
 
-// reportRemovals adds the removals in a report to the total, shows the progress, and records Events for deleted objects.
 func (r *sweepRun) reportRemovals(report *status.TargetReport) {
 	removed := r.removed.Add(int64(report.Removed()))
 	if r.undoOnStdout {
@@ -375,9 +314,7 @@ func (r *sweepRun) reportRemovals(report *status.TargetReport) {
 	}
 }
 
-// recordDeletionEvents creates an Event for each deleted object in a report. It creates the Events synchronously,
-// because client-go's broadcaster drops queued Events when the process exits. After the first failure, it prints a
-// warning and creates no more Events.
+// recordDeletionEvents is synchronous, because client-go's broadcaster drops queued Events when the process exits.
 func (r *sweepRun) recordDeletionEvents(report *status.TargetReport) {
 	// The objects are already deleted, so record that even if the user has interrupted the sweep.
 	ctx := context.WithoutCancel(r.cluster.cmd.Context())
@@ -389,22 +326,13 @@ func (r *sweepRun) recordDeletionEvents(report *status.TargetReport) {
 		finding := object.Findings[0] // an object has a single finding
 		message := status.DeletionMessage(report.Target, finding.Key)
 		err := r.cluster.client.CreateEvent(ctx, object.ObjectReference(), string(finding.Reason), message)
-		if err == nil {
-			continue
-		}
-		alreadyWarned := r.eventsFailed.Swap(true)
-		if !alreadyWarned {
+		if err != nil && !r.eventsFailed.Swap(true) {
 			r.cluster.progress.Printf("Warning: deletions are not recorded as Events: %v", kube.Explain(err))
 		}
 	}
 }
 
-// printResult prints the result of a sweep. It returns an error in these cases:
-//   - The sweep was interrupted.
-//   - The result of a target is incomplete.
-//   - Some items are still waiting for their grace period.
-//
-// Skipping an item that the user did not approve is not an error.
+// printResult fails if the sweep is incomplete. Skipping an item that the user did not approve is not an error.
 func (o *sweepOptions) printResult(cmd *cobra.Command, result *printer.Sweep) error {
 	out := cmd.OutOrStdout()
 	if o.stdoutReserved {

@@ -4,11 +4,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/labels"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -34,13 +32,11 @@ func (o *targetOptions) addAllNamespacesFlag(cmd *cobra.Command) {
 	cmd.Flags().BoolVarP(&o.allNamespaces, "all-namespaces", "A", false, "Include all namespaces, which is the default. Overrides --namespace")
 }
 
-// addScopeFlags adds --all-namespaces and --selector. --namespace is a global flag.
 func (o *targetOptions) addScopeFlags(cmd *cobra.Command) {
 	o.addAllNamespacesFlag(cmd)
 	cmd.Flags().StringVarP(&o.labelSelector, "selector", "l", "", "Limit the command to objects that match this label `selector`")
 }
 
-// addFlags adds all flags that select targets.
 func (o *targetOptions) addFlags(cmd *cobra.Command) {
 	o.addConfigFlag(cmd)
 	o.addScopeFlags(cmd)
@@ -69,7 +65,6 @@ func (o *targetOptions) loadConfig() (cfg *config.Config, err error) {
 	return cfg, nil
 }
 
-// apiResources is the result of API discovery.
 type apiResources struct {
 	served []kube.APIResource
 	failed map[string]error // the API groups whose discovery failed
@@ -85,8 +80,7 @@ func (a *apiResources) find(target *status.Target) (kube.APIResource, bool) {
 	return kube.APIResource{}, false
 }
 
-// resolve returns the resource that a command-line argument names. If no resource matches, the error suggests the most
-// similar name. The alternatives are extra names to consider for that suggestion, such as preset names.
+// resolve returns the resource that an argument names. Its error may suggest a resource, or one of the alternatives.
 func (a *apiResources) resolve(name string, alternatives []string) (kube.APIResource, error) {
 	for _, r := range a.served {
 		if r.HasName(name) {
@@ -99,11 +93,9 @@ func (a *apiResources) resolve(name string, alternatives []string) (kube.APIReso
 	if nearest := suggestName(name, alternatives); nearest != "" {
 		suggestion = "; did you mean " + nearest + "?"
 	}
-	err := usageErrorf("%s is not a preset, a target or a resource of this cluster%s", printer.Quote(name), suggestion)
-	return kube.APIResource{}, err
+	return kube.APIResource{}, usageErrorf("%s is not a preset, a target or a resource of this cluster%s", printer.Quote(name), suggestion)
 }
 
-// discoverAPI lists the resources that the cluster serves, in their preferred versions.
 func discoverAPI(ctx context.Context, client *kube.Client) (*apiResources, error) {
 	served, failed, err := client.PreferredResources(ctx)
 	if err != nil {
@@ -112,12 +104,6 @@ func discoverAPI(ctx context.Context, client *kube.Client) (*apiResources, error
 	return &apiResources{served: served, failed: failed}, nil
 }
 
-// lazyDiscovery returns a function that performs API discovery on its first call, and caches the result.
-func lazyDiscovery(ctx context.Context, client *kube.Client) func() (*apiResources, error) {
-	return sync.OnceValues(func() (*apiResources, error) { return discoverAPI(ctx, client) })
-}
-
-// discoverResource performs API discovery, and returns the resource that a command-line argument names.
 func discoverResource(ctx context.Context, client *kube.Client, name string) (kube.APIResource, error) {
 	api, err := discoverAPI(ctx, client)
 	if err != nil {
@@ -126,49 +112,54 @@ func discoverResource(ctx context.Context, client *kube.Client, name string) (ku
 	return api.resolve(name, nil)
 }
 
-// selectTargets sets c.targets to the targets that the arguments name. Without arguments, it selects all targets of
-// --config. Without --config either, it selects the presets whose resources are installed.
-//
-// It restricts each target to --namespace and --selector, and skips targets outside the namespace. It warns about a
-// skipped target only if the user named that target.
+// selectTargets sets c.targets, restricted to the scope. Without arguments, it selects all targets of --config, or else
+// the presets whose resources are installed.
 func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc) error {
 	if _, err := labels.Parse(c.opts.labelSelector); err != nil {
 		return usageErrorf("invalid --selector: %w", err)
 	}
-	targets, err := c.resolveArguments(args, onUncovered)
-	if err != nil {
-		return err
+	targets := c.cfg.StatusTargets()
+	if len(args) > 0 {
+		var named []status.Target
+		for _, arg := range args {
+			matches, err := c.resolveArgument(arg, targets, onUncovered)
+			if err != nil {
+				return err
+			}
+			for _, target := range matches {
+				if !slices.ContainsFunc(named, func(t status.Target) bool { return t.Name == target.Name }) {
+					named = append(named, target)
+				}
+			}
+		}
+		targets = named
 	}
+
 	scope := c.opts.scope()
-	if err := c.checkNamespaceExists(scope.Namespace); err != nil {
-		return err
+	if scope.Namespace != "" {
+		// Ignore other errors, because a user with access to one namespace may not be allowed to get the Namespace.
+		if _, err := c.client.GetRaw(c.cmd.Context(), kube.Ref{Resource: kube.Namespaces, Name: scope.Namespace}); kube.IsNotFound(err) {
+			return usageErrorf("namespace %s does not exist", scope.Namespace)
+		}
 	}
 
 	// Discovery is needed only to tell which resources are installed, or which are cluster-scoped.
 	onlyInstalled := len(args) == 0 && c.opts.configFile == ""
 	api := &apiResources{}
 	if onlyInstalled || scope.Namespace != "" {
-		api, err = c.discover()
-		if err != nil {
+		var err error
+		if api, err = c.discover(); err != nil {
 			return err
 		}
 	}
 
 	for _, target := range targets {
 		resource, served := api.find(&target)
-		// If the discovery of its group failed, the resource may exist.
-		notInstalled := !served && api.failed[target.Resource.Group] == nil
-		if onlyInstalled && notInstalled {
+		if onlyInstalled && !served && api.failed[target.Resource.Group] == nil { // after a failure, the resource may exist
 			continue
 		}
 
-		// A namespace excludes cluster-scoped resources, and targets that are limited to another namespace. If
-		// discovery was skipped or did not find the resource, it is not known to be cluster-scoped.
-		inScope := !served || scope.Includes(resource)
-		if inScope {
-			inScope = target.Restrict(scope.Namespace, scope.LabelSelector)
-		}
-		if !inScope {
+		if (served && !scope.Includes(resource)) || !target.Restrict(scope.Namespace, scope.LabelSelector) {
 			if len(args) > 0 {
 				c.addWarning(fmt.Errorf("target %s was skipped, because it is outside namespace %s", target.Name, scope.Namespace))
 			}
@@ -181,54 +172,11 @@ func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc
 	return nil
 }
 
-// checkNamespaceExists returns a usage error if the API server reports that the namespace does not exist. It accepts an
-// empty name. It ignores other errors, because a user with access to only one namespace may not be allowed to get the
-// Namespace object.
-func (c *cluster) checkNamespaceExists(namespace string) error {
-	if namespace == "" {
-		return nil
-	}
-	_, err := c.client.GetRaw(c.cmd.Context(), kube.Ref{Resource: kube.Namespaces, Name: namespace})
-	if kube.IsNotFound(err) {
-		return usageErrorf("namespace %s does not exist", namespace)
-	}
-	return nil
-}
-
-// resolveArguments returns the targets that the arguments name, or all configured targets if there are no arguments. A
-// target that several arguments select is returned once.
-func (c *cluster) resolveArguments(args []string, onUncovered uncoveredResourceFunc) ([]status.Target, error) {
-	configured := c.cfg.StatusTargets()
-	if len(args) == 0 {
-		return configured, nil
-	}
-
-	var targets []status.Target
-	seen := sets.New[string]()
-	for _, arg := range args {
-		matches, err := c.resolveArgument(arg, configured, onUncovered)
-		if err != nil {
-			return nil, err
-		}
-		for _, target := range matches {
-			if !seen.Has(target.Name) {
-				seen.Insert(target.Name)
-				targets = append(targets, target)
-			}
-		}
-	}
-	return targets, nil
-}
-
-// resolveArgument returns the configured targets that an argument names. It first tries the argument as the name of a
-// target or a preset, and then as the name of an API resource.
-//
-// If no target covers that resource and --config is set, resolveArgument fails. Without --config, it adds the resource
-// to c.uncovered and returns the result of onUncovered.
+// resolveArgument tries an argument as the name of a target or a preset, and then as the name of an API resource.
 func (c *cluster) resolveArgument(arg string, configured []status.Target, onUncovered uncoveredResourceFunc) ([]status.Target, error) {
 	preset, isPreset := findPreset(arg)
-	matches := filterTargets(configured, func(t *status.Target) bool {
-		return t.Name == arg || (isPreset && slices.Contains(targetNames(preset), t.Name))
+	matches := slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool {
+		return t.Name != arg && !slices.Contains(targetNames(preset), t.Name)
 	})
 	if len(matches) > 0 {
 		return matches, nil
@@ -243,13 +191,12 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target, onUnco
 	if err != nil {
 		return nil, err
 	}
-	knownNames := append(presetNames(), c.cfg.TargetNames()...)
-	resource, err := api.resolve(arg, knownNames)
+	resource, err := api.resolve(arg, append(presetNames(), c.cfg.TargetNames()...))
 	if err != nil {
 		return nil, err
 	}
-	matches = filterTargets(configured, func(t *status.Target) bool {
-		return t.Resource.GroupResource() == resource.GroupResource()
+	matches = slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool {
+		return t.Resource.GroupResource() != resource.GroupResource()
 	})
 	switch {
 	case len(matches) > 0:
@@ -262,15 +209,4 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target, onUnco
 
 	c.uncovered = append(c.uncovered, resource)
 	return onUncovered(c, resource)
-}
-
-// filterTargets returns a new slice with the targets for which the match function returns true.
-func filterTargets(targets []status.Target, match func(*status.Target) bool) []status.Target {
-	var matches []status.Target
-	for _, target := range targets {
-		if match(&target) {
-			matches = append(matches, target)
-		}
-	}
-	return matches
 }

@@ -21,8 +21,7 @@ The exit code is 2 if the file is invalid.`,
 		Example: "  unstale validate unstale.yaml",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			file := args[0]
-			cfg, err := config.Load(file)
+			cfg, err := config.Load(args[0])
 			if err != nil {
 				return usageErrorf("%w", err)
 			}
@@ -30,7 +29,7 @@ The exit code is 2 if the file is invalid.`,
 				return printer.Structured(cmd.OutOrStdout(), output, cfg)
 			}
 			targetCount := printer.Count(len(cfg.TargetNames()), "target")
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s is valid: %s, configuration %s\n", file, targetCount, cfg.Hash())
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s is valid: %s, configuration %s\n", args[0], targetCount, cfg.Hash())
 			return err
 		},
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 )
 
-// versionInfo is the output of the version command.
 type versionInfo struct {
 	BuildInfo
 	GoVersion string `json:"goVersion"`

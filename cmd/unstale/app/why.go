@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -42,8 +43,7 @@ The exit code is 1 if a target could not be evaluated completely, or if no resou
 	return cmd
 }
 
-// trimNodePrefix returns the name in an argument of the form node/NAME, nodes/NAME or no/NAME, as in kubectl. It returns
-// any other argument unchanged.
+// trimNodePrefix accepts node/NAME, nodes/NAME and no/NAME, as in kubectl.
 func trimNodePrefix(arg string) string {
 	resource, name, hasSlash := strings.Cut(arg, "/")
 	if hasSlash && slices.Contains([]string{"node", "nodes", "no"}, strings.ToLower(resource)) {
@@ -52,8 +52,6 @@ func trimNodePrefix(arg string) string {
 	return arg
 }
 
-// runWhy evaluates all targets, searches the cluster for other references to the node, and prints what it found for that
-// node. After printing, it fails if a target is incomplete or if no resource could be searched.
 func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Format) error {
 	if node == "" || strings.Contains(node, "/") {
 		return usageErrorf("invalid node %q: must be NAME or node/NAME", node)
@@ -82,66 +80,42 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 		Header:      c.newHeader("Why"),
 		Node:        node,
 		NodeCreated: found.Nodes[node],
-		Targets:     explainTargets(plan.Reports, node),
+		Targets:     []printer.WhyTarget{}, // not nil, so that JSON has an empty list
 		Storage:     found.Storage,
 		References:  found.References,
 		Coverage:    found.Coverage,
 		Now:         time.Now(),
 	}
+	var removable []string
 	for _, report := range plan.Reports {
 		if report.State.Failed() {
 			why.NotChecked = append(why.NotChecked, scan.NotChecked{Name: report.Target, Reason: report.Message})
 		}
-	}
-	why.SweepReports = excerptReports(sweepReports, why)
-	why.Hints = c.whyHints(why)
-	if err := printer.Print(cmd.OutOrStdout(), output, why); err != nil {
-		return err
-	}
-
-	if err := checkReports(plan.Reports); err != nil {
-		return err
-	}
-	return checkCoverage(&found.Coverage)
-}
-
-// whyHints suggests up to two commands:
-//   - sweep, for the targets that have removable entries of the node;
-//   - init, for the first resource in why.References that init can discover.
-func (c *cluster) whyHints(why *printer.Why) []printer.Hint {
-	var removable []string
-	for _, target := range why.Targets {
+		target := explainTarget(report, node)
+		if len(target.Resources) > 0 {
+			why.Targets = append(why.Targets, target)
+		}
 		if target.Mode == status.Enforce && target.Stale > 0 {
 			removable = append(removable, target.Target)
 		}
 	}
+	why.SweepReports = excerptReports(sweepReports, why)
 
-	var hints []printer.Hint
 	if len(removable) > 0 {
-		hints = append(hints, c.newHint("To remove the entries of all deleted nodes from these targets", "sweep", removable...))
+		why.Hints = append(why.Hints, c.newHint("To remove the entries of all deleted nodes from these targets", "sweep", removable...))
 	}
-	for _, reference := range why.References {
-		if reference.Discoverable {
-			hints = append(hints, c.newHint("To generate a configuration for a location without a target", "init", reference.Resource))
-			break
-		}
+	if i := slices.IndexFunc(why.References, func(r scan.Reference) bool { return r.Discoverable }); i >= 0 {
+		const description = "To generate a configuration for a location without a target"
+		why.Hints = append(why.Hints, c.newHint(description, "init", why.References[i].Resource))
 	}
-	return hints
+	if err := printer.Print(cmd.OutOrStdout(), output, why); err != nil {
+		return err
+	}
+
+	return cmp.Or(checkReports(plan.Reports), checkCoverage(&found.Coverage))
 }
 
-// explainTargets returns a node's findings, grouped by target. It omits targets that have no finding for the node.
-func explainTargets(reports []status.TargetReport, node string) []printer.WhyTarget {
-	targets := []printer.WhyTarget{} // not nil, so that JSON has an empty list
-	for _, report := range reports {
-		if target := explainTarget(report, node); len(target.Resources) > 0 {
-			targets = append(targets, target)
-		}
-	}
-	return targets
-}
-
-// explainTarget returns a copy of the report that has only the findings for one node. It adds the advice for each Keep
-// reason, if that reason has any.
+// explainTarget returns a copy of the report that has only the findings for one node.
 func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
 	isOtherNode := func(f verdict.Finding) bool { return f.Key != node }
 	target := printer.WhyTarget{TargetReport: report}

@@ -25,7 +25,17 @@ type ReasonHelp struct {
 // WriteText writes the details of one reason, or a table for each category.
 func (l *ReasonList) WriteText(out *Buffer) {
 	if l.Detailed {
-		l.writeDetails(out)
+		out.Printf("%s\n", l.Items[0].Name)
+		for _, item := range l.Items {
+			heading := item.Category
+			if item.Verdict != "" {
+				heading += " (" + item.Verdict + ")"
+			}
+			out.Printf("\n%s:\n  %s\n", heading, item.Meaning)
+			if item.Advice != "" {
+				out.Printf("  Next step: %s\n", item.Advice)
+			}
+		}
 		return
 	}
 
@@ -37,19 +47,4 @@ func (l *ReasonList) WriteText(out *Buffer) {
 		rows = append(rows, []any{"  " + item.Name, item.Verdict, item.Meaning})
 	}
 	out.Table(rows[1:])
-}
-
-// writeDetails writes the name that all items share, and its meaning and advice in each category.
-func (l *ReasonList) writeDetails(out *Buffer) {
-	out.Printf("%s\n", l.Items[0].Name)
-	for _, item := range l.Items {
-		heading := item.Category
-		if item.Verdict != "" {
-			heading += " (" + item.Verdict + ")"
-		}
-		out.Printf("\n%s:\n  %s\n", heading, item.Meaning)
-		if item.Advice != "" {
-			out.Printf("  Next step: %s\n", item.Advice)
-		}
-	}
 }

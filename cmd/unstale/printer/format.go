@@ -7,6 +7,7 @@ package printer
 import (
 	"fmt"
 	"io"
+	"os"
 	"strconv"
 	"strings"
 
@@ -40,7 +41,7 @@ func Print(w io.Writer, format Format, result TextWriter) error {
 	if format.IsStructured() {
 		return Structured(w, format, result)
 	}
-	out := &Buffer{Width: terminalWidth(w), Color: useColor(w)}
+	out := &Buffer{Width: terminalWidth(w), Color: IsTerminal(w) && os.Getenv("NO_COLOR") == ""} // see https://no-color.org
 	result.WriteText(out)
 	_, err := io.WriteString(unfiltered(w), out.String())
 	return err
@@ -62,7 +63,6 @@ func TypeOf(kind string) metav1.TypeMeta {
 	return metav1.TypeMeta{APIVersion: v1alpha1.GroupVersion.String(), Kind: kind}
 }
 
-// writeContext writes the first line of the text output, which names the cluster and the scope, and a blank line.
 func (h *Header) writeContext(out *Buffer) {
 	out.Printf("Context: %s", h.Context)
 	if h.Namespace != "" {
@@ -114,17 +114,12 @@ func Count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// describeCounts returns the number of entries and objects in each class.
 func describeCounts(c v1alpha1.Counts) string {
 	return fmt.Sprintf("Live: %d, stale: %d, blocked: %d, unverified: %d", c.Live, c.Stale, c.Blocked, c.Unverified)
 }
 
-// maxListedNames limits the names in a one-line list.
-const maxListedNames = 8
-
-// joinNames returns the names as a comma-separated list. A long list is cut off, and ends with the number of omitted
-// names.
 func joinNames(names []string) string {
+	const maxListedNames = 8
 	listed := names[:min(len(names), maxListedNames)]
 	list := strings.Join(listed, ", ")
 	if omitted := len(names) - len(listed); omitted > 0 {

@@ -16,13 +16,6 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-const (
-	// maxSingleNames is the length up to which a list has one name per line. Longer lists are wrapped.
-	maxSingleNames = 10
-	// defaultWidth is the width of a wrapped list if the output is not a terminal.
-	defaultWidth = 120
-)
-
 // Plan is the output of the plan command, and the first output of sweep.
 type Plan struct {
 	Header
@@ -72,6 +65,9 @@ func (p *Plan) WriteText(out *Buffer) {
 	if len(p.Targets) == 0 {
 		out.Printf("No targets apply to this cluster. For kernel tables, run the kernel plan command on a node.\n")
 	}
+	deletesObjects := func(t status.TargetReport) bool {
+		return t.Kind == status.KindObjects && t.Mode == status.Enforce && t.Count(verdict.Remove) > 0
+	}
 	if slices.ContainsFunc(p.Targets, deletesObjects) {
 		out.Printf("Deleting an object also deletes its dependents. Dependents are not saved, and cannot be restored.\n")
 	}
@@ -79,23 +75,16 @@ func (p *Plan) WriteText(out *Buffer) {
 	writeHints(out, p.Hints)
 }
 
-// deletesObjects reports whether a sweep of the target would delete at least one object.
-func deletesObjects(target status.TargetReport) bool {
-	return target.Kind == status.KindObjects && target.Mode == status.Enforce && target.Count(verdict.Remove) > 0
-}
-
-// writeSummaries writes a line for each target. It shortens the output in three ways:
-//   - Targets that are not installed share one line.
-//   - Targets without objects share one line.
-//   - If several targets have the same error, only the first target shows the message.
+// writeSummaries writes a line for each target, except that those without anything to check share a line.
 func writeSummaries(out *Buffer, targets []status.TargetReport) {
-	var notInstalled []status.TargetReport
-	var withoutObjects []string
+	var notInstalled, withoutObjects []string
+	var notInstalledSummary string
 	firstTargetByMessage := map[string]string{}
 	for _, target := range targets {
 		switch earlierTarget := firstTargetByMessage[target.Message]; {
 		case target.State == status.NotInstalled:
-			notInstalled = append(notInstalled, target)
+			notInstalled = append(notInstalled, target.Target)
+			notInstalledSummary = summarizeTarget(&target)
 		case target.State == status.OK && target.Message == "" && len(target.Resources) == 0:
 			withoutObjects = append(withoutObjects, target.Target)
 		case target.State.Failed() && earlierTarget != "":
@@ -107,28 +96,14 @@ func writeSummaries(out *Buffer, targets []status.TargetReport) {
 		}
 	}
 
-	writeNotInstalled(out, notInstalled)
+	if len(notInstalled) == 1 {
+		out.Printf("%s\n", notInstalledSummary) // its message says what is missing
+	} else if len(notInstalled) > 1 {
+		out.Printf("Not installed: %s\n", strings.Join(notInstalled, ", "))
+	}
 	if len(withoutObjects) > 0 {
 		out.Printf("No objects: %s\n", strings.Join(withoutObjects, ", "))
 	}
-}
-
-// writeNotInstalled writes one line for the targets whose resources are not installed, if there are any. A single target
-// gets its full summary, whose message says what is missing.
-func writeNotInstalled(out *Buffer, targets []status.TargetReport) {
-	if len(targets) == 0 {
-		return
-	}
-	if len(targets) == 1 {
-		out.Printf("%s\n", summarizeTarget(&targets[0]))
-		return
-	}
-
-	var names []string
-	for _, target := range targets {
-		names = append(names, target.Target)
-	}
-	out.Printf("Not installed: %s\n", strings.Join(names, ", "))
 }
 
 // summarizeTarget returns a line such as "nri: OK: 8 entries in 1 resource; Keep NodeExists 5, Remove NodeNotFound 3".
@@ -149,8 +124,14 @@ func summarizeTarget(target *status.TargetReport) string {
 		text += ": " + Count(items, "entry") + " in " + Count(len(target.Resources), "resource")
 	}
 
-	if decisions := countDecisions(target); len(decisions) > 0 {
-		text += "; " + strings.Join(decisions, ", ")
+	counts := map[string]int{}
+	for f := range target.Findings() {
+		counts[verdictOf(&f)+" "+string(f.Reason)] += f.Entries
+	}
+	separator := "; "
+	for _, decision := range slices.Sorted(maps.Keys(counts)) {
+		text += fmt.Sprintf("%s%s %d", separator, decision, counts[decision])
+		separator = ", "
 	}
 	if target.Mode == status.Report {
 		text += "; report only"
@@ -158,34 +139,9 @@ func summarizeTarget(target *status.TargetReport) string {
 	return text
 }
 
-// countDecisions counts the entries of a target by verdict and reason. It returns a sorted list of strings such as
-// "Keep NodeExists 5".
-func countDecisions(target *status.TargetReport) []string {
-	counts := map[string]int{}
-	for f := range target.Findings() {
-		counts[verdictOf(&f)+" "+string(f.Reason)] += f.Entries
-	}
-
-	var decisions []string
-	for _, decision := range slices.Sorted(maps.Keys(counts)) {
-		decisions = append(decisions, fmt.Sprintf("%s %d", decision, counts[decision]))
-	}
-	return decisions
-}
-
-// findingFilter reports whether a finding in a resource should be listed.
-type findingFilter func(*status.ResourceReport, *verdict.Finding) bool
-
-// findingGroup identifies the findings that are listed together, because only their names differ.
-type findingGroup struct {
-	location    string
-	verdict     string
-	explanation string
-}
-
-// writeFindings lists the findings of a target. It skips a finding if isListed returns false. The list has three
-// levels, each in order of first appearance: the location, the verdict with its explanation, and the names.
-func writeFindings(out *Buffer, target *status.TargetReport, isListed findingFilter) {
+// writeFindings groups the names of findings by location, and then by verdict and explanation, in order of appearance.
+func writeFindings(out *Buffer, target *status.TargetReport, isListed func(*status.ResourceReport, *verdict.Finding) bool) {
+	type findingGroup struct{ location, verdict, explanation string }
 	var locations []string
 	groupsByLocation := map[string][]findingGroup{}
 	namesByGroup := map[findingGroup][]string{}
@@ -194,8 +150,21 @@ func writeFindings(out *Buffer, target *status.TargetReport, isListed findingFil
 			if !isListed(&resource, &f) {
 				continue
 			}
-			location, name := locateFinding(target, &resource, &f)
-			group := findingGroup{location: location, verdict: verdictOf(&f), explanation: explainFinding(target, &f)}
+			object := qualifiedName(resource.Namespace, resource.Name)
+			location, name := cmp.Or(resource.Type.Kind, target.Target)+" "+object, Quote(f.Key)
+			if target.Kind == status.KindObjects {
+				location, name = fmt.Sprintf("Objects of %s (target %s)", target.Resource, target.Target), object
+				if resource.Name != f.Key {
+					name += " (node " + Quote(f.Key) + ")"
+				}
+			} else if f.Path != "" {
+				location += ", " + f.Path
+			}
+
+			group := findingGroup{location: location, verdict: verdictOf(&f), explanation: string(f.Reason) + ": " + messageOf(&f)}
+			if f.Verdict == verdict.Remove && target.Mode == status.Report {
+				group.explanation += " (report only)"
+			}
 			if _, seen := groupsByLocation[location]; !seen {
 				locations = append(locations, location)
 			}
@@ -216,40 +185,10 @@ func writeFindings(out *Buffer, target *status.TargetReport, isListed findingFil
 	}
 }
 
-// explainFinding returns the reason and message of a finding. It marks a removal that the target only reports.
-func explainFinding(target *status.TargetReport, f *verdict.Finding) string {
-	explanation := string(f.Reason) + ": " + messageOf(f)
-	if f.Verdict == verdict.Remove && target.Mode == status.Report {
-		explanation += " (report only)"
-	}
-	return explanation
-}
-
-// locateFinding returns the heading and the name under which the plan lists a finding:
-//   - For an object, the heading names the target, and the name is the object's name.
-//   - For an entry, the heading names the resource and the path. The name is the entry's key, such as a node name.
-func locateFinding(target *status.TargetReport, resource *status.ResourceReport, f *verdict.Finding) (location, name string) {
-	if target.Kind == status.KindObjects {
-		location = fmt.Sprintf("Objects of %s (target %s)", target.Resource, target.Target)
-		name = resourceName(resource)
-		if resource.Name != f.Key { // the object is not named after its node
-			name += " (node " + Quote(f.Key) + ")"
-		}
-		return location, name
-	}
-
-	kind := cmp.Or(resource.Type.Kind, target.Target)
-	location = kind + " " + resourceName(resource)
-	if f.Path != "" {
-		location += ", " + f.Path
-	}
-	return location, Quote(f.Key)
-}
-
-// writeNameList writes an indented list with one name per line. If there are more than maxSingleNames names, it fills
-// each line up to the output width instead. The list must not be empty.
+// writeNameList writes one name per line, or fills the lines if there are many. names must not be empty.
 func writeNameList(out *Buffer, names []string) {
 	const indent, separator = "    ", "  "
+	const maxSingleNames, defaultWidth = 10, 120
 	shareLines := len(names) > maxSingleNames
 	width := cmp.Or(out.Width, defaultWidth)
 
@@ -265,7 +204,6 @@ func writeNameList(out *Buffer, names []string) {
 	out.Printf("%s\n", line)
 }
 
-// writeTable writes the Wide format, which has one row per finding. It omits ordinary live entries unless ShowAll is set.
 func (p *Plan) writeTable(out *Buffer) {
 	rows := [][]any{{"TARGET", "RESOURCE", "PATH", "KEY", "VERDICT", "REASON", "MESSAGE"}}
 	for _, target := range p.Targets {
@@ -274,14 +212,15 @@ func (p *Plan) writeTable(out *Buffer) {
 				if !p.ShowAll && f.IsRoutine() {
 					continue
 				}
-				rows = append(rows, []any{target.Target, resourceName(&resource), f.Path, Quote(f.Key), verdictOf(&f), f.Reason, messageOf(&f)})
+				object := qualifiedName(resource.Namespace, resource.Name)
+				rows = append(rows, []any{target.Target, object, f.Path, Quote(f.Key), verdictOf(&f), f.Reason, messageOf(&f)})
 			}
 		}
 	}
 	out.Table(rows)
 }
 
-// writeNames writes the Name format: the sorted node names or IPs that have a Remove verdict, once each.
+// writeNames writes the sorted node names or IPs that have a Remove verdict, once each.
 func (p *Plan) writeNames(out *Buffer) {
 	names := sets.New[string]()
 	for _, t := range p.Targets {
@@ -296,10 +235,6 @@ func (p *Plan) writeNames(out *Buffer) {
 	}
 }
 
-// verdictOf returns the word to print for a finding:
-//   - "Removed" if a sweep has removed the item;
-//   - "Skipped" if the item was not in the approved plan;
-//   - otherwise, the finding's verdict.
 func verdictOf(f *verdict.Finding) string {
 	switch {
 	case f.Removed:
@@ -310,18 +245,9 @@ func verdictOf(f *verdict.Finding) string {
 	return string(f.Verdict)
 }
 
-// messageOf returns the message of a finding, followed by the earliest time of the action if that is known.
 func messageOf(f *verdict.Finding) string {
 	if f.NotBefore.IsZero() {
 		return f.Message
 	}
 	return f.Message + "; not before " + f.NotBefore.Format(time.RFC3339)
-}
-
-// resourceName returns NAMESPACE/NAME, or NAME for a cluster-scoped object.
-func resourceName(r *status.ResourceReport) string {
-	if r.Namespace == "" {
-		return r.Name
-	}
-	return r.Namespace + "/" + r.Name
 }

@@ -68,7 +68,6 @@ func (s *Scan) WriteText(out *Buffer) {
 	writeHints(out, s.Hints)
 }
 
-// writeStaleEntries writes the number of stale and blocked entries in the findings, followed by a table of the findings.
 func (s *Scan) writeStaleEntries(out *Buffer, findings []scan.Finding) {
 	var stale, uncertain int
 	for _, f := range findings {
@@ -93,7 +92,6 @@ func (s *Scan) writeStaleEntries(out *Buffer, findings []scan.Finding) {
 	}
 }
 
-// writeTable writes a row for each finding. It shortens the locations if the table would not fit the terminal.
 func (s *Scan) writeTable(out *Buffer, findings []scan.Finding) {
 	locationWidth := len("LOCATION")
 	for _, f := range findings {
@@ -115,7 +113,6 @@ func (s *Scan) writeTable(out *Buffer, findings []scan.Finding) {
 	}
 }
 
-// writeBlockers explains why a sweep would leave entries of deleted nodes in place, and what to do about it.
 func (s *Scan) writeBlockers(out *Buffer) {
 	for _, f := range s.Findings {
 		for _, b := range f.Blockers {
@@ -149,7 +146,6 @@ var methodDescriptions = []struct {
 	{scan.MethodSearch, "search in metadata, spec and status"},
 }
 
-// writeCoverage writes what was checked, what could not be checked, and what is never searched.
 func writeCoverage(out *Buffer, coverage *scan.Coverage) {
 	for _, description := range methodDescriptions {
 		resources := sets.New[string]()
@@ -196,7 +192,6 @@ func writePartialChecks(out *Buffer, checks []scan.Checked) {
 	}
 }
 
-// writeNotChecked lists the resources that could not be read, with one line per reason.
 func writeNotChecked(out *Buffer, notChecked []scan.NotChecked) {
 	byReason := map[string][]string{}
 	for _, n := range notChecked {

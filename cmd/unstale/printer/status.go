@@ -67,15 +67,9 @@ func (s *Status) WriteText(out *Buffer) {
 		return
 	}
 
-	s.writeTargets(out)
-	writeHints(out, s.Hints)
-}
-
-// writeTargets writes a table of the targets, sorted by urgency. Targets that are not installed share one line.
-func (s *Status) writeTargets(out *Buffer) {
 	rows := [][]any{{"TARGET", "STATE", "LIVE", "STALE", "BLOCKED", "UNVERIFIED", "REMOVED", "LAST SWEEP", "MESSAGE"}}
 	var notInstalled []string
-	for _, target := range slices.SortedFunc(slices.Values(s.Report.Targets), compareUrgency) {
+	for _, target := range slices.SortedFunc(slices.Values(report.Targets), compareUrgency) {
 		if target.State == v1alpha1.NotInstalled {
 			notInstalled = append(notInstalled, target.Name)
 			continue
@@ -86,10 +80,10 @@ func (s *Status) writeTargets(out *Buffer) {
 		})
 	}
 	out.Table(rows)
-
 	if len(notInstalled) > 0 {
 		out.Printf("\nNot installed: %s\n", strings.Join(notInstalled, ", "))
 	}
+	writeHints(out, s.Hints)
 }
 
 // compareUrgency sorts the targets that need attention first, then those with the most items that are not live.
@@ -103,7 +97,6 @@ func compareUrgency(a, b v1alpha1.TargetStatus) int {
 	return cmp.Or(cmp.Compare(b.Total()-b.Live, a.Total()-a.Live), strings.Compare(a.Name, b.Name))
 }
 
-// describeAgents returns the number of agents, and notes whether their configurations differ or were rejected.
 func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 	var rejecting []string
 	configurations := sets.New[string]()
@@ -124,7 +117,6 @@ func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 	return text
 }
 
-// formatAge returns the time elapsed since t, such as "5s ago". It returns "-" if t is zero.
 func formatAge(t, now time.Time) string {
 	if t.IsZero() {
 		return "-"

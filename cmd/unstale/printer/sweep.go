@@ -50,26 +50,20 @@ func (s *Sweep) WriteText(out *Buffer) {
 	writeHints(out, s.Hints)
 }
 
-// findingID identifies a finding within a target, so that the plan and the result can be compared.
-type findingID struct{ namespace, name, path, key string }
-
-func newFindingID(resource *status.ResourceReport, f *verdict.Finding) findingID {
-	return findingID{namespace: resource.Namespace, name: resource.Name, path: f.Path, key: f.Key}
-}
-
 // writeDeviations lists the findings in which a sweep deviated from its plan, and reports whether it listed any. A
 // deviation is a stale item that the plan did not show as skipped, or a planned removal whose verdict has changed.
 func writeDeviations(out *Buffer, plan, result *status.TargetReport) bool {
+	type findingID struct{ namespace, name, path, key string }
 	planned := map[findingID]verdict.Finding{}
 	for _, resource := range plan.Resources {
 		for _, f := range resource.Findings {
-			planned[newFindingID(&resource, &f)] = f
+			planned[findingID{resource.Namespace, resource.Name, f.Path, f.Key}] = f
 		}
 	}
 
 	lengthBefore := out.Len()
 	writeFindings(out, result, func(resource *status.ResourceReport, f *verdict.Finding) bool {
-		before := planned[newFindingID(resource, f)]
+		before := planned[findingID{resource.Namespace, resource.Name, f.Path, f.Key}]
 		if f.Reason == verdict.NotApproved {
 			return before.Reason != verdict.NotApproved
 		}

@@ -3,7 +3,6 @@ package printer
 import (
 	"fmt"
 	"io"
-	"os"
 	"sync"
 	"time"
 
@@ -31,9 +30,6 @@ func terminalWidth(w io.Writer) int {
 	}
 	return width
 }
-
-// useColor reports whether w is a terminal and NO_COLOR is not set. See https://no-color.org.
-func useColor(w io.Writer) bool { return IsTerminal(w) && os.Getenv("NO_COLOR") == "" }
 
 // ANSI escape sequences.
 const (

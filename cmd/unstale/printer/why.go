@@ -50,12 +50,7 @@ type WhyReport struct {
 	Targets map[string]v1alpha1.Result `json:"targets"`
 }
 
-// WriteText writes these sections:
-//   - whether the Node exists;
-//   - the node's findings in each target;
-//   - what the SweepReports list;
-//   - the storage and the other objects that refer to the node;
-//   - what was and was not searched.
+// WriteText writes whether the Node exists, what refers to it, and what was searched.
 func (w *Why) WriteText(out *Buffer) {
 	w.writeContext(out)
 	if w.NodeCreated.IsZero() {
