@@ -247,6 +247,8 @@ var mutants = []mutant{
 		"cmd/unstale/app/sweep.go", "c.skipOverLimit = o.yes", "c.skipOverLimit = false"},
 	{"a value cannot forge a line", cli, "TestHostileData",
 		"cmd/unstale/printer/escape.go", "args[i] = untrusted{arg}", "args[i] = arg"},
+	{"an invalid time is repaired", "./status/kube", "TestInvalidTimesAreRepaired",
+		"status/kube/sweepreport.go", "case damaged:", "case damaged && false:"},
 	{"a future heartbeat is not fresh", cli, "TestStatus",
 		"status/api/v1alpha1/helpers.go", ".Abs() < maxHeartbeatAge", " < maxHeartbeatAge"},
 	{"a scan with a failed target is not clean", cli, "TestScanIsNotCleanIfTargetFails",
