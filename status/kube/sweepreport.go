@@ -29,13 +29,14 @@ var reportBackoff = wait.Backoff{Duration: 20 * time.Millisecond, Factor: 1.2, J
 // storedReport is a SweepReport whose status has not been decoded, because that can fail: the CRD's schema accepts times
 // that Go does not, such as 2026-01-01t00:00:00z.
 type storedReport struct {
-	v1alpha1.SweepReport
-	Status json.RawMessage `json:"status"`
+	metav1.TypeMeta
+	Metadata ObjectMeta      `json:"metadata"`
+	Status   json.RawMessage `json:"status"`
 }
 
 // decode returns the report, and whether it had invalid times. Those are replaced, and Ready is then Unknown.
 func (s *storedReport) decode() (report *v1alpha1.SweepReport, damaged bool, err error) {
-	report = s.DeepCopy()
+	report = &v1alpha1.SweepReport{TypeMeta: s.TypeMeta, ObjectMeta: s.Metadata.ObjectMeta}
 	if len(s.Status) == 0 {
 		return report, false, nil
 	}
@@ -48,7 +49,7 @@ func (s *storedReport) decode() (report *v1alpha1.SweepReport, damaged bool, err
 		text, _ = json.Marshal(fields) // cannot fail for decoded JSON
 	}
 	if err := json.Unmarshal(text, &report.Status); err != nil {
-		return nil, false, wrapError("decode", Ref{Resource: v1alpha1.SweepReports, Name: s.Name}, err)
+		return nil, false, wrapError("decode", Ref{Resource: v1alpha1.SweepReports, Name: report.Name}, err)
 	}
 
 	if damaged {

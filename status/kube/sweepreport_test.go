@@ -263,3 +263,12 @@ func TestInvalidTimesAreRepaired(t *testing.T) {
 		}
 	}
 }
+
+func TestReportWithUndecodableManagedFields(t *testing.T) {
+	f := newReportFixture(t)
+	f.proxy.SetFault(apiserver.On(getReport, &apiserver.Fault{
+		Status: http.StatusOK,
+		Body:   `{"metadata": {"resourceVersion": "1", "managedFields": [{"time": "10000-01-01T22:59:59Z"}]}, "status": {"removed": 1}}`,
+	}))
+	f.expectStatus(v1alpha1.SweepReportStatus{Removed: 1})
+}
