@@ -69,7 +69,7 @@ func TestRestartsWriteNothing(t *testing.T) {
 // TestModeChanges reloads the configuration of a running agent, which must remove entries only in Enforce mode.
 func TestModeChanges(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.extraConfig = `mode: ""`
+		f.extraConfig = "mode: null" // the default
 		node := f.startCluster(1)[0]
 		f.addStaleEntries("first")
 		f.consistently(3*gracePeriod, f.hasRequests("patch widgets", 0))
