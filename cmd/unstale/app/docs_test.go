@@ -22,9 +22,6 @@ var (
 func TestDocumentedCommands(t *testing.T) {
 	count := 0
 	for file, markdown := range framework.ReadMarkdownFiles(t, "../../..") {
-		if file == "CHANGELOG.md" {
-			continue // it also names removed commands
-		}
 		for _, args := range findInvocations(markdown) {
 			count++
 			if err := checkInvocation(strings.Fields(args)); err != nil {
