@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -116,6 +117,9 @@ func New(client *kube.Client, opts Options, targets ...status.Target) (*Controll
 		if err != nil {
 			return nil, err
 		}
+		if name := reconciler.Target().Name; c.findTarget(name) != nil {
+			return nil, fmt.Errorf("two targets are named %s", name)
+		}
 		c.targets = append(c.targets, &target{
 			Reconciler: reconciler,
 			results:    map[types.NamespacedName]*status.TargetReport{},
@@ -134,14 +138,22 @@ func (c *Controller) Rebalance() { notify(c.rebalance) }
 // Keys returns the sorted keys from the last successful list of the named target. They include the resources of other
 // owners. Keys returns nil if the target is unknown or has not been listed yet.
 func (c *Controller) Keys(name string) []types.NamespacedName {
-	i := slices.IndexFunc(c.targets, func(t *target) bool { return t.Target().Name == name })
-	if i < 0 {
+	t := c.findTarget(name)
+	if t == nil {
 		return nil
 	}
-	t := c.targets[i]
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.SortedFunc(maps.Keys(t.keys), compareKeys)
+}
+
+func (c *Controller) findTarget(name string) *target {
+	for _, t := range c.targets {
+		if t.Target().Name == name {
+			return t
+		}
+	}
+	return nil
 }
 
 // Run watches Nodes and reconciles the owned resources until ctx is done. It returns once all of its goroutines have

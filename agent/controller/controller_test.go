@@ -80,4 +80,7 @@ func TestNewRejectsInvalidInput(t *testing.T) {
 	if _, err := controller.New(nil, controller.Options{}, status.Target{}); err == nil {
 		t.Error("an empty target was accepted")
 	}
+	if _, err := controller.New(nil, controller.Options{}, target, target); err == nil {
+		t.Error("two targets with the same name were accepted")
+	}
 }

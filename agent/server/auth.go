@@ -168,7 +168,7 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 		Spec:     authenticationv1.TokenReviewSpec{Token: token},
 	}
 	if err := a.createReview(ctx, tokenReviews, &tokenReview); err != nil {
-		return authResult{}, fmt.Errorf("create TokenReview: %w", kube.Explain(err))
+		return authResult{}, fmt.Errorf("create TokenReview: %w", kube.Explain(err, AccessRules()...))
 	}
 	if !tokenReview.Status.Authenticated {
 		return authResult{code: http.StatusUnauthorized, message: "the token is invalid or has expired"}, nil
@@ -190,7 +190,7 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 		},
 	}
 	if err := a.createReview(ctx, accessReviews, &accessReview); err != nil {
-		return authResult{}, fmt.Errorf("create SubjectAccessReview: %w", kube.Explain(err))
+		return authResult{}, fmt.Errorf("create SubjectAccessReview: %w", kube.Explain(err, AccessRules()...))
 	}
 	if !accessReview.Status.Allowed || accessReview.Status.Denied {
 		message := fmt.Sprintf("user %s cannot get this path; grant a ClusterRole with nonResourceURLs: [%q], verbs: [get]",
