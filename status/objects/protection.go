@@ -36,7 +36,7 @@ func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.D
 
 	if _, ok := obj.Annotations[settings.KeepIfAnnotated]; ok {
 		message := "the object has the annotation " + settings.KeepIfAnnotated
-		return verdict.Keep.Because(verdict.KeepIfMatched, message)
+		return verdict.Keep.Because(verdict.KeptByAnnotation, message)
 	}
 
 	if tool := deploymentTool(obj); tool != "" {

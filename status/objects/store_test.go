@@ -79,7 +79,7 @@ func TestNewItem(t *testing.T) {
 			field:          "metadata.name",
 			json:           objectPrefix + `, "annotations": {"keep": "x"}}}`,
 			wantNode:       "o",
-			wantProtection: verdict.KeepIfMatched,
+			wantProtection: verdict.KeptByAnnotation,
 		},
 	}
 	for _, test := range tests {

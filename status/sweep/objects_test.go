@@ -140,7 +140,7 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 		// Finalizers and annotations.
 		"finalizer":        {metadata: "finalizers: [example.com/f]", want: verdict.HasFinalizers},
 		"terminating":      {metadata: "finalizers: [example.com/f]", want: verdict.DeletionInProgress},
-		"keep-if":          {metadata: "annotations: {keep: always}", want: verdict.KeepIfMatched},
+		"keep-if":          {metadata: "annotations: {keep: always}", want: verdict.KeptByAnnotation},
 		"keep-if-mismatch": {metadata: "annotations: {other: always}", want: verdict.NodeNotFound},
 		"annotated":        {metadata: `annotations: {unstale.dev/keep: "true"}`, want: verdict.KeptByAnnotation},
 

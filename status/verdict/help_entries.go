@@ -30,7 +30,7 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "KeptByAnnotation", Verdict: "Keep",
-			Meaning: "The resource has the annotation `unstale.dev/keep: \"true\"`, which excludes it from cleanup.",
+			Meaning: "The resource has the annotation `unstale.dev/keep: \"true\"`, or the one in the target's `keepIfAnnotated`.",
 			Advice:  "To resume cleanup, remove the annotation.",
 		},
 		{
@@ -42,11 +42,6 @@ var entryHelp = HelpSection{
 			Name: "HasFinalizers", Verdict: "Keep",
 			Meaning: "The object has finalizers. unstale leaves its deletion to the controllers that added them.",
 			Advice:  "Check the controllers that are responsible for the finalizers listed in the message.",
-		},
-		{
-			Name: "KeepIfMatched", Verdict: "Keep",
-			Meaning: "The object has the annotation that the target's `keepIfAnnotated` setting names.",
-			Advice:  "Wait for the object's controller to delete it. To let unstale delete it instead, remove the annotation.",
 		},
 		{
 			Name: "ExternallyManaged", Verdict: "Keep",

@@ -9,12 +9,11 @@ const (
 	NodeExists         Reason = "NodeExists"         // the name identifies an existing Node
 	AgentRunning       Reason = "AgentRunning"       // the node's agent is running
 	AgentWithoutNode   Reason = "AgentWithoutNode"   // the agent has outlived its Node by a grace period
-	KeptByAnnotation   Reason = "KeptByAnnotation"   // the resource has the unstale.dev/keep annotation
+	KeptByAnnotation   Reason = "KeptByAnnotation"   // the resource has an annotation that protects it
 	Unconfirmed        Reason = "Unconfirmed"        // a check or the removal failed
 	UnknownName        Reason = "UnknownName"        // the name was never observed as a Node
 	DeletionInProgress Reason = "DeletionInProgress" // the object is terminating
 	HasFinalizers      Reason = "HasFinalizers"      // the object has finalizers
-	KeepIfMatched      Reason = "KeepIfMatched"      // the object has the target's keepIfAnnotated
 	OwnerExists        Reason = "OwnerExists"        // an owner of the object exists
 	ExternallyManaged  Reason = "ExternallyManaged"  // Argo CD, Flux or Helm manages the object
 	NotNodeLease       Reason = "NotNodeLease"       // the Lease is not held by its own name
