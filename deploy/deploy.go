@@ -1,4 +1,4 @@
-// Package deploy embeds the SweepReport manifests. Its subdirectories hold the Helm chart, static manifests, alerts,
+// Package deploy (unstable) embeds the SweepReport manifests. Its subdirectories hold the Helm chart, static manifests, alerts,
 // dashboard and image tooling.
 package deploy
 

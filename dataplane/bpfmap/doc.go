@@ -1,4 +1,4 @@
-// Package bpfmap implements dataplane.Table for pinned BPF maps whose keys contain pod IPs.
+// Package bpfmap (unstable) implements dataplane.Table for pinned BPF maps whose keys contain pod IPs.
 //
 // A [Layout] locates the IPs in the key, and states the type and sizes that a map must have. A map that does not match is
 // never modified, because a different version of the network plugin may use a different format. Hash, LRU hash and LPM

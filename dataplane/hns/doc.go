@@ -1,4 +1,4 @@
-// Package hns implements dataplane.Table for the Windows Host Networking Service (HNS).
+// Package hns (unstable) implements dataplane.Table for the Windows Host Networking Service (HNS).
 //
 // [ACLTable] covers the network policy ACLs on pod endpoints, and [OrphanTable] covers endpoints that are not attached to
 // a container. HNS calls can block indefinitely, so both go through a [Client], which adds a timeout and allows one call
