@@ -27,8 +27,6 @@ import (
 // podsTimeout limits one pod list, including pagination and retries.
 const podsTimeout = 10 * time.Second
 
-var podsResource = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
-
 // podClient implements scrub.Cluster using the API server. It is safe for concurrent use.
 type podClient struct {
 	api *kube.Client
@@ -71,24 +69,14 @@ func newPodClient(restConfig *rest.Config, api *kube.Client, userAgent, node str
 	}, nil
 }
 
-type untrustedPod struct {
-	Metadata kube.ObjectMeta  `json:"metadata"`
-	Spec     corev1.PodSpec   `json:"spec"`
-	Status   corev1.PodStatus `json:"status"`
-}
-
-func (p *untrustedPod) object() *corev1.Pod {
-	return &corev1.Pod{ObjectMeta: p.Metadata.ObjectMeta, Spec: p.Spec, Status: p.Status}
-}
-
 // listPods lists the pods that match selector, bypassing the informer cache.
 func (c *podClient) listPods(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(podsTimeout))
 	defer cancel()
 	var pods []podip.Pod
 	opts := metav1.ListOptions{FieldSelector: selector.String(), Limit: 500} // the kubelet's default limit is 110 pods
-	err := kube.Each(ctx, c.api, kube.Ref{Resource: podsResource}, opts, func(pod *untrustedPod) error {
-		pods = append(pods, convertPod(pod.object(), c.annotations))
+	err := kube.Each(ctx, c.api, kube.Ref{Resource: kube.Pods}, opts, func(pod *corev1.Pod) error {
+		pods = append(pods, convertPod(pod, c.annotations))
 		return nil
 	})
 	if err != nil {
@@ -116,12 +104,11 @@ func (c *podClient) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Po
 // getPod reads a pod from the API server. The result's Identity has all labels and named ports, whereas a cached or
 // listed pod has a size limit. getPod fails if the pod has been deleted, or replaced by a pod with the same name.
 func (c *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
-	var raw untrustedPod
-	objectRef := kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name}
-	if err := c.getObject(ctx, objectRef, &raw); err != nil {
+	object := &corev1.Pod{}
+	objectRef := kube.Ref{Resource: kube.Pods, Namespace: ref.Namespace, Name: ref.Name}
+	if err := c.getObject(ctx, objectRef, object); err != nil {
 		return podip.Pod{}, kube.Explain(err)
 	}
-	object := raw.object()
 	if string(object.UID) != ref.UID {
 		return podip.Pod{}, fmt.Errorf("get pod %s: it was replaced by a pod with the same name", ref)
 	}

@@ -25,7 +25,7 @@ var networkPolicies = schema.GroupVersionResource{Group: "networking.k8s.io", Ve
 // ListPoliciesForPod returns the names of the NetworkPolicies that currently select the pod. It fails if the pod has
 // been deleted or replaced, or if a policy has an invalid selector.
 func (c *podClient) ListPoliciesForPod(ctx context.Context, ref podip.PodRef) ([]string, error) {
-	pod, err := c.api.GetMetadata(ctx, kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name})
+	pod, err := c.api.GetMetadata(ctx, kube.Ref{Resource: kube.Pods, Namespace: ref.Namespace, Name: ref.Name})
 	if err != nil {
 		return nil, kube.Explain(err)
 	}

@@ -195,7 +195,7 @@ func (c *Client) Get(ctx context.Context, ref Ref, obj any) error {
 	if err != nil {
 		return err
 	}
-	return wrapError("decode", ref, json.Unmarshal(body, obj))
+	return wrapError("decode", ref, unmarshal(body, obj))
 }
 
 // GetMetadata reads the metadata of an object within CheckTimeout. Use IsNotFound to test whether the object is deleted.

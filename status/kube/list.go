@@ -129,7 +129,15 @@ func decodeItems[T any](decoder *json.Decoder, fn func(*T) error) error {
 	}
 	for decoder.More() {
 		item := new(T)
-		if err := decoder.Decode(item); err != nil {
+		if _, hasObjectMeta := any(item).(metav1.Object); hasObjectMeta {
+			var raw json.RawMessage
+			if err = decoder.Decode(&raw); err == nil {
+				err = unmarshal(raw, item)
+			}
+		} else {
+			err = decoder.Decode(item)
+		}
+		if err != nil {
 			return err
 		}
 		if err := fn(item); err != nil {

@@ -1,7 +1,12 @@
 package kube
 
 import (
+	"encoding/json"
+	"errors"
+	"time"
+
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	utiljson "k8s.io/apimachinery/pkg/util/json"
 )
 
@@ -35,4 +40,19 @@ func DecodeMetadata(raw []byte) (*metav1.PartialObjectMetadata, error) {
 		return nil, err
 	}
 	return metadata.object(), nil
+}
+
+// unmarshal is like json.Unmarshal, but drops the managedFields of an object if a time cannot be decoded; see ObjectMeta.
+func unmarshal(raw []byte, obj any) error {
+	err := json.Unmarshal(raw, obj)
+	if _, isTime := errors.AsType[*time.ParseError](err); !isTime {
+		return err
+	}
+	var fields map[string]any
+	if err := utiljson.Unmarshal(raw, &fields); err != nil {
+		return err
+	}
+	unstructured.RemoveNestedField(fields, "metadata", "managedFields")
+	raw, _ = json.Marshal(fields) // cannot fail for decoded JSON
+	return json.Unmarshal(raw, obj)
 }
