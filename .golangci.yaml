@@ -141,6 +141,7 @@ linters:
             - "${config-path}/agent/controller/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}

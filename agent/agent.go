@@ -241,7 +241,7 @@ func (a *Agent) buildComponents(events record.EventRecorder, cfg config.Gossip) 
 	a.elector = election.New(election.Options{
 		Node:          a.opts.Node,
 		Cluster:       a.cluster,
-		Settings:      func() election.Settings { return a.config.Load().electionSettings() },
+		MinAge:        func() time.Duration { return a.config.Load().GracePeriod.Duration },
 		Roster:        roster,
 		VerifyMembers: cfg.Service != nil,
 		HealthCheck:   a.checkHealth,

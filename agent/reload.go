@@ -59,13 +59,6 @@ func (c *appliedConfig) clearOnStopTargets() []status.Target {
 	return targets
 }
 
-// activeAgents is the number of agents that watch Nodes and sweep targets. Each adds a Node watch to the API server.
-const activeAgents = 5
-
-func (c *appliedConfig) electionSettings() election.Settings {
-	return election.Settings{ActiveAgents: activeAgents, MinAge: c.GracePeriod.Duration}
-}
-
 func (c *appliedConfig) reportSettings() report.Settings {
 	return report.Settings{
 		Name:          c.Report.Name,

@@ -22,6 +22,9 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
+// activeSetSize is the number of agents that watch Nodes and sweep targets. Each adds a Node watch to the API server.
+const activeSetSize = 5
+
 // Keys that all agents must agree on.
 const (
 	activeSetKey = "unstale.dev/active"

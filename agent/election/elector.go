@@ -22,20 +22,13 @@ const (
 	idleTick = 20 * busyTick
 )
 
-// Settings holds the election parameters that a configuration reload can change.
-type Settings struct {
-	// ActiveAgents is the size of the active set.
-	ActiveAgents int
-	// MinAge is how long an agent must have been running to be eligible.
-	MinAge time.Duration
-}
-
 // Options configures an Elector. All fields but SettleTime and VerifyMembers are required.
 type Options struct {
-	Node     string // name of the local member
-	Cluster  *gossip.Cluster
-	Settings func() Settings
-	Roster   RosterFunc
+	Node    string // name of the local member
+	Cluster *gossip.Cluster
+	// MinAge returns how long an agent must have been running to be eligible. A reload can change it.
+	MinAge func() time.Duration
+	Roster RosterFunc
 	// VerifyMembers must be true if Roster sets Roster.Endpoints.
 	VerifyMembers bool
 	// HealthCheck returns an error if this agent cannot do an owner's work.
@@ -120,10 +113,9 @@ func (e *Elector) waitForState(ctx context.Context, condition func(*State) bool)
 // remaining members are in rank order, with all eligible members first. Ranking does not depend on Run, so it works
 // during shutdown.
 func (e *Elector) Ranking() (active, others []string) {
-	settings := e.opts.Settings()
 	members := e.VerifiedMembers()
-	cutoff := time.Now().Add(-settings.MinAge)
-	active, _ = elect(members, settings.ActiveAgents, cutoff)
+	cutoff := time.Now().Add(-e.opts.MinAge())
+	active, _ = elect(members, activeSetSize, cutoff)
 
 	var eligible, ineligible []string
 	for _, m := range members {
@@ -181,14 +173,13 @@ func (e *Elector) Run(ctx context.Context) {
 // returns the delay until the next sync.
 func (e *Elector) sync(ctx context.Context) time.Duration {
 	now := time.Now()
-	settings := e.opts.Settings()
 	c := &e.checker
-	cutoff := now.Add(-settings.MinAge)
+	cutoff := now.Add(-e.opts.MinAge())
 	members := e.opts.Cluster.Members()
 	verified := c.roster.Load().verify(members)
 
 	state := &State{}
-	state.Active, state.Pruner = elect(verified, settings.ActiveAgents, cutoff)
+	state.Active, state.Pruner = elect(verified, activeSetSize, cutoff)
 	active := slices.Contains(state.Active, e.opts.Node)
 	if active {
 		e.lastActive = now
@@ -207,7 +198,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	// change the outcome.
 	rosterOutdated := e.opts.VerifyMembers && (c.roster.Load().Endpoints == nil || len(members) == 1)
 	if len(verified) < len(members) {
-		unverifiedActive, unverifiedPruner := elect(members, settings.ActiveAgents, cutoff)
+		unverifiedActive, unverifiedPruner := elect(members, activeSetSize, cutoff)
 		rosterOutdated = !slices.Equal(unverifiedActive, state.Active) || unverifiedPruner != state.Pruner
 	}
 	checked := c.sync(ctx, members, settled, rosterOutdated)

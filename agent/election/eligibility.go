@@ -108,7 +108,7 @@ func (c *checker) checkInterval(members []*gossip.Member, rosterOutdated bool) t
 	case rosterOutdated:
 		return minCheckInterval
 	}
-	halfGracePeriod := c.opts.Settings().MinAge / 2 // the agent sets MinAge to the configured grace period
+	halfGracePeriod := c.opts.MinAge() / 2 // the agent sets MinAge to the configured grace period
 	return min(max(halfGracePeriod, minCheckInterval), maxCheckInterval)
 }
 

@@ -108,7 +108,7 @@ func newLimitedServer(handler http.Handler, logger *zap.Logger) *http.Server {
 		ReadHeaderTimeout: deadline.Of(requestTimeout),
 		ReadTimeout:       deadline.Of(requestTimeout),
 		WriteTimeout:      deadline.Of(4 * requestTimeout),
-		IdleTimeout:       2 * time.Minute,                 // outlasts the usual scrape intervals
+		IdleTimeout:       2 * time.Minute, // outlasts the usual scrape intervals
 		MaxHeaderBytes:    16 << 10,
 		ConnState:         conns.onStateChange,
 		ConnContext:       conns.connContext,
