@@ -7,7 +7,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/clientcmd"
 
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 )
@@ -35,7 +34,7 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 		opts.Infrastructure = append(opts.Infrastructure, noderecovery.InfrastructureSource{
 			Resource:   source.Resource.GroupVersionResource(),
 			Namespace:  source.Namespace,
-			ProviderID: mustParseFieldPath(source.Match.ProviderID),
+			ProviderID: source.Match.ProviderID,
 			Annotation: source.Match.Annotation,
 			Open:       newClientFactory(source.Kubeconfig, userAgent),
 		})
@@ -63,16 +62,4 @@ func newClientFactory(kubeconfig, userAgent string) func() (*kube.Client, error)
 		}
 		return kube.NewClient(restConfig, userAgent)
 	}
-}
-
-// mustParseFieldPath parses a validated field path. It returns nil if text is empty.
-func mustParseFieldPath(text string) document.FieldPath {
-	if text == "" {
-		return nil
-	}
-	path, err := document.ParseFieldPath(text)
-	if err != nil {
-		panic(fmt.Sprintf("configuration was not validated: %v", err))
-	}
-	return path
 }

@@ -2,6 +2,8 @@ package config
 
 import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/status/document"
 )
 
 // NodeRecovery configures tainting and deleting failed Nodes. The two actions are independent, and both are disabled by
@@ -19,7 +21,7 @@ type NodeRecovery struct {
 
 // TaintPolicy determines when a Node gets the out-of-service taint.
 type TaintPolicy struct {
-	// After is how long the Node's Ready condition must be Unknown. Must be a whole number of seconds, and at least 1s.
+	// After is how long the Node's Ready condition must be Unknown. Must be at least 1s.
 	// If unset, no Node is tainted.
 	After *metav1.Duration `json:"after,omitempty"`
 	// Confirm is the required evidence that the machine is no longer running. Infrastructure requires that its
@@ -44,7 +46,7 @@ const (
 
 // PrunePolicy determines when a Node is deleted.
 type PrunePolicy struct {
-	// After is how long the Node's Ready condition must be Unknown. Must be a whole number of seconds, at least 1s, and
+	// After is how long the Node's Ready condition must be Unknown. Must be at least 1s, and
 	// longer than taint.after. If unset, no Node is deleted.
 	After *metav1.Duration `json:"after,omitempty"`
 	// Label is the key of the opt-in label. Only Nodes on which it is "true" are deleted. Defaults to
@@ -80,7 +82,7 @@ type InfrastructureSource struct {
 // InfrastructureMatch associates a Node with its infrastructure object. Exactly one field must be set.
 type InfrastructureMatch struct {
 	// ProviderID is the path of the object's field that equals the Node's spec.providerID.
-	ProviderID string `json:"providerID"`
+	ProviderID document.FieldPath `json:"providerID,omitzero"`
 	// Annotation is the key of the Node annotation that holds the object's namespace/name.
 	Annotation string `json:"annotation"`
 }

@@ -14,7 +14,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/document"
 )
 
 const maxPort = 65535
@@ -132,16 +131,6 @@ func validateOptionalIP(ip string, fldPath *field.Path) field.ErrorList {
 
 func validateResource(resource Resource, fldPath *field.Path) field.ErrorList {
 	return status.ValidateResource(resource.GroupVersionResource(), fldPath)
-}
-
-func validateOptionalFieldPath(path string, fldPath *field.Path) field.ErrorList {
-	if path == "" {
-		return nil
-	}
-	if _, err := document.ParseFieldPath(path); err != nil {
-		return field.ErrorList{field.Invalid(fldPath, field.OmitValueType{}, err.Error())} // err quotes the path
-	}
-	return nil
 }
 
 func validateGracePeriod(period *metav1.Duration, fldPath *field.Path) field.ErrorList {

@@ -40,16 +40,9 @@ func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.Err
 	return allErrs
 }
 
-// validateConditionDuration checks that d is nil or a positive number of whole seconds. The timestamps of Node
-// conditions have no finer resolution.
 func validateConditionDuration(d *metav1.Duration, fldPath *field.Path) field.ErrorList {
-	switch {
-	case d == nil:
-		return nil
-	case d.Duration < time.Second:
+	if d != nil && d.Duration < time.Second {
 		return field.ErrorList{field.Invalid(fldPath, d, "must be at least 1s")}
-	case d.Duration%time.Second != 0:
-		return field.ErrorList{field.Invalid(fldPath, d, "must be a whole number of seconds")}
 	}
 	return nil
 }
@@ -60,14 +53,13 @@ func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.P
 	allErrs := slices.Concat(
 		validateResource(source.Resource, fldPath.Child("resource")),
 		validateOptionalName(source.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
-		validateOptionalFieldPath(match.ProviderID, matchPath.Child("providerID")),
 		validateOptionalName(match.Annotation, validation.IsQualifiedName, matchPath.Child("annotation")),
 	)
 	switch {
-	case match.ProviderID == "" && match.Annotation == "":
+	case match.ProviderID == nil && match.Annotation == "":
 		const detail = "must set providerID or annotation, such as {providerID: spec.providerID}"
 		allErrs = append(allErrs, field.Required(matchPath, detail))
-	case match.ProviderID != "" && match.Annotation != "":
+	case match.ProviderID != nil && match.Annotation != "":
 		allErrs = append(allErrs, field.Forbidden(matchPath, "must not set both providerID and annotation"))
 	}
 	return allErrs

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
@@ -318,13 +317,27 @@ func TestUpdateStrategy(t *testing.T) {
 	}
 }
 
-// TestDurations verifies that Helm accepts exactly the durations that an agent can parse and that are not negative.
+// TestDurations verifies that Helm accepts exactly the durations that an agent accepts.
 func TestDurations(t *testing.T) {
-	for _, text := range []string{"90s", "1h30m", "1.5h", ".5m", "500ms", "9µs", "0", "1d", "60", "1 m", "1M", "m", ".s", "", "-1m"} {
-		duration, parseErr := time.ParseDuration(text)
-		_, err := Template(t, fmt.Sprintf("config: {sweepInterval: %q}", text))
-		if wantValid := parseErr == nil && duration >= 0; (err == nil) != wantValid {
-			t.Errorf("%q: got error %v, want valid = %t", text, err, wantValid)
+	check := func(field, duration string) {
+		fields := fmt.Sprintf(field, duration)
+		_, agentErr := config.Parse([]byte("{apiVersion: unstale.dev/v1alpha1, kind: AgentConfiguration, " + fields + "}"))
+		if _, err := Template(t, "config: {"+fields+"}"); (err == nil) != (agentErr == nil) {
+			t.Errorf("%s: Helm's error is %v, but the agent's is %v", fields, err, agentErr)
+		}
+	}
+	for _, duration := range []string{"90s", "1h30m", "1.5h", ".5m", "24h", "9µs", "0", "60", "1 m", "1M", "m", ".s", "", "-1m"} {
+		check("sweepInterval: %q", duration)
+	}
+	for _, field := range []string{
+		"sweepInterval: %q",
+		"gracePeriod: %q",
+		"kernel: {gracePeriod: %q}",
+		"nodeRecovery: {prune: {after: %q}}",
+		"objects: [{name: a, resource: {version: v1, resource: things}, nodeName: {name: {}}, gracePeriod: %q}]",
+	} {
+		for _, duration := range []string{"999ms", "1.5s", "1h", "61m", "25h", "1d"} {
+			check(field, duration)
 		}
 	}
 }

@@ -6,6 +6,27 @@
 {{- fail (printf "config.mode=Enforce requires an explicit config.presets list, which may be empty; to enforce the presets detected in this cluster, pass %s" (include "unstale.presetsFlag" .)) }}
 {{- end }}
 
+{{- /* The schema checks only the syntax of durations. Agents do not start with one that is out of range. */}}
+{{- $config := $settings.config }}
+{{- $durations := list (list "sweepInterval" $config.sweepInterval "24h") (list "gracePeriod" $config.gracePeriod "1h") (list "kernel.gracePeriod" ($config.kernel).gracePeriod "1h") }}
+{{- range concat $settings.entries $settings.objects }}
+{{- $durations = append $durations (list (printf "gracePeriod of target %s" .name) .gracePeriod "1h") }}
+{{- end }}
+{{- range $action := list "taint" "prune" }}
+{{- $durations = append $durations (list (printf "nodeRecovery.%s.after" $action) (dig $action "after" "" ($config.nodeRecovery | default dict)) "") }}
+{{- end }}
+{{- /* Helm can parse a duration only by adding it to a date. */}}
+{{- $start := mustToDate "2006-01-02" "2000-01-01" }}
+{{- range $durations }}
+{{- $field := index . 0 }}
+{{- $limit := index . 2 }}
+{{- with index . 1 }}
+{{- $end := mustDateModify . $start }}
+{{- if $end.Before (mustDateModify "1s" $start) }}{{ fail (printf "config: %s must be at least 1s" $field) }}{{ end }}
+{{- if and $limit ($end.After (mustDateModify $limit $start)) }}{{ fail (printf "config: %s must be at most %s" $field $limit) }}{{ end }}
+{{- end }}
+{{- end }}
+
 {{- if eq .Values.kind "CronJob" }}
 {{- $needsAgents := dict
   "config.kernel, or a preset with kernel tables," $settings.kernel
