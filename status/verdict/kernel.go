@@ -27,7 +27,7 @@ const (
 	// AgeUnknown means that the IP was reused and the connection has no start timestamp.
 	AgeUnknown         Reason = "AgeUnknown"
 	PodTerminating     Reason = "PodTerminating"     // a TCP connection of a terminating pod
-	Protected          Reason = "Protected"          // protected by keepIf or by the table implementation
+	Protected          Reason = "Protected"          // protected by keepIf
 	SecondaryIP        Reason = "SecondaryIP"        // the API server cannot look up pods by secondary IP
 	ReleaseNotObserved Reason = "ReleaseNotObserved" // the IP has no owner, but no release was observed
 
