@@ -51,13 +51,17 @@ func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepRepor
 	now := a.tracker.clock.Now()
 	for _, report := range reports {
 		a.tracker.AddDeletedNodes(report.Status.DeletedNodes) // these remain true after the agents have stopped
-		if !report.Status.IsFresh(now) {
+		isFresh := report.Status.IsFresh(now)
+		if isFresh {
+			fresh = append(fresh, report)
+		} else {
 			staleErr := fmt.Errorf("the SweepReport %s is stale (%s)", report.Name, report.Status.DescribeHeartbeat(now))
 			err = errors.Join(err, staleErr)
-			continue
 		}
-		fresh = append(fresh, report)
-		agents = agents.Union(sets.KeySet(report.Status.Nodes))
+		// A heartbeat in the future shows no health, but its agents may well be running with another clock.
+		if isFresh || report.Status.LastHeartbeatTime.After(now) {
+			agents = agents.Union(sets.KeySet(report.Status.Nodes))
+		}
 	}
 
 	a.failed = err != nil

@@ -371,8 +371,9 @@ func TestSweepRefreshesAgents(t *testing.T) {
 		heartbeatAge time.Duration
 		wantKeys     string
 	}{
-		// gone-a is kept in both cases. It had an agent when the plan was made, so its removal was not approved.
+		// gone-a is kept in all cases. It had an agent when the plan was made, so its removal was not approved.
 		"agents change":        {heartbeatAge: 0, wantKeys: "gone-a gone-b n0 n1"},
+		"heartbeat in the future": {heartbeatAge: -time.Hour, wantKeys: "gone-a gone-b n0 n1"},
 		"report becomes stale": {heartbeatAge: time.Hour, wantKeys: "gone-a n0 n1"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -37,6 +37,8 @@ var mutants = []mutant{
 		"status/sweep/decide.go", "case o.Err != nil:", "case false:"},
 	{"nothing is removed while no Node exists", sweep, "TestNoNodes",
 		"status/liveness/tracker.go", "case t.nodes.live == 0:", "case false:"},
+	{"agents with a clock that is ahead protect their entries", cli, "TestSweepRefreshesAgents",
+		"status/liveness/agents.go", " || report.Status.LastHeartbeatTime.After(now)", ""},
 	{"no member has the name", sweep, "TestMemberProtectsItems",
 		"status/liveness/tracker.go", "o.Member || member.live", "false"},
 	{"no member had the name during the grace period", sweep, "TestMemberProtectsItems",
