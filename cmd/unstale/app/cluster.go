@@ -15,6 +15,7 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
@@ -164,7 +165,8 @@ func checkReports(reports []status.TargetReport) error {
 			continue
 		}
 		for f := range report.Findings() {
-			if f.Reason == verdict.Unconfirmed {
+			// Node recovery refuses whatever needs a longer observation than a plan has.
+			if f.Reason == verdict.Unconfirmed && f.Verdict != noderecovery.Refuse {
 				problems = append(problems, report.Target+" has unconfirmed entries")
 				break
 			}

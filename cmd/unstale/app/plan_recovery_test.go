@@ -102,3 +102,13 @@ func TestPlanReportsBrokenInfrastructureSources(t *testing.T) {
 		expect(t, exitFailed, "Prune", "infrastructure hosts.no.such: the API group no.such is not installed", "clusterAPI: ",
 			"/nonexistent")
 }
+
+// TestPlanOfNodeWithUnobservedMachine verifies that a plan is complete although only a pruner can confirm that a machine
+// object is gone, by having seen it before.
+func TestPlanOfNodeWithUnobservedMachine(t *testing.T) {
+	f := newRecoveryFixture(t)
+	f.server.Apply(t, "", fmt.Sprintf(`{apiVersion: v1, kind: Node, metadata: {name: %s, annotations: {a/b: default/gone},
+  labels: {unstale.dev/removable: "true"}}}`, f.unknownNode))
+	f.configurePrune("10m", "infrastructure: [{resource: {version: v1, resource: configmaps}, match: {annotation: a/b}}]")
+	f.run("plan").expect(t, exitOK, "Refuse", "Unconfirmed")
+}
