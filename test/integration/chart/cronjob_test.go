@@ -261,11 +261,12 @@ func (c *cluster) newJob(t *testing.T, node string) *job {
 	return j
 }
 
-// run runs the container's command, and returns its log. It fails the test if the command fails or prints a warning.
+// run runs the container's command, and returns its log. It fails the test if the command fails or prints a warning
+// about anything but the mode.
 func (j *job) run(t *testing.T) []byte {
 	t.Helper()
 	log := runCLI(t, apiserver.WriteKubeconfig(t, j.api), nil, j.args...)
-	if bytes.Contains(log, []byte("Warning:")) { // for example, about a missing permission
+	if bytes.Count(log, []byte("Warning:")) > bytes.Count(log, []byte("the mode is Report; set")) { // such as a missing permission
 		t.Errorf("the Job printed a warning:\n%s", log)
 	}
 	return log

@@ -370,6 +370,12 @@ func TestInvalidValues(t *testing.T) {
 			wantErr: "maxRemovals",
 		},
 		{
+			name: "entries of Nodes with node recovery",
+			values: `config: {mode: Enforce, presets: [], nodeRecovery: {}, entries: [
+  {name: a, resource: {version: v1, resource: nodes}, paths: [{path: metadata.labels, pattern: '^a\.io/(.+)$'}]}]}`,
+			wantErr: "patches Nodes",
+		},
+		{
 			name:    "days in an optional duration",
 			values:  "config: {nodeRecovery: {prune: {after: 1d}}}",
 			wantErr: "prune/after",

@@ -6,6 +6,13 @@
 {{- fail (printf "config.mode=Enforce requires an explicit config.presets list, which may be empty; to enforce the presets detected in this cluster, pass %s" (include "unstale.presetsFlag" .)) }}
 {{- end }}
 
+{{- /* Each of the two policies for Nodes would deny what the other allows. */}}
+{{- range $settings.entries }}
+{{- if and $settings.recovery $.Values.admissionPolicies.enabled (eq .mode "Enforce") (not .resource.group) (eq .patchedResource "nodes") }}
+{{- fail (printf "target %s patches Nodes, which the admission policies cannot allow together with config.nodeRecovery; set mode: Report on the target, or use a second release" .name) }}
+{{- end }}
+{{- end }}
+
 {{- /* The schema checks only the syntax of durations. Agents do not start with one that is out of range. */}}
 {{- $config := $settings.config }}
 {{- $durations := list (list "sweepInterval" $config.sweepInterval "24h") (list "gracePeriod" $config.gracePeriod "1h") (list "kernel.gracePeriod" ($config.kernel).gracePeriod "1h") }}
