@@ -130,3 +130,14 @@ type claim struct {
 		VolumeName string `json:"volumeName"`
 	} `json:"spec"`
 }
+
+// Attachment is a VolumeAttachment. Its JSON format is stable.
+type Attachment struct {
+	Name string `json:"name"`
+	// Message describes the volume and the state of the attachment.
+	Message string `json:"message"`
+	// Claim is the PersistentVolumeClaim that is bound to the volume, as NAMESPACE/NAME.
+	Claim string `json:"claim,omitempty"`
+	// Exclusive is true if the volume is attached, and its access modes allow only one node at a time.
+	Exclusive bool `json:"-"`
+}
