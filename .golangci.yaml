@@ -108,6 +108,16 @@ linters:
             - github.com/unstale/unstale/status/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        status-stuck:
+          list-mode: lax
+          files:
+            - "${config-path}/status/stuck/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/status/kube
+            - github.com/unstale/unstale/status/storage
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         agent:
           list-mode: lax
           files:

@@ -23,6 +23,7 @@ require (
 	golang.org/x/term v0.45.0 // terminal detection
 	golang.org/x/time v0.15.0 // rate limits
 	google.golang.org/grpc v1.82.1 // CRI client; the build tag grpcnotrace saves 7 MB
+	google.golang.org/protobuf v1.36.12 // skips the unused fields of pods and Nodes
 	gopkg.in/evanphx/json-patch.v4 v4.13.0 // merge patches for the SweepReport
 	gopkg.in/natefinch/lumberjack.v2 v2.2.1 // rotates --log-file
 	k8s.io/api v0.37.2
@@ -89,7 +90,6 @@ require (
 	golang.org/x/oauth2 v0.36.0 // indirect
 	golang.org/x/text v0.41.0 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260526163538-3dc84a4a5aaa // indirect
-	google.golang.org/protobuf v1.36.12 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
 	k8s.io/kube-openapi v0.0.0-20260721132016-d427ff9ee9ad // indirect
 	sigs.k8s.io/randfill v1.0.0 // indirect

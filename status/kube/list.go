@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 
@@ -22,7 +23,7 @@ var ErrStop = errors.New("stop listing")
 // Each lists a collection and calls fn for each item, holding only one item in memory at a time. It uses the selectors
 // of opts, and opts.Limit as the page size. After an error, the items seen so far are an incomplete list.
 func Each[T any](ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*T) error) error {
-	return streamList(ctx, c, collection, opts, runtime.ContentTypeJSON, fn)
+	return streamList(ctx, c, collection, opts, runtime.ContentTypeJSON, jsonPages(fn))
 }
 
 // EachMetadata is like Each, but requests only the metadata of each item, with managedFields reduced as by
@@ -30,23 +31,30 @@ func Each[T any](ctx context.Context, c *Client, collection Ref, opts metav1.Lis
 func EachMetadata(
 	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*metav1.PartialObjectMetadata) error,
 ) error {
-	return streamList(ctx, c, collection, opts, acceptMetadataList, func(metadata *wireMetadata) error {
+	return streamList(ctx, c, collection, opts, acceptMetadataList, jsonPages(func(metadata *wireMetadata) error {
 		item := metadata.object()
 		if item.Name == "" || item.UID == "" {
 			return errors.New("an item has no name or UID")
 		}
 		return fn(item)
-	})
+	}))
+}
+
+// A pageDecoder consumes the items of a page, and returns the page without them.
+type pageDecoder func(io.Reader) (*metav1.List, error)
+
+func jsonPages[T any](fn func(*T) error) pageDecoder {
+	return func(body io.Reader) (*metav1.List, error) { return decodePage(json.NewDecoder(body), fn) }
 }
 
 // streamList implements Each for the given Accept header. client-go's pager only follows the continue tokens: the items
-// go to fn as they are decoded, and the pages that the pager receives are empty.
-func streamList[T any](ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error) error {
+// are consumed by decode, and the pages that the pager receives are empty.
+func streamList(ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, decode pageDecoder) error {
 	listPager := pager.New(func(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
-		return streamPage(ctx, c, collection, opts, accept, fn)
+		return streamPage(ctx, c, collection, opts, accept, decode)
 	})
 	listPager.PageSize = defaultPageSize
-	listPager.FullListIfExpired = false // fn would see items twice
+	listPager.FullListIfExpired = false // decode would see items twice
 
 	_, _, err := listPager.List(WithoutLogging(ctx), opts)
 	if errors.Is(err, ErrStop) {
@@ -55,8 +63,8 @@ func streamList[T any](ctx context.Context, c *Client, collection Ref, opts meta
 	return wrapError("list", collection, err)
 }
 
-func streamPage[T any](
-	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error,
+func streamPage(
+	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, decode pageDecoder,
 ) (runtime.Object, error) {
 	req, err := c.newRequest(http.MethodGet, collection)
 	if err != nil {
@@ -73,7 +81,7 @@ func streamPage[T any](
 	}
 	defer body.Close()
 
-	page, err := decodePage(json.NewDecoder(body), fn)
+	page, err := decode(body)
 	if err != nil {
 		return nil, err
 	}

@@ -28,6 +28,8 @@ type ListResult struct {
 type Inventory struct {
 	// Lists has an item for each resource that Read tried to list.
 	Lists []ListResult
+	// TerminatingClaims holds the claims whose deletion waits until no pod uses them, as NAMESPACE/NAME.
+	TerminatingClaims sets.Set[string]
 
 	attachments   []*attachment
 	volumes       []*volume
@@ -38,7 +40,7 @@ type Inventory struct {
 // Read lists the storage objects that match a label selector. If namespace is set, it lists only the claims in that
 // namespace. Errors are recorded in Inventory.Lists.
 func Read(ctx context.Context, client *kube.Client, namespace, labelSelector string) *Inventory {
-	inv := &Inventory{nodes: newNodeIndex()}
+	inv := &Inventory{TerminatingClaims: sets.New[string](), nodes: newNodeIndex()}
 	opts := metav1.ListOptions{LabelSelector: labelSelector, Limit: 1000} // storage objects are small
 	if namespace == "" {
 		err := kube.Each(ctx, client, kube.Ref{Resource: status.VolumeAttachments.GroupVersionResource}, opts, func(a *attachment) error {
@@ -59,6 +61,9 @@ func Read(ctx context.Context, client *kube.Client, namespace, labelSelector str
 
 	claims := kube.Ref{Resource: status.PersistentVolumeClaims.GroupVersionResource, Namespace: namespace}
 	err := kube.Each(ctx, client, claims, opts, func(c *claim) error {
+		if c.Metadata.DeletionTimestamp != nil && slices.Contains(c.Metadata.Finalizers, "kubernetes.io/pvc-protection") {
+			inv.TerminatingClaims.Insert(c.Metadata.Namespace + "/" + c.Metadata.Name)
+		}
 		// A bound claim keeps the annotation, but the scheduler ignores it. A tenant can set it to anything.
 		if c.Spec.VolumeName == "" && len(validation.IsDNS1123Subdomain(c.Metadata.Annotations.SelectedNode)) == 0 {
 			inv.unboundClaims = append(inv.unboundClaims, c)
@@ -72,6 +77,25 @@ func Read(ctx context.Context, client *kube.Client, namespace, labelSelector str
 // AddNode records an existing Node.
 func (inv *Inventory) AddNode(node *metav1.PartialObjectMetadata) {
 	inv.nodes.add(node.Name, node.Labels)
+}
+
+// Attachments returns all VolumeAttachments by node, sorted by name.
+func (inv *Inventory) Attachments() map[string][]Attachment {
+	volumes := make(map[string]*volume, len(inv.volumes))
+	for _, v := range inv.volumes {
+		volumes[v.Metadata.Name] = v
+	}
+	byNode := map[string][]Attachment{}
+	for _, a := range inv.attachments {
+		out := Attachment{Name: a.Metadata.Name, Message: a.describe(), Terminating: a.Metadata.DeletionTimestamp != nil}
+		if v := volumes[a.Spec.Source.PersistentVolumeName]; v != nil {
+			modes := v.Spec.AccessModes
+			out.Claim = v.boundClaim()
+			out.Exclusive = a.Status.Attached && !slices.Contains(modes, corev1.ReadWriteMany) && !slices.Contains(modes, corev1.ReadOnlyMany)
+		}
+		byNode[a.Spec.NodeName] = append(byNode[a.Spec.NodeName], out)
+	}
+	return byNode
 }
 
 // Evaluate returns a finding for each storage object that needs attention, sorted by reason, namespace and name. All

@@ -46,6 +46,19 @@ func (f *Finding) DependsOn(name string) bool {
 	return f.Reason == verdict.PinnedToDeletedNode && slices.Contains(f.Nodes, hostname)
 }
 
+// Attachment is a VolumeAttachment. Its JSON format is stable.
+type Attachment struct {
+	Name string `json:"name"`
+	// Message describes the volume and the state of the attachment.
+	Message string `json:"message"`
+	// Claim is the PersistentVolumeClaim that is bound to the volume, as NAMESPACE/NAME.
+	Claim string `json:"claim,omitempty"`
+	// Exclusive is true if the volume is attached, and its access modes allow only one node at a time.
+	Exclusive bool `json:"-"`
+	// Terminating is true if a detach was requested.
+	Terminating bool `json:"-"`
+}
+
 // The following types hold only the fields that decisions need, so that thousands of them fit in memory, and so that
 // no other field can fail the decoding of a list.
 
@@ -72,6 +85,7 @@ type attachment struct {
 		} `json:"source"`
 	} `json:"spec"`
 	Status struct {
+		Attached    bool `json:"attached"`
 		DetachError struct {
 			Message string `json:"message"`
 		} `json:"detachError"`
@@ -101,6 +115,7 @@ type volume struct {
 			Namespace string `json:"namespace"`
 			Name      string `json:"name"`
 		} `json:"claimRef"`
+		AccessModes   []corev1.PersistentVolumeAccessMode  `json:"accessModes"`
 		NodeAffinity  corev1.VolumeNodeAffinity            `json:"nodeAffinity"`
 		ReclaimPolicy corev1.PersistentVolumeReclaimPolicy `json:"persistentVolumeReclaimPolicy"`
 	} `json:"spec"`
@@ -120,24 +135,15 @@ func (v *volume) boundClaim() string {
 
 type claim struct {
 	Metadata struct {
-		Namespace   string `json:"namespace"`
-		Name        string `json:"name"`
-		Annotations struct {
+		Namespace         string       `json:"namespace"`
+		Name              string       `json:"name"`
+		DeletionTimestamp *metav1.Time `json:"deletionTimestamp"`
+		Finalizers        []string     `json:"finalizers"`
+		Annotations       struct {
 			SelectedNode string `json:"volume.kubernetes.io/selected-node"`
 		} `json:"annotations"`
 	} `json:"metadata"`
 	Spec struct {
 		VolumeName string `json:"volumeName"`
 	} `json:"spec"`
-}
-
-// Attachment is a VolumeAttachment. Its JSON format is stable.
-type Attachment struct {
-	Name string `json:"name"`
-	// Message describes the volume and the state of the attachment.
-	Message string `json:"message"`
-	// Claim is the PersistentVolumeClaim that is bound to the volume, as NAMESPACE/NAME.
-	Claim string `json:"claim,omitempty"`
-	// Exclusive is true if the volume is attached, and its access modes allow only one node at a time.
-	Exclusive bool `json:"-"`
 }

@@ -2,9 +2,48 @@ package stuck
 
 import (
 	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/util/validation"
+	"k8s.io/component-helpers/storage/ephemeral"
+
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/storage"
+)
+
+const (
+	pageSize = 1000
+	// A tenant can give a pod thousands of finalizers and volumes.
+	maxFinalizers = 5
+	maxClaims     = 32
+)
+
+// The fields that newPod and newNode read.
+var (
+	podFields = kube.Fields{
+		// metadata: name, namespace, deletionTimestamp, the kind, name, apiVersion and controller of owners, finalizers
+		1: {1: nil, 3: nil, 9: nil, 13: {1: nil, 3: nil, 5: nil, 6: nil}, 14: nil},
+		// spec: the name, persistentVolumeClaim and ephemeral of volumes, nodeName, hostNetwork
+		2: {1: {1: nil, 2: {10: nil, 29: {}}}, 10: nil, 11: nil},
+		// status: phase, the type, status and lastTransitionTime of conditions, hostIP, podIP, startTime
+		3: {1: nil, 2: {1: nil, 2: nil, 4: nil}, 5: nil, 6: nil, 7: nil},
+	}
+	nodeFields = kube.Fields{
+		// metadata: name, creationTimestamp, deletionTimestamp, labels, finalizers
+		1: {1: nil, 8: nil, 9: nil, 11: nil, 14: nil},
+		// spec: podCIDRs
+		2: {7: nil},
+		// status: the type, status and lastTransitionTime of conditions, addresses
+		3: {4: {1: nil, 2: nil, 4: nil}, 5: nil},
+	}
 )
 
 // Find lists pods and storage objects, and then the Nodes, so that a node that joins in the meantime cannot appear
@@ -14,5 +53,147 @@ import (
 // namespace and labelSelector may be empty. They select the pods and storage objects. A dead Node is reported if it has
 // any of those, or if it is selected itself.
 func Find(ctx context.Context, client *kube.Client, namespace, labelSelector string, now time.Time) *Result {
-	return &Result{}
+	var inventory *storage.Inventory
+	var wg sync.WaitGroup
+	wg.Go(func() { inventory = storage.Read(ctx, client, namespace, labelSelector) })
+
+	c := cluster{nodes: map[string]*node{}, pods: map[string][]*pod{}}
+	pods := storage.ListResult{Resource: kube.APIResource{GroupVersionResource: kube.Pods, Kind: "Pod", Namespaced: true}}
+	opts := metav1.ListOptions{LabelSelector: labelSelector, Limit: pageSize}
+	pods.Err = kube.EachProtobuf(ctx, client, kube.Ref{Resource: kube.Pods, Namespace: namespace}, opts, podFields, func(p *corev1.Pod) error {
+		c.pods[p.Spec.NodeName] = append(c.pods[p.Spec.NodeName], newPod(p))
+		return nil
+	})
+	if pods.Err != nil {
+		clear(c.pods) // a part of the pods could give a wrong picture of the network plugin
+	}
+	wg.Wait()
+
+	selector, err := labels.Parse(labelSelector)
+	if err != nil || namespace != "" {
+		selector = labels.Nothing()
+	}
+	nodes := storage.ListResult{Resource: kube.APIResource{GroupVersionResource: kube.Nodes, Kind: "Node"}}
+	opts = metav1.ListOptions{Limit: pageSize}
+	nodes.Err = kube.EachProtobuf(ctx, client, kube.Ref{Resource: kube.Nodes}, opts, nodeFields, func(n *corev1.Node) error {
+		inventory.AddNode(&metav1.PartialObjectMetadata{ObjectMeta: n.ObjectMeta})
+		c.nodes[n.Name] = newNode(n, selector.Matches(labels.Set(n.Labels)))
+		return nil
+	})
+	if nodes.Err == nil && len(c.nodes) == 0 {
+		nodes.Err = errors.New("the cluster has no Nodes")
+	}
+	if nodes.Err != nil {
+		return &Result{Storage: []storage.Finding{}, Lists: []storage.ListResult{nodes}}
+	}
+
+	c.attachments, c.terminatingClaims = inventory.Attachments(), inventory.TerminatingClaims
+	c.pendingByClaim = map[string][]*pod{}
+	for _, onNode := range c.pods {
+		for _, p := range onNode {
+			if p.phase == corev1.PodPending {
+				for _, claim := range p.claims {
+					c.pendingByClaim[p.namespace+"/"+claim] = append(c.pendingByClaim[p.namespace+"/"+claim], p)
+				}
+			}
+		}
+	}
+
+	result := &Result{Nodes: c.decide(now), Storage: inventory.Evaluate(), Lists: append(inventory.Lists, pods, nodes)}
+	for i := range result.Storage {
+		f := &result.Storage[i]
+		for _, p := range c.pendingByClaim[f.Claim] {
+			f.PendingPods = append(f.PendingPods, p.namespace+"/"+p.name)
+		}
+		slices.Sort(f.PendingPods)
+	}
+	return result
 }
+
+// pod holds what decisions need of a Pod. A time is zero if the event has not happened.
+type pod struct {
+	namespace, name, node string
+	phase                 corev1.PodPhase
+	scheduled, started    time.Time
+	deletion              time.Time // the end of the grace period
+	finalizers            []string
+	claims                []string
+	statefulSet           string
+	perNode               bool // a DaemonSet's pod or a mirror pod, which would not run elsewhere
+	hostNetwork           bool
+	ip, hostIP            netip.Addr
+}
+
+func newPod(in *corev1.Pod) *pod {
+	p := &pod{namespace: in.Namespace, name: in.Name, node: in.Spec.NodeName, phase: in.Status.Phase, hostNetwork: in.Spec.HostNetwork}
+	p.ip, _ = netip.ParseAddr(in.Status.PodIP)
+	p.hostIP, _ = netip.ParseAddr(in.Status.HostIP)
+	if in.Status.StartTime != nil {
+		p.started = in.Status.StartTime.Time
+	}
+	for _, c := range in.Status.Conditions {
+		if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionTrue {
+			p.scheduled = c.LastTransitionTime.Time
+		}
+	}
+	if in.DeletionTimestamp != nil {
+		p.deletion, p.finalizers = in.DeletionTimestamp.Time, firstFinalizers(in.Finalizers)
+	}
+
+	if owner := metav1.GetControllerOfNoCopy(in); owner != nil {
+		p.perNode = owner.Kind == "DaemonSet" || owner.Kind == "Node"
+		// The API server does not validate the name of an owner.
+		if owner.APIVersion == "apps/v1" && owner.Kind == "StatefulSet" && strings.HasPrefix(in.Name, owner.Name+"-") {
+			p.statefulSet = owner.Name
+		}
+	}
+	for _, v := range in.Spec.Volumes {
+		var claim string
+		if v.PersistentVolumeClaim != nil {
+			claim = v.PersistentVolumeClaim.ClaimName
+		} else if v.Ephemeral != nil {
+			claim = ephemeral.VolumeClaimName(in, &v)
+		}
+		// Nor does it validate the name of a claim.
+		if claim != "" && len(claim) <= validation.DNS1123SubdomainMaxLength && len(p.claims) < maxClaims && !slices.Contains(p.claims, claim) {
+			p.claims = append(p.claims, claim)
+		}
+	}
+	return p
+}
+
+func (p *pod) finished() bool { return p.phase == corev1.PodSucceeded || p.phase == corev1.PodFailed }
+
+// node holds what decisions need of a Node.
+type node struct {
+	selected                   bool
+	created, unknown, deletion time.Time
+	finalizers                 []string
+	podCIDRs                   []netip.Prefix
+	addresses                  []netip.Addr
+}
+
+func newNode(in *corev1.Node, selected bool) *node {
+	n := &node{selected: selected, created: in.CreationTimestamp.Time}
+	if in.DeletionTimestamp != nil {
+		n.deletion, n.finalizers = in.DeletionTimestamp.Time, firstFinalizers(in.Finalizers)
+	}
+	for _, c := range in.Status.Conditions {
+		if c.Type == corev1.NodeReady && c.Status == corev1.ConditionUnknown {
+			n.unknown = c.LastTransitionTime.Time
+		}
+	}
+	for _, text := range in.Spec.PodCIDRs {
+		if cidr, err := netip.ParsePrefix(text); err == nil {
+			n.podCIDRs = append(n.podCIDRs, cidr)
+		}
+	}
+	for _, address := range in.Status.Addresses {
+		if ip, err := netip.ParseAddr(address.Address); err == nil {
+			n.addresses = append(n.addresses, ip)
+		}
+	}
+	return n
+}
+
+func firstFinalizers(all []string) []string { return slices.Clone(all[:min(len(all), maxFinalizers)]) }

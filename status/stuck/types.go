@@ -31,7 +31,7 @@ type Result struct {
 	// Storage lists the storage objects that depend on deleted nodes, with their Pending pods.
 	Storage []storage.Finding
 	// Lists has an item for each resource that Find tried to list, including Pods and Nodes. The caller must report those
-	// with an error as not checked.
+	// with an error as not checked. If the Nodes cannot be listed, nothing was checked, and theirs is the only item.
 	Lists []storage.ListResult
 }
 
@@ -64,20 +64,17 @@ type Pod struct {
 
 // Blocked is an object that cannot make progress.
 type Blocked struct {
-	// Kind is StatefulSet, Pod, PersistentVolumeClaim or Namespace.
+	// Kind is StatefulSet, Pod or PersistentVolumeClaim.
 	Kind      string `json:"kind"`
-	Namespace string `json:"namespace,omitempty"`
+	Namespace string `json:"namespace"`
 	Name      string `json:"name"`
 	// Deletion is true if it is the deletion of the object that waits.
 	Deletion bool `json:"deletion,omitempty"`
 }
 
-// String returns, for example, "StatefulSet shop/db" or "deletion of Namespace shop".
+// String returns, for example, "StatefulSet shop/db" or "deletion of PersistentVolumeClaim shop/data".
 func (b Blocked) String() string {
-	s := b.Kind + " " + b.Name
-	if b.Namespace != "" {
-		s = b.Kind + " " + b.Namespace + "/" + b.Name
-	}
+	s := b.Kind + " " + b.Namespace + "/" + b.Name
 	if b.Deletion {
 		return "deletion of " + s
 	}

@@ -1,0 +1,145 @@
+package kube
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/metadata"
+	"k8s.io/client-go/rest"
+)
+
+// maxItemBytes is far above the size of any object that etcd stores.
+const maxItemBytes = 64 << 20
+
+// Fields selects fields of a protobuf message by their numbers in generated.proto. A nil value selects a whole field,
+// and any other value selects the fields of a nested message.
+type Fields map[protowire.Number]Fields
+
+type message[T any] interface {
+	*T
+	Unmarshal([]byte) error
+}
+
+// EachProtobuf is like Each for a built-in type, but requests protobuf and decodes only the given fields, which is many
+// times faster for pods and Nodes. If a proxy responds with JSON instead, all fields are decoded.
+func EachProtobuf[T any, PT message[T]](
+	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fields Fields, fn func(*T) error,
+) (err error) {
+	// Errors also arrive as protobuf, which only the metadata client's codecs can decode.
+	clone := *c
+	if clone.rest, err = rest.UnversionedRESTClientForConfigAndClient(metadata.ConfigFor(c.config), c.rest.Client); err != nil {
+		return err
+	}
+
+	var selected []byte
+	accept := runtime.ContentTypeProtobuf + "," + runtime.ContentTypeJSON
+	return streamList(ctx, &clone, collection, opts, accept, func(body io.Reader) (*metav1.List, error) {
+		r := bufio.NewReaderSize(body, 64<<10)
+		if magic, _ := r.Peek(4); string(magic) != "k8s\x00" {
+			return jsonPages(fn)(r)
+		}
+		_, _ = r.Discard(4)
+		return decodeProtobufPage(r, func(data []byte) (err error) {
+			if selected, err = fields.appendSelected(selected[:0], data); err != nil {
+				return err
+			}
+			item := new(T)
+			if err := PT(item).Unmarshal(selected); err != nil {
+				return err
+			}
+			return fn(item)
+		})
+	})
+}
+
+// decodeProtobufPage reads a runtime.Unknown that holds a list, passes each item to fn, and returns the page without its
+// items. It fails unless the list is complete. fn must not keep its argument.
+func decodeProtobufPage(r *bufio.Reader, fn func([]byte) error) (*metav1.List, error) {
+	const unknownTypeMeta, unknownRaw, listMetadata, listItems = 1, 2, 1, 2
+	// All of these fields are a tag, a length and that many bytes.
+	var data []byte
+	readField := func() (number protowire.Number, size int, err error) {
+		tag, tagErr := binary.ReadUvarint(r)
+		length, err := binary.ReadUvarint(r)
+		if err := errors.Join(tagErr, err); err != nil {
+			return 0, 0, err
+		}
+		number, wireType := protowire.DecodeTag(tag)
+		if wireType != protowire.BytesType || length > maxItemBytes {
+			return 0, 0, errUnexpectedResponse
+		}
+		data = slices.Grow(data[:0], int(length))[:length]
+		_, err = io.ReadFull(r, data)
+		return number, protowire.SizeTag(number) + protowire.SizeBytes(len(data)), err
+	}
+
+	var typeMeta runtime.TypeMeta
+	number, _, err := readField()
+	if err != nil {
+		return nil, err
+	}
+	if number != unknownTypeMeta || typeMeta.Unmarshal(data) != nil || !strings.HasSuffix(typeMeta.Kind, "List") {
+		return nil, errUnexpectedResponse
+	}
+	tag, _ := binary.ReadUvarint(r)
+	left, err := binary.ReadUvarint(r)
+	if err != nil || tag != protowire.EncodeTag(unknownRaw, protowire.BytesType) {
+		return nil, errUnexpectedResponse
+	}
+
+	page := &metav1.List{}
+	for left > 0 {
+		number, size, err := readField()
+		switch {
+		case err != nil:
+		case uint64(size) > left:
+			err = errUnexpectedResponse
+		case number == listMetadata:
+			err = page.ListMeta.Unmarshal(data)
+		case number == listItems:
+			err = fn(data)
+		}
+		if err != nil {
+			return nil, err
+		}
+		left -= uint64(size)
+	}
+	return page, nil
+}
+
+// appendSelected appends the selected fields of the message in src to dst.
+func (f Fields) appendSelected(dst, src []byte) ([]byte, error) {
+	for len(src) > 0 {
+		number, wireType, size := protowire.ConsumeField(src)
+		if size < 0 {
+			return nil, protowire.ParseError(size)
+		}
+		field := src[:size]
+		src = src[size:]
+
+		switch nested, ok := f[number]; {
+		case !ok:
+		case nested == nil || wireType != protowire.BytesType:
+			dst = append(dst, field...)
+		default:
+			value, _ := protowire.ConsumeBytes(field[protowire.SizeTag(number):])
+			dst = protowire.AppendTag(dst, number, wireType)
+			start := len(dst)
+			var err error
+			if dst, err = nested.appendSelected(dst, value); err != nil {
+				return nil, err
+			}
+			var length [binary.MaxVarintLen64]byte
+			dst = slices.Insert(dst, start, protowire.AppendVarint(length[:0], uint64(len(dst)-start))...)
+		}
+	}
+	return dst, nil
+}
