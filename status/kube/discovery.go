@@ -5,10 +5,12 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	apidiscoveryv2 "k8s.io/api/apidiscovery/v2"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
@@ -22,10 +24,17 @@ import (
 // This file does not use k8s.io/client-go/discovery, which links the scheme of every built-in API group into an agent
 // that runs on every node.
 
+// acceptAggregated requests every group and resource in one document. The API server serves it since Kubernetes 1.30.
+const acceptAggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
+
 // getDiscovery reads the discovery document at path into obj and verifies its kind.
 func (c *Client) getDiscovery(ctx context.Context, path, kind string, obj runtime.Object) error {
 	// Discovery precedes each patch, so it is no more throttled than the patch.
-	body, err := c.readResponse(ctx, c.rest.Get().AbsPath(path).Throttle(nil))
+	req := c.rest.Get().AbsPath(path).Throttle(nil)
+	if _, ok := obj.(*apidiscoveryv2.APIGroupDiscoveryList); ok {
+		req.SetHeader("Accept", acceptAggregated+","+runtime.ContentTypeJSON)
+	}
+	body, err := c.readResponse(ctx, req)
 	if err != nil {
 		return fmt.Errorf("get %s: %w", path, err)
 	}
@@ -70,8 +79,7 @@ type APIResource struct {
 	Kind         string
 	Namespaced   bool
 	HasStatus    bool // the resource has a status subresource
-	Stored       bool // the version is known to be the storage version
-	Listable     bool
+	Stored       bool // the version is known to be the storage version; PreferredResources cannot tell
 	SingularName string
 	ShortNames   []string
 }
@@ -132,7 +140,6 @@ func (c *Client) Resources(ctx context.Context, gv schema.GroupVersion) ([]APIRe
 			Namespaced:           r.Namespaced,
 			HasStatus:            hasStatus,
 			Stored:               r.StorageVersionHash == StorageVersionHash(gv.WithKind(r.Kind)),
-			Listable:             slices.Contains(r.Verbs, "list"),
 		})
 	}
 	return resources, nil
@@ -172,24 +179,47 @@ func (c *Client) ResourceForKind(ctx context.Context, apiVersion, kind string) (
 	return APIResource{}, &meta.NoKindMatchError{GroupKind: gv.WithKind(kind).GroupKind(), SearchedVersions: []string{gv.Version}}
 }
 
-// PreferredResources returns every listable resource in its most preferred version. failed holds the errors of API
-// groups that could not be read, for example because an aggregated API server is down.
+// PreferredResources returns every listable resource in its most preferred version, using two requests. failed holds the
+// errors of API groups whose resources are not all known, for example because an aggregated API server is down.
 func (c *Client) PreferredResources(ctx context.Context) (resources []APIResource, failed map[string]error, err error) {
-	versions, err := c.GroupVersions(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	failed = map[string]error{}
-	seen := sets.New[schema.GroupResource]()
-	for _, gv := range versions {
-		served, err := c.Resources(ctx, gv)
-		if err != nil {
-			failed[gv.Group] = err
+	var groups []apidiscoveryv2.APIGroupDiscovery
+	for _, path := range []string{"/api", "/apis"} {
+		var list apidiscoveryv2.APIGroupDiscoveryList
+		err := c.getDiscovery(ctx, path, "APIGroupDiscoveryList", &list)
+		if list.Kind == "APIVersions" || list.Kind == "APIGroupList" {
+			return nil, nil, errors.New("the server does not serve aggregated discovery; Kubernetes 1.30 or later is required")
 		}
-		for _, r := range served {
-			if r.Listable && !seen.Has(r.GroupResource()) {
-				seen.Insert(r.GroupResource())
-				resources = append(resources, r)
+		if err != nil {
+			return nil, nil, err
+		}
+		groups = append(groups, list.Items...)
+	}
+
+	failed = map[string]error{}
+	for _, group := range groups {
+		seen := sets.New[string]()
+		for _, version := range group.Versions { // in order of preference
+			gv := schema.GroupVersion{Group: group.Name, Version: version.Version}
+			if version.Freshness == apidiscoveryv2.DiscoveryFreshnessStale {
+				failed[gv.Group] = fmt.Errorf("%s is unavailable", gv)
+				continue
+			}
+			for _, r := range version.Resources {
+				// A resource without a kind is only the parent of subresources.
+				if r.ResponseKind == nil || !slices.Contains(r.Verbs, "list") || seen.Has(r.Resource) {
+					continue
+				}
+				seen.Insert(r.Resource)
+				resources = append(resources, APIResource{
+					GroupVersionResource: gv.WithResource(r.Resource),
+					Kind:                 r.ResponseKind.Kind,
+					SingularName:         r.SingularResource,
+					ShortNames:           r.ShortNames,
+					Namespaced:           r.Scope == apidiscoveryv2.ScopeNamespace,
+					HasStatus: slices.ContainsFunc(r.Subresources, func(s apidiscoveryv2.APISubresourceDiscovery) bool {
+						return s.Subresource == "status"
+					}),
+				})
 			}
 		}
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// cliQPS exceeds the agents' limit because a user is waiting. The number of concurrent requests is small, and API
-// Priority and Fairness protects the server.
+// cliQPS exceeds the agents' limit because a user is waiting: 32 concurrent lists with a round trip of 80 ms are 400
+// requests per second. API Priority and Fairness protects the server.
 const cliQPS = 500
 
 // globalOptions holds the flags of all commands. It uses clientcmd rather than k8s.io/cli-runtime, which would link
