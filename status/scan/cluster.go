@@ -109,22 +109,18 @@ func (s *search) scanResource(ctx context.Context, resource kube.APIResource, de
 	}
 
 	for _, location := range s.discoverLocations(ctx, resource, evaluated) {
-		counts := location.countUnevaluated()
-		if counts.Total() == counts.Live {
+		if len(location.Entries) == 0 {
 			continue
 		}
-		for _, name := range location.Stale {
-			if location.evaluated[name] < location.entries[name] {
-				deletedNodes.Insert(name)
-			}
-		}
+		deletedNodes.Insert(location.Deleted...)
+		counts := location.count(deletedNodes)
+		s.total.Merge(&v1alpha1.Result{Counts: counts})
 		findings = append(findings, Finding{
 			Resource:      resource.String(),
 			Location:      location.Describe(resource),
 			Counts:        counts,
-			Names:         len(location.entries),
+			Names:         location.Existing + len(location.Entries),
 			ExistingNames: location.Existing,
-			Uncertain:     location.Uncertain,
 			HasStatus:     resource.HasStatus,
 		})
 	}
@@ -134,7 +130,7 @@ func (s *search) scanResource(ctx context.Context, resource kube.APIResource, de
 // scanExclusions is Coverage.NeverSearched for Cluster.
 var scanExclusions = []string{
 	"other built-in resources, such as Pods, ConfigMaps and Endpoints",
-	"spec, labels and annotations, unless a target covers them",
+	"spec, labels and annotations other than spec.nodeName and the hostname label, unless a target covers them",
 	"node names in single fields, inside longer names, or nested in list items or map entries, unless a target covers them",
 	"the names of objects that have finalizers or owners, unless a target covers them",
 	"the status and finalizers of per-node objects that a target covers",
@@ -147,6 +143,7 @@ type search struct {
 	Options
 	client     *kube.Client
 	nodes      Nodes
+	names      *nodeNames
 	storage    *storage.Inventory
 	checked    []Checked
 	notChecked []NotChecked
@@ -168,6 +165,7 @@ func newSearch(ctx context.Context, client *kube.Client, opts Options) (*search,
 		Options: opts,
 		client:  client,
 		nodes:   nodes,
+		names:   newNodeNames(nodes, opts.Tracker),
 		storage: inventory,
 		// Empty lists are encoded as [] rather than null.
 		checked:    []Checked{},
@@ -260,7 +258,7 @@ func (s *search) discoverLocations(ctx context.Context, resource kube.APIResourc
 		return nil
 	}
 
-	resourceScanner := newScanner(s.nodes)
+	resourceScanner := newScanner(s.names)
 	resourceScanner.evaluations = evaluated
 	found, err := resourceScanner.scan(ctx, s.client, resource, s.Scope)
 	if err == nil && !found.Complete {
@@ -269,10 +267,6 @@ func (s *search) discoverLocations(ctx context.Context, resource kube.APIResourc
 	s.recordRead(resource, MethodDiscovery, err)
 	if found.HasShortenedFinalizers {
 		s.addNotChecked(resource.Kind, errors.New("finalizers that may hold a truncated or hashed node name"))
-	}
-
-	for i := range found.Locations {
-		found.Locations[i].ExcludeAliases(s.Tracker)
 	}
 	return found.Locations
 }

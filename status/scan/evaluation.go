@@ -21,7 +21,8 @@ type evaluation struct {
 	entries sets.Set[entryID]
 }
 
-// entryID identifies the entry of one name in one object. path has the format of Location.Path.
+// entryID identifies the entry of one name in one object. path has the format of Location.Path. For the whole object,
+// path and name are empty.
 type entryID struct {
 	object     types.NamespacedName
 	path, name string
@@ -44,8 +45,7 @@ func newEvaluation(target status.Target, report *status.TargetReport, nodes Node
 			}
 			id := entryID{object: objectName, path: locationPaths[finding.Path], name: finding.Key}
 			if target.Objects != nil {
-				// Discovery knows an object only by its own name, even if the target reads the node name from a label.
-				id = entryID{object: objectName, path: objectNamesPath, name: resource.Name}
+				id = entryID{object: objectName}
 			}
 			if _, exists := nodes[id.name]; !exists {
 				e.entries.Insert(id)
@@ -59,7 +59,7 @@ func newEvaluation(target status.Target, report *status.TargetReport, nodes Node
 func locationPathOf(path document.FieldPath) string {
 	var segments []string
 	for _, segment := range path {
-		if !fieldName.MatchString(segment) {
+		if !isFieldName(segment) {
 			segment = "*"
 		}
 		segments = append(segments, segment)

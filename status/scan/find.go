@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	utiljson "k8s.io/apimachinery/pkg/util/json"
 
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -49,33 +50,45 @@ type FindResult struct {
 	HasShortenedFinalizers bool
 }
 
-// Find lists a resource and returns the locations that appear to hold node names: maps and lists in the status,
-// finalizers, or the names of the objects. It stops early after 64 MiB, or if the resource has too many distinct names.
-func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource, scope Scope) (FindResult, error) {
-	return newScanner(nodes).scan(ctx, client, resource, scope)
-}
-
-func (s *scanner) scan(ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope) (FindResult, error) {
-	bytesRead := 0
-	complete := true
-
-	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: scope.Namespace}
-	opts := metav1.ListOptions{LabelSelector: scope.LabelSelector, Limit: pageSize}
-	err := kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error {
-		bytesRead += len(*raw)
-		if bytesRead > maxBytesPerResource || s.tracked > maxTrackedNames {
-			complete = false
-			return kube.ErrStop
-		}
-		var obj object
-		if err := json.Unmarshal(*raw, &obj); err != nil {
-			return err
-		}
-		s.addObject(&obj)
-		return nil
-	})
+// Find loads the tracker, lists a resource, and returns the locations that appear to hold node names. It stops early after
+// 64 MiB, or if the resource has too many distinct names. It needs one existing Node fewer than Cluster does, because
+// the user has chosen the resource.
+func Find(ctx context.Context, client *kube.Client, tracker *liveness.Tracker, resource kube.APIResource, scope Scope) (FindResult, error) {
+	nodes, err := ReadNodes(ctx, tracker, nil)
 	if err != nil {
 		return FindResult{}, err
 	}
-	return FindResult{Locations: s.locations(), Complete: complete && !s.skippedDeep, HasShortenedFinalizers: s.hasShortenedFinalizers()}, nil
+	s := newScanner(newNodeNames(nodes, tracker))
+	s.minExisting--
+	found, err := s.scan(ctx, client, resource, scope)
+	return found, kube.Explain(err)
+}
+
+func (s *scanner) scan(ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope) (FindResult, error) {
+	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: scope.Namespace}
+	opts := metav1.ListOptions{LabelSelector: scope.LabelSelector, Limit: pageSize}
+	if err := kube.Each(ctx, client, collection, opts, s.add); err != nil {
+		return FindResult{}, err
+	}
+	return s.result(), nil
+}
+
+// add records one object. It returns kube.ErrStop once a limit is reached.
+func (s *scanner) add(raw *json.RawMessage) error {
+	s.bytesRead += len(*raw)
+	if s.bytesRead > maxBytesPerResource || s.tracked > maxTrackedNames {
+		s.incomplete = true
+		return kube.ErrStop
+	}
+	// A spec of another shape is an error, but the other fields are still decoded.
+	var obj object
+	if err := utiljson.Unmarshal(*raw, &obj); err != nil && obj.Metadata.Name == "" {
+		return err
+	}
+	s.addObject(&obj)
+	return nil
+}
+
+func (s *scanner) result() FindResult {
+	return FindResult{Locations: s.locations(), Complete: !s.incomplete, HasShortenedFinalizers: s.hasShortenedFinalizers()}
 }

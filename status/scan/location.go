@@ -6,21 +6,32 @@ import (
 	"slices"
 	"strings"
 
+	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/sweep"
 )
 
-// objectNamesPath is the Location.Path of objects that are named after nodes.
-const objectNamesPath = ""
+// The values of Location.Path for objects that each belong to one node.
+const (
+	SpecNodeNamePath  = "spec.nodeName"
+	HostnameLabelPath = "metadata.labels[" + corev1.LabelHostname + "]"
+	ObjectNamePath    = "metadata.name"
+)
 
-// Location describes a field of a resource that holds per-node entries.
+// objectPaths is in order of preference.
+var objectPaths = [...]string{SpecNodeNamePath, HostnameLabelPath, ObjectNamePath}
+
+func isObjectPath(path string) bool { return slices.Contains(objectPaths[:], path) }
+
+// Location describes a field of a resource that holds node names.
 type Location struct {
-	// Path locates the map or list, for example status.nodes. Variable segments are "*". It is empty if the objects
-	// themselves are named after nodes.
+	// Path locates the map or list, for example status.nodes. Variable segments are "*". See also IsObject.
 	Path string
 	// NodeField is the field of a list item that holds the node name. It is empty for map keys and lists of strings.
 	NodeField string
@@ -28,34 +39,68 @@ type Location struct {
 	Ambiguous bool
 	// Prefix and Suffix surround the node name in each entry. They are set only if Path is document.FinalizersPath.
 	Prefix, Suffix string
-	// Unrelated lists the finalizers that have Prefix and Suffix but do not appear to belong to a deleted node, sorted.
-	Unrelated []string
-	// Uncertain is true if the evidence that all names are node names is weak. Such a location must not be trusted.
-	Uncertain bool
-	// Object is set if all entries are in a single object.
+	// Object is set if all entries of Deleted and PossiblyStale are in a single object.
 	Object types.NamespacedName
-	// Existing is the number of distinct existing Nodes that the entries name.
+	// Existing is the number of names and aliases of existing Nodes.
 	Existing int
-	// Stale lists the names without a Node, sorted.
-	Stale []string
-	// Unverified lists the names that ExcludeAliases could not attribute to a Node or rule out, sorted.
-	Unverified []string
 
-	entries   map[string]int // number of entries by name
-	evaluated map[string]int // number of those entries that a target has evaluated
+	// The other names are in one of these sorted lists, unless each of their entries was evaluated by a target or has
+	// document.KeepAnnotation. Deleted holds those that the Tracker knows to have been Nodes. Unrelated holds those that
+	// a scan does not report, because they are invalid or ordinary words, such as "default".
+	Deleted, PossiblyStale, Unrelated []string
+	// Entries counts the entries or objects of each name in Deleted and PossiblyStale.
+	Entries map[string]int
+
+	live int // number of entries of existing Nodes
 }
 
-// countEntries sets Existing and Stale.
-func (l *Location) countEntries(nodes Nodes) {
-	for name := range l.entries {
-		if _, exists := nodes[name]; exists {
+// classifyNames sorts names into the lists of a location, by what a target would do with them.
+func (n *nodeNames) classifyNames(l *Location, names map[string]*occurrences) {
+	l.Entries = map[string]int{}
+	var all occurrences
+	for name, found := range names {
+		class := sweep.ClassifyName(name, n.tracker.Lookup(name))
+		switch {
+		case class == v1alpha1.Live:
 			l.Existing++
+			l.live += found.count
+			continue
+		case found.silenced == found.count:
+			continue
+		case class != v1alpha1.Unverified:
+			l.Deleted = append(l.Deleted, name)
+		case !n.isWord(name) && len(validation.IsDNS1123Subdomain(name)) == 0:
+			l.PossiblyStale = append(l.PossiblyStale, name)
+		default:
+			l.Unrelated = append(l.Unrelated, name)
+			continue
+		}
+		l.Entries[name] = found.count - found.silenced
+		all.add(found.object, false)
+	}
+	l.Object = all.object
+	slices.Sort(l.Deleted)
+	slices.Sort(l.PossiblyStale)
+	slices.Sort(l.Unrelated)
+}
+
+// count classifies the entries. deletedNodes holds the names that other evidence confirms. The entries of deleted nodes
+// are Blocked, because nothing removes them without a target.
+func (l *Location) count(deletedNodes sets.Set[string]) v1alpha1.Counts {
+	var counts v1alpha1.Counts
+	counts.Add(v1alpha1.Live, l.live)
+	for name, n := range l.Entries {
+		if _, deleted := slices.BinarySearch(l.Deleted, name); deleted || deletedNodes.Has(name) {
+			counts.Add(v1alpha1.Blocked, n)
 		} else {
-			l.Stale = append(l.Stale, name)
+			counts.Add(v1alpha1.Unverified, n)
 		}
 	}
-	slices.Sort(l.Stale)
+	return counts
 }
+
+// IsObject reports whether each object belongs to one node. Path is then the field that names it.
+func (l *Location) IsObject() bool { return isObjectPath(l.Path) }
 
 // Pattern returns an anchored regular expression that extracts the node name from a finalizer, or "" if the location
 // has no prefix or suffix.
@@ -66,47 +111,23 @@ func (l *Location) Pattern() string {
 	return "^" + regexp.QuoteMeta(l.Prefix) + "(.+)" + regexp.QuoteMeta(l.Suffix) + "$"
 }
 
-// HasValidPattern reports whether Pattern is specific enough for a target of finalizers.
-func (l *Location) HasValidPattern() bool {
-	pattern, err := regexp.Compile(l.Pattern())
-	if err != nil {
-		return false
-	}
-	path := document.EntryPath{Path: strings.Split(document.FinalizersPath, "."), Pattern: pattern}
-	return len(path.Validate(nil)) == 0
-}
-
-// countUnevaluated counts the entries at the location. It leaves out the stale and unverified ones that targets have
-// evaluated, so that a scan reports each of them once.
-func (l *Location) countUnevaluated() v1alpha1.Counts {
-	var counts v1alpha1.Counts
-	for name, n := range l.entries {
-		if _, stale := slices.BinarySearch(l.Stale, name); stale {
-			counts.Add(v1alpha1.Stale, n-l.evaluated[name])
-		} else if _, unverified := slices.BinarySearch(l.Unverified, name); unverified {
-			counts.Add(v1alpha1.Unverified, n-l.evaluated[name])
-		} else {
-			counts.Add(v1alpha1.Live, n)
+// Unsupported returns why no target can cover the location in the resource, or "" if one can.
+func (l *Location) Unsupported(resource kube.APIResource) string {
+	switch {
+	case l.Path == document.FinalizersPath:
+		pattern, err := regexp.Compile(l.Pattern())
+		if err != nil || len((&document.EntryPath{Path: strings.Split(l.Path, "."), Pattern: pattern}).Validate(nil)) > 0 {
+			return "the finalizers could be those of any controller"
 		}
+	case l.IsObject():
+	case !resource.HasStatus:
+		return "the resource has no status subresource"
+	case l.Path == "status" || strings.Contains(l.Path, "*"):
+		return "the names are not in a fixed field of the status"
+	case l.Ambiguous:
+		return "several fields of each item hold node names"
 	}
-	return counts
-}
-
-// ExcludeAliases removes the names that may identify an existing Node from l.Stale. An alias, such as the Node's hostname
-// label, counts as existing. An IP address, or what may be a truncated name, is unverified.
-func (l *Location) ExcludeAliases(nodes *liveness.Tracker) {
-	stale := l.Stale[:0]
-	for _, name := range l.Stale {
-		switch o := nodes.Lookup(name); {
-		case o.Exists():
-			l.Existing++
-		case o.AmbiguousIP || (o.PrefixOf != "" && o.DeletionTime.IsZero()):
-			l.Unverified = append(l.Unverified, name)
-		default:
-			stale = append(stale, name)
-		}
-	}
-	l.Stale = stale
+	return ""
 }
 
 // Describe returns the objects and the path of a location in the resource, for display.
@@ -116,7 +137,7 @@ func (l *Location) Describe(resource kube.APIResource) string {
 		path += "[]." + l.NodeField
 	}
 	switch {
-	case l.Path == objectNamesPath:
+	case l.IsObject():
 		return resource.Kind + " objects"
 	case l.Object.Name != "":
 		return fmt.Sprintf("%s %s, %s", resource.Kind, qualifiedName(l.Object.Namespace, l.Object.Name), path)

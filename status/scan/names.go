@@ -6,7 +6,8 @@ import (
 	"unicode"
 
 	"k8s.io/apimachinery/pkg/util/sets"
-	"k8s.io/apimachinery/pkg/util/validation"
+
+	"github.com/unstale/unstale/status/liveness"
 )
 
 // Nodes maps Node names to creation times.
@@ -16,63 +17,54 @@ type Nodes map[string]time.Time
 // names.
 func (n Nodes) supportDiscovery() bool { return len(n) >= minExistingNodes }
 
-// nodeNames compares strings with the names of the existing Nodes.
+// nodeNames compares strings with the names of the existing Nodes. It is safe for concurrent use.
 type nodeNames struct {
-	nodes Nodes
+	nodes   Nodes
+	tracker *liveness.Tracker
 	// requireDigit is true if most Node names contain a digit. Names without one, such as "default", are then likely to
-	// match by accident.
+	// be ordinary words.
 	requireDigit bool
-	// shapes counts the Nodes by the result of shapeOf.
-	shapes map[string]int
+	shapes       sets.Set[string]
 }
 
-func newNodeNames(nodes Nodes) nodeNames {
-	shapes := map[string]int{}
+func newNodeNames(nodes Nodes, tracker *liveness.Tracker) *nodeNames {
+	shapes := sets.New[string]()
 	withDigit := 0
 	for name := range nodes {
-		shapes[shapeOf(name)]++
+		host, _, _ := strings.Cut(name, ".")
+		shapes.Insert(shapeOf(name))
+		if strings.ContainsFunc(host, unicode.IsLetter) { // not an IP address
+			shapes.Insert(shapeOf(host))
+		}
 		if hasDigit(name) {
 			withDigit++
 		}
 	}
-	mostHaveDigit := 2*withDigit > len(nodes)
-	return nodeNames{nodes: nodes, requireDigit: mostHaveDigit, shapes: shapes}
+	return &nodeNames{nodes: nodes, tracker: tracker, requireDigit: 2*withDigit > len(nodes), shapes: shapes}
 }
 
-// isNode reports whether text is the name of an existing Node, and is unlikely to match by accident. If most Node names
-// have a digit, a name without one, such as "default", does not qualify.
+// isNode reports whether text is exactly the name of an existing Node, and is unlikely to match by accident.
 func (n *nodeNames) isNode(text string) bool {
 	_, exists := n.nodes[text]
-	return exists && n.hasRequiredDigit(text)
+	return exists && !n.isWord(text)
 }
 
-// hasRequiredDigit reports whether text contains a digit, or needs none because most Node names have none either.
-func (n *nodeNames) hasRequiredDigit(text string) bool { return !n.requireDigit || hasDigit(text) }
+// nodeOf is like isNode, but also accepts aliases. It returns the name of the Node, or "".
+func (n *nodeNames) nodeOf(text string) string {
+	switch {
+	case n.isNode(text):
+		return text
+	case n.isWord(text):
+		return ""
+	}
+	return n.tracker.Lookup(text).Node
+}
 
-// resemblesNode reports whether text could be the name of a deleted node of this cluster: it is a valid Node name, has
-// a digit if most Nodes do, and has the same sequence of separators as an existing Node.
+func (n *nodeNames) isWord(text string) bool { return n.requireDigit && !hasDigit(text) }
+
+// resemblesNode reports whether text could be the name of a deleted node of this cluster.
 func (n *nodeNames) resemblesNode(text string) bool {
-	return n.hasRequiredDigit(text) && n.shapes[shapeOf(text)] > 0 && isValidNodeName(text)
-}
-
-// coversHalfOfSimilarNodes reports whether entriesByName has a key for at least half of the Nodes in the relevant node
-// pools. A pool consists of the Nodes whose names have the same shape (see shapeOf). A pool is relevant if at least one
-// of its Nodes is a key. Other pools are ignored, because a DaemonSet often runs in only some pools.
-func (n *nodeNames) coversHalfOfSimilarNodes(entriesByName map[string]int) bool {
-	includedNodes := 0
-	shapes := sets.New[string]()
-	for name := range entriesByName {
-		if n.isNode(name) {
-			includedNodes++
-			shapes.Insert(shapeOf(name))
-		}
-	}
-
-	similarNodes := 0
-	for shape := range shapes {
-		similarNodes += n.shapes[shape]
-	}
-	return 2*includedNodes >= similarNodes
+	return !n.isWord(text) && !strings.ContainsFunc(text, unicode.IsUpper) && n.shapes.Has(shapeOf(text))
 }
 
 // shapeOf returns the separators in a name, for example "--." for "gpu-a-7.example". The generated names of a node pool
@@ -86,6 +78,24 @@ func shapeOf(name string) string {
 	}, name)
 }
 
+// isFieldName reports whether a map key is the name of an API field. Other keys are data, such as node, image or zone
+// names. A key with a digit must be in camel case or snake case: ipv4Nodes and ipv4_nodes are fields, but node1 is data.
+func isFieldName(key string) bool {
+	digit, compound := false, false
+	for i, c := range []byte(key) {
+		switch {
+		case 'a' <= c && c <= 'z':
+		case i > 0 && '0' <= c && c <= '9':
+			digit = true
+		case i > 0 && (c == '_' || ('A' <= c && c <= 'Z')):
+			compound = true
+		default:
+			return false
+		}
+	}
+	return key != "" && (compound || !digit)
+}
+
 func isSeparator(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 
 // startsWord reports whether text[i:] starts the text or follows a separator.
@@ -95,5 +105,3 @@ func startsWord(text string, i int) bool { return i == 0 || isSeparator(rune(tex
 func endsWord(text string, i int) bool { return i == len(text) || isSeparator(rune(text[i])) }
 
 func hasDigit(name string) bool { return strings.ContainsAny(name, "0123456789") }
-
-func isValidNodeName(name string) bool { return len(validation.IsDNS1123Subdomain(name)) == 0 }

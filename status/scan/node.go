@@ -254,7 +254,7 @@ func (m *nameMatcher) appendFields(fields []string, value any, path string) []st
 			switch {
 			case m.matches(key):
 				fields = m.appendFields(fields, key, path+"["+key+"]")
-			case fieldName.MatchString(key):
+			case isFieldName(key):
 				fields = m.appendFields(fields, value[key], path+"."+key)
 			default: // a key that is data
 				fields = m.appendFields(fields, value[key], path+"["+key+"]")

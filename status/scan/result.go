@@ -14,11 +14,11 @@ type Result struct {
 	Nodes int `json:"nodes"`
 	// DeletedNodes lists the names that have entries or storage objects but no Node, except unverified ones.
 	DeletedNodes []string `json:"deletedNodes"`
-	// Counts adds up all targets. It leaves out discovered locations, whose class is a guess.
+	// Counts adds up all targets and findings.
 	v1alpha1.Counts
 	// FailedTargets lists the targets that could not be checked completely. NotChecked has the reasons.
 	FailedTargets []string `json:"failedTargets,omitempty"`
-	// Findings lists targets, then discovered locations, then uncertain ones. Each group is sorted by descending number of
+	// Findings lists targets, then discovered locations. Each group is sorted by descending number of
 	// stale and blocked entries.
 	Findings []Finding `json:"findings"`
 	// Storage lists the storage objects that depend on deleted nodes. They are not part of Findings, and are never removed.
@@ -43,8 +43,6 @@ type Finding struct {
 	// Names and ExistingNames count the distinct names at a discovered location.
 	Names         int `json:"names,omitempty"`
 	ExistingNames int `json:"existingNames,omitempty"`
-	// Uncertain is true if the evidence that a discovered location holds node names is weak.
-	Uncertain bool `json:"uncertain,omitempty"`
 	// HasStatus is true if the resource has a status subresource, without which status entries cannot be removed.
 	HasStatus bool `json:"hasStatus"`
 }
@@ -52,13 +50,10 @@ type Finding struct {
 // compareFindings defines the order of Result.Findings.
 func compareFindings(a, b Finding) int {
 	group := func(f Finding) int {
-		switch {
-		case f.Target != "":
+		if f.Target != "" {
 			return 0
-		case !f.Uncertain:
-			return 1
 		}
-		return 2
+		return 1
 	}
 	return cmp.Or(
 		cmp.Compare(group(a), group(b)),

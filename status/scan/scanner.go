@@ -8,14 +8,11 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
 )
 
 const (
-	// minExistingNodes is the number of existing Nodes that a location must name. One match could be a coincidence.
+	// minExistingNodes is the number of existing Nodes that a location must name in a scan. One could be a coincidence.
 	minExistingNodes = 2
-	// conclusiveNodes is the number of existing Nodes from which a location need not cover half of their pool.
-	conclusiveNodes = 3
 	// maxLocations limits the fields tracked per resource. Real CRDs have up to 300.
 	maxLocations = 2000
 	// maxTrackedNames limits the names without a Node that are tracked per resource, at about 100 bytes each.
@@ -28,57 +25,61 @@ const (
 	maxPathLength = 512
 )
 
-// scanner accumulates statistics for the objects of one resource.
+// scanner accumulates statistics for the objects of one resource. Scanners can run concurrently.
 type scanner struct {
-	nodeNames
+	*nodeNames
 	evaluations evaluations
-	stats       map[locationKey]*nameStats
-	finalizers  map[string]*finalizerStats
-	tracked     int  // number of finalizers, and of names without a Node in stats
-	skippedDeep bool // some value is beyond maxPathLength
+	minExisting int
+
+	stats      map[locationKey]*nameStats
+	finalizers map[string]*occurrences
+	bytesRead  int
+	lists      int  // number of calls to recordNames
+	tracked    int  // number of finalizers, and of names without a Node in stats
+	incomplete bool // an object or a value was beyond a limit
+	machines   bool // an object has a providerID
 }
 
-func newScanner(nodes Nodes) *scanner {
-	return &scanner{nodeNames: newNodeNames(nodes), stats: map[locationKey]*nameStats{}, finalizers: map[string]*finalizerStats{}}
+func newScanner(names *nodeNames) *scanner {
+	return &scanner{
+		nodeNames:   names,
+		minExisting: minExistingNodes,
+		stats:       map[locationKey]*nameStats{},
+		finalizers:  map[string]*occurrences{},
+	}
 }
 
 // locationKey holds the Path and NodeField of a Location.
 type locationKey struct{ path, field string }
 
-// occurrences counts entries, and tracks whether all of them are in one object.
+// occurrences counts the entries of one name at one location.
 type occurrences struct {
-	count  int
-	object types.NamespacedName // empty if there are several objects
+	count    int
+	silenced int                  // entries that a target has evaluated, or whose object has the keep annotation
+	object   types.NamespacedName // empty if there are several objects
+	isNode   bool
+	lastList int // value of scanner.lists
 }
 
-func (o *occurrences) add(count int, objectName types.NamespacedName) {
+func (o *occurrences) add(objectName types.NamespacedName, silenced bool) {
 	if o.count == 0 {
 		o.object = objectName
 	} else if o.object != objectName {
 		o.object = types.NamespacedName{}
 	}
-	o.count += count
+	o.count++
+	if silenced {
+		o.silenced++
+	}
 }
 
 // nameStats summarizes the strings at one location.
 type nameStats struct {
-	occurrences
-	entries    map[string]int // count by name
-	evaluated  map[string]int // count by name of the entries that a target has evaluated
-	unknown    int            // number of distinct names without a Node
-	dissimilar int            // number of unknown names that do not resemble a Node's name
-	spare      int            // number of the other unknown names whose entry has one of spareStates
-	spareNodes bool           // the entry of an existing Node has one of spareStates
-	repeated   bool           // a Node occurs twice in one map or list
-	older      int            // number of objects that predate their Node
-}
-
-func (n *nameStats) existingNodes() int { return len(n.entries) - n.unknown }
-
-// entry is a possible node name, and the map value, list item or object status that it identifies.
-type entry struct {
-	name  string
-	value any
+	names      map[string]*occurrences
+	existing   int  // number of names of existing Nodes
+	dissimilar int  // number of other names that do not resemble a Node's name
+	repeated   bool // a Node occurs twice in one list
+	older      int  // number of objects that predate their Node, less the number of those that do not
 }
 
 // object holds the scanned fields of a custom resource.
@@ -88,290 +89,224 @@ type object struct {
 		Name              string    `json:"name"`
 		CreationTimestamp time.Time `json:"creationTimestamp"`
 		Finalizers        []string  `json:"finalizers"`
-		OwnerReferences   []struct {
+		Labels            struct {
+			Hostname string `json:"kubernetes.io/hostname"`
+		} `json:"labels"`
+		Annotations struct {
+			Keep string `json:"unstale.dev/keep"`
+		} `json:"annotations"`
+		OwnerReferences []struct {
 			Kind string `json:"kind"`
 		} `json:"ownerReferences"`
 	} `json:"metadata"`
+	Spec struct {
+		NodeName   string `json:"nodeName"`
+		ProviderID string `json:"providerID"`
+	} `json:"spec"`
 	Status any `json:"status"`
 }
 
-func (s *scanner) addObject(obj *object) {
-	objectName := types.NamespacedName{Namespace: obj.Metadata.Namespace, Name: obj.Metadata.Name}
-	if obj.mayBePerNodeRecord() {
-		s.recordObjectName(obj, objectName)
-	}
-	s.recordFinalizers(objectName, obj.Metadata.Finalizers)
-	s.walk(obj.Status, statusPath{text: "status"}, objectName)
+func (o *object) key() types.NamespacedName {
+	return types.NamespacedName{Namespace: o.Metadata.Namespace, Name: o.Metadata.Name}
 }
 
-// recordObjectName records the name of an object as a possible node name. An object that is older than the Node of the
-// same name is also counted in nameStats.older. Such an object probably represents the machine, not the state of the
-// Node.
-func (s *scanner) recordObjectName(obj *object, objectName types.NamespacedName) {
-	key := locationKey{path: objectNamesPath}
-	s.recordNames(key, objectName, []entry{{name: objectName.Name, value: obj.Status}})
+func (o *object) isKept() bool { return o.Metadata.Annotations.Keep == "true" }
 
-	stats := s.stats[key] // nil if the scanner already tracks maxLocations
-	nodeCreated, nodeExists := s.nodes[objectName.Name]
-	if stats != nil && nodeExists && obj.Metadata.CreationTimestamp.Before(nodeCreated) {
-		stats.older++
-	}
-}
-
-// mayBePerNodeRecord reports whether the object could record the state of one node, and so become useless when that
-// Node is deleted. An object does not qualify if it has finalizers, or an owner other than a Node, DaemonSet or
-// Namespace. Such objects usually represent machines, and machines outlive their Nodes.
-func (o *object) mayBePerNodeRecord() bool {
+// ownNames returns the values at objectPaths. It omits the name of an object that has finalizers, or an owner other than
+// a Node, DaemonSet or Namespace. Such an object usually represents a machine, after which the Node was named.
+func (o *object) ownNames() [len(objectPaths)]string {
+	mayBeMachine := len(o.Metadata.Finalizers) > 0
 	for _, owner := range o.Metadata.OwnerReferences {
-		if !slices.Contains([]string{"Node", "DaemonSet", "Namespace"}, owner.Kind) {
-			return false
+		mayBeMachine = mayBeMachine || (owner.Kind != "Node" && owner.Kind != "DaemonSet" && owner.Kind != "Namespace")
+	}
+	if mayBeMachine {
+		return [...]string{o.Spec.NodeName, o.Metadata.Labels.Hostname, ""}
+	}
+	return [...]string{o.Spec.NodeName, o.Metadata.Labels.Hostname, o.Metadata.Name}
+}
+
+func (s *scanner) addObject(obj *object) {
+	status, _ := obj.Status.(map[string]any)
+	s.machines = s.machines || obj.Spec.ProviderID != "" || status["providerID"] != nil
+
+	for i, name := range obj.ownNames() {
+		if name == "" {
+			continue
+		}
+		stats := s.recordNames(locationKey{path: objectPaths[i]}, obj, []string{name})
+		if stats == nil || stats.names[name] == nil || !stats.names[name].isNode {
+			continue
+		}
+		if obj.Metadata.CreationTimestamp.Before(s.nodes[s.nodeOf(name)]) {
+			stats.older++
+		} else {
+			stats.older--
 		}
 	}
-	return len(o.Metadata.Finalizers) == 0
-}
-
-// fieldName matches API field names. Other map keys are data, such as node, image or zone names. A key with a digit is a
-// field name only if it is in camel case or snake case: ipv4Nodes and ipv4_nodes are fields, but node1 is data.
-var fieldName = regexp.MustCompile(`^[a-z]([a-z]*|[a-z0-9]*[A-Z_]\w*)$`)
-
-// statusPath is the position of a value in the status of an object.
-type statusPath struct {
-	// text has the format of Location.Path.
-	text string
-	// belowData is true below a map key that is data, such as a node name, rather than the name of an API field.
-	belowData bool
+	s.recordFinalizers(obj)
+	s.walk(obj, obj.Status, "status", false)
 }
 
 // walk records the map keys and list items in a value as possible node names. It descends into maps, but not into lists.
-func (s *scanner) walk(value any, path statusPath, objectName types.NamespacedName) {
-	if len(path.text) > maxPathLength {
-		s.skippedDeep = true
+// The values of all keys that are data share the path segment "*". Below such a key, a map describes a single entry, so
+// its keys are not entries themselves.
+func (s *scanner) walk(obj *object, value any, path string, belowData bool) {
+	if len(path) > maxPathLength {
+		s.incomplete = true
 		return
 	}
 	switch value := value.(type) {
 	case map[string]any:
-		s.walkMap(value, path, objectName)
-	case []any:
-		entriesByField := map[string][]entry{}
-		for _, item := range value {
-			s.collectStrings(item, item, "", entriesByField)
-		}
-		for field, entries := range entriesByField {
-			s.recordNames(locationKey{path: path.text, field: field}, objectName, entries)
-		}
-	}
-}
-
-// walkMap records the keys of a map as possible node names, and walks its values. A key is either an API field name or
-// data, such as the name of a node or an image. The values of all data keys share the path segment "*".
-func (s *scanner) walkMap(values map[string]any, path statusPath, objectName types.NamespacedName) {
-	// Below a key that is data, a map describes a single entry, so its keys are not entries themselves.
-	if !path.belowData {
-		entries := make([]entry, 0, len(values))
-		for key, value := range values {
-			entries = append(entries, entry{name: key, value: value})
-		}
-		s.recordNames(locationKey{path: path.text}, objectName, entries)
-	}
-
-	for key, value := range values {
-		if fieldName.MatchString(key) && !s.isNode(key) {
-			s.walk(value, statusPath{text: path.text + "." + key, belowData: path.belowData}, objectName)
-		} else {
-			s.walk(value, statusPath{text: path.text + ".*", belowData: true}, objectName)
-		}
-	}
-}
-
-// collectStrings adds each string in a list item to entriesByField. The map key is the string's dotted path within the
-// item, such as nodeRef.name. Nested lists, and keys that are not API field names, are skipped.
-//
-// The value and field arguments track the recursion: they are the current part of the item and its path. To start, pass
-// the item itself and "".
-func (s *scanner) collectStrings(item, value any, field string, entriesByField map[string][]entry) {
-	if len(field) > maxPathLength {
-		s.skippedDeep = true
-		return
-	}
-	switch value := value.(type) {
-	case string:
-		entriesByField[field] = append(entriesByField[field], entry{name: value, value: item})
-	case map[string]any:
+		keys := make([]string, 0, len(value))
 		for key, child := range value {
-			if fieldName.MatchString(key) {
-				childField := strings.TrimPrefix(field+"."+key, ".")
-				s.collectStrings(item, child, childField, entriesByField)
+			keys = append(keys, key)
+			switch child.(type) {
+			case map[string]any, []any:
+				if isFieldName(key) && !s.isNode(key) {
+					s.walk(obj, child, path+"."+key, belowData)
+				} else {
+					s.walk(obj, child, path+".*", true)
+				}
 			}
+		}
+		if !belowData {
+			s.recordNames(locationKey{path: path}, obj, keys)
+		}
+	case []any:
+		namesByField := map[string][]string{}
+		for _, item := range value {
+			s.collectStrings(item, "", namesByField)
+		}
+		for field, names := range namesByField {
+			s.recordNames(locationKey{path: path, field: field}, obj, names)
 		}
 	}
 }
 
-// spareStates holds the words that describe an unused machine in an inventory.
-var spareStates = sets.New("available", "free", "idle", "spare", "standby", "unallocated", "unassigned", "unprovisioned", "unused")
-
-func hasSpareState(value any) bool {
+// collectStrings adds each string in a list item to namesByField, under its dotted path within the item, such as
+// nodeRef.name. It skips nested lists, and keys that are data.
+func (s *scanner) collectStrings(value any, field string, namesByField map[string][]string) {
+	if len(field) > maxPathLength {
+		s.incomplete = true
+		return
+	}
 	switch value := value.(type) {
 	case string:
-		return spareStates.Has(strings.ToLower(value))
+		namesByField[field] = append(namesByField[field], value)
 	case map[string]any:
-		for _, v := range value {
-			if hasSpareState(v) {
-				return true
+		if field != "" {
+			field += "."
+		}
+		for key, child := range value {
+			if isFieldName(key) {
+				s.collectStrings(child, field+key, namesByField)
 			}
 		}
 	}
-	return false
 }
 
-// recordNames adds the entries of one map or list to the statistics of its location. To bound the memory usage, it
-// ignores new locations beyond maxLocations, and further entries of a location that has too many unrelated names.
-func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, entries []entry) {
+// recordNames adds the names in one map, list or field to the statistics of its location. To bound the memory usage, it
+// returns nil for a location beyond maxLocations, and ignores the rest of a location that has too many unrelated names.
+func (s *scanner) recordNames(key locationKey, obj *object, names []string) *nameStats {
 	stats := s.stats[key]
 	if stats == nil {
 		if len(s.stats) == maxLocations {
-			return
+			return nil
 		}
-		stats = &nameStats{entries: map[string]int{}, evaluated: map[string]int{}}
+		stats = &nameStats{names: map[string]*occurrences{}}
 		s.stats[key] = stats
 	}
 
-	seen := sets.New[string]()
-	for _, e := range entries {
-		_, exists := s.nodes[e.name]
-		isNode := s.isNode(e.name)
-		// A Node name that is also a common word, such as "default", is no evidence either way.
-		isAmbiguous := exists && !isNode
-		if e.name == "" || isAmbiguous || s.isAbandoned(stats) {
+	s.lists++
+	isObject, ownNames := isObjectPath(key.path), obj.ownNames()
+	for _, name := range names {
+		// An object that repeats its own node in its status is one finding.
+		if name == "" || s.isAbandoned(stats) || (!isObject && slices.Contains(ownNames[:], name)) {
 			continue
 		}
-
-		stats.repeated = stats.repeated || (isNode && seen.Has(e.name))
-		seen.Insert(e.name)
-
-		if isNode {
-			stats.spareNodes = stats.spareNodes || hasSpareState(e.value)
-		} else if stats.entries[e.name] == 0 { // the first entry with this name
-			s.countUnknownName(stats, e)
+		found := stats.names[name]
+		if found == nil {
+			if _, exists := s.nodes[name]; exists && s.isWord(name) {
+				continue // no evidence either way
+			}
+			found = &occurrences{isNode: s.nodeOf(name) != ""}
+			stats.names[name] = found
+			if found.isNode {
+				stats.existing++
+			} else {
+				s.tracked++
+				if key.path != SpecNodeNamePath && key.path != HostnameLabelPath && !s.resemblesNode(name) {
+					stats.dissimilar++
+				}
+			}
 		}
-		if s.evaluations.hasEntry(entryID{object: objectName, path: key.path, name: e.name}) {
-			stats.evaluated[e.name]++
+		stats.repeated = stats.repeated || (found.isNode && found.lastList == s.lists)
+		found.lastList = s.lists
+
+		id := entryID{object: obj.key()}
+		if !isObject {
+			id.path, id.name = key.path, name
 		}
-		stats.entries[e.name]++
-		stats.add(1, objectName)
+		found.add(id.object, obj.isKept() || s.evaluations.hasEntry(id))
 	}
+	return stats
 }
 
-// countUnknownName counts a name that no Node has. e is the name's first entry at a location. Two signs suggest that
-// the name does not belong to a deleted node, and the first sign that applies is counted too:
-//   - stats.dissimilar: the name does not resemble the names of the Nodes.
-//   - stats.spare: the entry describes a spare machine (see spareStates).
-func (s *scanner) countUnknownName(stats *nameStats, e entry) {
-	s.tracked++
-	stats.unknown++
-	if !s.resemblesNode(e.name) {
-		stats.dissimilar++
-	} else if hasSpareState(e.value) {
-		stats.spare++
-	}
-}
-
-// isAbandoned reports whether a location has so many names that resemble no Node that it is no longer worth tracking.
 func (s *scanner) isAbandoned(stats *nameStats) bool {
 	return stats.dissimilar > len(s.nodes)+dissimilarMargin
 }
 
-// checkSiblingFields inspects the other fields of the same list items. The key identifies the list and the field to
-// leave out. The results are:
-//   - ambiguous: another field also holds Node names.
-//   - isPlacement: another field names the same Node twice in one list. The items are then workloads that were placed
-//     on nodes, not one entry per node.
-func (s *scanner) checkSiblingFields(key locationKey) (ambiguous, isPlacement bool) {
-	for other, stats := range s.stats {
-		isSibling := other.path == key.path && other.field != key.field
-		if !isSibling || stats.existingNodes() == 0 {
-			continue
-		}
-		ambiguous = true
-		if stats.repeated {
-			isPlacement = true
-		}
+// saysNode matches a field whose own name says that it holds node names, such as status.nodes or status.nodeRefs.name.
+var saysNode = regexp.MustCompile(`(?i)(node|hostname)[^.]*(\.name)?\.?$`)
+
+// holdsNodeNames is the rule that decides whether a location is reported.
+func (s *scanner) holdsNodeNames(key locationKey, stats *nameStats) bool {
+	if len(stats.names) == 0 || 2*stats.dissimilar > len(stats.names) || s.isAbandoned(stats) {
+		return false
 	}
-	return ambiguous, isPlacement
-}
-
-// confidence is how likely a location is to hold one entry per node.
-type confidence int
-
-const (
-	notPerNode confidence = iota
-	possiblyPerNode
-	likelyPerNode
-)
-
-// classify judges from a location's statistics whether the location holds one entry per node:
-//   - likelyPerNode: at least half of the names are existing Nodes.
-//   - possiblyPerNode: fewer names are existing Nodes, but most of the other names look like deleted nodes.
-//   - notPerNode: anything else, including lists of workloads and inventories of machines.
-func (s *scanner) classify(stats *nameStats) confidence {
-	existing := stats.existingNodes()
-	mostPredateTheirNodes := 2*stats.older > existing
-	mostUnknownAreSpare := 2*stats.spare > stats.unknown
-	switch {
-	case existing < minExistingNodes || s.isAbandoned(stats):
-		return notPerNode
-	case stats.repeated: // a list that names a Node twice describes workloads
-		return notPerNode
-	case mostPredateTheirNodes: // an inventory of machines
-		return notPerNode
-	case existing >= stats.unknown:
-		return likelyPerNode
-	case mostUnknownAreSpare && !stats.spareNodes: // an inventory in which only the machines without a Node are unused
-		return notPerNode
-	}
-
-	// In a large leak, deleted nodes outnumber existing ones, so weaker evidence is accepted.
-	mostUnknownResembleNodes := 2*stats.dissimilar < stats.unknown
-	namesEnoughNodes := existing >= conclusiveNodes || s.coversHalfOfSimilarNodes(stats.entries)
-	if mostUnknownResembleNodes && namesEnoughNodes {
-		return possiblyPerNode
-	}
-	return notPerNode
+	return stats.existing >= s.minExisting || (stats.existing == s.minExisting-1 && saysNode.MatchString(key.path+"."+key.field))
 }
 
 // locations returns the locations that appear to hold per-node entries in the objects added so far, sorted by path.
 func (s *scanner) locations() []Location {
 	locations := s.finalizerLocations()
-	for key, stats := range s.stats {
-		likelihood := s.classify(stats)
-		if likelihood == notPerNode {
-			continue
-		}
-		ambiguous, isPlacement := s.checkSiblingFields(key)
-		if isPlacement { // the list holds workloads, not one entry per node
-			continue
-		}
 
-		location := Location{
-			Path:      key.path,
-			NodeField: key.field,
-			Ambiguous: ambiguous,
-			Object:    stats.object,
-			entries:   stats.entries,
-			evaluated: stats.evaluated,
+	// Of the ways in which the objects name their node, the one that names the most Nodes is reported.
+	var objectPath string
+	mostNodes := -1
+	for _, path := range objectPaths {
+		key := locationKey{path: path}
+		if stats := s.stats[key]; stats != nil && stats.existing > mostNodes && s.holdsNodeNames(key, stats) {
+			objectPath, mostNodes = path, stats.existing
 		}
-		location.countEntries(s.nodes)
-		// A word such as "default" or "total" is probably in use, so a target must not assume that it names a node.
-		isOrdinaryWord := func(name string) bool { return !s.hasRequiredDigit(name) }
-		location.Uncertain = likelihood == possiblyPerNode || slices.ContainsFunc(location.Stale, isOrdinaryWord)
+	}
+
+	for key, stats := range s.stats {
+		// A machine exists before its Node and may outlive it, so a missing Node means nothing.
+		if s.machines || stats.older > 0 || (isObjectPath(key.path) && key.path != objectPath) || !s.holdsNodeNames(key, stats) {
+			continue
+		}
+		ambiguous, isPlacement := false, false
+		for other, otherStats := range s.stats {
+			if other.path == key.path { // the fields of the same list items
+				ambiguous = ambiguous || (other != key && otherStats.existing > 0)
+				isPlacement = isPlacement || otherStats.repeated // the items are workloads, not one entry per node
+			}
+		}
+		if isPlacement || (ambiguous && stats.existing == 0) {
+			continue
+		}
+		location := Location{Path: key.path, NodeField: key.field, Ambiguous: ambiguous}
+		s.classifyNames(&location, stats.names)
 		locations = append(locations, location)
 	}
 
 	slices.SortFunc(locations, func(a, b Location) int {
 		return cmp.Or(
-			cmp.Compare(a.Path, b.Path),
-			cmp.Compare(a.NodeField, b.NodeField),
-			cmp.Compare(a.Prefix, b.Prefix),
-			cmp.Compare(a.Suffix, b.Suffix),
+			strings.Compare(a.Path, b.Path),
+			strings.Compare(a.NodeField, b.NodeField),
+			strings.Compare(a.Prefix, b.Prefix),
+			strings.Compare(a.Suffix, b.Suffix),
 		)
 	})
 	return locations

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"runtime"
 	"slices"
 	"strconv"
@@ -12,18 +14,43 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/rest"
 
+	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/test/framework"
 )
 
 var nodeCreationTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
-func newNodes(names ...string) Nodes {
-	nodes := Nodes{}
-	for _, name := range names {
-		nodes[name] = nodeCreationTime
+// newNodes loads Nodes with the given names from a server.
+func newNodes(t *testing.T, names ...string) *nodeNames {
+	t.Helper()
+	list := metav1.PartialObjectMetadataList{
+		TypeMeta: metav1.TypeMeta{APIVersion: "meta.k8s.io/v1", Kind: "PartialObjectMetadataList"},
+		ListMeta: metav1.ListMeta{ResourceVersion: "1"},
 	}
-	return nodes
+	for _, name := range names {
+		node := metav1.ObjectMeta{Name: name, UID: types.UID(name), CreationTimestamp: metav1.NewTime(nodeCreationTime)}
+		list.Items = append(list.Items, metav1.PartialObjectMetadata{ObjectMeta: node})
+	}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(list)
+	}))
+	defer server.Close()
+	client, err := kube.NewClient(&rest.Config{Host: server.URL}, "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	tracker := liveness.NewTracker(client, nil)
+	nodes, err := ReadNodes(t.Context(), tracker, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return newNodeNames(nodes, tracker)
 }
 
 // testObject describes a custom resource. All fields are optional.
@@ -31,17 +58,21 @@ type testObject struct {
 	namespace, name string
 	finalizers      []string
 	ownerKind       string
-	predatesNodes   bool   // created before the Nodes, rather than at the same time
-	status          string // JSON
+	predatesNodes   bool // created before the Nodes, rather than at the same time
+	hostname        string
+	keep            bool
+	spec, status    string // JSON
 }
 
-// decode returns the object as Find would decode it from a response. defaultName is used if o has no name.
-func (o testObject) decode(t *testing.T, defaultName string) *object {
+// encode returns the object as in a response. defaultName is used if o has no name.
+func (o testObject) encode(t *testing.T, defaultName string) *json.RawMessage {
 	t.Helper()
 	metadata := metav1.ObjectMeta{
 		Namespace:         o.namespace,
 		Name:              cmp.Or(o.name, defaultName),
 		Finalizers:        o.finalizers,
+		Labels:            map[string]string{"kubernetes.io/hostname": o.hostname},
+		Annotations:       map[string]string{document.KeepAnnotation: strconv.FormatBool(o.keep)},
 		CreationTimestamp: metav1.NewTime(nodeCreationTime),
 	}
 	if o.ownerKind != "" {
@@ -51,16 +82,12 @@ func (o testObject) decode(t *testing.T, defaultName string) *object {
 		metadata.CreationTimestamp = metav1.NewTime(nodeCreationTime.AddDate(0, -1, 0))
 	}
 
-	status := json.RawMessage(cmp.Or(o.status, "null"))
-	data, err := json.Marshal(map[string]any{"metadata": metadata, "status": status})
+	spec, status := json.RawMessage(cmp.Or(o.spec, "null")), json.RawMessage(cmp.Or(o.status, "null"))
+	data, err := json.Marshal(map[string]any{"metadata": metadata, "spec": spec, "status": status})
 	if err != nil {
 		t.Fatalf("encode %+v: %v", o, err)
 	}
-	var decoded object
-	if err := json.Unmarshal(data, &decoded); err != nil {
-		t.Fatalf("decode %s: %v", data, err)
-	}
-	return &decoded
+	return new(json.RawMessage(data))
 }
 
 // locationSummary holds the parts of a Location that the tests compare.
@@ -68,43 +95,39 @@ type locationSummary struct {
 	Path, NodeField, Pattern string
 	Existing, Entries        int
 	Stale, Unrelated         []string
-	Object                   string // NAMESPACE/NAME or NAME; empty if the entries are in several objects
-	Uncertain                bool
+	Object                   string // NAMESPACE/NAME or NAME; empty if the stale entries are in several objects
 }
 
 // scanObjects returns the locations that a scanner finds in the objects. An object without a name is called object-INDEX.
-func scanObjects(t *testing.T, nodes Nodes, objects ...testObject) []locationSummary {
+func scanObjects(t *testing.T, nodes *nodeNames, objects ...testObject) []locationSummary {
 	t.Helper()
 	s := newScanner(nodes)
 	for i, obj := range objects {
-		s.addObject(obj.decode(t, fmt.Sprintf("object-%d", i)))
+		if err := s.add(obj.encode(t, fmt.Sprintf("object-%d", i))); err != nil {
+			t.Fatal(err)
+		}
 	}
 
 	var summaries []locationSummary
 	for _, location := range s.locations() {
-		entries := 0
-		for _, count := range location.entries {
-			entries += count
-		}
+		counts := location.count(nil)
 		summaries = append(summaries, locationSummary{
 			Path:      location.Path,
 			NodeField: location.NodeField,
 			Pattern:   location.Pattern(),
 			Existing:  location.Existing,
-			Entries:   entries,
-			Stale:     location.Stale,
+			Entries:   int(counts.Total()),
+			Stale:     location.PossiblyStale,
 			Unrelated: location.Unrelated,
 			Object:    qualifiedName(location.Object.Namespace, location.Object.Name),
-			Uncertain: location.Uncertain,
 		})
 	}
 	return summaries
 }
 
-// TestLocations verifies which maps, lists and object names are recognized as per-node entries. Here, that takes at least
-// two existing Nodes, which must make up at least half of the names.
+// TestLocations verifies which maps, lists and object names are recognized as per-node entries.
 func TestLocations(t *testing.T) {
-	nodes := newNodes("n1", "n2", "n3", "default")
+	nodes := newNodes(t, "n1", "n2", "n3", "default")
 	tests := map[string]struct {
 		objects []testObject
 		want    []locationSummary
@@ -130,7 +153,7 @@ func TestLocations(t *testing.T) {
 		},
 		"nested field of list items": {
 			objects: []testObject{{status: `{"a": [{"ref": {"name": "n1"}}, {"ref": {"name": "n2"}}]}`}},
-			want:    []locationSummary{{Path: "status.a", NodeField: "ref.name", Existing: 2, Entries: 2, Object: "object-0"}},
+			want:    []locationSummary{{Path: "status.a", NodeField: "ref.name", Existing: 2, Entries: 2}},
 		},
 		"several objects": {
 			objects: []testObject{
@@ -142,20 +165,71 @@ func TestLocations(t *testing.T) {
 		// A key that is not a lowercase or camelCase word, such as "img:1", is data. Such keys share the path segment "*".
 		"lists below data keys": {
 			objects: []testObject{{status: `{"failures": {"img:1": [{"node": "n1"}], "img:2": [{"node": "n2"}]}}`}},
-			want:    []locationSummary{{Path: "status.failures.*", NodeField: "node", Existing: 2, Entries: 2, Object: "object-0"}},
+			want:    []locationSummary{{Path: "status.failures.*", NodeField: "node", Existing: 2, Entries: 2}},
 		},
 		"objects named after Nodes": {
 			objects: []testObject{{name: "n1"}, {name: "n2"}, {name: "gone1"}},
-			want:    []locationSummary{{Path: objectNamesPath, Existing: 2, Entries: 3, Stale: []string{"gone1"}}},
+			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Entries: 3, Stale: []string{"gone1"}, Object: "gone1"}},
 		},
 		"exactly half are existing Nodes": {
 			objects: []testObject{{status: `{"a": ["n1", "n2", "x1", "y1"]}`}},
 			want:    []locationSummary{{Path: "status.a", Existing: 2, Entries: 4, Stale: []string{"x1", "y1"}, Object: "object-0"}},
 		},
 
+		"one existing Node in a field that says so": {
+			objects: []testObject{{status: `{"nodeRefs": [{"name": "n1"}, {"name": "gone1"}]}`}},
+			want: []locationSummary{
+				{Path: "status.nodeRefs", NodeField: "name", Existing: 1, Entries: 2, Stale: []string{"gone1"}, Object: "object-0"},
+			},
+		},
+		"hostname label with owners and finalizers": {
+			objects: []testObject{
+				{hostname: "n1", ownerKind: "App", finalizers: []string{"f"}},
+				{hostname: "old-pool.a1", ownerKind: "App", finalizers: []string{"f"}},
+			},
+			want: []locationSummary{{Path: HostnameLabelPath, Existing: 1, Entries: 2, Stale: []string{"old-pool.a1"}, Object: "object-1"}},
+		},
+		"node named in several ways": {
+			objects: []testObject{
+				{name: "n1", hostname: "n1", spec: `{"nodeName": "n1"}`, status: `{"nodes": ["n1"]}`},
+				{name: "n2", hostname: "n2", spec: `{"nodeName": "n2"}`, status: `{"nodes": ["n2"]}`},
+				{hostname: "n3", spec: `{"nodeName": "n3"}`, finalizers: []string{"a.io/n3"}},
+				{hostname: "n1", spec: `{"nodeName": "n1"}`, finalizers: []string{"a.io/n1"}},
+				{name: "gone1", hostname: "gone1", spec: `{"nodeName": "gone1"}`, status: `{"nodes": ["gone1"]}`},
+			},
+			want: []locationSummary{{Path: SpecNodeNamePath, Existing: 3, Entries: 5, Stale: []string{"gone1"}, Object: "gone1"}},
+		},
+		"spec of another shape": {
+			objects: []testObject{{spec: `"text"`, hostname: "n1"}, {spec: `{"nodeName": [1]}`, hostname: "n2"}},
+			want:    []locationSummary{{Path: HostnameLabelPath, Existing: 2, Entries: 2}},
+		},
+		// The existing Nodes of a kept object still reveal the location.
+		"kept object": {
+			objects: []testObject{{keep: true, status: `{"a": ["n1", "n2", "gone1", "gone2"]}`}, {status: `{"a": ["gone2"]}`}},
+			want:    []locationSummary{{Path: "status.a", Existing: 2, Entries: 3, Stale: []string{"gone2"}}},
+		},
+		"ordinary word": {
+			objects: []testObject{{name: "n1"}, {name: "n2"}, {name: "global"}},
+			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Entries: 2, Unrelated: []string{"global"}}},
+		},
+
 		// Not recognized: the remaining cases yield no location.
 		"one existing Node only": {
-			objects: []testObject{{status: `{"nodes": {"n1": {}}}`}},
+			objects: []testObject{{status: `{"a": {"n1": {}, "gone1": {}}}`}},
+		},
+		"only nodes of another cluster": {
+			objects: []testObject{{hostname: "x1", status: `{"nodes": ["x2", "x3"]}`}},
+		},
+		"Machine that is provisioning": {
+			objects: []testObject{
+				{hostname: "n1", spec: `{"providerID": "a"}`}, {hostname: "n2", spec: `{"providerID": "b"}`}, {hostname: "n4"},
+			},
+		},
+		"NodeClaim that is provisioning": {
+			objects: []testObject{{hostname: "n1", status: `{"providerID": "a"}`}, {hostname: "n2"}, {hostname: "n4"}},
+		},
+		"labeled objects older than their Nodes": {
+			objects: []testObject{{hostname: "n1", predatesNodes: true}, {hostname: "n2", predatesNodes: true}, {hostname: "n4"}},
 		},
 		"mostly unrelated names": {
 			objects: []testObject{{status: `{"a": ["n1", "n2", "x", "y", "z"]}`}},
@@ -202,7 +276,7 @@ func TestLocations(t *testing.T) {
 
 // TestNodeNamesWithoutDigits verifies that plain words count as node names in a cluster whose Nodes are named that way.
 func TestNodeNamesWithoutDigits(t *testing.T) {
-	nodes := newNodes("alpha", "beta", "gamma")
+	nodes := newNodes(t, "alpha", "beta", "gamma")
 	got := scanObjects(t, nodes, testObject{status: `{"nodes": {"alpha": {}, "beta": {}, "delta": {}}}`})
 	framework.Equal(t, got, []locationSummary{
 		{Path: "status.nodes", Existing: 2, Entries: 3, Stale: []string{"delta"}, Object: "object-0"},
@@ -236,12 +310,12 @@ func objectWithEntries(format string, entries ...[]string) []testObject {
 	return []testObject{{status: fmt.Sprintf(format, joined)}}
 }
 
-// TestMostlyStaleLocations covers locations in which most names have no Node. A leak of deleted nodes must be reported as
-// uncertain, whereas an inventory of machines or a list of other names must not be reported.
+// TestMostlyStaleLocations covers locations in which most names have no Node. A leak of deleted nodes must be reported,
+// whereas an inventory of machines or a list of other names must not be reported.
 func TestMostlyStaleLocations(t *testing.T) {
 	// The cluster has two node pools: worker-1 to worker-3, and cpu-pool-1 to cpu-pool-10.
 	const liveWorkers = 3
-	nodes := newNodes(slices.Concat(expand("worker-#", 1, liveWorkers), expand("cpu-pool-#", 1, 10))...)
+	nodes := newNodes(t, slices.Concat(expand("worker-#", 1, liveWorkers), expand("cpu-pool-#", 1, 10))...)
 
 	for name, tc := range map[string]struct {
 		objects     []testObject
@@ -268,7 +342,7 @@ func TestMostlyStaleLocations(t *testing.T) {
 			objects: slices.Concat(
 				expandObjects(testObject{name: "lost-#"}, 1, 4),
 				expandObjects(testObject{name: "worker-#"}, 1, 3)),
-			wantPath:    objectNamesPath,
+			wantPath:    ObjectNamePath,
 			wantEntries: 7,
 		},
 		// The 100 names of old.pool resemble no Node, but the 500 deleted workers outnumber them.
@@ -276,20 +350,6 @@ func TestMostlyStaleLocations(t *testing.T) {
 			objects:     objectWithEntries(`{"nodes": [%s]}`, expand(`"old.pool.#"`, 1, 100), expand(`"worker-#"`, 1, 503)),
 			wantPath:    "status.nodes",
 			wantEntries: 603,
-		},
-		// "Available" suggests a spare machine, but not if the existing Nodes have that state too.
-		"live and deleted nodes are available": {
-			objects:     objectWithEntries(`{"nodes": {%s}}`, expand(`"worker-#": "Available"`, 1, 50)),
-			wantPath:    "status.nodes",
-			wantEntries: 50,
-		},
-		// The states differ, but "Failed" does not suggest a spare machine.
-		"deleted nodes are failed": {
-			objects: objectWithEntries(`{"nodes": {%s}}`,
-				expand(`"worker-#": "Ready"`, 1, 3),
-				expand(`"worker-#": "Failed"`, 4, 50)),
-			wantPath:    "status.nodes",
-			wantEntries: 50,
 		},
 	} {
 		t.Run("reported/"+name, func(t *testing.T) {
@@ -299,28 +359,20 @@ func TestMostlyStaleLocations(t *testing.T) {
 			}
 			got := locations[0]
 			got.Stale, got.Object = nil, "" // TestLocations covers these
-			framework.Equal(t, got, locationSummary{Path: tc.wantPath, Existing: liveWorkers, Entries: tc.wantEntries, Uncertain: true})
+			framework.Equal(t, got, locationSummary{Path: tc.wantPath, Existing: liveWorkers, Entries: tc.wantEntries})
 		})
 	}
 
 	for name, objects := range map[string][]testObject{
-		// Only 2 of the 10 Nodes of cpu-pool are listed. Per-node entries would name three, or half of the pool.
-		"few of the similar Nodes": objectWithEntries(`{"a": [%s]}`, expand(`"cpu-pool-#"`, 9, 50)),
 		// Most of the names without a Node, the 50 a.b.#, do not resemble the name of any Node.
 		"other names differ": objectWithEntries(`{"a": [%s]}`,
 			expand(`"worker-#"`, 1, 3),
 			expand(`"web-7d9f8-#"`, 1, 9),
 			expand(`"a.b.#"`, 1, 50)),
-		// The rest list machines, as shown by their age, their finalizers, or a spare state on those without a Node.
+		// The rest list machines, as shown by their age or their finalizers.
 		"inventory that is older than its Nodes": expandObjects(testObject{name: "worker-#", predatesNodes: true}, 1, 50),
 		"inventory with finalizers": expandObjects(
 			testObject{name: "worker-#", finalizers: []string{"example.com/deprovision"}}, 1, 50),
-		"inventory of objects with states": slices.Concat(
-			expandObjects(testObject{name: "worker-#", status: `{"provisioning": {"state": "provisioned"}}`}, 1, 3),
-			expandObjects(testObject{name: "worker-#", status: `{"provisioning": {"state": "available"}}`}, 4, 50)),
-		"inventory in a list": objectWithEntries(`{"hosts": [%s]}`,
-			expand(`{"name": "worker-#", "state": "InUse"}`, 1, 3),
-			expand(`{"name": "worker-#", "state": "Spare"}`, 4, 50)),
 	} {
 		t.Run("not reported/"+name, func(t *testing.T) {
 			framework.Equal(t, scanObjects(t, nodes, objects...), nil)
@@ -328,13 +380,11 @@ func TestMostlyStaleLocations(t *testing.T) {
 	}
 }
 
-// TestFinalizerLocations verifies which pattern is derived from the finalizers of one object, and when the result is
-// uncertain. A case without want must yield no location.
+// TestFinalizerLocations verifies which pattern is derived from the finalizers of one object.
+// A case without want must yield no location.
 func TestFinalizerLocations(t *testing.T) {
-	nodes := newNodes("node-1", "node-2", "node-1-gpu")
+	nodes := newNodes(t, "node-1", "node-2", "node-1-gpu")
 	const prefixPattern = `^a\.io/f-(.+)$`
-	// With the prefix "f-", this name reaches the limit of 63 characters for the part of a finalizer after the slash.
-	longName := "node-" + strings.Repeat("7", 56)
 
 	for name, tc := range map[string]struct {
 		finalizers []string
@@ -353,36 +403,30 @@ func TestFinalizerLocations(t *testing.T) {
 			finalizers: []string{"a.io/f-node-1-gpu", "a.io/f-node-2", "a.io/f-node-3"},
 			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"node-3"}},
 		},
-		// Uncertain because the stale names outnumber the existing ones.
 		"mostly stale": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-node-3", "a.io/f-node-4", "a.io/f-node-5"},
 			want: &locationSummary{
-				Pattern: prefixPattern, Existing: 2, Entries: 5, Stale: []string{"node-3", "node-4", "node-5"}, Uncertain: true,
+				Pattern: prefixPattern, Existing: 2, Entries: 5, Stale: []string{"node-3", "node-4", "node-5"},
 			},
 		},
 		// The pattern would also match "cleanup", which, unlike the Node names, has no digit.
 		"ordinary finalizer": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-cleanup"},
 			want: &locationSummary{
-				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"a.io/f-cleanup"}, Uncertain: true,
+				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"cleanup"},
 			},
 		},
 		// The pattern would extract "b-node-2" from a finalizer that belongs to the existing node-2.
 		"longer prefix, live": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-b-node-2"},
 			want: &locationSummary{
-				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"a.io/f-b-node-2"}, Uncertain: true,
+				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"b-node-2"},
 			},
 		},
 		// "v2" has a digit, but lacks the dash of the Node names.
 		"another naming scheme": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-v2"},
-			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"v2"}, Uncertain: true},
-		},
-		// A name at the length limit may be the hashed name of an existing Node.
-		"possibly hashed": {
-			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-" + longName},
-			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{longName}, Uncertain: true},
+			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"v2"}},
 		},
 
 		// A pattern requires two existing Nodes with the same text around their names, set off by separators.
@@ -394,7 +438,9 @@ func TestFinalizerLocations(t *testing.T) {
 			var want []locationSummary
 			if tc.want != nil {
 				tc.want.Path = "metadata.finalizers"
-				tc.want.Object = "a"
+				if tc.want.Stale != nil {
+					tc.want.Object = "a"
+				}
 				want = append(want, *tc.want)
 			}
 			framework.Equal(t, scanObjects(t, nodes, testObject{name: "a", finalizers: tc.finalizers}), want)
@@ -412,7 +458,7 @@ func TestScannerMemoryIsBounded(t *testing.T) {
 		// The locations are the object names, status and status.images. The bound allows for one more.
 		maxStats = 4
 	)
-	s := newScanner(newNodes("n1", "n2"))
+	s := newScanner(newNodes(t, "n1", "n2"))
 	for _, text := range expand(`{"status": {"images": ["image:#"], "k-#": {"x": 1}}}`, 1, 10*dissimilarMargin) {
 		var obj object
 		if err := json.Unmarshal([]byte(text), &obj); err != nil {
@@ -463,11 +509,12 @@ func TestNoFalsePositives(t *testing.T) {
 		},
 	} {
 		t.Run(scheme, func(t *testing.T) {
+			nodes := newNodes(t, names...)
 			replacer := strings.NewReplacer("NODE1", names[0], "NODE2", names[1], "NODE3", names[2])
 			for _, sample := range samples {
 				// Scan two objects, so that their statistics are combined.
 				obj := testObject{status: replacer.Replace(sample.status)}
-				if got := scanObjects(t, newNodes(names...), obj, obj); len(got) > 0 {
+				if got := scanObjects(t, nodes, obj, obj); len(got) > 0 {
 					t.Errorf("%s: got locations %+v, want none", sample.origin, got)
 				}
 			}
@@ -490,9 +537,10 @@ func TestDeepObjectsTakeLinearSpace(t *testing.T) {
 		if err := json.Unmarshal([]byte(`{"status": `+value+`}`), &obj); err != nil {
 			t.Fatal(err)
 		}
+		nodes := newNodes(t, "n1", "n2")
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		s := newScanner(newNodes("n1", "n2"))
+		s := newScanner(nodes)
 		s.addObject(&obj)
 		fields := (&nameMatcher{name: "n1"}).appendFields(nil, obj.Status, "status")
 		runtime.ReadMemStats(&after)
@@ -500,8 +548,8 @@ func TestDeepObjectsTakeLinearSpace(t *testing.T) {
 		if allocated := int(after.TotalAlloc - before.TotalAlloc); allocated > 100*len(value) {
 			t.Errorf("%s: allocated %d bytes for an object of %d", name, allocated, len(value))
 		}
-		if !s.skippedDeep || len(fields) != maxReferenceFields {
-			t.Errorf("%s: got skippedDeep %t and %d fields", name, s.skippedDeep, len(fields))
+		if !s.incomplete || len(fields) != maxReferenceFields {
+			t.Errorf("%s: got incomplete %t and %d fields", name, s.incomplete, len(fields))
 		}
 	}
 }

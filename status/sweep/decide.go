@@ -70,6 +70,12 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	return v1alpha1.Stale, verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
 }
 
+// ClassifyName returns the class that an untrusted target gives to an unprotected item of the named node.
+func ClassifyName(name string, o liveness.Observation) v1alpha1.Class {
+	class, _ := classify(&status.Target{}, &status.Item{Node: name}, o, time.Time{})
+	return class
+}
+
 // explainFinalizers takes the stale items of one resource, and says in their messages what cannot be undone.
 func explainFinalizers(target *status.Target, stale []*item) {
 	if len(stale) == 0 || !target.RemovesFinalizers() || !stale[0].Resource.Terminating() {

@@ -33,9 +33,10 @@ type cluster struct {
 	targets   []status.Target       // selected by the arguments and flags
 	tracker   *liveness.Tracker     // knows which Nodes and agents exist; empty until it is loaded or started
 	agents    *liveness.AgentSource // nil if the configuration disables the SweepReport
-	uncovered []kube.APIResource    // resources that the arguments name, and that no preset covers
+	uncovered []kube.APIResource    // resources whose targets were discovered
 	warnings  []string              // printed with the result
 
+	unremovable   bool // discovery found names without a Node at a location that no target can cover
 	skipOverLimit bool // see sweep.Plan.SkipOverLimit
 }
 

@@ -1,17 +1,17 @@
 package app
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+	corev1 "k8s.io/api/core/v1"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -25,8 +25,8 @@ func newInitCommand(global *globalOptions) *cobra.Command {
 		Use:   "init RESOURCE",
 		Short: "Generate a configuration for a resource without a preset",
 		Long: `Search a custom resource for node names, and print a configuration for the locations that have them. Its comments
-list the names without a Node. Review them, because some may never have been node names. A target is not
-trusted if its location is uncertain, for example because most of its names have no Node.
+list the names without a Node. They are only possibly stale: they could be the nodes of another cluster, or
+history that is kept on purpose. The targets are therefore never trusted.
 
 --namespace and --selector limit the search, but not the generated targets. This command changes nothing.`,
 		Example: `  unstale init gpupools.acme.io >unstale.yaml
@@ -48,129 +48,147 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 	if err != nil {
 		return err
 	}
-	text, err := generateConfig(cmd.Context(), client, resource, o.scope())
+	found, err := findLocations(cmd.Context(), client, resource, o.scope())
 	if err != nil {
 		return err
 	}
-	return printer.Manifests(cmd.OutOrStdout(), output, text)
+	if !slices.ContainsFunc(found.Locations, func(l scan.Location) bool { return l.Unsupported(resource) == "" }) {
+		fmt.Fprintln(cmd.ErrOrStderr(), "Warning: no target was generated. The comments in the YAML output say why.")
+	}
+	listsAllNames := found.Complete && o.scope() == scan.Scope{}
+	return printer.Manifests(cmd.OutOrStdout(), output, formatConfig(resource, found.Locations, listsAllNames))
 }
 
-// generateConfig returns a configuration file with targets for the locations in a resource that hold node names.
-func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIResource, scope scan.Scope) (string, error) {
-	if !scope.Includes(resource) {
-		return "", usageErrorf("%s is cluster-scoped; omit --namespace", resource)
-	}
-	tracker := liveness.NewTracker(client, nil)
-	nodes, err := scan.ReadNodes(ctx, tracker, nil)
-	if err != nil {
-		return "", err
-	}
-	found, err := scan.Find(ctx, client, nodes, resource, scope)
-	if err != nil {
-		return "", kube.Explain(err)
-	}
-	locations := found.Locations
-	if len(locations) == 0 {
-		return "", fmt.Errorf("no per-node entries were found in %s; discovery needs at least two existing Nodes in one location, among names that resemble theirs; to find a specific node, use the why command", resource)
-	}
-
-	for i := range locations {
-		// An alias of an existing Node, such as its hostname, is not stale.
-		locations[i].ExcludeAliases(tracker)
-		if !found.Complete { // the unread objects may hold names that are not node names
-			locations[i].Uncertain = true
-		}
-	}
-	return formatConfig(resource, locations)
-}
-
-// unsupportedReason returns why no target can be generated for a location, or "" if one can.
-func unsupportedReason(resource kube.APIResource, location *scan.Location) string {
+func findLocations(ctx context.Context, client *kube.Client, resource kube.APIResource, scope scan.Scope) (scan.FindResult, error) {
+	isOffLimits := resource.Group == "" && slices.Contains([]string{"nodes", "pods", "secrets"}, resource.Resource)
 	switch {
-	case strings.Contains(location.Path, "*"):
-		return "paths cannot contain wildcards"
-	case location.Ambiguous:
-		return "both " + location.NodeField + " and another field hold node names"
-	case location.Path == document.FinalizersPath && !location.HasValidPattern():
-		return "the text around the node names does not identify the finalizers of one controller"
-	case strings.HasPrefix(location.Path, "status") && !resource.HasStatus:
-		return "the resource has no status subresource"
+	case isOffLimits || status.IsStorage(resource.GroupResource()):
+		return scan.FindResult{}, usageErrorf("unstale generates no targets for %s, because removing them is not safe", resource)
+	case !scope.Includes(resource):
+		return scan.FindResult{}, usageErrorf("%s is cluster-scoped; omit --namespace", resource)
 	}
-	return ""
+	return scan.Find(ctx, client, liveness.NewTracker(client, nil), resource, scope)
 }
 
-// formatConfig fails if no location is supported. locations must not be empty.
-func formatConfig(resource kube.APIResource, locations []scan.Location) (string, error) {
-	var comments printer.Buffer
-	entries, objects := map[string]string{}, map[string]string{} // the YAML of each target, by name
+// discoverTargets returns the targets that init would generate, and adds warnings about what they do not cover.
+func (c *cluster) discoverTargets(resource kube.APIResource) ([]status.Target, error) {
+	found, err := findLocations(c.cmd.Context(), c.client, resource, c.opts.scope())
+	if err != nil {
+		return nil, err
+	}
+	if !found.Complete {
+		c.addWarning(fmt.Errorf("%s is too large to search completely", resource))
+	}
+	if len(found.Locations) == 0 {
+		c.addWarning(fmt.Errorf("no per-node state was recognized in %s", resource))
+	}
+	for _, location := range found.Locations {
+		reason, names := location.Unsupported(resource), location.PossiblyStale
+		if reason == "" {
+			continue
+		}
+		c.addWarning(fmt.Errorf("no target can cover %s, because %s", location.Describe(resource), reason))
+		if len(names) > 0 {
+			const maxListed = 10
+			listed := strings.Join(names[:min(len(names), maxListed)], ", ")
+			c.addWarning(fmt.Errorf("it has %s, such as %s", printer.Count(len(names), "possibly stale name"), listed))
+			c.unremovable = true
+		}
+	}
+
+	cfg, err := config.Parse([]byte(formatConfig(resource, found.Locations, true)))
+	if err != nil {
+		return nil, err
+	}
+	// Show the verdicts that a sweep would reach. Only the plan command uses these targets, so nothing is removed.
+	cfg.Mode = status.Enforce
+	targets := cfg.StatusTargets()
+	if len(targets) > 0 {
+		c.uncovered = append(c.uncovered, resource)
+	}
+	return targets, nil
+}
+
+// formatConfig returns a configuration file. Each location gets its own target, so that the user trusts them one by one.
+func formatConfig(resource kube.APIResource, locations []scan.Location, listsAllNames bool) string {
+	const maxBaseLength = 45 // leaves room for the suffixes within a DNS label
+	base := strings.TrimRight(resource.Resource[:min(len(resource.Resource), maxBaseLength)], "-")
+	uses := map[string]int{}
+	writeTarget := func(out *printer.Buffer, prefix, name string) {
+		if uses[name]++; uses[name] > 1 {
+			name = fmt.Sprintf("%s-%d", name, uses[name])
+		}
+		out.Printf("%s- name: %s\n%s  resource: {group: %s, version: %s, resource: %s}\n",
+			prefix, name, prefix, resource.Group, resource.Version, resource.Resource)
+	}
+
+	var skipped, entries, objects printer.Buffer
 	for _, location := range locations {
-		if reason := unsupportedReason(resource, &location); reason != "" {
-			comments.Printf("# %s also has node names, but was left out because %s.\n#\n", location.Path, reason)
-			continue
-		}
-		writeLocationComment(&comments, &location)
-
-		// All locations in the status share a target, except that uncertain ones need an untrusted target.
-		name := resource.Resource
-		if location.Path == document.FinalizersPath {
-			name += "-finalizers"
-		} else if location.Path != "" {
-			name += "-status"
-		}
-		if location.Uncertain {
-			name += "-uncertain"
-		}
-		// A target cannot repeat a path, so each pattern of finalizers needs its own.
-		for base, suffix := name, 2; location.Path == document.FinalizersPath && entries[name] != ""; suffix++ {
-			name = fmt.Sprintf("%s-%d", base, suffix)
-		}
-
-		header := printer.Sprintf("- name: %s\n  resource: {group: %s, version: %s, resource: %s}\n",
-			name, resource.Group, resource.Version, resource.Resource)
-		if !location.Uncertain {
-			header += "  trusted: true\n"
-		}
-		if location.Path == "" { // the objects themselves are named after nodes
-			objects[name] = header + "  nodeName: {name: {}}\n"
-			continue
-		}
-		entries[name] = cmp.Or(entries[name], header+"  paths:\n") + printer.Sprintf("  - path: %s\n", location.Path)
-		if location.NodeField != "" {
-			entries[name] += printer.Sprintf("    nodeField: %s\n", location.NodeField)
-		}
-		if pattern := location.Pattern(); pattern != "" {
-			entries[name] += printer.Sprintf("    pattern: '%s'\n", pattern)
+		switch reason := location.Unsupported(resource); {
+		case reason != "":
+			writeLocationComment(&skipped, &location)
+			skipped.Printf("# No target can cover it: %s.\n#\n", reason)
+		case location.IsObject():
+			writeLocationComment(&objects, &location)
+			writeTarget(&objects, "", base)
+			objects.Printf("  nodeName: {%s}\n", map[string]string{
+				scan.ObjectNamePath:    "name: {}",
+				scan.HostnameLabelPath: "label: " + corev1.LabelHostname,
+				scan.SpecNodeNamePath:  "field: " + scan.SpecNodeNamePath,
+			}[location.Path])
+		case location.Path == document.FinalizersPath:
+			writeLocationComment(&entries, &location)
+			writeTarget(&entries, "", base+"-finalizers")
+			entries.Printf("  paths:\n  - path: %s\n    pattern: '%s'\n", location.Path, location.Pattern())
+		default:
+			writeLocationComment(&entries, &location)
+			writeTarget(&entries, "", base+"-status")
+			entries.Printf("  paths:\n  - path: %s\n", location.Path)
+			if location.NodeField != "" {
+				entries.Printf("    nodeField: '%s'\n", location.NodeField)
+			}
 		}
 	}
-	targets := formatTargets("entries", entries) + formatTargets("objects", objects)
-	if targets == "" {
-		example := &locations[0]
-		return "", fmt.Errorf("%s has node names in %s, but no target can be generated because %s",
-			resource, example.Path, unsupportedReason(resource, example))
+
+	var targets string
+	if text := entries.String(); text != "" {
+		targets += "entries:\n" + text
+	}
+	if text := objects.String(); text != "" {
+		targets += "objects:\n" + text
 	}
 
-	var file strings.Builder
-	fmt.Fprintf(&file, "# Generated for %s. Review this file, and pass it to plan with --config.\n", resource)
-	file.WriteString("# Then change the mode to Enforce, and pass it to sweep.\n#\n")
-	file.WriteString(comments.String())
-	file.WriteString("# For the Helm chart, copy the fields after mode into the config value.\n")
-	fmt.Fprintf(&file, "apiVersion: %s\nkind: %s\nmode: Report\n", config.APIVersion, config.Kind)
-	file.WriteString(targets)
-	return file.String(), nil
+	var header printer.Buffer
+	header.Printf("# Generated for %s.\n#\n", resource)
+	if targets != "" {
+		header.Printf(`# These targets remove only names that are known to have been Nodes. The names
+# below could also be another cluster's nodes, or be kept on purpose.
+# 1. Verify the names. If a target can only ever hold this cluster's nodes, add
+#    "trusted: true" to it. Otherwise, pass --node NAME to plan and sweep for a
+#    name that you know was a node.
+# 2. Preview the result: unstale plan --config FILE
+# 3. Set the mode to Enforce, and run: unstale sweep --config FILE
+# For the Helm chart, copy the fields after mode into the config value.
+#
+`)
+	}
+	if !listsAllNames {
+		header.Printf("# Only a part of the resource was searched, so it may hold other names too.\n#\n")
+	}
+	var examples printer.Buffer
+	if len(locations) == 0 {
+		header.Printf("# No per-node state was recognized. If you know where the node names are,\n# adapt one of the examples below.\n#\n")
+		examples.Printf("# entries:\n")
+		writeTarget(&examples, "# ", base+"-status")
+		examples.Printf("#   paths: [{path: status.nodes}]\n# objects:\n")
+		writeTarget(&examples, "# ", base)
+		examples.Printf("#   nodeName: {field: spec.node}\n")
+	}
+	return header.String() + skipped.String() +
+		fmt.Sprintf("apiVersion: %s\nkind: %s\nmode: Report\n", config.APIVersion, config.Kind) + targets + examples.String()
 }
 
-func formatTargets(field string, targets map[string]string) string {
-	if len(targets) == 0 {
-		return ""
-	}
-	text := field + ":\n"
-	for _, name := range slices.Sorted(maps.Keys(targets)) {
-		text += targets[name]
-	}
-	return text
-}
-
-// writeLocationComment lists the names that the user must review before a sweep.
+// writeLocationComment lists the names that the user must review.
 func writeLocationComment(out *printer.Buffer, location *scan.Location) {
 	writeList := func(heading string, names []string) {
 		if len(names) > 0 {
@@ -180,15 +198,8 @@ func writeLocationComment(out *printer.Buffer, location *scan.Location) {
 			out.Printf("#   %s\n", printer.Quote(name))
 		}
 	}
-
-	totalNames := location.Existing + len(location.Stale) + len(location.Unverified)
-	out.Printf("# %s: %d of %d names are existing Nodes.\n", cmp.Or(location.Path, "metadata.name"), location.Existing, totalNames)
-	if location.Uncertain {
-		out.Printf("# This location is uncertain, so its target is not trusted. It removes only names that were observed as Nodes.\n")
-		writeList("To also remove the following names, verify that all of them were nodes, and then set trusted: true.", location.Stale)
-	} else {
-		writeList("The entries of the following names will be removed. Verify that all of them were nodes.", location.Stale)
-	}
-	writeList("The pattern also matches these finalizers, which may be in use. Exclude them before you trust the target.", location.Unrelated)
-	out.Printf("#\n")
+	total := location.Existing + len(location.PossiblyStale) + len(location.Unrelated)
+	out.Printf("# %s: %d of %d names are existing Nodes.\n", location.Path, location.Existing, total)
+	writeList("Possibly stale:", location.PossiblyStale)
+	writeList("Probably in use, so exclude them before you trust a target:", location.Unrelated)
 }

@@ -6,10 +6,8 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/sweep"
@@ -94,7 +92,11 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 
 	hints := c.planHints(plan, reports, args)
-	return out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
+	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
+	if err == nil && out.exitCode && c.unremovable {
+		return &exitError{code: exitAttention}
+	}
+	return err
 }
 
 // planHints suggests the next commands. reports is plan.Reports, plus the report of node recovery if there is one.
@@ -121,25 +123,4 @@ func (c *cluster) planHints(plan *sweep.Plan, reports []status.TargetReport, arg
 		})
 	}
 	return hints
-}
-
-// discoverTargets returns the targets that init would generate. They are not trusted, because nobody has reviewed them.
-func (c *cluster) discoverTargets(resource kube.APIResource) ([]status.Target, error) {
-	text, err := generateConfig(c.cmd.Context(), c.client, resource, c.opts.scope())
-	if err != nil {
-		return nil, err
-	}
-	cfg, err := config.Parse([]byte(text))
-	if err != nil {
-		return nil, err
-	}
-
-	// Show the verdicts that a sweep with this configuration would reach. Only the plan command uses these targets, so
-	// nothing is removed.
-	cfg.Mode = status.Enforce
-	targets := cfg.StatusTargets()
-	for i := range targets {
-		targets[i].Trusted = false
-	}
-	return targets, nil
 }

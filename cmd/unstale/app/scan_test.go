@@ -15,7 +15,6 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/integration/presets"
 )
@@ -211,7 +210,7 @@ func (f *scanFixture) checkResourceArguments() {
 	run("plan", "volumeset").
 		expect(t, exitOK, "VolumeSet default/main, status.placements\n  Keep UnknownName: ",
 			"unstale init volumesets.acme.io --kubeconfig=")
-	run("plan", "backups").expect(t, exitFailed, "no per-node entries were found") // Backups only resemble per-node state
+	run("plan", "backups").expect(t, exitOK, "no per-node state was recognized") // Backups only resemble per-node state
 	run("sweep", "mesh", "--yes").expect(t, exitUsage, "unstale init meshs.acme.io --kubeconfig=")
 
 	run("plan", "gpupol").expect(t, exitUsage, "did you mean gpupools?")
@@ -231,7 +230,7 @@ func (f *scanFixture) checkInit() {
 	expectGolden(f.T, "init.yaml", f.runWithPresets("init", "volumesets.acme.io").expect(f.T, exitOK).stdout)
 	for _, args := range [][]string{{"init", "volumesets"}, {"init", "gpupools"}, {"init", "meshs", "-o", "json"}} {
 		config := writeFile(f.T, f.runWithPresets(args...).stdout)
-		f.runWithPresets("plan", "--exit-code", "--config", config).expect(f.T, exitAttention, "Remove NodeNotFound 2")
+		f.runWithPresets("plan", "--exit-code", "--trusted", "--config", config).expect(f.T, exitAttention, "Remove NodeNotFound 2")
 	}
 }
 
@@ -389,120 +388,6 @@ func (f *fixture) createPool(live, deleted int) (liveNames, deletedNames []strin
 // poolCount is the number of calls to createPool so far.
 var poolCount atomic.Int32
 
-// TestDiscoveryOfMostlyStaleMap verifies that the scan reports a map in which only 3 of 53 keys are Nodes as
-// uncertain, and that its entries are planned for removal only with --trusted.
-func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
-	f := newFixture(t)
-	live, deleted := f.createPool(3, 50)
-	crd := f.installOwnWidgets()
-	entries := repeatForNodes("NODE: 1", ", ", slices.Concat(live, deleted))
-	// status.ready is a second location, with only existing Nodes. It must not cause status.nodes to be trusted.
-	f.applyWidget(crd, "shared", fmt.Sprintf("status: {nodes: {%s}, ready: [%s]}", entries, strings.Join(live, ", ")))
-	f.run("-n", f.namespace).expect(t, exitOK, "50        0     53  Widget "+f.namespace+"/shared, status.nodes", "none (uncertain)")
-
-	resource := "widgets." + crd.Group
-	runCLI(t, "plan", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Keep UnknownName 50").expectAbsent(t, "Remove ")
-
-	// The configuration from init mentions even the last deleted node, but does not trust the names.
-	f.config = writeFile(t, runCLI(t, "init", resource, "--kubeconfig", f.kubeconfig).expect(t, exitOK, deleted[49]).stdout)
-	f.run("plan").expect(t, exitOK, "Keep UnknownName 50").expectAbsent(t, "Remove ")
-	f.run("-n", f.namespace).
-		expect(t, exitOK, "Found 50 entries that may be stale").
-		expectAbsent(t, "No stale entries")
-	f.run("plan", "--trusted").expect(t, exitOK, "Keep NodeExists 3, Remove NodeNotFound 50")
-}
-
-// TestDiscoveryOfMostlyStaleObjects verifies the discovery of objects that are named after nodes. Once most of the
-// objects are stale, the scan reports them as uncertain, and a sweep deletes them only with --trusted. The scan must
-// not report an inventory of machines, in which machines without a Node have a different status.
-func TestDiscoveryOfMostlyStaleObjects(t *testing.T) {
-	f := newFixture(t)
-	live, deleted := f.createPool(3, 4)
-	states, inventory := f.installOwnWidgets(), f.installOwnWidgets()
-	for _, name := range slices.Concat(live, deleted[:3]) {
-		f.applyWidget(states, name, "")
-	}
-	for _, name := range live {
-		f.applyWidget(inventory, name, "status: {state: provisioned}")
-	}
-	for _, name := range deleted {
-		f.applyWidget(inventory, name, "status: {state: available}")
-	}
-
-	// Half of the objects are stale.
-	f.configure("")
-	f.run("-n", f.namespace).expect(t, exitOK, "3 entries behind:", "3        0      6  Widget objects  none (discovered)")
-
-	// With one more, most of them are.
-	f.applyWidget(states, deleted[3], "")
-	f.run("-n", f.namespace).expect(t, exitOK, "4 entries behind (4 uncertain):", "4        0      7  Widget objects  none (uncertain)")
-	runCLI(t, "init", "widgets."+inventory.Group, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "no per-node entries")
-
-	config := runCLI(t, "init", "widgets."+states.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK).stdout
-	f.config = writeFile(t, strings.Replace(config, "mode: Report", "mode: Enforce", 1)+"gracePeriod: 1s\n")
-	f.sweep().expect(t, exitOK, "Nothing to remove")
-	f.sweep("--trusted").expect(t, exitOK)
-	framework.Equal(t, f.widgetNames(states), strings.Join(live, " "))
-}
-
-// TestDiscoveryOfFinalizers verifies that the scan discovers two patterns of per-node finalizers, and that the
-// configuration from init removes only the finalizers of the deleted node.
-func TestDiscoveryOfFinalizers(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installOwnWidgets()
-
-	// The first finalizer resembles a per-node one, but matches neither pattern. Each node then gets one finalizer of
-	// each pattern.
-	finalizers := []string{"example.com/finalizer-audit-2"}
-	for _, node := range append([]string{"gone-1"}, f.nodes...) {
-		finalizers = append(finalizers, "rules.example.com/finalizer-"+node, "example.org/"+node+"-deleted")
-	}
-	f.applyWidgetWithMetadata(crd, "shared", "finalizers: ["+strings.Join(finalizers, ", ")+"]",
-		"status: {nodes: ["+strings.Join(f.nodes, ", ")+"]}")
-	f.configure("")
-	f.run("-n", f.namespace).
-		expect(t, exitOK, "1 deleted node left 2 entries behind:", "1        0      3  Widget "+f.namespace+"/shared, metadata.finalizers")
-
-	// A target for one pattern does not hide the other.
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets",
-		`paths: [{path: metadata.finalizers, pattern: '^example\.org/(.+)-deleted$'}]`))
-	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
-	f.run("why", "gone-1", "-n", f.namespace).expect(t, exitOK, "metadata.finalizers[1]").expectAbsent(t, "metadata.finalizers[2]")
-
-	// init leaves out a pattern that is too loose, so the finalizers of this Widget survive the sweep.
-	f.applyWidgetWithMetadata(crd, "loose", fmt.Sprintf("finalizers: [%s-x, %s-x, gone-1-x]", f.nodes[0], f.nodes[1]), "")
-	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).
-		expect(t, exitOK, "was left out", `pattern: '^rules\.example\.com/finalizer-(.+)$'`).stdout
-	f.config = writeFile(t, strings.Replace(config, "mode: Report", "mode: Enforce", 1)+"gracePeriod: 1s\n")
-	f.sweep().expect(t, exitOK)
-
-	want := slices.DeleteFunc(finalizers, func(s string) bool { return strings.Contains(s, "gone-1") })
-	framework.Equal(t, strings.Join(f.getWidget(crd, "shared").GetFinalizers(), " "), strings.Join(want, " "))
-	framework.Equal(t, len(f.getWidget(crd, "loose").GetFinalizers()), 3)
-}
-
-// TestDiscoveryExcludesAliases verifies that a Node's hostname, truncated name and IP are not counted as deleted
-// nodes.
-func TestDiscoveryExcludesAliases(t *testing.T) {
-	f := newFixture(t)
-	long := apiserver.Unique("node") + strings.Repeat("x", 50)
-	hostname := apiserver.Unique("host")
-	other := apiserver.Unique("node")
-	f.server.CreateNode(t, long, map[string]string{"kubernetes.io/hostname": hostname})
-	f.server.CreateNodes(t, other)
-	crd := f.installOwnWidgets()
-
-	// After four Node names come three aliases: a hostname label, a truncated name, and an IP, which could belong to any
-	// Node. A truncated name is recognized if it keeps at least the first 40 characters of a Node's name.
-	names := []string{f.nodes[0], f.nodes[1], long, other, hostname, long[:45], "192.0.2.1", "gone-1"}
-	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join(names, ", ")+"]}")
-
-	// Only gone-1 is stale. The truncated name and the IP are unverified.
-	runCLI(t, "-n", f.namespace, "--kubeconfig", f.kubeconfig).
-		expect(t, exitOK, "5 of 8 names are existing Nodes", "2 entries in widgets.", "1        0      8  Widget")
-	runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "5 of 8 names")
-}
-
 // TestScanReportsWhatTargetsMiss verifies that the scan reports stale entries that a target misses, even though the
 // target is configured for the same resource.
 func TestScanReportsWhatTargetsMiss(t *testing.T) {
@@ -512,11 +397,11 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 
 	// The target names a different Widget.
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [shared]"))
-	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
+	f.run("-n", f.namespace).expect(t, exitOK, "Found 1 entry that may be stale")
 
 	// The target's pattern excludes gone-1.
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes, pattern: '^(.*[^1])$'}]"))
-	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
+	f.run("-n", f.namespace).expect(t, exitOK, "Found 1 entry that may be stale")
 
 	// The target's version is not served. Every command must say so.
 	target := f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")
@@ -547,9 +432,7 @@ func TestScanReportsEntriesOfMisconfiguredTarget(t *testing.T) {
 	f.configure("entries:\n" + f.widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: node}]") +
 		"objects:\n" + f.widgetTarget(perNode, "objects", "nodeName: {label: node}"))
 	f.run("-n", f.namespace).expect(t, exitOK,
-		"1 deleted node left 2 entries behind:",
-		"Widget "+f.namespace+"/shared, status.nodes",
-		"Widget objects",
+		"Found 2 entries that may be stale",
 		"target list: no entry of status.nodes names a node",
 		"target objects: no object names a node",
 		"unstale init widgets."+shared.Group)
@@ -582,7 +465,7 @@ func TestScanCountsEachEntryOfName(t *testing.T) {
 	f.applyWidget(crd, "shared", fmt.Sprintf("status: {ipv4Nodes: [%s, %s, gone-1, gone-1]}", f.nodes[0], f.nodes[1]))
 
 	f.configure("")
-	f.run("-n", f.namespace).expect(t, exitOK, "left 2 entries behind:", "shared, status.ipv4Nodes")
+	f.run("-n", f.namespace).expect(t, exitOK, "Found 2 entries that may be stale")
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.ipv4Nodes}]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "left 2 entries behind:").expectAbsent(t, "(discovered)")
 }
@@ -595,23 +478,6 @@ func TestScanCountsEntriesBelowDataKeyOnce(t *testing.T) {
 	f.applyWidget(crd, "shared", fmt.Sprintf("status: {pools: {gpu-a: [%s, %s, gone-1]}}", f.nodes[0], f.nodes[1]))
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: 'status.pools[gpu-a]'}]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:").expectAbsent(t, "(discovered)")
-}
-
-// TestInitDoesNotTrustOrdinaryWords verifies that a sweep with the configuration from init keeps an object named
-// "default", although all other objects are named after Nodes.
-func TestInitDoesNotTrustOrdinaryWords(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installOwnWidgets()
-	live, _ := f.createPool(3, 0)
-	names := append([]string{"default"}, live...)
-	for _, name := range names {
-		f.applyWidget(crd, name, "")
-	}
-
-	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK).stdout
-	f.config = writeFile(t, strings.Replace(config, "mode: Report", "mode: Enforce", 1)+"gracePeriod: 1s\n")
-	f.sweep().expect(t, exitOK)
-	framework.Equal(t, f.widgetNames(crd), strings.Join(names, " "))
 }
 
 // TestScanReportsShortenedFinalizersAsNotChecked verifies that the scan mentions a finalizer that it cannot attribute to

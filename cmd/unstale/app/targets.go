@@ -207,6 +207,5 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target, onUnco
 		return nil, usageErrorf("%s has no target for %s", c.opts.configFile, resource)
 	}
 
-	c.uncovered = append(c.uncovered, resource)
 	return onUncovered(c, resource)
 }

@@ -62,7 +62,7 @@ func (p *Plan) WriteText(out *Buffer) {
 	if sum.Total() > 0 {
 		out.Printf("%s\n", describeCounts(sum.Counts))
 	}
-	if len(p.Targets) == 0 {
+	if len(p.Targets) == 0 && len(p.Warnings) == 0 {
 		out.Printf("No targets apply to this cluster. For kernel tables, run the kernel plan command on a node.\n")
 	}
 	deletesObjects := func(t status.TargetReport) bool {

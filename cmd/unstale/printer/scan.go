@@ -69,27 +69,18 @@ func (s *Scan) WriteText(out *Buffer) {
 }
 
 func (s *Scan) writeStaleEntries(out *Buffer, findings []scan.Finding) {
-	var stale, uncertain int
+	var stale int
 	for _, f := range findings {
 		stale += int(f.Stale + f.Blocked)
-		if f.Uncertain {
-			uncertain += int(f.Stale)
-		}
 	}
 
 	out.Printf("%s left %s behind", Count(len(s.DeletedNodes), "deleted node"), Count(stale, "entry"))
-	if uncertain > 0 {
-		out.Printf(" (%d uncertain)", uncertain)
-	}
 	if slices.ContainsFunc(s.Storage, func(f storage.Finding) bool { return f.NodesDeleted() }) {
 		out.Printf(", in addition to the storage objects below")
 	}
 	out.Printf(":\n\n")
 
 	s.writeTable(out, findings)
-	if uncertain > 0 {
-		out.Printf("\nUncertain: these names resemble node names, but may never have been Nodes.\n")
-	}
 }
 
 func (s *Scan) writeTable(out *Buffer, findings []scan.Finding) {
@@ -106,9 +97,6 @@ func (s *Scan) writeTable(out *Buffer, findings []scan.Finding) {
 	for _, f := range findings {
 		location := shorten(f.Location, locationWidth)
 		preset := cmp.Or(s.Presets[f.Target], "none (discovered)")
-		if f.Uncertain {
-			preset = "none (uncertain)"
-		}
 		out.Printf("  %5d  %7d  %5d  %-*s  %s\n", f.Stale, f.Blocked, f.Total(), locationWidth, location, preset)
 	}
 }

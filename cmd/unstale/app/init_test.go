@@ -1,0 +1,242 @@
+package app
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// runOnResource runs a command for a resource, without a configuration file.
+func (f *fixture) runOnResource(command string, crd apiserver.CRD, args ...string) result {
+	f.Helper()
+	return runCLI(f.T, append([]string{command, crd.GVR().GroupResource().String(), "--kubeconfig", f.kubeconfig}, args...)...)
+}
+
+// enforceInit makes the output of init the fixture's configuration, in Enforce mode, and returns that output.
+func (f *fixture) enforceInit(crd apiserver.CRD) result {
+	f.Helper()
+	r := f.runOnResource("init", crd).expect(f.T, exitOK, "\nmode: Report\n")
+	settings := "\nmode: Enforce\ngracePeriod: 1s\nreport: {name: " + f.namespace + "}\n"
+	f.config = writeFile(f.T, strings.Replace(r.stdout, "\nmode: Report\n", settings, 1))
+	return r
+}
+
+// expectDiscovered checks the counts of a scan of the fixture's namespace without targets.
+func (f *fixture) expectDiscovered(want v1alpha1.Counts) {
+	f.Helper()
+	f.configure("")
+	var scan printer.Scan
+	f.run("-n", f.namespace, "-o", "json").expect(f.T, exitOK).decode(f.T, &scan)
+	scan.Live = 0
+	framework.Equal(f.T, scan.Counts, want)
+}
+
+// TestInitKeepsNodesOfAnotherCluster follows init with a sweep in a management cluster. Only a name with evidence of its
+// deletion may be removed.
+func TestInitKeepsNodesOfAnotherCluster(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installOwnWidgets()
+	live, deleted := f.createPool(4, 1)
+	f.applyWidget(crd, "management", "status: {nodes: {"+repeatForNodes("NODE: 1", ", ", slices.Concat(live, deleted))+"}}")
+	f.applyWidget(crd, "workload", "status: {nodes: {shop-1: 1, shop-2: 1, shop-3: 1}}")
+	f.expectDiscovered(v1alpha1.Counts{Unverified: 4})
+
+	f.createReport()
+	f.setDeletedNodes(2*time.Hour, deleted...)
+	f.expectDiscovered(v1alpha1.Counts{Blocked: 1, Unverified: 3})
+
+	f.enforceInit(crd).expect(t, exitOK, "#   shop-1\n").expectAbsent(t, "--node shop")
+	f.sweep().expect(t, exitOK)
+	framework.Equal(t, statusKeys(f.getWidget(crd, "management")), live)
+	framework.Equal(t, statusKeys(f.getWidget(crd, "workload")), []string{"shop-1", "shop-2", "shop-3"})
+}
+
+// TestDiscoveryOfObjects covers each way in which an object can name its node. The objects of an alias, of no node, and
+// with the keep annotation must survive even a trusted sweep.
+func TestDiscoveryOfObjects(t *testing.T) {
+	const label = "labels: {kubernetes.io/hostname: NODE}"
+	const held = ", finalizers: [example.com/NODE], ownerReferences: [{apiVersion: example.com/v1, kind: App, name: a, uid: abc}]"
+	for name, tc := range map[string]struct {
+		metadata, fields, wantSource string
+		wantKept                     bool
+	}{
+		"label":               {metadata: label, wantSource: "{label: kubernetes.io/hostname}"},
+		"spec":                {fields: "spec: {nodeName: NODE}", wantSource: "{field: spec.nodeName}"},
+		"several ways":        {metadata: label, fields: "spec: {nodeName: NODE}\nstatus: {nodes: [NODE]}", wantSource: "{field: spec.nodeName}"},
+		"owner and finalizer": {metadata: label + held, wantSource: "{label: kubernetes.io/hostname}", wantKept: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			crd := f.installOwnWidgets()
+			alias := apiserver.Unique("host")
+			f.server.CreateNode(t, apiserver.Unique("node"), map[string]string{"kubernetes.io/hostname": alias})
+			for name, node := range map[string]string{"alias": alias, "live": f.nodes[0], "gone": "gone-1", "kept": "gone-2"} {
+				metadata := fmt.Sprintf("annotations: {unstale.dev/keep: '%t'}, %s", name == "kept", tc.metadata)
+				f.applyWidgetWithMetadata(crd, name, strings.ReplaceAll(metadata, "NODE", node), strings.ReplaceAll(tc.fields, "NODE", node))
+			}
+			f.applyWidget(crd, "settings", "")
+			f.expectDiscovered(v1alpha1.Counts{Unverified: 1})
+
+			f.enforceInit(crd).expect(t, exitOK, "nodeName: "+tc.wantSource)
+			framework.Equal(t, len(f.run("plan", "-o", "json").decodePlan(t)), 1)
+			f.sweep().expect(t, exitOK)
+			framework.Equal(t, f.widgetNames(crd), "alias gone kept live settings")
+			f.sweep("--trusted").expect(t, exitOK)
+			want := "alias kept live settings"
+			if tc.wantKept {
+				want = "alias gone kept live settings"
+			}
+			framework.Equal(t, f.widgetNames(crd), want)
+		})
+	}
+}
+
+func TestKeepAnnotationSilencesDiscovery(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	nodes := append([]string{"gone-1"}, f.nodes...)
+	finalizers := "finalizers: [" + repeatForNodes("example.com/on-NODE", ", ", nodes) + "]"
+	status := "status: {nodes: [" + strings.Join(nodes, ", ") + "]}"
+	f.applyWidgetWithMetadata(crd, "reviewed", finalizers+", annotations: {unstale.dev/keep: 'true'}", status)
+	f.expectDiscovered(v1alpha1.Counts{})
+	f.applyWidgetWithMetadata(crd, "other", finalizers, status)
+	f.expectDiscovered(v1alpha1.Counts{Unverified: 2})
+}
+
+// TestInitAndPlanWithLittleEvidence verifies that both commands succeed and name the stale node, whether or not a target
+// is possible, and that plan suggests init only if one is.
+func TestInitAndPlanWithLittleEvidence(t *testing.T) {
+	for name, tc := range map[string]struct {
+		status      string
+		noStatus    bool
+		wantName    bool
+		wantTargets int
+	}{
+		"one existing Node":     {status: "{members: [NODE, gone-1]}", wantName: true, wantTargets: 1},
+		"no existing Node":      {status: "{nodes: {gone-1: 1}}", wantName: true, wantTargets: 1},
+		"nested locations":      {status: "{a: {NODE: 1, gone-1: 1, b: [NODE, gone-1]}}", wantName: true, wantTargets: 2},
+		"YAML keyword":          {status: "{a: [{'on': NODE}, {'on': gone-1}]}", wantName: true, wantTargets: 1},
+		"no status subresource": {status: "{nodes: [NODE, gone-1]}", noStatus: true, wantName: true},
+		"keys of the status":    {status: "{NODE: 1, gone-1: 1}", wantName: true},
+		"nothing":               {status: "{phase: Ready}"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			crd := apiserver.CRD{Group: apiserver.Unique("group") + ".example.com", NoStatus: tc.noStatus}
+			f.server.Install(t, crd.YAML())
+			f.applyWidget(crd, "main", "status: "+strings.ReplaceAll(tc.status, "NODE", f.nodes[0]))
+
+			code, text := exitOK, "per-node state was recognized"
+			if tc.wantName {
+				code, text = exitAttention, "gone-1"
+			}
+			plan := f.runOnResource("plan", crd, "--exit-code").expect(t, code, text)
+			framework.Equal(t, strings.Contains(plan.stdout, "unstale init"), tc.wantTargets > 0)
+			f.enforceInit(crd).expect(t, exitOK, text).expectAbsent(t, "unstale why")
+			framework.Equal(t, len(f.run("plan", "-o", "json").expect(t, exitOK).decodePlan(t)), tc.wantTargets)
+		})
+	}
+}
+
+func TestInitRefusesUnsafeResources(t *testing.T) {
+	f := newFixture(t)
+	for _, resource := range []string{"pods", "nodes", "secrets", "volumeattachments"} {
+		runCLI(t, "init", resource, "--kubeconfig", f.kubeconfig).expect(t, exitUsage, "generates no targets")
+	}
+}
+
+// TestDiscoveryOfMostlyStaleMap verifies that a map in which only 3 of 53 keys are Nodes is found, and that its entries are
+// planned for removal only with --trusted.
+func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
+	f := newFixture(t)
+	live, deleted := f.createPool(3, 50)
+	crd := f.installOwnWidgets()
+	f.applyWidget(crd, "shared", "status: {nodes: {"+repeatForNodes("NODE: 1", ", ", slices.Concat(live, deleted))+"}}")
+	f.expectDiscovered(v1alpha1.Counts{Unverified: 50})
+
+	expectCounts := func(plan result, want v1alpha1.Counts) {
+		t.Helper()
+		framework.Equal(t, plan.expect(t, exitOK).decodePlan(t)[0].Counts, want)
+	}
+	expectCounts(f.runOnResource("plan", crd, "-o", "json"), v1alpha1.Counts{Live: 3, Unverified: 50})
+	f.enforceInit(crd).expect(t, exitOK, deleted[49])
+	expectCounts(f.run("plan", "-o", "json"), v1alpha1.Counts{Live: 3, Unverified: 50})
+	expectCounts(f.run("plan", "-o", "json", "--trusted"), v1alpha1.Counts{Live: 3, Stale: 50})
+}
+
+// TestDiscoveryOfObjectNames verifies that objects that are named after nodes are deleted only with --trusted, and that
+// init warns of an object named "default", which the scan does not report.
+func TestDiscoveryOfObjectNames(t *testing.T) {
+	f := newFixture(t)
+	live, deleted := f.createPool(3, 4)
+	crd := f.installOwnWidgets()
+	all := slices.Concat([]string{"default"}, live, deleted)
+	for _, name := range all {
+		f.applyWidget(crd, name, "")
+	}
+	f.expectDiscovered(v1alpha1.Counts{Unverified: 4})
+
+	f.enforceInit(crd).expect(t, exitOK, "before you trust a target:\n#   default\n")
+	f.sweep().expect(t, exitOK)
+	framework.Equal(t, f.widgetNames(crd), strings.Join(all, " "))
+	f.server.Delete(t, crd.GVR(), f.namespace, "default")
+	f.sweep("--trusted").expect(t, exitOK)
+	framework.Equal(t, f.widgetNames(crd), strings.Join(live, " "))
+}
+
+// TestDiscoveryOfFinalizers verifies that the scan discovers two patterns of per-node finalizers, and that the
+// configuration from init removes only the finalizers of the deleted node.
+func TestDiscoveryOfFinalizers(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installOwnWidgets()
+
+	// The first finalizer resembles a per-node one, but matches neither pattern.
+	finalizers := []string{"example.com/finalizer-audit-2"}
+	for _, node := range append([]string{"gone-1"}, f.nodes...) {
+		finalizers = append(finalizers, "rules.example.com/finalizer-"+node, "example.org/"+node+"-deleted")
+	}
+	f.applyWidgetWithMetadata(crd, "shared", "finalizers: ["+strings.Join(finalizers, ", ")+"]",
+		"status: {nodes: ["+strings.Join(f.nodes, ", ")+"]}")
+	f.expectDiscovered(v1alpha1.Counts{Unverified: 2})
+
+	// A target for one pattern does not hide the other, and is evidence for it.
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets",
+		`paths: [{path: metadata.finalizers, pattern: '^example\.org/(.+)-deleted$'}]`))
+	var scan printer.Scan
+	f.run("-n", f.namespace, "-o", "json").expect(t, exitOK).decode(t, &scan)
+	scan.Live = 0
+	framework.Equal(t, scan.Counts, v1alpha1.Counts{Stale: 1, Blocked: 1})
+	f.run("why", "gone-1", "-n", f.namespace).expect(t, exitOK, "metadata.finalizers[1]").expectAbsent(t, "metadata.finalizers[2]")
+
+	// init leaves out a pattern that is too loose, so the finalizers of this Widget survive the sweep.
+	f.applyWidgetWithMetadata(crd, "loose", fmt.Sprintf("finalizers: [%s-x, %s-x, gone-1-x]", f.nodes[0], f.nodes[1]), "")
+	f.enforceInit(crd).expect(t, exitOK, "No target can cover it", `pattern: '^rules\.example\.com/finalizer-(.+)$'`)
+	f.sweep("--trusted").expect(t, exitOK)
+
+	want := slices.DeleteFunc(finalizers, func(s string) bool { return strings.Contains(s, "gone-1") })
+	framework.Equal(t, f.getWidget(crd, "shared").GetFinalizers(), want)
+	framework.Equal(t, len(f.getWidget(crd, "loose").GetFinalizers()), 3)
+}
+
+// TestDiscoveryAgreesWithPlan verifies that both count a hostname label as live, and a truncated name, an IP and an unknown
+// name as unverified.
+func TestDiscoveryAgreesWithPlan(t *testing.T) {
+	f := newFixture(t)
+	long := apiserver.Unique("node") + strings.Repeat("x", 50)
+	hostname := apiserver.Unique("host")
+	f.server.CreateNode(t, long, map[string]string{"kubernetes.io/hostname": hostname})
+	crd := f.installOwnWidgets()
+	names := []string{f.nodes[0], f.nodes[1], long, hostname, long[:45], "192.0.2.1", "gone-1"}
+	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join(names, ", ")+"]}")
+
+	f.expectDiscovered(v1alpha1.Counts{Unverified: 3})
+	framework.Equal(t, f.runOnResource("plan", crd, "-o", "json").decodePlan(t)[0].Counts, v1alpha1.Counts{Live: 4, Unverified: 3})
+	f.runOnResource("init", crd).expect(t, exitOK, "4 of 7 names")
+}
