@@ -37,6 +37,9 @@ type Item struct {
 // Size returns the number of entries, which is 1 for an object.
 func (i *Item) Size() int { return len(i.Paths) }
 
+// NodeGone is the message for a stale item about which there is nothing else to say.
+const NodeGone = "the Node is gone"
+
 // CompletesDeletion is the message for the finalizers of a terminating resource that has only stale finalizers left. It
 // holds for each of them, however they are divided into batches.
 const CompletesDeletion = "only stale finalizers remain; removing them completes the deletion of the resource, which cannot be undone"

@@ -84,6 +84,9 @@ type Target struct {
 
 	// ReportOnly marks a target that is never enforced. The items of deleted nodes are Blocked instead of Stale.
 	ReportOnly bool `json:"-"`
+	// Nodes, unless empty, limits a plan to the items of these nodes and their aliases. Exactly these names count as
+	// trusted. MaxStale still applies to the items of all nodes.
+	Nodes []string `json:"-"`
 	// MaxStale is the percentage of stale items, or of Nodes deleted within an hour, above which removals are held for an
 	// hour. Must be between 1 and 100. Defaults to 50.
 	MaxStale int `json:"-"`

@@ -138,6 +138,21 @@ func (t *Tracker) Lookup(name string) Observation {
 	return o
 }
 
+// Matcher returns a function that reports whether a name is one of the given ones, or an alias of one: a short name, a
+// fully qualified name, or a hostname label that is known now.
+func (t *Tracker) Matcher(names ...string) func(string) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	named := newIndex()
+	for _, name := range names {
+		named.add(name)
+		if node := t.nodes.find(name); node != nil {
+			named.add(name, node.names...)
+		}
+	}
+	return func(name string) bool { return named.find(name) != nil }
+}
+
 // errLocked returns nil if a name that is missing from the cache can be considered absent.
 func (t *Tracker) errLocked() error {
 	switch {

@@ -26,6 +26,8 @@ const (
 	maxGracePeriod = 24 * time.Hour
 )
 
+var neverSeen = verdict.Keep.Because(verdict.UnknownName, "never seen as a Node, and the target is not trusted")
+
 // classify returns the class of an item, and the decision to remove it or the reason to keep it. o is what the cache
 // knows about the item's node name. The first case that matches wins. The waits and the final check are left to the caller.
 func classify(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) (v1alpha1.Class, verdict.Decision) {
@@ -52,9 +54,8 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	case !wasNode && !o.Member && item.Truncated:
 		// This applies even to a trusted target, because the full name may be that of an existing Node.
 		return v1alpha1.Unverified, keep(verdict.UnknownName, "never seen as a Node, and possibly shortened to fit a length limit")
-	case !wasNode && !o.Member && !target.Trusted:
-		return v1alpha1.Unverified, keep(verdict.UnknownName,
-			"never seen as a Node; if all names here are node names, set trusted: true or pass --trusted")
+	case !wasNode && !o.Member && !target.Trusted && !slices.Contains(target.Nodes, item.Node):
+		return v1alpha1.Unverified, neverSeen
 
 	case item.Protection.Verdict != "":
 		return v1alpha1.Blocked, item.Protection
@@ -67,7 +68,7 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	case target.ReportOnly:
 		return v1alpha1.Blocked, keep(verdict.ReportOnly, "the Node is gone, but the target only reports")
 	}
-	return v1alpha1.Stale, verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
+	return v1alpha1.Stale, verdict.Remove.Because(verdict.NodeNotFound, status.NodeGone)
 }
 
 // ClassifyName returns the class that an untrusted target gives to an unprotected item of the named node.

@@ -92,6 +92,9 @@ func (r *run) maxStaleExcess() string {
 	switch {
 	case exceedsMaxStale(&r.target, staleItems, liveItems):
 		share = fmt.Sprintf("%d of %d %s are stale", staleItems, staleItems+liveItems, r.target.Kind())
+		if len(r.target.Nodes) > 0 {
+			share = fmt.Sprintf("%d of all %d %s have no Node", staleItems, staleItems+liveItems, r.target.Kind())
+		}
 	case exceedsMaxStale(&r.target, deletedNodes, liveNodes):
 		share = fmt.Sprintf("%d of %d Nodes were deleted within an hour", deletedNodes, deletedNodes+liveNodes)
 	default:

@@ -63,6 +63,8 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 		case it.class == v1alpha1.Stale || it.decision.Reason == verdict.Unconfirmed:
 			// The cache may recover during the read and allow removals, so an unconfirmed item counts as stale.
 			snap.stale++
+		case it.decision == neverSeen && len(r.target.Nodes) > 0:
+			snap.stale++ // otherwise, naming the nodes one at a time would never exceed maxStale
 		}
 
 		switch {
@@ -102,6 +104,12 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 			// If the agent is still running after a grace period, the reason changes to AgentWithoutNode.
 			r.requeue(r.target.GracePeriod)
 		}
+	}
+	if len(r.target.Nodes) > 0 { // only now, so that maxStale has counted the other nodes
+		isNamed := r.tracker.Matcher(r.target.Nodes...)
+		isOther := func(it *item) bool { return !isNamed(it.Node) }
+		snap.items = slices.DeleteFunc(snap.items, isOther)
+		stale = slices.DeleteFunc(stale, isOther)
 	}
 	explainFinalizers(&r.target, stale)
 	return stale, nil
