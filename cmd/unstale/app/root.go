@@ -167,5 +167,6 @@ func newRootCommand(build BuildInfo, program string) *cobra.Command {
 		newCRDCommand(),
 		newKeygenCommand(),
 	)
+	groupCommands(root)
 	return root
 }
