@@ -23,8 +23,8 @@ type writeOptions struct {
 	terminal *os.File
 }
 
-func (w *writeOptions) addFlags(cmd *cobra.Command) {
-	addOutputFlag(cmd, &w.output)
+func (w *writeOptions) addFlags(cmd *cobra.Command, extraFormats ...printer.Format) {
+	addOutputFlag(cmd, &w.output, extraFormats...)
 	cmd.Flags().BoolVarP(&w.yes, "yes", "y", false, "Print the plan, but do not ask for confirmation")
 	addEnumFlag(cmd, &w.dryRun, "dry-run", "", "If client, only print the plan", "none", "client").NoOptDefVal = "client"
 }
@@ -45,11 +45,15 @@ func (w *writeOptions) planOutput(cmd *cobra.Command) (io.Writer, printer.Format
 		return cmd.OutOrStdout(), w.output
 	}
 
+	format := w.output
+	if format.IsStructured() {
+		format = printer.Text
+	}
 	willPrompt := !w.yes && printer.IsTerminal(w.promptInput(cmd))
 	if w.stdoutReserved || w.output.IsStructured() || (willPrompt && !printer.IsTerminal(cmd.OutOrStdout())) {
-		return cmd.ErrOrStderr(), printer.Text
+		return cmd.ErrOrStderr(), format
 	}
-	return cmd.OutOrStdout(), printer.Text
+	return cmd.OutOrStdout(), format
 }
 
 // confirm returns true with --yes, or if the user answers yes. It fails without a terminal, or on a signal.

@@ -159,8 +159,8 @@ objects:
 		})
 	}
 
-	const totals = "Live: 11, stale: 4, blocked: 8, unverified: 10"
-	f.run("plan", "--exit-code").expect(t, exitAttention, totals)
-	f.run("sweep", "--dry-run").expect(t, exitOK, totals)
-	runCLI(t, "status", "--exit-code", "--kubeconfig", f.kubeconfig).expect(t, exitOK, totals)
+	const kept = "Kept: 11 live, 8 blocked, 10 unverified."
+	f.run("plan", "--exit-code").expect(t, exitAttention, kept)
+	f.run("sweep", "--dry-run").expect(t, exitOK, kept)
+	runCLI(t, "status", "--exit-code", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Live: 11, stale: 4, blocked: 8, unverified: 10")
 }

@@ -62,8 +62,8 @@ func TestKernelPlan(t *testing.T) {
 	}
 
 	// The plan must show the key of an entry without an owner, so that the user can remove it with bpftool.
-	plan("").expect(t, exitOK, "Keep ReleaseNotObserved", "10.254.0.3 key hex 0a fe 00 03", "absent: NotInstalled",
-		"pods: OK: 4 entries in 1 resource; Keep HostIP 1, Keep IPInUse 1, Keep IPInUseOnOtherNode 1, Keep ReleaseNotObserved 1").
+	plan("").withReasons().expect(t, exitOK, "10.254.0.3 Keep ReleaseNotObserved", "10.254.0.3 key hex 0a fe 00 03", "absent: NotInstalled",
+		"Kept: 3 live, 1 unverified.").
 		expectAbsent(t, "10.254.0.1")
 
 	// With --all, it also shows the entries that have an owner.

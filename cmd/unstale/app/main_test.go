@@ -137,6 +137,18 @@ func (r result) expectAbsent(t *testing.T, substrings ...string) {
 	}
 }
 
+// withReasons returns r with single spaces, and with each footnote mark replaced by its reason, so that a row of a plan
+// reads "gone-a Keep UnknownName 1 entry in ...".
+func (r result) withReasons() result {
+	for _, text := range []*string{&r.stdout, &r.stderr} {
+		for _, note := range regexp.MustCompile(`(?m)^(\[\d+\]) (\w+):`).FindAllStringSubmatch(*text, -1) {
+			*text = strings.ReplaceAll(*text, " "+note[1], " "+note[2])
+		}
+		*text = regexp.MustCompile(` +`).ReplaceAllString(*text, " ")
+	}
+	return r
+}
+
 // decode parses standard output as JSON.
 func (r result) decode(t *testing.T, into any) {
 	t.Helper()

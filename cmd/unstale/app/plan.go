@@ -1,6 +1,7 @@
 package app
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -27,7 +28,7 @@ func (o *planOutputOptions) addFlags(cmd *cobra.Command) {
 }
 
 func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
-	cmd.Flags().BoolVar(showAll, "all", false, "Also list live entries. JSON and YAML always include them")
+	cmd.Flags().BoolVar(showAll, "all", false, "Also list live entries, and combine no rows")
 }
 
 // printPlan fails if the plan is incomplete, or with --exit-code if an item is not live.
@@ -62,12 +63,14 @@ Node's agent is down and that its Lease is not renewed, which only agents can ve
 The exit code is 1 if a target could not be evaluated completely.`,
 		Example: `  unstale plan
   unstale plan nri-plugins -n kube-system
+  unstale plan --node worker-7
   unstale plan gpupools.acme.io
   unstale plan --config unstale.yaml -o json`,
 		ValidArgsFunction: o.completeTargets,
 		RunE:              func(cmd *cobra.Command, args []string) error { return runPlan(cmd, args, o, out) },
 	}
 	o.addFlags(cmd)
+	o.addNodesFlag(cmd)
 	out.addFlags(cmd)
 	return cmd
 }
@@ -83,15 +86,22 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	if err != nil {
 		return err
 	}
-	c.warnings = append(c.warnings, plan.OverLimit...) // the resources that exceed maxStale
+	c.warnAbout(plan)
 
 	reports := plan.Reports
-	if c.cfg.NodeRecovery != nil && len(args) == 0 && o.scope() == (scan.Scope{}) {
+	if c.cfg.NodeRecovery != nil && len(args) == 0 && len(o.nodes) == 0 && o.scope() == (scan.Scope{}) {
 		recovery := noderecovery.New(c.cfg.RecoveryOptions(o.userAgent()), c.client, zap.NewNop())
 		reports = append(reports, recovery.Plan(ctx))
 	}
 
-	hints := c.planHints(plan, reports, args)
+	var hints []printer.Hint
+	for _, resource := range c.uncovered {
+		hints = append(hints, c.newHint("Generate a configuration to review", "init", resource.String()))
+	}
+	// The sweep command would reject an argument that names a resource without a preset.
+	if plan.Size() > 0 && len(c.uncovered) == 0 {
+		hints = append(hints, c.sweepHint("Remove "+printer.Count(plan.Size(), "item"), args...))
+	}
 	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 	if err == nil && out.exitCode && c.unremovable {
 		return &exitError{code: exitAttention}
@@ -99,28 +109,36 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	return err
 }
 
-// planHints suggests the next commands. reports is plan.Reports, plus the report of node recovery if there is one.
-func (c *cluster) planHints(plan *sweep.Plan, reports []status.TargetReport, args []string) []printer.Hint {
-	var hints []printer.Hint
-	for _, resource := range c.uncovered {
-		description := "No preset covers " + resource.String() + ". To sweep it, generate a configuration for --config"
-		hints = append(hints, c.newHint(description, "init", resource.String()))
+// sweepHint suggests a sweep that is limited to the same nodes.
+func (c *cluster) sweepHint(description string, targets ...string) printer.Hint {
+	args := slices.Clone(targets)
+	for _, node := range c.opts.nodes {
+		args = append(args, "--node="+node)
 	}
-	// The sweep command would reject an argument that names a resource without a preset.
-	if plan.Size() > 0 && len(c.uncovered) == 0 {
-		hints = append(hints, c.newHint("To remove the stale entries", "sweep", args...))
-	}
+	return c.newHint(description, "sweep", args...)
+}
+
+// warnAbout adds the warnings about maxStale, the mode and --node. skipped has the reports of targets outside the plan.
+func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
+	c.warnings = append(c.warnings, plan.OverLimit...)
 	if c.cfg.Mode != status.Enforce && slices.ContainsFunc(plan.Reports, func(r status.TargetReport) bool { return r.Stale > 0 }) {
-		description := "To remove the stale entries, set \"mode: Enforce\" at the top level of " + c.opts.configFile + ", and run"
-		hints = append(hints, c.newHint(description, "sweep", args...))
+		c.addWarning(fmt.Errorf("the mode is Report; to remove anything, set \"mode: Enforce\" at the top level of %s", c.opts.configFile))
 	}
 
-	isForbidden := func(report status.TargetReport) bool { return report.State == status.Forbidden }
-	if slices.ContainsFunc(reports, isForbidden) {
-		hints = append(hints, printer.Hint{
-			Description: "To print a role that can read all presets",
-			Command:     c.cmd.Root().DisplayName() + " presets --rbac --read-only",
-		})
+	var found []string
+	for _, report := range slices.Concat(plan.Reports, skipped) {
+		for f := range report.Findings() {
+			found = append(found, f.Key)
+		}
 	}
-	return hints
+	for _, node := range c.opts.nodes {
+		switch existing := c.tracker.Lookup(node).Node; {
+		case existing == node:
+			c.addWarning(fmt.Errorf("the Node %s exists, so its state is kept", node))
+		case existing != "":
+			c.addWarning(fmt.Errorf("%s is an alias of the existing Node %s, so its state is kept", node, existing))
+		case !slices.ContainsFunc(found, c.tracker.Matcher(node)):
+			c.addWarning(fmt.Errorf("found no state of %s in the targets", node))
+		}
+	}
 }

@@ -53,7 +53,7 @@ func TestPlanShowsNodeDeletion(t *testing.T) {
 	f.configurePrune("10m", "") // the fixture's Node has been Unknown for an hour
 	f.run("plan", "--exit-code").
 		expect(t, exitAttention, "nodeRecovery", f.unknownNode, "Prune", "UnknownTimeoutExceeded", "Unknown for 1h",
-			"Keep NodeReady 1").
+			"1 live").
 		expectAbsent(t, f.readyNode)
 	f.expectNoWrites()
 }

@@ -16,13 +16,14 @@ import (
 func TestPlan(t *testing.T) {
 	f := newFixture(t)
 	expectGolden(t, "plan.txt", f.normalize(f.run("plan").expect(t, exitOK).stdout))
-	expectGolden(t, "plan-all.txt", f.normalize(f.run("plan", "--all").expect(t, exitOK).stdout))
+	f.run("plan", "--all").withReasons().expect(t, exitOK, "gone-a Remove 1 entry in", f.nodes[0]+" Keep NodeExists 1 entry in")
 	r := f.run("plan", "-o", "json").expect(t, exitOK)
 	expectGolden(t, "plan.json", f.normalize(r.stdout))
 	if r.stderr != "" {
 		t.Errorf("unexpected output on standard error: %s", r.stderr)
 	}
 	f.run("plan", "-o", "wide").expect(t, exitOK, "VERDICT", "gone-a")
+	f.run("sweep", "--dry-run", "-o", "wide").expect(t, exitOK, "VERDICT", "status.nodes", "3 deleted nodes")
 	f.run("plan", "--exit-code").expect(t, exitAttention)
 
 	f.expectKeys(allKeys)
@@ -54,7 +55,7 @@ func TestFailedTargetDoesNotAffectOthers(t *testing.T) {
 	// A server error is a failure, but the other target is still swept.
 	serverError := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")
 	f.proxy.SetFault(apiserver.On("GET /apis/nowhere.example.com/v1", serverError))
-	f.sweep().expect(t, exitFailed, "nri: OK", "missing is Unavailable")
+	f.sweep().expect(t, exitFailed, "Removed 3 of 3", "missing: Unavailable", "missing is Unavailable")
 	f.expectKeys(liveKeys)
 }
 
@@ -64,7 +65,7 @@ func TestNodeListIsForbidden(t *testing.T) {
 	f := newFixture(t)
 	f.proxy.SetFault(apiserver.On("LIST nodes", forbiddenFault("list", "nodes")))
 	f.run("plan").
-		expect(t, exitFailed, "nri: Forbidden",
+		expect(t, exitFailed, "The plan is incomplete", "nri: Forbidden",
 			`{apiGroups: [""], resources: ["nodes"], verbs: ["get", "list", "watch"]} in a ClusterRole`)
 	f.run().expect(t, exitFailed, "lacks this rule")
 	f.sweep().expect(t, exitFailed, "cannot sweep", "lacks this rule")
@@ -79,7 +80,7 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 	f.proxy.SetFault(apiserver.On("WATCH nodes", forbiddenFault("watch", "nodes")))
 
 	f.run("plan", "--exit-code").expect(t, exitAttention)
-	f.run("sweep", "--dry-run").expect(t, exitOK, "Remove NodeNotFound")
+	f.run("sweep", "--dry-run").expect(t, exitOK, "gone-a  Remove")
 	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Remove NodeNotFound")
 	f.run("-n", f.namespace).expect(t, exitOK, "behind:") // the scan's "... left N entries behind:"
 	if n := len(f.proxy.Matching("WATCH nodes")); n > 0 {
@@ -121,4 +122,25 @@ func TestWarnsIfSweepReportIsUnusable(t *testing.T) {
 			f.expectKeys(liveKeys)
 		})
 	}
+}
+
+// TestNodeFlag verifies that --node limits plan, its hint and sweep to a name that was never seen as a Node, and says why
+// another name has no effect.
+func TestNodeFlag(t *testing.T) {
+	f := newFixture(t)
+	f.configure("entries:\n" + f.policyTarget("trusted: false"))
+	f.run("plan").expect(t, exitOK, "3 unverified").expectAbsent(t, "--node")
+	f.run("plan", "--node", "node/gone-a").
+		expect(t, exitOK, "1 deleted node: 1 entry.\n", "unstale sweep --node=gone-a --config=").expectAbsent(t, "gone-b", "Warning")
+
+	f.sweep("--node", f.nodes[0]).expect(t, exitOK, "the Node "+f.nodes[0]+" exists").expectAbsent(t, "gone-a")
+	f.sweep("--node", f.nodes[0]+".example.com").expect(t, exitOK, "alias of the existing Node "+f.nodes[0])
+	f.sweep("--node", "gone", "--trusted").expect(t, exitOK, "found no state of gone ")
+	for _, invalid := range []string{"", "node/", "pod/gone-a", "gone-a,gone-b"} {
+		f.sweep("--trusted", "--node", invalid).expect(t, exitUsage, "invalid --node")
+	}
+	f.expectNoWrites()
+
+	f.sweep("--node", "gone-a", "--node", "gone-c").expect(t, exitOK, "Removed 2 of 2")
+	f.expectKeys("gone-b n0 n1")
 }

@@ -27,7 +27,7 @@ func TestUsage(t *testing.T) {
 		code int
 		want string
 	}{
-		{args: "--help", code: exitOK, want: "plan"},
+		{args: "--help", code: exitOK, want: "Remove and restore it:\n  sweep"},
 		{args: "version", code: exitOK, want: "unstale dev (commit"},
 		{args: "--version", code: exitOK, want: "unstale version dev"},
 		{args: "", code: exitUsage, want: "no kubeconfig was found"},
@@ -121,7 +121,7 @@ func TestConnectionFlags(t *testing.T) {
 	f := newFixture(t)
 	f.run("plan", "--context", "nonesuch").expect(t, exitUsage, "nonesuch")
 	f.run("plan", "--request-timeout", "soon").expect(t, exitUsage, "timeout")
-	f.run("plan", "--as", "jane").expect(t, exitFailed, "jane lacks this rule", "presets --rbac --read-only")
+	f.run("plan", "--as", "jane").expect(t, exitFailed, "jane lacks this rule")
 
 	// Requests are logged only at a higher verbosity.
 	f.run("plan").expect(t, exitOK).expectAbsent(t, "GET http")
@@ -294,7 +294,7 @@ func TestResourceNames(t *testing.T) {
 
 	// Each name selects the target "parts", and not the target "nri".
 	for _, name := range []string{"parts", short, kind, strings.ToLower(kind), crd.Name(), short + ".v1." + crd.Group} {
-		f.run("plan", name).expect(t, exitOK, "No objects: parts").expectAbsent(t, "nri")
+		f.run("plan", name, "-o", "json").expect(t, exitOK, `"target": "parts"`).expectAbsent(t, "nri")
 	}
 
 	// An unserved version, a typo, and the short names of ConfigMaps and Nodes are rejected.
@@ -361,5 +361,6 @@ func TestCompletion(t *testing.T) {
 	// The fixture's Nodes are named node-*, so only they match the prefix "no".
 	complete("why", "node/no").expect(t, exitOK, "node/"+f.nodes[0]+"\n").expectAbsent(t, "deleted-1")
 	complete("undo", "file", "--node", "").expect(t, exitOK, f.nodes[0]+"\n")
+	complete("sweep", "--node", "node/"+f.nodes[0]).expect(t, exitOK, "node/"+f.nodes[0]+"\n")
 	complete("sweep", "").expect(t, exitOK, "nri-plugins\t", "topologyawarepolicies.config.nri\n")
 }

@@ -61,7 +61,7 @@ func TestScan(t *testing.T) {
 	// The rook preset names the namespace rook-ceph, but the CLI finds the exporters in any namespace.
 	server.Apply(t, "default", fmt.Sprintf(rookExporterYAML, deleted[0]))
 	f.runWithPresets().expect(t, exitOK, "1        0      1  Deployment objects")
-	f.runWithPresets("plan", "rook").expect(t, exitOK, "Remove NodeNotFound 1")
+	f.runWithPresets("plan", "rook").expect(t, exitOK, "1 deleted node: ")
 
 	// This preset's state can hold zone names as well as node names. The scan therefore counts only names that it has
 	// seen as Nodes.
@@ -195,7 +195,7 @@ func (f *scanFixture) checkRestrictedUsers() {
 	readOnlyRole := runCLI(t, "presets", "--rbac", "--read-only").stdout
 	presetReader := bindRole(t, f.server, readOnlyRole)
 	f.runWithPresets("plan", "--exit-code", "--as", presetReader).
-		expect(t, exitAttention, "Remove NodeNotFound 2").
+		expect(t, exitAttention, "2 deleted nodes: ").
 		expectAbsent(t, "Warning")
 }
 
@@ -203,12 +203,12 @@ func (f *scanFixture) checkRestrictedUsers() {
 func (f *scanFixture) checkResourceArguments() {
 	t, run := f.T, f.runWithPresets
 	// The policy has an entry for each of the eight live and two deleted nodes.
-	run("plan").expect(t, exitOK, "nri-topology-aware: OK: 10 entries in 1 resource; Keep NodeExists 8, Remove NodeNotFound 2")
-	run("plan", "nfd", "nfd").expect(t, exitOK, "nfd-features: OK") // a preset may be repeated
+	run("plan").expect(t, exitOK, "Remove", "1 entry in TopologyAwarePolicy")
+	run("plan", "nfd", "nfd", "-o", "json").expect(t, exitOK, `"target": "nfd-features"`) // a preset may be repeated
 
 	// A resource without a target can be planned, but a sweep needs a configuration from init.
-	run("plan", "volumeset").
-		expect(t, exitOK, "VolumeSet default/main, status.placements\n  Keep UnknownName: ",
+	run("plan", "volumeset").withReasons().
+		expect(t, exitOK, "Keep UnknownName 1 entry in VolumeSet default/main",
 			"unstale init volumesets.acme.io --kubeconfig=")
 	run("plan", "backups").expect(t, exitOK, "no per-node state was recognized") // Backups only resemble per-node state
 	run("sweep", "mesh", "--yes").expect(t, exitUsage, "unstale init meshs.acme.io --kubeconfig=")
@@ -230,7 +230,7 @@ func (f *scanFixture) checkInit() {
 	expectGolden(f.T, "init.yaml", f.runWithPresets("init", "volumesets.acme.io").expect(f.T, exitOK).stdout)
 	for _, args := range [][]string{{"init", "volumesets"}, {"init", "gpupools"}, {"init", "meshs", "-o", "json"}} {
 		config := writeFile(f.T, f.runWithPresets(args...).stdout)
-		f.runWithPresets("plan", "--exit-code", "--trusted", "--config", config).expect(f.T, exitAttention, "Remove NodeNotFound 2")
+		f.runWithPresets("plan", "--exit-code", "--trusted", "--config", config).expect(f.T, exitAttention, "2 deleted nodes: ")
 	}
 }
 

@@ -32,7 +32,7 @@ The health is Healthy, Degraded or Unknown. It says whether the agents work, not
 		Args: cobra.MaximumNArgs(1),
 		RunE: o.run,
 	}
-	addOutputFlag(cmd, &o.output)
+	addOutputFlag(cmd, &o.output, printer.Wide)
 	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 unless the report is Healthy")
 	return cmd
 }
@@ -65,11 +65,18 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 	}
 
 	summary := printer.NewStatus(header, reports[0], time.Now())
+	summary.Wide = o.output == printer.Wide
+	summary.Presets = map[string]string{}
+	for _, preset := range builtinPresets() {
+		for _, target := range targetNames(preset) {
+			summary.Presets[target] = preset.Name
+		}
+	}
 	// Agents delay the removals from a target that exceeds maxStale. A user can review and remove them right away.
 	exceedsMaxStale := func(t v1alpha1.TargetStatus) bool { return t.State == status.TooManyStale }
 	if slices.ContainsFunc(summary.Report.Targets, exceedsMaxStale) {
 		summary.Hints = []printer.Hint{{
-			Description: "To review and remove the stale entries of presets that exceed maxStale",
+			Description: "Review and remove what maxStale holds",
 			Command:     o.suggestCommand(cmd, "sweep"),
 		}}
 	}

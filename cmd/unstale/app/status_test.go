@@ -36,7 +36,7 @@ func TestStatus(t *testing.T) {
 		]
 	}}`)
 	runStatus("--exit-code").expect(t, exitOK, "Healthy", "Mode: Enforce", "Agents: 1")
-	runCLI(t, "plan", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Keep AgentWithoutNode")
+	runCLI(t, "plan", "--kubeconfig", f.kubeconfig).withReasons().expect(t, exitOK, "Keep AgentWithoutNode")
 
 	// A user who cannot list SweepReports gets an RBAC hint instead of "has no SweepReport".
 	user := apiserver.Unique("user")

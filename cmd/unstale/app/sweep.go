@@ -59,15 +59,20 @@ period exceeds 5 minutes is skipped unless you name it. With --config, it remove
 With --yes, it skips the resources that exceed maxStale or whose removals agents hold, cleans the others, and fails.
 Use --max-stale to override that limit.
 
+--node limits the sweep to a node and its aliases, and declares that exactly this name was a Node. Every other check
+still applies, and maxStale still counts all nodes.
+
 The exit code is 1 if a target could not be evaluated or swept completely.`,
 		Example: `  unstale sweep
   unstale sweep nri-plugins --dry-run
+  unstale sweep --node worker-7 --node worker-8
   unstale sweep --config unstale.yaml --yes --max-stale=100% --undo-file - >undo.jsonl`,
 		ValidArgsFunction: o.completeTargets,
 		RunE:              o.run,
 	}
 	o.targetOptions.addFlags(cmd)
-	o.writeOptions.addFlags(cmd)
+	o.addNodesFlag(cmd)
+	o.writeOptions.addFlags(cmd, printer.Wide)
 	addShowAllFlag(cmd, &o.showAll)
 	flags := cmd.Flags()
 	flags.StringVar(&o.maxStale, "max-stale", "",
@@ -145,6 +150,7 @@ func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan) error {
 		// executePlan replaces Targets with the outcome, which the output compares with Planned.
 		Targets: plan.Reports,
 		Planned: plan.Reports,
+		Wide:    o.output == printer.Wide,
 	}
 	if plan.Size() == 0 {
 		return o.printResult(c.cmd, result)
@@ -197,23 +203,21 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan
 		} else if report.Stale == 0 {
 			continue
 		}
-		description := fmt.Sprintf("Skipped %s (%s), because its grace period is %s. To sweep it",
-			report.Target, summary, skipped[i].GracePeriod)
-		hints = append(hints, c.newHint(description, "sweep", report.Target))
+		c.addWarning(fmt.Errorf("skipped %s (%s), because its grace period is %s", report.Target, summary, skipped[i].GracePeriod))
+		if !report.State.Failed() {
+			hints = append(hints, c.sweepHint("Sweep "+report.Target, report.Target))
+		}
 	}
 
 	plan, err := c.buildPlan(c.cmd.Context(), included)
 	if err != nil {
 		return nil, err
 	}
-	c.warnings = append(c.warnings, plan.OverLimit...) // the resources that exceed maxStale
-	if c.cfg.Mode != status.Enforce {
-		c.addWarning(fmt.Errorf("nothing is removed, because the mode is Report; set \"mode: Enforce\" at the top level of %s", o.configFile))
-	}
+	c.warnAbout(plan, skippedPlan.Reports...)
 
 	out, format := o.planOutput(c.cmd)
 	printed := &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, ShowAll: o.showAll, Hints: hints}
-	return plan, printer.Print(out, format, printed)
+	return plan, printed.Print(out, c.cmd.ErrOrStderr(), format)
 }
 
 // executePlan stores the outcome in result, including failures of individual targets. After an error, nothing was removed.
@@ -253,14 +257,14 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		return nil
 	}
 	result.UndoFile = undoFile
-	args := []string{undoFile}
 	if undoFile == stdioName {
-		args[0] = "FILE" // only the user knows where standard output was saved
+		return nil // only the user knows where standard output was saved
 	}
+	args := []string{undoFile}
 	if plan.Objects > 0 {
 		args = append(args, "--create-objects")
 	}
-	result.Hints = []printer.Hint{c.newHint("To restore them", "undo", args...)}
+	result.Hints = []printer.Hint{c.newHint("Restore them", "undo", args...)}
 	return nil
 }
 
@@ -284,8 +288,7 @@ func (r *sweepRun) refreshAgents(ctx context.Context) {
 
 func (r *sweepRun) countDown(ctx context.Context, deadline time.Time) {
 	progress := r.cluster.progress
-	progress.Printf("Waiting for the grace period. Nothing is removed before %s. Press Ctrl-C to cancel.",
-		deadline.Format("15:04:05 MST"))
+	progress.Printf("Waiting for the grace period, until %s. Press Ctrl-C to cancel.", deadline.Format("15:04:05 MST"))
 	defer progress.Clear()
 
 	for ctx.Err() == nil {

@@ -57,7 +57,7 @@ func TestSweepJSON(t *testing.T) {
 
 	// The plan and the log appear on standard error. expect searches both streams, but decode reads only standard
 	// output.
-	f.sweep("-o", "json", "-v=1").expect(t, exitOK, "Remove NodeNotFound", "removing").decode(t, &summary)
+	f.sweep("-o", "json", "-v=1").expect(t, exitOK, "gone-a  Remove", "removing").decode(t, &summary)
 	framework.Equal(t, summary.Kind, "Sweep")
 	framework.Equal(t, summary.Approved, 3)
 	framework.Equal(t, summary.Removed, 3)
@@ -79,7 +79,7 @@ func TestSweepRequiresConfirmation(t *testing.T) {
 
 func TestSweepInReportMode(t *testing.T) {
 	f := newFixture(t, "mode: Report")
-	f.sweep().expect(t, exitOK, "Remove NodeNotFound 3; report only", "Nothing was removed.")
+	f.sweep().expect(t, exitOK, "(report only)", "Nothing was removed.")
 	f.expectNoWrites()
 }
 
@@ -88,7 +88,7 @@ func TestSweepInReportMode(t *testing.T) {
 func TestSweepOfUntrustedNames(t *testing.T) {
 	f := newFixture(t)
 	f.configure("entries:\n" + f.policyTarget("trusted: false"))
-	f.sweep().expect(t, exitOK, "Keep UnknownName", "--trusted", "Nothing to remove.")
+	f.sweep().withReasons().expect(t, exitOK, "gone-a Keep UnknownName", "Nothing to remove.")
 	f.expectKeys(allKeys)
 	f.sweep("--trusted").expect(t, exitOK)
 	f.expectKeys(liveKeys)
@@ -139,7 +139,7 @@ func TestSweepYesSkipsResourcesOverMaxStale(t *testing.T) {
 		"objects:\n" + f.widgetTarget(perNode, "objects", "nodeName: {name: {}}"))
 
 	f.run("plan").expect(t, exitOK, "8 of 10 entries are stale", "5 of 6 objects are stale").expectAbsent(t, "Skipped")
-	f.sweep("--dry-run").expect(t, exitFailed, "Skipped NotApproved 8", "Skipped NotApproved 5", "--max-stale=100%")
+	f.sweep("--dry-run").withReasons().expect(t, exitFailed, "gone-7 Skipped NotApproved", "13 skipped", "--max-stale=100%")
 	f.expectNoWrites()
 
 	// The limit also applies to a target with a long grace period.
@@ -190,8 +190,8 @@ func TestSweepOfLargeBacklog(t *testing.T) {
 
 	r := f.sweep("--max-stale=100%", "--undo-file", file).expect(t, exitOK, "Removed 600 of 600")
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
-	if lines := strings.Count(r.stdout+r.stderr, "\n"); lines > 500 {
-		t.Errorf("got %d lines of output, want at most 500", lines)
+	if lines := strings.Count(r.stdout+r.stderr, "\n"); lines > 100 {
+		t.Errorf("got %d lines of output, want at most 100", lines)
 	}
 
 	// Undo restores the 600 entries next to those of the two Nodes.
@@ -247,13 +247,14 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + lockTarget)
 
 	f.sweep().
-		expect(t, exitOK, "Skipped lock (1 stale item), because its grace period is 1h0m0s", "unstale sweep lock --config=",
+		expect(t, exitOK, "skipped lock (1 stale item), because its grace period is 1h0m0s", "unstale sweep lock --config=",
 			"Removed 3 of 3").
 		expectAbsent(t, "gone-d")
 	f.expectKeys(liveKeys)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
 
-	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "Skipped")
+	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "skipped")
+	f.sweep("--node=gone-d").expect(t, exitOK, "unstale sweep lock --node=gone-d ").expectAbsent(t, "no state")
 }
 
 // TestSweepCanBeRepeatedAfterKill kills a sweep at its first write. Its undo file must restore all entries, and a second
@@ -358,7 +359,7 @@ func TestSweepKeepsEntryOfRunningAgent(t *testing.T) {
 	f := newFixture(t)
 	f.setReport("gone-a", 0)
 	for _, r := range []result{f.run("plan"), f.run("why", "gone-a", "-n", f.namespace), f.sweep()} {
-		r.expect(t, exitOK, "Keep AgentWithoutNode").expectAbsent(t, "Warning")
+		r.withReasons().expect(t, exitOK, "Keep AgentWithoutNode").expectAbsent(t, "Warning")
 	}
 	f.expectKeys("gone-a n0 n1")
 }
@@ -484,7 +485,7 @@ spec: {holderIdentity: %q, leaseDurationSeconds: %d, renewTime: %q}
 	}
 
 	f.configure("presets: [kubernetes]")
-	f.sweep("kubernetes").expect(t, exitOK, "Keep NotNodeLease", "Keep LeaseNotExpired")
+	f.sweep("kubernetes", "--all").withReasons().expect(t, exitOK, "Keep NotNodeLease", "Keep LeaseNotExpired")
 	for _, tc := range cases {
 		if exists := f.server.Exists(t, leases, "kube-node-lease", tc.name); exists != tc.kept {
 			t.Errorf("Lease %s: got exists = %t, want %t", tc.name, exists, tc.kept)

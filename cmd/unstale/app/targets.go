@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -22,6 +23,7 @@ type targetOptions struct {
 	allNamespaces bool
 	labelSelector string
 	trusted       bool
+	nodes         []string
 }
 
 func (o *targetOptions) addConfigFlag(cmd *cobra.Command) {
@@ -41,6 +43,12 @@ func (o *targetOptions) addFlags(cmd *cobra.Command) {
 	o.addConfigFlag(cmd)
 	o.addScopeFlags(cmd)
 	cmd.Flags().BoolVar(&o.trusted, "trusted", false, "Treat every name as a node name, as if all targets set trusted: true")
+}
+
+func (o *targetOptions) addNodesFlag(cmd *cobra.Command) {
+	// A StringSlice would turn an empty value, as from an unset shell variable, into no limit at all.
+	cmd.Flags().StringArrayVar(&o.nodes, "node", nil, "Limit the command to this `node`, and trust that it was a Node. Can be repeated")
+	registerCompletion(cmd, "node", o.completeNodes)
 }
 
 // scope returns the scope that the flags select. It ignores the namespace of the kubeconfig context, because the state
@@ -118,6 +126,12 @@ func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc
 	if _, err := labels.Parse(c.opts.labelSelector); err != nil {
 		return usageErrorf("invalid --selector: %w", err)
 	}
+	for i, node := range c.opts.nodes {
+		c.opts.nodes[i] = trimNodePrefix(node)
+		if len(validation.IsDNS1123Subdomain(c.opts.nodes[i])) > 0 {
+			return usageErrorf("invalid --node %q: must be the name of one node, as NAME or node/NAME", node)
+		}
+	}
 	targets := c.cfg.StatusTargets()
 	if len(args) > 0 {
 		var named []status.Target
@@ -167,6 +181,7 @@ func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc
 		}
 
 		target.Trusted = target.Trusted || c.opts.trusted
+		target.Nodes = c.opts.nodes
 		c.targets = append(c.targets, target)
 	}
 	return nil

@@ -19,7 +19,7 @@ import (
 // Format is a value of the --output flag.
 type Format string
 
-// Valid formats. Only plans support Wide and Name.
+// Valid formats. Not every result supports Wide and Name.
 const (
 	Text Format = "text"
 	JSON Format = "json"

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -20,188 +19,144 @@ import (
 type Plan struct {
 	Header
 	Targets []status.TargetReport `json:"targets"`
-	// ShowAll includes live entries in the text. Structured output always has them.
+	// ShowAll includes live entries in the text, and combines no rows. Structured output always has them.
 	ShowAll bool   `json:"-"`
 	Hints   []Hint `json:"-"`
 }
 
-// Print writes the plan in the given format. For Wide and Name, which scripts may parse, warnings go to errOut.
+// Print writes the plan in the given format. For Wide and Name, which scripts may parse, only the rows go to out.
 func (p *Plan) Print(out, errOut io.Writer, format Format) error {
-	var rows Buffer
+	var rows, footer Buffer
 	switch format {
 	case Wide:
 		p.writeTable(&rows)
+		p.writeFooter(&footer, true)
 	case Name:
 		p.writeNames(&rows)
+		p.writeWarnings(&footer)
 	default:
 		return Print(out, format, p)
 	}
-
-	var warnings Buffer
-	p.writeWarnings(&warnings)
-	fmt.Fprint(errOut, warnings.String())
-
 	_, err := io.WriteString(out, rows.String())
+	fmt.Fprint(errOut, footer.String())
 	return err
 }
 
-// WriteText lists the findings, followed by a summary of each target. Unless ShowAll is set, ordinary live entries and
-// entries without a node name are only counted in the summary.
+// WriteText writes a table of the items that are not simply live, a summary, and the warnings.
 func (p *Plan) WriteText(out *Buffer) {
 	p.writeContext(out)
-	isListed := func(_ *status.ResourceReport, f *verdict.Finding) bool {
-		return p.ShowAll || (!f.IsRoutine() && f.Reason != verdict.NoNodeName)
+	var items []item
+	for i := range p.Targets {
+		items = append(items, itemsOf(&p.Targets[i])...)
 	}
-	var sum v1alpha1.Result
-	for _, target := range p.Targets {
-		writeFindings(out, &target, isListed)
-		sum.Merge(&target.Result)
+	if !p.ShowAll {
+		items = slices.DeleteFunc(items, func(it item) bool { return it.IsRoutine() || it.Reason == verdict.NoNodeName })
 	}
+	writeItems(out, items, !p.ShowAll)
+	p.writeFooter(out, false)
+}
 
-	writeSummaries(out, p.Targets)
-	if sum.Total() > 0 {
-		out.Printf("%s\n", describeCounts(sum.Counts))
-	}
+func (p *Plan) writeFooter(out *Buffer, wide bool) {
 	if len(p.Targets) == 0 && len(p.Warnings) == 0 {
-		out.Printf("No targets apply to this cluster. For kernel tables, run the kernel plan command on a node.\n")
+		out.Printf("No targets apply to this cluster.\n")
+	} else if len(p.Targets) > 0 {
+		out.fill("", summarize(p.Targets), out.Width)
 	}
+	writeMessages(out, p.Targets, wide)
 	deletesObjects := func(t status.TargetReport) bool {
 		return t.Kind == status.KindObjects && t.Mode == status.Enforce && t.Count(verdict.Remove) > 0
 	}
 	if slices.ContainsFunc(p.Targets, deletesObjects) {
-		out.Printf("Deleting an object also deletes its dependents. Dependents are not saved, and cannot be restored.\n")
+		out.Printf("Deleting an object also deletes its dependents, which cannot be restored.\n")
 	}
-	p.writeWarnings(out)
+	for _, warning := range p.Warnings {
+		out.fill("Warning: ", warning, out.Width)
+	}
 	writeHints(out, p.Hints)
 }
 
-// writeSummaries writes a line for each target, except that those without anything to check share a line.
-func writeSummaries(out *Buffer, targets []status.TargetReport) {
-	var notInstalled, withoutObjects []string
-	var notInstalledSummary string
-	firstTargetByMessage := map[string]string{}
+// summarize returns a line such as "3 deleted nodes: 3 entries, 1 object. Kept: 28 live, 4 blocked."
+func summarize(targets []status.TargetReport) string {
+	var sum v1alpha1.Result
+	nodes := sets.New[string]()
+	var entries, objects, others, skipped int
 	for _, target := range targets {
-		switch earlierTarget := firstTargetByMessage[target.Message]; {
-		case target.State == status.NotInstalled:
-			notInstalled = append(notInstalled, target.Target)
-			notInstalledSummary = summarizeTarget(&target)
-		case target.State == status.OK && target.Message == "" && len(target.Resources) == 0:
-			withoutObjects = append(withoutObjects, target.Target)
-		case target.State.Failed() && earlierTarget != "":
-			target.Message = "same error as " + earlierTarget
-			out.Printf("%s\n", summarizeTarget(&target))
-		default:
-			firstTargetByMessage[target.Message] = target.Target
-			out.Printf("%s\n", summarizeTarget(&target))
+		sum.Merge(&target.Result)
+		for f := range target.Findings() {
+			switch {
+			case f.Class != v1alpha1.Stale:
+			case f.Reason == verdict.NotApproved:
+				skipped += f.Entries
+			case target.Kind == status.KindEntries:
+				entries += f.Entries
+				nodes.Insert(f.Key)
+			case target.Kind == status.KindObjects:
+				objects += f.Entries
+				nodes.Insert(f.Key)
+			default: // a kernel entry, or a failed Node
+				others += f.Entries
+			}
 		}
 	}
+	list := func(counts []int, texts ...string) string {
+		var parts []string
+		for i, n := range counts {
+			if n > 0 {
+				parts = append(parts, texts[i])
+			}
+		}
+		return strings.Join(parts, ", ")
+	}
 
-	if len(notInstalled) == 1 {
-		out.Printf("%s\n", notInstalledSummary) // its message says what is missing
-	} else if len(notInstalled) > 1 {
-		out.Printf("Not installed: %s\n", strings.Join(notInstalled, ", "))
+	var text string
+	if len(nodes) > 0 {
+		text = Count(len(nodes), "deleted node") + ": " + list([]int{entries, objects}, Count(entries, "entry"), Count(objects, "object")) + ". "
 	}
-	if len(withoutObjects) > 0 {
-		out.Printf("No objects: %s\n", strings.Join(withoutObjects, ", "))
+	if others > 0 {
+		text += fmt.Sprintf("Stale: %d. ", others)
 	}
+	if sum.State.Failed() {
+		text += "The plan is incomplete. "
+	}
+	text = cmp.Or(text, "Nothing to remove. ")
+	kept := list([]int{int(sum.Live), int(sum.Blocked), int(sum.Unverified), skipped}, fmt.Sprint(sum.Live, " live"),
+		fmt.Sprint(sum.Blocked, " blocked"), fmt.Sprint(sum.Unverified, " unverified"), fmt.Sprint(skipped, " skipped"))
+	if kept != "" {
+		text += "Kept: " + kept + "."
+	}
+	return strings.TrimSpace(text)
 }
 
-// summarizeTarget returns a line such as "nri: OK: 8 entries in 1 resource; Keep NodeExists 5, Remove NodeNotFound 3".
-func summarizeTarget(target *status.TargetReport) string {
-	text := fmt.Sprintf("%s: %s: %s", target.Target, target.State, target.Message)
-	text = strings.TrimSuffix(text, ": ") // the message may be empty
-	if len(target.Resources) == 0 {
-		return text
-	}
-
-	items := 0
-	for _, resource := range target.Resources {
-		items += resource.Entries
-	}
-	if target.Kind == status.KindObjects {
-		text += ": " + Count(items, "object")
-	} else {
-		text += ": " + Count(items, "entry") + " in " + Count(len(target.Resources), "resource")
-	}
-
-	counts := map[string]int{}
-	for f := range target.Findings() {
-		counts[verdictOf(&f)+" "+string(f.Reason)] += f.Entries
-	}
-	separator := "; "
-	for _, decision := range slices.Sorted(maps.Keys(counts)) {
-		text += fmt.Sprintf("%s%s %d", separator, decision, counts[decision])
-		separator = ", "
-	}
-	if target.Mode == status.Report {
-		text += "; report only"
-	}
-	return text
-}
-
-// writeFindings groups the names of findings by location, and then by verdict and explanation, in order of appearance.
-func writeFindings(out *Buffer, target *status.TargetReport, isListed func(*status.ResourceReport, *verdict.Finding) bool) {
-	type findingGroup struct{ location, verdict, explanation string }
-	var locations []string
-	groupsByLocation := map[string][]findingGroup{}
-	namesByGroup := map[findingGroup][]string{}
-	for _, resource := range target.Resources {
-		for _, f := range resource.Findings {
-			if !isListed(&resource, &f) {
-				continue
-			}
-			object := qualifiedName(resource.Namespace, resource.Name)
-			location, name := cmp.Or(resource.Type.Kind, target.Target)+" "+object, Quote(f.Key)
-			if target.Kind == status.KindObjects {
-				location, name = fmt.Sprintf("Objects of %s (target %s)", target.Resource, target.Target), object
-				if resource.Name != f.Key {
-					name += " (node " + Quote(f.Key) + ")"
-				}
-			} else if f.Path != "" {
-				location += ", " + f.Path
-			}
-
-			group := findingGroup{location: location, verdict: verdictOf(&f), explanation: string(f.Reason) + ": " + messageOf(&f)}
-			if f.Verdict == verdict.Remove && target.Mode == status.Report {
-				group.explanation += " (report only)"
-			}
-			if _, seen := groupsByLocation[location]; !seen {
-				locations = append(locations, location)
-			}
-			if _, seen := namesByGroup[group]; !seen {
-				groupsByLocation[location] = append(groupsByLocation[location], group)
-			}
-			namesByGroup[group] = append(namesByGroup[group], name)
+// writeMessages writes the errors and other messages of the targets. Unless wide is set, it only counts the targets that
+// are not installed, if there are several.
+func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
+	notInstalled := 0
+	for _, target := range targets {
+		if target.State == status.NotInstalled {
+			notInstalled++
 		}
 	}
+	onlyCount := notInstalled > 1 && !wide
 
-	for _, location := range locations {
-		out.Printf("%s\n", location)
-		for _, group := range groupsByLocation[location] {
-			out.Printf("  %s %s\n", out.colorize(group.verdict), group.explanation)
-			writeNameList(out, namesByGroup[group])
-		}
-		out.Printf("\n")
-	}
-}
-
-// writeNameList writes one name per line, or fills the lines if there are many. names must not be empty.
-func writeNameList(out *Buffer, names []string) {
-	const indent, separator = "    ", "  "
-	const maxSingleNames, defaultWidth = 10, 120
-	shareLines := len(names) > maxSingleNames
-	width := cmp.Or(out.Width, defaultWidth)
-
-	line := indent + names[0]
-	for _, name := range names[1:] {
-		if shareLines && len(line)+len(separator)+len(name) <= width {
-			line += separator + name
+	firstWithMessage := map[string]string{}
+	for _, target := range targets {
+		message := target.Message
+		if (target.State == status.OK && message == "") || (target.State == status.NotInstalled && onlyCount) {
 			continue
 		}
-		out.Printf("%s\n", line)
-		line = indent + name
+		if first := firstWithMessage[message]; first != "" && target.State.Failed() {
+			message = "same error as " + first
+		} else {
+			firstWithMessage[message] = target.Target
+		}
+		if target.State != status.OK {
+			message = strings.TrimSuffix(string(target.State)+": "+message, ": ")
+		}
+		out.fill(target.Target+": ", message, out.Width)
 	}
-	out.Printf("%s\n", line)
+	if onlyCount {
+		out.Printf("%d of %d targets are not installed.\n", notInstalled, len(targets))
+	}
 }
 
 func (p *Plan) writeTable(out *Buffer) {

@@ -88,6 +88,21 @@ func TestStatus(t *testing.T) {
 	t.Run("recent heartbeat", func(t *testing.T) {
 		assertText(t, newDegradedReport(now.Add(-time.Minute)), "testdata/status-degraded.txt")
 	})
+	t.Run("presets are counted", func(t *testing.T) {
+		report := newDegradedReport(now)
+		for _, name := range []string{"a-1", "a-2", "b-1", "c-1"} {
+			report.Status.Targets = append(report.Status.Targets, v1alpha1.TargetStatus{Name: name, Result: v1alpha1.Result{State: status.NotInstalled}})
+		}
+		summary := NewStatus(header, report, now)
+		summary.Presets = map[string]string{"a-1": "a", "a-2": "a", "b-1": "b", "c-1": "c", "clean": "c"}
+		if text := render(summary, 80); !strings.Contains(text, "Not installed: 2 presets, gone.") || strings.Contains(text, "a-1") {
+			t.Errorf("got:\n%s", text)
+		}
+		summary.Wide = true
+		if text := render(summary, 80); !strings.Contains(text, "a-1") {
+			t.Errorf("got with -o wide:\n%s", text)
+		}
+	})
 	t.Run("outdated heartbeat", func(t *testing.T) {
 		assertText(t, newDegradedReport(now.Add(-8*time.Minute)), "testdata/status-stale.txt")
 	})

@@ -11,6 +11,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
@@ -25,7 +26,11 @@ type Status struct {
 	Message string         `json:"message,omitempty"`
 	// Report is the status of the SweepReport. Its conditions are Unknown if the heartbeat is out of date.
 	Report *v1alpha1.SweepReportStatus `json:"report"`
-	Hints  []Hint                      `json:"-"`
+	// Presets maps the targets of the built-in presets to their presets.
+	Presets map[string]string `json:"-"`
+	// Wide also lists the targets that are not installed, and the time of each target's last sweep.
+	Wide  bool   `json:"-"`
+	Hints []Hint `json:"-"`
 
 	now time.Time
 }
@@ -68,20 +73,45 @@ func (s *Status) WriteText(out *Buffer) {
 	}
 
 	rows := [][]any{{"TARGET", "STATE", "LIVE", "STALE", "BLOCKED", "UNVERIFIED", "REMOVED", "LAST SWEEP", "MESSAGE"}}
-	var notInstalled []string
+	var messages []status.TargetReport
+	var notInstalled []string // a user's own targets are named, because they may have a typo
+	absentPresets, presentPresets := sets.New[string](), sets.New[string]()
 	for _, target := range slices.SortedFunc(slices.Values(report.Targets), compareUrgency) {
-		if target.State == v1alpha1.NotInstalled {
-			notInstalled = append(notInstalled, target.Name)
+		preset := s.Presets[target.Name]
+		if target.State == v1alpha1.NotInstalled && !s.Wide {
+			if preset == "" {
+				notInstalled = append(notInstalled, target.Name)
+			} else {
+				absentPresets.Insert(preset)
+			}
 			continue
 		}
+		presentPresets.Insert(preset)
 		rows = append(rows, []any{
 			target.Name, target.State, target.Live, target.Stale, target.Blocked, target.Unverified, target.Removed,
 			formatAge(target.LastSweepTime.Time, s.now), cmp.Or(target.Message, "-"),
 		})
+		if target.Message != "" && !s.Wide {
+			messages = append(messages, status.TargetReport{Target: target.Name, Result: target.Result})
+		}
 	}
-	out.Table(rows)
+	if !s.Wide {
+		for i, row := range rows {
+			rows[i] = row[:len(row)-2]
+		}
+	}
+	if len(rows) > 1 {
+		out.Table(rows)
+	}
+	if n := len(absentPresets.Difference(presentPresets)); n > 0 {
+		notInstalled = slices.Insert(notInstalled, 0, Count(n, "preset"))
+	}
+	if len(rows) > 1 && len(messages)+len(notInstalled) > 0 {
+		out.Printf("\n")
+	}
+	writeMessages(out, messages, true)
 	if len(notInstalled) > 0 {
-		out.Printf("\nNot installed: %s\n", strings.Join(notInstalled, ", "))
+		out.Printf("Not installed: %s. For details, use -o wide.\n", joinNames(notInstalled))
 	}
 	writeHints(out, s.Hints)
 }

@@ -18,57 +18,48 @@ type Sweep struct {
 	UndoFile string `json:"undoFile,omitempty"`
 	// Planned holds the reports of the approved plan, in the order of Targets.
 	Planned []status.TargetReport `json:"-"`
-	Hints   []Hint                `json:"-"`
+	// Wide lists every deviation in a row of its own.
+	Wide  bool   `json:"-"`
+	Hints []Hint `json:"-"`
 }
 
-// WriteText lists only the deviations from the plan, which the user has already seen. It then summarizes the targets
-// that had planned removals, deviations or errors, and writes the totals.
+// WriteText lists only the deviations from the plan, which the user has already seen, and then the errors and the totals.
+// A deviation is a stale item that the plan did not show as skipped, or a planned removal whose verdict has changed.
 func (s *Sweep) WriteText(out *Buffer) {
 	if s.Approved == 0 {
 		if slices.ContainsFunc(s.Targets, func(t status.TargetReport) bool { return t.Stale > 0 }) {
 			out.Printf("Nothing was removed.\n")
-		} else {
-			out.Printf("Nothing to remove.\n")
 		}
 		return
 	}
 
-	out.Printf("\n")
-	var summarized []status.TargetReport
+	var deviations []item
+	var withNews []status.TargetReport
 	for i, target := range s.Targets {
 		if target.Mode != status.Enforce {
 			continue
 		}
-		hasDeviations := writeDeviations(out, &s.Planned[i], &target)
-		if s.Planned[i].Stale > 0 || hasDeviations || target.State.Failed() {
-			summarized = append(summarized, target)
+		idOf := func(it item) [4]string { return [4]string{it.resource.Namespace, it.resource.Name, it.Path, it.Key} }
+		planned := map[[4]string]verdict.Finding{}
+		for _, it := range itemsOf(&s.Planned[i]) {
+			planned[idOf(it)] = it.Finding
+		}
+		for _, it := range itemsOf(&target) {
+			before := planned[idOf(it)]
+			// A verdict of Remove is no deviation, even if the sweep ended before it reached the item. The totals show that.
+			if (it.Reason == verdict.NotApproved && before.Reason != verdict.NotApproved) ||
+				(before.Verdict == verdict.Remove && it.Verdict != verdict.Remove) {
+				deviations = append(deviations, it)
+			}
+		}
+		if target.State.Failed() || target.Message != s.Planned[i].Message {
+			withNews = append(withNews, target)
 		}
 	}
 
-	writeSummaries(out, summarized)
+	out.Printf("\n")
+	writeItems(out, deviations, !s.Wide)
+	writeMessages(out, withNews, true)
 	out.Printf("Removed %d of %s in context %s.\n", s.Removed, Count(s.Approved, "approved item"), s.Context)
 	writeHints(out, s.Hints)
-}
-
-// writeDeviations lists the findings in which a sweep deviated from its plan, and reports whether it listed any. A
-// deviation is a stale item that the plan did not show as skipped, or a planned removal whose verdict has changed.
-func writeDeviations(out *Buffer, plan, result *status.TargetReport) bool {
-	type findingID struct{ namespace, name, path, key string }
-	planned := map[findingID]verdict.Finding{}
-	for _, resource := range plan.Resources {
-		for _, f := range resource.Findings {
-			planned[findingID{resource.Namespace, resource.Name, f.Path, f.Key}] = f
-		}
-	}
-
-	lengthBefore := out.Len()
-	writeFindings(out, result, func(resource *status.ResourceReport, f *verdict.Finding) bool {
-		before := planned[findingID{resource.Namespace, resource.Name, f.Path, f.Key}]
-		if f.Reason == verdict.NotApproved {
-			return before.Reason != verdict.NotApproved
-		}
-		// A verdict of Remove is no deviation, even if the sweep ended before it reached the item. The totals show that.
-		return before.Verdict == verdict.Remove && f.Verdict != verdict.Remove
-	})
-	return out.Len() > lengthBefore
 }

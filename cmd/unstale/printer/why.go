@@ -119,3 +119,68 @@ func (w *Why) writeReport(out *Buffer, report *WhyReport) {
 	}
 	out.Printf("\n")
 }
+
+// writeFindings groups the names of findings by location, and then by verdict and explanation, in order of appearance.
+func writeFindings(out *Buffer, target *status.TargetReport, isListed func(*status.ResourceReport, *verdict.Finding) bool) {
+	type findingGroup struct{ location, verdict, explanation string }
+	var locations []string
+	groupsByLocation := map[string][]findingGroup{}
+	namesByGroup := map[findingGroup][]string{}
+	for _, resource := range target.Resources {
+		for _, f := range resource.Findings {
+			if !isListed(&resource, &f) {
+				continue
+			}
+			object := qualifiedName(resource.Namespace, resource.Name)
+			location, name := cmp.Or(resource.Type.Kind, target.Target)+" "+object, Quote(f.Key)
+			if target.Kind == status.KindObjects {
+				location, name = fmt.Sprintf("Objects of %s (target %s)", target.Resource, target.Target), object
+				if resource.Name != f.Key {
+					name += " (node " + Quote(f.Key) + ")"
+				}
+			} else if f.Path != "" {
+				location += ", " + f.Path
+			}
+
+			group := findingGroup{location: location, verdict: verdictOf(&f), explanation: string(f.Reason) + ": " + messageOf(&f)}
+			if f.Verdict == verdict.Remove && target.Mode == status.Report {
+				group.explanation += " (report only)"
+			}
+			if _, seen := groupsByLocation[location]; !seen {
+				locations = append(locations, location)
+			}
+			if _, seen := namesByGroup[group]; !seen {
+				groupsByLocation[location] = append(groupsByLocation[location], group)
+			}
+			namesByGroup[group] = append(namesByGroup[group], name)
+		}
+	}
+
+	for _, location := range locations {
+		out.Printf("%s\n", location)
+		for _, group := range groupsByLocation[location] {
+			out.Printf("  %s %s\n", out.colorize(group.verdict), group.explanation)
+			writeNameList(out, namesByGroup[group])
+		}
+		out.Printf("\n")
+	}
+}
+
+// writeNameList writes one name per line, or fills the lines if there are many. names must not be empty.
+func writeNameList(out *Buffer, names []string) {
+	const indent, separator = "    ", "  "
+	const maxSingleNames, defaultWidth = 10, 120
+	shareLines := len(names) > maxSingleNames
+	width := cmp.Or(out.Width, defaultWidth)
+
+	line := indent + names[0]
+	for _, name := range names[1:] {
+		if shareLines && len(line)+len(separator)+len(name) <= width {
+			line += separator + name
+			continue
+		}
+		out.Printf("%s\n", line)
+		line = indent + name
+	}
+	out.Printf("%s\n", line)
+}
