@@ -53,6 +53,8 @@ type ResourceReport struct {
 	// Type and UID identify the object in Events.
 	Type metav1.TypeMeta `json:"-"`
 	UID  string          `json:"-"`
+	// Terminating is true for a shared resource that has entries and waits for its finalizers.
+	Terminating bool `json:"-"`
 }
 
 // ObjectReference returns the object for Events. Its Kind is empty if it is unknown.

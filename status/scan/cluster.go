@@ -1,13 +1,19 @@
 package scan
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
+	"strings"
+	"sync"
+	"time"
 
+	"golang.org/x/sync/errgroup"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
@@ -15,7 +21,14 @@ import (
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/storage"
+	"github.com/unstale/unstale/status/stuck"
 )
+
+// concurrency limits the resources that are searched at once. Each list holds one object in memory.
+const concurrency = 16
+
+// searchedBuiltIns holds the built-in resources that controllers create for single nodes. Only their metadata is read.
+var searchedBuiltIns = sets.New("configmaps", "deployments.apps", "jobs.batch")
 
 // Scope limits a scan. The zero value covers the whole cluster.
 type Scope struct {
@@ -38,235 +51,376 @@ func (s Scope) isSelectedBy(target *status.Target) bool {
 // Options configures a scan of the cluster.
 type Options struct {
 	Scope
+	// Node, if set, limits the result to this name, whether or not it is or was a Node's. Discovery does not run.
+	Node string
 	// Resources and FailedGroups are the results of kube.Client.PreferredResources.
 	Resources    []kube.APIResource
 	FailedGroups map[string]error
-	// Targets must already be restricted to the scope. Other custom resources are searched heuristically.
+	// Exclude lists the resources that are not searched. Their targets are still evaluated.
+	Exclude []kube.APIResource
+	// Targets must already be restricted to the scope.
 	Targets []status.Target
-	// Tracker is loaded by Cluster and Node.
+	// Tracker is loaded by Cluster. The deletions that it already knows count as evidence.
 	Tracker *liveness.Tracker
-	// OnResource is optionally called before the resource at the given index is read.
-	OnResource func(index int)
-	// OnTargetHint is optionally called for a target that was read completely, but that appears to be misconfigured.
-	OnTargetHint func(target, hint string)
+	// OnProgress is optionally called, concurrently, with the number of resources that have been searched.
+	OnProgress func(done, total int)
 }
 
-// Cluster evaluates the targets and storage, and searches all other custom resources. A resource that cannot be read is
-// reported in Result.NotChecked. Cluster fails if the Nodes cannot be listed, a target is invalid or ctx is done.
+// search holds the state of one scan.
+type search struct {
+	Options
+	client *kube.Client
+	nodes  Nodes
+	result *Result
+	// byName finds a node of the result by its name or alias. The map does not change while resources are searched.
+	byName    map[string]*Node
+	evaluated map[string]evaluations // by resource
+
+	mu      sync.Mutex // guards checked and result
+	checked sets.Set[string]
+}
+
+// Cluster first collects the evidence: targets, pods, storage and Nodes. It then lists each other resource once, for both
+// discovery and the mentions of deleted nodes. A resource that cannot be read is reported in Result.NotChecked. Cluster
+// fails if the Nodes cannot be listed, a target is invalid or ctx is done.
 func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, error) {
-	s, err := newSearch(ctx, client, opts)
-	if err != nil {
+	s := &search{
+		Options:   opts,
+		client:    client,
+		byName:    map[string]*Node{},
+		evaluated: map[string]evaluations{},
+		checked:   sets.New[string](),
+		// Empty lists are encoded as [] rather than null.
+		result: &Result{Nodes: []*Node{}, Targets: []Target{}, Storage: []storage.Finding{}, PossiblyStale: []Guess{}, NotChecked: []NotChecked{}},
+	}
+	for group, err := range opts.FailedGroups {
+		s.recordRead(group, err)
+	}
+
+	var found *stuck.Result
+	var items []Item
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.Go(func() error {
+		found = stuck.Find(groupCtx, client, s.Namespace, s.LabelSelector, time.Now())
+		return nil
+	})
+	group.Go(func() (err error) {
+		items, err = s.evaluateTargets(groupCtx)
+		return err
+	})
+	if err := group.Wait(); err != nil {
 		return nil, err
 	}
-	s.recordSkipped()
-
-	result := &Result{Nodes: len(s.nodes), Findings: []Finding{}}
-	result.Storage = s.checkStorage(ctx, allNodes)
-	deletedNodes := sets.New[string]()
-	for _, finding := range result.Storage {
-		if finding.NodesDeleted() {
-			deletedNodes.Insert(finding.Nodes...)
+	for _, list := range found.Lists {
+		// Nodes alone do not make a scan: without any other resource, it has checked nothing that they leave behind.
+		if list.Err != nil || list.Resource.GroupVersionResource != kube.Nodes {
+			s.recordRead(list.Resource.String(), list.Err)
 		}
 	}
-
-	for i, resource := range opts.Resources {
-		if opts.OnResource != nil {
-			opts.OnResource(i)
-		}
-		findings, err := s.scanResource(ctx, resource, deletedNodes)
-		if err != nil {
-			return nil, err
-		}
-		result.Findings = append(result.Findings, findings...)
+	s.groupByNode(items, found)
+	if err := s.searchResources(ctx); err != nil {
+		return nil, err
 	}
 
-	slices.SortStableFunc(result.Findings, compareFindings)
-	result.DeletedNodes = sets.List(deletedNodes)
-	result.Counts = s.total.Counts
-	result.FailedTargets = s.failedTargets
-	result.Coverage = s.coverage(scanExclusions)
+	result := s.result
+	result.ExistingNodes = len(s.nodes)
+	for _, node := range result.Nodes {
+		slices.SortFunc(node.Mentions, func(a, b Mention) int {
+			return cmp.Or(cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
+		})
+		node.addBlocks()
+	}
+	if s.Node == "" {
+		result.Nodes = slices.DeleteFunc(result.Nodes, func(n *Node) bool { return !n.NeedsAttention() && len(n.Mentions) == 0 })
+	}
+	slices.SortFunc(result.Nodes, compareNodes)
+	slices.SortStableFunc(result.PossiblyStale, func(a, b Guess) int {
+		return cmp.Or(cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Location, b.Location))
+	})
+	slices.SortFunc(result.NotChecked, func(a, b NotChecked) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Reason, b.Reason))
+	})
+	result.NotChecked = slices.CompactFunc(result.NotChecked, func(a, b NotChecked) bool { return a.Name == b.Name })
+	for _, failed := range result.NotChecked {
+		s.checked.Delete(failed.Name)
+	}
+	result.Checked = sets.List(s.checked)
 	return result, ctx.Err()
 }
 
-// scanResource returns the findings of a resource's targets, and of what they did not evaluate. It adds the names of
-// deleted nodes to deletedNodes, and fails only if a target is invalid.
-func (s *search) scanResource(ctx context.Context, resource kube.APIResource, deletedNodes sets.Set[string]) ([]Finding, error) {
-	var findings []Finding
-	var evaluated evaluations
-	for _, target := range s.Targets {
-		if target.Resource.GroupResource() != resource.GroupResource() {
+func (s *search) recordRead(name string, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case err == nil:
+		s.checked.Insert(name)
+	case apierrors.IsForbidden(err):
+		s.result.NotChecked = append(s.result.NotChecked, NotChecked{Name: name, Reason: ReasonForbidden})
+	default:
+		s.result.NotChecked = append(s.result.NotChecked, NotChecked{Name: name, Reason: err.Error()})
+	}
+}
+
+// groupByNode creates the nodes of the result from the evidence, and counts the items of the targets.
+func (s *search) groupByNode(items []Item, found *stuck.Result) {
+	deleted := sets.New[string]()
+	for _, item := range items {
+		if item.Class == v1alpha1.Stale || item.Class == v1alpha1.Blocked {
+			deleted.Insert(item.Key)
+		}
+	}
+	for _, node := range found.Nodes {
+		if node.State == stuck.Deleted {
+			deleted.Insert(node.Name)
+		}
+	}
+	for _, finding := range found.Storage {
+		if finding.NodesDeleted() {
+			deleted.Insert(finding.Nodes...)
+		}
+	}
+	fullNames := map[string][]string{} // by hostname or short name
+	for _, node := range s.Tracker.DeletedNodes() {
+		if o := s.Tracker.Lookup(node.Name); o.Exists() {
 			continue
 		}
-		report, err := s.planTarget(ctx, target, resource)
-		if err != nil {
-			return nil, err
+		deleted.Insert(node.Name)
+		if o := s.Tracker.Lookup(node.Hostname); node.Hostname != "" && !o.Exists() {
+			deleted.Insert(node.Hostname)
+			fullNames[node.Hostname] = append(fullNames[node.Hostname], node.Name)
 		}
-		evaluated = append(evaluated, newEvaluation(target, &report, s.nodes))
-		finding := summarizeReport(target, resource, &report, deletedNodes)
-		if finding.Total() > finding.Live {
-			findings = append(findings, finding)
+	}
+	names := deleted.Clone()
+	if o := s.Tracker.Lookup(s.Node); s.Node != "" && !o.Exists() {
+		names.Insert(s.Node)
+	}
+	for name := range names {
+		if short, _, isLonger := strings.Cut(name, "."); isLonger && !slices.Contains(fullNames[short], name) {
+			fullNames[short] = append(fullNames[short], name)
 		}
 	}
 
-	for _, location := range s.discoverLocations(ctx, resource, evaluated) {
-		if len(location.Entries) == 0 {
+	nodeOf := func(name string) *Node {
+		if node := s.byName[name]; node != nil {
+			return node
+		}
+		fullName := name
+		if o := s.Tracker.Lookup(name); o.Exists() && !deleted.Has(name) {
+			fullName = o.Node
+		} else if candidates := fullNames[name]; len(candidates) == 1 { // otherwise, the name is ambiguous
+			fullName = candidates[0]
+		}
+		node := s.byName[fullName]
+		if node == nil {
+			node = &Node{Node: stuck.Node{Name: fullName, State: NotFound}}
+			if created, exists := s.nodes[fullName]; exists {
+				node.State, node.Created = Exists, created
+			}
+			s.byName[fullName] = node
+			s.result.Nodes = append(s.result.Nodes, node)
+		}
+		if name != fullName {
+			node.Aliases = append(node.Aliases, name)
+			s.byName[name] = node
+		}
+		return node
+	}
+	for _, name := range sets.List(deleted) {
+		nodeOf(name).State = stuck.Deleted
+	}
+	for _, stuckNode := range found.Nodes {
+		node := nodeOf(stuckNode.Name)
+		stuckNode.Name = node.Name
+		stuckNode.Pods = append(stuckNode.Pods, node.Pods...) // of an alias
+		stuckNode.Blocks = append(stuckNode.Blocks, node.Blocks...)
+		node.Node = stuckNode
+	}
+	var only *Node
+	if s.Node != "" {
+		only = nodeOf(s.Node)
+	}
+
+	for _, finding := range found.Storage {
+		nodes := sets.New[*Node]()
+		for _, name := range finding.Nodes {
+			nodes.Insert(nodeOf(name))
+		}
+		for node := range nodes {
+			node.Storage = append(node.Storage, finding)
+		}
+		if only == nil || nodes.Has(only) {
+			s.result.Storage = append(s.result.Storage, finding)
+		}
+	}
+
+	targets := map[string]*Target{}
+	for i := range s.result.Targets {
+		targets[s.result.Targets[i].Name] = &s.result.Targets[i]
+	}
+	unverified := map[string]*Guess{} // by target
+	for _, item := range items {
+		if only != nil && nodeOf(item.Key) != only {
 			continue
 		}
-		deletedNodes.Insert(location.Deleted...)
-		counts := location.count(deletedNodes)
-		s.total.Merge(&v1alpha1.Result{Counts: counts})
-		findings = append(findings, Finding{
-			Resource:      resource.String(),
-			Location:      location.Describe(resource),
-			Counts:        counts,
-			Names:         location.Existing + len(location.Entries),
-			ExistingNames: location.Existing,
-			HasStatus:     resource.HasStatus,
+		targets[item.Target].Add(item.Class, item.Entries)
+		s.result.Add(item.Class, item.Entries)
+		switch {
+		case only != nil || item.Class == v1alpha1.Stale || item.Class == v1alpha1.Blocked:
+			node := nodeOf(item.Key)
+			node.Items = append(node.Items, item)
+		case item.Class == v1alpha1.Unverified:
+			if unverified[item.Target] == nil {
+				unverified[item.Target] = &Guess{Resource: item.Resource, Target: item.Target, Location: "target " + item.Target}
+			}
+			guess := unverified[item.Target]
+			guess.Names = append(guess.Names, item.Key)
+			guess.Entries += item.Entries
+		}
+	}
+	for _, guess := range unverified {
+		guess.Names = sets.List(sets.New(guess.Names...))
+		s.result.PossiblyStale = append(s.result.PossiblyStale, *guess)
+	}
+
+	if only != nil {
+		s.result.Nodes = []*Node{only}
+	}
+	// From now on, byName holds the names to search for. A pod can be bound to a name that is also a live Node's alias.
+	maps.DeleteFunc(s.byName, func(name string, node *Node) bool {
+		if only != nil {
+			return node != only
+		}
+		o := s.Tracker.Lookup(name)
+		return node.State != stuck.Deleted || o.Exists()
+	})
+}
+
+// addBlocks adds the pods that wait for the node's storage, and the terminating objects that refer to a deleted node.
+func (n *Node) addBlocks() {
+	seen := sets.New(n.Blocks...)
+	add := func(blocked stuck.Blocked) {
+		if !seen.Has(blocked) {
+			seen.Insert(blocked)
+			n.Blocks = append(n.Blocks, blocked)
+		}
+	}
+	for _, finding := range n.Storage {
+		for _, pod := range finding.PendingPods {
+			namespace, name, _ := strings.Cut(pod, "/")
+			add(stuck.Blocked{Kind: "Pod", Namespace: namespace, Name: name})
+		}
+	}
+	addDeletion := func(o Object) {
+		if o.Terminating && n.State == stuck.Deleted {
+			add(stuck.Blocked{Kind: o.Kind, Namespace: o.Namespace, Name: o.Name, Deletion: true})
+		}
+	}
+	for _, item := range n.Items {
+		addDeletion(item.Object)
+	}
+	for _, mention := range n.Mentions {
+		addDeletion(mention.Object)
+	}
+}
+
+// searchResources adds the mentions and the discovered locations to the result.
+func (s *search) searchResources(ctx context.Context) error {
+	resources := slices.DeleteFunc(slices.Clone(s.Resources), func(r kube.APIResource) bool {
+		isExcluded := func(excluded kube.APIResource) bool { return excluded.GroupResource() == r.GroupResource() }
+		// Per-node objects can be numerous and large, and their target has already attributed each of them to a node.
+		isCovered := func(e *evaluation) bool { return s.Node == "" && e.coversAllObjects(s.Scope) }
+		isSearched := (r.IsCustom() && r.Group != v1alpha1.SweepReports.Group) || (searchedBuiltIns.Has(r.String()) && len(s.byName) > 0)
+		return !isSearched || !s.Includes(r) || slices.ContainsFunc(s.Exclude, isExcluded) || slices.ContainsFunc(s.evaluated[r.String()], isCovered)
+	})
+
+	matcher, names := s.newMatcher(), newNodeNames(s.nodes, s.Tracker)
+	locations := make([][]Location, len(resources))
+	done := 0
+	var group errgroup.Group
+	group.SetLimit(concurrency)
+	for i, resource := range resources {
+		group.Go(func() error {
+			mentions := &mentionSearch{matcher: matcher, resource: resource, found: map[*Node][]Mention{}}
+			var err error
+			locations[i], err = s.searchResource(ctx, resource, names, mentions)
+			s.recordRead(resource.String(), err)
+
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			for node, found := range mentions.found {
+				node.Mentions = append(node.Mentions, found...)
+			}
+			if done++; s.OnProgress != nil {
+				s.OnProgress(done, len(resources))
+			}
+			return ctx.Err()
 		})
 	}
-	return findings, nil
-}
-
-// scanExclusions is Coverage.NeverSearched for Cluster.
-var scanExclusions = []string{
-	"other built-in resources, such as Pods, ConfigMaps and Endpoints",
-	"spec, labels and annotations other than spec.nodeName and the hostname label, unless a target covers them",
-	"node names in single fields, inside longer names, or nested in list items or map entries, unless a target covers them",
-	"the names of objects that have finalizers or owners, unless a target covers them",
-	"the status and finalizers of per-node objects that a target covers",
-	"locations that discovery does not recognize as per-node, such as one with fewer than two existing Nodes; try why NODE",
-	"volumes that are restricted to a zone, to a node pool, or by a driver's own node IDs",
-}
-
-// search holds the state that is shared by the resources of one scan.
-type search struct {
-	Options
-	client     *kube.Client
-	nodes      Nodes
-	names      *nodeNames
-	storage    *storage.Inventory
-	checked    []Checked
-	notChecked []NotChecked
-
-	total         v1alpha1.Result // of all targets
-	failedTargets []string
-}
-
-// newSearch lists the storage objects and then the Nodes. In this order, a node that joins in the meantime cannot appear
-// deleted.
-func newSearch(ctx context.Context, client *kube.Client, opts Options) (*search, error) {
-	inventory := storage.Read(ctx, client, opts.Namespace, opts.LabelSelector)
-	nodes, err := ReadNodes(ctx, opts.Tracker, inventory.AddNode)
-	if err != nil {
-		return nil, err
+	if err := group.Wait(); err != nil {
+		return err
 	}
 
-	s := &search{
-		Options: opts,
-		client:  client,
-		nodes:   nodes,
-		names:   newNodeNames(nodes, opts.Tracker),
-		storage: inventory,
-		// Empty lists are encoded as [] rather than null.
-		checked:    []Checked{},
-		notChecked: []NotChecked{},
-	}
-	for _, group := range slices.Sorted(maps.Keys(opts.FailedGroups)) {
-		s.addNotChecked(group, opts.FailedGroups[group])
-	}
-	if opts.Namespace != "" {
-		s.addNotChecked("cluster-scoped resources", errors.New("outside the namespace"))
-	}
-	if opts.LabelSelector != "" {
-		s.addNotChecked("objects that do not match "+opts.LabelSelector, errors.New("outside the selector"))
-	}
-	return s, nil
-}
-
-// recordSkipped adds the parts that a scan does not attempt to its list of what was not checked: the heuristic search if
-// there are too few Nodes, and each target whose resource is not installed.
-func (s *search) recordSkipped() {
-	if !s.nodes.supportDiscovery() {
-		s.addNotChecked("custom resources without a target", fmt.Errorf("discovery needs at least %d Nodes", minExistingNodes))
-	}
-	for _, target := range s.Targets {
-		resource := target.Resource.GroupResource()
-		served := slices.ContainsFunc(s.Resources, func(r kube.APIResource) bool { return r.GroupResource() == resource })
-		switch {
-		case served:
-		case s.FailedGroups[resource.Group] != nil: // the resource may well be installed; newSearch has recorded the group
-			s.failedTargets = append(s.failedTargets, target.Name)
-		default:
-			s.addNotChecked(resource.String(), errors.New("not installed"))
+	if slices.ContainsFunc(locations, func(l []Location) bool { return len(l) > 0 }) {
+		// The names may be those of nodes that have joined in the meantime.
+		if _, err := ReadNodes(ctx, s.Tracker); err != nil {
+			return err
 		}
 	}
+	for i, resource := range resources {
+		for _, location := range locations[i] {
+			guess := Guess{Resource: resource.String(), Location: location.Describe(resource)}
+			for _, name := range slices.Sorted(maps.Keys(location.Entries)) {
+				if o := s.Tracker.Lookup(name); !o.Exists() {
+					guess.Names = append(guess.Names, name)
+					guess.Entries += location.Entries[name]
+				}
+			}
+			if guess.Entries > 0 {
+				s.result.PossiblyStale = append(s.result.PossiblyStale, guess)
+			}
+		}
+	}
+	return nil
 }
 
-func (s *search) recordRead(resource kube.APIResource, method Method, err error) {
-	if err != nil {
-		s.addNotChecked(resource.Kind, err)
-		return
+// searchResource lists a resource once, and returns the locations with names that no target has evaluated. It returns
+// what it has found even if it could not read everything.
+func (s *search) searchResource(ctx context.Context, resource kube.APIResource, names *nodeNames, mentions *mentionSearch) ([]Location, error) {
+	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
+	opts := metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}
+	if !resource.IsCustom() {
+		return nil, kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
+			raw, err := json.Marshal(obj)
+			if err != nil {
+				return err
+			}
+			return mentions.add(raw)
+		})
 	}
-	s.addChecked(Checked{Resource: resource.String(), Method: method})
-}
-
-func (s *search) recordTargetRead(resource kube.APIResource, target *status.Target) {
-	checked := Checked{Resource: resource.String(), Method: MethodTarget}
-	if !s.isSelectedBy(target) {
-		checked.Partial = true
-		checked.Namespace = target.Namespace
-	}
-	s.addChecked(checked)
-}
-
-func (s *search) addChecked(checked Checked) {
-	if !slices.Contains(s.checked, checked) {
-		s.checked = append(s.checked, checked)
-	}
-}
-
-func (s *search) addNotChecked(name string, err error) {
-	entry := NotChecked{Name: name, Reason: err.Error()}
-	if apierrors.IsForbidden(err) {
-		entry.Reason = ReasonForbidden
-	}
-	if !slices.Contains(s.notChecked, entry) {
-		s.notChecked = append(s.notChecked, entry)
-	}
-}
-
-func (s *search) coverage(neverSearched []string) Coverage {
-	resources := sets.New[string]()
-	for _, c := range s.checked {
-		resources.Insert(c.Resource)
-	}
-	return Coverage{ResourceTypes: len(resources), Checked: s.checked, NotChecked: s.notChecked, NeverSearched: neverSearched}
-}
-
-// isThirdParty reports whether a resource is a custom resource other than unstale's own.
-func isThirdParty(resource kube.APIResource) bool {
-	return resource.IsCustom() && resource.Group != v1alpha1.SweepReports.Group
-}
-
-// discoverLocations searches a third-party resource heuristically. It skips one whose objects a target has all
-// attributed to nodes, because per-node objects can be numerous and large.
-func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource, evaluated evaluations) []Location {
-	if !s.nodes.supportDiscovery() || !isThirdParty(resource) || !s.Includes(resource) {
-		return nil
-	}
-	if slices.ContainsFunc(evaluated, func(e *evaluation) bool { return e.coversAllObjects(s.Scope) }) {
-		return nil
+	if s.Node != "" {
+		return nil, kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error { return mentions.add(*raw) })
 	}
 
-	resourceScanner := newScanner(s.names)
-	resourceScanner.evaluations = evaluated
-	found, err := resourceScanner.scan(ctx, s.client, resource, s.Scope)
-	if err == nil && !found.Complete {
-		err = errors.New("too large to read completely")
+	scanner := newScanner(names)
+	scanner.evaluations = s.evaluated[resource.String()]
+	err := kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
+		if err := scanner.add(raw); err != nil {
+			return err
+		}
+		return mentions.add(*raw)
+	})
+	found := scanner.result()
+	switch {
+	case err != nil:
+	case !found.Complete:
+		err = errTooLarge
+	case found.HasShortenedFinalizers:
+		err = errors.New("finalizers that may hold a truncated or hashed node name")
 	}
-	s.recordRead(resource, MethodDiscovery, err)
-	if found.HasShortenedFinalizers {
-		s.addNotChecked(resource.Kind, errors.New("finalizers that may hold a truncated or hashed node name"))
-	}
-	return found.Locations
+	return slices.DeleteFunc(found.Locations, func(l Location) bool { return len(l.Entries) == 0 }), err
 }
+
+var errTooLarge = errors.New("too large to read completely")
+
+// qualifiedName returns NAMESPACE/NAME, or NAME for a cluster-scoped object.
+func qualifiedName(namespace, name string) string { return strings.TrimPrefix(namespace+"/"+name, "/") }

@@ -1,6 +1,6 @@
-// Package scan (unstable) summarizes the stale state in a cluster. It evaluates the configured targets, and heuristically detects
-// per-node entries in all other custom resources. It also searches for the name of a single node.
+// Package scan (unstable) reports which nodes cause trouble: dead Nodes, and what deleted ones have left behind.
 //
-// It never writes. An entry without a Node may be intentional history or may never have been a node name, so an
-// operator must review the results and configure a target before anything is removed.
+// It keeps facts and guesses apart. A name is a deleted node only with evidence: a trusted target, a built-in object
+// that is bound to it, or a SweepReport. What discovery finds in other custom resources is only possibly stale, because
+// it may be intentional history, or may never have been a node name. The package never writes, and never reads Secrets.
 package scan

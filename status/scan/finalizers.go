@@ -95,3 +95,18 @@ func (s *scanner) cutNodeName(finalizer string) (around affixes, ok bool) {
 	}
 	return around, longest > 0
 }
+
+// indexWord returns the index of the first occurrence of word in text that is delimited by separators, or -1.
+func indexWord(text, word string) int {
+	for start := 0; start < len(text); start++ {
+		offset := strings.Index(text[start:], word)
+		if offset < 0 {
+			break
+		}
+		start += offset
+		if startsWord(text, start) && endsWord(text, start+len(word)) {
+			return start
+		}
+	}
+	return -1
+}

@@ -20,15 +20,11 @@ const pageSize = 500
 // gigabytes, and a sample is enough to detect node names.
 const maxBytesPerResource = 64 << 20
 
-// ReadNodes loads the tracker, and returns the Nodes from the same list. It also calls visit for each Node, unless visit
-// is nil. It fails if there are no Nodes.
-func ReadNodes(ctx context.Context, tracker *liveness.Tracker, visit func(*metav1.PartialObjectMetadata)) (Nodes, error) {
+// ReadNodes loads the tracker, and returns the Nodes from the same list. It fails if there are no Nodes.
+func ReadNodes(ctx context.Context, tracker *liveness.Tracker) (Nodes, error) {
 	nodes := Nodes{}
 	tracker.LoadAndVisit(ctx, func(node *metav1.PartialObjectMetadata) {
 		nodes[node.Name] = node.CreationTimestamp.Time
-		if visit != nil {
-			visit(node)
-		}
 	})
 	if err := tracker.WatchErr(); err != nil {
 		return nil, kube.Explain(err)
@@ -54,7 +50,7 @@ type FindResult struct {
 // 64 MiB, or if the resource has too many distinct names. It needs one existing Node fewer than Cluster does, because
 // the user has chosen the resource.
 func Find(ctx context.Context, client *kube.Client, tracker *liveness.Tracker, resource kube.APIResource, scope Scope) (FindResult, error) {
-	nodes, err := ReadNodes(ctx, tracker, nil)
+	nodes, err := ReadNodes(ctx, tracker)
 	if err != nil {
 		return FindResult{}, err
 	}

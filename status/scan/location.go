@@ -8,7 +8,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -50,8 +49,6 @@ type Location struct {
 	Deleted, PossiblyStale, Unrelated []string
 	// Entries counts the entries or objects of each name in Deleted and PossiblyStale.
 	Entries map[string]int
-
-	live int // number of entries of existing Nodes
 }
 
 // classifyNames sorts names into the lists of a location, by what a target would do with them.
@@ -63,7 +60,6 @@ func (n *nodeNames) classifyNames(l *Location, names map[string]*occurrences) {
 		switch {
 		case class == v1alpha1.Live:
 			l.Existing++
-			l.live += found.count
 			continue
 		case found.silenced == found.count:
 			continue
@@ -82,21 +78,6 @@ func (n *nodeNames) classifyNames(l *Location, names map[string]*occurrences) {
 	slices.Sort(l.Deleted)
 	slices.Sort(l.PossiblyStale)
 	slices.Sort(l.Unrelated)
-}
-
-// count classifies the entries. deletedNodes holds the names that other evidence confirms. The entries of deleted nodes
-// are Blocked, because nothing removes them without a target.
-func (l *Location) count(deletedNodes sets.Set[string]) v1alpha1.Counts {
-	var counts v1alpha1.Counts
-	counts.Add(v1alpha1.Live, l.live)
-	for name, n := range l.Entries {
-		if _, deleted := slices.BinarySearch(l.Deleted, name); deleted || deletedNodes.Has(name) {
-			counts.Add(v1alpha1.Blocked, n)
-		} else {
-			counts.Add(v1alpha1.Unverified, n)
-		}
-	}
-	return counts
 }
 
 // IsObject reports whether each object belongs to one node. Path is then the field that names it.

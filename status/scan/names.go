@@ -13,10 +13,6 @@ import (
 // Nodes maps Node names to creation times.
 type Nodes map[string]time.Time
 
-// supportDiscovery reports whether there are enough Nodes for the heuristic search to recognize a location of node
-// names.
-func (n Nodes) supportDiscovery() bool { return len(n) >= minExistingNodes }
-
 // nodeNames compares strings with the names of the existing Nodes. It is safe for concurrent use.
 type nodeNames struct {
 	nodes   Nodes

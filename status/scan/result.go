@@ -2,110 +2,131 @@ package scan
 
 import (
 	"cmp"
+	"slices"
+	"time"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/storage"
+	"github.com/unstale/unstale/status/stuck"
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// Result summarizes the stale state in a cluster. Its JSON format is stable.
+// Result describes a cluster, or one node of it. Its JSON format is stable.
 type Result struct {
-	// Nodes is the number of existing Nodes.
-	Nodes int `json:"nodes"`
-	// DeletedNodes lists the names that have entries or storage objects but no Node, except unverified ones.
-	DeletedNodes []string `json:"deletedNodes"`
-	// Counts adds up all targets and findings.
+	// ExistingNodes is the number of Nodes in the cluster.
+	ExistingNodes int `json:"existingNodes"`
+	// Nodes lists the nodes that need attention, worst first, and then the deleted nodes that are only mentioned. With
+	// Options.Node, it has exactly that node.
+	Nodes []*Node `json:"nodes"`
+	// Counts adds up Targets.
 	v1alpha1.Counts
-	// FailedTargets lists the targets that could not be checked completely. NotChecked has the reasons.
-	FailedTargets []string `json:"failedTargets,omitempty"`
-	// Findings lists targets, then discovered locations. Each group is sorted by descending number of
-	// stale and blocked entries.
-	Findings []Finding `json:"findings"`
-	// Storage lists the storage objects that depend on deleted nodes. They are not part of Findings, and are never removed.
+	// Targets lists the targets in the order of Options.Targets.
+	Targets []Target `json:"targets"`
+	// Storage lists the storage objects of the nodes above. They are never removed.
 	Storage []storage.Finding `json:"storage"`
-	Coverage
+	// PossiblyStale lists what discovery has found, and the unverified items of targets, sorted by resource.
+	PossiblyStale []Guess `json:"possiblyStale"`
+	// Checked lists the resources that were read without errors. If it is empty, an empty result proves nothing.
+	Checked    []string     `json:"checked"`
+	NotChecked []NotChecked `json:"notChecked"`
 }
 
-// Finding counts the entries of deleted nodes in one target, or at one discovered location.
-type Finding struct {
-	// Target is empty for a discovered location.
-	Target string `json:"target,omitempty"`
-	// Resource is the plural name and the API group.
-	Resource string `json:"resource"`
-	// Location describes the objects and the path for display.
-	Location string `json:"location"`
-	// Counts covers the entries or objects at Location, which omits the resources that have only live entries.
+// Target is the outcome of one target.
+type Target struct {
+	Name    string         `json:"name"`
+	Mode    v1alpha1.Mode  `json:"mode"`
+	State   v1alpha1.State `json:"state"`
+	Message string         `json:"message,omitempty"`
 	v1alpha1.Counts
-	// Blockers groups the blocked ones by reason.
-	Blockers []Blocker `json:"blockers,omitempty"`
-	// ReportOnly is true if the target's mode is Report.
-	ReportOnly bool `json:"reportOnly,omitempty"`
-	// Names and ExistingNames count the distinct names at a discovered location.
-	Names         int `json:"names,omitempty"`
-	ExistingNames int `json:"existingNames,omitempty"`
-	// HasStatus is true if the resource has a status subresource, without which status entries cannot be removed.
-	HasStatus bool `json:"hasStatus"`
 }
 
-// compareFindings defines the order of Result.Findings.
-func compareFindings(a, b Finding) int {
-	group := func(f Finding) int {
-		if f.Target != "" {
-			return 0
-		}
-		return 1
-	}
-	return cmp.Or(
-		cmp.Compare(group(a), group(b)),
-		cmp.Compare(b.Stale+b.Blocked, a.Stale+a.Blocked),
-		cmp.Compare(a.Location, b.Location),
-	)
-}
-
-// Blocker describes the entries of a target that are blocked for the same reason.
-type Blocker struct {
-	Reason verdict.Reason `json:"reason"`
-	Count  int            `json:"count"`
-	// Example identifies the first blocked object or entry. Message names what blocks it, such as an owner or a finalizer.
-	Example string `json:"example"`
-	Message string `json:"message"`
-	// Advice is the next step for the user.
-	Advice string `json:"advice,omitempty"`
-}
-
-// Coverage states the scope of a result.
-type Coverage struct {
-	// ResourceTypes is the number of distinct resources in Checked. If it is zero, an empty result proves nothing.
-	ResourceTypes int          `json:"resourceTypes"`
-	Checked       []Checked    `json:"checked"`
-	NotChecked    []NotChecked `json:"notChecked"`
-	// NeverSearched describes, for display, the state that is always out of scope.
-	NeverSearched []string `json:"neverSearched"`
-}
-
-// Method is a way of checking a resource.
-type Method string
-
-// Valid methods.
+// States of a Node, in addition to those of package stuck.
 const (
-	MethodTarget    Method = "Target"    // a preset or a configured target was evaluated
-	MethodDiscovery Method = "Discovery" // names, finalizers and status were searched heuristically
-	MethodStorage   Method = "Storage"   // the nodes that storage objects depend on were looked up
-	MethodSearch    Method = "Search"    // all fields were searched for one name
+	// Exists means that the Node is not dead.
+	Exists stuck.State = "Exists"
+	// NotFound means that no Node has the name, and that nothing shows that one ever had.
+	NotFound stuck.State = "NotFound"
 )
 
-// Checked identifies a resource that was read without errors. A resource can be checked by several methods.
-type Checked struct {
-	// Resource is the plural name and the API group.
-	Resource string `json:"resource"`
-	Method   Method `json:"method"`
-	// Partial is true if a target selected only some of the objects in scope, by namespace, label or name.
-	Partial bool `json:"partial,omitempty"`
-	// Namespace is the namespace of that target, if it has one.
-	Namespace string `json:"namespace,omitempty"`
+// Node is everything that is known about one node.
+type Node struct {
+	stuck.Node
+	// Aliases lists the node's other names, such as its hostname label.
+	Aliases []string `json:"aliases,omitempty"`
+	// Created is zero unless the Node exists.
+	Created time.Time `json:"created,omitzero"`
+	// Items lists the stale and blocked items of targets. With Options.Node, it lists those of all classes.
+	Items    []Item    `json:"items,omitempty"`
+	Mentions []Mention `json:"mentions,omitempty"`
+	// Storage is the node's part of Result.Storage.
+	Storage []storage.Finding `json:"-"`
 }
 
-// NotChecked identifies a kind, an API group or a class of resources that was skipped or could not be read completely.
+// NeedsAttention is false for a deleted node that is only mentioned, in objects that do not wait for anything.
+func (n *Node) NeedsAttention() bool {
+	return n.isDead() || len(n.Blocks)+len(n.Pods)+len(n.Storage)+len(n.Items) > 0
+}
+
+func (n *Node) isDead() bool { return n.State == stuck.Unknown || n.State == stuck.Terminating }
+
+func compareNodes(a, b *Node) int {
+	severity := func(n *Node) []int {
+		dead, entries := 0, 0
+		if n.isDead() {
+			dead = 1
+		}
+		for _, item := range n.Items {
+			entries += item.Entries
+		}
+		return []int{min(len(n.Blocks), 1), dead, len(n.Blocks), len(n.Pods) + len(n.Attachments) + len(n.Storage), entries}
+	}
+	return cmp.Or(slices.Compare(severity(b), severity(a)), cmp.Compare(a.Name, b.Name))
+}
+
+// Object identifies an object.
+type Object struct {
+	// Resource is the plural name and the API group.
+	Resource  string `json:"resource"`
+	Kind      string `json:"kind"`
+	Namespace string `json:"namespace,omitempty"`
+	Name      string `json:"name"`
+	// Terminating is true if the object waits for its finalizers.
+	Terminating bool `json:"terminating,omitempty"`
+}
+
+// String returns, for example, "Rulesfile falco/base".
+func (o Object) String() string { return o.Kind + " " + qualifiedName(o.Namespace, o.Name) }
+
+// Item is a target's finding for a node's entries at one path of an object, or for the whole object.
+type Item struct {
+	Target string `json:"target"`
+	Object
+	verdict.Finding
+	// Removable is true if a sweep would remove the item.
+	Removable bool `json:"removable,omitempty"`
+}
+
+// Mention is an object that contains a node's name in fields that no Item covers.
+type Mention struct {
+	Object
+	// Fields lists the paths of the first keys and values that contain the name. A very long path ends with "…".
+	Fields []string `json:"fields"`
+}
+
+// Guess lists the names without a Node at a discovered location, or the unverified names of a target.
+type Guess struct {
+	// Resource is the plural name and the API group.
+	Resource string `json:"resource"`
+	// Target is empty for a discovered location.
+	Target string `json:"target,omitempty"`
+	// Location describes the objects and the path for display.
+	Location string   `json:"location"`
+	Names    []string `json:"names"`
+	// Entries is the number of entries or objects with these names.
+	Entries int `json:"entries"`
+}
+
+// NotChecked identifies a resource or an API group that could not be read completely.
 type NotChecked struct {
 	Name   string `json:"name"`
 	Reason string `json:"reason"`

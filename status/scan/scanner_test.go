@@ -46,7 +46,7 @@ func newNodes(t *testing.T, names ...string) *nodeNames {
 		t.Fatal(err)
 	}
 	tracker := liveness.NewTracker(client, nil)
-	nodes, err := ReadNodes(t.Context(), tracker, nil)
+	nodes, err := ReadNodes(t.Context(), tracker)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,10 +3,9 @@ package scan
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strings"
+	"slices"
 
-	"k8s.io/apimachinery/pkg/util/sets"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -15,104 +14,94 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// planTarget evaluates a target without writing anything, and returns a report with all of its findings. It fails only
-// if the target is invalid; a failed read is recorded as not checked.
-func (s *search) planTarget(ctx context.Context, target status.Target, resource kube.APIResource) (status.TargetReport, error) {
+// evaluateTargets loads the Nodes, and returns the items of all targets. Unless Options.Node is set, it counts the live
+// items instead of returning them.
+func (s *search) evaluateTargets(ctx context.Context) (items []Item, err error) {
+	if s.nodes, err = ReadNodes(ctx, s.Tracker); err != nil {
+		return nil, err
+	}
+
+	s.result.Targets = make([]Target, len(s.Targets))
+	itemsByTarget := make([][]Item, len(s.Targets))
+	var group errgroup.Group
+	group.SetLimit(concurrency / 2) // a target holds all of its items in memory
+	for i, target := range s.Targets {
+		group.Go(func() (err error) {
+			itemsByTarget[i], err = s.evaluateTarget(ctx, target, &s.result.Targets[i])
+			return err
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return nil, err
+	}
+
+	items = slices.Concat(itemsByTarget...)
+	if !slices.ContainsFunc(items, func(item Item) bool { return item.Class != v1alpha1.Live }) {
+		return items, nil
+	}
+	// Only a list that follows the targets shows that a name does not belong to a node that has just joined.
+	if s.nodes, err = ReadNodes(ctx, s.Tracker); err != nil {
+		return nil, err
+	}
+	for i := range items {
+		item := &items[i]
+		if o := s.Tracker.Lookup(item.Key); o.Exists() && item.Class != v1alpha1.Live {
+			item.Class, item.Removable = v1alpha1.Live, false
+			item.Verdict, item.Reason, item.Message = verdict.Keep, verdict.NodeExists, "the Node exists"
+		}
+	}
+	return items, nil
+}
+
+// evaluateTarget fails only if the target is invalid. A failed read is recorded in summary, and as not checked.
+func (s *search) evaluateTarget(ctx context.Context, target status.Target, summary *Target) ([]Item, error) {
 	reconciler, err := sweep.NewReconciler(s.client, s.Tracker, target, sweep.Options{AllFindings: true})
 	if err != nil {
-		return status.TargetReport{}, err
+		return nil, err
 	}
 	report := reconciler.Plan(ctx)
-	s.total.Merge(&report.Result)
-	if report.State != status.OK {
-		reason := report.Message
-		if report.State == status.Forbidden {
-			reason = ReasonForbidden
-		}
-		s.addNotChecked(resource.Kind, errors.New(reason))
-		s.failedTargets = append(s.failedTargets, target.Name)
-		return report, nil
-	}
-
-	s.recordTargetRead(resource, &target)
-	if report.Message != "" && s.OnTargetHint != nil {
-		s.OnTargetHint(target.Name, report.Message)
-	}
-	return report, nil
-}
-
-// summarizeReport returns a finding that counts the entries in a target's report. It adds the names of the target's
-// deleted nodes to deletedNodes.
-func summarizeReport(target status.Target, resource kube.APIResource, report *status.TargetReport, deletedNodes sets.Set[string]) Finding {
-	summary := Finding{
-		Target:     target.Name,
-		Resource:   resource.String(),
-		Counts:     report.Counts,
-		ReportOnly: report.Mode == status.Report,
-		HasStatus:  resource.HasStatus,
-	}
-	var affected status.TargetReport // the resources with entries that are not live
-	objectNames := sets.New[string]()
-	for _, resourceReport := range report.Resources {
-		objectName := qualifiedName(resourceReport.Namespace, resourceReport.Name)
-		for _, item := range resourceReport.Findings {
-			if item.Class != v1alpha1.Live {
-				objectNames.Insert(objectName)
-			}
-			if item.Class == v1alpha1.Stale || item.Class == v1alpha1.Blocked {
-				deletedNodes.Insert(item.Key)
-			}
-			if item.Class == v1alpha1.Blocked {
-				summary.addBlocker(objectName, &item)
-			}
-		}
-		if objectNames.Has(objectName) {
-			affected.Resources = append(affected.Resources, resourceReport)
-		}
-	}
-	// For a target of entries, the location names only the affected resources.
-	if target.Objects == nil {
-		affected.CountFindings()
-		summary.Counts = affected.Counts
-	}
-	summary.Location = describeTarget(&target, resource, objectNames)
-	return summary
-}
-
-func describeTarget(target *status.Target, resource kube.APIResource, objectNames sets.Set[string]) string {
-	switch {
-	case target.Objects != nil && target.Namespace != "":
-		return fmt.Sprintf("%s objects in %s", resource.Kind, target.Namespace)
-	case target.Objects != nil || len(objectNames) == 0:
-		return resource.Kind + " objects"
-	case len(objectNames) == 1:
-		return resource.Kind + " " + objectNames.UnsortedList()[0]
+	*summary = Target{Name: target.Name, Mode: report.Mode, State: report.State, Message: report.Message}
+	resource := report.Resource.String()
+	switch report.State {
+	case status.NotInstalled:
+	case status.OK:
+		s.recordRead(resource, nil)
+	case status.Forbidden:
+		s.recordRead(resource, errors.New(ReasonForbidden))
 	default:
-		return fmt.Sprintf("%d %s", len(objectNames), resource.Resource)
+		s.recordRead(resource, errors.New(report.Message))
 	}
-}
 
-// addBlocker counts a finding of the named object in the Blocker for its reason. The first one becomes the example.
-func (f *Finding) addBlocker(objectName string, blocked *verdict.Finding) {
-	for i := range f.Blockers {
-		if f.Blockers[i].Reason == blocked.Reason {
-			f.Blockers[i].Count += blocked.Entries
-			return
+	kind := resource
+	if i := slices.IndexFunc(s.Resources, func(r kube.APIResource) bool { return r.GroupResource() == report.Resource }); i >= 0 {
+		kind = s.Resources[i].Kind
+	}
+	var items []Item
+	for _, r := range report.Resources {
+		for _, finding := range r.Findings {
+			if finding.Class == v1alpha1.Live && s.Node == "" {
+				summary.Add(v1alpha1.Live, finding.Entries)
+				continue
+			}
+			items = append(items, Item{
+				Target: target.Name,
+				Object: Object{
+					Resource:    resource,
+					Kind:        kind,
+					Namespace:   r.Namespace,
+					Name:        r.Name,
+					Terminating: r.Terminating || finding.Reason == verdict.DeletionInProgress,
+				},
+				Finding:   finding,
+				Removable: finding.Class == v1alpha1.Stale && report.Mode == status.Enforce,
+			})
 		}
 	}
 
-	example := objectName
-	if blocked.Path != "" { // an entry within the object, rather than the whole object
-		example += " (node " + blocked.Key + ")"
-	}
-	f.Blockers = append(f.Blockers, Blocker{
-		Reason:  blocked.Reason,
-		Count:   blocked.Entries,
-		Example: example,
-		Message: blocked.Message,
-		Advice:  verdict.LookupHelp(string(blocked.Reason)).Advice,
-	})
+	evaluation := newEvaluation(target, &report, s.nodes)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.evaluated[resource] = append(s.evaluated[resource], evaluation)
+	s.result.Live += summary.Live
+	return items, nil
 }
-
-// qualifiedName returns NAMESPACE/NAME, or NAME for a cluster-scoped object.
-func qualifiedName(namespace, name string) string { return strings.TrimPrefix(namespace+"/"+name, "/") }

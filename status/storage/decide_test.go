@@ -130,23 +130,3 @@ func TestDecideVolume(t *testing.T) {
 		})
 	}
 }
-
-// TestDependsOn verifies which names match a finding for the node n1. The exact name always matches. A fully qualified
-// name such as n1.example.com matches only if the finding is about a pinned volume.
-func TestDependsOn(t *testing.T) {
-	for _, tc := range []struct {
-		reason verdict.Reason
-		node   string
-		want   bool
-	}{
-		{reason: verdict.AttachedToDeletedNode, node: "n1", want: true},
-		{reason: verdict.AttachedToDeletedNode, node: "n1.example.com", want: false},
-		{reason: verdict.PinnedToDeletedNode, node: "n1.example.com", want: true},
-		{reason: verdict.PinnedToDeletedNode, node: "n10", want: false},
-	} {
-		f := Finding{Reason: tc.reason, Nodes: []string{"n1"}}
-		if got := f.DependsOn(tc.node); got != tc.want {
-			t.Errorf("%s: DependsOn(%q) = %t, want %t", tc.reason, tc.node, got, tc.want)
-		}
-	}
-}

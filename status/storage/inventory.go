@@ -10,7 +10,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
-	"k8s.io/component-helpers/storage/ephemeral"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
@@ -99,7 +98,7 @@ func (inv *Inventory) Attachments() map[string][]Attachment {
 }
 
 // Evaluate returns a finding for each storage object that needs attention, sorted by reason, namespace and name. All
-// Nodes must have been added. It does not set Finding.PendingPods; use AddPendingPods for that.
+// Nodes must have been added. It does not set Finding.PendingPods; package stuck does.
 func (inv *Inventory) Evaluate() []Finding {
 	findings := []Finding{} // encoded as [] rather than null
 
@@ -150,38 +149,4 @@ func (inv *Inventory) Evaluate() []Finding {
 		return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 	})
 	return findings
-}
-
-// AddPendingPods sets the PendingPods of each finding to the Pending pods that use the finding's claim. It lists the
-// pods in the given namespace, or in all namespaces if the namespace is empty. It sends no request unless a finding has
-// a claim.
-func AddPendingPods(ctx context.Context, client *kube.Client, namespace string, findings []Finding) error {
-	byClaim := map[string][]*Finding{}
-	for i := range findings {
-		f := &findings[i]
-		if f.Claim != "" {
-			byClaim[f.Claim] = append(byClaim[f.Claim], f)
-		}
-	}
-	if len(byClaim) == 0 {
-		return nil
-	}
-
-	pods := kube.Ref{Resource: kube.Pods, Namespace: namespace}
-	return kube.Each(ctx, client, pods, metav1.ListOptions{FieldSelector: "status.phase=Pending"}, func(pod *pendingPod) error {
-		claims := sets.New[string]()
-		for _, v := range pod.Spec.Volumes {
-			if v.PersistentVolumeClaim != nil {
-				claims.Insert(v.PersistentVolumeClaim.ClaimName)
-			} else if v.Ephemeral != nil {
-				claims.Insert(ephemeral.VolumeClaimName(&corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: pod.Metadata.Name}}, &v))
-			}
-		}
-		for name := range claims {
-			for _, f := range byClaim[pod.Metadata.Namespace+"/"+name] {
-				f.PendingPods = append(f.PendingPods, pod.Metadata.Namespace+"/"+pod.Metadata.Name)
-			}
-		}
-		return nil
-	})
 }

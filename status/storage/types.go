@@ -1,9 +1,6 @@
 package storage
 
 import (
-	"slices"
-	"strings"
-
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
@@ -35,17 +32,6 @@ type Finding struct {
 // where f.Nodes lists existing Nodes whose labels do not match.
 func (f *Finding) NodesDeleted() bool { return f.Reason != verdict.NodeAffinityMismatch }
 
-// DependsOn reports whether the finding's object depends on the named node. For a pinned volume, the first segment of a
-// fully qualified name also matches. Such a volume may identify its node by the hostname label, and the labels of a
-// deleted Node can no longer be looked up.
-func (f *Finding) DependsOn(name string) bool {
-	if slices.Contains(f.Nodes, name) {
-		return true
-	}
-	hostname, _, _ := strings.Cut(name, ".")
-	return f.Reason == verdict.PinnedToDeletedNode && slices.Contains(f.Nodes, hostname)
-}
-
 // Attachment is a VolumeAttachment. Its JSON format is stable.
 type Attachment struct {
 	Name string `json:"name"`
@@ -61,16 +47,6 @@ type Attachment struct {
 
 // The following types hold only the fields that decisions need, so that thousands of them fit in memory, and so that
 // no other field can fail the decoding of a list.
-
-type pendingPod struct {
-	Metadata struct {
-		Namespace string `json:"namespace"`
-		Name      string `json:"name"`
-	} `json:"metadata"`
-	Spec struct {
-		Volumes []corev1.Volume `json:"volumes"`
-	} `json:"spec"`
-}
 
 type attachment struct {
 	Metadata struct {

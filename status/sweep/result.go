@@ -59,6 +59,7 @@ func newResourceReport(obj *corev1.ObjectReference, entries int, items ...*item)
 		Findings:  make([]verdict.Finding, 0, len(items)),
 	}
 	for _, it := range items {
+		report.Terminating = it.Resource != nil && it.Resource.Terminating()
 		finding := verdict.Finding{
 			Key:     it.Node,
 			Class:   it.class,

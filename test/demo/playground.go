@@ -31,7 +31,7 @@ const playgroundHelp = `
 The cluster now has 24 more Nodes, and stale entries of three deleted ones. An agent is running in Report mode. Try:
 
     export KUBECONFIG=%s
-    %[2]s                  # list stale entries
+    %[2]s                  # list the deleted nodes
     %[2]s why worker-25    # explain the entries of one node
     %[2]s sweep            # remove them after a one-minute grace period; "undo" restores them
 

@@ -16,7 +16,6 @@ import (
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/noderecovery"
-	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -127,20 +126,6 @@ func (c *cluster) buildPlan(ctx context.Context, targets []status.Target) (*swee
 		}
 	}
 	return plan, ctx.Err()
-}
-
-func (c *cluster) scanOptions() (scan.Options, error) {
-	api, err := c.discover()
-	if err != nil {
-		return scan.Options{}, err
-	}
-	return scan.Options{
-		Scope:        c.opts.scope(),
-		Resources:    api.served,
-		FailedGroups: api.failed,
-		Targets:      c.targets,
-		Tracker:      c.tracker,
-	}, nil
 }
 
 func (c *cluster) newHeader(kind string) printer.Header {

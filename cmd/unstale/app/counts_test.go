@@ -115,10 +115,8 @@ objects:
 			var scan printer.Scan
 			f.run("-o", "json").expect(t, exitOK).decode(t, &scan)
 			framework.Equal(t, scan.Counts, wantTotal)
-			for _, finding := range scan.Findings {
-				if finding.Target != "" {
-					add(got, finding.Target, finding.Counts)
-				}
+			for _, target := range scan.Targets {
+				add(got, target.Name, target.Counts)
 			}
 		}},
 		{"plan", want, func(got byTarget) {
@@ -131,7 +129,7 @@ objects:
 				var why printer.Why
 				f.run("why", node, "-o", "json").expect(t, exitOK).decode(t, &why)
 				for _, target := range why.Targets {
-					add(got, target.Target, target.Counts)
+					add(got, target.Name, target.Counts)
 				}
 			}
 		}},

@@ -12,16 +12,16 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// suggestCommand returns a shell command that runs a subcommand against the same cluster and targets as cmd. The result
-// names the context and the kubeconfig even if the user did not. The user may paste the command into a shell with other
-// defaults.
+// suggestCommand returns a shell command that runs a subcommand against the same cluster and targets as cmd. A command
+// that writes names the context and the kubeconfig even if the user did not, because the user may paste it into a shell
+// with other defaults.
 func (o *globalOptions) suggestCommand(cmd *cobra.Command, subcommand string, args ...string) string {
 	program := cmd.Root().DisplayName()
 	words := append([]string{subcommand}, args...)
 
 	suggested, _, _ := cmd.Root().Find([]string{subcommand})
 	cmd.Flags().Visit(func(flag *pflag.Flag) {
-		selectsTargets := slices.Contains([]string{"config", "all-namespaces", "selector", "trusted"}, flag.Name)
+		selectsTargets := slices.Contains([]string{"config", "all-namespaces", "selector", "trusted", "exclude"}, flag.Name)
 		if o.connectionFlags.Lookup(flag.Name) == nil && (!selectsTargets || suggested.Flags().Lookup(flag.Name) == nil) {
 			return
 		}
@@ -41,7 +41,8 @@ func (o *globalOptions) suggestCommand(cmd *cobra.Command, subcommand string, ar
 	})
 
 	kubeconfigEnv := os.Getenv(clientcmd.RecommendedConfigPathEnvVar)
-	if o.kubeconfig == "" && kubeconfigEnv != "" {
+	writes := subcommand == "sweep" || subcommand == "undo"
+	if writes && o.kubeconfig == "" && kubeconfigEnv != "" {
 		if len(filepath.SplitList(kubeconfigEnv)) == 1 {
 			words = append(words, "--kubeconfig="+kubeconfigEnv)
 		} else {
@@ -50,7 +51,7 @@ func (o *globalOptions) suggestCommand(cmd *cobra.Command, subcommand string, ar
 		}
 	}
 	contextName := o.contextName()
-	if o.overrides.CurrentContext == "" && contextName != "" {
+	if writes && o.overrides.CurrentContext == "" && contextName != "" {
 		words = append(words, "--context="+contextName)
 	}
 

@@ -61,6 +61,7 @@ func TestHostileData(t *testing.T) {
 		}
 	}
 	run("plan", config, "-o", "wide").expect(t, exitOK, "INJECTED")
+	run(config, "-o", "wide").expect(t, exitOK, "INJECTED")
 	run("plan", config, "-o", "name").expect(t, exitOK)
 	run("init", "widgets."+crd.Group).expect(t, exitOK, "INJECTED")
 	run("init", "widgets."+crd.Group, "-o", "json").expect(t, exitOK)

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -28,14 +27,11 @@ func (f *fixture) enforceInit(crd apiserver.CRD) result {
 	return r
 }
 
-// expectDiscovered checks the counts of a scan of the fixture's namespace without targets.
-func (f *fixture) expectDiscovered(want v1alpha1.Counts) {
+// expectDiscovered checks the number of possibly stale entries in a scan of the fixture's namespace without targets.
+func (f *fixture) expectDiscovered(want int) {
 	f.Helper()
 	f.configure("")
-	var scan printer.Scan
-	f.run("-n", f.namespace, "-o", "json").expect(f.T, exitOK).decode(f.T, &scan)
-	scan.Live = 0
-	framework.Equal(f.T, scan.Counts, want)
+	f.expectScan(0, want)
 }
 
 // TestInitKeepsNodesOfAnotherCluster follows init with a sweep in a management cluster. Only a name with evidence of its
@@ -46,11 +42,11 @@ func TestInitKeepsNodesOfAnotherCluster(t *testing.T) {
 	live, deleted := f.createPool(4, 1)
 	f.applyWidget(crd, "management", "status: {nodes: {"+repeatForNodes("NODE: 1", ", ", slices.Concat(live, deleted))+"}}")
 	f.applyWidget(crd, "workload", "status: {nodes: {shop-1: 1, shop-2: 1, shop-3: 1}}")
-	f.expectDiscovered(v1alpha1.Counts{Unverified: 4})
+	f.expectDiscovered(4)
 
 	f.createReport()
 	f.setDeletedNodes(2*time.Hour, deleted...)
-	f.expectDiscovered(v1alpha1.Counts{Blocked: 1, Unverified: 3})
+	f.expectDiscovered(4)
 
 	f.enforceInit(crd).expect(t, exitOK, "#   shop-1\n").expectAbsent(t, "--node shop")
 	f.sweep().expect(t, exitOK)
@@ -82,7 +78,7 @@ func TestDiscoveryOfObjects(t *testing.T) {
 				f.applyWidgetWithMetadata(crd, name, strings.ReplaceAll(metadata, "NODE", node), strings.ReplaceAll(tc.fields, "NODE", node))
 			}
 			f.applyWidget(crd, "settings", "")
-			f.expectDiscovered(v1alpha1.Counts{Unverified: 1})
+			f.expectDiscovered(1)
 
 			f.enforceInit(crd).expect(t, exitOK, "nodeName: "+tc.wantSource)
 			framework.Equal(t, len(f.run("plan", "-o", "json").decodePlan(t)), 1)
@@ -105,9 +101,9 @@ func TestKeepAnnotationSilencesDiscovery(t *testing.T) {
 	finalizers := "finalizers: [" + repeatForNodes("example.com/on-NODE", ", ", nodes) + "]"
 	status := "status: {nodes: [" + strings.Join(nodes, ", ") + "]}"
 	f.applyWidgetWithMetadata(crd, "reviewed", finalizers+", annotations: {unstale.dev/keep: 'true'}", status)
-	f.expectDiscovered(v1alpha1.Counts{})
+	f.expectDiscovered(0)
 	f.applyWidgetWithMetadata(crd, "other", finalizers, status)
-	f.expectDiscovered(v1alpha1.Counts{Unverified: 2})
+	f.expectDiscovered(2)
 }
 
 // TestInitAndPlanWithLittleEvidence verifies that both commands succeed and name the stale node, whether or not a target
@@ -159,7 +155,7 @@ func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 	live, deleted := f.createPool(3, 50)
 	crd := f.installOwnWidgets()
 	f.applyWidget(crd, "shared", "status: {nodes: {"+repeatForNodes("NODE: 1", ", ", slices.Concat(live, deleted))+"}}")
-	f.expectDiscovered(v1alpha1.Counts{Unverified: 50})
+	f.expectDiscovered(50)
 
 	expectCounts := func(plan result, want v1alpha1.Counts) {
 		t.Helper()
@@ -181,7 +177,7 @@ func TestDiscoveryOfObjectNames(t *testing.T) {
 	for _, name := range all {
 		f.applyWidget(crd, name, "")
 	}
-	f.expectDiscovered(v1alpha1.Counts{Unverified: 4})
+	f.expectDiscovered(4)
 
 	f.enforceInit(crd).expect(t, exitOK, "before you trust a target:\n#   default\n")
 	f.sweep().expect(t, exitOK)
@@ -204,15 +200,12 @@ func TestDiscoveryOfFinalizers(t *testing.T) {
 	}
 	f.applyWidgetWithMetadata(crd, "shared", "finalizers: ["+strings.Join(finalizers, ", ")+"]",
 		"status: {nodes: ["+strings.Join(f.nodes, ", ")+"]}")
-	f.expectDiscovered(v1alpha1.Counts{Unverified: 2})
+	f.expectDiscovered(2)
 
-	// A target for one pattern does not hide the other, and is evidence for it.
+	// A target for one pattern does not hide the other.
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets",
 		`paths: [{path: metadata.finalizers, pattern: '^example\.org/(.+)-deleted$'}]`))
-	var scan printer.Scan
-	f.run("-n", f.namespace, "-o", "json").expect(t, exitOK).decode(t, &scan)
-	scan.Live = 0
-	framework.Equal(t, scan.Counts, v1alpha1.Counts{Stale: 1, Blocked: 1})
+	f.expectScan(1, 1)
 	f.run("why", "gone-1", "-n", f.namespace).expect(t, exitOK, "metadata.finalizers[1]").expectAbsent(t, "metadata.finalizers[2]")
 
 	// init leaves out a pattern that is too loose, so the finalizers of this Widget survive the sweep.
@@ -236,7 +229,7 @@ func TestDiscoveryAgreesWithPlan(t *testing.T) {
 	names := []string{f.nodes[0], f.nodes[1], long, hostname, long[:45], "192.0.2.1", "gone-1"}
 	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join(names, ", ")+"]}")
 
-	f.expectDiscovered(v1alpha1.Counts{Unverified: 3})
+	f.expectDiscovered(3)
 	framework.Equal(t, f.runOnResource("plan", crd, "-o", "json").decodePlan(t)[0].Counts, v1alpha1.Counts{Live: 4, Unverified: 3})
 	f.runOnResource("init", crd).expect(t, exitOK, "4 of 7 names")
 }

@@ -221,6 +221,7 @@ func emptyServer(t *testing.T) *apiserver.Server {
 		}
 		for _, resource := range []schema.GroupVersionResource{
 			apiserver.Nodes,
+			apiserver.Pods,
 			volumeAttachments,
 			{Version: "v1", Resource: "persistentvolumes"},
 			{Version: "v1", Resource: "persistentvolumeclaims"},
@@ -246,7 +247,8 @@ func deleteAll(t *testing.T, server *apiserver.Server, resource schema.GroupVers
 	for _, obj := range list.Items {
 		client := server.Dynamic().Resource(resource).Namespace(obj.GetNamespace())
 		// A Job would otherwise get the orphan finalizer.
-		err := client.Delete(ctx, obj.GetName(), metav1.DeleteOptions{PropagationPolicy: new(metav1.DeletePropagationBackground)})
+		opts := metav1.DeleteOptions{PropagationPolicy: new(metav1.DeletePropagationBackground), GracePeriodSeconds: new(int64)}
+		err := client.Delete(ctx, obj.GetName(), opts)
 		if err == nil && len(obj.GetFinalizers()) > 0 {
 			_, err = client.Patch(ctx, obj.GetName(), types.MergePatchType, []byte(`{"metadata": {"finalizers": null}}`), metav1.PatchOptions{})
 		}

@@ -82,7 +82,7 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 	f.run("plan", "--exit-code").expect(t, exitAttention)
 	f.run("sweep", "--dry-run").expect(t, exitOK, "gone-a  Remove")
 	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Remove NodeNotFound")
-	f.run("-n", f.namespace).expect(t, exitOK, "behind:") // the scan's "... left N entries behind:"
+	f.run("-n", f.namespace).expect(t, exitOK, "Remove 3 items")
 	if n := len(f.proxy.Matching("WATCH nodes")); n > 0 {
 		t.Errorf("read-only commands opened %d watches", n)
 	}

@@ -22,7 +22,7 @@ const (
 	exitOK          = 0
 	exitFailed      = 1   // an operation failed or is incomplete
 	exitUsage       = 2   // the command line or the configuration is invalid
-	exitAttention   = 3   // with --exit-code: plan found stale state, or status is not healthy
+	exitAttention   = 3   // with --exit-code: the scan or plan found something, or status is not healthy
 	exitEntriesLeft = 4   // the agent shut down without clearing its entries
 	exitSignal      = 128 // plus the number of the signal, as in shells
 )
@@ -142,6 +142,15 @@ func usageErrorf(format string, args ...any) error {
 func newRootCommand(build BuildInfo, program string) *cobra.Command {
 	o := &globalOptions{build: build}
 	root := newScanCommand(o)
+	root.Use = "unstale"
+	root.Short = "Find and remove the state that deleted nodes leave behind"
+	root.Long = `unstale finds dead Nodes, and the state that deleted nodes leave behind: entries
+in shared resources, and per-node objects. On a node, it also finds the kernel
+table entries of pods that lost their IP. It explains why the state is stale,
+and removes it.
+
+Without a command, it runs the scan, which changes nothing.`
+	root.Args = nil // so that cobra suggests a command for a typo
 	root.Version = build.Version
 	root.SilenceUsage = true
 	root.SilenceErrors = true
@@ -151,6 +160,7 @@ func newRootCommand(build BuildInfo, program string) *cobra.Command {
 	o.addFlags(root)
 
 	root.AddCommand(
+		newScanCommand(o),
 		newPlanCommand(o),
 		newWhyCommand(o),
 		newSweepCommand(o),

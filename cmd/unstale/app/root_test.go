@@ -151,7 +151,7 @@ func TestHintsKeepFlags(t *testing.T) {
 		"--as-group", "a,b", "--all", "--trusted")
 	plan.Env = append(plan.Env, "KUBECONFIG="+f.kubeconfig)
 	output := runCommand(t, plan).expect(t, exitOK).stdout
-	hint := regexp.MustCompile(`(?m)^  unstale (sweep .*)$`).FindStringSubmatch(output)
+	hint := regexp.MustCompile(`(?m)  unstale (sweep .*)$`).FindStringSubmatch(output)
 	if hint == nil {
 		t.Fatal("the plan has no hint")
 	}
@@ -178,13 +178,15 @@ func TestHintsPreserveValuesButNotCredentials(t *testing.T) {
 	t.Setenv("KUBECONFIG", "/nonexistent/a:/nonexistent/b")
 	opts := &globalOptions{}
 	root := newScanCommand(opts)
+	root.Use = "unstale"
+	root.AddCommand(newSweepCommand(opts))
 	opts.addFlags(root)
 	if err := root.ParseFlags([]string{"--token=secret", "--password=secret", "-l", "env=", "-n", "", "-A"}); err != nil {
 		t.Fatal(err)
 	}
 
-	const want = "KUBECONFIG=/nonexistent/a:/nonexistent/b unstale plan --all-namespaces --namespace= --password=REDACTED --selector=env= --token=REDACTED"
-	if got := opts.suggestCommand(root, "plan"); !strings.HasPrefix(got, want) {
+	const want = "KUBECONFIG=/nonexistent/a:/nonexistent/b unstale sweep --all-namespaces --namespace= --password=REDACTED --selector=env= --token=REDACTED"
+	if got := opts.suggestCommand(root, "sweep"); !strings.HasPrefix(got, want) {
 		t.Errorf("got hint %q, want KUBECONFIG and all flags, with the credentials redacted", got)
 	}
 }
@@ -267,9 +269,9 @@ subjects: [{kind: User, name: %s}]
 	})
 
 	runCLI(t, "-n", f.namespace, "--as", user, "--kubeconfig", f.kubeconfig).
-		expect(t, exitOK, "namespace: "+f.namespace, "3 deleted nodes left 3 entries behind").
-		expectAbsent(t, "Not checked (forbidden)")
-	runCLI(t, "--as", user, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "Not checked (forbidden)")
+		expect(t, exitOK, "namespace: "+f.namespace, "Remove 3 items").
+		expectAbsent(t, "could not be read")
+	runCLI(t, "--as", user, "--kubeconfig", f.kubeconfig, "-o", "wide").expect(t, exitFailed, "Not checked (forbidden)")
 }
 
 // TestResourceNames verifies that plan selects a target by its name or by any name that kubectl accepts for its
@@ -315,7 +317,7 @@ func TestStructuredOutput(t *testing.T) {
 		args        []string
 		field, want string
 	}{
-		{args: scoped, field: "deletedNodes", want: "[gone-a gone-b gone-c]"},
+		{args: scoped, field: "stale", want: "3"},
 		{args: append([]string{"plan"}, scoped...), field: "context", want: "test"},
 		{args: append([]string{"sweep", "--dry-run"}, scoped...), field: "kind", want: "Plan"},
 		{args: append([]string{"why", "node/gone-a"}, scoped...), field: "node", want: "gone-a"},

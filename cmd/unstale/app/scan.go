@@ -4,140 +4,150 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
 )
 
-// newScanCommand returns the root command, which scans the cluster.
-func newScanCommand(global *globalOptions) *cobra.Command {
-	o := &targetOptions{globalOptions: global}
-	var output printer.Format
-	cmd := &cobra.Command{
-		Use:   "unstale",
-		Short: "Find and remove the state that deleted nodes leave behind",
-		Long: `unstale finds the state that deleted nodes leave behind: entries in shared resources, and per-node objects. On a
-node, it also finds the kernel table entries of pods that lost their IP. It explains why the state is stale, and
-removes it.
+// scanOptions holds the flags of the scan and of why.
+type scanOptions struct {
+	targetOptions
+	output   printer.Format
+	exclude  []string
+	exitCode bool
+}
 
-Without a command, it scans the cluster and changes nothing. The exit code is 1 if no resource could be checked.`,
+func (o *scanOptions) addSearchFlags(cmd *cobra.Command) {
+	cmd.Flags().StringSliceVar(&o.exclude, "exclude", nil, "Do not search this `resource` for node names. Its targets are still checked")
+	addOutputFlag(cmd, &o.output, printer.Wide)
+}
+
+func newScanCommand(global *globalOptions) *cobra.Command {
+	o := &scanOptions{targetOptions: targetOptions{globalOptions: global}}
+	cmd := &cobra.Command{
+		Use:   "scan",
+		Short: "Show which nodes cause trouble. This is the default command",
+		Long: `Show dead Nodes and deleted nodes, with what they have left behind and what that
+blocks, worst first. This command changes nothing.
+
+The exit code is 1 if a target failed, or if no resource could be read. With
+--exit-code, it is 3 if a node is listed, and otherwise 1 if any resource could
+not be read. Names that are only possibly stale do not affect it.`,
 		Example: `  unstale
-  unstale --context staging --namespace kube-system -o json`,
-		RunE: func(cmd *cobra.Command, _ []string) error { return runScan(cmd, o, output) },
+  unstale scan -o wide --exclude backups.velero.io
+  unstale scan --context staging --exit-code`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return runScan(cmd, o) },
 	}
 	o.addConfigFlag(cmd)
 	o.addScopeFlags(cmd)
-	addOutputFlag(cmd, &output)
+	o.addSearchFlags(cmd)
+	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 if a node needs attention")
 	return cmd
 }
 
-func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error {
+func runScan(cmd *cobra.Command, o *scanOptions) error {
 	c, err := o.connect(cmd, nil, nil)
 	if err != nil {
 		return err
 	}
-	opts, err := c.scanOptions()
+	result, _, err := o.scan(c, "")
 	if err != nil {
 		return err
 	}
-	_, err = c.refreshAgents(cmd.Context())
-	c.addWarning(err)
-	opts.OnResource = func(i int) {
-		c.progress.Status("Reading resource %d of %d: %s", i+1, len(opts.Resources), opts.Resources[i])
-	}
-	// Without --config, all targets are presets. Their paths are right, but empty until the product writes per-node state.
-	if o.configFile != "" {
-		opts.OnTargetHint = func(target, hint string) { c.addWarning(fmt.Errorf("target %s: %s", target, hint)) }
-	}
-	result, err := scan.Cluster(cmd.Context(), c.client, opts)
-	c.progress.Clear()
-	if err != nil {
-		return err
-	}
-
-	presetByTarget := map[string]string{}
-	for _, target := range c.targets {
-		presetByTarget[target.Name] = target.Name
-		if preset, ok := presetForTarget(target.Name); ok && o.configFile == "" {
-			presetByTarget[target.Name] = preset.Name
+	for _, target := range result.Targets {
+		// A preset's paths are right, but empty until the product is installed and writes per-node state.
+		if _, isPreset := presetForTarget(target.Name); !isPreset && !target.State.Failed() && target.Message != "" {
+			c.addWarning(fmt.Errorf("target %s: %s", target.Name, target.Message))
 		}
 	}
-	summary := &printer.Scan{Header: c.newHeader("Scan"), Result: result, Presets: presetByTarget, Hints: c.scanHints(result)}
-	if err := printer.Print(cmd.OutOrStdout(), output, summary); err != nil {
+
+	summary := o.newOutput(c, "Scan", result)
+	needsAttention := slices.ContainsFunc(result.Nodes, (*scan.Node).NeedsAttention)
+	if needsAttention {
+		summary.Hints = append(summary.Hints, c.newHint("Explain a node", "why", result.Nodes[0].Name))
+	}
+	removable := 0
+	for _, target := range result.Targets {
+		if target.Mode == v1alpha1.Enforce {
+			removable += int(target.Stale)
+		}
+	}
+	if removable > 0 {
+		summary.Hints = append(summary.Hints, c.newHint("Remove "+printer.Count(removable, "item"), "sweep"))
+	}
+	if err := printer.Print(cmd.OutOrStdout(), o.output, &summary); err != nil {
 		return err
 	}
-	return checkCoverage(&result.Coverage)
-}
 
-// checkCoverage returns an error if nothing was checked, so that an empty result is not mistaken for a clean cluster.
-func checkCoverage(coverage *scan.Coverage) error {
-	if coverage.ResourceTypes == 0 {
-		return errors.New("no resource could be checked; verify your RBAC permissions, and the --namespace and --config flags")
+	switch err := checkCoverage(result); {
+	case err != nil || !o.exitCode:
+		return err
+	case needsAttention:
+		return &exitError{code: exitAttention}
+	case len(result.NotChecked) > 0:
+		return errors.New("the result is incomplete, because not all resources could be read")
 	}
 	return nil
 }
 
-func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
-	if len(result.Findings) == 0 && len(result.Storage) == 0 {
-		return nil
+// scan returns the result for a node, or for all nodes if node is empty, and the SweepReports of running agents.
+func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, []*v1alpha1.SweepReport, error) {
+	defer c.progress.Clear()
+	c.progress.Status("Reading Nodes, pods, storage and targets")
+	api, err := c.discover()
+	if err != nil {
+		return nil, nil, err
+	}
+	opts := scan.Options{
+		Scope:        o.scope(),
+		Node:         node,
+		Resources:    api.served,
+		FailedGroups: api.failed,
+		Targets:      c.targets,
+		Tracker:      c.tracker,
+		OnProgress:   func(done, total int) { c.progress.Status("Searched %d of %d resource types", done, total) },
+	}
+	for _, name := range o.exclude {
+		resource, err := api.resolve(name, nil)
+		if err != nil {
+			return nil, nil, err
+		}
+		opts.Exclude = append(opts.Exclude, resource)
 	}
 
-	hints := c.discoveredResourceHints(result.Findings)
-	hints = append(hints, c.reportOnlyHints(result.Findings)...)
-
-	hasTarget := func(f scan.Finding) bool { return f.Target != "" }
-	if slices.ContainsFunc(result.Findings, hasTarget) {
-		hints = append(hints, c.newHint("List the entries of presets and targets, with reasons", "plan"))
-	}
-	isRemovable := func(f scan.Finding) bool { return hasTarget(f) && !f.ReportOnly && f.Stale > 0 }
-	if slices.ContainsFunc(result.Findings, isRemovable) {
-		hints = append(hints, c.newHint("Remove the entries of presets and targets, after confirmation", "sweep"))
-	}
-	return append(hints, c.newHint("Explain the entries of one node", "why", "NODE"))
+	sweepReports, err := c.refreshAgents(c.cmd.Context())
+	c.addWarning(err)
+	result, err := scan.Cluster(c.cmd.Context(), c.client, opts)
+	return result, sweepReports, err
 }
 
-// discoveredResourceHints suggests how to review the findings that no target covers. It returns one hint per resource.
-func (c *cluster) discoveredResourceHints(findings []scan.Finding) []printer.Hint {
-	var hints []printer.Hint
-	seen := sets.New[string]()
-	for _, f := range findings {
-		if f.Target != "" || seen.Has(f.Resource) {
-			continue
-		}
-		seen.Insert(f.Resource)
-		description := fmt.Sprintf("Review %s, where %d of %d names are existing Nodes", f.Resource, f.ExistingNames, f.Names)
-
-		// The plan command discovers entries only without --config, and only in a resource that has no target.
-		hasTarget := slices.ContainsFunc(c.targets, func(t status.Target) bool { return t.Resource.GroupResource().String() == f.Resource })
-		subcommand := "plan"
-		if hasTarget || c.opts.configFile != "" {
-			subcommand = "init"
-		}
-		hints = append(hints, c.newHint(description, subcommand, f.Resource))
-	}
-	return hints
+func (o *scanOptions) newOutput(c *cluster, kind string, result *scan.Result) printer.Scan {
+	return printer.Scan{Header: c.newHeader(kind), Result: result, Wide: o.output == printer.Wide, Now: time.Now()}
 }
 
-// reportOnlyHints points to the presets whose text explains why they do not remove their entries.
-func (c *cluster) reportOnlyHints(findings []scan.Finding) []printer.Hint {
-	presets := sets.New[string]()
-	for _, f := range findings {
-		preset, ok := presetForTarget(f.Target)
-		if ok && f.Blocked > 0 && isReportOnlyInPreset(f.Target) {
-			presets.Insert(preset.Name)
+// checkCoverage returns an error if an empty result could be mistaken for a clean cluster.
+func checkCoverage(result *scan.Result) error {
+	if len(result.Checked) == 0 {
+		return errors.New("no resource could be checked; verify your RBAC permissions, and the --namespace and --config flags")
+	}
+	var failed []string
+	for _, target := range result.Targets {
+		if target.State.Failed() {
+			failed = append(failed, fmt.Sprintf("%s is %s", target.Name, target.State))
 		}
 	}
-
-	var hints []printer.Hint
-	for _, preset := range sets.List(presets) {
-		hints = append(hints, printer.Hint{
-			Description: "Read why " + preset + " only reports, and what removes its entries",
-			Command:     c.cmd.Root().DisplayName() + " presets " + preset,
-		})
+	const maxListed = 3
+	if len(failed) > maxListed {
+		failed = append(failed[:maxListed], "and "+printer.Count(len(failed)-maxListed, "more target")+" failed")
 	}
-	return hints
+	if len(failed) > 0 {
+		return fmt.Errorf("the result is incomplete: %s", strings.Join(failed, ", "))
+	}
+	return nil
 }

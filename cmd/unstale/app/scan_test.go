@@ -15,6 +15,7 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/integration/presets"
 )
@@ -38,15 +39,9 @@ func TestScan(t *testing.T) {
 		deleted: deleted,
 	}
 
-	// Discovery needs at least two Nodes.
 	f.runWithPresets().expect(t, exitFailed, "the API server returned no Nodes")
-	server.CreateNodes(t, live[0])
-	f.runWithPresets().expect(t, exitOK, "Not checked (discovery needs at least 2 Nodes)")
-	server.CreateNodes(t, live[1:]...)
-	f.runWithPresets().
-		expect(t, exitOK, "8 nodes", "No stale entries were found", "Never searched: node names in single fields",
-			"Checked in part ", "daemonsets.apps in kube-system, deployments.apps, ", "leases.coordination.k8s.io in kube-node-lease").
-		expectAbsent(t, "Not checked")
+	server.CreateNodes(t, live...)
+	f.expectGoldenText("scan-clean.txt", f.runWithPresets("--exit-code").expect(t, exitOK).stdout)
 
 	f.applyPresetResources()
 	f.applyUnknownResources()
@@ -60,13 +55,13 @@ func TestScan(t *testing.T) {
 
 	// The rook preset names the namespace rook-ceph, but the CLI finds the exporters in any namespace.
 	server.Apply(t, "default", fmt.Sprintf(rookExporterYAML, deleted[0]))
-	f.runWithPresets().expect(t, exitOK, "1        0      1  Deployment objects")
+	f.runWithPresets("-o", "wide").expect(t, exitOK, "the Node is gone\n", "  Deployment default/exporter\n")
 	f.runWithPresets("plan", "rook").expect(t, exitOK, "1 deleted node: ")
 
 	// This preset's state can hold zone names as well as node names. The scan therefore counts only names that it has
 	// seen as Nodes.
 	presets.Apply(t, server, "ovn-kubernetes")
-	f.runWithPresets().expect(t, exitOK, "Unverified, because the name is not known to have been a Node")
+	f.runWithPresets("-o", "wide").expect(t, exitOK, ": target ovn-")
 }
 
 // rookExporterYAML is a Rook exporter, with a %s verb for the name of its node.
@@ -88,7 +83,7 @@ type scanFixture struct {
 }
 
 // resourceTypeCount matches the number of resource types in the output, which depends on the Kubernetes version.
-var resourceTypeCount = regexp.MustCompile(`\d+ resource types|"resourceTypes": \d+`)
+var resourceTypeCount = regexp.MustCompile(`\d+ resource types`)
 
 // runWithPresets runs the CLI without a configuration file, so that the presets apply.
 func (f *scanFixture) runWithPresets(args ...string) result {
@@ -163,11 +158,9 @@ func (f *scanFixture) applyUnknownResources() {
 func (f *scanFixture) checkScanOutput() {
 	f.expectGoldenText("scan.txt", f.runWithPresets().expect(f.T, exitOK).stdout)
 
-	output := f.runWithPresets("-o", "json").expect(f.T, exitOK, `"method": "Target"`, `"method": "Discovery"`).stdout
-	// Mask the list and the number of checked resource types, which depend on the Kubernetes version.
-	output = regexp.MustCompile(`(?s)"checked": \[.*?\]`).ReplaceAllString(output, `"checked": []`)
-	output = regexp.MustCompile(`(?m)^  "live": \d+`).ReplaceAllString(output, `  "live": 0`) // includes built-in objects
-	output = resourceTypeCount.ReplaceAllString(output, `"resourceTypes": 0`)
+	// The presets and resources of the whole cluster depend on the version of Kubernetes.
+	config := writeFile(f.T, configHeader+"presets: [nfd]\n")
+	output := f.runWithPresets("-o", "json", "--config", config, "--exclude=meshs,volumesets,topologyawarepolicies").expect(f.T, exitOK).stdout
 	expectGolden(f.T, "scan.json", output)
 }
 
@@ -178,18 +171,18 @@ func (f *scanFixture) checkRestrictedUsers() {
 	// A scan that could check nothing fails, instead of reporting a clean cluster.
 	nodeReader := apiserver.Unique("reader")
 	f.server.Grant(t, nodeReader, rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{"list"}})
-	f.runWithPresets("--as", nodeReader).
-		expect(t, exitFailed, "no resource could be checked", "Not checked (forbidden): Backup, CSINode").
-		expectAbsent(t, "No stale entries")
-	f.runWithPresets("why", f.deleted[0], "--as", nodeReader).expect(t, exitFailed, "Not checked (forbidden): Backup")
+	f.runWithPresets("--as", nodeReader, "-o", "wide").
+		expect(t, exitFailed, "no resource could be checked", "Not checked (forbidden): backups.acme.io, ").
+		expectAbsent(t, cleanText)
+	f.runWithPresets("why", f.deleted[0], "--as", nodeReader).expect(t, exitFailed, "Not checked (forbidden): backups.acme.io")
 
-	// One readable resource is enough for the scan to succeed, but not to call the cluster clean.
+	// One readable resource is not enough to call the cluster clean.
 	backupReader := apiserver.Unique("reader")
 	f.server.Grant(t, backupReader,
 		rbacv1.PolicyRule{APIGroups: []string{"", "acme.io"}, Resources: []string{"nodes", "backups"}, Verbs: []string{"list"}})
 	f.runWithPresets("--as", backupReader).
-		expect(t, exitOK, "Checked 1 resource type ", "The result is incomplete", "Not checked (forbidden): CSINode").
-		expectAbsent(t, "No stale entries")
+		expect(t, exitFailed, "Checked 1 resource type; ", "the result is incomplete").
+		expectAbsent(t, cleanText)
 
 	// With the read-only ClusterRole, a plan finds the entries of both deleted nodes.
 	readOnlyRole := runCLI(t, "presets", "--rbac", "--read-only").stdout
@@ -221,7 +214,7 @@ func (f *scanFixture) checkResourceArguments() {
 func (f *scanFixture) checkWhy() {
 	f.expectGoldenText("why.txt", f.runWithPresets("why", "node/"+f.deleted[0]).expect(f.T, exitOK).stdout)
 	f.runWithPresets("why", f.live[0]).expect(f.T, exitOK, "Node "+f.live[0]+" exists", "Keep NodeExists")
-	f.runWithPresets("why", "nonesuch").expect(f.T, exitOK, "in 0 targets and 0 other objects")
+	f.runWithPresets("why", "nonesuch").expect(f.T, exitOK, "nothing shows that it ever did")
 }
 
 // checkInit runs init for each discovered resource. Each generated configuration must find the entries of both deleted
@@ -238,15 +231,15 @@ func (f *scanFixture) checkInit() {
 func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted string) {
 	applyBlockedObjects(t, server, live, deleted)
 
-	// The scan points to the presets instead of suggesting a sweep.
+	// The scan suggests no sweep.
 	kubeconfig := server.Proxy(t).Kubeconfig(t)
 	config := writeFile(t, configHeader+"presets: [piraeus, sriov, longhorn]\n")
 	runCLI(t, "--kubeconfig", kubeconfig, "--config", config).
-		expect(t, exitOK, "longhorn-nodes", "unstale presets longhorn").
+		expect(t, exitOK, "3 objects", "unstale why").
 		expectAbsent(t, "unstale sweep")
 	runCLI(t, "plan", "longhorn", "--exit-code", "--kubeconfig", kubeconfig).expect(t, exitAttention)
 
-	// Delete a Longhorn Node, which its finalizer keeps. Each target must then report one blocker with advice.
+	// Delete a Longhorn Node, which its finalizer keeps. Each target must then report why its object is blocked.
 	err := server.Dynamic().Resource(longhornNodes.GVR()).Namespace("default").Delete(t.Context(), deleted, metav1.DeleteOptions{})
 	if err != nil {
 		t.Fatal(err)
@@ -258,24 +251,14 @@ func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted st
 		"sriov-node-states":  verdict.ReportOnly,
 		"longhorn-nodes":     verdict.DeletionInProgress,
 	} {
-		i := slices.IndexFunc(summary.Findings, func(f scan.Finding) bool { return f.Target == target })
-		if i < 0 {
-			t.Fatalf("%s is missing from %+v", target, summary.Findings)
-		}
-		finding := summary.Findings[i]
-		if want := (v1alpha1.Counts{Live: 1, Blocked: 1}); finding.Counts != want {
-			t.Errorf("%s: got %+v, want %+v", target, finding.Counts, want)
-		}
-		if len(finding.Blockers) != 1 {
-			t.Fatalf("%s: got blockers %+v, want one", target, finding.Blockers)
-		}
-		if blocker := finding.Blockers[0]; blocker.Reason != reason || blocker.Advice == "" {
-			t.Errorf("%s: got blocker %+v, want %s with advice", target, blocker, reason)
+		items := slices.DeleteFunc(slices.Clone(summary.Nodes[0].Items), func(item scan.Item) bool { return item.Target != target })
+		if len(items) != 1 || items[0].Class != v1alpha1.Blocked || items[0].Reason != reason {
+			t.Errorf("%s: got %+v, want one item that is blocked by %s", target, items, reason)
 		}
 		runCLI(t, "plan", target, "--exit-code", "--kubeconfig", kubeconfig).expect(t, exitAttention)
 	}
-	runCLI(t, "--kubeconfig", kubeconfig).
-		expect(t, exitOK, "Blocked by ReportOnly: 1 entry", "finalizers: longhorn.io", "Next step: ")
+	runCLI(t, "why", deleted, "--kubeconfig", kubeconfig).
+		expect(t, exitOK, "deletion of Node default/"+deleted, "Keep ReportOnly", "finalizers: longhorn.io", "Next step: ")
 }
 
 var longhornNodes = apiserver.CRD{Group: "longhorn.io", Plural: "nodes", Kind: "Node", Versions: []string{"v1beta2"}}
@@ -328,9 +311,10 @@ func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
 	f.applyWidgetWithMetadata(crd, "gone-2", owner, "")
 	f.applyWidgetWithMetadata(crd, f.nodes[0], owner, "")
 
-	// Two of the three Widgets are blocked. The columns are STALE, BLOCKED and TOTAL.
-	f.run("-n", f.namespace).expect(t, exitOK, "0        2      3  Widget", "Blocked by KeptByAnnotation: 1", "Blocked by OwnerExists: 1").
-		expectAbsent(t, "No stale entries")
+	f.expectScan(2, 0)
+	f.run("-n", f.namespace, "--exit-code", "-o", "wide").
+		expect(t, exitAttention, "Keep KeptByAnnotation", "Keep OwnerExists").
+		expectAbsent(t, cleanText, "unstale sweep")
 }
 
 // TestScanDoesNotCountBlockedObjectWithUnknownName verifies that an untrusted target does not count an object with a
@@ -342,8 +326,8 @@ func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
 	f.configure("objects:\n" + strings.Replace(target, "trusted: true", "trusted: false", 1))
 	f.applyWidgetWithMetadata(crd, "default-settings", "finalizers: [example.com/in-use]", "")
 	f.run("-n", f.namespace).
-		expect(t, exitOK, "Found 1 entry that may be stale", "Unverified, because").
-		expectAbsent(t, "deleted node", "Blocked by", "No stale entries")
+		expect(t, exitOK, "Possibly stale").
+		expectAbsent(t, " deleted", cleanText)
 }
 
 // TestScanIsNotCleanWithPrefixOfExistingNode verifies that a name that may be a deleted node, or the truncated name of an
@@ -358,7 +342,7 @@ func TestScanIsNotCleanWithPrefixOfExistingNode(t *testing.T) {
 
 	for _, config := range []string{"", "entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")} {
 		f.configure(config)
-		f.run("-n", f.namespace).expect(t, exitOK, "Found 1 entry that may be stale").expectAbsent(t, "No stale entries")
+		f.run("-n", f.namespace).expect(t, exitOK, "Possibly stale").expectAbsent(t, cleanText)
 	}
 }
 
@@ -367,7 +351,7 @@ func TestScanIsNotCleanIfTargetFails(t *testing.T) {
 	f := newFixture(t)
 	for _, class := range []string{getPolicy, "GET /apis/config.nri/v1alpha1"} {
 		f.proxy.SetFault(apiserver.On(class, forbiddenFault("get", "topologyawarepolicies")))
-		f.run("-n", f.namespace).expect(t, exitOK, "1 target could not be checked").expectAbsent(t, "No stale entries")
+		f.run("-n", f.namespace).expect(t, exitFailed, "the result is incomplete", "could not be read").expectAbsent(t, cleanText)
 	}
 }
 
@@ -397,22 +381,23 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 
 	// The target names a different Widget.
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [shared]"))
-	f.run("-n", f.namespace).expect(t, exitOK, "Found 1 entry that may be stale")
+	f.expectScan(0, 1)
 
 	// The target's pattern excludes gone-1.
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes, pattern: '^(.*[^1])$'}]"))
-	f.run("-n", f.namespace).expect(t, exitOK, "Found 1 entry that may be stale")
+	f.expectScan(0, 1)
 
 	// The target's version is not served. Every command must say so.
 	target := f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")
 	f.configure("entries:\n" + strings.Replace(target, "version: v1", "version: v2", 1))
-	f.run("-n", f.namespace).expect(t, exitOK, "Not checked (version v2 of")
+	f.run("-n", f.namespace, "-o", "wide").expect(t, exitFailed, "Not checked (version v2 of")
 	f.run("why", "gone-1", "-n", f.namespace).expect(t, exitFailed, "Not checked (version v2 of")
 	f.run("plan").expect(t, exitFailed, "widgets: Invalid: version v2 of")
 	f.sweep().expect(t, exitFailed, "widgets: Invalid: version v2 of")
 
 	// The scan's own selector excludes the Widget.
-	f.run("-n", f.namespace, "-l", "a=b").expect(t, exitOK, "Not checked (outside the selector): objects that do not match a=b")
+	f.configure("")
+	f.run("-n", f.namespace, "-l", "a=b").expect(t, exitOK, "selector: a=b")
 }
 
 // TestScanReportsEntriesOfMisconfiguredTarget verifies that a target that looks for the node name in the wrong place
@@ -431,18 +416,15 @@ func TestScanReportsEntriesOfMisconfiguredTarget(t *testing.T) {
 	// The list items have no field "node", and the objects have no label "node".
 	f.configure("entries:\n" + f.widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: node}]") +
 		"objects:\n" + f.widgetTarget(perNode, "objects", "nodeName: {label: node}"))
+	f.expectScan(0, 2)
 	f.run("-n", f.namespace).expect(t, exitOK,
-		"Found 2 entries that may be stale",
 		"target list: no entry of status.nodes names a node",
-		"target objects: no object names a node",
-		"unstale init widgets."+shared.Group)
+		"target objects: no object names a node")
 
 	// Once the targets are right, they report the same two entries, and discovery does not repeat them.
 	f.configure("entries:\n" + f.widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: name}]") +
 		"objects:\n" + f.widgetTarget(perNode, "objects", "nodeName: {name: {}}"))
-	f.run("-n", f.namespace).
-		expect(t, exitOK, "1 deleted node left 2 entries behind:").
-		expectAbsent(t, "(discovered)", "Warning")
+	framework.Equal(t, len(f.expectScan(2, 0).Warnings), 0)
 }
 
 // TestScanCountsPartlyCoveredEntriesOnce verifies the total if a target selects only one of two Widgets that have an
@@ -454,7 +436,7 @@ func TestScanCountsPartlyCoveredEntriesOnce(t *testing.T) {
 		f.applyWidget(crd, name, fmt.Sprintf("status: {nodes: {%s: 1, %s: 1, gone-1: 1}}", f.nodes[0], f.nodes[1]))
 	}
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [selected]"))
-	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
+	f.expectScan(1, 1)
 }
 
 // TestScanCountsEachEntryOfName verifies that a list that names a deleted node twice has two stale entries, with and
@@ -465,9 +447,9 @@ func TestScanCountsEachEntryOfName(t *testing.T) {
 	f.applyWidget(crd, "shared", fmt.Sprintf("status: {ipv4Nodes: [%s, %s, gone-1, gone-1]}", f.nodes[0], f.nodes[1]))
 
 	f.configure("")
-	f.run("-n", f.namespace).expect(t, exitOK, "Found 2 entries that may be stale")
+	f.expectScan(0, 2)
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.ipv4Nodes}]"))
-	f.run("-n", f.namespace).expect(t, exitOK, "left 2 entries behind:").expectAbsent(t, "(discovered)")
+	f.expectScan(2, 0)
 }
 
 // TestScanCountsEntriesBelowDataKeyOnce verifies that discovery, which calls the list status.pools.*, recognizes the
@@ -477,7 +459,7 @@ func TestScanCountsEntriesBelowDataKeyOnce(t *testing.T) {
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", fmt.Sprintf("status: {pools: {gpu-a: [%s, %s, gone-1]}}", f.nodes[0], f.nodes[1]))
 	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: 'status.pools[gpu-a]'}]"))
-	f.run("-n", f.namespace).expect(t, exitOK, "left 1 entry behind:").expectAbsent(t, "(discovered)")
+	f.expectScan(1, 0)
 }
 
 // TestScanReportsShortenedFinalizersAsNotChecked verifies that the scan mentions a finalizer that it cannot attribute to
@@ -486,25 +468,12 @@ func TestScanReportsShortenedFinalizersAsNotChecked(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.configure("")
-	const notChecked = "Not checked (finalizers that may hold a truncated or hashed node name): Widget"
+	const notChecked = "Not checked (finalizers that may hold a truncated or hashed node name): widgets."
 
 	f.applyWidgetWithMetadata(crd, "short", "finalizers: ["+f.nodes[0]+"-deleted]", "")
-	f.run("-n", f.namespace).expect(t, exitOK).expectAbsent(t, notChecked)
+	f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK).expectAbsent(t, notChecked)
 
 	const longName = "worker-1.general-purpose.europe-west4-a.c.example-project.internal"
 	f.applyWidgetWithMetadata(crd, "long", "finalizers: ["+longName[:55]+"-deleted]", "")
-	f.run("-n", f.namespace).expect(t, exitOK, notChecked)
-}
-
-// TestScanTotalMatchesLocation verifies the TOTAL column of a row that names one Widget. The total must not include the
-// entries of the target's other Widgets.
-func TestScanTotalMatchesLocation(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	f.applyWidget(crd, "clean", fmt.Sprintf("status: {nodes: {%s: 1, %s: 1}}", f.nodes[0], f.nodes[1]))
-	f.applyWidget(crd, "leaky", fmt.Sprintf("status: {nodes: {%s: 1, gone-a: 1}}", f.nodes[0]))
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
-
-	// The columns are STALE, BLOCKED, TOTAL and the location.
-	f.run("-n", f.namespace).expect(t, exitOK, "1        0      2  Widget "+f.namespace+"/leaky")
+	f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK, notChecked)
 }

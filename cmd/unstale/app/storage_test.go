@@ -143,7 +143,6 @@ func TestStorageIsReported(t *testing.T) {
 	// the objects.
 	result := runScan()
 	framework.Equal(t, f.summarizeStorage(result.Storage), "disk[web] stuck[] unlabeled[] local[db-1] released[] job-data[job]")
-	framework.Equal(t, strings.Join(result.DeletedNodes, " "), "lost-1 lost-2")
 
 	// Each finding links to a section of the troubleshooting page.
 	page := strings.ToLower(framework.ReadFile(t, "../../../docs/troubleshooting/storage.md"))
@@ -154,12 +153,12 @@ func TestStorageIsReported(t *testing.T) {
 		}
 	}
 
-	// Compare the storage section of the text output.
-	text := f.run("-l", selector).expect(t, exitOK)
-	text.expectAbsent(t, "No stale entries")
-	_, section, _ := strings.Cut(text.stdout, "Nothing was changed.\n")
-	section, _, _ = strings.Cut(section, "\nChecked (")
-	expectGolden(t, "storage.txt", f.normalize(section))
+	text := f.run("-l", selector, "--exit-code").expect(t, exitAttention)
+	framework.Equal(t, f.normalize(strings.Join(text.tableRows(), "\n")), `lost-1 | deleted | 1 attachment, 1 volume | Pod NAMESPACE/web +1
+lost-2 | deleted | 1 attachment, 1 volume, 1 claim | Pod NAMESPACE/job
+n0 | exists | 1 volume | -`)
+	details, _, _ := strings.Cut(f.run("why", "lost-2", "-l", selector).expect(t, exitOK).stdout, "Checked ")
+	expectGolden(t, "storage.txt", f.normalize(details))
 
 	// With a namespace, only claims are reported.
 	framework.Equal(t, f.summarizeStorage(runScan("-n", f.namespace).Storage), "job-data[job]")
@@ -169,18 +168,13 @@ func TestStorageIsReported(t *testing.T) {
 	f.run("why", "lost-1", "-l", selector, "-o", "json").expect(t, exitOK).decode(t, &why)
 	framework.Equal(t, f.summarizeStorage(why.Storage), "disk[web] local[db-1]")
 
-	// If the node has no storage, the why command does not even list pods.
-	f.proxy.Reset()
-	f.run("why", f.nodes[0]+"0", "-l", selector).expect(t, exitOK).expectAbsent(t, "storage object")
-	framework.Equal(t, len(f.proxy.Matching("LIST pods")), 0)
-
 	// The why command also reports the volume "unlabeled", although its Node exists.
 	f.run("why", f.nodes[0], "-l", selector).expect(t, exitOK, "NodeAffinityMismatch")
 
 	// If a resource cannot be listed, the scan says so and reports the rest.
 	for resource, tc := range map[string]struct{ notChecked, want string }{
-		"persistentvolumes": {notChecked: "PersistentVolume", want: "disk[] stuck[] job-data[job]"},
-		"pods":              {notChecked: "Pending pods", want: "disk[] stuck[] unlabeled[] local[] released[] job-data[]"},
+		"persistentvolumes": {notChecked: "persistentvolumes", want: "disk[] stuck[] job-data[job]"},
+		"pods":              {notChecked: "pods", want: "disk[] stuck[] unlabeled[] local[] released[] job-data[]"},
 	} {
 		f.proxy.SetFault(apiserver.On("LIST "+resource, forbiddenFault("list", resource)))
 		result := runScan()
@@ -257,7 +251,7 @@ kind: PersistentVolumeClaim
 metadata: {name: data, annotations: {volume.kubernetes.io/selected-node: %s}}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 `, node))
-	f.run("-n", f.namespace).expect(t, exitOK, "SelectedNodeDeleted")
+	f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK, "SelectedNodeDeleted")
 
 	join := sync.OnceFunc(func() { f.server.CreateNodes(t, node) })
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
@@ -266,5 +260,5 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 		}
 		return nil
 	})
-	f.run("-n", f.namespace).expect(t, exitOK).expectAbsent(t, "SelectedNodeDeleted")
+	f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK).expectAbsent(t, "SelectedNodeDeleted")
 }

@@ -411,7 +411,7 @@ func TestSweepObjects(t *testing.T) {
 	uid := f.getWidget(crd, "gone-a").GetUID()
 	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 
-	f.run("-n", f.namespace).expect(t, exitOK, "Blocked by ExternallyManaged: 3 ", "Blocked by HasFinalizers: 1 ")
+	framework.Equal(t, f.scan().Blocked, 4)
 	expectGolden(t, "sweep-objects.txt", f.normalize(f.sweep().expect(t, exitOK).stdout))
 	framework.Equal(t, f.widgetNames(crd), "gone-argo gone-finalizer gone-flux gone-helm n0")
 

@@ -27,7 +27,7 @@ func TestWhyReadsSweepReport(t *testing.T) {
 
 	f.setReport(f.nodes[0], 0, target("gone-a"))
 	f.setDeletedNodes(7*time.Hour, "gone-a")
-	why().expect(t, exitOK, "nri: listed as stale (mode Enforce, state TooManyStale, last sweep 5h", "is listed as deleted 7h")
+	why().expect(t, exitOK, "nri: listed as stale (Enforce, TooManyStale, last sweep 5h", "is listed as deleted 7h")
 
 	// A full list is conclusive only up to its last name.
 	for prefix, want := range map[string]string{"a": "nri: unknown, because", "z": "nri: not listed as stale"} {
@@ -52,30 +52,14 @@ func TestWhyFindsEveryReference(t *testing.T) {
 	crd := f.installWidgets()
 	f.addKeys(node)
 
-	// Create the same objects for the deleted node and for three similar names, one of which is an existing Node. NODE
-	// stands for that name. The VolumeAttachments are on an existing Node, LIVE, so that they are not storage findings.
+	// Create the same objects for the deleted node and for three similar names, one of which is an existing Node.
 	for _, name := range []string{node, node + "0", "x" + node, node + "-gpu"} {
-		f.server.Apply(t, f.namespace, strings.NewReplacer("NODE", name, "GROUP", crd.Group, "LIVE", f.nodes[0]).Replace(`
+		f.server.Apply(t, f.namespace, strings.NewReplacer("NODE", name, "GROUP", crd.Group).Replace(`
 apiVersion: GROUP/v1
 kind: Widget
 metadata: {name: state-NODE, labels: {node: NODE}, annotations: {example.com/NODE: x}, finalizers: [example.com/NODE-done]}
 spec: {url: "https://NODE:10250"}
 status: {nodes: {NODE: {name: NODE}}}
----
-apiVersion: storage.k8s.io/v1
-kind: VolumeAttachment
-metadata: {name: NODE}
-spec: {attacher: example.com, nodeName: LIVE, source: {persistentVolumeName: data}}
----
-apiVersion: v1
-kind: PersistentVolume
-metadata: {name: NODE}
-spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /data}}
----
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: NODE}
-spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -89,14 +73,11 @@ spec:
 	var why printer.Why
 	f.run("why", node, "-o", "json").expect(t, exitOK).decode(t, &why)
 	var got []string
-	for _, r := range why.References {
-		got = append(got, r.Location+": "+strings.Join(r.Fields, " "))
+	for _, m := range why.Nodes[0].Mentions {
+		got = append(got, m.String()+": "+strings.Join(m.Fields, " "))
 	}
-	framework.Equal(t, len(why.Targets), 1) // the fixture's policy, to which addKeys added the node
+	framework.Equal(t, len(why.Nodes[0].Items), 1) // the fixture's policy, to which addKeys added the node
 	references := f.normalize(strings.ReplaceAll(strings.Join(got, "\n"), node, "NODE"))
-	framework.Equal(t, references, `Deployment NAMESPACE/NODE: metadata.name spec.template.spec.nodeName
-PersistentVolume NODE: metadata.name
-PersistentVolumeClaim NAMESPACE/NODE: metadata.name
-VolumeAttachment NODE: metadata.name
+	framework.Equal(t, references, `Deployment NAMESPACE/NODE: metadata.name
 Widget NAMESPACE/state-NODE: metadata.annotations[example.com/NODE] metadata.finalizers[0] metadata.labels.node metadata.name spec.url status.nodes[NODE]`)
 }

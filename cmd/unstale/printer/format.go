@@ -87,8 +87,13 @@ type Hint struct {
 }
 
 func writeHints(out *Buffer, hints []Hint) {
+	var rows [][]any
 	for _, hint := range hints {
-		out.Printf("\n%s:\n  %s\n", hint.Description, hint.Command)
+		rows = append(rows, []any{hint.Description + ":", hint.Command})
+	}
+	if len(rows) > 0 {
+		out.Printf("\n")
+		out.Table(rows)
 	}
 }
 
@@ -103,13 +108,13 @@ func Quote(s string) string {
 }
 
 // Count returns a number followed by a noun, such as "1 entry", "2 entries" or "0 objects". The plural replaces a final
-// "y" with "ies", and otherwise appends "s".
+// "ry" with "ries", and otherwise appends "s".
 func Count(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}
-	if stem, ok := strings.CutSuffix(noun, "y"); ok {
-		return fmt.Sprintf("%d %sies", n, stem)
+	if stem, ok := strings.CutSuffix(noun, "ry"); ok {
+		return fmt.Sprintf("%d %sries", n, stem)
 	}
 	return fmt.Sprintf("%d %ss", n, noun)
 }

@@ -2,7 +2,6 @@ package printer
 
 import (
 	"encoding/json"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -12,7 +11,6 @@ import (
 	"testing"
 	"time"
 	"unicode"
-	"unicode/utf8"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/yaml"
@@ -20,7 +18,6 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/undo"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -116,37 +113,6 @@ func TestStatus(t *testing.T) {
 		report := &v1alpha1.SweepReport{ObjectMeta: metav1.ObjectMeta{Name: "unstale"}}
 		assertText(t, report, "testdata/status-no-data.txt")
 	})
-}
-
-// TestScanFitsTerminal verifies that long locations are shortened, so that no line of a scan exceeds the terminal's width.
-func TestScanFitsTerminal(t *testing.T) {
-	longName := strings.Repeat("n", 63) // the longest name that a namespace can have
-	result := &Scan{
-		Header:  Header{Context: "prod"},
-		Presets: map[string]string{"aws": "aws-network-policy"},
-		Result: &scan.Result{
-			Nodes:        212,
-			DeletedNodes: []string{"a", "b"},
-			Coverage: scan.Coverage{
-				ResourceTypes: 31,
-				NotChecked:    []scan.NotChecked{{Name: "SriovNetworkNodeState", Reason: scan.ReasonForbidden}},
-			},
-			Findings: []scan.Finding{
-				{Target: "aws", Counts: v1alpha1.Counts{Live: 212, Stale: 10, Blocked: 4}, Location: "TopologyAwarePolicy " + longName + "/" + longName},
-				{Counts: v1alpha1.Counts{Live: 32, Stale: 9}, Location: "GPUPool " + longName + "/main, status.nodes"},
-			},
-		},
-	}
-
-	for _, width := range []int{80, 140} {
-		text := render(result, width)
-		framework.AssertGolden(t, fmt.Sprintf("testdata/scan-%d.txt", width), text)
-		for line := range strings.SplitSeq(text, "\n") {
-			if utf8.RuneCountInString(line) > width {
-				t.Errorf("line exceeds %d columns: %s", width, line)
-			}
-		}
-	}
 }
 
 func TestShorten(t *testing.T) {

@@ -2,192 +2,258 @@ package printer
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 
+	"k8s.io/apimachinery/pkg/util/duration"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/scan"
-	"github.com/unstale/unstale/status/storage"
+	"github.com/unstale/unstale/status/stuck"
 )
 
+// The default output of a scan fits a screen of this size, together with the next prompt.
 const (
-	// minScanWidth is the narrowest terminal that the table of a scan adapts to.
-	minScanWidth = 80
-	// fixedScanColumns is the width of that table without the location, for the longest preset name.
-	fixedScanColumns = 49
+	screenWidth  = 80
+	screenHeight = 24
 )
 
-// Scan is the output of the root command.
+// Scan is the output of the scan.
 type Scan struct {
 	Header
 	*scan.Result
-	// Presets maps target names to preset names.
-	Presets map[string]string `json:"-"`
-	Hints   []Hint            `json:"-"`
+	// Wide lists everything instead of one screen.
+	Wide  bool   `json:"-"`
+	Hints []Hint `json:"-"`
+	// Now is the time that ages refer to.
+	Now time.Time `json:"-"`
 }
 
-// WriteText writes a table of the stale state, followed by what was and was not checked.
+// WriteText writes a row for each node that needs attention, followed by the guesses and by what was checked.
 func (s *Scan) WriteText(out *Buffer) {
-	s.writeContext(out)
-	out.Printf("Checked %s against %s. Nothing was changed.\n", Count(s.ResourceTypes, "resource type"), Count(s.Nodes, "node"))
+	var context Buffer
+	s.writeContext(&context)
+	out.text.WriteString(strings.TrimRight(context.String(), "\n"))
+	out.Printf(" (%s)\n", Count(s.ExistingNodes, "node"))
 
-	ofDeletedNodes := slices.DeleteFunc(slices.Clone(s.Findings), func(f scan.Finding) bool { return f.Stale+f.Blocked == 0 })
-	unverified := 0
-	for _, f := range s.Findings {
-		unverified += int(f.Unverified)
+	nodes := slices.DeleteFunc(slices.Clone(s.Nodes), func(n *scan.Node) bool { return !s.Wide && !n.NeedsAttention() })
+	footer := &Buffer{Width: out.Width}
+	s.writeGuesses(footer)
+	s.writeWarnings(footer)
+	if len(nodes)+len(s.PossiblyStale)+len(s.NotChecked) == 0 && len(s.Checked) > 0 {
+		footer.Printf("Checked %s. Nothing is stale or stuck.\n", Count(len(s.Checked), "resource type"))
+	} else {
+		writeCoverage(footer, s.Result, s.Wide)
 	}
-	if len(s.FailedTargets) > 0 {
-		out.Printf("The result is incomplete: %s could not be checked.\n", Count(len(s.FailedTargets), "target"))
-	}
-	switch {
-	case len(ofDeletedNodes) > 0:
-		s.writeStaleEntries(out, ofDeletedNodes)
-	case unverified > 0:
-		out.Printf("Found %s that may be stale, but could not be verified.\n", Count(unverified, "entry"))
-	case s.ResourceTypes > 0 && len(s.FailedTargets) == 0 && len(s.Storage) == 0:
-		out.Printf("No stale entries were found in the resources that were checked.\n")
-	}
-	s.writeBlockers(out)
-	if len(s.Storage) > 0 {
+	writeHints(footer, s.Hints)
+
+	if len(nodes) > 0 {
+		rows := len(nodes)
+		// The other lines are the heading, two empty ones, the prompt, and the count of the remaining nodes.
+		if room := screenHeight - 5 - countLines(out.String()+footer.String()); !s.Wide && rows > room+1 {
+			rows = min(max(room, 3), rows)
+		}
 		out.Printf("\n")
-		writeStorage(out, s.Storage, maxStorageFindings)
+		s.writeTable(out, nodes[:rows])
+		if rest := nodes[rows:]; len(rest) > 0 {
+			noun, total := "more deleted node", 0
+			for _, node := range rest {
+				_, n := describeLeftovers(node)
+				total += n
+				if node.State != stuck.Deleted {
+					noun = "more node"
+				}
+			}
+			out.Printf("%s left %s.\n", Count(len(rest), noun), Count(total, "item"))
+		}
+		out.Printf("\n")
 	}
-
-	out.Printf("\n")
-	for _, f := range s.Findings {
-		if f.Unverified > 0 {
-			entries := Count(int(f.Unverified), "entry")
-			out.Printf("Unverified, because the name is not known to have been a Node: %s in %s.\n", entries, f.Resource)
+	if s.Wide {
+		for _, node := range nodes {
+			writeNode(out, node, s.Now)
 		}
 	}
-	writeCoverage(out, &s.Coverage)
-	s.writeWarnings(out)
-	writeHints(out, s.Hints)
+	out.text.WriteString(footer.String())
 }
 
-func (s *Scan) writeStaleEntries(out *Buffer, findings []scan.Finding) {
-	var stale int
-	for _, f := range findings {
-		stale += int(f.Stale + f.Blocked)
+// countLines returns the number of lines that text takes on a screen.
+func countLines(text string) int {
+	lines := 0
+	for line := range strings.Lines(text) {
+		lines += max(1, (utf8.RuneCountInString(line)-1+screenWidth-1)/screenWidth)
 	}
-
-	out.Printf("%s left %s behind", Count(len(s.DeletedNodes), "deleted node"), Count(stale, "entry"))
-	if slices.ContainsFunc(s.Storage, func(f storage.Finding) bool { return f.NodesDeleted() }) {
-		out.Printf(", in addition to the storage objects below")
-	}
-	out.Printf(":\n\n")
-
-	s.writeTable(out, findings)
+	return lines
 }
 
-func (s *Scan) writeTable(out *Buffer, findings []scan.Finding) {
-	locationWidth := len("LOCATION")
-	for _, f := range findings {
-		locationWidth = max(locationWidth, utf8.RuneCountInString(f.Location))
-	}
-	if out.Width > 0 {
-		available := max(out.Width, minScanWidth) - fixedScanColumns
-		locationWidth = min(locationWidth, available)
+func (s *Scan) writeTable(out *Buffer, nodes []*scan.Node) {
+	const nameColumn, stateColumn, leftColumn, blocksColumn = 0, 1, 2, 3
+	rows := [][]string{{"NODE", "STATE", "LEFT BEHIND", "BLOCKS"}}
+	totals := []int{0}
+	for _, node := range nodes {
+		state := strings.ToLower(string(node.State))
+		if !node.Since.IsZero() {
+			state = fmt.Sprintf("%s for %s", node.State, duration.ShortHumanDuration(s.Now.Sub(node.Since)))
+		}
+		left, total := describeLeftovers(node)
+		blocks := "-"
+		if len(node.Blocks) > 0 {
+			blocks = node.Blocks[0].String()
+		}
+		if len(node.Blocks) > 1 {
+			blocks += fmt.Sprintf(" +%d", len(node.Blocks)-1)
+		}
+		rows = append(rows, []string{Sprintf("%s", node.Name), state, left, Sprintf("%s", blocks)})
+		totals = append(totals, total)
 	}
 
-	out.Printf("  %5s  %7s  %5s  %-*s  %s\n", "STALE", "BLOCKED", "TOTAL", locationWidth, "LOCATION", "PRESET")
-	for _, f := range findings {
-		location := shorten(f.Location, locationWidth)
-		preset := cmp.Or(s.Presets[f.Target], "none (discovered)")
-		out.Printf("  %5d  %7d  %5d  %-*s  %s\n", f.Stale, f.Blocked, f.Total(), locationWidth, location, preset)
+	widths := make([]int, blocksColumn+1)
+	if !slices.ContainsFunc(nodes, func(n *scan.Node) bool { return len(n.Blocks) > 0 }) {
+		widths = widths[:blocksColumn]
 	}
-}
-
-func (s *Scan) writeBlockers(out *Buffer) {
-	for _, f := range s.Findings {
-		for _, b := range f.Blockers {
-			out.Printf("\nBlocked by %s: %s in %s\n", b.Reason, Count(b.Count, "entry"), f.Location)
-			out.Printf("  %s: %s\n", b.Example, b.Message)
-			if b.Advice != "" {
-				out.Printf("  Next step: %s\n", b.Advice)
+	excess := func() int {
+		total := 2 * (len(widths) - 1)
+		for column := range widths {
+			widths[column] = 0
+			for _, row := range rows {
+				widths[column] = max(widths[column], utf8.RuneCountInString(row[column]))
+			}
+			total += widths[column]
+		}
+		if out.Width == 0 || s.Wide {
+			return 0
+		}
+		return total - max(out.Width, screenWidth)
+	}
+	// Give up the domains of the names first, and then a part of the widest column.
+	if excess() > 0 {
+		for _, row := range rows {
+			if short, domain, _ := strings.Cut(row[nameColumn], "."); strings.ContainsFunc(domain, func(r rune) bool { return r >= 'a' }) {
+				row[nameColumn] = short + "…"
 			}
 		}
 	}
-
-	var reportOnly []string
-	for _, f := range s.Findings {
-		if f.ReportOnly && f.Stale > 0 {
-			reportOnly = append(reportOnly, f.Location)
-		}
-	}
-	if len(reportOnly) > 0 {
-		out.Printf("\nReport only, so a sweep does not remove them: %s\n", joinNames(reportOnly))
-	}
-}
-
-// methodDescriptions describes each method, in the order of the output.
-var methodDescriptions = []struct {
-	method scan.Method
-	text   string
-}{
-	{scan.MethodTarget, "presets and targets"},
-	{scan.MethodDiscovery, "discovery in names, finalizers and status"},
-	{scan.MethodStorage, "storage"},
-	{scan.MethodSearch, "search in metadata, spec and status"},
-}
-
-func writeCoverage(out *Buffer, coverage *scan.Coverage) {
-	for _, description := range methodDescriptions {
-		resources := sets.New[string]()
-		for _, checked := range coverage.Checked {
-			if checked.Method == description.method {
-				resources.Insert(checked.Resource)
+	for excess() > 0 {
+		widths[stateColumn] = 0
+		limit := slices.Max(widths) - 1
+		for i, row := range rows {
+			if len(row[leftColumn]) > limit {
+				row[leftColumn] = Count(totals[i], "item")
 			}
-		}
-		if len(resources) > 0 {
-			out.Printf("Checked (%s): %s\n", description.text, Count(len(resources), "resource type"))
+			row[nameColumn], row[blocksColumn] = shorten(row[nameColumn], limit), shorten(row[blocksColumn], limit)
 		}
 	}
 
-	writePartialChecks(out, coverage.Checked)
-	writeNotChecked(out, coverage.NotChecked)
-	for _, exclusion := range coverage.NeverSearched {
-		out.Printf("Never searched: %s\n", exclusion)
+	table := make([][]any, len(rows))
+	for i, row := range rows {
+		for _, cell := range row[:len(widths)] {
+			table[i] = append(table[i], cell)
+		}
 	}
+	out.Table(table)
 }
 
-// writePartialChecks lists the resources of which targets have selected only some objects. It leaves out a resource
-// that another target or method has checked in full.
-func writePartialChecks(out *Buffer, checks []scan.Checked) {
-	checkedInFull := sets.New[string]()
-	for _, checked := range checks {
-		if !checked.Partial {
-			checkedInFull.Insert(checked.Resource)
+// describeLeftovers returns a text such as "2 pods, 1 key", and the sum of its numbers.
+func describeLeftovers(node *scan.Node) (string, int) {
+	counts := map[string]int{"pod": len(node.Pods), "attachment": len(node.Attachments)}
+	for _, finding := range node.Storage {
+		switch finding.Kind {
+		case status.VolumeAttachments.Kind:
+			counts["attachment"]++
+		case status.PersistentVolumes.Kind:
+			counts["volume"]++
+		default:
+			counts["claim"]++
+		}
+	}
+	for _, item := range node.Items {
+		switch item.Path {
+		case "":
+			counts["object"] += item.Entries
+		case document.FinalizersPath:
+			counts["finalizer"] += item.Entries
+		default:
+			counts["key"] += item.Entries
+		}
+	}
+	for _, mention := range node.Mentions {
+		if mention.Terminating {
+			counts["mention"]++
 		}
 	}
 
-	partial := sets.New[string]()
-	for _, checked := range checks {
-		if checkedInFull.Has(checked.Resource) {
-			continue
+	var parts []string
+	total := 0
+	for _, noun := range []string{"pod", "attachment", "volume", "claim", "key", "object", "finalizer", "mention"} {
+		if counts[noun] > 0 {
+			parts = append(parts, Count(counts[noun], noun))
+			total += counts[noun]
 		}
-		description := checked.Resource
-		if checked.Namespace != "" {
-			description += " in " + checked.Namespace
-		}
-		partial.Insert(description)
 	}
-	if len(partial) > 0 {
-		out.Printf("Checked in part (only the objects that a target selects): %s\n", strings.Join(sets.List(partial), ", "))
-	}
+	return cmp.Or(strings.Join(parts, ", "), "-"), total
 }
 
-func writeNotChecked(out *Buffer, notChecked []scan.NotChecked) {
-	byReason := map[string][]string{}
-	for _, n := range notChecked {
-		byReason[n.Reason] = append(byReason[n.Reason], n.Name)
+func (s *Scan) writeGuesses(out *Buffer) {
+	if len(s.PossiblyStale) == 0 {
+		return
 	}
-	for _, reason := range slices.Sorted(maps.Keys(byReason)) {
-		names := byReason[reason]
-		slices.Sort(names)
-		out.Printf("Not checked (%s): %s\n", reason, joinNames(names))
+	const heading = "Possibly stale, please review:"
+	if s.Wide {
+		out.Printf(heading + "\n")
+		for _, guess := range s.PossiblyStale {
+			out.Printf("  %s: %s\n", guess.Resource, guess.Location)
+			var names []string
+			for _, name := range guess.Names {
+				names = append(names, Quote(name))
+			}
+			out.fill("    ", strings.Join(names, ", "), out.Width)
+		}
+		out.Printf("\n")
+		return
+	}
+
+	names := map[string]sets.Set[string]{} // by resource
+	for _, guess := range s.PossiblyStale {
+		names[guess.Resource] = names[guess.Resource].Union(sets.New(guess.Names...))
+	}
+	resources := slices.SortedFunc(maps.Keys(names), func(a, b string) int {
+		return cmp.Or(cmp.Compare(len(names[b]), len(names[a])), cmp.Compare(a, b))
+	})
+	const maxListed = 3
+	var parts []string
+	for _, resource := range resources[:min(len(resources), maxListed)] {
+		parts = append(parts, fmt.Sprintf("%s (%s)", resource, Count(len(names[resource]), "name")))
+	}
+	text := heading + " " + strings.Join(parts, ", ")
+	if len(resources) > maxListed {
+		text += fmt.Sprintf(" and %d more", len(resources)-maxListed)
+	}
+	out.fill("", text, out.Width)
+}
+
+// writeCoverage writes how many resources were read, and how many were not. With details, it names the latter.
+func writeCoverage(out *Buffer, result *scan.Result, details bool) {
+	if details {
+		byReason := map[string][]string{}
+		for _, n := range result.NotChecked {
+			byReason[n.Reason] = append(byReason[n.Reason], n.Name)
+		}
+		for _, reason := range slices.Sorted(maps.Keys(byReason)) {
+			out.fill("", fmt.Sprintf("Not checked (%s): %s", reason, strings.Join(byReason[reason], ", ")), out.Width)
+		}
+	}
+	out.Printf("Checked %s", Count(len(result.Checked), "resource type"))
+	if len(result.NotChecked) > 0 {
+		out.Printf("; %d could not be read", len(result.NotChecked))
+	}
+	if details {
+		out.Printf(".\n")
+	} else {
+		out.Printf(". For details, use -o wide.\n")
 	}
 }

@@ -4,40 +4,24 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
-	"github.com/unstale/unstale/status"
+	"k8s.io/apimachinery/pkg/util/duration"
+
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
-	"github.com/unstale/unstale/status/storage"
+	"github.com/unstale/unstale/status/stuck"
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// Why is the output of the why command.
+// Why is the output of the why command: the result of a scan for one name.
 type Why struct {
-	Header
+	Scan
+	// Node is the name that the user asked for, which may be an alias.
 	Node string `json:"node"`
-	// NodeCreated is zero if the Node does not exist.
-	NodeCreated time.Time `json:"nodeCreated,omitzero"`
-	// Targets lists the targets that have entries of the node.
-	Targets []WhyTarget `json:"targets"`
 	// SweepReports has an element for each SweepReport with a recent heartbeat.
 	SweepReports []WhyReport `json:"sweepReports"`
-	// Storage lists the storage objects that depend on the node and need attention.
-	Storage []storage.Finding `json:"storage"`
-	// References lists the objects that contain the name in other fields.
-	References []scan.Reference `json:"references"`
-	scan.Coverage
-	Hints []Hint `json:"-"`
-	// Now is the time that ages refer to.
-	Now time.Time `json:"-"`
-}
-
-// WhyTarget holds the findings and counts for one node in one target.
-type WhyTarget struct {
-	status.TargetReport
-	// Advice has a line for each reason to keep an entry that the user can act on.
-	Advice []string `json:"advice,omitempty"`
 }
 
 // WhyReport is the part of a SweepReport that concerns one node.
@@ -50,49 +34,138 @@ type WhyReport struct {
 	Targets map[string]v1alpha1.Result `json:"targets"`
 }
 
-// WriteText writes whether the Node exists, what refers to it, and what was searched.
+// WriteText writes the state of the node, what refers to it, and what was searched.
 func (w *Why) WriteText(out *Buffer) {
 	w.writeContext(out)
-	if w.NodeCreated.IsZero() {
-		out.Printf("Node %s does not exist.\n\n", Quote(w.Node))
-	} else {
-		out.Printf("Node %s exists. It was created at %s.\n\n", Quote(w.Node), w.NodeCreated.UTC().Format(time.RFC3339))
-	}
-
-	var sum v1alpha1.Result
-	for _, target := range w.Targets {
-		writeFindings(out, &target.TargetReport, func(*status.ResourceReport, *verdict.Finding) bool { return true })
-		for _, advice := range target.Advice {
-			out.Printf("  %s\n\n", advice)
-		}
-		sum.Merge(&target.Result)
+	for _, node := range w.Nodes {
+		writeNode(out, node, w.Now)
 	}
 	for _, report := range w.SweepReports {
 		w.writeReport(out, &report)
 	}
-	if len(w.SweepReports) == 0 && sum.Stale > 0 {
-		out.Printf("No SweepReport of running agents was found.\n\n")
+	if len(w.SweepReports) == 0 && w.Stale > 0 {
+		out.Printf("No SweepReport of running agents was found.\n")
 	}
-	if len(w.Storage) > 0 {
-		writeStorage(out, w.Storage, len(w.Storage))
-		out.Printf("\n")
+	w.writeWarnings(out)
+	writeCoverage(out, w.Result, true)
+	writeHints(out, w.Hints)
+}
+
+// writeNode writes everything that is known about a node, in paragraphs.
+func writeNode(out *Buffer, node *scan.Node, now time.Time) {
+	name, age := Quote(node.Name), duration.ShortHumanDuration(now.Sub(node.Since))
+	if len(node.Aliases) > 0 {
+		name += " (also " + joinNames(node.Aliases) + ")"
 	}
-	if len(w.References) > 0 {
-		out.Printf("Other fields that contain the name, which no target attributes to this node:\n")
-		for _, reference := range w.References {
-			out.Printf("  %s: %s\n", reference.Location, joinNames(reference.Fields))
+	var state, nextStep string
+	switch node.State {
+	case stuck.Unknown:
+		state = "has been Unknown for " + age + ": its kubelet does not report"
+		nextStep = "Bring the machine back, or make sure that it is off and then taint and delete the Node. If it still runs, its pods " +
+			"can run twice and corrupt their volumes. Node recovery can automate this."
+	case stuck.Terminating:
+		state = "has been terminating for " + age
+		nextStep = "Check the controllers of the Node's finalizers. Removing a finalizer skips their cleanup, and can leave the machine running."
+	case stuck.Replaced:
+		state = "exists, but has pods of an earlier Node with the same name"
+		nextStep = "Check that these pods are unreachable, and delete them so that their controllers replace them. They lose their emptyDir volumes."
+	case stuck.Deleted:
+		state = "is deleted"
+		if len(node.Pods) > 0 {
+			nextStep = "Make sure that the machine is off, and then resolve the finalizers of these pods and delete them. " +
+				"If it still runs, they can run twice."
+		}
+	case scan.Exists:
+		state = "exists. It was created at " + node.Created.UTC().Format(time.RFC3339)
+	default:
+		state = "does not exist, and nothing shows that it ever did"
+	}
+	out.fill("", "Node "+name+" "+state+".", out.Width)
+	if len(node.Finalizers) > 0 {
+		out.fill("", "Its deletion waits for the finalizers "+joinNames(node.Finalizers)+".", out.Width)
+	}
+	out.Printf("\n")
+
+	writeList := func(heading string, lines []string) {
+		if len(lines) == 0 {
+			return
+		}
+		out.fill("", heading, out.Width)
+		for _, line := range lines {
+			out.fill("  ", line, out.Width)
 		}
 		out.Printf("\n")
 	}
-
-	otherObjects := len(w.Storage) + len(w.References)
-	out.Printf("Found the name in %s and %s.\n", Count(len(w.Targets), "target"), Count(otherObjects, "other object"))
-	if sum.Total() > 0 {
-		out.Printf("%s\n", describeCounts(sum.Counts))
+	var blocks, stuckHere, mentions []string
+	for _, blocked := range node.Blocks {
+		blocks = append(blocks, blocked.String())
 	}
-	writeCoverage(out, &w.Coverage)
-	w.writeWarnings(out)
-	writeHints(out, w.Hints)
+	writeList("Blocks:", blocks)
+
+	for _, pod := range node.Pods {
+		line := "Pod " + qualifiedName(pod.Namespace, pod.Name) + ": " + pod.Message
+		if len(pod.Finalizers) > 0 {
+			line += "; finalizers: " + joinNames(pod.Finalizers)
+		}
+		stuckHere = append(stuckHere, line)
+	}
+	for _, attachment := range node.Attachments {
+		stuckHere = append(stuckHere, "VolumeAttachment "+attachment.Name+": "+attachment.Message+describeClaim(attachment.Claim))
+	}
+	writeList("Stuck on the node:", stuckHere)
+	if nextStep != "" {
+		out.fill("", "Next step: "+nextStep, out.Width)
+		out.Printf("%s\n\n", stuck.HelpURL)
+	}
+
+	var lines []string
+	for i, f := range node.Storage { // sorted by reason
+		name := qualifiedName(f.Namespace, f.Name)
+		lines = append(lines, f.Kind+" "+name+": "+f.Message)
+		if f.Claim != name {
+			lines[len(lines)-1] += describeClaim(f.Claim)
+		}
+		if i+1 == len(node.Storage) || node.Storage[i+1].Reason != f.Reason {
+			help := verdict.LookupHelp(string(f.Reason))
+			writeList(string(f.Reason)+": "+help.Meaning, append(lines, "Next step: "+help.Advice, f.HelpURL))
+			lines = nil
+		}
+	}
+
+	var decisions []verdict.Decision
+	locations := map[verdict.Decision][]string{}
+	for _, item := range node.Items {
+		decision := item.Verdict.Because(item.Reason, item.Message)
+		if item.Verdict == verdict.Remove && !item.Removable {
+			decision.Message += " (report only)"
+		}
+		if locations[decision] == nil {
+			decisions = append(decisions, decision)
+		}
+		locations[decision] = append(locations[decision], strings.TrimSuffix(item.Object.String()+", "+item.Path, ", "))
+	}
+	for _, d := range decisions {
+		if advice := verdict.LookupHelp(string(d.Reason)).Advice; d.Verdict == verdict.Keep && advice != "" {
+			locations[d] = append(locations[d], "Next step: "+advice)
+		}
+		writeList(fmt.Sprintf("%s %s: %s", d.Verdict, d.Reason, d.Message), locations[d])
+	}
+
+	for _, mention := range node.Mentions {
+		object := mention.String()
+		if mention.Terminating {
+			object += " (terminating)"
+		}
+		mentions = append(mentions, object+": "+joinNames(mention.Fields))
+	}
+	writeList("Other objects that mention the name:", mentions)
+}
+
+func describeClaim(claim string) string {
+	if claim == "" {
+		return ""
+	}
+	return ", claim " + claim
 }
 
 func (w *Why) writeReport(out *Buffer, report *WhyReport) {
@@ -103,9 +176,12 @@ func (w *Why) writeReport(out *Buffer, report *WhyReport) {
 		out.Printf("  The Node is not listed as deleted.\n")
 	}
 	for _, target := range w.Targets {
-		result, ok := report.Targets[target.Target]
+		if target.Total() == 0 {
+			continue
+		}
+		result, ok := report.Targets[target.Name]
 		if !ok {
-			out.Printf("  %s: not a target of these agents\n", target.Target)
+			out.Printf("  %s: not a target of these agents\n", target.Name)
 			continue
 		}
 		listed := "not listed as stale"
@@ -114,73 +190,8 @@ func (w *Why) writeReport(out *Buffer, report *WhyReport) {
 		} else if i >= v1alpha1.MaxStaleNames {
 			listed = fmt.Sprintf("unknown, because only the first %d stale nodes are listed", i)
 		}
-		out.Printf("  %s: %s (mode %s, state %s, last sweep %s)\n", target.Target, listed,
+		out.Printf("  %s: %s (%s, %s, last sweep %s)\n", target.Name, listed,
 			cmp.Or(result.Mode, "unknown"), result.State, formatAge(result.LastSweepTime.Time, w.Now))
 	}
 	out.Printf("\n")
-}
-
-// writeFindings groups the names of findings by location, and then by verdict and explanation, in order of appearance.
-func writeFindings(out *Buffer, target *status.TargetReport, isListed func(*status.ResourceReport, *verdict.Finding) bool) {
-	type findingGroup struct{ location, verdict, explanation string }
-	var locations []string
-	groupsByLocation := map[string][]findingGroup{}
-	namesByGroup := map[findingGroup][]string{}
-	for _, resource := range target.Resources {
-		for _, f := range resource.Findings {
-			if !isListed(&resource, &f) {
-				continue
-			}
-			object := qualifiedName(resource.Namespace, resource.Name)
-			location, name := cmp.Or(resource.Type.Kind, target.Target)+" "+object, Quote(f.Key)
-			if target.Kind == status.KindObjects {
-				location, name = fmt.Sprintf("Objects of %s (target %s)", target.Resource, target.Target), object
-				if resource.Name != f.Key {
-					name += " (node " + Quote(f.Key) + ")"
-				}
-			} else if f.Path != "" {
-				location += ", " + f.Path
-			}
-
-			group := findingGroup{location: location, verdict: verdictOf(&f), explanation: string(f.Reason) + ": " + messageOf(&f)}
-			if f.Verdict == verdict.Remove && target.Mode == status.Report {
-				group.explanation += " (report only)"
-			}
-			if _, seen := groupsByLocation[location]; !seen {
-				locations = append(locations, location)
-			}
-			if _, seen := namesByGroup[group]; !seen {
-				groupsByLocation[location] = append(groupsByLocation[location], group)
-			}
-			namesByGroup[group] = append(namesByGroup[group], name)
-		}
-	}
-
-	for _, location := range locations {
-		out.Printf("%s\n", location)
-		for _, group := range groupsByLocation[location] {
-			out.Printf("  %s %s\n", out.colorize(group.verdict), group.explanation)
-			writeNameList(out, namesByGroup[group])
-		}
-		out.Printf("\n")
-	}
-}
-
-// writeNameList writes one name per line, or fills the lines if there are many. names must not be empty.
-func writeNameList(out *Buffer, names []string) {
-	const indent, separator = "    ", "  "
-	const maxSingleNames, defaultWidth = 10, 120
-	shareLines := len(names) > maxSingleNames
-	width := cmp.Or(out.Width, defaultWidth)
-
-	line := indent + names[0]
-	for _, name := range names[1:] {
-		if shareLines && len(line)+len(separator)+len(name) <= width {
-			line += separator + name
-			continue
-		}
-		out.Printf("%s\n", line)
-		line = indent + name
-	}
-	out.Printf("%s\n", line)
 }

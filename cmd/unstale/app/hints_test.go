@@ -1,0 +1,124 @@
+package app
+
+import (
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// countHints returns the number of places that suggest a command, by source file.
+func countHints(t *testing.T) map[string]int {
+	builders := []string{"suggestCommand", "newHint", "sweepHint"}
+	isBuilderCall := func(node ast.Node) bool {
+		call, ok := node.(*ast.CallExpr)
+		if !ok {
+			return false
+		}
+		selector, ok := call.Fun.(*ast.SelectorExpr)
+		return ok && slices.Contains(builders, selector.Sel.Name)
+	}
+
+	counts := map[string]int{}
+	files, _ := filepath.Glob("*.go")
+	for _, name := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ast.Inspect(file, func(node ast.Node) bool {
+			if fn, ok := node.(*ast.FuncDecl); ok {
+				return !slices.Contains(builders, fn.Name.Name)
+			}
+			field, isField := node.(*ast.KeyValueExpr)
+			if isBuilderCall(node) || (isField && fmt.Sprint(field.Key) == "Command" && !isBuilderCall(field.Value)) {
+				counts[name]++
+			}
+			return true
+		})
+	}
+	return counts
+}
+
+// suggestions returns the arguments of each command that the output suggests, as a shell would split them.
+func (r result) suggestions(t *testing.T) [][]string {
+	var commands [][]string
+	for _, match := range regexp.MustCompile(`(?m)  unstale (.*)$`).FindAllStringSubmatch(r.stdout+r.stderr, -1) {
+		words, err := exec.Command("sh", "-c", `printf '%s\n' `+match[1]).Output()
+		if err != nil {
+			t.Fatal(err)
+		}
+		commands = append(commands, strings.Split(strings.TrimSpace(string(words)), "\n"))
+	}
+	return commands
+}
+
+// TestEverySuggestedCommandWorks provokes each hint, and runs the commands that it suggests.
+func TestEverySuggestedCommandWorks(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // commands without --config read the whole cluster
+	uncovered, noStatus := f.installOwnWidgets(), apiserver.CRD{Group: "plain.example.com", NoStatus: true}
+	f.server.Install(t, noStatus.YAML())
+	for _, crd := range []apiserver.CRD{uncovered, noStatus} {
+		f.applyWidget(crd, "main", fmt.Sprintf("status: {nodes: [%s, %s, other-1]}", f.nodes[0], f.nodes[1]))
+	}
+	f.setReport(f.nodes[0], 0, v1alpha1.TargetStatus{Name: "nri", Result: v1alpha1.Result{State: v1alpha1.TooManyStale}})
+	config := "--config=" + f.config
+	f.configure("entries:\n" + f.policyTarget("trusted: true, gracePeriod: 1h"))
+	slowConfig := "--config=" + f.config
+
+	covered := map[string]int{}
+	for _, tc := range []struct {
+		source   string // the file with the hints
+		args     []string
+		code     int
+		want     string // the suggested subcommands
+		dryRun   bool   // because of a long grace period
+		wantKeys string // afterward
+		repeated bool   // another case has the same hints
+	}{
+		{source: "scan.go", args: []string{config, "--exclude=widgets." + uncovered.Group}, want: "why sweep", wantKeys: liveKeys},
+		{source: "why.go", args: []string{"why", "gone-b", config}, want: "sweep", wantKeys: "gone-a gone-c n0 n1"},
+		{source: "plan.go", args: []string{"plan", config}, want: "sweep", wantKeys: liveKeys},
+		{source: "plan.go", args: []string{"plan", config, "--node=gone-b"}, want: "sweep", wantKeys: "gone-a gone-c n0 n1", repeated: true},
+		{source: "plan.go", args: []string{"plan", "widgets." + uncovered.Group}, want: "init", wantKeys: allKeys},
+		{source: "sweep.go", args: []string{"sweep", "--yes", "widgets." + uncovered.Group}, code: exitUsage, want: "init", wantKeys: allKeys},
+		{source: "sweep.go", args: []string{"sweep", "--yes", slowConfig}, want: "sweep", dryRun: true, wantKeys: allKeys},
+		{source: "sweep.go", args: []string{"sweep", "--yes", config, "--undo-file", filepath.Join(t.TempDir(), "a b")}, want: "undo", wantKeys: allKeys},
+		{source: "status.go", args: []string{"status", f.namespace}, want: "sweep", dryRun: true, wantKeys: allKeys},
+
+		// A guess is no reason to suggest a removal, and no target can cover a status without its subresource.
+		{args: []string{"why", "other-1", config}, wantKeys: allKeys},
+		{args: []string{"plan", "widgets." + noStatus.Group}, wantKeys: allKeys},
+		{args: []string{"sweep", "--yes", "widgets." + noStatus.Group}, code: exitUsage, want: "init", wantKeys: allKeys, repeated: true},
+	} {
+		f.addKeys("gone-a", "gone-b", "gone-c")
+		var subcommands []string
+		for _, args := range runCLI(t, append(tc.args, "--kubeconfig", f.kubeconfig)...).expect(t, tc.code).suggestions(t) {
+			subcommands = append(subcommands, args[0])
+			if tc.dryRun {
+				args = append(args, "--dry-run")
+			} else if args[0] == "sweep" || args[0] == "undo" {
+				args = append(args, "--yes")
+			}
+			runCLI(t, args...).expect(t, exitOK)
+		}
+		if got := strings.Join(subcommands, " "); got != tc.want {
+			t.Errorf("%q suggests %q, want %q", tc.args, got, tc.want)
+		}
+		f.expectKeys(tc.wantKeys)
+		if tc.source != "" && !tc.repeated {
+			covered[tc.source] += len(subcommands)
+		}
+	}
+	framework.Equal(t, covered, countHints(t))
+}

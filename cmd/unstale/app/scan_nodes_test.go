@@ -1,0 +1,285 @@
+package app
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// scan returns the result of a scan of the fixture's namespace, or of why if args start with it.
+func (f *fixture) scan(args ...string) *printer.Scan {
+	f.Helper()
+	var scan printer.Scan
+	f.run(append(args, "-n", f.namespace, "-o", "json")...).expect(f.T, exitOK).decode(f.T, &scan)
+	return &scan
+}
+
+// expectScan checks the number of entries that targets attribute to deleted nodes, and of those that are possibly stale.
+func (f *fixture) expectScan(ofDeletedNodes, possiblyStale int) *printer.Scan {
+	f.Helper()
+	scan := f.scan()
+	guessed := 0
+	for _, guess := range scan.PossiblyStale {
+		guessed += guess.Entries
+	}
+	if int(scan.Stale+scan.Blocked) != ofDeletedNodes || guessed != possiblyStale {
+		f.Errorf("want %d entries of deleted nodes and %d possibly stale ones, got:\n%s", ofDeletedNodes, possiblyStale, asYAML(f.T, scan))
+	}
+	return scan
+}
+
+// tableRows returns the rows of a scan's table, with " | " between the cells.
+func (r result) tableRows() []string {
+	_, table, _ := strings.Cut(r.stdout, "\nNODE ")
+	table, _, _ = strings.Cut(table, "\n\n")
+	var rows []string
+	for _, line := range strings.Split(table, "\n")[1:] {
+		cells := slices.DeleteFunc(strings.Split(line, "  "), func(cell string) bool { return cell == "" })
+		rows = append(rows, strings.ReplaceAll(strings.Join(cells, " | "), "|  ", "| "))
+	}
+	return rows
+}
+
+// startDeletion deletes an object in the fixture's namespace, without waiting for its finalizers or its kubelet.
+func (f *fixture) startDeletion(resource schema.GroupVersionResource, name string) {
+	f.Helper()
+	if err := f.server.Dynamic().Resource(resource).Namespace(f.namespace).Delete(f.Context(), name, metav1.DeleteOptions{}); err != nil {
+		f.Fatal(err)
+	}
+}
+
+const cleanText = "Nothing is stale or stuck"
+
+// TestScanOfDeadNodesAndPods gives each kind of troubled node a healthy neighbor that looks like it.
+func TestScanOfDeadNodesAndPods(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t))
+	f.configure("")
+	f.server.Delete(t, apiserver.TopologyAwarePolicies, f.namespace, "default")
+	ago := func(d time.Duration) string { return time.Now().Add(-d).UTC().Format(time.RFC3339) }
+	applyNode := func(name, ready string, age time.Duration, subnet int) {
+		f.server.Apply(t, "", fmt.Sprintf(`{apiVersion: v1, kind: Node, metadata: {name: %s}, spec: {podCIDR: 10.1.%d.0/24},
+			status: {conditions: [{type: Ready, status: %q, lastTransitionTime: %q}]}}`, name, subnet, ready, ago(age)))
+	}
+	applyPod := func(name, node, ip, metadata string) {
+		f.applyLabeled("v1", "Pod", name, metadata, fmt.Sprintf(`spec: {nodeName: %s, containers: [{name: c, image: none}]},
+			status: {phase: Running, podIP: %s, startTime: %q}`, node, ip, ago(100*time.Hour)))
+	}
+	applyAttachment := func(node string) {
+		f.applyLabeled("storage.k8s.io/v1", "VolumeAttachment", "csi-"+node, "",
+			"spec: {attacher: example.com, nodeName: "+node+", source: {persistentVolumeName: data}}, status: {attached: true}")
+	}
+	run := func(args ...string) result { return f.run(append(args, "-l", "test="+f.namespace)...) }
+	const owner = "ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db, uid: abc, controller: true}]"
+
+	for i, node := range []string{"healthy-1", "healthy-2", "healthy-3"} {
+		applyNode(node, "True", 80*time.Hour, i+1)
+		applyPod(fmt.Sprint("db-", i+1), node, fmt.Sprintf("10.1.%d.5", i+1), owner)
+	}
+	applyNode("rebooting", "Unknown", time.Second, 4)
+	applyPod("db-4", "rebooting", "10.1.4.5", owner)
+	applyAttachment("rebooting")
+	clean := run("--exit-code").expect(t, exitOK, cleanText)
+	framework.Equal(t, strings.Count(clean.stdout+clean.stderr, "\n"), 2)
+
+	applyNode("dead", "Unknown", 80*time.Hour, 5)
+	applyPod("db-0", "dead", "10.1.5.5", owner)
+	applyAttachment("dead")
+	applyPod("held", "lost", "10.1.6.5", "finalizers: [example.com/drain]")
+	applyNode("replaced", "True", time.Hour, 7)
+	applyPod("earlier", "replaced", "10.1.99.5", "")
+	for _, pod := range []string{"db-0", "held"} {
+		f.startDeletion(apiserver.Pods, pod)
+	}
+
+	scan := run("--exit-code").expect(t, exitAttention, "unstale why dead")
+	framework.Equal(t, scan.tableRows(), []string{
+		"dead | Unknown for 3d | 1 pod, 1 attachment | StatefulSet " + f.namespace + "/db",
+		"lost | deleted | 1 pod | -",
+		"replaced | replaced | 1 pod | -",
+	})
+	scan.expectAbsent(t, "unstale sweep", cleanText)
+	framework.Equal(t, run("scan").expect(t, exitOK).stdout, scan.stdout)
+
+	run("why", "dead").expect(t, exitOK, "Unknown for 3d", "/db-0", "csi-dead", "can run twice", "Node recovery", "dead-nodes.md")
+	run("why", "lost").expect(t, exitOK, "is deleted", "example.com/drain")
+	run("why", "replaced").expect(t, exitOK, "10.1.99.5")
+	run("why", "rebooting").expect(t, exitOK).expectAbsent(t, "Next step", "db-4")
+	f.sweep().expect(t, exitOK)
+	f.expectNoWrites()
+
+	f.proxy.SetFault(apiserver.On("LIST pods", forbiddenFault("list", "pods")))
+	f.run("-l", "test=none").expect(t, exitOK, "1 could not be read").expectAbsent(t, cleanText)
+	f.run("-l", "test=none", "--exit-code", "-o", "wide").expect(t, exitFailed, "Not checked (forbidden): pods")
+}
+
+// TestScanMentions verifies which references to a deleted node are listed, and where the scan looks for them.
+func TestScanMentions(t *testing.T) {
+	f := newFixture(t)
+	longer := "gone-a-" + f.namespace
+	f.server.CreateNodes(t, longer)
+	crd := f.installOwnWidgets()
+	f.applyWidgetWithMetadata(crd, "drive", `annotations: {kubectl.kubernetes.io/last-applied-configuration: '{"disk": "gone-a"}'}`,
+		`spec: {disk: gone-a, script: "drain\ngone-c"}`)
+	f.applyWidgetWithMetadata(crd, "held", "finalizers: [example.com/gone-b]", "")
+	f.startDeletion(crd.GVR(), "held")
+	f.applyWidgetWithMetadata(crd, "reviewed", "annotations: {unstale.dev/keep: 'true'}", "spec: {disk: gone-a}")
+	f.applyWidget(crd, "similar", "spec: {disks: [gone-ab, xgone-a, never-1, "+longer+", "+f.nodes[0]+"]}")
+	f.applyLabeled("v1", "ConfigMap", "state-gone-a", "", "data: {node: gone-b}")
+	f.applyLabeled("v1", "Secret", "key-gone-a", "", "stringData: {node: gone-a}")
+	f.applyLabeled("batch/v1", "Job", "upgrade", "annotations: {node: gone-c}",
+		"spec: {template: {spec: {restartPolicy: Never, containers: [{name: c, image: none}]}}}")
+
+	mentions := func(args ...string) (lines []string) {
+		for _, node := range f.scan(args...).Nodes {
+			for _, m := range node.Mentions {
+				lines = append(lines, fmt.Sprint(node.Name, " ", m.Kind, " ", m.Name, " ", m.Fields))
+			}
+		}
+		return lines
+	}
+	framework.Equal(t, mentions(), []string{
+		"gone-b Widget held [metadata.finalizers[0]]",
+		"gone-a ConfigMap state-gone-a [metadata.name]",
+		"gone-a Widget drive [spec.disk]",
+		"gone-c Job upgrade [metadata.annotations.node]",
+		"gone-c Widget drive [spec.script]",
+	})
+	framework.Equal(t, len(f.proxy.Matching("LIST widgets."+crd.Group)), 1)
+
+	f.run("-n", f.namespace).expect(t, exitOK, "deletion of Widget "+f.namespace+"/held").expectAbsent(t, "drive", "upgrade")
+	f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK, "drive", "upgrade")
+	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "drive", "reviewed").expectAbsent(t, "similar", "upgrade")
+	for _, request := range f.proxy.Requests() {
+		if strings.Contains(request.Path, "/secrets") {
+			t.Errorf("unexpected request: %s", request.Path)
+		}
+	}
+
+	f.proxy.Reset()
+	framework.Equal(t, mentions("--exclude", "cm,widgets."+crd.Group), []string{"gone-c Job upgrade [metadata.annotations.node]"})
+	framework.Equal(t, len(f.proxy.Matching("LIST widgets."+crd.Group)), 0)
+	f.run("--exclude", "nonesuch").expect(t, exitUsage)
+}
+
+func TestScanShowsWhatFinalizersBlock(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	finalizers := "finalizers: [example.com/on-gone-%d, example.com/on-" + f.nodes[0] + "]"
+	f.applyWidgetWithMetadata(crd, "in-use", fmt.Sprintf(finalizers, 1), "")
+	f.applyWidgetWithMetadata(crd, "removed", fmt.Sprintf(finalizers, 2), "")
+	f.startDeletion(crd.GVR(), "removed")
+	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", `paths: [{path: metadata.finalizers, pattern: '^example\.com/on-(.+)$'}]`))
+	framework.Equal(t, f.run("-n", f.namespace).expect(t, exitOK).tableRows(), []string{
+		"gone-2 | deleted | 1 finalizer | deletion of Widget " + f.namespace + "/removed",
+		"gone-1 | deleted | 1 finalizer | -",
+	})
+}
+
+// TestGuessesAreNoDeletedNodes verifies that neither discovery nor an untrusted target yields a row, a hint or exit code 3.
+func TestGuessesAreNoDeletedNodes(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installOwnWidgets()
+	f.applyWidget(crd, "main", fmt.Sprintf("status: {nodes: [%s, %s, other-1]}", f.nodes[0], f.nodes[1]))
+	f.configure("entries:\n" + f.policyTarget("trusted: false"))
+	f.run("-n", f.namespace, "--exit-code").
+		expect(t, exitOK, "topologyawarepolicies.config.nri (3 names), widgets."+crd.Group+" (1 name)").
+		expectAbsent(t, "NODE", " deleted", "unstale ", cleanText)
+	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Keep UnknownName").expectAbsent(t, "is deleted", "unstale sweep")
+
+	f.createReport()
+	f.setDeletedNodes(time.Hour, "gone-a", "tidy-1")
+	framework.Equal(t, f.run("-n", f.namespace, "--exit-code").expect(t, exitAttention).tableRows(), []string{"gone-a | deleted | 1 key"})
+}
+
+func TestScanHasOneRowForAliases(t *testing.T) {
+	f := newFixture(t)
+	f.createReport()
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
+		`{"status": {"deletedNodes": [{"name": "gone-b", "hostname": "rack-7", "deletionTime": "2020-01-01T00:00:00Z"}]}}`)
+	f.addKeys("gone-a.example.com", "rack-7", "gone-c.east", "gone-c.west")
+	framework.Equal(t, f.run("-n", f.namespace).expect(t, exitOK).tableRows(), []string{
+		"gone-a.example.com | deleted | 2 keys",
+		"gone-b | deleted | 2 keys",
+		"gone-c | deleted | 1 key", // it may be either of the next two
+		"gone-c.east | deleted | 1 key",
+		"gone-c.west | deleted | 1 key",
+	})
+	for _, name := range []string{"gone-a", "gone-a.example.com", "gone-b", "rack-7"} {
+		framework.Equal(t, f.scan("why", name).Stale, 2)
+	}
+}
+
+// TestJoiningNodeIsNotReported lets a node join while the scan reads the only object that names it.
+func TestJoiningNodeIsNotReported(t *testing.T) {
+	for _, source := range []string{"target", "pod", "discovery"} {
+		t.Run(source, func(t *testing.T) {
+			f := newFixture(t)
+			node, class := apiserver.Unique("node"), getPolicy
+			switch source {
+			case "target":
+				f.addKeys(node)
+			case "pod":
+				class = "LIST pods"
+				f.applyLabeled("v1", "Pod", "web", "",
+					"spec: {nodeName: "+node+", containers: [{name: c, image: none}]}, status: {startTime: '2020-01-01T00:00:00Z'}")
+			case "discovery":
+				crd := f.installOwnWidgets()
+				class = "LIST widgets." + crd.Group
+				f.applyWidget(crd, "main", fmt.Sprintf("status: {nodes: [%s, %s, %s]}", f.nodes[0], f.nodes[1], node))
+			}
+			f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK, node)
+
+			join := sync.OnceFunc(func() { f.server.CreateNodes(t, node) })
+			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+				if apiserver.Class(r) == class {
+					join()
+				}
+				return nil
+			})
+			f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK).expectAbsent(t, node)
+		})
+	}
+}
+
+// TestScanListsConcurrently holds the list of each resource until all of them have started.
+func TestScanListsConcurrently(t *testing.T) {
+	f := newFixture(t)
+	var started sync.WaitGroup
+	start := map[string]func(){}
+	for _, class := range []string{"LIST configmaps", "LIST jobs.batch", "LIST deployments.apps"} {
+		started.Add(1)
+		start[class] = sync.OnceFunc(started.Done)
+	}
+	all := make(chan struct{})
+	go func() {
+		started.Wait()
+		close(all)
+	}()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if done := start[apiserver.Class(r)]; done != nil {
+			done()
+			select {
+			case <-all:
+			case <-r.Context().Done():
+			}
+		}
+		f.proxy.ServeHTTP(w, r)
+	}))
+	defer server.Close()
+	scan := f.scan("--server", server.URL)
+	framework.Equal(t, len(scan.NotChecked), 0)
+	framework.Equal(t, slices.Contains(scan.Checked, "jobs.batch"), true)
+}

@@ -1,0 +1,62 @@
+package printer
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+	"unicode/utf8"
+
+	"github.com/unstale/unstale/status/scan"
+	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/framework"
+)
+
+func TestScanFitsOneScreen(t *testing.T) {
+	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
+	result := &Scan{
+		Header: Header{Context: "prod"},
+		Now:    now,
+		Hints:  []Hint{{"Explain a node", "kubectl unstale why gpu-7"}, {"Remove 1500 items", "kubectl unstale sweep --context=prod"}},
+		Result: &scan.Result{
+			ExistingNodes: 412,
+			Checked:       make([]string, 655),
+			NotChecked:    []scan.NotChecked{{Name: "secretstores.example.com", Reason: scan.ReasonForbidden}},
+			Nodes: []*scan.Node{{Node: stuck.Node{
+				Name: "gpu-7", State: stuck.Unknown, Since: now.Add(-80 * time.Hour), Pods: make([]stuck.Pod, 2),
+				Blocks: []stuck.Blocked{{Kind: "StatefulSet", Namespace: "shop", Name: "db"}, {Kind: "Pod", Name: strings.Repeat("n", 253)}},
+			}}},
+		},
+	}
+	for i := range 500 {
+		node := &scan.Node{Node: stuck.Node{Name: fmt.Sprintf("ip-10-0-%d-34.eu-central-1.compute.internal", i), State: stuck.Deleted}}
+		for _, path := range []string{"", "status.nodes", "metadata.finalizers"} {
+			node.Items = append(node.Items, scan.Item{Finding: verdict.Finding{Path: path, Entries: 1}})
+		}
+		result.Nodes = append(result.Nodes, node)
+	}
+	for i := range 640 {
+		result.PossiblyStale = append(result.PossiblyStale, scan.Guess{Resource: fmt.Sprintf("gpupools.g%d.example.com", i), Names: []string{"a"}})
+	}
+	framework.AssertGolden(t, "testdata/scan-80.txt", render(result, 80))
+
+	for _, name := range []string{"spot-12", strings.Repeat("n", 253)} {
+		result.Nodes[1].Name = name
+		result.Nodes[1].Blocks = result.Nodes[0].Blocks[1:]
+		lines := strings.Split(render(result, 80), "\n") // the last one is for the prompt
+		for i, line := range lines {
+			if i >= 24 || utf8.RuneCountInString(line) > 80 {
+				t.Errorf("line %d does not fit: %s", i+1, line)
+			}
+		}
+	}
+
+	result.Wide = true
+	wide := render(result, 80)
+	for _, want := range []string{"ip-10-0-499-34.eu-central-1.compute.internal", "gpupools.g639.example.com", "secretstores.example.com"} {
+		if !strings.Contains(wide, want) {
+			t.Errorf("-o wide lacks %s", want)
+		}
+	}
+}
