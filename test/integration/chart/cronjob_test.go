@@ -266,7 +266,7 @@ func (c *cluster) newJob(t *testing.T, node string) *job {
 func (j *job) run(t *testing.T) []byte {
 	t.Helper()
 	log := runCLI(t, apiserver.WriteKubeconfig(t, j.api), nil, j.args...)
-	if bytes.Count(log, []byte("Warning:")) > bytes.Count(log, []byte("the mode is Report; set")) { // such as a missing permission
+	if bytes.Count(log, []byte("Warning:")) > bytes.Count(log, []byte("Warning: the mode is Report")) { // such as a missing permission
 		t.Errorf("the Job printed a warning:\n%s", log)
 	}
 	return log
