@@ -3,6 +3,7 @@ package main
 import (
 	"crypto/sha256"
 	"fmt"
+	"net/netip"
 	"strconv"
 	"strings"
 	"time"
@@ -26,6 +27,13 @@ func nodeNames(n int) []string {
 	return names
 }
 
+func nodeAddress(i int) string { return fmt.Sprintf("10.%d.%d.%d", byte(i>>16), byte(i>>8), byte(i)) }
+
+// nodePodCIDR returns subnet number i of 10.128.0.0/9.
+func nodePodCIDR(i int) netip.Prefix {
+	return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 128 | byte(i>>8), byte(i), 0}), 24)
+}
+
 // nodeFeatures are the labels of Node Feature Discovery, without their prefix.
 var nodeFeatures = strings.Fields(`
 	cpu-cpuid.ADX cpu-cpuid.AESNI cpu-cpuid.AVX cpu-cpuid.AVX2 cpu-cpuid.AVX512F cpu-cpuid.CMPXCHG8 cpu-cpuid.FMA3
@@ -36,9 +44,8 @@ var nodeFeatures = strings.Fields(`
 // newNode returns a Node of a realistic size, with 36 labels from a cloud provider and Node Feature Discovery, and a
 // full status. i varies its addresses and IDs.
 func newNode(i int, name string) *corev1.Node {
-	address := fmt.Sprintf("10.%d.%d.%d", byte(i>>16), byte(i>>8), byte(i))
-	podCIDR := fmt.Sprintf("10.%d.%d.0/24", 128+(i>>8)&127, i&255) // subnet number i of 10.128.0.0/9
-	id := sha256Hex(i)                                             // all IDs of the Node are cut from these random-looking digits
+	address, podCIDR := nodeAddress(i), nodePodCIDR(i).String()
+	id := sha256Hex(i) // all IDs of the Node are cut from these random-looking digits
 	instance := "i-0" + id[:16]
 	return &corev1.Node{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},

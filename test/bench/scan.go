@@ -2,111 +2,177 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 const (
-	scanNodes   = 5000
-	scanCRDs    = 30
-	scanObjects = 20_000 // of all CRDs together
 	// scanStaleCRDs is the number of CRDs with stale entries. The first object of each has an entry for every live and
-	// every deleted Node.
+	// every deleted Node, and for scanUnknownNode, which only discovery can find.
 	scanStaleCRDs    = 5
-	scanDeletedNodes = 50
-	scanVolumes      = 10_000 // local PersistentVolumes, each with a bound claim
+	scanDeletedNodes = 50 // each also has pods
+	scanUnknownNode  = "ip-10-999-999.eu-west-1.compute.internal"
+	// scanListWorkers is the concurrency of the baseline. It must be at least that of the scan.
+	scanListWorkers = 32
 
-	scanTimeGoal   = 10        // seconds
-	scanMemoryGoal = 150 << 20 // bytes
-	scanRatioGoal  = 1.5       // of the time to the baseline's
+	scanMemoryGoal = 150e6 // bytes
+	scanRatioGoal  = 1.5   // of the time to the baseline's
 )
 
 var scanBenchmark = benchmark{
 	name: "scan",
-	description: fmt.Sprintf("unstale without arguments, with %d Nodes, %d objects of %d CRDs that have no preset, and %d PersistentVolumes with their claims; baseline: list the same resources",
-		scanNodes, scanObjects, scanCRDs, scanVolumes),
-	run: measureScan,
+	description: "unstale without arguments, with 5,000 Nodes, 50,000 pods, 20,000 objects of 30 CRDs and 10,000 volumes, " +
+		"and then with 600 CRDs and 80 ms per request; baseline: list the same resources in parallel",
+	run: func(ctx context.Context, r *runner) error {
+		large := scanCluster{
+			name: "scan", nodes: r.scaled(5000), pods: r.scaled(50_000), volumes: r.scaled(10_000), crds: 30, objects: r.scaled(20_000),
+		}
+		if err := large.measure(ctx, r); err != nil {
+			return err
+		}
+		crds := max(r.scaled(600), scanStaleCRDs)
+		remote := scanCluster{name: "scan/remote", nodes: 100, pods: 300, crds: crds, objects: crds, delay: 80 * time.Millisecond}
+		return remote.measure(ctx, r)
+	},
 }
 
-// measureScan fills a cluster with Nodes, custom resources and volumes, and measures the time, requests and memory of
-// unstale without a subcommand. The baseline lists the same resources and discards the items.
-func measureScan(ctx context.Context, r *runner) (err error) {
+// scanCluster describes a cluster to scan. No preset covers its CRDs, and each volume is local and has a bound claim.
+type scanCluster struct {
+	name                                string
+	nodes, pods, volumes, crds, objects int
+	delay                               time.Duration // added to each request
+}
+
+func (s scanCluster) measure(ctx context.Context, r *runner) (err error) {
 	c, err := r.startCluster(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.close(&err)
-	if err := r.populateScanCluster(ctx, c); err != nil {
+	if err := s.populate(ctx, c); err != nil {
 		return err
 	}
+	proxy, err := apiserver.NewProxy(c.server.Config())
+	if err != nil {
+		return err
+	}
+	defer proxy.Close()
 
-	var runs []measurement
-	var baseline samples
-	for run := range r.runs + 1 {
-		scan, err := r.measureOneScan(ctx, c)
-		if err != nil {
-			return err
+	// The first scan warms up the API server, and shows what the baseline must list: each resource once, with the scan's
+	// page size and encoding, and only the metadata if the scan needs no more.
+	log.Print("scanning")
+	lists := map[string]*http.Request{}
+	proxy.SetFault(func(req *http.Request) *apiserver.Fault {
+		known := lists[req.URL.Path]
+		if strings.HasPrefix(apiserver.Class(req), "LIST ") && (known == nil || strings.Contains(known.Header.Get("Accept"), "Metadata")) {
+			lists[req.URL.Path] = req
 		}
-		listTime, err := c.timeScanBaseline(ctx, scan.requests)
-		if err != nil {
-			return err
-		}
-		if run > 0 { // run 0 warms up the API server
-			runs = append(runs, scan)
-			baseline = append(baseline, listTime.Seconds())
-		}
+		return nil
+	})
+	if _, err := r.measureOneScan(ctx, c, proxy.Config().Host); err != nil {
+		return err
+	}
+	if s.volumes > 0 && lists["/api/v1/persistentvolumes"] == nil || len(lists) < s.crds {
+		return fmt.Errorf("the scan listed only %v", slices.Sorted(maps.Keys(lists)))
 	}
 
-	// A metric has only one goal, so the time is recorded twice: with an absolute goal, and with one for the ratio.
-	r.addMetric("scan/time", "s", collectSamples(runs, wallSeconds)...).wantAtMost(scanTimeGoal)
-	r.addMetric("scan/timeVersusList", "s", collectSamples(runs, wallSeconds)...).
-		withBaseline("list each resource once", baseline...).
+	config := c.server.Config()
+	if s.delay > 0 {
+		config = proxy.Config()
+		proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Before: func(*http.Request) { time.Sleep(s.delay) }}))
+	}
+	var runs []measurement
+	var baseline samples
+	for range r.runs {
+		scan, err := r.measureOneScan(ctx, c, config.Host)
+		if err != nil {
+			return err
+		}
+		start := time.Now()
+		if err := listInParallel(ctx, config, lists); err != nil {
+			return fmt.Errorf("run the baseline: %w", err)
+		}
+		runs, baseline = append(runs, scan), append(baseline, time.Since(start).Seconds())
+	}
+
+	r.addMetric(s.name+"/time", "s", collectSamples(runs, wallSeconds)...).
+		withBaseline(fmt.Sprintf("list %d resources, %d at a time", len(lists), scanListWorkers), baseline...).
 		wantRatioAtMost(scanRatioGoal)
-	r.addMetric("scan/requests", "requests", collectSamples(runs, totalRequests)...)
-	r.addMetric("scan/peakMemory", "bytes", collectSamples(runs, memoryBytes)...).wantAtMost(scanMemoryGoal)
+	r.addMetric(s.name+"/requests", "requests", collectSamples(runs, totalRequests)...)
+	r.addMetric(s.name+"/peakMemory", "bytes", collectSamples(runs, memoryBytes)...).wantAtMost(scanMemoryGoal)
 	return nil
 }
 
-// populateScanCluster creates the Nodes, the CRDs with their objects, and the volumes with their claims.
-func (r *runner) populateScanCluster(ctx context.Context, c *cluster) error {
-	nodes := nodeNames(r.scaled(scanNodes))
-	log.Printf("creating %d Nodes and %d objects", len(nodes), r.scaled(scanObjects))
-	if err := c.createNodes(ctx, nodes...); err != nil {
+func (s scanCluster) populate(ctx context.Context, c *cluster) error {
+	names := nodeNames(s.nodes + scanDeletedNodes)
+	live := names[:s.nodes]
+	log.Printf("creating %d Nodes, %d CRDs and %d objects", s.nodes, s.crds, s.objects)
+	crd := func(i int) apiserver.CRD {
+		return apiserver.CRD{Group: fmt.Sprintf("scan-%d.example.com", i), ClusterScoped: true}
+	}
+	// The CRDs come first, because the API server delays the creation of objects in the first seconds of a CRD.
+	err := parallelize(ctx, setupWorkers, s.crds, func(ctx context.Context, i int) error {
+		return c.installCRD(ctx, crd(i).YAML(), crd(i).GVR())
+	})
+	if err != nil {
 		return err
 	}
-	objectsPerCRD := r.scaled(scanObjects / scanCRDs)
-	err := parallelize(ctx, setupWorkers, scanCRDs, func(ctx context.Context, i int) error {
-		return c.createScanObjects(ctx, i, objectsPerCRD, nodes)
+	if err := c.createNodes(ctx, live...); err != nil {
+		return err
+	}
+	err = parallelize(ctx, setupWorkers, s.objects, func(ctx context.Context, i int) error {
+		status := map[string]any{
+			"phase":      "Ready",
+			"node":       live[i%len(live)],
+			"conditions": []any{map[string]any{"type": "Ready", "status": "True"}},
+		}
+		if i < scanStaleCRDs {
+			entries := map[string]any{scanUnknownNode: map[string]any{"ready": true}}
+			for _, name := range names {
+				entries[name] = map[string]any{"ready": true}
+			}
+			status["nodes"] = entries
+		}
+		return c.createWidget(ctx, crd(i%s.crds), fmt.Sprint("object-", i), status)
 	})
 	if err != nil {
 		return err
 	}
 
-	volumes := r.scaled(scanVolumes)
-	log.Printf("creating %d PersistentVolumes and their claims", volumes)
-	return parallelize(ctx, setupWorkers, volumes, func(ctx context.Context, i int) error {
-		return c.createBoundVolume(ctx, fmt.Sprint("data-", i), nodes[i%len(nodes)])
+	log.Printf("creating %d PersistentVolumes and their claims", s.volumes)
+	err = parallelize(ctx, setupWorkers, s.volumes, func(ctx context.Context, i int) error {
+		return c.createBoundVolume(ctx, fmt.Sprint("data-", i), live[i%len(live)])
 	})
+	if err != nil {
+		return err
+	}
+	log.Printf("creating %d pods", s.pods)
+	return c.createPods(ctx, max(s.pods, len(names)), names)
 }
 
-// measureOneScan runs unstale without a subcommand. It fails unless the scan reports all stale entries.
-func (r *runner) measureOneScan(ctx context.Context, c *cluster) (measurement, error) {
-	var out bytes.Buffer
-	cmd := newIsolatedCommand(ctx, r.tempDir, r.unstale, "--kubeconfig", c.server.Kubeconfig)
-	cmd.Stdout, cmd.Stderr = &out, &out
+// measureOneScan runs unstale without a subcommand. It fails unless the scan finds exactly what populate has planted.
+func (r *runner) measureOneScan(ctx context.Context, c *cluster, host string) (measurement, error) {
+	var stdout, stderr bytes.Buffer
+	cmd := newIsolatedCommand(ctx, r.tempDir, r.unstale, "--kubeconfig", c.server.Kubeconfig, "--server", host, "-o", "json")
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	start := time.Now()
 	if err := cmd.Start(); err != nil {
 		return measurement{}, fmt.Errorf("start unstale: %w", err)
@@ -116,56 +182,74 @@ func (r *runner) measureOneScan(ctx context.Context, c *cluster) (measurement, e
 	err := cmd.Wait()
 	result := measurement{wall: time.Since(start), memory: stopTracking()}
 	if err != nil {
-		return measurement{}, fmt.Errorf("run unstale: %w: %s", err, &out)
+		return measurement{}, fmt.Errorf("run unstale: %w: %s", err, &stderr)
 	}
 
-	want := fmt.Sprintf("%d deleted nodes left %d entries behind", scanDeletedNodes, scanDeletedNodes*scanStaleCRDs)
-	if !strings.Contains(out.String(), want) {
-		return measurement{}, fmt.Errorf("the scan's output does not contain %q: %s", want, &out)
+	var found struct {
+		Nodes         []struct{ Pods, Mentions []any }
+		PossiblyStale []struct{ Names []string }
+		NotChecked    []any
+	}
+	if err := json.Unmarshal(stdout.Bytes(), &found); err != nil {
+		return measurement{}, fmt.Errorf("decode the scan's output: %w", err)
+	}
+	ok := len(found.Nodes) == scanDeletedNodes && len(found.PossiblyStale) == scanStaleCRDs && len(found.NotChecked) == 0
+	for _, node := range found.Nodes {
+		ok = ok && len(node.Pods) > 0 && len(node.Mentions) == scanStaleCRDs
+	}
+	for _, guess := range found.PossiblyStale {
+		ok = ok && slices.Contains(guess.Names, scanUnknownNode)
+	}
+	if !ok {
+		return measurement{}, fmt.Errorf("want %d nodes with pods, and %d stale locations; got %d and %d, and not checked: %v\n%.2000s",
+			scanDeletedNodes, scanStaleCRDs, len(found.Nodes), len(found.PossiblyStale), found.NotChecked, &stdout)
 	}
 	result.requests, err = c.readRequests("unstale", start, time.Now())
 	return result, err
 }
 
-// timeScanBaseline returns the time that it takes to list, one after another, the collections that a scan listed. It
-// fails if that scan skipped the PersistentVolumes, which the benchmark is meant to include.
-func (c *cluster) timeScanBaseline(ctx context.Context, scan []request) (time.Duration, error) {
-	paths := sets.New[string]()
-	for _, req := range scan {
-		if req.Verb == "list" && req.ResponseStatus.Code == http.StatusOK {
-			paths.Insert(req.path())
+// listInParallel repeats list requests, without their selectors, and follows them to the last page. It decodes only the
+// continue tokens. The core resources, which are the largest, start first.
+func listInParallel(ctx context.Context, config *rest.Config, lists map[string]*http.Request) error {
+	client, err := rest.UnversionedRESTClientFor(dynamic.ConfigFor(config))
+	if err != nil {
+		return err
+	}
+	paths := slices.Sorted(maps.Keys(lists))
+	return parallelize(ctx, scanListWorkers, len(paths), func(ctx context.Context, i int) error {
+		list := lists[paths[i]]
+		for token := ""; ; {
+			body, err := client.Get().AbsPath(paths[i]).SetHeader("Accept", list.Header.Get("Accept")).
+				Param("limit", cmp.Or(list.URL.Query().Get("limit"), "0")).Param("continue", token).DoRaw(ctx)
+			if apierrors.IsNotFound(err) { // the scan looks for SweepReports, which are not installed
+				return nil
+			}
+			if err != nil {
+				return fmt.Errorf("list %s: %w", paths[i], err)
+			}
+			token, err = continueToken(body)
+			if err != nil || token == "" {
+				return err
+			}
 		}
-	}
-	if !paths.Has("/api/v1/persistentvolumes") {
-		return 0, errors.New("the scan did not list PersistentVolumes")
-	}
-	start := time.Now()
-	for _, path := range sets.List(paths) {
-		if err := c.listAndDiscard(ctx, path); err != nil {
-			return 0, fmt.Errorf("run the baseline: list %s: %w", path, err)
-		}
-	}
-	return time.Since(start), nil
+	})
 }
 
-// listAndDiscard reads a collection in pages of kubectl's default size, and decodes only the continue tokens. Like a
-// scan, it requests only the metadata of Nodes.
-func (c *cluster) listAndDiscard(ctx context.Context, path string) error {
-	accept := "application/json"
-	if path == nodesPath {
-		accept += ";as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
-	}
-	for token := ""; ; {
-		body, err := c.rest.Get().AbsPath(path).Param("limit", "500").Param("continue", token).SetHeader("Accept", accept).DoRaw(ctx)
-		if err != nil {
-			return err
-		}
+// continueToken decodes a page in JSON or protobuf.
+func continueToken(body []byte) (string, error) {
+	message, isProtobuf := bytes.CutPrefix(body, []byte("k8s\x00"))
+	if !isProtobuf {
 		var page struct{ Metadata metav1.ListMeta }
-		if err := json.Unmarshal(body, &page); err != nil || page.Metadata.Continue == "" {
-			return err
-		}
-		token = page.Metadata.Continue
+		err := json.Unmarshal(body, &page)
+		return page.Metadata.Continue, err
 	}
+	var envelope runtime.Unknown
+	var page metav1.List
+	if err := envelope.Unmarshal(message); err != nil {
+		return "", err
+	}
+	err := page.Unmarshal(envelope.Raw)
+	return page.Continue, err
 }
 
 // Manifests for createBoundVolume, which replaces NAMESPACE, NAME and NODE.
@@ -212,51 +296,17 @@ func (c *cluster) createBoundVolume(ctx context.Context, name, node string) erro
 	return c.createFromYAML(ctx, claims, replacer.Replace(claimTemplate))
 }
 
-// createScanObjects installs the CRD with the given index and creates the given number of objects, each of which refers
-// to a node. If crdIndex is below scanStaleCRDs, the first object also gets a map of live and stale entries.
-func (c *cluster) createScanObjects(ctx context.Context, crdIndex, count int, nodes []string) error {
-	crd := apiserver.CRD{Group: fmt.Sprintf("scan-%d.example.com", crdIndex), ClusterScoped: true}
-	if err := c.installCRD(ctx, crd.YAML(), crd.GVR()); err != nil {
-		return err
-	}
-
+func (c *cluster) createWidget(ctx context.Context, crd apiserver.CRD, name string, status map[string]any) error {
 	client := c.client.Resource(crd.GVR())
-	for i := range count {
-		name := fmt.Sprint("object-", i)
-		widget := &unstructured.Unstructured{Object: map[string]any{
-			"apiVersion": crd.Group + "/v1",
-			"kind":       "Widget",
-			"metadata":   map[string]any{"name": name},
-		}}
-		object, err := client.Create(ctx, widget, metav1.CreateOptions{})
-		if err != nil {
-			return fmt.Errorf("create %s: %w", name, err)
-		}
-
-		status := map[string]any{
-			"phase":      "Ready",
-			"node":       nodes[i%len(nodes)],
-			"conditions": []any{map[string]any{"type": "Ready", "status": "True"}},
-		}
-		if i == 0 && crdIndex < scanStaleCRDs {
-			status["nodes"] = newScanEntries(nodes)
-		}
-		object.Object["status"] = status
-		if _, err := client.UpdateStatus(ctx, object, metav1.UpdateOptions{}); err != nil {
-			return fmt.Errorf("update the status of %s: %w", name, err)
-		}
+	widget, err := client.Create(ctx, &unstructured.Unstructured{Object: map[string]any{
+		"apiVersion": crd.Group + "/v1",
+		"kind":       "Widget",
+		"metadata":   map[string]any{"name": name},
+	}}, metav1.CreateOptions{})
+	if err != nil {
+		return fmt.Errorf("create %s: %w", name, err)
 	}
-	return nil
-}
-
-// newScanEntries returns one entry per node, plus stale entries for deleted nodes.
-func newScanEntries(nodes []string) map[string]any {
-	entries := map[string]any{}
-	for _, node := range nodes {
-		entries[node] = map[string]any{"ready": true}
-	}
-	for i := range scanDeletedNodes {
-		entries[fmt.Sprintf("gone-%d.example.com", i)] = map[string]any{"ready": true}
-	}
-	return entries
+	widget.Object["status"] = status
+	_, err = client.UpdateStatus(ctx, widget, metav1.UpdateOptions{})
+	return err
 }
