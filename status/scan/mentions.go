@@ -9,6 +9,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -82,8 +83,8 @@ func (s *search) newMatcher() *matcher {
 
 // find returns the wanted nodes whose names text contains between separators. Of overlapping names, the first and
 // longest one counts.
-func (m *matcher) find(text string) []*Node {
-	var nodes []*Node
+func (m *matcher) find(text string) sets.Set[*Node] {
+	var nodes sets.Set[*Node]
 	for start := 0; start < len(text); start++ {
 		if !startsWord(text, start) || isSeparator(rune(text[start])) {
 			continue
@@ -102,7 +103,10 @@ func (m *matcher) find(text string) []*Node {
 			}
 		}
 		if node := m.wanted[longest]; node != nil {
-			nodes = append(nodes, node)
+			if nodes == nil { // most texts have no match
+				nodes = sets.New[*Node]()
+			}
+			nodes.Insert(node)
 		}
 		start += len(longest)
 	}
@@ -179,7 +183,7 @@ func (m *mentionSearch) walk(value any) {
 // record adds m.path to the mentions of each node that text names, and reports whether it names any.
 func (m *mentionSearch) record(text string) bool {
 	nodes := m.find(text)
-	for _, node := range nodes {
+	for node := range nodes {
 		if m.fields >= maxFieldsPerResource || m.isItem(node, text) {
 			continue
 		}
@@ -189,11 +193,8 @@ func (m *mentionSearch) record(text string) bool {
 			m.found[node] = mentions
 		}
 		mention := &mentions[len(mentions)-1]
-		if len(mention.Fields) == maxFieldsPerMention {
-			continue
-		}
-		if field := m.formatPath(); !slices.Contains(mention.Fields, field) {
-			mention.Fields = append(mention.Fields, field)
+		if len(mention.Fields) < maxFieldsPerMention {
+			mention.Fields = append(mention.Fields, m.formatPath())
 			m.fields++
 		}
 	}

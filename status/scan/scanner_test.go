@@ -93,7 +93,7 @@ func (o testObject) encode(t *testing.T, defaultName string) *json.RawMessage {
 // locationSummary holds the parts of a Location that the tests compare.
 type locationSummary struct {
 	Path, NodeField, Pattern string
-	Existing, Entries        int
+	Existing                 int
 	Stale, Unrelated         []string
 	Object                   string // NAMESPACE/NAME or NAME; empty if the stale entries are in several objects
 }
@@ -110,13 +110,11 @@ func scanObjects(t *testing.T, nodes *nodeNames, objects ...testObject) []locati
 
 	var summaries []locationSummary
 	for _, location := range s.locations() {
-		counts := location.count(nil)
 		summaries = append(summaries, locationSummary{
 			Path:      location.Path,
 			NodeField: location.NodeField,
 			Pattern:   location.Pattern(),
 			Existing:  location.Existing,
-			Entries:   int(counts.Total()),
 			Stale:     location.PossiblyStale,
 			Unrelated: location.Unrelated,
 			Object:    qualifiedName(location.Object.Namespace, location.Object.Name),
@@ -135,11 +133,11 @@ func TestLocations(t *testing.T) {
 		// Recognized: each of these cases yields one location.
 		"map keys": {
 			objects: []testObject{{namespace: "ns", name: "a", status: `{"nodes": {"n1": {}, "n2": {}, "gone1": {}}}`}},
-			want:    []locationSummary{{Path: "status.nodes", Existing: 2, Entries: 3, Stale: []string{"gone1"}, Object: "ns/a"}},
+			want:    []locationSummary{{Path: "status.nodes", Existing: 2, Stale: []string{"gone1"}, Object: "ns/a"}},
 		},
 		"list of strings": {
 			objects: []testObject{{status: `{"attached": ["n1", "n2", "gone1"]}`}},
-			want:    []locationSummary{{Path: "status.attached", Existing: 2, Entries: 3, Stale: []string{"gone1"}, Object: "object-0"}},
+			want:    []locationSummary{{Path: "status.attached", Existing: 2, Stale: []string{"gone1"}, Object: "object-0"}},
 		},
 		"list of objects": {
 			objects: []testObject{{status: `{"pool": {"members": [
@@ -148,38 +146,38 @@ func TestLocations(t *testing.T) {
 				{"node": "gone1", "state": "Ready"}
 			]}}`}},
 			want: []locationSummary{
-				{Path: "status.pool.members", NodeField: "node", Existing: 2, Entries: 3, Stale: []string{"gone1"}, Object: "object-0"},
+				{Path: "status.pool.members", NodeField: "node", Existing: 2, Stale: []string{"gone1"}, Object: "object-0"},
 			},
 		},
 		"nested field of list items": {
 			objects: []testObject{{status: `{"a": [{"ref": {"name": "n1"}}, {"ref": {"name": "n2"}}]}`}},
-			want:    []locationSummary{{Path: "status.a", NodeField: "ref.name", Existing: 2, Entries: 2}},
+			want:    []locationSummary{{Path: "status.a", NodeField: "ref.name", Existing: 2}},
 		},
 		"several objects": {
 			objects: []testObject{
 				{status: `{"nodes": {"n1": {}, "gone1": {}}}`},
 				{status: `{"nodes": {"n2": {}, "gone1": {}}}`},
 			},
-			want: []locationSummary{{Path: "status.nodes", Existing: 2, Entries: 4, Stale: []string{"gone1"}}},
+			want: []locationSummary{{Path: "status.nodes", Existing: 2, Stale: []string{"gone1"}}},
 		},
 		// A key that is not a lowercase or camelCase word, such as "img:1", is data. Such keys share the path segment "*".
 		"lists below data keys": {
 			objects: []testObject{{status: `{"failures": {"img:1": [{"node": "n1"}], "img:2": [{"node": "n2"}]}}`}},
-			want:    []locationSummary{{Path: "status.failures.*", NodeField: "node", Existing: 2, Entries: 2}},
+			want:    []locationSummary{{Path: "status.failures.*", NodeField: "node", Existing: 2}},
 		},
 		"objects named after Nodes": {
 			objects: []testObject{{name: "n1"}, {name: "n2"}, {name: "gone1"}},
-			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Entries: 3, Stale: []string{"gone1"}, Object: "gone1"}},
+			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Stale: []string{"gone1"}, Object: "gone1"}},
 		},
 		"exactly half are existing Nodes": {
 			objects: []testObject{{status: `{"a": ["n1", "n2", "x1", "y1"]}`}},
-			want:    []locationSummary{{Path: "status.a", Existing: 2, Entries: 4, Stale: []string{"x1", "y1"}, Object: "object-0"}},
+			want:    []locationSummary{{Path: "status.a", Existing: 2, Stale: []string{"x1", "y1"}, Object: "object-0"}},
 		},
 
 		"one existing Node in a field that says so": {
 			objects: []testObject{{status: `{"nodeRefs": [{"name": "n1"}, {"name": "gone1"}]}`}},
 			want: []locationSummary{
-				{Path: "status.nodeRefs", NodeField: "name", Existing: 1, Entries: 2, Stale: []string{"gone1"}, Object: "object-0"},
+				{Path: "status.nodeRefs", NodeField: "name", Existing: 1, Stale: []string{"gone1"}, Object: "object-0"},
 			},
 		},
 		"hostname label with owners and finalizers": {
@@ -187,7 +185,7 @@ func TestLocations(t *testing.T) {
 				{hostname: "n1", ownerKind: "App", finalizers: []string{"f"}},
 				{hostname: "old-pool.a1", ownerKind: "App", finalizers: []string{"f"}},
 			},
-			want: []locationSummary{{Path: HostnameLabelPath, Existing: 1, Entries: 2, Stale: []string{"old-pool.a1"}, Object: "object-1"}},
+			want: []locationSummary{{Path: HostnameLabelPath, Existing: 1, Stale: []string{"old-pool.a1"}, Object: "object-1"}},
 		},
 		"node named in several ways": {
 			objects: []testObject{
@@ -197,20 +195,20 @@ func TestLocations(t *testing.T) {
 				{hostname: "n1", spec: `{"nodeName": "n1"}`, finalizers: []string{"a.io/n1"}},
 				{name: "gone1", hostname: "gone1", spec: `{"nodeName": "gone1"}`, status: `{"nodes": ["gone1"]}`},
 			},
-			want: []locationSummary{{Path: SpecNodeNamePath, Existing: 3, Entries: 5, Stale: []string{"gone1"}, Object: "gone1"}},
+			want: []locationSummary{{Path: SpecNodeNamePath, Existing: 3, Stale: []string{"gone1"}, Object: "gone1"}},
 		},
 		"spec of another shape": {
 			objects: []testObject{{spec: `"text"`, hostname: "n1"}, {spec: `{"nodeName": [1]}`, hostname: "n2"}},
-			want:    []locationSummary{{Path: HostnameLabelPath, Existing: 2, Entries: 2}},
+			want:    []locationSummary{{Path: HostnameLabelPath, Existing: 2}},
 		},
 		// The existing Nodes of a kept object still reveal the location.
 		"kept object": {
 			objects: []testObject{{keep: true, status: `{"a": ["n1", "n2", "gone1", "gone2"]}`}, {status: `{"a": ["gone2"]}`}},
-			want:    []locationSummary{{Path: "status.a", Existing: 2, Entries: 3, Stale: []string{"gone2"}}},
+			want:    []locationSummary{{Path: "status.a", Existing: 2, Stale: []string{"gone2"}}},
 		},
 		"ordinary word": {
 			objects: []testObject{{name: "n1"}, {name: "n2"}, {name: "global"}},
-			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Entries: 2, Unrelated: []string{"global"}}},
+			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Unrelated: []string{"global"}}},
 		},
 
 		// Not recognized: the remaining cases yield no location.
@@ -279,7 +277,7 @@ func TestNodeNamesWithoutDigits(t *testing.T) {
 	nodes := newNodes(t, "alpha", "beta", "gamma")
 	got := scanObjects(t, nodes, testObject{status: `{"nodes": {"alpha": {}, "beta": {}, "delta": {}}}`})
 	framework.Equal(t, got, []locationSummary{
-		{Path: "status.nodes", Existing: 2, Entries: 3, Stale: []string{"delta"}, Object: "object-0"},
+		{Path: "status.nodes", Existing: 2, Stale: []string{"delta"}, Object: "object-0"},
 	})
 }
 
@@ -358,8 +356,9 @@ func TestMostlyStaleLocations(t *testing.T) {
 				t.Fatalf("got %d locations, want 1", len(locations))
 			}
 			got := locations[0]
+			framework.Equal(t, got.Existing+len(got.Stale), tc.wantEntries)
 			got.Stale, got.Object = nil, "" // TestLocations covers these
-			framework.Equal(t, got, locationSummary{Path: tc.wantPath, Existing: liveWorkers, Entries: tc.wantEntries})
+			framework.Equal(t, got, locationSummary{Path: tc.wantPath, Existing: liveWorkers})
 		})
 	}
 
@@ -392,41 +391,41 @@ func TestFinalizerLocations(t *testing.T) {
 	}{
 		"prefix": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-node-10", "b.io/f-audit-2"},
-			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"node-10"}},
+			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Stale: []string{"node-10"}},
 		},
 		"suffix": {
 			finalizers: []string{"node-1-done", "node-2-done", "node-3-done", "in-use"},
-			want:       &locationSummary{Pattern: "^(.+)-done$", Existing: 2, Entries: 3, Stale: []string{"node-3"}},
+			want:       &locationSummary{Pattern: "^(.+)-done$", Existing: 2, Stale: []string{"node-3"}},
 		},
 		// The first finalizer also contains node-1, but must count for node-1-gpu.
 		"longest Node name": {
 			finalizers: []string{"a.io/f-node-1-gpu", "a.io/f-node-2", "a.io/f-node-3"},
-			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"node-3"}},
+			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Stale: []string{"node-3"}},
 		},
 		"mostly stale": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-node-3", "a.io/f-node-4", "a.io/f-node-5"},
 			want: &locationSummary{
-				Pattern: prefixPattern, Existing: 2, Entries: 5, Stale: []string{"node-3", "node-4", "node-5"},
+				Pattern: prefixPattern, Existing: 2, Stale: []string{"node-3", "node-4", "node-5"},
 			},
 		},
 		// The pattern would also match "cleanup", which, unlike the Node names, has no digit.
 		"ordinary finalizer": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-cleanup"},
 			want: &locationSummary{
-				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"cleanup"},
+				Pattern: prefixPattern, Existing: 2, Unrelated: []string{"cleanup"},
 			},
 		},
 		// The pattern would extract "b-node-2" from a finalizer that belongs to the existing node-2.
 		"longer prefix, live": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-b-node-2"},
 			want: &locationSummary{
-				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"b-node-2"},
+				Pattern: prefixPattern, Existing: 2, Unrelated: []string{"b-node-2"},
 			},
 		},
 		// "v2" has a digit, but lacks the dash of the Node names.
 		"another naming scheme": {
 			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-v2"},
-			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"v2"}},
+			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Stale: []string{"v2"}},
 		},
 
 		// A pattern requires two existing Nodes with the same text around their names, set off by separators.
@@ -542,13 +541,17 @@ func TestDeepObjectsTakeLinearSpace(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		s := newScanner(nodes)
 		s.addObject(&obj)
-		fields := (&nameMatcher{name: "n1"}).appendFields(nil, obj.Status, "status")
+		node := &Node{}
+		search := &search{byName: map[string]*Node{"n1": node}, result: &Result{}}
+		mentions := &mentionSearch{matcher: search.newMatcher(), found: map[*Node][]Mention{}}
+		mentions.walk(obj.Status)
+		fields := mentions.found[node][0].Fields
 		runtime.ReadMemStats(&after)
 
 		if allocated := int(after.TotalAlloc - before.TotalAlloc); allocated > 100*len(value) {
 			t.Errorf("%s: allocated %d bytes for an object of %d", name, allocated, len(value))
 		}
-		if !s.incomplete || len(fields) != maxReferenceFields {
+		if !s.incomplete || len(fields) != maxFieldsPerMention {
 			t.Errorf("%s: got incomplete %t and %d fields", name, s.incomplete, len(fields))
 		}
 	}
