@@ -99,6 +99,9 @@ func (t *TargetReport) Append(other *TargetReport) {
 // AddPathHints adds a message for each of the target's paths that appears to be misconfigured, because it matches
 // nothing in any resource. The state does not change.
 func (t *TargetReport) AddPathHints(target *Target) {
+	if target.FromPreset {
+		return
+	}
 	for i, usage := range t.PathUsage {
 		switch {
 		case usage == PathMissing:

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -87,6 +88,8 @@ type Target struct {
 	// Nodes, unless empty, limits a plan to the items of these nodes and their aliases. Exactly these names count as
 	// trusted. MaxStale still applies to the items of all nodes.
 	Nodes []string `json:"-"`
+	// FromPreset marks a built-in target. If its paths match nothing, the product has written nothing yet.
+	FromPreset bool `json:"-"`
 	// MaxStale is the percentage of stale items, or of Nodes deleted within an hour, above which removals are held for an
 	// hour. Must be between 1 and 100. Defaults to 50.
 	MaxStale int `json:"-"`
@@ -98,12 +101,20 @@ type Target struct {
 type Objects struct {
 	// NodeName locates the node name in an object. Required for objects. The resource must not be Nodes.
 	NodeName NodeNameSource `json:"nodeName"`
+	// MatchAnnotations limits the target to the objects that have all of these annotations, with these values. Use it if
+	// no label tells which objects belong to Nodes.
+	MatchAnnotations map[string]string `json:"matchAnnotations,omitempty"`
 	// KeepIfAnnotated is the key of an annotation that protects an object from deletion, whatever its value.
 	KeepIfAnnotated string `json:"keepIfAnnotated,omitempty"`
 	// IgnoreOwnerKinds lists kinds of owners that outlive nodes, such as {group: ceph.rook.io, kind: CephCluster}. An
 	// owner of these kinds does not protect an object from deletion, but any other owner still does. Such an owner usually
 	// has other dependents too, so labelSelector must have an = or in requirement.
 	IgnoreOwnerKinds []metav1.GroupKind `json:"ignoreOwnerKinds,omitempty"`
+}
+
+// Matches reports whether an object with these annotations satisfies MatchAnnotations.
+func (o *Objects) Matches(annotations map[string]string) bool {
+	return labels.ValidatedSetSelector(o.MatchAnnotations).Matches(labels.Set(annotations))
 }
 
 // NodeNameSource locates the node name in an object. Exactly one of name, label and field must be set.

@@ -77,7 +77,7 @@ func validateTargets(cfg *Config) field.ErrorList {
 		claimName(target.Name, itemPath)
 		// The chart's RBAC rules for entries do not expect a selector.
 		if target.Objects != nil || target.LabelSelector != "" {
-			const detail = "nodeName, labelSelector, keepIfAnnotated and ignoreOwnerKinds are allowed only in the list of objects"
+			const detail = "nodeName, labelSelector, matchAnnotations, keepIfAnnotated and ignoreOwnerKinds are allowed only in the list of objects"
 			allErrs = append(allErrs, field.Forbidden(itemPath, detail))
 			continue
 		}

@@ -149,7 +149,7 @@ func configSchema() schema {
 	// Both lists have the same Go type.
 	entryTarget := cfg.property("entries")["items"].(schema)
 	entryTarget["required"] = []string{"name", "resource", "paths"}
-	for _, name := range []string{"nodeName", "labelSelector", "keepIfAnnotated", "ignoreOwnerKinds"} {
+	for _, name := range []string{"nodeName", "labelSelector", "matchAnnotations", "keepIfAnnotated", "ignoreOwnerKinds"} {
 		delete(entryTarget["properties"].(schema), name)
 	}
 	objectTarget := cfg.property("objects")["items"].(schema)

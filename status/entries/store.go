@@ -54,7 +54,11 @@ func (s *Store) Keys(ctx context.Context) ([]types.NamespacedName, error) {
 	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
 	opts := metav1.ListOptions{LabelSelector: s.target.LabelSelector}
 	err := kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
-		if len(s.target.Names) == 0 || slices.Contains(s.target.Names, obj.Name) {
+		// Each key costs a GET, and few resources have a given annotation.
+		mayHaveEntries := slices.ContainsFunc(s.target.Paths, func(p document.EntryPath) bool {
+			return len(p.Keys) == 0 || slices.ContainsFunc(p.Keys, func(key string) bool { return obj.Annotations[key]+obj.Labels[key] != "" })
+		})
+		if slices.Contains(s.target.Names, obj.Name) || (len(s.target.Names) == 0 && mayHaveEntries) {
 			keys = append(keys, types.NamespacedName{Namespace: obj.Namespace, Name: obj.Name})
 		}
 		return nil

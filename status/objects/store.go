@@ -63,6 +63,9 @@ func (s *Store) Read(ctx context.Context, _ types.NamespacedName, visit func(*st
 	s.owners.reset(s.clock.Now())
 	usage := status.PathEmpty
 	add := func(obj *metav1.PartialObjectMetadata, raw json.RawMessage) error {
+		if !s.target.Objects.Matches(obj.Annotations) {
+			return nil
+		}
 		item, err := s.newItem(&obj.ObjectMeta, raw)
 		if err != nil {
 			return err

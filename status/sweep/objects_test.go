@@ -86,6 +86,18 @@ func TestNodeNameSources(t *testing.T) {
 	}
 }
 
+func TestMatchAnnotations(t *testing.T) {
+	f := newObjectFixture(t, liveNodes(1))
+	f.target.Objects.MatchAnnotations = map[string]string{"role": "a+b"}
+	f.applyObject("live-0", "annotations: {role: a+b}", "")
+	f.applyObject("stale", "annotations: {role: a+b, other: x}", "")
+	f.applyObject("other-value", "annotations: {role: a}", "")
+	f.applyObject("unannotated", "", "")
+
+	f.sweepUntilIdle()
+	f.expectRemaining("live-0", "other-value", "unannotated")
+}
+
 // TestObjectProtection verifies which finalizers, annotations and owners keep an object whose Node does not exist, and the
 // reason that is reported for each.
 func TestObjectProtection(t *testing.T) {

@@ -47,7 +47,7 @@ var (
 				Resource:      gadgets,
 				Namespace:     "ns",
 				LabelSelector: "app=a",
-				Objects:       &status.Objects{NodeName: status.NodeNameSource{Name: true}},
+				Objects:       &status.Objects{NodeName: status.NodeNameSource{Name: true}, MatchAnnotations: map[string]string{"role": "r"}},
 			},
 		},
 	}
@@ -74,7 +74,7 @@ const (
 	mapRecord    = recordHeader + widgetRef + `"entries": [{"path": "status.map", "key": "k/~", "value": {"node": "a"}}]}`
 	listRecord   = recordHeader + widgetRef + `"entries": [{"path": "status.list", "index": 1, "value": "a-x"}]}`
 	objectRecord = recordHeader + gadgetRef + `"manifest": {"apiVersion": "example.com/v1", "kind": "Gadget", ` +
-		`"metadata": {"name": "a", "namespace": "ns", "uid": "u", "labels": {"app": "a"}}}}`
+		`"metadata": {"name": "a", "namespace": "ns", "uid": "u", "annotations": {"role": "r"}, "labels": {"app": "a"}}}}`
 )
 
 // mustReplace replaces all occurrences of a substring. It panics if there is none, because the test case would be void.
@@ -242,6 +242,7 @@ func TestValidate(t *testing.T) {
 		{name: "key and index", record: mustReplace(listRecord, `"index"`, `"key": "a-x", "index"`), wantErr: noTarget},
 		{name: "no value", record: mustReplace(mapRecord, `"value"`, `"ignored"`), wantErr: noTarget},
 		{name: "object of entry target", record: mustReplace(objectRecord, "gadgets", "widgets"), wantErr: noTarget},
+		{name: "unmatched annotation", record: mustReplace(objectRecord, `"role": "r"`, `"role": "s"`), wantErr: noTarget},
 		{name: "unselected object", record: mustReplace(objectRecord, `"app": "a"`, `"app": "b"`), wantErr: noTarget},
 		{
 			name:    "manifest with other name",

@@ -132,7 +132,7 @@ func allowsManifest(target *status.Target, record *status.UndoRecord) bool {
 	}
 
 	selector, err := labels.Parse(target.LabelSelector)
-	if err != nil || !selector.Matches(labels.Set(manifest.Labels)) {
+	if err != nil || !selector.Matches(labels.Set(manifest.Labels)) || !target.Objects.Matches(manifest.Annotations) {
 		return false
 	}
 

@@ -46,6 +46,7 @@ objects:
   namespace: ""
   nodeName: {label: nfd.node.kubernetes.io/node-name, pattern: "^node-(.+)$"}
   labelSelector: app=x
+  matchAnnotations: {example.com/role: worker}
   trusted: true
   keepIfAnnotated: example.com/keep
   ignoreOwnerKinds: [{group: example.com, kind: Cluster}]

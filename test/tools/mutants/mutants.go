@@ -93,6 +93,8 @@ var mutants = []mutant{
 		"status/target_validation.go", "if t.Resource.GroupResource() == kube.Nodes", "if false && t.Resource.GroupResource() == kube.Nodes"},
 	{"ignoring owners requires a label selector", "./status", "TestCompleteValidatesOwnerKinds",
 		"status/target_validation.go", "len(t.IgnoreOwnerKinds) > 0", "false"},
+	{"matchAnnotations limits a target", "./status/sweep", "TestMatchAnnotations",
+		"status/objects/store.go", "!s.target.Objects.Matches(obj.Annotations)", "false"},
 	{"dependents are not orphaned", presets, "TestPresets/rook",
 		"status/kube/client.go", "metav1.DeletePropagationBackground", "metav1.DeletePropagationOrphan"},
 
