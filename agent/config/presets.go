@@ -15,7 +15,7 @@ import (
 )
 
 // presetFiles holds one configuration file per preset. A file sets nothing but targets, and starts with a comment of
-// up to three paragraphs, which become Preset.Summary, Preset.Origin and Preset.CheckedAgainst.
+// five paragraphs: the summary, "Impact: ...", "Upstream: ...", "Written by ..." and "Checked against ...".
 //
 //go:embed presets/*.yaml
 var presetFiles embed.FS
@@ -26,16 +26,21 @@ type Preset struct {
 	Name string
 	// Summary describes the stale state that the preset covers.
 	Summary string
-	// Origin describes which component writes that state, and how it is cleaned up without unstale.
+	// Impact says in one sentence what an operator suffers from that state.
+	Impact string
+	// Upstream says whether the product still leaks at CheckedAgainst: "Leaks.", "Leaks in some cases.", "Fixed.",
+	// "Cleans up." or "Not verified.", followed by one sentence.
+	Upstream string
+	// Origin describes which component writes that state, and what else to know before removing it.
 	Origin string
 	// CheckedAgainst names the upstream repositories and revisions whose source was compared with the targets, such as
-	// "owner/repo@0123abc (2026-07-01)". It is empty if the preset has not been checked.
+	// "owner/repo@0123abc (2026-07-01)".
 	CheckedAgainst string
 	// DetectionGroup is the API group whose presence shows that a cluster needs the preset, or empty if there is none. It
 	// is the group of the first target if that is a custom resource, unless the file has "# +detectionGroup=GROUP".
 	DetectionGroup string
-	// AnyNamespace is true if the file has "# +anyNamespace": label selectors alone identify the product's objects, and
-	// the namespace of a target only limits the permissions of agents. The CLI then searches all namespaces.
+	// AnyNamespace is true if the file has "# +anyNamespace": labels or annotations alone identify the product's objects,
+	// and the namespace and names of a target only limit the permissions of agents. The CLI then ignores both.
 	AnyNamespace bool
 	// YAML is the preset's source, a valid configuration file.
 	YAML string
@@ -83,7 +88,15 @@ func loadPreset(name string) (Preset, bool) {
 		panic(fmt.Sprintf("invalid preset %s:\n%v", name, err))
 	}
 	preset := Preset{Name: name, YAML: string(data), Entries: cfg.Entries, Objects: cfg.Objects, Kernel: cfg.Kernel}
-	preset.Summary, preset.Origin, preset.CheckedAgainst = parsePresetHeader(preset.YAML)
+	header, _, _ := strings.Cut(preset.YAML, "\napiVersion:")
+	paragraph := func(prefix string) string {
+		_, text, _ := strings.Cut("\n#\n"+header, "\n#\n# "+prefix)
+		text, _, _ = strings.Cut(text, "\n#\n")
+		return strings.ReplaceAll(text, "\n# ", " ")
+	}
+	preset.Summary, preset.Impact, preset.Upstream = paragraph(""), paragraph("Impact: "), paragraph("Upstream: ")
+	preset.Origin = "Written by " + paragraph("Written by ")
+	preset.CheckedAgainst = strings.TrimSuffix(paragraph("Checked against "), ".")
 	preset.AnyNamespace = strings.Contains(preset.YAML, "\n# +anyNamespace\n")
 	if _, rest, ok := strings.Cut(preset.YAML, "\n# +detectionGroup="); ok {
 		preset.DetectionGroup, _, _ = strings.Cut(rest, "\n")
@@ -93,24 +106,6 @@ func loadPreset(name string) (Preset, bool) {
 		}
 	}
 	return preset, true
-}
-
-// parsePresetHeader splits the comment at the top of a preset file into its paragraphs, and returns each paragraph as a
-// single line. The optional third paragraph has the form "Checked against REVISIONS." checkedAgainst holds only the
-// REVISIONS part.
-func parsePresetHeader(text string) (summary, origin, checkedAgainst string) {
-	const paragraphBreak = "\n#\n"
-	header, _, _ := strings.Cut(text, "\napiVersion:")
-	description, revisions, _ := strings.Cut(header, paragraphBreak+"# Checked against ")
-	summary, origin, _ = strings.Cut(description, paragraphBreak)
-	checkedAgainst = strings.TrimSuffix(joinCommentLines(revisions), ".")
-	return joinCommentLines(summary), joinCommentLines(origin), checkedAgainst
-}
-
-// joinCommentLines converts the lines of a YAML comment to a single line without comment markers.
-func joinCommentLines(comment string) string {
-	comment = strings.TrimPrefix(comment, "# ")
-	return strings.ReplaceAll(comment, "\n# ", " ")
 }
 
 // addPresets inserts the targets of cfg.Presets before cfg's own. It skips a target whose name the file or an earlier
@@ -140,6 +135,11 @@ func addPresets(cfg *Config) field.ErrorList {
 			continue
 		}
 
+		for _, targets := range [][]status.Target{preset.Entries, preset.Objects} {
+			for j := range targets {
+				targets[j].FromPreset = true
+			}
+		}
 		entries = append(entries, slices.DeleteFunc(preset.Entries, isTargetTaken)...)
 		objects = append(objects, slices.DeleteFunc(preset.Objects, isTargetTaken)...)
 		if kernel := preset.Kernel; kernel != nil {

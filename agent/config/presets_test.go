@@ -1,19 +1,21 @@
 package config
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/test/framework"
 )
 
 // untrustedPresets lists the presets whose resources also contain names that are not node names.
-var untrustedPresets = []string{"calico-ipam", "ovn-kubernetes"}
+var untrustedPresets = []string{"calico-ipam", "kured", "ovn-kubernetes"}
 
 // TestPresetsAreValid verifies that every preset file can be loaded, is documented and has targets. A preset's entry
-// and object targets must be trusted, unless untrustedPresets lists the preset.
+// and object targets must be trusted, unless untrustedPresets lists the preset, and then they must not be.
 func TestPresetsAreValid(t *testing.T) {
 	presets := Presets()
 	framework.Equal(t, len(presets), len(mustGlob(t, "presets/*.yaml")))
@@ -31,8 +33,8 @@ func TestPresetsAreValid(t *testing.T) {
 
 			// An untrusted target cannot clean up after nodes that were deleted before unstale was installed.
 			for _, target := range mustParse(t, "presets: ["+preset.Name+"]").StatusTargets() {
-				if !target.Trusted && !slices.Contains(untrustedPresets, preset.Name) {
-					t.Errorf("target %s is not trusted", target.Name)
+				if target.Trusted == slices.Contains(untrustedPresets, preset.Name) {
+					t.Errorf("target %s has trusted: %v", target.Name, target.Trusted)
 				}
 			}
 		})
@@ -42,19 +44,17 @@ func TestPresetsAreValid(t *testing.T) {
 // assertPresetHeader checks that the comment at the top of a preset's file has the expected paragraphs.
 func assertPresetHeader(t *testing.T, preset *Preset) {
 	t.Helper()
-	const minSummaryLength = 20
-	isSentence := len(preset.Summary) >= minSummaryLength && strings.HasSuffix(preset.Summary, ".")
-	if !isSentence || strings.ContainsAny(preset.Summary, "#\n") {
-		t.Errorf("Summary = %q, want complete sentences on one line", preset.Summary)
-	}
-	if !strings.HasPrefix(preset.Origin, "Written by ") || !strings.Contains(strings.ToLower(preset.Origin), "cleaned up") {
-		t.Errorf(`Origin = %q, want "Written by ..." followed by how the state is cleaned up`, preset.Origin)
-	}
-	if strings.Contains(preset.Origin, "#\n") || strings.Contains(preset.Origin, "Checked against") {
-		t.Errorf(`Origin = %q, want one paragraph, and "Checked against ..." in a paragraph of its own`, preset.Origin)
-	}
-	if preset.CheckedAgainst == "" {
-		t.Error(`preset does not record its upstream version; add a "Checked against ..." paragraph`)
+	const sentence = `[^.#\n]([^.#\n]|\.[^ ]|#\d){20,}\.`
+	for _, paragraph := range []struct{ name, text, pattern string }{
+		{"Summary", preset.Summary, `^[^#\n]{20,}\.$`},
+		{"Impact", preset.Impact, `^` + sentence + `$`},
+		{"Upstream", preset.Upstream, `^(Leaks|Leaks in some cases|Fixed|Cleans up|Not verified)\. ` + sentence + `$`},
+		{"Origin", preset.Origin, `^Written by .+\.$`},
+		{"CheckedAgainst", preset.CheckedAgainst, `\w/[\w-]+(@[0-9a-f]{7}|[@ ]v\d)`},
+	} {
+		if !regexp.MustCompile(paragraph.pattern).MatchString(paragraph.text) {
+			t.Errorf("%s = %q, want a match of %s", paragraph.name, paragraph.text, paragraph.pattern)
+		}
 	}
 }
 
@@ -67,6 +67,11 @@ func TestPresetsSetOnlyTargets(t *testing.T) {
 				t.Fatal(err)
 			}
 			copied.Presets = []string{preset.Name}
+			for _, targets := range [][]status.Target{copied.Entries, copied.Objects} {
+				for i := range targets {
+					targets[i].FromPreset = true
+				}
+			}
 			body := "presets: [" + preset.Name + "]"
 			framework.Equal(t, mustParse(t, body), copied)
 			if preset.Kernel != nil {
@@ -94,6 +99,16 @@ func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 			wantNode: "",
 		},
 		{
+			name:     "manual lock in full form",
+			lock:     `{"nodeID":"manual","metadata":{"unschedulable":false},"created":"2026-07-01T12:00:00Z","TTL":0}`,
+			wantNode: "",
+		},
+		{
+			name:     "node whose name starts with manual",
+			lock:     `{"nodeID":"manual-1","metadata":{"unschedulable":false},"created":"2026-07-01T12:00:00Z","TTL":0}`,
+			wantNode: "manual-1",
+		},
+		{
 			name:     "list of locks",
 			lock:     `{"maxOwners":2,"locks":[{"nodeID":"worker-10","metadata":{},"created":"2026-07-01T12:00:00Z","TTL":0}]}`,
 			wantNode: "",
@@ -102,6 +117,30 @@ func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			framework.Equal(t, document.FirstGroup(pattern, test.lock), test.wantNode)
 		})
+	}
+}
+
+// TestScyllaPresetCapturesWholeNames verifies that the pattern finds exactly the node name in each kind of condition, even
+// if the name has the same words as the rest of the type, and nothing in the conditions of the NodeConfig itself.
+func TestScyllaPresetCapturesWholeNames(t *testing.T) {
+	pattern := mustParse(t, "presets: [scylla-operator]").StatusTargets()[0].Paths[1].Pattern
+	prefixes := []string{"Node", "NodeSetup", "NodeTune", "JobControllerNodeTune"}
+	for _, controller := range []string{"Raid", "Filesystem", "Mount", "LoopDevice"} {
+		prefixes = append(prefixes, controller+"ControllerNodeSetup", controller+"ControllerNode") // the second is from older releases
+	}
+	names := []string{"a", "10.0.0.1", "ip-10-0-0-1.ec2.internal", "setup", "setup-1", "tune1", "node", "nodesetupdegraded", "db-available"}
+	for _, suffix := range []string{"Available", "Progressing", "Degraded"} {
+		for _, prefix := range prefixes {
+			for _, name := range names {
+				framework.Equal(t, document.FirstGroup(pattern, prefix+name+suffix), name)
+			}
+		}
+		for _, format := range []string{
+			"%s", "Node%s", "NodeSetup%s", "NodeTune%s", "Nodes", "NamespaceController%s", "DaemonSetController%s",
+			"RaidControllerNodeSetup%s", "NodeUpgradeworker-1%s", "Nodeworker-1%sSoon",
+		} {
+			framework.Equal(t, document.FirstGroup(pattern, strings.ReplaceAll(format, "%s", suffix)), "")
+		}
 	}
 }
 

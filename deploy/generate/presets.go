@@ -12,7 +12,8 @@ import (
 func presetsTable() string {
 	var rows strings.Builder
 	for _, p := range config.Presets() {
-		fmt.Fprintf(&rows, "| %s | %s | %s | %s | %s |\n", p.Name, p.Summary, p.Origin, presetAction(&p), p.CheckedAgainst)
+		fmt.Fprintf(&rows, "| %s | %s %s | %s | %s Checked against %s. | %s |\n",
+			p.Name, p.Summary, p.Origin, p.Impact, p.Upstream, p.CheckedAgainst, presetAction(&p))
 	}
 	return rows.String()
 }

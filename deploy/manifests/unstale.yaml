@@ -58,10 +58,11 @@ data:
     kind: AgentConfiguration
     mode: Report
     presets:
+    - bpfman
     - calico-ipam
-    - cilium-nodes
     - falco-operator
     - frr-k8s
+    - k0s
     - kruise
     - kserve
     - kubernetes
@@ -69,12 +70,11 @@ data:
     - longhorn
     - metallb
     - nfd
-    - nmstate
-    - node-readiness
     - nodewright
     - nri-plugins
     - ovn-kubernetes
     - piraeus
+    - scylla-operator
     - security-profiles-operator
     - sriov
     - trident
@@ -122,8 +122,6 @@ rules:
 - {apiGroups: ["serving.kserve.io"], resources: ["localmodelnamespacecaches"], verbs: [get, list]}
 # nfd-feature-groups
 - {apiGroups: ["nfd.k8s-sigs.io"], resources: ["nodefeaturegroups"], verbs: [get, list]}
-# node-readiness-rules
-- {apiGroups: ["readiness.node.x-k8s.io"], resources: ["nodereadinessrules"], verbs: [get, list]}
 # nodewright-skyhooks
 - {apiGroups: ["skyhook.nvidia.com"], resources: ["skyhooks"], verbs: [get, list]}
 # nodewright-skyhooks-priority
@@ -150,6 +148,8 @@ rules:
 - {apiGroups: ["k8s.ovn.org"], resources: ["egressfirewalls"], verbs: [get, list]}
 # ovn-external-routes
 - {apiGroups: ["k8s.ovn.org"], resources: ["adminpolicybasedexternalroutes"], verbs: [get, list]}
+# scylla-node-configs
+- {apiGroups: ["scylla.scylladb.com"], resources: ["nodeconfigs"], verbs: [get, list]}
 # spo-seccomp-profiles
 - {apiGroups: ["security-profiles-operator.x-k8s.io"], resources: ["seccompprofiles"], verbs: [get, list]}
 # spo-selinux-profiles
@@ -158,14 +158,20 @@ rules:
 - {apiGroups: ["security-profiles-operator.x-k8s.io"], resources: ["rawselinuxprofiles"], verbs: [get, list]}
 # spo-apparmor-profiles
 - {apiGroups: ["security-profiles-operator.x-k8s.io"], resources: ["apparmorprofiles"], verbs: [get, list]}
+# bpfman-cluster-application-states
+- {apiGroups: ["bpfman.io"], resources: ["clusterbpfapplicationstates"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# bpfman-application-states
+- {apiGroups: ["bpfman.io"], resources: ["bpfapplicationstates"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
 # calico-block-affinities
 - {apiGroups: ["crd.projectcalico.org"], resources: ["blockaffinities"], verbs: [list]}
 - {apiGroups: [""], resources: [pods], verbs: [get]}
-# cilium-nodes
-- {apiGroups: ["cilium.io"], resources: ["ciliumnodes"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # frr-node-states
 - {apiGroups: ["frrk8s.metallb.io"], resources: ["frrnodestates"], verbs: [list]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+# k0s-control-nodes
+- {apiGroups: ["autopilot.k0sproject.io"], resources: ["controlnodes"], verbs: [list]}
 - {apiGroups: [""], resources: [pods], verbs: [get]}
 # kserve-model-nodes
 - {apiGroups: ["serving.kserve.io"], resources: ["localmodelnodes"], verbs: [list]}
@@ -217,9 +223,6 @@ rules:
 - {apiGroups: [""], resources: [pods], verbs: [get]}
 # node-resource-topologies
 - {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
-# node-network-states
-- {apiGroups: ["nmstate.io"], resources: ["nodenetworkstates"], verbs: [list]}
 - {apiGroups: [""], resources: [pods], verbs: [get]}
 # node-resource-topologies
 - {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: [list]}

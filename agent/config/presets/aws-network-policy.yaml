@@ -1,8 +1,12 @@
 # Entries for released pod IPs in the BPF maps of the AWS network policy agent. Connections are removed; policy maps are
 # report-only.
 #
-# Written by the AWS network policy agent on each node. Cleaned up by that agent, unless it misses a pod deletion
+# Impact: A pod that reuses the IP can be admitted by the entries of the previous pod.
+#
+# Upstream: Leaks in some cases. The agent cleans up, unless it misses a pod deletion
 # (aws/aws-network-policy-agent#620).
+#
+# Written by the AWS network policy agent on each node.
 #
 # Checked against aws/aws-network-policy-agent@c8619c0 (2026-08-21).
 apiVersion: unstale.dev/v1alpha1

@@ -1,7 +1,11 @@
 # Entries for released pod IPs in the ipsets of Azure Network Policy Manager (NPM).
 #
-# Written by NPM on each node. Cleaned up by NPM, unless it is down or misses a pod update. It also resets its sets at
-# startup.
+# Impact: A pod that reuses the IP is subject to the network policies of the previous pod.
+#
+# Upstream: Leaks in some cases. NPM cleans up and resets its sets at startup, but not while it is down or if it misses
+# a pod update.
+#
+# Written by NPM on each node.
 #
 # Checked against Azure/azure-container-networking@cbd7560 (2026-08-20).
 apiVersion: unstale.dev/v1alpha1

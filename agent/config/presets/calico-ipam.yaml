@@ -1,15 +1,20 @@
 # Calico IPAM BlockAffinities of deleted nodes. Report-only, because releasing a block partially can assign one IP to
 # two pods.
 #
-# Written by Calico on each node. Cleaned up by calico-kube-controllers, except for blocks that it considers in use
-# (projectcalico/calico#8643). `calicoctl ipam check` finds those blocks.
+# Impact: The IP blocks of deleted nodes stay reserved, so the pool can run out of blocks.
+#
+# Upstream: Leaks in some cases. calico-kube-controllers cleans up, except for blocks that it considers in use
+# (projectcalico/calico#8643).
+#
+# Written by Calico on each node. `calicoctl ipam check` finds the leaked blocks.
 #
 # Checked against projectcalico/calico@87c1590 (2026-08-22).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-# The target is not trusted, because some affinities belong to load balancers instead of nodes.
+# The target is not trusted, because a Calico node need not be a Kubernetes Node. The pattern captures nothing for the
+# affinities of load balancers.
 objects:
 - name: calico-block-affinities
   resource: {group: crd.projectcalico.org, version: v1, resource: blockaffinities}
-  nodeName: {field: spec.node}
+  nodeName: {field: spec.node, pattern: "^(?:load-balancer|(.+))$"}
   mode: Report

@@ -1,7 +1,10 @@
 # Entries for released pod IPs in Calico's ipsets and BPF maps. Routes are removed; IP sets are report-only.
 #
-# Written by Felix on each node. Cleaned up by Felix, except for the connections of a reused IP
-# (projectcalico/calico#4152).
+# Impact: None is known for these tables.
+#
+# Upstream: Cleans up. Felix removes these entries, but not the connections of a reused IP (projectcalico/calico#4152).
+#
+# Written by Felix on each node.
 #
 # Checked against projectcalico/calico@87c1590 (2026-08-22).
 apiVersion: unstale.dev/v1alpha1

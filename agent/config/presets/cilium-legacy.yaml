@@ -1,7 +1,10 @@
 # Entries for deleted nodes in the status of Cilium network policies. Only older Cilium releases write them.
 #
-# Written by the Cilium agent on each node, in older releases. Cleaned up by the API server after an upgrade, because
-# the current CRDs no longer define status.nodes. Use this preset only while the older CRDs are installed.
+# Impact: Every policy grows with each node that the cluster ever had.
+#
+# Upstream: Fixed. The current CRDs no longer define status.nodes, so the API server drops it after an upgrade.
+#
+# Written by the Cilium agent on each node. Use this preset only while the older CRDs are installed.
 #
 # Checked against the CRDs of cilium/cilium v1.20.5 (2026-11-17), which do not define status.nodes.
 apiVersion: unstale.dev/v1alpha1

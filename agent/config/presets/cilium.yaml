@@ -1,7 +1,10 @@
 # Entries for released pod IPs in Cilium's endpoint and ipcache maps. Endpoints are removed; ipcache is report-only.
 #
-# Written by the Cilium agent on each node. Cleaned up by that agent, except for the previous IP of a running pod
-# (cilium/cilium#29571).
+# Impact: None has been observed beyond unused map entries.
+#
+# Upstream: Leaks in some cases. The agent cleans up, except for the previous IP of a running pod (cilium/cilium#29571).
+#
+# Written by the Cilium agent on each node.
 #
 # Checked against cilium/cilium v1.20.5 (2026-11-17).
 apiVersion: unstale.dev/v1alpha1

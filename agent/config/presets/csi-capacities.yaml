@@ -1,9 +1,13 @@
 # CSIStorageCapacities of deleted nodes, for the node-local ScyllaDB, Azure and hostpath CSI drivers. Needed only if the
 # driver does not run with --capacity-ownerref-level=0.
 #
-# Written by external-provisioner on each node (--node-deployment). Cleaned up by the Kubernetes garbage collector if a
-# pod owns them, as in the manifests of all three drivers. Not cleaned up if the DaemonSet owns them, which is
-# external-provisioner's default (kubernetes-csi/external-provisioner#1337).
+# Impact: The objects accumulate, and the scheduler has to cache and search all of them.
+#
+# Upstream: Leaks in some cases. The garbage collector deletes them if a pod owns them, as in the manifests of all three
+# drivers, but not if the DaemonSet does, which is external-provisioner's default
+# (kubernetes-csi/external-provisioner#1337).
+#
+# Written by external-provisioner on each node (--node-deployment).
 #
 # Checked against scylladb/local-csi-driver@a341561 (2026-08-21), Azure/local-csi-driver@cda8915 (2026-08-21),
 # kubernetes-csi/csi-driver-host-path@1f2b2e6 (2026-07-27) and kubernetes-csi/external-provisioner@0688604 (2026-08-17).

@@ -1,8 +1,12 @@
-# Finalizers of deleted nodes on the Rulesfiles, Plugins and Configs of the Falco operator. They grow without bound and
-# block the deletion of those objects. Removing the last one completes such a deletion.
+# Finalizers of deleted nodes on the Rulesfiles, Plugins and Configs of the Falco operator. Removing the last one
+# completes a pending deletion.
 #
-# Written by the artifact operator on each node. Not cleaned up in releases up to v0.4.1
-# (falcosecurity/falco-operator#377). The release candidates of v0.5.0 address the leak.
+# Impact: The finalizers grow without bound, and block the deletion of their objects.
+#
+# Upstream: Fixed. Releases up to v0.4.1 leak (falcosecurity/falco-operator#377), but the checked revision removes these
+# finalizers.
+#
+# Written by the artifact operator on each node.
 #
 # Checked against falcosecurity/falco-operator@13be954 (2026-08-20).
 apiVersion: unstale.dev/v1alpha1

@@ -1,7 +1,10 @@
 # FRR-K8s FRRNodeStates of deleted nodes.
 #
-# Written by the FRR-K8s daemon on each node. Cleaned up by the status cleaner, which was added in July 2025.
-# BGPSessionStates are owned by the daemon's pod and deleted with it.
+# Impact: Deleted nodes still appear to have an FRR configuration and status.
+#
+# Upstream: Fixed. The status cleaner, which was added in July 2025, deletes them.
+#
+# Written by the FRR-K8s daemon on each node. BGPSessionStates are owned by the daemon's pod and deleted with it.
 #
 # Checked against metallb/frr-k8s@43dd6d6 (2026-06-24).
 apiVersion: unstale.dev/v1alpha1

@@ -1,8 +1,11 @@
 # Pod placements on deleted nodes in OpenKruise PersistentPodStates. Report-only, because each entry also stores the
 # pod's annotations and zone.
 #
-# Written by kruise-manager when a pod becomes ready. Not cleaned up, so a pod that is pinned to the deleted node stays
-# Pending (openkruise/kruise#2582). If you remove the entry, also delete the pod.
+# Impact: A pod that is pinned to the deleted node stays Pending.
+#
+# Upstream: Leaks. Nothing removes the entries (openkruise/kruise#2582).
+#
+# Written by kruise-manager when a pod becomes ready. If you remove an entry, also delete the pod.
 #
 # Checked against openkruise/kruise@07169cf (2026-07-02).
 apiVersion: unstale.dev/v1alpha1

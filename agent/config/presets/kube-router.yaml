@@ -1,7 +1,10 @@
 # Entries for released pod IPs in kube-router's NetworkPolicy ipsets.
 #
-# Written by kube-router on each node. Cleaned up by kube-router, which rebuilds the sets on every sync, so entries are
-# stale only while it is down.
+# Impact: While kube-router is down, a pod that reuses the IP gets the access of the previous pod.
+#
+# Upstream: Cleans up. kube-router rebuilds the sets on every sync.
+#
+# Written by kube-router on each node.
 #
 # Checked against cloudnativelabs/kube-router@7c2c277 (2026-08-16).
 apiVersion: unstale.dev/v1alpha1

@@ -1,9 +1,13 @@
 # Leases, CSINodes and ResourceSlices of deleted nodes. Leases are deleted; the others are report-only, because their
 # Node owns them.
 #
-# Written by the kubelet and by drivers on each node. Cleaned up by the Kubernetes garbage collector, except for a Lease
-# that has no owner. A current kubelet does not create such a Lease. Other components also use kube-node-lease, so
-# unstale deletes a Lease only if it has expired and its holder equals its name.
+# Impact: None is known beyond unused objects.
+#
+# Upstream: Fixed. The garbage collector deletes all but a Lease without an owner, which a current kubelet does not
+# create.
+#
+# Written by the kubelet and by drivers on each node. Other components also use kube-node-lease, so unstale deletes a
+# Lease only if it has expired and its holder equals its name.
 #
 # Checked against kubernetes/kubernetes@v1.37.2.
 apiVersion: unstale.dev/v1alpha1

@@ -1,6 +1,10 @@
 # Kubescape host data of deleted nodes, in ten resources of the hostdata.kubescape.cloud group.
 #
-# Written by the Kubescape node agent. Not cleaned up as of August 2026 (kubescape/node-agent#963).
+# Impact: Up to ten objects stay in etcd for each node that the cluster ever had.
+#
+# Upstream: Leaks. Nothing deletes the objects (kubescape/node-agent#963).
+#
+# Written by the Kubescape node agent.
 #
 # Checked against kubescape/node-agent@de4676b (2026-08-22).
 apiVersion: unstale.dev/v1alpha1

@@ -1,14 +1,20 @@
-# A kured reboot lock held by a deleted node, which blocks all further reboots. Requires kured in kube-system with a
-# concurrency of 1.
+# A kured reboot lock held by a deleted node. Requires a concurrency of 1. Agents require the DaemonSet kured in
+# kube-system; for any other, copy the target and change its namespace and names.
 #
-# Written by kured on the node that is about to reboot. Not cleaned up unless kured runs with --lock-ttl
-# (kubereboot/kured#822). unstale waits for an hour, because on some clouds a Node is deleted while its machine reboots.
+# Impact: No node reboots again, so updates that need a reboot are not applied.
 #
-# Checked against kubereboot/kured@51220cc (2026-08-10).
+# Upstream: Leaks in some cases. The lock expires only if kured runs with --lock-ttl (kubereboot/kured#822).
+#
+# Written by kured on the node that is about to reboot, and by people, under any name, to pause reboots. A lock is
+# therefore removed only if agents have seen its holder as a Node, or with `unstale sweep kured --node NAME`. unstale
+# waits for an hour, because on some clouds a Node is deleted while its machine reboots.
+#
+# Checked against kubereboot/kured@51220cc (2026-08-10) and kubereboot/charts@8927217 (2026-07-29).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-# The pattern matches only a single lock written by kured. It skips a manual lock ({"nodeID":"manual"}), and a list of
-# locks, because removing the annotation would release all of them.
+# The annotation identifies the lock, so the CLI finds it in any DaemonSet. The namespace and the name limit what agents
+# may patch, because whoever can patch a DaemonSet can run code on every node.
+# +anyNamespace
 entries:
 - name: kured-lock
   resource: {group: apps, version: v1, resource: daemonsets}
@@ -18,6 +24,7 @@ entries:
   - path: metadata.annotations
     keys: [weave.works/kured-node-lock]
     nodeField: .
-    pattern: '^\{"nodeID":"([^"]+)",.*"created":'
-  trusted: true
+    # Captures nothing for "manual", the usual holder of a pause, nor for a list of locks, because removing the
+    # annotation would release all of them.
+    pattern: '^\{"nodeID":"(?:manual"|([^"]+)",.*"created":)'
   gracePeriod: 1h

@@ -1,7 +1,11 @@
 # Longhorn Node objects of deleted nodes. Report-only, because their replicas may be the last copy of a volume.
 #
-# Written by longhorn-manager on each node. Cleaned up by Longhorn after you set allowScheduling to false and remove the
-# node's replicas and engines (longhorn/longhorn#13494).
+# Impact: Longhorn keeps listing the node and its replicas until someone removes them.
+#
+# Upstream: Leaks in some cases. Longhorn cleans up only after you set allowScheduling to false and remove the node's
+# replicas and engines (longhorn/longhorn#13494).
+#
+# Written by longhorn-manager on each node.
 #
 # Checked against longhorn/longhorn-manager@5ddaa36 (2026-08-21).
 apiVersion: unstale.dev/v1alpha1

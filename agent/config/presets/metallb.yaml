@@ -1,7 +1,11 @@
 # ConfigurationStates of the MetalLB speakers on deleted nodes, for MetalLB 0.15.3 and later.
 #
-# Written by the MetalLB speaker on each node. Cleaned up by the Kubernetes garbage collector in releases that make the
-# speaker's pod the owner. The controller's ConfigurationState has no node label, so unstale keeps it.
+# Impact: Speakers that no longer exist still appear to report on the configuration.
+#
+# Upstream: Fixed. The speaker's pod now owns the object, so the garbage collector deletes it.
+#
+# Written by the MetalLB speaker on each node. The controller's ConfigurationState has no node label, so unstale keeps
+# it.
 #
 # Checked against metallb/metallb@7938d3f (2026-07-19).
 apiVersion: unstale.dev/v1alpha1

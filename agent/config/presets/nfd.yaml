@@ -1,9 +1,12 @@
 # Node Feature Discovery NodeFeatures and NodeResourceTopologies of deleted nodes, and entries for those nodes in the
 # status of NodeFeatureGroups.
 #
-# Written by nfd-worker, nfd-topology-updater and nfd-master. The objects are cleaned up by nfd-gc, which also deletes
-# those of a live node when its Node is re-registered. The NodeFeatureGroup entries remain until nfd-master evaluates
-# the group again.
+# Impact: Without nfd-gc, large objects accumulate, and NodeFeatureGroups can list deleted nodes.
+#
+# Upstream: Cleans up. nfd-gc deletes the objects, and nfd-master drops the entries when it next evaluates the group.
+#
+# Written by nfd-worker, nfd-topology-updater and nfd-master. Unlike unstale, nfd-gc also deletes the objects of a live
+# node when its Node is re-registered.
 #
 # Checked against kubernetes-sigs/node-feature-discovery@76e6cc8 (2026-07-30).
 apiVersion: unstale.dev/v1alpha1

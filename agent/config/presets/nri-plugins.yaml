@@ -1,9 +1,13 @@
 # Entries for deleted nodes in the status of NRI plugin policies (topology-aware, balloons and template), and the
 # NodeResourceTopologies of those nodes.
 #
-# Written by the plugin's agent on each node. The entries are cleaned up by that agent only on a graceful shutdown
-# (containers/nri-plugins#718), and the topologies by nfd-gc if it is installed. Per-node policies (node.NAME) are
-# created by users, so unstale only reports them.
+# Impact: A policy's status grows with each lost node, and keeps showing its last result.
+#
+# Upstream: Leaks in some cases. An agent removes its entry only on a graceful shutdown (containers/nri-plugins#718),
+# and the topologies stay unless nfd-gc is installed.
+#
+# Written by the plugin's agent on each node. Per-node policies (node.NAME) are created by users, so unstale only
+# reports them.
 #
 # Checked against containers/nri-plugins@0705acc (2026-08-21).
 apiVersion: unstale.dev/v1alpha1

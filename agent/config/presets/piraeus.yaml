@@ -1,7 +1,11 @@
 # Piraeus LinstorSatellites of deleted nodes. Report-only, because LINSTOR may still have volumes on them.
 #
-# Written by the Piraeus operator. Cleaned up by the operator after LINSTOR has evacuated the node. For a failed node,
-# run `linstor node lost NAME` (piraeusdatastore/piraeus-operator#519).
+# Impact: The satellite of a failed node stays until someone declares the node lost.
+#
+# Upstream: Leaks in some cases. The operator cleans up only after LINSTOR has evacuated the node
+# (piraeusdatastore/piraeus-operator#519).
+#
+# Written by the Piraeus operator. For a failed node, run `linstor node lost NAME`.
 #
 # Checked against piraeusdatastore/piraeus-operator@0ef3228 (2024-10-23).
 apiVersion: unstale.dev/v1alpha1

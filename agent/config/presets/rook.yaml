@@ -1,8 +1,12 @@
-# Rook exporter and crash collector Deployments of deleted nodes, whose pods stay Pending. OSDs are never selected.
-# Agents require the CephCluster in rook-ceph.
+# Rook exporter and crash collector Deployments of deleted nodes. OSDs are never selected. Agents require the
+# CephCluster in rook-ceph.
 #
-# Written by the Rook operator for each node that runs Ceph pods. Exporters are cleaned up once after the operator
-# starts; crash collectors are not cleaned up (rook/rook#14265).
+# Impact: The pods of these Deployments stay Pending.
+#
+# Upstream: Leaks. The operator deletes exporters only once after it starts, and never deletes crash collectors
+# (rook/rook#14265).
+#
+# Written by the Rook operator for each node that runs Ceph pods.
 #
 # Checked against rook/rook@d0c3b9c (2026-08-21).
 apiVersion: unstale.dev/v1alpha1

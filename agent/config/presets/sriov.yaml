@@ -1,6 +1,10 @@
 # SriovNetworkNodeStates of deleted nodes. Report-only, because the SR-IOV operator deletes them.
 #
-# Written by the SR-IOV operator. Cleaned up by the operator after the time in the keep-state-until annotation.
+# Impact: None is known beyond unused objects.
+#
+# Upstream: Cleans up. The operator deletes an object after the time in its keep-state-until annotation.
+#
+# Written by the SR-IOV operator.
 #
 # Checked against k8snetworkplumbingwg/sriov-network-operator@249e200 (2026-08-06).
 apiVersion: unstale.dev/v1alpha1

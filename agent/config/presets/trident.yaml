@@ -1,7 +1,10 @@
 # NetApp TridentNodes of deleted nodes. Report-only, because volume access control depends on them.
 #
-# Written by Trident on each node. Cleaned up by the Trident controller. If it misses the Node deletion, use tridentctl
-# (NetApp/trident#391).
+# Impact: Trident keeps a deleted node among those that volume access control is based on.
+#
+# Upstream: Leaks in some cases. The controller cleans up, unless it misses the Node deletion (NetApp/trident#391).
+#
+# Written by Trident on each node. To remove a node, use tridentctl.
 #
 # Checked against NetApp/trident@71dd716 (2026-07-31).
 apiVersion: unstale.dev/v1alpha1

@@ -1,8 +1,10 @@
-# Trivy node collector Jobs that wait for a deleted node and block all later node scans. Agents require Trivy Operator
-# in trivy-system.
+# Trivy node collector Jobs that wait for a deleted node. Agents require Trivy Operator in trivy-system.
 #
-# Written by Trivy Operator for each node that it scans. Cleaned up by the operator after 5 minutes since version 0.18
-# (aquasecurity/trivy-operator#1660). Its node reports are owned by the Node and deleted with it.
+# Impact: A waiting Job blocks all later node scans.
+#
+# Upstream: Fixed. Since version 0.18, the operator cleans up after 5 minutes (aquasecurity/trivy-operator#1660).
+#
+# Written by Trivy Operator for each node that it scans. Its node reports are owned by the Node and deleted with it.
 #
 # Checked against aquasecurity/trivy-operator@1006872 (2026-07-08).
 apiVersion: unstale.dev/v1alpha1

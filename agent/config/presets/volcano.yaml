@@ -1,7 +1,11 @@
 # Volcano Numatopologies of deleted nodes.
 #
-# Written by the Volcano resource exporter on each node. Cleaned up by the Volcano scheduler, which tries only once,
-# when it observes the Node deletion.
+# Impact: None is known beyond unused objects.
+#
+# Upstream: Not verified. The scheduler appears to try only once, when it observes the Node deletion, but only the
+# exporter was checked at a named revision.
+#
+# Written by the Volcano resource exporter on each node.
 #
 # Checked against volcano-sh/resource-exporter@a4bd424 (2026-08-04).
 apiVersion: unstale.dev/v1alpha1

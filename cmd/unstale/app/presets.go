@@ -120,7 +120,7 @@ func unknownPresetError(name string) error {
 // presetConfig returns the configuration of a file that enforces the named presets. Repeated names are ignored, and
 // an unknown name is a usage error.
 //
-// Unlike in a file, the objects of a preset with AnyNamespace are searched in all namespaces.
+// Unlike in a file, the targets of a preset with AnyNamespace cover all namespaces and names.
 func presetConfig(names ...string) (*config.Config, error) {
 	for _, name := range names {
 		if _, ok := findPreset(name); !ok {
@@ -143,9 +143,11 @@ func presetConfig(names ...string) (*config.Config, error) {
 		return nil, err
 	}
 
-	for i := range cfg.Objects {
-		if preset, _ := presetForTarget(cfg.Objects[i].Name); preset.AnyNamespace {
-			cfg.Objects[i].Namespace = ""
+	for _, targets := range [][]status.Target{cfg.Entries, cfg.Objects} {
+		for i := range targets {
+			if preset, _ := presetForTarget(targets[i].Name); preset.AnyNamespace {
+				targets[i].Namespace, targets[i].Names = "", nil
+			}
 		}
 	}
 	return cfg, nil

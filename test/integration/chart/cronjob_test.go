@@ -40,8 +40,20 @@ func findCronJob(t *testing.T, objects []*unstructured.Unstructured) *batchv1.Cr
 // TestCronJobManifests verifies that the CronJob gets nothing that only agents need, and that it can sweep a target
 // with a long grace period.
 func TestCronJobManifests(t *testing.T) {
-	// The kured preset has a grace period of an hour.
-	objects := renderObjects(t, "kind: CronJob\nconfig: {mode: Enforce, presets: [kubernetes, kured]}")
+	objects := renderObjects(t, `
+kind: CronJob
+config:
+  mode: Enforce
+  presets: [kubernetes]
+  entries:
+  - name: kured-lock
+    resource: {group: apps, version: v1, resource: daemonsets}
+    namespace: kube-system
+    names: [kured]
+    paths: [{path: metadata.annotations, keys: [holder], nodeField: .}]
+    trusted: true
+    gracePeriod: 1h
+`)
 
 	kinds := sets.New[string]()
 	for _, obj := range objects {

@@ -31,7 +31,7 @@ const KeptAnnotation = "test.unstale.dev/kept"
 var LiveNodes = []string{"worker-1", "worker-2"}
 
 // KeptNames lists LiveNodes, and the names in the test data that appear in the same fields but are not node names.
-var KeptNames = append([]string{"global", "load-balancer", "template-of-nodes-to-come", "of-no-node"}, LiveNodes...)
+var KeptNames = append([]string{"global", "load-balancer", "template-of-nodes-to-come", "of-no-node", "DaemonSetControllerDegraded"}, LiveNodes...)
 
 // Names returns the names of the presets with entry or object targets. Each of these presets has test data. The presets
 // for kernel tables have separate tests.
@@ -147,9 +147,9 @@ func Dump(t testing.TB, server *apiserver.Server, targets []status.Target) strin
 	return dump.String()
 }
 
-// Count returns the number of occurrences of a name in the text. It skips an occurrence that is followed by a letter, a
-// digit or an underscore. For example, it counts worker-1 in "my-worker-1", but not in "worker-10".
+// Count returns the number of occurrences of a name in the text. It skips an occurrence that is followed by a lowercase
+// letter or a digit. For example, it counts worker-1 in "my-worker-1" and "Nodeworker-1Ready", but not in "worker-10".
 func Count(text, name string) int {
-	pattern := regexp.MustCompile(regexp.QuoteMeta(name) + `\b`)
+	pattern := regexp.MustCompile(regexp.QuoteMeta(name) + `([^a-z0-9]|$)`)
 	return len(pattern.FindAllString(text, -1))
 }

@@ -4,6 +4,27 @@ aws-network-policy:
   kernel: true
 azure-npm:
   kernel: true
+bpfman:
+  group: bpfman.io
+  objects:
+  - mode: Report
+    name: bpfman-cluster-application-states
+    nodeName:
+      label: kubernetes.io/hostname
+    resource:
+      group: bpfman.io
+      resource: clusterbpfapplicationstates
+      version: v1alpha1
+    trusted: true
+  - mode: Report
+    name: bpfman-application-states
+    nodeName:
+      label: kubernetes.io/hostname
+    resource:
+      group: bpfman.io
+      resource: bpfapplicationstates
+      version: v1alpha1
+    trusted: true
 calico:
   bpf: true
   kernel: true
@@ -14,6 +35,7 @@ calico-ipam:
     name: calico-block-affinities
     nodeName:
       field: spec.node
+      pattern: ^(?:load-balancer|(.+))$
     resource:
       group: crd.projectcalico.org
       resource: blockaffinities
@@ -39,19 +61,6 @@ cilium-legacy:
     resource:
       group: cilium.io
       resource: ciliumclusterwidenetworkpolicies
-      version: v2
-    trusted: true
-cilium-nodes:
-  group: cilium.io
-  objects:
-  - keepIfAnnotated: cilium.io/do-not-gc
-    mode: Report
-    name: cilium-nodes
-    nodeName:
-      name: {}
-    resource:
-      group: cilium.io
-      resource: ciliumnodes
       version: v2
     trusted: true
 csi-capacities:
@@ -130,6 +139,20 @@ frr-k8s:
       group: frrk8s.metallb.io
       resource: frrnodestates
       version: v1beta1
+    trusted: true
+k0s:
+  group: autopilot.k0sproject.io
+  objects:
+  - matchAnnotations:
+      autopilot.k0sproject.io/mode: controller+worker
+    mode: Report
+    name: k0s-control-nodes
+    nodeName:
+      label: kubernetes.io/hostname
+    resource:
+      group: autopilot.k0sproject.io
+      resource: controlnodes
+      version: v1beta2
     trusted: true
 kruise:
   entries:
@@ -315,12 +338,11 @@ kured:
       - weave.works/kured-node-lock
       nodeField: .
       path: metadata.annotations
-      pattern: '^\{"nodeID":"([^"]+)",.*"created":'
+      pattern: ^\{"nodeID":"(?:manual"|([^"]+)",.*"created":)
     resource:
       group: apps
       resource: daemonsets
       version: v1
-    trusted: true
 longhorn:
   group: longhorn.io
   objects:
@@ -377,33 +399,6 @@ nfd:
       resource: noderesourcetopologies
       version: v1alpha2
     trusted: true
-nmstate:
-  group: nmstate.io
-  objects:
-  - mode: Report
-    name: node-network-states
-    nodeName:
-      name: {}
-    resource:
-      group: nmstate.io
-      resource: nodenetworkstates
-      version: v1beta1
-    trusted: true
-node-readiness:
-  entries:
-  - mode: Report
-    name: node-readiness-rules
-    paths:
-    - nodeField: nodeName
-      path: status.nodeEvaluations
-    - nodeField: nodeName
-      path: status.failedNodes
-    resource:
-      group: readiness.node.x-k8s.io
-      resource: nodereadinessrules
-      version: v1alpha1
-    trusted: true
-  group: readiness.node.x-k8s.io
 nodewright:
   entries:
   - mode: Enforce
@@ -524,7 +519,7 @@ ovn-kubernetes:
     paths:
     - nodeField: type
       path: status.conditions
-      pattern: ^Ready-In-Zone-(.+)$
+      pattern: ^Ready-In-Zone-(?:global|(.+))$
     resource:
       group: policy.networking.k8s.io
       resource: adminnetworkpolicies
@@ -534,7 +529,7 @@ ovn-kubernetes:
     paths:
     - nodeField: type
       path: status.conditions
-      pattern: ^Ready-In-Zone-(.+)$
+      pattern: ^Ready-In-Zone-(?:global|(.+))$
     resource:
       group: policy.networking.k8s.io
       resource: baselineadminnetworkpolicies
@@ -544,7 +539,7 @@ ovn-kubernetes:
     paths:
     - nodeField: type
       path: status.conditions
-      pattern: ^Ready-In-Zone-(.+)$
+      pattern: ^Ready-In-Zone-(?:global|(.+))$
     resource:
       group: k8s.ovn.org
       resource: egressqoses
@@ -554,7 +549,7 @@ ovn-kubernetes:
     paths:
     - nodeField: type
       path: status.conditions
-      pattern: ^Ready-In-Zone-(.+)$
+      pattern: ^Ready-In-Zone-(?:global|(.+))$
     resource:
       group: k8s.ovn.org
       resource: networkqoses
@@ -563,7 +558,7 @@ ovn-kubernetes:
     name: ovn-egress-firewalls
     paths:
     - path: status.messages
-      pattern: '^([^:]+): '
+      pattern: '^(?:global|([^:]+)): '
     resource:
       group: k8s.ovn.org
       resource: egressfirewalls
@@ -572,7 +567,7 @@ ovn-kubernetes:
     name: ovn-external-routes
     paths:
     - path: status.messages
-      pattern: '^([^:]+): '
+      pattern: '^(?:global|([^:]+)): '
     resource:
       group: k8s.ovn.org
       resource: adminpolicybasedexternalroutes
@@ -606,6 +601,22 @@ rook:
       resource: deployments
       version: v1
     trusted: true
+scylla-operator:
+  entries:
+  - mode: Enforce
+    name: scylla-node-configs
+    paths:
+    - nodeField: name
+      path: status.nodeStatuses
+    - nodeField: type
+      path: status.conditions
+      pattern: ^(?:(?:Raid|Filesystem|Mount|LoopDevice|Job)Controller)?Node(?:Setup|Tune)?([a-z0-9][a-z0-9.-]*)(?:Available|Progressing|Degraded)$
+    resource:
+      group: scylla.scylladb.com
+      resource: nodeconfigs
+      version: v1alpha1
+    trusted: true
+  group: scylla.scylladb.com
 security-profiles-operator:
   entries:
   - mode: Enforce
