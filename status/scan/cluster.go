@@ -270,9 +270,12 @@ func (s *search) groupByNode(items []Item, found *stuck.Result) {
 			node.Items = append(node.Items, item)
 		case item.Class == v1alpha1.Unverified:
 			if unverified[item.Target] == nil {
-				unverified[item.Target] = &Guess{Resource: item.Resource, Target: item.Target, Location: "target " + item.Target}
+				unverified[item.Target] = &Guess{Resource: item.Resource, Target: item.Target, Object: item.String(), Location: "target " + item.Target}
 			}
 			guess := unverified[item.Target]
+			if guess.Object != item.String() {
+				guess.Object = ""
+			}
 			guess.Names = append(guess.Names, item.Key)
 			guess.Entries += item.Entries
 		}

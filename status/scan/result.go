@@ -119,6 +119,8 @@ type Guess struct {
 	Resource string `json:"resource"`
 	// Target is empty for a discovered location.
 	Target string `json:"target,omitempty"`
+	// Object names the object if a target has all of the names in one, for example "DaemonSet kube-system/kured".
+	Object string `json:"object,omitempty"`
 	// Location describes the objects and the path for display.
 	Location string   `json:"location"`
 	Names    []string `json:"names"`

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-
 	"time"
 
 	"k8s.io/apimachinery/pkg/util/sets"

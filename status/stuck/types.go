@@ -1,6 +1,7 @@
 package stuck
 
 import (
+	"path"
 	"time"
 
 	"github.com/unstale/unstale/status/storage"
@@ -64,7 +65,6 @@ type Pod struct {
 
 // Blocked is an object that cannot make progress.
 type Blocked struct {
-	// Kind is StatefulSet, Pod or PersistentVolumeClaim.
 	Kind      string `json:"kind"`
 	Namespace string `json:"namespace"`
 	Name      string `json:"name"`
@@ -74,7 +74,7 @@ type Blocked struct {
 
 // String returns, for example, "StatefulSet shop/db" or "deletion of PersistentVolumeClaim shop/data".
 func (b Blocked) String() string {
-	s := b.Kind + " " + b.Namespace + "/" + b.Name
+	s := b.Kind + " " + path.Join(b.Namespace, b.Name)
 	if b.Deletion {
 		return "deletion of " + s
 	}

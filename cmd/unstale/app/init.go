@@ -164,8 +164,7 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 		header.Printf(`# These targets remove only names that are known to have been Nodes. The names
 # below could also be another cluster's nodes, or be kept on purpose.
 # 1. Verify the names. If a target can only ever hold this cluster's nodes, add
-#    "trusted: true" to it. Otherwise, pass --node NAME to plan and sweep for a
-#    name that you know was a node.
+#    "trusted: true" to it.
 # 2. Preview the result: unstale plan --config FILE
 # 3. Set the mode to Enforce, and run: unstale sweep --config FILE
 # For the Helm chart, copy the fields after mode into the config value.

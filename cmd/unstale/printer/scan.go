@@ -183,13 +183,13 @@ func describeLeftovers(node *scan.Node) (string, int) {
 	}
 	for _, mention := range node.Mentions {
 		if mention.Terminating {
-			counts["mention"]++
+			counts["object"]++
 		}
 	}
 
 	var parts []string
 	total := 0
-	for _, noun := range []string{"pod", "attachment", "volume", "claim", "key", "object", "finalizer", "mention"} {
+	for _, noun := range []string{"pod", "attachment", "volume", "claim", "key", "object", "finalizer"} {
 		if counts[noun] > 0 {
 			parts = append(parts, Count(counts[noun], noun))
 			total += counts[noun]
@@ -206,7 +206,7 @@ func (s *Scan) writeGuesses(out *Buffer) {
 	if s.Wide {
 		out.Printf(heading + "\n")
 		for _, guess := range s.PossiblyStale {
-			out.Printf("  %s: %s\n", guess.Resource, guess.Location)
+			out.Printf("  %s: %s\n", cmp.Or(guess.Object, guess.Resource), guess.Location)
 			var names []string
 			for _, name := range guess.Names {
 				names = append(names, Quote(name))
@@ -217,9 +217,10 @@ func (s *Scan) writeGuesses(out *Buffer) {
 		return
 	}
 
-	names := map[string]sets.Set[string]{} // by resource
+	names := map[string]sets.Set[string]{} // by object or resource
 	for _, guess := range s.PossiblyStale {
-		names[guess.Resource] = names[guess.Resource].Union(sets.New(guess.Names...))
+		where := cmp.Or(guess.Object, guess.Resource)
+		names[where] = names[where].Union(sets.New(guess.Names...))
 	}
 	resources := slices.SortedFunc(maps.Keys(names), func(a, b string) int {
 		return cmp.Or(cmp.Compare(len(names[b]), len(names[a])), cmp.Compare(a, b))
