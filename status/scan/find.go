@@ -17,7 +17,7 @@ import (
 const pageSize = 500
 
 // maxBytesPerResource limits how much of one resource is read. The reports of security scanners can add up to
-// gigabytes, and a sample is enough to detect node names.
+// gigabytes.
 const maxBytesPerResource = 64 << 20
 
 // ReadNodes loads the tracker, and returns the Nodes from the same list. It fails if there are no Nodes.

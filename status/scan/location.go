@@ -38,16 +38,16 @@ type Location struct {
 	Ambiguous bool
 	// Prefix and Suffix surround the node name in each entry. They are set only if Path is document.FinalizersPath.
 	Prefix, Suffix string
-	// Object is set if all entries of Deleted and PossiblyStale are in a single object.
+	// Object is set if all entries of PossiblyStale are in a single object.
 	Object types.NamespacedName
 	// Existing is the number of names and aliases of existing Nodes.
 	Existing int
 
 	// The other names are in one of these sorted lists, unless each of their entries was evaluated by a target or has
-	// document.KeepAnnotation. Deleted holds those that the Tracker knows to have been Nodes. Unrelated holds those that
-	// a scan does not report, because they are invalid or ordinary words, such as "default".
-	Deleted, PossiblyStale, Unrelated []string
-	// Entries counts the entries or objects of each name in Deleted and PossiblyStale.
+	// document.KeepAnnotation. Unrelated holds those that a scan does not report, because they are invalid or ordinary
+	// words, such as "default".
+	PossiblyStale, Unrelated []string
+	// Entries counts the entries or objects of each name in PossiblyStale.
 	Entries map[string]int
 }
 
@@ -63,9 +63,7 @@ func (n *nodeNames) classifyNames(l *Location, names map[string]*occurrences) {
 			continue
 		case found.silenced == found.count:
 			continue
-		case class != v1alpha1.Unverified:
-			l.Deleted = append(l.Deleted, name)
-		case !n.isWord(name) && len(validation.IsDNS1123Subdomain(name)) == 0:
+		case class != v1alpha1.Unverified, !n.isWord(name) && len(validation.IsDNS1123Subdomain(name)) == 0:
 			l.PossiblyStale = append(l.PossiblyStale, name)
 		default:
 			l.Unrelated = append(l.Unrelated, name)
@@ -75,7 +73,6 @@ func (n *nodeNames) classifyNames(l *Location, names map[string]*occurrences) {
 		all.add(found.object, false)
 	}
 	l.Object = all.object
-	slices.Sort(l.Deleted)
 	slices.Sort(l.PossiblyStale)
 	slices.Sort(l.Unrelated)
 }

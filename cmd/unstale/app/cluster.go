@@ -81,11 +81,10 @@ func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, e
 }
 
 // loadTracker populates the tracker without a watch, which is enough for a command that removes nothing.
-func (c *cluster) loadTracker(ctx context.Context) []*v1alpha1.SweepReport {
+func (c *cluster) loadTracker(ctx context.Context) {
 	c.tracker.Load(ctx)
-	reports, err := c.refreshAgents(ctx)
+	_, err := c.refreshAgents(ctx)
 	c.addWarning(err)
-	return reports
 }
 
 // startTracker waits up to one request timeout for the watch to sync. It fails only if the watch is forbidden. Other
