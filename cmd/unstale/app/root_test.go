@@ -39,6 +39,7 @@ func TestUsage(t *testing.T) {
 		{args: "sweep --max-stale=0", code: exitUsage, want: "between 1% and 100%"},
 		{args: "sweep --max-stale=half", code: exitUsage, want: "between 1% and 100%"},
 		{args: "sweep --batch-size=0", code: exitUsage, want: "between 1 and 4500"},
+		{args: "why gke-prod…b940", code: exitUsage, want: "shortened"},
 		{args: "sweep --undo-file=- -o json", code: exitUsage, want: "cannot both use standard output"},
 		{args: "undo /nonexistent", code: exitUsage, want: "no such file"},
 		{args: "why node/", code: exitUsage, want: "must be NAME or node/NAME"},

@@ -45,6 +45,9 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	if node == "" || strings.Contains(node, "/") {
 		return usageErrorf("invalid node %q: must be NAME or node/NAME", node)
 	}
+	if strings.Contains(node, "…") {
+		return usageErrorf("the scan has shortened this name to fit the terminal; to see it in full, run: %s | cat", cmd.Root().DisplayName())
+	}
 	c, err := o.connect(cmd, nil, nil)
 	if err != nil {
 		return err

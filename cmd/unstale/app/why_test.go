@@ -23,11 +23,11 @@ func TestWhyReadsSweepReport(t *testing.T) {
 	}
 
 	f.setReport(f.nodes[0], 0)
-	why().expect(t, exitOK, "nri: not a target of these agents", "The Node is not listed as deleted")
+	why().expect(t, exitOK, "nri: not a target of these agents").expectAbsent(t, "saw the deletion")
 
 	f.setReport(f.nodes[0], 0, target("gone-a"))
 	f.setDeletedNodes(7*time.Hour, "gone-a")
-	why().expect(t, exitOK, "nri: listed as stale (Enforce, TooManyStale, last sweep 5h", "is listed as deleted 7h")
+	why().expect(t, exitOK, "nri: listed as stale (Enforce, TooManyStale, last sweep 5h", "saw the deletion 7h")
 
 	// A full list is conclusive only up to its last name.
 	for prefix, want := range map[string]string{"a": "nri: unknown, because", "z": "nri: not listed as stale"} {

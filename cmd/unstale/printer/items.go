@@ -158,7 +158,7 @@ func writeItems(out *Buffer, items []item, combine bool) {
 		table[0].node, keyNoun = "IP", "IP" // a plan of kernel tables has no other targets
 	}
 	rows := groupIntoRows(items, combine)
-	for _, row := range rows { // the lists of names come first, so that they push no reason off the screen
+	for _, row := range rows {
 		nodes := sets.New[string]()
 		for _, it := range row {
 			nodes.Insert(Quote(it.Key))
@@ -168,6 +168,10 @@ func writeItems(out *Buffer, items []item, combine bool) {
 			node = Count(len(nodes), keyNoun) + footnote(strings.Join(sets.List(nodes), " "), cmp.Or(out.Width, 80))
 		}
 		table = append(table, cells{node: node, action: verdictOf(&row[0].Finding)})
+	}
+	if notes.Len() > 0 { // the lists of names come first, so that they cannot push the table off the screen
+		out.text.WriteString(notes.String() + "\n")
+		notes = Buffer{}
 	}
 	abridged := false
 	for i, row := range rows {

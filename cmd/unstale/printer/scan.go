@@ -145,6 +145,9 @@ func (s *Scan) writeTable(out *Buffer, nodes []*scan.Node) {
 			if len(row[leftColumn]) > limit {
 				row[leftColumn] = Count(totals[i], "item")
 			}
+			if len(row[blocksColumn]) > limit && i > 0 { // the namespace and the name matter more than the kind
+				row[blocksColumn] = strings.Replace(row[blocksColumn], nodes[i-1].Blocks[0].Kind+" ", "", 1)
+			}
 			row[nameColumn], row[blocksColumn] = shorten(row[nameColumn], limit), shorten(row[blocksColumn], limit)
 		}
 	}

@@ -171,9 +171,7 @@ func describeClaim(claim string) string {
 func (w *Why) writeReport(out *Buffer, report *WhyReport) {
 	out.Printf("SweepReport %s (last heartbeat %s)\n", report.Name, formatAge(report.LastHeartbeatTime, w.Now))
 	if report.DeletedNode != nil {
-		out.Printf("  The Node is listed as deleted %s.\n", formatAge(report.DeletedNode.DeletionTime.Time, w.Now))
-	} else {
-		out.Printf("  The Node is not listed as deleted.\n")
+		out.Printf("  Agents saw the deletion %s.\n", formatAge(report.DeletedNode.DeletionTime.Time, w.Now))
 	}
 	for _, target := range w.Targets {
 		if target.Total() == 0 {

@@ -102,7 +102,7 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- if not (has .name $customNames) }}{{ $targets = append $targets . }}{{ end -}}
 {{- end -}}
 {{- end -}}
-{{- $targets = concat $targets (index $config $kind | default list) | deepCopy | default list -}}
+{{- $targets = concat (uniq $targets) (index $config $kind | default list) | deepCopy | default list -}}
 {{- range $target := $targets -}}
 {{- $_ := set . "mode" (ternary "Report" $mode (eq (.mode | default "") "Report")) -}}
 {{- $_ := set . "namespace" (.namespace | default "") -}}
