@@ -59,8 +59,8 @@ type Target struct {
 	// Nodes are removed. Defaults to false.
 	Trusted bool `json:"trusted,omitempty"`
 	// Mode is Enforce or Report. In a file, it defaults to Enforce, which leaves the decision to the top-level mode. In
-	// Go, it defaults to Report. Must be Report for PersistentVolumes, PersistentVolumeClaims and VolumeAttachments, and
-	// for their finalizers.
+	// Go, it defaults to Report. Must be Report for Pods, PersistentVolumes, PersistentVolumeClaims and VolumeAttachments,
+	// and for their finalizers.
 	Mode Mode `json:"mode,omitempty"`
 	// GracePeriod is how long an entry or object must be stale before it is removed. Must be between 1s and 1h.
 	// Defaults to the file's top-level value, or in Go to one minute.

@@ -9,17 +9,18 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
-// TestTargetsCannotDeleteStorage verifies that a target that could delete storage objects, directly or by removing their
+// TestTargetsCannotDeleteStorage verifies that a target that could delete storage or pods, directly or by removing their
 // last finalizer, is valid only in Report mode. A custom resource with the same name is not affected.
 func TestTargetsCannotDeleteStorage(t *testing.T) {
 	tests := []struct {
 		resource  schema.GroupResource
-		isStorage bool
+		protected bool
 	}{
-		{resource: schema.GroupResource{Resource: "persistentvolumes"}, isStorage: true},
-		{resource: schema.GroupResource{Resource: "persistentvolumeclaims"}, isStorage: true},
-		{resource: schema.GroupResource{Group: "storage.k8s.io", Resource: "volumeattachments"}, isStorage: true},
-		{resource: schema.GroupResource{Group: "example.com", Resource: "volumeattachments"}, isStorage: false},
+		{resource: schema.GroupResource{Resource: "pods"}, protected: true},
+		{resource: schema.GroupResource{Resource: "persistentvolumes"}, protected: true},
+		{resource: schema.GroupResource{Resource: "persistentvolumeclaims"}, protected: true},
+		{resource: schema.GroupResource{Group: "storage.k8s.io", Resource: "volumeattachments"}, protected: true},
+		{resource: schema.GroupResource{Group: "example.com", Resource: "volumeattachments"}, protected: false},
 	}
 	finalizers := document.EntryPath{
 		Path:    document.FieldPath{"metadata", "finalizers"},
@@ -35,7 +36,7 @@ func TestTargetsCannotDeleteStorage(t *testing.T) {
 			for _, mode := range []Mode{Report, Enforce} {
 				target.Resource = test.resource.WithVersion("v1")
 				target.Mode = mode
-				wantErr := test.isStorage && mode == Enforce
+				wantErr := test.protected && mode == Enforce
 				if err := target.Complete(); (err != nil) != wantErr {
 					t.Errorf("%s of %s in mode %s: got error %v, want an error: %t", target.Kind(), test.resource, mode, err, wantErr)
 				}

@@ -48,6 +48,9 @@ func (t *Target) Validate(fldPath *field.Path) field.ErrorList {
 	case canDelete && IsStorage(t.Resource.GroupResource()):
 		detail := "must be Report, because deleting " + t.Resource.Resource + " can corrupt or destroy data"
 		allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), t.Mode, detail))
+	case canDelete && t.Resource.GroupResource() == kube.Pods.GroupResource():
+		const detail = "must be Report, because a deleted Node does not prove that its pods have stopped"
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), t.Mode, detail))
 	}
 
 	if t.ClearOnStop && t.Subresource() != "status" {

@@ -89,6 +89,8 @@ var mutants = []mutant{
 		"status/objects/item.go", "item.Protection, keep, ", "item.Protection, verdict.Decision{Message: keep.Message}, "},
 	{"a target needs the top-level mode Enforce", "./agent/config", "TestModes",
 		"agent/config/targets.go", "c.Mode != status.Enforce", "false"},
+	{"no target deletes pods", "./status", "TestTargetsCannotDeleteStorage",
+		"status/target_validation.go", "== kube.Pods.GroupResource()", "== kube.Events.GroupResource()"},
 	{"no target deletes Nodes", "./agent/config", "TestFileAndLibraryRejectTheSameTargets",
 		"status/target_validation.go", "if t.Resource.GroupResource() == kube.Nodes", "if false && t.Resource.GroupResource() == kube.Nodes"},
 	{"ignoring owners requires a label selector", "./status", "TestCompleteValidatesOwnerKinds",
