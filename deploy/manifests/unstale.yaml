@@ -224,9 +224,6 @@ rules:
 # node-resource-topologies
 - {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: [list]}
 - {apiGroups: [""], resources: [pods], verbs: [get]}
-# node-resource-topologies
-- {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # nri-topology-aware-of-node
 - {apiGroups: ["config.nri"], resources: ["topologyawarepolicies"], verbs: [list]}
 - {apiGroups: [""], resources: [pods], verbs: [get]}

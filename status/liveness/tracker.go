@@ -145,8 +145,12 @@ func (t *Tracker) Matcher(names ...string) func(string) bool {
 	defer t.mu.RUnlock()
 	named := newIndex()
 	for _, name := range names {
-		named.add(name)
-		if node := t.nodes.find(name); node != nil {
+		switch node := t.nodes.find(name); {
+		case node == nil:
+			named.add(name)
+		case node.live: // a short name stands for this Node, and not for deleted ones in other domains
+			named.add(node.names[0], node.names[1:]...)
+		default:
 			named.add(name, node.names...)
 		}
 	}

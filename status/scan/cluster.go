@@ -18,10 +18,12 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // concurrency limits the resources that are searched at once. Each list holds one object in memory.
@@ -175,7 +177,8 @@ func (s *search) groupByNode(items []Item, found *stuck.Result) {
 		}
 	}
 	for _, finding := range found.Storage {
-		if finding.NodesDeleted() {
+		// Whoever can write a claim can put any name in its annotation.
+		if finding.NodesDeleted() && finding.Reason != verdict.SelectedNodeDeleted {
 			deleted.Insert(finding.Nodes...)
 		}
 	}
@@ -212,7 +215,7 @@ func (s *search) groupByNode(items []Item, found *stuck.Result) {
 		}
 		node := s.byName[fullName]
 		if node == nil {
-			node = &Node{Node: stuck.Node{Name: fullName, State: NotFound}}
+			node = &Node{Node: stuck.Node{Name: fullName, State: stuck.NotFound}}
 			if created, exists := s.nodes[fullName]; exists {
 				node.State, node.Created = Exists, created
 			}
@@ -231,6 +234,9 @@ func (s *search) groupByNode(items []Item, found *stuck.Result) {
 	for _, stuckNode := range found.Nodes {
 		node := nodeOf(stuckNode.Name)
 		stuckNode.Name = node.Name
+		if stuckNode.State == stuck.NotFound && node.State == stuck.Deleted {
+			stuckNode.State = stuck.Deleted
+		}
 		stuckNode.Pods = append(stuckNode.Pods, node.Pods...) // of an alias
 		stuckNode.Blocks = append(stuckNode.Blocks, node.Blocks...)
 		node.Node = stuckNode
@@ -268,7 +274,11 @@ func (s *search) groupByNode(items []Item, found *stuck.Result) {
 		case only != nil || item.Class == v1alpha1.Stale || item.Class == v1alpha1.Blocked:
 			node := nodeOf(item.Key)
 			node.Items = append(node.Items, item)
-		case item.Class == v1alpha1.Unverified:
+		case item.Class != v1alpha1.Unverified || item.Reason == verdict.KeptByAnnotation:
+		case deleted.Has(item.Key): // by other evidence than the target has
+			node := nodeOf(item.Key)
+			node.Items = append(node.Items, item)
+		default:
 			if unverified[item.Target] == nil {
 				unverified[item.Target] = &Guess{Resource: item.Resource, Target: item.Target, Object: item.String(), Location: "target " + item.Target}
 			}
@@ -313,16 +323,22 @@ func (n *Node) addBlocks() {
 			add(stuck.Blocked{Kind: "Pod", Namespace: namespace, Name: name})
 		}
 	}
-	addDeletion := func(o Object) {
-		if o.Terminating && n.State == stuck.Deleted {
-			add(stuck.Blocked{Kind: o.Kind, Namespace: o.Namespace, Name: o.Name, Deletion: true})
+	// Only the node's own finalizer is certain to hold an object. Any other reference may be a coincidence.
+	addDeletion := func(o Object, isFinalizer bool) {
+		blocked := stuck.Blocked{Kind: o.Kind, Namespace: o.Namespace, Name: o.Name, Deletion: true}
+		if o.Terminating && n.State == stuck.Deleted && !seen.Has(blocked) {
+			blocked.Possibly = !isFinalizer
+			add(blocked)
 		}
 	}
 	for _, item := range n.Items {
-		addDeletion(item.Object)
+		if item.Path == "" || item.Path == document.FinalizersPath { // an object of the node, or its finalizer
+			addDeletion(item.Object, true)
+		}
 	}
 	for _, mention := range n.Mentions {
-		addDeletion(mention.Object)
+		inFinalizers := func(field string) bool { return strings.HasPrefix(field, document.FinalizersPath) }
+		addDeletion(mention.Object, slices.ContainsFunc(mention.Fields, inFinalizers))
 	}
 }
 

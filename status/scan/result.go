@@ -40,13 +40,8 @@ type Target struct {
 	v1alpha1.Counts
 }
 
-// States of a Node, in addition to those of package stuck.
-const (
-	// Exists means that the Node is not dead.
-	Exists stuck.State = "Exists"
-	// NotFound means that no Node has the name, and that nothing shows that one ever had.
-	NotFound stuck.State = "NotFound"
-)
+// Exists is the state of a Node that is not dead.
+const Exists stuck.State = "Exists"
 
 // Node is everything that is known about one node.
 type Node struct {
@@ -55,7 +50,7 @@ type Node struct {
 	Aliases []string `json:"aliases,omitempty"`
 	// Created is zero unless the Node exists.
 	Created time.Time `json:"created,omitzero"`
-	// Items lists the stale and blocked items of targets. With Options.Node, it lists those of all classes.
+	// Items lists the items of targets. It has live ones only with Options.Node.
 	Items    []Item    `json:"items,omitempty"`
 	Mentions []Mention `json:"mentions,omitempty"`
 	// Storage is the node's part of Result.Storage.

@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"slices"
+
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -27,7 +29,7 @@ func decideVolume(v *volume, nodes *nodeIndex) (verdict.Decision, []string) {
 	for _, term := range required.NodeSelectorTerms {
 		key, values := pinnedNodes(&term, nodes)
 		selector, err := nodeaffinity.NewNodeSelector(&corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{term}})
-		if len(values) == 0 || err != nil {
+		if len(values) == 0 || slices.Contains(values, "") || err != nil {
 			return verdict.Decision{}, nil
 		}
 		for _, value := range values {

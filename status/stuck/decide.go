@@ -77,6 +77,8 @@ func decideNode(n *node, pods []*pod, earlier map[*pod]string, now time.Time) (S
 	switch {
 	case n == nil && slices.ContainsFunc(pods, provesNode):
 		return Deleted, time.Time{}
+	case n == nil && slices.ContainsFunc(pods, func(p *pod) bool { return len(p.finalizers) > 0 }):
+		return NotFound, time.Time{}
 	case n == nil:
 	case isLongAgo(n.unknown, now):
 		return Unknown, n.unknown
@@ -93,6 +95,9 @@ func decideNode(n *node, pods []*pod, earlier map[*pod]string, now time.Time) (S
 func (c *cluster) decidePod(p *pod, state State, earlier string, now time.Time) (message string, blocks []Blocked) {
 	if state == Replaced || (state == Terminating && !isLongAgo(p.deletion, now)) {
 		return earlier, nil // a kubelet may be running the pod
+	}
+	if state == NotFound && len(p.finalizers) == 0 {
+		return "", nil // the Node may be about to register
 	}
 
 	terminating := !p.deletion.IsZero()

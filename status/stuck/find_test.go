@@ -225,6 +225,7 @@ func TestPodsOfDeletedNodes(t *testing.T) {
 	f.expect(f.find(f.proxy.Config(), "", ""),
 		"gone Deleted, db-0 example.com/hold; StatefulSet db",
 		"live Deleted, renamed",
+		"no-such-node NotFound, invented example.com/hold",
 		"short-lived Deleted, never-started",
 		"AttachedToDeletedNode job-v[job]")
 }

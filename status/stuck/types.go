@@ -13,7 +13,7 @@ const HelpURL = "https://github.com/unstale/unstale/blob/main/docs/troubleshooti
 // State is the reason why a node is reported.
 type State string
 
-// Valid states. The Node exists in all of them except Deleted.
+// Valid states. The Node exists in all of them except Deleted and NotFound.
 const (
 	// Unknown means that the kubelet has not reported for a long time. It wins over Terminating.
 	Unknown State = "Unknown"
@@ -21,7 +21,9 @@ const (
 	Terminating State = "Terminating"
 	// Deleted means that pods are bound to a Node that no longer exists.
 	Deleted State = "Deleted"
-	// Replaced means that the Node is alive, but has pods whose addresses belong to an earlier Node of the same name.
+	// NotFound means that no Node has the name, and that nothing shows that one ever had.
+	NotFound State = "NotFound"
+	// Replaced means that the Node is alive, but has pods whose addresses suggest an earlier Node of the same name.
 	Replaced State = "Replaced"
 )
 
@@ -70,13 +72,18 @@ type Blocked struct {
 	Name      string `json:"name"`
 	// Deletion is true if it is the deletion of the object that waits.
 	Deletion bool `json:"deletion,omitempty"`
+	// Possibly is true if the object waits and refers to the node, but nothing shows that it waits for the node.
+	Possibly bool `json:"possibly,omitempty"`
 }
 
 // String returns, for example, "StatefulSet shop/db" or "deletion of PersistentVolumeClaim shop/data".
 func (b Blocked) String() string {
 	s := b.Kind + " " + path.Join(b.Namespace, b.Name)
 	if b.Deletion {
-		return "deletion of " + s
+		s = "deletion of " + s
+	}
+	if b.Possibly {
+		s = "maybe " + s
 	}
 	return s
 }

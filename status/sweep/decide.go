@@ -55,6 +55,9 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 		// This applies even to a trusted target, because the full name may be that of an existing Node.
 		return v1alpha1.Unverified, keep(verdict.UnknownName, "never seen as a Node, and possibly shortened to fit a length limit")
 	case !wasNode && !o.Member && !target.Trusted && !slices.Contains(target.Nodes, item.Node):
+		if item.Protection.Reason == verdict.KeptByAnnotation { // somebody has reviewed the name
+			return v1alpha1.Unverified, item.Protection
+		}
 		return v1alpha1.Unverified, neverSeen
 
 	case item.Protection.Verdict != "":

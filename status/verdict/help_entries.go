@@ -26,7 +26,7 @@ var entryHelp = HelpSection{
 		{
 			Name: "UnknownName", Verdict: "Keep",
 			Meaning: "unstale cannot tell whether the name refers to a deleted Node: it has never been observed as a Node, and the target is not trusted. Even in a trusted target, unstale keeps a name that is not a valid Node name, an IP address that might belong to an existing Node, and a name that might have been truncated or hashed.",
-			Advice:  "If every name in the target is a node name, set `trusted: true` on the target. You must remove entries with IP addresses or truncated names manually.",
+			Advice:  "Find out what wrote the name. Set `trusted: true` only on a target of your own that can hold nothing but node names; a preset that is not trusted also holds other names. You must remove entries with IP addresses or truncated names manually.",
 		},
 		{
 			Name: "KeptByAnnotation", Verdict: "Keep",

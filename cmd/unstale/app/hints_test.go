@@ -75,6 +75,10 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 	config := "--config=" + f.config
 	f.configure("entries:\n" + f.policyTarget("trusted: true, gracePeriod: 1h"))
 	slowConfig := "--config=" + f.config
+	f.configure("entries:\n" + f.policyTarget("trusted: false"))
+	untrusted := "--config=" + f.config
+	f.applyLabeled("v1", "Pod", "evidence", "", `spec: {nodeName: gone-c, containers: [{name: c, image: none}]},
+		status: {startTime: "2020-01-01T00:00:00Z"}`)
 
 	covered := map[string]int{}
 	for _, tc := range []struct {
@@ -87,7 +91,8 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 		repeated bool   // another case has the same hints
 	}{
 		{source: "scan.go", args: []string{config, "--exclude=widgets." + uncovered.Group}, want: "why sweep", wantKeys: liveKeys},
-		{source: "why.go", args: []string{"why", "gone-b", config}, want: "sweep", wantKeys: "gone-a gone-c n0 n1"},
+		{args: []string{"why", "gone-b", config}, want: "sweep", wantKeys: "gone-a gone-c n0 n1"},
+		{source: "why.go", args: []string{"why", "gone-c", untrusted}, want: "plan", wantKeys: allKeys},
 		{source: "plan.go", args: []string{"plan", config}, want: "sweep", wantKeys: liveKeys},
 		{source: "plan.go", args: []string{"plan", config, "--node=gone-b"}, want: "sweep", wantKeys: "gone-a gone-c n0 n1", repeated: true},
 		{source: "plan.go", args: []string{"plan", "widgets." + uncovered.Group}, want: "init", wantKeys: allKeys},
@@ -98,6 +103,8 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 
 		// A guess is no reason to suggest a removal, and no target can cover a status without its subresource.
 		{args: []string{"why", "other-1", config}, wantKeys: allKeys},
+		{args: []string{"why", "gone-a", untrusted}, wantKeys: allKeys},
+		{args: []string{"sweep", "--yes", "pods"}, code: exitUsage, wantKeys: allKeys},
 		{args: []string{"plan", "widgets." + noStatus.Group}, wantKeys: allKeys},
 		{args: []string{"sweep", "--yes", "widgets." + noStatus.Group}, code: exitUsage, want: "init", wantKeys: allKeys, repeated: true},
 	} {
@@ -121,4 +128,7 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 		}
 	}
 	framework.Equal(t, covered, countHints(t))
+
+	// A sweep without arguments would skip this target.
+	runCLI(t, slowConfig, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "unstale sweep nri ")
 }

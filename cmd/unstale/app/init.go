@@ -60,14 +60,21 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 }
 
 func findLocations(ctx context.Context, client *kube.Client, resource kube.APIResource, scope scan.Scope) (scan.FindResult, error) {
+	if err := checkDiscoverable(resource, scope); err != nil {
+		return scan.FindResult{}, err
+	}
+	return scan.Find(ctx, client, liveness.NewTracker(client, nil), resource, scope)
+}
+
+func checkDiscoverable(resource kube.APIResource, scope scan.Scope) error {
 	isOffLimits := resource.Group == "" && slices.Contains([]string{"nodes", "pods", "secrets"}, resource.Resource)
 	switch {
 	case isOffLimits || status.IsStorage(resource.GroupResource()):
-		return scan.FindResult{}, usageErrorf("unstale generates no targets for %s, because removing them is not safe", resource)
+		return usageErrorf("unstale generates no targets for %s, because removing them is not safe", resource)
 	case !scope.Includes(resource):
-		return scan.FindResult{}, usageErrorf("%s is cluster-scoped; omit --namespace", resource)
+		return usageErrorf("%s is cluster-scoped; omit --namespace", resource)
 	}
-	return scan.Find(ctx, client, liveness.NewTracker(client, nil), resource, scope)
+	return nil
 }
 
 // discoverTargets returns the targets that init would generate, and adds warnings about what they do not cover.

@@ -166,14 +166,16 @@ func presetRoles(name string) (string, error) {
 		readReports := kube.Allow("", v1alpha1.SweepReports.Group, v1alpha1.SweepReports.Resource, "get", "list")
 		rules = append(status.NodeRules(), kube.ClusterUIDRule(), readReports)
 	}
+	preset, _ := findPreset(name)
 	for _, target := range targets {
+		// The CLI searches everywhere, but the right to patch any DaemonSet would be the right to run code on every node.
+		if i := slices.IndexFunc(preset.Entries, func(t status.Target) bool { return t.Name == target.Name }); i >= 0 && preset.AnyNamespace {
+			rules = append(rules, kube.Allow("", target.Resource.Group, target.Resource.Resource, "get", "list"))
+			target.Namespace, target.Names = preset.Entries[i].Namespace, preset.Entries[i].Names
+		}
 		rules = append(rules, status.Rules(&target)...)
 		if target.Objects != nil && target.Mode == status.Enforce {
-			// A sweep reads each object for the undo file, and records an Event for its deletion.
-			rules = append(rules,
-				kube.Allow(target.Namespace, target.Resource.Group, target.Resource.Resource, "get"),
-				kube.Allow(target.Namespace, "", "events", "create"),
-			)
+			rules = append(rules, kube.Allow(target.Namespace, "", "events", "create")) // one for each deletion
 		}
 	}
 	if cfg.Kernel != nil {

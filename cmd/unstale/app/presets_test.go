@@ -24,6 +24,10 @@ func TestPresets(t *testing.T) {
 	runCLI(t, "presets", "nri-plugins").expect(t, exitOK, "# Impact: ", "# Upstream: ", "topologyawarepolicies", "kind: AgentConfiguration")
 	expectGolden(t, "presets-nri-plugins-rbac.yaml", runCLI(t, "presets", "nri-plugins", "--rbac").expect(t, exitOK).stdout)
 	runCLI(t, "presets", "nonesuch").expect(t, exitUsage, `unknown preset "nonesuch"`, "nri-plugins")
+	clusterRole, role, _ := strings.Cut(runCLI(t, "presets", "kured", "--rbac").expect(t, exitOK).stdout, "---")
+	if strings.Contains(clusterRole, "patch") || !strings.Contains(role, "patch") {
+		t.Errorf("kured's roles must allow patches only in its namespace:\n%s%s", clusterRole, role)
+	}
 	runCLI(t, "presets", "--rbac").expect(t, exitUsage, "requires the name of a preset")
 }
 

@@ -72,15 +72,7 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	if needsAttention {
 		summary.Hints = append(summary.Hints, c.newHint("Explain a node", "why", result.Nodes[0].Name))
 	}
-	removable := 0
-	for _, target := range result.Targets {
-		if target.Mode == v1alpha1.Enforce {
-			removable += int(target.Stale)
-		}
-	}
-	if removable > 0 {
-		summary.Hints = append(summary.Hints, c.newHint("Remove "+printer.Count(removable, "item"), "sweep"))
-	}
+	summary.Hints = append(summary.Hints, c.removalHints(result)...)
 	if err := printer.Print(cmd.OutOrStdout(), o.output, &summary); err != nil {
 		return err
 	}
@@ -94,6 +86,29 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 		return errors.New("the result is incomplete, because not all resources could be read")
 	}
 	return nil
+}
+
+// removalHints suggests a sweep, with the given flags, that removes some or all of the stale items of a scan.
+func (c *cluster) removalHints(result *scan.Result, flags ...string) []printer.Hint {
+	var count, slowCount int
+	var args, slowTargets []string
+	for i, target := range result.Targets {
+		switch {
+		case target.Mode != v1alpha1.Enforce || target.Stale == 0:
+		case c.isSweptOnlyByName(&c.targets[i]):
+			slowCount += int(target.Stale)
+			slowTargets = append(slowTargets, target.Name)
+		default:
+			count += int(target.Stale)
+		}
+	}
+	if count == 0 { // otherwise, that sweep suggests the slow targets
+		count, args = slowCount, slowTargets
+	}
+	if count == 0 {
+		return nil
+	}
+	return []printer.Hint{c.newHint("Remove "+printer.Count(count, "item"), "sweep", append(args, flags...)...)}
 }
 
 // scan returns the result for a node, or for all nodes if node is empty, and the SweepReports of running agents.

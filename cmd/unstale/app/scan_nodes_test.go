@@ -12,6 +12,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -108,7 +109,7 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 	framework.Equal(t, scan.tableRows(), []string{
 		"dead | Unknown for 3d | 1 pod, 1 attachment | StatefulSet " + f.namespace + "/db",
 		"lost | deleted | 1 pod | -",
-		"replaced | replaced | 1 pod | -",
+		"replaced | replaced? | 1 pod | -",
 	})
 	scan.expectAbsent(t, "unstale sweep", cleanText)
 	framework.Equal(t, run("scan").expect(t, exitOK).stdout, scan.stdout)
@@ -123,6 +124,37 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 	f.proxy.SetFault(apiserver.On("LIST pods", forbiddenFault("list", "pods")))
 	f.run("-l", "test=none").expect(t, exitOK, "1 could not be read").expectAbsent(t, cleanText)
 	f.run("-l", "test=none", "--exit-code", "-o", "wide").expect(t, exitFailed, "Not checked (forbidden): pods")
+}
+
+// TestScanStatesNoGuessAsFact covers names that anybody can invent, and references that may be a coincidence.
+func TestScanStatesNoGuessAsFact(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t))
+	f.configure("entries:\n" + f.policyTarget("trusted: false"))
+	crd := f.installOwnWidgets()
+	for _, name := range []string{"prod-db", "backup-of-gone-a"} {
+		f.applyWidgetWithMetadata(crd, name, "finalizers: [example.com/cleanup]", "")
+		f.startDeletion(crd.GVR(), name)
+	}
+	const size = "accessModes: [ReadWriteOnce], "
+	f.applyLabeled("v1", "PersistentVolumeClaim", "c", "annotations: {volume.kubernetes.io/selected-node: prod}",
+		"spec: {"+size+"resources: {requests: {storage: 1}}}")
+	f.applyLabeled("v1", "PersistentVolume", "unset", "", "spec: {"+size+`capacity: {storage: 1}, local: {path: /d},
+		nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [""]}]}]}}}`)
+	f.applyLabeled("v1", "Pod", "p", "", `spec: {nodeName: gone-a, containers: [{name: c, image: none}]}, status: {startTime: "2020-01-01T00:00:00Z"}`)
+
+	// The pod proves that gone-a was a node. Nothing does for the target's other names.
+	scan := f.run().expect(t, exitOK, "Possibly stale", "(2 names)")
+	framework.Equal(t, scan.tableRows(), []string{
+		"gone-a | deleted | 1 pod, 1 key, 1 object | maybe deletion of Widget " + f.namespace + "/backup-of-gone-a",
+		"prod | not found | 1 claim | -",
+	})
+
+	const keep = `{"metadata": {"annotations": {"unstale.dev/keep": "true"}}}`
+	policies := f.server.Dynamic().Resource(apiserver.TopologyAwarePolicies).Namespace(f.namespace)
+	if _, err := policies.Patch(f.Context(), "default", types.MergePatchType, []byte(keep), metav1.PatchOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	f.run().expect(t, exitOK).expectAbsent(t, "Possibly stale")
 }
 
 // TestScanMentions verifies which references to a deleted node are listed, and where the scan looks for them.
@@ -195,7 +227,7 @@ func TestGuessesAreNoDeletedNodes(t *testing.T) {
 	f.applyWidget(crd, "main", fmt.Sprintf("status: {nodes: [%s, %s, other-1]}", f.nodes[0], f.nodes[1]))
 	f.configure("entries:\n" + f.policyTarget("trusted: false"))
 	f.run("-n", f.namespace, "--exit-code").
-		expect(t, exitOK, "topologyawarepolicies.config.nri (3 names), widgets."+crd.Group+" (1 name)").
+		expect(t, exitOK, "TopologyAwarePolicy "+f.namespace+"/default (3 names), widgets."+crd.Group+" (1 name)").
 		expectAbsent(t, "NODE", " deleted", "unstale ", cleanText)
 	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Keep UnknownName").expectAbsent(t, "is deleted", "unstale sweep")
 

@@ -100,6 +100,9 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	}
 
 	c, err := o.connect(cmd, args, func(c *cluster, resource kube.APIResource) ([]status.Target, error) {
+		if err := checkDiscoverable(resource, o.scope()); err != nil {
+			return nil, err
+		}
 		// The user must review a discovered location before a sweep removes anything there.
 		return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s",
 			resource, c.opts.suggestCommand(cmd, "init", resource.String()))
@@ -180,11 +183,9 @@ func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan) error {
 
 // buildAndPrintPlan leaves out the targets with a long grace period unless they are named, and suggests separate sweeps.
 func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan, error) {
-	// Never skip a target that uses the configuration's default grace period, even if the default is long.
-	maxGracePeriod := max(longGracePeriod, c.cfg.GracePeriod.Duration)
 	var included, skipped []status.Target
 	for _, target := range c.targets {
-		if len(args) == 0 && target.Mode == status.Enforce && target.GracePeriod > maxGracePeriod {
+		if len(args) == 0 && c.isSweptOnlyByName(&target) {
 			skipped = append(skipped, target)
 		} else {
 			included = append(included, target)
@@ -351,4 +352,9 @@ func (o *sweepOptions) printResult(cmd *cobra.Command, result *printer.Sweep) er
 		return errors.New("the result is incomplete: the grace period of some items kept restarting; run the sweep again")
 	}
 	return nil
+}
+
+// isSweptOnlyByName is true for a target that would delay all others. The configuration's default grace period never does.
+func (c *cluster) isSweptOnlyByName(target *status.Target) bool {
+	return target.Mode == status.Enforce && target.GracePeriod > max(longGracePeriod, c.cfg.GracePeriod.Duration)
 }

@@ -373,9 +373,9 @@ func TestSweepRefreshesAgents(t *testing.T) {
 		wantKeys     string
 	}{
 		// gone-a is kept in all cases. It had an agent when the plan was made, so its removal was not approved.
-		"agents change":        {heartbeatAge: 0, wantKeys: "gone-a gone-b n0 n1"},
+		"agents change":           {heartbeatAge: 0, wantKeys: "gone-a gone-b n0 n1"},
 		"heartbeat in the future": {heartbeatAge: -time.Hour, wantKeys: "gone-a gone-b n0 n1"},
-		"report becomes stale": {heartbeatAge: time.Hour, wantKeys: "gone-a n0 n1"},
+		"report becomes stale":    {heartbeatAge: time.Hour, wantKeys: "gone-a n0 n1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)

@@ -9,6 +9,8 @@ import (
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 func newWhyCommand(global *globalOptions) *cobra.Command {
@@ -59,15 +61,18 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
 	why.SweepReports = excerptReports(sweepReports, why)
 
-	flags, removable := sets.New[string](), 0
+	stale, unverified := sets.New[string](), sets.New[string]()
 	for _, item := range result.Nodes[0].Items {
 		if item.Removable {
-			flags.Insert("--node=" + item.Key)
-			removable += item.Entries
+			stale.Insert("--node=" + item.Key)
+		} else if item.Reason == verdict.UnknownName && result.Nodes[0].State == stuck.Deleted {
+			unverified.Insert("--node=" + item.Key)
 		}
 	}
-	if removable > 0 {
-		why.Hints = append(why.Hints, c.newHint("Remove "+printer.Count(removable, "item"), "sweep", sets.List(flags)...))
+	if len(unverified) > 0 { // the node is known to be deleted, although not to these targets
+		why.Hints = append(why.Hints, c.newHint("Review a removal", "plan", sets.List(unverified.Union(stale))...))
+	} else {
+		why.Hints = c.removalHints(result, sets.List(stale)...)
 	}
 	if err := printer.Print(cmd.OutOrStdout(), o.output, why); err != nil {
 		return err

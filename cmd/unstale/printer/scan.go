@@ -96,7 +96,7 @@ func (s *Scan) writeTable(out *Buffer, nodes []*scan.Node) {
 	rows := [][]string{{"NODE", "STATE", "LEFT BEHIND", "BLOCKS"}}
 	totals := []int{0}
 	for _, node := range nodes {
-		state := strings.ToLower(string(node.State))
+		state := map[stuck.State]string{stuck.Deleted: "deleted", stuck.NotFound: "not found", stuck.Replaced: "replaced?", scan.Exists: "exists"}[node.State]
 		if !node.Since.IsZero() {
 			state = fmt.Sprintf("%s for %s", node.State, duration.ShortHumanDuration(s.Now.Sub(node.Since)))
 		}

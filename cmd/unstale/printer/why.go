@@ -67,7 +67,7 @@ func writeNode(out *Buffer, node *scan.Node, now time.Time) {
 		state = "has been terminating for " + age
 		nextStep = "Check the controllers of the Node's finalizers. Removing a finalizer skips their cleanup, and can leave the machine running."
 	case stuck.Replaced:
-		state = "exists, but has pods of an earlier Node with the same name"
+		state = "exists, but has pods whose addresses suggest an earlier Node of that name"
 		nextStep = "Check that these pods are unreachable, and delete them so that their controllers replace them. They lose their emptyDir volumes."
 	case stuck.Deleted:
 		state = "is deleted"

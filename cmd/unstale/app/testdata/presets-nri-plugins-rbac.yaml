@@ -104,12 +104,6 @@ rules:
   verbs:
   - get
 - apiGroups:
-  - topology.node.k8s.io
-  resources:
-  - noderesourcetopologies
-  verbs:
-  - get
-- apiGroups:
   - ""
   resources:
   - events
