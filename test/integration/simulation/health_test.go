@@ -97,7 +97,7 @@ func TestBlockedAgentIsNeverHealthy(t *testing.T) {
 func TestBlockedAgentsJoinHealthyAgent(t *testing.T) {
 	for _, count := range []int{1, 3} {
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
-			runScenario(t, func(f *fixture) {
+			scenario := func(f *fixture) {
 				nodes := rankedNodes(count + 1)
 				f.start(time.Hour, nodes[count])
 				f.eventually(time.Minute, f.isReady)
@@ -107,7 +107,11 @@ func TestBlockedAgentsJoinHealthyAgent(t *testing.T) {
 				}
 				f.eventually(30*time.Second, f.hasState(v1alpha1.AgentsUnreachable))
 				f.consistently(3*time.Minute, f.isNotHealthy)
-			})
+			}
+			// The jitter of the agents' checks decides how the first agent notices the others. Each way must work.
+			for range 12 {
+				runScenario(t, scenario)
+			}
 		})
 	}
 }

@@ -110,7 +110,7 @@ var mutants = []mutant{
 	{"waiting callers share a list", sweep, "TestConcurrentCallersShareList",
 		"status/liveness/list.go", " || list.end.After(called)", " || called.IsZero()"},
 	{"lists are spaced out", sweep, "TestListsAreSpacedOut",
-		"status/liveness/list.go", "sleep.For(ctx, interval-age)", "ctx.Err()"},
+		"status/liveness/list.go", "sleep.For(ctx, interval-age)", "sleep.For(ctx, 0)"},
 	{"lists are consistent", sweep, "TestListsAreConsistent",
 		"status/liveness/list.go", "{Limit: nodePageSize}", `{Limit: nodePageSize, ResourceVersion: "0"}`},
 	{"a failed list confirms nothing", sweep, "TestUnusableListRemovesNothing/500",
