@@ -27,7 +27,7 @@ import (
 )
 
 // concurrency limits the resources that are searched at once. Each list holds one object in memory.
-const concurrency = 16
+const concurrency = 32
 
 // searchedBuiltIns holds the built-in resources that controllers create for single nodes. Only their metadata is read.
 var searchedBuiltIns = sets.New("configmaps", "deployments.apps", "jobs.batch")

@@ -24,7 +24,7 @@ func (s *search) evaluateTargets(ctx context.Context) (items []Item, err error) 
 	s.result.Targets = make([]Target, len(s.Targets))
 	itemsByTarget := make([][]Item, len(s.Targets))
 	var group errgroup.Group
-	group.SetLimit(concurrency / 2) // a target holds all of its items in memory
+	group.SetLimit(concurrency / 4) // a target holds all of its items in memory
 	for i, target := range s.Targets {
 		group.Go(func() (err error) {
 			itemsByTarget[i], err = s.evaluateTarget(ctx, target, &s.result.Targets[i])
