@@ -54,7 +54,7 @@ func (r *runner) startDaemon(ctx context.Context, name, binary string, args ...s
 func newIsolatedCommand(ctx context.Context, dir, binary string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "HOME="+dir, "KUBECONFIG=")
+	cmd.Env = append(os.Environ(), "HOME="+dir, "KUBECONFIG=", "GOGC=")
 	return cmd
 }
 
