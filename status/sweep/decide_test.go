@@ -143,9 +143,15 @@ func TestClassify(t *testing.T) {
 		},
 		"trust precedes protection": {
 			target:     untrusted,
-			item:       protected,
+			item:       status.Item{Node: "n1", Protection: verdict.Keep.Because(verdict.HasFinalizers, "held")},
 			wantClass:  v1alpha1.Unverified,
 			wantReason: verdict.UnknownName,
+		},
+		"a reviewed name stays unverified": {
+			target:     untrusted,
+			item:       protected,
+			wantClass:  v1alpha1.Unverified,
+			wantReason: verdict.KeptByAnnotation,
 		},
 		"protected": {
 			target:     trusted,
