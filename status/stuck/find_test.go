@@ -51,8 +51,15 @@ func (f *fixture) apply(resource schema.GroupVersionResource, kind, name, metada
 	obj := f.server.Apply(f.T, f.namespace, fmt.Sprintf(format, resource.GroupVersion(), kind, name, metadata, spec, status))[0]
 	client := f.server.Dynamic().Resource(resource).Namespace(obj.GetNamespace())
 	f.Cleanup(func() {
-		client.Patch(context.Background(), name, types.MergePatchType, []byte(`{"metadata":{"finalizers":null}}`), metav1.PatchOptions{})
-		client.Delete(context.Background(), name, *metav1.NewDeleteOptions(0))
+		// The API server cannot patch an object while its managedFields have an invalid time.
+		const release = `{"metadata": {"finalizers": null, "managedFields": [{}]}}`
+		_, patchErr := client.Patch(context.Background(), name, types.MergePatchType, []byte(release), metav1.PatchOptions{})
+		deleteErr := client.Delete(context.Background(), name, *metav1.NewDeleteOptions(0))
+		for _, err := range []error{patchErr, deleteErr} {
+			if err != nil && !apierrors.IsNotFound(err) {
+				f.Errorf("later tests would see %s %s: %v", kind, name, err)
+			}
+		}
 	})
 	return func() {
 		if err := client.Delete(f.Context(), name, metav1.DeleteOptions{}); err != nil {
