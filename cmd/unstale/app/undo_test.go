@@ -179,8 +179,10 @@ func TestUndoFromAgentLog(t *testing.T) {
 			f := newFixture(t)
 			crd := f.installWidgets()
 			f.applyWidget(crd, "gone-a", "spec: {password: confidential}")
+			// The Nodes that parallel tests delete must not start a hold.
 			f.config = writeFile(t, configHeader+fmt.Sprintf(`mode: Enforce
 gracePeriod: 1s
+maxStale: 100%%
 report: {name: ''}
 gossip: {bindAddress: %s, insecure: true}
 http: {debugAddress: '', metricsAddress: ''}
