@@ -134,7 +134,7 @@ func (f *kernelFixture) waitForConnections(description string, want ...string) {
 	subnetPrefix := fmt.Sprintf("10.%d.", f.subnet)
 	apiserver.Eventually(f.T, description, func() error {
 		var got []string
-		for _, entry := range readTable(f.T, conntrack.Table{}) {
+		for _, entry := range readTable(f.T, &conntrack.Table{}) {
 			if strings.Contains(entry.Text, subnetPrefix) { // skips the traffic to the API server
 				got = append(got, entry.Text)
 			}

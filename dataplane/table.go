@@ -77,8 +77,9 @@ func GroupByTable(entries []Entry) map[string][]int {
 
 // Connection holds the conntrack fields of an Entry.
 type Connection struct {
-	TCP     bool
-	Started time.Time // zero if the kernel recorded no timestamp
+	TCP bool
+	// Started is when the connection began or, if it predates the kernel's timestamps, a later time. It is zero if unknown.
+	Started time.Time
 }
 
 // Presence is the result of looking up an entry.

@@ -51,7 +51,7 @@ func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
 	}
 	// These tables also hold the IPs of pods on other nodes.
 	if c.Conntrack.Enabled {
-		addBuiltin(conntrack.TargetName, conntrack.Table{}, scrub.ScopeCluster)
+		addBuiltin(conntrack.TargetName, &conntrack.Table{}, scrub.ScopeCluster)
 	}
 	if c.Neighbors.Enabled {
 		addBuiltin(neighbor.TargetName, neighbor.Table{}, scrub.ScopeCluster)

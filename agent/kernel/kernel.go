@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -141,12 +140,15 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	}
 
 	targets := c.Config.Targets(c.Mode, runtime.GOOS)
-	if slices.ContainsFunc(targets, func(t scrub.Target) bool { return t.Name == conntrack.TargetName && t.Enforce }) {
-		// Once an IP is reused, start times tell the previous pod's connections from the new pod's. Without them, all are kept.
-		if changed, err := conntrack.EnableTimestamps(); err != nil {
-			c.Log.Warn("failed to enable conntrack timestamps; connections of reused IPs are kept", zap.Error(err))
+	for _, target := range targets {
+		table, ok := target.Table.(*conntrack.Table)
+		if !ok || !target.Enforce {
+			continue
+		}
+		if changed, err := table.EnableTimestamps(); err != nil {
+			c.Log.Warn("failed to enable conntrack timestamps; all connections are kept", zap.Error(err))
 		} else if changed {
-			c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to detect stale connections of reused IPs; it is not reset on exit")
+			c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to tell which connections predate a release; it is not reset on exit")
 		}
 	}
 	scrubber.Configure(targets, c.Config.GracePeriod.Duration, maxIPsPerSweep, sandboxes)

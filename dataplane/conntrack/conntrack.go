@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/netip"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
@@ -14,7 +15,13 @@ import (
 // Table is the conntrack table of the caller's network namespace. An entry belongs to a pod if the pod IP is the source
 // of the original or reply tuple, which also holds under NAT. Cilium's eBPF conntrack maps are not covered, because
 // their keys do not identify an owner. A Table is safe for concurrent use.
-type Table struct{}
+//
+// Each Read also notes whether the kernel records start times. A connection without one began before the Table first saw
+// that it does, so keep a Table for as long as possible.
+type Table struct {
+	mu              sync.Mutex
+	timestampsSince time.Time // zero while timestamps are off
+}
 
 // TargetName is the target name for Table.
 const TargetName = "conntrack"

@@ -50,7 +50,7 @@ func BenchmarkFindAndDelete(b *testing.B) {
 			}
 		})
 	}
-	run("unstale", func(b *testing.B) { testutil.FindAndRemove(b, Table{}, filter, staleIPs*flowsPerIP) })
+	run("unstale", func(b *testing.B) { testutil.FindAndRemove(b, &Table{}, filter, staleIPs*flowsPerIP) })
 	run("ConntrackDeleteFilters", func(b *testing.B) {
 		deleted, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, stale)
 		if err != nil || deleted != staleIPs*flowsPerIP {

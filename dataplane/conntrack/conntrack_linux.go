@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -31,7 +32,7 @@ const (
 
 // Read dumps both IP families and calls visit for each entry that matches filter. With an empty filter it only checks
 // access. Errors are of type *dataplane.TableError.
-func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	const op = "list conntrack entries"
 	conn, err := nfnetlink.Dial()
 	if err != nil {
@@ -39,6 +40,7 @@ func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(da
 	}
 	defer conn.Close()
 
+	timestampsSince := t.checkTimestamps()
 	if filter.Empty() {
 		var ack nfnetlink.Message
 		ack, err = conn.Request(ctx, conntrackStats, 0, newHeader(unix.AF_UNSPEC))
@@ -51,6 +53,9 @@ func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(da
 			f, err := parseFlow(attributes)
 			if err != nil {
 				return err
+			}
+			if f.started.IsZero() {
+				f.started = timestampsSince
 			}
 			if ip, ok := f.matchIP(filter); ok {
 				visit(f.newEntry(ip, family, extractKey(attributes)))
@@ -73,7 +78,7 @@ func newTableError(op string, err error) *dataplane.TableError {
 
 // Remove deletes entries in batches and returns one outcome per entry. Requests include the conntrack ID, so a new
 // connection that reuses the tuple is kept. After a socket error, the remaining entries fail without being attempted.
-func (Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+func (*Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	conn, err := nfnetlink.Dial()
 	if err != nil {
 		return dataplane.FailAll(len(entries), newTableError("delete conntrack entries", err))
@@ -128,16 +133,24 @@ func deleteFlows(ctx context.Context, conn *nfnetlink.Conn, entries []dataplane.
 }
 
 // Restore returns dataplane.ErrRecreated, because the kernel recreates entries from traffic.
-func (Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }
+func (*Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }
+
+// checkTimestamps returns the time since which the kernel is known to record start times, or zero if it does not now.
+func (t *Table) checkTimestamps() time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if value, _ := os.ReadFile(timestampSysctl); string(value) != "1\n" {
+		t.timestampsSince = time.Time{}
+	} else if t.timestampsSince.IsZero() {
+		t.timestampsSince = time.Now()
+	}
+	return t.timestampsSince
+}
 
 // EnableTimestamps sets net.netfilter.nf_conntrack_timestamp=1 in the caller's network namespace and reports whether
 // the value changed.
-func EnableTimestamps() (changed bool, err error) {
-	current, err := os.ReadFile(timestampSysctl)
-	if err != nil {
-		return false, fmt.Errorf("read conntrack timestamp sysctl: %w", err)
-	}
-	if len(current) > 0 && current[0] == '1' {
+func (t *Table) EnableTimestamps() (changed bool, err error) {
+	if !t.checkTimestamps().IsZero() {
 		return false, nil
 	}
 
@@ -145,6 +158,7 @@ func EnableTimestamps() (changed bool, err error) {
 	for _, path := range []string{timestampSysctl, mountedTimestampSysctl} {
 		err = os.WriteFile(path, []byte("1\n"), 0o644)
 		if err == nil {
+			t.checkTimestamps()
 			return true, nil
 		}
 	}

@@ -80,7 +80,7 @@ func createDNSFlows(t testing.TB, sourceIP string, count int) {
 func listFlows(t testing.TB) []string {
 	t.Helper()
 	var all []string
-	for _, e := range testutil.ReadAll(t, Table{}, nil) {
+	for _, e := range testutil.ReadAll(t, &Table{}, nil) {
 		all = append(all, e.Text)
 	}
 	return all
@@ -128,7 +128,7 @@ func TestConntrack(t *testing.T) {
 	}
 
 	// A filter matches an IP as the source, the destination, or the backend of a Service.
-	got := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.1", "fd00::1"))
+	got := testutil.ReadAll(t, &Table{}, testutil.IPFilter("10.0.0.1", "fd00::1"))
 	want := []string{
 		"tcp 10.0.0.1:4000 > 10.0.0.9:80",
 		"tcp 10.0.0.1:4001 > 192.0.2.1:443",
@@ -149,7 +149,7 @@ func TestConntrack(t *testing.T) {
 	}
 
 	// Remove deletes the five matching flows and keeps the other three.
-	for i, o := range (Table{}).Remove(t.Context(), got) {
+	for i, o := range (&Table{}).Remove(t.Context(), got) {
 		if o.Result != dataplane.Removed {
 			t.Errorf("%s: %v", got[i].Text, o)
 		}
@@ -162,41 +162,60 @@ func TestConntrack(t *testing.T) {
 
 	// A new connection with the same tuple has a different ID, so it is not removed.
 	testFlow{protocol: tcp, source: "10.0.0.1:4000", destination: "10.0.0.9:80"}.create(t)
-	testutil.ExpectOutcomes(t, Table{}.Remove(t.Context(), got[:1]), dataplane.NotFound)
+	testutil.ExpectOutcomes(t, (&Table{}).Remove(t.Context(), got[:1]), dataplane.NotFound)
 	if current := listFlows(t); len(current) != 4 {
 		t.Errorf("recreated flow was removed; remaining flows: %v", current)
 	}
 
 	// Flows cannot be restored.
-	if err := (Table{}).Restore(t.Context(), got); !errors.Is(err, dataplane.ErrRecreated) {
+	if err := (&Table{}).Restore(t.Context(), got); !errors.Is(err, dataplane.ErrRecreated) {
 		t.Errorf("Restore() = %v, want ErrRecreated", err)
 	}
 }
 
-// TestConntrackTimestamps checks that EnableTimestamps is idempotent, and that later connections have a start time.
+// TestConntrackTimestamps checks the start times of connections that began before and after timestamps were enabled.
 func TestConntrackTimestamps(t *testing.T) {
 	testutil.EnterNetNS(t)
-	if changed, err := EnableTimestamps(); err != nil || !changed {
-		t.Fatalf("EnableTimestamps() = %v, %v, want true, nil", changed, err)
+	table := &Table{}
+	started := func(ip string) time.Time {
+		got := testutil.ReadAll(t, table, testutil.IPFilter(ip))
+		if len(got) != 1 {
+			t.Fatalf("got %+v, want one connection", got)
+		}
+		return got[0].Connection.Started
 	}
-	if changed, err := EnableTimestamps(); err != nil || changed {
-		t.Errorf("second EnableTimestamps() = %v, %v, want false, nil", changed, err)
+	createDNSFlows(t, "10.0.0.1", 1)
+	if got := started("10.0.0.1"); !got.IsZero() {
+		t.Errorf("without timestamps, the connection started at %s, want an unknown time", got)
 	}
 
-	testFlow{protocol: unix.IPPROTO_TCP, source: "10.0.0.1:4000", destination: "10.0.0.9:80"}.create(t)
-	got := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.9"))
-	if len(got) != 1 || got[0].Connection == nil {
-		t.Fatalf("got %+v, want one connection", got)
+	before := time.Now()
+	if changed, err := table.EnableTimestamps(); err != nil || !changed {
+		t.Fatalf("EnableTimestamps() = %v, %v, want true, nil", changed, err)
 	}
-	if started := got[0].Connection.Started; time.Since(started).Abs() > time.Minute {
-		t.Errorf("connection started at %s, want within the last minute", started)
+	enabled := time.Now()
+	if changed, err := table.EnableTimestamps(); err != nil || changed {
+		t.Errorf("second EnableTimestamps() = %v, %v, want false, nil", changed, err)
+	}
+	createDNSFlows(t, "10.0.0.2", 1)
+	if got := started("10.0.0.1"); got.Before(before) || got.After(enabled) {
+		t.Errorf("the old connection started at %s, want between %s and %s", got, before, enabled)
+	}
+	if got := started("10.0.0.2"); got.Before(enabled) || got.After(time.Now()) {
+		t.Errorf("the new connection started at %s, want between %s and now", got, enabled)
+	}
+
+	testutil.NoError(t, os.WriteFile(timestampSysctl, []byte("0\n"), 0o644))
+	createDNSFlows(t, "10.0.0.3", 1)
+	if got := started("10.0.0.3"); !got.IsZero() {
+		t.Errorf("after timestamps were turned off, the connection started at %s, want an unknown time", got)
 	}
 }
 
 // TestConntrackStates checks that Read and Remove name the missing capability when they lack privileges.
 func TestConntrackStates(t *testing.T) {
 	testutil.EnterNetNS(t)
-	var table Table
+	table := &Table{}
 	emptyFilter := dataplane.NewIPFilter() // makes Read only check access
 	ignoreEntry := func(dataplane.Entry) {}
 
@@ -227,7 +246,7 @@ func TestManyConnections(t *testing.T) {
 		missingIndex = deleteBatchSize // the first entry of the second batch
 	)
 	testutil.EnterNetNS(t)
-	var table Table
+	table := &Table{}
 	for i := range total {
 		source := fmt.Sprintf("10.0.%d.%d:4000", i/256, i%256)
 		testFlow{protocol: unix.IPPROTO_UDP, source: source, destination: "10.1.0.1:53"}.create(t)
@@ -261,7 +280,7 @@ func TestConntrackConcurrentWriter(t *testing.T) {
 		minRounds      = 20
 	)
 	testutil.EnterNetNS(t)
-	var table Table
+	table := &Table{}
 	for i := range liveIPs {
 		createDNSFlows(t, fmt.Sprint(liveIPPrefix, i), flowsPerLiveIP)
 	}
@@ -322,7 +341,7 @@ func startFlowChurn(t *testing.T) (rounds *atomic.Int32, stop func()) {
 		}
 
 		const churnIP, flowsPerRound = "10.0.2.1", 100
-		var table Table
+		table := &Table{}
 		for ctx.Err() == nil {
 			createDNSFlows(t, churnIP, flowsPerRound)
 			entries := testutil.ReadAll(t, table, testutil.IPFilter(churnIP))

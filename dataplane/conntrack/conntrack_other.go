@@ -9,17 +9,17 @@ import (
 )
 
 // Read returns dataplane.ErrUnsupported on this platform.
-func (Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) error {
+func (*Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) error {
 	return dataplane.ErrUnsupported
 }
 
 // Remove reports every entry as unsupported on this platform.
-func (Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+func (*Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	return dataplane.FailAll(len(entries), dataplane.ErrUnsupported)
 }
 
 // Restore returns dataplane.ErrUnsupported on this platform.
-func (Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrUnsupported }
+func (*Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrUnsupported }
 
 // EnableTimestamps returns dataplane.ErrUnsupported on this platform.
-func EnableTimestamps() (changed bool, err error) { return false, dataplane.ErrUnsupported }
+func (*Table) EnableTimestamps() (changed bool, err error) { return false, dataplane.ErrUnsupported }

@@ -25,6 +25,9 @@ type Release struct {
 	Reason verdict.Reason
 	// Since is when the release was observed.
 	Since time.Time
+	// HeldUntil is the last time at which the pod is known to have held the IP: Since or, if the IP was released while the
+	// agent was down, the time in the Checkpoint.
+	HeldUntil time.Time
 	// NotBefore is the time until which a force-deleted pod's containers may still be running.
 	NotBefore time.Time
 }
@@ -68,10 +71,12 @@ type trackedPod struct {
 	fromCheckpoint bool                    // loaded from a checkpoint and not yet observed
 	ips            map[netip.Addr]*Release // nil while the pod holds the IP
 	secondary      map[netip.Addr]bool     // IPs ever observed as secondary
+	// heldUntil has the IPs that the pod is not currently known to hold: released ones, and those from a checkpoint.
+	heldUntil map[netip.Addr]time.Time
 }
 
 func newTrackedPod() *trackedPod {
-	return &trackedPod{ips: map[netip.Addr]*Release{}, secondary: map[netip.Addr]bool{}}
+	return &trackedPod{ips: map[netip.Addr]*Release{}, secondary: map[netip.Addr]bool{}, heldUntil: map[netip.Addr]time.Time{}}
 }
 
 // NewTracker returns a Tracker initialized from checkpoint, which may be empty. The checkpointed pods are assumed to still hold
@@ -93,6 +98,9 @@ func NewTracker(checkpoint Checkpoint) *Tracker {
 		for _, ip := range record.SecondaryIPs {
 			tracked.ips[ip] = nil
 			tracked.secondary[ip] = true
+		}
+		for ip := range tracked.ips {
+			tracked.heldUntil[ip] = time.Time{}
 		}
 		t.pods[record.UID] = tracked
 	}
@@ -224,6 +232,7 @@ func (tracked *trackedPod) observeIP(ip netip.Addr, isFirst bool, now time.Time)
 	switch {
 	case !tracked.HasLostSandbox():
 		tracked.ips[ip] = nil
+		delete(tracked.heldUntil, ip)
 	case existing == nil || existing.Reason != verdict.SandboxLost || existing.Primary == tracked.secondary[ip]:
 		tracked.ips[ip] = nil
 		tracked.releaseIP(ip, verdict.SandboxLost, now, now)
@@ -236,6 +245,9 @@ func (tracked *trackedPod) releaseIP(ip netip.Addr, reason verdict.Reason, now, 
 	if existing := tracked.ips[ip]; existing != nil && existing.Reason != verdict.SandboxLost {
 		return
 	}
+	if _, ok := tracked.heldUntil[ip]; !ok {
+		tracked.heldUntil[ip] = now
+	}
 	tracked.ips[ip] = &Release{
 		Pod:       tracked.PodRef,
 		IP:        ip,
@@ -243,6 +255,7 @@ func (tracked *trackedPod) releaseIP(ip netip.Addr, reason verdict.Reason, now, 
 		Primary:   !tracked.secondary[ip],
 		Reason:    reason,
 		Since:     now,
+		HeldUntil: tracked.heldUntil[ip],
 		NotBefore: notBefore,
 	}
 }
