@@ -13,31 +13,28 @@ import (
 // Targets returns the targets of a validated configuration for the given GOOS: the ipsets, the BPF maps, and the
 // enabled built-in tables of that OS. topLevelMode is Config.Mode.
 //
-// A target is enforced only if kernel.mode and topLevelMode are Enforce, and the table can be scrubbed safely.
+// A target is enforced only if both kernel.mode and topLevelMode are Enforce.
 func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
-	kernelEnforced := c.Mode == status.Enforce && topLevelMode == status.Enforce
-
 	var targets []scrub.Target
-	add := func(t KernelTarget, table dataplane.Table, membership scrub.Membership) {
-		target := scrub.Target{
+	add := func(t KernelTarget, table dataplane.Table) {
+		targets = append(targets, scrub.Target{
 			Name:               t.Name,
 			Table:              table,
-			Writer:             scrub.Writer{Behavior: t.Writer, Contents: t.Contents, Membership: membership},
+			Writer:             t.Writer,
 			Scope:              t.Scope,
 			ScrubOnSandboxLoss: t.OnSandboxLoss == SandboxLossScrub,
-		}
-		target.Enforce = kernelEnforced && target.ReportOnlyReason() == ""
-		targets = append(targets, target)
+			Enforce:            c.Mode == status.Enforce && topLevelMode == status.Enforce,
+		})
 	}
 	addBuiltin := func(name string, table dataplane.Table, scope scrub.Scope) {
-		add(KernelTarget{Name: name, Writer: scrub.PerSandbox, Scope: scope}, table, "")
+		add(KernelTarget{Name: name, Writer: scrub.PerSandbox, Scope: scope}, table)
 	}
 
 	for _, set := range c.IPSets {
-		add(set.KernelTarget, ipset.NewTable(set.Selector), set.Membership)
+		add(set.KernelTarget, ipset.NewTable(set.Selector))
 	}
 	for _, m := range c.BPFMaps {
-		add(m.KernelTarget, &m.Table, "")
+		add(m.KernelTarget, &m.Table)
 	}
 
 	if goos == "windows" {

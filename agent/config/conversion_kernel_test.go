@@ -1,17 +1,12 @@
 package config
 
 import (
-	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/unstale/unstale/dataplane/bpfmap"
-	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/ipset"
-	"github.com/unstale/unstale/dataplane/neighbor"
 	"github.com/unstale/unstale/dataplane/scrub"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -53,7 +48,7 @@ func (s kernelTargetSummary) enforced() kernelTargetSummary {
 func TestKernelTargetsOnLinux(t *testing.T) {
 	const customTables = `
   ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox, onSandboxLoss: Scrub}]
-  bpfMaps: [{name: maps, pinPath: /x, ipFields: [{size: 4}], scope: Cluster, writer: Caching}]
+  bpfMaps: [{name: maps, pinPath: /x, ipFields: [{size: 4}], scope: Cluster, writer: PerSandbox}]
 `
 	// The expected targets in Report mode.
 	var (
@@ -75,9 +70,9 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 		name: "built-in tables disabled",
 		body: "kernel: {mode: Enforce, conntrack: {enabled: false}, neighbors: {enabled: false}}",
 	}, {
-		name: "report-only custom table",
+		name: "custom tables",
 		body: "mode: Enforce\nkernel:\n  mode: Enforce" + customTables,
-		want: []kernelTargetSummary{sets.enforced(), maps, connections.enforced(), neighbors.enforced()},
+		want: []kernelTargetSummary{sets.enforced(), maps.enforced(), connections.enforced(), neighbors.enforced()},
 	}, {
 		name: "top-level Report overrides kernel mode",
 		body: "mode: Report\nkernel:\n  mode: Enforce" + customTables,
@@ -133,7 +128,7 @@ func TestKernelTargetsOnWindows(t *testing.T) {
 // their tables.
 func TestKernelTablesReceiveAllFields(t *testing.T) {
 	cfg := mustParse(t, `kernel:
-  ipsets: [{name: sets, namePattern: "^x", types: ["hash:ip", "hash:net"], scope: Node, excludeMaxElem: 7}]
+  ipsets: [{name: sets, namePattern: "^x", types: ["hash:ip", "hash:net"], writer: AzureNPM, scope: Node, excludeMaxElem: 7}]
   bpfMaps:
   - name: maps
     pinPath: /x/*
@@ -142,9 +137,11 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
     prefixBaseBits: 32
     keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}, {in: Key, offset: 4, size: 2, equals: 0x3}]
     interfaceOffset: 4
+    writer: PerSandbox
     scope: Node
 `)
 	targets := cfg.Kernel.Targets(cfg.Mode, "linux")
+	framework.Equal(t, targets[0].Writer, scrub.AzureNPM)
 	sets := targets[0].Table.(*ipset.Table)
 	framework.Equal(t, sets.NamePattern, "^x")
 	framework.Equal(t, sets.Types, []string{"hash:ip", "hash:net"})
@@ -166,88 +163,12 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
 	framework.Equal(t, maps.PinPath, "/x/*")
 }
 
-// TestKernelPresetsEnforceOnlySafeTables verifies which tables are enforced if kernel.mode is Enforce: the built-in
-// tables, and the one table of each preset that is safe to scrub.
-func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
-	// The only table of each preset that can be scrubbed safely.
-	enforceable := map[string]string{
-		"aws-network-policy": "aws-policy-connections",
-		"azure-npm":          "npm-pods",
-		"calico":             "calico-routes",
-		"cilium":             "cilium-lxc",
-		"kube-router":        "kube-router-pods",
-	}
-	for _, preset := range Presets() {
-		if preset.Kernel == nil {
-			continue
-		}
-
-		// A preset can be used by name or by copying its file. Both must give the same result.
-		enforcedYAML := strings.Replace(preset.YAML, "\nkernel:\n", "\nkernel:\n  mode: Enforce\n", 1)
-		copied, err := Parse([]byte(enforcedYAML))
-		if err != nil {
-			t.Fatal(err)
-		}
-		byName := mustParse(t, "presets: ["+preset.Name+"]\nkernel: {mode: Enforce}")
-
-		for _, cfg := range []*Config{copied, byName} {
-			var enforced []string
-			for _, target := range cfg.Kernel.Targets(status.Enforce, "linux") {
-				if target.Enforce {
-					enforced = append(enforced, target.Name)
-				}
-			}
-			framework.Equal(t, enforced, []string{enforceable[preset.Name], conntrack.TargetName, neighbor.TargetName})
-		}
-	}
-}
-
-// TestReportOnlyTables verifies which writer settings allow a table to be enforced. With any other
-// settings, the table stays in Report mode.
-func TestReportOnlyTables(t *testing.T) {
-	// These are formats for a list with one table. Their argument holds additional fields of the table.
-	const (
-		sets = `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node, %s}]`
-		maps = `bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node, %s}]`
-	)
-
-	for _, test := range []struct {
-		format, fields string
-		enforceable    bool
-	}{
-		// An ipset is enforceable if its writer recreates the entries for each sandbox, unless the entries may be CIDR
-		// rules.
-		{format: sets}, // no writer is declared
-		{format: sets, fields: "writer: PerSandbox", enforceable: true},
-		{format: sets, fields: "writer: PerSandbox, contents: CIDRs"},
-		// A writer that resyncs periodically is enough if a missing entry can only block traffic.
-		{format: sets, fields: "writer: Resyncing"},
-		{format: sets, fields: "writer: Resyncing, contents: AllowedPods", enforceable: true},
-		// A caching writer never recreates an entry, so unstale needs a membership rule to restore it.
-		{format: sets, fields: "writer: Caching, contents: AllowedPods"},
-		{format: sets, fields: "writer: Caching, membership: AzureNPM", enforceable: true},
-		// unstale cannot restore the entries of a BPF map, so the writer must be PerSandbox.
-		{format: maps},
-		{format: maps, fields: "writer: PerSandbox", enforceable: true},
-		{format: maps, fields: "interfaceOffset: 0"},
-		{format: maps, fields: "writer: Caching"},
-		{format: maps, fields: "writer: Resyncing, contents: AllowedPods"},
-	} {
-		table := fmt.Sprintf(test.format, test.fields)
-		cfg := mustParse(t, "mode: Enforce\nkernel: {mode: Enforce, "+table+"}")
-		target := cfg.Kernel.Targets(cfg.Mode, "linux")[0]
-		if target.Enforce != test.enforceable {
-			t.Errorf("%s: Enforce = %v, want %v", table, target.Enforce, test.enforceable)
-		}
-	}
-}
-
 // TestTableModeIsRejected verifies that a file that tries to exempt one table from Enforce mode is invalid. Ignoring the
 // field would enforce the table.
 func TestTableModeIsRejected(t *testing.T) {
 	for path, table := range map[string]string{
-		"ipsets[0]":  `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node, mode: Report}]`,
-		"bpfMaps[0]": "bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node, mode: Report}]",
+		"ipsets[0]":  `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], writer: PerSandbox, scope: Node, mode: Report}]`,
+		"bpfMaps[0]": "bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], writer: PerSandbox, scope: Node, mode: Report}]",
 		"conntrack":  "conntrack: {mode: Report}",
 		"neighbors":  "neighbors: {mode: Report}",
 		"hns":        "hns: {mode: Report}",

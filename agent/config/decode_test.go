@@ -161,6 +161,7 @@ kernel:
   - name: a
     pinPath: /x
     ipFields: [{size: 4}]
+    writer: PerSandbox
     scope: Node
     keepIf:
     - {in: Key, size: 8, mask: 0xffffffffffffffff, equals: 18446744073709551615}

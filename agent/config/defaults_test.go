@@ -31,8 +31,8 @@ func TestTopLevelDefaults(t *testing.T) {
 func TestKernelDefaults(t *testing.T) {
 	cfg := mustParse(t, `
 kernel:
-  ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node}]
-  bpfMaps: [{name: b, pinPath: /x, ipFields: [{size: 4}], scope: Node}]
+  ipsets: [{name: a, namePattern: x, types: ["hash:ip"], writer: PerSandbox, scope: Node}]
+  bpfMaps: [{name: b, pinPath: /x, ipFields: [{size: 4}], writer: PerSandbox, scope: Node}]
 `)
 	framework.Equal(t, cfg.Kernel, &Kernel{
 		Mode:             "Report",
@@ -40,11 +40,11 @@ kernel:
 		StateDir:         "/var/lib/unstale",
 		PodIPAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
 		IPSets: []IPSet{{
-			KernelTarget: KernelTarget{Name: "a", Scope: "Node"},
+			KernelTarget: KernelTarget{Name: "a", Writer: "PerSandbox", Scope: "Node"},
 			Selector:     ipset.Selector{NamePattern: "x", Types: []string{"hash:ip"}},
 		}},
 		BPFMaps: []BPFMap{{
-			KernelTarget: KernelTarget{Name: "b", Scope: "Node"},
+			KernelTarget: KernelTarget{Name: "b", Writer: "PerSandbox", Scope: "Node"},
 			Table:        bpfmap.Table{PinPath: "/x", Layout: bpfmap.Layout{IPFields: []bpfmap.IPField{{Size: 4}}}},
 		}},
 		Conntrack: Conntrack{Enabled: true},

@@ -180,7 +180,7 @@ func TestPresetTargetsPrecedeCustomTargets(t *testing.T) {
 
 // TestCustomTargetOverridesPreset verifies that a target in the file replaces a preset's target of the same name, even
 // if the two targets are of different kinds. nfd-feature-groups is the only entry target of the nfd preset, and
-// calico-pods is the only ipset of the calico preset.
+// npm-pods is the only ipset of the azure-npm preset.
 func TestCustomTargetOverridesPreset(t *testing.T) {
 	t.Run("same kind", func(t *testing.T) {
 		cfg := mustParse(t, "presets: [nfd]\n"+entryTargetConfig("name: nfd-feature-groups, paths: [{path: status.nodes}]"))
@@ -200,11 +200,11 @@ objects: [{name: nfd-feature-groups, resource: {version: v1, resource: things}, 
 	})
 	t.Run("kernel table", func(t *testing.T) {
 		kernel := mustParse(t, `
-presets: [calico]
-kernel: {ipsets: [{name: calico-pods, namePattern: custom, types: ["hash:ip"], scope: Node}]}
+presets: [azure-npm, cilium]
+kernel: {ipsets: [{name: npm-pods, namePattern: custom, writer: PerSandbox, types: ["hash:ip"], scope: Node}]}
 `).Kernel
-		if len(kernel.IPSets) != 1 || kernel.IPSets[0].NamePattern != "custom" || len(kernel.BPFMaps) != 3 {
-			t.Errorf("Kernel = %+v, want the custom ipset and the preset's three BPF maps", kernel)
+		if len(kernel.IPSets) != 1 || kernel.IPSets[0].NamePattern != "custom" || len(kernel.BPFMaps) != 1 {
+			t.Errorf("Kernel = %+v, want the custom ipset and the other preset's BPF map", kernel)
 		}
 	})
 }
@@ -245,10 +245,10 @@ func TestPresetsReturnsIndependentCopies(t *testing.T) {
 	}
 
 	getPreset("nfd").Entries[0].Paths[0].Path[1] = "modified"
-	getPreset("calico").Kernel.IPSets[0].NamePattern = "modified"
+	getPreset("azure-npm").Kernel.IPSets[0].NamePattern = "modified"
 
 	framework.Equal(t, getPreset("nfd").Entries[0].Paths[0].Path.String(), "status.nodes")
-	framework.Equal(t, getPreset("calico").Kernel.IPSets[0].NamePattern, "^cali[46]0")
+	framework.Equal(t, getPreset("azure-npm").Kernel.IPSets[0].NamePattern, "^azure-npm-")
 }
 
 // bpfMapSummary holds the parts of a BPFMap that TestKernelPresetTables compares.
@@ -280,12 +280,13 @@ func summarizeBPFMap(bpfMap BPFMap) bpfMapSummary {
 // TestKernelPresetTables guards against accidental changes to the tables that the presets select.
 // The expected values repeat those in presets/*.yaml, which describe the tables of each upstream project.
 func TestKernelPresetTables(t *testing.T) {
-	kernel := mustParse(t, "presets: [azure-npm, calico, cilium, kube-router, aws-network-policy]").Kernel
+	kernel := mustParse(t, "presets: [azure-npm, cilium, aws-network-policy]").Kernel
 
 	t.Run("ipsets", func(t *testing.T) {
 		type summary struct {
 			Name, NamePattern    string
 			Types                []string
+			Writer               string
 			ExcludeMaxElem       uint32
 			Scope, OnSandboxLoss string
 		}
@@ -295,6 +296,7 @@ func TestKernelPresetTables(t *testing.T) {
 				Name:           set.Name,
 				NamePattern:    set.NamePattern,
 				Types:          set.Types,
+				Writer:         string(set.Writer),
 				ExcludeMaxElem: set.ExcludeMaxElem,
 				Scope:          string(set.Scope),
 				OnSandboxLoss:  string(set.OnSandboxLoss),
@@ -305,20 +307,9 @@ func TestKernelPresetTables(t *testing.T) {
 				Name:           "npm-pods",
 				NamePattern:    "^azure-npm-",
 				Types:          []string{"hash:net", "hash:ip,port"},
+				Writer:         "AzureNPM",
 				ExcludeMaxElem: 4294967295, // the maxelem of the sets that hold CIDRs
 				Scope:          "Cluster",
-			},
-			{
-				Name:        "calico-pods",
-				NamePattern: "^cali[46]0",
-				Types:       []string{"hash:net", "hash:ip,port"},
-				Scope:       "Cluster",
-			},
-			{
-				Name:        "kube-router-pods",
-				NamePattern: "^(inet6:)?KUBE-(SRC|DST)-",
-				Types:       []string{"hash:ip"},
-				Scope:       "Cluster",
 			},
 		})
 	})
@@ -330,39 +321,9 @@ func TestKernelPresetTables(t *testing.T) {
 		}
 		framework.Equal(t, got, []bpfMapSummary{
 			{
-				Name: "calico-routes", PinPath: "/sys/fs/bpf/tc/globals/cali_v4_routes*",
-				Type: "LPMTrie", KeySize: 8, IPOffset: 4, IPSize: 4, BaseBits: new(0), InterfaceOffset: new(4),
-				Scope: "Node", KeepRules: 3,
-			},
-			{
-				Name: "calico-ip-sets", PinPath: "/sys/fs/bpf/tc/globals/cali_v4_ip_sets*",
-				Type: "LPMTrie", KeySize: 20, IPOffset: 12, IPSize: 4, BaseBits: new(64),
-				Scope: "Cluster",
-			},
-			{
-				Name: "calico-named-ports", PinPath: "/sys/fs/bpf/tc/globals/cali_v4_ip_sets*",
-				Type: "LPMTrie", KeySize: 20, IPOffset: 12, IPSize: 4, BaseBits: new(88),
-				Scope: "Cluster",
-			},
-			{
 				Name: "cilium-lxc", PinPath: "/sys/fs/bpf/tc/globals/cilium_lxc",
 				Type: "Hash", KeySize: 20, IPOffset: 0, IPSize: 16, InterfaceOffset: new(0),
 				Scope: "Node", KeepRules: 1,
-			},
-			{
-				Name: "cilium-ipcache", PinPath: "/sys/fs/bpf/tc/globals/cilium_ipcache*",
-				Type: "LPMTrie", KeySize: 24, IPOffset: 8, IPSize: 16, BaseBits: new(32),
-				Scope: "Cluster",
-			},
-			{
-				Name: "aws-policy-ingress", PinPath: "/sys/fs/bpf/globals/aws/maps/*_ingress_map",
-				Type: "LPMTrie", KeySize: 8, IPOffset: 4, IPSize: 4, BaseBits: new(0),
-				Scope: "Cluster",
-			},
-			{
-				Name: "aws-policy-egress", PinPath: "/sys/fs/bpf/globals/aws/maps/*_egress_map",
-				Type: "LPMTrie", KeySize: 8, IPOffset: 4, IPSize: 4, BaseBits: new(0),
-				Scope: "Cluster",
 			},
 			{
 				Name: "aws-policy-connections", PinPath: "/sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map",

@@ -57,14 +57,9 @@ type KernelTarget struct {
 	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
 	// Required.
 	Name string `json:"name"`
-	// Writer describes when the component that owns the table recreates a removed entry: for each new pod sandbox
-	// (PerSandbox), periodically (Resyncing), or not while the entry is in its cache (Caching). If unset, the target is
-	// report-only. So is a BPF map with any writer but PerSandbox.
-	Writer scrub.Behavior `json:"writer,omitempty"`
-	// Contents describes the entries: IPs of pods (Pods), IPs of pods that are used only to allow traffic
-	// (AllowedPods), or IPs that can also come from user-defined CIDRs (CIDRs). CIDRs makes the target report-only.
-	// Defaults to Pods.
-	Contents scrub.Contents `json:"contents,omitempty"`
+	// Writer is PerSandbox if the component that fills the table recreates the entries for each new pod sandbox, or AzureNPM
+	// for the ipsets of Azure Network Policy Manager, whose entries the agent restores itself. Required.
+	Writer scrub.Writer `json:"writer"`
 	// Scope is Node if the table holds only the IPs of local pods, and Cluster otherwise. Required.
 	Scope scrub.Scope `json:"scope"`
 	// OnSandboxLoss applies to an IP that remains in a pod's status after its sandbox is lost. Report keeps the
@@ -76,9 +71,6 @@ type KernelTarget struct {
 type IPSet struct {
 	KernelTarget   `json:",inline"`
 	ipset.Selector `json:",inline"`
-	// Membership names the rule that computes the sets to which a pod belongs, so that removed entries can be restored
-	// when an IP is reused. The only rule is AzureNPM. Must not be set if writer is PerSandbox.
-	Membership scrub.Membership `json:"membership,omitempty"`
 }
 
 // BPFMap selects one or more pinned BPF maps with the same layout.

@@ -43,25 +43,19 @@ func validateKernel(kernel *Kernel, fldPath *field.Path) field.ErrorList {
 		setPath := fldPath.Child("ipsets").Index(i)
 		allErrs = slices.Concat(allErrs,
 			set.Validate(setPath),
-			validateKernelTarget(set.KernelTarget, setPath),
-			validateOptionalEnum(set.Membership, setPath.Child("membership"), scrub.AzureNPM),
+			validateKernelTarget(set.KernelTarget, setPath, scrub.PerSandbox, scrub.AzureNPM),
 		)
-		if set.Membership != "" && set.Writer == scrub.PerSandbox {
-			const detail = "must not be set with writer PerSandbox, whose entries are never restored"
-			allErrs = append(allErrs, field.Forbidden(setPath.Child("membership"), detail))
-		}
 	}
 	for i, m := range kernel.BPFMaps {
 		mapPath := fldPath.Child("bpfMaps").Index(i)
-		allErrs = slices.Concat(allErrs, m.Validate(mapPath), validateKernelTarget(m.KernelTarget, mapPath))
+		allErrs = slices.Concat(allErrs, m.Validate(mapPath), validateKernelTarget(m.KernelTarget, mapPath, scrub.PerSandbox))
 	}
 	return allErrs
 }
 
-func validateKernelTarget(t KernelTarget, fldPath *field.Path) field.ErrorList {
+func validateKernelTarget(t KernelTarget, fldPath *field.Path, writers ...scrub.Writer) field.ErrorList {
 	return slices.Concat(
-		validateOptionalEnum(t.Writer, fldPath.Child("writer"), scrub.PerSandbox, scrub.Resyncing, scrub.Caching),
-		validateOptionalEnum(t.Contents, fldPath.Child("contents"), scrub.ContentsPods, scrub.ContentsAllowedPods, scrub.ContentsCIDRs),
+		validateEnum(t.Writer, fldPath.Child("writer"), writers...),
 		validateEnum(t.Scope, fldPath.Child("scope"), scrub.ScopeNode, scrub.ScopeCluster),
 		validateOptionalEnum(t.OnSandboxLoss, fldPath.Child("onSandboxLoss"), SandboxLossReport, SandboxLossScrub),
 	)

@@ -7,7 +7,7 @@ import (
 
 // bpfMapConfig returns a kernel section with one BPF map target, which has the given additional fields.
 func bpfMapConfig(fields string) string {
-	return fmt.Sprintf("kernel: {bpfMaps: [{name: a, pinPath: /x, scope: Node, %s}]}", fields)
+	return fmt.Sprintf("kernel: {bpfMaps: [{name: a, pinPath: /x, writer: PerSandbox, scope: Node, %s}]}", fields)
 }
 
 // entryTargetConfig returns an entries section with one target, which has the given fields and a valid resource.

@@ -297,7 +297,7 @@ func (r *replay) addTable(name string) scrub.Target {
 	r.tables = append(r.tables, table)
 
 	target := scrub.Target{Name: name, Table: table, Scope: scrub.ScopeNode, Enforce: true}
-	target.Writer.Behavior = scrub.PerSandbox // setSandboxes recreates entries, so the scrubber never has to restore one
+	target.Writer = scrub.PerSandbox // setSandboxes recreates entries, so the scrubber never has to restore one
 	return target
 }
 

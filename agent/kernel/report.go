@@ -82,7 +82,7 @@ func classOf(d verdict.Decision) v1alpha1.Class {
 	case verdict.IPInUse, verdict.IPInUseOnOtherNode, verdict.SandboxExists, verdict.IPInAnnotation, verdict.HostIP,
 		verdict.PodTerminating, verdict.PeerOnly:
 		return v1alpha1.Live
-	case verdict.ReportOnly, verdict.SandboxLost, verdict.Protected, verdict.NotNodeLocal:
+	case verdict.SandboxLost, verdict.Protected, verdict.NotNodeLocal:
 		return v1alpha1.Blocked
 	}
 	return v1alpha1.Unverified

@@ -16,7 +16,7 @@ func TestReportCountsClasses(t *testing.T) {
 		verdict.Remove.Because(verdict.PodNotFound, ""):      {Stale: 1},
 		verdict.Wait.Because(verdict.SandboxLost, ""):        {Stale: 1},
 		verdict.Keep.Because(verdict.SandboxLost, ""):        {Blocked: 1},
-		verdict.Keep.Because(verdict.ReportOnly, ""):         {Blocked: 1},
+		verdict.Keep.Because(verdict.NotNodeLocal, ""):       {Blocked: 1},
 		verdict.Keep.Because(verdict.Unconfirmed, ""):        {Unverified: 1},
 		verdict.Keep.Because(verdict.ReleaseNotObserved, ""): {Unverified: 1},
 	} {

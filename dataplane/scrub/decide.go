@@ -29,8 +29,7 @@ type Claim struct {
 type Evidence struct {
 	Entry              dataplane.Entry
 	Scope              Scope
-	ScrubOnSandboxLoss bool   // the target's onSandboxLoss is Scrub
-	ReportOnlyReason   string // see Target.ReportOnlyReason
+	ScrubOnSandboxLoss bool // the target's onSandboxLoss is Scrub
 	GracePeriod        time.Duration
 	Now                time.Time
 
@@ -65,10 +64,8 @@ func Decide(e Evidence) verdict.Decision {
 
 	// The entry is stale. Keep it anyway if it might not be recreated or restored for the next pod with this IP.
 	switch {
-	case e.ReportOnlyReason != "":
-		return verdict.Keep.Because(verdict.ReportOnly, decision.Message+", but the table is report-only: "+e.ReportOnlyReason)
 	case e.Unattributed:
-		return verdict.Keep.Because(verdict.ReportOnly,
+		return verdict.Keep.Because(verdict.ReleaseNotObserved,
 			e.Release.Describe()+", but the set cannot be attributed to its namespace, labels or ports")
 	case e.MayLeaveNode:
 		return verdict.Keep.Because(verdict.NotNodeLocal,

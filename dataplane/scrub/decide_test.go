@@ -66,16 +66,10 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.PodFinished,
 		},
 		{
-			name:        "report-only table",
-			change:      func(e *Evidence) { e.ReportOnlyReason = "no writer" },
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.ReportOnly,
-		},
-		{
 			name:        "set not attributed",
 			change:      func(e *Evidence) { e.Unattributed = true },
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.ReportOnly,
+			wantReason:  verdict.ReleaseNotObserved,
 		},
 		{
 			name:        "IP outside pod CIDRs",
@@ -789,8 +783,7 @@ func TestDecideOrder(t *testing.T) {
 			advance: func() {
 				e.Entry.Interface = existingInterface
 
-				// The next three fields override only Remove, so they have no effect until the last steps.
-				e.ReportOnlyReason = "no writer"
+				// The next two fields override only Remove, so they have no effect until the last steps.
 				e.Unattributed = true
 				e.MayLeaveNode = true
 			},
@@ -820,11 +813,7 @@ func TestDecideOrder(t *testing.T) {
 			advance:    func() { e.RemoteClaim = nil },
 		},
 		{
-			wantReason: verdict.ReportOnly,
-			advance:    func() { e.ReportOnlyReason = "" },
-		},
-		{
-			wantReason: verdict.ReportOnly,
+			wantReason: verdict.ReleaseNotObserved,
 			advance:    func() { e.Unattributed = false },
 		},
 		{
@@ -953,7 +942,7 @@ func referenceShouldRemove(e Evidence) bool {
 	if e.Release == nil {
 		return false
 	}
-	tableAllowsRemoval := e.ReportOnlyReason == "" && !e.Unattributed && !e.MayLeaveNode
+	tableAllowsRemoval := !e.Unattributed && !e.MayLeaveNode
 	unprotected := e.Entry.Protected == "" && !e.Entry.Peer
 	released := e.Release.Reason != verdict.SandboxLost || e.ScrubOnSandboxLoss
 	if !tableAllowsRemoval || !unprotected || !released {
@@ -1048,7 +1037,6 @@ func randomEvidence(r *rand.Rand) Evidence {
 	e.Entry.Protected = rarelySet()
 	e.Entry.Policy = rarelySet()
 	e.QueryError = rarelySet()
-	e.ReportOnlyReason = rarelySet()
 	e.NonMember = rarelySet()
 	e.InterfaceOwner = rarelySet()
 	e.Entry.Peer = rarely()

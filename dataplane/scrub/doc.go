@@ -13,8 +13,7 @@
 // The [Writer] of a table is the component that fills it, such as a network policy agent. Some writers assume that their
 // entries stay in place, and do not add a removed entry again for the next pod with the same IP. For their tables, the
 // Scrubber saves a tombstone before each removal, and restores the entry when a pod that belongs in the set acquires the
-// IP. A [Membership] rule computes which sets a pod belongs in. If a pod stops belonging in a set that it was restored to,
-// the Scrubber revokes the entry by removing it again. A table whose entries cannot be restored safely is report-only.
+// IP. If a pod stops belonging in a set that it was restored to, the Scrubber revokes the entry by removing it again.
 //
 // # Journal
 //

@@ -310,7 +310,7 @@ const (
 // newNodeTarget returns a node-scoped target in Enforce mode. Its writer recreates the entries for each new sandbox, so
 // removals need no tombstones.
 func newNodeTarget(name string, table dataplane.Table) Target {
-	return Target{Name: name, Table: table, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}
+	return Target{Name: name, Table: table, Writer: PerSandbox, Scope: ScopeNode, Enforce: true}
 }
 
 // start runs a new Scrubber on the existing journal and tables, as after an agent restart. The Scrubber does not sweep until

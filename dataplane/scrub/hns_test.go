@@ -596,7 +596,7 @@ func TestHNSPlan(t *testing.T) {
 	targets := []Target{{
 		Name:   hns.ACLTargetName,
 		Table:  newACLTable(service),
-		Writer: Writer{Behavior: PerSandbox},
+		Writer: PerSandbox,
 		Scope:  ScopeNode,
 	}}
 

@@ -11,12 +11,6 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// Membership names a rule that computes the sets that a writer adds a pod to, from the pod's namespace, labels and ports.
-type Membership string
-
-// AzureNPM is the membership rule of Azure Network Policy Manager v2 on Linux.
-const AzureNPM Membership = "AzureNPM"
-
 // setMember identifies an ipset entry independently of its IP.
 type setMember struct {
 	set  string
@@ -38,10 +32,10 @@ func newMembershipCache(tombstones []tombstone) *membershipCache {
 	return c
 }
 
-// belongs reports whether, under the given rule, a pod with this identity is a member of the set of e. For a set of IPs and
-// ports, the port must match too. It returns false if the rule is unknown or the identity is nil.
-func (c *membershipCache) belongs(rule Membership, identity *podip.Identity, e *dataplane.Entry) bool {
-	if rule != AzureNPM || identity == nil {
+// belongs reports whether Azure NPM adds a pod with this identity to the set of e. For a set of IPs and ports, the port must
+// match too.
+func (c *membershipCache) belongs(identity *podip.Identity, e *dataplane.Entry) bool {
+	if identity == nil {
 		return false
 	}
 	members, ok := c.members[identity]

@@ -73,10 +73,7 @@ type policySim struct {
 	pods     []simPod // live pods
 	nextUID  int
 
-	// caching is true if the writer behaves like Azure NPM, which updates its sets from its own cache. Otherwise it behaves
-	// like kube-router, which rebuilds its sets on every sync.
-	caching bool
-	// outages is true if the agent can be down while a pod changes, a caching writer can miss any update, and the writer can
+	// outages is true if the agent can be down while a pod changes, the writer can miss any update, and the writer can
 	// still be down when connections are checked. Otherwise the writer misses only updates that release an IP.
 	outages bool
 
@@ -89,11 +86,9 @@ type policySim struct {
 
 // connectionStats counts connections by the effect that scrubbing had on them.
 type connectionStats struct {
-	unchanged int
-	fixed     int // handled correctly only with scrubbing
-	// The guarantees allow two kinds of connections to be handled correctly only without scrubbing.
-	correctByCoincidence int // a stale entry happened to make up for an error of the writer
-	failedClosed         int // blocked until the writer's next sync
+	unchanged            int
+	fixed                int // handled correctly only with scrubbing
+	correctByCoincidence int // only without scrubbing, because a stale entry happened to make up for an error of the writer
 }
 
 // TestEnforceIsNoWorseThanReport checks on random workloads that a connection handled correctly without scrubbing is also
@@ -101,17 +96,15 @@ type connectionStats struct {
 func TestEnforceIsNoWorseThanReport(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
-		writer  Writer
 		outages bool // see policySim
 	}{
-		{name: "caching writer misses releases", writer: npmWriter},
-		{name: "caching writer with outages", writer: npmWriter, outages: true},
-		{name: "resyncing writer with outages", writer: resyncingWriter, outages: true},
+		{name: "writer misses releases"},
+		{name: "writer with outages", outages: true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var stats connectionStats
 			for seed := range uint64(*invariantSeeds) {
-				withSets(t, tc.writer, func(f *fixture) {
+				withSets(t, func(f *fixture) {
 					sim := newPolicySim(f, seed, tc.outages)
 					if err := sim.run(&stats); err != nil {
 						f.Fatalf("seed %d: %v; policies %v", seed, err, sim.policies)
@@ -129,24 +122,20 @@ func TestEnforceIsNoWorseThanReport(t *testing.T) {
 // pick returns a random element of items.
 func pick[T any](r *rand.Rand, items ...T) T { return items[r.IntN(len(items))] }
 
-// newPolicySim returns a simulation with two random policies, no pods, and a healthy writer of the kind that f's target has.
+// newPolicySim returns a simulation with two random policies, no pods, and a healthy writer.
 func newPolicySim(f *fixture, seed uint64, outages bool) *policySim {
 	sim := &policySim{
 		fixture:     f,
 		rand:        rand.New(rand.NewPCG(seed, 0)),
 		scrubbed:    f.sets,
 		unscrubbed:  newFakeSets(),
-		caching:     f.targets[0].Writer.Behavior == Caching,
 		outages:     outages,
 		writerState: writerDead, // makes recoverWriter create the sets
 		ipHistory:   map[string][]simPod{},
 	}
 	for range 2 {
 		policy := simPolicy{target: pick(sim.rand, simTerms...), peer: pick(sim.rand, simTerms...)}
-		if sim.caching { // NPM compiles NotIn to a negated match, whereas kube-router's sets only allow
-			term := pick(sim.rand, simTerms...)
-			policy.except = pick(sim.rand, "", term)
-		}
+		policy.except = pick(sim.rand, "", pick(sim.rand, simTerms...)) // NPM compiles NotIn to a negated match
 		sim.policies = append(sim.policies, policy)
 	}
 	sim.recoverWriter()
@@ -274,7 +263,7 @@ func (sim *policySim) assignFreeIP(newPod simPod) int {
 	return len(sim.pods) - 1
 }
 
-// notifyWriter queues a pod update for the writer, which processes it immediately if it is healthy. A caching writer misses
+// notifyWriter queues a pod update for the writer, which processes it immediately if it is healthy. The writer misses
 // some updates altogether.
 func (sim *policySim) notifyWriter(pod simPod) {
 	if sim.oneIn(2) {
@@ -282,7 +271,7 @@ func (sim *policySim) notifyWriter(pod simPod) {
 	}
 
 	// Without outages, the writer can miss only an update in which a pod releases its IP.
-	canMiss := sim.caching && (sim.outages || pod.ip == "")
+	canMiss := sim.outages || pod.ip == ""
 	missed := canMiss && sim.oneIn(3)
 	if !missed {
 		sim.queue = append(sim.queue, pod)
@@ -292,10 +281,10 @@ func (sim *policySim) notifyWriter(pod simPod) {
 	}
 }
 
-// recoverWriter makes the writer healthy and processes the writer's queue. If the writer was dead or is a resyncing
-// writer, recoverWriter rebuilds the sets first.
+// recoverWriter makes the writer healthy and processes the writer's queue. If the writer was dead, recoverWriter
+// rebuilds the sets first.
 func (sim *policySim) recoverWriter() {
-	if sim.writerState == writerDead || !sim.caching {
+	if sim.writerState == writerDead {
 		sim.resetWriter()
 	}
 	for _, pod := range sim.queue {
@@ -369,42 +358,20 @@ type termMatcher func(pod simPod, term string) bool
 // matchesTerm is a termMatcher that looks up the pod's IP in the term's set, as the kernel does.
 func (f *fakeSets) matchesTerm(pod simPod, term string) bool { return f.has(npmSet(term), pod.ip) }
 
-// evaluatePolicies reports whether the policies allow a connection from src to dst. The connection is allowed in two
-// cases:
-//   - For some policy, dst matches the target, and src matches the peer but not the exception. The matches function
-//     evaluates these terms. No pod matches an empty exception.
-//   - No policy targets dst. The isolates function evaluates the targets for this case.
-func (sim *policySim) evaluatePolicies(src, dst simPod, matches, isolates termMatcher) bool {
+// allows reports whether the policies allow a connection from src to dst: either no policy targets dst, or one that does admits
+// src. No pod matches an empty exception.
+func (sim *policySim) allows(src, dst simPod, matches termMatcher) bool {
 	isolated := false
 	for _, p := range sim.policies {
-		if matches(dst, p.target) && matches(src, p.peer) && !matches(src, p.except) {
+		if !matches(dst, p.target) {
+			continue
+		}
+		if matches(src, p.peer) && !matches(src, p.except) {
 			return true
 		}
-		if isolates(dst, p.target) {
-			isolated = true
-		}
+		isolated = true
 	}
 	return !isolated
-}
-
-// shouldAllow reports whether the policies allow a connection according to the pods' actual namespaces and labels.
-func (sim *policySim) shouldAllow(src, dst simPod) bool {
-	// evaluatePolicies takes one matcher to decide whether a policy allows the connection, and another to decide whether
-	// dst is isolated. They can differ in kernelAllows. Here, both answers come from the pod itself.
-	matches := simPod.matches
-	isolates := simPod.matches
-	return sim.evaluatePolicies(src, dst, matches, isolates)
-}
-
-// kernelAllows reports whether a kernel with the given sets would allow a connection.
-func (sim *policySim) kernelAllows(sets *fakeSets, src, dst simPod) bool {
-	isolates := sets.matchesTerm
-	if !sim.caching {
-		// A resyncing writer, like kube-router, decides which pods are isolated at each sync, and does not use sets for that.
-		// Scrubbing cannot affect it, so use the unscrubbed copy.
-		isolates = sim.unscrubbed.matchesTerm
-	}
-	return sim.evaluatePolicies(src, dst, sets.matchesTerm, isolates)
 }
 
 // isMisprogrammed reports whether the pod is missing from a set, or wrongly in a set, both with and without scrubbing.
@@ -417,24 +384,13 @@ func (sim *policySim) isMisprogrammed(pod simPod) bool {
 	})
 }
 
-// hasDifferentPredecessor reports whether the pod's IP has been used with another namespace or other labels since the writer
-// last rebuilt its sets.
-func (sim *policySim) hasDifferentPredecessor(pod simPod) bool {
-	return slices.ContainsFunc(sim.ipHistory[pod.ip], func(p simPod) bool {
-		return !slices.Equal(p.selectors(), pod.selectors())
-	})
-}
-
 // checkConnections evaluates every pair of pods with and without scrubbing, and counts the results in stats. It returns an
 // error if scrubbing breaks a connection in a way that the guarantees do not allow.
 func (sim *policySim) checkConnections(stats *connectionStats) error {
 	pods := slices.DeleteFunc(slices.Clone(sim.pods), func(p simPod) bool { return p.ip == "" })
 	for _, src := range pods {
-		// A caching writer has a membership rule, so scrubbing must not make any of the pod's set memberships wrong either.
-		if sim.caching {
-			if err := sim.checkMemberships(src); err != nil {
-				return err
-			}
+		if err := sim.checkMemberships(src); err != nil {
+			return err
 		}
 		for _, dst := range pods {
 			if src == dst {
@@ -460,11 +416,11 @@ func (sim *policySim) checkMemberships(pod simPod) error {
 }
 
 // checkConnection evaluates one connection with and without scrubbing, and counts the result in stats. It returns an error if
-// the connection is handled correctly only without scrubbing, and neither exception in the guarantees applies.
+// the connection is handled correctly only without scrubbing, and the exception in the guarantees does not apply.
 func (sim *policySim) checkConnection(src, dst simPod, stats *connectionStats) error {
-	wantAllowed := sim.shouldAllow(src, dst)
-	correctUnscrubbed := sim.kernelAllows(sim.unscrubbed, src, dst) == wantAllowed
-	correctScrubbed := sim.kernelAllows(sim.scrubbed, src, dst) == wantAllowed
+	wantAllowed := sim.allows(src, dst, simPod.matches)
+	correctUnscrubbed := sim.allows(src, dst, sim.unscrubbed.matchesTerm) == wantAllowed
+	correctScrubbed := sim.allows(src, dst, sim.scrubbed.matchesTerm) == wantAllowed
 	if correctUnscrubbed == correctScrubbed {
 		stats.unchanged++
 		return nil
@@ -474,18 +430,10 @@ func (sim *policySim) checkConnection(src, dst simPod, stats *connectionStats) e
 		return nil
 	}
 
-	// Scrubbing made the result wrong. The guarantees allow two exceptions. First, a caching writer made an error
-	// during an outage, and a stale entry was hiding that error. Second, a reused IP stays blocked until a resyncing
-	// writer's next sync.
-	misprogrammed := sim.isMisprogrammed(src) || sim.isMisprogrammed(dst)
-	ipReused := sim.hasDifferentPredecessor(src) || sim.hasDifferentPredecessor(dst)
-	switch {
-	case sim.caching && sim.outages && misprogrammed:
+	// Scrubbing made the result wrong. That is allowed only if the writer made an error during an outage, which a stale entry hid.
+	if sim.outages && (sim.isMisprogrammed(src) || sim.isMisprogrammed(dst)) {
 		stats.correctByCoincidence++
-	case !sim.caching && wantAllowed && ipReused:
-		stats.failedClosed++
-	default:
-		return fmt.Errorf("%v -> %v: allowed = %v in Enforce, want %v", src, dst, !wantAllowed, wantAllowed)
+		return nil
 	}
-	return nil
+	return fmt.Errorf("%v -> %v: allowed = %v in Enforce, want %v", src, dst, !wantAllowed, wantAllowed)
 }

@@ -37,11 +37,6 @@ type liveState struct {
 
 type podEntry struct{ uid, table, text string }
 
-type ruleEntry struct {
-	rule Membership
-	dataplane.Entry
-}
-
 type ipQueries map[netip.Addr]ipQuery
 
 // ipQuery describes the queries that an IP requires in addition to the node-wide ones.
@@ -49,7 +44,7 @@ type ipQuery struct {
 	clusterWide   bool              // look for an owner on all nodes
 	podCIDRs      bool              // check that the IP stays on this node
 	policyEntries []dataplane.Entry // one entry per NetworkPolicy and table
-	ruleEntries   []ruleEntry       // entries to evaluate membership rules for
+	setEntries    []dataplane.Entry // entries that need tombstones
 }
 
 func (q ipQueries) add(target *Target, e dataplane.Entry) {
@@ -59,13 +54,11 @@ func (q ipQueries) add(target *Target, e dataplane.Entry) {
 	}
 	if target.needsTombstones() {
 		query.podCIDRs = true
+		query.setEntries = append(query.setEntries, e)
 	}
 	samePolicyAndTable := func(other dataplane.Entry) bool { return other.Policy == e.Policy && other.Table == e.Table }
 	if e.Policy != "" && !slices.ContainsFunc(query.policyEntries, samePolicyAndTable) {
 		query.policyEntries = append(query.policyEntries, e)
-	}
-	if rule := target.Writer.Membership; rule != "" {
-		query.ruleEntries = append(query.ruleEntries, ruleEntry{rule: rule, Entry: e})
 	}
 	q[e.IP] = query
 }
@@ -191,8 +184,8 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 		if len(query.policyEntries) > 0 && len(releases) > 0 {
 			sw.fetchPolicies(ctx, &live, ip, query.policyEntries)
 		}
-		if len(query.ruleEntries) > 0 && len(releases) > 0 {
-			sw.fetchTruncatedPods(ctx, &live, ip, query.ruleEntries)
+		if len(query.setEntries) > 0 && len(releases) > 0 {
+			sw.fetchTruncatedPods(ctx, &live, ip, query.setEntries)
 		}
 		if query.clusterWide {
 			sw.fetchRemoteClaim(ctx, &live, ip, releases)
@@ -287,9 +280,9 @@ func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.A
 // fetchTruncatedPods gets the pods with ip from the API server if they have too many labels or ports to cache. For each
 // such pod and each entry, live.excluded records whether the pod is outside the entry's set. Otherwise, a pod could use
 // oversized labels to stay in the sets of the IP's previous pod.
-func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip netip.Addr, entries []ruleEntry) {
-	holders := live.findHolders(&entries[0].Entry) // all entries have the same IP, so any of them will do
-	seen := map[string]bool{}                      // a pod can be both listed and cached
+func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
+	holders := live.findHolders(&entries[0]) // all entries have the same IP, so any of them will do
+	seen := map[string]bool{}                // a pod can be both listed and cached
 	for _, holder := range holders {
 		if holder.Identity.IsComplete() || seen[holder.UID] {
 			continue
@@ -309,7 +302,7 @@ func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip ne
 		}
 		for _, e := range entries {
 			key := podEntry{uid: pod.UID, table: e.Table, text: e.Text}
-			live.excluded[key] = !cache.belongs(e.rule, pod.Identity, &e.Entry)
+			live.excluded[key] = !cache.belongs(pod.Identity, &e)
 		}
 	}
 }

@@ -80,7 +80,7 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 	if t.needsTombstones() {
 		tombstones := make([]tombstone, len(toRemove))
 		for i, f := range toRemove {
-			tombstones[i] = newTombstone(t, f, sw.releases[f.IP])
+			tombstones[i] = newTombstone(t.Name, f)
 		}
 		outcomes, err = s.removeWithTombstones(ctx, tombstones)
 	} else {

@@ -167,8 +167,9 @@ func holdersByIP(pods []podip.Pod) map[netip.Addr][]*podip.Pod {
 }
 
 func (t *tombstone) findMatchingPod(holders map[netip.Addr][]*podip.Pod, cache *membershipCache) *podip.Pod {
+	entry := t.entry()
 	for _, pod := range holders[t.IP] {
-		if t.matches(pod, cache) {
+		if cache.belongs(pod.Identity, &entry) {
 			return pod
 		}
 	}

@@ -327,7 +327,7 @@ var (
 	// to keep an entry calls for no further sweep.
 	recheckReasons = []verdict.Reason{
 		verdict.InterfaceExists, verdict.IPInAnnotation, verdict.SandboxLost, verdict.PodTerminating,
-		verdict.ReportOnly, verdict.NotNodeLocal,
+		verdict.NotNodeLocal,
 	}
 )
 

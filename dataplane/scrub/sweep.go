@@ -73,9 +73,6 @@ func (sw *sweep) buildReports() []TargetReport {
 		t := &sw.tables[i]
 		report := TargetReport{Target: t.target.Name, SweptIPs: sw.due}
 		report.State, report.Message = t.state()
-		if reason := t.target.ReportOnlyReason(); reason != "" && report.Message == "" {
-			report.Message = "report-only: " + reason
-		}
 		for _, e := range t.entries {
 			decision, release := sw.decideEntry(&t.target, e)
 			finding := Finding{Entry: e, Decision: decision}
@@ -164,7 +161,6 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 		Now:                sw.now,
 		Release:            r,
 		BatchFull:          !sw.due[e.IP],
-		ReportOnlyReason:   t.ReportOnlyReason(),
 		HasRuntime:         sw.runtime != nil,
 		Queried:            sw.queried,
 		QueryError:         sw.queryError,
@@ -173,7 +169,7 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 	if sw.queried && sw.queryError == "" {
 		sw.addOwnerEvidence(&evidence)
 		if t.needsTombstones() {
-			sw.addTombstoneEvidence(&evidence, t.Writer.Membership)
+			sw.addTombstoneEvidence(&evidence)
 		}
 	}
 	return evidence
@@ -217,24 +213,17 @@ func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
 }
 
 // addTombstoneEvidence fills in the evidence for a set member that the agent would have to restore for a later pod. That
-// works only if the IP stays on this node, and if it is known which pods belong in the set. rule may be empty.
-func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
+// works only if the IP stays on this node, and if it is known which pods belong in the set.
+func (sw *sweep) addTombstoneEvidence(evidence *Evidence) {
 	e := &evidence.Entry
 	evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError, sw.identityErrors[e.IP])
 
 	containsIP := func(cidr netip.Prefix) bool { return cidr.Contains(e.IP) }
 	evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, containsIP)
 
-	if rule == "" {
-		// The member would be restored for pods with the same namespace and labels as the pod that released the IP, so
-		// those must be known.
-		evidence.Unattributed = !evidence.Release.Identity.IsComplete()
-		return
-	}
-
-	// The rule must put at least one pod that released the IP in the set. Otherwise, it does not explain why the member
-	// exists, and cannot be trusted to restore it.
-	belongedInSet := func(release *podip.Release) bool { return sw.memberships.belongs(rule, release.Identity, e) }
+	// At least one pod that released the IP must belong in the set. Otherwise, nothing explains why the member exists, and
+	// nothing tells when to restore it.
+	belongedInSet := func(release *podip.Release) bool { return sw.memberships.belongs(release.Identity, e) }
 	evidence.Unattributed = !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
 
 	holders := sw.findHolders(e) // the pods that now hold the IP
@@ -242,7 +231,7 @@ func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 		if !pod.Identity.IsComplete() { // assume that it belongs, unless fetchTruncatedPods has shown otherwise
 			return !sw.excluded[podEntry{uid: pod.UID, table: e.Table, text: e.Text}]
 		}
-		return sw.memberships.belongs(rule, pod.Identity, e)
+		return sw.memberships.belongs(pod.Identity, e)
 	}
 	if len(holders) > 0 && !slices.ContainsFunc(holders, mayBelong) {
 		evidence.NonMember = holders[0].PodRef.String()

@@ -14,7 +14,7 @@ import (
 func TestSweepBatchFull(t *testing.T) {
 	release := newRelease("10.0.0.1", verdict.IPReleased, 0)
 	entry := newEntry("t", "10.0.0.1")
-	target := Target{Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode}
+	target := Target{Writer: PerSandbox, Scope: ScopeNode}
 	sw := sweep{
 		now:         testutil.Epoch.Add(time.Hour), // long after the grace period
 		gracePeriod: gracePeriod,

@@ -18,6 +18,20 @@ type Target struct {
 	Enforce            bool // false in Report mode
 }
 
+// Writer says how the component that fills a table treats an entry that was removed without its knowledge.
+type Writer string
+
+// Valid writers.
+const (
+	// PerSandbox means that the kernel or the writer recreates the entries for every new sandbox.
+	PerSandbox Writer = "PerSandbox"
+	// AzureNPM is Azure Network Policy Manager v2 on Linux. It compares against its own cache and never recreates an entry, so
+	// the Scrubber must restore it for the next pod that needs it.
+	AzureNPM Writer = "AzureNPM"
+)
+
+func (t *Target) needsTombstones() bool { return t.Writer != PerSandbox }
+
 // Cluster queries the API server. Implementations used by a Scrubber must not read from a cache.
 type Cluster interface {
 	// ListNodePods returns the pods on this node.

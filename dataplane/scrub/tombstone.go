@@ -26,12 +26,8 @@ var errJournalFull = errors.New("the journal cannot hold more tombstones; restar
 type tombstone struct {
 	Target string       `json:"target"`
 	Pod    podip.PodRef `json:"pod"` // the pod that released the IP
-	// Membership is the rule that selects the pods to restore the member for. Without a rule, the member is restored only
-	// for Pod, or for a pod with the same namespace and labels, as identified by LabelHashes.
-	Membership  Membership `json:"membership,omitempty"`
-	LabelHashes []string   `json:"labelHashes,omitempty"`
-	// Restored is true while the member is back in its set. It is used only with a membership rule. The writer may not know
-	// about a restored member, so the tombstone is kept in order to revoke the member later.
+	// Restored is true while the member is back in its set. The writer may not know about a restored member, so the tombstone
+	// is kept in order to revoke the member later.
 	Restored bool `json:"restored,omitempty"`
 
 	// The remaining fields are those of dataplane.Entry.
@@ -43,38 +39,11 @@ type tombstone struct {
 	Value      []byte     `json:"value,omitempty"`
 }
 
-// newTombstone takes all releases of the entry's IP.
-func newTombstone(target *Target, f *Finding, releases []*podip.Release) tombstone {
-	t := tombstone{
-		Target:     target.Name,
-		Pod:        f.Pod,
-		Membership: target.Writer.Membership,
-		Set:        f.Table,
-		Generation: f.Generation,
-		IP:         f.IP,
-		Text:       f.Text,
-		Key:        f.Key,
-		Value:      f.Value,
+func newTombstone(target string, f *Finding) tombstone {
+	return tombstone{
+		Target: target, Pod: f.Pod,
+		Set: f.Table, Generation: f.Generation, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
 	}
-	if t.Membership != "" {
-		return t
-	}
-
-	for _, release := range releases {
-		hash := labelsHash(release.Identity)
-		if hash != "" && !slices.Contains(t.LabelHashes, hash) {
-			t.LabelHashes = append(t.LabelHashes, hash)
-		}
-	}
-	return t
-}
-
-// labelsHash returns a digest of the namespace and labels, or "" if they are unknown.
-func labelsHash(identity *podip.Identity) string {
-	if !identity.IsComplete() {
-		return ""
-	}
-	return checksum(mustJSON(podip.Identity{Namespace: identity.Namespace, Labels: identity.Labels}))
 }
 
 func (t *tombstone) id() string { return tombstoneID(t.Set, t.Text) }
@@ -83,15 +52,6 @@ func tombstoneID(set, text string) string { return set + " " + text }
 
 func (t *tombstone) entry() dataplane.Entry {
 	return dataplane.Entry{Table: t.Set, Generation: t.Generation, IP: t.IP, Text: t.Text, Key: t.Key, Value: t.Value}
-}
-
-// matches reports whether a pod that uses the tombstone's IP belongs in its set.
-func (t *tombstone) matches(pod *podip.Pod, cache *membershipCache) bool {
-	if t.Membership != "" {
-		entry := t.entry()
-		return cache.belongs(t.Membership, pod.Identity, &entry)
-	}
-	return pod.UID == t.Pod.UID || slices.Contains(t.LabelHashes, labelsHash(pod.Identity))
 }
 
 // tombstoneFile is the JSON body of the tombstones file. It is separate from the pod checkpoint because it is written

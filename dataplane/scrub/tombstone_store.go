@@ -126,14 +126,13 @@ func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence)
 	switch {
 	case presence == dataplane.Absent && !t.Restored:
 		// The member may still have to be restored.
-	case presence == dataplane.Present && t.Membership != "":
+	case presence == dataplane.Present:
 		// Keep the tombstone, to remove the member again if the pod stops belonging in the set.
 		s.dirty = s.dirty || !t.Restored
 		t.Restored = true
 		s.items[t.id()] = t
 	default:
-		// The set was destroyed or rebuilt, or the writer deleted a restored member and so knows that it is missing, or the
-		// member is present and has no rule, in which case the writer's next resync takes care of it.
+		// The set was destroyed or rebuilt, or the writer deleted a restored member and so knows that it is missing.
 		delete(s.items, t.id())
 		s.dirty = true
 	}

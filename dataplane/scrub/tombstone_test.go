@@ -19,17 +19,6 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-// The entries of these writers are removed only with a tombstone, which is a saved record from which the Scrubber restores
-// the entry when a pod that needs it gets the IP.
-var (
-	// npmWriter behaves like Azure NPM. It never adds a removed member again, but its membership rule tells the Scrubber
-	// which sets any pod belongs in.
-	npmWriter = Writer{Behavior: Caching, Membership: AzureNPM}
-	// resyncingWriter periodically rebuilds its sets, and has no membership rule. The Scrubber restores a member only for the
-	// same pod, or for one with the same namespace and labels.
-	resyncingWriter = Writer{Behavior: Resyncing, Contents: ContentsAllowedPods}
-)
-
 // oversizedLabel is a token of a pod spec. It makes the pod's labels too large for the Scrubber to cache.
 var oversizedLabel = "label=x:" + strings.Repeat("x", 5000)
 
@@ -37,9 +26,8 @@ var oversizedLabel = "label=x:" + strings.Repeat("x", 5000)
 func npmSet(name string) string { return azureNPMSetNames(name)[0] }
 
 // withSets runs test with a started Scrubber in a synctest bubble. The Scrubber enforces one cluster-scoped target,
-// "sets". The target's table is f.sets, which starts out empty. The writer argument tells the Scrubber how the owner of
-// the sets behaves.
-func withSets(t *testing.T, writer Writer, test func(*fixture)) {
+// "sets". The target's table is f.sets, which starts out empty. Its writer is Azure NPM.
+func withSets(t *testing.T, test func(*fixture)) {
 	// Prefer tmpfs, because fsync would dominate the run time of the randomized test.
 	dir, err := os.MkdirTemp("/dev/shm", "unstale")
 	if err != nil {
@@ -49,7 +37,7 @@ func withSets(t *testing.T, writer Writer, test func(*fixture)) {
 
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, dir)
-		f.targets = []Target{{Name: "sets", Table: f.sets, Writer: writer, Scope: ScopeCluster, Enforce: true}}
+		f.targets = []Target{{Name: "sets", Table: f.sets, Writer: AzureNPM, Scope: ScopeCluster, Enforce: true}}
 		f.startAndSync()
 		defer f.shutDown()
 		synctest.Wait()
@@ -92,8 +80,8 @@ func (f *fixture) releaseWebIP() {
 //   - Pod A, labeled app=web, starts with webIP and joins webSets.
 //   - Pod A releases webIP, but keeps running.
 //   - The Scrubber saves a tombstone for each of the three sets, and removes webIP from the sets.
-func withWebIPRemoved(t *testing.T, writer Writer, test func(*fixture)) {
-	withSets(t, writer, func(f *fixture) {
+func withWebIPRemoved(t *testing.T, test func(*fixture)) {
+	withSets(t, func(f *fixture) {
 		f.addWebPod()
 		f.releaseWebIP()
 		f.expectNoSets()
@@ -162,7 +150,7 @@ func TestAzureNPMMembership(t *testing.T) {
 		for _, hash := range []string{tc.shaName, tc.fnvName} {
 			e := newEntry("azure-npm-"+hash, webIP+tc.port)
 			var cache membershipCache
-			got := cache.belongs(AzureNPM, pod, &e)
+			got := cache.belongs(pod, &e)
 			if got != tc.wantMember {
 				t.Errorf("%s: belongs in %s = %v, want %v", tc.name, e.Table, got, tc.wantMember)
 			}
@@ -171,87 +159,71 @@ func TestAzureNPMMembership(t *testing.T) {
 }
 
 // TestRestoreForSuccessor verifies which sets the Scrubber restores when a pod gets a removed IP. Pod A, in namespace
-// "ns" with the label app=web, had the IP before. The result depends on the writer:
-//   - With a membership rule, the Scrubber restores each set that the new pod belongs in.
-//   - Without a rule, the Scrubber restores all sets or none. The new pod must be pod A, or have pod A's namespace and
-//     labels.
+// "ns" with the label app=web, had the IP before.
 func TestRestoreForSuccessor(t *testing.T) {
 	for _, tc := range []struct {
-		name            string
-		pod             string // the pod that gets the IP; see parsePodSpec
-		wantWithRule    []string
-		wantWithoutRule []string
+		name string
+		pod  string // the pod that gets the IP; see parsePodSpec
+		want []string
 	}{
 		{
-			name:            "same pod",
-			pod:             webPod,
-			wantWithRule:    webSets,
-			wantWithoutRule: webSets,
+			name: "same pod",
+			pod:  webPod,
+			want: webSets,
 		},
 		{
-			name:            "same labels",
-			pod:             "B pending 10.0.0.1 label=app:web",
-			wantWithRule:    webSets,
-			wantWithoutRule: webSets,
+			name: "same labels",
+			pod:  "B pending 10.0.0.1 label=app:web",
+			want: webSets,
 		},
 		{
-			// Pod B belongs in all of pod A's sets. The two pods' labels differ, so only a rule can tell.
-			name:            "additional label",
-			pod:             "B run 10.0.0.1 label=app:web label=v:2",
-			wantWithRule:    webSets,
-			wantWithoutRule: nil,
+			name: "additional label",
+			pod:  "B run 10.0.0.1 label=app:web label=v:2",
+			want: webSets,
 		},
 		{
 			// Pod B's labels are too large to cache. The Scrubber reads them from the API server and finds app=db.
-			name:            "oversized labels",
-			pod:             "B run 10.0.0.1 label=app:db " + oversizedLabel,
-			wantWithRule:    []string{namespaceSet, appKeySet},
-			wantWithoutRule: nil,
+			name: "oversized labels",
+			pod:  "B run 10.0.0.1 label=app:db " + oversizedLabel,
+			want: []string{namespaceSet, appKeySet},
 		},
 		{
-			name:            "same label key",
-			pod:             "B run 10.0.0.1 label=app:db",
-			wantWithRule:    []string{namespaceSet, appKeySet},
-			wantWithoutRule: nil,
+			name: "same label key",
+			pod:  "B run 10.0.0.1 label=app:db",
+			want: []string{namespaceSet, appKeySet},
 		},
 		{
-			name:            "other namespace",
-			pod:             "B run 10.0.0.1 label=app:web namespace=x",
-			wantWithRule:    []string{appKeySet, appWebSet},
-			wantWithoutRule: nil,
+			name: "other namespace",
+			pod:  "B run 10.0.0.1 label=app:web namespace=x",
+			want: []string{appKeySet, appWebSet},
 		},
 		{
 			// Pod B lists the IP in an annotation, but not in its status. Any pod can forge an annotation.
-			name:            "annotation only",
-			pod:             "B pending annotated=10.0.0.1 label=app:web",
-			wantWithRule:    nil,
-			wantWithoutRule: nil,
+			name: "annotation only",
+			pod:  "B pending annotated=10.0.0.1 label=app:web",
+			want: nil,
 		},
 		{
 			// A failed pod no longer uses the IP in its status.
-			name:            "terminal pod",
-			pod:             "B failed 10.0.0.1 label=app:web",
-			wantWithRule:    nil,
-			wantWithoutRule: nil,
+			name: "terminal pod",
+			pod:  "B failed 10.0.0.1 label=app:web",
+			want: nil,
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			wantByWriter := map[Writer][]string{npmWriter: tc.wantWithRule, resyncingWriter: tc.wantWithoutRule}
-			for writer, want := range wantByWriter {
-				withWebIPRemoved(t, writer, func(f *fixture) {
-					f.updatePods(tc.pod)
-					f.expectSets(want...)
-					// Pruning the tombstones must not change the result.
-					f.wait(2 * pruneInterval)
-					f.expectSets(want...)
+			withWebIPRemoved(t, func(f *fixture) {
+				f.updatePods(tc.pod)
+				f.expectSets(tc.want...)
+				// Pruning the tombstones must not change the result.
+				f.wait(2 * pruneInterval)
+				f.expectSets(tc.want...)
 
-					// The tombstones must outlast the pod in between. Pod C has pod A's label, so it gets all of the
-					// sets.
-					f.deletePods("A", "B")
-					f.updatePods("C run 10.0.0.1 label=app:web")
-					f.expectSets(webSets...)
-				})
-			}
+				// The tombstones must outlast the pod in between. Pod C has pod A's label, so it gets all of the
+				// sets.
+				f.deletePods("A", "B")
+				f.updatePods("C run 10.0.0.1 label=app:web")
+				f.expectSets(webSets...)
+			})
 		})
 	}
 }
@@ -266,7 +238,7 @@ func TestRestoreAfterRestart(t *testing.T) {
 		"checkpoint lost": func(f *fixture) { testutil.NoError(f.T, os.Remove(filepath.Join(f.dir, journalName))) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			withWebIPRemoved(t, npmWriter, func(f *fixture) {
+			withWebIPRemoved(t, func(f *fixture) {
 				f.shutDown()
 				reconfigure(f)
 				f.setAPIPods(webPod) // pod A gets its IP back while the agent is down
@@ -280,7 +252,7 @@ func TestRestoreAfterRestart(t *testing.T) {
 // TestTombstonesAreSavedBeforeRemoval verifies that the Scrubber writes the tombstones to disk before it removes the
 // set members. It also verifies that the saved tombstones are ignored after a reboot.
 func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
-	withSets(t, npmWriter, func(f *fixture) {
+	withSets(t, func(f *fixture) {
 		var saved map[string]tombstone
 		// Read the file just before the members are removed.
 		f.sets.onRemove = func() { saved = testutil.Must(f.Journal.loadTombstones(f.BootID)) }
@@ -321,26 +293,6 @@ func TestSetMembersAreKept(t *testing.T) {
 			setup:       func(f *fixture) { f.api.cidrErr = errors.New("forbidden") },
 		},
 		{
-			// The writer never re-adds a member. Without a membership rule, the Scrubber cannot restore the member
-			// either.
-			name:        "report-only",
-			wantFinding: "Keep ReportOnly",
-			wantState:   v1alpha1.OK,
-			setup:       func(f *fixture) { f.targets[0].Writer.Membership = "" },
-		},
-		{
-			// resyncingWriter has no membership rule, so a later restore would compare a pod's labels with pod A's. Pod
-			// A's labels are too large to cache.
-			name:        "oversized labels",
-			wantFinding: "Keep ReportOnly",
-			wantState:   v1alpha1.OK,
-			setup: func(f *fixture) {
-				f.targets[0].Writer = resyncingWriter
-				// The spec omits the IP, so this update also releases it.
-				f.updatePods("A run label=app:web " + oversizedLabel)
-			},
-		},
-		{
 			name:        "journal unwritable",
 			wantFinding: "Keep Unconfirmed",
 			wantState:   v1alpha1.Unavailable,
@@ -365,7 +317,7 @@ func TestSetMembersAreKept(t *testing.T) {
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withSets(t, npmWriter, func(f *fixture) {
+			withSets(t, func(f *fixture) {
 				f.addWebPod()
 				tc.setup(f)
 				f.releaseWebIP()
@@ -381,7 +333,7 @@ func TestSetMembersAreKept(t *testing.T) {
 //   - The IP is in a set that the releasing pod did not belong in.
 //   - The IP is outside the node's pod CIDR.
 func TestForeignSetsAndIPsAreKept(t *testing.T) {
-	withSets(t, npmWriter, func(f *fixture) {
+	withSets(t, func(f *fixture) {
 		// Pod A has no labels, but its IP is in a label's set. Pod B's IP is in the right set, but outside the pod
 		// CIDR.
 		f.sets.addMember(npmSet("podlabel-other"), "10.0.0.1")
@@ -389,34 +341,27 @@ func TestForeignSetsAndIPsAreKept(t *testing.T) {
 		f.updatePods("A run 10.0.0.1", "B run 10.9.0.1")
 		f.releaseIPsOf("A", "B")
 		f.wait(f.gracePeriod + time.Second)
-		f.expectFinding("sets", "10.0.0.1", "Keep ReportOnly")
+		f.expectFinding("sets", "10.0.0.1", "Keep ReleaseNotObserved")
 		f.expectFinding("sets", "10.9.0.1", "Keep NotNodeLocal")
 	})
 }
 
 // TestIPReusedWithinGracePeriod verifies which sets keep an IP that moves from pod A (app=web) to pod B (app=other)
-// before the grace period ends. With a membership rule, the IP leaves only the set for app=web. Without a rule, the IP
-// stays in all sets.
+// before the grace period ends. The IP leaves only the set for app=web.
 func TestIPReusedWithinGracePeriod(t *testing.T) {
-	wantByWriter := map[Writer][]string{
-		npmWriter:       {namespaceSet, appKeySet}, // has a membership rule
-		resyncingWriter: webSets,                   // has none
-	}
-	for writer, want := range wantByWriter {
-		withSets(t, writer, func(f *fixture) {
-			f.addWebPod()
+	withSets(t, func(f *fixture) {
+		f.addWebPod()
 
-			// Pod B gets the IP and a host route. Only then does pod A's status drop the IP.
-			f.routeWebIP("veth0")
-			f.updatePods("B run 10.0.0.1 label=app:other")
-			f.releaseWebIP()
-			f.expectSets(want...)
+		// Pod B gets the IP and a host route. Only then does pod A's status drop the IP.
+		f.routeWebIP("veth0")
+		f.updatePods("B run 10.0.0.1 label=app:other")
+		f.releaseWebIP()
+		f.expectSets(namespaceSet, appKeySet)
 
-			// Pod B's label changes to app=web, so pod B now belongs in all sets.
-			f.updatePods("B run 10.0.0.1 label=app:web")
-			f.expectSets(webSets...)
-		})
-	}
+		// Pod B's label changes to app=web, so pod B now belongs in all sets.
+		f.updatePods("B run 10.0.0.1 label=app:web")
+		f.expectSets(webSets...)
+	})
 }
 
 // TestRestoredMemberIsRevokedAfterRelabel verifies that the agent removes a restored member again when the pod stops
@@ -432,7 +377,7 @@ func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
 		{name: "Report mode", enforce: false, wantSets: webSets},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withWebIPRemoved(t, npmWriter, func(f *fixture) {
+			withWebIPRemoved(t, func(f *fixture) {
 				// Pod A gets its IP back, and the Scrubber restores the members. Then the agent restarts.
 				f.wait(time.Minute)
 				f.updatePods(webPod)
@@ -526,7 +471,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withWebIPRemoved(t, npmWriter, func(f *fixture) {
+			withWebIPRemoved(t, func(f *fixture) {
 				tc.setup(f)
 				f.wait(2 * retryInterval) // two consecutive checks must find the IP in use
 				f.expectSets(tc.wantSets...)
@@ -545,38 +490,28 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 	}
 	for _, tc := range []struct {
 		name           string
-		writer         Writer
 		change         func(*fixture)
 		wantTombstones int // that still await a restore
 	}{
 		{
 			// The tombstones for the other two sets keep waiting.
 			name:           "member added again",
-			writer:         npmWriter,
 			change:         func(f *fixture) { f.sets.addMember(npmSet(namespaceSet), webIP) },
 			wantTombstones: 2,
 		},
 		{
 			name:           "sets destroyed",
-			writer:         npmWriter,
 			change:         func(f *fixture) { f.sets.destroyAll() },
 			wantTombstones: 0,
 		},
 		{
-			name:           "set swapped without a rule",
-			writer:         resyncingWriter,
-			change:         swapSets,
-			wantTombstones: 0,
-		},
-		{
-			name:           "set swapped with a rule",
-			writer:         npmWriter,
+			name:           "set swapped",
 			change:         swapSets,
 			wantTombstones: 0,
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withWebIPRemoved(t, tc.writer, func(f *fixture) {
+			withWebIPRemoved(t, func(f *fixture) {
 				f.wait(time.Minute)
 				tc.change(f)
 				f.wait(pruneInterval)
@@ -598,7 +533,7 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 // TestFailedRestoreIsReportedAndRetried verifies that the Scrubber passes each failed restore to OnRestore, and retries
 // after retryInterval.
 func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
-	withWebIPRemoved(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, func(f *fixture) {
 		f.sets.setRestoreErr(errors.New("set is full"))
 		f.updatePods(webPod) // pod A gets its IP back
 		f.expectNoSets()
@@ -615,7 +550,7 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 // TestCorruptTombstonesAreReported verifies that a starting agent quarantines a corrupt tombstones file. The agent must
 // report the lost tombstones as one failed restore.
 func TestCorruptTombstonesAreReported(t *testing.T) {
-	withWebIPRemoved(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, func(f *fixture) {
 		f.shutDown()
 		file := filepath.Join(f.dir, tombstonesName)
 		testutil.NoError(t, os.Truncate(file, 200)) // cut off the end of the file
@@ -632,7 +567,7 @@ func TestCorruptTombstonesAreReported(t *testing.T) {
 
 // TestRestoreDoesNotWaitForSweep verifies that the Scrubber restores set members while a sweep is blocked.
 func TestRestoreDoesNotWaitForSweep(t *testing.T) {
-	withSets(t, npmWriter, func(f *fixture) {
+	withSets(t, func(f *fixture) {
 		unblock := make(chan struct{})
 		defer close(unblock)
 		// A sweep queries the API server again after a removal. Block that query until the test ends.
@@ -650,7 +585,7 @@ func TestRestoreDoesNotWaitForSweep(t *testing.T) {
 // TestPendingPodAnnotationExpires verifies that the annotation of a pending pod keeps an IP in its sets only for a
 // limited time after the pod's creation.
 func TestPendingPodAnnotationExpires(t *testing.T) {
-	withSets(t, npmWriter, func(f *fixture) {
+	withSets(t, func(f *fixture) {
 		f.addWebPod()
 
 		// Pod B is created now, and lists pod A's IP in an annotation. A pod spec gives times as offsets from testutil.Epoch.
@@ -668,7 +603,7 @@ func TestPendingPodAnnotationExpires(t *testing.T) {
 // TestPaddedLabelsDoNotKeepPredecessorsSets verifies that labels too large to cache do not let a pod inherit the sets
 // of the IP's previous pod.
 func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
-	withSets(t, npmWriter, func(f *fixture) {
+	withSets(t, func(f *fixture) {
 		f.addWebPod()
 
 		// Pod B takes over the IP. Its labels are app=other and an oversized label, so the IP must leave the set for
@@ -688,7 +623,7 @@ func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
 // TestSandboxOverridesStaleStatusOfAnotherPod verifies that an IP stays in pod A's sets while pod A's sandbox has the
 // IP. The pod statuses wrongly show that the IP has moved to pod B.
 func TestSandboxOverridesStaleStatusOfAnotherPod(t *testing.T) {
-	withSets(t, npmWriter, func(f *fixture) {
+	withSets(t, func(f *fixture) {
 		f.useSandbox("A 10.0.0.1") // the container runtime reports that pod A's sandbox has the IP
 		f.addWebPod()
 		// Pod B has another namespace and no labels, so it belongs in none of pod A's sets.
@@ -702,7 +637,7 @@ func TestSandboxOverridesStaleStatusOfAnotherPod(t *testing.T) {
 // that fact. The pod's label then changes. The next agent must still remove the pod's IP from the set for the old
 // label.
 func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
-	withWebIPRemoved(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, func(f *fixture) {
 		// Copy the saved tombstones while the members are still removed. Then pod A gets its IP back, and the Scrubber
 		// restores the members.
 		f.wait(time.Minute)
@@ -725,7 +660,7 @@ func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
 // the API server agree that the pod does not belong in the set. Otherwise, the Scrubber would remove and restore the
 // member in a loop.
 func TestLaggingWatchDoesNotFlapMembers(t *testing.T) {
-	withWebIPRemoved(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, func(f *fixture) {
 		f.wait(time.Minute)
 		f.sets.onRemove = func() { t.Error("removed a member on which the cache and the API server disagree") }
 		f.updatePods(webPod) // pod A gets its IP back
@@ -742,7 +677,7 @@ func TestLaggingWatchDoesNotFlapMembers(t *testing.T) {
 // TestSetReplacedDuringRemoval verifies that the Scrubber can restore a member even if the writer replaced the set
 // between the read and the removal.
 func TestSetReplacedDuringRemoval(t *testing.T) {
-	withSets(t, npmWriter, func(f *fixture) {
+	withSets(t, func(f *fixture) {
 		// Just before the removal, the writer destroys all three sets and recreates only the namespace's set.
 		f.sets.onRemove = func() {
 			f.sets.destroyAll()
@@ -761,7 +696,7 @@ func TestSetReplacedDuringRemoval(t *testing.T) {
 
 // TestPodsWithFewMembersAreRestoredFirst verifies that a pod with many labels does not delay the restore for another pod.
 func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
-	withWebIPRemoved(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, func(f *fixture) {
 		// webIP has three tombstones. Create 100 tombstones for 10.0.0.2, one for each label of pod B.
 		manyLabels := ""
 		for i := range 100 {
@@ -789,7 +724,7 @@ func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
 // TestRepeatedRemovalKeepsTombstones verifies that removing the same set members twice keeps the tombstones of the
 // first removal.
 func TestRepeatedRemovalKeepsTombstones(t *testing.T) {
-	withWebIPRemoved(t, npmWriter, func(f *fixture) {
+	withWebIPRemoved(t, func(f *fixture) {
 		// The second removal finds that the members are already missing.
 		testutil.Must(f.removeWithTombstones(t.Context(), f.tombstones.list()))
 

@@ -22,12 +22,7 @@ func presetsTable() string {
 func presetAction(p *config.Preset) string {
 	var numRemoving, numReportOnly int
 	if k := p.Kernel; k != nil {
-		for _, table := range k.Targets(status.Enforce, "linux") {
-			if table.ReportOnlyReason() != "" {
-				numReportOnly++
-			}
-		}
-		numRemoving = len(k.IPSets) + len(k.BPFMaps) - numReportOnly
+		numRemoving = len(k.IPSets) + len(k.BPFMaps)
 	}
 
 	// In Enforce mode, a target is in Report mode only if the preset says so.

@@ -30,17 +30,15 @@ var enumValues = map[reflect.Type][]string{
 	reflect.TypeFor[config.OnSandboxLoss](): {string(config.SandboxLossReport), string(config.SandboxLossScrub)},
 	reflect.TypeFor[config.Confirmation]():  {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
 	reflect.TypeFor[scrub.Scope]():          {string(scrub.ScopeNode), string(scrub.ScopeCluster)},
-	reflect.TypeFor[scrub.Behavior]():       {string(scrub.PerSandbox), string(scrub.Resyncing), string(scrub.Caching)},
-	reflect.TypeFor[scrub.Contents]():       {string(scrub.ContentsPods), string(scrub.ContentsAllowedPods), string(scrub.ContentsCIDRs)},
-	reflect.TypeFor[scrub.Membership]():     {string(scrub.AzureNPM)},
+	reflect.TypeFor[scrub.Writer]():         {string(scrub.PerSandbox), string(scrub.AzureNPM)},
 }
 
 // requiredFields lists the fields that Helm requires for each type. The agent performs the full validation.
 var requiredFields = map[reflect.Type][]string{
 	reflect.TypeFor[config.Resource]():    {"version", "resource"},
 	reflect.TypeFor[document.EntryPath](): {"path"},
-	reflect.TypeFor[config.IPSet]():       {"name", "scope"},
-	reflect.TypeFor[config.BPFMap]():      {"name", "pinPath", "scope"},
+	reflect.TypeFor[config.IPSet]():       {"name", "writer", "scope"},
+	reflect.TypeFor[config.BPFMap]():      {"name", "pinPath", "writer", "scope"},
 }
 
 // fieldOverrides replaces the schemas of fields from which the chart derives privileges. They are stricter than the Go

@@ -3,11 +3,11 @@ package verdict
 // kernelHelp follows the order of the rules in package scrub.
 var kernelHelp = HelpSection{
 	Title:       "Kernel tables",
-	Description: "A pod releases its IP address when it stops using it, for example because the pod is deleted. The agent on each node checks the entries of its [kernel tables](../concepts/kernel-tables.md) against the following rules in order, and the first rule that matches determines the verdict.\n\nIf several pods have used the IP address of an entry, the agent removes the entry only if all of them have released the address. Even after a `Remove` rule matches, one of the rules from `ReportOnly` to `Modified` at the end of the list can still prevent the removal. The agent logs every entry that it removes.",
+	Description: "A pod releases its IP address when it stops using it, for example because the pod is deleted. The agent on each node checks the entries of its [kernel tables](../concepts/kernel-tables.md) against the following rules in order, and the first rule that matches determines the verdict.\n\nIf several pods have used the IP address of an entry, the agent removes the entry only if all of them have released the address. Even after a `Remove` rule matches, the last rules of the list can still prevent the removal. The agent logs every entry that it removes.",
 	Items: []Help{
 		{
 			Name: "ReleaseNotObserved", Verdict: "Keep",
-			Meaning: "No pod has this IP address, but the agent did not see a pod release it. Usually, the entry is older than the agent's record of released addresses.",
+			Meaning: "The agent did not see the IP address released by a pod that the entry belongs to. Usually, the entry is older than the agent's record of released addresses.",
 			Advice:  "To list these entries, run `unstale kernel plan` on the node. Before you remove an entry manually, confirm that no pod sandbox uses its IP address.",
 		},
 		{
@@ -110,11 +110,6 @@ var kernelHelp = HelpSection{
 		{
 			Name: "SandboxLost", Verdict: "Remove",
 			Meaning: "The pod's sandbox no longer exists, the target has `onSandboxLoss: Scrub`, and the grace period has ended.",
-		},
-		{
-			Name: "ReportOnly", Verdict: "Keep",
-			Meaning: "The entry is stale, but the agent only reports it, because it might not be recreated or restored for a pod or rule that needs it. The message gives the cause: either the table cannot be scrubbed safely, or the entry cannot be attributed to the pod that released the IP address.",
-			Advice:  "If the entry affects traffic, restart the component that manages the table.",
 		},
 		{
 			Name: "NotNodeLocal", Verdict: "Keep",

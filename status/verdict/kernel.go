@@ -31,6 +31,5 @@ const (
 	SecondaryIP        Reason = "SecondaryIP"        // the API server cannot look up pods by secondary IP
 	ReleaseNotObserved Reason = "ReleaseNotObserved" // the IP has no owner, but no release was observed
 
-	ReportOnly   Reason = "ReportOnly"   // the entry would be removed, but its target is never enforced or could not restore it
 	NotNodeLocal Reason = "NotNodeLocal" // the IP may be reused on another node, where the agent would not observe it
 )

@@ -1,5 +1,4 @@
-# Entries for released pod IPs in the BPF maps of the AWS network policy agent. Connections are removed; policy maps are
-# report-only.
+# Entries for released pod IPs in the connection map of the AWS network policy agent.
 #
 # Impact: A pod that reuses the IP can be admitted by the entries of the previous pod.
 #
@@ -13,23 +12,6 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
   bpfMaps:
-  # Pods with the same policies share a map, which is keyed by the IPs of allowed peers.
-  - name: aws-policy-ingress
-    writer: Caching
-    contents: CIDRs
-    pinPath: /sys/fs/bpf/globals/aws/maps/*_ingress_map
-    expect: {type: LPMTrie, keySize: 8}
-    ipFields: [{offset: 4, size: 4}]
-    prefixBaseBits: 0
-    scope: Cluster
-  - name: aws-policy-egress
-    writer: Caching
-    contents: CIDRs
-    pinPath: /sys/fs/bpf/globals/aws/maps/*_egress_map
-    expect: {type: LPMTrie, keySize: 8}
-    ipFields: [{offset: 4, size: 4}]
-    prefixBaseBits: 0
-    scope: Cluster
   # Connections allowed by the AWS agent's BPF programs. Each key includes the IP of the owning pod.
   # The key layout varies by release, so maps with a different key size are skipped.
   - name: aws-policy-connections

@@ -14,8 +14,7 @@ kernel:
   ipsets:
   # Pod sets are hash:net and named port sets are hash:ip,port. excludeMaxElem excludes the CIDR sets.
   - name: npm-pods
-    writer: Caching
-    membership: AzureNPM
+    writer: AzureNPM
     namePattern: "^azure-npm-"
     types: ["hash:net", "hash:ip,port"]
     excludeMaxElem: 4294967295

@@ -1,4 +1,4 @@
-# Entries for released pod IPs in Cilium's endpoint and ipcache maps. Endpoints are removed; ipcache is report-only.
+# Entries for released pod IPs in Cilium's endpoint map.
 #
 # Impact: None has been observed beyond unused map entries.
 #
@@ -19,11 +19,3 @@ kernel:
     keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}] # host endpoint
     interfaceOffset: 0
     scope: Node
-  - name: cilium-ipcache
-    writer: Caching
-    contents: CIDRs
-    pinPath: /sys/fs/bpf/tc/globals/cilium_ipcache*
-    expect: {type: LPMTrie, keySize: 24}
-    ipFields: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}}]
-    prefixBaseBits: 32
-    scope: Cluster

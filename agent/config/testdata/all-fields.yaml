@@ -66,7 +66,7 @@ kernel:
   podIPAnnotations: [cni.projectcalico.org/podIP, vpc.amazonaws.com/pod-ips]
   nodeLocalIPs: false
   ipsets:
-  - {name: npm-pods, namePattern: "^azure-npm-", types: ["hash:net", "hash:ip,port"], excludeMaxElem: 4294967295, writer: Caching, contents: Pods, membership: AzureNPM, scope: Cluster, onSandboxLoss: Report}
+  - {name: npm-pods, namePattern: "^azure-npm-", types: ["hash:net", "hash:ip,port"], excludeMaxElem: 4294967295, writer: AzureNPM, scope: Cluster, onSandboxLoss: Report}
   bpfMaps:
   - name: cilium-lxc
     pinPath: /sys/fs/bpf/tc/globals/cilium_lxc
@@ -74,15 +74,15 @@ kernel:
     ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}, peer: false}]
     keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}]
     interfaceOffset: 0
+    writer: PerSandbox
     scope: Node
     onSandboxLoss: Scrub
-  - name: calico-ip-sets
-    pinPath: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
+  - name: trie
+    pinPath: /sys/fs/bpf/trie*
     expect: {type: LPMTrie, keySize: 20}
     ipFields: [{offset: 12, size: 4}]
     prefixBaseBits: 64
-    writer: Caching
-    contents: CIDRs
+    writer: PerSandbox
     scope: Cluster
   conntrack: {enabled: true}
   neighbors: {enabled: true}

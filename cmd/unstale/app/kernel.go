@@ -36,7 +36,7 @@ func newKernelPlanCommand(global *globalOptions) *cobra.Command {
 nothing.
 
 The exit code is 1 if a table could not be read completely.`,
-		Example: `  unstale kernel plan calico --node worker-1
+		Example: `  unstale kernel plan azure-npm --node worker-1
   unstale kernel plan --config unstale.yaml --node worker-1 --all -o wide`,
 		RunE: o.runPlan,
 	}
@@ -54,7 +54,7 @@ func (o *kernelOptions) runPlan(cmd *cobra.Command, presets []string) error {
 	var cfg *config.Config
 	switch {
 	case (o.configFile == "") == (len(presets) == 0):
-		return usageErrorf("specify either --config or presets, such as calico")
+		return usageErrorf("specify either --config or presets, such as azure-npm")
 	case o.configFile != "":
 		cfg, err = config.Load(o.configFile)
 	default:

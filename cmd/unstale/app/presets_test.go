@@ -19,8 +19,8 @@ import (
 // one.
 func TestPresets(t *testing.T) {
 	t.Parallel()
-	runCLI(t, "presets").expect(t, exitOK, "nri-plugins", "nfd", "cilium-legacy", "azure-npm", "kube-router", "aws-network-policy")
-	runCLI(t, "presets", "calico", "--rbac").expect(t, exitOK, "- pods", "- watch") // its kernel tables hold pod IPs
+	runCLI(t, "presets").expect(t, exitOK, "nri-plugins", "nfd", "cilium-legacy", "azure-npm", "aws-network-policy")
+	runCLI(t, "presets", "azure-npm", "--rbac").expect(t, exitOK, "- pods", "- watch") // its kernel tables hold pod IPs
 	runCLI(t, "presets", "nri-plugins").expect(t, exitOK, "# Impact: ", "# Upstream: ", "topologyawarepolicies", "kind: AgentConfiguration")
 	expectGolden(t, "presets-nri-plugins-rbac.yaml", runCLI(t, "presets", "nri-plugins", "--rbac").expect(t, exitOK).stdout)
 	runCLI(t, "presets", "nonesuch").expect(t, exitUsage, `unknown preset "nonesuch"`, "nri-plugins")

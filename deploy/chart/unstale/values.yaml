@@ -39,7 +39,6 @@ admissionPolicies:
   enabled: true
 
 # Whether agents get CAP_BPF and the host's BPF file system: Auto or Never. Auto grants both if a target is a BPF map.
-# The calico preset includes BPF maps, so set Never if Calico uses iptables.
 bpfAccess: Auto
 
 flowControl:

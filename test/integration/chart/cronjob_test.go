@@ -109,7 +109,7 @@ func TestCronJobInvalidValues(t *testing.T) {
 		},
 		{
 			name:    "preset with kernel tables",
-			values:  "config: {presets: [calico]}",
+			values:  "config: {presets: [cilium]}",
 			wantErr: "config.kernel",
 		},
 		{

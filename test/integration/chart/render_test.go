@@ -515,11 +515,11 @@ func TestCapabilities(t *testing.T) {
 	}{
 		{name: "defaults", values: "config: {}"},
 		{name: "no kernel tables", values: "config: {presets: [nfd]}"},
-		{name: "ipsets", values: "config: {presets: [kube-router]}", want: netAdmin},
+		{name: "ipsets", values: "config: {presets: [azure-npm]}", want: netAdmin},
 		{name: "BPF maps", values: "config: {presets: [cilium]}", want: []corev1.Capability{"NET_ADMIN", "BPF"}},
 		{name: "default kernel tables", values: "config: {kernel: {}}", want: netAdmin},
 		{name: "conntrack disabled", values: "config: {kernel: {conntrack: {enabled: false}}}", want: netAdmin, noConntrack: true},
-		{name: "BPF access disabled", values: "config: {presets: [calico]}\nbpfAccess: Never", want: netAdmin},
+		{name: "BPF access disabled", values: "config: {presets: [cilium]}\nbpfAccess: Never", want: netAdmin},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -833,7 +833,7 @@ func TestPresetDetection(t *testing.T) {
 		{name: "no CRDs", want: []string{"kubernetes"}},
 		{name: "detected", apiVersions: []string{nfdAPI, nfdAPI + "/NodeFeature"}, want: []string{"kubernetes", "nfd"}},
 		{name: "explicitly empty", values: "config: {presets: []}", apiVersions: []string{nfdAPI}, want: nil},
-		{name: "explicit list", values: "config: {presets: [calico]}", apiVersions: []string{nfdAPI}, want: []string{"calico"}},
+		{name: "explicit list", values: "config: {presets: [cilium]}", apiVersions: []string{nfdAPI}, want: []string{"cilium"}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

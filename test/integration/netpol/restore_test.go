@@ -31,7 +31,7 @@ func TestRestoreAfterDisruption(t *testing.T) {
 			f.agent.startProcess()
 		},
 		"reload": func(f *fixture, reuseIPs func()) {
-			f.agent.reloadConfig(enforce, "azure-npm, kube-router")
+			f.agent.reloadConfig(enforce, "azure-npm, cilium")
 			reuseIPs()
 		},
 		"reload without preset": func(f *fixture, reuseIPs func()) {
@@ -43,29 +43,27 @@ func TestRestoreAfterDisruption(t *testing.T) {
 			reuseIPs()
 		},
 		"switch to Report": func(f *fixture, reuseIPs func()) {
-			f.agent.reloadConfig(report, f.product.preset)
+			f.agent.reloadConfig(report, npmPreset)
 			reuseIPs()
 		},
 	}
-	for _, p := range []product{azureNPM, kubeRouter} {
-		for name, disrupt := range disruptions {
-			t.Run(p.preset+"/"+name, func(t *testing.T) {
-				t.Parallel()
-				f := newFixture(t, enforce, p)
-				f.writer.crash()
-				f.deletePod(f.web)
-				f.deletePod(f.db)
-				f.waitForScrub(f.web, f.db)
+	for name, disrupt := range disruptions {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t, enforce)
+			f.writer.crash()
+			f.deletePod(f.web)
+			f.deletePod(f.db)
+			f.waitForScrub(f.web, f.db)
 
-				reuseIPs := func() {
-					f.web = f.runPod("web", f.web.ip)
-					f.db = f.runPod("db", f.db.ip)
-				}
-				disrupt(f, reuseIPs)
-				f.waitForRestore()
-				f.expectPolicyHolds()
-			})
-		}
+			reuseIPs := func() {
+				f.web = f.runPod("web", f.web.ip)
+				f.db = f.runPod("db", f.db.ip)
+			}
+			disrupt(f, reuseIPs)
+			f.waitForRestore()
+			f.expectPolicyHolds()
+		})
 	}
 }
 
@@ -73,7 +71,7 @@ func TestRestoreAfterDisruption(t *testing.T) {
 // change. The writer does not know about the member, so only the agent can maintain it.
 func TestRestoredMemberFollowsLabels(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
-		f := newFixture(t, m, azureNPM)
+		f := newFixture(t, m)
 		f.writer.crash()
 		f.deletePod(f.web)
 		f.waitForScrub(f.web)
@@ -85,7 +83,7 @@ func TestRestoredMemberFollowsLabels(t *testing.T) {
 		f.web.setAppLabel("other")
 		f.agent.waitForPodSync()
 		wantMember := m == report
-		f.waitForMember(azureNPM.webSet, f.web.ip, wantMember)
+		f.waitForMember(webSet, f.web.ip, wantMember)
 		expectTCP(t, f.web, f.db, blockedOnlyInEnforce(m))
 
 		// The pod matches again.
@@ -99,7 +97,7 @@ func TestRestoredMemberFollowsLabels(t *testing.T) {
 // a metric and an Event on the pod. The agent must then restore the member once the set has room.
 func TestFailedIPSetRestoreIsRetried(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, enforce, azureNPM)
+	f := newFixture(t, enforce)
 	f.writer.crash()
 	f.deletePod(f.web)
 	f.waitForScrub(f.web)
@@ -111,7 +109,7 @@ func TestFailedIPSetRestoreIsRetried(t *testing.T) {
 	// Fill the set, so that adding the member for the next pod fails.
 	var fillSet []string
 	for i := range npmSetCapacity {
-		fillSet = append(fillSet, fmt.Sprintf("add %s 192.0.2.%d", azureNPM.webSet, i))
+		fillSet = append(fillSet, fmt.Sprintf("add %s 192.0.2.%d", webSet, i))
 	}
 	f.applyIPSets(fillSet...)
 	f.web = f.runPod("web", f.web.ip)
@@ -130,7 +128,7 @@ func TestFailedIPSetRestoreIsRetried(t *testing.T) {
 	expectTCP(t, f.web, f.db, blocked)
 
 	// Make room for the member.
-	f.applyIPSets("del " + azureNPM.webSet + " 192.0.2.0")
+	f.applyIPSets("del " + webSet + " 192.0.2.0")
 	f.agent.waitForMetric(`unstale_kernel_restored_entries_total{target="npm-pods"}`, members)
 	f.expectPolicyHolds()
 }

@@ -8,34 +8,23 @@ import "testing"
 type fixture struct {
 	*node
 	mode           mode
-	product        product
 	writer         *writer
 	agent          *agent
 	web, db, other *pod
 }
 
-// newFixture starts the writer of product p, the pods web, db and other, and an agent in mode m. It then checks that
+// newFixture starts the writer, the pods web, db and other, and an agent in mode m. It then checks that
 // only web can connect to db.
-func newFixture(t *testing.T, m mode, p product) *fixture {
+func newFixture(t *testing.T, m mode) *fixture {
 	t.Helper()
 	n := newNode(t)
-	f := &fixture{node: n, mode: m, product: p, writer: startWriter(n, p.newBackend(n))}
+	f := &fixture{node: n, mode: m, writer: startWriter(n)}
 	f.web = n.runPod("web", n.allocateIP())
 	f.db = n.runPod("db", n.allocateIP())
 	f.other = n.runPod("other", n.allocateIP())
-	f.agent = startAgent(n, m, p.preset)
+	f.agent = startAgent(n, m, npmPreset)
 	f.expectPolicyHolds()
 	return f
-}
-
-// runWithBothWriters runs a test with the simulated Azure NPM and kube-router, each in Report and in Enforce mode.
-func runWithBothWriters(t *testing.T, test func(*testing.T, *fixture)) {
-	t.Parallel()
-	for _, p := range []product{azureNPM, kubeRouter} {
-		t.Run(p.preset, func(t *testing.T) {
-			runInBothModes(t, func(t *testing.T, m mode) { test(t, newFixture(t, m, p)) })
-		})
-	}
 }
 
 // expectPolicyHolds checks that the web pod can connect to the db pod, and that the pod f.other cannot.
@@ -51,7 +40,7 @@ func (f *fixture) expectPolicyHolds() {
 func (f *fixture) waitForScrub(pods ...*pod) {
 	f.t.Helper()
 	f.agent.waitForSweep()
-	sets := map[string]string{"web": f.product.webSet, "db": f.product.dbSet}
+	sets := map[string]string{"web": webSet, "db": dbSet}
 	for _, p := range pods {
 		wantMember := f.mode == report
 		f.expectMember(sets[p.app], p.ip, wantMember)
@@ -62,11 +51,9 @@ func (f *fixture) waitForScrub(pods ...*pod) {
 // not remove the IPs again.
 func (f *fixture) waitForRestore() {
 	f.t.Helper()
-	for set, p := range map[string]*pod{f.product.webSet: f.web, f.product.dbSet: f.db} {
+	for set, p := range map[string]*pod{webSet: f.web, dbSet: f.db} {
 		f.waitForMember(set, p.ip, true)
-		if f.product.preset == azureNPM.preset { // NPM's rules also match the set of the namespace
-			f.waitForMember(npmSetName("ns-"+f.namespace), p.ip, true)
-		}
+		f.waitForMember(npmSetName("ns-"+f.namespace), p.ip, true)
 	}
 	f.agent.waitForSweep()
 }
@@ -89,7 +76,7 @@ func testPodRegainsIP(f *fixture, p *pod) {
 // TestProtectedPodRegainsIP verifies that the policy protects db again after its sandbox is recreated with the same IP.
 func TestProtectedPodRegainsIP(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
-		f := newFixture(t, m, azureNPM)
+		f := newFixture(t, m)
 		testPodRegainsIP(f, f.db)
 	})
 }
@@ -97,7 +84,7 @@ func TestProtectedPodRegainsIP(t *testing.T) {
 // TestAllowedPodRegainsIP verifies that web can reach db again after its sandbox is recreated with the same IP.
 func TestAllowedPodRegainsIP(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
-		f := newFixture(t, m, azureNPM)
+		f := newFixture(t, m)
 		testPodRegainsIP(f, f.web)
 	})
 }
@@ -106,7 +93,7 @@ func TestAllowedPodRegainsIP(t *testing.T) {
 // must keep the pods' set members. The writer lags, so that only the agent could remove the members.
 func TestLiveSandboxKeepsMembers(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
-		f := newFixture(t, m, azureNPM)
+		f := newFixture(t, m)
 		f.writer.startLagging()
 		f.web.setStatus("Running", withoutIP)
 		f.db.setStatus("Running", withoutIP)
@@ -120,7 +107,7 @@ func TestLiveSandboxKeepsMembers(t *testing.T) {
 // add the member for the next pod with that IP. The agent must restore the member.
 func TestSuccessorOfFailedPodIsProtected(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
-		f := newFixture(t, m, azureNPM)
+		f := newFixture(t, m)
 		f.db.stopSandbox()
 		f.db.setStatus("Failed", withoutIP)
 		f.waitForScrub(f.db)
@@ -134,7 +121,8 @@ func TestSuccessorOfFailedPodIsProtected(t *testing.T) {
 // TestSuccessorIsAllowedWhileWriterIsDown verifies that the agent restores a removed set member when another web pod
 // gets the IP. Otherwise, the removal would block legitimate traffic until the writer is back.
 func TestSuccessorIsAllowedWhileWriterIsDown(t *testing.T) {
-	runWithBothWriters(t, func(_ *testing.T, f *fixture) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		f := newFixture(t, m)
 		f.writer.crash()
 		f.deletePod(f.web)
 		f.waitForScrub(f.web)
@@ -153,7 +141,8 @@ func TestSuccessorIsAllowedWhileWriterIsDown(t *testing.T) {
 // TestUnrelatedSuccessorIsBlocked gives web's IP to an unrelated pod while the writer is down. In Enforce mode, the new
 // pod must not inherit web's access to db.
 func TestUnrelatedSuccessorIsBlocked(t *testing.T) {
-	runWithBothWriters(t, func(t *testing.T, f *fixture) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		f := newFixture(t, m)
 		f.writer.crash()
 		f.deletePod(f.web)
 		f.waitForScrub(f.web)
@@ -174,7 +163,7 @@ func TestUnrelatedSuccessorIsBlocked(t *testing.T) {
 // that do not match the new pods.
 func TestReuseWithinGracePeriod(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
-		f := newFixture(t, m, azureNPM)
+		f := newFixture(t, m)
 		secondWeb := f.runPod("web", f.allocateIP())
 		f.agent.waitForPodSync()
 		f.writer.crash()

@@ -8,12 +8,13 @@ kernel:
   podIPAnnotations: [a b]
   ipsets:
   - {}
-  - {name: npm, namePattern: "(", types: ["list:set"], scope: nodes, onSandboxLoss: scrub}
+  - {name: npm, namePattern: "(", types: ["list:set"], writer: Caching, scope: nodes, onSandboxLoss: scrub}
   bpfMaps:
   - name: npm
     pinPath: sys/fs/bpf/x
     expect: {type: Array, keySize: -1, valueSize: -1, name: a_name_of_sixteen}
     keepIf: [{size: 3, offset: 0}]
+    writer: AzureNPM
     scope: Node
   - name: bounds
     pinPath: "/sys/fs/bpf/["
@@ -31,28 +32,33 @@ kernel:
     - {in: Value, offset: 4, size: 4, mask: 0x1, equals: 0x2}
     - {in: both, offset: -1, size: 1, equals: 0x100}
     interfaceOffset: 5
+    writer: PerSandbox
     scope: Cluster
   - name: trie
     pinPath: /sys/fs/bpf/trie
     expect: {type: LPMTrie, keySize: 8}
     ipFields: [{offset: 4, size: 4}]
+    writer: PerSandbox
     scope: Cluster
   - name: trie-layout
     pinPath: /sys/fs/bpf/trie
     expect: {type: LPMTrie, keySize: 8}
     ipFields: [{offset: 4, size: 4}]
     prefixBaseBits: 8
+    writer: PerSandbox
     scope: Cluster
   - name: trie-two
     pinPath: /sys/fs/bpf/trie
     expect: {type: LPMTrie}
     ipFields: [{offset: 4, size: 4}, {offset: 8, size: 4}]
     prefixBaseBits: 0
+    writer: PerSandbox
     scope: Cluster
   - name: trie-bits
     pinPath: /sys/fs/bpf/trie
     expect: {type: LPMTrie}
     ipFields: [{offset: 4, size: 4}]
     prefixBaseBits: 4
+    writer: PerSandbox
     scope: Cluster
   hns: {aclPrefix: ""}

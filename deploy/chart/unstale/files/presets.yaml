@@ -25,9 +25,6 @@ bpfman:
       resource: bpfapplicationstates
       version: v1alpha1
     trusted: true
-calico:
-  bpf: true
-  kernel: true
 calico-ipam:
   group: crd.projectcalico.org
   objects:
@@ -198,8 +195,6 @@ kserve:
       resource: localmodelnodes
       version: v1alpha1
     trusted: true
-kube-router:
-  kernel: true
 kubernetes:
   group: coordination.k8s.io
   objects:
