@@ -20,6 +20,8 @@ import (
 	"syscall"
 	"time"
 
+	"k8s.io/client-go/rest"
+
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -30,6 +32,7 @@ func main() {
 	keep := flag.Bool("keep", false, "leave the API server running until Enter or Ctrl-C is pressed")
 	binary := flag.String("unstale", "bin/unstale", "`path` of the unstale binary")
 	flag.Parse()
+	rest.SetDefaultWarningHandler(rest.NoWarnings{}) // the playground has a real operator's unqualified finalizer
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx, *binary, *keep)

@@ -3,12 +3,15 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -22,26 +25,48 @@ const debugAddress = "127.0.0.1:9810"
 const playgroundConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 sweepInterval: 5s
-presets: [nri-plugins, nfd, kubernetes]
+presets: [nri-plugins, security-profiles-operator, kured]
 gossip: {bindAddress: 127.0.0.1, insecure: true}
 `
 
 // playgroundHelp is printed once the playground is ready. screenshots.sh waits for its last line.
 const playgroundHelp = `
-The cluster now has 24 more Nodes, and stale entries of three deleted ones. An agent is running in Report mode. Try:
+The cluster now has a dead Node, and stale entries of three deleted ones. An agent is running in Report mode. Try:
 
     export KUBECONFIG=%s
-    %[2]s                  # list the deleted nodes
+    %[2]s                  # list the dead and deleted nodes
     %[2]s why worker-25    # explain the entries of one node
     %[2]s sweep            # remove them after a one-minute grace period; "undo" restores them
 
 The status page is at http://%s/. Press Enter or Ctrl-C to stop.
 `
 
-const nodeFeatureManifest = `apiVersion: nfd.k8s-sigs.io/v1alpha1
-kind: NodeFeature
-metadata: {name: %s, labels: {nfd.node.kubernetes.io/node-name: %[1]s}}
-spec: {}`
+const deadNodeManifest = `apiVersion: v1
+kind: Node
+metadata: {name: gpu-7}
+status: {conditions: [{type: Ready, status: Unknown, lastTransitionTime: %q}]}`
+
+const stuckPodManifest = `apiVersion: v1
+kind: Pod
+metadata:
+  name: db-0
+  ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db, uid: db, controller: true}]
+spec: {nodeName: gpu-7, containers: [{name: db, image: db}]}`
+
+const profileManifest = `apiVersion: security-profiles-operator.x-k8s.io/v1
+kind: SeccompProfile
+metadata: {name: web, finalizers: [worker-25-deleted]}`
+
+const kuredManifest = `apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: kured
+  annotations: {weave.works/kured-node-lock: '{"nodeID":"worker-26","created":"2026-07-01T12:00:00Z","TTL":0}'}
+spec:
+  selector: {matchLabels: {name: kured}}
+  template:
+    metadata: {labels: {name: kured}}
+    spec: {containers: [{name: kured, image: kured}]}`
 
 const gpuPoolManifest = `apiVersion: example.com/v1
 kind: GPUPool
@@ -50,6 +75,10 @@ status: {nodes: {%s}}`
 
 // gpuPools is a resource that no preset covers, so that the CLI has something to discover.
 var gpuPools = apiserver.CRD{Group: "example.com", Plural: "gpupools", Kind: "GPUPool"}
+
+var profiles = apiserver.CRD{
+	Group: "security-profiles-operator.x-k8s.io", Plural: "seccompprofiles", Kind: "SeccompProfile", ClusterScoped: true,
+}
 
 // runPlayground adds new stale entries to the cluster, and runs one agent until the user presses Enter or ctx is done.
 func (d *demo) runPlayground(ctx context.Context) error {
@@ -66,9 +95,10 @@ func (d *demo) runPlayground(ctx context.Context) error {
 	if err := d.cluster.createPerNodeState(ctx, slices.Concat(live, deleted)); err != nil {
 		return err
 	}
-
-	agentNode := live[0]
-	if err := d.startPlaygroundAgent(ctx, agentNode, len(deleted)); err != nil {
+	if err := d.cluster.createBlockedWork(ctx); err != nil {
+		return err
+	}
+	if err := d.startPlaygroundAgent(ctx, live[0]); err != nil {
 		return d.agents.withLogs(err)
 	}
 
@@ -78,8 +108,8 @@ func (d *demo) runPlayground(ctx context.Context) error {
 	return nil
 }
 
-// startPlaygroundAgent starts an agent on node, and waits until it reports the expected number of stale NodeFeatures.
-func (d *demo) startPlaygroundAgent(ctx context.Context, node string, wantStale int) error {
+// startPlaygroundAgent starts an agent on node, and waits until it reports the stale finalizer.
+func (d *demo) startPlaygroundAgent(ctx context.Context, node string) error {
 	// The previous agents were killed, so they did not remove themselves from the SweepReport.
 	reports := d.cluster.client.Resource(v1alpha1.SweepReports)
 	clearStatus := []byte(`{"status": null}`)
@@ -95,36 +125,47 @@ func (d *demo) startPlaygroundAgent(ctx context.Context, node string, wantStale 
 		return err
 	}
 	return d.cluster.waitForReport(ctx, func(report *v1alpha1.SweepReportStatus) error {
-		// The nfd preset in playgroundConfig defines this target.
-		if target := report.Target("nfd-features"); target == nil || target.Stale != int64(wantStale) {
-			return fmt.Errorf("unexpected status of nfd-features: %+v", target)
+		if target := report.Target("spo-seccomp-profiles"); target == nil || target.Stale != 1 {
+			return fmt.Errorf("unexpected status of spo-seccomp-profiles: %+v", target)
 		}
 		return nil
 	})
 }
 
-// createPerNodeState creates a NodeFeature for each node, and a TopologyAwarePolicy and a GPUPool with an entry for each.
-func (c *cluster) createPerNodeState(ctx context.Context, nodes []string) error {
-	for _, crd := range []string{apiserver.NodeFeatureCRD, gpuPools.YAML()} {
-		if err := c.create(ctx, apiserver.CRDs, "", crd); err != nil {
+// createBlockedWork creates a pod that is stuck on a dead Node, and a deletion and a reboot lock that wait for deleted nodes.
+func (c *cluster) createBlockedWork(ctx context.Context) error {
+	since := time.Now().Add(-3 * 24 * time.Hour).UTC().Format(time.RFC3339)
+	objects := []struct {
+		resource            schema.GroupVersionResource
+		namespace, manifest string
+	}{
+		{apiserver.Nodes, "", fmt.Sprintf(deadNodeManifest, since)},
+		{apiserver.Pods, metav1.NamespaceDefault, stuckPodManifest},
+		{apiserver.CRDs, "", profiles.YAML()},
+		{profiles.GVR(), "", profileManifest},
+		{schema.GroupVersionResource{Group: "apps", Version: "v1", Resource: "daemonsets"}, metav1.NamespaceSystem, kuredManifest},
+	}
+	for _, o := range objects {
+		if err := c.create(ctx, o.resource, o.namespace, o.manifest); err != nil {
 			return err
 		}
 	}
 
-	for _, node := range nodes {
-		manifest := fmt.Sprintf(nodeFeatureManifest, node)
-		if err := c.create(ctx, apiserver.NodeFeatures, metav1.NamespaceSystem, manifest); err != nil {
-			return err
-		}
-	}
+	// Neither deletion completes, because no kubelet confirms the first, and no agent removes the finalizer of the second.
+	return errors.Join(
+		c.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault).Delete(ctx, "db-0", metav1.DeleteOptions{}),
+		c.client.Resource(profiles.GVR()).Delete(ctx, "web", metav1.DeleteOptions{}),
+	)
+}
+
+// createPerNodeState creates a TopologyAwarePolicy and a GPUPool with an entry for each node.
+func (c *cluster) createPerNodeState(ctx context.Context, nodes []string) error {
 	if err := c.createPolicy(ctx, "workers", nodes); err != nil {
 		return err
 	}
-	return c.createGPUPool(ctx, nodes)
-}
-
-// createGPUPool creates a GPUPool with an entry for each node.
-func (c *cluster) createGPUPool(ctx context.Context, nodes []string) error {
+	if err := c.create(ctx, apiserver.CRDs, "", gpuPools.YAML()); err != nil {
+		return err
+	}
 	var entries []string
 	for _, node := range nodes {
 		entries = append(entries, node+": {ready: true}")
