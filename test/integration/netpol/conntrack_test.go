@@ -54,7 +54,7 @@ func TestLiveSandboxKeepsServiceConnection(t *testing.T) {
 // bypasses the policy even if the writer has updated its ipsets.
 func TestSuccessorDoesNotInheritUDPFlow(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
-		f := newFixture(t, m, azureNPM)
+		f := newFixture(t, m)
 		port := f.allocatePort()
 		expectUDP(t, f.web, port, f.db, allowed)
 		f.deletePod(f.web)
