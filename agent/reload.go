@@ -110,8 +110,8 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	}
 	// Forget the results of the previous kernel targets, which the new configuration may not have.
 	if previous.Kernel != nil {
-		for _, target := range previous.Kernel.Targets(previous.Mode, runtime.GOOS) {
-			a.recorder.SetStatus(target.Name, nil)
+		for _, name := range previous.Kernel.TargetNames(runtime.GOOS) {
+			a.recorder.SetStatus(name, nil)
 		}
 	}
 

@@ -144,16 +144,13 @@ func (a *Agent) targets() []server.Target {
 		})
 	}
 	if cfg.Kernel != nil {
-		for _, target := range cfg.Kernel.Targets(cfg.Mode, runtime.GOOS) {
-			mode := status.Report
-			if target.Enforce {
-				mode = status.Enforce
-			}
+		mode := cfg.KernelMode(runtime.GOOS)
+		for _, name := range cfg.Kernel.TargetNames(runtime.GOOS) {
 			targets = append(targets, server.Target{
-				TargetReport: status.TargetReport{Target: target.Name, Kind: kernel.Kind, Result: v1alpha1.Result{Mode: mode}},
+				TargetReport: status.TargetReport{Target: name, Kind: kernel.Kind, Result: v1alpha1.Result{Mode: mode}},
 				GracePeriod:  cfg.Kernel.GracePeriod,
 			})
-			owners[target.Name] = []string{a.opts.Node} // every agent owns the tables of its node
+			owners[name] = []string{a.opts.Node} // every agent owns the tables of its node
 		}
 	}
 

@@ -56,16 +56,29 @@ func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
 	return targets
 }
 
+// TargetNames returns the names of all kernel targets that report on the given GOOS: those of Targets, and those of the
+// collectors that run beside the Scrubber.
+func (c *Kernel) TargetNames(goos string) []string {
+	var names []string
+	for _, target := range c.Targets(status.Report, goos) {
+		names = append(names, target.Name)
+	}
+	return names
+}
+
+// Enforced reports whether both kernel.mode and topLevelMode, which is Config.Mode, are Enforce.
+func (c *Kernel) Enforced(topLevelMode status.Mode) bool {
+	return c.Mode == status.Enforce && topLevelMode == status.Enforce
+}
+
 // KernelMode returns Enforce if agents on the given GOOS enforce any kernel table, and otherwise Report. It returns ""
 // if there is no kernel section.
 func (c *Config) KernelMode(goos string) status.Mode {
 	if c.Kernel == nil {
 		return ""
 	}
-	for _, target := range c.Kernel.Targets(c.Mode, goos) {
-		if target.Enforce {
-			return status.Enforce
-		}
+	if c.Kernel.Enforced(c.Mode) && len(c.Kernel.TargetNames(goos)) > 0 {
+		return status.Enforce
 	}
 	return status.Report
 }

@@ -43,7 +43,8 @@ type Options struct {
 	Mode      status.Mode        // top-level mode of the configuration
 	Recorder  status.LogVerifier // verifies that removals are logged
 	Metrics   *Metrics
-	// OnReports is called after each sweep with its results and duration.
+	// OnReports is called after each sweep with its results and duration. A call covers only some of the targets, and
+	// calls for different targets may be concurrent.
 	OnReports func([]scrub.TargetReport, time.Duration)
 	// Warn emits a Warning Event.
 	Warn func(object corev1.ObjectReference, reason, message string)
@@ -162,6 +163,9 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		}
 	})
 	wg.Go(func() { scrubber.Run(ctx) })
+	if runtime.GOOS == "linux" && (c.Config.Conntrack.Enabled || len(c.Config.BPFMaps) > 0) {
+		wg.Go(func() { c.pods.slices.run(ctx) })
+	}
 	wg.Wait()
 	return nil
 }

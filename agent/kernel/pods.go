@@ -10,6 +10,7 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -19,6 +20,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
@@ -32,6 +34,7 @@ type podClient struct {
 	api *kube.Client
 	// watchClient serves the informer, because api supports neither watches nor protobuf.
 	watchClient *rest.RESTClient
+	slices      *sliceWatcher
 	node        string
 	// annotations are the keys of the annotations that hold pod IPs.
 	annotations []string
@@ -42,20 +45,24 @@ type podClient struct {
 func newPodClient(restConfig *rest.Config, api *kube.Client, userAgent, node string, cfg *config.Kernel) (*podClient, error) {
 	// The typed clientset would link every built-in API group into the binary.
 	scheme := runtime.NewScheme()
-	if err := corev1.AddToScheme(scheme); err != nil {
+	if err := errors.Join(corev1.AddToScheme(scheme), discoveryv1.AddToScheme(scheme)); err != nil {
 		return nil, err
 	}
 	metav1.AddToGroupVersion(scheme, schema.GroupVersion{Version: "v1"})
 
 	restConfig = rest.CopyConfig(restConfig)
 	restConfig.UserAgent = userAgent
-	restConfig.APIPath = "/api"
-	restConfig.GroupVersion = &corev1.SchemeGroupVersion
 	restConfig.ContentType = runtime.ContentTypeProtobuf
 	restConfig.AcceptContentTypes = runtime.ContentTypeProtobuf + "," + runtime.ContentTypeJSON
 	restConfig.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	restConfig.Timeout = 0 // watches are long-running
+	restConfig.APIPath, restConfig.GroupVersion = "/api", &corev1.SchemeGroupVersion
 	watchClient, err := rest.RESTClientFor(restConfig)
+	if err != nil {
+		return nil, fmt.Errorf("create REST client for %s: %w", restConfig.Host, err)
+	}
+	restConfig.APIPath, restConfig.GroupVersion = "/apis", &discoveryv1.SchemeGroupVersion
+	sliceClient, err := rest.RESTClientForConfigAndClient(restConfig, watchClient.Client)
 	if err != nil {
 		return nil, fmt.Errorf("create REST client for %s: %w", restConfig.Host, err)
 	}
@@ -63,6 +70,7 @@ func newPodClient(restConfig *rest.Config, api *kube.Client, userAgent, node str
 	return &podClient{
 		api:          api,
 		watchClient:  watchClient,
+		slices:       &sliceWatcher{api: api, watchClient: sliceClient, index: backend.NewIndex()},
 		node:         node,
 		annotations:  cfg.PodIPAnnotations,
 		nodeLocalIPs: cfg.NodeLocalIPs,

@@ -32,7 +32,7 @@ func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findin
 		return nil
 	}
 
-	if err := s.logRemovals(t.Name, toRemove); err != nil {
+	if err := s.Recorder.LogRemovals(s.Log, t.Name, toRemove); err != nil {
 		for _, f := range toRemove {
 			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: failed to log the removal: "+err.Error())
 		}
@@ -217,19 +217,19 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 	}
 }
 
-// logRemovals logs each entry with the data needed to restore it. If it fails, the entries must not be removed.
-func (s *Scrubber) logRemovals(target string, toRemove []*Finding) error {
+// LogRemovals logs each entry with the data needed to restore it. If it fails, the entries must not be removed.
+func (r Recorder) LogRemovals(log *zap.Logger, target string, toRemove []*Finding) error {
 	checkWritten := func() error { return nil }
-	if s.Recorder != nil {
+	if r != nil {
 		var err error
-		checkWritten, err = s.Recorder()
+		checkWritten, err = r()
 		if err != nil {
 			return err
 		}
 	}
 
 	for _, f := range toRemove {
-		s.Log.Info("removing",
+		log.Info("removing",
 			zap.String("target", target),
 			zap.String("table", f.Table),
 			zap.Stringer("ip", f.IP),

@@ -153,7 +153,7 @@ func (s *Scrubber) revokeMembers(ctx context.Context, tombstones []tombstone) er
 
 	for _, t := range tombstones {
 		finding := &Finding{Entry: t.entry(), Pod: t.Pod, Decision: verdict.Decision{Reason: verdict.NotMember}}
-		if err := s.logRemovals(t.Target, []*Finding{finding}); err != nil {
+		if err := s.Recorder.LogRemovals(s.Log, t.Target, []*Finding{finding}); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/tools/pager"
@@ -23,7 +24,8 @@ var ErrStop = errors.New("stop listing")
 // Each lists a collection and calls fn for each item, holding only one item in memory at a time. It uses the selectors
 // of opts, and opts.Limit as the page size. After an error, the items seen so far are an incomplete list.
 func Each[T any](ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*T) error) error {
-	return streamList(ctx, c, collection, opts, runtime.ContentTypeJSON, jsonPages(fn))
+	_, err := streamList(ctx, c, collection, opts, runtime.ContentTypeJSON, jsonPages(fn))
+	return err
 }
 
 // EachMetadata is like Each, but requests only the metadata of each item, with managedFields reduced as by
@@ -31,13 +33,14 @@ func Each[T any](ctx context.Context, c *Client, collection Ref, opts metav1.Lis
 func EachMetadata(
 	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*metav1.PartialObjectMetadata) error,
 ) error {
-	return streamList(ctx, c, collection, opts, acceptMetadataList, jsonPages(func(metadata *wireMetadata) error {
+	_, err := streamList(ctx, c, collection, opts, acceptMetadataList, jsonPages(func(metadata *wireMetadata) error {
 		item := metadata.object()
 		if item.Name == "" || item.UID == "" {
 			return errors.New("an item has no name or UID")
 		}
 		return fn(item)
 	}))
+	return err
 }
 
 // A pageDecoder consumes the items of a page, and returns the page without them.
@@ -49,18 +52,23 @@ func jsonPages[T any](fn func(*T) error) pageDecoder {
 
 // streamList implements Each for the given Accept header. client-go's pager only follows the continue tokens: the items
 // are consumed by decode, and the pages that the pager receives are empty.
-func streamList(ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, decode pageDecoder) error {
+func streamList(
+	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, decode pageDecoder,
+) (resourceVersion string, err error) {
 	listPager := pager.New(func(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
 		return streamPage(ctx, c, collection, opts, accept, decode)
 	})
 	listPager.PageSize = defaultPageSize
 	listPager.FullListIfExpired = false // decode would see items twice
 
-	_, _, err := listPager.List(WithoutLogging(ctx), opts)
+	list, _, err := listPager.List(WithoutLogging(ctx), opts)
 	if errors.Is(err, ErrStop) {
-		return nil
+		return "", nil
 	}
-	return wrapError("list", collection, err)
+	if err != nil {
+		return "", wrapError("list", collection, err)
+	}
+	return meta.NewAccessor().ResourceVersion(list)
 }
 
 func streamPage(

@@ -29,14 +29,15 @@ type message[T any] interface {
 }
 
 // EachProtobuf is like Each for a built-in type, but requests protobuf and decodes only the given fields, which is many
-// times faster for pods and Nodes. If a proxy responds with JSON instead, all fields are decoded.
+// times faster for pods and Nodes. If a proxy responds with JSON instead, all fields are decoded. It returns the resource
+// version of the list.
 func EachProtobuf[T any, PT message[T]](
 	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fields Fields, fn func(*T) error,
-) (err error) {
+) (resourceVersion string, err error) {
 	// Errors also arrive as protobuf, which only the metadata client's codecs can decode.
 	clone := *c
 	if clone.rest, err = rest.UnversionedRESTClientForConfigAndClient(metadata.ConfigFor(c.config), c.rest.Client); err != nil {
-		return err
+		return "", err
 	}
 
 	var selected []byte

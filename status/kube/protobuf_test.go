@@ -23,7 +23,7 @@ func TestEachProtobuf(t *testing.T) {
 		respond(http.StatusOK, pages[r.URL.Query().Get("continue")])(w, r)
 	})
 	list := func() (got string, err error) {
-		err = EachProtobuf(t.Context(), client, Ref{Resource: Nodes}, metav1.ListOptions{}, Fields{1: {1: nil}}, func(n *corev1.Node) error {
+		_, err = EachProtobuf(t.Context(), client, Ref{Resource: Nodes}, metav1.ListOptions{}, Fields{1: {1: nil}}, func(n *corev1.Node) error {
 			got += n.Name + string(n.UID)
 			return nil
 		})

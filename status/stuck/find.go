@@ -60,7 +60,7 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	c := cluster{nodes: map[string]*node{}, pods: map[string][]*pod{}}
 	pods := storage.ListResult{Resource: kube.APIResource{GroupVersionResource: kube.Pods, Kind: "Pod", Namespaced: true}}
 	opts := metav1.ListOptions{LabelSelector: labelSelector, Limit: pageSize}
-	pods.Err = kube.EachProtobuf(ctx, client, kube.Ref{Resource: kube.Pods, Namespace: namespace}, opts, podFields, func(p *corev1.Pod) error {
+	_, pods.Err = kube.EachProtobuf(ctx, client, kube.Ref{Resource: kube.Pods, Namespace: namespace}, opts, podFields, func(p *corev1.Pod) error {
 		c.pods[p.Spec.NodeName] = append(c.pods[p.Spec.NodeName], newPod(p))
 		return nil
 	})
@@ -75,7 +75,7 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	}
 	nodes := storage.ListResult{Resource: kube.APIResource{GroupVersionResource: kube.Nodes, Kind: "Node"}}
 	opts = metav1.ListOptions{Limit: pageSize}
-	nodes.Err = kube.EachProtobuf(ctx, client, kube.Ref{Resource: kube.Nodes}, opts, nodeFields, func(n *corev1.Node) error {
+	_, nodes.Err = kube.EachProtobuf(ctx, client, kube.Ref{Resource: kube.Nodes}, opts, nodeFields, func(n *corev1.Node) error {
 		inventory.AddNode(&metav1.PartialObjectMetadata{ObjectMeta: n.ObjectMeta})
 		c.nodes[n.Name] = newNode(n, selector.Matches(labels.Set(n.Labels)))
 		return nil

@@ -96,6 +96,7 @@ in its errors.
 # kernel tables
 - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [nodes], verbs: [get]}
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
 {{- if .root.Values.windows.enabled }}
 - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list]}
 {{- end }}

@@ -1,0 +1,168 @@
+package backend
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unstale/unstale/dataplane/podip"
+)
+
+// Slice is the part of an EndpointSlice that matters for connections. It must not be modified once it is in an Index.
+type Slice struct {
+	// Ports are the ports whose connections may be removed when an endpoint leaves. Without any, the slice only protects
+	// its IPs.
+	Ports     []Port
+	Endpoints []Endpoint
+}
+
+// Port is a port of a backend.
+type Port struct {
+	Protocol uint8 // IANA protocol number
+	Number   uint16
+}
+
+// Endpoint is an address in a Slice, whatever its conditions.
+type Endpoint struct {
+	IP  netip.Addr
+	Pod podip.PodRef // zero if there is no pod whose end would prove that the endpoint is dead
+}
+
+// Anyone who can write an EndpointSlice can cause departures, so their size is limited.
+const (
+	maxDepartures    = 20000
+	maxBackendsPerIP = 16
+)
+
+// departure records that an IP has left a slice. It is replaced when the IP leaves another.
+type departure struct {
+	ip       netip.Addr
+	since    time.Time
+	backends []formerBackend
+}
+
+type formerBackend struct {
+	pod       podip.PodRef
+	ports     []Port
+	heldUntil time.Time // the last time at which the slice is known to have listed the pod
+}
+
+var errNotListed = errors.New("the EndpointSlices have not been listed yet")
+
+// Index holds the cluster's EndpointSlices, and remembers the IPs that have left them. It is safe for concurrent use.
+type Index struct {
+	mu         sync.Mutex
+	slices     map[string]Slice   // by namespace and name
+	listings   map[netip.Addr]int // how many endpoints have the IP
+	departures map[netip.Addr]*departure
+	err        error     // why the slices may be out of date
+	syncedAt   time.Time // when err last became nil
+	currentAt  time.Time // the last sign that the slices were up to date
+}
+
+// NewIndex returns an Index whose slices are unknown until MarkCurrent is called.
+func NewIndex() *Index {
+	return &Index{
+		slices:     map[string]Slice{},
+		listings:   map[netip.Addr]int{},
+		departures: map[netip.Addr]*departure{},
+		err:        errNotListed,
+	}
+}
+
+// MarkCurrent records that the Index is up to date, and that further changes will arrive as they happen.
+func (x *Index) MarkCurrent() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.currentAt = time.Now()
+	if x.err != nil {
+		x.err, x.syncedAt = nil, x.currentAt
+	}
+}
+
+// Interrupt records that changes may be missed. Nothing is released until a grace period after the next MarkCurrent. An IP
+// that leaves in the meantime may have served another pod unnoticed, so its release dates from before the interruption.
+func (x *Index) Interrupt(err error) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.err = err
+}
+
+// Set adds or replaces a slice. A Slice without endpoints deletes it.
+func (x *Index) Set(key string, slice Slice) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.setLocked(key, slice)
+}
+
+// Retain deletes all slices but the given ones.
+func (x *Index) Retain(keys map[string]bool) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for key := range x.slices {
+		if !keys[key] {
+			x.setLocked(key, Slice{})
+		}
+	}
+}
+
+func (x *Index) setLocked(key string, slice Slice) {
+	now := time.Now()
+	if x.err == nil {
+		x.currentAt = now
+	}
+	old := x.slices[key]
+	x.slices[key] = slice
+	if len(slice.Endpoints) == 0 {
+		delete(x.slices, key)
+	}
+
+	remains := make(map[Endpoint]bool, len(slice.Endpoints))
+	for _, e := range slice.Endpoints {
+		remains[e] = true
+		x.listings[e.IP]++
+	}
+	for _, e := range old.Endpoints {
+		if x.listings[e.IP]--; x.listings[e.IP] == 0 {
+			delete(x.listings, e.IP)
+		}
+		if remains[e] {
+			continue
+		}
+
+		var backends []formerBackend
+		if earlier := x.departures[e.IP]; earlier != nil {
+			backends = slices.DeleteFunc(slices.Clone(earlier.backends), func(b formerBackend) bool {
+				return b.pod == e.Pod && slices.Equal(b.ports, old.Ports)
+			})
+		} else if len(x.departures) == maxDepartures {
+			continue
+		}
+		backends = append(backends, formerBackend{pod: e.Pod, ports: old.Ports, heldUntil: x.currentAt})
+		if len(backends) > maxBackendsPerIP {
+			backends = []formerBackend{{}} // like an endpoint without a pod, this prevents the release
+		}
+		x.departures[e.IP] = &departure{ip: e.IP, since: now, backends: backends}
+	}
+}
+
+// Pods returns the pods under which any slice lists ip, with a zero PodRef for an endpoint without a pod. It returns an
+// error while the slices are unknown.
+func (x *Index) Pods(ip netip.Addr) ([]podip.PodRef, error) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.err != nil || x.listings[ip] == 0 {
+		return nil, x.err
+	}
+	var pods []podip.PodRef
+	for _, slice := range x.slices {
+		for _, e := range slice.Endpoints {
+			if e.IP == ip && !slices.Contains(pods, e.Pod) {
+				pods = append(pods, e.Pod)
+			}
+		}
+	}
+	return pods, nil
+}
