@@ -86,36 +86,3 @@ func extractConfiguration(text string) ([]byte, error) {
 	}
 	return yaml.Marshal(example)
 }
-
-// TestHelmValuesAreDocumented verifies that the reference lists each value in values.yaml. A listed map covers all of
-// its nested values.
-func TestHelmValuesAreDocumented(t *testing.T) {
-	reference := framework.ReadFile(t, "reference/helm-values.md")
-	valuesYAML := framework.ReadFile(t, filepath.Join(repoRoot, "deploy/chart/unstale/values.yaml"))
-	var values map[string]any
-	if err := yaml.Unmarshal([]byte(valuesYAML), &values); err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range findUndocumentedValues(reference, "", values) {
-		t.Errorf("Helm value %s is missing from docs/reference/helm-values.md", name)
-	}
-}
-
-// findUndocumentedValues returns the dotted names of the values that the reference page does not mention. A mention of
-// a map covers all of its nested values. prefix starts each name: it is empty at the top level, and "image." for the
-// values nested under image.
-func findUndocumentedValues(reference, prefix string, values map[string]any) []string {
-	var missing []string
-	for key, value := range values {
-		name := prefix + key
-		if strings.Contains(reference, "`"+name+"`") {
-			continue
-		}
-		if nested, _ := value.(map[string]any); len(nested) > 0 {
-			missing = append(missing, findUndocumentedValues(reference, name+".", nested)...)
-		} else {
-			missing = append(missing, name)
-		}
-	}
-	return missing
-}

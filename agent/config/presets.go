@@ -28,14 +28,9 @@ type Preset struct {
 	Summary string
 	// Impact says in one sentence what an operator suffers from that state.
 	Impact string
-	// Upstream says whether the product still leaks at CheckedAgainst: "Leaks.", "Leaks in some cases.", "Fixed.",
-	// "Cleans up." or "Not verified.", followed by one sentence.
+	// Upstream says whether the product still leaks at the checked revision: "Leaks.", "Leaks in some cases.",
+	// "Fixed.", "Cleans up." or "Not verified.", followed by one sentence.
 	Upstream string
-	// Origin describes which component writes that state, and what else to know before removing it.
-	Origin string
-	// CheckedAgainst names the upstream repositories and revisions whose source was compared with the targets, such as
-	// "owner/repo@0123abc (2026-07-01)".
-	CheckedAgainst string
 	// DetectionGroup is the API group whose presence shows that a cluster needs the preset, or empty if there is none. It
 	// is the group of the first target if that is a custom resource, unless the file has "# +detectionGroup=GROUP".
 	DetectionGroup string
@@ -95,8 +90,6 @@ func loadPreset(name string) (Preset, bool) {
 		return strings.ReplaceAll(text, "\n# ", " ")
 	}
 	preset.Summary, preset.Impact, preset.Upstream = paragraph(""), paragraph("Impact: "), paragraph("Upstream: ")
-	preset.Origin = "Written by " + paragraph("Written by ")
-	preset.CheckedAgainst = strings.TrimSuffix(paragraph("Checked against "), ".")
 	preset.AnyNamespace = strings.Contains(preset.YAML, "\n# +anyNamespace\n")
 	if _, rest, ok := strings.Cut(preset.YAML, "\n# +detectionGroup="); ok {
 		preset.DetectionGroup, _, _ = strings.Cut(rest, "\n")

@@ -49,8 +49,8 @@ func assertPresetHeader(t *testing.T, preset *Preset) {
 		{"Summary", preset.Summary, `^[^#\n]{20,}\.$`},
 		{"Impact", preset.Impact, `^` + sentence + `$`},
 		{"Upstream", preset.Upstream, `^(Leaks|Leaks in some cases|Fixed|Cleans up|Not verified)\. ` + sentence + `$`},
-		{"Origin", preset.Origin, `^Written by .+\.$`},
-		{"CheckedAgainst", preset.CheckedAgainst, `\w/[\w-]+(@[0-9a-f]{7}|[@ ]v\d)`},
+		{"YAML", preset.YAML, `\n#\n# Written by `},
+		{"YAML", preset.YAML, `\n#\n# Checked against .*\w/[\w-]+(@[0-9a-f]{7}|[@ ]v\d)`},
 	} {
 		if !regexp.MustCompile(paragraph.pattern).MatchString(paragraph.text) {
 			t.Errorf("%s = %q, want a match of %s", paragraph.name, paragraph.text, paragraph.pattern)

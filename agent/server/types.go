@@ -13,8 +13,8 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-// The types in this file are the debug API. Their JSON format is stable, and docs/reference/debug.md is generated from
-// their comments.
+// The types in this file are the debug API. Their JSON format is stable, and docs/reference/http-endpoints.md refers
+// to their comments.
 
 // Status describes this agent.
 type Status struct {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -51,42 +50,46 @@ func parseTypes(packages []string) (goTypes, error) {
 	return types, nil
 }
 
-// describeStructs returns a Markdown section for each of the named structs. It also describes the structs that their
-// fields refer to, in depth-first order. It fails if a field has no comment.
-func (types goTypes) describeStructs(pending []string) (string, error) {
-	var text strings.Builder
-	var errs []error
-	written := map[string]bool{}
-	for len(pending) > 0 {
-		name := pending[0]
-		pending = pending[1:]
-		if written[name] {
-			continue
-		}
-		written[name] = true
+// sectionTypes are the structs that get a section of the configuration reference. The fields of any other struct are
+// nested below the field that has its type.
+var sectionTypes = []string{"config.Config", "status.Target", "config.Resource", "config.Kernel", "config.NodeRecovery"}
 
-		fields, err := types.jsonFields(name)
-		if err != nil {
+// describeConfig returns the sections of the configuration reference.
+func (types goTypes) describeConfig() (string, error) {
+	var text strings.Builder
+	for _, name := range sectionTypes {
+		_, title, _ := strings.Cut(name, ".")
+		fmt.Fprintf(&text, "\n## %s\n\n%s\n\n", title, wrap(types[name].doc, ""))
+		if err := types.writeFields(&text, name, ""); err != nil {
 			return "", err
 		}
-		_, shortName, _ := strings.Cut(name, ".")
-		description := wrap(formatComment(types[name].doc, shortName, fields))
-		fmt.Fprintf(&text, "\n## %s\n\n%s\n\n| Field | Type | Description |\n|---|---|---|\n", shortName, description)
-
-		var referenced []string
-		for _, field := range fields {
-			if field.doc == "" {
-				errs = append(errs, fmt.Errorf("%s: field %s has no comment", name, field.jsonName))
-			}
-			markdown, structName := types.describeType(field.pkg, field.expr)
-			if structName != "" {
-				referenced = append(referenced, structName)
-			}
-			fmt.Fprintf(&text, "| `%s` | %s | %s |\n", field.jsonName, markdown, formatComment(field.doc, shortName, fields))
-		}
-		pending = slices.Concat(referenced, pending)
 	}
-	return text.String(), errors.Join(errs...)
+	return text.String(), nil
+}
+
+// writeFields writes a list item for each field of the named struct. It fails if a field has no comment.
+func (types goTypes) writeFields(text *strings.Builder, name, indent string) error {
+	fields, err := types.jsonFields(name)
+	if err != nil {
+		return err
+	}
+	for _, field := range fields {
+		if field.doc == "" {
+			return fmt.Errorf("%s: field %s has no comment", name, field.jsonName)
+		}
+		markdown, nested := types.describeType(field.pkg, field.expr)
+		// The first sentence of a nested struct's comment repeats that of the field.
+		_, rules, _ := strings.Cut(strings.ReplaceAll(types[nested].doc, "\n", " "), ". ")
+		doc := useJSONNames(strings.TrimPrefix(field.doc, field.goName)+rules, fields)
+		item := fmt.Sprintf("- `%s` (%s) %s", field.jsonName, markdown, doc)
+		fmt.Fprintf(text, "%s%s\n", indent, wrap(item, indent+"  "))
+		if nested != "" {
+			if err := types.writeFields(text, nested, indent+"  "); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 type goField struct {
@@ -125,30 +128,15 @@ func (types goTypes) jsonFields(name string) ([]goField, error) {
 			continue
 		}
 
-		field := goField{
+		fields = append(fields, goField{
 			pkg:      pkg,
 			goName:   decl.Names[0].Name,
 			jsonName: jsonName,
 			doc:      decl.Doc.Text() + decl.Comment.Text(),
 			expr:     decl.Type,
-		}
-		if field.doc == "" {
-			field.doc = findSharedComment(fields, field.goName)
-		}
-		fields = append(fields, field)
+		})
 	}
 	return fields, nil
-}
-
-// findSharedComment lets one comment, such as "Min and Max are ...", document several fields.
-func findSharedComment(earlier []goField, goName string) string {
-	mention := regexp.MustCompile(`\b` + goName + `\b`)
-	for _, field := range slices.Backward(earlier) {
-		if mention.MatchString(field.doc) {
-			return field.doc
-		}
-	}
-	return ""
 }
 
 // typeName returns the qualified name of a type that is referenced from package pkg, or "" for an unnamed type.
@@ -165,38 +153,31 @@ func typeName(pkg string, expr ast.Expr) string {
 }
 
 // describeType returns the Markdown for the type of a field in package pkg. It describes unrecognized types as strings.
-// structName is the qualified name of the named struct that the type refers to, either directly or through pointers,
-// slices and maps. structName is empty if there is no such struct.
-func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structName string) {
+// nested is the qualified name of the struct that the type refers to, unless that struct is one of sectionTypes.
+func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, nested string) {
 	switch e := expr.(type) {
-	case *ast.StarExpr:
-		return types.describeType(pkg, e.X)
 	case *ast.ArrayType:
-		markdown, structName = types.describeType(pkg, e.Elt)
-		return "array of " + markdown, structName
-	case *ast.StructType:
-		return "object", ""
+		markdown, nested = types.describeType(pkg, e.Elt)
+		return markdown + " list", nested
 	case *ast.MapType:
-		markdown, structName = types.describeType(pkg, e.Value)
-		return "map of " + markdown, structName
+		markdown, nested = types.describeType(pkg, e.Value)
+		return markdown + " map", nested
 	}
 
 	name := typeName(pkg, expr)
 	if name == "schema.GroupVersionResource" {
 		name = "config.Resource" // which documents its JSON form
 	}
-	// A named struct has a section of its own, so link to it.
+	if slices.Contains(sectionTypes, name) {
+		_, title, _ := strings.Cut(name, ".")
+		return fmt.Sprintf("[%s](#%s)", title, strings.ToLower(title)), ""
+	}
 	if _, ok := types[name].expr.(*ast.StructType); ok {
-		_, short, _ := strings.Cut(name, ".")
-		return fmt.Sprintf("[%s](#%s)", short, strings.ToLower(short)), name
+		return "object", name
 	}
 
 	// typeName also qualifies built-in types with pkg.
 	switch name {
-	case "time.Time", "metav1.Time", "metav1.MicroTime":
-		return "timestamp", ""
-	case "metav1.Condition":
-		return "[Condition](https://pkg.go.dev/k8s.io/apimachinery/pkg/apis/meta/v1#Condition)", ""
 	case "status.Flag", "metav1.GroupKind":
 		return "object", ""
 	case "metav1.Duration", "time.Duration":
@@ -211,26 +192,12 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structNa
 	return "string", ""
 }
 
-// markerPattern matches controller-gen markers, such as +listType=map.
-var markerPattern = regexp.MustCompile(`(?m)^\+\w.*$`)
-
-// formatComment turns a doc comment into a single line for a Markdown table. It drops controller-gen markers, and
-// replaces the Go names of the given fields with their JSON names. It skips a field whose Go name equals structName.
-func formatComment(doc, structName string, fields []goField) string {
-	text := markerPattern.ReplaceAllString(doc, "")
-	text = strings.Join(strings.Fields(text), " ")
-
+// useJSONNames replaces the Go names of fields in a comment, except for names such as Mode that are also English words.
+func useJSONNames(doc string, fields []goField) string {
 	for _, field := range fields {
-		if field.goName == structName {
-			continue // the comment might refer to the struct instead of the field
+		if strings.ContainsFunc(field.goName[1:], unicode.IsLower) && strings.ContainsFunc(field.goName[1:], unicode.IsUpper) {
+			doc = regexp.MustCompile(`\b`+field.goName+`\b`).ReplaceAllString(doc, "`"+field.jsonName+"`")
 		}
-		// A one-word name such as Mode is also an English word, so it is only replaced at the start of the comment.
-		prefix := `(^)`
-		if hasSeveralWords := strings.ContainsFunc(field.goName[1:], unicode.IsUpper); hasSeveralWords {
-			prefix = `(^|[ (])`
-		}
-		mention := regexp.MustCompile(prefix + field.goName + `\b`)
-		text = mention.ReplaceAllString(text, "$1`"+field.jsonName+"`")
 	}
-	return strings.ReplaceAll(text, "|", `\|`)
+	return doc
 }

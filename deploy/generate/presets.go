@@ -12,8 +12,10 @@ import (
 func presetsTable() string {
 	var rows strings.Builder
 	for _, p := range config.Presets() {
-		fmt.Fprintf(&rows, "| %s | %s %s | %s | %s Checked against %s. | %s |\n",
-			p.Name, p.Summary, p.Origin, p.Impact, p.Upstream, p.CheckedAgainst, presetAction(&p))
+		state, _, _ := strings.Cut(p.Summary, ". ")
+		upstream, _, _ := strings.Cut(p.Upstream, ". ")
+		fmt.Fprintf(&rows, "| [%s](../../agent/config/presets/%[1]s.yaml) | %s. | %s | %s | %s |\n",
+			p.Name, strings.TrimSuffix(state, "."), p.Impact, upstream, presetAction(&p))
 	}
 	return rows.String()
 }
@@ -37,9 +39,9 @@ func presetAction(p *config.Preset) string {
 
 	switch {
 	case numRemoving == 0:
-		return "Report only"
+		return "Report"
 	case numReportOnly == 0:
 		return "Remove"
 	}
-	return "Remove or report, depending on the target"
+	return "Mixed"
 }

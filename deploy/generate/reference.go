@@ -15,18 +15,8 @@ import (
 //go:embed pages/*.md.tmpl
 var pageTemplates embed.FS
 
-// typePages maps each page that documents Go structs to its top-level structs.
-var typePages = map[string][]string{
-	"configuration.md": {"config.Config"},
-	"sweepreport.md":   {"v1alpha1.SweepReportStatus"},
-	"debug.md":         {"server.Status", "server.Member", "server.Owner", "server.Target", "server.DecisionRecord", "kernel.ReleasedIP"},
-}
-
-// typePackages are the directories that declare the types on those pages.
-var typePackages = []string{
-	"agent/config", "agent/kernel", "agent/server", "dataplane/bpfmap", "dataplane/ipset", "dataplane/podip",
-	"status", "status/api/v1alpha1", "status/document", "status/noderecovery", "status/verdict",
-}
+// typePackages are the directories that declare the types of the configuration file.
+var typePackages = []string{"agent/config", "dataplane/bpfmap", "dataplane/ipset", "status", "status/document"}
 
 // referenceFiles returns the generated pages of docs/reference.
 func referenceFiles() (map[string][]byte, error) {
@@ -34,24 +24,26 @@ func referenceFiles() (map[string][]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	bodies := map[string]string{"metrics.md": metricsTable(string(metrics)), "presets.md": presetsTable()}
-
 	types, err := parseTypes(typePackages)
 	if err != nil {
 		return nil, err
 	}
-	for name, structs := range typePages {
-		bodies[name], err = types.describeStructs(structs)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", name, err)
-		}
+	configuration, err := types.describeConfig()
+	if err != nil {
+		return nil, err
+	}
+	bodies := map[string]string{
+		"configuration.md": configuration,
+		"metrics.md":       metricsTable(string(metrics)),
+		"presets.md":       presetsTable(),
+		"reasons.md":       reasonSections(),
 	}
 
 	templates, err := template.ParseFS(pageTemplates, "pages/*")
 	if err != nil {
 		return nil, err
 	}
-	files := map[string][]byte{"reasons.md": reasonsPage()}
+	files := map[string][]byte{}
 	for name, body := range bodies {
 		var page bytes.Buffer
 		if err := templates.ExecuteTemplate(&page, name+".tmpl", body); err != nil {
@@ -85,16 +77,16 @@ func metricsTable(exposition string) string {
 	return rows.String()
 }
 
-// wrap breaks a paragraph at spaces into lines of at most 120 bytes. A longer word is not split.
-func wrap(text string) string {
+// wrap breaks a paragraph at spaces into lines of at most 120 bytes, and indents all but the first.
+func wrap(text, indent string) string {
 	var lines []string
 	line := ""
 	for word := range strings.FieldsSeq(text) {
-		if len(line)+1+len(word) > 120 {
+		if len(indent)+len(line)+1+len(word) > 120 {
 			lines = append(lines, line)
 			line = ""
 		}
 		line = strings.TrimSpace(line + " " + word)
 	}
-	return strings.Join(append(lines, line), "\n")
+	return strings.Join(append(lines, line), "\n"+indent)
 }

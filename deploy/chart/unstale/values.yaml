@@ -11,9 +11,9 @@ cronJob:
 # The agent configuration; see docs/reference/configuration.md. The chart adds apiVersion, kind, gossip.keyFile and
 # gossip.service, and generates RBAC rules and admission policies for the configured targets.
 config:
-  # Report only reports stale state. Enforce also removes it.
+  # Report only reports stale state. Enforce also removes it. A change of any mode restarts no pod.
   mode: Report
-  # Built-in targets, such as [nfd, nri-plugins]. Run "unstale presets" for the list.
+  # Built-in targets, such as [kured, nri-plugins]. Run "unstale presets" for the list.
   # Required in Enforce mode. If unset in Report mode, the chart selects the presets whose API groups the cluster serves.
   # presets: []
 
@@ -69,6 +69,7 @@ updateStrategy:
 # priorityClassName: ""
 # Jobs use only the tolerations that have a key, so that they are not scheduled on failed nodes.
 tolerations: [{operator: Exists}]
+# A node without an agent is not protected by gossip membership if its Node is deleted by mistake.
 nodeSelector: {}
 # If config.nodeRecovery is set, a required node affinity is combined with pruner.nodeLabels.
 affinity: {}
@@ -83,7 +84,7 @@ extraVolumeMounts: []
 
 podMonitor:
   # Create a PodMonitor for the Prometheus Operator. Agents then serve metrics on all of the node's addresses.
-  # The metrics contain no node or pod names.
+  # The metrics contain no node or pod names. Cannot be combined with config.http.secureMetrics.
   enabled: false
   labels: {}
 
@@ -99,4 +100,5 @@ grafanaDashboard:
 
 # Labels for all objects and pods.
 commonLabels: {}
+# Overrides the names of the objects.
 fullnameOverride: ""
