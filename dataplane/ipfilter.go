@@ -1,9 +1,6 @@
 package dataplane
 
-import (
-	"iter"
-	"net/netip"
-)
+import "net/netip"
 
 // IPFilter is a set of IPs optimized for lookups. A nil filter matches every IP. Add must not be called concurrently
 // with any other method.
@@ -70,22 +67,6 @@ func (f *IPFilter) Has(ip netip.Addr) bool {
 
 // Empty reports whether the filter matches no IP. A nil filter is not empty, because it matches every IP.
 func (f *IPFilter) Empty() bool { return f != nil && len(f.v4)+len(f.v6) == 0 }
-
-// All iterates over the IPs in unspecified order. The filter must not be nil.
-func (f *IPFilter) All() iter.Seq[netip.Addr] {
-	return func(yield func(netip.Addr) bool) {
-		for ip := range f.v4 {
-			if !yield(netip.AddrFrom4(ip)) {
-				return
-			}
-		}
-		for ip := range f.v6 {
-			if !yield(netip.AddrFrom16(ip)) {
-				return
-			}
-		}
-	}
-}
 
 // Has4 is like Has for a raw IPv4 address.
 func (f *IPFilter) Has4(ip [4]byte) bool {

@@ -2,7 +2,6 @@ package dataplane_test
 
 import (
 	"net/netip"
-	"slices"
 	"testing"
 
 	"github.com/unstale/unstale/dataplane"
@@ -46,23 +45,6 @@ func TestIPFilter(t *testing.T) {
 		}
 		if dataplane.NewIPFilter().Has(testutil.IP("10.0.0.1")) {
 			t.Error("Has(10.0.0.1) = true for an empty filter, want false")
-		}
-	})
-
-	t.Run("All", func(t *testing.T) {
-		var got []string
-		for ip := range filter.All() {
-			got = append(got, ip.String())
-		}
-		slices.Sort(got)
-		want := []string{"10.0.0.1", "10.0.0.2", "fd00::1", "fe80::1"}
-		if !slices.Equal(got, want) {
-			t.Errorf("All() = %v, want %v", got, want)
-		}
-
-		// This panics if the iterator continues after the loop has ended.
-		for range filter.All() {
-			break
 		}
 	})
 

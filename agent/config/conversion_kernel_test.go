@@ -132,10 +132,8 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
   bpfMaps:
   - name: maps
     pinPath: /x/*
-    expect: {type: LPMTrie, keySize: 24, valueSize: 12, name: trie}
+    expect: {type: Hash, keySize: 24, valueSize: 12, name: pods}
     ipFields: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}, peer: true}]
-    prefixBaseBits: 32
-    keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}, {in: Key, offset: 4, size: 2, equals: 0x3}]
     interfaceOffset: 4
     writer: PerSandbox
     scope: Node
@@ -149,14 +147,9 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
 
 	maps := targets[1].Table.(*bpfmap.Table)
 	framework.Equal(t, maps.Layout, bpfmap.Layout{
-		Expect: bpfmap.MapProperties{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "trie"},
+		Expect: bpfmap.MapProperties{Type: bpfmap.MapHash, KeySize: 24, ValueSize: 12, Name: "pods"},
 		IPFields: []bpfmap.IPField{
 			{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1, IPv6: 2}, Peer: true},
-		},
-		PrefixBaseBits: new(32),
-		KeepIf: []bpfmap.KeepBits{
-			{In: bpfmap.InValue, Offset: 8, Size: 4, Mask: 1, Equals: 1},
-			{In: bpfmap.InKey, Offset: 4, Size: 2, Equals: 3},
 		},
 		InterfaceOffset: new(4),
 	})

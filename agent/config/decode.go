@@ -22,7 +22,7 @@ func decode(data []byte) (*Config, field.ErrorList, error) {
 	}
 	var doc map[string]any
 	decoder := json.NewDecoder(bytes.NewReader(data))
-	decoder.UseNumber() // a float64 cannot hold a 64-bit mask
+	decoder.UseNumber() // a float64 would round large integers
 	if err := decoder.Decode(&doc); err != nil || doc == nil {
 		return nil, nil, fmt.Errorf("the file must contain an object with apiVersion: %s and kind: %s", APIVersion, Kind)
 	}

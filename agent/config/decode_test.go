@@ -1,12 +1,8 @@
 package config
 
 import (
-	"math"
 	"strings"
 	"testing"
-
-	"github.com/unstale/unstale/dataplane/bpfmap"
-	"github.com/unstale/unstale/test/framework"
 )
 
 // TestDecodeErrors checks that each decoding error names its field, and that validation does not report the same field
@@ -143,32 +139,11 @@ func TestNullListItemsAreRejected(t *testing.T) {
 		"kernel: {ipsets: [~]}",
 		"kernel: {bpfMaps: [~]}",
 		bpfMapConfig("ipFields: [~]"),
-		bpfMapConfig("ipFields: [{size: 4}], keepIf: [~]"),
+		bpfMapConfig("ipFields: [{size: 4}], otherLayouts: [~]"),
 		"nodeRecovery: {infrastructure: [~]}",
 	} {
 		if _, err := Parse([]byte(header + body)); err == nil || !strings.Contains(err.Error(), "[0]") {
 			t.Errorf("%s: got error %v, want one for the item", body, err)
 		}
 	}
-}
-
-// TestDecode64BitIntegers verifies that the largest uint64 is decoded exactly, in hexadecimal and in decimal, and that
-// an omitted mask stays 0.
-func TestDecode64BitIntegers(t *testing.T) {
-	cfg := mustParse(t, `
-kernel:
-  bpfMaps:
-  - name: a
-    pinPath: /x
-    ipFields: [{size: 4}]
-    writer: PerSandbox
-    scope: Node
-    keepIf:
-    - {in: Key, size: 8, mask: 0xffffffffffffffff, equals: 18446744073709551615}
-    - {in: Key, size: 8}
-`)
-	framework.Equal(t, cfg.Kernel.BPFMaps[0].KeepIf, []bpfmap.KeepBits{
-		{In: "Key", Size: 8, Mask: math.MaxUint64, Equals: math.MaxUint64},
-		{In: "Key", Size: 8},
-	})
 }

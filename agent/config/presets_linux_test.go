@@ -84,9 +84,9 @@ func TestPresetBPFMapLayouts(t *testing.T) {
 		// A key holds the IP and its family (1 for IPv4, 2 for IPv6). A value starts with the interface index.
 		entries: []mapEntry{
 			{key: slices.Concat(paddedIPv4("10.0.0.1"), []byte{1, 0, 0, 0}), value: slices.Concat(u32(7), zeros(20))},
-			{ // the flag at offset 8 of the value marks a host endpoint
+			{ // the host endpoint has a flag, and no interface
 				key:   slices.Concat(paddedIPv4("10.0.0.2"), []byte{1, 0, 0, 0}),
-				value: slices.Concat(u32(1), zeros(4), u32(1), zeros(12)),
+				value: slices.Concat(u32(0), zeros(4), u32(1), zeros(12)),
 			},
 			{key: slices.Concat(ip("fd00::1"), []byte{2, 0, 0, 0}), value: slices.Concat(u32(8), zeros(20))},
 		},

@@ -253,12 +253,11 @@ func TestPresetsReturnsIndependentCopies(t *testing.T) {
 
 // bpfMapSummary holds the parts of a BPFMap that TestKernelPresetTables compares.
 type bpfMapSummary struct {
-	Name, PinPath, Type       string
-	KeySize                   int
-	IPOffset, IPSize          int // of the first IP field
-	BaseBits, InterfaceOffset *int
-	Scope, OnSandboxLoss      string
-	KeepRules                 int
+	Name, PinPath, Type  string
+	KeySize              int
+	IPOffset, IPSize     int // of the first IP field
+	InterfaceOffset      *int
+	Scope, OnSandboxLoss string
 }
 
 func summarizeBPFMap(bpfMap BPFMap) bpfMapSummary {
@@ -271,8 +270,6 @@ func summarizeBPFMap(bpfMap BPFMap) bpfMapSummary {
 		IPSize:          bpfMap.IPFields[0].Size,
 		Scope:           string(bpfMap.Scope),
 		OnSandboxLoss:   string(bpfMap.OnSandboxLoss),
-		KeepRules:       len(bpfMap.KeepIf),
-		BaseBits:        bpfMap.PrefixBaseBits,
 		InterfaceOffset: bpfMap.InterfaceOffset,
 	}
 }
@@ -323,7 +320,7 @@ func TestKernelPresetTables(t *testing.T) {
 			{
 				Name: "cilium-lxc", PinPath: "/sys/fs/bpf/tc/globals/cilium_lxc",
 				Type: "Hash", KeySize: 20, IPOffset: 0, IPSize: 16, InterfaceOffset: new(0),
-				Scope: "Node", KeepRules: 1,
+				Scope: "Node",
 			},
 			{
 				Name: "aws-policy-connections", PinPath: "/sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map",

@@ -52,22 +52,11 @@ objects:
 		"family after the IP": bpfMapConfig(`
   ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}],
   expect: {type: LRUHash, keySize: 17}`),
-		// The 4-byte interface index and both keepIf integers end at the last byte of the key or value.
+		// The 4-byte interface index ends at the last byte of the value.
 		"fields at the end": bpfMapConfig(`
   ipFields: [{size: 4}],
   expect: {keySize: 17, valueSize: 8},
-  interfaceOffset: 4,
-  keepIf: [{in: Value, offset: 7, size: 1, mask: 0xff, equals: 0xff}, {in: Key, offset: 9, size: 8}]`),
-		// The 24 bytes hold the 4-byte prefix length, the 32 base bits and the 16-byte IP.
-		"prefix fills the key": bpfMapConfig(`
-  ipFields: [{offset: 8, size: 16}],
-  expect: {type: LPMTrie, keySize: 24},
-  prefixBaseBits: 32`),
-		// Without a key size, baseBits has no upper limit.
-		"prefix without a key size": bpfMapConfig(`
-  ipFields: [{offset: 4, size: 4}],
-  expect: {type: LPMTrie},
-  prefixBaseBits: 640`),
+  interfaceOffset: 4`),
 
 		"shortest recovery delays":  "nodeRecovery: {taint: {after: 1s, confirm: Label, nodeSelector: {a: ''}}, prune: {after: 2s}}",
 		"loosest recovery guards":   "nodeRecovery: {prune: {minReadyEtcdMembers: 0, maxUnhealthy: 100%}}",

@@ -1,7 +1,6 @@
 package bpfmap
 
 import (
-	"cmp"
 	"fmt"
 	"net"
 	"path"
@@ -10,11 +9,14 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
-// Table selects pinned BPF maps that share a layout. It is safe for concurrent use.
+// Table selects pinned BPF maps. It is safe for concurrent use.
 type Table struct {
 	// PinPath is the absolute path of the pinned map. It may be a glob pattern. Required.
 	PinPath string `json:"pinPath"`
 	Layout  `json:",inline"`
+	// OtherLayouts lists the layouts that other versions of the map have. A map is read with the first layout that it
+	// matches, and is reported as Invalid only if it matches none.
+	OtherLayouts []Layout `json:"otherLayouts,omitempty"`
 }
 
 // Layout describes the keys and values of a BPF map. Offsets and sizes are in bytes.
@@ -23,14 +25,8 @@ type Layout struct {
 	Expect MapProperties `json:"expect"`
 	// IPFields locates the pod IPs in the key. Required.
 	IPFields []IPField `json:"ipFields,omitempty"`
-	// PrefixBaseBits is the number of prefix bits in the key of an LPM trie that are not part of the IP. The prefix length
-	// of a single IP is this number plus 32 for IPv4, or plus 128 for IPv6. Must be a multiple of 8. Required if
-	// expect.type is LPMTrie, and forbidden otherwise.
-	PrefixBaseBits *int `json:"prefixBaseBits,omitempty"`
-	// KeepIf lists conditions that protect an entry. The entry is kept if any of them matches.
-	KeepIf []KeepBits `json:"keepIf,omitempty"`
-	// InterfaceOffset is the position in the value, in bytes, of the index of the pod's host interface, a 32-bit integer in
-	// host byte order. Optional.
+	// InterfaceOffset is the position in the value of the index of the pod's host interface, a 32-bit integer in host byte
+	// order. If it is set, an entry is kept while its interface exists, and always if the index is 0.
 	InterfaceOffset *int `json:"interfaceOffset,omitempty"`
 }
 
@@ -41,12 +37,11 @@ type MapType string
 const (
 	MapHash    MapType = "Hash"
 	MapLRUHash MapType = "LRUHash"
-	MapLPMTrie MapType = "LPMTrie"
 )
 
 // MapProperties lists the properties that a BPF map must have to be scanned. Unset fields match any map.
 type MapProperties struct {
-	// Type is Hash, LRUHash or LPMTrie.
+	// Type is Hash or LRUHash.
 	Type MapType `json:"type"`
 	// KeySize is the size of a key, in bytes.
 	KeySize int `json:"keySize"`
@@ -65,8 +60,8 @@ type IPField struct {
 	// Family locates the IP family, for a 16-byte field that holds either an IPv6 address or, in its first 4 bytes, an IPv4
 	// address.
 	Family *FamilyField `json:"family,omitempty"`
-	// Peer marks the IP of a remote peer. An entry is removed only if the released IP is in a field without this mark.
-	// Defaults to false.
+	// Peer marks the IP of the remote end of a connection. Entries that have a released IP only in such a field are removed
+	// at most once, within 30 seconds of the release.
 	Peer bool `json:"peer,omitempty"`
 }
 
@@ -80,32 +75,9 @@ type FamilyField struct {
 	IPv6 uint8 `json:"ipv6"`
 }
 
-// KeepBits protects an entry if a masked integer in its key or value, in host byte order, equals a given number.
-type KeepBits struct {
-	// In is the part of the entry that holds the integer: Key or Value. Required.
-	In EntryPart `json:"in"`
-	// Offset is the position of the integer, in bytes. Defaults to 0.
-	Offset int `json:"offset"`
-	// Size is the length of the integer in bytes: 1, 2, 4 or 8. Required.
-	Size int `json:"size"`
-	// Mask selects the bits to compare. If 0 or unset, all bits are compared.
-	Mask uint64 `json:"mask,omitempty"`
-	// Equals is the number that the masked integer must equal. Must have no bits outside the mask. Defaults to 0.
-	Equals uint64 `json:"equals"`
-}
-
-// EntryPart selects the key or the value of an entry.
-type EntryPart string
-
-// Valid EntryPart values.
-const (
-	InKey   EntryPart = "Key"
-	InValue EntryPart = "Value"
-)
-
 const (
 	maxNameLength = 15 // BPF_OBJ_NAME_LEN (linux/bpf.h) minus the terminating NUL
-	uint32Size    = 4  // of an interface index, and of the prefix length with which the key of a trie starts
+	interfaceSize = 4
 )
 
 // Validate checks the table as far as that is possible without opening a map.
@@ -118,9 +90,17 @@ func (t *Table) Validate(fldPath *field.Path) field.ErrorList {
 		const detail = "must be an absolute path, such as /sys/fs/bpf/tc/globals/cilium_lxc"
 		allErrs = append(allErrs, field.Invalid(fldPath.Child("pinPath"), t.PinPath, detail))
 	}
+	allErrs = append(allErrs, t.Layout.validate(fldPath)...)
+	for i := range t.OtherLayouts {
+		allErrs = append(allErrs, t.OtherLayouts[i].validate(fldPath.Child("otherLayouts").Index(i))...)
+	}
+	return allErrs
+}
 
-	expect, expectPath := t.Expect, fldPath.Child("expect")
-	if types := []MapType{MapHash, MapLRUHash, MapLPMTrie}; expect.Type != "" && !slices.Contains(types, expect.Type) {
+func (l *Layout) validate(fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	expect, expectPath := l.Expect, fldPath.Child("expect")
+	if types := []MapType{MapHash, MapLRUHash}; expect.Type != "" && !slices.Contains(types, expect.Type) {
 		allErrs = append(allErrs, field.NotSupported(expectPath.Child("type"), expect.Type, types))
 	}
 	if expect.KeySize < 0 {
@@ -132,10 +112,10 @@ func (t *Table) Validate(fldPath *field.Path) field.ErrorList {
 	if len(expect.Name) > maxNameLength {
 		allErrs = append(allErrs, field.TooLong(expectPath.Child("name"), expect.Name, maxNameLength))
 	}
-	return append(allErrs, t.validateFor(expect, fldPath)...)
+	return append(allErrs, l.validateFor(expect, fldPath)...)
 }
 
-// validateFor checks the layout against the type and sizes of a map: the expected ones, in which 0 is an unknown size, or
+// validateFor checks the layout against the sizes of a map: the expected ones, in which 0 is an unknown size, or
 // those of an open map. After the latter check, keys and values can be indexed without checking their length.
 func (l *Layout) validateFor(m MapProperties, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
@@ -145,29 +125,8 @@ func (l *Layout) validateFor(m MapProperties, fldPath *field.Path) field.ErrorLi
 	for i, ip := range l.IPFields {
 		allErrs = append(allErrs, ip.validate(m.KeySize, fldPath.Child("ipFields").Index(i))...)
 	}
-
-	base, basePath := l.PrefixBaseBits, fldPath.Child("prefixBaseBits")
-	keyBits := 8 * (m.KeySize - uint32Size)
-	switch {
-	case base == nil && m.Type == MapLPMTrie:
-		allErrs = append(allErrs, field.Required(basePath, "an LPMTrie needs it to distinguish single IPs from CIDRs"))
-	case base == nil:
-	case m.Type != MapLPMTrie:
-		allErrs = append(allErrs, field.Forbidden(basePath, "requires expect.type LPMTrie"))
-	case *base < 0 || *base%8 != 0:
-		allErrs = append(allErrs, field.Invalid(basePath, *base, "must be a non-negative multiple of 8"))
-	case len(l.IPFields) != 1:
-		allErrs = append(allErrs, field.Forbidden(basePath, "requires exactly one item in ipFields"))
-	case m.KeySize > 0 && *base > keyBits-8*l.IPFields[0].Size:
-		detail := fmt.Sprintf("the prefix of a single IP would have %d bits, but the key has only %d", *base+8*l.IPFields[0].Size, keyBits)
-		allErrs = append(allErrs, field.Invalid(basePath, *base, detail))
-	}
-
-	for i, keep := range l.KeepIf {
-		allErrs = append(allErrs, keep.validate(m, fldPath.Child("keepIf").Index(i))...)
-	}
 	if l.InterfaceOffset != nil {
-		allErrs = append(allErrs, validateOffset(*l.InterfaceOffset, uint32Size, m.ValueSize, fldPath.Child("interfaceOffset"))...)
+		allErrs = append(allErrs, validateOffset(*l.InterfaceOffset, interfaceSize, m.ValueSize, fldPath.Child("interfaceOffset"))...)
 	}
 	return allErrs
 }
@@ -193,34 +152,6 @@ func (f *IPField) validate(keySize int, fldPath *field.Path) field.ErrorList {
 		allErrs = append(allErrs, field.Invalid(familyPath.Child("ipv6"), family.IPv6, "must differ from ipv4"))
 	}
 	return allErrs
-}
-
-func (k *KeepBits) validate(m MapProperties, fldPath *field.Path) field.ErrorList {
-	var allErrs field.ErrorList
-	partSize := m.ValueSize
-	if k.In == InKey {
-		partSize = m.KeySize
-	} else if k.In != InValue {
-		allErrs = append(allErrs, field.NotSupported(fldPath.Child("in"), k.In, []EntryPart{InKey, InValue}))
-	}
-	if !slices.Contains([]int{1, 2, 4, 8}, k.Size) {
-		return append(allErrs, field.Invalid(fldPath.Child("size"), k.Size, "must be 1, 2, 4 or 8"))
-	}
-	allErrs = append(allErrs, validateOffset(k.Offset, k.Size, partSize, fldPath.Child("offset"))...)
-
-	switch {
-	case k.Mask>>(8*k.Size) != 0:
-		detail := fmt.Sprintf("must fit in %d bytes", k.Size)
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("mask"), fmt.Sprintf("%#x", k.Mask), detail))
-	case k.Equals&^k.mask() != 0: // the rule could never match
-		detail := fmt.Sprintf("must have no bits outside the mask %#x", k.mask())
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("equals"), fmt.Sprintf("%#x", k.Equals), detail))
-	}
-	return allErrs
-}
-
-func (k *KeepBits) mask() uint64 {
-	return cmp.Or(k.Mask, ^uint64(0)>>(64-8*k.Size))
 }
 
 // validateOffset checks that a field fits in a key or value of partSize bytes, where 0 is an unknown size.

@@ -17,41 +17,20 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// benchKey has a fixed size, so that cilium/ebpf passes a slice of keys to the kernel without copying it.
-type benchKey interface{ [14]byte | [20]byte }
-
 // BenchmarkHash finds and deletes the 5,000 entries of 100 IPs among 1,000,000. The key is that of a connection table:
-// IP, peer IP, ports, protocol and flags.
+// IP, peer IP, ports, protocol and flags. The goal is at most 1.3 times the time of batch-syscalls.
 func BenchmarkHash(b *testing.B) {
+	const staleIPs, entriesPerIP = 100, 50
+	// These have fixed sizes, so that cilium/ebpf passes slices of them to the kernel without copying.
+	type (
+		mapKey   [14]byte
+		mapValue [56]byte
+	)
 	spec := ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: 1_000_000}
-	benchmarkMap[[14]byte, [56]byte](b, spec, ipv4Layout, 50, func(ip [4]byte, n byte) [14]byte {
-		return [14]byte{ip[0], ip[1], ip[2], ip[3], 192, 0, 2, n, 0, 80, n, ip[3], 6, 0}
-	})
-}
-
-// BenchmarkTrie finds and deletes the 1,000 entries of 100 IPs among 500,000. The key is that of Calico's
-// cali_v4_ip_sets: prefix length, set ID, IP, port and protocol.
-func BenchmarkTrie(b *testing.B) {
-	spec := ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 20, ValueSize: 4, MaxEntries: 500_000}
-	layout := Layout{
-		Expect:         MapProperties{Type: MapLPMTrie, KeySize: 20},
-		IPFields:       []IPField{{Offset: 12, Size: 4}},
-		PrefixBaseBits: new(64),
-	}
-	benchmarkMap[[20]byte, [4]byte](b, spec, layout, 10, func(ip [4]byte, setID byte) (key [20]byte) {
-		copy(key[:], u32(64+32))
-		key[4] = setID
-		copy(key[12:], ip[:])
-		return key
-	})
-}
-
-func benchmarkMap[K benchKey, V any](b *testing.B, spec ebpf.MapSpec, layout Layout, entriesPerIP int, newKey func(ip [4]byte, n byte) K) {
-	const staleIPs = 100
 	pin := filepath.Join(framework.NewBPFFS(b), "bench")
 	m := newMap(b, pin, spec)
-	put := func(b *testing.B, keys []K) {
-		var value V
+	put := func(b *testing.B, keys []mapKey) {
+		var value mapValue
 		for i := range keys {
 			if err := m.Put(&keys[i], &value); err != nil {
 				b.Fatal(err)
@@ -59,13 +38,14 @@ func benchmarkMap[K benchKey, V any](b *testing.B, spec ebpf.MapSpec, layout Lay
 		}
 	}
 
-	var all, stale []K
+	var all, stale []mapKey
 	filter := dataplane.NewIPFilter()
 	ips := int(spec.MaxEntries) / entriesPerIP
 	for i := range ips {
 		ip := testutil.NthIP(i)
-		for n := range entriesPerIP {
-			all = append(all, newKey(ip.As4(), byte(n)))
+		raw := ip.As4()
+		for n := range byte(entriesPerIP) {
+			all = append(all, mapKey{raw[0], raw[1], raw[2], raw[3], 192, 0, 2, n, 0, 80, n, raw[3], 6, 0})
 		}
 		if i%(ips/staleIPs) == 0 {
 			filter.Add(ip)
@@ -84,11 +64,11 @@ func benchmarkMap[K benchKey, V any](b *testing.B, spec ebpf.MapSpec, layout Lay
 			}
 		})
 	}
-	table := &Table{PinPath: pin, Layout: layout}
+	table := &Table{PinPath: pin, Layout: ipv4Layout}
 	run("unstale", func(b *testing.B) { testutil.FindAndRemove(b, table, filter, len(stale)) })
 
 	// The baselines read the whole map and delete known keys. They are lower bounds, because they examine no entry.
-	keys, values := make([]K, 4096), make([]V, 4096)
+	keys, values := make([]mapKey, 4096), make([]mapValue, 4096)
 	run("batch-syscalls", func(b *testing.B) {
 		var cursor ebpf.MapBatchCursor
 		var err error

@@ -3,16 +3,13 @@
 package bpfmap
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
@@ -24,12 +21,6 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 )
-
-// setBatchOps overrides batchOpsEnabled until the test ends.
-func setBatchOps(t *testing.T, enabled bool) {
-	batchOpsEnabled = enabled
-	t.Cleanup(func() { batchOpsEnabled = true })
-}
 
 // newMap creates and pins a map, with defaults for MaxEntries and the flags that its type requires.
 func newMap(t testing.TB, pin string, spec ebpf.MapSpec) *ebpf.Map {
@@ -96,43 +87,31 @@ func lxcKey(ip string, family byte) []byte {
 }
 
 // lxcValue builds a value of Cilium's endpoint map, with zeros in the fields that the layout does not use.
-func lxcValue(interfaceIndex, flags uint32) []byte {
-	return slices.Concat(u32(interfaceIndex), u32(0), u32(flags), u32(0))
-}
-
-// lxcHostFlag marks the entry of the host itself in Cilium's endpoint map.
-const lxcHostFlag = 1
+func lxcValue(interfaceIndex uint32) []byte { return append(u32(interfaceIndex), make([]byte, 12)...) }
 
 // lxc is the layout of Cilium's endpoint map.
 var lxc = Layout{
 	Expect:          MapProperties{Type: MapHash, KeySize: 20, Name: "cilium_lxc"},
 	IPFields:        []IPField{{Offset: 0, Size: 16, Family: familyAt(16)}},
-	KeepIf:          []KeepBits{{In: InValue, Offset: 8, Size: 4, Mask: lxcHostFlag, Equals: lxcHostFlag}},
 	InterfaceOffset: new(0),
 }
 
-// TestHashMap runs testHashMap for both hash map types, with and without batch operations.
 func TestHashMap(t *testing.T) {
 	for _, mapType := range []ebpf.MapType{ebpf.Hash, ebpf.LRUHash} {
-		for _, batchOps := range []bool{true, false} {
-			t.Run(fmt.Sprintf("%s batchOps=%v", mapType, batchOps), func(t *testing.T) {
-				setBatchOps(t, batchOps)
-				testHashMap(t, mapType)
-			})
-		}
+		t.Run(mapType.String(), func(t *testing.T) { testHashMap(t, mapType) })
 	}
 }
 
 // testHashMap checks Read, Remove and Restore on a map with the layout of Cilium's endpoint map.
 func testHashMap(t *testing.T, mapType ebpf.MapType) {
-	const podInterface, unknownFamily, unrelatedFlag = 7, 9, 2
+	const podInterface, unknownFamily = 7, 9
 	pin := filepath.Join(framework.NewBPFFS(t), "cilium_lxc")
 	m := newMap(t, pin, ebpf.MapSpec{Name: "cilium_lxc", Type: mapType, KeySize: 20, ValueSize: 16})
-	podValue := lxcValue(podInterface, 0)
+	podValue := lxcValue(podInterface)
 	nonzeroPadding := lxcKey("10.0.0.1", familyIPv4)
 	nonzeroPadding[12] = 1 // an IPv4 address must be followed by zeros in the 16-byte field
 	putEntry(t, m, lxcKey("10.0.0.1", familyIPv4), podValue)
-	putEntry(t, m, lxcKey("10.0.0.2", familyIPv4), lxcValue(1, lxcHostFlag|unrelatedFlag)) // the host entry
+	putEntry(t, m, lxcKey("10.0.0.2", familyIPv4), lxcValue(0)) // the host entry
 	putEntry(t, m, lxcKey("10.0.0.3", familyIPv4), podValue)
 	putEntry(t, m, lxcKey("fd00::1", familyIPv6), podValue)
 	putEntry(t, m, lxcKey("10.0.0.1", unknownFamily), podValue) // malformed
@@ -157,8 +136,8 @@ func testHashMap(t *testing.T, mapType ebpf.MapType) {
 	if ipv4Pod.IP != testutil.IP("10.0.0.1") || ipv4Pod.Interface != podInterface || ipv4Pod.Protected != "" {
 		t.Fatalf("got first entry %+v, want an unprotected 10.0.0.1 on interface %d", ipv4Pod, podInterface)
 	}
-	if !strings.Contains(host.Protected, "keepIf") {
-		t.Fatalf("got second entry %+v, want it to be protected by keepIf", host)
+	if host.Protected == "" {
+		t.Fatalf("got second entry %+v, want it to be protected", host)
 	}
 	if ipv6Pod.IP != testutil.IP("fd00::1") {
 		t.Fatalf("got third entry %+v, want fd00::1", ipv6Pod)
@@ -179,7 +158,7 @@ func testHashMap(t *testing.T, mapType ebpf.MapType) {
 	}
 
 	// Neither Remove nor Restore may modify an entry that was updated after Read.
-	putEntry(t, m, ipv4Pod.Key, lxcValue(podInterface+1, 0))
+	putEntry(t, m, ipv4Pod.Key, lxcValue(podInterface+1))
 	updated := dumpMap(t, m)
 	outdated := []dataplane.Entry{ipv4Pod}
 	testutil.ExpectOutcomes(t, table.Remove(t.Context(), outdated), dataplane.Conflict)
@@ -188,101 +167,6 @@ func testHashMap(t *testing.T, mapType ebpf.MapType) {
 	}
 	if current := dumpMap(t, m); !slices.Equal(current, updated) {
 		t.Errorf("updated entry was modified: got %v, want %v", current, updated)
-	}
-}
-
-// TestDirectKeys checks that keys consisting only of an IP are looked up without a scan.
-func TestDirectKeys(t *testing.T) {
-	const total = 100
-	pin := filepath.Join(framework.NewBPFFS(t), "plain")
-	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
-	for i := range byte(total) {
-		putEntry(t, m, []byte{10, 0, 0, i}, u32(uint32(i)))
-	}
-	table := &Table{PinPath: pin, Layout: ipv4Layout}
-
-	// An IPv6 address has no key in this layout.
-	keys, direct := table.directKeys(m, testutil.IPFilter("10.0.0.1", "fd00::1"))
-	if !direct || len(keys) != 1 {
-		t.Errorf("directKeys() = %x, %v, want one key", keys, direct)
-	}
-
-	// Read returns the keys that exist, and Remove deletes only those. The map holds 10.0.0.0 to 10.0.0.99.
-	got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.99", "10.0.0.200", "fd00::1"))
-	if len(got) != 2 || got[0].IP != testutil.IP("10.0.0.1") || got[1].IP != testutil.IP("10.0.0.99") {
-		t.Errorf("got entries %v, want 10.0.0.1 and 10.0.0.99", testutil.EntryTexts(got))
-	}
-	testutil.ExpectOutcomes(t, table.Remove(t.Context(), got), dataplane.Removed, dataplane.Removed)
-	if remaining := dumpMap(t, m); len(remaining) != total-2 {
-		t.Errorf("got %d remaining entries, want %d", len(remaining), total-2)
-	}
-}
-
-// ipcache is the layout of Cilium's IP cache. A key has a prefix length, three bytes of padding, a family byte and an IP.
-var ipcache = Layout{
-	Expect:         MapProperties{Type: MapLPMTrie, KeySize: 24},
-	IPFields:       []IPField{{Offset: 8, Size: 16, Family: familyAt(7)}},
-	PrefixBaseBits: new(32),
-}
-
-// ipcacheKey builds a key of Cilium's ipcache map for a CIDR: a prefix length, three zero bytes, a family byte and a 16-byte
-// IP field.
-func ipcacheKey(cidr string) []byte {
-	prefix := netip.MustParsePrefix(cidr)
-	family := byte(familyIPv6)
-	if prefix.Addr().Is4() {
-		family = familyIPv4
-	}
-	ipField := make([]byte, 16)
-	copy(ipField, prefix.Addr().AsSlice())
-	prefixLength := uint32(*ipcache.PrefixBaseBits + prefix.Bits())
-	return slices.Concat(u32(prefixLength), []byte{0, 0, 0, family}, ipField)
-}
-
-// TestTrie checks that host entries are removed and their covering subnets are kept.
-func TestTrie(t *testing.T) {
-	for _, batchOps := range []bool{true, false} {
-		t.Run(fmt.Sprintf("batchOps=%v", batchOps), func(t *testing.T) {
-			setBatchOps(t, batchOps)
-			pin := filepath.Join(framework.NewBPFFS(t), "cilium_ipcache")
-			m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 24, ValueSize: 8})
-			putEntry(t, m, ipcacheKey("10.0.0.1/32"), []byte("host-v4a"))
-			putEntry(t, m, ipcacheKey("10.0.0.0/24"), []byte("subnet24"))
-			putEntry(t, m, ipcacheKey("10.0.0.2/31"), []byte("subnet31"))
-			putEntry(t, m, ipcacheKey("10.0.0.9/32"), []byte("host-v4b"))
-			putEntry(t, m, ipcacheKey("fd00::1/128"), []byte("host-v6a"))
-			putEntry(t, m, ipcacheKey("fd00::/64"), []byte("subnet64"))
-			before := dumpMap(t, m)
-			table := &Table{PinPath: pin, Layout: ipcache}
-
-			// Read returns only host entries, even if the filter has the address of a subnet or an IP inside one.
-			filter := testutil.IPFilter("10.0.0.1", "10.0.0.0", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::")
-			hosts := testutil.ReadAll(t, table, filter)
-			if len(hosts) != 2 || hosts[0].IP != testutil.IP("10.0.0.1") || hosts[1].IP != testutil.IP("fd00::1") {
-				t.Fatalf("got entries %v, want 10.0.0.1 and fd00::1", testutil.EntryTexts(hosts))
-			}
-
-			// Remove deletes the two hosts.
-			wantRemaining := len(before) - len(hosts)
-			testutil.ExpectOutcomes(t, table.Remove(t.Context(), hosts), dataplane.Removed, dataplane.Removed)
-			if remaining := dumpMap(t, m); len(remaining) != wantRemaining {
-				t.Errorf("got remaining entries %v, want %d", remaining, wantRemaining)
-			}
-
-			// In a second Remove, each lookup matches the covering subnet, which must be kept.
-			testutil.ExpectOutcomes(t, table.Remove(t.Context(), hosts), dataplane.Conflict, dataplane.Conflict)
-			if remaining := dumpMap(t, m); len(remaining) != wantRemaining {
-				t.Errorf("got entries %v after the second Remove, want %d", remaining, wantRemaining)
-			}
-
-			// Restore adds the hosts again, although subnets cover them.
-			if err := table.Restore(t.Context(), hosts); err != nil {
-				t.Fatal(err)
-			}
-			if restored := dumpMap(t, m); !slices.Equal(restored, before) {
-				t.Errorf("entries after Restore: %v, want %v", restored, before)
-			}
-		})
 	}
 }
 
@@ -329,6 +213,18 @@ func TestMapStates(t *testing.T) {
 	}{
 		{name: "valid", table: Table{PinPath: pin("good-1"), Layout: strict}, wantEntries: 1, wantState: v1alpha1.OK},
 		{name: "valid glob", table: Table{PinPath: pin("good-*"), Layout: strict}, wantEntries: 1, wantState: v1alpha1.OK},
+		{
+			name:        "another layout",
+			table:       Table{PinPath: pin("good-1"), Layout: outOfBounds, OtherLayouts: []Layout{lxc, strict}},
+			wantEntries: 1,
+			wantState:   v1alpha1.OK,
+		},
+		{
+			name:        "none of the layouts",
+			table:       Table{PinPath: pin("key-size"), Layout: strict, OtherLayouts: []Layout{lxc}},
+			wantState:   v1alpha1.Invalid,
+			wantMessage: "its key size is 8, expected 4",
+		},
 		{
 			name:        "missing pin",
 			table:       Table{PinPath: pin("none"), Layout: strict},
@@ -402,10 +298,10 @@ func TestMapStates(t *testing.T) {
 			wantMessage: "its type is HashOfMaps",
 		},
 		{
-			name:        "a trie without a prefix length",
+			name:        "a trie, whose keys may be CIDRs",
 			table:       Table{PinPath: pin("trie"), Layout: ipv4Layout},
 			wantState:   v1alpha1.Invalid,
-			wantMessage: "prefixBaseBits: Required value",
+			wantMessage: "its type is LPMTrie",
 		},
 		{
 			name:        "field out of bounds",
@@ -573,10 +469,10 @@ func TestMapPermissions(t *testing.T) {
 	expectForbidden(byPath, 1, "read-only file system")
 }
 
-// TestBatchGrowsToFitBucket checks that a scan returns each entry exactly once if a hash bucket does not fit in the
-// initial batch. The values are so large that this batch holds one entry, and the map is so full that keys share buckets.
-func TestBatchGrowsToFitBucket(t *testing.T) {
-	const valueSize = batchBytes/2 + 1
+// TestLargeValues checks that a scan returns each entry exactly once if the values are so large that few fit in a batch, and
+// the map is so full that keys share buckets.
+func TestLargeValues(t *testing.T) {
+	const valueSize = 1 << 19
 	const total = 60
 	pin := filepath.Join(framework.NewBPFFS(t), "large")
 	m := newMap(t, pin, ebpf.MapSpec{
@@ -740,42 +636,24 @@ func TestLargeMap(t *testing.T) {
 	}
 }
 
-// TestMapConcurrentWriter runs testConcurrentWriter for a hash map and a trie, with and without batch operations.
+// TestMapConcurrentWriter checks that Read never misses an entry while a writer deletes and adds other entries.
 func TestMapConcurrentWriter(t *testing.T) {
-	for _, mapType := range []ebpf.MapType{ebpf.Hash, ebpf.LPMTrie} {
-		for _, batchOps := range []bool{true, false} {
-			t.Run(fmt.Sprintf("%s batchOps=%v", mapType, batchOps), func(t *testing.T) {
-				setBatchOps(t, batchOps)
-				testConcurrentWriter(t, mapType)
-			})
-		}
-	}
-}
-
-// testConcurrentWriter checks that Read never misses an entry while a writer deletes and adds other entries. A scan may
-// be interrupted, but must then return no entries. At least one scan must succeed.
-func testConcurrentWriter(t *testing.T, mapType ebpf.MapType) {
 	const (
 		otherEntries   = 5000 // entries that the filter does not match
 		churnedEntries = 4096 // how many of those the writer deletes and adds again
-		minScans       = 10
+		scans          = 100
 	)
-	// A key is a prefix length, an IPv4 address and padding, which is valid for both map types.
-	newKey := func(ip netip.Addr) []byte { return slices.Concat(u32(32), ip.AsSlice(), make([]byte, 4)) }
 	// stableIP always exists, and the test keeps removing staleIP. The other IPs start at 10.1.10.0 to avoid both.
-	otherKey := func(i int) []byte { return newKey(netip.AddrFrom4([4]byte{10, 1, byte(10 + i/256), byte(i)})) }
+	otherKey := func(i int) []byte { return []byte{10, 1, byte(10 + i/256), byte(i)} }
 	stableIP, staleIP := testutil.IP("10.1.0.1"), testutil.IP("10.1.0.2")
 
 	pin := filepath.Join(framework.NewBPFFS(t), "m")
-	m := newMap(t, pin, ebpf.MapSpec{Type: mapType, KeySize: 12, ValueSize: 4, MaxEntries: 20000})
+	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 20000})
 	for i := range otherEntries {
 		putEntry(t, m, otherKey(i), u32(1))
 	}
-	putEntry(t, m, newKey(stableIP), u32(1))
-	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 4, Size: 4}}}}
-	if mapType == ebpf.LPMTrie {
-		table.Layout.PrefixBaseBits = new(0)
-	}
+	putEntry(t, m, stableIP.AsSlice(), u32(1))
+	table := &Table{PinPath: pin, Layout: ipv4Layout}
 
 	stopWriter := testutil.RunInLoop(t, func(round int) error {
 		key := otherKey(round % churnedEntries)
@@ -786,51 +664,14 @@ func testConcurrentWriter(t *testing.T, mapType ebpf.MapType) {
 	})
 	defer stopWriter()
 
-	// Add, find and remove the stale entry for a second, and at least minScans times.
-	scans, interrupted := 0, 0
-	deadline := time.Now().Add(time.Second)
-	for scans < minScans || time.Now().Before(deadline) {
-		scans++
-		putEntry(t, m, newKey(staleIP), u32(1))
+	for range scans {
+		putEntry(t, m, staleIP.AsSlice(), u32(1))
 		entries, err := readEntries(t, table, dataplane.NewIPFilter(stableIP, staleIP))
-		tableErr, isTableErr := errors.AsType[*dataplane.TableError](err)
-		if isTableErr && tableErr.State == v1alpha1.Unavailable && len(entries) == 0 {
-			interrupted++
-			continue
-		}
 		if err != nil || len(entries) != 2 {
 			t.Fatalf("unexpected entries %v: %v", testutil.EntryTexts(entries), err)
 		}
 
 		stale := slices.DeleteFunc(entries, func(e dataplane.Entry) bool { return e.IP != staleIP })
 		testutil.ExpectOutcomes(t, table.Remove(t.Context(), stale), dataplane.Removed)
-	}
-	if interrupted == scans {
-		t.Errorf("all %d scans were interrupted", scans)
-	}
-}
-
-// TestScanKeysInterrupted checks that scanKeys fails if its cursor key is repeatedly deleted, and succeeds otherwise.
-func TestScanKeysInterrupted(t *testing.T) {
-	pin := filepath.Join(framework.NewBPFFS(t), "m")
-	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 20})
-	encodeKey := func(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
-	onlyKey := uint32(1)
-	putEntry(t, m, encodeKey(onlyKey), u32(0))
-
-	// Each visit replaces the map's only key, which makes the kernel restart the iteration.
-	replaceCursorKey := func(_, _ []byte) {
-		if err := m.Delete(encodeKey(onlyKey)); err != nil {
-			t.Error(err)
-		}
-		onlyKey++
-		putEntry(t, m, encodeKey(onlyKey), u32(0))
-	}
-	if err := scanKeys(t.Context(), m, replaceCursorKey); !errors.Is(err, dataplane.ErrDumpInterrupted) {
-		t.Errorf("scanKeys() = %v, want ErrDumpInterrupted", err)
-	}
-
-	if err := scanKeys(t.Context(), m, func(_, _ []byte) {}); err != nil {
-		t.Errorf("unexpected error without concurrent writes: %v", err)
 	}
 }

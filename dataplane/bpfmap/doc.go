@@ -1,9 +1,8 @@
-// Package bpfmap (unstable) implements dataplane.Table for pinned BPF maps whose keys contain pod IPs.
+// Package bpfmap (unstable) implements dataplane.Table for pinned BPF hash maps whose keys contain pod IPs.
 //
-// A [Layout] locates the IPs in the key, and states the type and sizes that a map must have. A map that does not match is
-// never modified, because a different version of the network plugin may use a different format. Hash, LRU hash and LPM
-// trie maps are supported. In a trie, only host entries match.
+// A [Layout] locates the IPs in the key, and states the type and sizes that a map must have. A map that matches no layout
+// is never modified, because a different version of the network plugin may use a different format.
 //
-// Maps whose key is just an IP are read with direct lookups, and all others with a batched scan. An entry is deleted only
-// if its value has not changed since it was read.
+// Maps are read with batch lookups, which require Linux 5.6. An entry is deleted only if its value has not changed since
+// it was read.
 package bpfmap

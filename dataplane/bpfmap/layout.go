@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"strings"
 
 	"github.com/unstale/unstale/dataplane"
 )
@@ -33,14 +32,14 @@ func (l *Layout) mayMatch(key []byte, filter *dataplane.IPFilter) bool {
 }
 
 // findIP returns an IP in key that matches filter: that of the first matching owner field or, if there is none, that of
-// the first matching peer field. Subnet keys never match.
+// the first matching peer field.
 func (l *Layout) findIP(key []byte, filter *dataplane.IPFilter) (ip netip.Addr, peer, found bool) {
 	for i := range l.IPFields {
 		f := &l.IPFields[i]
 		if found && f.Peer {
 			continue // only an owner can replace an earlier match
 		}
-		match, ok := l.matchField(f, key, filter)
+		match, ok := f.match(key, filter)
 		if !ok {
 			continue
 		}
@@ -52,9 +51,9 @@ func (l *Layout) findIP(key []byte, filter *dataplane.IPFilter) (ip netip.Addr, 
 	return ip, peer, found
 }
 
-// matchField returns the IP that f locates in key, if it matches filter. It returns false for the unspecified address,
-// and for a key that describes a subnet or has an unknown family.
-func (l *Layout) matchField(f *IPField, key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
+// match returns the IP that f locates in key, if it matches filter. It returns false for the unspecified address,
+// and for a key with an unknown family.
+func (f *IPField) match(key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
 	raw := key[f.Offset : f.Offset+f.Size]
 	var ip netip.Addr
 	switch {
@@ -68,12 +67,6 @@ func (l *Layout) matchField(f *IPField, key []byte, filter *dataplane.IPFilter) 
 			return netip.Addr{}, false
 		}
 	default:
-		return netip.Addr{}, false
-	}
-
-	// With a family byte, an IPv4 address counts as 32 bits even in a 16-byte field, as in Cilium's maps. Without one, the
-	// whole field counts, even if it holds an IPv4-mapped address.
-	if l.PrefixBaseBits != nil && int64(binary.NativeEndian.Uint32(key)) != int64(*l.PrefixBaseBits+ip.BitLen()) {
 		return netip.Addr{}, false
 	}
 	ip = ip.Unmap()
@@ -90,34 +83,13 @@ func (l *Layout) newEntry(table string, ip netip.Addr, peer bool, key, value []b
 		Key:   bytes.Clone(key),
 		Value: bytes.Clone(value),
 	}
-	for _, keep := range l.KeepIf {
-		if number, protected := keep.matchEntry(key, value); protected {
-			partName := strings.ToLower(string(keep.In))
-			e.Protected = fmt.Sprintf("protected by keepIf: the %s has %#x at offset %d", partName, number, keep.Offset)
-			break
-		}
-	}
 	if l.InterfaceOffset != nil {
 		e.Interface = binary.NativeEndian.Uint32(value[*l.InterfaceOffset:])
+		// Every pod has an interface. Cilium's entries for the host and for Ingress have none, and their IPs can come from
+		// the same pool as those of pods.
+		if e.Interface == 0 {
+			e.Protected = "the entry has no interface, so it does not belong to a pod"
+		}
 	}
 	return e
-}
-
-func (k *KeepBits) matchEntry(key, value []byte) (number uint64, protected bool) {
-	part := key
-	if k.In == InValue {
-		part = value
-	}
-	part = part[k.Offset:]
-	switch k.Size {
-	case 1:
-		number = uint64(part[0])
-	case 2:
-		number = uint64(binary.NativeEndian.Uint16(part))
-	case 4:
-		number = uint64(binary.NativeEndian.Uint32(part))
-	default: // 8
-		number = binary.NativeEndian.Uint64(part)
-	}
-	return number, number&k.mask() == k.Equals
 }

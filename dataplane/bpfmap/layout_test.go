@@ -40,7 +40,7 @@ func familyAt(offset int) *FamilyField {
 	return &FamilyField{Offset: offset, IPv4: familyIPv4, IPv6: familyIPv6}
 }
 
-// TestLayoutFindIP checks which IP findIP picks from a key, for each IP encoding, prefix length and order of fields. A tagged
+// TestLayoutFindIP checks which IP findIP picks from a key, for each IP encoding and order of fields. A tagged
 // field is one that has a family byte.
 func TestLayoutFindIP(t *testing.T) {
 	// Parts of keys, in hexadecimal.
@@ -53,20 +53,11 @@ func TestLayoutFindIP(t *testing.T) {
 		tagIPv4    = "01"
 		tagIPv6    = "02"
 	)
-	// A trie key starts with a prefix length, which is the layout's BaseBits plus the significant bits of the IP.
-	const baseBits = 32
-	prefix := func(ipBits uint32) string { return hex.EncodeToString(u32(baseBits + ipBits)) }
 
 	hash := func(fields ...IPField) Layout { return Layout{IPFields: fields} }
-	trie := func(fields ...IPField) Layout {
-		return Layout{IPFields: fields, PrefixBaseBits: new(baseBits)}
-	}
 	ipv4At := func(offset int, peer bool) IPField { return IPField{Offset: offset, Size: 4, Peer: peer} }
 	untagged := hash(IPField{Offset: 0, Size: 16})
 	tagged := hash(IPField{Offset: 0, Size: 16, Family: familyAt(16)})
-	ipv4Trie := trie(ipv4At(4, ownerField))
-	untaggedTrie := trie(IPField{Offset: 4, Size: 16})
-	taggedTrie := trie(IPField{Offset: 4, Size: 16, Family: familyAt(20)})
 
 	type match struct {
 		ip   string
@@ -94,18 +85,6 @@ func TestLayoutFindIP(t *testing.T) {
 		{name: "tagged IPv6", layout: tagged, key: ipv6 + tagIPv6, want: ownerIPv6},
 		{name: "IPv4-mapped address tagged IPv6", layout: tagged, key: mappedIPv4 + tagIPv6, want: noMatch},
 		{name: "unknown family", layout: tagged, key: paddedIPv4 + "03", want: noMatch},
-
-		// In a trie, a key matches only if its prefix covers exactly one IP.
-		{name: "host entry", layout: ipv4Trie, key: prefix(32) + ipv4, want: ownerIPv4},
-		{name: "network", layout: ipv4Trie, key: prefix(31) + "0a000000", want: noMatch},
-		{name: "longer than a host", layout: ipv4Trie, key: prefix(40) + ipv4, want: noMatch},
-		{name: "host entry of IPv4 in 16 bytes", layout: taggedTrie, key: prefix(32) + paddedIPv4 + tagIPv4, want: ownerIPv4},
-		{name: "IPv4 with the length of IPv6", layout: taggedTrie, key: prefix(128) + paddedIPv4 + tagIPv4, want: noMatch},
-		{name: "host entry of IPv6", layout: taggedTrie, key: prefix(128) + ipv6 + tagIPv6, want: ownerIPv6},
-		{name: "IPv6 subnet with host bits set", layout: taggedTrie, key: prefix(32) + mappedIPv4 + tagIPv6, want: noMatch},
-		// Without a family byte, a host prefix covers all 128 bits, even for an IPv4-mapped address.
-		{name: "host entry of IPv4 in IPv6", layout: untaggedTrie, key: prefix(128) + mappedIPv4, want: ownerIPv4},
-		{name: "network of IPv4 in IPv6", layout: untaggedTrie, key: prefix(32) + mappedIPv4, want: noMatch},
 
 		{
 			name:   "the owner before the peer",
@@ -146,66 +125,33 @@ func TestLayoutFindIP(t *testing.T) {
 	}
 }
 
-// TestLayoutNewEntry checks the text, interface and Peer flag of an entry, and that KeepIf rules can protect it based on
-// its key or its value.
 func TestLayoutNewEntry(t *testing.T) {
-	// The key is an IPv4 address and a kind byte. The value is a flags word and an interface index.
-	const protectedKind, protectedFlag, interfaceIndex = 0x07, 0x10, 42
-	layout := Layout{
-		IPFields:        []IPField{{Offset: 0, Size: 4}},
-		InterfaceOffset: new(4),
-		KeepIf: []KeepBits{
-			{In: InKey, Offset: 4, Size: 1, Equals: protectedKind}, // all bits are compared
-			{In: InValue, Offset: 0, Size: 4, Mask: protectedFlag, Equals: protectedFlag},
-		},
-	}
+	layout := Layout{IPFields: []IPField{{Offset: 0, Size: 4}}}
 	ip := testutil.IP("10.0.0.1")
-	const plainKind, unrelatedFlags = 0x06, 0x21
-	plainKey := append(ip.AsSlice(), plainKind)
-	protectedKey := append(ip.AsSlice(), protectedKind)
-	plainValue := slices.Concat(u32(0), u32(interfaceIndex))
-	protectedValue := slices.Concat(u32(unrelatedFlags|protectedFlag), u32(interfaceIndex))
+	key := append(ip.AsSlice(), 6)
 
-	t.Run("owner protected by its value", func(t *testing.T) {
-		e := layout.newEntry("map", ip, ownerField, plainKey, protectedValue)
-		if want := "10.0.0.1 key hex 0a 00 00 01 06"; e.Text != want {
-			t.Errorf("got text %q, want %q", e.Text, want)
-		}
-		if e.Interface != interfaceIndex || e.Peer {
-			t.Errorf("got %+v, want an owner entry on interface %d", e, interfaceIndex)
-		}
-		// The message shows the whole flags word, unrelatedFlags|protectedFlag.
-		if want := "the value has 0x31 at offset 0"; !strings.Contains(e.Protected, want) {
-			t.Errorf("got Protected %q, want it to contain %q", e.Protected, want)
-		}
-	})
-	t.Run("unprotected peer", func(t *testing.T) {
-		e := layout.newEntry("map", ip, peerField, plainKey, plainValue)
-		if e.Protected != "" || !e.Peer {
-			t.Errorf("got %+v, want an unprotected peer entry", e)
-		}
-	})
-	t.Run("owner protected by its key", func(t *testing.T) {
-		e := layout.newEntry("map", ip, ownerField, protectedKey, plainValue)
-		if !strings.Contains(e.Protected, "key") {
-			t.Errorf("got %+v, want an entry that is protected by its key", e)
-		}
-	})
+	e := layout.newEntry("map", ip, peerField, key, make([]byte, 8))
+	if e.Text != "10.0.0.1 key hex 0a 00 00 01 06" || !e.Peer || e.Protected != "" {
+		t.Errorf("got %+v, want an unprotected peer entry whose text shows the key", e)
+	}
+
+	layout.InterfaceOffset = new(4)
+	e = layout.newEntry("map", ip, ownerField, key, slices.Concat(u32(0), u32(42)))
+	if e.Interface != 42 || e.Peer || e.Protected != "" {
+		t.Errorf("got %+v, want an unprotected owner entry on interface 42", e)
+	}
+	if e = layout.newEntry("map", ip, ownerField, key, slices.Concat(u32(42), u32(0))); e.Protected == "" {
+		t.Errorf("got %+v, want an entry without an interface to be protected", e)
+	}
 }
 
-// referenceFindIPs is a naive reference implementation of findIP. It returns all host IPs in key, in field order. The
+// referenceFindIPs is a naive reference implementation of findIP. It returns all IPs in key, in field order. The
 // IPs of peer fields go into peers, and all other IPs go into owners.
 func referenceFindIPs(l *Layout, key []byte) (owners, peers []netip.Addr) {
 	for _, field := range l.IPFields {
-		ip, hostBits, ok := referenceDecodeIP(field, key)
+		ip, ok := referenceDecodeIP(field, key)
 		if !ok || ip.IsUnspecified() {
 			continue
-		}
-		if l.PrefixBaseBits != nil {
-			prefixLength := binary.NativeEndian.Uint32(key)
-			if prefixLength != uint32(*l.PrefixBaseBits+hostBits) {
-				continue
-			}
 		}
 		if !field.Peer {
 			owners = append(owners, ip)
@@ -216,44 +162,41 @@ func referenceFindIPs(l *Layout, key []byte) (owners, peers []netip.Addr) {
 	return owners, peers
 }
 
-// referenceDecodeIP is a naive decoder for the IP in a field of key. hostBits is the prefix length of a trie key for
-// that single IP, excluding BaseBits. ok is false if the field does not encode a valid IP.
-func referenceDecodeIP(field IPField, key []byte) (ip netip.Addr, hostBits int, ok bool) {
+// referenceDecodeIP is a naive decoder for the IP in a field of key. ok is false if the field does not encode a valid IP.
+func referenceDecodeIP(field IPField, key []byte) (ip netip.Addr, ok bool) {
 	raw := key[field.Offset : field.Offset+field.Size]
 	if field.Size == 4 {
-		return netip.AddrFrom4([4]byte(raw)), 32, true
+		return netip.AddrFrom4([4]byte(raw)), true
 	}
 	ipv6 := netip.AddrFrom16([16]byte(raw))
 	if field.Family == nil {
-		return ipv6.Unmap(), 128, true
+		return ipv6.Unmap(), true
 	}
 
 	switch key[field.Family.Offset] {
 	case field.Family.IPv4:
 		zeroPadded := [12]byte(raw[4:]) == [12]byte{}
-		return netip.AddrFrom4([4]byte(raw[:4])), 32, zeroPadded
+		return netip.AddrFrom4([4]byte(raw[:4])), zeroPadded
 	case field.Family.IPv6:
-		return ipv6, 128, !ipv6.Is4In6()
+		return ipv6, !ipv6.Is4In6()
 	default:
-		return netip.Addr{}, 0, false
+		return netip.Addr{}, false
 	}
 }
 
 // FuzzLayout builds layouts with a source and an owner IP field from arbitrary offsets and sizes. For each one that passes
 // validation, it runs checkFindIP.
 func FuzzLayout(f *testing.F) {
-	const absent = -1 // any negative number omits a family or prefix length field
+	const absent = -1 // any negative number omits a family field
 	f.Add(
 		0, 4, absent, // source: a plain IPv4 address
 		4, 16, 20, // owner: an IPv6 address, followed by its family
-		absent, // no prefix length
 		unhex(f, "0a000001 fd000000000000000000000000000001 02"), // key: 10.0.0.1, fd00::1, family
 		[]byte{1, 2, 3, 4}) // an arbitrary value
 	f.Add(
 		8, 16, 7, // source: an IPv4 address in 16 bytes, preceded by its family
 		8, 16, 7, // owner: the same field
-		32, // base bits
-		unhex(f, "40000000 00000001 0a010203 000000000000000000000000"), // key: prefix length 64, family, 10.1.2.3
+		unhex(f, "40000000 00000001 0a010203 000000000000000000000000"), // key: padding, family, 10.1.2.3
 		[]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12})                   // an arbitrary value
 
 	newField := func(offset, size, familyOffset int, peer bool) IPField {
@@ -266,10 +209,9 @@ func FuzzLayout(f *testing.F) {
 	f.Fuzz(func(t *testing.T,
 		sourceOffset, sourceSize, sourceFamilyOffset int,
 		ownerOffset, ownerSize, ownerFamilyOffset int,
-		baseBits int,
 		key, value []byte,
 	) {
-		// The interface and KeepIf fields reuse the numbers of the IP fields. 16 is not a valid KeepIf size.
+		// The interface reuses the offset of an IP field.
 		layout := Layout{
 			IPFields: []IPField{
 				newField(sourceOffset, sourceSize, sourceFamilyOffset, peerField),
@@ -277,19 +219,7 @@ func FuzzLayout(f *testing.F) {
 			},
 			InterfaceOffset: new(sourceOffset),
 		}
-		if sourceSize != net.IPv6len && ownerSize != net.IPv6len {
-			layout.KeepIf = []KeepBits{
-				{In: InKey, Offset: sourceOffset, Size: ownerSize, Mask: 0xff, Equals: 1},
-				{In: InValue, Offset: ownerOffset, Size: sourceSize, Mask: 0xff, Equals: 1},
-			}
-		}
 		m := MapProperties{Type: MapHash, KeySize: len(key), ValueSize: len(value)}
-		if baseBits >= 0 {
-			// Keep BaseBits small, so that a host prefix length fits in a uint32.
-			layout.PrefixBaseBits = new(baseBits & 0xfff8)
-			layout.IPFields = layout.IPFields[1:] // a trie has only one IP
-			m.Type = MapLPMTrie
-		}
 
 		// The kernel rejects maps with empty keys or values.
 		if len(key) == 0 || len(value) == 0 || len(layout.validateFor(m, nil)) > 0 {

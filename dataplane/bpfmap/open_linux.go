@@ -16,7 +16,7 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-var mapTypes = map[ebpf.MapType]MapType{ebpf.Hash: MapHash, ebpf.LRUHash: MapLRUHash, ebpf.LPMTrie: MapLPMTrie}
+var mapTypes = map[ebpf.MapType]MapType{ebpf.Hash: MapHash, ebpf.LRUHash: MapLRUHash}
 
 // resolvePins expands PinPath to the paths of existing pins. It returns an error if there are none.
 func (t *Table) resolvePins() ([]string, error) {
@@ -110,7 +110,21 @@ func openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
 	}
 }
 
-func (t *Table) validateMap(pin string, m *ebpf.Map) error {
+// findLayout returns the first layout that m matches. If there is none, the error describes the mismatch with t.Layout.
+func (t *Table) findLayout(pin string, m *ebpf.Map) (*Layout, error) {
+	err := t.validateMap(pin, m)
+	if err == nil {
+		return &t.Layout, nil
+	}
+	for i := range t.OtherLayouts {
+		if t.OtherLayouts[i].validateMap(pin, m) == nil {
+			return &t.OtherLayouts[i], nil
+		}
+	}
+	return nil, err
+}
+
+func (l *Layout) validateMap(pin string, m *ebpf.Map) error {
 	mismatch := func(property string, got, want any) error {
 		return dataplane.Errorf(v1alpha1.Invalid,
 			"skipping map %s: its %s is %v, expected %v; check that the layout matches the network plugin version",
@@ -119,10 +133,10 @@ func (t *Table) validateMap(pin string, m *ebpf.Map) error {
 
 	mapType, supported := mapTypes[m.Type()]
 	keySize, valueSize := int(m.KeySize()), int(m.ValueSize())
-	want := t.Layout.Expect // zero values match any map
+	want := l.Expect // zero values match any map
 	switch {
 	case !supported:
-		return mismatch("type", m.Type(), "Hash, LRUHash or LPMTrie")
+		return mismatch("type", m.Type(), "Hash or LRUHash")
 	case want.Type != "" && want.Type != mapType:
 		return mismatch("type", mapType, want.Type)
 	case want.KeySize != 0 && want.KeySize != keySize:
@@ -142,7 +156,7 @@ func (t *Table) validateMap(pin string, m *ebpf.Map) error {
 	}
 
 	actual := MapProperties{Type: mapType, KeySize: keySize, ValueSize: valueSize}
-	if errs := t.validateFor(actual, nil); len(errs) > 0 {
+	if errs := l.validateFor(actual, nil); len(errs) > 0 {
 		return dataplane.Errorf(v1alpha1.Invalid, "skipping map %s: %v", pin, errs[0])
 	}
 	return nil

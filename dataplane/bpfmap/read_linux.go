@@ -3,7 +3,8 @@ package bpfmap
 import (
 	"context"
 	"errors"
-	"net"
+	"reflect"
+	"unsafe"
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
@@ -42,15 +43,11 @@ func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFil
 	}
 	defer m.Close()
 
-	if err := t.validateMap(pin, m); err != nil {
+	layout, err := t.findLayout(pin, m)
+	if err != nil {
 		return err
 	}
-	if keys, ok := t.directKeys(m, filter); ok {
-		err = t.lookupKeys(m, pin, keys, visit)
-	} else if !filter.Empty() {
-		err = t.scanMap(ctx, m, pin, filter, visit)
-	}
-	if err != nil {
+	if err := layout.scan(ctx, m, pin, filter, visit); err != nil {
 		return err
 	}
 	if openErr != nil { // the map was opened read-only
@@ -75,49 +72,43 @@ func toTableError(pin string, err error) *dataplane.TableError {
 	return dataplane.Errorf(v1alpha1.Unavailable, "read map %s: %v; will retry", pin, err)
 }
 
-// directKeys returns the map keys for the filter's IPs. It returns false if the map must be scanned instead, because the
-// filter is nil or an IP does not determine the whole key.
-func (t *Table) directKeys(m *ebpf.Map, filter *dataplane.IPFilter) ([][]byte, bool) {
-	if filter == nil || len(t.IPFields) != 1 || t.PrefixBaseBits != nil {
-		return nil, false
-	}
-	// A 16-byte field without a family does not qualify, because the layout does not say how it stores an IPv4 address.
-	f, size := &t.IPFields[0], int(m.KeySize())
-	if f.Family == nil && size != net.IPv4len || f.Family != nil && size != f.Size+1 {
-		return nil, false
-	}
+// scan calls visit for each entry that matches filter. Batch lookups return whole hash buckets, so concurrent writes cannot
+// make the scan skip or repeat other entries. With an empty filter, one lookup checks that the map can be read.
+func (l *Layout) scan(ctx context.Context, m *ebpf.Map, pin string, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	// A batch fills at most 1 MiB, unless it would then be too small for a bucket.
+	keySize, valueSize := int(m.KeySize()), int(m.ValueSize())
+	batchSize := min(max((1<<20)/(keySize+valueSize), 64), 4096)
+	keys, keyBytes := newBatchBuffer(batchSize, keySize)
+	values, valueBytes := newBatchBuffer(batchSize, valueSize)
 
-	var keys [][]byte
-	for ip := range filter.All() {
-		if f.Family == nil && !ip.Is4() {
-			continue
-		}
-		key := make([]byte, size)
-		copy(key[f.Offset:], ip.AsSlice())
-		if f.Family != nil && ip.Is4() {
-			key[f.Family.Offset] = f.Family.IPv4
-		} else if f.Family != nil {
-			key[f.Family.Offset] = f.Family.IPv6
-		}
-		keys = append(keys, key)
-	}
-	return keys, true
-}
-
-func (t *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(dataplane.Entry)) error {
-	value := make([]byte, m.ValueSize())
-	for _, key := range keys {
-		err := m.Lookup(key, value)
-		if errors.Is(err, ebpf.ErrKeyNotExist) {
-			continue
-		}
-		if err != nil {
+	var cursor ebpf.MapBatchCursor
+	for ctx.Err() == nil {
+		n, err := m.BatchLookup(&cursor, keys, values, nil)
+		isLastBatch := errors.Is(err, ebpf.ErrKeyNotExist) // the last batch can still contain entries
+		if err != nil && !isLastBatch {
 			return err
 		}
-		// No filter is needed, because the keys were built from the wanted IPs.
-		if ip, peer, ok := t.findIP(key, nil); ok {
-			visit(t.newEntry(pin, ip, peer, key, value))
+		for i := range n {
+			key := keyBytes[i*keySize : (i+1)*keySize]
+			if !l.mayMatch(key, filter) {
+				continue
+			}
+			if ip, peer, ok := l.findIP(key, filter); ok {
+				visit(l.newEntry(pin, ip, peer, key, valueBytes[i*valueSize:(i+1)*valueSize]))
+			}
+		}
+		if isLastBatch || filter.Empty() {
+			return nil
 		}
 	}
-	return nil
+	return ctx.Err()
+}
+
+// newBatchBuffer allocates a [][size]byte of length n, which cilium/ebpf fills without copying. It uses reflection
+// because size is not a constant. raw is a flat view of the same memory.
+func newBatchBuffer(n, size int) (slice any, raw []byte) {
+	elementType := reflect.ArrayOf(size, reflect.TypeFor[byte]())
+	buffer := reflect.MakeSlice(reflect.SliceOf(elementType), n, n)
+	firstByte := (*byte)(buffer.UnsafePointer())
+	return buffer.Interface(), unsafe.Slice(firstByte, n*size)
 }

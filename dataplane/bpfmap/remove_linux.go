@@ -28,13 +28,10 @@ func (t *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane
 // removeUnchanged deletes an entry if it still has the value that Read saw, and returns Conflict otherwise.
 //
 // BPF has no conditional delete, so an update can slip in between the comparison and the deletion. In that case, the new
-// value is restored. The race cannot be detected for tries or before Linux 5.14.
+// value is restored. The race cannot be detected before Linux 5.14.
 func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outcome {
 	// Compare before deleting. An updated entry may belong to a live pod, so it must not disappear even briefly, and
 	// restoring it could fail if the map fills up.
-	//
-	// In a trie, Lookup returns the longest matching prefix. That is the entry itself if it still exists, but may otherwise be
-	// a subnet that covers it. The subnet is safe, because Delete requires an exact match.
 	value := make([]byte, m.ValueSize())
 	err := m.Lookup(e.Key, value)
 	if err != nil {
@@ -44,9 +41,6 @@ func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outco
 		return dataplane.Outcome{Result: dataplane.Conflict}
 	}
 
-	if m.Type() == ebpf.LPMTrie { // tries do not support LookupAndDelete
-		return deleteOutcome(e, m.Delete(e.Key))
-	}
 	// LookupAndDelete is atomic, so it detects a write that followed the lookup above.
 	err = m.LookupAndDelete(e.Key, value)
 	if errors.Is(err, ebpf.ErrNotSupported) { // before Linux 5.14
@@ -109,7 +103,7 @@ func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i i
 			}
 			continue
 		}
-		mapErr := t.validateMap(pin, m) // the pin may refer to a different map than it did during Read
+		_, mapErr := t.findLayout(pin, m) // the pin may refer to a different map than it did during Read
 		for _, i := range indexes {
 			fn(m, i, mapErr)
 		}

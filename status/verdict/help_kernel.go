@@ -16,7 +16,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "Protected", Verdict: "Keep",
-			Meaning: "The entry matches the target's `keepIf` setting.",
+			Meaning: "The table records the network interface of each pod, and this entry has none. It belongs to something else, such as the host or Cilium's Ingress endpoint.",
 		},
 		{
 			Name: "SandboxLost", Verdict: "Keep",

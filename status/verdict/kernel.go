@@ -27,7 +27,7 @@ const (
 	// AgeUnknown means that the IP was reused and the connection has no start timestamp.
 	AgeUnknown         Reason = "AgeUnknown"
 	PodTerminating     Reason = "PodTerminating"     // a TCP connection of a terminating pod
-	Protected          Reason = "Protected"          // protected by keepIf
+	Protected          Reason = "Protected"          // the entry is not a pod's
 	SecondaryIP        Reason = "SecondaryIP"        // the API server cannot look up pods by secondary IP
 	ReleaseNotObserved Reason = "ReleaseNotObserved" // the IP has no owner, but no release was observed
 

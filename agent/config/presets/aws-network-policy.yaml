@@ -12,11 +12,18 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
   bpfMaps:
-  # Connections allowed by the AWS agent's BPF programs. Each key includes the IP of the owning pod.
-  # The key layout varies by release, so maps with a different key size are skipped.
+  # A key has the source, the destination, and the one of the two that is the local pod. Since v1.3.7, it ends with the
+  # index of the pod's interface. Keys before v1.0.5 do not name the pod, and are not supported.
   - name: aws-policy-connections
     writer: PerSandbox
     pinPath: /sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map
-    expect: {type: LRUHash, keySize: 24}
-    ipFields: [{offset: 16, size: 4}, {offset: 0, size: 4, peer: true}, {offset: 8, size: 4, peer: true}]
     scope: Node
+    expect: {type: LRUHash, keySize: 24} # IPv4
+    ipFields: [{offset: 16, size: 4}, {offset: 0, size: 4, peer: true}, {offset: 8, size: 4, peer: true}]
+    otherLayouts:
+    - expect: {type: LRUHash, keySize: 20} # IPv4, up to v1.3.5
+      ipFields: [{offset: 16, size: 4}, {offset: 0, size: 4, peer: true}, {offset: 8, size: 4, peer: true}]
+    - expect: {type: LRUHash, keySize: 60} # IPv6
+      ipFields: [{offset: 40, size: 16}, {offset: 0, size: 16, peer: true}, {offset: 20, size: 16, peer: true}]
+    - expect: {type: LRUHash, keySize: 56} # IPv6, up to v1.3.5
+      ipFields: [{offset: 40, size: 16}, {offset: 0, size: 16, peer: true}, {offset: 20, size: 16, peer: true}]

@@ -1,8 +1,8 @@
 # Entries for released pod IPs in Cilium's endpoint map.
 #
-# Impact: None has been observed beyond unused map entries.
+# Impact: None is known, and scrubbing showed no benefit next to cilium-agent 1.20.5.
 #
-# Upstream: Leaks in some cases. The agent cleans up, except for the previous IP of a running pod (cilium/cilium#29571).
+# Upstream: Cleans up. The agent removes an entry together with its endpoint.
 #
 # Written by the Cilium agent on each node.
 #
@@ -16,6 +16,5 @@ kernel:
     pinPath: /sys/fs/bpf/tc/globals/cilium_lxc
     expect: {type: Hash, keySize: 20, name: cilium_lxc}
     ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}]
-    keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}] # host endpoint
-    interfaceOffset: 0
+    interfaceOffset: 0 # the entries of the host and of Ingress have no interface, and are kept
     scope: Node

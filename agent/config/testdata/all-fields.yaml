@@ -72,16 +72,18 @@ kernel:
     pinPath: /sys/fs/bpf/tc/globals/cilium_lxc
     expect: {type: Hash, keySize: 20, valueSize: 0, name: cilium_lxc}
     ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}, peer: false}]
-    keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}]
     interfaceOffset: 0
     writer: PerSandbox
     scope: Node
     onSandboxLoss: Scrub
-  - name: trie
-    pinPath: /sys/fs/bpf/trie*
-    expect: {type: LPMTrie, keySize: 20}
+  - name: connections
+    pinPath: /sys/fs/bpf/connections*
+    expect: {type: LRUHash, keySize: 20}
     ipFields: [{offset: 12, size: 4}]
-    prefixBaseBits: 64
+    otherLayouts:
+    - expect: {type: LRUHash, keySize: 56, valueSize: 8, name: connections}
+      ipFields: [{offset: 40, size: 16, family: {offset: 39, ipv4: 4, ipv6: 6}, peer: false}]
+      interfaceOffset: 4
     writer: PerSandbox
     scope: Cluster
   conntrack: {enabled: true}

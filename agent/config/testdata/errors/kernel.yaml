@@ -13,7 +13,6 @@ kernel:
   - name: npm
     pinPath: sys/fs/bpf/x
     expect: {type: Array, keySize: -1, valueSize: -1, name: a_name_of_sixteen}
-    keepIf: [{size: 3, offset: 0}]
     writer: AzureNPM
     scope: Node
   - name: bounds
@@ -25,40 +24,8 @@ kernel:
     - {offset: 0, size: 6}
     - {offset: 0, size: 4, family: {offset: 4, ipv4: 1, ipv6: 2}}
     - {offset: 1, size: 16, family: {offset: 1, ipv4: 1, ipv6: 2}}
-    prefixBaseBits: 0
-    keepIf:
-    - {in: Key, offset: 13, size: 8, mask: 0, equals: 0}
-    - {in: Value, offset: 7, size: 2, mask: 0x10000, equals: 0}
-    - {in: Value, offset: 4, size: 4, mask: 0x1, equals: 0x2}
-    - {in: both, offset: -1, size: 1, equals: 0x100}
+    otherLayouts: [{expect: {type: LPMTrie, keySize: 4}, ipFields: [{offset: 1, size: 4}]}]
     interfaceOffset: 5
-    writer: PerSandbox
-    scope: Cluster
-  - name: trie
-    pinPath: /sys/fs/bpf/trie
-    expect: {type: LPMTrie, keySize: 8}
-    ipFields: [{offset: 4, size: 4}]
-    writer: PerSandbox
-    scope: Cluster
-  - name: trie-layout
-    pinPath: /sys/fs/bpf/trie
-    expect: {type: LPMTrie, keySize: 8}
-    ipFields: [{offset: 4, size: 4}]
-    prefixBaseBits: 8
-    writer: PerSandbox
-    scope: Cluster
-  - name: trie-two
-    pinPath: /sys/fs/bpf/trie
-    expect: {type: LPMTrie}
-    ipFields: [{offset: 4, size: 4}, {offset: 8, size: 4}]
-    prefixBaseBits: 0
-    writer: PerSandbox
-    scope: Cluster
-  - name: trie-bits
-    pinPath: /sys/fs/bpf/trie
-    expect: {type: LPMTrie}
-    ipFields: [{offset: 4, size: 4}]
-    prefixBaseBits: 4
     writer: PerSandbox
     scope: Cluster
   hns: {aclPrefix: ""}
