@@ -82,6 +82,7 @@ type Agent struct {
 	reporter   *report.Reporter
 	cleanup    *selfcleanup.Service
 	recorder   *telemetry.Recorder
+	events     record.EventRecorder
 
 	config      atomic.Pointer[appliedConfig]
 	controller  atomic.Pointer[controller.Controller] // nil unless this agent is active
@@ -194,7 +195,8 @@ func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 	}
 	// Advertise the first configuration before joining. applyConfig then has no metadata change to broadcast.
 	a.cluster.SetConfig(cfg.Hash(), 1, false)
-	a.buildComponents(telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events")), cfg.Gossip)
+	a.events = telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events"))
+	a.buildComponents(cfg.Gossip)
 
 	a.setPhase("joining the other agents")
 	stages.base.start(stages.fatal("gossip", a.cluster.Run))
@@ -223,10 +225,10 @@ func (a *Agent) getOwnNode(ctx context.Context) error {
 
 // buildComponents creates the components that outlive a configuration reload, without starting them. They read the
 // current configuration through callbacks.
-func (a *Agent) buildComponents(events record.EventRecorder, cfg config.Gossip) {
+func (a *Agent) buildComponents(cfg config.Gossip) {
 	a.recorder = telemetry.NewRecorder(telemetry.Options{
 		Metrics:     a.metrics,
-		Events:      events,
+		Events:      a.events,
 		OnDecisions: a.decisions.Add,
 		ReportName:  func() string { return a.config.Load().Report.Name },
 		Logger:      a.log.Named("sweep"),

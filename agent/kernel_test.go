@@ -329,7 +329,7 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	f.waitForDecision(nodeTable.name, finishedIP, verdict.PodFinished)
 	f.waitForDecision(nodeTable.name, deletedIP, verdict.PodNotFound)
 	f.waitUntilIdle()
-	f.waitForEvent(f.namespace, "releases-ip", "IPReleased")
+	f.waitForEvent("default", f.name, "Scrubbed")
 
 	// The history shows one removal per pod, with the reason for the release.
 	reasonsByPod := map[string][]string{}

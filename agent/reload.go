@@ -157,7 +157,7 @@ func (a *Agent) newKernelCleaner(previous *appliedConfig, next *config.Config) (
 		Mode:      next.Mode,
 		Recorder:  a.opts.LogVerifier,
 		Metrics:   a.metrics.Kernel,
-		Warn:      a.recorder.Warn,
+		Events:    a.events,
 		Log:       a.auditLog.Named("kernel"),
 		OnReports: func(reports []scrub.TargetReport, elapsed time.Duration) {
 			a.releases.Add(reports)

@@ -1,59 +1,85 @@
 package kernel
 
 import (
-	"cmp"
+	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
+	"sync"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/tools/record"
 
-	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/internal/sleep"
 )
 
-// PodEvent holds the reason and message of an Event on a pod.
-type PodEvent struct {
-	Pod             corev1.ObjectReference
-	Reason, Message string
+// eventInterval limits 5,000 nodes to six Events per second. It exceeds the ten minutes within which client-go merges
+// similar Events, which would overwrite their counts.
+const eventInterval = 15 * time.Minute
+
+// removalEvents sums up removals in Events on the Node. It is safe for concurrent use.
+type removalEvents struct {
+	recorder record.EventRecorder
+	node     string
+	counted  chan struct{} // has capacity 1
+
+	mu     sync.Mutex
+	counts map[string]int // removals since the last Event, by target; guarded by mu
 }
 
-// PodEvents returns the Events that report removed entries, sorted by pod UID. It returns one Event for each
-// combination of pod, IP and release reason. Only the release reasons IPReleased and SandboxLost get an Event. With any
-// other reason, the pod has finished or was deleted.
-func PodEvents(reports []scrub.TargetReport) []PodEvent {
-	type release struct {
-		pod    podip.PodRef
-		ip     string
-		reason verdict.Reason
-	}
-	removedCounts := map[release]int{}
+func newRemovalEvents(recorder record.EventRecorder, node string) *removalEvents {
+	return &removalEvents{recorder: recorder, node: node, counted: make(chan struct{}, 1), counts: map[string]int{}}
+}
+
+func (e *removalEvents) count(reports []scrub.TargetReport) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	for i := range reports {
 		for _, f := range reports[i].Findings {
-			podIsLive := f.ReleaseReason == verdict.IPReleased || f.ReleaseReason == verdict.SandboxLost
-			if f.Removed && podIsLive {
-				removedCounts[release{pod: f.Pod, ip: f.IP.String(), reason: f.ReleaseReason}]++
+			if f.Removed {
+				e.counts[reports[i].Target]++
 			}
 		}
 	}
-
-	var events []PodEvent
-	for key, count := range removedCounts {
-		noun := "entries"
-		if count == 1 {
-			noun = "entry"
-		}
-		events = append(events, PodEvent{
-			Pod:     podReference(key.pod),
-			Reason:  string(key.reason),
-			Message: fmt.Sprintf("removed %d %s for released IP %s from the node's kernel tables", count, noun, key.ip),
-		})
+	select {
+	case e.counted <- struct{}{}:
+	default:
 	}
-	slices.SortFunc(events, func(a, b PodEvent) int {
-		return cmp.Or(cmp.Compare(a.Pod.UID, b.Pod.UID), cmp.Compare(a.Message, b.Message))
-	})
-	return events
+}
+
+// run reports a removal at once, unless there was an Event within eventInterval.
+func (e *removalEvents) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-e.counted:
+		}
+		if e.flush() && sleep.For(ctx, eventInterval) != nil {
+			return
+		}
+	}
+}
+
+// flush emits an Event if there are unreported removals, and reports whether it did.
+func (e *removalEvents) flush() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if len(e.counts) == 0 {
+		return false
+	}
+	var parts []string
+	for _, target := range slices.Sorted(maps.Keys(e.counts)) {
+		parts = append(parts, fmt.Sprintf("%d from %s", e.counts[target], target))
+	}
+	clear(e.counts)
+	e.recorder.Event(nodeReference(e.node), corev1.EventTypeNormal, "Scrubbed",
+		"removed stale entries: "+strings.Join(parts, ", ")+"; the agent's log lists them")
+	return true
 }
 
 func (c *Cleaner) recordRestore(r scrub.Restoration) {
@@ -61,16 +87,16 @@ func (c *Cleaner) recordRestore(r scrub.Restoration) {
 	if r.Err == nil {
 		return
 	}
-	object := podReference(r.Pod)
-	if r.Pod.UID == "" {
-		// Use the Node's name as its UID, as the kubelet does. "kubectl describe node" looks for Events with that UID.
-		object = corev1.ObjectReference{APIVersion: "v1", Kind: "Node", Name: c.Node, UID: types.UID(c.Node)}
+	object := nodeReference(c.Node)
+	if pod := r.Pod; pod.UID != "" {
+		object = &corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", Namespace: pod.Namespace, Name: pod.Name, UID: types.UID(pod.UID)}
 	}
-	c.Warn(object, "RestoreFailed", fmt.Sprintf(
+	c.Events.Event(object, corev1.EventTypeWarning, "RestoreFailed", fmt.Sprintf(
 		"NetworkPolicies may be applied incorrectly until the policy agent on node %s is restarted or the restore succeeds: %v",
 		c.Node, r.Err))
 }
 
-func podReference(pod podip.PodRef) corev1.ObjectReference {
-	return corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", Namespace: pod.Namespace, Name: pod.Name, UID: types.UID(pod.UID)}
+// nodeReference uses the Node's name as its UID, as the kubelet does. "kubectl describe node" looks for Events with that UID.
+func nodeReference(name string) *corev1.ObjectReference {
+	return &corev1.ObjectReference{APIVersion: "v1", Kind: "Node", Name: name, UID: types.UID(name)}
 }

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
-
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
@@ -106,25 +104,5 @@ func TestReleaseHistoryIsBounded(t *testing.T) {
 	}
 	if newest := all[0]; !newest.Since.Equal(releasedAt) {
 		t.Errorf("newest release is from %s, want %s", newest.Since, releasedAt)
-	}
-}
-
-// TestPodEvents checks that removals produce Events for live pods but not for deleted pods.
-func TestPodEvents(t *testing.T) {
-	// sweepReports describes a deleted pod. The reason IPReleased makes it a live pod that no longer has the IP.
-	livePod := sweepReports("10.0.0.1", time.Now(), entryCounts{removed: 2, kept: 1})
-	for i := range livePod[0].Findings {
-		livePod[0].Findings[i].ReleaseReason = verdict.IPReleased
-	}
-	deletedPod := sweepReports("10.0.0.2", time.Now(), entryCounts{removed: 2})
-
-	got := PodEvents(slices.Concat(livePod, deletedPod))
-	want := []PodEvent{{
-		Pod:     corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", UID: "u"}, // the pod that sweepReports uses
-		Reason:  "IPReleased",
-		Message: "removed 2 entries for released IP 10.0.0.1 from the node's kernel tables",
-	}}
-	if !slices.Equal(got, want) {
-		t.Errorf("PodEvents() = %+v, want %+v", got, want)
 	}
 }

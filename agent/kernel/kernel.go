@@ -12,10 +12,10 @@ import (
 
 	"github.com/go-logr/logr"
 	"go.uber.org/zap"
-	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/cache"
+	"k8s.io/client-go/tools/record"
 	"k8s.io/klog/v2"
 
 	"github.com/unstale/unstale/agent/config"
@@ -46,9 +46,8 @@ type Options struct {
 	// OnReports is called after each sweep with its results and duration. A call covers only some of the targets, and
 	// calls for different targets may be concurrent.
 	OnReports func([]scrub.TargetReport, time.Duration)
-	// Warn emits a Warning Event.
-	Warn func(object corev1.ObjectReference, reason, message string)
-	Log  *zap.Logger
+	Events    record.EventRecorder
+	Log       *zap.Logger
 }
 
 // Cleaner watches the node's pods and runs a scrub.Scrubber on its kernel tables. Pending and Tombstones may be called
@@ -56,12 +55,13 @@ type Options struct {
 type Cleaner struct {
 	Options
 	pods     *podClient
+	removals *removalEvents
 	scrubber atomic.Pointer[scrub.Scrubber] // nil until Run has loaded the journal
 }
 
 // New creates a Cleaner. Call Run to start it. If options.Config is nil, the Cleaner does nothing.
 func New(options Options) (*Cleaner, error) {
-	c := &Cleaner{Options: options}
+	c := &Cleaner{Options: options, removals: newRemovalEvents(options.Events, options.Node)}
 	if c.Config == nil {
 		return c, nil
 	}
@@ -76,6 +76,11 @@ func (c *Cleaner) Run(ctx context.Context) {
 	if c.Config == nil {
 		return
 	}
+
+	var wg sync.WaitGroup
+	wg.Go(func() { c.removals.run(ctx) })
+	defer c.removals.flush()
+	defer wg.Wait()
 
 	for delay := time.Second; ctx.Err() == nil; delay = min(2*delay, time.Minute) {
 		err := c.runScrubber(ctx)
@@ -111,7 +116,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		Sets:      &ipset.Table{},
 		GetPod:    c.pods.getPod,
 		OnRelease: c.Metrics.ObserveRelease,
-		OnReports: c.OnReports,
+		OnReports: c.publish,
 		OnRestore: c.recordRestore,
 		OnRevoke:  c.Metrics.observeRevocation,
 		Log:       c.Log,
@@ -168,6 +173,11 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	}
 	wg.Wait()
 	return nil
+}
+
+func (c *Cleaner) publish(reports []scrub.TargetReport, elapsed time.Duration) {
+	c.removals.count(reports)
+	c.OnReports(reports, elapsed)
 }
 
 func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {

@@ -120,15 +120,11 @@ func (r *Recorder) RecordSweep(report *status.TargetReport, elapsed time.Duratio
 	r.reported[report.Target] = after
 }
 
-// RecordKernel records a sweep of this node's kernel tables. It updates the removal metrics, emits Events for the affected
-// pods, and records the findings and status of each target.
+// RecordKernel records a sweep of this node's kernel tables. It updates the removal metrics, and records the findings
+// and status of each target.
 func (r *Recorder) RecordKernel(reports []scrub.TargetReport, elapsed time.Duration) {
 	now := time.Now()
 	r.opts.Metrics.Kernel.ObserveRemovals(reports, now)
-	for _, event := range kernel.PodEvents(reports) {
-		r.opts.Events.Event(&event.Pod, corev1.EventTypeNormal, event.Reason, event.Message)
-	}
-
 	for i := range reports {
 		report := kernel.Report(&reports[i])
 		r.RecordSweep(&report, elapsed)
