@@ -8,7 +8,7 @@ import (
 )
 
 // troubleshootingURL is the page with the manual steps. It has a heading for each reason.
-const troubleshootingURL = "https://github.com/unstale/unstale/blob/main/docs/troubleshooting/storage.md"
+const troubleshootingURL = "https://github.com/unstale/unstale/blob/main/docs/troubleshooting/dead-nodes.md"
 
 // Finding is a storage object that needs an operator's attention. Its JSON format is stable.
 type Finding struct {

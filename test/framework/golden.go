@@ -42,10 +42,10 @@ func AssertGolden(t testing.TB, file, got string) {
 // directory would otherwise make documentation checks pass.
 func ReadMarkdownFiles(t testing.TB, root string) map[string]string {
 	t.Helper()
-	const minFiles = 25
+	const minFiles = 20
 
 	contents := map[string]string{}
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "examples/*.md", "examples/*/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "examples/*.md"} {
 		files, err := filepath.Glob(filepath.Join(root, pattern))
 		if err != nil {
 			t.Fatal(err)

@@ -145,10 +145,10 @@ func TestStorageIsReported(t *testing.T) {
 	framework.Equal(t, f.summarizeStorage(result.Storage), "disk[web] stuck[] unlabeled[] local[db-1] released[] job-data[job]")
 
 	// Each finding links to a section of the troubleshooting page.
-	page := strings.ToLower(framework.ReadFile(t, "../../../docs/troubleshooting/storage.md"))
+	page := strings.ToLower(framework.ReadFile(t, "../../../docs/troubleshooting/dead-nodes.md"))
 	for _, finding := range result.Storage {
-		_, anchor, _ := strings.Cut(finding.HelpURL, "docs/troubleshooting/storage.md#")
-		if !strings.Contains(page, "\n## "+anchor+"\n") {
+		_, anchor, _ := strings.Cut(finding.HelpURL, "docs/troubleshooting/dead-nodes.md#")
+		if !strings.Contains(page, "\n### "+anchor+"\n") {
 			t.Errorf("%s does not link to a section of the troubleshooting page", finding.HelpURL)
 		}
 	}

@@ -225,7 +225,7 @@ objects:
 	}
 }
 
-// TestUndoFromJobLog follows docs/tasks/run-as-a-cronjob.md. A Job's log mixes the records with the other output of the
+// TestUndoFromJobLog follows docs/getting-started/installation.md. A Job's log mixes the records with the other output of the
 // sweep and, unlike an agent's log, has the manifests of deleted objects.
 func TestUndoFromJobLog(t *testing.T) {
 	f := newFixture(t)
