@@ -84,6 +84,26 @@ func (c *Client) Version(ctx context.Context) (string, error) {
 	return v.RuntimeName + " " + v.RuntimeVersion, nil
 }
 
+// AllSandboxes returns every sandbox by ID, including stopped ones, but without IPs.
+func (c *Client) AllSandboxes(ctx context.Context) (map[string]podip.Sandbox, error) {
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))
+	defer cancel()
+	list, err := c.client.ListPodSandbox(ctx, &cri.ListPodSandboxRequest{})
+	if err != nil {
+		return nil, c.describeError(err)
+	}
+	sandboxes := make(map[string]podip.Sandbox, len(list.Items))
+	for _, item := range list.Items {
+		sandboxes[item.Id] = podip.Sandbox{Pod: podOf(item), Ready: item.State == cri.PodSandboxState_SANDBOX_READY}
+	}
+	return sandboxes, nil
+}
+
+func podOf(item *cri.PodSandbox) podip.PodRef {
+	metadata := item.GetMetadata()
+	return podip.PodRef{Namespace: metadata.GetNamespace(), Name: metadata.GetName(), UID: metadata.GetUid()}
+}
+
 // Sandboxes returns the sandboxes that are ready or still hold IPs. It returns no partial results on error.
 //
 // Fetching a sandbox's IPs takes an extra RPC, so the result is cached until the sandbox changes state.
@@ -123,8 +143,7 @@ func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 // fetchSandbox reports a sandbox that no longer exists as stopped and without IPs. cacheable is true only if the IPs will
 // stay the same until the sandbox changes state.
 func (c *Client) fetchSandbox(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
-	metadata := item.GetMetadata()
-	sandbox.Pod = podip.PodRef{Namespace: metadata.GetNamespace(), Name: metadata.GetName(), UID: metadata.GetUid()}
+	sandbox.Pod = podOf(item)
 
 	response, err := c.client.PodSandboxStatus(ctx, &cri.PodSandboxStatusRequest{PodSandboxId: item.Id})
 	if status.Code(err) == codes.NotFound {

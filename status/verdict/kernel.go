@@ -8,6 +8,7 @@ const (
 	PodFinished      Reason = "PodFinished"      // the pod is in a terminal phase
 	PodNotFound      Reason = "PodNotFound"      // the pod that held the IP was deleted
 	SandboxLost      Reason = "SandboxLost"      // the IP is in the pod's status, but the sandbox no longer exists
+	SandboxNotFound  Reason = "SandboxNotFound"  // the runtime does not list the sandbox of an IP reservation
 	InterfaceDeleted Reason = "InterfaceDeleted" // the IP was reused, but the entry's interface was deleted
 	OlderThanPod     Reason = "OlderThanPod"     // the IP was reused, but the connection predates the new pod
 	NotMember        Reason = "NotMember"        // the IP was reused by a pod that the set or policy does not select

@@ -32,6 +32,8 @@ type Containerd struct {
 type Options struct {
 	// IPv4 and IPv6 are the pod CIDRs. They must be a /24 and a /64.
 	IPv4, IPv6 string
+	// PoolSize, if not 0, limits the number of IPv4 addresses for pods.
+	PoolSize int
 	// HostNetwork runs containerd in the test's network namespace instead of a new one, so that a kubelet can reach an
 	// API server on the loopback interface.
 	HostNetwork bool
@@ -186,8 +188,15 @@ func (c *Containerd) DisableNetwork() error { return os.Remove(filepath.Join(c.c
 
 // EnableNetwork writes the default CNI configuration. It reverts DisableNetwork and ExhaustIPs.
 func (c *Containerd) EnableNetwork() error {
-	return c.configureNetwork(ipRange{Subnet: c.IPv4}, ipRange{Subnet: c.IPv6})
+	ipv4 := ipRange{Subnet: c.IPv4}
+	if c.PoolSize > 0 {
+		ipv4.End = strings.Replace(c.IPv4, ".0/24", fmt.Sprint(".", c.PoolSize+1), 1) // the gateway has the first IP
+	}
+	return c.configureNetwork(ipv4, ipRange{Subnet: c.IPv6})
 }
+
+// HostLocalNetwork returns the directory in which the host-local IPAM plugin keeps the reservations.
+func (c *Containerd) HostLocalNetwork() string { return filepath.Join(c.dir, "ipam/pods") }
 
 // ExhaustIPs makes IP allocation fail for new sandboxes. Existing sandboxes can still release their IPs.
 func (c *Containerd) ExhaustIPs() error {
@@ -226,7 +235,7 @@ func (c *Containerd) configureNetwork(ipv4, ipv6 ipRange) error {
 // ResetIPAllocator makes the next pod get the lowest free IP. The host-local IPAM plugin normally continues after the
 // last IP that it allocated, so this deletes the files in which it records that IP.
 func (c *Containerd) ResetIPAllocator() error {
-	files, err := filepath.Glob(filepath.Join(c.dir, "ipam/pods/last_reserved_ip.*"))
+	files, err := filepath.Glob(filepath.Join(c.HostLocalNetwork(), "last_reserved_ip.*"))
 	for _, file := range files {
 		err = errors.Join(err, os.Remove(file))
 	}

@@ -1,0 +1,174 @@
+package hostlocal
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/internal/sleep"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+const (
+	// TargetName identifies the reservations in logs, metrics and reports.
+	TargetName = "host-local"
+	// GracePeriod is the time between checks. It exceeds the 4 minutes that the kubelet allows by default for creating a
+	// sandbox.
+	GracePeriod = 10 * time.Minute
+)
+
+// Collector finds and removes leaked reservations. It is not safe for concurrent use.
+type Collector struct {
+	// Networks are the directories of the networks. Only the kubelet's runtime may use them.
+	Networks []string
+	// Enforce allows removals.
+	Enforce bool
+	// Sandboxes lists all sandboxes of the runtime by ID, including stopped ones.
+	Sandboxes func(context.Context) (map[string]podip.Sandbox, error)
+	// Pods lists the node's pods. It is called only if a reservation has no sandbox.
+	Pods func(context.Context) ([]podip.Pod, error)
+	// Host is dataplane.ReadHost.
+	Host func() (dataplane.HostState, error)
+	// LogRemovals is called before reservations are removed, and prevents that by failing. The Value of an entry is the
+	// content of the file with the name Key in the directory Table.
+	LogRemovals func([]*scrub.Finding) error
+
+	unusedSince map[reservation]time.Time // as of the last check
+}
+
+// Run checks the networks every GracePeriod until ctx is canceled.
+func (c *Collector) Run(ctx context.Context, onReports func([]scrub.TargetReport, time.Duration)) {
+	for ctx.Err() == nil {
+		start := time.Now()
+		report := c.Check(ctx, start)
+		if ctx.Err() != nil && len(report.Findings) == 0 {
+			return // an interrupted check says nothing about the networks
+		}
+		onReports([]scrub.TargetReport{report}, time.Since(start))
+		_ = sleep.For(ctx, GracePeriod)
+	}
+}
+
+// Check reports the reservations that have no sandbox. If c.Enforce is set, it removes those that were also unused at
+// every check since now minus GracePeriod.
+func (c *Collector) Check(ctx context.Context, now time.Time) scrub.TargetReport {
+	report := scrub.TargetReport{Target: TargetName, State: v1alpha1.OK, SweptIPs: map[netip.Addr]bool{}}
+	previous := c.unusedSince
+	c.unusedSince = map[reservation]time.Time{}
+	for r := range previous {
+		report.SweptIPs[r.ip] = true
+	}
+
+	var errs []*dataplane.TableError
+	for _, dir := range c.Networks {
+		findings, err := c.checkNetwork(ctx, dir, previous, now)
+		report.Findings = append(report.Findings, findings...)
+		if err != nil {
+			errs = append(errs, describeError(dir, err))
+		}
+	}
+	if err, failed := errors.AsType[*dataplane.TableError](dataplane.JoinErrors(errs)); failed {
+		report.State, report.Message = err.State, err.Message
+	}
+	return report
+}
+
+func (c *Collector) checkNetwork(
+	ctx context.Context, dir string, previous map[reservation]time.Time, now time.Time,
+) ([]scrub.Finding, error) {
+	// Read the files first, so that the list of sandboxes is newer than each of them.
+	reservations, err := readNetwork(dir)
+	if err != nil {
+		return nil, err
+	}
+	sandboxes, err := c.Sandboxes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	reservations = slices.DeleteFunc(reservations, func(r reservation) bool {
+		_, listed := sandboxes[r.sandbox()]
+		return listed
+	})
+	if len(reservations) == 0 {
+		return nil, nil
+	}
+
+	pods, err := c.Pods(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !runsAny(sandboxes, pods) {
+		return nil, errors.New("the container runtime runs none of this node's pods; set kernel.runtimeEndpoint to the kubelet's endpoint")
+	}
+	host, err := c.Host()
+	if err != nil {
+		return nil, err
+	}
+
+	findings := make([]scrub.Finding, len(reservations))
+	var leaked []*scrub.Finding
+	for i, r := range reservations {
+		since, wasUnused := previous[r]
+		if !wasUnused {
+			since = now
+		}
+		f := &findings[i]
+		f.Entry = r.entry()
+		f.Decision = decide(r, pods, host, since, now)
+		if f.Verdict != verdict.Keep {
+			c.unusedSince[r] = since
+			f.Since, f.ReleaseReason = since, verdict.SandboxNotFound
+		}
+		if f.Verdict == verdict.Remove && c.Enforce {
+			leaked = append(leaked, f)
+		}
+	}
+	if len(leaked) == 0 {
+		return findings, nil
+	}
+
+	// Logging can block, so it must not happen under the lock, which every new pod on the node waits for.
+	if err = c.LogRemovals(leaked); err == nil {
+		err = removeUnchanged(ctx, dir, leaked)
+	}
+	for _, f := range leaked {
+		if err != nil && !f.Removed {
+			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: "+err.Error())
+		}
+	}
+	return findings, err
+}
+
+// runsAny reports whether the runtime is the kubelet's. In any other, every reservation would look leaked.
+func runsAny(sandboxes map[string]podip.Sandbox, pods []podip.Pod) bool {
+	for _, s := range sandboxes {
+		if s.Ready && slices.ContainsFunc(pods, func(p podip.Pod) bool { return p.UID == s.Pod.UID }) {
+			return true
+		}
+	}
+	return false
+}
+
+// decide returns the verdict for a reservation whose sandbox the runtime does not list.
+func decide(r reservation, pods []podip.Pod, host dataplane.HostState, unusedSince, now time.Time) verdict.Decision {
+	holder := slices.IndexFunc(pods, func(p podip.Pod) bool { return p.HasIP(r.ip) })
+	switch {
+	case r.sandbox() == "":
+		return verdict.Keep.Because(verdict.Unconfirmed, "the file does not hold the ID of a sandbox; delete it if nothing uses the IP")
+	case holder >= 0:
+		return verdict.Keep.Because(verdict.IPInUse, "pod "+pods[holder].PodRef.String()+" has the IP")
+	case host.IPs[r.ip] != "":
+		return verdict.Keep.Because(verdict.HostIP, "interface "+host.IPs[r.ip]+" has the IP")
+	case host.Routes[r.ip] != "":
+		return verdict.Keep.Because(verdict.SandboxExists, "the host routes the IP to interface "+host.Routes[r.ip])
+	case now.Sub(unusedSince) < GracePeriod:
+		return verdict.Wait.Because(verdict.GracePeriodActive, "the container runtime does not list the sandbox, but may be creating it")
+	}
+	return verdict.Remove.Because(verdict.SandboxNotFound, "the container runtime does not list the sandbox")
+}
