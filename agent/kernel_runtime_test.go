@@ -5,10 +5,14 @@ package agent
 import (
 	"fmt"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/node"
@@ -122,5 +126,31 @@ func TestKernelChecksRuntime(t *testing.T) {
 	f.waitForEntries(nodeTable.name) // empty
 	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)
+	}
+}
+
+// TestKernelFindsLeakedReservation covers the wiring. Package hostlocal tests what happens ten minutes later.
+func TestKernelFindsLeakedReservation(t *testing.T) {
+	f := newRuntimeFixture(t)
+	f.options = strings.Replace(f.options, "kernel:\n", "kernel:\n  hostLocalNetworks: ["+f.containerd.HostLocalNetwork()+"]\n", 1)
+	f.runPod("live")
+	const leakedIP = 100
+	file := filepath.Join(f.containerd.HostLocalNetwork(), f.podIP(leakedIP).String())
+	if err := os.WriteFile(file, []byte(strings.Repeat("a", 64)+"\r\neth0"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f.start()
+	f.waitForDecision(hostlocal.TargetName, leakedIP, verdict.GracePeriodActive)
+
+	view, err := kernel.NewView(t.Context(), f.agent.config.Load().Config, f.agent.opts.API, "test", f.name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	plan := view.Plan(t.Context())
+	if got := plan[len(plan)-1]; got.Target != hostlocal.TargetName || got.Stale != 1 || got.Resources[0].Findings[0].Verdict != verdict.Remove {
+		t.Errorf("got the plan %+v, want the removal of one reservation", got)
+	}
+	if _, err := os.Stat(file); err != nil {
+		t.Errorf("the plan removed the reservation: %v", err)
 	}
 }

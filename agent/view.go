@@ -14,6 +14,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/server"
+	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
@@ -146,9 +147,13 @@ func (a *Agent) targets() []server.Target {
 	if cfg.Kernel != nil {
 		mode := cfg.KernelMode(runtime.GOOS)
 		for _, name := range cfg.Kernel.TargetNames(runtime.GOOS) {
+			gracePeriod := cfg.Kernel.GracePeriod
+			if name == hostlocal.TargetName {
+				gracePeriod.Duration = hostlocal.GracePeriod
+			}
 			targets = append(targets, server.Target{
 				TargetReport: status.TargetReport{Target: name, Kind: kernel.Kind, Result: v1alpha1.Result{Mode: mode}},
-				GracePeriod:  cfg.Kernel.GracePeriod,
+				GracePeriod:  gracePeriod,
 			})
 			owners[name] = []string{a.opts.Node} // every agent owns the tables of its node
 		}

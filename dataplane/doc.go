@@ -7,6 +7,7 @@
 //   - podip tracks the IPs that the node's pods hold and release.
 //   - cri lists the pod sandboxes in the container runtime.
 //   - scrub decides which entries are stale, removes them, and restores them if they are needed again.
+//   - hostlocal removes the leaked IP reservations of the host-local IPAM plugin.
 //
 // A Table only reads, removes and restores entries. It has no knowledge of pods.
 package dataplane

@@ -4,6 +4,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/hns"
+	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/neighbor"
 	"github.com/unstale/unstale/dataplane/scrub"
@@ -62,6 +63,9 @@ func (c *Kernel) TargetNames(goos string) []string {
 	var names []string
 	for _, target := range c.Targets(status.Report, goos) {
 		names = append(names, target.Name)
+	}
+	if len(c.HostLocalNetworks) > 0 && goos != "windows" {
+		names = append(names, hostlocal.TargetName)
 	}
 	return names
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/hns"
+	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/neighbor"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
@@ -53,7 +54,8 @@ func (c *Config) TargetNames() []string {
 	return names
 }
 
-var builtinTargetNames = sets.New(conntrack.TargetName, neighbor.TargetName, hns.ACLTargetName, hns.OrphanTargetName)
+var builtinTargetNames = sets.New(
+	conntrack.TargetName, neighbor.TargetName, hns.ACLTargetName, hns.OrphanTargetName, hostlocal.TargetName)
 
 // validateTargets adds the rules of the file to status.Target.Validate: each target is in the right list, and has a
 // name that no other target or kernel table has.

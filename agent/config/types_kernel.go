@@ -37,6 +37,9 @@ type Kernel struct {
 	Conntrack Conntrack `json:"conntrack"`
 	// Neighbors configures the cleanup of the ARP and NDP tables on Linux.
 	Neighbors Neighbors `json:"neighbors"`
+	// HostLocalNetworks lists the directories, such as /var/lib/cni/networks/cbr0, from which leaked IP reservations of the
+	// host-local IPAM plugin are removed on Linux. Requires runtimeEndpoint, and no other runtime may use these networks.
+	HostLocalNetworks []string `json:"hostLocalNetworks,omitempty"`
 	// HNS configures the cleanup of the Host Networking Service on Windows.
 	HNS HNS `json:"hns"`
 }

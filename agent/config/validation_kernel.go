@@ -35,7 +35,19 @@ func validateKernel(kernel *Kernel, fldPath *field.Path) field.ErrorList {
 		const detail = "must be a Unix socket, such as unix:///run/containerd/containerd.sock"
 		allErrs = append(allErrs, field.Invalid(fldPath.Child("runtimeEndpoint"), endpoint, detail))
 	}
+	if endpoint == "" && len(kernel.HostLocalNetworks) > 0 {
+		allErrs = append(allErrs, field.Required(fldPath.Child("runtimeEndpoint"), "hostLocalNetworks needs the list of sandboxes"))
+	}
 
+	for i, dir := range kernel.HostLocalNetworks {
+		dirPath := fldPath.Child("hostLocalNetworks").Index(i)
+		if !path.IsAbs(dir) || dir != path.Clean(dir) || dir == "/" {
+			const detail = "must be the absolute path of a network's directory without a trailing slash, such as /var/lib/cni/networks/cbr0"
+			allErrs = append(allErrs, field.Invalid(dirPath, dir, detail))
+		} else if slices.Index(kernel.HostLocalNetworks, dir) < i {
+			allErrs = append(allErrs, field.Duplicate(dirPath, dir))
+		}
+	}
 	for i, key := range kernel.PodIPAnnotations {
 		allErrs = append(allErrs, validateName(key, validation.IsQualifiedName, fldPath.Child("podIPAnnotations").Index(i))...)
 	}

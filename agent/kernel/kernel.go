@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/cri"
+	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
@@ -62,6 +64,10 @@ type Cleaner struct {
 // New creates a Cleaner. Call Run to start it. If options.Config is nil, the Cleaner does nothing.
 func New(options Options) (*Cleaner, error) {
 	c := &Cleaner{Options: options, removals: newRemovalEvents(options.Events, options.Node)}
+	c.OnReports = func(reports []scrub.TargetReport, elapsed time.Duration) {
+		c.removals.count(reports)
+		options.OnReports(reports, elapsed)
+	}
 	if c.Config == nil {
 		return c, nil
 	}
@@ -116,7 +122,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		Sets:      &ipset.Table{},
 		GetPod:    c.pods.getPod,
 		OnRelease: c.Metrics.ObserveRelease,
-		OnReports: c.publish,
+		OnReports: c.OnReports,
 		OnRestore: c.recordRestore,
 		OnRevoke:  c.Metrics.observeRevocation,
 		Log:       c.Log,
@@ -143,6 +149,9 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		logged := &containerRuntime{Client: client, endpoint: endpoint, log: c.Log}
 		wg.Go(func() { logged.checkConnection(ctx) })
 		sandboxes = logged
+		if slices.Contains(c.Config.TargetNames(runtime.GOOS), hostlocal.TargetName) {
+			wg.Go(func() { c.newReservationCollector(client).Run(ctx, c.OnReports) })
+		}
 	}
 
 	targets := c.Config.Targets(c.Mode, runtime.GOOS)
@@ -175,9 +184,17 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	return nil
 }
 
-func (c *Cleaner) publish(reports []scrub.TargetReport, elapsed time.Duration) {
-	c.removals.count(reports)
-	c.OnReports(reports, elapsed)
+func (c *Cleaner) newReservationCollector(client *cri.Client) *hostlocal.Collector {
+	return &hostlocal.Collector{
+		Networks:  c.Config.HostLocalNetworks,
+		Enforce:   c.Config.Enforced(c.Mode),
+		Sandboxes: client.AllSandboxes,
+		Pods:      c.pods.ListNodePods,
+		Host:      dataplane.ReadHost,
+		LogRemovals: func(findings []*scrub.Finding) error {
+			return scrub.Recorder(c.Recorder).LogRemovals(c.Log, hostlocal.TargetName, findings)
+		},
+	}
 }
 
 func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {

@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/cri"
+	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
@@ -20,10 +21,11 @@ import (
 
 // View gives CLI commands read-only access to this node's kernel tables. It works whether or not the agent is running.
 type View struct {
-	targets     []scrub.Target
-	gracePeriod time.Duration
-	journal     podip.Checkpoint
-	pods        scrub.Snapshot
+	targets      []scrub.Target
+	gracePeriod  time.Duration
+	journal      podip.Checkpoint
+	pods         scrub.Snapshot
+	reservations []scrub.TargetReport // of host-local, if configured
 }
 
 // NewView loads the agent's journal and takes a snapshot of the pods and sandboxes that may own an IP. It must run on the
@@ -64,6 +66,15 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 		defer runtimeClient.Close()
 		sandboxes, err := runtimeClient.Sandboxes(ctx)
 		v.pods.Runtime = runtimeSnapshot{sandboxes: sandboxes, err: err} // the findings report the error
+
+		if slices.Contains(cfg.Kernel.TargetNames(runtime.GOOS), hostlocal.TargetName) {
+			collector := hostlocal.Collector{
+				Networks: cfg.Kernel.HostLocalNetworks, Sandboxes: runtimeClient.AllSandboxes, Pods: pods.ListNodePods, Host: dataplane.ReadHost,
+			}
+			now := time.Now()
+			collector.Check(ctx, now)
+			v.reservations = append(v.reservations, collector.Check(ctx, now.Add(hostlocal.GracePeriod)))
+		}
 	}
 	if v.pods.Node, err = pods.ListNodePods(ctx); err != nil {
 		return nil, err
@@ -79,6 +90,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 // Plan performs a dry run. It returns the verdict that each entry would get once the grace period has expired.
 func (v *View) Plan(ctx context.Context) []status.TargetReport {
 	results := scrub.Plan(ctx, v.targets, v.journal, &v.pods, dataplane.ReadHost, v.gracePeriod, time.Now())
+	results = append(results, v.reservations...)
 	reports := make([]status.TargetReport, 0, len(results))
 	for i := range results {
 		reports = append(reports, Report(&results[i]))

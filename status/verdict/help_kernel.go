@@ -117,6 +117,10 @@ var kernelHelp = HelpSection{
 			Advice:  "If pod IP addresses never move between nodes in your cluster, set `kernel.nodeLocalIPs`. Do not set it otherwise.",
 		},
 		{
+			Name: "SandboxNotFound", Verdict: "Remove",
+			Meaning: "The host-local IPAM plugin has reserved the IP address for a sandbox that the container runtime does not list. Nothing used the address at two checks ten minutes apart.",
+		},
+		{
 			Name: "Modified", Verdict: "Wait",
 			Meaning: "The entry changed while the agent was removing it. The agent retries automatically.",
 		},

@@ -62,7 +62,8 @@ kernel:
   mode: Report
   gracePeriod: 10s
   stateDir: /var/lib/unstale
-  runtimeEndpoint: ""
+  runtimeEndpoint: unix:///run/containerd/containerd.sock
+  hostLocalNetworks: [/var/lib/cni/networks/cbr0]
   podIPAnnotations: [cni.projectcalico.org/podIP, vpc.amazonaws.com/pod-ips]
   nodeLocalIPs: false
   ipsets:

@@ -180,6 +180,7 @@ const allTargetKindsConfig = `
     nodeName: {field: metadata.ownerReferences.Node}
   kernel:
     runtimeEndpoint: unix:///run/containerd/containerd.sock
+    hostLocalNetworks: [/var/lib/cni/networks/cbr0]
   nodeRecovery:
     taint: {after: 120s}
     prune: {after: 600s}
@@ -363,6 +364,26 @@ func TestInvalidValues(t *testing.T) {
 			name:    "unknown config field",
 			values:  "config: {grase: 5s}",
 			wantErr: "grase",
+		},
+		{
+			name:    "host-local without a runtime",
+			values:  "config: {kernel: {hostLocalNetworks: [/a]}}",
+			wantErr: "runtimeEndpoint",
+		},
+		{
+			name:    "name of a host-local network",
+			values:  "config: {kernel: {runtimeEndpoint: /run/a, hostLocalNetworks: [cbr0]}}",
+			wantErr: "absolute path",
+		},
+		{
+			name:    "root directory as a host-local network",
+			values:  "config: {kernel: {runtimeEndpoint: /run/a, hostLocalNetworks: [/a/..]}}",
+			wantErr: "absolute path",
+		},
+		{
+			name:    "duplicate host-local network",
+			values:  "config: {kernel: {runtimeEndpoint: /run/a, hostLocalNetworks: [/a, /a]}}",
+			wantErr: "twice",
 		},
 		{
 			name:    "maxRemovals of zero",
@@ -574,6 +595,21 @@ func TestRuntimeSocketMount(t *testing.T) {
 		if !equality.Semantic.DeepEqual(got, want) {
 			t.Errorf("%s: got hostPath %v, want %v", test.endpoint, got, want)
 		}
+	}
+}
+
+func TestHostLocalMounts(t *testing.T) {
+	pod := renderAgentPod(t, "config: {kernel: {runtimeEndpoint: /run/a.sock, hostLocalNetworks: [/cni/a, /cni/b]}}")
+	hostPaths := map[string]string{} // by writable mount path
+	for _, volume := range pod.Volumes {
+		for _, mount := range pod.Containers[0].VolumeMounts {
+			if mount.Name == volume.Name && !mount.ReadOnly && volume.HostPath != nil && strings.HasPrefix(volume.HostPath.Path, "/cni") {
+				hostPaths[mount.MountPath] = volume.HostPath.Path
+			}
+		}
+	}
+	if want := map[string]string{"/cni/a": "/cni/a", "/cni/b": "/cni/b"}; !reflect.DeepEqual(hostPaths, want) {
+		t.Errorf("got the mounts %v, want %v", hostPaths, want)
 	}
 }
 

@@ -10,6 +10,7 @@ const (
 	election   = "./agent/election"
 	report     = "./agent/report"
 	recovery   = "./status/noderecovery"
+	hostlocal  = "./dataplane/hostlocal"
 	presets    = "./test/integration/presets"
 	simulation = "./test/integration/simulation"
 )
@@ -25,6 +26,34 @@ var mutants = []mutant{
 		"status/noderecovery/infrastructure.go", "n.hasFinalizerOf(s.Resource.Group)", "false"},
 	{"a Node is kept without a strict majority", recovery, "TestNodeModel",
 		"status/noderecovery/counts.go", "2*c.ReadyMembers <= ready", "2*c.ReadyMembers < ready"},
+
+	// Reservations of host-local.
+	{"a listed sandbox keeps its reservation", hostlocal, "TestRule",
+		"dataplane/hostlocal/collector.go", "return listed", "return listed && false"},
+	{"a reservation needs the kubelet's runtime", hostlocal, "TestRule",
+		"dataplane/hostlocal/collector.go", "!runsAny(sandboxes, pods)", "false"},
+	{"a reservation needs a runtime that runs a pod", hostlocal, "TestRule",
+		"dataplane/hostlocal/collector.go", "s.Ready && ", ""},
+	{"a malformed reservation is kept", hostlocal, "TestRule",
+		"dataplane/hostlocal/collector.go", "case r.sandbox() == \"\":", "case false:"},
+	{"a pod's IP keeps its reservation", hostlocal, "TestRule",
+		"dataplane/hostlocal/collector.go", "case holder >= 0:", "case false:"},
+	{"a host IP keeps its reservation", hostlocal, "TestRule",
+		"dataplane/hostlocal/collector.go", "case host.IPs[r.ip] != \"\":", "case false:"},
+	{"a route keeps a reservation", hostlocal, "TestRule",
+		"dataplane/hostlocal/collector.go", "case host.Routes[r.ip] != \"\":", "case false:"},
+	{"Report mode keeps reservations", hostlocal, "TestRule",
+		"dataplane/hostlocal/collector.go", " && c.Enforce", ""},
+	{"a reservation is logged before its removal", hostlocal, "TestRule",
+		"dataplane/hostlocal/collector.go", "c.LogRemovals(leaked); err == nil", "c.LogRemovals(leaked); true"},
+	{"a reservation is unused for ten minutes", hostlocal, "TestTiming",
+		"dataplane/hostlocal/collector.go", "now.Sub(unusedSince) < GracePeriod", "false"},
+	{"a reservation is unused at consecutive checks", hostlocal, "TestTiming",
+		"dataplane/hostlocal/collector.go", "c.unusedSince = map[reservation]time.Time{}", "if previous == nil {\nc.unusedSince = map[reservation]time.Time{}\n}"},
+	{"a reservation is removed under the plugin's lock", hostlocal, "TestLock",
+		"dataplane/hostlocal/store.go", "err != nil; err = tryLock(lock)", "err != nil && false; err = tryLock(lock)"},
+	{"a reservation is read again under the lock", hostlocal, "TestLock",
+		"dataplane/hostlocal/store.go", "content != string(f.Value)", "content == \"\""},
 
 	// The removal rule.
 	{"the Node is absent for the whole grace period", sweep, "TestCandidateMatchesModel",

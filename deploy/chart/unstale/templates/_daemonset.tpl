@@ -27,6 +27,8 @@ records in their logs.
 {{- $hostAccess = dict "kernel" $settings.kernel "bpf" $settings.bpf -}}
 {{- /* When conntrack becomes enforced, the agent enables the nf_conntrack_timestamp sysctl. */ -}}
 {{- $_ := set $hostAccess "conntrack" (and $settings.kernel (dig "enabled" true (($settings.config.kernel).conntrack | default dict))) -}}
+{{- /* The reservations belong to root, so removing them needs no capability. */ -}}
+{{- $_ := set $hostAccess "networks" ($settings.config.kernel).hostLocalNetworks -}}
 {{- with ($settings.config.kernel).runtimeEndpoint -}}
 {{- $socket := trimPrefix "unix://" . -}}
 {{- /*
@@ -155,6 +157,9 @@ spec:
         {{- with $hostAccess.runtime }}
         - {name: runtime, mountPath: {{ . }}, readOnly: true}
         {{- end }}
+        {{- range $i, $dir := $hostAccess.networks }}
+        - {name: host-local-{{ $i }}, mountPath: {{ quote $dir }}}
+        {{- end }}
         {{- with $values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
       - name: config
@@ -183,6 +188,11 @@ spec:
       {{- with $hostAccess.runtime }}
       - name: runtime
         hostPath: {path: {{ . }}, type: {{ $hostAccess.runtimeType }}}
+      {{- end }}
+      {{- /* On a new node, the agent starts before the plugin has created the directory. */}}
+      {{- range $i, $dir := $hostAccess.networks }}
+      - name: host-local-{{ $i }}
+        hostPath: {path: {{ quote $dir }}, type: DirectoryOrCreate}
       {{- end }}
       {{- with $values.extraVolumes }}{{ toYaml . | nindent 6 }}{{ end }}
 {{- end -}}

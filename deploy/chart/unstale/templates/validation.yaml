@@ -34,6 +34,17 @@
 {{- end }}
 {{- end }}
 
+{{- /* These directories are mounted before an agent can validate them. */}}
+{{- with ($config.kernel).hostLocalNetworks }}
+{{- if not $config.kernel.runtimeEndpoint }}{{ fail "config.kernel.hostLocalNetworks requires config.kernel.runtimeEndpoint" }}{{ end }}
+{{- if ne (len .) (len (uniq .)) }}{{ fail "config.kernel.hostLocalNetworks lists a directory twice" }}{{ end }}
+{{- range . }}
+{{- if or (not (isAbs .)) (ne . (clean .)) (eq . "/") }}
+{{- fail (printf "config.kernel.hostLocalNetworks: %q must be the absolute path of a network's directory without a trailing slash, such as /var/lib/cni/networks/cbr0" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- if eq .Values.kind "CronJob" }}
 {{- $needsAgents := dict
   "config.kernel, or a preset with kernel tables," $settings.kernel
