@@ -8,6 +8,7 @@
 //   - cri lists the pod sandboxes in the container runtime.
 //   - scrub decides which entries are stale, removes them, and restores them if they are needed again.
 //   - hostlocal removes the leaked IP reservations of the host-local IPAM plugin.
+//   - backend removes the connections to dead Service backends, on any node.
 //
 // A Table only reads, removes and restores entries. It has no knowledge of pods.
 package dataplane

@@ -2,6 +2,7 @@ package config
 
 import (
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/hostlocal"
@@ -63,6 +64,9 @@ func (c *Kernel) TargetNames(goos string) []string {
 	var names []string
 	for _, target := range c.Targets(status.Report, goos) {
 		names = append(names, target.Name)
+		if target.Name == conntrack.TargetName {
+			names = append(names, backend.TargetName)
+		}
 	}
 	if len(c.HostLocalNetworks) > 0 && goos != "windows" {
 		names = append(names, hostlocal.TargetName)

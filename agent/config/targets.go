@@ -8,6 +8,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
+	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/hostlocal"
@@ -55,7 +56,7 @@ func (c *Config) TargetNames() []string {
 }
 
 var builtinTargetNames = sets.New(
-	conntrack.TargetName, neighbor.TargetName, hns.ACLTargetName, hns.OrphanTargetName, hostlocal.TargetName)
+	conntrack.TargetName, backend.TargetName, neighbor.TargetName, hns.ACLTargetName, hns.OrphanTargetName, hostlocal.TargetName)
 
 // validateTargets adds the rules of the file to status.Target.Validate: each target is in the right list, and has a
 // name that no other target or kernel table has.

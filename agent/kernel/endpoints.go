@@ -171,6 +171,25 @@ func convertSlice(s *discoveryv1.EndpointSlice) backend.Slice {
 	return slice
 }
 
+// getBackend implements backend.Collector.GetPod.
+func (c *podClient) getBackend(ctx context.Context, ref podip.PodRef) (*podip.Pod, error) {
+	var pod struct {
+		Metadata struct{ Name, UID string }
+		Status   struct{ Phase podip.Phase }
+	}
+	err := c.getObject(ctx, kube.Ref{Resource: kube.Pods, Namespace: ref.Namespace, Name: ref.Name}, &pod)
+	switch {
+	case kube.IsNotFound(err):
+		return nil, nil
+	case err != nil:
+		return nil, kube.Explain(err, Rules()...)
+	case pod.Metadata.Name != ref.Name || pod.Metadata.UID == "":
+		return nil, fmt.Errorf("get pod %s: the response is not that pod", ref)
+	}
+	ref.UID = pod.Metadata.UID
+	return &podip.Pod{PodRef: ref, Phase: pod.Status.Phase}, nil
+}
+
 // EndpointPods returns the pods under which any EndpointSlice lists ip. See backend.Index.Pods.
 func (c *podClient) EndpointPods(_ context.Context, ip netip.Addr) ([]podip.PodRef, error) {
 	return c.slices.index.Pods(ip)

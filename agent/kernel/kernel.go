@@ -21,6 +21,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/cri"
 	"github.com/unstale/unstale/dataplane/hostlocal"
@@ -157,7 +158,11 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	targets := c.Config.Targets(c.Mode, runtime.GOOS)
 	for _, target := range targets {
 		table, ok := target.Table.(*conntrack.Table)
-		if !ok || !target.Enforce {
+		if !ok {
+			continue
+		}
+		wg.Go(func() { c.collectBackends(ctx, table, informer) })
+		if !target.Enforce {
 			continue
 		}
 		if changed, err := table.EnableTimestamps(); err != nil {
@@ -197,6 +202,29 @@ func (c *Cleaner) newReservationCollector(client *cri.Client) *hostlocal.Collect
 	}
 }
 
+// collectBackends removes connections to dead Service backends until ctx is canceled.
+func (c *Cleaner) collectBackends(ctx context.Context, table *conntrack.Table, pods cache.SharedInformer) {
+	collector := backend.Collector{
+		Index:       c.pods.slices.index,
+		Table:       table,
+		GracePeriod: c.Config.GracePeriod.Duration,
+		Enforce:     c.Config.Enforced(c.Mode),
+		GetPod:      c.pods.getBackend,
+		NodePods: func() (list []podip.Pod) {
+			for _, object := range pods.GetStore().List() {
+				list = append(list, object.(*watchedPod).pod)
+			}
+			return list
+		},
+		Recorder:  scrub.Recorder(c.Recorder),
+		OnReports: c.OnReports,
+		Log:       c.Log,
+	}
+	if cache.WaitForCacheSync(ctx.Done(), pods.HasSynced) {
+		collector.Run(ctx)
+	}
+}
+
 func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
 	onUpdate := func(oldPod, newPod *watchedPod) {
 		if oldPod == nil { // an add event
@@ -226,7 +254,7 @@ func (c *Cleaner) Pending() []podip.Release {
 	if scrubber == nil {
 		return nil
 	}
-	return scrubber.Releases()
+	return append(scrubber.Releases(), c.pods.slices.index.Releases()...)
 }
 
 // Tombstones returns the number of removed entries that may still have to be restored, by target name. It returns nil

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // Slice is the part of an EndpointSlice that matters for connections. It must not be modified once it is in an Index.
@@ -41,7 +42,13 @@ type departure struct {
 	ip       netip.Addr
 	since    time.Time
 	backends []formerBackend
+
+	// Only the Collector writes these, with Index.mu held.
+	retryAt  time.Time
+	released verdict.Decision // Remove once all pods are known to be gone
 }
+
+func (d *departure) lastPod() podip.PodRef { return d.backends[len(d.backends)-1].pod }
 
 type formerBackend struct {
 	pod       podip.PodRef
@@ -165,4 +172,57 @@ func (x *Index) Pods(ip netip.Addr) ([]podip.PodRef, error) {
 		}
 	}
 	return pods, nil
+}
+
+// due returns the departures to check now, or why the slices are unknown. It drops those that cannot lead to a release.
+func (x *Index) due(gracePeriod time.Duration) (map[netip.Addr]*departure, error) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	now := time.Now()
+	if x.err != nil || now.Sub(x.syncedAt) < gracePeriod {
+		return nil, x.err
+	}
+	due := map[netip.Addr]*departure{}
+	for ip, d := range x.departures {
+		if now.Sub(d.since) < gracePeriod || now.Before(d.retryAt) {
+			continue
+		}
+		lacksPod := slices.ContainsFunc(d.backends, func(b formerBackend) bool { return b.pod.UID == "" })
+		if x.listings[ip] > 0 || lacksPod {
+			delete(x.departures, ip)
+			continue
+		}
+		due[ip] = d
+	}
+	return due, nil
+}
+
+// isAbsent reports whether the IP is known to have been in no slice since it departed.
+func (x *Index) isAbsent(d *departure) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.err == nil && x.listings[d.ip] == 0 && x.departures[d.ip] == d
+}
+
+// settle schedules the next check of a departure, or drops it if retryAt is zero.
+func (x *Index) settle(d *departure, retryAt time.Time, released verdict.Decision) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	d.retryAt, d.released = retryAt, released
+	if retryAt.IsZero() && x.departures[d.ip] == d {
+		delete(x.departures, d.ip)
+	}
+}
+
+// Releases returns the IPs of dead backends that still have entries, in no particular order.
+func (x *Index) Releases() []podip.Release {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	var releases []podip.Release
+	for _, d := range x.departures {
+		if d.released.Verdict == verdict.Remove {
+			releases = append(releases, podip.Release{Pod: d.lastPod(), IP: d.ip, Reason: d.released.Reason, Since: d.since})
+		}
+	}
+	return releases
 }

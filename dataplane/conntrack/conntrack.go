@@ -1,6 +1,7 @@
 package conntrack
 
 import (
+	"bytes"
 	"encoding/binary"
 	"net"
 	"net/netip"
@@ -30,6 +31,7 @@ const TargetName = "conntrack"
 const (
 	ctaTupleOrig  = 1 // enum ctattr_type
 	ctaTupleReply = 2
+	ctaProtoInfo  = 4
 	ctaID         = 12
 	ctaZone       = 18
 	ctaTimestamp  = 20
@@ -48,7 +50,11 @@ const (
 
 	ctaTimestampStart = 1 // enum ctattr_tstamp
 
-	protocolTCP = 6
+	ctaProtoInfoTCP = 1 // enum ctattr_protoinfo
+	ctaTCPState     = 1 // enum ctattr_protoinfo_tcp
+
+	protocolTCP    = 6
+	tcpEstablished = 3 // enum tcp_conntrack
 )
 
 // tuple is one direction of a connection.
@@ -60,6 +66,7 @@ type tuple struct {
 
 type flow struct {
 	original, reply tuple
+	protocolInfo    []byte    // payload of CTA_PROTOINFO
 	started         time.Time // zero if timestamps are disabled
 }
 
@@ -73,6 +80,8 @@ func parseFlow(b []byte) (flow, error) {
 			err = f.original.parse(value)
 		case ctaTupleReply:
 			err = f.reply.parse(value)
+		case ctaProtoInfo:
+			f.protocolInfo = value
 		case ctaTimestamp:
 			f.started, err = parseStart(value)
 		}
@@ -179,6 +188,28 @@ func (f *flow) matchIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 		}
 	}
 	return netip.Addr{}, false
+}
+
+// isOpenDNAT reports whether DNAT changed the flow's destination and, for TCP, whether the connection is established. It
+// compares the tuples, because an entry that was inserted through netlink has no NAT status.
+func (f *flow) isOpenDNAT() bool {
+	unchanged := bytes.Equal(f.reply.source, f.original.destination) && bytes.Equal(f.reply.sourcePort, f.original.destinationPort)
+	if unchanged || f.reply.sourcePort == nil {
+		return false
+	}
+	return f.original.protocol != protocolTCP ||
+		bytes.Equal(findAttr(findAttr(f.protocolInfo, ctaProtoInfoTCP), ctaTCPState), []byte{tcpEstablished})
+}
+
+// findAttr returns the payload of an attribute, or nil if b has none or is malformed before it.
+func findAttr(b []byte, want uint16) (found []byte) {
+	_ = nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
+		if kind == want {
+			found = value
+		}
+		return nil
+	})
+	return found
 }
 
 // format returns the original tuple, followed by the reply source if DNAT changed the destination.

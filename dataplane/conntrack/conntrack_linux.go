@@ -2,7 +2,9 @@ package conntrack
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"net/netip"
 	"os"
 	"slices"
 	"time"
@@ -33,6 +35,25 @@ const (
 // Read dumps both IP families and calls visit for each entry that matches filter. With an empty filter it only checks
 // access. Errors are of type *dataplane.TableError.
 func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	return t.dump(ctx, filter, func(f flow, family byte, attributes []byte) {
+		if ip, ok := f.matchIP(filter); ok {
+			visit(f.newEntry(ip, family, extractKey(attributes)))
+		}
+	})
+}
+
+// ReadDNAT is like Read for the connections that DNAT sent to an IP that matches filter. It also passes the IANA protocol
+// number and the port that they were sent to, and skips TCP connections that are not established.
+func (t *Table) ReadDNAT(ctx context.Context, filter *dataplane.IPFilter, visit func(e dataplane.Entry, protocol uint8, port uint16)) error {
+	return t.dump(ctx, filter, func(f flow, family byte, attributes []byte) {
+		if ip, _ := netip.AddrFromSlice(f.reply.source); filter.Has(ip) && f.isOpenDNAT() {
+			visit(f.newEntry(ip.Unmap(), family, extractKey(attributes)), f.reply.protocol, binary.BigEndian.Uint16(f.reply.sourcePort))
+		}
+	})
+}
+
+// dump calls visit for every flow, unless filter is empty.
+func (t *Table) dump(ctx context.Context, filter *dataplane.IPFilter, visit func(f flow, family byte, attributes []byte)) error {
 	const op = "list conntrack entries"
 	conn, err := nfnetlink.Dial()
 	if err != nil {
@@ -57,9 +78,7 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 			if f.started.IsZero() {
 				f.started = timestampsSince
 			}
-			if ip, ok := f.matchIP(filter); ok {
-				visit(f.newEntry(ip, family, extractKey(attributes)))
-			}
+			visit(f, family, attributes)
 			return nil
 		})
 	}

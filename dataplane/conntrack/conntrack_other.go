@@ -13,6 +13,11 @@ func (*Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) 
 	return dataplane.ErrUnsupported
 }
 
+// ReadDNAT returns dataplane.ErrUnsupported on this platform.
+func (*Table) ReadDNAT(context.Context, *dataplane.IPFilter, func(dataplane.Entry, uint8, uint16)) error {
+	return dataplane.ErrUnsupported
+}
+
 // Remove reports every entry as unsupported on this platform.
 func (*Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	return dataplane.FailAll(len(entries), dataplane.ErrUnsupported)

@@ -1,0 +1,242 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+// TargetName is the name under which a Collector reports.
+const TargetName = "service-backends"
+
+const (
+	// The pause after a sweep is cooldownFactor times as long as its table dump, but at least a second.
+	cooldownFactor = 15
+	// recheckInterval is the longest delay before an IP with entries, or the state of the table, is checked again.
+	recheckInterval = 5 * time.Minute
+	// lookupTimeout limits all pod lookups of one sweep.
+	lookupTimeout = 10 * time.Second
+	// maxEntries bounds the memory of a sweep. Beyond it, each further IP gets one entry.
+	maxEntries = 10000
+)
+
+// Table is the part of conntrack.Table that a Collector uses.
+type Table interface {
+	ReadDNAT(ctx context.Context, filter *dataplane.IPFilter, visit func(e dataplane.Entry, protocol uint8, port uint16)) error
+	Remove(context.Context, []dataplane.Entry) []dataplane.Outcome
+}
+
+// Collector removes the connections to the dead backends among those that have left an Index. All fields except Recorder
+// are required.
+type Collector struct {
+	Index       *Index
+	Table       Table
+	GracePeriod time.Duration // how long an IP must be absent from all slices
+	Enforce     bool
+	// GetPod reads the UID and phase of the pod with the given name from the API server. It returns nil only if the API
+	// server confirms that there is none.
+	GetPod func(context.Context, podip.PodRef) (*podip.Pod, error)
+	// NodePods returns the pods on this node.
+	NodePods  func() []podip.Pod
+	Recorder  scrub.Recorder
+	OnReports func(reports []scrub.TargetReport, took time.Duration)
+	Log       *zap.Logger
+}
+
+// Run sweeps until ctx is canceled.
+func (c *Collector) Run(ctx context.Context) {
+	var reportedAt time.Time
+	reportedErr := errNotListed // a start is not worth a report
+	for pause := time.Second; sleep.For(ctx, pause) == nil; {
+		pause = time.Second
+		start := time.Now()
+		due, err := c.Index.due(c.GracePeriod)
+		upToDate := errors.Is(err, reportedErr) && (err != nil || start.Sub(reportedAt) < recheckInterval)
+		if len(due) == 0 && upToDate {
+			continue
+		}
+		reportedAt, reportedErr = start, err
+
+		report := scrub.TargetReport{Target: TargetName, State: v1alpha1.OK, SweptIPs: map[netip.Addr]bool{}}
+		if err == nil {
+			var entries map[netip.Addr][]dataplane.Entry
+			var truncated bool
+			entries, truncated, err = c.read(ctx, due)
+			pause = min(max(cooldownFactor*time.Since(start), time.Second), recheckInterval)
+			if err == nil {
+				c.sweep(ctx, due, entries, truncated, &report)
+			}
+		}
+		if ctx.Err() != nil && len(report.Findings) == 0 {
+			return
+		}
+		if tableErr, ok := errors.AsType[*dataplane.TableError](err); ok {
+			report.State, report.Message = tableErr.State, tableErr.Message
+		} else if err != nil {
+			report.State, report.Message = v1alpha1.Unavailable, err.Error()
+		}
+		c.OnReports([]scrub.TargetReport{report}, time.Since(start))
+	}
+}
+
+// read returns the connections to the former backends, except for those that are known to have begun after they left.
+func (c *Collector) read(
+	ctx context.Context, due map[netip.Addr]*departure,
+) (entries map[netip.Addr][]dataplane.Entry, truncated bool, err error) {
+	filter := dataplane.NewIPFilter()
+	for ip := range due {
+		filter.Add(ip)
+	}
+	entries = map[netip.Addr][]dataplane.Entry{}
+	count := 0
+	err = c.Table.ReadDNAT(ctx, filter, func(e dataplane.Entry, protocol uint8, port uint16) {
+		served := func(b formerBackend) bool {
+			return slices.Contains(b.ports, Port{Protocol: protocol, Number: port}) && e.Connection.Started.Before(b.heldUntil)
+		}
+		if !slices.ContainsFunc(due[e.IP].backends, served) {
+			return
+		}
+		if count++; count <= maxEntries || len(entries[e.IP]) == 0 {
+			entries[e.IP] = append(entries[e.IP], e)
+		}
+	})
+	return entries, count > maxEntries, err
+}
+
+// sweep decides on the entries, removes the stale ones, and schedules another check of the IPs that still have any.
+func (c *Collector) sweep(
+	ctx context.Context, due map[netip.Addr]*departure, entries map[netip.Addr][]dataplane.Entry, truncated bool, report *scrub.TargetReport,
+) {
+	lookupCtx, cancel := context.WithTimeout(ctx, deadline.Of(lookupTimeout))
+	defer cancel()
+	decisions := map[netip.Addr]verdict.Decision{}
+	for ip := range entries {
+		decisions[ip] = c.checkPods(lookupCtx, due[ip])
+	}
+
+	// The lookups took time, so everything that is read from a cache comes after them.
+	nodePods := c.NodePods()
+	for ip, pods := range decisions {
+		d := due[ip]
+		if !c.Index.isAbsent(d) {
+			delete(due, ip) // the next call of Index.due deals with it
+			continue
+		}
+		for _, e := range entries[ip] {
+			finding := scrub.Finding{Entry: e, Decision: decideEntry(&e, pods, nodePods), Pod: d.lastPod()}
+			if pods.Verdict != verdict.Remove { // there is no release, and one entry is enough to say why
+				report.Findings = append(report.Findings, finding)
+				break
+			}
+			finding.Since, finding.ReleaseReason = d.since, pods.Reason
+			report.Findings = append(report.Findings, finding)
+		}
+	}
+	if c.Enforce && ctx.Err() == nil {
+		c.remove(ctx, report.Findings)
+	}
+
+	now := time.Now()
+	retryAt := map[netip.Addr]time.Time{}
+	for i := range report.Findings {
+		switch f := &report.Findings[i]; {
+		case !c.Enforce || f.Verdict != verdict.Remove:
+			retryAt[f.IP] = now.Add(min(now.Sub(due[f.IP].since), recheckInterval)) // doubles with each check
+		case truncated && retryAt[f.IP].IsZero():
+			retryAt[f.IP] = now
+		}
+	}
+	for ip, d := range due {
+		report.SweptIPs[ip] = true
+		c.Index.settle(d, retryAt[ip], decisions[ip])
+	}
+}
+
+// checkPods returns Remove if all pods under which the IP was listed are gone. If one is not, the connections may be its own.
+func (c *Collector) checkPods(ctx context.Context, d *departure) verdict.Decision {
+	decision := d.released
+	if decision.Verdict == verdict.Remove {
+		return decision // a pod does not come back
+	}
+	checked := map[podip.PodRef]bool{}
+	for _, b := range d.backends {
+		if checked[b.pod] {
+			continue
+		}
+		checked[b.pod] = true
+		current, err := c.GetPod(ctx, b.pod)
+		if decision = decidePod(b.pod, current, err); decision.Verdict != verdict.Remove {
+			break
+		}
+	}
+	return decision
+}
+
+// decidePod returns Remove if the pod is gone. current and err are the results of Collector.GetPod.
+func decidePod(pod podip.PodRef, current *podip.Pod, err error) verdict.Decision {
+	subject := "Service backend " + pod.String()
+	switch {
+	case err != nil:
+		return verdict.Keep.Because(verdict.Unconfirmed, "cannot confirm that "+subject+" is gone: "+err.Error())
+	case current == nil || current.UID != pod.UID:
+		return verdict.Remove.Because(verdict.PodNotFound, subject+" was deleted")
+	case current.IsTerminal():
+		return verdict.Remove.Because(verdict.PodFinished, subject+" has finished")
+	}
+	return verdict.Keep.Because(verdict.IPInUse, subject+" left the EndpointSlices, but still exists")
+}
+
+// decideEntry decides on a connection, given the decision on the pods under which its backend was listed.
+func decideEntry(e *dataplane.Entry, pods verdict.Decision, nodePods []podip.Pod) verdict.Decision {
+	if pods.Verdict != verdict.Remove {
+		return pods
+	}
+	// A host port is also DNAT, to a pod that needs no slice. Without this rule, a forged slice could reset its connections.
+	if i := slices.IndexFunc(nodePods, func(p podip.Pod) bool { return p.HasIP(e.IP) }); i >= 0 {
+		return verdict.Keep.Because(verdict.IPInUse, "pod "+nodePods[i].String()+" on this node holds the IP")
+	}
+	if e.Connection.Started.IsZero() {
+		return verdict.Keep.Because(verdict.AgeUnknown, pods.Message+", but the connection has no timestamp")
+	}
+	return pods
+}
+
+// remove removes the entries whose verdict is Remove, and updates findings in place.
+func (c *Collector) remove(ctx context.Context, findings []scrub.Finding) {
+	var stale []*scrub.Finding
+	var entries []dataplane.Entry
+	for i := range findings {
+		if f := &findings[i]; f.Verdict == verdict.Remove {
+			stale, entries = append(stale, f), append(entries, f.Entry)
+		}
+	}
+	if len(stale) == 0 {
+		return
+	}
+
+	var outcomes []dataplane.Outcome
+	if err := c.Recorder.LogRemovals(c.Log, TargetName, stale); err != nil {
+		outcomes = dataplane.FailAll(len(stale), fmt.Errorf("failed to log the removal: %w", err))
+	} else {
+		outcomes = c.Table.Remove(context.WithoutCancel(ctx), entries) // so that every outcome is known
+	}
+	for i, outcome := range outcomes {
+		stale[i].Removed = outcome.Result == dataplane.Removed
+		if outcome.Err != nil {
+			stale[i].Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: "+outcome.Err.Error())
+		}
+	}
+}
