@@ -3,19 +3,16 @@ package kernel
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-func TestMain(m *testing.M) {
-	framework.ExtendDeadlines()
-	m.Run()
-}
+func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
 // webPod is the only pod that listPolicies serves. It has the labels app=web and tier=front.
 var webPod = podip.PodRef{Namespace: "ns", Name: "web", UID: "uid"}
