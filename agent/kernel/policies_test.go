@@ -9,6 +9,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
