@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/tools/record"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -54,6 +55,26 @@ func TestRemovalEvents(t *testing.T) {
 		expect()
 		events.count(removalReports("backend", entryCounts{removed: 1}))
 		expect("1 from backend")
+	})
+}
+
+func TestStoppingReportsRemainingRemovals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		recorder := record.NewFakeRecorder(10)
+		cleaner, err := New(Options{Events: recorder, OnReports: func([]scrub.TargetReport, time.Duration) {}})
+		framework.Equal(t, err, nil)
+		ctx, stop := context.WithCancel(t.Context())
+		go cleaner.removals.run(ctx)
+		for range 2 {
+			cleaner.OnReports(removalReports("backend", entryCounts{removed: 1}), 0)
+			synctest.Wait()
+		}
+		framework.Equal(t, len(recorder.Events), 1)
+
+		stop()
+		cleaner.Config = &config.Kernel{}
+		cleaner.Run(ctx)
+		framework.Equal(t, len(recorder.Events), 2)
 	})
 }
 

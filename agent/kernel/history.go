@@ -25,10 +25,10 @@ type ReleaseHistory struct {
 	order    []releaseKey               // oldest first; guarded by mu
 }
 
-// ReleasedIP describes an IP released by a pod on this node and the state of its kernel table entries.
+// ReleasedIP describes a released IP and the state of its kernel table entries.
 type ReleasedIP struct {
 	IP      string            `json:"ip"`      // the released IP
-	Pod     podip.PodRef      `json:"pod"`     // the pod that released the IP
+	Pod     podip.PodRef      `json:"pod"`     // the pod that released the IP; empty for a leaked reservation
 	Since   time.Time         `json:"since"`   // when the release was observed
 	Reason  string            `json:"reason"`  // why the IP was released
 	Pending bool              `json:"pending"` // whether entries may remain in a table

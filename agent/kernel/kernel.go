@@ -57,9 +57,10 @@ type Options struct {
 // concurrently with Run.
 type Cleaner struct {
 	Options
-	pods     *podClient
-	removals *removalEvents
-	scrubber atomic.Pointer[scrub.Scrubber] // nil until Run has loaded the journal
+	pods         *podClient
+	removals     *removalEvents
+	scrubber     atomic.Pointer[scrub.Scrubber]      // nil until Run has loaded the journal
+	reservations atomic.Pointer[hostlocal.Collector] // nil unless it runs
 }
 
 // New creates a Cleaner. Call Run to start it. If options.Config is nil, the Cleaner does nothing.
@@ -151,7 +152,9 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		wg.Go(func() { logged.checkConnection(ctx) })
 		sandboxes = logged
 		if slices.Contains(c.Config.TargetNames(runtime.GOOS), hostlocal.TargetName) {
-			wg.Go(func() { c.newReservationCollector(client).Run(ctx, c.OnReports) })
+			collector := c.newReservationCollector(client)
+			c.reservations.Store(collector)
+			wg.Go(func() { collector.Run(ctx, c.OnReports) })
 		}
 	}
 
@@ -254,7 +257,11 @@ func (c *Cleaner) Pending() []podip.Release {
 	if scrubber == nil {
 		return nil
 	}
-	return append(scrubber.Releases(), c.pods.slices.index.Releases()...)
+	releases := append(scrubber.Releases(), c.pods.slices.index.Releases()...)
+	if collector := c.reservations.Load(); collector != nil {
+		releases = append(releases, collector.Releases()...)
+	}
+	return releases
 }
 
 // Tombstones returns the number of removed entries that may still have to be restored, by target name. It returns nil

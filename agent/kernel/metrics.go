@@ -109,7 +109,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) { c.collect(ch) }
 // their IP. It calls listReleases on each scrape.
 func NewKeptCollector(listReleases func() []ReleasedIP) prometheus.Collector {
 	desc := prometheus.NewDesc("unstale_kernel_kept_entries",
-		"Kernel table entries currently kept for IPs released on this node, by reason.",
+		"Kernel table entries currently kept for released IPs, by reason.",
 		[]string{"target", "reason"}, nil)
 	return &collector{desc: desc, collect: func(ch chan<- prometheus.Metric) {
 		type series struct{ target, reason string }

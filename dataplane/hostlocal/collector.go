@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
@@ -23,7 +24,7 @@ const (
 	GracePeriod = 10 * time.Minute
 )
 
-// Collector finds and removes leaked reservations. It is not safe for concurrent use.
+// Collector finds and removes leaked reservations. Only Releases is safe for concurrent use.
 type Collector struct {
 	// Networks are the directories of the networks. Only the kubelet's runtime may use them.
 	Networks []string
@@ -40,6 +41,15 @@ type Collector struct {
 	LogRemovals func([]*scrub.Finding) error
 
 	unusedSince map[reservation]time.Time // as of the last check
+	releases    atomic.Pointer[[]podip.Release]
+}
+
+// Releases returns the unused reservations that the last check has left in place. Their pods are unknown.
+func (c *Collector) Releases() []podip.Release {
+	if releases := c.releases.Load(); releases != nil {
+		return *releases
+	}
+	return nil
 }
 
 // Run checks the networks every GracePeriod until ctx is canceled.
@@ -76,6 +86,14 @@ func (c *Collector) Check(ctx context.Context, now time.Time) scrub.TargetReport
 	if err, failed := errors.AsType[*dataplane.TableError](dataplane.JoinErrors(errs)); failed {
 		report.State, report.Message = err.State, err.Message
 	}
+
+	var releases []podip.Release
+	for _, f := range report.Findings {
+		if !f.Since.IsZero() && !f.Removed {
+			releases = append(releases, podip.Release{IP: f.IP, Reason: f.ReleaseReason, Since: f.Since})
+		}
+	}
+	c.releases.Store(&releases)
 	return report
 }
 

@@ -161,6 +161,9 @@ func TestRule(t *testing.T) {
 				framework.Equal(t, finding.Removed, tc.removed)
 			}
 			framework.Equal(t, reason, tc.reason)
+			if tc.reason == verdict.SandboxNotFound {
+				framework.Equal(t, len(f.Releases()) == 0, tc.removed)
+			}
 		})
 	}
 }

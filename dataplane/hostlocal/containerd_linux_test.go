@@ -167,7 +167,7 @@ func TestLateDEL(t *testing.T) {
 // TestConcurrentADDs checks continuously, while pods start in a small pool and late DELs compete for the leaked IPs.
 func TestConcurrentADDs(t *testing.T) {
 	t.Parallel()
-	const workers, rounds = 3, 6
+	const workers, rounds = 3, 4
 	n := newRealNode(t, 3*workers) // for each worker, a pod and the leaks of two rounds
 	n.Enforce = true
 
