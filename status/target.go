@@ -44,43 +44,41 @@ const (
 	DeletesPerSecond = 20
 )
 
-// Target describes a resource that holds per-node state. A target of entries sets paths, and removes items from maps or
-// lists in shared resources. A target of objects sets nodeName, and deletes objects that each belong to one node.
+// Target describes a resource that holds per-node state. A target of entries sets paths, and a target of objects sets
+// nodeName.
 type Target struct {
-	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
-	// Required in a file. In Go, it defaults to the plural name of the resource.
+	// Name is a unique DNS label for logs, metrics and reports. A file requires it, and in Go it defaults to the
+	// resource's name.
 	Name string `json:"name"`
 	// Resource is the API resource that holds the state. Required.
 	Resource schema.GroupVersionResource `json:"resource"`
-	// Namespace limits the target to one namespace. Leave it empty for a cluster-scoped resource. Defaults to all
-	// namespaces.
+	// Namespace limits the target to one namespace. Leave it empty for all namespaces, or for a cluster-scoped
+	// resource.
 	Namespace string `json:"namespace,omitempty"`
-	// Trusted declares that every name that the target finds is a node name. If false, only names that were observed as
-	// Nodes are removed. Defaults to false.
+	// Trusted declares that every name that the target finds is a node name. Otherwise, only names that were observed
+	// as Nodes are removed.
 	Trusted bool `json:"trusted,omitempty"`
-	// Mode is Enforce or Report. In a file, it defaults to Enforce, which leaves the decision to the top-level mode. In
-	// Go, it defaults to Report. Must be Report for Pods, PersistentVolumes, PersistentVolumeClaims and VolumeAttachments,
-	// and for their finalizers.
+	// Mode is Report, the default in Go, or Enforce, the default in a file, where the top-level mode then decides. It
+	// must be Report if the target could delete Pods, PersistentVolumes, PersistentVolumeClaims or VolumeAttachments.
 	Mode Mode `json:"mode,omitempty"`
-	// GracePeriod is how long an entry or object must be stale before it is removed. Must be between 1s and 1h.
-	// Defaults to the file's top-level value, or in Go to one minute.
+	// GracePeriod is how long an item must be stale before it is removed, from 1s to 1h. Defaults to the file's
+	// top-level value, or in Go to 1m.
 	GracePeriod time.Duration `json:"gracePeriod,omitempty"`
 
-	// Paths locates the maps and lists that hold the entries. A node's entries are removed from all paths in one
-	// write, so the paths must not overlap, and must be either all in the status or all in the metadata. Required for
-	// entries.
+	// Paths locates the maps and lists that hold the entries. They must not overlap, and must be all in the status or
+	// all in the metadata.
 	Paths []document.EntryPath `json:"paths,omitempty"`
-	// Names limits a target of entries to the resources with these names. Must not be an empty list. Defaults to all
-	// names.
+	// Names limits a target of entries to the resources with these names. Omit it for all names, because an empty list
+	// is invalid.
 	Names []string `json:"names,omitempty"`
-	// ClearOnStop removes a node's entries whenever the unstale agent on that node stops, including for a restart. Use
-	// it only if their writer refreshes them periodically. Requires paths in the status. Defaults to false.
+	// ClearOnStop removes a node's entries from the status whenever its unstale agent stops, even for a restart. Use it
+	// only if their writer refreshes them periodically.
 	ClearOnStop bool `json:"clearOnStop,omitempty"`
 
 	// Objects is nil for a target of entries.
 	*Objects
-	// LabelSelector limits the target to matching objects, in the syntax of `kubectl --selector`. In a file, only a
-	// target of objects can set it. Defaults to all objects.
+	// LabelSelector limits the target to matching objects, as in `kubectl --selector`. In a file, only a target of
+	// objects can set it.
 	LabelSelector string `json:"labelSelector,omitempty"`
 
 	// ReportOnly marks a target that is never enforced. The items of deleted nodes are Blocked instead of Stale.
@@ -99,16 +97,14 @@ type Target struct {
 
 // Objects holds the settings of a target of per-node objects.
 type Objects struct {
-	// NodeName locates the node name in an object. Required for objects. The resource must not be Nodes.
+	// NodeName locates the node name in an object, which must not be a Node.
 	NodeName NodeNameSource `json:"nodeName"`
-	// MatchAnnotations limits the target to the objects that have all of these annotations, with these values. Use it if
-	// no label tells which objects belong to Nodes.
+	// MatchAnnotations limits the target to the objects that have all of these annotations and values.
 	MatchAnnotations map[string]string `json:"matchAnnotations,omitempty"`
-	// KeepIfAnnotated is the key of an annotation that protects an object from deletion, whatever its value.
+	// KeepIfAnnotated names an annotation that protects an object, whatever its value.
 	KeepIfAnnotated string `json:"keepIfAnnotated,omitempty"`
-	// IgnoreOwnerKinds lists kinds of owners that outlive nodes, such as {group: ceph.rook.io, kind: CephCluster}. An
-	// owner of these kinds does not protect an object from deletion, but any other owner still does. Such an owner usually
-	// has other dependents too, so labelSelector must have an = or in requirement.
+	// IgnoreOwnerKinds lists the owners, such as {group: ceph.rook.io, kind: CephCluster}, that outlive nodes and do
+	// not protect an object. It requires a labelSelector with = or in, to exclude their other dependents.
 	IgnoreOwnerKinds []metav1.GroupKind `json:"ignoreOwnerKinds,omitempty"`
 }
 
@@ -123,12 +119,11 @@ type NodeNameSource struct {
 	Name Flag `json:"name,omitempty"`
 	// Label is the key of the label that holds the node name.
 	Label string `json:"label,omitempty"`
-	// Field is the path of the field that holds the node name, such as spec.nodeName. In the metadata, only the name,
-	// the namespace, labels and annotations are supported, and metadata.ownerReferences.Node refers to the name of the
-	// owning Node.
+	// Field is the path of the node name, such as spec.nodeName. In the metadata, it can be the name, the namespace, a
+	// label, an annotation, or metadata.ownerReferences.Node for the owning Node.
 	Field document.FieldPath `json:"field,omitzero"`
-	// Pattern is an RE2 regular expression whose only capture group extracts the node name from the label, name or
-	// field. Objects that do not match are kept. If unset, the whole string is the node name.
+	// Pattern is an RE2 expression whose only capture group extracts the node name, which is otherwise the whole
+	// string. Objects that do not match are kept.
 	Pattern *regexp.Regexp `json:"pattern,omitempty"`
 }
 

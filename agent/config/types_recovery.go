@@ -6,7 +6,7 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
-// NodeRecovery configures tainting and deleting failed Nodes. The two actions are independent, and both are disabled by
+// NodeRecovery configures tainting and deleting failed Nodes. The two actions are independent, and both are off by
 // default.
 type NodeRecovery struct {
 	// Taint determines when a Node gets the node.kubernetes.io/out-of-service taint.
@@ -21,15 +21,13 @@ type NodeRecovery struct {
 
 // TaintPolicy determines when a Node gets the out-of-service taint.
 type TaintPolicy struct {
-	// After is how long the Node's Ready condition must be Unknown. Must be at least 1s.
-	// If unset, no Node is tainted.
+	// After is how long the Node's Ready condition must be Unknown, at least 1s. If unset, no Node is tainted.
 	After *metav1.Duration `json:"after,omitempty"`
-	// Confirm is the required evidence that the machine is no longer running. Infrastructure requires that its
-	// infrastructure object was deleted. Label also accepts the opt-in label, for Nodes without a known infrastructure
-	// object. Defaults to Infrastructure.
+	// Confirm is the evidence that the machine is off. Infrastructure, the default, requires that its infrastructure
+	// object was deleted, while Label also accepts prune.label on a Node without a known object.
 	Confirm Confirmation `json:"confirm"`
-	// NodeSelector limits tainting to Nodes with these labels. An empty map (`{}`) selects all Nodes. Control plane
-	// Nodes and the agent's own Node are never tainted. Defaults to prune.label with the value "true".
+	// NodeSelector limits tainting to Nodes with these labels, and `{}` selects all Nodes. Defaults to prune.label with
+	// the value "true".
 	NodeSelector map[string]string `json:"nodeSelector,omitzero"`
 }
 
@@ -46,23 +44,22 @@ const (
 
 // PrunePolicy determines when a Node is deleted.
 type PrunePolicy struct {
-	// After is how long the Node's Ready condition must be Unknown. Must be at least 1s, and
-	// longer than taint.after. If unset, no Node is deleted.
+	// After is how long the Node's Ready condition must be Unknown, at least 1s and longer than taint.after. If unset,
+	// no Node is deleted.
 	After *metav1.Duration `json:"after,omitempty"`
-	// Label is the key of the opt-in label. Only Nodes on which it is "true" are deleted. Defaults to
-	// unstale.dev/removable.
+	// Label is the label that must be "true" on a Node for it to be deleted. Defaults to unstale.dev/removable.
 	Label string `json:"label"`
-	// MinReadyEtcdMembers is the number of Nodes with the etcd role that must be Ready before any Node is tainted or
-	// deleted. Set it to 0 if no Node has that role. Defaults to 3, the smallest etcd cluster that tolerates a failure.
+	// MinReadyEtcdMembers is how many Nodes with the etcd role must be Ready before any Node is tainted or deleted. It
+	// defaults to 3, so set 0 if no Node has that role.
 	MinReadyEtcdMembers int `json:"minReadyEtcdMembers"`
-	// MaxUnhealthy is the percentage of unhealthy Nodes above which no Node is tainted or deleted. Must be between 1%
-	// and 100%. Defaults to 40%.
+	// MaxUnhealthy is the share of unhealthy Nodes above which no Node is tainted or deleted, from 1% to 100%. Defaults
+	// to 40%.
 	MaxUnhealthy Percent `json:"maxUnhealthy"`
 }
 
 // ClusterAPI locates the management cluster, which holds the Cluster API Machines.
 type ClusterAPI struct {
-	// Kubeconfig is the path of a kubeconfig file for the management cluster. Defaults to the agent's own cluster.
+	// Kubeconfig is the path of that cluster's kubeconfig. Defaults to the agent's own cluster.
 	Kubeconfig string `json:"kubeconfig"`
 }
 
@@ -74,8 +71,7 @@ type InfrastructureSource struct {
 	Namespace string `json:"namespace"`
 	// Match associates a Node with its object. Required.
 	Match InfrastructureMatch `json:"match"`
-	// Kubeconfig is the path of a kubeconfig file for the cluster that holds the objects. Defaults to the agent's own
-	// cluster.
+	// Kubeconfig is the path of a kubeconfig for the objects' cluster. Defaults to the agent's own cluster.
 	Kubeconfig string `json:"kubeconfig"`
 }
 

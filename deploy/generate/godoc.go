@@ -158,7 +158,7 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, nested s
 	switch e := expr.(type) {
 	case *ast.ArrayType:
 		markdown, nested = types.describeType(pkg, e.Elt)
-		return markdown + " list", nested
+		return markdown + " array", nested
 	case *ast.MapType:
 		markdown, nested = types.describeType(pkg, e.Value)
 		return markdown + " map", nested

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strings"
 	"text/template"
+	"unicode"
 )
 
 // pageTemplates holds the hand-written text of the reference pages. Each template receives its generated part as a string.
@@ -77,12 +78,13 @@ func metricsTable(exposition string) string {
 	return rows.String()
 }
 
-// wrap breaks a paragraph at spaces into lines of at most 120 bytes, and indents all but the first.
+// wrap breaks a paragraph at spaces into lines of about 120 bytes, and indents all but the first.
 func wrap(text, indent string) string {
 	var lines []string
 	line := ""
 	for word := range strings.FieldsSeq(text) {
-		if len(indent)+len(line)+1+len(word) > 120 {
+		// Markdown could mistake a number at the start of a line for a list item.
+		if len(indent)+len(line)+1+len(word) > 120 && !unicode.IsDigit(rune(word[0])) {
 			lines = append(lines, line)
 			line = ""
 		}

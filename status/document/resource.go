@@ -35,19 +35,18 @@ type Resource struct {
 
 // EntryPath locates a map or a list of per-node entries.
 type EntryPath struct {
-	// Path is a field path under status, such as status.nodes, or else metadata.annotations, metadata.labels or
+	// Path is a path under status, such as status.nodes, or metadata.annotations, metadata.labels or
 	// metadata.finalizers. Required.
 	Path FieldPath `json:"path"`
-	// NodeField is the path of the node name within each entry, such as nodeRef.name. Use "." (in Go, an empty path that
-	// is not nil) for the value of the entry itself. Defaults to the key in a map, and to the item in a list of strings.
+	// NodeField is the path of the node name within an entry, or "." (in Go, empty but not nil) for the entry's value.
+	// Defaults to the key in a map, and to the item in a list of strings.
 	NodeField FieldPath `json:"nodeField,omitzero"`
-	// Pattern is an RE2 regular expression whose only capture group extracts the node name from the key or field.
-	// Entries that do not match are kept. If unset, the whole string is the node name. Required for finalizers, and for
-	// labels and annotations without nodeField. It must then consist of ^, literal text around the capture group, and $,
-	// and must not match names that belong to Kubernetes.
+	// Pattern is an RE2 expression whose only capture group extracts the node name; entries that do not match are kept.
+	// Finalizers, and labels and annotations without nodeField, require one that is anchored with ^ and $, is literal
+	// outside the group, and matches none of Kubernetes' own names.
 	Pattern *regexp.Regexp `json:"pattern,omitempty"`
-	// Keys lists the labels or annotations whose value holds a node name. Required for labels and annotations with
-	// nodeField, and not allowed otherwise.
+	// Keys lists the labels or annotations whose value holds a node name. Only those with nodeField take it, and they
+	// require it.
 	Keys []string `json:"keys,omitempty"`
 }
 

@@ -20,7 +20,7 @@ type Help struct {
 // HelpSection groups the help for one kind of decision.
 type HelpSection struct {
 	Title string
-	// Description is Markdown text for the reference page. Blank lines separate its paragraphs.
+	// Description is a paragraph of Markdown for the reference page.
 	Description string
 	// Items lists the reasons in evaluation order. A reason appears more than once if several rules produce it.
 	Items []Help

@@ -3,15 +3,15 @@ package verdict
 // nodeHelp roughly follows the order of the checks in package noderecovery, which also declares most of these reasons.
 var nodeHelp = HelpSection{
 	Title:       "Nodes",
-	Description: "[Node recovery](../concepts/node-recovery.md) adds the out-of-service taint to failed Nodes and deletes them. The agent that does this is called the pruner.\n\nFor a Node whose Ready condition is Unknown, the pruner reports the first check that blocks an action. It decides separately whether to taint the Node and whether to delete it, so it can delete a Node that it refused to taint. If the pruner cannot carry out an action, it reports `Modified` or `Unconfirmed`.",
+	Description: "The pruner, the agent that performs node recovery, reports the first check that blocks an action. It can delete a Node that it refused to taint.",
 	Items: []Help{
 		{
 			Name: "DeletionInProgress", Verdict: "Keep",
-			Meaning: "The Node is already being deleted, or another client has just deleted it.",
+			Meaning: "The Node is already being deleted.",
 		},
 		{
 			Name: "NodeRecovered", Verdict: "Untaint",
-			Meaning: "The Node has been Ready for one minute, so the pruner removes the out-of-service taint that unstale added.",
+			Meaning: "The Node has been Ready for one minute, so the pruner removes its own taint.",
 		},
 		{
 			Name: "NodeReady", Verdict: "Keep",
@@ -19,97 +19,97 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "NodeNotReady", Verdict: "Keep",
-			Meaning: "The Node's Ready condition is False, so the kubelet is still running, or the Node has no such condition yet. Node recovery does not apply.",
-			Advice:  "To see why the Node is not ready, run `kubectl describe node`.",
+			Meaning: "The Node's Ready condition is False or missing, and recovery applies only to Unknown.",
+			Advice:  "Run `kubectl describe node`.",
 		},
 		{
 			Name: "RecoveryDisabled", Verdict: "Keep",
-			Meaning: "No recovery action is enabled for the Node. Either you have set neither `taint.after` nor `prune.after`, or the Node already has the out-of-service taint and deletion is not enabled for it.",
+			Meaning: "Neither `taint.after` nor `prune.after` is set, or the Node is already tainted and may not be deleted.",
 		},
 		{
 			Name: "KeptByAnnotation", Verdict: "Refuse",
-			Meaning: "The Node is excluded from recovery. It has the annotation `unstale.dev/keep: \"true\"`, or a label or annotation that excludes it from remediation by medik8s, Karpenter or NVSentinel.",
-			Advice:  "To allow recovery, remove the label or annotation named in the message.",
+			Meaning: "The Node has `unstale.dev/keep: \"true\"`, or opts out of remediation by medik8s, Karpenter or NVSentinel.",
+			Advice:  "To allow recovery, remove the marker in the message.",
 		},
 		{
 			Name: "ControlPlane", Verdict: "Refuse",
-			Meaning: "The Node has a control plane or etcd role label. unstale never taints or deletes these Nodes.",
-			Advice:  "Repair or replace the Node manually.",
+			Meaning: "unstale never taints or deletes a control plane or etcd Node.",
+			Advice:  "Repair or replace it manually.",
 		},
 		{
 			Name: "NotOptedIn", Verdict: "Refuse",
-			Meaning: "The Node is not opted in to recovery. The label that `prune.label` specifies is not set to `true` on the Node, or the Node does not match `taint.nodeSelector`.",
-			Advice:  "To allow recovery, add the labels named in the message to the Node.",
+			Meaning: "The Node lacks `prune.label`, or does not match `taint.nodeSelector`.",
+			Advice:  "To allow recovery, add the labels in the message.",
 		},
 		{
 			Name: "AgentRunning", Verdict: "Refuse",
-			Meaning: "The unstale agent on the node still responds, so the machine is running. The kubelet has stopped or cannot reach the API server.",
+			Meaning: "The node's unstale agent still responds, so the machine is running.",
 			Advice:  "Repair the kubelet, or restart or replace the machine.",
 		},
 		{
 			Name: "InsufficientMembers", Verdict: "Refuse",
-			Meaning: "At most half of the Ready Nodes have an agent that the pruner can reach. A network partition might have isolated the pruner, so it cannot tell which nodes have failed.",
-			Advice:  "Restore network connectivity between the agents. To find the cause, check the `unstale_gossip_problems_total` metric and the logs of the agents.",
+			Meaning: "The pruner reaches the agents of at most half of the Ready Nodes, so it might be isolated.",
+			Advice:  "Check the agents' logs, and restore the network between them.",
 		},
 		{
 			Name: "BelowThreshold", Verdict: "Keep",
-			Meaning: "The pruner has not yet observed the Node for the required time: `taint.after` or `prune.after` for an Unknown Node, one minute without a change to its Lease, or one minute to remove the taint from a Ready Node. The pruner polls the Leases of at most 20 Nodes at a time, so a Node also has this reason while it waits for its turn.",
+			Meaning: "The pruner has not yet observed the Node for `taint.after` or `prune.after`, or its idle Lease or its recovery for one minute.",
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Refuse",
-			Meaning: "A safety check failed or was inconclusive. The pruner cannot read the Node's Lease, list VolumeAttachments, read or update its state in the SweepReport, or confirm that the Node's machine was deleted.",
-			Advice:  "Resolve the error shown in the message, or delete the Node manually.",
+			Meaning: "The pruner cannot check the Node's Lease, volumes or machine, or cannot use the SweepReport.",
+			Advice:  "Resolve the error in the message.",
 		},
 		{
 			Name: "TooFewEtcdMembers", Verdict: "Refuse",
-			Meaning: "The number of Ready Nodes with the label `node-role.kubernetes.io/etcd` is less than `prune.minReadyEtcdMembers`.",
-			Advice:  "Restore the etcd Nodes. If your cluster does not use this label, set `prune.minReadyEtcdMembers: 0`.",
+			Meaning: "Fewer than `prune.minReadyEtcdMembers` Ready Nodes have the label `node-role.kubernetes.io/etcd`.",
+			Advice:  "Restore them, or set the field to 0 if your cluster does not use the label.",
 		},
 		{
 			Name: "TooManyUnhealthy", Verdict: "Refuse",
-			Meaning: "So many Nodes have failed that the control plane or the network might be the cause. Either no Node is Ready, or the Nodes that are unhealthy or deleted exceed `prune.maxUnhealthy` of the peak cluster size, or all Nodes in the Node's zone are unhealthy. The zone does not matter if it has only one Node, or if the Node's machine is confirmed deleted.",
-			Advice:  "Check for a shared cause, such as a network or zone outage. If you scaled the cluster down on purpose, reset the peak by clearing `status.recovery` in the SweepReport.",
+			Meaning: "No Node is Ready, the Node's whole zone is unhealthy, or unhealthy and deleted Nodes exceed `prune.maxUnhealthy` of the peak cluster size.",
+			Advice:  "Look for a shared cause, such as a network outage. After a deliberate scale-down, clear `status.recovery` in the SweepReport.",
 		},
 		{
 			Name: "Paused", Verdict: "Refuse",
-			Meaning: "Node recovery is paused, because the SweepReport has the annotation `unstale.dev/node-recovery-paused`.",
-			Advice:  "To resume node recovery, remove the annotation.",
+			Meaning: "The SweepReport has the annotation `unstale.dev/node-recovery-paused`.",
+			Advice:  "To resume, remove it.",
 		},
 		{
 			Name: "MachineExists", Verdict: "Refuse",
-			Meaning: "The Node's machine might be running, because its kubelet renewed the Node's Lease within the last minute, or because the object that represents the machine still exists.",
+			Meaning: "The machine might be running, because its Lease was just renewed or its infrastructure object exists.",
 			Advice:  "Repair the kubelet, or replace or delete the machine.",
 		},
 		{
 			Name: "NoInfrastructure", Verdict: "Refuse",
-			Meaning: "The pruner found no object that represents the Node's machine. `taint.confirm: Infrastructure` requires such an object.",
-			Advice:  "Use the `infrastructure` setting to specify which resource represents your machines. To taint Nodes that have no such resource, set `taint.confirm: Label`.",
+			Meaning: "No object represents the Node's machine, which `taint.confirm: Infrastructure` requires.",
+			Advice:  "Name your machines' resource in `infrastructure`, or set `taint.confirm: Label`.",
 		},
 		{
 			Name: "UnknownTimeoutExceeded", Verdict: "Taint",
-			Meaning: "The Node's Ready condition has been Unknown for at least `taint.after`, and all safety checks for the out-of-service taint have passed.",
+			Meaning: "The Node has been Unknown for `taint.after`, and all safety checks passed.",
 		},
 		{
 			Name: "VolumeAttached", Verdict: "Refuse",
-			Meaning: "A VolumeAttachment still refers to the Node, so the pruner does not delete the Node.",
-			Advice:  "Detach the volume, or add the out-of-service taint to the Node so that Kubernetes detaches it.",
+			Meaning: "A VolumeAttachment still refers to the Node, so it is not deleted.",
+			Advice:  "Once the machine is off, detach the volume, or add the out-of-service taint.",
 		},
 		{
 			Name: "RateLimited", Verdict: "Refuse",
-			Meaning: "Another Node was deleted less than one minute ago. The pruner waits that long between deletions.",
+			Meaning: "Another Node was deleted less than one minute ago.",
 		},
 		{
 			Name: "UnknownTimeoutExceeded", Verdict: "Prune",
-			Meaning: "The Node's Ready condition has been Unknown for at least `prune.after`, and all safety checks for deleting the Node have passed.",
+			Meaning: "The Node has been Unknown for `prune.after`, and all safety checks passed.",
 		},
 		{
 			Name: "Modified", Verdict: "Keep",
-			Meaning: "The pruner did not carry out the action, because the Node changed after the decision or an admission policy rejected the request. The pruner evaluates the Node again.",
+			Meaning: "The Node changed after the decision, or an admission policy rejected the action. The pruner decides again.",
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",
-			Meaning: "The pruner did not carry out the action, because a request failed or the action could not be logged.",
-			Advice:  "Resolve the error shown in the message. The pruner retries automatically.",
+			Meaning: "The action failed, or could not be logged.",
+			Advice:  "Resolve the error in the message. The pruner retries automatically.",
 		},
 	},
 }

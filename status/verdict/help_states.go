@@ -3,20 +3,20 @@ package verdict
 // stateHelp lists the values of v1alpha1.State in order of increasing severity.
 var stateHelp = HelpSection{
 	Title:       "Target states",
-	Description: "A state is the reason for the health of a target, or of the agents. The states are listed from least to most severe. Every state except `OK` comes with a message that gives the details. `OK` can have an informational message, for example if a configured path does not exist in any resource.",
+	Description: "A state explains the health of a target or of the agents. The states are listed from least to most severe.",
 	Items: []Help{
 		{
 			Name:    "OK",
-			Meaning: "The last sweep of the target completed without errors.",
+			Meaning: "The last sweep completed without errors.",
 		},
 		{
 			Name:    "NotInstalled",
-			Meaning: "The API server does not serve the target's resource in any version, for example because its CRD is not installed, or the kernel table does not exist. Agents start sweeping the target when it appears.",
+			Meaning: "The target's resource or kernel table does not exist. Agents sweep it when it appears.",
 		},
 		{
 			Name:    "Pending",
-			Meaning: "The agents that are currently responsible for the target have not swept all of it yet, or other agents are still joining.",
-			Advice:  "If the target stays in this state, check that the agents are running and ready.",
+			Meaning: "The target's owners have not swept all of it yet, or agents are still joining.",
+			Advice:  "If this lasts, check that the agents are ready.",
 		},
 		{
 			Name:    "NoAgents",
@@ -26,42 +26,42 @@ var stateHelp = HelpSection{
 		{
 			Name:    "ConfigurationRejected",
 			Meaning: "An agent rejected a configuration change, and still uses the previous configuration.",
-			Advice:  "Run `unstale validate FILE`, and correct the errors.",
+			Advice:  "Run `unstale validate FILE`.",
 		},
 		{
 			Name:    "NotSwept",
-			Meaning: "No owner has swept some or all of the target for longer than a change of owner takes.",
-			Advice:  "Check that all agents have the same configuration. For node recovery, check that a pruner is running.",
+			Meaning: "Some of the target has gone unswept for longer than a change of owner takes.",
+			Advice:  "Check that all agents have the same configuration and, for node recovery, that a pruner is running.",
 		},
 		{
 			Name:    "TooManyStale",
-			Meaning: "The share of stale entries, or of the Nodes that were deleted within an hour, exceeds `maxStale`. Agents delay the removals for one hour, so that you can intervene if the Nodes were deleted by mistake.",
-			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries without waiting, run `unstale sweep`.",
+			Meaning: "The share of stale entries, or of Nodes deleted within an hour, exceeds `maxStale`, so agents hold the removals for one hour.",
+			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries now, run `unstale sweep`.",
 		},
 		{
 			Name:    "Invalid",
-			Meaning: "The configuration of the target does not match the resource or kernel table. For example, the API server serves the resource only in another version.",
-			Advice:  "Correct the configuration of the target as described in the message.",
+			Meaning: "The target does not match its resource or kernel table, for example in its API version.",
+			Advice:  "Correct the target as the message describes.",
 		},
 		{
 			Name:    "Unavailable",
-			Meaning: "A request to the API server or the kernel failed or timed out. unstale tries again in the next sweep.",
-			Advice:  "If the target stays in this state, resolve the error shown in the message.",
+			Meaning: "A request to the API server or the kernel failed, and the next sweep tries again.",
+			Advice:  "If this lasts, resolve the error in the message.",
 		},
 		{
 			Name:    "Forbidden",
-			Meaning: "The API server rejected a request during authorization or admission control, or the agent does not have the privileges to access a kernel table.",
-			Advice:  "Grant the permission named in the message, or change the admission policy to allow the request.",
+			Meaning: "Authorization or admission control rejected a request, or the agent may not access a kernel table.",
+			Advice:  "Grant the permission in the message, or change the admission policy.",
 		},
 		{
 			Name:    "NoEligibleAgents",
-			Meaning: "No agent can be elected, because the agents cannot read Nodes or write their logs.",
-			Advice:  "Resolve the error shown in the message.",
+			Meaning: "No agent can be elected, because none can read Nodes and write its log.",
+			Advice:  "Resolve the error in the message.",
 		},
 		{
 			Name:    "AgentsUnreachable",
 			Meaning: "Expected agents are not gossip members.",
-			Advice:  "Check that the agents are running, that the gossip port is open between all nodes, and that all agents have the same key.",
+			Advice:  "Check that they are running, have the same key, and can reach each other's gossip port.",
 		},
 	},
 }
