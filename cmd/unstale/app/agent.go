@@ -34,14 +34,18 @@ func newAgentCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "agent",
 		Short: "Run the node agent",
-		Long: `Run the agent of one node. Agents discover each other through gossip, and elect an owner for each resource.
+		Long: `Run the agent of one node. Agents discover each other through gossip, and elect
+an owner for each resource.
 
-The configuration file is reloaded when it changes. An invalid change is reported and ignored.
+The configuration file is reloaded when it changes. An invalid change is
+reported and ignored.
 
-On SIGTERM or SIGINT, the agent clears its own entries and exits within 56 seconds. A second signal exits immediately.
-The exit code is 1 if the agent failed, 2 for invalid flags or configuration, and 4 if its entries were not cleared.`,
+On SIGTERM or SIGINT, the agent clears its own entries and exits within 56
+seconds. A second signal exits immediately. The exit code is 1 if the agent
+failed, 2 for invalid flags or configuration, and 4 if its entries were not
+cleared.`,
 		Example: `  unstale agent --config /etc/unstale/unstale.yaml
-  unstale agent --config unstale.yaml --node worker-1 --log-format console --log-level debug`,
+  unstale agent --config unstale.yaml --node worker-1 --log-format console`,
 		Args: cobra.NoArgs,
 		RunE: o.run,
 	}

@@ -14,10 +14,11 @@ func newCRDCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "crd",
 		Short: "Print the SweepReport CRD and the default SweepReport",
-		Long: `Print the SweepReport CustomResourceDefinition, and the SweepReport that agents use unless report.name is set.
+		Long: `Print the SweepReport CustomResourceDefinition, and the SweepReport that agents
+use unless report.name is set.
 
-The API server accepts the second object only after the CRD is established, so apply twice. Agents also work without a
-SweepReport, and log that it is missing.`,
+The API server accepts the second object only after the CRD is established, so
+apply twice. Agents also work without a SweepReport, and log that it is missing.`,
 		Example: `  unstale crd | kubectl apply -f -
   kubectl wait --for condition=Established crd/sweepreports.unstale.dev
   unstale crd | kubectl apply -f -`,

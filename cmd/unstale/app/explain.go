@@ -14,8 +14,9 @@ func newExplainCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "explain [REASON]",
 		Short: "Explain a reason or a target state",
-		Long: `Explain a reason or a target state that appears in a plan, a log, a metric or an Event, and what to do about it.
-Without an argument, list all reasons and states.`,
+		Long: `Explain a reason or a target state that appears in a plan, a log, a metric or an
+Event, and what to do about it. Without an argument, list all reasons and
+states.`,
 		Example: `  unstale explain TooManyStale
   unstale explain`,
 		Args: cobra.MaximumNArgs(1),

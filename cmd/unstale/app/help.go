@@ -2,8 +2,16 @@ package app
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
+)
+
+// compactUsage edits cobra's usage template to wrap flags at 80 columns, and to list the global flags only for the root.
+var compactUsage = strings.NewReplacer(
+	".LocalFlags.FlagUsages ", ".LocalFlags.FlagUsagesWrapped 80 ",
+	"Global Flags:\n{{.InheritedFlags.FlagUsages | trimTrailingWhitespaces}}",
+	`Use "{{.Root.CommandPath}} --help" for global flags, such as --context and -n.`,
 )
 
 // groupCommands arranges the subcommands in --help. Those without a group are listed as additional commands.

@@ -24,11 +24,13 @@ func newInitCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init RESOURCE",
 		Short: "Generate a configuration for a resource without a preset",
-		Long: `Search a custom resource for node names, and print a configuration for the locations that have them. Its comments
-list the names without a Node. They are only possibly stale: they could be the nodes of another cluster, or
-history that is kept on purpose. The targets are therefore never trusted.
+		Long: `Search a custom resource for node names, and print a configuration for the
+locations that have them. Its comments list the names without a Node. They are
+only possibly stale: they could be the nodes of another cluster, or history that
+is kept on purpose. The targets are therefore never trusted.
 
---namespace and --selector limit the search, but not the generated targets. This command changes nothing.`,
+--namespace and --selector limit the search, but not the generated targets. This
+command changes nothing.`,
 		Example: `  unstale init gpupools.acme.io >unstale.yaml
   unstale plan --config unstale.yaml`,
 		Args: cobra.ExactArgs(1),

@@ -13,16 +13,18 @@ func newKeygenCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "keygen",
 		Short: "Generate a gossip encryption key",
-		Long: `Print a file for gossip.keyFile with one key: 32 random bytes in base64. All agents in a cluster need the same file.
+		Long: `Print a file for gossip.keyFile with one key: 32 random bytes in base64. All
+agents in a cluster need the same file.
 
-Agents encrypt with the first key, decrypt with any key, and reload the file when it changes. To rotate a key, take
-these steps, and wait after each one until all agents report the same hash of their keys:
+Agents encrypt with the first key, decrypt with any key, and reload the file
+when it changes. To rotate a key, take these steps, and wait after each one
+until all agents report the same hash of their keys:
 
   1. Append the new key as the last line.
   2. Move it to the first line.
   3. Remove the old key.`,
 		Example: `  unstale keygen >gossip.key
-  kubectl create secret generic unstale-gossip --namespace kube-system --from-file gossip.key`,
+  kubectl create secret generic gossip-keys -n unstale --from-file gossip.key`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			today := time.Now().UTC().Format(time.DateOnly)

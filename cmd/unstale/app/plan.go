@@ -52,13 +52,15 @@ func newPlanCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "plan [PRESET|TARGET|RESOURCE]...",
 		Short: "Show what would be removed, and why the rest is kept",
-		Long: `Show what would be removed if nothing changed for a grace period. This command changes nothing.
+		Long: `Show what would be removed if nothing changed for a grace period. This command
+changes nothing.
 
-By default, it evaluates all presets whose resources are installed, or all targets of --config. A resource without a
-preset is searched for node names.
+By default, it evaluates all presets whose resources are installed, or all
+targets of --config. A resource without a preset is searched for node names.
 
-If --config enables nodeRecovery, the plan includes the earliest action for each unhealthy Node. It assumes that the
-Node's agent is down and that its Lease is not renewed, which only agents can verify.
+If --config enables nodeRecovery, the plan includes the earliest action for each
+unhealthy Node. It assumes that the Node's agent is down and that its Lease is
+not renewed, which only agents can verify.
 
 The exit code is 1 if a target could not be evaluated completely.`,
 		Example: `  unstale plan

@@ -33,8 +33,9 @@ func newPresetsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "presets [NAME]",
 		Short: "List the built-in presets, or print one",
-		Long: `List the built-in presets. With NAME, print that preset as a configuration file, or with --rbac the roles that
-sweeping it requires. With --rbac and --read-only, print one ClusterRole that can read the resources of all presets.`,
+		Long: `List the built-in presets. With NAME, print that preset as a configuration file,
+or with --rbac the roles that sweeping it requires. With --rbac and --read-only,
+print one ClusterRole that can read the resources of all presets.`,
 		Example: `  unstale presets
   unstale presets nri-plugins
   unstale presets nri-plugins --rbac | kubectl apply -f -`,

@@ -178,5 +178,6 @@ Without a command, it runs the scan, which changes nothing.`
 		newKeygenCommand(),
 	)
 	groupCommands(root)
+	root.SetUsageTemplate(compactUsage.Replace(root.UsageTemplate()))
 	return root
 }

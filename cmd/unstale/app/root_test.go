@@ -59,6 +59,21 @@ func TestUsage(t *testing.T) {
 	}
 }
 
+func TestHelpFitsTerminal(t *testing.T) {
+	t.Parallel()
+	commandLines := [][]string{{"--help"}, {"kernel", "plan", "--help"}, {"explain"}, {"explain", "UnknownName"}}
+	for _, cmd := range newRootCommand(BuildInfo{}, "unstale").Commands() {
+		commandLines = append(commandLines, []string{cmd.Name(), "--help"})
+	}
+	for _, args := range commandLines {
+		for line := range strings.SplitSeq(runCLI(t, args...).expect(t, exitOK).stdout, "\n") {
+			if len(line) > 80 {
+				t.Errorf("%v prints a line of %d columns: %s", args, len(line), line)
+			}
+		}
+	}
+}
+
 // TestKubectlPlugin verifies that the binary adapts to the names under which kubectl runs it.
 func TestKubectlPlugin(t *testing.T) {
 	// As a plugin, its help shows the kubectl command.

@@ -24,9 +24,11 @@ func newStatusCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status [NAME]",
 		Short: "Show the health of the agents and their targets",
-		Long: `Summarize the SweepReport that the agents maintain. NAME is required only if the cluster has more than one.
+		Long: `Summarize the SweepReport that the agents maintain. NAME is required only if the
+cluster has more than one.
 
-The health is Healthy, Degraded or Unknown. It says whether the agents work, not whether they found stale state.`,
+The health is Healthy, Degraded or Unknown. It says whether the agents work, not
+whether they found stale state.`,
 		Example: `  unstale status
   unstale status --exit-code -o json`,
 		Args: cobra.MaximumNArgs(1),

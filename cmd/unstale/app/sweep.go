@@ -47,26 +47,27 @@ func newSweepCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sweep [PRESET|TARGET|RESOURCE]...",
 		Short: "Remove stale entries and objects, after confirmation",
-		Long: `Print a plan, ask for confirmation, wait for the grace period, and remove the approved entries and objects.
+		Long: `Print a plan, ask for confirmation, wait for the grace period, and remove the
+approved items that are still stale and unchanged. Each removal is first saved
+to an undo file. This command needs no agents, and is safe to interrupt and
+repeat.
 
-Each item is verified again before its removal. Items that become stale or change after the plan is printed are
-skipped. Each removal is first saved to an undo file. This command needs no agents, and is safe to interrupt and repeat.
+By default, it sweeps all presets whose resources are installed, or all targets
+of --config, which must then set "mode: Enforce". A target whose own grace
+period exceeds 5 minutes is skipped unless you name it.
 
-By default, it sweeps all presets whose resources are installed, or all targets of --config. A target whose own grace
-period exceeds 5 minutes is skipped unless you name it. With --config, it removes nothing unless the file sets
-"mode: Enforce" at the top level.
+With --yes, it skips the resources that exceed maxStale or whose removals agents
+hold, cleans the others, and fails. Use --max-stale to override that limit.
 
-With --yes, it skips the resources that exceed maxStale or whose removals agents hold, cleans the others, and fails.
-Use --max-stale to override that limit.
-
---node limits the sweep to a node and its aliases, and declares that exactly this name was a Node. Every other check
-still applies, and maxStale still counts all nodes.
+--node limits the sweep to a node and its aliases, and declares that exactly
+this name was a Node. Every other check still applies, and maxStale still counts
+all nodes.
 
 The exit code is 1 if a target could not be evaluated or swept completely.`,
 		Example: `  unstale sweep
   unstale sweep nri-plugins --dry-run
   unstale sweep --node worker-7 --node worker-8
-  unstale sweep --config unstale.yaml --yes --max-stale=100% --undo-file - >undo.jsonl`,
+  unstale sweep --config unstale.yaml --yes --undo-file - >undo.jsonl`,
 		ValidArgsFunction: o.completeTargets,
 		RunE:              o.run,
 	}

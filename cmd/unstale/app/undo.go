@@ -28,15 +28,17 @@ func newUndoCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "undo FILE",
 		Short: "Restore removed entries and objects",
-		Long: `Restore what a sweep or an agent removed. FILE is an undo file, the log of an agent or a Job, or - for standard
-input.
+		Long: `Restore what a sweep or an agent removed. FILE is an undo file, the log of an
+agent or a Job, or - for standard input.
 
-The input is not trusted. Only the resources and paths of the built-in presets, or of --config, are written, and only
-in the cluster and the objects that the records came from. Existing data is never overwritten, so this command is safe
+The input is not trusted. Only the resources and paths of the built-in presets,
+or of --config, are written, and only in the cluster and the objects that the
+records came from. Existing data is never overwritten, so this command is safe
 to repeat. It prints the content of each write, and asks for confirmation.
 
-Objects are created only with --create-objects. Use that flag only if you trust the machine that wrote the records.
-Agents do not log the content of the objects that they delete, so those cannot be restored.
+Objects are created only with --create-objects. Use that flag only if you trust
+the machine that wrote the records. Agents do not log the content of the objects
+that they delete, so those cannot be restored.
 
 The exit code is 1 if anything could not be restored.`,
 		Example: `  unstale undo unstale-undo-20260701T120000Z.jsonl

@@ -12,11 +12,13 @@ func newUntaintCommand(o *globalOptions) *cobra.Command {
 	return &cobra.Command{
 		Use:   "untaint",
 		Short: "Remove the taint of node recovery from all Nodes",
-		Long: `Remove the taint node.kubernetes.io/out-of-service=unstale from all Nodes, including those that are still unhealthy.
-Taints with other values are kept. Run this command after disabling nodeRecovery or uninstalling unstale, because
+		Long: `Remove the taint node.kubernetes.io/out-of-service=unstale from all Nodes,
+including those that are still unhealthy. Taints with other values are kept. Run
+this command after disabling nodeRecovery or uninstalling unstale, because
 agents with nodeRecovery.taint add the taint again.
 
-It requires permission to get, list and patch Nodes. The exit code is 1 if a Node could not be updated.`,
+It requires permission to get, list and patch Nodes. The exit code is 1 if a
+Node could not be updated.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, err := o.newClient(cmd)

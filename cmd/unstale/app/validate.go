@@ -14,8 +14,9 @@ func newValidateCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "validate FILE",
 		Short: "Validate a configuration file",
-		Long: `Validate a configuration file, and report all errors with their field paths. This command needs no cluster. With
---output json or yaml, it prints the configuration with its defaults and presets expanded.
+		Long: `Validate a configuration file, and report all errors with their field paths.
+This command needs no cluster. With --output json or yaml, it prints the
+configuration with its defaults and presets expanded.
 
 The exit code is 2 if the file is invalid.`,
 		Example: "  unstale validate unstale.yaml",

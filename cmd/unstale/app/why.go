@@ -18,9 +18,10 @@ func newWhyCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "why (NODE | node/NODE)",
 		Short: "Explain what a node has left behind, and what to do next",
-		Long: `Show the state of one node, the pods and storage that are stuck on it, the verdict
-for each of its entries, and every other object that mentions its name. If agents
-are running, also show what their SweepReport lists. This command changes nothing.
+		Long: `Show the state of one node, the pods and storage that are stuck on it, the
+verdict for each of its entries, and every other object that mentions its name.
+If agents are running, also show what their SweepReport lists. This command
+changes nothing.
 
 The exit code is 1 if a target failed, or if no resource could be read.`,
 		Example: `  unstale why worker-7

@@ -1,6 +1,10 @@
 package printer
 
 import (
+	"cmp"
+	"slices"
+	"strings"
+
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -22,8 +26,10 @@ type ReasonHelp struct {
 	Advice   string `json:"advice,omitempty"`
 }
 
-// WriteText writes the details of one reason, or a table for each category.
+// WriteText writes the details of one reason, or the names in each category.
 func (l *ReasonList) WriteText(out *Buffer) {
+	const indent = "    "
+	width := min(cmp.Or(out.Width, 80), 80)
 	if l.Detailed {
 		out.Printf("%s\n", l.Items[0].Name)
 		for _, item := range l.Items {
@@ -31,20 +37,25 @@ func (l *ReasonList) WriteText(out *Buffer) {
 			if item.Verdict != "" {
 				heading += " (" + item.Verdict + ")"
 			}
-			out.Printf("\n%s:\n  %s\n", heading, item.Meaning)
+			out.Printf("\n%s:\n", heading)
+			out.fill(indent, item.Meaning, width)
 			if item.Advice != "" {
-				out.Printf("  Next step: %s\n", item.Advice)
+				out.fill(indent, "Next step: "+item.Advice, width)
 			}
 		}
 		return
 	}
 
-	var rows [][]any
+	var names []string
 	for i, item := range l.Items {
-		if i == 0 || item.Category != l.Items[i-1].Category {
-			rows = append(rows, []any{""}, []any{item.Category + ":"})
+		names = append(names, item.Name)
+		if i+1 == len(l.Items) || l.Items[i+1].Category != item.Category {
+			slices.Sort(names)
+			out.Printf("%s:\n", item.Category)
+			out.fill(indent, strings.Join(slices.Compact(names), ", "), width)
+			out.Printf("\n")
+			names = nil
 		}
-		rows = append(rows, []any{"  " + item.Name, item.Verdict, item.Meaning})
 	}
-	out.Table(rows[1:])
+	out.Printf("To read about one, pass its name.\n")
 }
