@@ -20,9 +20,9 @@ import (
 // field that has a default. The errors use the field names of the file, under fldPath, which may be nil.
 func (t *Target) Validate(fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
-		validateSyntax(t.Name, validation.IsDNS1123Label, fldPath.Child("name")),
+		ValidateSyntax(t.Name, validation.IsDNS1123Label, fldPath.Child("name")),
 		ValidateResource(t.Resource, fldPath.Child("resource")),
-		validateSyntax(t.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
+		ValidateSyntax(t.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
 	)
 	if _, err := labels.Parse(t.LabelSelector); err != nil {
 		detail := "must be a label selector such as app=web: " + err.Error()
@@ -71,7 +71,7 @@ func (t *Target) validateEntries(fldPath *field.Path) field.ErrorList {
 	}
 	for i, name := range t.Names {
 		namePath := fldPath.Child("names").Index(i)
-		allErrs = append(allErrs, validateSyntax(name, validation.IsDNS1123Subdomain, namePath)...)
+		allErrs = append(allErrs, ValidateSyntax(name, validation.IsDNS1123Subdomain, namePath)...)
 		if name == "" {
 			allErrs = append(allErrs, field.Required(namePath, ""))
 		} else if slices.Index(t.Names, name) < i {
@@ -116,7 +116,7 @@ var kindPattern = regexp.MustCompile(`^[A-Z][A-Za-z0-9-]*$`)
 func (t *Target) validateObjects(fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		t.NodeName.validate(fldPath.Child("nodeName")),
-		validateSyntax(t.KeepIfAnnotated, validation.IsQualifiedName, fldPath.Child("keepIfAnnotated")),
+		ValidateSyntax(t.KeepIfAnnotated, validation.IsQualifiedName, fldPath.Child("keepIfAnnotated")),
 	)
 	if t.Resource.GroupResource() == kube.Nodes.GroupResource() {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("resource"), "only nodeRecovery may delete Nodes"))
@@ -127,7 +127,7 @@ func (t *Target) validateObjects(fldPath *field.Path) field.ErrorList {
 
 	for i, owner := range t.IgnoreOwnerKinds {
 		itemPath := fldPath.Child("ignoreOwnerKinds").Index(i)
-		allErrs = append(allErrs, validateSyntax(owner.Group, validation.IsDNS1123Subdomain, itemPath.Child("group"))...)
+		allErrs = append(allErrs, ValidateSyntax(owner.Group, validation.IsDNS1123Subdomain, itemPath.Child("group"))...)
 		if !kindPattern.MatchString(owner.Kind) {
 			const detail = "must be a kind as it appears in ownerReferences, such as CephCluster"
 			allErrs = append(allErrs, field.Invalid(itemPath.Child("kind"), owner.Kind, detail))
@@ -151,7 +151,7 @@ func (t *Target) validateObjects(fldPath *field.Path) field.ErrorList {
 
 func (s *NodeNameSource) validate(fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
-		validateSyntax(s.Label, validation.IsQualifiedName, fldPath.Child("label")),
+		ValidateSyntax(s.Label, validation.IsQualifiedName, fldPath.Child("label")),
 		s.Field.Validate(fldPath.Child("field")),
 		document.ValidatePattern(s.Pattern, fldPath.Child("pattern")),
 	)
@@ -171,8 +171,8 @@ func (s *NodeNameSource) validate(fldPath *field.Path) field.ErrorList {
 // ValidateResource checks the syntax of a group, version and resource. The group is empty for the core group.
 func ValidateResource(resource schema.GroupVersionResource, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
-		validateSyntax(resource.Group, validation.IsDNS1123Subdomain, fldPath.Child("group")),
-		validateSyntax(resource.Version, validation.IsDNS1123Label, fldPath.Child("version")),
+		ValidateSyntax(resource.Group, validation.IsDNS1123Subdomain, fldPath.Child("group")),
+		ValidateSyntax(resource.Version, validation.IsDNS1123Label, fldPath.Child("version")),
 	)
 	if resource.Version == "" {
 		allErrs = append(allErrs, field.Required(fldPath.Child("version"), ""))
@@ -194,8 +194,8 @@ func ValidateGracePeriod(period time.Duration, fldPath *field.Path) field.ErrorL
 	return nil
 }
 
-// validateSyntax reports the problems that check finds in value, unless value is empty.
-func validateSyntax(value string, check func(string) []string, fldPath *field.Path) field.ErrorList {
+// ValidateSyntax reports the problems that check finds in value, unless value is empty.
+func ValidateSyntax(value string, check func(string) []string, fldPath *field.Path) field.ErrorList {
 	if value == "" {
 		return nil
 	}

@@ -102,7 +102,7 @@ func validateTargets(cfg *Config) field.ErrorList {
 	}
 	claimTableName := func(name string, itemPath *field.Path) {
 		claimName(name, itemPath)
-		allErrs = append(allErrs, validateOptionalName(name, validation.IsDNS1123Label, itemPath.Child("name"))...)
+		allErrs = append(allErrs, status.ValidateSyntax(name, validation.IsDNS1123Label, itemPath.Child("name"))...)
 	}
 	for i, set := range cfg.Kernel.IPSets {
 		claimTableName(set.Name, field.NewPath("kernel", "ipsets").Index(i))

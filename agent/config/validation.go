@@ -26,7 +26,7 @@ func validateConfig(cfg *Config) field.ErrorList {
 		validateGracePeriod(&cfg.GracePeriod, field.NewPath("gracePeriod")),
 		validateRange(cfg.MaxStale, 1, 100, field.NewPath("maxStale")),
 		validateRange(cfg.MaxRemovals, 1, status.MaxRemovalsLimit, field.NewPath("maxRemovals")),
-		validateOptionalName(cfg.Report.Name, validation.IsDNS1123Subdomain, field.NewPath("report", "name")),
+		status.ValidateSyntax(cfg.Report.Name, validation.IsDNS1123Subdomain, field.NewPath("report", "name")),
 		validateGossip(&cfg.Gossip, field.NewPath("gossip")),
 		validateHTTP(&cfg.HTTP, field.NewPath("http")),
 		validateTargets(cfg),
@@ -180,16 +180,5 @@ func validateName(name string, check func(string) []string, fldPath *field.Path)
 	if name == "" {
 		return field.ErrorList{field.Required(fldPath, "")}
 	}
-	return validateOptionalName(name, check, fldPath)
-}
-
-func validateOptionalName(name string, check func(string) []string, fldPath *field.Path) field.ErrorList {
-	if name == "" {
-		return nil
-	}
-	var allErrs field.ErrorList
-	for _, msg := range check(name) {
-		allErrs = append(allErrs, field.Invalid(fldPath, name, msg))
-	}
-	return allErrs
+	return status.ValidateSyntax(name, check, fldPath)
 }

@@ -8,6 +8,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/validation/field"
+
+	"github.com/unstale/unstale/status"
 )
 
 func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.ErrorList {
@@ -19,7 +21,7 @@ func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.Err
 	for _, key := range slices.Sorted(maps.Keys(taint.NodeSelector)) {
 		keyPath := taintPath.Child("nodeSelector").Key(key)
 		allErrs = append(allErrs, validateName(key, validation.IsQualifiedName, keyPath)...)
-		allErrs = append(allErrs, validateOptionalName(taint.NodeSelector[key], validation.IsValidLabelValue, keyPath)...)
+		allErrs = append(allErrs, status.ValidateSyntax(taint.NodeSelector[key], validation.IsValidLabelValue, keyPath)...)
 	}
 
 	prune, prunePath := recovery.Prune, fldPath.Child("prune")
@@ -52,8 +54,8 @@ func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.P
 	matchPath := fldPath.Child("match")
 	allErrs := slices.Concat(
 		validateResource(source.Resource, fldPath.Child("resource")),
-		validateOptionalName(source.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
-		validateOptionalName(match.Annotation, validation.IsQualifiedName, matchPath.Child("annotation")),
+		status.ValidateSyntax(source.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
+		status.ValidateSyntax(match.Annotation, validation.IsQualifiedName, matchPath.Child("annotation")),
 	)
 	switch {
 	case match.ProviderID == nil && match.Annotation == "":
