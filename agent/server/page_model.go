@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"k8s.io/client-go/tools/cache"
+
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
@@ -82,7 +84,7 @@ func newPage(v *View, search string, now time.Time) *page {
 		if term.matches(d.Key, d.Target, d.Name, d.Namespace, string(d.Reason)) {
 			decided = append(decided, decisionRow{
 				DecisionRecord: d,
-				Resource:       qualifiedName(d.Namespace, d.Name),
+				Resource:       cache.NewObjectName(d.Namespace, d.Name).String(),
 				DecidedAt:      timestamp{time: d.Time, now: now},
 			})
 		}
@@ -161,13 +163,6 @@ type truncated[T any] struct {
 func truncate[T any](items []T, limit int) truncated[T] {
 	n := min(len(items), limit)
 	return truncated[T]{Items: items[:n], More: len(items) - n}
-}
-
-func qualifiedName(namespace, name string) string {
-	if namespace == "" {
-		return name
-	}
-	return namespace + "/" + name
 }
 
 type valueCount struct {

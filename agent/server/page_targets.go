@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"k8s.io/client-go/tools/cache"
+
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -48,7 +50,7 @@ func (p *page) addTargets(targets []Target, decisions []DecisionRecord, term sea
 		})
 		for _, d := range removals {
 			row := newFindingRow(&d.Finding, t.GracePeriod.Duration, d.Time, now)
-			row.Resource = qualifiedName(d.Namespace, d.Name)
+			row.Resource = cache.NewObjectName(d.Namespace, d.Name).String()
 			group.Rows.Items = append(group.Rows.Items, row)
 		}
 		if len(group.Rows.Items) > 0 {
@@ -118,7 +120,7 @@ func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Ti
 	rows := truncated[findingRow]{More: shown.More}
 	for _, f := range shown.Items {
 		row := newFindingRow(f.Finding, t.GracePeriod.Duration, time.Time{}, now)
-		row.Resource = qualifiedName(f.resource.Namespace, f.resource.Name)
+		row.Resource = cache.NewObjectName(f.resource.Namespace, f.resource.Name).String()
 		row.ReportOnly = t.Mode == status.Report && verdictClass(f.Verdict) == "action"
 		rows.Items = append(rows.Items, row)
 	}

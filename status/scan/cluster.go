@@ -440,6 +440,3 @@ func (s *search) searchResource(ctx context.Context, resource kube.APIResource, 
 }
 
 var errTooLarge = errors.New("too large to read completely")
-
-// qualifiedName returns NAMESPACE/NAME, or NAME for a cluster-scoped object.
-func qualifiedName(namespace, name string) string { return strings.TrimPrefix(namespace+"/"+name, "/") }

@@ -9,6 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/validation"
+	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
@@ -118,7 +119,7 @@ func (l *Location) Describe(resource kube.APIResource) string {
 	case l.IsObject():
 		return resource.Kind + " objects"
 	case l.Object.Name != "":
-		return fmt.Sprintf("%s %s, %s", resource.Kind, qualifiedName(l.Object.Namespace, l.Object.Name), path)
+		return fmt.Sprintf("%s %s, %s", resource.Kind, cache.NewObjectName(l.Object.Namespace, l.Object.Name).String(), path)
 	}
 	return resource.Resource + ", " + path
 }

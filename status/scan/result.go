@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"k8s.io/client-go/tools/cache"
+
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/stuck"
@@ -90,7 +92,9 @@ type Object struct {
 }
 
 // String returns, for example, "Rulesfile falco/base".
-func (o Object) String() string { return o.Kind + " " + qualifiedName(o.Namespace, o.Name) }
+func (o Object) String() string {
+	return o.Kind + " " + cache.NewObjectName(o.Namespace, o.Name).String()
+}
 
 // Item is a target's finding for a node's entries at one path of an object, or for the whole object.
 type Item struct {

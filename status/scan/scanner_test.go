@@ -16,6 +16,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -117,7 +118,7 @@ func scanObjects(t *testing.T, nodes *nodeNames, objects ...testObject) []locati
 			Existing:  location.Existing,
 			Stale:     location.PossiblyStale,
 			Unrelated: location.Unrelated,
-			Object:    qualifiedName(location.Object.Namespace, location.Object.Name),
+			Object:    cache.NewObjectName(location.Object.Namespace, location.Object.Name).String(),
 		})
 	}
 	return summaries

@@ -132,8 +132,3 @@ func joinNames(names []string) string {
 	}
 	return list
 }
-
-// qualifiedName returns NAMESPACE/NAME, or NAME for a cluster-scoped object.
-func qualifiedName(namespace, name string) string {
-	return strings.TrimPrefix(namespace+"/"+name, "/")
-}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -112,7 +113,7 @@ func describeResource(row []item) (text string, counted bool) {
 			noun = "entry"
 		}
 	}
-	name := qualifiedName(first.resource.Namespace, first.resource.Name)
+	name := cache.NewObjectName(first.resource.Namespace, first.resource.Name).String()
 	counted = len(resources) > 1
 
 	switch kind := first.target.Kind; {

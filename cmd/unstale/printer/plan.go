@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -167,7 +168,7 @@ func (p *Plan) writeTable(out *Buffer) {
 				if !p.ShowAll && f.IsRoutine() {
 					continue
 				}
-				object := qualifiedName(resource.Namespace, resource.Name)
+				object := cache.NewObjectName(resource.Namespace, resource.Name).String()
 				rows = append(rows, []any{target.Target, object, f.Path, Quote(f.Key), verdictOf(&f), f.Reason, messageOf(&f)})
 			}
 		}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	"k8s.io/client-go/tools/cache"
+
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/undo"
@@ -112,5 +114,5 @@ func countStates(changes []*undo.Change) map[undo.State]int {
 // describeObject returns the resource and name of an object, such as "gpupools.acme.io default/main".
 func describeObject(object status.ObjectRef) string {
 	resource := object.Ref().Resource.GroupResource().String()
-	return resource + " " + qualifiedName(object.Namespace, object.Name)
+	return resource + " " + cache.NewObjectName(object.Namespace, object.Name).String()
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/util/duration"
+	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
@@ -103,7 +104,7 @@ func writeNode(out *Buffer, node *scan.Node, now time.Time) {
 	writeList("Blocks:", blocks)
 
 	for _, pod := range node.Pods {
-		line := "Pod " + qualifiedName(pod.Namespace, pod.Name) + ": " + pod.Message
+		line := "Pod " + cache.NewObjectName(pod.Namespace, pod.Name).String() + ": " + pod.Message
 		if len(pod.Finalizers) > 0 {
 			line += "; finalizers: " + joinNames(pod.Finalizers)
 		}
@@ -120,7 +121,7 @@ func writeNode(out *Buffer, node *scan.Node, now time.Time) {
 
 	var lines []string
 	for i, f := range node.Storage { // sorted by reason
-		name := qualifiedName(f.Namespace, f.Name)
+		name := cache.NewObjectName(f.Namespace, f.Name).String()
 		lines = append(lines, f.Kind+" "+name+": "+f.Message)
 		if f.Claim != name {
 			lines[len(lines)-1] += describeClaim(f.Claim)
