@@ -157,8 +157,17 @@ func checkReports(reports []status.TargetReport) error {
 			}
 		}
 	}
+	return incompleteError(problems)
+}
+
+// incompleteError lists the first problems of targets, and returns nil if there are none.
+func incompleteError(problems []string) error {
 	if len(problems) == 0 {
 		return nil
+	}
+	const maxListed = 3
+	if len(problems) > maxListed {
+		problems = append(problems[:maxListed], "and "+printer.Count(len(problems)-maxListed, "more target")+" failed")
 	}
 	return fmt.Errorf("the result is incomplete: %s", strings.Join(problems, ", "))
 }

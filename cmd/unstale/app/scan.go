@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -157,12 +156,5 @@ func checkCoverage(result *scan.Result) error {
 			failed = append(failed, fmt.Sprintf("%s is %s", target.Name, target.State))
 		}
 	}
-	const maxListed = 3
-	if len(failed) > maxListed {
-		failed = append(failed[:maxListed], "and "+printer.Count(len(failed)-maxListed, "more target")+" failed")
-	}
-	if len(failed) > 0 {
-		return fmt.Errorf("the result is incomplete: %s", strings.Join(failed, ", "))
-	}
-	return nil
+	return incompleteError(failed)
 }
