@@ -57,23 +57,31 @@ var sectionTypes = []string{"config.Config", "status.Target", "config.Resource",
 // describeConfig returns the sections of the configuration reference.
 func (types goTypes) describeConfig() (string, error) {
 	var text strings.Builder
+	written := map[ast.Expr]bool{}
 	for _, name := range sectionTypes {
 		_, title, _ := strings.Cut(name, ".")
 		fmt.Fprintf(&text, "\n## %s\n\n%s\n\n", title, wrap(types[name].doc, ""))
-		if err := types.writeFields(&text, name, ""); err != nil {
+		if err := types.writeFields(&text, name, "", written); err != nil {
 			return "", err
 		}
 	}
 	return text.String(), nil
 }
 
-// writeFields writes a list item for each field of the named struct. It fails if a field has no comment.
-func (types goTypes) writeFields(text *strings.Builder, name, indent string) error {
+// writeFields writes a list item for each field of the named struct, and only names those that were already written for
+// another struct. It fails if a field has no comment.
+func (types goTypes) writeFields(text *strings.Builder, name, indent string, written map[ast.Expr]bool) error {
 	fields, err := types.jsonFields(name)
 	if err != nil {
 		return err
 	}
+	var repeated []string
 	for _, field := range fields {
+		if written[field.expr] {
+			repeated = append(repeated, "`"+field.jsonName+"`")
+			continue
+		}
+		written[field.expr] = true
 		if field.doc == "" {
 			return fmt.Errorf("%s: field %s has no comment", name, field.jsonName)
 		}
@@ -84,10 +92,13 @@ func (types goTypes) writeFields(text *strings.Builder, name, indent string) err
 		item := fmt.Sprintf("- `%s` (%s) %s", field.jsonName, markdown, doc)
 		fmt.Fprintf(text, "%s%s\n", indent, wrap(item, indent+"  "))
 		if nested != "" {
-			if err := types.writeFields(text, nested, indent+"  "); err != nil {
+			if err := types.writeFields(text, nested, indent+"  ", written); err != nil {
 				return err
 			}
 		}
+	}
+	if len(repeated) > 0 {
+		fmt.Fprintf(text, "%s- These fields are as above: %s.\n", indent, strings.Join(repeated, ", "))
 	}
 	return nil
 }
