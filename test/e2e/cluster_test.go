@@ -131,7 +131,7 @@ func createNodeBridge(t testing.TB) {
 		"ip link set lo up",
 		"ip link add nodes type bridge",
 		"ip address add " + controlPlaneIP + "/24 dev nodes",
-		// There is no kube-proxy, so the bridge also has the IP of the kubernetes Service. See exposeAPIServer.
+		// Most tests run without kube-proxy, so the bridge also has the IP of the kubernetes Service.
 		"ip address add " + apiServerIP + "/32 dev nodes",
 		"ip link set nodes up",
 	}

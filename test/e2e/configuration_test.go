@@ -83,15 +83,7 @@ const (
 // until every agent has rejected the configuration instead.
 func (c *cluster) waitForConfigStatus(t testing.TB, description string, wantApplied bool) {
 	t.Helper()
-	const resyncInterval = 20 * time.Second
-	lastSync := time.Now()
-	waitFor(t, description, func() error {
-		// Repeat the sync, because a kubelet may have updated the volume before it observed the new ConfigMap.
-		if time.Since(lastSync) > resyncInterval {
-			c.syncConfigVolumes(t)
-			lastSync = time.Now()
-		}
-
+	c.waitForConfig(t, description, func() error {
 		agents := c.reportedAgents(t)
 		for _, m := range c.machines {
 			agent, _ := agents[m.name()].(map[string]any)
@@ -100,6 +92,21 @@ func (c *cluster) waitForConfigStatus(t testing.TB, description string, wantAppl
 			}
 		}
 		return nil
+	})
+}
+
+// waitForConfig is waitFor for the effect of editConfig.
+func (c *cluster) waitForConfig(t testing.TB, description string, check func() error) {
+	t.Helper()
+	const resyncInterval = 20 * time.Second
+	lastSync := time.Now()
+	waitFor(t, description, func() error {
+		// Repeat the sync, because a kubelet may have updated the volume before it observed the new ConfigMap.
+		if time.Since(lastSync) > resyncInterval {
+			c.syncConfigVolumes(t)
+			lastSync = time.Now()
+		}
+		return check()
 	})
 }
 

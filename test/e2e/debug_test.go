@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/unstale/unstale/agent/kernel"
@@ -45,11 +46,11 @@ func (c *cluster) waitForAnyAgent(t testing.TB, description string, check func(*
 	})
 }
 
-// waitForFinding waits until an agent has judged a key, which is a node name, and its debug endpoint reports the given
-// verdict and reason.
-func (c *cluster) waitForFinding(t testing.TB, key string, v verdict.Verdict, reason verdict.Reason) {
+// waitForFinding waits until an agent has judged a key, which is a node name or an IP, and its debug endpoint reports
+// the given verdict and one of the reasons.
+func (c *cluster) waitForFinding(t testing.TB, key string, v verdict.Verdict, reasons ...verdict.Reason) {
 	t.Helper()
-	description := fmt.Sprintf("the finding %s/%s for %s", v, reason, key)
+	description := fmt.Sprintf("the finding %s/%s for %s", v, reasons, key)
 	c.waitForAnyAgent(t, description, func(m *machine) error {
 		var targets struct{ Items []status.TargetReport }
 		if err := m.getDebug("targets?key="+key, &targets); err != nil {
@@ -57,7 +58,7 @@ func (c *cluster) waitForFinding(t testing.TB, key string, v verdict.Verdict, re
 		}
 		for _, target := range targets.Items {
 			for finding := range target.Findings() {
-				if finding.Key == key && finding.Verdict == v && finding.Reason == reason {
+				if finding.Key == key && finding.Verdict == v && slices.Contains(reasons, finding.Reason) {
 					return nil
 				}
 			}

@@ -116,16 +116,22 @@ func (m *machine) runPod(t testing.TB, name string) netip.Addr {
 	if err := m.containerd.ResetIPAllocator(); err != nil {
 		t.Fatal(err)
 	}
+	m.createPod(t, name, name)
+	return m.waitForPodIP(t, name, netip.Addr{})
+}
+
+// createPod creates a pod on the machine, with the given value of the label "app".
+func (m *machine) createPod(t testing.TB, name, app string) {
+	t.Helper()
 	m.Apply(t, "default", fmt.Sprintf(`
 apiVersion: v1
 kind: Pod
-metadata: {name: %s}
+metadata: {name: %s, labels: {app: %s}}
 spec:
   nodeSelector: {kubernetes.io/hostname: %s}
   terminationGracePeriodSeconds: 1
   containers: [{name: main, image: %q, imagePullPolicy: Never}]
-`, name, m.name(), node.Image))
-	return m.waitForPodIP(t, name, netip.Addr{})
+`, name, app, m.name(), node.Image))
 }
 
 // waitForPodIP waits until the pod is Ready with an IP other than previous, and returns that IP. If previous is the zero
@@ -153,11 +159,13 @@ func (m *machine) killSandbox(t testing.TB, name string) {
 	if err := m.containerd.ExhaustIPs(); err != nil {
 		t.Fatal(err)
 	}
+	runCommand(t, m.containerd.Ctr("tasks", "kill", "--signal", "SIGKILL", m.sandboxID(t, name)))
+}
 
-	sandboxFilter := `labels."io.kubernetes.pod.name"==` + name + `,labels."io.cri-containerd.kind"==sandbox`
-	listing := runCommand(t, m.containerd.Ctr("containers", "list", "--quiet", sandboxFilter))
-	sandboxID := strings.TrimSpace(listing)
-	runCommand(t, m.containerd.Ctr("tasks", "kill", "--signal", "SIGKILL", sandboxID))
+func (m *machine) sandboxID(t testing.TB, pod string) string {
+	t.Helper()
+	filter := `labels."io.kubernetes.pod.name"==` + pod + `,labels."io.cri-containerd.kind"==sandbox`
+	return strings.TrimSpace(runCommand(t, m.containerd.Ctr("containers", "list", "--quiet", filter)))
 }
 
 // waitForConntrackTimestamps waits until the agent has enabled conntrack timestamps on the machine. The agent needs them

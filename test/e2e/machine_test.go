@@ -93,7 +93,7 @@ func (m *machine) start(t testing.TB) {
 	m.startKubelet(t)
 }
 
-// configureHost attaches the machine to the cluster's bridge, routes its pod CIDR to it, and mounts its BPF file system.
+// configureHost attaches the machine to the cluster's bridge, routes the pod CIDRs, and mounts its BPF file system.
 func (m *machine) configureHost(t testing.TB) {
 	t.Helper()
 	// Create a veth pair. One end becomes the machine's eth0, and the other end joins the control plane's bridge
@@ -111,6 +111,11 @@ ip link set eth0 up
 ip route add default via %s
 mount -t bpf bpf /sys/fs/bpf
 mount --make-shared /sys/fs/bpf`, m.ip(), controlPlaneIP)
+	for _, other := range m.machines {
+		if other != m {
+			machineScript += fmt.Sprintf("\nip route add %s via %s", other.podCIDR(), other.ip())
+		}
+	}
 	runCommand(t, m.containerd.Command("sh", "-ec", machineScript))
 }
 

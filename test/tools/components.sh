@@ -1,14 +1,14 @@
 #!/bin/sh
-# Prints the path of a directory with the kubelet, kubectl, kube-scheduler and kube-controller-manager of a Kubernetes
-# version, for the end-to-end tests. The first call installs them in the cache: from conda-forge if micromamba is on
-# PATH and that version is available, and otherwise from source.
+# Prints the path of a directory with the Kubernetes components that the end-to-end tests run besides the API server.
+# The first call installs them in the cache: from conda-forge if micromamba is on PATH and that version is available,
+# and otherwise from source.
 #
 #   components.sh v1.34.3
 set -eu
 version=${1:?usage: components.sh VERSION}
 here=$(dirname "$0")
-dir=$("$here/cache.sh")/components-$version
-names="kubelet kubectl kube-scheduler kube-controller-manager"
+names="kubelet kubectl kube-proxy kube-scheduler kube-controller-manager"
+dir=$("$here/cache.sh")/components-$version-$(echo "$names" | cksum | cut -d' ' -f1)
 
 from_conda() {
 	command -v micromamba >/dev/null || return
