@@ -1,6 +1,6 @@
 // Command demo runs five agents against a local API server. It shows how they find, explain and remove the entries that
 // deleted nodes leave in a shared resource, after both graceful shutdowns and node failures. As root on Linux, it also
-// scrubs and restores an ipset member in a private network namespace.
+// recovers a connection to a dead backend, in private network namespaces.
 //
 // The demo verifies each step, and exits with code 1 if a check fails.
 //
@@ -87,7 +87,7 @@ func run(ctx context.Context, binary string, keep bool) (err error) {
 	}
 	defer d.agents.killAll()
 
-	parts := []func(context.Context) error{d.showPlan, d.showCleanup, d.showScrub}
+	parts := []func(context.Context) error{d.showPlan, d.showCleanup, d.showDeadBackend}
 	for _, show := range parts {
 		if err := show(ctx); err != nil {
 			return d.agents.withLogs(err)

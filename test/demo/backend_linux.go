@@ -1,0 +1,278 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/dataplane/backend"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+const clientNode = "client-node"
+
+var (
+	serviceIP = netip.MustParseAddr("10.96.0.80")
+	web1IP    = netip.MustParseAddr("10.244.2.7")
+	web2IP    = netip.MustParseAddr("10.244.2.8")
+
+	endpointSlices = discoveryv1.SchemeGroupVersion.WithResource("endpointslices")
+)
+
+const kernelConfig = `apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+mode: Enforce
+kernel: {mode: Enforce, gracePeriod: 1s, stateDir: %q}
+gossip: {bindAddress: 127.0.0.1, insecure: true}
+report: {name: ""}
+`
+
+// showDeadBackend shows an agent resetting a connection whose backend has died on another node. It skips the step if it
+// cannot build the network.
+func (d *demo) showDeadBackend(ctx context.Context) error {
+	printStep("Recover a hung connection")
+	if os.Geteuid() != 0 {
+		printLine("Skipped: this step requires root.")
+		return nil
+	}
+	var nodes [2]*framework.NetNS
+	for i := range nodes {
+		ns, err := framework.NewNetNS()
+		if err != nil {
+			printLine("Skipped: this step requires CAP_SYS_ADMIN and CAP_NET_ADMIN (%v).", err)
+			return nil
+		}
+		defer ns.Close()
+		nodes[i] = ns
+	}
+	local, remote := nodes[0], nodes[1]
+	if err := connectNodes(local, remote); err != nil {
+		printLine("Skipped: this step requires a kernel with veth, nftables NAT and ctnetlink (%v).", err)
+		return nil
+	}
+	printLine("Two private network namespaces act as nodes. One runs a client and an agent, the other the Service's pods.")
+
+	var listener net.Listener
+	err := remote.Do(func() (err error) {
+		listener, err = net.Listen("tcp4", ":80")
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	defer listener.Close()
+	go serve(listener)
+	if err := d.cluster.createBackend(ctx, "web-1", web1IP); err != nil {
+		return err
+	}
+	if err := d.startClientNode(ctx, local); err != nil {
+		return err
+	}
+	conn, err := connect(local, web1IP)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	printCheck("the client is connected to the Service %s, and web-1 (%s) answers", serviceIP, web1IP)
+
+	printLine("web-1 dies without closing its connections. New connections go to web-2.")
+	err = errors.Join(
+		remote.Do(func() error { return netlink.AddrDel(loopback, hostAddress(web1IP)) }),
+		local.Do(func() error { return routeService(serviceIP, web2IP) }),
+		d.cluster.createBackend(ctx, "web-2", web2IP),
+	)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(conn, "request")
+	if _, err := readAnswer(conn, time.Second); !errors.Is(err, os.ErrDeadlineExceeded) {
+		return fmt.Errorf("the client got the error %v, want it to hang", err)
+	}
+	printCheck("the client hangs, because its node's conntrack entry still leads to web-1")
+
+	printLine("The pod web-1 is deleted. After a grace period of 1s, the agent removes that entry.")
+	deleted := time.Now()
+	if err := d.cluster.deleteBackend(ctx, "web-1"); err != nil {
+		return err
+	}
+	if _, err := readAnswer(conn, time.Minute); !errors.Is(err, syscall.ECONNRESET) {
+		return fmt.Errorf("the client got the error %v, want a reset", err)
+	}
+	printCheck("the client was reset after %.1fs", time.Since(deleted).Seconds())
+	conn, err = connect(local, web2IP)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	printCheck("the client has reconnected, and web-2 (%s) answers", web2IP)
+	return d.cluster.deleteNode(ctx, clientNode)
+}
+
+// loopback holds the pods' IPs on the remote node.
+var loopback = &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}
+
+func hostAddress(ip netip.Addr) *netlink.Addr {
+	return &netlink.Addr{IPNet: netlink.NewIPNet(ip.AsSlice())}
+}
+
+// connectNodes links the two nodes, gives the pods' IPs to the remote one, and routes the Service to web-1.
+func connectNodes(local, remote *framework.NetNS) error {
+	configure := func(ip, peer net.IP) error {
+		link, err := netlink.LinkByName("eth0")
+		if err != nil {
+			return err
+		}
+		return cmp.Or(
+			netlink.AddrAdd(link, &netlink.Addr{IPNet: &net.IPNet{IP: ip, Mask: net.CIDRMask(24, 32)}}),
+			netlink.LinkSetUp(link),
+			netlink.RouteAdd(&netlink.Route{Gw: peer}),
+		)
+	}
+	localIP, remoteIP := net.IP{172, 31, 0, 1}, net.IP{172, 31, 0, 2}
+	return cmp.Or(
+		local.Do(func() error {
+			veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "eth0", PeerNamespace: remote.PID()}
+			_, err := netlink.ConntrackTableList(netlink.ConntrackTable, netlink.FAMILY_V4)
+			return cmp.Or(err, netlink.LinkAdd(veth), configure(localIP, remoteIP), routeService(serviceIP, web1IP))
+		}),
+		remote.Do(func() error {
+			return cmp.Or(configure(remoteIP, localIP),
+				netlink.AddrAdd(loopback, hostAddress(web1IP)), netlink.AddrAdd(loopback, hostAddress(web2IP)))
+		}),
+	)
+}
+
+// serve answers each line with the IP that received it.
+func serve(listener net.Listener) {
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		go func() {
+			defer conn.Close()
+			for lines := bufio.NewScanner(conn); lines.Scan(); {
+				fmt.Fprintln(conn, conn.LocalAddr().(*net.TCPAddr).IP)
+			}
+		}()
+	}
+}
+
+func dial(ns *framework.NetNS, address string) (conn net.Conn, err error) {
+	err = ns.Do(func() (err error) {
+		conn, err = net.DialTimeout("tcp4", address, time.Minute)
+		return err
+	})
+	return conn, err
+}
+
+// connect opens a connection to the Service, and checks that the backend with the given IP answers.
+func connect(ns *framework.NetNS, ip netip.Addr) (net.Conn, error) {
+	conn, err := dial(ns, serviceIP.String()+":80")
+	if err != nil {
+		return nil, err
+	}
+	fmt.Fprintln(conn, "request")
+	if answer, err := readAnswer(conn, time.Minute); answer != ip.String() {
+		conn.Close()
+		return nil, fmt.Errorf("the client got the answer %q and the error %v, want an answer from %s", answer, err, ip)
+	}
+	return conn, nil
+}
+
+func readAnswer(conn net.Conn, timeout time.Duration) (string, error) {
+	conn.SetReadDeadline(time.Now().Add(timeout))
+	line, _, err := bufio.NewReader(conn).ReadLine()
+	return string(line), err
+}
+
+// startClientNode creates the client's Node, starts its agent in ns, and waits until the agent knows the backends.
+func (d *demo) startClientNode(ctx context.Context, ns *framework.NetNS) error {
+	if err := d.cluster.createNodes(ctx, []string{clientNode}); err != nil {
+		return err
+	}
+	// The namespace has its own loopback interface, so the agent needs a forwarded port to reach the API server.
+	if err := ns.Forward(d.cluster.server.Config().Host); err != nil {
+		return err
+	}
+	stateDir := filepath.Join(d.dir, "state")
+	if err := ns.Do(func() error { return d.agents.start(clientNode, fmt.Sprintf(kernelConfig, stateDir)) }); err != nil {
+		return err
+	}
+
+	transport := &http.Transport{DialContext: func(_ context.Context, _, address string) (net.Conn, error) { return dial(ns, address) }}
+	client := &http.Client{Transport: transport, Timeout: time.Minute}
+	defer client.CloseIdleConnections()
+	return retry(ctx, "wait for the agent to read the EndpointSlices", func() error {
+		response, err := client.Get("http://" + debugAddress + "/debug/targets?target=" + backend.TargetName)
+		if err != nil {
+			return err
+		}
+		defer response.Body.Close()
+		var targets struct{ Items []status.TargetReport }
+		if err := json.NewDecoder(response.Body).Decode(&targets); err != nil {
+			return err
+		}
+		if len(targets.Items) != 1 || targets.Items[0].State != status.OK {
+			return fmt.Errorf("got the targets %+v", targets.Items)
+		}
+		return nil
+	})
+}
+
+// createBackend creates a running pod on another node, and an EndpointSlice for it, as the controller would.
+func (c *cluster) createBackend(ctx context.Context, name string, ip netip.Addr) error {
+	const namespace = metav1.NamespaceDefault
+	// Pods require the default ServiceAccount, and there is no controller manager to create it.
+	const account = "{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}}"
+	if err := c.create(ctx, corev1.SchemeGroupVersion.WithResource("serviceaccounts"), namespace, account); err != nil {
+		return err
+	}
+	err := c.create(ctx, apiserver.Pods, namespace, fmt.Sprintf(`apiVersion: v1
+kind: Pod
+metadata: {name: %s}
+spec: {nodeName: backend-node, terminationGracePeriodSeconds: 0, containers: [{name: web, image: web}]}
+status: {phase: Running, podIP: %s}`, name, ip))
+	if err != nil {
+		return err
+	}
+	pod, err := c.client.Resource(apiserver.Pods).Namespace(namespace).Get(ctx, name, metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	return c.create(ctx, endpointSlices, namespace, fmt.Sprintf(`apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata:
+  name: %[1]s
+  labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}
+addressType: IPv4
+ports: [{port: 80}]
+endpoints:
+- {addresses: [%[2]s], nodeName: backend-node, targetRef: {kind: Pod, namespace: default, name: %[1]s, uid: %[3]q}}`,
+		name, ip, pod.GetUID()))
+}
+
+// deleteBackend reverts createBackend.
+func (c *cluster) deleteBackend(ctx context.Context, name string) error {
+	return errors.Join(
+		c.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault).Delete(ctx, name, metav1.DeleteOptions{}),
+		c.client.Resource(endpointSlices).Namespace(metav1.NamespaceDefault).Delete(ctx, name, metav1.DeleteOptions{}),
+	)
+}
