@@ -115,7 +115,7 @@ func TestSliceWatch(t *testing.T) {
 	}
 	failWatch := func(code int, reason metav1.StatusReason) {
 		t.Helper()
-		proxy.SetFault(apiserver.On("WATCH endpointslices", apiserver.StatusFault(code, reason, "injected")))
+		proxy.SetFault(apiserver.On("WATCH endpointslices.discovery.k8s.io", apiserver.StatusFault(code, reason, "injected")))
 		proxy.CutConnections()
 		apiserver.Eventually(t, "the slices to be unknown", func() error {
 			if _, err := client.EndpointPods(t.Context(), netip.Addr{}); !strings.Contains(fmt.Sprint(err), "injected") {
@@ -139,7 +139,7 @@ func TestSliceWatch(t *testing.T) {
 	server.Delete(t, endpointSlices, namespace, "a")
 	proxy.SetFault(nil)
 	expect("10.0.0.1")
-	if lists := proxy.Counts()["LIST endpointslices"]; lists != 1 {
+	if lists := proxy.Counts()["LIST endpointslices.discovery.k8s.io"]; lists != 1 {
 		t.Errorf("got %d lists, want the watch to be resumed", lists)
 	}
 
@@ -149,7 +149,7 @@ func TestSliceWatch(t *testing.T) {
 	proxy.SetFault(nil)
 	expect("10.0.0.2")
 	expect("10.0.0.3", web)
-	if lists := proxy.Counts()["LIST endpointslices"]; lists < 2 {
+	if lists := proxy.Counts()["LIST endpointslices.discovery.k8s.io"]; lists < 2 {
 		t.Errorf("got %d lists, want another after the watch expired", lists)
 	}
 }

@@ -3,6 +3,7 @@
 package conntrack
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,12 +30,12 @@ type testFlow struct {
 	protocol                      uint8
 	source, destination           string // address:port
 	replySource, replyDestination string // default to the reversed original tuple
+	tcpState                      uint8  // defaults to established
 }
 
 // create adds f to the conntrack table of the caller's network namespace.
 func (f testFlow) create(t testing.TB) {
 	t.Helper()
-	const tcpEstablished = 3 // TCP_CONNTRACK_ESTABLISHED
 	newTuple := func(source, destination string) netlink.IPTuple {
 		src, dst := netip.MustParseAddrPort(source), netip.MustParseAddrPort(destination)
 		return netlink.IPTuple{
@@ -59,7 +60,7 @@ func (f testFlow) create(t testing.TB) {
 		entry.FamilyType = unix.AF_INET6
 	}
 	if f.protocol == unix.IPPROTO_TCP {
-		entry.ProtoInfo = &netlink.ProtoInfoTCP{State: tcpEstablished}
+		entry.ProtoInfo = &netlink.ProtoInfoTCP{State: cmp.Or(f.tcpState, tcpEstablished)}
 	}
 
 	if err := netlink.ConntrackCreate(netlink.ConntrackTable, netlink.InetFamily(entry.FamilyType), entry); err != nil {
@@ -357,5 +358,32 @@ func startFlowChurn(t *testing.T) (rounds *atomic.Int32, stop func()) {
 	return rounds, func() {
 		cancel()
 		wg.Wait()
+	}
+}
+
+func TestReadDNAT(t *testing.T) {
+	testutil.EnterNetNS(t)
+	const tcp, udp, timeWait = unix.IPPROTO_TCP, unix.IPPROTO_UDP, 7
+	// The backend has the IPs 10.0.0.1 and fd00::1, and the Service 10.96.0.1 and fd96::1.
+	for _, f := range []testFlow{
+		{tcp, "10.0.1.1:1", "10.96.0.1:80", "10.0.0.1:8080", "10.0.1.1:1", 0},
+		{udp, "[fd00::2]:2", "[fd96::1]:53", "[fd00::1]:53", "[fd00::2]:2", 0},
+		{tcp, "10.0.1.1:3", "10.0.0.1:30000", "10.0.0.1:8081", "10.0.1.1:3", 0}, // a node port of a host-network backend
+
+		{tcp, "10.0.1.1:4", "10.96.0.1:80", "10.0.0.1:8080", "10.0.1.1:4", timeWait},
+		{tcp, "10.0.1.1:5", "10.0.0.1:8080", "10.0.0.1:8080", "192.168.0.1:5", 0},   // only SNAT
+		{tcp, "10.0.0.1:8080", "10.96.0.1:80", "10.0.0.2:8080", "10.0.0.1:8080", 0}, // the backend as a client
+	} {
+		f.create(t)
+	}
+
+	var got []string
+	filter := dataplane.NewIPFilter(testutil.IP("10.0.0.1"), testutil.IP("fd00::1"))
+	testutil.NoError(t, (&Table{}).ReadDNAT(t.Context(), filter, func(e dataplane.Entry, protocol uint8, port uint16) {
+		got = append(got, fmt.Sprint(e.IP, protocol, port))
+	}))
+	slices.Sort(got)
+	if want := []string{"10.0.0.1 6 8080", "10.0.0.1 6 8081", "fd00::1 17 53"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -86,8 +86,10 @@ func (n *node) enableForwarding() {
 		"-A FORWARD -j POLICY")
 
 	sysctls := map[string]string{
-		"ipv4/ip_forward":    "1",
-		"ipv4/icmp_ratemask": "0", // Answer every rejected datagram.
+		"ipv4/ip_forward":              "1",
+		"ipv6/conf/all/forwarding":     "1",
+		"ipv6/conf/default/accept_dad": "0",
+		"ipv4/icmp_ratemask":           "0", // Answer every rejected datagram.
 		// UDP flows must not expire during a slow test.
 		"netfilter/nf_conntrack_udp_timeout":        "3600",
 		"netfilter/nf_conntrack_udp_timeout_stream": "3600",

@@ -52,6 +52,10 @@ func (p *pod) startSandbox() {
 	})
 	t.Cleanup(p.stopSandbox)
 
+	gatewayIP, version := gatewayIP, "4"
+	if p.ip.Is6() {
+		gatewayIP, version = net.ParseIP("fd00:1::1"), "6"
+	}
 	must(t, n.netns.Do(func() error {
 		if err := netlink.LinkAdd(veth); err != nil {
 			return fmt.Errorf("create veth pair: %w", err)
@@ -65,7 +69,7 @@ func (p *pod) startSandbox() {
 		if err := netlink.RouteAdd(&netlink.Route{Gw: gatewayIP}); err != nil {
 			return fmt.Errorf("add the default route: %w", err)
 		}
-		return errors.Join(startTCPEcho(ctx), startUDPEcho(ctx))
+		return errors.Join(startTCPEcho(ctx, "tcp"+version), startUDPEcho(ctx, "udp"+version))
 	}))
 }
 
@@ -75,7 +79,7 @@ func configureLink(name string, local, peer net.IP) error {
 	if err != nil {
 		return err
 	}
-	if err := netlink.AddrAdd(link, &netlink.Addr{IPNet: netlink.NewIPNet(local)}); err != nil {
+	if err := netlink.AddrAdd(link, &netlink.Addr{IPNet: netlink.NewIPNet(local), Flags: syscall.IFA_F_NODAD}); err != nil {
 		return err
 	}
 	if err := netlink.LinkSetUp(link); err != nil {
@@ -86,8 +90,8 @@ func configureLink(name string, local, peer net.IP) error {
 
 // startTCPEcho listens on echoPort in the caller's network namespace, and echoes all data in the background until ctx
 // is canceled.
-func startTCPEcho(ctx context.Context) error {
-	listener, err := net.ListenTCP("tcp4", &net.TCPAddr{Port: echoPort})
+func startTCPEcho(ctx context.Context, network string) error {
+	listener, err := net.ListenTCP(network, &net.TCPAddr{Port: echoPort})
 	if err != nil {
 		return err
 	}
@@ -106,8 +110,8 @@ func startTCPEcho(ctx context.Context) error {
 }
 
 // startUDPEcho is like startTCPEcho for the one-byte datagrams that roundTrip sends.
-func startUDPEcho(ctx context.Context) error {
-	conn, err := net.ListenUDP("udp4", &net.UDPAddr{Port: echoPort})
+func startUDPEcho(ctx context.Context, network string) error {
+	conn, err := net.ListenUDP(network, &net.UDPAddr{Port: echoPort})
 	if err != nil {
 		return err
 	}
