@@ -11,6 +11,7 @@ const (
 	report     = "./agent/report"
 	recovery   = "./status/noderecovery"
 	hostlocal  = "./dataplane/hostlocal"
+	backends   = "./dataplane/backend"
 	presets    = "./test/integration/presets"
 	simulation = "./test/integration/simulation"
 )
@@ -54,6 +55,42 @@ var mutants = []mutant{
 		"dataplane/hostlocal/store.go", "err != nil; err = tryLock(lock)", "err != nil && false; err = tryLock(lock)"},
 	{"a reservation is read again under the lock", hostlocal, "TestLock",
 		"dataplane/hostlocal/store.go", "content != string(f.Value)", "content == \"\""},
+
+	// Dead Service backends.
+	{"a backend's pod is gone", backends, "TestRelease",
+		"dataplane/backend/collector.go", "current == nil || current.UID != pod.UID", "true"},
+	{"a backend's lookup succeeded", backends, "TestFailuresAreRetried",
+		"dataplane/backend/collector.go", "case err != nil:", "case false:"},
+	{"all of a backend's pods are gone", backends, "TestRelease",
+		"dataplane/backend/collector.go", "err); decision.Verdict != verdict.Remove {", "err); false {"},
+	{"a backend is on its own port", backends, "TestRelease",
+		"dataplane/backend/collector.go", "slices.Contains(b.ports, Port{Protocol: protocol, Number: port})", "true"},
+	{"a backend's connection predates the release", backends, "TestRelease",
+		"dataplane/backend/collector.go", " && e.Connection.Started.Before(b.heldUntil)", ""},
+	{"a backend's connection has a timestamp", backends, "TestRelease",
+		"dataplane/backend/collector.go", "e.Connection.Started.IsZero()", "false"},
+	{"a backend's IP is not held on this node", backends, "TestRelease",
+		"dataplane/backend/collector.go", "p.HasIP(e.IP)", "false"},
+	{"a backend is still absent after the lookup", backends, "TestRelease",
+		"dataplane/backend/collector.go", "!c.Index.isAbsent(d)", "false"},
+	{"a backend is only reported in Report mode", backends, "TestReportMode",
+		"dataplane/backend/collector.go", "c.Enforce && ctx.Err() == nil", "ctx.Err() == nil"},
+	{"a backend's removal is logged first", backends, "TestFailuresAreRetried",
+		"dataplane/backend/collector.go", "stale); err != nil", "stale); false"},
+	{"a backend was not listed without a pod", backends, "TestRelease",
+		"dataplane/backend/index.go", `b.pod.UID == ""`, "false"},
+	{"a backend is absent for the grace period", backends, "TestGracePeriod",
+		"dataplane/backend/index.go", "now.Sub(d.since) < gracePeriod || ", ""},
+	{"a backend's grace period restarts after a gap", backends, "TestInterruptedWatch",
+		"dataplane/backend/index.go", " || now.Sub(x.syncedAt) < gracePeriod", ""},
+	{"a backend's release dates from before a gap", backends, "TestInterruptedWatch",
+		"dataplane/backend/index.go", "heldUntil: x.currentAt", "heldUntil: now"},
+	{"a backend's slice is managed by Kubernetes", "./agent/kernel", "TestConvertSlice",
+		"agent/kernel/endpoints.go", `s.Labels[discoveryv1.LabelManagedBy] == "endpointslice-controller.k8s.io"`, "true"},
+	{"a backend is in its slice's namespace", "./agent/kernel", "TestConvertSlice",
+		"agent/kernel/endpoints.go", " && ref.Namespace == s.Namespace", ""},
+	{"a backend's NotFound is strict", "./agent/kernel", "TestGetBackend",
+		"agent/kernel/endpoints.go", "kube.IsNotFound(err)", "apierrors.IsNotFound(err)"},
 
 	// The removal rule.
 	{"the Node is absent for the whole grace period", sweep, "TestCandidateMatchesModel",
