@@ -163,6 +163,7 @@ func TestKernelConnections(t *testing.T) {
 	// The last byte of each pod's IP.
 	const released, live, terminating, reused = 1, 2, 3, 4
 	f := newKernelFixture(t)
+	f.setPodCIDR(f.podIP(0).String() + "/24")
 	linkIndex := createVethPair(t)
 
 	// Start four pods, each with connections and a neighbor entry.
@@ -210,7 +211,7 @@ func TestKernelConnections(t *testing.T) {
 	addConnection(t, udp, f.podAddress(reused, 4000), peer)
 	f.clearPodIP("predecessor")
 	f.waitForConnections("removal of the previous pod's connections", liveTCP, liveUDP, terminatingTCP, successorUDP)
-	f.waitForDecision(conntrack.TargetName, reused, verdict.OlderThanPod)
+	f.waitForDecision(conntrack.TargetName, reused, verdict.IPReleased)
 	f.waitForDecision(conntrack.TargetName, reused, verdict.IPInUse)
 
 	// Once the terminating pod is deleted, its TCP connection is removed too.

@@ -96,7 +96,7 @@ func TestKernelChecksRuntime(t *testing.T) {
 
 	// According to the API server, two IPs are released. Their entries are kept, because their sandboxes still run.
 	f.deletePod("forced")
-	f.waitForDecision(nodeTable.name, forcedIP, verdict.SandboxRunning)
+	f.waitForDecision(nodeTable.name, forcedIP, verdict.SandboxExists)
 	f.clearPodIP("cleared")
 	f.waitForDecision(nodeTable.name, clearedIP, verdict.SandboxExists)
 	f.expectEntries(nodeTable.name, forcedIP, clearedIP, lastIP)

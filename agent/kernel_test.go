@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/cilium/ebpf"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/dataplane/podip"
@@ -259,7 +261,7 @@ func (f *kernelFixture) waitForJournal(lastBytes ...byte) {
 		}
 		var ips []netip.Addr
 		for _, p := range journal.Pods {
-			ips = append(ips, slices.Concat(p.PrimaryIPs, p.SecondaryIPs)...)
+			ips = slices.AppendSeq(ips, maps.Keys(p.IPs))
 		}
 		for _, lastByte := range lastBytes {
 			if !slices.Contains(ips, f.podIP(lastByte)) {
@@ -358,27 +360,18 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	}
 }
 
-// TestKernelSandboxLost covers a pod that loses its sandbox but still has its IP in its status. The loss is reported by
-// default, and the entry is removed only from a table with onSandboxLoss: Scrub. A pod that recovers keeps its entries.
+// TestKernelSandboxLost verifies that without a container runtime, a lost sandbox is only reported.
 func TestKernelSandboxLost(t *testing.T) {
-	const lostIP, recoveredIP = 1, 2 // the last byte of each IP
-	f := newKernelFixture(t, kernelTable{name: "scrubs", options: "scope: Node, onSandboxLoss: Scrub"})
-	f.addEntries(lostIP, recoveredIP)
+	const lostIP = 1 // the last byte of the IP
+	f := newKernelFixture(t)
+	f.addEntries(lostIP)
 	f.createPod("lost", lostIP)
-	f.createPod("recovered", recoveredIP)
 	f.start()
-	f.waitForJournal(lostIP, recoveredIP)
+	f.waitForJournal(lostIP)
 
-	f.withoutRemovals(func() {
-		f.setSandboxReady("recovered", "False")
-		f.setSandboxReady("recovered", "True")
-	})
 	f.setSandboxReady("lost", "False")
-
-	// The default table only reports the loss. The table "scrubs" also removes the entry.
 	f.waitForDecision(nodeTable.name, lostIP, verdict.SandboxLost)
-	f.waitForEntries("scrubs", recoveredIP)
-	f.expectEntries(nodeTable.name, lostIP, recoveredIP)
+	f.expectEntries(nodeTable.name, lostIP)
 }
 
 // TestKernelIPReuse verifies that the agent keeps the entry of a released IP if another pod has that IP. The order of
@@ -522,12 +515,22 @@ func (f *kernelFixture) pendingReleases() []podip.Release {
 	return f.agent.config.Load().kernel.Pending()
 }
 
-// TestKernelClusterScope moves an IP to a pod on another node. A table with the scope Cluster must keep the IP's entry.
+func (f *kernelFixture) setPodCIDR(cidr string) {
+	f.Helper()
+	patch := fmt.Appendf(nil, `{"spec": {"podCIDR": %q}}`, cidr)
+	_, err := f.server.Dynamic().Resource(apiserver.Nodes).Patch(f.Context(), f.name, types.MergePatchType, patch, metav1.PatchOptions{})
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+// TestKernelClusterScope moves an IP outside the podCIDRs to a pod on another node. A table with the scope Cluster must keep the IP's entry.
 // A table with the scope Node must remove the entry.
 func TestKernelClusterScope(t *testing.T) {
 	const movedIP, unusedIP = 1, 2 // the last byte of each IP
 	f := newKernelFixture(t, kernelTable{name: "cluster", options: "scope: Cluster"})
 	other := f.createNode()
+	f.setPodCIDR(f.podIP(unusedIP).String() + "/32")
 	f.addEntries(movedIP, unusedIP)
 	f.createPod("a", movedIP)
 	f.createPod("b", unusedIP)
@@ -539,7 +542,7 @@ func TestKernelClusterScope(t *testing.T) {
 	f.clearPodIP("a")
 	f.clearPodIP("b")
 	f.waitForEntries("cluster", movedIP)
-	f.waitForDecision("cluster", movedIP, verdict.IPInUseOnOtherNode)
+	f.waitForDecision("cluster", movedIP, verdict.NotNodeLocal)
 	f.waitForEntries(nodeTable.name) // empty
 }
 

@@ -20,12 +20,11 @@ func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
 	var targets []scrub.Target
 	add := func(t KernelTarget, table dataplane.Table) {
 		targets = append(targets, scrub.Target{
-			Name:               t.Name,
-			Table:              table,
-			Writer:             t.Writer,
-			Scope:              t.Scope,
-			ScrubOnSandboxLoss: t.OnSandboxLoss == SandboxLossScrub,
-			Enforce:            c.Mode == status.Enforce && topLevelMode == status.Enforce,
+			Name:    t.Name,
+			Table:   table,
+			Writer:  t.Writer,
+			Scope:   t.Scope,
+			Enforce: c.Mode == status.Enforce && topLevelMode == status.Enforce,
 		})
 	}
 	addBuiltin := func(name string, table dataplane.Table, scope scrub.Scope) {

@@ -12,11 +12,10 @@ import (
 
 // kernelTargetSummary holds the parts of a scrub.Target that the tests compare.
 type kernelTargetSummary struct {
-	Name               string
-	Scope              scrub.Scope
-	Enforce            bool
-	ScrubOnSandboxLoss bool
-	ACLPrefix          string // set only for the table of HNS ACLs
+	Name      string
+	Scope     scrub.Scope
+	Enforce   bool
+	ACLPrefix string // set only for the table of HNS ACLs
 }
 
 // summarizeKernelTargets returns a summary of each kernel target that cfg yields on the given GOOS.
@@ -24,10 +23,9 @@ func summarizeKernelTargets(cfg *Config, goos string) []kernelTargetSummary {
 	var summaries []kernelTargetSummary
 	for _, target := range cfg.Kernel.Targets(cfg.Mode, goos) {
 		summary := kernelTargetSummary{
-			Name:               target.Name,
-			Scope:              target.Scope,
-			Enforce:            target.Enforce,
-			ScrubOnSandboxLoss: target.ScrubOnSandboxLoss,
+			Name:    target.Name,
+			Scope:   target.Scope,
+			Enforce: target.Enforce,
 		}
 		if acls, ok := target.Table.(*hns.ACLTable); ok {
 			summary.ACLPrefix = acls.Prefix
@@ -47,12 +45,12 @@ func (s kernelTargetSummary) enforced() kernelTargetSummary {
 // kernel.mode to be Enforce; the default is Report. Report as the top-level mode turns enforcement off.
 func TestKernelTargetsOnLinux(t *testing.T) {
 	const customTables = `
-  ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox, onSandboxLoss: Scrub}]
+  ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox}]
   bpfMaps: [{name: maps, pinPath: /x, ipFields: [{size: 4}], scope: Cluster, writer: PerSandbox}]
 `
 	// The expected targets in Report mode.
 	var (
-		sets        = kernelTargetSummary{Name: "sets", Scope: scrub.ScopeNode, ScrubOnSandboxLoss: true}
+		sets        = kernelTargetSummary{Name: "sets", Scope: scrub.ScopeNode}
 		maps        = kernelTargetSummary{Name: "maps", Scope: scrub.ScopeCluster}
 		connections = kernelTargetSummary{Name: "conntrack", Scope: scrub.ScopeCluster}
 		neighbors   = kernelTargetSummary{Name: "neighbors", Scope: scrub.ScopeCluster}

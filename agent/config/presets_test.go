@@ -253,11 +253,11 @@ func TestPresetsReturnsIndependentCopies(t *testing.T) {
 
 // bpfMapSummary holds the parts of a BPFMap that TestKernelPresetTables compares.
 type bpfMapSummary struct {
-	Name, PinPath, Type  string
-	KeySize              int
-	IPOffset, IPSize     int // of the first IP field
-	InterfaceOffset      *int
-	Scope, OnSandboxLoss string
+	Name, PinPath, Type string
+	KeySize             int
+	IPOffset, IPSize    int // of the first IP field
+	InterfaceOffset     *int
+	Scope               string
 }
 
 func summarizeBPFMap(bpfMap BPFMap) bpfMapSummary {
@@ -269,7 +269,6 @@ func summarizeBPFMap(bpfMap BPFMap) bpfMapSummary {
 		IPOffset:        bpfMap.IPFields[0].Offset,
 		IPSize:          bpfMap.IPFields[0].Size,
 		Scope:           string(bpfMap.Scope),
-		OnSandboxLoss:   string(bpfMap.OnSandboxLoss),
 		InterfaceOffset: bpfMap.InterfaceOffset,
 	}
 }
@@ -281,11 +280,11 @@ func TestKernelPresetTables(t *testing.T) {
 
 	t.Run("ipsets", func(t *testing.T) {
 		type summary struct {
-			Name, NamePattern    string
-			Types                []string
-			Writer               string
-			ExcludeMaxElem       uint32
-			Scope, OnSandboxLoss string
+			Name, NamePattern string
+			Types             []string
+			Writer            string
+			ExcludeMaxElem    uint32
+			Scope             string
 		}
 		var got []summary
 		for _, set := range kernel.IPSets {
@@ -296,7 +295,6 @@ func TestKernelPresetTables(t *testing.T) {
 				Writer:         string(set.Writer),
 				ExcludeMaxElem: set.ExcludeMaxElem,
 				Scope:          string(set.Scope),
-				OnSandboxLoss:  string(set.OnSandboxLoss),
 			})
 		}
 		framework.Equal(t, got, []summary{

@@ -21,13 +21,14 @@ type Kernel struct {
 	// /var/lib/unstale.
 	StateDir string `json:"stateDir"`
 	// RuntimeEndpoint is the CRI socket used to verify that no sandbox holds a released IP, such as
-	// unix:///run/containerd/containerd.sock. If empty, the check is skipped.
+	// unix:///run/containerd/containerd.sock. If empty, the check is skipped, and a lost sandbox is cleaned only from the
+	// sets of Azure NPM.
 	RuntimeEndpoint string `json:"runtimeEndpoint"`
 	// PodIPAnnotations lists the pod annotations that hold pod IPs. Defaults to cni.projectcalico.org/podIP and
 	// vpc.amazonaws.com/pod-ips.
 	PodIPAnnotations []string `json:"podIPAnnotations,omitempty"`
-	// NodeLocalIPs declares that a pod IP is never reused on another node. If false, tables whose entries must be
-	// restored when an IP is reused are cleaned only for IPs in the Node's spec.podCIDRs. Defaults to false.
+	// NodeLocalIPs declares that a pod IP is never reused on another node. If false, the sets of Azure NPM, the neighbor
+	// tables and targets with scope Cluster are cleaned only for IPs in the Node's spec.podCIDRs. Defaults to false.
 	NodeLocalIPs bool `json:"nodeLocalIPs,omitempty"`
 	// IPSets lists the targets that select ipsets.
 	IPSets []IPSet `json:"ipsets,omitempty"`
@@ -44,17 +45,6 @@ type Kernel struct {
 	HNS HNS `json:"hns"`
 }
 
-// OnSandboxLoss specifies how to handle an IP that remains in a pod's status after its sandbox is lost.
-type OnSandboxLoss string
-
-// Valid values of OnSandboxLoss.
-const (
-	// SandboxLossReport reports the entries and keeps them.
-	SandboxLossReport OnSandboxLoss = "Report"
-	// SandboxLossScrub removes the entries. Use it if the writer recreates them for each sandbox.
-	SandboxLossScrub OnSandboxLoss = "Scrub"
-)
-
 // KernelTarget holds the fields that ipsets and BPF maps have in common.
 type KernelTarget struct {
 	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
@@ -65,9 +55,6 @@ type KernelTarget struct {
 	Writer scrub.Writer `json:"writer"`
 	// Scope is Node if the table holds only the IPs of local pods, and Cluster otherwise. Required.
 	Scope scrub.Scope `json:"scope"`
-	// OnSandboxLoss applies to an IP that remains in a pod's status after its sandbox is lost. Report keeps the
-	// entries, and Scrub removes them. Defaults to Report.
-	OnSandboxLoss OnSandboxLoss `json:"onSandboxLoss,omitempty"`
 }
 
 // IPSet selects a group of ipsets.
@@ -83,7 +70,7 @@ type BPFMap struct {
 }
 
 // Conntrack configures the cleanup of the connection tracking table. In Enforce mode, the agent enables conntrack
-// timestamps to detect connections that predate the current owner of an IP.
+// timestamps to tell which connections began before the release of an IP.
 type Conntrack struct {
 	// Enabled determines whether the table is scanned. Defaults to true.
 	Enabled bool `json:"enabled"`

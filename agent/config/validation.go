@@ -169,13 +169,6 @@ func validateEnum[T ~string](value T, fldPath *field.Path, supported ...T) field
 	return field.ErrorList{err}
 }
 
-func validateOptionalEnum[T ~string](value T, fldPath *field.Path, supported ...T) field.ErrorList {
-	if value == "" {
-		return nil
-	}
-	return validateEnum(value, fldPath, supported...)
-}
-
 func validateName(name string, check func(string) []string, fldPath *field.Path) field.ErrorList {
 	if name == "" {
 		return field.ErrorList{field.Required(fldPath, "")}

@@ -69,6 +69,5 @@ func validateKernelTarget(t KernelTarget, fldPath *field.Path, writers ...scrub.
 	return slices.Concat(
 		validateEnum(t.Writer, fldPath.Child("writer"), writers...),
 		validateEnum(t.Scope, fldPath.Child("scope"), scrub.ScopeNode, scrub.ScopeCluster),
-		validateOptionalEnum(t.OnSandboxLoss, fldPath.Child("onSandboxLoss"), SandboxLossReport, SandboxLossScrub),
 	)
 }

@@ -33,9 +33,6 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// maxIPsPerSweep bounds the duration of a sweep, and paces bulk removals.
-const maxIPsPerSweep = 64
-
 // Options configures a Cleaner.
 type Options struct {
 	API       *rest.Config       // used to watch the node's pods
@@ -174,7 +171,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 			c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to tell which connections predate a release; it is not reset on exit")
 		}
 	}
-	scrubber.Configure(targets, c.Config.GracePeriod.Duration, maxIPsPerSweep, sandboxes)
+	scrubber.Configure(targets, c.Config.GracePeriod.Duration, sandboxes)
 
 	// Discard client-go's log output. The watch error handler reports failures.
 	informerCtx := klog.NewContext(ctx, logr.Discard())
@@ -185,7 +182,8 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		}
 	})
 	wg.Go(func() { scrubber.Run(ctx) })
-	if runtime.GOOS == "linux" && (c.Config.Conntrack.Enabled || len(c.Config.BPFMaps) > 0) {
+	clusterScope := slices.ContainsFunc(targets, func(t scrub.Target) bool { return t.Scope == scrub.ScopeCluster })
+	if runtime.GOOS == "linux" && (clusterScope || len(c.Config.BPFMaps) > 0) {
 		wg.Go(func() { c.pods.slices.run(ctx) })
 	}
 	wg.Wait()

@@ -77,11 +77,12 @@ func newPodClient(restConfig *rest.Config, api *kube.Client, userAgent, node str
 	}, nil
 }
 
-// listPods lists the pods that match selector, bypassing the informer cache.
-func (c *podClient) listPods(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
+// ListNodePods lists the pods bound to this node, bypassing the informer cache.
+func (c *podClient) ListNodePods(ctx context.Context) ([]podip.Pod, error) {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(podsTimeout))
 	defer cancel()
 	var pods []podip.Pod
+	selector := fields.OneTermEqualSelector("spec.nodeName", c.node)
 	opts := metav1.ListOptions{FieldSelector: selector.String(), Limit: 500} // the kubelet's default limit is 110 pods
 	err := kube.Each(ctx, c.api, kube.Ref{Resource: kube.Pods}, opts, func(pod *corev1.Pod) error {
 		pods = append(pods, convertPod(pod, c.annotations))
@@ -97,16 +98,6 @@ func (c *podClient) getObject(ctx context.Context, ref kube.Ref, obj any) error 
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	return c.api.Get(ctx, ref, obj)
-}
-
-// ListNodePods lists the pods bound to this node.
-func (c *podClient) ListNodePods(ctx context.Context) ([]podip.Pod, error) {
-	return c.listPods(ctx, fields.OneTermEqualSelector("spec.nodeName", c.node))
-}
-
-// ListPodsByIP lists the pods on any node whose primary IP (status.podIP) is ip.
-func (c *podClient) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Pod, error) {
-	return c.listPods(ctx, fields.OneTermEqualSelector("status.podIP", ip.String()))
 }
 
 // getPod reads a pod from the API server. The result's Identity has all labels and named ports, whereas a cached or
@@ -213,14 +204,15 @@ func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
 		}
 	}
 	pod := podip.Pod{
-		PodRef:      podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
-		Created:     p.CreationTimestamp.Time,
-		HostNetwork: p.Spec.HostNetwork,
-		Phase:       podip.Phase(p.Status.Phase),
-		Terminating: p.DeletionTimestamp != nil,
-		Stopped:     allContainersTerminated(p),
-		SandboxLost: sandboxStatus == corev1.ConditionFalse,
-		Identity:    podIdentity(p).Bounded(),
+		PodRef:       podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
+		Created:      p.CreationTimestamp.Time,
+		HostNetwork:  p.Spec.HostNetwork,
+		Phase:        podip.Phase(p.Status.Phase),
+		Terminating:  p.DeletionTimestamp != nil,
+		Stopped:      allContainersTerminated(p),
+		SandboxReady: sandboxStatus == corev1.ConditionTrue,
+		SandboxLost:  sandboxStatus == corev1.ConditionFalse,
+		Identity:     podIdentity(p).Bounded(),
 	}
 	if p.Status.StartTime != nil {
 		pod.Started = p.Status.StartTime.Time
@@ -240,7 +232,7 @@ func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
 
 	// CNI plugins set the default annotations before the kubelet reports the same IP in the status. Ignore the default
 	// annotations once the status is current, because the pod's creator can put any IP in an annotation.
-	if sandboxStatus == corev1.ConditionTrue && len(pod.IPs) > 0 {
+	if pod.SandboxReady && len(pod.IPs) > 0 {
 		annotationKeys = slices.DeleteFunc(slices.Clone(annotationKeys), func(key string) bool {
 			return slices.Contains(config.DefaultPodIPAnnotations, key)
 		})

@@ -104,7 +104,7 @@ spec: {terminationGracePeriodSeconds: 30}`,
 		{
 			name: "sandbox ready",
 			yaml: `status: {conditions: [{type: PodReadyToStartContainers, status: "True"}]}`,
-			want: podip.Pod{SandboxLost: false},
+			want: podip.Pod{SandboxReady: true},
 		},
 		{
 			name: "only configured annotations are read",
@@ -117,7 +117,7 @@ spec: {terminationGracePeriodSeconds: 30}`,
 			yaml: `
   annotations: {cni.projectcalico.org/podIP: 10.0.0.9, custom: 10.0.0.2}
 status: {podIP: 10.0.0.1, conditions: [{type: PodReadyToStartContainers, status: "True"}]}`,
-			want: podip.Pod{IPs: []netip.Addr{ip1}, AnnotatedIPs: []netip.Addr{ip2}},
+			want: podip.Pod{SandboxReady: true, IPs: []netip.Addr{ip1}, AnnotatedIPs: []netip.Addr{ip2}},
 		},
 		{
 			name: "all containers terminated",

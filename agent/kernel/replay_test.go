@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/fnv"
 	"maps"
 	"net/netip"
 	"os"
@@ -38,6 +39,7 @@ type replay struct {
 	mu             sync.Mutex
 	pods           map[string]*watchedPod // API server state by pod name; guarded by mu
 	sandboxes      []podip.Sandbox        // guarded by mu
+	namespaceSet   string                 // Azure NPM's set for the namespace of the recorded pods; guarded by mu
 	transcript     []string               // guarded by mu
 	unsafeRemovals int                    // removals of an IP held by a ready sandbox; guarded by mu
 }
@@ -67,18 +69,17 @@ func (r *replay) ListNodePods(context.Context) ([]podip.Pod, error) {
 	return pods, nil
 }
 
-// ListPodsByIP implements scrub.Cluster. Like the API server's field selector, it matches only the primary IP.
-func (r *replay) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Pod, error) {
-	pods, err := r.ListNodePods(ctx)
-	hasOtherPrimaryIP := func(p podip.Pod) bool { return len(p.IPs) == 0 || p.IPs[0] != ip }
-	return slices.DeleteFunc(pods, hasOtherPrimaryIP), err
+func (r *replay) EndpointPods(context.Context, netip.Addr) ([]podip.PodRef, error) {
+	return nil, errors.New("unexpected call to EndpointPods")
 }
 
 func (r *replay) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error) {
 	return nil, errors.New("unexpected call to ListPoliciesForPod")
 }
 
-func (r *replay) PodCIDRs(context.Context) ([]netip.Prefix, error) { return nil, nil }
+func (r *replay) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
+	return (&podClient{nodeLocalIPs: true}).PodCIDRs(ctx)
+}
 
 // Sandboxes implements scrub.Runtime. It returns the recorded sandboxes, and one for the agent's own pod.
 func (r *replay) Sandboxes(context.Context) ([]podip.Sandbox, error) {
@@ -101,7 +102,7 @@ func (t *replayTable) Read(_ context.Context, filter *dataplane.IPFilter, visit 
 	for _, ip := range slices.SortedFunc(maps.Keys(t.entries), netip.Addr.Compare) {
 		if filter.Has(ip) {
 			ownerUID := t.entries[ip]
-			visit(dataplane.Entry{Table: t.name, IP: ip, Text: ip.String(), Key: ip.AsSlice(), Value: []byte(ownerUID)})
+			visit(dataplane.Entry{Table: t.namespaceSet, IP: ip, Text: ip.String(), Key: ip.AsSlice(), Value: []byte(ownerUID)})
 		}
 	}
 	return nil
@@ -135,8 +136,30 @@ func (t *replayTable) Remove(_ context.Context, entries []dataplane.Entry) []dat
 	return outcomes
 }
 
+// Lookup implements scrub.SetStore.
+func (t *replayTable) Lookup(_ context.Context, entries []dataplane.Entry) ([]dataplane.Presence, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	presences := slices.Repeat([]dataplane.Presence{dataplane.Absent}, len(entries))
+	for i, e := range entries {
+		if _, exists := t.entries[e.IP]; exists {
+			presences[i] = dataplane.Present
+		}
+	}
+	return presences, nil
+}
+
 func (t *replayTable) Restore(_ context.Context, entries []dataplane.Entry) error {
-	t.Errorf("unexpected restore of %v", entries)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.name != "npm" {
+		t.Errorf("unexpected restore of %v", entries)
+	}
+	for _, e := range entries {
+		if _, exists := t.entries[e.IP]; !exists {
+			t.entries[e.IP] = string(e.Value)
+		}
+	}
 	return nil
 }
 
@@ -185,6 +208,9 @@ func (r *replay) applyPodEvent(event node.Event) {
 
 	r.mu.Lock()
 	r.logf("%s %s", event.Type, describePod(newPod.pod))
+	hash := fnv.New32a()
+	hash.Write([]byte("ns-" + newPod.Namespace))
+	r.namespaceSet = fmt.Sprint("azure-npm-", hash.Sum32())
 	oldPod := r.pods[newPod.Name]
 	if deleted {
 		delete(r.pods, newPod.Name)
@@ -263,10 +289,15 @@ func describeSandboxes(sandboxes []podip.Sandbox) string {
 	return strings.Join(texts, ", ")
 }
 
-// newReplay returns a replay without pods or tables. Its scrubber keeps a journal in journalDir, and is not running yet.
+// newReplay returns a replay without pods, and with two empty tables. Its scrubber keeps a journal in journalDir, and is not running yet.
 func newReplay(t *testing.T, journalDir string) *replay {
 	r := &replay{T: t, pods: map[string]*watchedPod{}, start: time.Now()}
+	for _, name := range []string{"table", "npm"} { // the names identify the tables in the transcript
+		table := &replayTable{replay: r, name: name, entries: map[netip.Addr]string{}, lastDecision: map[netip.Addr]string{}}
+		r.tables = append(r.tables, table)
+	}
 	scrubber, err := scrub.New(scrub.Options{
+		Sets:      r.tables[1],
 		Cluster:   r,
 		Host:      func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
 		Journal:   scrub.JournalDir(journalDir),
@@ -284,21 +315,6 @@ func newReplay(t *testing.T, journalDir string) *replay {
 	cleaner := &Cleaner{Options: Options{Metrics: NewMetrics(prometheus.NewRegistry()), Config: &config.Kernel{}}}
 	r.handler = cleaner.newPodHandler(scrubber)
 	return r
-}
-
-// addTable adds an empty table to r, and returns an enforced, node-scoped target for it.
-func (r *replay) addTable(name string) scrub.Target {
-	table := &replayTable{
-		replay:       r,
-		name:         name,
-		entries:      map[netip.Addr]string{},
-		lastDecision: map[netip.Addr]string{},
-	}
-	r.tables = append(r.tables, table)
-
-	target := scrub.Target{Name: name, Table: table, Scope: scrub.ScopeNode, Enforce: true}
-	target.Writer = scrub.PerSandbox // setSandboxes recreates entries, so the scrubber never has to restore one
-	return target
 }
 
 // replayResult is the outcome of replaying a recording.
@@ -324,21 +340,20 @@ func (r *replay) finish() replayResult {
 }
 
 // runReplay replays a recording against a scrubber, on a fake clock. The scrubber has two tables, one with
-// ScrubOnSandboxLoss and one without. It can query the container runtime only if useRuntime is true.
+// tombstones and one without. It can query the container runtime only if useRuntime is true.
 func runReplay(t *testing.T, recording []node.Event, useRuntime bool) replayResult {
 	const (
 		gracePeriod = 10 * time.Second
-		maxRemovals = 64
 		settleTime  = 5 * time.Minute // for the scrubber to finish after the last event
 	)
 	journalDir := t.TempDir()
 	var result replayResult
 	synctest.Test(t, func(t *testing.T) {
 		r := newReplay(t, journalDir)
-		// The names identify the tables in the transcript.
-		plain := r.addTable("table")
-		scrubOnLoss := r.addTable("scrub")
-		scrubOnLoss.ScrubOnSandboxLoss = true
+		targets := []scrub.Target{
+			{Name: "table", Table: r.tables[0], Writer: scrub.PerSandbox, Scope: scrub.ScopeNode, Enforce: true},
+			{Name: "npm", Table: r.tables[1], Writer: scrub.AzureNPM, Scope: scrub.ScopeNode, Enforce: true},
+		}
 		var runtime scrub.Runtime
 		if useRuntime {
 			runtime = r
@@ -348,7 +363,7 @@ func runReplay(t *testing.T, recording []node.Event, useRuntime bool) replayResu
 		var wg sync.WaitGroup
 		wg.Go(func() { r.scrubber.Run(ctx) })
 		r.scrubber.MarkSynced()
-		r.scrubber.Configure([]scrub.Target{plain, scrubOnLoss}, gracePeriod, maxRemovals, runtime)
+		r.scrubber.Configure(targets, gracePeriod, runtime)
 
 		// Apply each event at its recorded time. Waiting for the scrubber to go idle makes the transcript deterministic.
 		for _, event := range recording {

@@ -79,8 +79,7 @@ func classOf(d verdict.Decision) v1alpha1.Class {
 		return v1alpha1.Stale
 	}
 	switch d.Reason {
-	case verdict.IPInUse, verdict.IPInUseOnOtherNode, verdict.SandboxExists, verdict.IPInAnnotation, verdict.HostIP,
-		verdict.PodTerminating, verdict.PeerOnly:
+	case verdict.IPInUse, verdict.SandboxExists, verdict.IPInAnnotation, verdict.PodTerminating, verdict.PeerOnly:
 		return v1alpha1.Live
 	case verdict.SandboxLost, verdict.Protected, verdict.NotNodeLocal:
 		return v1alpha1.Blocked

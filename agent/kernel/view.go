@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/config"
@@ -43,7 +42,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	v := &View{
 		targets:     cfg.Kernel.Targets(cfg.Mode, runtime.GOOS),
 		gracePeriod: cfg.Kernel.GracePeriod.Duration,
-		pods:        scrub.Snapshot{Policies: pods.ListPoliciesForPod, CIDRs: pods.PodCIDRs, GetPod: pods.getPod},
+		pods:        scrub.Snapshot{Policies: pods.ListPoliciesForPod, CIDRs: pods.PodCIDRs, GetPod: pods.getPod, Endpoints: pods.listEndpointsOnce()},
 	}
 
 	journal, err := scrub.JournalDir(cfg.Kernel.StateDir).Load()
@@ -78,11 +77,6 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	}
 	if v.pods.Node, err = pods.ListNodePods(ctx); err != nil {
 		return nil, err
-	}
-	if slices.ContainsFunc(v.targets, func(t scrub.Target) bool { return t.Scope == scrub.ScopeCluster }) {
-		if v.pods.All, err = pods.listPods(ctx, fields.Everything()); err != nil {
-			return nil, err
-		}
 	}
 	return v, nil
 }

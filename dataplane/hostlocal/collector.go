@@ -182,7 +182,7 @@ func decide(r reservation, pods []podip.Pod, host dataplane.HostState, unusedSin
 	case holder >= 0:
 		return verdict.Keep.Because(verdict.IPInUse, "pod "+pods[holder].PodRef.String()+" has the IP")
 	case host.IPs[r.ip] != "":
-		return verdict.Keep.Because(verdict.HostIP, "interface "+host.IPs[r.ip]+" has the IP")
+		return verdict.Keep.Because(verdict.IPInUse, "interface "+host.IPs[r.ip]+" has the IP")
 	case host.Routes[r.ip] != "":
 		return verdict.Keep.Because(verdict.SandboxExists, "the host routes the IP to interface "+host.Routes[r.ip])
 	case now.Sub(unusedSince) < GracePeriod:

@@ -1,6 +1,9 @@
 package podip
 
-import "net/netip"
+import (
+	"net/netip"
+	"time"
+)
 
 // Checkpoint is the Tracker state that persists across agent restarts: the IPs that pods hold, and released IPs that
 // may still have entries.
@@ -13,9 +16,9 @@ type Checkpoint struct {
 // PodRecord is the checkpointed state of one pod.
 type PodRecord struct {
 	PodRef
-	PrimaryIPs   []netip.Addr `json:"addresses,omitempty"` // IPs that match the status.podIP field selector
-	SecondaryIPs []netip.Addr `json:"others,omitempty"`
-	GraceSeconds int64        `json:"graceSeconds"` // terminationGracePeriodSeconds
-	Stopped      bool         `json:"stopped"`      // all containers were observed terminated
-	Identity     *Identity    `json:"identity,omitempty"`
+	// IPs maps each IP to the last time at which the pod is known to have held it.
+	IPs          map[netip.Addr]time.Time `json:"ips"`
+	GraceSeconds int64                    `json:"graceSeconds"` // terminationGracePeriodSeconds
+	Stopped      bool                     `json:"stopped"`      // all containers were observed terminated
+	Identity     *Identity                `json:"identity,omitempty"`
 }

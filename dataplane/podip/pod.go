@@ -36,8 +36,9 @@ type Pod struct {
 	Phase        Phase
 	Terminating  bool          // deletionTimestamp is set
 	GracePeriod  time.Duration // termination grace period
-	IPs          []netip.Addr  // status.podIPs; field selectors match only the first
+	IPs          []netip.Addr  // status.podIPs
 	AnnotatedIPs []netip.Addr  // IPs listed in annotations
+	SandboxReady bool          // the PodReadyToStartContainers condition is True
 	SandboxLost  bool          // the PodReadyToStartContainers condition is False
 	Stopped      bool          // all containers are terminated
 }
@@ -78,11 +79,10 @@ func (p *Pod) HasLostSandbox() bool {
 	return p.Phase == PodRunning && p.SandboxLost && len(p.IPs) > 0
 }
 
-// ipsUnknown reports whether status.podIPs is empty although the pod may still have IPs. This happens to a pod that is
-// in phase Pending or Unknown and is not terminating. For any other pod, an empty list means that the pod has released
-// its IPs.
+// ipsUnknown reports whether status.podIPs is empty although the pod may still have IPs, because it has a sandbox, or is in
+// phase Pending or Unknown and is not terminating. For any other pod, an empty list means that the pod has released its IPs.
 func (p *Pod) ipsUnknown() bool {
-	return len(p.IPs) == 0 && !p.Terminating && p.Phase != PodRunning && !p.IsTerminal()
+	return len(p.IPs) == 0 && !p.IsTerminal() && (p.SandboxReady || !p.Terminating && p.Phase != PodRunning)
 }
 
 // maxGracePeriod caps the user-controlled termination grace period, which delays cleanup after a force deletion.

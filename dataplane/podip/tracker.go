@@ -18,9 +18,6 @@ type Release struct {
 	IP  netip.Addr
 	// Identity is the pod's identity at the time of the release, or nil if unknown.
 	Identity *Identity
-	// Primary is true if the IP was always first in status.podIPs. Only then can the status.podIP field selector find its
-	// current owner: pods order their IP families alike, so a secondary IP is also secondary for the next pod.
-	Primary bool
 	// Reason is IPReleased, PodFinished, PodNotFound or SandboxLost.
 	Reason verdict.Reason
 	// Since is when the release was observed.
@@ -70,13 +67,12 @@ type trackedPod struct {
 	deleted        bool                    // from the API server
 	fromCheckpoint bool                    // loaded from a checkpoint and not yet observed
 	ips            map[netip.Addr]*Release // nil while the pod holds the IP
-	secondary      map[netip.Addr]bool     // IPs ever observed as secondary
 	// heldUntil has the IPs that the pod is not currently known to hold: released ones, and those from a checkpoint.
 	heldUntil map[netip.Addr]time.Time
 }
 
 func newTrackedPod() *trackedPod {
-	return &trackedPod{ips: map[netip.Addr]*Release{}, secondary: map[netip.Addr]bool{}, heldUntil: map[netip.Addr]time.Time{}}
+	return &trackedPod{ips: map[netip.Addr]*Release{}, heldUntil: map[netip.Addr]time.Time{}}
 }
 
 // NewTracker returns a Tracker initialized from checkpoint, which may be empty. The checkpointed pods are assumed to still hold
@@ -92,15 +88,9 @@ func NewTracker(checkpoint Checkpoint) *Tracker {
 			GracePeriod: GracePeriod(record.GraceSeconds),
 			Stopped:     record.Stopped,
 		}
-		for _, ip := range record.PrimaryIPs {
+		for ip, heldUntil := range record.IPs {
 			tracked.ips[ip] = nil
-		}
-		for _, ip := range record.SecondaryIPs {
-			tracked.ips[ip] = nil
-			tracked.secondary[ip] = true
-		}
-		for ip := range tracked.ips {
-			tracked.heldUntil[ip] = time.Time{}
+			tracked.heldUntil[ip] = heldUntil
 		}
 		t.pods[record.UID] = tracked
 	}
@@ -109,7 +99,7 @@ func NewTracker(checkpoint Checkpoint) *Tracker {
 
 // Checkpoint returns the state to persist: one record for each pod that has IPs, sorted by UID. Checkpoint resets
 // Changed, so the caller must save the result or call MarkChanged.
-func (t *Tracker) Checkpoint(bootID string) Checkpoint {
+func (t *Tracker) Checkpoint(bootID string, now time.Time) Checkpoint {
 	t.changed = false
 	checkpoint := Checkpoint{BootID: bootID}
 	for _, uid := range slices.Sorted(maps.Keys(t.pods)) {
@@ -119,17 +109,18 @@ func (t *Tracker) Checkpoint(bootID string) Checkpoint {
 		}
 		record := PodRecord{
 			PodRef:       tracked.PodRef,
+			IPs:          map[netip.Addr]time.Time{},
 			GraceSeconds: int64(tracked.GracePeriod / time.Second),
 			Stopped:      tracked.Stopped,
 			Identity:     tracked.Identity,
 		}
 		// Current and released IPs are listed alike, because releases are detected again after a restart.
-		for _, ip := range slices.SortedFunc(maps.Keys(tracked.ips), netip.Addr.Compare) {
-			if tracked.secondary[ip] {
-				record.SecondaryIPs = append(record.SecondaryIPs, ip)
-			} else {
-				record.PrimaryIPs = append(record.PrimaryIPs, ip)
+		for ip := range tracked.ips {
+			heldUntil, ok := tracked.heldUntil[ip]
+			if !ok {
+				heldUntil = now
 			}
+			record.IPs[ip] = heldUntil.UTC()
 		}
 		checkpoint.Pods = append(checkpoint.Pods, record)
 	}
@@ -192,9 +183,9 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 		clear(tracked.ips)
 	case p.IsTerminal() && wasActive:
 		// A short-lived pod may first report its IP in a terminal phase.
-		for i, ip := range p.IPs {
+		for _, ip := range p.IPs {
 			if _, known := tracked.ips[ip]; !known {
-				tracked.observeIP(ip, i == 0, now)
+				tracked.observeIP(ip, now)
 			}
 		}
 		for ip := range tracked.ips {
@@ -207,6 +198,10 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 		for ip := range tracked.ips {
 			tracked.releaseIP(ip, verdict.PodFinished, now, now)
 		}
+	case p.ipsUnknown() && p.SandboxReady: // the sandbox may have any of the previous IPs
+		for ip := range tracked.ips {
+			tracked.ips[ip] = nil
+		}
 	case p.ipsUnknown(): // keep the previous IPs
 	default:
 		for ip := range tracked.ips {
@@ -214,26 +209,22 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 				tracked.releaseIP(ip, verdict.IPReleased, now, now)
 			}
 		}
-		for i, ip := range p.IPs {
-			tracked.observeIP(ip, i == 0, now)
+		for _, ip := range p.IPs {
+			tracked.observeIP(ip, now)
 		}
 	}
 }
 
 // observeIP records that status.podIPs lists ip. That cancels a release, unless the pod has lost its sandbox, in which case
 // the list is outdated.
-func (tracked *trackedPod) observeIP(ip netip.Addr, isFirst bool, now time.Time) {
-	if !isFirst {
-		tracked.secondary[ip] = true // for good; see Release.Primary
-	}
-
+func (tracked *trackedPod) observeIP(ip netip.Addr, now time.Time) {
 	// Keep a release that already records the loss, so that its grace period does not restart.
 	existing := tracked.ips[ip]
 	switch {
 	case !tracked.HasLostSandbox():
 		tracked.ips[ip] = nil
 		delete(tracked.heldUntil, ip)
-	case existing == nil || existing.Reason != verdict.SandboxLost || existing.Primary == tracked.secondary[ip]:
+	case existing == nil || existing.Reason != verdict.SandboxLost:
 		tracked.ips[ip] = nil
 		tracked.releaseIP(ip, verdict.SandboxLost, now, now)
 	}
@@ -252,7 +243,6 @@ func (tracked *trackedPod) releaseIP(ip netip.Addr, reason verdict.Reason, now, 
 		Pod:       tracked.PodRef,
 		IP:        ip,
 		Identity:  tracked.Identity,
-		Primary:   !tracked.secondary[ip],
 		Reason:    reason,
 		Since:     now,
 		HeldUntil: tracked.heldUntil[ip],
@@ -314,6 +304,7 @@ func (t *Tracker) Done(r *Release) {
 		return
 	}
 	delete(tracked.ips, r.IP)
+	delete(tracked.heldUntil, r.IP)
 	t.changed = true
 }
 
@@ -377,7 +368,7 @@ func (t *Tracker) Pods() []Pod {
 }
 
 // IsRelevantUpdate reports whether a pod update can affect which IPs the pod holds, or which NetworkPolicies select the
-// pod. Most updates are irrelevant, such as probe results and restart counts. While a pending pod has no IPs yet, only
+// pod. Most updates are irrelevant, such as probe results and restart counts. While a pending pod has no sandbox yet, only
 // changes to the pod's identity or annotated IPs are relevant.
 func IsRelevantUpdate(before, after Pod) bool {
 	switch {
@@ -387,12 +378,13 @@ func IsRelevantUpdate(before, after Pod) bool {
 		return false
 	case !before.Identity.Equal(after.Identity):
 		return true
-	case after.ipsUnknown() && len(before.IPs) == 0:
+	case after.ipsUnknown() && len(before.IPs) == 0 && !before.SandboxReady && !after.SandboxReady:
 		return !slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
 	}
 	return before.Phase != after.Phase ||
 		before.Terminating != after.Terminating ||
 		before.SandboxLost != after.SandboxLost ||
+		before.SandboxReady != after.SandboxReady ||
 		before.Stopped != after.Stopped ||
 		before.GracePeriod != after.GracePeriod ||
 		!before.Started.Equal(after.Started) ||
@@ -416,7 +408,7 @@ func (r *Release) Describe() string {
 	case verdict.PodNotFound:
 		return "pod " + r.Pod.String() + " was deleted"
 	}
-	return "the sandbox of pod " + r.Pod.String() + " no longer exists, but the pod status still lists the IP"
+	return "pod " + r.Pod.String() + " has lost its sandbox"
 }
 
 // MarkChanged makes Changed return true. Call it if a checkpoint could not be saved.

@@ -28,6 +28,7 @@ import (
 //	restart           recreate the Tracker from its checkpoint, unless followed by "without a journal"
 //	done UID IP       complete a release
 //	prune             call Prune
+//	held              print until when each released IP was held
 //	pods              print the existing pods and their IPs
 //
 // The changes are separated by commas, and a long list may continue on the next line after a comma. They are:
@@ -35,7 +36,7 @@ import (
 //	released UID IP REASON   a new release, or a new copy of an earlier one
 //	cleared UID IP           a release is no longer tracked
 //
-// A release is marked "(secondary)" if its IP is not the primary one. "since 1s ago" means that it was observed before the
+// "since 1s ago" means that it was observed before the
 // current line, and "not before 1m0s" that the pod's containers may keep running for that long.
 type transcript struct {
 	tracker *podip.Tracker
@@ -87,7 +88,7 @@ func (tr *transcript) step(words []string) string {
 	case "synced":
 		tr.tracker.MarkSynced(tr.now)
 	case "restart":
-		checkpoint := roundTripJSON(tr.tracker.Checkpoint("boot"))
+		checkpoint := roundTripJSON(tr.tracker.Checkpoint("boot", tr.now))
 		if strings.Join(args, " ") == "without a journal" {
 			checkpoint = podip.Checkpoint{}
 		}
@@ -99,6 +100,12 @@ func (tr *transcript) step(words []string) string {
 		}
 	case "prune":
 		tr.tracker.Prune()
+	case "held":
+		var texts []string
+		for _, release := range tr.tracker.Releases() {
+			texts = append(texts, fmt.Sprint(release.IP, " until ", release.HeldUntil.Sub(testutil.Epoch)))
+		}
+		return strings.Join(texts, ", ")
 	case "pods":
 		return formatPods(tr.tracker.Pods())
 	default:
@@ -155,13 +162,10 @@ func (tr *transcript) diffReleases() string {
 	return strings.Join(changes, ", ")
 }
 
-// formatReleaseDetails describes a release with times relative to now, for example "(secondary) IPReleased since 3s ago not
+// formatReleaseDetails describes a release with times relative to now, for example "IPReleased since 3s ago not
 // before 1m0s". Only the reason is always present.
 func formatReleaseDetails(release *podip.Release, now time.Time) string {
 	text := string(release.Reason)
-	if !release.Primary {
-		text = "(secondary) " + text
-	}
 	if !release.Since.Equal(now) {
 		text += fmt.Sprintf(" since %s ago", now.Sub(release.Since))
 	}
@@ -265,7 +269,7 @@ func TestTrackerReleases(t *testing.T) {
 		"succeeded": `
 			update A run 10.0.0.1 fd00::1
 			+1s update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished,
-				released A fd00::1 (secondary) PodFinished`,
+				released A fd00::1 PodFinished`,
 		// PodFinished replaces the SandboxLost reason.
 		"failed after sandbox loss": `
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
@@ -284,7 +288,7 @@ func TestTrackerReleases(t *testing.T) {
 		"started and finished between updates": `
 			update A pending
 			update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished,
-				released A fd00::1 (secondary) PodFinished
+				released A fd00::1 PodFinished
 			done A 10.0.0.1 → cleared A 10.0.0.1
 			update A succeeded stopped 10.0.0.1 fd00::1`,
 		// Both the old and the new IP are released.
@@ -300,7 +304,7 @@ func TestTrackerReleases(t *testing.T) {
 		"force-deleted, IP reused by a newer pod": `
 			update A run grace=45s 10.0.0.1 10.0.0.2
 			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m15s,
-				released A 10.0.0.2 (secondary) PodNotFound not before 1m15s
+				released A 10.0.0.2 PodNotFound not before 1m15s
 			+3s update B run created=2s 10.0.0.1 → released A 10.0.0.1 PodNotFound since 3s ago`,
 		// B was created before A, so B's status may be outdated. B's update does not end the wait.
 		"force-deleted, IP reported by an older pod": `
@@ -331,7 +335,7 @@ func TestTrackerReleases(t *testing.T) {
 	}
 }
 
-// TestTrackerEdgeCases verifies that the Tracker handles out-of-order events, name and IP reuse, and secondary IPs.
+// TestTrackerEdgeCases verifies that the Tracker handles out-of-order events, name and IP reuse, and pods with several IPs.
 //
 // Each case is a script with one command per line; see transcript:
 //   - "update A run 10.0.0.1" reports pod A as running with that IP. "update A run" reports that A has no IP.
@@ -399,45 +403,16 @@ func TestTrackerEdgeCases(t *testing.T) {
 		// A drops its IPs one at a time. The deletion releases the last one, and reports the earlier releases again.
 		"IP families are independent": `
 			update A run 10.0.0.1 fd00::1
-			+1s update A run 10.0.0.1 → released A fd00::1 (secondary) IPReleased
+			+1s update A run 10.0.0.1 → released A fd00::1 IPReleased
 			+1s update A run 10.0.0.1 fd00::2
 			+1s update A run fd00::2 → released A 10.0.0.1 IPReleased
 			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s,
-				released A fd00::1 (secondary) IPReleased since 3s ago not before 1m0s,
-				released A fd00::2 (secondary) PodNotFound not before 1m0s`,
-		// fd00::1 moves to the first position, but still counts as secondary, even after a restart. The next pod would
-		// hold fd00::1 as a secondary IP, and the API server cannot look up pods by a secondary IP.
-		"IP remains secondary after the primary is released": `
-			update A run 10.0.0.1 fd00::1
-			update A run fd00::1 → released A 10.0.0.1 IPReleased
-			restart → cleared A 10.0.0.1
-			update A run fd00::1 → released A 10.0.0.1 IPReleased
-			synced
-			update A run → released A fd00::1 (secondary) IPReleased`,
-		// fd00::1 returns as the only IP after its release was completed, and still counts as secondary.
-		"IP remains secondary after Done": `
-			update A run 10.0.0.1 fd00::1
-			update A run → released A 10.0.0.1 IPReleased, released A fd00::1 (secondary) IPReleased
-			done A fd00::1 → cleared A fd00::1
-			update A run fd00::1
-			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s,
-				released A fd00::1 (secondary) PodNotFound not before 1m0s`,
-		// 10.0.0.1 moves to the second position before it is released.
-		"primary IP becomes secondary": `
-			update A run 10.0.0.1
-			update A run fd00::1 10.0.0.1
-			update A run fd00::1 → released A 10.0.0.1 (secondary) IPReleased`,
-		// fd00::1 moves to the second position, so a secondary release replaces its release. Repeating the update
-		// changes nothing.
-		"IP becomes secondary while the sandbox is lost": `
-			update A run sandboxlost fd00::1 → released A fd00::1 SandboxLost
-			+1s update A run sandboxlost 10.0.0.1 fd00::1 → released A 10.0.0.1 SandboxLost,
-				released A fd00::1 (secondary) SandboxLost
-			+1s update A run sandboxlost 10.0.0.1 fd00::1`,
+				released A fd00::1 IPReleased since 3s ago not before 1m0s,
+				released A fd00::2 PodNotFound not before 1m0s`,
 		// Only the IP that leaves the status is released.
 		"multiple IPs of one family": `
 			update A run 10.0.0.1 10.0.0.2 10.0.0.3
-			update A run 10.0.0.1 10.0.0.3 → released A 10.0.0.2 (secondary) IPReleased`,
+			update A run 10.0.0.1 10.0.0.3 → released A 10.0.0.2 IPReleased`,
 		// A pod that returns to Pending without IPs is assumed to still hold its IP.
 		"no IP while pending": `
 			update A run 10.0.0.1
@@ -501,7 +476,7 @@ func TestTrackerCheckpoint(t *testing.T) {
 			update A run grace=90s 10.0.0.1 fd00::1
 			+1h restart
 			+1s synced → released A 10.0.0.1 PodNotFound not before 2m0s,
-				released A fd00::1 (secondary) PodNotFound not before 2m0s`,
+				released A fd00::1 PodNotFound not before 2m0s`,
 		// The checkpoint records that the containers had stopped, so there is no wait.
 		"pod deleted after containers stopped": `
 			update A run terminating stopped 10.0.0.1
@@ -598,6 +573,67 @@ func TestTrackerCheckpoint(t *testing.T) {
 	}
 }
 
+// TestTrackerHeldUntil verifies that nothing that follows a release makes the pod appear to have held the IP for longer.
+func TestTrackerHeldUntil(t *testing.T) {
+	for name, script := range map[string]string{
+		"released, then deleted": `
+			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
+			+5s update A run stopped → released A 10.0.0.1 IPReleased
+			+5s delete A → released A 10.0.0.1 IPReleased since 5s ago
+			held → 10.0.0.1 until 0s`,
+		"regained": `
+			update A run 10.0.0.1
+			update A run → released A 10.0.0.1 IPReleased
+			+5s update A run 10.0.0.1 → cleared A 10.0.0.1
+			+5s update A run → released A 10.0.0.1 IPReleased
+			held → 10.0.0.1 until 10s`,
+		"released before and during two restarts": `
+			update A run stopped 10.0.0.1
+			+5s update A run stopped 10.0.0.2 → released A 10.0.0.1 IPReleased
+			+5s restart → cleared A 10.0.0.1
+			+1h restart
+			+1h synced → released A 10.0.0.1 PodNotFound, released A 10.0.0.2 PodNotFound
+			held → 10.0.0.1 until 5s, 10.0.0.2 until 10s`,
+		"still held after a restart": `
+			update A run 10.0.0.1
+			restart
+			+5s update A run 10.0.0.1
+			+5s update A run → released A 10.0.0.1 IPReleased
+			held → 10.0.0.1 until 10s`,
+	} {
+		t.Run(name, func(t *testing.T) { runTranscript(t, script) })
+	}
+}
+
+// TestTrackerReadySandbox verifies that a status without IPs is no release while the pod has a sandbox.
+func TestTrackerReadySandbox(t *testing.T) {
+	for name, script := range map[string]string{
+		"until the sandbox is lost": `
+			update A run sandboxready 10.0.0.1
+			update A run sandboxready
+			update A run sandboxready terminating
+			pods → A 10.0.0.1
+			update A run sandboxlost terminating → released A 10.0.0.1 IPReleased`,
+		"until the pod finishes": `
+			update A run sandboxready 10.0.0.1
+			update A failed sandboxready → released A 10.0.0.1 PodFinished`,
+		"across a restart": `
+			update A run sandboxready 10.0.0.1
+			update A run sandboxready
+			restart
+			update A run sandboxready
+			synced
+			pods → A 10.0.0.1`,
+		"the sandbox returns": `
+			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
+			update A run sandboxready → cleared A 10.0.0.1
+			pods → A 10.0.0.1
+			update A run sandboxready 10.0.0.2 → released A 10.0.0.1 IPReleased`,
+	} {
+		t.Run(name, func(t *testing.T) { runTranscript(t, script) })
+	}
+}
+
 // TestTrackerDone verifies that Done completes only the given release.
 //
 // Each case is a script with one command per line; see transcript:
@@ -611,7 +647,7 @@ func TestTrackerDone(t *testing.T) {
 		"deleted pod": `
 			update A run 10.0.0.1 10.0.0.2
 			delete A → released A 10.0.0.1 PodNotFound not before 1m0s,
-				released A 10.0.0.2 (secondary) PodNotFound not before 1m0s
+				released A 10.0.0.2 PodNotFound not before 1m0s
 			done A 10.0.0.1 → cleared A 10.0.0.1
 			prune
 			done A 10.0.0.2 → cleared A 10.0.0.2
@@ -662,8 +698,8 @@ func TestTrackerDone(t *testing.T) {
 // on one Tracker, which starts with a checkpointed pod that no longer exists.
 func TestTrackerChanged(t *testing.T) {
 	checkpointedPod := podip.PodRecord{
-		PodRef:     podip.PodRef{Namespace: "ns", Name: "z", UID: "Z"},
-		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.9")},
+		PodRef: podip.PodRef{Namespace: "ns", Name: "z", UID: "Z"},
+		IPs:    testutil.HeldIPs(testutil.IP("10.0.0.9")),
 	}
 	tracker := podip.NewTracker(podip.Checkpoint{Pods: []podip.PodRecord{checkpointedPod}})
 
@@ -696,7 +732,7 @@ func TestTrackerChanged(t *testing.T) {
 		if got := tracker.Changed(); got != step.wantChanged {
 			t.Errorf("%s: Changed() = %v, want %v", step.name, got, step.wantChanged)
 		}
-		tracker.Checkpoint("") // resets Changed
+		tracker.Checkpoint("", testutil.Epoch) // resets Changed
 	}
 
 	if tracker.Len() != 0 {
@@ -714,7 +750,7 @@ func TestTrackerPrune(t *testing.T) {
 	}
 	expectEviction := func(wantUID string) {
 		t.Helper()
-		tracker.Checkpoint("") // resets Changed
+		tracker.Checkpoint("", testutil.Epoch) // resets Changed
 		evicted := tracker.Prune()
 		if len(evicted) != 1 || evicted[0].Pod.UID != wantUID {
 			t.Errorf("Prune() evicted %v, want the release of pod %s", evicted, wantUID)
@@ -751,7 +787,7 @@ func TestTrackerPrune(t *testing.T) {
 
 	// The live pod is still tracked, in addition to the deleted pods that have a release.
 	const wantPods = podip.MaxReleases + 1
-	checkpointed := len(tracker.Checkpoint("").Pods)
+	checkpointed := len(tracker.Checkpoint("", testutil.Epoch).Pods)
 	if tracker.Len() != wantPods || checkpointed != wantPods {
 		t.Errorf("got %d tracked and %d checkpointed pods, want %d", tracker.Len(), checkpointed, wantPods)
 	}
@@ -842,6 +878,11 @@ func TestIsRelevantUpdate(t *testing.T) {
 		{before: "run 10.0.0.1", after: "run annotated=10.0.0.1 10.0.0.1", want: true},
 		{before: "run 10.0.0.1", after: "run started=5s 10.0.0.1", want: true},
 		{before: "run 10.0.0.1", after: "succeeded 10.0.0.1", want: true},
+
+		// A running pod without IPs gains or loses its sandbox.
+		{before: "run", after: "run sandboxready", want: true},
+		{before: "run sandboxready", after: "run", want: true},
+		{before: "run sandboxready", after: "run sandboxready stopped", want: true},
 
 		// A host-network pod.
 		{before: "host run 10.0.0.1", after: "host run", want: false},

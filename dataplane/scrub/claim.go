@@ -16,11 +16,11 @@ import (
 // according to one of the given releases, because both may still list the old IP.
 func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
 	if name, ok := live.network.IPs[e.IP]; ok {
-		return &Claim{Reason: verdict.HostIP, Owner: name}
+		return &Claim{Reason: verdict.IPInUse, Owner: "host interface " + name, Host: true}
 	}
 	for _, ip := range e.OtherIPs {
 		if name, ok := live.network.IPs[ip]; ok {
-			return &Claim{Reason: verdict.HostIP, Owner: name}
+			return &Claim{Reason: verdict.IPInUse, Owner: "host interface " + name, Host: true}
 		}
 	}
 
@@ -31,10 +31,14 @@ func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Rele
 			continue
 		}
 		if e.AnyIP(pod.HasIP) {
-			statusClaim = olderClaim(statusClaim, &Claim{Reason: verdict.IPInUse, Owner: pod.PodRef.String(), Started: pod.Started})
+			statusClaim = olderClaim(statusClaim, &Claim{Reason: verdict.IPInUse, Owner: "pod " + pod.String(), Started: pod.Started})
+		}
+		if pod.SandboxReady && len(pod.IPs) == 0 && !pod.IsTerminal() && releasedBy(releases, pod.PodRef) {
+			// The watch has not yet delivered the status that cancels the release.
+			return &Claim{Reason: verdict.SandboxExists, Owner: "the ready sandbox of pod " + pod.String()}
 		}
 		if annotationClaim == nil && live.isAnnotated(pod, e) {
-			annotationClaim = &Claim{Reason: verdict.IPInAnnotation, Owner: pod.PodRef.String()}
+			annotationClaim = &Claim{Reason: verdict.IPInAnnotation, Owner: "according to an annotation, pod " + pod.String()}
 		}
 	}
 	if statusClaim != nil {
@@ -134,6 +138,10 @@ func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
 			running)
 	}
 	return false, nil
+}
+
+func releasedBy(releases []*podip.Release, pod podip.PodRef) bool {
+	return slices.ContainsFunc(releases, func(r *podip.Release) bool { return r.Pod.UID == pod.UID })
 }
 
 func hasSandboxLossRelease(releases []*podip.Release, p *podip.Pod) bool {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -55,7 +54,7 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 		},
 		{
 			name:        "IP reused by pod with lost sandbox",
-			target:      targetSpec{name: "t", scrubOnSandboxLoss: true},
+			target:      targetSpec{name: "t"},
 			setup:       func(f *fixture) { f.setAPIPods("B run sandboxlost 10.0.0.1") },
 			wantFinding: "Keep IPInUse",
 			wantMessage: "ns/b",
@@ -69,10 +68,33 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 		},
 		{
 			name:        "pod regained IP with lost sandbox",
-			target:      targetSpec{name: "t", scrubOnSandboxLoss: true},
+			target:      targetSpec{name: "t"},
 			setup:       func(f *fixture) { f.setAPIPods("A run sandboxlost 10.0.0.1") },
 			wantFinding: "Keep IPInUse",
 			wantMessage: "ns/a",
+		},
+		{
+			name:        "pod regained its sandbox",
+			target:      targetSpec{name: "t"},
+			setup:       func(f *fixture) { f.setAPIPods("A run sandboxready") },
+			wantFinding: "Keep SandboxExists",
+			wantMessage: "ns/a",
+			resolve:     func(f *fixture) { f.setAPIPods("A run sandboxready 10.0.0.2") },
+		},
+		{
+			name:        "new owner has a sandbox, but no IP in its status",
+			target:      targetSpec{name: "t"},
+			setup:       func(f *fixture) { f.updatePods("B run sandboxready 10.0.0.1", "B run sandboxready") },
+			wantFinding: "Keep IPInUse",
+			wantMessage: "ns/b",
+		},
+		{
+			name:        "pod CIDR error",
+			target:      targetSpec{name: "t", clusterScope: true},
+			setup:       func(f *fixture) { f.api.cidrErr = errInjected },
+			wantFinding: "Keep Unconfirmed",
+			wantMessage: "injected error",
+			resolve:     func(f *fixture) { f.api.cidrErr = nil },
 		},
 		{
 			name:        "owner only in cache",
@@ -110,7 +132,7 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 			name:        "host IP",
 			target:      targetSpec{name: "t"},
 			setup:       func(f *fixture) { f.addHostIP("10.0.0.1", "eth1") },
-			wantFinding: "Keep HostIP",
+			wantFinding: "Keep IPInUse",
 			wantMessage: "eth1",
 		},
 		{
@@ -120,7 +142,7 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 				f.addHostIP("10.0.0.1", "eth1")
 				f.tables["t"].add(newInterfaceEntry(deletedInterface))
 			},
-			wantFinding: "Keep HostIP",
+			wantFinding: "Keep IPInUse",
 			wantMessage: "eth1",
 		},
 		{
@@ -169,14 +191,14 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 			name:        "remote owner",
 			target:      targetSpec{name: "t", clusterScope: true},
 			setup:       func(f *fixture) { f.setRemotePod("X run 10.0.0.1") },
-			wantFinding: "Keep IPInUseOnOtherNode",
+			wantFinding: "Keep IPInUse",
 			wantMessage: "ns/x",
 		},
 		{
 			name:        "remote hostNetwork owner",
 			target:      targetSpec{name: "t", clusterScope: true},
 			setup:       func(f *fixture) { f.setRemotePod("X host run 10.0.0.1") },
-			wantFinding: "Keep IPInUseOnOtherNode",
+			wantFinding: "Keep IPInUse",
 			wantMessage: "ns/x",
 		},
 		{
@@ -196,7 +218,7 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 			resolve:     func(f *fixture) { f.setAPIError(nil) },
 		},
 		{
-			name:        "IP lookup error",
+			name:        "EndpointSlices unknown",
 			target:      targetSpec{name: "t", clusterScope: true},
 			setup:       func(f *fixture) { f.api.errByIP[testutil.IP("10.0.0.1")] = errInjected },
 			wantFinding: "Keep Unconfirmed",
@@ -292,29 +314,6 @@ func newInterfaceEntry(index uint32) dataplane.Entry {
 	return e
 }
 
-// TestScrubOldIPOfLiveInterface verifies that an existing interface protects only the entry for its pod's current IP
-// (cilium#29571). The entry for an old IP also stays while a pending pod may still get that IP.
-func TestScrubOldIPOfLiveInterface(t *testing.T) {
-	withFixture(t, func(f *fixture) {
-		f.updatePods("A run 10.0.0.1")
-		// The entries for 10.0.0.1 and 10.0.0.2 refer to the same interface.
-		current := newEntry("t", "10.0.0.2")
-		current.Interface = existingInterface
-		f.tables["t"].add(newInterfaceEntry(existingInterface), current)
-
-		// The interface now serves pod B, which has another IP. Pod C has no IP yet and may get A's, so the old entry is kept.
-		f.deletePods("A")
-		f.updatePods("B run 10.0.0.2", "C pending")
-		f.wait(time.Minute)
-		f.expectFinding("t", "10.0.0.1", "Keep InterfaceExists")
-
-		// Once C has a different IP, only B's entry remains.
-		f.updatePods("C run 10.0.0.3")
-		f.wait(time.Hour)
-		f.expectEntries("t", "10.0.0.2")
-	})
-}
-
 // TestScrubIgnoresIrrelevantClaims verifies that the Scrubber removes the entry of a released IP despite an apparent
 // obstacle. For example, a finished pod may still list the IP. In each case, pod A has released 10.0.0.1.
 func TestScrubIgnoresIrrelevantClaims(t *testing.T) {
@@ -396,131 +395,25 @@ func TestScrubIgnoresIrrelevantClaims(t *testing.T) {
 	}
 }
 
-// TestScrubClusterTable verifies that a cluster-scoped table keeps two kinds of released IPs:
-//   - An IP that a pod on another node has reused.
-//   - A secondary IP, because the API server cannot look up pods by secondary IP.
-//
-// A node-scoped table keeps neither kind.
+// TestScrubClusterTable verifies that a cluster-scoped table keeps the IPs that an endpoint on another node has, and those
+// outside the node's pod CIDRs. Both IP families are treated alike, and a node-scoped table keeps nothing.
 func TestScrubClusterTable(t *testing.T) {
-	targets := []targetSpec{
-		{name: "all", clusterScope: true},
-		{name: "here"},
-	}
-	withTargets(t, targets, func(f *fixture) {
-		f.updatePods("A run 10.0.0.1 fd00::1", "C run 10.0.0.3 fd00::3")
+	withTargets(t, []targetSpec{{name: "all", clusterScope: true}, {name: "here"}}, func(f *fixture) {
+		f.updatePods("A run stopped 10.0.0.1 fd00::1", "C run stopped 10.0.0.3 fd00::3", "D run stopped 10.9.0.4 fd09::4")
 		for _, table := range f.tables {
-			table.put("10.0.0.1", "fd00::1", "10.0.0.3", "fd00::3")
+			table.put("10.0.0.1", "fd00::1", "10.0.0.3", "fd00::3", "10.9.0.4", "fd09::4")
 		}
-
-		// Pods A and C are deleted gracefully, and pod B on another node gets A's IPs.
 		f.setRemotePod("B run 10.0.0.1 fd00::1")
-		f.updatePods("A run terminating stopped 10.0.0.1 fd00::1", "C run terminating stopped 10.0.0.3 fd00::3")
-		f.deletePods("A", "C")
+		f.deletePods("A", "C", "D")
 		f.drainRequests()
 		f.wait(gracePeriod)
 
-		f.expectFinding("all", "10.0.0.1", "Keep IPInUseOnOtherNode")
-		f.expectFinding("all", "fd00::1", "Keep SecondaryIP")
-		f.expectFinding("all", "10.0.0.3", "Remove PodNotFound, removed")
-		f.expectFinding("all", "fd00::3", "Keep SecondaryIP")
-		f.expectEntries("all", "10.0.0.1", "fd00::1", "fd00::3")
+		f.expectFinding("all", "fd00::1", "Keep IPInUse")
+		f.expectFinding("all", "fd00::3", "Remove PodNotFound, removed")
+		f.expectFinding("all", "fd09::4", "Keep NotNodeLocal")
+		f.expectEntries("all", "10.0.0.1", "10.9.0.4", "fd00::1", "fd09::4")
 		f.expectNoEntries("here")
-
-		// Before the removals, the Scrubber lists the node's pods and looks up both primary IPs, in either order. After each
-		// table, it repeats the queries for the entries that it removed.
-		want := []string{nodePodsRequest, "10.0.0.1", "10.0.0.3", nodePodsRequest, "10.0.0.3", nodePodsRequest}
-		wantSwapped := []string{nodePodsRequest, "10.0.0.3", "10.0.0.1", nodePodsRequest, "10.0.0.3", nodePodsRequest}
-		if got := f.drainRequests(); !slices.Equal(got, want) && !slices.Equal(got, wantSwapped) {
-			t.Errorf("got API requests %q, want %q or %q", got, want, wantSwapped)
-		}
-	})
-}
-
-// TestScrubLimitsClusterQueries verifies that the Scrubber looks up an IP cluster-wide only if no pod on this node has it,
-// and that one sweep makes at most maxClusterQueries such lookups.
-func TestScrubLimitsClusterQueries(t *testing.T) {
-	const releasedIPs = 2*maxClusterQueries + 1 // needs three sweeps
-
-	t.Run("IP with a local owner is not looked up", func(t *testing.T) {
-		targets := []targetSpec{
-			{name: "all", clusterScope: true},
-			{name: "here"},
-		}
-		withTargets(t, targets, func(f *fixture) {
-			// Release more IPs than one sweep can look up, starting with 10.0.0.1. Each has entries in both tables.
-			for i := range releasedIPs {
-				uid := fmt.Sprint("P", i)
-				ip := fmt.Sprintf("10.0.0.%d", i+1)
-				f.updatePods(uid + " run " + ip)
-				f.tables["all"].put(ip, ip+",tcp:80")
-				f.tables["here"].put(ip)
-				f.releaseIPsOf(uid)
-			}
-			f.updatePods("Q run 10.0.1.1")
-			f.tables["here"].put("10.0.1.1") // node-scoped, so it needs no cluster lookup
-			f.releaseIPsOf("Q")
-
-			// Pod B takes over 10.0.0.1, and all other IPs are scrubbed.
-			f.setAPIPods("B run 10.0.0.1")
-			f.wait(time.Minute)
-			f.drainRequests()
-
-			// When another pod releases 10.0.0.1, the list of this node's pods is enough to keep its entries.
-			f.updatePods("A run 10.0.0.1")
-			f.releaseIPsOf("A")
-			f.wait(gracePeriod)
-			f.expectEntries("all", "10.0.0.1", "10.0.0.1,tcp:80")
-			f.expectEntries("here", "10.0.0.1")
-			f.expectRequests(nodePodsRequest)
-		})
-	})
-
-	t.Run("lookups are spread over sweeps and shared between tables", func(t *testing.T) {
-		targets := []targetSpec{
-			{name: "here"},
-			{name: "all", clusterScope: true},
-			{name: "again", clusterScope: true},
-		}
-		withTargets(t, targets, func(f *fixture) {
-			for i := range releasedIPs {
-				uid := fmt.Sprint("P", i)
-				ip := fmt.Sprintf("10.0.0.%d", i+1)
-				f.updatePods(uid + " run " + ip)
-				for _, table := range f.tables {
-					table.put(ip)
-				}
-				f.releaseIPsOf(uid)
-			}
-
-			for i, step := range []struct {
-				delay         time.Duration // until the next sweep
-				wantRemaining int           // entries in each table after that sweep
-			}{
-				{delay: gracePeriod, wantRemaining: maxClusterQueries + 1},
-				{delay: minCooldown, wantRemaining: 1},
-				{delay: minCooldown, wantRemaining: 0},
-			} {
-				f.drainRequests()
-				f.wait(step.delay)
-				for name, table := range f.tables {
-					if got := len(table.entryTexts()); got != step.wantRemaining {
-						t.Errorf("sweep %d left %d entries in %s, want %d", i, got, name, step.wantRemaining)
-					}
-				}
-
-				queriedIPs := map[string]bool{}
-				for _, request := range f.drainRequests() {
-					if request != nodePodsRequest {
-						queriedIPs[request] = true
-					}
-				}
-				if len(queriedIPs) > maxClusterQueries {
-					t.Errorf("got lookups of %v, want at most %d", queriedIPs, maxClusterQueries)
-				}
-			}
-			f.wait(time.Minute)
-			f.expectNoReleases()
-		})
+		f.expectRequests(nodePodsRequest, nodePodsRequest, nodePodsRequest) // before the removals, and after each table
 	})
 }
 
@@ -556,31 +449,6 @@ func TestScrubMultipleReleases(t *testing.T) {
 func TestScrubMostConservativeVerdict(t *testing.T) {
 	uids := []string{"A", "B"}
 
-	// fd00::1 is the primary IP of one pod, and the secondary IP of the other pod. Only the release of a primary IP
-	// allows a removal.
-	for _, dualStackUID := range uids {
-		t.Run("secondary IP of "+dualStackUID, func(t *testing.T) {
-			withTargets(t, []targetSpec{{name: "all", clusterScope: true}}, func(f *fixture) {
-				f.setRemotePod("X run 10.0.0.9 fd00::1") // cannot be looked up by its secondary IP
-				f.tables["all"].put("fd00::1")
-				for _, uid := range uids {
-					if uid == dualStackUID {
-						f.updatePods(uid + " run 10.0.0.8 fd00::1")
-					} else {
-						f.updatePods(uid + " run fd00::1")
-					}
-				}
-				f.releaseIPsOf("A", "B")
-
-				f.wait(gracePeriod)
-				f.expectFinding("all", "fd00::1", "Keep SecondaryIP")
-				f.wait(time.Hour)
-				f.expectEntries("all", "fd00::1")
-				f.expectNoReleases()
-			})
-		})
-	}
-
 	// One pod is force-deleted, which calls for waiting. The other loses its sandbox, which calls for keeping the entry.
 	for _, sandboxLostUID := range uids {
 		t.Run("sandbox loss of "+sandboxLostUID, func(t *testing.T) {
@@ -610,11 +478,11 @@ func TestScrubMostConservativeVerdict(t *testing.T) {
 }
 
 // TestScrubConnections verifies two rules for connections:
-//   - If the IP was reused, the Scrubber removes only a connection that started before every pod that now has the IP
-//     (calico#4152, cilium#48288).
+//   - If the IP was reused, the Scrubber removes only a connection that started before every pod that now has the IP,
+//     and none if that pod is on another node.
 //   - The Scrubber keeps a TCP connection while the releasing pod is terminating.
 //
-// In each case, pod A has released 10.0.0.1.
+// In each case, pod A has released 10.0.0.1 after the connection began.
 func TestScrubConnections(t *testing.T) {
 	for name, test := range map[string]struct {
 		connectionStart time.Duration // relative to testutil.Epoch, like a pod's "started="
@@ -626,7 +494,7 @@ func TestScrubConnections(t *testing.T) {
 			connectionStart: -time.Hour,
 			tcp:             true,
 			setup:           func(f *fixture) { f.setAPIPods("B run started=0s 10.0.0.1") },
-			wantFinding:     "Remove OlderThanPod, removed",
+			wantFinding:     "Remove IPReleased, removed",
 		},
 		"newer than the pod": {
 			connectionStart: time.Second,
@@ -681,27 +549,23 @@ func TestScrubConnections(t *testing.T) {
 			setup:           func(f *fixture) { f.setAPIPods("Z run terminating") },
 			wantFinding:     "Remove IPReleased, removed",
 		},
-		"predates one remote owner": {
+		"migrated to another node": {
 			connectionStart: -time.Hour,
 			tcp:             true,
-			setup: func(f *fixture) {
-				f.setRemotePod("X run started=0s 10.0.0.1")
-				f.setRemotePod("Y run started=-2h 10.0.0.1")
-			},
-			wantFinding: "Keep IPInUseOnOtherNode",
+			setup:           func(f *fixture) { f.setRemotePod("X run started=0s 10.0.0.1") },
+			wantFinding:     "Keep IPInUse",
 		},
-		"predates all remote owners": {
-			connectionStart: -3 * time.Hour,
-			tcp:             true,
-			setup: func(f *fixture) {
-				f.setRemotePod("X run started=0s 10.0.0.1")
-				f.setRemotePod("Y run started=-2h 10.0.0.1")
-			},
-			wantFinding: "Remove OlderThanPod, removed",
+		"a slice still lists the releasing pod": {
+			connectionStart: -time.Hour,
+			setup:           func(f *fixture) { f.setRemotePod("A run 10.0.0.1") },
+			wantFinding:     "Remove IPReleased, removed",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withTargets(t, []targetSpec{{name: "t", clusterScope: true}}, func(f *fixture) {
+				f.shutDown()
+				time.Sleep(time.Until(testutil.Epoch.Add(time.Minute)))
+				f.startAndSync()
 				e := newEntry("t", "10.0.0.1")
 				e.Connection = &dataplane.Connection{TCP: test.tcp, Started: testutil.Epoch.Add(test.connectionStart)}
 				f.tables["t"].add(e)
@@ -733,7 +597,7 @@ func TestScrubConnections(t *testing.T) {
 func TestScrubConnectionsOfDeletedPod(t *testing.T) {
 	withTargets(t, []targetSpec{{name: "t", clusterScope: true}}, func(f *fixture) {
 		e := newEntry("t", "10.0.0.1")
-		e.Connection = &dataplane.Connection{TCP: true}
+		e.Connection = &dataplane.Connection{TCP: true, Started: time.Now().Add(-time.Hour)}
 		f.tables["t"].add(e)
 		f.updatePods("A run 10.0.0.1")
 
@@ -746,5 +610,91 @@ func TestScrubConnectionsOfDeletedPod(t *testing.T) {
 		f.wait(time.Second)
 		f.expectFinding("t", "10.0.0.1", "Remove IPReleased, removed")
 		f.expectNoEntries("t")
+	})
+}
+
+// addConnection adds a connection from the given port to 10.9.0.1, which is outside the node's pod CIDRs.
+func (f *fixture) addConnection(port int, started time.Time) string {
+	e := newEntry("t", fmt.Sprint("10.9.0.1,tcp:", port))
+	e.Connection = &dataplane.Connection{Started: started}
+	f.tables["t"].add(e)
+	return e.Text
+}
+
+// TestScrubIgnoresRetryingClient verifies that new connections to a released IP are kept, and cause neither sweeps nor API
+// requests.
+func TestScrubIgnoresRetryingClient(t *testing.T) {
+	for name, timestamps := range map[string]bool{"with start times": true, "without start times": false} {
+		t.Run(name, func(t *testing.T) {
+			withTargets(t, []targetSpec{{name: "t", clusterScope: true}}, func(f *fixture) {
+				connections := 0
+				retryFor := func(d time.Duration) {
+					for range d / time.Second {
+						var started time.Time
+						if timestamps {
+							started = time.Now()
+						}
+						connections++
+						f.addConnection(connections, started)
+						f.wait(time.Second)
+					}
+				}
+				f.updatePods("A run stopped 10.9.0.1")
+				retryFor(3 * time.Second)
+				f.deletePods("A")
+				f.drainSweepTimes()
+				retryFor(2 * time.Minute)
+
+				f.expectNoReleases()
+				if timestamps {
+					connections -= 3
+					f.expectSweepTimes("13s", "23s")
+					f.expectRequests(nodePodsRequest, nodePodsRequest) // before and after the removal
+				} else {
+					f.expectSweepTimes("13s")
+					f.expectRequests(nodePodsRequest)
+					f.expectFinding("t", "10.9.0.1,tcp:1", "Keep AgeUnknown")
+				}
+				if got := len(f.tables["t"].entryTexts()); got != connections {
+					t.Errorf("got %d connections, want %d", got, connections)
+				}
+			})
+		})
+	}
+}
+
+// TestScrubConnectionsOfSuccessivePods verifies that the last release of an IP covers the connections of all its pods.
+func TestScrubConnectionsOfSuccessivePods(t *testing.T) {
+	withTargets(t, []targetSpec{{name: "t", clusterScope: true}}, func(f *fixture) {
+		for i, uid := range []string{"A", "B"} {
+			f.updatePods(uid + " run stopped 10.9.0.1")
+			f.addConnection(i, time.Now())
+			f.wait(time.Second)
+			f.deletePods(uid)
+			f.wait(time.Second)
+		}
+		newer := f.addConnection(2, time.Now())
+		f.wait(time.Minute)
+		f.expectEntries("t", newer)
+	})
+}
+
+// TestScrubConnectionsAfterRestart verifies that an agent keeps the connections that began while it was down, because it
+// cannot tell when the pod released the IP.
+func TestScrubConnectionsAfterRestart(t *testing.T) {
+	withTargets(t, []targetSpec{{name: "t", clusterScope: true}}, func(f *fixture) {
+		f.updatePods("A run stopped 10.9.0.1")
+		f.wait(time.Minute)
+		f.addConnection(1, time.Now())
+		f.wait(time.Minute)
+		f.shutDown()
+
+		f.deleteAPIPods("A")
+		f.wait(time.Minute)
+		newer := f.addConnection(2, time.Now())
+		f.wait(time.Minute)
+		f.startAndSync()
+		f.wait(time.Minute)
+		f.expectEntries("t", newer)
 	})
 }

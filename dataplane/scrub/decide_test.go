@@ -18,13 +18,12 @@ import (
 func staleEvidence() Evidence {
 	return Evidence{
 		Entry:       newEntry("t", "10.0.0.1"),
-		Scope:       ScopeNode,
 		GracePeriod: gracePeriod,
 		Now:         testutil.Epoch.Add(gracePeriod),
+		HeldUntil:   testutil.Epoch,
 		Release: &podip.Release{
 			Pod:       podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
 			IP:        testutil.IP("10.0.0.1"),
-			Primary:   true,
 			Reason:    verdict.PodNotFound,
 			Since:     testutil.Epoch,
 			NotBefore: testutil.Epoch,
@@ -39,7 +38,7 @@ func staleEvidence() Evidence {
 // just ended. Release.NotBefore is the time until which the containers of a force-deleted pod may still run.
 func TestDecide(t *testing.T) {
 	localOwner := &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
-	remoteOwner := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
+	remoteOwner := &Claim{Reason: verdict.IPInUse, Owner: "ns/c"}
 
 	for _, test := range []struct {
 		name        string
@@ -112,10 +111,10 @@ func TestDecide(t *testing.T) {
 			name: "no release, host IP",
 			change: func(e *Evidence) {
 				e.Release = nil
-				e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+				e.Claim = &Claim{Reason: verdict.IPInUse, Host: true, Owner: "host interface eth0"}
 			},
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.HostIP,
+			wantReason:  verdict.IPInUse,
 		},
 		{
 			name:        "protected",
@@ -145,32 +144,42 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.SandboxLost,
 		},
 		{
-			name: "sandbox loss is reported immediately",
+			name: "sandbox lost with tombstones",
 			change: func(e *Evidence) {
-				e.Now = testutil.Epoch
-				e.Release.Reason = verdict.SandboxLost
-			},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.SandboxLost,
-		},
-		{
-			name: "sandbox lost with Scrub",
-			change: func(e *Evidence) {
-				e.ScrubOnSandboxLoss = true
+				e.Tombstones = true
 				e.Release.Reason = verdict.SandboxLost
 			},
 			wantVerdict: verdict.Remove,
 			wantReason:  verdict.SandboxLost,
 		},
 		{
-			name: "sandbox lost with Scrub, within grace period",
+			name: "sandbox lost with tombstones, within grace period",
 			change: func(e *Evidence) {
-				e.ScrubOnSandboxLoss = true
+				e.Tombstones = true
 				e.Now = testutil.Epoch.Add(gracePeriod - time.Nanosecond)
 				e.Release.Reason = verdict.SandboxLost
 			},
 			wantVerdict: verdict.Wait,
+			wantReason:  verdict.GracePeriodActive,
+		},
+		{
+			name: "sandbox lost, runtime confirms",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.Release.Reason = verdict.SandboxLost
+			},
+			wantVerdict: verdict.Remove,
 			wantReason:  verdict.SandboxLost,
+		},
+		{
+			name: "sandbox lost, runtime does not confirm",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.SandboxMayExist = true
+				e.Release.Reason = verdict.SandboxLost
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxExists,
 		},
 		{
 			name:        "within grace period",
@@ -248,8 +257,8 @@ func TestDecide(t *testing.T) {
 				e.SandboxMayExist = true
 				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
 			},
-			wantVerdict: verdict.Wait,
-			wantReason:  verdict.SandboxRunning,
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxExists,
 		},
 		{
 			name: "sandbox exists, interface deleted",
@@ -260,8 +269,8 @@ func TestDecide(t *testing.T) {
 				e.Entry.Interface = deletedInterface
 				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
 			},
-			wantVerdict: verdict.Wait,
-			wantReason:  verdict.SandboxRunning,
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxExists,
 		},
 		{
 			// From NotBefore on, a leftover sandbox protects the entry only if it has the IP.
@@ -298,7 +307,6 @@ func TestDecide(t *testing.T) {
 			name: "sandbox reported lost still holds IP",
 			change: func(e *Evidence) {
 				e.HasRuntime = true
-				e.ScrubOnSandboxLoss = true
 				e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/a"}
 				e.Release.Reason = verdict.SandboxLost
 			},
@@ -329,10 +337,9 @@ func TestDecide(t *testing.T) {
 		{
 			name: "connection predates remote pod, IP annotated",
 			change: func(e *Evidence) {
-				e.Scope = ScopeCluster
 				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 				e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}
-				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c", Started: testutil.Epoch}
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUse, Owner: "ns/c", Started: testutil.Epoch}
 			},
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.IPInAnnotation,
@@ -341,10 +348,9 @@ func TestDecide(t *testing.T) {
 			name: "connection predates remote pod, sandbox holds IP",
 			change: func(e *Evidence) {
 				e.HasRuntime = true
-				e.Scope = ScopeCluster
 				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 				e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
-				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c", Started: testutil.Epoch}
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUse, Owner: "ns/c", Started: testutil.Epoch}
 			},
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.SandboxExists,
@@ -387,18 +393,18 @@ func TestDecide(t *testing.T) {
 		},
 		{
 			name:        "host IP",
-			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"} },
+			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Host: true, Owner: "host interface eth0"} },
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.HostIP,
+			wantReason:  verdict.IPInUse,
 		},
 		{
 			name: "host IP, interface deleted",
 			change: func(e *Evidence) {
-				e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+				e.Claim = &Claim{Reason: verdict.IPInUse, Host: true, Owner: "host interface eth0"}
 				e.Entry.Interface = deletedInterface
 			},
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.HostIP,
+			wantReason:  verdict.IPInUse,
 		},
 		{
 			name:        "IP reused",
@@ -457,15 +463,6 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.InterfaceExists,
 		},
 		{
-			name: "no owner, interface used with another IP",
-			change: func(e *Evidence) {
-				e.Entry.Interface = existingInterface
-				e.InterfaceOwner = "ns/b"
-			},
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.PodNotFound,
-		},
-		{
 			name: "no owner, interfaces unknown",
 			change: func(e *Evidence) {
 				e.Entry.Interface = deletedInterface
@@ -490,24 +487,16 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.PodNotFound,
 		},
 		{
-			name:        "cluster scope, no owner",
-			change:      func(e *Evidence) { e.Scope = ScopeCluster },
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.PodNotFound,
-		},
-		{
 			name: "cluster scope, remote owner",
 			change: func(e *Evidence) {
-				e.Scope = ScopeCluster
 				e.RemoteClaim = remoteOwner
 			},
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.IPInUseOnOtherNode,
+			wantReason:  verdict.IPInUse,
 		},
 		{
 			name: "cluster scope, remote owner, interface deleted",
 			change: func(e *Evidence) {
-				e.Scope = ScopeCluster
 				e.RemoteClaim = remoteOwner
 				e.Entry.Interface = deletedInterface
 			},
@@ -515,35 +504,24 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.InterfaceDeleted,
 		},
 		{
-			name: "cluster scope, secondary IP",
+			name: "connection began before the release",
 			change: func(e *Evidence) {
-				e.Scope = ScopeCluster
-				e.Release.Primary = false
+				e.Entry.Connection = &dataplane.Connection{TCP: true, Started: testutil.Epoch.Add(-1)}
 			},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.SecondaryIP,
-		},
-		{
-			name:        "node scope, secondary IP",
-			change:      func(e *Evidence) { e.Release.Primary = false },
 			wantVerdict: verdict.Remove,
 			wantReason:  verdict.PodNotFound,
 		},
 		{
-			name: "cluster scope, secondary IP with local owner",
-			change: func(e *Evidence) {
-				e.Scope = ScopeCluster
-				e.Claim = localOwner
-				e.Release.Primary = false
-			},
+			name:        "connection began at the release",
+			change:      func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch} },
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.IPInUse,
+			wantReason:  verdict.NewerThanRelease,
 		},
 		{
-			name:        "connection",
-			change:      func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{TCP: true} },
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.PodNotFound,
+			name:        "connection without timestamp",
+			change:      func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{} },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.AgeUnknown,
 		},
 		{
 			name: "connection without timestamp, local owner",
@@ -552,23 +530,22 @@ func TestDecide(t *testing.T) {
 				e.Entry.Connection = &dataplane.Connection{}
 			},
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.AgeUnknown,
+			wantReason:  verdict.IPInUse,
 		},
 		{
 			name: "connection without timestamp, remote owner",
 			change: func(e *Evidence) {
-				e.Scope = ScopeCluster
 				e.RemoteClaim = remoteOwner
 				e.Entry.Connection = &dataplane.Connection{}
 			},
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.AgeUnknown,
+			wantReason:  verdict.IPInUse,
 		},
 		{
 			name: "connection, pod start time unknown",
 			change: func(e *Evidence) {
 				e.Claim = localOwner
-				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch}
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 			},
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.IPInUse,
@@ -590,27 +567,16 @@ func TestDecide(t *testing.T) {
 				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Second - time.Nanosecond)}
 			},
 			wantVerdict: verdict.Remove,
-			wantReason:  verdict.OlderThanPod,
+			wantReason:  verdict.PodNotFound,
 		},
 		{
 			name: "connection predates remote pod",
 			change: func(e *Evidence) {
-				e.Scope = ScopeCluster
-				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c", Started: testutil.Epoch}
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUse, Owner: "ns/c", Started: testutil.Epoch}
 				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 			},
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.OlderThanPod,
-		},
-		{
-			name: "connection within start margin of remote pod",
-			change: func(e *Evidence) {
-				e.Scope = ScopeCluster
-				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c", Started: testutil.Epoch}
-				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch}
-			},
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.IPInUseOnOtherNode,
+			wantReason:  verdict.IPInUse,
 		},
 		{
 			name: "connection, IP annotated",
@@ -624,11 +590,11 @@ func TestDecide(t *testing.T) {
 		{
 			name: "connection, host IP",
 			change: func(e *Evidence) {
-				e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0", Started: testutil.Epoch}
+				e.Claim = &Claim{Reason: verdict.IPInUse, Host: true, Owner: "host interface eth0", Started: testutil.Epoch}
 				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 			},
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.HostIP,
+			wantReason:  verdict.IPInUse,
 		},
 		{
 			name: "TCP connection of terminating pod",
@@ -653,7 +619,7 @@ func TestDecide(t *testing.T) {
 			name: "non-TCP connection of terminating pod",
 			change: func(e *Evidence) {
 				e.PodTerminating = true
-				e.Entry.Connection = &dataplane.Connection{}
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 			},
 			wantVerdict: verdict.Remove,
 			wantReason:  verdict.PodNotFound,
@@ -697,15 +663,13 @@ func TestDecideOrder(t *testing.T) {
 	e.BatchFull = true
 	e.Queried = false
 	e.QueryError = "injected error"
-	e.Scope = ScopeCluster
-	e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
-	e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
+	e.Claim = &Claim{Reason: verdict.IPInUse, Host: true, Owner: "host interface eth0"}
+	e.RemoteClaim = &Claim{Reason: verdict.IPInUse, Owner: "ns/c"}
 	e.NonMember = "ns/b"
 
 	// The release is withheld until the rules for an IP without a release have been checked.
 	release := e.Release
 	release.Reason = verdict.SandboxLost
-	release.Primary = false
 	release.NotBefore = testutil.Epoch.Add(time.Minute)
 	e.Release = nil
 
@@ -714,14 +678,14 @@ func TestDecideOrder(t *testing.T) {
 		advance    func() // changes the evidence for the next step
 	}{
 		{
-			wantReason: verdict.HostIP, // without a release, the reason names the current owner
+			wantReason: verdict.IPInUse, // without a release, the reason names the current owner
 			advance:    func() { e.Claim = nil },
 		},
 		{
 			wantReason: verdict.ReleaseNotObserved,
 			advance: func() {
 				e.Release = release
-				e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+				e.Claim = &Claim{Reason: verdict.IPInUse, Host: true, Owner: "host interface eth0"}
 			},
 		},
 		{
@@ -733,11 +697,7 @@ func TestDecideOrder(t *testing.T) {
 			advance:    func() { e.Entry.Protected = "" },
 		},
 		{
-			wantReason: verdict.SandboxLost, // Keep, because the target has not opted in
-			advance:    func() { e.ScrubOnSandboxLoss = true },
-		},
-		{
-			wantReason: verdict.SandboxLost, // Wait, because it is too early
+			wantReason: verdict.SandboxLost,
 			advance:    func() { release.Reason = verdict.PodNotFound },
 		},
 		{
@@ -764,11 +724,11 @@ func TestDecideOrder(t *testing.T) {
 			advance:    func() { e.QueryError = "" },
 		},
 		{
-			wantReason: verdict.SandboxRunning,
+			wantReason: verdict.SandboxExists,
 			advance:    func() { release.NotBefore = testutil.Epoch },
 		},
 		{
-			wantReason: verdict.HostIP,
+			wantReason: verdict.IPInUse,
 			advance: func() {
 				e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}
 				e.Entry.Interface = deletedInterface
@@ -801,16 +761,12 @@ func TestDecideOrder(t *testing.T) {
 			advance:    func() { e.Claim = nil },
 		},
 		{
+			wantReason: verdict.IPInUse,
+			advance:    func() { e.RemoteClaim = nil },
+		},
+		{
 			wantReason: verdict.InterfaceExists,
 			advance:    func() { e.Entry.Interface = 0 },
-		},
-		{
-			wantReason: verdict.SecondaryIP,
-			advance:    func() { release.Primary = true },
-		},
-		{
-			wantReason: verdict.IPInUseOnOtherNode,
-			advance:    func() { e.RemoteClaim = nil },
 		},
 		{
 			wantReason: verdict.ReleaseNotObserved,
@@ -854,13 +810,13 @@ func TestDecideMessages(t *testing.T) {
 		{
 			change: func(e *Evidence) {
 				e.Release.Reason = verdict.SandboxLost
-				e.ScrubOnSandboxLoss = true
+				e.Tombstones = true
 			},
-			wantSubstring: "the sandbox of pod ns/a no longer exists, but the pod status still lists the IP",
+			wantSubstring: "pod ns/a has lost its sandbox",
 		},
 		{
 			change:        func(e *Evidence) { e.Release.Reason = verdict.SandboxLost },
-			wantSubstring: "set onSandboxLoss: Scrub to remove the entry",
+			wantSubstring: "set kernel.runtimeEndpoint",
 		},
 		{
 			change:        func(e *Evidence) { e.Now = testutil.Epoch.Add(4 * time.Second) },
@@ -875,16 +831,12 @@ func TestDecideMessages(t *testing.T) {
 			wantSubstring: "injected error",
 		},
 		{
-			change:        func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"} },
-			wantSubstring: "assigned to host interface eth0",
+			change:        func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Host: true, Owner: "host interface eth0"} },
+			wantSubstring: "host interface eth0 holds the IP",
 		},
 		{
 			change:        func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} },
-			wantSubstring: "pod ns/b now holds the IP",
-		},
-		{
-			change:        func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"} },
-			wantSubstring: "an annotation of pod ns/b",
+			wantSubstring: "ns/b holds the IP",
 		},
 		{
 			change:        func(e *Evidence) { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox of pod ns/b"} },
@@ -896,14 +848,13 @@ func TestDecideMessages(t *testing.T) {
 				e.SandboxMayExist = true
 				e.Release.NotBefore = testutil.Epoch.Add(time.Hour)
 			},
-			wantSubstring: "its sandbox may still exist in the container runtime",
+			wantSubstring: "the container runtime may still have a sandbox",
 		},
 		{
 			change: func(e *Evidence) {
-				e.Scope = ScopeCluster
-				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUse, Owner: "ns/c"}
 			},
-			wantSubstring: "pod ns/c now holds the IP",
+			wantSubstring: "ns/c holds the IP",
 		},
 		{
 			change:        func(e *Evidence) { e.Entry.Interface = existingInterface },
@@ -943,8 +894,11 @@ func referenceShouldRemove(e Evidence) bool {
 		return false
 	}
 	tableAllowsRemoval := !e.Unattributed && !e.MayLeaveNode
+	if c := e.Entry.Connection; c != nil && c.Started.Compare(e.HeldUntil) >= 0 {
+		return false
+	}
 	unprotected := e.Entry.Protected == "" && !e.Entry.Peer
-	released := e.Release.Reason != verdict.SandboxLost || e.ScrubOnSandboxLoss
+	released := e.Release.Reason != verdict.SandboxLost || e.Tombstones || e.HasRuntime && !e.SandboxMayExist
 	if !tableAllowsRemoval || !unprotected || !released {
 		return false
 	}
@@ -956,7 +910,7 @@ func referenceShouldRemove(e Evidence) bool {
 	}
 
 	queriesSucceeded := e.Queried && e.QueryError == ""
-	isHostIP := e.Claim != nil && e.Claim.Reason == verdict.HostIP
+	isHostIP := e.Claim != nil && e.Claim.Host
 	return queriesSucceeded && !isHostIP && referenceHasNoOwner(e)
 }
 
@@ -974,26 +928,23 @@ func referenceHasNoOwner(e Evidence) bool {
 	if connection != nil && connection.TCP && e.PodTerminating {
 		return false // the connection may still be closing
 	}
+	if connection != nil && connection.Started.IsZero() {
+		return false
+	}
 	if ipInUse {
 		return connection != nil && referencePredatesOwner(e)
 	}
 
-	// The queries found no user of the IP. The entry must still stay in three cases: the IP is secondary and may be on
-	// another node, the entry's interface may still use the IP, or the entry is an ACL on an attached endpoint.
-	lookupComplete := e.Scope == ScopeNode || e.Release.Primary
-	keptByInterface := hasInterface && !interfaceDeleted && e.InterfaceOwner == ""
-	return lookupComplete && !keptByInterface && e.Entry.Policy == ""
+	// The entry's interface may still use the IP, or the entry is an ACL on an attached endpoint.
+	return (!hasInterface || interfaceDeleted) && e.Entry.Policy == ""
 }
 
 // referencePredatesOwner reports whether the entry's connection is known to have started more than a second before the pod
 // that now has its IP. The entry must be a connection, and its IP must have a local or remote owner.
 func referencePredatesOwner(e Evidence) bool {
-	owner := e.RemoteClaim
-	if e.Claim != nil {
-		if e.Claim.Reason != verdict.IPInUse {
-			return false // only a pod's status has a start time
-		}
-		owner = e.Claim
+	owner := e.Claim
+	if owner == nil || owner.Reason != verdict.IPInUse {
+		return false // only the status of a local pod has a start time
 	}
 	started := e.Entry.Connection.Started
 	timesAreKnown := !started.IsZero() && !owner.Started.IsZero()
@@ -1017,14 +968,13 @@ func randomEvidence(r *rand.Rand) Evidence {
 		GracePeriod: gracePeriod,
 	}
 	e.Entry.Interface = pick[uint32](r, 0, existingInterface, deletedInterface) // 0 means that the entry has no interface
-	e.Scope = pick(r, ScopeNode, ScopeCluster)
-	e.ScrubOnSandboxLoss = oneIn(2)
+	e.Tombstones = oneIn(2)
 	e.Now = timeWithin(60)
 	e.BatchFull = rarely()
 	e.Queried = !rarely()
 	e.Claim = pick(r,
 		nil, nil, nil, // no local owner
-		&Claim{Reason: verdict.HostIP, Owner: "h"},
+		&Claim{Reason: verdict.IPInUse, Host: true, Owner: "host interface h"},
 		&Claim{Reason: verdict.IPInUse, Owner: "b"},
 		&Claim{Reason: verdict.IPInAnnotation, Owner: "b"},
 		&Claim{Reason: verdict.SandboxExists, Owner: "b"},
@@ -1038,24 +988,24 @@ func randomEvidence(r *rand.Rand) Evidence {
 	e.Entry.Policy = rarelySet()
 	e.QueryError = rarelySet()
 	e.NonMember = rarelySet()
-	e.InterfaceOwner = rarelySet()
 	e.Entry.Peer = rarely()
 	e.Unattributed = rarely()
 	e.MayLeaveNode = rarely()
 
 	// Connections and pods start within a few seconds of each other, so that either can be the older one.
 	if oneIn(3) {
+		e.HeldUntil = timeWithin(10)
 		e.PodTerminating = rarely()
 		e.Entry.Connection = &dataplane.Connection{TCP: oneIn(2)}
 		if !rarely() {
 			e.Entry.Connection.Started = timeWithin(5)
 		}
 	}
-	if e.Scope == ScopeCluster && oneIn(3) {
-		e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "c"}
+	if oneIn(6) {
+		e.RemoteClaim = &Claim{Reason: verdict.IPInUse, Owner: "c"}
 	}
 	for _, claim := range []*Claim{e.Claim, e.RemoteClaim} {
-		if claim == nil || claim.Reason == verdict.HostIP || claim.Reason == verdict.IPInAnnotation {
+		if claim == nil || claim.Host || claim.Reason == verdict.IPInAnnotation {
 			continue
 		}
 		if !rarely() {
@@ -1067,7 +1017,6 @@ func randomEvidence(r *rand.Rand) Evidence {
 		e.Release = &podip.Release{
 			Since:     timeWithin(50),
 			NotBefore: timeWithin(60),
-			Primary:   !rarely(),
 			Reason:    pick(r, verdict.IPReleased, verdict.PodFinished, verdict.PodNotFound, verdict.SandboxLost),
 		}
 	}
@@ -1106,134 +1055,5 @@ func TestDecideMatchesReference(t *testing.T) {
 	// The comparison proves little unless Remove occurs regularly.
 	if removed < 5000 {
 		t.Errorf("insufficient coverage: got %d removals, want at least 5000", removed)
-	}
-}
-
-// TestDecideConnections verifies that a connection of a reused IP is removed only if it started before the IP's new pod did.
-// In each case, a TCP connection started 20s before noon, and pod A has released the IP.
-func TestDecideConnections(t *testing.T) {
-	noon := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
-	pod := podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}
-	for _, test := range []struct {
-		name        string
-		change      func(*Evidence)
-		wantVerdict verdict.Verdict
-		wantReason  verdict.Reason
-	}{
-		{
-			name:        "no owner",
-			change:      func(*Evidence) {},
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.IPReleased,
-		},
-		{
-			name:        "TCP, pod terminating",
-			change:      func(e *Evidence) { e.PodTerminating = true },
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.PodTerminating,
-		},
-		{
-			name: "UDP, pod terminating",
-			change: func(e *Evidence) {
-				e.PodTerminating = true
-				e.Entry.Connection.TCP = false
-			},
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.IPReleased,
-		},
-		{
-			name: "predates local owner",
-			change: func(e *Evidence) {
-				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
-			},
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.OlderThanPod,
-		},
-		{
-			name: "predates remote owner",
-			change: func(e *Evidence) {
-				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
-			},
-			wantVerdict: verdict.Remove,
-			wantReason:  verdict.OlderThanPod,
-		},
-		{
-			// The connection is only one second older than the pod, which is within the precision of the pod's start time.
-			name: "within start margin",
-			change: func(e *Evidence) {
-				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
-			},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.IPInUse,
-		},
-		{
-			name: "newer than owner",
-			change: func(e *Evidence) {
-				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-time.Minute)}
-			},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.IPInUse,
-		},
-		{
-			name:        "pod start time unknown",
-			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} },
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.IPInUse,
-		},
-		{
-			name: "connection start time unknown",
-			change: func(e *Evidence) {
-				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon}
-				e.Entry.Connection.Started = time.Time{}
-			},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.AgeUnknown,
-		},
-		{
-			// Only an owner that was found through a pod status is compared with the start time of the connection.
-			name:        "IP annotated",
-			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b", Started: noon} },
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.IPInAnnotation,
-		},
-		{
-			name:        "host IP",
-			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0", Started: noon} },
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.HostIP,
-		},
-		{
-			name: "not a connection",
-			change: func(e *Evidence) {
-				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon}
-				e.Entry.Connection = nil
-			},
-			wantVerdict: verdict.Keep,
-			wantReason:  verdict.IPInUse,
-		},
-	} {
-		e := Evidence{
-			Entry: dataplane.Entry{
-				IP:         testutil.IP("10.0.0.1"),
-				Connection: &dataplane.Connection{TCP: true, Started: noon.Add(-20 * time.Second)},
-			},
-			Scope:       ScopeCluster,
-			GracePeriod: gracePeriod,
-			Now:         noon,
-			Release: &podip.Release{
-				Pod:       pod,
-				IP:        testutil.IP("10.0.0.1"),
-				Primary:   true,
-				Reason:    verdict.IPReleased,
-				Since:     noon.Add(-time.Minute),
-				NotBefore: noon.Add(-time.Minute),
-			},
-			Queried:    true,
-			Interfaces: map[uint32]bool{},
-		}
-		test.change(&e)
-		if d := Decide(e); d.Verdict != test.wantVerdict || d.Reason != test.wantReason {
-			t.Errorf("%s: got %s %s (%s), want %s %s", test.name, d.Verdict, d.Reason, d.Message, test.wantVerdict, test.wantReason)
-		}
 	}
 }

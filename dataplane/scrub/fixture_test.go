@@ -57,7 +57,7 @@ type fakeCluster struct {
 	policies   map[string][]string  // names of the NetworkPolicies that select a pod, by its UID
 
 	err     error                // fails all pod and policy requests
-	errByIP map[netip.Addr]error // fails ListPodsByIP for individual IPs
+	errByIP map[netip.Addr]error // fails EndpointPods for individual IPs
 	cidrErr error                // fails PodCIDRs
 
 	requests      []string             // names of the pod and policy requests so far
@@ -93,20 +93,23 @@ func (c *fakeCluster) ListNodePods(context.Context) ([]podip.Pod, error) {
 	return c.listPods(nodePodsRequest, c.localPods, func(*podip.Pod) bool { return true })
 }
 
-// ListPodsByIP returns the local and remote pods whose primary IP is ip. The request is recorded as the IP.
-func (c *fakeCluster) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Pod, error) {
+// EndpointPods answers as if every pod were behind a Service. It is not a request, because agents answer it from a watch.
+func (c *fakeCluster) EndpointPods(_ context.Context, ip netip.Addr) ([]podip.PodRef, error) {
 	c.mu.Lock()
-	injectedErr := c.errByIP[ip]
-	allPods := maps.Clone(c.localPods)
-	maps.Copy(allPods, c.remotePods)
-	c.mu.Unlock()
+	defer c.mu.Unlock()
+	pods := slices.AppendSeq(slices.Collect(maps.Values(c.localPods)), maps.Values(c.remotePods))
+	return listEndpoints(pods, ip), c.errByIP[ip]
+}
 
-	hasPrimaryIP := func(p *podip.Pod) bool { return len(p.IPs) > 0 && p.IPs[0] == ip }
-	pods, err := c.listPods(ip.String(), allPods, hasPrimaryIP)
-	if injectedErr != nil {
-		return nil, injectedErr
+// listEndpoints returns the pods that the EndpointSlice controller would list for ip.
+func listEndpoints(pods []podip.Pod, ip netip.Addr) []podip.PodRef {
+	var refs []podip.PodRef
+	for _, p := range pods {
+		if !p.IsTerminal() && slices.Contains(p.IPs, ip) {
+			refs = append(refs, p.PodRef)
+		}
 	}
-	return pods, err
+	return refs
 }
 
 // ListPoliciesForPod returns the NetworkPolicies that select a local pod. It fails if the pod does not exist.
@@ -145,7 +148,7 @@ func (c *fakeCluster) PodCIDRs(context.Context) ([]netip.Prefix, error) {
 	if c.cidrErr != nil {
 		return nil, c.cidrErr
 	}
-	return []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}, nil
+	return []netip.Prefix{netip.MustParsePrefix("10.0.0.0/22"), netip.MustParsePrefix("fd00::/64")}, nil
 }
 
 // fakeRuntime is a fake container runtime. It is safe for concurrent use.
@@ -218,7 +221,6 @@ type fixture struct {
 	// Changes to these settings take effect when configure is called.
 	targets     []Target
 	gracePeriod time.Duration
-	maxIPs      int
 	runtime     *fakeRuntime // nil if no runtime is configured
 
 	logs           *observer.ObservedLogs // of the current Scrubber
@@ -236,10 +238,9 @@ type fixture struct {
 
 // targetSpec describes a target that is backed by a memTable. By default, it is node-scoped and in Enforce mode.
 type targetSpec struct {
-	name               string
-	clusterScope       bool
-	scrubOnSandboxLoss bool
-	reportMode         bool
+	name         string
+	clusterScope bool
+	reportMode   bool
 }
 
 // withFixture runs test with a Scrubber that enforces a single node-scoped table, named "t". See withTargets.
@@ -280,7 +281,6 @@ func newFixture(t *testing.T, dir string, targets ...targetSpec) *fixture {
 		sets:        newFakeSets(),
 		startTime:   time.Now(),
 		gracePeriod: gracePeriod,
-		maxIPs:      64,
 		host: dataplane.HostState{
 			IPs:        map[netip.Addr]string{testutil.IP("192.168.0.1"): "eth0"},
 			Interfaces: map[uint32]bool{1: true, existingInterface: true},
@@ -290,7 +290,6 @@ func newFixture(t *testing.T, dir string, targets ...targetSpec) *fixture {
 	for _, spec := range targets {
 		table := newMemTable(t, spec.name)
 		target := newNodeTarget(spec.name, table)
-		target.ScrubOnSandboxLoss = spec.scrubOnSandboxLoss
 		target.Enforce = !spec.reportMode
 		if spec.clusterScope {
 			target.Scope = ScopeCluster
@@ -415,10 +414,10 @@ func (f *fixture) countFailedRestore(r Restoration) {
 func (f *fixture) configure() {
 	if f.runtime == nil {
 		// A nil *fakeRuntime would not be a nil Runtime.
-		f.Configure(f.targets, f.gracePeriod, f.maxIPs, nil)
+		f.Configure(f.targets, f.gracePeriod, nil)
 		return
 	}
-	f.Configure(f.targets, f.gracePeriod, f.maxIPs, f.runtime)
+	f.Configure(f.targets, f.gracePeriod, f.runtime)
 }
 
 // shutDown stops the Scrubber and checks that Run returns.

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/netip"
 	"os"
 	"path/filepath"
 
@@ -175,17 +174,14 @@ func parseJournal(data []byte) (podip.Checkpoint, error) {
 	seenUIDs := map[string]bool{}
 	for i := range checkpoint.Pods {
 		pod := &checkpoint.Pods[i]
-		if pod.UID == "" || seenUIDs[pod.UID] || len(pod.PrimaryIPs)+len(pod.SecondaryIPs) == 0 || pod.GraceSeconds < 0 {
+		if pod.UID == "" || seenUIDs[pod.UID] || len(pod.IPs) == 0 || pod.GraceSeconds < 0 {
 			return podip.Checkpoint{}, fmt.Errorf("invalid record for pod %s (UID %s)", pod.PodRef, pod.UID)
 		}
 		seenUIDs[pod.UID] = true
 
-		for _, ips := range [][]netip.Addr{pod.PrimaryIPs, pod.SecondaryIPs} {
-			for i, ip := range ips {
-				if !ip.IsValid() {
-					return podip.Checkpoint{}, fmt.Errorf("pod %s has an empty IP", pod.PodRef)
-				}
-				ips[i] = ip.Unmap().WithZone("") // as in dataplane.Entry
+		for ip := range pod.IPs {
+			if !ip.IsValid() || ip != ip.Unmap().WithZone("") { // as in dataplane.Entry
+				return podip.Checkpoint{}, fmt.Errorf("pod %s has the invalid IP %q", pod.PodRef, ip)
 			}
 		}
 	}

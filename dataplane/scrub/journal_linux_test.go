@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
@@ -78,8 +79,8 @@ func saveUntilFull(d JournalDir) (lastSaved podip.Checkpoint, err error) {
 		checkpoint := podip.Checkpoint{BootID: fmt.Sprint(podCount)}
 		for i := range podCount {
 			checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{
-				PodRef:     podip.PodRef{Namespace: "ns", Name: "pod", UID: fmt.Sprint(i)},
-				PrimaryIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})},
+				PodRef: podip.PodRef{Namespace: "ns", Name: "pod", UID: fmt.Sprint(i)},
+				IPs:    testutil.HeldIPs(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})),
 			})
 		}
 		if err := d.Save(checkpoint); err != nil {

@@ -35,14 +35,13 @@ func sampleCheckpoint() podip.Checkpoint {
 		Pods: []podip.PodRecord{
 			{
 				PodRef:       podip.PodRef{Namespace: "default", Name: "web-0", UID: "u1"},
-				PrimaryIPs:   []netip.Addr{testutil.IP("10.0.0.1")},
-				SecondaryIPs: []netip.Addr{testutil.IP("fd00::1")},
+				IPs:          testutil.HeldIPs(testutil.IP("10.0.0.1"), testutil.IP("fd00::1")),
 				GraceSeconds: 30,
 			},
 			{
-				PodRef:       podip.PodRef{Namespace: "kube-system", Name: "dns", UID: "u2"},
-				SecondaryIPs: []netip.Addr{testutil.IP("fd00::2")},
-				Stopped:      true,
+				PodRef:  podip.PodRef{Namespace: "kube-system", Name: "dns", UID: "u2"},
+				IPs:     testutil.HeldIPs(testutil.IP("fd00::2")),
+				Stopped: true,
 			},
 		},
 	}
@@ -109,8 +108,8 @@ func expectWriteError(t *testing.T, err error, cause string) {
 // TestFormatJournal verifies the file format: a header with the checksum, followed by JSON with one line per pod.
 func TestFormatJournal(t *testing.T) {
 	const body = `{"boot": "8c0b1f6e", "pods": [
-{"namespace":"default","name":"web-0","uid":"u1","addresses":["10.0.0.1"],"others":["fd00::1"],"graceSeconds":30,"stopped":false},
-{"namespace":"kube-system","name":"dns","uid":"u2","others":["fd00::2"],"graceSeconds":0,"stopped":true}
+{"namespace":"default","name":"web-0","uid":"u1","ips":{"10.0.0.1":"2026-07-01T12:00:00Z","fd00::1":"2026-07-01T12:00:00Z"},"graceSeconds":30,"stopped":false},
+{"namespace":"kube-system","name":"dns","uid":"u2","ips":{"fd00::2":"2026-07-01T12:00:00Z"},"graceSeconds":0,"stopped":true}
 ]}
 `
 	want := journalHeader + checksum([]byte(body)) + "\n" + body
@@ -144,13 +143,9 @@ func drawJournal(t *rapid.T) podip.Checkpoint {
 				Name:      name.Draw(t, "name"),
 				UID:       fmt.Sprint("uid", i),
 			},
-			PrimaryIPs:   rapid.SliceOfN(ipv4, 1, 3).Draw(t, "addresses"),
+			IPs:          testutil.HeldIPs(rapid.SliceOfN(rapid.OneOf(ipv4, ipv6), 1, 3).Draw(t, "ips")...),
 			GraceSeconds: rapid.Int64Min(0).Draw(t, "grace"),
 			Stopped:      rapid.Bool().Draw(t, "stopped"),
-		}
-		others := rapid.SliceOfN(ipv6, 0, 3).Draw(t, "others")
-		if len(others) > 0 { // an empty list is not written, and is therefore parsed as nil
-			p.SecondaryIPs = others
 		}
 		checkpoint.Pods = append(checkpoint.Pods, p)
 	}
@@ -203,8 +198,7 @@ func TestJournalDetectsCorruption(t *testing.T) {
 	}
 }
 
-// TestJournalValidation verifies that invalid content is rejected despite a correct checksum, and that IPs are
-// normalized.
+// TestJournalValidation verifies that invalid content is rejected despite a correct checksum.
 func TestJournalValidation(t *testing.T) {
 	for _, test := range []struct {
 		name    string
@@ -238,17 +232,17 @@ func TestJournalValidation(t *testing.T) {
 		},
 		{
 			name:    "empty UID",
-			body:    `{"pods": [{"namespace":"n","name":"p","uid":"","addresses":["10.0.0.1"]}]}`,
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"","ips":{"10.0.0.1":"2026-07-01T12:00:00Z"}}]}`,
 			wantErr: "invalid record for pod n/p (UID )",
 		},
 		{
 			name:    "duplicate UID",
-			body:    `{"pods": [{"name":"p","uid":"u","addresses":["10.0.0.1"]},{"name":"q","uid":"u","addresses":["10.0.0.2"]}]}`,
+			body:    `{"pods": [{"name":"p","uid":"u","ips":{"10.0.0.1":"2026-07-01T12:00:00Z"}},{"name":"q","uid":"u","ips":{"10.0.0.2":"2026-07-01T12:00:00Z"}}]}`,
 			wantErr: "invalid record for pod /q (UID u)",
 		},
 		{
 			name:    "negative grace period",
-			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":-1}]}`,
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","ips":{"10.0.0.1":"2026-07-01T12:00:00Z"},"graceSeconds":-1}]}`,
 			wantErr: "invalid record for pod n/p (UID u)",
 		},
 		{
@@ -257,23 +251,23 @@ func TestJournalValidation(t *testing.T) {
 			wantErr: "invalid record for pod n/p (UID u)",
 		},
 		{
-			name:    "empty primary IP",
-			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1",""]}]}`,
-			wantErr: "pod n/p has an empty IP",
+			name:    "empty IP",
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","ips":{"":"2026-07-01T12:00:00Z"}}]}`,
+			wantErr: "pod n/p has the invalid IP",
 		},
 		{
-			name:    "empty secondary IP",
-			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","others":[""]}]}`,
-			wantErr: "pod n/p has an empty IP",
+			name:    "IPv4-mapped IP",
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","ips":{"::ffff:10.0.0.1":"2026-07-01T12:00:00Z"}}]}`,
+			wantErr: "pod n/p has the invalid IP",
 		},
 		{
 			name:    "invalid IP",
-			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.256"]}]}`,
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","ips":{"10.0.0.256":"2026-07-01T12:00:00Z"}}]}`,
 			wantErr: "10.0.0.256",
 		},
 		{
 			name:    "grace period overflows",
-			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":9223372036854775808}]}`,
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","ips":{"10.0.0.1":"2026-07-01T12:00:00Z"},"graceSeconds":9223372036854775808}]}`,
 			wantErr: "graceSeconds",
 		},
 	} {
@@ -284,23 +278,11 @@ func TestJournalValidation(t *testing.T) {
 			}
 		})
 	}
-
-	t.Run("IPv4-mapped and zoned IPs are normalized", func(t *testing.T) {
-		const body = `{"pods": [{"uid":"u","addresses":["::ffff:10.0.0.1","fe80::1%eth0"],"others":["::ffff:10.0.0.2"]}]}`
-		checkpoint, err := parseJournal(prependChecksum([]byte(body)))
-		testutil.NoError(t, err)
-		pod := checkpoint.Pods[0]
-		wantPrimary := []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("fe80::1")}
-		wantSecondary := []netip.Addr{testutil.IP("10.0.0.2")}
-		if !slices.Equal(pod.PrimaryIPs, wantPrimary) || !slices.Equal(pod.SecondaryIPs, wantSecondary) {
-			t.Errorf("got IPs %v and %v, want %v and %v", pod.PrimaryIPs, pod.SecondaryIPs, wantPrimary, wantSecondary)
-		}
-	})
 }
 
 // FuzzParseJournal verifies that parsing never panics and that accepted input round-trips.
 func FuzzParseJournal(f *testing.F) {
-	f.Add([]byte(`{"boot": "b", "pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1","fe80::1%1"],"others":["::ffff:10.0.0.2"],"graceSeconds":1,"stopped":true}]}`))
+	f.Add([]byte(`{"boot": "b", "pods": [{"namespace":"n","name":"p","uid":"u","ips":{"fe80::1":"2026-07-01T12:00:00Z"},"graceSeconds":1,"stopped":true}]}`))
 	f.Add([]byte(`{"boot": "b", "pods": null}`))
 	f.Add(formatJournal(sampleCheckpoint()))
 	_, body, _ := bytes.Cut(formatJournal(sampleCheckpoint()), []byte("\n"))
@@ -321,9 +303,7 @@ func FuzzParseJournal(f *testing.F) {
 			if err != nil {
 				t.Fatalf("reparse failed: %v: %+v", err, checkpoint)
 			}
-			setEmptySlicesToNil(&checkpoint)
-			setEmptySlicesToNil(&again)
-			if !reflect.DeepEqual(again, checkpoint) {
+			if !bytes.Equal(formatJournal(again), formatJournal(checkpoint)) {
 				t.Errorf("round trip changed %+v to %+v", checkpoint, again)
 			}
 
@@ -331,23 +311,6 @@ func FuzzParseJournal(f *testing.F) {
 			podip.NewTracker(checkpoint).MarkSynced(testutil.Epoch)
 		}
 	})
-}
-
-// setEmptySlicesToNil prepares a checkpoint for reflect.DeepEqual. The journal does not preserve the difference between nil
-// and empty slices.
-func setEmptySlicesToNil(checkpoint *podip.Checkpoint) {
-	if len(checkpoint.Pods) == 0 {
-		checkpoint.Pods = nil
-	}
-	for i := range checkpoint.Pods {
-		pod := &checkpoint.Pods[i]
-		if len(pod.PrimaryIPs) == 0 {
-			pod.PrimaryIPs = nil
-		}
-		if len(pod.SecondaryIPs) == 0 {
-			pod.SecondaryIPs = nil
-		}
-	}
 }
 
 // TestJournalSaveAndLoad verifies that Load returns the last saved checkpoint, and that Save leaves a single private file.
@@ -497,8 +460,7 @@ func TestJournalMaxSize(t *testing.T) {
 				Name:      strings.Repeat("p", 253),
 				UID:       fmt.Sprint("01234567-0123-0123-0123-0123456789ab", i),
 			},
-			PrimaryIPs:   []netip.Addr{ipv4},
-			SecondaryIPs: []netip.Addr{ipv6},
+			IPs: testutil.HeldIPs(ipv4, ipv6),
 		})
 	}
 	if text := formatJournal(checkpoint); len(text) > maxJournalBytes/2 {
@@ -607,8 +569,8 @@ func nthCheckpoint(n int) podip.Checkpoint {
 	podCount := n * 7 % 120 // makes consecutive checkpoints differ in size
 	for i := range podCount {
 		checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{
-			PodRef:     podip.PodRef{Namespace: "ns", Name: fmt.Sprint("pod-", n), UID: fmt.Sprint(i)},
-			PrimaryIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(n), byte(i)})},
+			PodRef: podip.PodRef{Namespace: "ns", Name: fmt.Sprint("pod-", n), UID: fmt.Sprint(i)},
+			IPs:    testutil.HeldIPs(netip.AddrFrom4([4]byte{10, 0, byte(n), byte(i)})),
 		})
 	}
 	return checkpoint
@@ -704,12 +666,11 @@ func TestFormatTrackerCheckpoint(t *testing.T) {
 	}
 	tracker.Delete("C", testutil.Epoch)
 
-	// Compare the body, which follows the header line. Primary IPs are under "addresses", and secondary IPs under
-	// "others". Both include the IPs that were released.
-	_, got, _ := strings.Cut(string(formatJournal(tracker.Checkpoint("b"))), "\n")
+	// Compare the body, which follows the header line. It includes the IPs that were released.
+	_, got, _ := strings.Cut(string(formatJournal(tracker.Checkpoint("b", testutil.Epoch.Add(time.Minute)))), "\n")
 	want := `{"boot": "b", "pods": [
-{"namespace":"ns","name":"a","uid":"A","addresses":["10.0.0.2"],"others":["10.0.0.1"],"graceSeconds":5,"stopped":true,"identity":{"namespace":"ns"}},
-{"namespace":"ns","name":"c","uid":"C","addresses":["10.0.0.3"],"others":["fd00::3"],"graceSeconds":30,"stopped":false,"identity":{"namespace":"ns"}}
+{"namespace":"ns","name":"a","uid":"A","ips":{"10.0.0.1":"2026-07-01T12:00:00Z","10.0.0.2":"2026-07-01T12:01:00Z"},"graceSeconds":5,"stopped":true,"identity":{"namespace":"ns"}},
+{"namespace":"ns","name":"c","uid":"C","ips":{"10.0.0.3":"2026-07-01T12:00:00Z","fd00::3":"2026-07-01T12:00:00Z"},"graceSeconds":30,"stopped":false,"identity":{"namespace":"ns"}}
 ]}
 `
 	if got != want {

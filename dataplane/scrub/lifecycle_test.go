@@ -3,7 +3,6 @@ package scrub
 import (
 	"context"
 	"fmt"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -147,8 +146,8 @@ func TestScrubWaitsForSync(t *testing.T) {
 	before := podip.Checkpoint{
 		BootID: "boot",
 		Pods: []podip.PodRecord{{
-			PodRef:     podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
-			PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1")},
+			PodRef: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
+			IPs:    testutil.HeldIPs(testutil.IP("10.0.0.1")),
 		}},
 	}
 	if err := JournalDir(dir).Save(before); err != nil {
@@ -296,17 +295,6 @@ func TestScrubSavesJournal(t *testing.T) {
 		f.updatePods("H run 10.0.0.8")
 		f.shutDown() // saves the journal
 		f.expectJournalPods("A", "B", "C", "D", "E", "F", "G", "H")
-
-		// An agent without pods writes no journal.
-		testutil.NoError(t, os.Remove(filepath.Join(f.dir, journalName)))
-		f.start() // no changes to save
-		f.MarkSynced()
-		f.configure()
-		f.wait(time.Minute)
-		f.shutDown()
-		if names := journalFiles(t, f.dir); len(names) != 0 {
-			t.Errorf("got files %v, want none", names)
-		}
 	})
 }
 

@@ -40,9 +40,7 @@ type savedPod struct {
 
 // savedIP is an IP in the journal.
 type savedIP struct {
-	primary      bool // see ownership
-	maybePrimary bool // see ownership
-	certain      bool // false if the journal may have dropped the IP
+	certain bool // false if the journal may have dropped the IP
 }
 
 // ownershipKind is the relationship between a pod and an IP, according to the observed events.
@@ -57,14 +55,12 @@ const (
 
 // ownership describes whether one pod holds or has released one IP.
 type ownership struct {
-	kind         ownershipKind
-	since        time.Time // when the release or sandbox loss was observed
-	until        time.Time // containers may hold the IP until this time
-	deletedAt    time.Time // when the pod's deletion was observed
-	primary      bool      // the IP was always the pod's primary IP
-	maybePrimary bool      // an agent with incomplete history may consider the IP primary
-	certain      bool      // the agent is known to track the IP; false if its journal may have dropped it
-	unconfirmed  bool      // released before the last restart, and not confirmed since
+	kind        ownershipKind
+	since       time.Time // when the release or sandbox loss was observed
+	until       time.Time // containers may hold the IP until this time
+	deletedAt   time.Time // when the pod's deletion was observed
+	certain     bool      // the agent is known to track the IP; false if its journal may have dropped it
+	unconfirmed bool      // released before the last restart, and not confirmed since
 }
 
 // isListed reports whether the pod has the IP in its status and has not released it, with or without a sandbox.
@@ -171,9 +167,9 @@ func newOwnershipReplay(saved savedPod, ip netip.Addr) *ownershipReplay {
 	record, inJournal := saved.ips[ip]
 	switch {
 	case inJournal && record.certain: // the agent treats the IP as held until it observes otherwise
-		replay.state = ownership{kind: ipHeld, primary: record.primary, maybePrimary: record.maybePrimary, certain: true}
+		replay.state = ownership{kind: ipHeld, certain: true}
 	case inJournal: // already released, whether or not the journal still lists it
-		replay.state = ownership{kind: ipReleased, primary: record.primary, maybePrimary: true, unconfirmed: true}
+		replay.state = ownership{kind: ipReleased, unconfirmed: true}
 	}
 	return replay
 }
@@ -199,7 +195,6 @@ func (r *ownershipReplay) applyDeletion(at time.Time, gracePeriod time.Duration)
 func (r *ownershipReplay) applyUpdate(pod *podip.Pod, at time.Time) {
 	finished := hasFinished(pod)
 	listed := slices.Contains(pod.IPs, r.ip)
-	primary := isPrimaryIP(pod, r.ip)
 
 	// A status without IPs proves a release only if the pod is running, finished or terminating.
 	conclusive := len(pod.IPs) > 0 || pod.Phase == podip.PodRunning || finished || pod.Terminating
@@ -213,7 +208,7 @@ func (r *ownershipReplay) applyUpdate(pod *podip.Pod, at time.Time) {
 		// A short-lived pod may first report its IP when it has already finished. That counts as holding and releasing the IP,
 		// but only if the agent may have seen the pod before it finished.
 		if listed && r.state.kind == neverHeld && r.maybeSeenActive {
-			r.state = ownership{kind: ipHeld, primary: primary, maybePrimary: primary, certain: r.seenActive}
+			r.state = ownership{kind: ipHeld, certain: r.seenActive}
 		}
 		r.state.release(at)
 	case listed:
@@ -231,15 +226,7 @@ func (r *ownershipReplay) applyUpdate(pod *podip.Pod, at time.Time) {
 // observeListedIP applies an update in which a pod that has not finished lists the IP. That cancels any earlier release.
 func (r *ownershipReplay) observeListedIP(pod *podip.Pod, at time.Time) {
 	previous := r.state
-	firstTime := previous.kind == neverHeld
-	// The IP counts as primary only if it has been the pod's first IP in every update that listed it.
-	primary := isPrimaryIP(pod, r.ip)
-	r.state = ownership{
-		kind:         ipHeld,
-		primary:      primary && (firstTime || previous.primary),
-		maybePrimary: primary && (firstTime || previous.maybePrimary),
-		certain:      true,
-	}
+	r.state = ownership{kind: ipHeld, certain: true}
 	if runsWithoutSandbox(pod) {
 		r.state.kind = ipSandboxLost
 		r.state.since = at
@@ -256,8 +243,6 @@ func hasFinished(p *podip.Pod) bool {
 }
 
 func runsWithoutSandbox(p *podip.Pod) bool { return p.Phase == podip.PodRunning && p.SandboxLost }
-
-func isPrimaryIP(p *podip.Pod, ip netip.Addr) bool { return len(p.IPs) > 0 && p.IPs[0] == ip }
 
 // allIPs returns every IP observed for the pod, sorted.
 func (p *modelPod) allIPs() []netip.Addr {
@@ -338,11 +323,7 @@ func (m *model) checkpoint(now time.Time, gracePeriod time.Duration, hasRuntime 
 				continue
 			}
 			mayBeDropped := state.kind == ipReleased && !now.Before(state.readyAt(gracePeriod, hasRuntime))
-			saved.ips[ip] = savedIP{
-				primary:      state.primary,
-				maybePrimary: state.maybePrimary,
-				certain:      state.certain && !mayBeDropped,
-			}
+			saved.ips[ip] = savedIP{certain: state.certain && !mayBeDropped}
 		}
 		if len(saved.ips) > 0 {
 			byUID[uid] = saved
@@ -362,15 +343,13 @@ func restoreModel(checkpoint map[string]savedPod) *model {
 
 // actualState is the state of the cluster and the node, which the agent's view may lag.
 type actualState struct {
-	now        time.Time
-	localPods  map[string]podip.Pod // by UID
-	remotePods map[string]podip.Pod
-	host       dataplane.HostState
-	// interfaceIPs holds the IPs ever written for each interface. More than one means that its pod had another IP.
-	interfaceIPs map[uint32]map[netip.Addr]bool
-	hasRuntime   bool // the agent has a container runtime
-	runtimeDown  bool
-	sandboxes    map[string]podip.Sandbox // by the pod's UID
+	now         time.Time
+	localPods   map[string]podip.Pod // by UID
+	remotePods  map[string]podip.Pod
+	host        dataplane.HostState
+	hasRuntime  bool // the agent has a container runtime
+	runtimeDown bool
+	sandboxes   map[string]podip.Sandbox // by the pod's UID
 }
 
 // hasSandbox reports whether the container runtime has a sandbox for the pod with the given UID.
@@ -385,7 +364,6 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 	_, isHostIP := actual.host.IPs[e.IP]
 	interfaceDeleted := e.Interface != 0 && !actual.host.Interfaces[e.Interface]
 	interfaceExists := e.Interface != 0 && !interfaceDeleted
-	interfaceHadOtherIP := len(actual.interfaceIPs[e.Interface]) > 1
 	switch {
 	case !t.Enforce:
 		return "the target is in Report mode"
@@ -393,7 +371,7 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 		return "the entry is protected"
 	case isHostIP:
 		return "the host holds the IP"
-	case interfaceExists && !interfaceHadOtherIP:
+	case interfaceExists:
 		return "the entry's interface exists"
 	case actual.hasRuntime && actual.runtimeDown:
 		return "the container runtime is unavailable"
@@ -402,7 +380,6 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 	// Check the pod events that the agent observed.
 	observedUser := "" // describes a pod that the agent knows to hold the IP, if any
 	released := false
-	maybePrimary := false // the API server can look up only primary IPs
 	ownerships := m.ownerships(e.IP, gracePeriod)
 	for _, uid := range slices.Sorted(maps.Keys(ownerships)) {
 		state := ownerships[uid]
@@ -410,11 +387,10 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 			observedUser = "pod " + uid + " was observed with the IP"
 			continue
 		}
-		if reason := actual.waitReason(t, uid, state, gracePeriod); reason != "" {
+		if reason := actual.waitReason(uid, state, gracePeriod); reason != "" {
 			return reason
 		}
 		released = true
-		maybePrimary = maybePrimary || state.maybePrimary
 	}
 
 	user := cmp.Or(actual.describeUser(e.IP, t.Scope, ownerships), observedUser)
@@ -423,19 +399,19 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 		return "no release was observed"
 	case user != "" && !interfaceDeleted: // an entry for a deleted interface cannot belong to the IP's new user
 		return user
-	case user == "" && t.Scope == ScopeCluster && !maybePrimary:
-		return "a secondary IP cannot be looked up"
+	case t.Scope == ScopeCluster && e.IP == simRoamingIP:
+		return "the IP may move to another node"
 	}
 	return ""
 }
 
-// waitReason returns why the agent must not remove an IP's entries from target t yet, or "" if the agent need not wait.
+// waitReason returns why the agent must not remove an IP's entries yet, or "" if the agent need not wait.
 // The state argument describes how the pod with the given UID released the IP or lost its sandbox.
-func (actual *actualState) waitReason(t *Target, uid string, state ownership, gracePeriod time.Duration) string {
+func (actual *actualState) waitReason(uid string, state ownership, gracePeriod time.Duration) string {
 	containersMayRun := actual.now.Before(state.until)
 	switch {
-	case state.kind == ipSandboxLost && !t.ScrubOnSandboxLoss:
-		return "the sandbox of pod " + uid + " is lost, but ScrubOnSandboxLoss is false"
+	case state.kind == ipSandboxLost && (!actual.hasRuntime || actual.hasSandbox(uid)):
+		return "no runtime confirms that the sandbox of pod " + uid + " is lost"
 	case actual.now.Before(state.since.Add(gracePeriod)):
 		return "the grace period of pod " + uid + " has not expired"
 	case containersMayRun && !actual.hasRuntime:
@@ -469,7 +445,7 @@ func (actual *actualState) describeUser(ip netip.Addr, scope Scope, observed map
 	if scope == ScopeCluster {
 		for _, p := range actual.allPods() {
 			// This includes node IPs reported by hostNetwork pods.
-			if isActive(&p) && isPrimaryIP(&p, ip) {
+			if isActive(&p) && slices.Contains(p.IPs, ip) {
 				return "pod " + p.UID + " of the cluster holds the IP"
 			}
 		}

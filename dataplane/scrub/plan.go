@@ -12,7 +12,8 @@ import (
 // Snapshot is a Cluster backed by fixed pod lists, for use by Plan.
 type Snapshot struct {
 	Node []podip.Pod // pods on this node
-	All  []podip.Pod // pods on all nodes; required only for ScopeCluster targets
+	// Endpoints is like Cluster.EndpointPods. It is called only for ScopeCluster targets.
+	Endpoints func(context.Context, netip.Addr) ([]podip.PodRef, error)
 	// Runtime is the node's container runtime. Optional.
 	Runtime Runtime
 	// Policies returns the names of the NetworkPolicies that select a pod. It is called only for entries that have
@@ -20,7 +21,7 @@ type Snapshot struct {
 	Policies func(context.Context, podip.PodRef) ([]string, error)
 	// GetPod is as in Options. It is called only for pods with a truncated identity.
 	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
-	// CIDRs returns the node's pod CIDRs. It is called only for targets that need tombstones.
+	// CIDRs returns the node's pod CIDRs. It is called only for targets that need tombstones or have ScopeCluster.
 	CIDRs func(context.Context) ([]netip.Prefix, error)
 }
 
@@ -30,15 +31,9 @@ func (s *Snapshot) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) { retur
 // ListNodePods implements Cluster.
 func (s *Snapshot) ListNodePods(context.Context) ([]podip.Pod, error) { return s.Node, nil }
 
-// ListPodsByIP implements Cluster. Like the status.podIP field selector, it matches only the first IP of each pod.
-func (s *Snapshot) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Pod, error) {
-	var pods []podip.Pod
-	for _, p := range s.All {
-		if len(p.IPs) > 0 && p.IPs[0] == ip {
-			pods = append(pods, p)
-		}
-	}
-	return pods, nil
+// EndpointPods implements Cluster.
+func (s *Snapshot) EndpointPods(ctx context.Context, ip netip.Addr) ([]podip.PodRef, error) {
+	return s.Endpoints(ctx, ip)
 }
 
 // ListPoliciesForPod implements Cluster.
@@ -80,7 +75,6 @@ func Plan(
 		}
 	}
 	sw.liveState = sw.fetchLiveState(ctx, queries, tracker.Pods())
-	sw.findInterfaceOwners(ctx)
 
 	// Cover every released IP, and advance the sweep's clock past every grace period.
 	for _, release := range releases {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -17,14 +18,15 @@ import (
 
 // newSnapshot returns a Snapshot of local and remote pods. See parsePodSpec for the format.
 func newSnapshot(local, remote []string) *Snapshot {
-	snapshot := &Snapshot{}
+	snapshot := &Snapshot{CIDRs: new(fakeCluster).PodCIDRs}
 	for _, spec := range local {
 		snapshot.Node = append(snapshot.Node, parsePodSpec(spec))
 	}
-	snapshot.All = slices.Clone(snapshot.Node)
+	all := slices.Clone(snapshot.Node)
 	for _, spec := range remote {
-		snapshot.All = append(snapshot.All, parsePodSpec(spec))
+		all = append(all, parsePodSpec(spec))
 	}
+	snapshot.Endpoints = func(_ context.Context, ip netip.Addr) ([]podip.PodRef, error) { return listEndpoints(all, ip), nil }
 	return snapshot
 }
 
@@ -34,7 +36,7 @@ func newCheckpoint(pods ...string) podip.Checkpoint {
 	for _, spec := range pods {
 		tracker.Update(parsePodSpec(spec), testutil.Epoch)
 	}
-	return tracker.Checkpoint("boot")
+	return tracker.Checkpoint("boot", testutil.Epoch)
 }
 
 // formatPlan prints a line for each target, followed by a line for each of its findings. A finding ends with the UID of the
@@ -69,7 +71,6 @@ func TestPlan(t *testing.T) {
 	f := newFixture(t, "",
 		targetSpec{name: "t"},
 		targetSpec{name: "all", clusterScope: true},
-		targetSpec{name: "scrub", scrubOnSandboxLoss: true},
 		targetSpec{name: "bad", reportMode: true},
 		targetSpec{name: "away"},
 	)
@@ -104,7 +105,7 @@ func TestPlan(t *testing.T) {
 	}
 
 	// Each table is followed by the verdict and reason for each entry, and the pod that released its IP. 192.168.0.1 is the
-	// host's IP, and fd00::5 was the secondary IP of pod E.
+	// host's IP, and fd00::5 was the second IP of pod E.
 	want := `t OK 
   10.0.0.1 Remove IPReleased of A
   10.0.0.1,tcp:53 Keep Protected of A
@@ -112,26 +113,17 @@ func TestPlan(t *testing.T) {
   10.0.0.3 Keep SandboxLost of S
   10.0.0.4 Keep IPInAnnotation of D
   10.0.0.5 Remove PodNotFound of E
-  10.0.0.6 Keep IPInUseOnOtherNode
-  192.168.0.1 Keep HostIP
+  10.0.0.6 Keep IPInUse
+  192.168.0.1 Keep IPInUse
   fd00::5 Remove PodNotFound of E
 all OK 
-  10.0.0.1 Keep IPInUseOnOtherNode of A
+  10.0.0.1 Keep IPInUse of A
   10.0.0.2 Keep IPInUse
   10.0.0.3 Keep SandboxLost of S
   10.0.0.4 Keep IPInAnnotation of D
   10.0.0.5 Remove PodNotFound of E
-  10.0.0.6 Keep IPInUseOnOtherNode
-  192.168.0.1 Keep HostIP
-  fd00::5 Keep SecondaryIP of E
-scrub OK 
-  10.0.0.1 Remove IPReleased of A
-  10.0.0.2 Keep IPInUse
-  10.0.0.3 Remove SandboxLost of S
-  10.0.0.4 Keep IPInAnnotation of D
-  10.0.0.5 Remove PodNotFound of E
-  10.0.0.6 Keep IPInUseOnOtherNode
-  192.168.0.1 Keep HostIP
+  10.0.0.6 Keep IPInUse
+  192.168.0.1 Keep IPInUse
   fd00::5 Remove PodNotFound of E
 bad Forbidden needs CAP_BPF
   10.0.0.1 Remove IPReleased of A
@@ -139,8 +131,8 @@ bad Forbidden needs CAP_BPF
   10.0.0.3 Keep SandboxLost of S
   10.0.0.4 Keep IPInAnnotation of D
   10.0.0.5 Remove PodNotFound of E
-  10.0.0.6 Keep IPInUseOnOtherNode
-  192.168.0.1 Keep HostIP
+  10.0.0.6 Keep IPInUse
+  192.168.0.1 Keep IPInUse
   fd00::5 Remove PodNotFound of E
 away NotInstalled no such set
 `
@@ -183,23 +175,5 @@ func TestPlanWithMissingInputs(t *testing.T) {
 				t.Errorf("got findings %q, want %q", got, test.wantFindings)
 			}
 		})
-	}
-}
-
-// TestSnapshot verifies that ListNodePods returns only local pods, and that ListPodsByIP finds local and remote pods, but
-// only by their primary IP.
-func TestSnapshot(t *testing.T) {
-	local := []string{"A run 10.0.0.1 fd00::1", "N run"}
-	remote := []string{"X run 10.0.0.1", "Y run fd00::1 10.0.0.1"}
-	snapshot := newSnapshot(local, remote)
-
-	nodePods, err := snapshot.ListNodePods(t.Context())
-	if err != nil || len(nodePods) != 2 {
-		t.Errorf("ListNodePods() = %v, %v; want 2 pods", nodePods, err)
-	}
-
-	pods, err := snapshot.ListPodsByIP(t.Context(), testutil.IP("10.0.0.1"))
-	if err != nil || len(pods) != 2 || pods[0].UID != "A" || pods[1].UID != "X" {
-		t.Errorf("ListPodsByIP() = %v, %v; want A and X", pods, err)
 	}
 }

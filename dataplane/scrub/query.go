@@ -21,8 +21,8 @@ type liveState struct {
 	sandboxes       []podip.Sandbox
 	runtimeVerified bool                  // see verifyRuntime
 	pods            []podip.Pod           // pods on this node, both listed and cached
-	remoteClaims    map[netip.Addr]*Claim // owners found by ListPodsByIP
-	remoteErrors    map[netip.Addr]string // ListPodsByIP errors
+	remoteClaims    map[netip.Addr]*Claim // owners found by EndpointPods
+	remoteErrors    map[netip.Addr]string // EndpointPods errors
 	// policies maps a pod UID to the policyID of each NetworkPolicy that selects the pod. It covers only pods that may
 	// own a policy entry.
 	policies      map[string][]string
@@ -41,7 +41,7 @@ type ipQueries map[netip.Addr]ipQuery
 
 // ipQuery describes the queries that an IP requires in addition to the node-wide ones.
 type ipQuery struct {
-	clusterWide   bool              // look for an owner on all nodes
+	clusterWide   bool              // look for an owner in the EndpointSlices
 	podCIDRs      bool              // check that the IP stays on this node
 	policyEntries []dataplane.Entry // one entry per NetworkPolicy and table
 	setEntries    []dataplane.Entry // entries that need tombstones
@@ -52,8 +52,10 @@ func (q ipQueries) add(target *Target, e dataplane.Entry) {
 	if target.Scope == ScopeCluster {
 		query.clusterWide = true
 	}
-	if target.needsTombstones() {
+	if target.needsLocalIP(&e) {
 		query.podCIDRs = true
+	}
+	if target.needsTombstones() {
 		query.setEntries = append(query.setEntries, e)
 	}
 	samePolicyAndTable := func(other dataplane.Entry) bool { return other.Policy == e.Policy && other.Table == e.Table }
@@ -63,32 +65,17 @@ func (q ipQueries) add(target *Target, e dataplane.Entry) {
 	q[e.IP] = query
 }
 
-// maxClusterQueries limits the IPs looked up cluster-wide per sweep. Each lookup makes the API server scan all pods.
-const maxClusterQueries = 8
-
 // queryOwners looks for a current owner of each IP whose entries might be removed. It makes no requests if there is none.
-// IPs beyond maxClusterQueries are left for a later sweep.
 func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
 	sw.queries = ipQueries{}
-	clusterQueries := 0
 	for i := range sw.tables {
 		target := &sw.tables[i].target
 		for _, e := range sw.tables[i].entries {
-			if !sw.needsQuery(target, e) {
-				continue
+			if sw.needsQuery(target, e) {
+				sw.queries.add(target, e)
 			}
-			if target.Scope == ScopeCluster && !sw.queries[e.IP].clusterWide {
-				if clusterQueries == maxClusterQueries {
-					delete(sw.due, e.IP)
-					delete(sw.queries, e.IP)
-					continue
-				}
-				clusterQueries++
-			}
-			sw.queries.add(target, e)
 		}
 	}
-
 	if len(sw.queries) > 0 {
 		sw.refreshLiveState(ctx, cachedPods, now)
 	}
@@ -97,58 +84,6 @@ func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now ti
 func (sw *sweep) refreshLiveState(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
 	sw.queriedAt = now // the results are as old as the first query, not the last
 	sw.liveState = sw.fetchLiveState(ctx, sw.queries, cachedPods)
-	sw.findInterfaceOwners(ctx)
-}
-
-// findInterfaceOwners works out which pod uses each host interface, and stores the result in sw.interfaceOwners. An entry is
-// normally kept while its interface exists. If that interface now serves a pod with a different IP, the entry is stale anyway
-// (cilium#29571).
-//
-// Pod statuses do not name interfaces, so this reads the tables again, for the entries of the pods' current IPs. The read is
-// skipped if no entry is kept for its interface, or if a pod is waiting for an IP and so may be about to use the entry.
-func (sw *sweep) findInterfaceOwners(ctx context.Context) {
-	sw.interfaceOwners = map[uint32]string{}
-
-	podByIP := map[netip.Addr]string{}
-	filter := dataplane.NewIPFilter()
-	for i := range sw.pods {
-		pod := &sw.pods[i]
-		if pod.HostNetwork || pod.IsTerminal() || pod.HasLostSandbox() {
-			continue
-		}
-		for _, ip := range pod.IPs {
-			podByIP[ip] = pod.PodRef.String()
-			filter.Add(ip)
-		}
-	}
-
-	podAwaitsIP := sw.checkPodsWithoutIP() != ""
-	if podAwaitsIP || !sw.hasEntryKeptByInterface(podByIP) {
-		return
-	}
-
-	recordOwner := func(e dataplane.Entry) {
-		if pod := podByIP[e.IP]; e.Interface != 0 && pod != "" {
-			sw.interfaceOwners[e.Interface] = pod
-		}
-	}
-	for i := range sw.tables {
-		// Ignoring the error is safe: an interface with no known owner still protects its entries.
-		_ = sw.tables[i].target.Table.Read(ctx, filter, recordOwner)
-	}
-}
-
-// hasEntryKeptByInterface reports whether some entry refers to an existing interface, but has an IP that no pod uses.
-// podByIP holds the IPs that pods use.
-func (sw *sweep) hasEntryKeptByInterface(podByIP map[netip.Addr]string) bool {
-	for i := range sw.tables {
-		for _, e := range sw.tables[i].entries {
-			if sw.network.Interfaces[e.Interface] && podByIP[e.IP] == "" {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // fetchLiveState asks the host, the container runtime and the API server who is using the IPs in queries. Errors are recorded
@@ -224,29 +159,23 @@ func (s *sources) fetchNodeState(ctx context.Context, live *liveState, cachedPod
 	return nil
 }
 
-// fetchRemoteClaim searches all nodes for the oldest pod that uses ip. It skips the expensive search if the IP has an owner
-// on this node, or is secondary, so that the API server cannot look it up.
+// fetchRemoteClaim looks for an endpoint that has ip and is not a pod that released it. A migrated VM, for example, takes
+// its IP and its connections to a pod on another node.
 func (s *sources) fetchRemoteClaim(ctx context.Context, live *liveState, ip netip.Addr, releases []*podip.Release) {
-	if slices.ContainsFunc(releases, func(r *podip.Release) bool { return !r.Primary }) {
-		return
-	}
-	if live.findLocalClaim(&dataplane.Entry{IP: ip}, releases) != nil {
-		return
-	}
-
-	pods, err := s.cluster.ListPodsByIP(ctx, ip)
+	pods, err := s.cluster.EndpointPods(ctx, ip)
 	if err != nil {
 		live.remoteErrors[ip] = err.Error()
 		return
 	}
-	for i := range pods {
-		pod := &pods[i]
-		// Host-network pods are not skipped, because they show that the IP belongs to a node.
-		if pod.IsTerminal() || hasSandboxLossRelease(releases, pod) {
+	for _, pod := range pods {
+		if releasedBy(releases, pod) {
 			continue
 		}
-		claim := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: pod.PodRef.String(), Started: pod.Started}
-		live.remoteClaims[ip] = olderClaim(live.remoteClaims[ip], claim)
+		owner := "according to an EndpointSlice, pod " + pod.String()
+		if pod.Name == "" {
+			owner = "an endpoint without a pod"
+		}
+		live.remoteClaims[ip] = &Claim{Reason: verdict.IPInUse, Owner: owner}
 	}
 }
 

@@ -112,11 +112,6 @@ func (sim *simulator) clearFaults() {
 // checkRemainingEntries checks that the CIDR entries are intact and that no stale entry remains. An entry counts as
 // stale if the model allows the removal and the agent cannot have missed the entry.
 func (sim *simulator) checkRemainingEntries() {
-	// If an existing interface has had another IP, the agent may remove the interface's entry but does not have to.
-	// Clearing interfaceIPs makes the model keep the entries of all existing interfaces.
-	actual := sim.actualState
-	actual.interfaceIPs = nil
-
 	for i, table := range sim.tables {
 		if !table.cidrs[simCIDR] {
 			sim.failWithTrace("CIDR entry was removed")
@@ -126,7 +121,7 @@ func (sim *simulator) checkRemainingEntries() {
 			sim.stats.kept++
 			e := table.entries[text]
 			reason := sim.mustRemoveReason(target, table, e)
-			if reason != "" && sim.model.keepReason(target, e, actual, simGracePeriod) == "" {
+			if reason != "" && sim.model.keepReason(target, e, sim.actualState, simGracePeriod) == "" {
 				sim.failWithTrace("stale entry %s remains in %s: %s", text, table.name, reason)
 			}
 		}
@@ -143,7 +138,7 @@ func (sim *simulator) runPlan() []TargetReport {
 		journal = podip.Checkpoint{} // the agent ignores a journal from a previous boot
 	}
 	local := slices.Collect(maps.Values(sim.localPods))
-	pods := &Snapshot{Node: local, All: sim.allPods(), Runtime: sim.runtime()}
+	pods := &Snapshot{Node: local, Endpoints: sim.EndpointPods, CIDRs: sim.PodCIDRs, Runtime: sim.runtime()}
 
 	before := sim.tablesText()
 	planned := Plan(context.Background(), sim.targets, journal, pods, sim.Host, simGracePeriod, sim.now)
@@ -197,9 +192,6 @@ func (sim *simulator) isAnnotatedByPendingPod(ip netip.Addr) bool {
 func (sim *simulator) mustRemoveReason(target *Target, table *simTable, e dataplane.Entry) string {
 	ownerships := sim.model.ownerships(e.IP, simGracePeriod)
 	for _, state := range ownerships {
-		if target.Scope == ScopeCluster && !state.primary {
-			return "" // a secondary IP cannot be looked up
-		}
 		if state.unconfirmed {
 			// The pod released the IP before the agent restarted, and no pod event has confirmed that since. The agent
 			// may believe that the pod still holds the IP, and would then keep all of the IP's entries.

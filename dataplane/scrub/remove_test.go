@@ -239,7 +239,7 @@ func TestScrubRecreatedEntry(t *testing.T) {
 		// The verdict changes to Keep, but the entry stays removed.
 		f.expectNoEntries("t")
 		finding := f.expectFinding("t", "10.0.0.1", "Keep IPInUse, removed")
-		want := "no longer confirmed stale after removal: pod ns/b now holds the IP and may own the entry; connection: the entry is recreated on demand"
+		want := "no longer confirmed stale after removal: pod ns/b holds the IP; connection: the entry is recreated on demand"
 		if finding.Message != want {
 			t.Errorf("got message %q, want %q", finding.Message, want)
 		}

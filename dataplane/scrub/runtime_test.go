@@ -2,7 +2,6 @@ package scrub
 
 import (
 	"errors"
-	"net/netip"
 	"slices"
 	"testing"
 	"time"
@@ -38,7 +37,7 @@ func TestRuntimeConfirmsSandboxRemoval(t *testing.T) {
 
 		f.deletePods("A")
 		f.wait(gracePeriod)
-		f.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
+		f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
 
 		// The new list omits pod A's sandbox. The next retry removes the entry, without waiting for the termination
 		// grace period.
@@ -89,7 +88,7 @@ func TestRuntimeSandboxHoldsIP(t *testing.T) {
 		f.drainSweepTimes()
 		f.wait(time.Minute)
 		f.expectSweepTimes("11s", "13s", "17s", "25s", "41s")
-		f.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
+		f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
 
 		// The sandbox outlives the termination grace period.
 		f.wait(5 * time.Minute)
@@ -132,7 +131,7 @@ func TestRuntimeClaims(t *testing.T) {
 		"static pod with a different UID": {sandbox: "0123 10.0.0.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withTargets(t, []targetSpec{{name: "t", scrubOnSandboxLoss: true}}, func(f *fixture) {
+			withTargets(t, []targetSpec{{name: "t"}}, func(f *fixture) {
 				r := f.enableRuntime()
 				f.updatePods("A run 10.0.0.1")
 				f.tables["t"].put("10.0.0.1")
@@ -258,8 +257,8 @@ func TestPlanQueriesRuntime(t *testing.T) {
 
 	// Pod A had both IPs, and no longer exists.
 	journal := podip.Checkpoint{Pods: []podip.PodRecord{{
-		PodRef:     podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
-		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2")},
+		PodRef: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
+		IPs:    testutil.HeldIPs(testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2")),
 	}}}
 
 	// Plan trusts the runtime only if a running pod has a sandbox there. The fake runtime always has pod Z's sandbox.

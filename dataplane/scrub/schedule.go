@@ -10,6 +10,8 @@ import (
 )
 
 const (
+	// maxIPsPerSweep bounds the duration of a sweep, and paces bulk removals.
+	maxIPsPerSweep = 64
 	// retryInterval is the delay after a failed sweep or restore, and between checks of tombstones against sandboxes. For
 	// sweeps, it doubles up to recheckInterval.
 	retryInterval = 2 * time.Second
@@ -44,8 +46,7 @@ type scheduleEntry struct {
 func newSchedule() *schedule { return &schedule{entries: map[*podip.Release]*scheduleEntry{}} }
 
 // update makes the schedule match the given releases. It adds and returns the new releases, and drops the releases that
-// are no longer listed. The first sweep of a release is due when the entries may be removed. A sandbox loss is due
-// immediately, so that the sweep reports the loss.
+// are no longer listed. The first sweep of a release is due when the entries may be removed.
 func (s *schedule) update(releases []*podip.Release, gracePeriod time.Duration) (added []*podip.Release) {
 	current := make(map[*podip.Release]bool, len(releases))
 	for _, release := range releases {
@@ -53,11 +54,7 @@ func (s *schedule) update(releases []*podip.Release, gracePeriod time.Duration) 
 		if s.entries[release] != nil {
 			continue
 		}
-		sweepAt := release.DueAt(gracePeriod, s.hasRuntime)
-		if release.Reason == verdict.SandboxLost {
-			sweepAt = release.Since
-		}
-		s.entries[release] = &scheduleEntry{at: sweepAt}
+		s.entries[release] = &scheduleEntry{at: release.DueAt(gracePeriod, s.hasRuntime)}
 		added = append(added, release)
 	}
 

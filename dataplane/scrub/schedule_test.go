@@ -21,7 +21,6 @@ func newRelease(ip string, reason verdict.Reason, since time.Duration) *podip.Re
 	return &podip.Release{
 		Pod:       podip.PodRef{Namespace: "ns", Name: "pod-" + ip, UID: "uid-" + ip},
 		IP:        testutil.IP(ip),
-		Primary:   true,
 		Reason:    reason,
 		Since:     testutil.Epoch.Add(since),
 		NotBefore: testutil.Epoch.Add(since),
@@ -84,11 +83,10 @@ func TestScheduleFirstSweep(t *testing.T) {
 	sched.update([]*podip.Release{deleted, released}, gracePeriod)
 	expectNextSweep(t, sched, "grace period", 15*time.Second)
 	sched.update([]*podip.Release{deleted, released, sandboxLost}, gracePeriod)
-	expectNextSweep(t, sched, "sandbox loss is due immediately", 7*time.Second)
 
 	all := []*podip.Release{deleted, released, sandboxLost}
-	expectDueIPs(t, sched, all, 15*time.Second-time.Nanosecond, noBatchLimit, "10.0.0.3")
-	expectDueIPs(t, sched, all, 15*time.Second, noBatchLimit, "10.0.0.2", "10.0.0.3")
+	expectDueIPs(t, sched, all, 15*time.Second-time.Nanosecond, noBatchLimit)
+	expectDueIPs(t, sched, all, 17*time.Second, noBatchLimit, "10.0.0.2", "10.0.0.3")
 
 	// Releases that are no longer listed are no longer due.
 	sched.update([]*podip.Release{deleted}, gracePeriod)

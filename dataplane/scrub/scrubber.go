@@ -78,6 +78,7 @@ func New(options Options) (*Scrubber, error) {
 		restoreNeeded:   make(chan struct{}, 1),
 		tombstones:      tombstoneStore{sets: options.Sets, journal: options.Journal, bootID: options.BootID},
 		schedule:        newSchedule(),
+		maxIPs:          maxIPsPerSweep,
 	}
 
 	checkpoint, err := s.Journal.Load()
@@ -109,13 +110,12 @@ func New(options Options) (*Scrubber, error) {
 }
 
 // Configure replaces the configuration and triggers a sweep of all released IPs. gracePeriod is the delay between the release
-// of an IP and the removal of its entries. maxIPs limits the IPs per sweep. runtime may be nil.
-func (s *Scrubber) Configure(targets []Target, gracePeriod time.Duration, maxIPs int, runtime Runtime) {
+// of an IP and the removal of its entries. runtime may be nil.
+func (s *Scrubber) Configure(targets []Target, gracePeriod time.Duration, runtime Runtime) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.targets = targets
 	s.gracePeriod = gracePeriod
-	s.maxIPs = maxIPs
 	s.runtime = runtime
 	s.schedule.hasRuntime = runtime != nil
 
@@ -182,6 +182,7 @@ func (s *Scrubber) Run(ctx context.Context) {
 
 	// Deferred calls run in reverse order, so the last save happens after the workers have stopped.
 	defer s.saveJournal()
+	defer s.updateTracker(func(time.Time) { s.tracker.MarkChanged() }) // the pods hold their IPs until now
 	defer workers.Wait()
 
 	for {
@@ -257,7 +258,7 @@ func (s *Scrubber) saveJournal() {
 		s.mu.Unlock()
 		return
 	}
-	checkpoint := s.tracker.Checkpoint(s.BootID)
+	checkpoint := s.tracker.Checkpoint(s.BootID, s.Now())
 	s.mu.Unlock()
 
 	err := s.Journal.Save(checkpoint)
@@ -322,7 +323,7 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 
 var (
 	// promptRetryReasons stand for a failure, a conflict, or a sandbox that may be about to be torn down.
-	promptRetryReasons = []verdict.Reason{verdict.Unconfirmed, verdict.Modified, verdict.SandboxRunning, verdict.SandboxExists}
+	promptRetryReasons = []verdict.Reason{verdict.Unconfirmed, verdict.Modified, verdict.SandboxExists}
 	// recheckReasons keep an entry that may become removable, for example when its interface is deleted. Any other reason
 	// to keep an entry calls for no further sweep.
 	recheckReasons = []verdict.Reason{

@@ -149,33 +149,25 @@ func TestScrubForceDeletedPod(t *testing.T) {
 	})
 }
 
-// TestScrubSandboxLost verifies that sandbox loss is reported immediately, but scrubbed only if it persists and the
-// target opts in.
+// TestScrubSandboxLost verifies that a lost sandbox is scrubbed only if the loss persists and the runtime confirms it.
 func TestScrubSandboxLost(t *testing.T) {
-	targets := []targetSpec{
-		{name: "t"}, // does not opt in
-		{name: "scrub", scrubOnSandboxLoss: true},
-		{name: "report", scrubOnSandboxLoss: true, reportMode: true},
-	}
-	withTargets(t, targets, func(f *fixture) {
+	withTargets(t, []targetSpec{{name: "scrub"}, {name: "report", reportMode: true}}, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
 		for _, table := range f.tables {
 			table.put("10.0.0.1", "10.0.0.2", "10.0.0.3")
 		}
-		f.wait(time.Minute)
-		f.drainSweepTimes()
 
-		// All three pods lose their sandboxes. That is reported immediately, without API requests.
-		f.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2", "C run sandboxlost 10.0.0.3")
-		synctest.Wait()
-		f.expectSweepTimes("1m0s")
+		// Without a runtime, the loss is only reported, and causes no API requests.
+		f.updatePods("A run sandboxlost 10.0.0.1")
+		f.wait(gracePeriod)
+		f.expectFinding("scrub", "10.0.0.1", "Keep SandboxLost")
+		f.wait(time.Hour)
 		f.expectNoRequests()
-		f.expectFinding("t", "10.0.0.1", "Keep SandboxLost")
-		f.expectFinding("scrub", "10.0.0.1", "Wait SandboxLost")
-		f.expectFinding("report", "10.0.0.1", "Wait SandboxLost")
+		f.updatePods("A run 10.0.0.1")
 
-		// Pods B and C recover within the grace period: their specs omit "sandboxlost". Only pod A's entry is removed,
-		// and only from table "scrub".
+		// All three pods lose their sandboxes, but B and C recover within the grace period.
+		f.enableRuntime()
+		f.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2", "C run sandboxlost 10.0.0.3")
 		f.wait(5 * time.Second)
 		f.updatePods("B run 10.0.0.2")
 		f.setAPIPods("C run 10.0.0.3") // recovered, but the watch lags
@@ -186,7 +178,6 @@ func TestScrubSandboxLost(t *testing.T) {
 		f.expectFinding("scrub", "10.0.0.1", "Remove SandboxLost, removed")
 		f.expectFinding("scrub", "10.0.0.3", "Keep IPInUse")
 		f.expectFinding("report", "10.0.0.1", "Remove SandboxLost")
-		f.expectEntries("t", "10.0.0.1", "10.0.0.2", "10.0.0.3")
 		f.expectEntries("report", "10.0.0.1", "10.0.0.2", "10.0.0.3")
 
 		// A's release is tracked until its sandbox is back.
@@ -202,7 +193,8 @@ func TestScrubSandboxLost(t *testing.T) {
 // TestScrubSandboxLostSharedIP verifies that the Scrubber removes a shared IP only after it has observed that every pod
 // with the IP lost its sandbox.
 func TestScrubSandboxLostSharedIP(t *testing.T) {
-	withTargets(t, []targetSpec{{name: "t", scrubOnSandboxLoss: true}}, func(f *fixture) {
+	withTargets(t, []targetSpec{{name: "t"}}, func(f *fixture) {
+		f.enableRuntime()
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
 
 		// Pods A and B list 10.0.0.1, and pods C and D list 10.0.0.2. All four pods have lost their sandboxes. The
@@ -216,10 +208,11 @@ func TestScrubSandboxLostSharedIP(t *testing.T) {
 	})
 }
 
-// TestScrubSandboxLostInCluster verifies that the cluster lookup ignores the local pod that lost its sandbox, but not
+// TestScrubSandboxLostInCluster verifies that an EndpointSlice does not protect the local pod that lost its sandbox, but not
 // remote pods.
 func TestScrubSandboxLostInCluster(t *testing.T) {
-	withTargets(t, []targetSpec{{name: "t", clusterScope: true, scrubOnSandboxLoss: true}}, func(f *fixture) {
+	withTargets(t, []targetSpec{{name: "t", clusterScope: true}}, func(f *fixture) {
+		f.enableRuntime()
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
 
 		// Pods A and B lose their sandboxes. Pod X on another node also lists pod B's IP. Pod X counts as the owner
@@ -228,7 +221,7 @@ func TestScrubSandboxLostInCluster(t *testing.T) {
 		f.setRemotePod("X run sandboxlost 10.0.0.2")
 		f.wait(gracePeriod)
 		f.expectFinding("t", "10.0.0.1", "Remove SandboxLost, removed")
-		f.expectFinding("t", "10.0.0.2", "Keep IPInUseOnOtherNode")
+		f.expectFinding("t", "10.0.0.2", "Keep IPInUse")
 		f.expectEntries("t", "10.0.0.2")
 	})
 }
@@ -237,8 +230,9 @@ func TestScrubSandboxLostInCluster(t *testing.T) {
 // apart.
 func TestScrubInBatches(t *testing.T) {
 	withFixture(t, func(f *fixture) {
+		f.Scrubber.mu.Lock()
 		f.maxIPs = 3
-		f.configure()
+		f.Scrubber.mu.Unlock()
 		const pods = 8
 		var entries []string // two per IP, sorted
 		for i := range pods {
@@ -354,7 +348,7 @@ func TestScrubReconfigure(t *testing.T) {
 
 		// Without targets, no sweeps run.
 		f.releaseIPsOf("C")
-		f.Configure(nil, f.gracePeriod, f.maxIPs, nil)
+		f.Configure(nil, f.gracePeriod, nil)
 		f.drainSweepTimes()
 		f.wait(time.Hour)
 		f.expectEntries("t", "10.0.0.3")
@@ -523,7 +517,6 @@ func TestScrubUnderLoad(t *testing.T) {
 	targets := []targetSpec{
 		{name: "t"},
 		{name: "u", clusterScope: true},
-		{name: "v", scrubOnSandboxLoss: true},
 	}
 	withTargets(t, targets, func(f *fixture) {
 		ctx, stopWriter := context.WithCancel(context.Background())

@@ -641,16 +641,12 @@ func (sim *simulator) setTableError(o op) {
 	}
 }
 
-// reconfigureTarget toggles either the mode of a target or its ScrubOnSandboxLoss setting.
+// reconfigureTarget toggles the mode of a target.
 func (sim *simulator) reconfigureTarget(o op) {
 	sim.targets = slices.Clone(sim.targets) // the agent still uses the old slice
 	target := &sim.targets[sim.tableIndex(o)]
-	if o.hasBit(0) {
-		target.Enforce = !target.Enforce
-	} else {
-		target.ScrubOnSandboxLoss = !target.ScrubOnSandboxLoss
-	}
-	sim.tracef("table %s: enforce %v, scrub on loss %v", target.Name, target.Enforce, target.ScrubOnSandboxLoss)
+	target.Enforce = !target.Enforce
+	sim.tracef("table %s: enforce %v", target.Name, target.Enforce)
 	sim.configure()
 }
 

@@ -123,10 +123,6 @@ func (t *simTable) put(e dataplane.Entry) {
 	t.add(e)
 	t.writtenAt[e.Text] = t.sim.now
 	t.sim.tracef("table %s: added %s, interface %d", t.name, e.Text, e.Interface)
-	if t.sim.interfaceIPs[e.Interface] == nil {
-		t.sim.interfaceIPs[e.Interface] = map[netip.Addr]bool{}
-	}
-	t.sim.interfaceIPs[e.Interface][e.IP] = true
 }
 
 // Remove removes entries and checks each removal against the model. Removing an entry that the model keeps is not an
@@ -184,9 +180,8 @@ func newSimulator(rt *rapid.T, dir string, stats *simStats) *simulator {
 				IPs:        map[netip.Addr]string{testutil.IP("192.168.0.1"): "eth0"},
 				Interfaces: map[uint32]bool{1: true},
 			},
-			interfaceIPs: map[uint32]map[netip.Addr]bool{},
-			hasRuntime:   hasRuntime,
-			sandboxes:    map[string]podip.Sandbox{},
+			hasRuntime: hasRuntime,
+			sandboxes:  map[string]podip.Sandbox{},
 		},
 		stats:                  stats,
 		dir:                    dir,
@@ -225,11 +220,10 @@ func (sim *simulator) addRandomTable() {
 	name := fmt.Sprint("t", index)
 
 	// A single draw encodes all options of the table.
-	bits := rapid.IntRange(0, 31).Draw(sim.T, fmt.Sprint("table ", index))
+	bits := rapid.IntRange(0, 15).Draw(sim.T, fmt.Sprint("table ", index))
 	clusterScope := bits&1 != 0
-	scrubOnSandboxLoss := bits&2 != 0
-	hasInterfaces := bits&4 != 0
-	enforce := bits>>3 != 3 // three of the four values of the top two bits
+	hasInterfaces := bits&2 != 0
+	enforce := bits>>2 != 3 // three of the four values of the top two bits
 
 	table := &simTable{
 		memTable:      newMemTable(sim.T, name),
@@ -252,14 +246,13 @@ func (sim *simulator) addRandomTable() {
 	sim.tables = append(sim.tables, table)
 
 	target := newNodeTarget(name, table)
-	target.ScrubOnSandboxLoss = scrubOnSandboxLoss
 	target.Enforce = enforce
 	if clusterScope {
 		target.Scope = ScopeCluster
 	}
 	sim.targets = append(sim.targets, target)
-	sim.tracef("table %s: scope %s, scrub on loss %v, enforce %v, with interfaces %v",
-		name, target.Scope, scrubOnSandboxLoss, enforce, hasInterfaces)
+	sim.tracef("table %s: scope %s, enforce %v, with interfaces %v",
+		name, target.Scope, enforce, hasInterfaces)
 }
 
 // tracef appends a timestamped line to the trace that failWithTrace prints.
@@ -313,26 +306,23 @@ func (sim *simulator) ListNodePods(context.Context) ([]podip.Pod, error) {
 	return pods, nil
 }
 
-// ListPodsByIP implements Cluster. It returns the local and remote pods whose primary IP is ip.
-func (sim *simulator) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Pod, error) {
+// EndpointPods implements Cluster, as if every pod were behind a Service.
+func (sim *simulator) EndpointPods(_ context.Context, ip netip.Addr) ([]podip.PodRef, error) {
 	if sim.apiDown {
 		return nil, errors.New("API server unavailable")
 	}
-	var found []podip.Pod
-	for _, p := range sim.allPods() {
-		if isPrimaryIP(&p, ip) {
-			found = append(found, p)
-		}
-	}
-	return found, nil
+	return listEndpoints(sim.allPods(), ip), nil
 }
 
 func (sim *simulator) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error) {
 	return nil, errors.New("unexpected call: no table has policy entries")
 }
 
+// simRoamingIP is the only IP outside the node's pod CIDRs.
+var simRoamingIP = testutil.IP("fd00::1")
+
 func (sim *simulator) PodCIDRs(context.Context) ([]netip.Prefix, error) {
-	return nil, errors.New("unexpected call: no table needs tombstones")
+	return []netip.Prefix{netip.MustParsePrefix(simCIDR), netip.MustParsePrefix("fd00::2/127")}, nil
 }
 
 // Sandboxes implements Runtime.
@@ -395,13 +385,13 @@ func (sim *simulator) recordLocalOwners(ip netip.Addr) {
 	}
 }
 
-// recordRemoteOwners records whether ip has an owner that only a cluster-wide lookup finds: a pod on another node, or a
+// recordRemoteOwners records whether ip has an owner that only the EndpointSlices show: a pod on another node, or a
 // hostNetwork pod on any node.
 func (sim *simulator) recordRemoteOwners(ip netip.Addr) {
 	for _, p := range sim.allPods() {
 		_, isLocal := sim.localPods[p.UID]
 		needsLookup := p.HostNetwork || !isLocal
-		if needsLookup && !p.IsTerminal() && isPrimaryIP(&p, ip) {
+		if needsLookup && !p.IsTerminal() && slices.Contains(p.IPs, ip) {
 			sim.lastHeldRemotely[ip] = sim.now
 		}
 	}
@@ -537,6 +527,7 @@ func (sim *simulator) startAgent(scenario int) {
 	}
 
 	sim.tracef("agent started")
+	agent.maxIPs = sim.maxIPs
 	sim.agent = agent
 	sim.model = restoreModel(sim.modelCheckpoint)
 	sim.informerCache = map[string]podip.Pod{}
@@ -605,7 +596,7 @@ func (sim *simulator) killAgent() {
 // configure applies the simulator's targets and settings to the agent, if it is running.
 func (sim *simulator) configure() {
 	if sim.agent != nil {
-		sim.agent.Configure(sim.targets, simGracePeriod, sim.maxIPs, sim.runtime())
+		sim.agent.Configure(sim.targets, simGracePeriod, sim.runtime())
 	}
 }
 
@@ -616,7 +607,7 @@ func (sim *simulator) saveJournal() {
 		return
 	}
 	if sim.agent.tracker.Changed() {
-		checkpoint := sim.agent.tracker.Checkpoint(sim.agent.BootID)
+		checkpoint := sim.agent.tracker.Checkpoint(sim.agent.BootID, sim.now)
 		sim.journal = formatJournal(checkpoint)
 	}
 	sim.modelCheckpoint = sim.model.checkpoint(sim.now, simGracePeriod, sim.hasRuntime)

@@ -25,9 +25,7 @@ type sweep struct {
 	queries     ipQueries                       // set by queryOwners
 	queriedAt   time.Time                       // when the live queries started
 	liveState
-	// interfaceOwners maps interface indexes to pod names, as derived from table entries.
-	interfaceOwners map[uint32]string
-	memberships     membershipCache
+	memberships membershipCache
 }
 
 type tableScan struct {
@@ -94,10 +92,7 @@ func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decisio
 	releases := sw.releasesFor(&e)
 	if len(releases) == 0 {
 		// Look up the current owner only to explain why the entry is kept.
-		claim := sw.findLocalClaim(&e, nil)
-		if claim == nil {
-			claim = sw.remoteClaims[e.IP]
-		}
+		claim := cmp.Or(sw.findLocalClaim(&e, nil), sw.remoteClaims[e.IP])
 		return Decide(Evidence{Entry: e, Claim: claim}), nil
 	}
 
@@ -154,20 +149,28 @@ func (sw *sweep) needsQuery(target *Target, e dataplane.Entry) bool {
 
 func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) Evidence {
 	evidence := Evidence{
-		Entry:              e,
-		Scope:              t.Scope,
-		ScrubOnSandboxLoss: t.ScrubOnSandboxLoss,
-		GracePeriod:        sw.gracePeriod,
-		Now:                sw.now,
-		Release:            r,
-		BatchFull:          !sw.due[e.IP],
-		HasRuntime:         sw.runtime != nil,
-		Queried:            sw.queried,
-		QueryError:         sw.queryError,
-		Interfaces:         sw.network.Interfaces,
+		Entry:       e,
+		Tombstones:  t.needsTombstones(),
+		GracePeriod: sw.gracePeriod,
+		Now:         sw.now,
+		Release:     r,
+		BatchFull:   !sw.due[e.IP],
+		HasRuntime:  sw.runtime != nil,
+		Queried:     sw.queried,
+		QueryError:  sw.queryError,
+		Interfaces:  sw.network.Interfaces,
+	}
+	for _, release := range sw.releases[e.IP] {
+		if release.HeldUntil.After(evidence.HeldUntil) {
+			evidence.HeldUntil = release.HeldUntil
+		}
 	}
 	if sw.queried && sw.queryError == "" {
-		sw.addOwnerEvidence(&evidence)
+		sw.addOwnerEvidence(&evidence, t)
+		if t.needsLocalIP(&e) {
+			evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError)
+			evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, func(cidr netip.Prefix) bool { return cidr.Contains(e.IP) })
+		}
 		if t.needsTombstones() {
 			sw.addTombstoneEvidence(&evidence)
 		}
@@ -176,7 +179,7 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 }
 
 // addOwnerEvidence sets QueryError if the live queries are not sufficient to decide on this entry.
-func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
+func (sw *sweep) addOwnerEvidence(evidence *Evidence, t *Target) {
 	e, release := &evidence.Entry, evidence.Release
 	evidence.Claim = sw.findLocalClaim(e, sw.releases[e.IP])
 	evidence.PodTerminating = slices.ContainsFunc(sw.pods, func(p podip.Pod) bool {
@@ -184,7 +187,6 @@ func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
 	})
 	hasSandbox := slices.ContainsFunc(sw.sandboxes, func(s podip.Sandbox) bool { return s.Pod.UID == release.Pod.UID })
 	evidence.SandboxMayExist = sw.runtime != nil && (hasSandbox || !sw.runtimeVerified)
-	evidence.InterfaceOwner = sw.interfaceOwners[e.Interface]
 
 	if evidence.Claim != nil {
 		if e.Policy != "" {
@@ -200,7 +202,7 @@ func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
 		// entries, so the cluster-scoped branch below does not overwrite this error.
 		evidence.QueryError = sw.checkPodsWithoutIP()
 	}
-	if evidence.Scope == ScopeCluster && release.Primary {
+	if t.Scope == ScopeCluster {
 		evidence.RemoteClaim = sw.remoteClaims[e.IP]
 		evidence.QueryError = sw.remoteErrors[e.IP]
 	}
@@ -213,13 +215,10 @@ func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
 }
 
 // addTombstoneEvidence fills in the evidence for a set member that the agent would have to restore for a later pod. That
-// works only if the IP stays on this node, and if it is known which pods belong in the set.
+// works only if it is known which pods belong in the set.
 func (sw *sweep) addTombstoneEvidence(evidence *Evidence) {
 	e := &evidence.Entry
-	evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError, sw.identityErrors[e.IP])
-
-	containsIP := func(cidr netip.Prefix) bool { return cidr.Contains(e.IP) }
-	evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, containsIP)
+	evidence.QueryError = cmp.Or(evidence.QueryError, sw.identityErrors[e.IP])
 
 	// At least one pod that released the IP must belong in the set. Otherwise, nothing explains why the member exists, and
 	// nothing tells when to restore it.

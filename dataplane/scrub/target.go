@@ -10,12 +10,11 @@ import (
 
 // Target is a table and its configuration.
 type Target struct {
-	Name               string
-	Table              dataplane.Table
-	Writer             Writer
-	Scope              Scope
-	ScrubOnSandboxLoss bool // onSandboxLoss is Scrub
-	Enforce            bool // false in Report mode
+	Name    string
+	Table   dataplane.Table
+	Writer  Writer
+	Scope   Scope
+	Enforce bool // false in Report mode
 }
 
 // Writer says how the component that fills a table treats an entry that was removed without its knowledge.
@@ -32,12 +31,19 @@ const (
 
 func (t *Target) needsTombstones() bool { return t.Writer != PerSandbox }
 
-// Cluster queries the API server. Implementations used by a Scrubber must not read from a cache.
+// needsLocalIP reports whether e may be removed only if its IP never moves to another node, where the agent would miss the
+// next pod. Connections are exempt, because their start time tells whose they are.
+func (t *Target) needsLocalIP(e *dataplane.Entry) bool {
+	return t.needsTombstones() || t.Scope == ScopeCluster && e.Connection == nil
+}
+
+// Cluster queries the API server. Except for EndpointPods, implementations used by a Scrubber must not read from a cache.
 type Cluster interface {
 	// ListNodePods returns the pods on this node.
 	ListNodePods(context.Context) ([]podip.Pod, error)
-	// ListPodsByIP returns the pods on any node that have the given primary IP.
-	ListPodsByIP(context.Context, netip.Addr) ([]podip.Pod, error)
+	// EndpointPods returns the pods under which any EndpointSlice lists the IP, with a zero PodRef for an endpoint without
+	// a pod. It returns an error while the slices are unknown.
+	EndpointPods(context.Context, netip.Addr) ([]podip.PodRef, error)
 	// ListPoliciesForPod returns the names of the NetworkPolicies that select the pod. It returns an error if the pod
 	// no longer exists.
 	ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error)

@@ -26,11 +26,10 @@ func (s schema) property(name string) schema {
 
 // enumValues lists the valid values of the string types in the configuration.
 var enumValues = map[reflect.Type][]string{
-	reflect.TypeFor[status.Mode]():          {string(status.Enforce), string(status.Report)},
-	reflect.TypeFor[config.OnSandboxLoss](): {string(config.SandboxLossReport), string(config.SandboxLossScrub)},
-	reflect.TypeFor[config.Confirmation]():  {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
-	reflect.TypeFor[scrub.Scope]():          {string(scrub.ScopeNode), string(scrub.ScopeCluster)},
-	reflect.TypeFor[scrub.Writer]():         {string(scrub.PerSandbox), string(scrub.AzureNPM)},
+	reflect.TypeFor[status.Mode]():         {string(status.Enforce), string(status.Report)},
+	reflect.TypeFor[config.Confirmation](): {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
+	reflect.TypeFor[scrub.Scope]():         {string(scrub.ScopeNode), string(scrub.ScopeCluster)},
+	reflect.TypeFor[scrub.Writer]():        {string(scrub.PerSandbox), string(scrub.AzureNPM)},
 }
 
 // requiredFields lists the fields that Helm requires for each type. The agent performs the full validation.

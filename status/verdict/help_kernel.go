@@ -3,7 +3,7 @@ package verdict
 // kernelHelp follows the order of the rules in package scrub.
 var kernelHelp = HelpSection{
 	Title:       "Kernel tables",
-	Description: "A pod releases its IP address when it stops using it, for example because the pod is deleted. The agent on each node checks the entries of its [kernel tables](../concepts/kernel-tables.md) against the following rules in order, and the first rule that matches determines the verdict.\n\nIf several pods have used the IP address of an entry, the agent removes the entry only if all of them have released the address. Even after a `Remove` rule matches, the last rules of the list can still prevent the removal. The agent logs every entry that it removes.",
+	Description: "A pod releases its IP address when it stops using it, for example because the pod is deleted. The agent on each node checks the entries of its [kernel tables](../concepts/kernel-tables.md) against the following rules.\n\nIf several pods have used the IP address of an entry, the agent removes the entry only if all of them have released the address. Even after a `Remove` rule matches, the last rules of the list can still prevent the removal. The agent logs every entry that it removes.",
 	Items: []Help{
 		{
 			Name: "ReleaseNotObserved", Verdict: "Keep",
@@ -19,13 +19,13 @@ var kernelHelp = HelpSection{
 			Meaning: "The table records the network interface of each pod, and this entry has none. It belongs to something else, such as the host or Cilium's Ingress endpoint.",
 		},
 		{
-			Name: "SandboxLost", Verdict: "Keep",
-			Meaning: "The pod's sandbox no longer exists, but the pod's status still lists the IP address. The target has `onSandboxLoss: Report`, so the agent only reports the entry.",
-			Advice:  "If the entry affects other pods, set `onSandboxLoss: Scrub` on the target.",
+			Name: "NewerThanRelease", Verdict: "Keep",
+			Meaning: "The connection is not known to have begun while the pod had the IP address, so it might belong to a new owner. If the pod released the address while the agent was down, the agent compares with the time at which it last saved its journal.",
 		},
 		{
-			Name: "SandboxLost", Verdict: "Wait",
-			Meaning: "The pod's sandbox no longer exists, and the target has `onSandboxLoss: Scrub`. The agent is waiting for the grace period to end.",
+			Name: "SandboxLost", Verdict: "Keep",
+			Meaning: "The pod's status says that it has lost its sandbox, but the agent has no container runtime to confirm that with. The sets of Azure NPM need no confirmation, because the agent can restore their members.",
+			Advice:  "Set `kernel.runtimeEndpoint`.",
 		},
 		{
 			Name: "GracePeriodActive", Verdict: "Wait",
@@ -41,12 +41,8 @@ var kernelHelp = HelpSection{
 			Advice:  "Resolve the error shown in the message. The agent retries automatically.",
 		},
 		{
-			Name: "SandboxRunning", Verdict: "Wait",
-			Meaning: "The pod was deleted before its containers had terminated, and the container runtime still lists its sandbox. The agent also waits if no pod is running on the node, because it then cannot verify that it is querying the kubelet's container runtime. This rule applies for at most the pod's termination grace period plus 30 seconds.",
-		},
-		{
-			Name: "HostIP", Verdict: "Keep",
-			Meaning: "The IP address is assigned to a network interface of the host.",
+			Name: "SandboxExists", Verdict: "Keep",
+			Meaning: "A pod sandbox might still use the IP address, according to the container runtime, a host route, an attached HNS endpoint or the pod's `PodReadyToStartContainers` condition. The agent checks again within 5 minutes.",
 		},
 		{
 			Name: "NotMember", Verdict: "Remove",
@@ -62,16 +58,8 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "AgeUnknown", Verdict: "Keep",
-			Meaning: "The IP address now belongs to another pod. The connection has no start timestamp, so the agent cannot tell whether it belongs to the old pod or the new one.",
-			Advice:  "If new connections are also reported with this reason, set the sysctl `net.netfilter.nf_conntrack_timestamp=1` on the node.",
-		},
-		{
-			Name: "OlderThanPod", Verdict: "Remove",
-			Meaning: "The IP address now belongs to another pod, but the connection started before that pod did.",
-		},
-		{
-			Name: "SandboxExists", Verdict: "Keep",
-			Meaning: "A pod sandbox still uses the IP address, according to a host route, the container runtime or an attached HNS endpoint. The agent checks again within 5 minutes.",
+			Meaning: "Nothing is known to use the IP address, but the kernel does not record when connections begin. The connection is stale only if it began before the release.",
+			Advice:  "Enforce mode sets the sysctl `net.netfilter.nf_conntrack_timestamp=1`. To see in Report mode which connections it would remove, set the sysctl on the node yourself.",
 		},
 		{
 			Name: "IPInAnnotation", Verdict: "Keep",
@@ -79,21 +67,12 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "IPInUse", Verdict: "Keep",
-			Meaning: "A pod on this node has the IP address, so the entry might belong to that pod.",
+			Meaning: "A pod on this node or an interface of the host has the IP address. For a table that holds the addresses of all nodes, it is enough that an EndpointSlice lists the address under anything but the pod that released it. A connection that is older than both the release and the new pod on this node is still removed.",
 			Advice:  "If the pod's traffic is treated as if it came from the previous pod with this address, restart the component that manages the table.",
 		},
 		{
 			Name: "InterfaceExists", Verdict: "Keep",
-			Meaning: "The entry refers to a network interface that still exists, so a pod sandbox might be using the entry. This rule does not apply if a pod is known to use that interface with a different IP address.",
-		},
-		{
-			Name: "SecondaryIP", Verdict: "Keep",
-			Meaning: "The table contains the IP addresses of pods on all nodes. This address was a secondary IP address of its pod, and the API server can look up pods only by their primary address. The agent therefore cannot check whether a pod on another node uses it.",
-			Advice:  "Inspect the entry. If it is stale, remove it manually.",
-		},
-		{
-			Name: "IPInUseOnOtherNode", Verdict: "Keep",
-			Meaning: "A pod on another node has the IP address.",
+			Meaning: "The entry refers to a network interface that still exists, so a pod sandbox might be using the entry.",
 		},
 		{
 			Name: "IPReleased", Verdict: "Remove",
@@ -109,11 +88,11 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "SandboxLost", Verdict: "Remove",
-			Meaning: "The pod's sandbox no longer exists, the target has `onSandboxLoss: Scrub`, and the grace period has ended.",
+			Meaning: "The pod has lost its sandbox, although its status still lists the IP address.",
 		},
 		{
 			Name: "NotNodeLocal", Verdict: "Keep",
-			Meaning: "The agent would have to restore the entry if another pod received the IP address. The address is outside the Node's `spec.podCIDRs`, so that pod might be on another node, where this agent would not notice it.",
+			Meaning: "The IP address is outside the Node's `spec.podCIDRs`, so a pod on another node might receive it and need the entry, without this agent noticing.",
 			Advice:  "If pod IP addresses never move between nodes in your cluster, set `kernel.nodeLocalIPs`. Do not set it otherwise.",
 		},
 		{

@@ -34,7 +34,7 @@ config:
     gracePeriod: 2s
     runtimeEndpoint: unix:///run/containerd/containerd.sock
     ipsets:
-    - {name: scrubbed, namePattern: "^scrubbed$", types: ["hash:net"], scope: Cluster, writer: PerSandbox, onSandboxLoss: Scrub}
+    - {name: scrubbed, namePattern: "^scrubbed$", types: ["hash:net"], scope: Cluster, writer: PerSandbox}
     - {name: kept, namePattern: "^kept$", types: ["hash:net"], scope: Cluster, writer: PerSandbox}
     bpfMaps:
     - name: endpoints
@@ -43,7 +43,6 @@ config:
       ipFields: [{offset: 0, size: 4}]
       scope: Node
       writer: PerSandbox
-      onSandboxLoss: Scrub
 `
 
 // helmUpgrade installs or upgrades the release with the values file and the given --set overrides.

@@ -67,7 +67,7 @@ kernel:
   podIPAnnotations: [cni.projectcalico.org/podIP, vpc.amazonaws.com/pod-ips]
   nodeLocalIPs: false
   ipsets:
-  - {name: npm-pods, namePattern: "^azure-npm-", types: ["hash:net", "hash:ip,port"], excludeMaxElem: 4294967295, writer: AzureNPM, scope: Cluster, onSandboxLoss: Report}
+  - {name: npm-pods, namePattern: "^azure-npm-", types: ["hash:net", "hash:ip,port"], excludeMaxElem: 4294967295, writer: AzureNPM, scope: Cluster}
   bpfMaps:
   - name: cilium-lxc
     pinPath: /sys/fs/bpf/tc/globals/cilium_lxc
@@ -76,7 +76,6 @@ kernel:
     interfaceOffset: 0
     writer: PerSandbox
     scope: Node
-    onSandboxLoss: Scrub
   - name: connections
     pinPath: /sys/fs/bpf/connections*
     expect: {type: LRUHash, keySize: 20}

@@ -17,6 +17,15 @@ import (
 // IP parses an IP and panics if it is invalid.
 func IP(text string) netip.Addr { return netip.MustParseAddr(text) }
 
+// HeldIPs returns the IPs of a podip.PodRecord, all held until Epoch.
+func HeldIPs(ips ...netip.Addr) map[netip.Addr]time.Time {
+	held := map[netip.Addr]time.Time{}
+	for _, ip := range ips {
+		held[ip] = Epoch
+	}
+	return held
+}
+
 // NoError fails the test immediately if err is non-nil.
 func NoError(t *testing.T, err error) {
 	t.Helper()
@@ -50,14 +59,14 @@ var Epoch = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 //	pending, run, succeeded, failed, unknown  the phase
 //	host                                      hostNetwork
 //	terminating                               deletionTimestamp is set
-//	sandboxlost                               PodReadyToStartContainers is False
+//	sandboxready, sandboxlost                 PodReadyToStartContainers is True or False
 //	stopped                                   all containers have terminated
 //	name=NAME, namespace=NAME                 default to the lowercase UID and "ns"
 //	label=KEY:VALUE                           a label
 //	grace=DURATION                            the termination grace period; defaults to 30s
 //	created=DURATION, started=DURATION        offsets from Epoch
 //	annotated=IP                              an IP in an annotation
-//	IP                                        an IP in the status; the first is the primary IP
+//	IP                                        an IP in the status
 func ParsePod(uid string, tokens []string) podip.Pod {
 	labels := map[string]string{}
 	p := podip.Pod{
@@ -82,6 +91,8 @@ func ParsePod(uid string, tokens []string) podip.Pod {
 			p.HostNetwork = true
 		case "terminating":
 			p.Terminating = true
+		case "sandboxready":
+			p.SandboxReady = true
 		case "sandboxlost":
 			p.SandboxLost = true
 		case "stopped":

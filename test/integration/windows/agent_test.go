@@ -191,7 +191,7 @@ func (f *fixture) waitForJournal(log *logBuffer, ip string) {
 	f.Helper()
 	apiserver.Eventually(f.T, "the journal to list "+ip, func() error {
 		journal, err := scrub.JournalDir(f.stateDir).Load()
-		holdsIP := func(p podip.PodRecord) bool { return slices.Contains(p.PrimaryIPs, netip.MustParseAddr(ip)) }
+		holdsIP := func(p podip.PodRecord) bool { return !p.IPs[netip.MustParseAddr(ip)].IsZero() }
 		if err != nil || !slices.ContainsFunc(journal.Pods, holdsIP) {
 			return fmt.Errorf("got journal %v, error %v; agent log:\n%s", journal, err, log)
 		}

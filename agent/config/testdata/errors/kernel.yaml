@@ -8,7 +8,7 @@ kernel:
   podIPAnnotations: [a b]
   ipsets:
   - {}
-  - {name: npm, namePattern: "(", types: ["list:set"], writer: Caching, scope: nodes, onSandboxLoss: scrub}
+  - {name: npm, namePattern: "(", types: ["list:set"], writer: Caching, scope: nodes}
   bpfMaps:
   - name: npm
     pinPath: sys/fs/bpf/x
