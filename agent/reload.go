@@ -97,6 +97,9 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 
 		next = configReloader.waitForChange(ctx, next)
 		_ = components.stop(context.Background()) // cannot fail, because this context never expires
+		if ctx.Err() != nil || next.Kernel == nil {
+			cfg.kernel.RestoreUnheld(ctx)
+		}
 	}
 	return nil
 }
@@ -104,7 +107,7 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 // applyConfig publishes a configuration, and marks the agent as started. No configuration's components may be running.
 func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	previous := a.config.Load()
-	cleaner, err := a.newKernelCleaner(previous, next)
+	cleaner, err := a.newKernelCleaner(next)
 	if err != nil {
 		return nil, err
 	}
@@ -138,22 +141,13 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	return cfg, nil
 }
 
-// newKernelCleaner creates the Cleaner for next. If a reload removes the kernel section while there are tombstones, the new
-// Cleaner keeps restoring their entries, but removes nothing.
-func (a *Agent) newKernelCleaner(previous *appliedConfig, next *config.Config) (*kernel.Cleaner, error) {
-	kernelCfg := next.Kernel
-	if kernelCfg == nil && previous.kernel != nil {
-		kernelCfg = previous.kernel.RestoreOnlyConfig()
-		if kernelCfg != nil {
-			a.log.Warn("kernel section removed; tombstones are restored only until the agent exits, so restart the network policy agent")
-		}
-	}
+func (a *Agent) newKernelCleaner(next *config.Config) (*kernel.Cleaner, error) {
 	return kernel.New(kernel.Options{
 		API:       a.opts.API,
 		Client:    a.client,
 		UserAgent: a.opts.UserAgent,
 		Node:      a.opts.Node,
-		Config:    kernelCfg,
+		Config:    next.Kernel,
 		Mode:      next.Mode,
 		Recorder:  a.opts.LogVerifier,
 		Metrics:   a.metrics.Kernel,

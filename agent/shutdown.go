@@ -106,6 +106,7 @@ func (s *shutdownStages) fatal(name string, run func(context.Context) error) fun
 // shutdown runs every step, even if an earlier one fails. It returns an *EntriesLeftError if this node's entries were not
 // cleared, and only logs other errors. StopTimeout must cover the timeouts of all steps.
 func (a *Agent) shutdown(stages *shutdownStages) error {
+	start := time.Now()
 	a.setPhase(phaseStopping)
 	a.log.Info("shutting down; a second signal exits immediately", zap.Duration("timeout", StopTimeout))
 	_ = a.runStep("stop sweeping", 2*stepTimeout, stages.work.stop)
@@ -126,8 +127,9 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 			return runUntilDone(ctx, func() error { return a.cluster.Leave(gossip.LeaveTimeout) })
 		})
 	}
-	// "stop sweeping" may have timed out during a kernel removal, so wait for stages.work again.
-	_ = a.runStep("finish kernel removals", stepTimeout, stages.work.stop)
+	// "stop sweeping" may have timed out during a kernel removal or before the set members were restored. A new pod's firewall
+	// depends on those, so this step gets all the time that the others left unused.
+	_ = a.runStep("finish kernel changes", max(stepTimeout, StopTimeout-3*stepTimeout-time.Since(start)), stages.work.stop)
 	_ = a.runStep("close HTTP", 2*stepTimeout, stages.base.stop)
 
 	if clearErr != nil {

@@ -46,6 +46,23 @@ func TestShutdownAbandonsStuckComponents(t *testing.T) {
 	})
 }
 
+// TestShutdownWaitsForKernelChanges verifies that restoring set members may use the time that the other steps leave.
+func TestShutdownWaitsForKernelChanges(t *testing.T) {
+	framework.UseProductionDeadlines(t)
+	synctest.Test(t, func(t *testing.T) {
+		a := &Agent{log: zap.NewNop()}
+		a.config.Store(&appliedConfig{})
+		stages := newStages()
+		const work = StopTimeout / 2
+		stages.work.start(func(context.Context) { time.Sleep(work) })
+
+		start := time.Now()
+		framework.Equal(t, a.shutdown(stages), nil)
+		framework.Equal(t, time.Since(start), work)
+		stages.work.wg.Wait()
+	})
+}
+
 // TestFirstComponentFailureIsReported verifies that if two components fail, the first error is reported with the name
 // of its component, and the second does not block.
 func TestFirstComponentFailureIsReported(t *testing.T) {

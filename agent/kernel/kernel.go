@@ -97,13 +97,11 @@ func (c *Cleaner) Run(ctx context.Context) {
 	}
 }
 
-// RestoreOnlyConfig returns the configuration to use when a reload removes the kernel section. It has no tables, so the next
-// Cleaner only restores the entries that c removed. It returns nil if there are none. Call it after Run has returned.
-func (c *Cleaner) RestoreOnlyConfig() *config.Kernel {
-	if len(c.Tombstones()) == 0 {
-		return nil
+// RestoreUnheld calls scrub.Scrubber.RestoreUnheld. Call it after Run has returned, unless another Cleaner takes over.
+func (c *Cleaner) RestoreUnheld(ctx context.Context) {
+	if scrubber := c.scrubber.Load(); scrubber != nil {
+		scrubber.RestoreUnheld(ctx)
 	}
-	return &config.Kernel{StateDir: c.Config.StateDir, RuntimeEndpoint: c.Config.RuntimeEndpoint}
 }
 
 // runScrubber runs the pod informer and the scrubber until ctx is canceled. It returns only startup errors.
@@ -123,7 +121,6 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		OnRelease: c.Metrics.ObserveRelease,
 		OnReports: c.OnReports,
 		OnRestore: c.recordRestore,
-		OnRevoke:  c.Metrics.observeRevocation,
 		Log:       c.Log,
 		Now:       time.Now,
 	})

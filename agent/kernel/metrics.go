@@ -75,11 +75,6 @@ func (m *Metrics) ObserveRemovals(reports []scrub.TargetReport, now time.Time) {
 	}
 }
 
-// observeRevocation counts a restored entry that was removed again because its pod no longer belongs in the set.
-func (m *Metrics) observeRevocation(target string) {
-	m.removed.WithLabelValues(target, string(verdict.NotMember)).Inc()
-}
-
 // ObserveRestore counts an attempt to restore an entry.
 func (m *Metrics) ObserveRestore(r scrub.Restoration) {
 	if r.Err != nil {

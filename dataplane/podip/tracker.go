@@ -18,7 +18,7 @@ type Release struct {
 	IP  netip.Addr
 	// Identity is the pod's identity at the time of the release, or nil if unknown.
 	Identity *Identity
-	// Reason is IPReleased, PodFinished, PodNotFound or SandboxLost.
+	// Reason is IPReleased, PodFinished, PodNotFound or SandboxLost. Package scrub adds releases with NotMember.
 	Reason verdict.Reason
 	// Since is when the release was observed.
 	Since time.Time
@@ -407,6 +407,8 @@ func (r *Release) Describe() string {
 		return "pod " + r.Pod.String() + " has finished"
 	case verdict.PodNotFound:
 		return "pod " + r.Pod.String() + " was deleted"
+	case verdict.NotMember:
+		return "no pod needs the set member that was restored after pod " + r.Pod.String() + " released the IP"
 	}
 	return "pod " + r.Pod.String() + " has lost its sandbox"
 }

@@ -2,7 +2,6 @@ package scrub
 
 import (
 	"context"
-	"net/netip"
 	"os"
 	"sync"
 
@@ -13,10 +12,9 @@ import (
 type fakeSets struct {
 	mu          sync.Mutex
 	sets        map[string]*fakeSet
-	generations uint32       // number of sets created so far
-	restoreErr  error        // fails Restore
-	restoredIPs []netip.Addr // in the order of their restores
-	onRemove    func()       // called without mu, before the removal
+	generations uint32 // number of sets created so far
+	restoreErr  error  // fails Restore
+	onRemove    func() // called without mu, before the removal
 }
 
 // fakeSet is one set. Its generation distinguishes it from earlier sets with the same name.
@@ -147,7 +145,6 @@ func (f *fakeSets) Restore(_ context.Context, entries []dataplane.Entry) error {
 			return os.ErrNotExist
 		}
 		f.sets[e.Table].members[string(e.Key)] = true
-		f.restoredIPs = append(f.restoredIPs, e.IP)
 	}
 	return nil
 }

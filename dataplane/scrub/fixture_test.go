@@ -367,6 +367,7 @@ func (f *fixture) listAPIPods() []podip.Pod {
 func (f *fixture) startWithPods(pods []podip.Pod) {
 	f.start()
 	for _, p := range pods {
+		p.Identity = p.Identity.Bounded()
 		f.UpdatePod(p)
 	}
 	f.MarkSynced()

@@ -18,6 +18,7 @@ type simPod struct {
 	namespace string
 	app       string // value of the label "app"
 	tier      string // value of the label "tier"; empty if the pod does not have it
+	padded    bool   // the pod has too many labels to cache
 }
 
 // selectors returns the selector terms that match the pod, named as NPM names its sets.
@@ -34,6 +35,9 @@ func (p simPod) spec(phase string) string {
 	spec := fmt.Sprintf("%s %s %s namespace=%s label=app:%s", p.uid, phase, p.ip, p.namespace, p.app)
 	if p.tier != "" {
 		spec += " label=tier:" + p.tier
+	}
+	if p.padded {
+		spec += " " + oversizedLabel
 	}
 	return spec
 }
@@ -156,15 +160,31 @@ func (sim *policySim) run(stats *connectionStats) error {
 		for range stepsPerRound {
 			sim.step()
 		}
-		if !sim.outages {
-			sim.recoverWriter()
-		}
-		sim.wait(3 * sim.gracePeriod)
-		if err := sim.checkConnections(stats); err != nil {
+		if err := sim.settleAndCheck(stats); err != nil {
 			return err
+		}
+		if sim.oneIn(2) {
+			continue
+		}
+		if err := sim.stopAndStartAgent(); err != nil {
+			return err
+		}
+		if err := sim.settleAndCheck(stats); err != nil {
+			return fmt.Errorf("after a stop and start: %w", err)
 		}
 	}
 	return nil
+}
+
+func (sim *policySim) settleAndCheck(stats *connectionStats) error {
+	if !sim.outages {
+		sim.recoverWriter()
+	}
+	for _, release := range sim.Releases() {
+		sim.wait(time.Until(release.NotBefore)) // a pod that vanished while the agent was down may have been force-deleted
+	}
+	sim.wait(3 * sim.gracePeriod)
+	return sim.checkConnections(stats)
 }
 
 // step makes one random change and lets up to two grace periods pass. On average, out of 12 steps:
@@ -187,10 +207,34 @@ func (sim *policySim) step() {
 	sim.wait(pick(sim.rand, 0, time.Second, 2*sim.gracePeriod))
 }
 
-// restartAgent restarts the Scrubber, and delivers the initial pod list in either order. With outages, a pod changes while the
-// Scrubber is down.
+// stopAndStartAgent stops the Scrubber gracefully, gives the unused IPs to new pods while the writer may catch up, and starts it
+// again. It returns an error if a new pod is missing from a set only because of scrubbing.
+func (sim *policySim) stopAndStartAgent() error {
+	sim.stop()
+	for i := range simIPs {
+		if sim.oneIn(4) {
+			sim.recoverWriter()
+		}
+		ip := simIP(i)
+		if sim.indexOfPodWithIP(ip) >= 0 || sim.oneIn(4) {
+			continue
+		}
+		sim.changePodWithIP(ip)
+		pod := sim.pods[sim.indexOfPodWithIP(ip)]
+		for _, term := range pod.selectors() {
+			if sim.unscrubbed.matchesTerm(pod, term) && !sim.scrubbed.matchesTerm(pod, term) {
+				return fmt.Errorf("%v is missing from %s while the agent is stopped", pod, term)
+			}
+		}
+	}
+	sim.startAndSync()
+	return nil
+}
+
+// restartAgent stops or kills the Scrubber, starts it, and delivers the initial pod list in either order. With outages, a pod
+// changes while the Scrubber is down.
 func (sim *policySim) restartAgent() {
-	sim.shutDown()
+	pick(sim.rand, sim.stop, sim.shutDown)()
 	if sim.outages {
 		sim.changePod()
 	}
@@ -201,16 +245,22 @@ func (sim *policySim) restartAgent() {
 	}
 }
 
-// changePod makes a random change to a random IP. A free IP goes to a new or waiting pod. If a pod holds the IP, that
-// pod changes its labels or releases the IP. changePod then notifies the Scrubber and the writer.
-func (sim *policySim) changePod() {
-	ip := fmt.Sprint("10.0.0.", 1+sim.rand.IntN(4))
+const simIPs = 4
+
+func simIP(i int) string { return fmt.Sprint("10.0.0.", 1+i) }
+
+func (sim *policySim) changePod() { sim.changePodWithIP(simIP(sim.rand.IntN(simIPs))) }
+
+// changePodWithIP makes a random change to an IP. A free IP goes to a new or waiting pod. If a pod holds the IP, that
+// pod changes its labels or releases the IP. It then notifies the Scrubber and the writer.
+func (sim *policySim) changePodWithIP(ip string) {
 	randomPod := simPod{
 		uid:       fmt.Sprint("P", sim.nextUID),
 		ip:        ip,
 		namespace: pick(sim.rand, "a", "b"),
 		app:       pick(sim.rand, "web", "db"),
 		tier:      pick(sim.rand, "", "front", "back"),
+		padded:    sim.outages && sim.oneIn(5), // the members that such a pod leaves are kept, as if by an outage
 	}
 	sim.nextUID++
 
@@ -222,6 +272,7 @@ func (sim *policySim) changePod() {
 	case sim.oneIn(2): // the pod is relabeled
 		sim.pods[i].app = randomPod.app
 		sim.pods[i].tier = randomPod.tier
+		sim.pods[i].padded = randomPod.padded
 	default: // the pod releases the IP, and either waits for another or fails
 		sim.pods[i].ip = ""
 		phase = pick(sim.rand, "run", "failed")

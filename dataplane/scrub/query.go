@@ -119,7 +119,7 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 		if len(query.policyEntries) > 0 && len(releases) > 0 {
 			sw.fetchPolicies(ctx, &live, ip, query.policyEntries)
 		}
-		if len(query.setEntries) > 0 && len(releases) > 0 {
+		if len(query.setEntries) > 0 {
 			sw.fetchTruncatedPods(ctx, &live, ip, query.setEntries)
 		}
 		if query.clusterWide {

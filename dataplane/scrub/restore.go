@@ -1,6 +1,7 @@
 package scrub
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"net/netip"
@@ -30,10 +31,8 @@ type Restoration struct {
 // entries are being removed or restored.
 func (s *Scrubber) Tombstones() map[string]int {
 	counts := map[string]int{}
-	for _, t := range s.tombstones.list() {
-		if !t.Restored {
-			counts[t.Target]++
-		}
+	for _, t := range s.tombstones.listRemoved() {
+		counts[t.Target]++
 	}
 	return counts
 }
@@ -57,18 +56,34 @@ func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(co
 	}
 }
 
-// restoreFromCache restores the set members that the cached pods need, even for targets in Report mode. It returns
-// false to request a retry. Afterward, it wakes recheckHolders for the cases that the cache cannot decide.
-//
-// restoreFromCache runs on its own goroutine and makes no API requests. A slow sweep or API server therefore cannot
-// leave a pod unprotected.
-func (s *Scrubber) restoreFromCache(ctx context.Context) bool {
-	defer notify(s.recheckNeeded)
-	if s.tombstones.isEmpty() {
-		return true
+// holders maps each IP to the pods that use it.
+type holders map[netip.Addr][]*podip.Pod
+
+// holdersByIP returns the holders according to the pods' status, except for pods that lost their sandbox. Annotations are
+// ignored because any pod can forge them.
+func holdersByIP(pods []podip.Pod) holders {
+	byIP := holders{}
+	for i := range pods {
+		pod := &pods[i]
+		for _, ip := range pod.IPs {
+			// HasIP is false for host-network and finished pods, even though their status lists the IP.
+			if pod.HasIP(ip) && !pod.HasLostSandbox() {
+				byIP[ip] = append(byIP[ip], pod)
+			}
+		}
 	}
-	holders := holdersByIP(s.snapshotPods())
-	return s.restoreForHolders(ctx, holders)
+	return byIP
+}
+
+// findMember returns a holder of the tombstone's IP that belongs in its set, or nil.
+func (h holders) findMember(t *tombstone, cache *membershipCache) *podip.Pod {
+	entry := t.entry()
+	for _, pod := range h[t.IP] {
+		if cache.belongs(pod.Identity, &entry) {
+			return pod
+		}
+	}
+	return nil
 }
 
 func (s *Scrubber) snapshotPods() []podip.Pod {
@@ -77,53 +92,127 @@ func (s *Scrubber) snapshotPods() []podip.Pod {
 	return s.tracker.Pods()
 }
 
-// restoreForHolders adds each removed member back to its set, if its IP is now used by a pod that belongs in the set. holders
-// maps IPs to the pods that use them. It returns false if it needs to be retried.
-//
-// A pod with many labels must not delay the other pods. The IPs with the fewest members are therefore restored first, and
-// the function returns early if another pod update is waiting.
-func (s *Scrubber) restoreForHolders(ctx context.Context, holders map[netip.Addr][]*podip.Pod) bool {
-	byIP := findRestorableMembers(s.tombstones.list(), holders)
-	batches := slices.SortedFunc(maps.Values(byIP), func(a, b []tombstone) int { return len(a) - len(b) })
-
-	allRestored := true
-	for i, batch := range batches {
-		// Stop early only after making progress. Otherwise, constant pod updates or a failing batch could starve the rest.
-		madeProgress := i > 0 && allRestored
-		podUpdateWaiting := len(s.restoreNeeded) > 0
-		if madeProgress && podUpdateWaiting {
-			return false
-		}
-		restored := s.restoreBatch(ctx, batch)
-		allRestored = allRestored && restored
+// restoreFromCache restores the set members that the cached pods need, even for targets in Report mode. It returns
+// false to request a retry. It runs on its own goroutine and makes no API requests, so that a slow sweep or API server cannot
+// leave a pod unprotected.
+func (s *Scrubber) restoreFromCache(ctx context.Context) bool {
+	defer notify(s.fetchNeeded)
+	var current holders
+	if !s.tombstones.isEmpty() {
+		current = holdersByIP(s.snapshotPods())
 	}
-	return allRestored
+	defer s.updateRevocations(current)
+	return s.restoreForHolders(ctx, current)
 }
 
-// findRestorableMembers returns the tombstones to restore, by IP. A tombstone qualifies if its member is still removed,
-// and a pod with the IP belongs in the set. The holders map gives the pods that use each IP. In each returned copy, Pod
-// names the pod that needs the member.
-func findRestorableMembers(tombstones []tombstone, holders map[netip.Addr][]*podip.Pod) map[netip.Addr][]tombstone {
-	cache := newMembershipCache(tombstones)
-	byIP := map[netip.Addr][]tombstone{}
-	for _, t := range tombstones {
-		if t.Restored {
-			continue
-		}
-		if pod := t.findMatchingPod(holders, cache); pod != nil {
-			t.Pod = pod.PodRef
-			byIP[t.IP] = append(byIP[t.IP], t)
-		}
-	}
-	return byIP
+// fetchKey changes when a pod is updated, or the number of members that its IP was removed from changes.
+type fetchKey struct {
+	identity *podip.Identity
+	removed  int
 }
 
-// restoreBatch adds the tombstones' members back to their sets and reports each attempt. It ignores cancellation of
+// restoreForTruncatedPods is like restoreFromCache for the pods that have too many labels or ports to cache. It gets them from
+// the API server.
+func (s *Scrubber) restoreForTruncatedPods(ctx context.Context) bool {
+	removed := map[netip.Addr]int{}
+	for _, t := range s.tombstones.listRemoved() {
+		removed[t.IP]++
+	}
+	previous := s.fetched
+	s.fetched = map[fetchKey]bool{}
+	if len(removed) == 0 {
+		return true
+	}
+
+	succeeded := true
+	for ip, pods := range holdersByIP(s.snapshotPods()) {
+		for _, cached := range pods {
+			if cached.Identity.IsComplete() || removed[ip] == 0 {
+				continue
+			}
+			key := fetchKey{identity: cached.Identity, removed: removed[ip]}
+			if !previous[key] {
+				pod, err := s.GetPod(ctx, cached.PodRef)
+				if err != nil && ctx.Err() == nil {
+					s.Log.Warn("failed to get a pod with oversized labels", zap.Stringer("pod", cached.PodRef), zap.Error(err))
+				}
+				if err != nil || !s.restoreForHolders(ctx, holdersByIP([]podip.Pod{pod})) {
+					succeeded = false
+					continue
+				}
+			}
+			s.fetched[key] = true
+		}
+	}
+	return succeeded
+}
+
+// restoreForSandboxes restores the set members of pods whose status does not show their new sandbox yet. The kubelet reports
+// it only after it has started all containers, which a slow image pull or a postStart hook delays.
+func (s *Scrubber) restoreForSandboxes(ctx context.Context) {
+	s.mu.Lock()
+	runtime := s.runtime
+	s.mu.Unlock()
+	if runtime == nil || len(s.tombstones.listRemoved()) == 0 {
+		return
+	}
+	waiting := slices.DeleteFunc(s.snapshotPods(), func(p podip.Pod) bool { return !p.NeedsIP() && !p.HasLostSandbox() })
+	if len(waiting) == 0 {
+		return
+	}
+
+	sandboxes, _ := runtime.Sandboxes(ctx) // sweeps report the error
+	current := holders{}
+	for _, sandbox := range sandboxes {
+		for i := range waiting {
+			if sandbox.Ready && sandbox.BelongsTo(&waiting[i]) {
+				for _, ip := range sandbox.IPs {
+					current[ip] = append(current[ip], &waiting[i])
+				}
+			}
+		}
+	}
+	s.restoreForHolders(ctx, current)
+}
+
+// restoreForHolders adds each removed member back to its set, if a holder of its IP belongs there. It returns false if that failed.
+func (s *Scrubber) restoreForHolders(ctx context.Context, current holders) bool {
+	removed := s.tombstones.listRemoved()
+	cache := newMembershipCache(removed)
+	var needed []tombstone
+	for _, t := range removed {
+		if pod := current.findMember(&t, cache); pod != nil {
+			t.Pod = pod.PodRef // a failure affects this pod
+			needed = append(needed, t)
+		}
+	}
+	return s.restoreMembers(ctx, needed)
+}
+
+// RestoreUnheld restores the removed members whose IP no pod holds, because nothing would restore them for the next pod. Call it
+// after Run has returned, unless another Scrubber follows at once. The tombstones remain, so a later Scrubber revokes the
+// members again.
+func (s *Scrubber) RestoreUnheld(ctx context.Context) {
+	s.mu.Lock()
+	current, synced := holdersByIP(s.tracker.Pods()), s.synced
+	s.mu.Unlock()
+	if !synced {
+		return // every IP would look unused
+	}
+	s.restoreForHolders(ctx, current) // for the last pod updates
+	s.restoreMembers(ctx, slices.DeleteFunc(s.tombstones.listRemoved(), func(t tombstone) bool { return current[t.IP] != nil }))
+	s.saveJournal()
+}
+
+// restoreMembers adds the tombstones' members back to their sets and reports each attempt. It ignores cancellation of
 // ctx. It returns false if any attempt failed.
-func (s *Scrubber) restoreBatch(ctx context.Context, batch []tombstone) bool {
-	errorsByID := s.tombstones.restore(context.WithoutCancel(ctx), tombstoneIDs(batch))
+func (s *Scrubber) restoreMembers(ctx context.Context, tombstones []tombstone) bool {
+	if len(tombstones) == 0 {
+		return true
+	}
+	errorsByID := s.tombstones.restore(context.WithoutCancel(ctx), tombstoneIDs(tombstones))
 	allRestored := true
-	for _, t := range batch {
+	for _, t := range tombstones {
 		err, attempted := errorsByID[t.id()]
 		if !attempted {
 			continue // obsolete or already restored
@@ -150,145 +239,33 @@ func (s *Scrubber) reportRestore(r Restoration) {
 	}
 }
 
-// holdersByIP maps each IP to its holders: the pods that use it according to their status. Host-network pods, finished pods and
-// pods that lost their sandbox are left out. Annotations are ignored because any pod can forge them.
-func holdersByIP(pods []podip.Pod) map[netip.Addr][]*podip.Pod {
-	holders := map[netip.Addr][]*podip.Pod{}
-	for i := range pods {
-		pod := &pods[i]
-		for _, ip := range pod.IPs {
-			// HasIP is false for host-network and finished pods, even though their status lists the IP.
-			if pod.HasIP(ip) && !pod.HasLostSandbox() {
-				holders[ip] = append(holders[ip], pod)
-			}
-		}
-	}
-	return holders
-}
-
-func (t *tombstone) findMatchingPod(holders map[netip.Addr][]*podip.Pod, cache *membershipCache) *podip.Pod {
-	entry := t.entry()
-	for _, pod := range holders[t.IP] {
-		if cache.belongs(pod.Identity, &entry) {
-			return pod
-		}
-	}
-	return nil
-}
-
-// runTombstoneMaintenance periodically drops obsolete tombstones, and restores members for sandboxes that no pod status
-// shows yet. It runs until ctx is canceled.
+// runTombstoneMaintenance periodically drops obsolete tombstones and checks for new sandboxes, until ctx is canceled.
 func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 	var pruneAt time.Time
-	var inferredHolders map[netip.Addr][]*podip.Pod // from the previous iteration
 	for sleep.For(ctx, retryInterval) == nil {
-		now := s.Now()
-		if !now.Before(pruneAt) {
+		if now := s.Now(); !now.Before(pruneAt) {
 			pruneAt = now.Add(pruneInterval)
-			err := s.tombstones.prune(ctx)
-			if err != nil && ctx.Err() == nil {
-				s.Log.Warn("failed to check tombstones", zap.Error(err))
+			bySet := map[string][]string{} // one set at a time, so that restores are not delayed
+			for _, t := range s.tombstones.list() {
+				bySet[t.Set] = append(bySet[t.Set], t.id())
 			}
-
-			// Pruning may have dropped tombstones or marked them as restored. Save that, and check that the restored members
-			// still match their pods.
-			notify(s.saveNeeded)
-			notify(s.recheckNeeded)
+			s.pruneTombstones(ctx, slices.Collect(maps.Values(bySet))...)
 		}
-		inferredHolders = s.restoreForUnreportedIPs(ctx, inferredHolders)
+		s.restoreForSandboxes(ctx)
 	}
 }
 
-// restoreForUnreportedIPs restores set members for pods whose sandbox has an IP that the pod status does not show yet.
-// It returns those pods by IP. The caller passes the result to the next call as the previous argument. An IP must
-// appear in two consecutive calls to be restored, which gives a lagging pod watch time to catch up.
-func (s *Scrubber) restoreForUnreportedIPs(ctx context.Context, previous map[netip.Addr][]*podip.Pod) map[netip.Addr][]*podip.Pod {
-	tombstones := slices.DeleteFunc(s.tombstones.list(), func(t tombstone) bool { return t.Restored })
-	if len(tombstones) == 0 {
-		return nil
+// pruneTombstones compares batches of tombstones with the kernel, which may drop them or mark them as restored.
+func (s *Scrubber) pruneTombstones(ctx context.Context, batches ...[]string) {
+	var lastErr error
+	for _, ids := range batches {
+		lastErr = cmp.Or(s.tombstones.prune(ctx, ids), lastErr)
 	}
-
-	s.mu.Lock()
-	pods := s.tracker.Pods()
-	runtime := s.runtime
-	synced := s.synced
-	s.mu.Unlock()
-	if !synced || !slices.ContainsFunc(pods, awaitsSandbox) {
-		return nil
+	if lastErr != nil && ctx.Err() == nil {
+		s.Log.Warn("failed to check tombstones", zap.Error(lastErr))
 	}
-
-	// Prefer the container runtime, and fall back to host routes.
-	// On errors, partial results are still valid evidence. Sweeps make the same calls and report the errors.
-	var host dataplane.HostState
-	var sandboxes []podip.Sandbox
-	if runtime != nil {
-		sandboxes, _ = runtime.Sandboxes(ctx)
-	}
-	if len(sandboxes) == 0 {
-		host, _ = s.Host()
-	}
-
-	// Read the pods again, because they may have changed during the queries.
-	current := inferHolders(tombstones, s.snapshotPods(), host, sandboxes)
-	confirmed := map[netip.Addr][]*podip.Pod{}
-	for ip := range previous {
-		confirmed[ip] = current[ip]
-	}
-	s.restoreForHolders(ctx, confirmed)
-	return current
-}
-
-// awaitsSandbox reports whether the pod may get a sandbox that its status does not show yet, because it has no IP so far or has
-// lost its previous sandbox.
-func awaitsSandbox(pod podip.Pod) bool {
-	return pod.NeedsIP() || (!pod.HostNetwork && pod.HasLostSandbox())
-}
-
-// inferHolders returns, by IP, the pods that use an IP that no pod status shows yet. It infers those pods from
-// sandboxes and host routes.
-//
-// A sandbox names its pod. A route does not, so inferHolders attributes a route to the pod that released the IP. That
-// guess is unsafe if no sandboxes are known and some waiting pod matches no route, because that pod may have any of the
-// routed IPs. inferHolders then returns nil.
-func inferHolders(
-	tombstones []tombstone, pods []podip.Pod, host dataplane.HostState, sandboxes []podip.Sandbox,
-) map[netip.Addr][]*podip.Pod {
-	reported := holdersByIP(pods)
-	inferred := map[netip.Addr][]*podip.Pod{}
-	for i := range pods {
-		pod := &pods[i]
-		if !awaitsSandbox(*pod) {
-			continue
-		}
-		ips := inferPodIPs(pod, tombstones, host, sandboxes)
-		if len(ips) == 0 && len(sandboxes) == 0 {
-			return nil // any of the routes could be this pod's
-		}
-		for _, ip := range ips {
-			if reported[ip] == nil {
-				inferred[ip] = []*podip.Pod{pod}
-			}
-		}
-	}
-	return inferred
-}
-
-// inferPodIPs returns the IPs that the pod appears to use:
-//   - The IPs of the pod's ready sandboxes.
-//   - Each IP that has a host route and a tombstone that names the pod.
-func inferPodIPs(pod *podip.Pod, tombstones []tombstone, host dataplane.HostState, sandboxes []podip.Sandbox) []netip.Addr {
-	var ips []netip.Addr
-	for _, sandbox := range sandboxes {
-		if sandbox.Ready && sandbox.BelongsTo(pod) {
-			ips = append(ips, sandbox.IPs...)
-		}
-	}
-	for _, t := range tombstones {
-		if t.Pod.UID == pod.UID && host.Routes[t.IP] != "" {
-			ips = append(ips, t.IP)
-		}
-	}
-	return ips
+	notify(s.saveNeeded)
+	notify(s.restoreNeeded)
 }
 
 // removeWithTombstones saves tombstones and removes their members. It then triggers restoreFromCache, because a pod may have

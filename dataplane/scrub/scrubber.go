@@ -17,7 +17,7 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// Options configures a Scrubber. All fields except Recorder, OnRelease, OnRestore and OnRevoke are required.
+// Options configures a Scrubber. All fields except Recorder, OnRelease and OnRestore are required.
 type Options struct {
 	Cluster  Cluster
 	Host     func() (dataplane.HostState, error)
@@ -36,10 +36,8 @@ type Options struct {
 	OnReports func(reports []TargetReport, took time.Duration)
 	// OnRestore is called for each tombstone that is restored and for each failed restore, possibly concurrently.
 	OnRestore func(Restoration)
-	// OnRevoke is called for each restored entry that is removed again outside a sweep.
-	OnRevoke func(target string)
-	Log      *zap.Logger
-	Now      func() time.Time
+	Log       *zap.Logger
+	Now       func() time.Time
 }
 
 // Scrubber removes the entries of IPs released by pods on this node. UpdatePod, DeletePod, MarkSynced, Configure and
@@ -49,12 +47,12 @@ type Scrubber struct {
 	// These channels have capacity 1 and are written with notify. Each wakes one goroutine of Run.
 	scheduleChanged chan struct{} // the sweep loop
 	saveNeeded      chan struct{} // runJournalWriter
-	recheckNeeded   chan struct{} // recheckHolders
+	fetchNeeded     chan struct{} // restoreForTruncatedPods
 	restoreNeeded   chan struct{} // restoreFromCache
 
 	tombstones  tombstoneStore
-	rechecked   map[netip.Addr]recheckInput // used only by recheckHolders
-	lastSaveErr string                      // used only by saveJournal, to log a repeated error only once
+	fetched     map[fetchKey]bool // used only by restoreForTruncatedPods
+	lastSaveErr string            // used only by saveJournal, to log a repeated error only once
 
 	mu          sync.Mutex
 	tracker     *podip.Tracker // guarded by mu
@@ -65,6 +63,8 @@ type Scrubber struct {
 	maxIPs      int            // per sweep; guarded by mu
 	runtime     Runtime        // optional; guarded by mu
 	checkAt     time.Time      // next periodic check of table states; guarded by mu
+	// revocations are keyed by tombstone ID; see updateRevocations. The map is replaced, never modified. Guarded by mu.
+	revocations map[string]*podip.Release
 }
 
 // New returns a Scrubber initialized from the journal. A corrupt journal file is quarantined (renamed for inspection), and
@@ -74,7 +74,7 @@ func New(options Options) (*Scrubber, error) {
 		Options:         options,
 		scheduleChanged: make(chan struct{}, 1),
 		saveNeeded:      make(chan struct{}, 1),
-		recheckNeeded:   make(chan struct{}, 1),
+		fetchNeeded:     make(chan struct{}, 1),
 		restoreNeeded:   make(chan struct{}, 1),
 		tombstones:      tombstoneStore{sets: options.Sets, journal: options.Journal, bootID: options.BootID},
 		schedule:        newSchedule(),
@@ -121,7 +121,6 @@ func (s *Scrubber) Configure(targets []Target, gracePeriod time.Duration, runtim
 
 	s.schedule.makeAllDue(s.Now())
 	s.checkAt = s.Now()
-	notify(s.recheckNeeded)
 	notify(s.scheduleChanged)
 }
 
@@ -177,7 +176,7 @@ func (s *Scrubber) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	workers.Go(func() { s.runJournalWriter(ctx) })
 	workers.Go(func() { runOnSignal(ctx, s.restoreNeeded, s.restoreFromCache) })
-	workers.Go(func() { runOnSignal(ctx, s.recheckNeeded, s.recheckHolders) })
+	workers.Go(func() { runOnSignal(ctx, s.fetchNeeded, s.restoreForTruncatedPods) })
 	workers.Go(func() { s.runTombstoneMaintenance(ctx) })
 
 	// Deferred calls run in reverse order, so the last save happens after the workers have stopped.
@@ -216,9 +215,8 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 		return time.Time{}, false
 	}
 
-	newReleases := s.schedule.update(s.tracker.Releases(), s.gracePeriod)
-	if s.OnRelease != nil {
-		for _, release := range newReleases {
+	for _, release := range s.schedule.update(s.scheduledReleasesLocked(), s.gracePeriod) {
+		if isRevocation := release.Reason == verdict.NotMember; !isRevocation && s.OnRelease != nil {
 			s.OnRelease(release.Reason)
 		}
 	}
@@ -284,13 +282,13 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 			zap.Stringer("ip", release.IP), zap.Stringer("pod", release.Pod))
 	}
 	s.checkAt = now.Add(recheckInterval) // every sweep checks the table states
-	releases := s.tracker.Releases()
 	sw := &sweep{
 		sources:     sources{cluster: s.Cluster, host: s.Host, runtime: s.runtime, getPod: s.GetPod},
 		now:         now,
 		gracePeriod: s.gracePeriod,
-		due:         s.schedule.dueIPs(releases, now, s.maxIPs),
-		releases:    groupByIP(releases),
+		due:         s.schedule.dueIPs(s.scheduledReleasesLocked(), now, s.maxIPs),
+		releases:    groupByIP(s.tracker.Releases()),
+		revocations: s.revocations,
 	}
 	targets, cachedPods := s.targets, s.tracker.Pods()
 	s.mu.Unlock()
@@ -302,6 +300,12 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	sw.readTables(ctx, targets, filter)
 	if ctx.Err() != nil {
 		return
+	}
+	for i := range sw.tables {
+		// An IP that is due only for a revocation may have a live pod, whose other entries are not worth reporting.
+		sw.tables[i].entries = slices.DeleteFunc(sw.tables[i].entries, func(e dataplane.Entry) bool {
+			return sw.releases[e.IP] == nil && sw.revocationOf(&e) == nil
+		})
 	}
 
 	sw.queryOwners(ctx, cachedPods, s.Now())
@@ -318,6 +322,7 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	}
 
 	s.scheduleNext(sw, reports)
+	s.retryRevocations(ctx, sw)
 	s.OnReports(reports, s.Now().Sub(sw.now))
 }
 

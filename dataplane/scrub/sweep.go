@@ -20,6 +20,7 @@ type sweep struct {
 	now         time.Time // the time against which grace periods are evaluated
 	gracePeriod time.Duration
 	releases    map[netip.Addr][]*podip.Release // all releases, by IP
+	revocations map[string]*podip.Release       // by tombstone ID
 	due         map[netip.Addr]bool             // IPs covered by this sweep
 	tables      []tableScan                     // in the order of the targets
 	queries     ipQueries                       // set by queryOwners
@@ -117,9 +118,19 @@ func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decisio
 	return safestDecision, decidingRelease
 }
 
-// releasesFor returns the releases of e.IP by pods that may have owned e. If a NetworkPolicy produced e, only pods in
-// the policy's namespace qualify. The caller must not modify the result.
+func (sw *sweep) revocationOf(e *dataplane.Entry) *podip.Release {
+	if len(sw.revocations) == 0 {
+		return nil // saves building the ID
+	}
+	return sw.revocations[tombstoneID(e.Table, e.Text)]
+}
+
+// releasesFor returns the releases of e.IP by pods that may have owned e, and any revocation of e. If a NetworkPolicy produced
+// e, only pods in the policy's namespace qualify. The caller must not modify the result.
 func (sw *sweep) releasesFor(e *dataplane.Entry) []*podip.Release {
+	if r := sw.revocationOf(e); r != nil {
+		return append(slices.Clip(sw.releases[e.IP]), r)
+	}
 	if e.Policy == "" {
 		return sw.releases[e.IP]
 	}
@@ -220,10 +231,10 @@ func (sw *sweep) addTombstoneEvidence(evidence *Evidence) {
 	e := &evidence.Entry
 	evidence.QueryError = cmp.Or(evidence.QueryError, sw.identityErrors[e.IP])
 
-	// At least one pod that released the IP must belong in the set. Otherwise, nothing explains why the member exists, and
-	// nothing tells when to restore it.
+	// At least one pod that released the IP must belong in the set, now or before an earlier removal. Otherwise, nothing
+	// explains why the member exists, and nothing tells when to restore it.
 	belongedInSet := func(release *podip.Release) bool { return sw.memberships.belongs(release.Identity, e) }
-	evidence.Unattributed = !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
+	evidence.Unattributed = sw.revocationOf(e) == nil && !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
 
 	holders := sw.findHolders(e) // the pods that now hold the IP
 	mayBelong := func(pod *podip.Pod) bool {

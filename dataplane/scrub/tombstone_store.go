@@ -45,6 +45,10 @@ func (s *tombstoneStore) list() []tombstone {
 	return slices.Collect(maps.Values(s.items))
 }
 
+func (s *tombstoneStore) listRemoved() []tombstone {
+	return slices.DeleteFunc(s.list(), func(t tombstone) bool { return t.Restored })
+}
+
 // remove saves the tombstones to disk and then removes their members from the kernel, so that a crash in between cannot lose
 // track of a member. It returns one outcome per tombstone. If it returns an error, no member was removed. A tombstone is
 // discarded again if its member turns out to be missing or modified.
@@ -55,7 +59,6 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 	// Work on a copy, so that the store is unchanged if saving fails.
 	updated := maps.Clone(s.items)
 	for _, t := range tombstones {
-		t.Restored = false
 		updated[t.id()] = t
 	}
 	if err := s.journal.saveTombstones(s.bootID, updated); err != nil {
@@ -127,7 +130,7 @@ func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence)
 	case presence == dataplane.Absent && !t.Restored:
 		// The member may still have to be restored.
 	case presence == dataplane.Present:
-		// Keep the tombstone, to remove the member again if the pod stops belonging in the set.
+		// Keep the tombstone, to revoke the member when no pod needs it.
 		s.dirty = s.dirty || !t.Restored
 		t.Restored = true
 		s.items[t.id()] = t
@@ -138,36 +141,10 @@ func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence)
 	}
 }
 
-// prune compares all tombstones with the kernel and drops the ones that are no longer needed. It releases the lock after each
-// set, so that restores are not delayed. It continues after an error, and returns the last one.
-func (s *tombstoneStore) prune(ctx context.Context) (lastErr error) {
-	bySet := map[string][]tombstone{}
-	for _, t := range s.list() {
-		bySet[t.Set] = append(bySet[t.Set], t)
-	}
-	for _, tombstones := range bySet {
-		if _, err := s.dropObsolete(ctx, tombstones); err != nil {
-			lastErr = err
-		}
-	}
-	return lastErr
-}
-
-// dropObsolete compares the candidates with the kernel, and returns the ones that are still needed.
-func (s *tombstoneStore) dropObsolete(ctx context.Context, candidates []tombstone) ([]tombstone, error) {
+func (s *tombstoneStore) prune(ctx context.Context, ids []string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.pruneLocked(ctx, tombstoneIDs(candidates)); err != nil {
-		return nil, err
-	}
-
-	var remaining []tombstone
-	for _, t := range candidates {
-		if _, ok := s.items[t.id()]; ok {
-			remaining = append(remaining, t)
-		}
-	}
-	return remaining, nil
+	return s.pruneLocked(ctx, ids)
 }
 
 // pruneLocked compares the given tombstones with the kernel. It ignores unknown IDs.

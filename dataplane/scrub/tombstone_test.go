@@ -249,6 +249,171 @@ func TestRestoreAfterRestart(t *testing.T) {
 	}
 }
 
+// stop stops the Scrubber as SIGTERM does. shutDown alone stands for a reload or a crash.
+func (f *fixture) stop() {
+	f.shutDown()
+	f.RestoreUnheld(f.Context())
+}
+
+// TestStopRestoresUnheldMembers verifies which sets a stopping agent puts a removed IP back in.
+func TestStopRestoresUnheldMembers(t *testing.T) {
+	for _, tc := range []struct {
+		name   string
+		before func(*fixture)
+		want   []string
+	}{
+		{name: "IP unused", before: func(*fixture) {}, want: webSets},
+		{
+			name:   "sandbox lost",
+			before: func(f *fixture) { f.updatePods("A run sandboxlost 10.0.0.1 label=app:web") },
+			want:   webSets,
+		},
+		{
+			name:   "IP held by an unrelated pod",
+			before: func(f *fixture) { f.updatePods("B run 10.0.0.1") },
+			want:   []string{namespaceSet},
+		},
+		{
+			name: "update arrives during the shutdown",
+			before: func(f *fixture) {
+				f.shutDown()
+				f.updatePods(webPod)
+			},
+			want: webSets,
+		},
+		{
+			name: "pods are not known yet",
+			before: func(f *fixture) {
+				f.shutDown()
+				f.setAPIPods("B run 10.0.0.1 namespace=other")
+				f.start()
+			},
+		},
+		{
+			name: "writer has rebuilt its sets",
+			before: func(f *fixture) {
+				f.sets.destroyAll()
+				f.sets.createSet(npmSet(appWebSet))
+			},
+		},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			withWebIPRemoved(t, func(f *fixture) {
+				tc.before(f)
+				f.stop()
+				f.expectSets(tc.want...)
+			})
+		})
+	}
+}
+
+// TestStartRevokesRestoredMembers verifies that the next agent removes the members that a stop restored, unless any check
+// speaks against it. The release of the IP is long forgotten, so only the tombstones tell it about them.
+func TestStartRevokesRestoredMembers(t *testing.T) {
+	for _, tc := range []struct {
+		name         string
+		whileStopped func(*fixture)
+		want         []string
+	}{
+		{name: "IP unused", whileStopped: func(*fixture) {}},
+		{name: "Report mode", whileStopped: func(f *fixture) { f.targets[0].Enforce = false }, want: webSets},
+		{name: "member has the IP", whileStopped: func(f *fixture) { f.setAPIPods(webPod) }, want: webSets},
+		{name: "route to the IP", whileStopped: func(f *fixture) { f.routeWebIP("veth0") }, want: webSets},
+		{name: "Node unreadable", whileStopped: func(f *fixture) { f.api.cidrErr = errors.New("forbidden") }, want: webSets},
+		{
+			name:         "unrelated pod has the IP",
+			whileStopped: func(f *fixture) { f.setAPIPods("B run 10.0.0.1") },
+			want:         []string{namespaceSet},
+		},
+	} {
+		for _, killed := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/killed=%t", tc.name, killed), func(t *testing.T) {
+				withWebIPRemoved(t, func(f *fixture) {
+					f.wait(time.Minute)
+					f.expectNoReleases()
+					beforeStop := testutil.Must(f.Journal.loadTombstones(f.BootID))
+					f.stop()
+					if killed { // after the restores, but before they were saved
+						testutil.NoError(t, f.Journal.saveTombstones(f.BootID, beforeStop))
+					}
+					tc.whileStopped(f)
+
+					f.startAndSync()
+					f.wait(f.gracePeriod - time.Second)
+					f.expectSets(webSets...)
+					f.wait(time.Second + retryInterval)
+					f.expectSets(tc.want...)
+					f.wait(time.Hour)
+					f.expectSets(tc.want...)
+
+					f.deletePods("A", "B")
+					f.updatePods("C run 10.0.0.1 label=app:web")
+					f.expectSets(webSets...)
+				})
+			})
+		}
+	}
+}
+
+// TestRevocationLeavesOtherEntries verifies that a revocation is no release of the IP, and ends with its member.
+func TestRevocationLeavesOtherEntries(t *testing.T) {
+	withWebIPRemoved(t, func(f *fixture) {
+		f.wait(time.Minute)
+		f.stop()
+		otherSet := npmSet("podlabel-other")
+		f.sets.addMember(otherSet, webIP)
+		f.startAndSync()
+		f.wait(f.gracePeriod - time.Second)
+		f.sets.deleteMember(npmSet(appWebSet), webIP) // by the writer
+		f.wait(time.Second)
+
+		f.expectNoSets()
+		if findings := f.reports[len(f.reports)-1][0].Findings; len(findings) != 2 || !f.sets.has(otherSet, webIP) {
+			t.Errorf("got findings %v, want only those of the two restored members", findings)
+		}
+		f.drainSweepTimes()
+		f.wait(time.Minute)
+		f.expectSweepTimes()
+	})
+}
+
+// TestRevocationWaitsForForceDeletedPod verifies that a restored member stays while the containers of its pod may still run.
+func TestRevocationWaitsForForceDeletedPod(t *testing.T) {
+	withWebIPRemoved(t, func(f *fixture) {
+		f.updatePods(webPod)
+		f.wait(time.Minute)
+		f.deletePods("A")
+		f.wait(2 * f.gracePeriod)
+		f.expectSets(webSets...)
+		f.wait(time.Minute)
+		f.expectNoSets()
+	})
+}
+
+// TestPaddedLabelsDoNotKeepRestoredMembers verifies that a restored member follows the labels of a pod that has too many to cache.
+func TestPaddedLabelsDoNotKeepRestoredMembers(t *testing.T) {
+	withWebIPRemoved(t, func(f *fixture) {
+		f.wait(time.Minute)
+		f.updatePods("B run 10.0.0.1 label=app:web " + oversizedLabel)
+		f.expectSets(webSets...)
+		f.sets.onRemove = func() { t.Error("removed a member that the pod needs") }
+		f.wait(time.Hour)
+
+		f.sets.onRemove = nil
+		f.updatePods("B run 10.0.0.1 label=app:db " + oversizedLabel)
+		f.wait(time.Second)
+		f.expectSets(namespaceSet, appKeySet)
+
+		// A failed request is retried.
+		f.setAPIError(errors.New("unavailable"))
+		f.updatePods("B run 10.0.0.1 label=app:web " + oversizedLabel)
+		f.wait(time.Minute)
+		f.setAPIError(nil)
+		f.wait(retryInterval)
+		f.expectSets(webSets...)
+	})
+}
+
 // TestTombstonesAreSavedBeforeRemoval verifies that the Scrubber writes the tombstones to disk before it removes the
 // set members. It also verifies that the saved tombstones are ignored after a reboot.
 func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
@@ -393,6 +558,7 @@ func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
 
 				// The API server confirms the new label.
 				f.updatePods("A run 10.0.0.1 label=app:db")
+				f.wait(0)
 				f.expectSets(tc.wantSets...)
 			})
 		})
@@ -400,7 +566,7 @@ func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
 }
 
 // TestRestoreBeforeStatusShowsIP verifies that the Scrubber restores set members before any pod status shows the IP. A
-// sandbox or a host route must reveal which pod has the IP. In each case, pod A has released the IP and is still
+// sandbox must reveal which pod has the IP. In each case, pod A has released the IP and is still
 // running.
 func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 	for _, tc := range []struct {
@@ -409,27 +575,20 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 		setup    func(*fixture)
 	}{
 		{
-			// Pod A is the only pod without an IP, so the route must lead to pod A's new sandbox.
-			name:     "route",
+			// A route does not tell whose sandbox it leads to.
+			name:  "route",
+			setup: func(f *fixture) { f.routeWebIP("veth0") },
+		},
+		{
+			name:  "stopped sandbox",
+			setup: func(f *fixture) { f.useSandbox("A stopped 10.0.0.1") },
+		},
+		{
+			name:     "lost sandbox gets its IP back",
 			wantSets: webSets,
-			setup:    func(f *fixture) { f.routeWebIP("veth0") },
-		},
-		{
-			// Pod B is waiting for an IP too, so the route could belong to either pod.
-			name:     "route may be another pod's",
-			wantSets: nil,
 			setup: func(f *fixture) {
-				f.updatePods("B pending")
-				f.routeWebIP("veth0")
-			},
-		},
-		{
-			// Pod B's status shows the IP. Pod B is in pod A's namespace, but has no labels.
-			name:     "route is another pod's",
-			wantSets: []string{namespaceSet},
-			setup: func(f *fixture) {
-				f.updatePods("B run 10.0.0.1")
-				f.routeWebIP("veth0")
+				f.updatePods("A run sandboxlost 10.0.0.1 label=app:web")
+				f.useSandbox("A 10.0.0.1")
 			},
 		},
 		{
@@ -451,16 +610,6 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 			},
 		},
 		{
-			// The Scrubber falls back to host routes.
-			name:     "runtime is down",
-			wantSets: webSets,
-			setup: func(f *fixture) {
-				f.runtime = &fakeRuntime{err: errors.New("unavailable")}
-				f.configure()
-				f.routeWebIP("veth0")
-			},
-		},
-		{
 			// Pod B's sandbox has the IP. Pod B is in pod A's namespace, but has no labels.
 			name:     "sandbox of another pod",
 			wantSets: []string{namespaceSet},
@@ -473,7 +622,9 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			withWebIPRemoved(t, func(f *fixture) {
 				tc.setup(f)
-				f.wait(2 * retryInterval) // two consecutive checks must find the IP in use
+				f.wait(retryInterval)
+				f.sets.onRemove = func() { t.Error("revoked a member although a sandbox has its IP") }
+				f.wait(2 * pruneInterval)
 				f.expectSets(tc.wantSets...)
 			})
 		})
@@ -651,7 +802,7 @@ func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
 		testutil.NoError(t, f.Journal.saveTombstones(f.BootID, beforeRestore))
 		f.updatePods("A run 10.0.0.1 label=app:db")
 		f.startAndSync()
-		f.wait(retryInterval)
+		f.wait(retryInterval + f.gracePeriod)
 		f.expectSets(namespaceSet, appKeySet)
 	})
 }
@@ -694,39 +845,12 @@ func TestSetReplacedDuringRemoval(t *testing.T) {
 	})
 }
 
-// TestPodsWithFewMembersAreRestoredFirst verifies that a pod with many labels does not delay the restore for another pod.
-func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
-	withWebIPRemoved(t, func(f *fixture) {
-		// webIP has three tombstones. Create 100 tombstones for 10.0.0.2, one for each label of pod B.
-		manyLabels := ""
-		for i := range 100 {
-			manyLabels += fmt.Sprint(" label=k", i)
-			f.sets.addMember(npmSet(fmt.Sprint("podlabel-k", i)), "10.0.0.2")
-		}
-		// Pod B gets 10.0.0.2. The second spec omits the IP, which releases it.
-		f.updatePods("B run 10.0.0.2"+manyLabels, "B run"+manyLabels)
-		f.wait(time.Minute)
-
-		// Pods C and D get the two IPs at once. Pod C comes first in the list, but needs more members than pod D.
-		pods := []podip.Pod{
-			parsePodSpec("C run 10.0.0.2" + manyLabels),
-			parsePodSpec("D run 10.0.0.1 label=app:web"),
-		}
-		f.restoreForHolders(t.Context(), holdersByIP(pods))
-
-		want := []netip.Addr{testutil.IP(webIP), testutil.IP("10.0.0.2")}
-		if got := slices.Compact(f.sets.restoredIPs); !slices.Equal(got, want) {
-			t.Errorf("got restore order %v, want %v", got, want)
-		}
-	})
-}
-
 // TestRepeatedRemovalKeepsTombstones verifies that removing the same set members twice keeps the tombstones of the
 // first removal.
 func TestRepeatedRemovalKeepsTombstones(t *testing.T) {
 	withWebIPRemoved(t, func(f *fixture) {
 		// The second removal finds that the members are already missing.
-		testutil.Must(f.removeWithTombstones(t.Context(), f.tombstones.list()))
+		testutil.Must(f.removeWithTombstones(t.Context(), f.tombstones.listRemoved()))
 
 		// Pod A gets its IP back. The restore shows that the tombstones still exist.
 		f.updatePods(webPod)

@@ -46,7 +46,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "NotMember", Verdict: "Remove",
-			Meaning: "The IP address now belongs to another pod, which the set or NetworkPolicy does not select.",
+			Meaning: "The IP address now belongs to another pod, which the set or NetworkPolicy does not select, or no pod needs a set member that the agent restored.",
 		},
 		{
 			Name: "InterfaceDeleted", Verdict: "Remove",

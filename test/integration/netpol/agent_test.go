@@ -109,16 +109,11 @@ func (a *agent) reloadConfig(m mode, preset string) {
 	a.waitForMetric("unstale_config_generation", 2)
 }
 
-// startProcess starts the agent in the node's network namespace. If the node has its own BPF file system, startProcess
-// mounts that file system at /sys/fs/bpf, in a separate mount namespace for the agent.
+// startProcess starts the agent in the node's network namespace.
 func (a *agent) startProcess() {
 	a.t.Helper()
 	n := a.node
 	args := []string{os.Args[0], "agent", "--config", a.configFile, "--node", n.name, "--kubeconfig", n.api.Kubeconfig}
-	if n.bpffs != "" {
-		const script = `mount --bind "$0" /sys/fs/bpf && exec "$@"`
-		args = append([]string{"unshare", "--mount", "sh", "-c", script, n.bpffs}, args...)
-	}
 	a.cmd = exec.Command(args[0], args[1:]...)
 	a.cmd.Env = append(os.Environ(), runCLIEnv+"=1")
 	a.cmd.Stderr = a.log
@@ -132,6 +127,13 @@ func (a *agent) killProcess() {
 		a.cmd.Process.Kill()
 		a.cmd.Wait()
 	}
+}
+
+// stopProcess sends SIGTERM and waits for a clean exit.
+func (a *agent) stopProcess() {
+	a.t.Helper()
+	must(a.t, a.cmd.Process.Signal(syscall.SIGTERM))
+	must(a.t, a.cmd.Wait())
 }
 
 // whileSuspended suspends the agent's process, calls fn, and resumes the process. The agent then observes all of fn's

@@ -37,8 +37,6 @@ type node struct {
 	netns     *framework.NetNS
 	lastIP    netip.Addr
 	lastPort  int
-	// bpffs, if set, is mounted at /sys/fs/bpf for the agent.
-	bpffs string
 	// onPodChange is called after each pod update or deletion.
 	onPodChange func(*pod)
 }

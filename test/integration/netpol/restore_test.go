@@ -38,10 +38,6 @@ func TestRestoreAfterDisruption(t *testing.T) {
 			f.agent.reloadConfig(enforce, "")
 			reuseIPs()
 		},
-		"reload without kernel section": func(f *fixture, reuseIPs func()) {
-			f.agent.reloadConfig(noKernelSection, "")
-			reuseIPs()
-		},
 		"switch to Report": func(f *fixture, reuseIPs func()) {
 			f.agent.reloadConfig(report, npmPreset)
 			reuseIPs()
@@ -63,6 +59,91 @@ func TestRestoreAfterDisruption(t *testing.T) {
 			disrupt(f, reuseIPs)
 			f.waitForRestore()
 			f.expectPolicyHolds()
+		})
+	}
+}
+
+// TestPolicyHoldsWhileAgentIsStopped gives scrubbed IPs to new web and db pods after the agent has stopped scrubbing. The writer
+// has their members in its cache, and does not add them even when it catches up.
+func TestPolicyHoldsWhileAgentIsStopped(t *testing.T) {
+	t.Parallel()
+	for name, stop := range map[string]func(*agent){
+		"SIGTERM":                (*agent).stopProcess,
+		"kernel section removed": func(a *agent) { a.reloadConfig(noKernelSection, "") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runInBothModes(t, func(t *testing.T, m mode) {
+				f := newFixture(t, m)
+				for _, p := range []*pod{f.web, f.db} {
+					p.stopSandbox()
+					p.setStatus("Failed", withoutIP) // the writer ignores this
+				}
+				f.waitForScrub(f.web, f.db)
+				stop(f.agent)
+
+				f.writer.startLagging()
+				f.web = f.runPod("web", f.web.ip)
+				f.db = f.runPod("db", f.db.ip)
+				f.expectPolicyHolds()
+				f.writer.catchUp()
+				f.expectPolicyHolds()
+
+				// The next agent must not remove the members that the new pods need.
+				f.agent.killProcess()
+				f.agent.writeConfig(m, npmPreset)
+				f.agent.startProcess()
+				f.agent.waitForSweep()
+				f.expectPolicyHolds()
+			})
+		})
+	}
+}
+
+// TestLaggingWriterCatchesUpAroundStop scrubs web's IP while the writer lags, and stops the agent, which restores the members.
+// Once the agent runs again, an unrelated pod with that IP must be blocked and the next web pod allowed, whenever the writer
+// catches up.
+func TestLaggingWriterCatchesUpAroundStop(t *testing.T) {
+	t.Parallel()
+	for _, when := range []string{"before the stop", "while stopped", "after the start"} {
+		t.Run(when, func(t *testing.T) {
+			runInBothModes(t, func(t *testing.T, m mode) {
+				f := newFixture(t, m)
+				reach := func(point string) {
+					if point == when {
+						f.writer.catchUp()
+					}
+				}
+				f.writer.startLagging()
+				f.deletePod(f.web)
+				f.waitForScrub(f.web)
+				f.agent.waitForSweep() // ends the release, so that only the tombstones remain
+				reach("before the stop")
+				f.agent.stopProcess()
+				reach("while stopped")
+
+				// The agent cannot see the writer delete a member that is already gone, and so restores that too. This is the
+				// one case in which Enforce mode is worse, until the agent runs again.
+				unrelated := f.runPod("other", f.web.ip)
+				want := blocked
+				if when == "after the start" || when == "before the stop" && m == enforce {
+					want = allowed
+				}
+				expectTCP(t, unrelated, f.db, want)
+
+				f.agent.startProcess()
+				if m == enforce {
+					f.waitForMember(webSet, unrelated.ip, false)
+					expectTCP(t, unrelated, f.db, blocked)
+				}
+				reach("after the start")
+				f.agent.waitForSweep()
+				expectTCP(t, unrelated, f.db, blocked)
+
+				f.deletePod(unrelated)
+				f.web = f.runPod("web", f.web.ip)
+				f.waitForRestore()
+				f.expectPolicyHolds()
+			})
 		})
 	}
 }

@@ -12,6 +12,7 @@ const (
 	recovery   = "./status/noderecovery"
 	hostlocal  = "./dataplane/hostlocal"
 	backends   = "./dataplane/backend"
+	scrub      = "./dataplane/scrub"
 	presets    = "./test/integration/presets"
 	simulation = "./test/integration/simulation"
 )
@@ -91,6 +92,24 @@ var mutants = []mutant{
 		"agent/kernel/endpoints.go", " && ref.Namespace == s.Namespace", ""},
 	{"a backend's NotFound is strict", "./agent/kernel", "TestGetBackend",
 		"agent/kernel/endpoints.go", "kube.IsNotFound(err)", "apierrors.IsNotFound(err)"},
+
+	// Tombstones.
+	{"tombstones: a stop restores unused IPs", scrub, "TestEnforceIsNoWorseThanReport",
+		"dataplane/scrub/restore.go", "return current[t.IP] != nil", "return true"},
+	{"tombstones: a stop does not restore another pod's IP", scrub, "TestStopRestoresUnheldMembers",
+		"dataplane/scrub/restore.go", "return current[t.IP] != nil", "return false"},
+	{"tombstones: a stop restores nothing before the pods are known", scrub, "TestStopRestoresUnheldMembers",
+		"dataplane/scrub/restore.go", "if !synced {", "if !synced && false {"},
+	{"tombstones: only a ready sandbox gets its members back", scrub, "TestRestoreBeforeStatusShowsIP",
+		"dataplane/scrub/restore.go", "sandbox.Ready && ", ""},
+	{"tombstones: a pod with many labels gets its members back", scrub, "TestEnforceIsNoWorseThanReport",
+		"dataplane/scrub/restore.go", "if !previous[key] {", "if previous[key] {"},
+	{"tombstones: a restored member is revoked", scrub, "TestEnforceIsNoWorseThanReport",
+		"dataplane/scrub/sweep.go", "sw.revocationOf(e) == nil && ", ""},
+	{"tombstones: a revocation waits for the grace period", scrub, "TestStartRevokesRestoredMembers",
+		"dataplane/scrub/revoke.go", "Since: now}", "Since: now.Add(-s.gracePeriod)}"},
+	{"tombstones: a revocation waits for a force-deleted pod", scrub, "TestRevocationWaitsForForceDeletedPod",
+		"dataplane/scrub/sweep.go", "append(slices.Clip(sw.releases[e.IP]), r)", "[]*podip.Release{r}"},
 
 	// The removal rule.
 	{"the Node is absent for the whole grace period", sweep, "TestCandidateMatchesModel",
