@@ -34,8 +34,7 @@ config:
     gracePeriod: 2s
     runtimeEndpoint: unix:///run/containerd/containerd.sock
     ipsets:
-    - {name: scrubbed, namePattern: "^scrubbed$", types: ["hash:net"], scope: Cluster, writer: PerSandbox}
-    - {name: kept, namePattern: "^kept$", types: ["hash:net"], scope: Cluster, writer: PerSandbox}
+    - {name: members, namePattern: "^members$", types: ["hash:net"], scope: Cluster, writer: PerSandbox}
     bpfMaps:
     - name: endpoints
       pinPath: /sys/fs/bpf/endpoints

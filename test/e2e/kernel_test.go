@@ -25,21 +25,18 @@ const endpointValueSize = 4
 
 const conntrackTimestampSysctl = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
 
-// tables holds the kernel tables that a network policy agent would maintain on a machine: the BPF map "endpoints", the
-// ipset "scrubbed", which is configured with onSandboxLoss: Scrub, and the ipset "kept", which is not.
+// tables holds the kernel tables that a network policy agent would maintain on a machine: the ipset "members" and the
+// BPF map "endpoints".
 type tables struct {
 	*machine
 	endpoints *ebpf.Map
 }
 
-// newTables creates three empty tables on the machine: the ipsets "scrubbed" and "kept", and the BPF map "endpoints".
-// The Helm values tell the agent to clean these tables. newTables removes the BPF map when the test ends.
+// newTables creates the empty tables, which the Helm values tell the agent to clean. It removes the BPF map when the test ends.
 func newTables(t testing.TB, m *machine) *tables {
 	t.Helper()
-	for _, set := range []string{"scrubbed", "kept"} {
-		runCommand(t, m.containerd.Command("ipset", "-exist", "create", set, "hash:net"))
-		runCommand(t, m.containerd.Command("ipset", "flush", set))
-	}
+	runCommand(t, m.containerd.Command("ipset", "-exist", "create", "members", "hash:net"))
+	runCommand(t, m.containerd.Command("ipset", "flush", "members"))
 
 	endpoints, err := ebpf.NewMap(&ebpf.MapSpec{
 		Name:       "endpoints",
@@ -65,27 +62,23 @@ func newTables(t testing.TB, m *machine) *tables {
 	return &tables{machine: m, endpoints: endpoints}
 }
 
-// add adds the IP to both ipsets and to the BPF map.
+// add adds the IP to both tables.
 func (k *tables) add(t testing.TB, ip netip.Addr) {
 	t.Helper()
-	runCommand(t, k.containerd.Command("ipset", "-exist", "add", "scrubbed", ip.String()))
-	runCommand(t, k.containerd.Command("ipset", "-exist", "add", "kept", ip.String()))
+	runCommand(t, k.containerd.Command("ipset", "-exist", "add", "members", ip.String()))
 	arbitraryValue := [endpointValueSize]byte{1, 2, 3, 4}
 	if err := k.endpoints.Put(ip.AsSlice(), arbitraryValue[:]); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// tablesWith returns the names of the tables that contain the IP, in the order "scrubbed", "kept", "endpoints".
+// tablesWith returns the names of the tables that contain the IP, in the order "members", "endpoints".
 func (k *tables) tablesWith(t testing.TB, ip netip.Addr) []string {
 	t.Helper()
 	var names []string
-	for _, set := range []string{"scrubbed", "kept"} {
-		// ipset prints each member on a line of its own.
-		listing := runCommand(t, k.containerd.Command("ipset", "list", set))
-		if slices.Contains(strings.Split(listing, "\n"), ip.String()) {
-			names = append(names, set)
-		}
+	listing := runCommand(t, k.containerd.Command("ipset", "list", "members"))
+	if slices.Contains(strings.Split(listing, "\n"), ip.String()) {
+		names = append(names, "members")
 	}
 
 	err := k.endpoints.Lookup(ip.AsSlice(), make([]byte, endpointValueSize))
@@ -98,12 +91,11 @@ func (k *tables) tablesWith(t testing.TB, ip netip.Addr) []string {
 	return append(names, "endpoints")
 }
 
-// waitForEntries waits until the wanted tables contain the IP, and no other table does. The names in want must be in
-// the order that tablesWith returns.
-func (k *tables) waitForEntries(t testing.TB, description string, ip netip.Addr, want []string) {
+// waitForRemoval waits until no table contains the IP.
+func (k *tables) waitForRemoval(t testing.TB, description string, ip netip.Addr) {
 	t.Helper()
 	waitFor(t, description, func() error {
-		if got := k.tablesWith(t, ip); !slices.Equal(got, want) {
+		if got := k.tablesWith(t, ip); len(got) > 0 {
 			return fmt.Errorf("%s is in %q", ip, got)
 		}
 		return nil
@@ -181,20 +173,20 @@ func (m *machine) waitForConntrackTimestamps(t testing.TB) {
 	})
 }
 
-// TestSandboxLoss verifies the cleanup after a pod loses its sandbox. The agent must remove the pod's entries only from
-// the tables that have onSandboxLoss: Scrub. When a second pod reuses the IP, the agent must keep the second pod's
-// entries.
+// TestSandboxLoss verifies that the agent removes the entries of a pod that has lost its sandbox. When a second pod reuses
+// the IP, the agent must keep the second pod's entries.
 func TestSandboxLoss(t *testing.T) {
 	c := useCluster(t)
 	m := c.machines[1]
 	m.waitForConntrackTimestamps(t)
+	// The agent scrubs a cluster-scoped table only within the Node's pod CIDR.
+	c.kubectl(t, "patch", "node", m.name(), "--patch", fmt.Sprintf(`{"spec": {"podCIDR": %q}}`, m.podCIDR()))
 	kernelTables := newTables(t, m)
 	originalIP := m.runPod(t, "first")
 	kernelTables.add(t, originalIP)
 
-	// The first pod loses its sandbox. Its IP must remain only in the ipset without onSandboxLoss: Scrub.
 	m.killSandbox(t, "first")
-	kernelTables.waitForEntries(t, "the IP to be removed from the tables with onSandboxLoss: Scrub", originalIP, []string{"kept"})
+	kernelTables.waitForRemoval(t, "the entries of the lost sandbox to be removed", originalIP)
 	waitFor(t, "the agent to report the lost sandbox", func() error {
 		reasons, err := m.pendingReleases("default/first")
 		if err != nil {
@@ -222,7 +214,7 @@ func TestSandboxLoss(t *testing.T) {
 	// Delete the first pod. The agent must remove the entries for newIP. It must keep the entries for the original IP,
 	// which now belongs to the second pod.
 	c.kubectl(t, "delete", "pod", "first")
-	kernelTables.waitForEntries(t, "the entries of the deleted pod to be removed", newIP, nil)
+	kernelTables.waitForRemoval(t, "the entries of the deleted pod to be removed", newIP)
 	waitFor(t, "the agent to finish with the first pod's IPs", func() error {
 		reasons, err := m.pendingReleases("default/first")
 		if err != nil {
@@ -233,7 +225,7 @@ func TestSandboxLoss(t *testing.T) {
 		}
 		return m.checkMemberCount(machineCount)
 	})
-	allTables := []string{"scrubbed", "kept", "endpoints"}
+	allTables := []string{"members", "endpoints"}
 	if got := kernelTables.tablesWith(t, secondIP); !slices.Equal(got, allTables) {
 		t.Errorf("the second pod's IP is only in the tables %q, want all", got)
 	}
