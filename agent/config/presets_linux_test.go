@@ -3,129 +3,242 @@
 package config
 
 import (
+	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cilium/ebpf"
+	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 )
 
-type mapEntry struct{ key, value []byte }
+// liveInterface is the only interface of a presetNode.
+const liveInterface = 7
 
-// pinTestMap creates a BPF map with the given entries, and pins it at path. The key and value sizes are taken from the
-// first entry.
-func pinTestMap(t *testing.T, path string, mapType ebpf.MapType, entries []mapEntry) {
-	t.Helper()
-	spec := ebpf.MapSpec{
-		Type:       mapType,
-		KeySize:    uint32(len(entries[0].key)),
-		ValueSize:  uint32(len(entries[0].value)),
-		MaxEntries: 10,
-	}
-	// Some presets also check the map's name. Leave it unset if it exceeds the kernel's limit.
-	if name := filepath.Base(path); len(name) < unix.BPF_OBJ_NAME_LEN {
-		spec.Name = name
-	}
-	m, err := ebpf.NewMap(&spec)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer m.Close()
-	if err := m.Pin(path); err != nil {
-		t.Fatal(err)
-	}
-	for _, entry := range entries {
-		if err := m.Put(entry.key, entry.value); err != nil {
-			t.Fatal(err)
-		}
-	}
+// presetNode runs a Scrubber with a preset on a real BPF map, in virtual time. It is also the Scrubber's cluster.
+type presetNode struct {
+	scrub.Cluster // the methods that BPF maps do not need
+	*testing.T
+	bpfMap   *ebpf.Map
+	scrubber *scrub.Scrubber
+	enforce  bool
+
+	// These are changed only while the Scrubber is idle.
+	pods      []podip.Pod
+	endpoints map[netip.Addr][]podip.PodRef
+	slicesErr error
 }
 
-// describeEntry formats an entry as "IP protected" if the entry must be kept, as "IP interface=N" if the entry has an
-// interface, and otherwise as "IP".
-func describeEntry(entry dataplane.Entry) string {
-	switch {
-	case entry.Protected != "":
-		return fmt.Sprintf("%s protected", entry.IP)
-	case entry.Interface != 0:
-		return fmt.Sprintf("%s interface=%d", entry.IP, entry.Interface)
-	default:
-		return entry.IP.String()
-	}
+func (n *presetNode) ListNodePods(context.Context) ([]podip.Pod, error) { return n.pods, nil }
+
+func (n *presetNode) EndpointPods(_ context.Context, ip netip.Addr) ([]podip.PodRef, error) {
+	return n.endpoints[ip], n.slicesErr
 }
 
-// TestPresetBPFMapLayouts fills real maps with the layouts that Cilium and the AWS network policy agent use. It
-// checks that each preset finds the entries of pod IPs, and protects entries that are not pods.
-func TestPresetBPFMapLayouts(t *testing.T) {
-	// These functions encode the parts of keys and values.
-	u32 := func(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
-	zeros := func(n int) []byte { return make([]byte, n) }
-	ip := func(text string) []byte { return netip.MustParseAddr(text).AsSlice() }
-	paddedIPv4 := func(text string) []byte { return append(ip(text), zeros(12)...) }
-	tcpPort80 := []byte{0, 80, unix.IPPROTO_TCP, 0}
-	sourcePort := []byte{1, 2, 0, 0} // an arbitrary port and padding
-
-	bpffs := framework.NewBPFFS(t)
-	targets := mustParse(t, "presets: [cilium, aws-network-policy]").Kernel.BPFMaps
-	for _, test := range []struct {
-		target, mapName string
-		mapType         ebpf.MapType
-		entries         []mapEntry
-		want            []string // sorted results of describeEntry
-	}{{
-		target: "cilium-lxc", mapName: "cilium_lxc", mapType: ebpf.Hash,
-		// A key holds the IP and its family (1 for IPv4, 2 for IPv6). A value starts with the interface index.
-		entries: []mapEntry{
-			{key: slices.Concat(paddedIPv4("10.0.0.1"), []byte{1, 0, 0, 0}), value: slices.Concat(u32(7), zeros(20))},
-			{ // the host endpoint has a flag, and no interface
-				key:   slices.Concat(paddedIPv4("10.0.0.2"), []byte{1, 0, 0, 0}),
-				value: slices.Concat(u32(0), zeros(4), u32(1), zeros(12)),
-			},
-			{key: slices.Concat(ip("fd00::1"), []byte{2, 0, 0, 0}), value: slices.Concat(u32(8), zeros(20))},
-		},
-		want: []string{"10.0.0.1 interface=7", "10.0.0.2 protected", "fd00::1 interface=8"},
-	}, {
-		target: "aws-policy-connections", mapName: "global_aws_conntrack_map", mapType: ebpf.LRUHash,
-		// A key holds the source IP and port, the destination IP and port, and the IP of the owning pod.
-		entries: []mapEntry{
-			{
-				key:   slices.Concat(ip("10.0.0.1"), sourcePort, ip("10.0.0.2"), tcpPort80, ip("10.0.0.1"), zeros(4)),
-				value: u32(1),
-			},
-			{
-				key:   slices.Concat(ip("10.0.0.3"), sourcePort, ip("10.0.0.4"), tcpPort80, ip("10.0.0.4"), zeros(4)),
-				value: u32(1),
-			},
-		},
-		want: []string{"10.0.0.1", "10.0.0.4"},
-	}} {
-		t.Run(test.target, func(t *testing.T) {
-			i := slices.IndexFunc(targets, func(m BPFMap) bool { return m.Name == test.target })
-			target := targets[i]
-			if ok, err := filepath.Match(filepath.Base(target.PinPath), test.mapName); !ok || err != nil {
-				t.Errorf("pinPath %s does not match the map %s", target.PinPath, test.mapName)
-			}
-
-			// Point the target at a map in the test's own BPF file system.
-			target.PinPath = filepath.Join(bpffs, test.mapName)
-			pinTestMap(t, target.PinPath, test.mapType, test.entries)
-
-			var got []string
-			err := target.Read(t.Context(), nil, func(entry dataplane.Entry) {
-				got = append(got, describeEntry(entry))
-			})
+// runPreset runs test in Report and in Enforce mode. The map is pinned at pinPath, relative to the BPF file system.
+func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test func(*presetNode)) {
+	for _, mode := range []status.Mode{status.Report, status.Enforce} {
+		t.Run(string(mode), func(t *testing.T) {
+			bpffs := framework.NewBPFFS(t)
+			pin := filepath.Join(bpffs, pinPath)
+			spec.MaxEntries = 1000
+			bpfMap, err := ebpf.NewMap(&spec)
 			if err != nil {
 				t.Fatal(err)
 			}
-			slices.Sort(got)
-			framework.Equal(t, got, test.want)
+			defer bpfMap.Close()
+			if err := errors.Join(os.MkdirAll(filepath.Dir(pin), 0o700), bpfMap.Pin(pin)); err != nil {
+				t.Fatal(err)
+			}
+
+			const body = "presets: [%s]\nkernel: {mode: %s, conntrack: {enabled: false}, neighbors: {enabled: false}}"
+			kernel := mustParse(t, fmt.Sprintf(body, preset, mode)).Kernel
+			for i := range kernel.BPFMaps {
+				kernel.BPFMaps[i].PinPath = strings.Replace(kernel.BPFMaps[i].PinPath, "/sys/fs/bpf", bpffs, 1)
+			}
+
+			synctest.Test(t, func(t *testing.T) {
+				n := &presetNode{T: t, bpfMap: bpfMap, enforce: mode == status.Enforce}
+				n.scrubber, err = scrub.New(scrub.Options{
+					Cluster: n,
+					Host: func() (dataplane.HostState, error) {
+						return dataplane.HostState{Interfaces: map[uint32]bool{liveInterface: true}}, nil
+					},
+					Journal: scrub.JournalDir(t.TempDir()),
+					OnReports: func(reports []scrub.TargetReport, _ time.Duration) {
+						for _, report := range reports {
+							if report.State != v1alpha1.OK {
+								t.Errorf("target %s is %s: %s", report.Target, report.State, report.Message)
+							}
+						}
+					},
+					Log: zap.NewNop(),
+					Now: time.Now,
+				})
+				if err != nil {
+					t.Fatal(err)
+				}
+				n.scrubber.Configure(kernel.Targets(status.Enforce, "linux"), kernel.GracePeriod.Duration, nil)
+				n.scrubber.MarkSynced()
+				go n.scrubber.Run(t.Context())
+				t.Cleanup(synctest.Wait)
+				n.wait(time.Second)
+				test(n)
+			})
 		})
 	}
+}
+
+func (n *presetNode) wait(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+func (n *presetNode) runPod(name string, ip netip.Addr) {
+	pod := podip.Pod{PodRef: podip.PodRef{Name: name, UID: name}, Phase: podip.PodRunning, IPs: []netip.Addr{ip}}
+	n.pods = append(n.pods, pod)
+	n.scrubber.UpdatePod(pod)
+}
+
+// release runs a pod with each IP to completion.
+func (n *presetNode) release(ips ...netip.Addr) {
+	for _, ip := range ips {
+		pod := podip.Pod{PodRef: podip.PodRef{Name: "old", UID: ip.String()}, Phase: podip.PodRunning, IPs: []netip.Addr{ip}}
+		n.scrubber.UpdatePod(pod)
+		pod.Phase = podip.PodSucceeded
+		n.scrubber.UpdatePod(pod)
+	}
+	synctest.Wait()
+}
+
+// put adds an entry, and returns its key. The key and the value are padded with zeros.
+func (n *presetNode) put(key, value []byte) []byte {
+	n.Helper()
+	key = append(key, make([]byte, int(n.bpfMap.KeySize())-len(key))...)
+	value = append(value, make([]byte, int(n.bpfMap.ValueSize())-len(value))...)
+	if err := n.bpfMap.Put(key, value); err != nil {
+		n.Fatal(err)
+	}
+	return key
+}
+
+func (n *presetNode) expectEntry(description string, key []byte, want bool) {
+	n.Helper()
+	value, err := n.bpfMap.LookupBytes(key)
+	if got := value != nil; err != nil || got != want {
+		n.Errorf("%s: the entry exists: %t, want %t (error: %v)", description, got, want, err)
+	}
+}
+
+// TestCiliumPreset verifies that only the entries of dead pods are removed from cilium_lxc, although all IPs were released.
+func TestCiliumPreset(t *testing.T) {
+	spec := ebpf.MapSpec{Name: "cilium_lxc", Type: ebpf.Hash, KeySize: 20, ValueSize: 48}
+	runPreset(t, "cilium", "tc/globals/cilium_lxc", spec, func(n *presetNode) {
+		const deletedInterface = 8
+		const flagHost, flagAtHostNS, flagNoSNAT = 0x1, 0x2, 0x4
+		entries := []struct {
+			name, ip       string
+			ifindex, flags uint32
+			stale          bool
+		}{
+			{"dead pod", "10.0.0.1", deletedInterface, 0, true},
+			{"dead IPv6 pod", "fd00::1", deletedInterface, 0, true},
+			{"dead pod with a flag", "10.0.0.2", deletedInterface, flagNoSNAT, true},
+			{"host", "10.0.0.3", 0, flagHost, false},
+			{"Ingress", "10.0.0.4", 0, flagAtHostNS, false},
+			{"health endpoint", "10.0.0.5", liveInterface, 0, false},
+		}
+		var keys [][]byte
+		for _, e := range entries {
+			ip := netip.MustParseAddr(e.ip)
+			key := make([]byte, 17)
+			copy(key, ip.AsSlice())
+			key[16] = 2 // the family
+			if ip.Is4() {
+				key[16] = 1
+			}
+			value, _ := binary.Append(nil, binary.NativeEndian, []uint32{e.ifindex, 0, e.flags})
+			keys = append(keys, n.put(key, value))
+			n.release(ip)
+		}
+
+		n.wait(time.Hour)
+		for i, e := range entries {
+			n.expectEntry(e.name, keys[i], !e.stale || !n.enforce)
+		}
+	})
+}
+
+// TestAWSPreset verifies which connections are removed from each version of the AWS network policy agent's map.
+func TestAWSPreset(t *testing.T) {
+	for _, version := range []struct {
+		name, ipPrefix     string
+		keySize, valueSize uint32
+	}{
+		{"v1.3.5 IPv4", "10.0.0.", 20, 1},
+		{"v1.3.5 IPv6", "fd00::", 56, 1},
+		{"v1.4.1 IPv4", "10.0.0.", 24, 1},
+		{"c8619c0 IPv4", "10.0.0.", 24, 16},
+		{"c8619c0 IPv6", "fd00::", 60, 16},
+	} {
+		t.Run(version.name, func(t *testing.T) {
+			spec := ebpf.MapSpec{Type: ebpf.LRUHash, KeySize: version.keySize, ValueSize: version.valueSize}
+			runPreset(t, "aws-network-policy", "globals/aws/maps/global_aws_conntrack_map", spec, func(n *presetNode) {
+				testAWSConnections(n, func(i int) netip.Addr { return netip.MustParseAddr(fmt.Sprint(version.ipPrefix, i)) })
+			})
+		})
+	}
+}
+
+func testAWSConnections(n *presetNode, ip func(int) netip.Addr) {
+	connect := func(source, destination, owner netip.Addr) []byte {
+		sourcePort, destinationPort := []byte{1, 2, 0, 0}, []byte{80, 0, unix.IPPROTO_TCP, 0}
+		return n.put(slices.Concat(source.AsSlice(), sourcePort, destination.AsSlice(), destinationPort, owner.AsSlice()), nil)
+	}
+	db, client, dead, reused, moved, late := ip(1), ip(2), ip(3), ip(4), ip(5), ip(6)
+	n.runPod("db", db)
+	n.runPod("client", client)
+
+	live, owned := connect(client, db, db), connect(client, dead, dead)
+	fromDead, toDead := connect(dead, db, db), connect(db, dead, db)
+	fromReused, fromMoved := connect(reused, db, db), connect(moved, db, db)
+	n.release(dead, reused, moved)
+	n.runPod("next", reused)
+	n.endpoints = map[netip.Addr][]podip.PodRef{moved: {{Name: "remote", UID: "remote"}}}
+	n.wait(11 * time.Second)
+	n.expectEntry("owned by the dead pod", owned, !n.enforce)
+	n.expectEntry("from the dead pod", fromDead, !n.enforce)
+	n.expectEntry("to the dead pod", toDead, !n.enforce)
+
+	connect(db, dead, db)
+	n.wait(time.Hour)
+	n.expectEntry("recreated by a live pod", toDead, true)
+	n.expectEntry("from an IP that was reused on this node", fromReused, true)
+	n.expectEntry("from an IP that was reused on another node", fromMoved, true)
+
+	// The EndpointSlices become known only when the IP may already have a new pod that no Service selects.
+	fromLate := connect(late, db, db)
+	n.slicesErr = errors.New("not synced")
+	n.release(late)
+	n.wait(30 * time.Second)
+	n.slicesErr = nil
+	n.wait(time.Hour)
+	n.expectEntry("confirmed too late", fromLate, true)
+	n.expectEntry("between live pods", live, true)
 }

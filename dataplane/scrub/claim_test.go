@@ -177,14 +177,15 @@ func TestScrubKeepsClaimedEntries(t *testing.T) {
 			wantMessage: "host flag is set",
 		},
 		{
-			name:   "remote peer",
+			name:   "peer whose IP is in use on another node",
 			target: targetSpec{name: "t"},
 			setup: func(f *fixture) {
 				e := newEntry("t", "10.0.0.1")
 				e.Peer = true
 				f.tables["t"].add(e)
+				f.setRemotePod("R run 10.0.0.1")
 			},
-			wantFinding: "Keep PeerOnly",
+			wantFinding: "Keep IPInUse",
 			wantMessage: "",
 		},
 		{

@@ -42,12 +42,14 @@ type Evidence struct {
 	HeldUntil  time.Time      // the latest HeldUntil of all releases of the IP
 	BatchFull  bool           // the IP did not fit in this sweep
 	HasRuntime bool           // a container runtime is configured
+	// PeersRemovedAt is when a sweep last removed entries in which the IP is the peer; zero if unknown.
+	PeersRemovedAt time.Time
 
 	// The remaining fields hold the results of live queries.
 	Queried    bool   // the queries were attempted
 	QueryError string // why ownership is unconfirmed; empty on success
 	Claim      *Claim // owner on this node, ignoring the status of pods that lost their sandbox
-	// RemoteClaim is an endpoint that has the IP and is not a pod that released it. It is queried only for ScopeCluster.
+	// RemoteClaim is an endpoint that has the IP and is not a pod that released it. See Target.needsEndpoints.
 	RemoteClaim     *Claim
 	Interfaces      map[uint32]bool // indexes of the host's interfaces; nil if unknown
 	PodTerminating  bool            // the releasing pod exists and is terminating
@@ -105,7 +107,7 @@ func decideStaleness(e Evidence) verdict.Decision {
 	case e.NonMember != "":
 		return verdict.Remove.Because(verdict.NotMember,
 			"pod "+e.NonMember+" now holds the IP and is not selected by the entry's set or policy")
-	case claim != nil && interfaceDeleted:
+	case claim != nil && interfaceDeleted && !e.Entry.Peer:
 		return verdict.Remove.Because(verdict.InterfaceDeleted,
 			fmt.Sprintf("the IP was reused, but the entry refers to deleted interface %d", e.Entry.Interface))
 	}
@@ -143,6 +145,11 @@ func decideStaleness(e Evidence) verdict.Decision {
 // precision.
 const startMargin = time.Second
 
+// peerWindow is how long after a release the entries in which the IP is the peer may be removed. They would admit the IP's
+// next pod, but they belong to live pods and have no timestamps, so only time shows that they are not that pod's own: by
+// default, Amazon's VPC CNI does not reassign an IP for 30 seconds (IP_COOLDOWN_PERIOD in aws/amazon-vpc-cni-k8s).
+const peerWindow = 30 * time.Second
+
 // needsRuntime reports whether the container runtime must confirm the release. A kubelet can report a lost sandbox that
 // still works, and only a tombstone would bring the entry back.
 func (e *Evidence) needsRuntime() bool {
@@ -161,8 +168,10 @@ func Precheck(e Evidence) (verdict.Decision, bool) {
 	case release == nil:
 		return verdict.Keep.Because(verdict.ReleaseNotObserved,
 			"no release of the IP was observed; entries that predate the journal are only reported"), true
-	case e.Entry.Peer:
-		return verdict.Keep.Because(verdict.PeerOnly, "the IP is only the entry's remote peer"), true
+	case e.Entry.Peer && !e.Now.Before(release.HeldUntil.Add(peerWindow)):
+		return verdict.Keep.Because(verdict.PeerOnly, "the IP is only the entry's peer, and may have been reassigned by now"), true
+	case e.Entry.Peer && e.PeersRemovedAt.After(release.HeldUntil):
+		return verdict.Keep.Because(verdict.PeerOnly, "the IP is only the entry's peer, and such entries are removed only once"), true
 	case e.Entry.Protected != "":
 		return verdict.Keep.Because(verdict.Protected, e.Entry.Protected), true
 	case connection != nil && !connection.Started.IsZero() && !connection.Started.Before(e.HeldUntil):

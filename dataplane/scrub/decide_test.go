@@ -132,10 +132,23 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.Protected,
 		},
 		{
-			name:        "remote peer",
-			change:      func(e *Evidence) { e.Entry.Peer = true },
+			name: "peer, 30 seconds after the IP was last held",
+			change: func(e *Evidence) {
+				e.Entry.Peer = true
+				e.Release.HeldUntil = e.Now.Add(-30 * time.Second)
+			},
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.PeerOnly,
+		},
+		{
+			name: "peer whose IP was reused, with a deleted interface",
+			change: func(e *Evidence) {
+				e.Entry.Peer, e.Entry.Interface = true, deletedInterface
+				e.Release.HeldUntil = e.Now.Add(-29 * time.Second)
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUse}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
 		},
 		{
 			name:        "sandbox lost",

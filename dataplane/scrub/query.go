@@ -49,7 +49,7 @@ type ipQuery struct {
 
 func (q ipQueries) add(target *Target, e dataplane.Entry) {
 	query := q[e.IP]
-	if target.Scope == ScopeCluster {
+	if target.needsEndpoints(&e) {
 		query.clusterWide = true
 	}
 	if target.needsLocalIP(&e) {

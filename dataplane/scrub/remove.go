@@ -141,6 +141,7 @@ func (s *Scrubber) confirmRemovals(ctx context.Context, sw *sweep, t *Target, to
 		sw.pods = append(sw.pods, cachedPods...)
 	}
 
+	sw.confirmedAt = s.Now()
 	var stillStale []*Finding
 	for _, f := range toRemove {
 		f.Decision, _ = sw.decideEntry(t, f.Entry)

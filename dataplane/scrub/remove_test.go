@@ -445,3 +445,39 @@ func TestScrubLogsBeforeRemoval(t *testing.T) {
 		}
 	})
 }
+
+// TestPeerEntriesAreRemovedOnce verifies that a peer entry that a live pod recreates is kept until the IP's next release.
+func TestPeerEntriesAreRemovedOnce(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		peer := newEntry("t", "10.0.0.1")
+		peer.Peer = true
+		f.tables["t"].add(peer)
+		for _, uid := range []string{"A", "B"} {
+			f.updatePods(uid + " run 10.0.0.1")
+			f.releaseIPsOf(uid)
+			f.wait(gracePeriod)
+			f.expectNoEntries("t")
+
+			f.tables["t"].add(peer)
+			f.wait(gracePeriod + time.Second)
+			f.expectFinding("t", "10.0.0.1", "Keep PeerOnly")
+			f.expectEntries("t", "10.0.0.1")
+		}
+	})
+}
+
+// TestPeerEntriesInSlowSweep verifies that the time limit for peer entries applies to the removal, and not to the start of
+// the sweep.
+func TestPeerEntriesInSlowSweep(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		peer := newEntry("t", "10.0.0.1")
+		peer.Peer = true
+		f.tables["t"].add(peer)
+		f.updatePods("A run 10.0.0.1")
+		f.onResponse(func(string) { time.Sleep(12 * time.Second) })
+		f.releaseIPsOf("A")
+		f.wait(time.Minute)
+		f.expectFinding("t", "10.0.0.1", "Keep PeerOnly")
+		f.expectEntries("t", "10.0.0.1")
+	})
+}

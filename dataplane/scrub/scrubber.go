@@ -3,6 +3,7 @@ package scrub
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -53,6 +54,8 @@ type Scrubber struct {
 	tombstones  tombstoneStore
 	fetched     map[fetchKey]bool // used only by restoreForTruncatedPods
 	lastSaveErr string            // used only by saveJournal, to log a repeated error only once
+	// peersRemovedAt has the IPs whose peer entries were removed within the last peerWindow. Only sweeps use it.
+	peersRemovedAt map[netip.Addr]time.Time
 
 	mu          sync.Mutex
 	tracker     *podip.Tracker // guarded by mu
@@ -78,6 +81,7 @@ func New(options Options) (*Scrubber, error) {
 		restoreNeeded:   make(chan struct{}, 1),
 		tombstones:      tombstoneStore{sets: options.Sets, journal: options.Journal, bootID: options.BootID},
 		schedule:        newSchedule(),
+		peersRemovedAt:  map[netip.Addr]time.Time{},
 		maxIPs:          maxIPsPerSweep,
 	}
 
@@ -283,12 +287,13 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	}
 	s.checkAt = now.Add(recheckInterval) // every sweep checks the table states
 	sw := &sweep{
-		sources:     sources{cluster: s.Cluster, host: s.Host, runtime: s.runtime, getPod: s.GetPod},
-		now:         now,
-		gracePeriod: s.gracePeriod,
-		due:         s.schedule.dueIPs(s.scheduledReleasesLocked(), now, s.maxIPs),
-		releases:    groupByIP(s.tracker.Releases()),
-		revocations: s.revocations,
+		sources:        sources{cluster: s.Cluster, host: s.Host, runtime: s.runtime, getPod: s.GetPod},
+		now:            now,
+		gracePeriod:    s.gracePeriod,
+		due:            s.schedule.dueIPs(s.scheduledReleasesLocked(), now, s.maxIPs),
+		releases:       groupByIP(s.tracker.Releases()),
+		revocations:    s.revocations,
+		peersRemovedAt: s.peersRemovedAt,
 	}
 	targets, cachedPods := s.targets, s.tracker.Pods()
 	s.mu.Unlock()
@@ -341,6 +346,7 @@ var (
 func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	results := map[netip.Addr]sweepResult{}
 	readFailed := false
+	maps.DeleteFunc(s.peersRemovedAt, func(_ netip.Addr, at time.Time) bool { return sw.now.Sub(at) > peerWindow })
 	for i := range sw.tables {
 		// The unread part of a table may hold any IP. A table that is not installed has no entries to miss.
 		if state, _ := sw.tables[i].state(); state != v1alpha1.OK && state != v1alpha1.NotInstalled {
@@ -351,6 +357,9 @@ func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 			switch {
 			case f.Removed:
 				result.removed = true
+				if f.Peer {
+					s.peersRemovedAt[f.IP] = sw.now
+				}
 			case slices.Contains(promptRetryReasons, f.Reason):
 				result.failed = true
 			case f.Verdict == verdict.Wait:

@@ -25,6 +25,9 @@ type sweep struct {
 	tables      []tableScan                     // in the order of the targets
 	queries     ipQueries                       // set by queryOwners
 	queriedAt   time.Time                       // when the live queries started
+	// confirmedAt replaces now in the decisions just before a removal, because a slow sweep can outlast peerWindow.
+	confirmedAt    time.Time
+	peersRemovedAt map[netip.Addr]time.Time // see Scrubber
 	liveState
 	memberships membershipCache
 }
@@ -160,16 +163,17 @@ func (sw *sweep) needsQuery(target *Target, e dataplane.Entry) bool {
 
 func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) Evidence {
 	evidence := Evidence{
-		Entry:       e,
-		Tombstones:  t.needsTombstones(),
-		GracePeriod: sw.gracePeriod,
-		Now:         sw.now,
-		Release:     r,
-		BatchFull:   !sw.due[e.IP],
-		HasRuntime:  sw.runtime != nil,
-		Queried:     sw.queried,
-		QueryError:  sw.queryError,
-		Interfaces:  sw.network.Interfaces,
+		Entry:          e,
+		Tombstones:     t.needsTombstones(),
+		GracePeriod:    sw.gracePeriod,
+		Now:            cmp.Or(sw.confirmedAt, sw.now),
+		PeersRemovedAt: sw.peersRemovedAt[e.IP],
+		Release:        r,
+		BatchFull:      !sw.due[e.IP],
+		HasRuntime:     sw.runtime != nil,
+		Queried:        sw.queried,
+		QueryError:     sw.queryError,
+		Interfaces:     sw.network.Interfaces,
 	}
 	for _, release := range sw.releases[e.IP] {
 		if release.HeldUntil.After(evidence.HeldUntil) {
@@ -213,7 +217,7 @@ func (sw *sweep) addOwnerEvidence(evidence *Evidence, t *Target) {
 		// entries, so the cluster-scoped branch below does not overwrite this error.
 		evidence.QueryError = sw.checkPodsWithoutIP()
 	}
-	if t.Scope == ScopeCluster {
+	if t.needsEndpoints(e) {
 		evidence.RemoteClaim = sw.remoteClaims[e.IP]
 		evidence.QueryError = sw.remoteErrors[e.IP]
 	}

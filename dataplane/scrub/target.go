@@ -37,6 +37,9 @@ func (t *Target) needsLocalIP(e *dataplane.Entry) bool {
 	return t.needsTombstones() || t.Scope == ScopeCluster && e.Connection == nil
 }
 
+// needsEndpoints reports whether e may be in use by a pod on another node, which only an EndpointSlice would show.
+func (t *Target) needsEndpoints(e *dataplane.Entry) bool { return t.Scope == ScopeCluster || e.Peer }
+
 // Cluster queries the API server. Except for EndpointPods, implementations used by a Scrubber must not read from a cache.
 type Cluster interface {
 	// ListNodePods returns the pods on this node.

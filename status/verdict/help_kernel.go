@@ -12,7 +12,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "PeerOnly", Verdict: "Keep",
-			Meaning: "The released IP address appears in the entry only as the remote peer, so the entry does not belong to the pod that released the address.",
+			Meaning: "The entry belongs to another pod, and has the released IP address only as its peer. Such entries are removed only once, within 30 seconds of the release, because a later one may be a connection of the address's next pod.",
 		},
 		{
 			Name: "Protected", Verdict: "Keep",

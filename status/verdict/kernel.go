@@ -19,7 +19,7 @@ const (
 	SandboxExists      Reason = "SandboxExists"      // a sandbox holds the IP, or may
 	IPInAnnotation     Reason = "IPInAnnotation"     // a pod annotation lists the IP
 	InterfaceExists    Reason = "InterfaceExists"    // the entry's interface exists, so a sandbox may be using it
-	PeerOnly           Reason = "PeerOnly"           // the IP is only the entry's remote peer
+	PeerOnly           Reason = "PeerOnly"           // the IP is only the entry's peer, and the time to remove it is over
 	AgeUnknown         Reason = "AgeUnknown"         // the connection has no start time
 	NewerThanRelease   Reason = "NewerThanRelease"   // the connection may have begun after the release
 	PodTerminating     Reason = "PodTerminating"     // a TCP connection of a terminating pod

@@ -1,9 +1,9 @@
-# Entries for released pod IPs in the connection map of the AWS network policy agent.
+# Connections of released pod IPs in the BPF map of the AWS network policy agent.
 #
-# Impact: A pod that reuses the IP can be admitted by the entries of the previous pod.
+# Impact: A pod that reuses an IP passes NetworkPolicies if it also reuses the ports of a connection of the previous pod.
 #
-# Upstream: Leaks in some cases. The agent cleans up, unless it misses a pod deletion
-# (aws/aws-network-policy-agent#620).
+# Upstream: Cleans up. By default, the agent removes the connections that the kernel no longer tracks only every five
+# minutes.
 #
 # Written by the AWS network policy agent on each node.
 #
