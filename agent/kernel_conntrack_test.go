@@ -244,7 +244,7 @@ func TestKernelModeReload(t *testing.T) {
 	if !inNetworkNamespace(t) {
 		return
 	}
-	const first, second = 1, 2 // the last byte of each pod's IP
+	const first, second, third = 1, 2, 3 // the last byte of each pod's IP
 	const peer = "192.0.2.1:80"
 	expectTimestamps := func(want string) {
 		t.Helper()
@@ -257,27 +257,33 @@ func TestKernelModeReload(t *testing.T) {
 	f.options = f.kernelConfig("Report", nodeTable)
 	f.createPod("a", first)
 	f.createPod("b", second)
+	f.createPod("c", third)
 	addConnection(t, unix.IPPROTO_UDP, f.podAddress(first, 4000), peer)
 	addConnection(t, unix.IPPROTO_UDP, f.podAddress(second, 4000), peer)
 	firstConnection := "udp " + f.podAddress(first, 4000) + " > " + peer
 	secondConnection := "udp " + f.podAddress(second, 4000) + " > " + peer
 	f.start()
-	f.waitForJournal(first, second)
+	f.waitForJournal(first, second, third)
 
 	f.clearPodIP("a")
-	f.waitForDecision(conntrack.TargetName, first, verdict.IPReleased)
+	f.waitForDecision(conntrack.TargetName, first, verdict.AgeUnknown)
 	f.waitForConnections("Report mode", firstConnection, secondConnection)
 	expectTimestamps("0")
 
 	f.options = f.kernelConfig("Enforce", nodeTable)
 	f.writeConfig()
-	f.waitForConnections("Enforce mode", secondConnection)
+	f.waitForSync(nodeTable.name)
 	expectTimestamps("1")
+
+	// The second connection has no timestamp either, but must have begun before this release.
+	f.clearPodIP("b")
+	f.waitForConnections("Enforce mode", firstConnection)
+	addConnection(t, unix.IPPROTO_UDP, f.podAddress(third, 4000), peer)
 
 	f.options = f.kernelConfig("Report", nodeTable)
 	f.writeConfig()
 	f.waitFor("the reload", func() bool { return f.agent.config.Load().Kernel.Mode == v1alpha1.Report })
-	f.clearPodIP("b")
-	f.waitForDecision(conntrack.TargetName, second, verdict.IPReleased)
-	f.waitForConnections("Report mode again", secondConnection)
+	f.clearPodIP("c")
+	f.waitForDecision(conntrack.TargetName, third, verdict.IPReleased)
+	f.waitForConnections("Report mode again", firstConnection, "udp "+f.podAddress(third, 4000)+" > "+peer)
 }

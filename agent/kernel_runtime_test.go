@@ -89,21 +89,25 @@ func TestKernelChecksRuntime(t *testing.T) {
 	// status update. "last" keeps its IP until the runtime is unavailable.
 	forcedIP := f.runPod("forced")
 	clearedIP := f.runPod("cleared")
+	lostIP := f.runPod("lost")
 	lastIP := f.runPod("last")
 	f.start()
-	f.waitForJournal(forcedIP, clearedIP, lastIP)
+	f.waitForJournal(forcedIP, clearedIP, lostIP, lastIP)
 	f.waitForLog("connected to container runtime")
 
-	// According to the API server, two IPs are released. Their entries are kept, because their sandboxes still run.
+	// According to the API server, three IPs are released. Their entries are kept, because their sandboxes still run.
 	f.deletePod("forced")
 	f.waitForDecision(nodeTable.name, forcedIP, verdict.SandboxExists)
+	f.setSandboxReady("lost", "False")
+	f.waitForDecision(nodeTable.name, lostIP, verdict.SandboxExists)
 	f.clearPodIP("cleared")
 	f.waitForDecision(nodeTable.name, clearedIP, verdict.SandboxExists)
-	f.expectEntries(nodeTable.name, forcedIP, clearedIP, lastIP)
+	f.expectEntries(nodeTable.name, forcedIP, clearedIP, lostIP, lastIP)
 
 	// Each entry is removed once its sandbox has stopped.
 	f.stopSandbox("forced")
-	f.waitForEntries(nodeTable.name, clearedIP, lastIP)
+	f.waitForEntries(nodeTable.name, clearedIP, lostIP, lastIP)
+	f.stopSandbox("lost")
 	f.stopSandbox("cleared")
 	f.waitForEntries(nodeTable.name, lastIP)
 

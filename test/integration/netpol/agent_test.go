@@ -181,7 +181,7 @@ func (a *agent) waitForSweep() {
 	}
 	a.node.createConntrackEntry(marker.ip)
 	marker.setStatus("Succeeded", withIP)
-	a.waitForReason(marker.ip, "PodFinished")
+	a.waitForReason(marker.ip, "PodFinished", "AgeUnknown") // Report mode does not enable conntrack timestamps
 }
 
 // createConntrackEntry adds a UDP flow from ip to the gateway. It does not expire during a test.
@@ -199,11 +199,11 @@ func (n *node) createConntrackEntry(ip netip.Addr) {
 	}))
 }
 
-// waitForReason waits until the agent's debug endpoint shows a verdict with the given reason for ip in any kernel
+// waitForReason waits until the agent's debug endpoint shows a verdict with one of the reasons for ip in any kernel
 // table. The endpoint lists only released IPs, which are those that a pod has stopped using.
-func (a *agent) waitForReason(ip netip.Addr, reason string) {
+func (a *agent) waitForReason(ip netip.Addr, reasons ...string) {
 	a.t.Helper()
-	apiserver.Eventually(a.t, fmt.Sprintf("an entry of %s with reason %s", ip, reason), func() error {
+	apiserver.Eventually(a.t, fmt.Sprintf("an entry of %s with reason %s", ip, reasons), func() error {
 		body, err := a.getURL(debugURL + "/released-ips?key=" + ip.String())
 		if err != nil {
 			return err
@@ -214,7 +214,7 @@ func (a *agent) waitForReason(ip netip.Addr, reason string) {
 			return err
 		}
 		for _, item := range list.Items {
-			if slices.Contains(item.Tables, table{Reason: reason}) {
+			if slices.ContainsFunc(item.Tables, func(t table) bool { return slices.Contains(reasons, t.Reason) }) {
 				return nil
 			}
 		}

@@ -39,7 +39,7 @@ func TestLiveSandboxKeepsServiceConnection(t *testing.T) {
 		if err := roundTrip(conn); err != nil {
 			t.Fatalf("TCP connection through the Service broke while the pods had no IP in their status: %v", err)
 		}
-		a.waitForReason(web.ip, "SandboxExists")
+		a.waitForReason(web.ip, map[mode]string{report: "IPInUse", enforce: "SandboxExists"}[m])
 
 		// The connection also survives the return of the IPs.
 		web.setStatus("Running", withIP)

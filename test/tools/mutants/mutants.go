@@ -12,6 +12,7 @@ const (
 	recovery   = "./status/noderecovery"
 	hostlocal  = "./dataplane/hostlocal"
 	backends   = "./dataplane/backend"
+	podip      = "./dataplane/podip"
 	scrub      = "./dataplane/scrub"
 	presets    = "./test/integration/presets"
 	simulation = "./test/integration/simulation"
@@ -124,6 +125,28 @@ var mutants = []mutant{
 		"dataplane/scrub/revoke.go", "Since: now}", "Since: now.Add(-s.gracePeriod)}"},
 	{"tombstones: a revocation waits for a force-deleted pod", scrub, "TestRevocationWaitsForForceDeletedPod",
 		"dataplane/scrub/sweep.go", "append(slices.Clip(sw.releases[e.IP]), r)", "[]*podip.Release{r}"},
+
+	// Released pod IPs.
+	{"a connection predates the release", scrub, "TestScrubIgnoresRetryingClient",
+		"dataplane/scrub/decide.go", "!connection.Started.Before(e.HeldUntil)", "false"},
+	{"a connection has a start time", scrub, "TestScrubIgnoresRetryingClient",
+		"dataplane/scrub/decide.go", "case connection.Started.IsZero():", "case false:"},
+	{"a connection predates the new pod", scrub, "TestScrubConnections",
+		"dataplane/scrub/decide.go", " && connection.Started.Before(e.Claim.Started.Add(-startMargin))", ""},
+	{"a release during a restart dates from the journal", scrub, "TestScrubConnectionsAfterRestart",
+		"dataplane/podip/tracker.go", "tracked.heldUntil[ip] = heldUntil", "_ = heldUntil"},
+	{"a migrated VM keeps its connections", scrub, "TestScrubConnections",
+		"dataplane/scrub/decide.go", "cmp.Or(e.Claim, e.RemoteClaim)", "cmp.Or(e.Claim)"},
+	{"a cluster-scoped table keeps IPs outside the pod CIDRs", scrub, "TestScrubClusterTable",
+		"dataplane/scrub/target.go", " || t.Scope == ScopeCluster && e.Connection == nil", ""},
+	{"a ready sandbox without IPs is no release", podip, "TestTrackerReadySandbox",
+		"dataplane/podip/pod.go", "p.SandboxReady || ", ""},
+	{"a ready sandbox in the live list keeps its IPs", scrub, "TestScrubKeepsClaimedEntries",
+		"dataplane/scrub/claim.go", "if pod.SandboxReady && ", "if false && "},
+	{"a lost sandbox needs a runtime", scrub, "TestScrubSandboxLost",
+		"dataplane/scrub/decide.go", "case e.needsRuntime() && !e.HasRuntime:", "case false:"},
+	{"a lost sandbox needs the runtime's confirmation", scrub, "TestDecide",
+		"dataplane/scrub/decide.go", " || e.needsRuntime())", ")"},
 
 	// The removal rule.
 	{"the Node is absent for the whole grace period", sweep, "TestCandidateMatchesModel",
