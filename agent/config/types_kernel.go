@@ -72,7 +72,8 @@ type BPFMap struct {
 // Conntrack configures the cleanup of the connection tracking table. In Enforce mode, the agent enables conntrack
 // timestamps to tell which connections began before the release of an IP.
 type Conntrack struct {
-	// Enabled determines whether the table is scanned. Defaults to true.
+	// Enabled determines whether the table is scanned, both for the IPs that this node's pods release and for connections to
+	// dead Service backends on any node. Defaults to true.
 	Enabled bool `json:"enabled"`
 }
 

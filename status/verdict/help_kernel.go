@@ -67,7 +67,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "IPInUse", Verdict: "Keep",
-			Meaning: "A pod on this node or an interface of the host has the IP address. For a table that holds the addresses of all nodes, it is enough that an EndpointSlice lists the address under anything but the pod that released it. A connection that is older than both the release and the new pod on this node is still removed.",
+			Meaning: "A pod on this node or an interface of the host has the IP address. For a table that holds the addresses of all nodes, it is enough that an EndpointSlice lists the address under anything but the pod that released it. A connection that is older than both the release and the new pod on this node is still removed. For `service-backends`, this reason also means that the pod left the EndpointSlices but still exists.",
 			Advice:  "If the pod's traffic is treated as if it came from the previous pod with this address, restart the component that manages the table.",
 		},
 		{
