@@ -184,7 +184,7 @@ func TestKernelConnections(t *testing.T) {
 	addConnection(t, udp, f.podAddress(terminating, 4000), peer)
 	addConnection(t, tcp, f.podAddress(reused, 4000), peer)
 	for _, lastByte := range []byte{released, live, reused} {
-		f.addNeighbor(linkIndex, lastByte, unix.NUD_REACHABLE)
+		f.addNeighbor(linkIndex, lastByte, unix.NUD_STALE)
 	}
 	f.addNeighbor(linkIndex, terminating, unix.NUD_PERMANENT)
 

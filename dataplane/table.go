@@ -51,6 +51,8 @@ type Entry struct {
 	Interface uint32
 	// Connection is set for connection tracking entries.
 	Connection *Connection
+	// Answered is when the kernel last confirmed that IP is reachable, or zero if the table does not record that.
+	Answered time.Time
 	// Policy is "<namespace>-<name>" of the NetworkPolicy that produced the entry, if any. Both parts may contain
 	// hyphens, so the value cannot be split.
 	Policy string

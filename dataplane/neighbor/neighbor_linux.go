@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -21,6 +22,8 @@ const (
 	unresolvedStates = unix.NUD_INCOMPLETE | unix.NUD_FAILED
 	// protectedFlags mark router, proxy, externally learned and offloaded entries, which are never removed.
 	protectedFlags = netlink.NTF_ROUTER | netlink.NTF_PROXY | netlink.NTF_EXT_LEARNED | netlink.NTF_OFFLOADED
+	// clockTick is the unit of a neighbor's ages: 1/USER_HZ.
+	clockTick = 10 * time.Millisecond
 )
 
 // Read calls visit for each removable IPv4 or IPv6 neighbor that matches filter. Errors are of type
@@ -30,6 +33,7 @@ func (Table) Read(_ context.Context, filter *dataplane.IPFilter, visit func(data
 		return nil
 	}
 
+	now := time.Now()
 	neighbors, err := netlink.NeighList(0, netlink.FAMILY_ALL) // on all interfaces
 	if err != nil {
 		return newTableError("list neighbors", err)
@@ -37,6 +41,7 @@ func (Table) Read(_ context.Context, filter *dataplane.IPFilter, visit func(data
 	for i := range neighbors {
 		entry, removable := neighborEntry(&neighbors[i])
 		if removable && filter.Has(entry.IP) {
+			entry.Answered = now.Add(-time.Duration(neighbors[i].Confirmed) * clockTick)
 			visit(entry)
 		}
 	}

@@ -20,7 +20,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "NewerThanRelease", Verdict: "Keep",
-			Meaning: "The connection is not known to have begun while the pod had the IP address, so it might belong to a new owner. If the pod released the address while the agent was down, the agent compares with the time at which it last saved its journal.",
+			Meaning: "The connection began, or the neighbor answered, after the pod was last known to have the IP address, so the entry might belong to a new owner. If the pod released the address while the agent was down, the agent compares with the time at which it last saved its journal.",
 		},
 		{
 			Name: "SandboxLost", Verdict: "Keep",

@@ -106,6 +106,10 @@ func TestRetryingClientAndVM(t *testing.T) {
 		vm := (&pod{node: n, ip: db.ip}).startOnBridge()
 		conn := web.connectThroughNAT(vm)
 		a.waitForReason(db.ip, map[mode]string{report: "AgeUnknown", enforce: "PodFinished"}[m])
+		if m == report { // if the first sweep found the pod's neighbor entry, the next one is minutes away
+			must(t, roundTrip(conn))
+			return
+		}
 		apiserver.Eventually(t, "the agent to finish with the IP", func() error {
 			must(t, roundTrip(conn))
 			body, err := a.getURL(debugURL + "/released-ips?key=" + db.ip.String())
