@@ -184,7 +184,7 @@ func TestScrubWaitsForSync(t *testing.T) {
 	})
 }
 
-// TestScrubAfterCrash verifies that an IP released while the agent is down is scrubbed (aws-network-policy-agent#620),
+// TestScrubAfterCrash verifies that an IP released while the agent is down is scrubbed,
 // but only with a valid journal.
 func TestScrubAfterCrash(t *testing.T) {
 	allEntries := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"}
