@@ -273,6 +273,10 @@ func (sim *policySim) changePodWithIP(ip string) {
 		sim.pods[i].app = randomPod.app
 		sim.pods[i].tier = randomPod.tier
 		sim.pods[i].padded = randomPod.padded
+	case sim.oneIn(3): // the pod loses its sandbox; its status keeps the IP, so the writer sees no change
+		sim.updatePods(sim.pods[i].spec("run sandboxlost"))
+		sim.pods[i].ip = ""
+		return
 	default: // the pod releases the IP, and either waits for another or fails
 		sim.pods[i].ip = ""
 		phase = pick(sim.rand, "run", "failed")
