@@ -51,7 +51,6 @@ type agent struct {
 	log        *os.File
 	client     *http.Client
 	cmd        *exec.Cmd
-	sweeps     bool // the configuration has a kernel section
 }
 
 // startAgent starts an agent and waits until it has observed the node's pods. preset may be empty.
@@ -87,13 +86,11 @@ func startAgent(n *node, m mode, preset string) *agent {
 }
 
 // writeConfig atomically replaces the configuration file. preset is a comma-separated list, and may be empty. The file
-// has a kernel section in mode m, unless m is noKernelSection. writeConfig sets a.sweeps to tell waitForSweep whether
-// the file has a kernel section.
+// has a kernel section in mode m, unless m is noKernelSection.
 func (a *agent) writeConfig(m mode, preset string) {
 	a.t.Helper()
 	kernel := ""
-	a.sweeps = m != noKernelSection
-	if a.sweeps {
+	if m != noKernelSection {
 		kernel = fmt.Sprintf("kernel: {mode: %s, gracePeriod: 1s, stateDir: %q}", m, a.stateDir)
 	}
 	content := fmt.Appendf(nil, configTemplate, preset, kernel)
@@ -167,8 +164,7 @@ func (a *agent) waitForPodSync() *pod {
 // markerApp labels the pods that only serve to synchronize with the agent. Writers ignore them.
 const markerApp = "marker"
 
-// waitForSweep waits until the agent has swept all previously released IPs, even if the agent removed nothing. If the
-// configuration has no kernel section, waitForSweep only waits until the agent has observed the pod changes.
+// waitForSweep waits until the agent has swept all previously released IPs, even if the agent removed nothing.
 //
 // waitForSweep releases a marker pod's IP, and waits for the verdict on a conntrack entry of that IP. That verdict
 // proves that the earlier IPs are done: the agent sweeps IPs in release order, and publishes verdicts when a sweep
@@ -176,9 +172,6 @@ const markerApp = "marker"
 func (a *agent) waitForSweep() {
 	a.t.Helper()
 	marker := a.waitForPodSync()
-	if !a.sweeps {
-		return
-	}
 	a.node.createConntrackEntry(marker.ip)
 	marker.setStatus("Succeeded", withIP)
 	a.waitForReason(marker.ip, "PodFinished", "AgeUnknown") // Report mode does not enable conntrack timestamps
