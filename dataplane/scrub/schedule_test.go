@@ -16,7 +16,7 @@ import (
 // noBatchLimit is a limit on the IPs per sweep that no test reaches.
 const noBatchLimit = 99
 
-// newRelease returns the release of a pod's primary IP at the given offset from testutil.Epoch.
+// newRelease returns a release at the given offset from testutil.Epoch.
 func newRelease(ip string, reason verdict.Reason, since time.Duration) *podip.Release {
 	return &podip.Release{
 		Pod:       podip.PodRef{Namespace: "ns", Name: "pod-" + ip, UID: "uid-" + ip},
