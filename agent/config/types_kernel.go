@@ -11,28 +11,26 @@ import (
 
 // Kernel configures the cleanup of kernel tables that hold pod IPs.
 type Kernel struct {
-	// Mode is Enforce, which removes stale entries if the top-level mode is also Enforce, or Report, which only
-	// logs them. Defaults to Report.
+	// Mode is Enforce or Report, the default. Entries are removed only if the top-level mode is also Enforce.
 	Mode status.Mode `json:"mode"`
-	// GracePeriod is the time between the release of an IP and the removal of its entries. Must be between 1s and 1h.
-	// Defaults to 10s.
+	// GracePeriod is the time from the release of an IP to the removal of its entries, from 1s to 1h. Defaults to 10s.
 	GracePeriod metav1.Duration `json:"gracePeriod"`
-	// StateDir is the absolute path of the directory in which the agent keeps its journal across restarts. Defaults to
+	// StateDir is the absolute path of the directory that keeps the journal across restarts. Defaults to
 	// /var/lib/unstale.
 	StateDir string `json:"stateDir"`
-	// RuntimeEndpoint is the CRI socket used to verify that no sandbox holds a released IP, such as
-	// unix:///run/containerd/containerd.sock. If empty, the check is skipped, and a lost sandbox is cleaned only from the
-	// sets of Azure NPM.
+	// RuntimeEndpoint is the CRI socket, such as unix:///run/containerd/containerd.sock, that verifies that no sandbox
+	// holds a released IP. If empty, the check is skipped, and a lost sandbox is cleaned only from the sets of Azure
+	// NPM.
 	RuntimeEndpoint string `json:"runtimeEndpoint"`
 	// PodIPAnnotations lists the pod annotations that hold pod IPs. Defaults to cni.projectcalico.org/podIP and
 	// vpc.amazonaws.com/pod-ips.
 	PodIPAnnotations []string `json:"podIPAnnotations,omitempty"`
-	// NodeLocalIPs declares that a pod IP is never reused on another node. If false, the sets of Azure NPM, the neighbor
-	// tables and targets with scope Cluster are cleaned only for IPs in the Node's spec.podCIDRs. Defaults to false.
+	// NodeLocalIPs declares that a pod IP is never reused on another node. Otherwise, the sets of Azure NPM, the
+	// neighbor tables and targets with scope Cluster are cleaned only for IPs in the Node's spec.podCIDRs.
 	NodeLocalIPs bool `json:"nodeLocalIPs,omitempty"`
-	// IPSets lists the targets that select ipsets.
+	// IPSets holds the targets that select ipsets.
 	IPSets []IPSet `json:"ipsets,omitempty"`
-	// BPFMaps lists the targets that select pinned BPF maps.
+	// BPFMaps holds the targets that select pinned BPF maps.
 	BPFMaps []BPFMap `json:"bpfMaps,omitempty"`
 	// Conntrack configures the cleanup of the connection tracking table on Linux.
 	Conntrack Conntrack `json:"conntrack"`
@@ -47,8 +45,7 @@ type Kernel struct {
 
 // KernelTarget holds the fields that ipsets and BPF maps have in common.
 type KernelTarget struct {
-	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
-	// Required.
+	// Name is a unique DNS label for logs, metrics and reports. Required.
 	Name string `json:"name"`
 	// Writer is PerSandbox if the component that fills the table recreates the entries for each new pod sandbox, or AzureNPM
 	// for the ipsets of Azure Network Policy Manager, whose entries the agent restores itself. Required.
@@ -72,24 +69,24 @@ type BPFMap struct {
 // Conntrack configures the cleanup of the connection tracking table. In Enforce mode, the agent enables conntrack
 // timestamps to tell which connections began before the release of an IP.
 type Conntrack struct {
-	// Enabled determines whether the table is scanned, both for the IPs that this node's pods release and for connections to
-	// dead Service backends on any node. Defaults to true.
+	// Enabled covers both the IPs that local pods release and connections to dead Service backends on any node.
+	// Defaults to true.
 	Enabled bool `json:"enabled"`
 }
 
 // Neighbors configures the cleanup of the neighbor (ARP and NDP) tables.
 type Neighbors struct {
-	// Enabled determines whether the tables are scanned. Defaults to true.
+	// Enabled defaults to true.
 	Enabled bool `json:"enabled"`
 }
 
-// HNS configures the cleanup of the Windows Host Networking Service. It is ignored on other platforms.
+// HNS configures the cleanup of the Windows Host Networking Service.
 type HNS struct {
-	// Enabled determines whether HNS endpoints are scanned. Defaults to true.
+	// Enabled defaults to true.
 	Enabled bool `json:"enabled"`
-	// ACLPrefix limits the cleanup to ACLs whose names have this prefix. Must not be empty. Defaults to "azure-acl-".
+	// ACLPrefix limits the cleanup to ACLs whose names have this prefix, which must not be empty. Defaults to
+	// "azure-acl-".
 	ACLPrefix string `json:"aclPrefix"`
-	// DeleteOrphanEndpoints allows deleting endpoints that have a released IP and no attached container. Defaults to
-	// false.
+	// DeleteOrphanEndpoints allows deleting endpoints that have a released IP and no attached container.
 	DeleteOrphanEndpoints bool `json:"deleteOrphanEndpoints"`
 }
