@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"reflect"
 	"runtime"
 	"slices"
 	"sync"
@@ -129,7 +130,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	}
 	c.scrubber.Store(scrubber)
 
-	informer, registration, err := c.pods.newInformer(c.newPodHandler(scrubber), c.newWatchErrorHandler())
+	informer, registration, err := c.pods.newInformer(newPodHandler(scrubber), c.newWatchErrorHandler())
 	if err != nil {
 		return fmt.Errorf("watch the node's pods: %w", err)
 	}
@@ -223,16 +224,16 @@ func (c *Cleaner) collectBackends(ctx context.Context, table *conntrack.Table, p
 	}
 }
 
-func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
+func newPodHandler(scrubber *scrub.Scrubber) podHandler {
 	onUpdate := func(oldPod, newPod *watchedPod) {
 		if oldPod == nil { // an add event
 			scrubber.UpdatePod(newPod.pod)
 			return
 		}
 
-		relevant := podip.IsRelevantUpdate(oldPod.pod, newPod.pod)
-		c.Metrics.ObservePodUpdate(relevant, len(newPod.pod.IPs) > 0)
-		if !relevant {
+		// Most updates, such as probe results, change nothing that the scrubber reads. They must not rewrite the journal or
+		// cut a backoff short. A truncated identity can hide a change.
+		if newPod.pod.Identity.IsComplete() && reflect.DeepEqual(oldPod.pod, newPod.pod) {
 			return
 		}
 		if oldPod.UID != newPod.UID {

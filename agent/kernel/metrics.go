@@ -1,7 +1,6 @@
 package kernel
 
 import (
-	"strconv"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -19,7 +18,6 @@ type Metrics struct {
 	released        *prometheus.CounterVec
 	removed         *prometheus.CounterVec
 	removalDuration prometheus.Histogram
-	updates         *prometheus.CounterVec
 	restored        *prometheus.CounterVec
 	restoreFailures prometheus.Counter
 }
@@ -35,10 +33,6 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 			Name: "unstale_kernel_removed_entries_total",
 			Help: "Kernel table entries removed for released IPs.",
 		}, []string{"target", "reason"}),
-		updates: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unstale_kernel_pod_updates_total",
-			Help: "Pod updates on this node, by whether they are relevant to cleanup and whether the pod has an IP.",
-		}, []string{"relevant", "has_ip"}),
 		restored: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unstale_kernel_restored_entries_total",
 			Help: "Kernel table entries restored from tombstones.",
@@ -53,7 +47,7 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 			Buckets: removalDurationBuckets,
 		}),
 	}
-	registry.MustRegister(m.released, m.removed, m.removalDuration, m.updates, m.restored, m.restoreFailures)
+	registry.MustRegister(m.released, m.removed, m.removalDuration, m.restored, m.restoreFailures)
 	return m
 }
 
@@ -82,12 +76,6 @@ func (m *Metrics) ObserveRestore(r scrub.Restoration) {
 		return
 	}
 	m.restored.WithLabelValues(r.Target).Inc()
-}
-
-// ObservePodUpdate counts an update event for a pod on this node.
-// relevant is true if the update can affect a decision of the scrubber, and hasIP if the pod's status has an IP.
-func (m *Metrics) ObservePodUpdate(relevant, hasIP bool) {
-	m.updates.WithLabelValues(strconv.FormatBool(relevant), strconv.FormatBool(hasIP)).Inc()
 }
 
 // collector is like prometheus.CollectorFunc, but does not collect on registration, when the agent has not started yet.

@@ -6,8 +6,11 @@ import (
 	"math"
 	"net/http"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -259,7 +262,7 @@ func FuzzParseAnnotatedIPs(f *testing.F) {
 }
 
 // TestPodIdentity checks that a pod's identity consists of its namespace, its labels and the named ports of its regular
-// containers, and that a label change counts as a relevant update.
+// containers.
 func TestPodIdentity(t *testing.T) {
 	pod := &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Labels: map[string]string{"app": "web"}},
@@ -270,18 +273,45 @@ func TestPodIdentity(t *testing.T) {
 			}}},
 		},
 	}
-	before := convertPod(pod, nil)
-	framework.Equal(t, before.Identity, &podip.Identity{
+	framework.Equal(t, convertPod(pod, nil).Identity, &podip.Identity{
 		Namespace:  "ns",
 		Labels:     pod.Labels,
 		NamedPorts: []podip.NamedPort{{Name: "dns", Protocol: "UDP", Port: 53}},
 	})
+}
 
-	pod.Labels = map[string]string{"app": "db"}
-	after := convertPod(pod, nil)
-	if !podip.IsRelevantUpdate(before, after) {
-		t.Error("IsRelevantUpdate() = false for a label change, want true")
-	}
+// TestPodUpdateFilter verifies that only the updates that may matter reach the scrubber, which then saves its journal.
+func TestPodUpdateFilter(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		r := newReplay(t, dir)
+		r.scrubber.MarkSynced()
+		go r.scrubber.Run(t.Context())
+
+		pod := &corev1.Pod{Status: corev1.PodStatus{Phase: corev1.PodRunning, PodIPs: []corev1.PodIP{{IP: "10.0.0.1"}}}}
+		var previous *watchedPod
+		for _, step := range []struct {
+			name      string
+			change    func()
+			wantSaved bool
+		}{
+			{"new pod", func() {}, true},
+			{"probe", func() { pod.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodReady}} }, false},
+			{"label", func() { pod.Labels = map[string]string{"app": "db"} }, true},
+			{"oversized label", func() { pod.Labels = map[string]string{"app": strings.Repeat("a", 5000)} }, true},
+			{"another oversized label", func() { pod.Labels = map[string]string{"app": strings.Repeat("b", 5000)} }, true},
+		} {
+			step.change()
+			current := &watchedPod{pod: convertPod(pod, nil)}
+			r.handler.onUpdate(previous, current)
+			previous = current
+			time.Sleep(time.Second)
+			synctest.Wait()
+			if saved := os.Remove(filepath.Join(dir, "journal")) == nil; saved != step.wantSaved {
+				t.Errorf("%s: saved the journal: %v, want %v", step.name, saved, step.wantSaved)
+			}
+		}
+	})
 }
 
 // TestUndecodableManagedFields verifies that a tenant cannot make the pods of a node, or the policies of a namespace,

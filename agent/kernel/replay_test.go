@@ -16,10 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
@@ -310,10 +308,7 @@ func newReplay(t *testing.T, journalDir string) *replay {
 		t.Fatal(err)
 	}
 	r.scrubber = scrubber
-
-	// This Cleaner never runs. It only provides the production handler for pod events.
-	cleaner := &Cleaner{Options: Options{Metrics: NewMetrics(prometheus.NewRegistry()), Config: &config.Kernel{}}}
-	r.handler = cleaner.newPodHandler(scrubber)
+	r.handler = newPodHandler(scrubber)
 	return r
 }
 

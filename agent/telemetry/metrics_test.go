@@ -94,8 +94,6 @@ func newPopulatedMetrics() *Metrics {
 	})
 
 	// Kernel tables. One of two entries is removed 11 seconds after its IP was released.
-	const relevant, hasIP = true, true
-	m.Kernel.ObservePodUpdate(relevant, hasIP)
 	m.Kernel.ObserveRelease(verdict.PodNotFound)
 	m.Kernel.ObserveRestore(scrub.Restoration{Target: "npm-pods"})
 	releaseTime := time.Now()

@@ -1,10 +1,6 @@
 package podip
 
-import (
-	"encoding/json"
-	"maps"
-	"slices"
-)
+import "encoding/json"
 
 // Identity holds the pod fields that a NetworkPolicy can select. It must not be modified once it is shared.
 type Identity struct {
@@ -19,19 +15,6 @@ type NamedPort struct {
 	Name     string `json:"name"`
 	Protocol string `json:"protocol"` // TCP, UDP or SCTP
 	Port     int32  `json:"port"`
-}
-
-// Equal reports whether both identities are nil or have the same fields. A truncated identity is not equal to any identity.
-func (i *Identity) Equal(other *Identity) bool {
-	if i == nil || other == nil {
-		return i == other
-	}
-	if i.Truncated || other.Truncated {
-		return false // the dropped fields may differ
-	}
-	return i.Namespace == other.Namespace &&
-		maps.Equal(i.Labels, other.Labels) &&
-		slices.Equal(i.NamedPorts, other.NamedPorts)
 }
 
 // maxIdentityBytes limits the JSON size of a tracked identity. Labels are user input, and MaxReleases identities plus

@@ -367,31 +367,6 @@ func (t *Tracker) Pods() []Pod {
 	return pods
 }
 
-// IsRelevantUpdate reports whether a pod update can affect which IPs the pod holds, or which NetworkPolicies select the
-// pod. Most updates are irrelevant, such as probe results and restart counts. While a pending pod has no sandbox yet, only
-// changes to the pod's identity or annotated IPs are relevant.
-func IsRelevantUpdate(before, after Pod) bool {
-	switch {
-	case before.UID != after.UID:
-		return true
-	case after.HostNetwork:
-		return false
-	case !before.Identity.Equal(after.Identity):
-		return true
-	case after.ipsUnknown() && len(before.IPs) == 0 && !before.SandboxReady && !after.SandboxReady:
-		return !slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
-	}
-	return before.Phase != after.Phase ||
-		before.Terminating != after.Terminating ||
-		before.SandboxLost != after.SandboxLost ||
-		before.SandboxReady != after.SandboxReady ||
-		before.Stopped != after.Stopped ||
-		before.GracePeriod != after.GracePeriod ||
-		!before.Started.Equal(after.Started) ||
-		!slices.Equal(before.IPs, after.IPs) ||
-		!slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
-}
-
 // Overrides reports whether r takes precedence over the status of p, which still lists the released IP. r takes
 // precedence if it records that p lost its sandbox, and p still has no new sandbox.
 func (r *Release) Overrides(p *Pod) bool {

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -453,7 +454,7 @@ func (sim *simulator) deletePod(p podip.Pod) {
 func (sim *simulator) onPodUpdate(p podip.Pod) {
 	before, known := sim.informerCache[p.Name]
 	sim.informerCache[p.Name] = p
-	if known && !podip.IsRelevantUpdate(before, p) {
+	if known && reflect.DeepEqual(before, p) {
 		sim.model.observeUpdate(p, sim.now)
 		return
 	}

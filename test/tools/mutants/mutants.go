@@ -137,6 +137,8 @@ var mutants = []mutant{
 		"dataplane/scrub/decide.go", " && connection.Started.Before(e.Claim.Started.Add(-startMargin))", ""},
 	{"a release during a restart dates from the journal", scrub, "TestScrubConnectionsAfterRestart",
 		"dataplane/podip/tracker.go", "tracked.heldUntil[ip] = heldUntil", "_ = heldUntil"},
+	{"a truncated identity can hide a change", "./agent/kernel", "TestPodUpdateFilter",
+		"agent/kernel/kernel.go", "newPod.pod.Identity.IsComplete() && ", ""},
 	{"a migrated VM keeps its connections", scrub, "TestScrubConnections",
 		"dataplane/scrub/decide.go", "cmp.Or(e.Claim, e.RemoteClaim)", "cmp.Or(e.Claim)"},
 	{"a cluster-scoped table keeps IPs outside the pod CIDRs", scrub, "TestScrubClusterTable",
