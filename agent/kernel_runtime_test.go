@@ -93,7 +93,6 @@ func TestKernelChecksRuntime(t *testing.T) {
 	lastIP := f.runPod("last")
 	f.start()
 	f.waitForJournal(forcedIP, clearedIP, lostIP, lastIP)
-	f.waitForLog("connected to container runtime")
 
 	// According to the API server, three IPs are released. Their entries are kept, because their sandboxes still run.
 	f.deletePod("forced")
@@ -121,7 +120,6 @@ func TestKernelChecksRuntime(t *testing.T) {
 	}
 	f.clearPodIP("last")
 	f.waitForDecision(nodeTable.name, lastIP, verdict.Unconfirmed)
-	f.waitForLog("container runtime is unavailable; removals are paused")
 	f.expectEntries(nodeTable.name, lastIP)
 
 	// Removals resume with a configuration that has no runtime endpoint.
@@ -131,6 +129,16 @@ func TestKernelChecksRuntime(t *testing.T) {
 	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
+}
+
+// TestKernelWarnsOfDeadRuntime verifies that the operator learns of a dead endpoint before any pod releases an IP.
+func TestKernelWarnsOfDeadRuntime(t *testing.T) {
+	f := newRuntimeFixture(t)
+	if err := f.containerd.Close(); err != nil {
+		t.Fatal(err)
+	}
+	f.start()
+	f.waitForLog("container runtime is unavailable")
 }
 
 // TestKernelFindsLeakedReservation covers the wiring. Package hostlocal tests what happens ten minutes later.

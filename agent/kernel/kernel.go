@@ -143,9 +143,12 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 			return err
 		}
 		defer client.Close()
-		logged := &containerRuntime{Client: client, endpoint: endpoint, log: c.Log}
-		wg.Go(func() { logged.checkConnection(ctx) })
-		sandboxes = logged
+		sandboxes = client
+		wg.Go(func() { // otherwise, a wrong endpoint would go unnoticed until a pod leaves an entry behind
+			if _, err := client.Sandboxes(ctx); err != nil && ctx.Err() == nil {
+				c.Log.Warn("container runtime is unavailable; nothing is removed until it responds", zap.Error(err))
+			}
+		})
 		if slices.Contains(c.Config.TargetNames(runtime.GOOS), hostlocal.TargetName) {
 			collector := c.newReservationCollector(client)
 			c.reservations.Store(collector)

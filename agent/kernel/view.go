@@ -91,3 +91,14 @@ func (v *View) Plan(ctx context.Context) []status.TargetReport {
 	}
 	return reports
 }
+
+// runtimeSnapshot holds the result of listing sandboxes once.
+type runtimeSnapshot struct {
+	sandboxes []podip.Sandbox
+	err       error
+}
+
+// Sandboxes implements scrub.Runtime.
+func (s runtimeSnapshot) Sandboxes(context.Context) ([]podip.Sandbox, error) {
+	return s.sandboxes, s.err
+}

@@ -73,17 +73,6 @@ func New(endpoint string) (*Client, error) {
 // Close closes the connection.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Version returns the name and version of the runtime.
-func (c *Client) Version(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))
-	defer cancel()
-	v, err := c.client.Version(ctx, &cri.VersionRequest{})
-	if err != nil {
-		return "", c.describeError(err)
-	}
-	return v.RuntimeName + " " + v.RuntimeVersion, nil
-}
-
 // AllSandboxes returns every sandbox by ID, including stopped ones, but without IPs.
 func (c *Client) AllSandboxes(ctx context.Context) (map[string]podip.Sandbox, error) {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))

@@ -3,7 +3,6 @@
 package cri
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/unstale/unstale/dataplane/internal/testutil"
@@ -23,10 +22,6 @@ func TestContainerd(t *testing.T) {
 		return sandboxID
 	}
 
-	version, err := client.Version(t.Context())
-	if err != nil || !strings.HasPrefix(version, "containerd ") {
-		t.Errorf("Version() = %q, %v, want containerd", version, err)
-	}
 	expectSandboxes(t, client)
 
 	// A pod gets one IP of each family, unless it uses the host network. IPs are allocated in order, starting at 2 because the

@@ -332,11 +332,6 @@ func TestCRIErrors(t *testing.T) {
 	t.Run("missing socket", func(t *testing.T) {
 		socket := filepath.Join(t.TempDir(), "missing.sock")
 		expectQueryError(t, newTestClient(t, socket), "cannot connect to socket", "mounted into the agent's container")
-
-		_, err := newTestClient(t, socket).Version(t.Context())
-		if err == nil || !strings.Contains(err.Error(), "cannot connect to socket") {
-			t.Errorf("got %v, want a connection error", err)
-		}
 	})
 
 	t.Run("canceled context", func(t *testing.T) {
