@@ -466,8 +466,7 @@ func TestKernelJournal(t *testing.T) {
 	t.Run("corrupt journal", func(t *testing.T) {
 		f := releaseWhileDown(t)
 		journal := filepath.Join(f.stateDir, "journal")
-		// Overwrite the journal with one that has no checksum.
-		if err := os.WriteFile(journal, []byte("unstale journal v1"), 0o600); err != nil {
+		if err := os.WriteFile(journal, []byte(`{"boot":`), 0o600); err != nil {
 			t.Fatal(err)
 		}
 

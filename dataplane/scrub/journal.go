@@ -1,9 +1,6 @@
 package scrub
 
 import (
-	"bytes"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,7 +14,6 @@ import (
 const (
 	journalName      = "journal"
 	quarantineSuffix = ".damaged"
-	journalHeader    = "unstale journal v1 sha256:"
 	// maxJournalBytes limits the file size that Load accepts. It is far more than podip.MaxReleases releases and a
 	// node's pods require.
 	maxJournalBytes = 16 << 20
@@ -85,7 +81,11 @@ func (e *CorruptError) quarantine() error {
 
 // Save atomically replaces the pod checkpoint, creating the directory if needed.
 func (d JournalDir) Save(checkpoint podip.Checkpoint) error {
-	if err := d.writeAtomic(journalName, formatJournal(checkpoint)); err != nil {
+	data, err := json.Marshal(checkpoint)
+	if err != nil {
+		return err
+	}
+	if err := d.writeAtomic(journalName, data); err != nil {
 		return fmt.Errorf("write the journal: %w; check kernel.stateDir and its disk", err)
 	}
 	return nil
@@ -113,61 +113,9 @@ func (d JournalDir) writeAtomic(name string, data []byte) error {
 	return syncDir(string(d))
 }
 
-// formatJournal encodes checkpoint as a checksum header followed by JSON with one line per pod.
-func formatJournal(checkpoint podip.Checkpoint) []byte {
-	var body bytes.Buffer
-	fmt.Fprintf(&body, "{\"boot\": %s, \"pods\": [", mustJSON(checkpoint.BootID))
-	for i, p := range checkpoint.Pods {
-		if i > 0 {
-			body.WriteByte(',')
-		}
-		body.WriteByte('\n')
-		body.Write(mustJSON(p))
-	}
-	body.WriteString("\n]}\n")
-	return prependChecksum(body.Bytes())
-}
-
-func mustJSON(v any) []byte {
-	text, err := json.Marshal(v)
-	if err != nil {
-		panic(fmt.Sprintf("scrub: marshal journal: %v", err)) // strings, numbers and IPs always marshal
-	}
-	return text
-}
-
-func checksum(data []byte) string {
-	sum := sha256.Sum256(data)
-	return hex.EncodeToString(sum[:])
-}
-
-// prependChecksum returns body preceded by a header line with the format version and a checksum.
-func prependChecksum(body []byte) []byte {
-	header := journalHeader + checksum(body) + "\n"
-	return append([]byte(header), body...)
-}
-
-func verifyChecksum(data []byte) ([]byte, error) {
-	header, body, _ := bytes.Cut(data, []byte{'\n'})
-	sum, ok := bytes.CutPrefix(header, []byte(journalHeader))
-	switch {
-	case len(data) == 0:
-		return nil, errors.New("file is empty")
-	case !ok:
-		return nil, fmt.Errorf("first line does not start with %q; another version of unstale may have written it", journalHeader)
-	case string(sum) != checksum(body):
-		return nil, errors.New("checksum mismatch")
-	}
-	return body, nil
-}
-
 func parseJournal(data []byte) (podip.Checkpoint, error) {
-	body, err := verifyChecksum(data)
-	if err != nil {
-		return podip.Checkpoint{}, err
-	}
 	var checkpoint podip.Checkpoint
-	if err := json.Unmarshal(body, &checkpoint); err != nil {
+	if err := json.Unmarshal(data, &checkpoint); err != nil {
 		return podip.Checkpoint{}, err
 	}
 

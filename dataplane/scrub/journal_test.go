@@ -3,6 +3,7 @@ package scrub
 import (
 	"bufio"
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -105,24 +106,13 @@ func expectWriteError(t *testing.T, err error, cause string) {
 	}
 }
 
-// TestFormatJournal verifies the file format: a header with the checksum, followed by JSON with one line per pod.
-func TestFormatJournal(t *testing.T) {
-	const body = `{"boot": "8c0b1f6e", "pods": [
-{"namespace":"default","name":"web-0","uid":"u1","ips":{"10.0.0.1":"2026-07-01T12:00:00Z","fd00::1":"2026-07-01T12:00:00Z"},"graceSeconds":30,"stopped":false},
-{"namespace":"kube-system","name":"dns","uid":"u2","ips":{"fd00::2":"2026-07-01T12:00:00Z"},"graceSeconds":0,"stopped":true}
-]}
-`
-	want := journalHeader + checksum([]byte(body)) + "\n" + body
-	if got := string(formatJournal(sampleCheckpoint())); got != want {
-		t.Errorf("got\n%swant\n%s", got, want)
+// formatJournal returns what Save writes.
+func formatJournal(checkpoint podip.Checkpoint) []byte {
+	data, err := json.Marshal(checkpoint)
+	if err != nil {
+		panic(err)
 	}
-
-	const emptyBody = `{"boot": "", "pods": [
-]}
-`
-	if got := string(formatJournal(podip.Checkpoint{})); !strings.HasSuffix(got, "\n"+emptyBody) {
-		t.Errorf("unexpected encoding of an empty journal: %q", got)
-	}
+	return data
 }
 
 // drawJournal generates a valid checkpoint with up to five pods. Names may be empty, and are not limited to ASCII.
@@ -160,16 +150,13 @@ func TestJournalRoundTrip(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(want.Pods) == 0 { // nil is parsed as an empty slice
-			want.Pods = []podip.PodRecord{}
-		}
 		if !reflect.DeepEqual(got, want) {
 			t.Fatalf("got  %+v\nwant %+v", got, want)
 		}
 	})
 }
 
-// TestJournalDetectsCorruption verifies that corruption at any offset is rejected.
+// TestJournalDetectsCorruption verifies that an incompletely written file is rejected.
 func TestJournalDetectsCorruption(t *testing.T) {
 	valid := formatJournal(sampleCheckpoint())
 	expectRejected := func(damaged []byte, format string, args ...any) {
@@ -179,26 +166,16 @@ func TestJournalDetectsCorruption(t *testing.T) {
 		}
 	}
 
-	for i, original := range valid {
+	for i := range valid {
 		expectRejected(valid[:i], "truncation at byte %d of %d", i, len(valid))
-		expectRejected(slices.Concat(valid[:i], valid[i+1:]), "missing byte %d", i)
 
 		// A power loss can leave unwritten blocks.
 		zeros := make([]byte, len(valid)-i)
 		expectRejected(slices.Concat(valid[:i], zeros), "zeros from byte %d", i)
-
-		for _, replacement := range []byte{original ^ 0x01, original ^ 0x20, original ^ 0x80, original ^ 0xff, 0} {
-			damaged := bytes.Clone(valid)
-			damaged[i] = replacement
-			expectRejected(damaged, "byte %d as %q instead of %q", i, replacement, original)
-		}
-	}
-	for _, suffix := range []string{"\n", " ", "{}", string(valid)} {
-		expectRejected(append(bytes.Clone(valid), suffix...), "trailing %q", suffix)
 	}
 }
 
-// TestJournalValidation verifies that invalid content is rejected despite a correct checksum.
+// TestJournalValidation verifies that invalid content is rejected.
 func TestJournalValidation(t *testing.T) {
 	for _, test := range []struct {
 		name    string
@@ -272,7 +249,7 @@ func TestJournalValidation(t *testing.T) {
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			checkpoint, err := parseJournal(prependChecksum([]byte(test.body)))
+			checkpoint, err := parseJournal([]byte(test.body))
 			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
 				t.Errorf("got %+v and error %v, want an error that contains %q", checkpoint, err, test.wantErr)
 			}
@@ -285,31 +262,26 @@ func FuzzParseJournal(f *testing.F) {
 	f.Add([]byte(`{"boot": "b", "pods": [{"namespace":"n","name":"p","uid":"u","ips":{"fe80::1":"2026-07-01T12:00:00Z"},"graceSeconds":1,"stopped":true}]}`))
 	f.Add([]byte(`{"boot": "b", "pods": null}`))
 	f.Add(formatJournal(sampleCheckpoint()))
-	_, body, _ := bytes.Cut(formatJournal(sampleCheckpoint()), []byte("\n"))
-	f.Add(body)
 
 	f.Fuzz(func(t *testing.T, data []byte) {
-		// Random data almost never has a valid checksum, so also try it with one.
-		for _, text := range [][]byte{data, prependChecksum(data)} {
-			checkpoint, err := parseJournal(text)
-			if err != nil {
-				if len(checkpoint.Pods) > 0 {
-					t.Errorf("got pods along with an error: %+v", checkpoint)
-				}
-				continue
+		checkpoint, err := parseJournal(data)
+		if err != nil {
+			if len(checkpoint.Pods) > 0 {
+				t.Errorf("got pods along with an error: %+v", checkpoint)
 			}
-
-			again, err := parseJournal(formatJournal(checkpoint))
-			if err != nil {
-				t.Fatalf("reparse failed: %v: %+v", err, checkpoint)
-			}
-			if !bytes.Equal(formatJournal(again), formatJournal(checkpoint)) {
-				t.Errorf("round trip changed %+v to %+v", checkpoint, again)
-			}
-
-			// A Tracker must also accept the checkpoint without panicking.
-			podip.NewTracker(checkpoint).MarkSynced(testutil.Epoch)
+			return
 		}
+
+		again, err := parseJournal(formatJournal(checkpoint))
+		if err != nil {
+			t.Fatalf("reparse failed: %v: %+v", err, checkpoint)
+		}
+		if !bytes.Equal(formatJournal(again), formatJournal(checkpoint)) {
+			t.Errorf("round trip changed %+v to %+v", checkpoint, again)
+		}
+
+		// A Tracker must also accept the checkpoint without panicking.
+		podip.NewTracker(checkpoint).MarkSynced(testutil.Epoch)
 	})
 }
 
@@ -333,10 +305,10 @@ func TestJournalSaveAndLoad(t *testing.T) {
 	}
 
 	// A temporary file left by a killed process is ignored, and is gone after the next save.
-	testutil.NoError(t, os.WriteFile(filepath.Join(dir, "journal.new"), []byte("unstale journal v1 sha2"), 0o600))
+	testutil.NoError(t, os.WriteFile(filepath.Join(dir, "journal.new"), []byte(`{"boot":`), 0o600))
 	expectCheckpoint(t, d, sampleCheckpoint())
 	testutil.NoError(t, d.Save(podip.Checkpoint{BootID: "c"}))
-	expectCheckpoint(t, d, podip.Checkpoint{BootID: "c", Pods: []podip.PodRecord{}})
+	expectCheckpoint(t, d, podip.Checkpoint{BootID: "c"})
 	expectFiles(t, dir, "journal")
 }
 
@@ -349,20 +321,14 @@ func TestJournalQuarantine(t *testing.T) {
 	}{
 		"empty": {
 			create:  func(file string) error { return os.WriteFile(file, nil, 0o600) },
-			wantErr: "file is empty",
+			wantErr: "unexpected end",
 		},
 		"truncated": {
 			create:  func(file string) error { return os.WriteFile(file, valid[:len(valid)/2], 0o600) },
-			wantErr: "checksum mismatch",
-		},
-		"unknown version": {
-			create: func(file string) error {
-				return os.WriteFile(file, []byte("unstale journal v2 crc:1\n{}\n"), 0o600)
-			},
-			wantErr: "another version of unstale may have written it",
+			wantErr: "unexpected end",
 		},
 		"wrong JSON type": {
-			create:  func(file string) error { return os.WriteFile(file, prependChecksum([]byte("[]")), 0o600) },
+			create:  func(file string) error { return os.WriteFile(file, []byte("[]"), 0o600) },
 			wantErr: "cannot unmarshal array",
 		},
 		"too large": {
@@ -562,10 +528,7 @@ func TestJournalDirErrors(t *testing.T) {
 
 // nthCheckpoint returns the nth checkpoint that TestJournalWriter saves. Its boot ID is n.
 func nthCheckpoint(n int) podip.Checkpoint {
-	checkpoint := podip.Checkpoint{
-		BootID: strconv.Itoa(n),
-		Pods:   []podip.PodRecord{}, // not nil, to equal the result of Load if there are no pods
-	}
+	checkpoint := podip.Checkpoint{BootID: strconv.Itoa(n)}
 	podCount := n * 7 % 120 // makes consecutive checkpoints differ in size
 	for i := range podCount {
 		checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{
@@ -666,14 +629,11 @@ func TestFormatTrackerCheckpoint(t *testing.T) {
 	}
 	tracker.Delete("C", testutil.Epoch)
 
-	// Compare the body, which follows the header line. It includes the IPs that were released.
-	_, got, _ := strings.Cut(string(formatJournal(tracker.Checkpoint("b", testutil.Epoch.Add(time.Minute)))), "\n")
-	want := `{"boot": "b", "pods": [
-{"namespace":"ns","name":"a","uid":"A","ips":{"10.0.0.1":"2026-07-01T12:00:00Z","10.0.0.2":"2026-07-01T12:01:00Z"},"graceSeconds":5,"stopped":true,"identity":{"namespace":"ns"}},
-{"namespace":"ns","name":"c","uid":"C","ips":{"10.0.0.3":"2026-07-01T12:00:00Z","fd00::3":"2026-07-01T12:00:00Z"},"graceSeconds":30,"stopped":false,"identity":{"namespace":"ns"}}
-]}
-`
+	got := string(formatJournal(tracker.Checkpoint("b", testutil.Epoch.Add(time.Minute))))
+	want := `{"boot":"b","pods":[` +
+		`{"namespace":"ns","name":"a","uid":"A","ips":{"10.0.0.1":"2026-07-01T12:00:00Z","10.0.0.2":"2026-07-01T12:01:00Z"},"graceSeconds":5,"stopped":true,"identity":{"namespace":"ns"}},` +
+		`{"namespace":"ns","name":"c","uid":"C","ips":{"10.0.0.3":"2026-07-01T12:00:00Z","fd00::3":"2026-07-01T12:00:00Z"},"graceSeconds":30,"stopped":false,"identity":{"namespace":"ns"}}]}`
 	if got != want {
-		t.Errorf("got\n%swant\n%s", got, want)
+		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }

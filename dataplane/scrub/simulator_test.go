@@ -549,7 +549,7 @@ func (sim *simulator) applyStartScenario(scenario int) {
 	case startWithCorruptJournal:
 		if len(sim.journal) > 0 {
 			sim.tracef("journal corrupted")
-			sim.journal[len(sim.journal)/2] ^= 1
+			sim.journal = sim.journal[:len(sim.journal)/2]
 			sim.modelCheckpoint = nil
 		}
 	case startAfterReboot:

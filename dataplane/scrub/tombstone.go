@@ -70,11 +70,7 @@ func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) 
 		return tombstones, err
 	}
 	var file tombstoneFile
-	body, err := verifyChecksum(data)
-	if err == nil {
-		err = json.Unmarshal(body, &file)
-	}
-	if err != nil {
+	if err := json.Unmarshal(data, &file); err != nil {
 		return tombstones, &CorruptError{File: d.filePath(tombstonesName), Reason: err.Error()}
 	}
 
@@ -98,9 +94,10 @@ func (d JournalDir) saveTombstones(bootID string, tombstones map[string]tombston
 	for _, id := range slices.Sorted(maps.Keys(tombstones)) {
 		file.Tombstones = append(file.Tombstones, tombstones[id])
 	}
-	body := append(mustJSON(file), '\n')
-	data := prependChecksum(body)
-
+	data, err := json.Marshal(file)
+	if err != nil {
+		return err
+	}
 	if len(tombstones) > maxTombstones || len(data) > maxJournalBytes {
 		return errJournalFull
 	}
