@@ -76,7 +76,9 @@ func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test fun
 			synctest.Test(t, func(t *testing.T) {
 				n := &presetNode{T: t, bpfMap: bpfMap, enforce: mode == status.Enforce}
 				n.scrubber, err = scrub.New(scrub.Options{
-					Cluster: n,
+					Targets:     kernel.Targets(status.Enforce, "linux"),
+					GracePeriod: kernel.GracePeriod.Duration,
+					Cluster:     n,
 					Host: func() (dataplane.HostState, error) {
 						return dataplane.HostState{Interfaces: map[uint32]bool{liveInterface: true}}, nil
 					},
@@ -94,7 +96,6 @@ func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test fun
 				if err != nil {
 					t.Fatal(err)
 				}
-				n.scrubber.Configure(kernel.Targets(status.Enforce, "linux"), kernel.GracePeriod.Duration, nil)
 				n.scrubber.MarkSynced()
 				go n.scrubber.Run(t.Context())
 				t.Cleanup(synctest.Wait)

@@ -111,19 +111,32 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	var client *cri.Client
+	var sandboxes scrub.Runtime
+	if endpoint := c.Config.RuntimeEndpoint; endpoint != "" {
+		if client, err = cri.New(endpoint); err != nil {
+			return err
+		}
+		defer client.Close()
+		sandboxes = client
+	}
+	targets := c.Config.Targets(c.Mode, runtime.GOOS)
 	scrubber, err := scrub.New(scrub.Options{
-		Cluster:   c.pods,
-		Host:      dataplane.ReadHost,
-		Journal:   scrub.JournalDir(c.Config.StateDir),
-		BootID:    bootID,
-		Recorder:  scrub.Recorder(c.Recorder),
-		Sets:      &ipset.Table{},
-		GetPod:    c.pods.getPod,
-		OnRelease: c.Metrics.ObserveRelease,
-		OnReports: c.OnReports,
-		OnRestore: c.recordRestore,
-		Log:       c.Log,
-		Now:       time.Now,
+		Targets:     targets,
+		GracePeriod: c.Config.GracePeriod.Duration,
+		Runtime:     sandboxes,
+		Cluster:     c.pods,
+		Host:        dataplane.ReadHost,
+		Journal:     scrub.JournalDir(c.Config.StateDir),
+		BootID:      bootID,
+		Recorder:    scrub.Recorder(c.Recorder),
+		Sets:        &ipset.Table{},
+		GetPod:      c.pods.getPod,
+		OnRelease:   c.Metrics.ObserveRelease,
+		OnReports:   c.OnReports,
+		OnRestore:   c.recordRestore,
+		Log:         c.Log,
+		Now:         time.Now,
 	})
 	if err != nil {
 		return fmt.Errorf("create scrubber: %w", err)
@@ -136,14 +149,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	}
 
 	var wg sync.WaitGroup
-	var sandboxes scrub.Runtime
-	if endpoint := c.Config.RuntimeEndpoint; endpoint != "" {
-		client, err := cri.New(endpoint)
-		if err != nil {
-			return err
-		}
-		defer client.Close()
-		sandboxes = client
+	if client != nil {
 		wg.Go(func() { // otherwise, a wrong endpoint would go unnoticed until a pod leaves an entry behind
 			if _, err := client.Sandboxes(ctx); err != nil && ctx.Err() == nil {
 				c.Log.Warn("container runtime is unavailable; nothing is removed until it responds", zap.Error(err))
@@ -156,7 +162,6 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		}
 	}
 
-	targets := c.Config.Targets(c.Mode, runtime.GOOS)
 	for _, target := range targets {
 		table, ok := target.Table.(*conntrack.Table)
 		if !ok {
@@ -172,7 +177,6 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 			c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to tell which connections predate a release; it is not reset on exit")
 		}
 	}
-	scrubber.Configure(targets, c.Config.GracePeriod.Duration, sandboxes)
 
 	// Discard client-go's log output. The watch error handler reports failures.
 	informerCtx := klog.NewContext(ctx, logr.Discard())

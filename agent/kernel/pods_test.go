@@ -284,7 +284,7 @@ func TestPodIdentity(t *testing.T) {
 func TestPodUpdateFilter(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := newReplay(t, dir)
+		r := newReplay(t, dir, false)
 		r.scrubber.MarkSynced()
 		go r.scrubber.Run(t.Context())
 

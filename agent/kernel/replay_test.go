@@ -288,21 +288,31 @@ func describeSandboxes(sandboxes []podip.Sandbox) string {
 }
 
 // newReplay returns a replay without pods, and with two empty tables. Its scrubber keeps a journal in journalDir, and is not running yet.
-func newReplay(t *testing.T, journalDir string) *replay {
+func newReplay(t *testing.T, journalDir string, useRuntime bool) *replay {
 	r := &replay{T: t, pods: map[string]*watchedPod{}, start: time.Now()}
 	for _, name := range []string{"table", "npm"} { // the names identify the tables in the transcript
 		table := &replayTable{replay: r, name: name, entries: map[netip.Addr]string{}, lastDecision: map[netip.Addr]string{}}
 		r.tables = append(r.tables, table)
 	}
+	var runtime scrub.Runtime
+	if useRuntime {
+		runtime = r
+	}
 	scrubber, err := scrub.New(scrub.Options{
-		Sets:      r.tables[1],
-		Cluster:   r,
-		Host:      func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
-		Journal:   scrub.JournalDir(journalDir),
-		BootID:    "boot",
-		OnReports: r.recordDecisions,
-		Log:       zap.NewNop(),
-		Now:       time.Now,
+		Targets: []scrub.Target{
+			{Name: "table", Table: r.tables[0], Writer: scrub.PerSandbox, Scope: scrub.ScopeNode, Enforce: true},
+			{Name: "npm", Table: r.tables[1], Writer: scrub.AzureNPM, Scope: scrub.ScopeNode, Enforce: true},
+		},
+		GracePeriod: 10 * time.Second,
+		Runtime:     runtime,
+		Sets:        r.tables[1],
+		Cluster:     r,
+		Host:        func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
+		Journal:     scrub.JournalDir(journalDir),
+		BootID:      "boot",
+		OnReports:   r.recordDecisions,
+		Log:         zap.NewNop(),
+		Now:         time.Now,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -337,28 +347,16 @@ func (r *replay) finish() replayResult {
 // runReplay replays a recording against a scrubber, on a fake clock. The scrubber has two tables, one with
 // tombstones and one without. It can query the container runtime only if useRuntime is true.
 func runReplay(t *testing.T, recording []node.Event, useRuntime bool) replayResult {
-	const (
-		gracePeriod = 10 * time.Second
-		settleTime  = 5 * time.Minute // for the scrubber to finish after the last event
-	)
+	const settleTime = 5 * time.Minute // for the scrubber to finish after the last event
 	journalDir := t.TempDir()
 	var result replayResult
 	synctest.Test(t, func(t *testing.T) {
-		r := newReplay(t, journalDir)
-		targets := []scrub.Target{
-			{Name: "table", Table: r.tables[0], Writer: scrub.PerSandbox, Scope: scrub.ScopeNode, Enforce: true},
-			{Name: "npm", Table: r.tables[1], Writer: scrub.AzureNPM, Scope: scrub.ScopeNode, Enforce: true},
-		}
-		var runtime scrub.Runtime
-		if useRuntime {
-			runtime = r
-		}
+		r := newReplay(t, journalDir, useRuntime)
 
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { r.scrubber.Run(ctx) })
 		r.scrubber.MarkSynced()
-		r.scrubber.Configure(targets, gracePeriod, runtime)
 
 		// Apply each event at its recorded time. Waiting for the scrubber to go idle makes the transcript deterministic.
 		for _, event := range recording {

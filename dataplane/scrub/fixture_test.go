@@ -218,7 +218,7 @@ type fixture struct {
 	sets      *fakeSets
 	startTime time.Time
 
-	// Changes to these settings take effect when configure is called.
+	// Changes to these settings take effect at the next start.
 	targets     []Target
 	gracePeriod time.Duration
 	runtime     *fakeRuntime // nil if no runtime is configured
@@ -258,7 +258,6 @@ func withTargets(t *testing.T, targets []targetSpec, test func(*fixture)) {
 		f := newFixture(t, dir, targets...)
 		f.start()
 		f.MarkSynced()
-		f.configure()
 		synctest.Wait() // finish the initial sweep so that it does not race with the test
 
 		test(f)
@@ -313,23 +312,30 @@ func newNodeTarget(name string, table dataplane.Table) Target {
 }
 
 // start runs a new Scrubber on the existing journal and tables, as after an agent restart. The Scrubber does not sweep until
-// MarkSynced and configure are called.
+// MarkSynced is called.
 func (f *fixture) start() {
 	f.Helper()
 	core, logs := observer.New(zap.InfoLevel)
 	f.logs = logs
+	var runtime Runtime // a nil *fakeRuntime would not be a nil Runtime
+	if f.runtime != nil {
+		runtime = f.runtime
+	}
 	scrubber, err := New(Options{
-		Cluster:   f.api,
-		GetPod:    f.api.getPod,
-		Host:      f.readHost,
-		Sets:      f.sets,
-		Journal:   JournalDir(f.dir),
-		BootID:    "boot",
-		Recorder:  f.callRecorder,
-		OnReports: f.recordSweep,
-		OnRestore: f.countFailedRestore,
-		Log:       zap.New(core),
-		Now:       time.Now,
+		Targets:     slices.Clone(f.targets),
+		GracePeriod: f.gracePeriod,
+		Runtime:     runtime,
+		Cluster:     f.api,
+		GetPod:      f.api.getPod,
+		Host:        f.readHost,
+		Sets:        f.sets,
+		Journal:     JournalDir(f.dir),
+		BootID:      "boot",
+		Recorder:    f.callRecorder,
+		OnReports:   f.recordSweep,
+		OnRestore:   f.countFailedRestore,
+		Log:         zap.New(core),
+		Now:         time.Now,
 	})
 	if err != nil {
 		f.Fatal(err)
@@ -363,7 +369,7 @@ func (f *fixture) listAPIPods() []podip.Pod {
 	return pods
 }
 
-// startWithPods starts a Scrubber, delivers pods as its initial list, and configures it.
+// startWithPods starts a Scrubber and delivers pods as its initial list.
 func (f *fixture) startWithPods(pods []podip.Pod) {
 	f.start()
 	for _, p := range pods {
@@ -371,7 +377,6 @@ func (f *fixture) startWithPods(pods []podip.Pod) {
 		f.UpdatePod(p)
 	}
 	f.MarkSynced()
-	f.configure()
 }
 
 // readHost implements Options.Host. It returns a copy of the host state, or the injected error if there is one.
@@ -411,14 +416,11 @@ func (f *fixture) countFailedRestore(r Restoration) {
 	}
 }
 
-// configure applies the fixture's targets and settings to the Scrubber.
-func (f *fixture) configure() {
-	if f.runtime == nil {
-		// A nil *fakeRuntime would not be a nil Runtime.
-		f.Configure(f.targets, f.gracePeriod, nil)
-		return
-	}
-	f.Configure(f.targets, f.gracePeriod, f.runtime)
+// reload replaces the Scrubber with one that has the fixture's current targets and settings.
+func (f *fixture) reload() {
+	f.Helper()
+	f.shutDown()
+	f.startWithPods(f.snapshotPods()) // makes no request, which tests would count
 }
 
 // shutDown stops the Scrubber and checks that Run returns.

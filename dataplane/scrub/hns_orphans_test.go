@@ -16,7 +16,7 @@ func withOrphans(t *testing.T, orphans []hns.Endpoint, test func(*fixture, *fake
 		service := &fakeHNS{orphans: orphans}
 		table := hns.OrphanTable{Client: hns.NewClient(service)}
 		f.targets = []Target{newNodeTarget(hns.OrphanTargetName, table)}
-		f.configure()
+		f.reload()
 		f.wait(time.Second)
 		test(f, service)
 	})

@@ -217,7 +217,7 @@ func withHNS(t *testing.T, endpoints []hns.Endpoint, test func(*fixture, *fakeHN
 	withFixture(t, func(f *fixture) {
 		service := &fakeHNS{endpoints: endpoints}
 		f.targets = []Target{newNodeTarget(hns.ACLTargetName, newACLTable(service))}
-		f.configure()
+		f.reload()
 		f.wait(time.Second)
 		service.drainCalls() // discard the calls of the initial sweep
 		test(f, service)

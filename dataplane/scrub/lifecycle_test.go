@@ -121,10 +121,9 @@ func TestScrubTableBlocks(t *testing.T) {
 		f.releaseIPsOf("A")
 		f.wait(15 * time.Second)
 
-		// Pod updates, reconfiguration and journal writes still work.
+		// Pod updates and journal writes still work.
 		f.updatePods("B run 10.0.0.2")
 		f.deletePods("B")
-		f.configure()
 		f.expectReleases("A 10.0.0.1", "B 10.0.0.2")
 		f.wait(time.Second)
 		f.expectJournalPods("A", "B")
@@ -160,7 +159,6 @@ func TestScrubWaitsForSync(t *testing.T) {
 
 		// The first agent never syncs. It acts neither on the absence of pod A nor on B's release of its IP.
 		f.start()
-		f.configure()
 		f.updatePods("B run 10.0.0.2")
 		f.releaseIPsOf("B")
 		f.wait(time.Hour)
@@ -175,7 +173,6 @@ func TestScrubWaitsForSync(t *testing.T) {
 
 		// The second agent syncs, finds that pod A was deleted, and removes its entry.
 		f.start()
-		f.configure()
 		f.setCachedPod("B run") // pod B still has no IP
 		f.MarkSynced()
 		f.wait(30 * time.Second)
@@ -227,7 +224,6 @@ func TestScrubAfterCrash(t *testing.T) {
 				f.start()
 				f.updatePods("A run", "B run 10.0.0.2")
 				f.MarkSynced()
-				f.configure()
 				f.wait(time.Hour)
 				f.expectEntries("t", test.wantEntries...)
 			})

@@ -198,7 +198,7 @@ func (t lossyTable) Remove(_ context.Context, entries []dataplane.Entry) []datap
 func TestScrubNewerEntryLost(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.targets[0].Table = lossyTable{f.tables["t"]}
-		f.configure()
+		f.reload()
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
 		f.releaseIPsOf("A")
@@ -213,10 +213,10 @@ func TestScrubNewerEntryLost(t *testing.T) {
 			t.Errorf("unexpected logs: %v", f.logs.All())
 		}
 
-		// The retry succeeds once the table works again.
+		// The release is still pending, so the entry is removed once the table works again.
 		f.targets[0].Table = f.tables["t"]
-		f.configure()
-		f.wait(2 * time.Second)
+		f.reload()
+		f.wait(gracePeriod)
 		f.expectNoEntries("t")
 	})
 }

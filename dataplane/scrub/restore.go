@@ -150,10 +150,7 @@ func (s *Scrubber) restoreForTruncatedPods(ctx context.Context) bool {
 // restoreForSandboxes restores the set members of pods whose status does not show their new sandbox yet. The kubelet reports
 // it only after it has started all containers, which a slow image pull or a postStart hook delays.
 func (s *Scrubber) restoreForSandboxes(ctx context.Context) {
-	s.mu.Lock()
-	runtime := s.runtime
-	s.mu.Unlock()
-	if runtime == nil || len(s.tombstones.listRemoved()) == 0 {
+	if s.Runtime == nil || len(s.tombstones.listRemoved()) == 0 {
 		return
 	}
 	waiting := slices.DeleteFunc(s.snapshotPods(), func(p podip.Pod) bool { return !p.NeedsIP() && !p.HasLostSandbox() })
@@ -161,7 +158,7 @@ func (s *Scrubber) restoreForSandboxes(ctx context.Context) {
 		return
 	}
 
-	sandboxes, _ := runtime.Sandboxes(ctx) // sweeps report the error
+	sandboxes, _ := s.Runtime.Sandboxes(ctx) // sweeps report the error
 	current := holders{}
 	for _, sandbox := range sandboxes {
 		for i := range waiting {

@@ -23,7 +23,7 @@ func (f *fixture) enableRuntime() *fakeRuntime {
 	f.runtime = &fakeRuntime{}
 	f.runtime.setSandboxes()
 	f.updatePods("Z host run 192.168.0.1")
-	f.configure()
+	f.reload()
 	f.wait(time.Second)
 	return f.runtime
 }
@@ -237,14 +237,14 @@ func TestRuntimeDisabled(t *testing.T) {
 
 		// Without a runtime, the Scrubber must assume that A's containers are still running.
 		f.runtime = nil
-		f.configure()
+		f.reload()
 		f.wait(24 * time.Second) // past the grace period, but within the 60s for which the containers may run
-		f.expectFinding("t", "10.0.0.1", "Wait GracePeriodActive")
+		f.expectEntries("t", "10.0.0.1")
 
 		// With the runtime back, it finds that A has no sandbox.
 		f.runtime = r
-		f.configure()
-		f.wait(time.Second)
+		f.reload()
+		f.wait(gracePeriod)
 		f.expectNoEntries("t")
 	})
 }

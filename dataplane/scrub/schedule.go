@@ -66,14 +66,6 @@ func (s *schedule) update(releases []*podip.Release, gracePeriod time.Duration) 
 	return added
 }
 
-func (s *schedule) makeAllDue(now time.Time) {
-	for _, e := range s.entries {
-		e.at = now
-		e.failureBackoff = 0
-		e.recheckBackoff = 0
-	}
-}
-
 // skipBackoff makes the IPs of an updated pod due if they are backing off. An earlier sweep may have kept their entries
 // because an unidentified sandbox had the IP.
 func (s *schedule) skipBackoff(ips []netip.Addr, now time.Time) {

@@ -190,27 +190,6 @@ func TestScheduleCooldown(t *testing.T) {
 	}
 }
 
-// TestScheduleMakeAllDue verifies that makeAllDue overrides the grace period and resets the backoff.
-func TestScheduleMakeAllDue(t *testing.T) {
-	sched := newSchedule()
-	r := newRelease("10.0.0.1", verdict.IPReleased, 0)
-	sched.update([]*podip.Release{r}, gracePeriod)
-
-	// The backoff after three failures is 2s, doubled twice. All sweeps in this test run at time 0, so the time of the
-	// next sweep equals the backoff.
-	for range 3 {
-		finishSweep(sched, r, sweepResult{failed: true}, 0)
-	}
-	expectNextSweep(t, sched, "after three failures", 8*time.Second)
-
-	// At 3s, neither the backoff nor the grace period has ended.
-	sched.makeAllDue(testutil.Epoch.Add(3 * time.Second))
-	expectNextSweep(t, sched, "after makeAllDue", 3*time.Second)
-
-	finishSweep(sched, r, sweepResult{failed: true}, 0)
-	expectNextSweep(t, sched, "backoff reset", retryInterval)
-}
-
 // TestScheduleOldestFirst verifies that a batch takes the most overdue IPs, and counts each IP once.
 func TestScheduleOldestFirst(t *testing.T) {
 	sched := newSchedule()
@@ -345,7 +324,7 @@ func TestScheduleReschedule(t *testing.T) {
 	})
 }
 
-// TestScheduleKeptBackoff verifies that kept entries are rechecked with exponential backoff until reconfiguration.
+// TestScheduleKeptBackoff verifies that kept entries are rechecked with exponential backoff.
 func TestScheduleKeptBackoff(t *testing.T) {
 	sched := newSchedule()
 	r := newRelease("10.0.0.1", verdict.IPReleased, 0)
@@ -360,11 +339,6 @@ func TestScheduleKeptBackoff(t *testing.T) {
 		expectNextSweep(t, sched, "kept", now+wantDelay)
 		now += wantDelay
 	}
-
-	// A configuration change resets the backoff.
-	sched.makeAllDue(testutil.Epoch.Add(now))
-	finishSweep(sched, r, sweepResult{kept: true}, now)
-	expectNextSweep(t, sched, "kept after reconfiguration", now+5*time.Minute)
 }
 
 // TestScheduleFailureBackoff verifies that the backoff doubles up to five minutes and resets on success.

@@ -18,13 +18,16 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// Options configures a Scrubber. All fields except Recorder, OnRelease and OnRestore are required.
+// Options configures a Scrubber. All fields except Runtime, Recorder, OnRelease and OnRestore are required.
 type Options struct {
-	Cluster  Cluster
-	Host     func() (dataplane.HostState, error)
-	Journal  JournalDir
-	BootID   string   // see dataplane.BootID
-	Recorder Recorder // if nil, log writes are not verified
+	Targets     []Target
+	GracePeriod time.Duration // between the release of an IP and the removal of its entries
+	Runtime     Runtime
+	Cluster     Cluster
+	Host        func() (dataplane.HostState, error)
+	Journal     JournalDir
+	BootID      string   // see dataplane.BootID
+	Recorder    Recorder // if nil, log writes are not verified
 	// Sets removes and restores the entries of all targets that need tombstones. It is used instead of Target.Table
 	// because a tombstone can outlive its target.
 	Sets SetStore
@@ -41,8 +44,8 @@ type Options struct {
 	Now       func() time.Time
 }
 
-// Scrubber removes the entries of IPs released by pods on this node. UpdatePod, DeletePod, MarkSynced, Configure and
-// Releases are safe for concurrent use and do not block on I/O.
+// Scrubber removes the entries of IPs released by pods on this node. UpdatePod, DeletePod, MarkSynced and Releases
+// are safe for concurrent use and do not block on I/O.
 type Scrubber struct {
 	Options
 	// These channels have capacity 1 and are written with notify. Each wakes one goroutine of Run.
@@ -57,15 +60,12 @@ type Scrubber struct {
 	// peersRemovedAt has the IPs whose peer entries were removed within the last peerWindow. Only sweeps use it.
 	peersRemovedAt map[netip.Addr]time.Time
 
-	mu          sync.Mutex
-	tracker     *podip.Tracker // guarded by mu
-	schedule    *schedule      // guarded by mu
-	synced      bool           // MarkSynced was called; guarded by mu
-	targets     []Target       // guarded by mu
-	gracePeriod time.Duration  // guarded by mu
-	maxIPs      int            // per sweep; guarded by mu
-	runtime     Runtime        // optional; guarded by mu
-	checkAt     time.Time      // next periodic check of table states; guarded by mu
+	mu       sync.Mutex
+	tracker  *podip.Tracker // guarded by mu
+	schedule *schedule      // guarded by mu
+	synced   bool           // MarkSynced was called; guarded by mu
+	maxIPs   int            // per sweep; guarded by mu
+	checkAt  time.Time      // next periodic check of table states; guarded by mu
 	// revocations are keyed by tombstone ID; see updateRevocations. The map is replaced, never modified. Guarded by mu.
 	revocations map[string]*podip.Release
 }
@@ -83,7 +83,9 @@ func New(options Options) (*Scrubber, error) {
 		schedule:        newSchedule(),
 		peersRemovedAt:  map[netip.Addr]time.Time{},
 		maxIPs:          maxIPsPerSweep,
+		checkAt:         options.Now(),
 	}
+	s.schedule.hasRuntime = s.Runtime != nil
 
 	checkpoint, err := s.Journal.Load()
 	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
@@ -111,21 +113,6 @@ func New(options Options) (*Scrubber, error) {
 
 	s.tracker = podip.NewTracker(checkpoint)
 	return s, nil
-}
-
-// Configure replaces the configuration and triggers a sweep of all released IPs. gracePeriod is the delay between the release
-// of an IP and the removal of its entries. runtime may be nil.
-func (s *Scrubber) Configure(targets []Target, gracePeriod time.Duration, runtime Runtime) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.targets = targets
-	s.gracePeriod = gracePeriod
-	s.runtime = runtime
-	s.schedule.hasRuntime = runtime != nil
-
-	s.schedule.makeAllDue(s.Now())
-	s.checkAt = s.Now()
-	notify(s.scheduleChanged)
 }
 
 // UpdatePod records the current state of a pod. If a sweep of one of the pod's IPs is waiting for a retry, the retry is
@@ -208,18 +195,16 @@ func (s *Scrubber) Run(ctx context.Context) {
 }
 
 // nextSweepTime adds newly released IPs to the schedule, calls OnRelease for each, and returns the time of the next sweep.
-// It returns false until the initial pod list is complete, and while there are no targets.
+// It returns false until the initial pod list is complete.
 func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if !s.synced || len(s.targets) == 0 {
-		// Sweeps normally prune the tracker. Without them, it would grow with every deleted pod.
-		s.tracker.Prune()
+	if !s.synced {
 		return time.Time{}, false
 	}
 
-	for _, release := range s.schedule.update(s.scheduledReleasesLocked(), s.gracePeriod) {
+	for _, release := range s.schedule.update(s.scheduledReleasesLocked(), s.GracePeriod) {
 		if isRevocation := release.Reason == verdict.NotMember; !isRevocation && s.OnRelease != nil {
 			s.OnRelease(release.Reason)
 		}
@@ -287,22 +272,22 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	}
 	s.checkAt = now.Add(recheckInterval) // every sweep checks the table states
 	sw := &sweep{
-		sources:        sources{cluster: s.Cluster, host: s.Host, runtime: s.runtime, getPod: s.GetPod},
+		sources:        sources{cluster: s.Cluster, host: s.Host, runtime: s.Runtime, getPod: s.GetPod},
 		now:            now,
-		gracePeriod:    s.gracePeriod,
+		gracePeriod:    s.GracePeriod,
 		due:            s.schedule.dueIPs(s.scheduledReleasesLocked(), now, s.maxIPs),
 		releases:       groupByIP(s.tracker.Releases()),
 		revocations:    s.revocations,
 		peersRemovedAt: s.peersRemovedAt,
 	}
-	targets, cachedPods := s.targets, s.tracker.Pods()
+	cachedPods := s.tracker.Pods()
 	s.mu.Unlock()
 
 	filter := dataplane.NewIPFilter()
 	for ip := range sw.due {
 		filter.Add(ip)
 	}
-	sw.readTables(ctx, targets, filter)
+	sw.readTables(ctx, s.Targets, filter)
 	if ctx.Err() != nil {
 		return
 	}

@@ -287,77 +287,33 @@ func TestScrubModes(t *testing.T) {
 			t.Errorf("got sweeps at %v, want 3 sweeps", got)
 		}
 
-		// Switching to Enforce mode removes the entry immediately.
+		// Switching to Enforce mode removes the entry, once the new Scrubber has waited for the containers.
 		f.targets[0].Enforce = true
-		f.configure()
-		synctest.Wait()
+		f.reload()
+		f.wait(time.Minute)
 		f.expectEntries("t", "10.0.0.2")
 
 		// Switch back to Report mode one second before the removal is due. Pod B's entry must stay.
 		f.deletePods("B")
-		f.wait(59 * time.Second)            // of the 60s for which the containers of a force-deleted pod may run
-		f.targets = slices.Clone(f.targets) // the Scrubber still uses the old slice
+		f.wait(59 * time.Second) // of the 60s for which the containers of a force-deleted pod may run
 		f.targets[0].Enforce = false
-		f.configure()
+		f.reload()
 		f.wait(time.Hour)
 		f.expectEntries("t", "10.0.0.2")
 	})
 }
 
-// TestScrubChecksTables verifies that table state is checked periodically and on reconfiguration.
+// TestScrubChecksTables verifies that table state is checked at startup and periodically.
 func TestScrubChecksTables(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		// The tables are checked at startup, and when the configuration changes.
 		f.wait(time.Minute)
-		f.configure()
-		f.wait(time.Second)
-		f.expectSweepTimes("0s", "1m0s")
+		f.expectSweepTimes("0s")
 
-		// They are also checked every five minutes, even while a released IP is waiting for a later sweep.
+		// The tables are checked every five minutes, even while a released IP is waiting for a later sweep.
 		f.updatePods("A run grace=1h 10.0.0.1")
 		f.deletePods("A") // its containers may keep running
 		f.wait(11 * time.Minute)
-		f.expectSweepTimes("6m0s", "11m0s") // counted from the check at 1m0s
-	})
-}
-
-// TestScrubReconfigure verifies that a new grace period applies to pending releases, and that no sweeps run without
-// targets.
-func TestScrubReconfigure(t *testing.T) {
-	withFixture(t, func(f *fixture) {
-		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
-		f.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
-
-		// A longer grace period delays a pending removal.
-		f.releaseIPsOf("A")
-		f.wait(5 * time.Second)
-		f.gracePeriod = 20 * time.Second
-		f.configure()
-		f.wait(15*time.Second - time.Nanosecond)
-		f.expectEntries("t", "10.0.0.1", "10.0.0.2", "10.0.0.3")
-		f.wait(time.Nanosecond)
-		f.expectEntries("t", "10.0.0.2", "10.0.0.3")
-
-		// A shorter grace period that has already passed takes effect immediately.
-		f.releaseIPsOf("B")
-		f.wait(5 * time.Second)
-		f.gracePeriod = 2 * time.Second
-		f.configure()
-		synctest.Wait()
-		f.expectEntries("t", "10.0.0.3")
-
-		// Without targets, no sweeps run.
-		f.releaseIPsOf("C")
-		f.Configure(nil, f.gracePeriod, nil)
-		f.drainSweepTimes()
-		f.wait(time.Hour)
-		f.expectEntries("t", "10.0.0.3")
-		f.expectAtMostSweeps(0)
-
-		// The released IP is still tracked, and is scrubbed as soon as the target is back.
-		f.configure()
-		synctest.Wait()
-		f.expectNoEntries("t")
+		f.expectSweepTimes("5m0s", "10m0s")
 	})
 }
 

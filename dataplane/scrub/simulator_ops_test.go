@@ -641,13 +641,17 @@ func (sim *simulator) setTableError(o op) {
 	}
 }
 
-// reconfigureTarget toggles the mode of a target.
+// reconfigureTarget toggles the mode of a target. Like a reload, it replaces a running agent.
 func (sim *simulator) reconfigureTarget(o op) {
 	sim.targets = slices.Clone(sim.targets) // the agent still uses the old slice
 	target := &sim.targets[sim.tableIndex(o)]
 	target.Enforce = !target.Enforce
 	sim.tracef("table %s: enforce %v", target.Name, target.Enforce)
-	sim.configure()
+	if sim.agent != nil {
+		sim.saveJournal()
+		sim.killAgent()
+		sim.startAgent(startNormally)
+	}
 }
 
 // queueMidSweepOp queues a copy of o, with one of midSweepKinds, for a stage of a later sweep. The kind and the stage are

@@ -506,10 +506,13 @@ func (sim *simulator) startAgent(scenario int) {
 	sim.writeJournalFile(file)
 
 	agent, err := New(Options{
-		Cluster: sim,
-		Host:    sim.Host,
-		Journal: JournalDir(sim.dir),
-		BootID:  fmt.Sprint("boot", sim.boots),
+		Targets:     sim.targets,
+		GracePeriod: simGracePeriod,
+		Runtime:     sim.runtime(),
+		Cluster:     sim,
+		Host:        sim.Host,
+		Journal:     JournalDir(sim.dir),
+		BootID:      fmt.Sprint("boot", sim.boots),
 		Recorder: func() (func() error, error) {
 			if sim.recorderDown {
 				return nil, errors.New("log unavailable")
@@ -532,7 +535,6 @@ func (sim *simulator) startAgent(scenario int) {
 	sim.agent = agent
 	sim.model = restoreModel(sim.modelCheckpoint)
 	sim.informerCache = map[string]podip.Pod{}
-	sim.configure()
 	if !sim.apiDown {
 		sim.initialSync()
 	}
@@ -592,13 +594,6 @@ func (sim *simulator) killAgent() {
 	sim.agent = nil
 	sim.pendingEvents = nil
 	sim.watchLagging = false
-}
-
-// configure applies the simulator's targets and settings to the agent, if it is running.
-func (sim *simulator) configure() {
-	if sim.agent != nil {
-		sim.agent.Configure(sim.targets, simGracePeriod, sim.runtime())
-	}
 }
 
 // saveJournal saves the state of the agent and the model in memory, for the next startAgent. Like the real agent, it saves

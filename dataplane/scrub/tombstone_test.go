@@ -116,7 +116,7 @@ func (f *fixture) expectNoSets() {
 func (f *fixture) useSandbox(spec string) {
 	f.runtime = &fakeRuntime{}
 	f.runtime.setSandboxes(spec)
-	f.configure()
+	f.reload()
 }
 
 // routeWebIP adds a host route to webIP, as a CNI plugin does for a sandbox.
