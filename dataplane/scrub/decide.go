@@ -40,7 +40,6 @@ type Evidence struct {
 
 	Release    *podip.Release // release of the entry's IP; nil if none was observed
 	HeldUntil  time.Time      // the latest HeldUntil of all releases of the IP
-	BatchFull  bool           // the IP did not fit in this sweep
 	HasRuntime bool           // a container runtime is configured
 	// PeersRemovedAt is when a sweep last removed entries in which the IP is the peer; zero if unknown.
 	PeersRemovedAt time.Time
@@ -194,8 +193,6 @@ func Precheck(e Evidence) (verdict.Decision, bool) {
 		elapsed := e.Now.Sub(release.Since).Round(time.Second)
 		return verdict.Wait.Because(verdict.GracePeriodActive,
 			fmt.Sprintf("%s; %s of %s grace period elapsed", release.Describe(), elapsed, e.GracePeriod)), true
-	case e.BatchFull:
-		return verdict.Wait.Because(verdict.BatchFull, "deferred to the next sweep"), true
 	}
 	return verdict.Decision{}, false
 }

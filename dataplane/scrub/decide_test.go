@@ -369,21 +369,6 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.SandboxExists,
 		},
 		{
-			name:        "batch full",
-			change:      func(e *Evidence) { e.BatchFull = true },
-			wantVerdict: verdict.Wait,
-			wantReason:  verdict.BatchFull,
-		},
-		{
-			name: "batch full, not queried",
-			change: func(e *Evidence) {
-				e.BatchFull = true
-				e.Queried = false
-			},
-			wantVerdict: verdict.Wait,
-			wantReason:  verdict.BatchFull,
-		},
-		{
 			name:        "not queried",
 			change:      func(e *Evidence) { e.Queried = false },
 			wantVerdict: verdict.Keep,
@@ -667,12 +652,6 @@ func TestDecide(t *testing.T) {
 			if got.Message == "" {
 				t.Error("decision has no message")
 			}
-
-			// BatchFull must come from Precheck, so that no queries are made for an IP that is left for a later sweep.
-			_, decided := Precheck(e)
-			if !decided && e.Queried && got.Reason == verdict.BatchFull {
-				t.Error("expected Precheck to decide BatchFull")
-			}
 		})
 	}
 }
@@ -685,7 +664,6 @@ func TestDecideOrder(t *testing.T) {
 	e.Entry.Peer = true
 	e.Entry.Interface = existingInterface
 	e.Now = testutil.Epoch.Add(5 * time.Second)
-	e.BatchFull = true
 	e.Queried = false
 	e.QueryError = "injected error"
 	e.Claim = &Claim{Reason: verdict.IPInUse, Host: true, Owner: "host interface eth0"}
@@ -735,10 +713,6 @@ func TestDecideOrder(t *testing.T) {
 		{
 			wantReason: verdict.GracePeriodActive,
 			advance:    func() { e.Now = testutil.Epoch.Add(gracePeriod) },
-		},
-		{
-			wantReason: verdict.BatchFull,
-			advance:    func() { e.BatchFull = false },
 		},
 		{
 			wantReason: verdict.Unconfirmed, // the queries have not run
@@ -930,7 +904,7 @@ func referenceShouldRemove(e Evidence) bool {
 
 	gracePeriodEnded := !e.Now.Before(e.Release.Since.Add(e.GracePeriod))
 	containersStopped := !e.Now.Before(e.Release.NotBefore) || (e.HasRuntime && !e.SandboxMayExist)
-	if !gracePeriodEnded || !containersStopped || e.BatchFull {
+	if !gracePeriodEnded || !containersStopped {
 		return false
 	}
 
@@ -995,7 +969,6 @@ func randomEvidence(r *rand.Rand) Evidence {
 	e.Entry.Interface = pick[uint32](r, 0, existingInterface, deletedInterface) // 0 means that the entry has no interface
 	e.Tombstones = oneIn(2)
 	e.Now = timeWithin(60)
-	e.BatchFull = rarely()
 	e.Queried = !rarely()
 	e.Claim = pick(r,
 		nil, nil, nil, // no local owner

@@ -111,7 +111,7 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 			}
 		case dataplane.Deferred:
 			// The caller retries deferred entries and overwrites this decision, unless the agent stops first.
-			f.Decision = verdict.Wait.Because(verdict.BatchFull, "the agent stopped before the removal was attempted")
+			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "the agent stopped before the removal was attempted")
 			deferred = append(deferred, f)
 		case dataplane.Failed:
 			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: "+outcome.Err.Error())

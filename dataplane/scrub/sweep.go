@@ -169,7 +169,6 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 		Now:            cmp.Or(sw.confirmedAt, sw.now),
 		PeersRemovedAt: sw.peersRemovedAt[e.IP],
 		Release:        r,
-		BatchFull:      !sw.due[e.IP],
 		HasRuntime:     sw.runtime != nil,
 		Queried:        sw.queried,
 		QueryError:     sw.queryError,

@@ -32,10 +32,6 @@ var kernelHelp = HelpSection{
 			Meaning: "The grace period, which is ten minutes for host-local reservations, has not ended. Without `kernel.runtimeEndpoint`, a pod that was deleted while its containers ran also gets its termination grace period plus 30 seconds.",
 		},
 		{
-			Name: "BatchFull", Verdict: "Wait",
-			Meaning: "The sweep has reached its limit of IPs, so the entry waits for the next one.",
-		},
-		{
 			Name: "Unconfirmed", Verdict: "Keep",
 			Meaning: "A check failed, the removal could not be logged or recorded, or a starting pod might have the IP.",
 			Advice:  "Resolve the error in the message. The agent retries automatically.",

@@ -1,6 +1,6 @@
 package verdict
 
-// Kernel tables also use GracePeriodActive, BatchFull, Modified and Unconfirmed.
+// Kernel tables also use GracePeriodActive, Modified and Unconfirmed.
 
 // Reasons for releasing an IP or removing a kernel table entry.
 const (
