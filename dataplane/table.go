@@ -126,6 +126,18 @@ type TableError struct {
 
 func (e *TableError) Error() string { return string(e.State) + ": " + e.Message }
 
+// StateOf returns the state and message to report for the result of an operation on a table. An error that is not a
+// *TableError counts as Unavailable.
+func StateOf(err error) (v1alpha1.State, string) {
+	if err == nil {
+		return v1alpha1.OK, ""
+	}
+	if tableErr, ok := errors.AsType[*TableError](err); ok {
+		return tableErr.State, tableErr.Message
+	}
+	return v1alpha1.Unavailable, err.Error()
+}
+
 // Errorf returns a TableError with a formatted message. state is one of:
 //   - NotInstalled: the table does not exist, but may be created later.
 //   - Forbidden: the process lacks privileges.

@@ -83,10 +83,8 @@ func (c *Collector) Run(ctx context.Context) {
 		if ctx.Err() != nil && len(report.Findings) == 0 {
 			return
 		}
-		if tableErr, ok := errors.AsType[*dataplane.TableError](err); ok {
-			report.State, report.Message = tableErr.State, tableErr.Message
-		} else if err != nil {
-			report.State, report.Message = v1alpha1.Unavailable, err.Error()
+		if err != nil {
+			report.State, report.Message = dataplane.StateOf(err)
 		}
 		c.OnReports([]scrub.TargetReport{report}, time.Since(start))
 	}

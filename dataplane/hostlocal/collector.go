@@ -12,7 +12,6 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/internal/sleep"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -68,7 +67,7 @@ func (c *Collector) Run(ctx context.Context, onReports func([]scrub.TargetReport
 // Check reports the reservations that have no sandbox. If c.Enforce is set, it removes those that were also unused at
 // every check since now minus GracePeriod.
 func (c *Collector) Check(ctx context.Context, now time.Time) scrub.TargetReport {
-	report := scrub.TargetReport{Target: TargetName, State: v1alpha1.OK, SweptIPs: map[netip.Addr]bool{}}
+	report := scrub.TargetReport{Target: TargetName, SweptIPs: map[netip.Addr]bool{}}
 	previous := c.unusedSince
 	c.unusedSince = map[reservation]time.Time{}
 	for r := range previous {
@@ -83,9 +82,7 @@ func (c *Collector) Check(ctx context.Context, now time.Time) scrub.TargetReport
 			errs = append(errs, describeError(dir, err))
 		}
 	}
-	if err, failed := errors.AsType[*dataplane.TableError](dataplane.JoinErrors(errs)); failed {
-		report.State, report.Message = err.State, err.Message
-	}
+	report.State, report.Message = dataplane.StateOf(dataplane.JoinErrors(errs))
 
 	var releases []podip.Release
 	for _, f := range report.Findings {

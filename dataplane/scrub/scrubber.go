@@ -334,7 +334,7 @@ func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	maps.DeleteFunc(s.peersRemovedAt, func(_ netip.Addr, at time.Time) bool { return sw.now.Sub(at) > peerWindow })
 	for i := range sw.tables {
 		// The unread part of a table may hold any IP. A table that is not installed has no entries to miss.
-		if state, _ := sw.tables[i].state(); state != v1alpha1.OK && state != v1alpha1.NotInstalled {
+		if state, _ := dataplane.StateOf(sw.tables[i].err); state != v1alpha1.OK && state != v1alpha1.NotInstalled {
 			readFailed = true
 		}
 		for _, f := range reports[i].Findings {

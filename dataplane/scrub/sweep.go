@@ -3,14 +3,12 @@ package scrub
 import (
 	"cmp"
 	"context"
-	"errors"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -57,24 +55,13 @@ func (sw *sweep) readTables(ctx context.Context, targets []Target, filter *datap
 	}
 }
 
-func (t *tableScan) state() (v1alpha1.State, string) {
-	var tableErr *dataplane.TableError
-	switch {
-	case t.err == nil:
-		return v1alpha1.OK, ""
-	case errors.As(t.err, &tableErr):
-		return tableErr.State, tableErr.Message
-	}
-	return v1alpha1.Unavailable, t.err.Error()
-}
-
 // buildReports decides on every entry and returns one report per target, in the order of sw.tables.
 func (sw *sweep) buildReports() []TargetReport {
 	reports := make([]TargetReport, len(sw.tables))
 	for i := range sw.tables {
 		t := &sw.tables[i]
 		report := TargetReport{Target: t.target.Name, SweptIPs: sw.due}
-		report.State, report.Message = t.state()
+		report.State, report.Message = dataplane.StateOf(t.err)
 		for _, e := range t.entries {
 			decision, release := sw.decideEntry(&t.target, e)
 			finding := Finding{Entry: e, Decision: decision}
