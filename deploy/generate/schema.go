@@ -96,7 +96,6 @@ func valuesSchema() schema {
 		"gossip":             strictObject(schema{"existingSecret": str}),
 		"admissionPolicies":  strictObject(schema{"enabled": boolean}),
 		"logLevel":           enumSchema("debug", "info", "warn", "error"),
-		"bpfAccess":          enumSchema("Auto", "Never"),
 		"flowControl":        strictObject(schema{"enabled": boolean}),
 		"windows":            strictObject(schema{"enabled": boolean, "image": str}),
 		"resources":          object,

@@ -38,9 +38,6 @@ admissionPolicies:
   # Install ValidatingAdmissionPolicies that limit what a stolen agent token can do.
   enabled: true
 
-# Whether agents get CAP_BPF and the host's BPF file system: Auto or Never. Auto grants both if a target is a BPF map.
-bpfAccess: Auto
-
 flowControl:
   # Install a FlowSchema and a PriorityLevelConfiguration, so that the agents' requests cannot starve other clients.
   enabled: true

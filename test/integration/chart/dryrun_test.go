@@ -64,7 +64,6 @@ func dryRunChart(t *testing.T, s *apiserver.Server) {
 		{name: "optional features disabled", values: `
 admissionPolicies: {enabled: false}
 flowControl: {enabled: false}
-bpfAccess: Never
 tolerations: []
 resources: {}
 config: {report: {name: ""}, http: {debugAddress: "", metricsAddress: ""}, kernel: {}}`},

@@ -540,7 +540,6 @@ func TestCapabilities(t *testing.T) {
 		{name: "BPF maps", values: "config: {presets: [cilium]}", want: []corev1.Capability{"NET_ADMIN", "BPF"}},
 		{name: "default kernel tables", values: "config: {kernel: {}}", want: netAdmin},
 		{name: "conntrack disabled", values: "config: {kernel: {conntrack: {enabled: false}}}", want: netAdmin, noConntrack: true},
-		{name: "BPF access disabled", values: "config: {presets: [cilium]}\nbpfAccess: Never", want: netAdmin},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

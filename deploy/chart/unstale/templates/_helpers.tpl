@@ -89,7 +89,6 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- if $preset.kernel }}{{ $_ := set $settings "kernel" true }}{{ end -}}
 {{- if $preset.bpf }}{{ $_ := set $settings "bpf" true }}{{ end -}}
 {{- end -}}
-{{- if eq .Values.bpfAccess "Never" }}{{ $_ := set $settings "bpf" false }}{{ end -}}
 {{- /* A custom target replaces a preset target of the same name. */ -}}
 {{- $customNames := list -}}
 {{- range concat ($config.entries | default list) ($config.objects | default list) (($config.kernel).ipsets | default list) (($config.kernel).bpfMaps | default list) -}}
