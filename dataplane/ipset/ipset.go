@@ -69,7 +69,6 @@ const (
 	ipsetAttrProtocol = 1 // command attributes
 	ipsetAttrSetName  = 2
 	ipsetAttrTypeName = 3
-	ipsetAttrFamily   = 5
 	ipsetAttrFlags    = 6
 	ipsetAttrData     = 7
 	ipsetAttrADT      = 8
