@@ -126,7 +126,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	}
 	targetNames := cfg.targetNames()
 	a.config.Store(cfg)
-	a.metrics.SetConfig(cfg.generation, targetNames, cfg.SweepInterval.Duration)
+	a.metrics.SetConfig(targetNames, cfg.SweepInterval.Duration)
 	a.setConfigError(nil)
 	a.setPhase(phaseRunning)
 

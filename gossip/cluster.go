@@ -36,7 +36,6 @@ type Cluster struct {
 	inflight chan struct{} // semaphore for inbound requests
 
 	lastConflict atomic.Int64 // when another address last claimed the local name, in Unix nanoseconds
-	stats        counters
 
 	mu      sync.Mutex // guards the fields below
 	meta    Metadata

@@ -25,12 +25,11 @@ const (
 )
 
 // enqueueTask schedules f to run outside memberlist's lock. It never blocks, and drops f if the queue is full. Tasks
-// only log and count problems, so a dropped task is counted as a dropped log line.
+// only log and count problems.
 func (c *Cluster) enqueueTask(f func()) {
 	select {
 	case c.tasks <- f:
 	default:
-		c.stats.droppedLogs.Add(1)
 	}
 }
 
@@ -94,7 +93,6 @@ func (c *Cluster) recordRejected(from net.Addr, err error) {
 		case errors.Is(err, transport.ErrWrongLabel):
 			c.problems.record(ClusterMismatch, from.String())
 		default:
-			c.stats.invalid.Add(1)
 			if c.problems.allowLog("rejected") {
 				c.log.Info("rejected invalid gossip message", zap.Stringer("from", from), zap.Error(err))
 			}

@@ -111,7 +111,6 @@ func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 			continue
 		}
 		joined = append(joined, address.String())
-		c.stats.rejoins.Add(1)
 		c.log.Info("joined a peer", zap.Stringer("peer", address), zap.Int("members", c.cache.liveCount()))
 	}
 

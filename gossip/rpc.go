@@ -80,10 +80,8 @@ func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 	}
 
 	if err := c.sendRequest(ctx, to, member.Address, method, payload); err != nil {
-		c.stats.failed.Add(1)
 		return fmt.Errorf("request to %s: %w", to, err)
 	}
-	c.stats.sent.Add(1)
 	return nil
 }
 
@@ -165,7 +163,6 @@ func (c *Cluster) handleMessage(data []byte) {
 		err = json.Unmarshal(data, &m)
 	}
 	if err != nil || m.Version != messageVersion || m.From == "" {
-		c.stats.invalid.Add(1)
 		c.enqueueTask(func() {
 			if c.problems.allowLog("invalid message") {
 				c.log.Warn("failed to decode gossip message", zap.Int("bytes", size), zap.Int("version", m.Version), zap.Error(err))
@@ -182,8 +179,7 @@ func (c *Cluster) handleMessage(data []byte) {
 	select {
 	case c.inflight <- struct{}{}: // released by sendResponse
 		c.handleRequest(m, func(handlerErr error) { c.sendResponse(m, handlerErr) })
-	default:
-		c.stats.rejected.Add(1)
+	default: // the requester times out
 	}
 }
 
@@ -207,15 +203,12 @@ func (c *Cluster) handleRequest(m message, respond func(error)) {
 	handler := c.handlers[m.Method]
 	switch {
 	case m.To != c.config.Name:
-		c.stats.rejected.Add(1)
 		respond(errors.New("address belongs to another member"))
 	case m.Method == pingMethod:
 		respond(nil)
 	case handler == nil:
-		c.stats.rejected.Add(1)
 		respond(fmt.Errorf("unknown method %.50q", m.Method))
 	default:
-		c.stats.received.Add(1)
 		handler(Request{From: m.From, Incarnation: m.Incarnation, Payload: m.Payload}, respond)
 	}
 }

@@ -3,10 +3,10 @@ package gossip
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -80,15 +80,6 @@ func TestCall(t *testing.T) {
 		if !slices.Equal(handled, wantHandled) {
 			t.Errorf("got requests %+v, want %+v", handled, wantHandled)
 		}
-		// b handled three requests for "test" and two for "fail", and rejected the unknown method.
-		if got := b.Stats(); got.Received != 5 || got.Rejected != 1 || got.Invalid != 0 {
-			t.Errorf("got recipient stats %+v, want 5 received, 1 rejected and 0 invalid", got)
-		}
-		// Sent counts a's two successful requests. Failed counts the two handler errors, the oversized payload and the
-		// unknown method. The request to the unknown member does not count, because Call never tried to send it.
-		if got := a.Stats(); got.Sent != 2 || got.Failed != 4 {
-			t.Errorf("got sender stats %+v, want 2 sent and 4 failed", got)
-		}
 
 		// The recipient's IP was reassigned to another member.
 		err := a.sendRequest(t.Context(), "c", b.Address(), "test", "")
@@ -110,9 +101,6 @@ func TestNoResponse(t *testing.T) {
 		if err := a.Call(t.Context(), "b", "test", ""); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v, want DeadlineExceeded", err)
 		}
-		if got := b.Stats(); got.Received != 0 || got.Rejected != 1 {
-			t.Errorf("got recipient stats %+v, want 0 received and 1 rejected", got)
-		}
 
 		// A canceled context ends the wait.
 		ctx, cancel := context.WithCancel(t.Context())
@@ -128,12 +116,18 @@ func TestNoResponse(t *testing.T) {
 	})
 }
 
-// TestInvalidMessages verifies that a member counts invalid messages, ignores a response to a request that it never sent,
-// and keeps serving requests afterward.
+// TestInvalidMessages verifies that a member handles no invalid request, ignores a response to a request that it never
+// sent, and keeps serving requests afterward.
 func TestInvalidMessages(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
+		var handled atomic.Int64
 		a := f.start(f.newConfig("a"))
-		b := f.start(f.newConfig("b"), handleTestMethod)
+		b := f.start(f.newConfig("b"), func(c *Cluster) {
+			c.Handle("test", func(_ Request, respond func(error)) {
+				handled.Add(1)
+				respond(nil)
+			})
+		})
 		waitForMembers(t, "a b", a, b)
 		list, err := a.getMemberlist()
 		if err != nil {
@@ -141,23 +135,24 @@ func TestInvalidMessages(t *testing.T) {
 		}
 		recipient := &memberlist.Node{Name: "b", Addr: b.Address().Addr().AsSlice(), Port: b.Address().Port()}
 
-		invalid := []string{
-			"nonsense",                 // not JSON
-			`{"version":2,"from":"a"}`, // unknown version
-			`{"version":1}`,            // no sender
-			`{"version":1,"from":"a","payload":"` + strings.Repeat("x", maxMessageSize) + `"}`, // too large
-		}
-		const unsolicitedResponse = `{"version":1,"id":1,"from":"a","to":"b"}`
-		for _, data := range append(invalid, unsolicitedResponse) {
+		const request = `"to":"b","method":"test"}`
+		for _, data := range []string{
+			"nonsense",                           // not JSON
+			`{"version":2,"from":"a",` + request, // unknown version
+			`{"version":1,` + request,            // no sender
+			`{"version":1,"from":"a","payload":"` + strings.Repeat("x", maxMessageSize) + `",` + request, // too large
+			`{"version":1,"id":1,"from":"a","to":"b"}`,                                                   // unsolicited response
+			`{"version":1,"from":"a",` + request,                                                         // valid
+		} {
 			if err := list.SendReliable(recipient, []byte(data)); err != nil {
 				t.Fatal(err)
 			}
 		}
 
-		eventually(t, func() (bool, string) {
-			got := b.Stats()
-			return got.Invalid == int64(len(invalid)), fmt.Sprintf("%+v", got)
-		})
+		time.Sleep(time.Second)
+		if got := handled.Load(); got != 1 {
+			t.Errorf("handled %d requests, want only the valid one", got)
+		}
 		if err := a.Call(t.Context(), "b", "test", ""); err != nil {
 			t.Error(err)
 		}

@@ -23,10 +23,10 @@ type Metrics struct {
 	registry *prometheus.Registry
 	targets  []string // the targets in the last call to SetConfig
 
-	sweeps, decisions, removed, reloads, recoveries, refusals, requests *prometheus.CounterVec
-	intervals, entries                                                  *prometheus.GaugeVec
-	generation, reloadSuccessful, owned                                 prometheus.Gauge
-	durations                                                           *prometheus.HistogramVec
+	sweeps, decisions, removed, recoveries, refusals, requests *prometheus.CounterVec
+	intervals, entries                                         *prometheus.GaugeVec
+	reloadSuccessful, owned                                    prometheus.Gauge
+	durations                                                  *prometheus.HistogramVec
 }
 
 // NewMetrics creates a registry with the agent's metrics and the Go runtime and process metrics. The version becomes a
@@ -59,9 +59,6 @@ func NewMetrics(version string) *Metrics {
 		removed: counterVec("unstale_removed_entries_total",
 			"Number of entries and objects removed by this agent.",
 			"target"),
-		reloads: counterVec("unstale_config_reloads_total",
-			"Number of attempts to apply a new configuration, by result: success or failure.",
-			"result"),
 		recoveries: counterVec("unstale_node_recovery_actions_total",
 			"Number of Nodes tainted, untainted or deleted by this agent.",
 			"action"),
@@ -69,8 +66,8 @@ func NewMetrics(version string) *Metrics {
 			"Number of times a safety check blocked the recovery of a Node. A blocked Node is counted when the reason changes, and then once an hour.",
 			"reason"),
 		requests: counterVec("unstale_api_requests_total",
-			"Number of API requests, by verb and status code. The code is none if there was no response.",
-			"verb", "code"),
+			"Number of API requests, by HTTP method and status code. The code is none if there was no response.",
+			"method", "code"),
 
 		intervals: gaugeVec("unstale_sweep_interval_seconds",
 			"Configured sweepInterval. Every agent exports it for every target.",
@@ -79,8 +76,6 @@ func NewMetrics(version string) *Metrics {
 			"Number of entries and objects in the resources that this agent owns, by class: Live, Stale, Blocked or Unverified.",
 			"target", "class"),
 
-		generation: gauge("unstale_config_generation",
-			"Number of configurations that this process has applied."),
 		reloadSuccessful: gauge("unstale_config_last_reload_successful",
 			"Whether the current configuration file is in use (1) or was rejected (0)."),
 		owned: gauge("unstale_owned_resources",
@@ -97,10 +92,6 @@ func NewMetrics(version string) *Metrics {
 		"A metric with a constant value of 1, labeled by the version of the agent.",
 		"version")
 	buildInfo.WithLabelValues(version).Set(1)
-
-	// Initialize both series, so that the first failure is an increase.
-	m.reloads.WithLabelValues("success")
-	m.reloads.WithLabelValues("failure")
 	return m
 }
 
@@ -135,10 +126,8 @@ func (m *Metrics) Handler() http.Handler {
 // SetConfig records a successful reload. It initializes the series of each configured target, and deletes the series of
 // targets that are no longer configured. Every agent exports series for every target, so that an alert can detect when
 // no agent sweeps a target.
-func (m *Metrics) SetConfig(generation int64, targets []string, interval time.Duration) {
-	m.reloads.WithLabelValues("success").Inc()
+func (m *Metrics) SetConfig(targets []string, interval time.Duration) {
 	m.SetConfigError(nil)
-	m.generation.Set(float64(generation))
 
 	formerTargets := sets.New(m.targets...).Delete(targets...)
 	for target := range formerTargets {
@@ -157,12 +146,8 @@ func (m *Metrics) SetConfig(generation int64, targets []string, interval time.Du
 	m.targets = targets
 }
 
-// SetConfigError records whether the configuration file is in use. A non-nil err means that the file was rejected. Each
-// call with an error counts as a failed reload.
+// SetConfigError records whether the configuration file is in use. A non-nil err means that the file was rejected.
 func (m *Metrics) SetConfigError(err error) {
-	if err != nil {
-		m.reloads.WithLabelValues("failure").Inc()
-	}
 	m.reloadSuccessful.Set(boolToFloat(err == nil))
 }
 

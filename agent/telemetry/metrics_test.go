@@ -72,7 +72,7 @@ func newReport(target string) *status.TargetReport {
 
 // testStats has a different value for each counter, so that the golden file shows which field a sample comes from.
 var testStats = gossip.Stats{
-	Members: 5, Sent: 1, Failed: 2, Received: 3, Invalid: 5, Rejected: 6, DroppedLogs: 7, Rejoins: 8, Health: 9,
+	Members:  5,
 	Problems: map[gossip.Problem]int64{gossip.KeyMismatch: 10, gossip.UDPBlocked: 0},
 }
 
@@ -110,11 +110,11 @@ func newPopulatedMetrics() *Metrics {
 	m.observeSweep(&status.TargetReport{Target: "nri", Result: v1alpha1.Result{State: status.Unavailable}}, time.Hour)
 
 	// Reloads, node recovery and API requests.
-	m.SetConfig(3, []string{"nri"}, 5*time.Minute)
+	m.SetConfig([]string{"nri"}, 5*time.Minute)
 	m.SetConfigError(errors.New("bad"))
 	m.recoveries.WithLabelValues("Taint").Inc()
 	m.refusals.WithLabelValues("ControlPlane").Inc()
-	m.requests.WithLabelValues("get", "200").Inc()
+	m.requests.WithLabelValues("GET", "200").Inc()
 	return m
 }
 
@@ -176,12 +176,7 @@ func TestCountersAccumulate(t *testing.T) {
 		`unstale_decisions_total{reason="GracePeriodActive",target="nri",verdict="Wait"} 2`,
 		`unstale_decisions_total{reason="NodeNotFound",target="nri",verdict="Remove"} 6`)
 
-	// Both reload counters start at zero, and applying a configuration counts as a success.
-	assertSamples(t, m, "unstale_config_reloads_total",
-		`unstale_config_reloads_total{result="failure"} 0`, `unstale_config_reloads_total{result="success"} 0`)
-	m.SetConfig(1, nil, time.Minute)
-	assertSamples(t, m, "unstale_config_reloads_total",
-		`unstale_config_reloads_total{result="failure"} 0`, `unstale_config_reloads_total{result="success"} 1`)
+	m.SetConfig(nil, time.Minute)
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
 
 	// The gauge is 0 only while the file is rejected.
@@ -198,7 +193,7 @@ func TestTargetSeries(t *testing.T) {
 	r := newTestRecorder(m, nil)
 
 	// Configuring a target creates its sweep counter before any sweep.
-	m.SetConfig(1, []string{"nri", "nfd"}, time.Minute)
+	m.SetConfig([]string{"nri", "nfd"}, time.Minute)
 	assertSamples(t, m, "unstale_sweeps_total",
 		`unstale_sweeps_total{state="OK",target="nfd"} 0`,
 		`unstale_sweeps_total{state="OK",target="nri"} 0`)
@@ -222,7 +217,7 @@ func TestTargetSeries(t *testing.T) {
 		`unstale_entries{class="Unverified",target="nfd"} 1`)
 
 	// Removing nri from the configuration deletes the remaining nri series. The nfd series stay.
-	m.SetConfig(2, []string{"nfd"}, time.Minute)
+	m.SetConfig([]string{"nfd"}, time.Minute)
 	text := scrape(t, m)
 	if strings.Contains(text, `target="nri"`) {
 		t.Errorf("series of the removed target remain:\n%s", text)
@@ -241,7 +236,7 @@ type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// TestAPIRequestsAreCounted verifies that requests are counted by RBAC verb and status code. If a request gets no
+// TestAPIRequestsAreCounted verifies that requests are counted by HTTP method and status code. If a request gets no
 // response, the caller must receive the original error.
 func TestAPIRequestsAreCounted(t *testing.T) {
 	// DELETE requests fail without a response. All others get the status code 418.
@@ -254,38 +249,15 @@ func TestAPIRequestsAreCounted(t *testing.T) {
 		return &http.Response{StatusCode: http.StatusTeapot}, nil
 	}))
 
-	for _, request := range []struct{ method, url string }{
-		// These count as get.
-		{method: http.MethodGet, url: "/api/v1/nodes/n1"},
-		{method: http.MethodGet, url: "/api/v1/namespaces/ns"},
-		{method: http.MethodGet, url: "/apis/example.com/v1/things/one/status"},
-		{method: http.MethodGet, url: "/apis/example.com/v1"},
-		{method: http.MethodGet, url: "/version"},
-		// These count as list.
-		{method: http.MethodGet, url: "/api/v1/nodes"},
-		{method: http.MethodGet, url: "/api/v1/namespaces"},
-		{method: http.MethodGet, url: "/api/v1/namespaces/ns/pods"},
-		{method: http.MethodGet, url: "/apis/example.com/v1/things"},
-		{method: http.MethodGet, url: "/apis/example.com/v1/namespaces/ns/things"},
-		// Each of the other verbs has one request.
-		{method: http.MethodGet, url: "/api/v1/nodes?watch=1"},
-		{method: http.MethodPost, url: "/a"},
-		{method: http.MethodPut, url: "/a"},
-		{method: http.MethodPatch, url: "/a"},
-		{method: http.MethodDelete, url: "/a"},
-	} {
-		_, err := transport.RoundTrip(httptest.NewRequest(request.method, request.url, nil))
-		if request.method == http.MethodDelete && !errors.Is(err, failure) {
+	for _, method := range []string{http.MethodGet, http.MethodGet, http.MethodPatch, http.MethodDelete} {
+		_, err := transport.RoundTrip(httptest.NewRequest(method, "/api/v1/nodes", nil))
+		if method == http.MethodDelete && !errors.Is(err, failure) {
 			t.Errorf("got error %v, want %v", err, failure)
 		}
 	}
 
 	assertSamples(t, m, "unstale_api_requests_total",
-		`unstale_api_requests_total{code="418",verb="create"} 1`,
-		`unstale_api_requests_total{code="418",verb="get"} 5`,
-		`unstale_api_requests_total{code="418",verb="list"} 5`,
-		`unstale_api_requests_total{code="418",verb="patch"} 1`,
-		`unstale_api_requests_total{code="418",verb="update"} 1`,
-		`unstale_api_requests_total{code="418",verb="watch"} 1`,
-		`unstale_api_requests_total{code="none",verb="delete"} 1`)
+		`unstale_api_requests_total{code="418",method="GET"} 2`,
+		`unstale_api_requests_total{code="418",method="PATCH"} 1`,
+		`unstale_api_requests_total{code="none",method="DELETE"} 1`)
 }

@@ -103,7 +103,13 @@ func (a *agent) writeConfig(m mode, preset string) {
 func (a *agent) reloadConfig(m mode, preset string) {
 	a.t.Helper()
 	a.writeConfig(m, preset)
-	a.waitForMetric("unstale_config_generation", 2)
+	apiserver.Eventually(a.t, "the reload", func() error {
+		body, err := a.getURL(debugURL + "/status")
+		if err == nil && !bytes.Contains(body, []byte(`"generation": 2,`)) {
+			return fmt.Errorf("got the status %s, want generation 2", body)
+		}
+		return err
+	})
 }
 
 // startProcess starts the agent in the node's network namespace.
