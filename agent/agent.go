@@ -322,7 +322,7 @@ func (a *Agent) waitForClusterUID(ctx context.Context) (types.UID, bool) {
 
 // newCluster creates this agent's gossip member. Members with different labels reject each other.
 func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, error) {
-	bind, advertise, err := gossipAddresses(cfg, a.opts.API.Host, os.Getenv)
+	bind, advertise, err := gossipAddresses(cfg, os.Getenv(hostIPEnv))
 	if err != nil {
 		return nil, err
 	}

@@ -8,10 +8,8 @@ import (
 )
 
 // TestGossipAddresses verifies the addresses that gossip binds and advertises, for each combination of configured
-// addresses and HOST_IP. The API server is on loopback, so the route to it never yields a usable address. A loopback IP
-// is accepted only if it is set explicitly.
+// addresses and HOST_IP.
 func TestGossipAddresses(t *testing.T) {
-	const loopbackServer = "https://127.0.0.1:6443" // other nodes cannot reach a loopback address
 	for name, test := range map[string]struct {
 		bind, advertise, hostIP string
 		wantBind, wantAdvertise string
@@ -70,18 +68,18 @@ func TestGossipAddresses(t *testing.T) {
 		},
 		"invalid HOST_IP": {
 			hostIP:    "node-1",
-			wantError: `HOST_IP must hold this node's IP address, got "node-1"`,
+			wantError: `HOST_IP (now "node-1")`,
 		},
 		"wildcard HOST_IP": {
 			hostIP:    "0.0.0.0",
-			wantError: "HOST_IP must hold this node's IP address",
+			wantError: `HOST_IP (now "0.0.0.0")`,
 		},
-		"loopback route": {
+		"no address": {
 			wantError: "set gossip.bindAddress or the environment variable HOST_IP",
 		},
-		"wildcard with loopback route": {
+		"wildcard without HOST_IP": {
 			bind:      "0.0.0.0",
-			wantError: "over loopback (" + loopbackServer + ")",
+			wantError: "no address for gossip",
 		},
 		"unused HOST_IP is ignored": {
 			bind:          "192.0.2.1",
@@ -91,15 +89,9 @@ func TestGossipAddresses(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			getenv := func(name string) string {
-				if name == "HOST_IP" {
-					return test.hostIP
-				}
-				return ""
-			}
 			cfg := config.Gossip{BindAddress: test.bind, AdvertiseAddress: test.advertise}
 
-			bind, advertise, err := gossipAddresses(cfg, loopbackServer, getenv)
+			bind, advertise, err := gossipAddresses(cfg, test.hostIP)
 			if test.wantError != "" {
 				if err == nil || !strings.Contains(err.Error(), test.wantError) {
 					t.Errorf("got the error %v, want one with %q", err, test.wantError)
@@ -119,32 +111,6 @@ func TestFamilyOf(t *testing.T) {
 	for ip, want := range map[string]string{"192.0.2.1": "IPv4", "::ffff:192.0.2.1": "IPv4", "2001:db8::1": "IPv6"} {
 		if got := familyOf(ip); string(got) != want {
 			t.Errorf("familyOf(%s) = %s, want %s", ip, got, want)
-		}
-	}
-}
-
-// TestRouteAddress verifies that routeAddress accepts each form of an API server address in a kubeconfig, and that its
-// errors name the address.
-func TestRouteAddress(t *testing.T) {
-	valid := []string{
-		"https://127.0.0.1:6443",
-		"127.0.0.1",
-		"127.0.0.1:6443",
-		"https://127.0.0.1/cluster/a",
-		"http://127.0.0.1:8080",
-	}
-	for _, server := range valid {
-		ip, err := routeAddress(server)
-		if err != nil || ip.String() != "127.0.0.1" {
-			t.Errorf("%s: got %s and the error %v, want 127.0.0.1", server, ip, err)
-		}
-	}
-
-	invalid := []string{"https://a b", "https://name.invalid:6443"}
-	for _, server := range invalid {
-		ip, err := routeAddress(server)
-		if err == nil || !strings.Contains(err.Error(), server) {
-			t.Errorf("%s: got %s and the error %v, want one that names it", server, ip, err)
 		}
 	}
 }

@@ -61,8 +61,7 @@ type SweepReportReference struct {
 
 // Gossip configures discovery and communication between agents. Changes take effect when the agent restarts.
 type Gossip struct {
-	// BindAddress is the IP to listen on. Defaults to $HOST_IP, or else to the source IP of the route to the API
-	// server.
+	// BindAddress is the IP to listen on. Defaults to $HOST_IP.
 	BindAddress string `json:"bindAddress"`
 	// AdvertiseAddress is the IP at which other agents reach this one. Defaults to BindAddress or, if that is a
 	// wildcard, to its default.
