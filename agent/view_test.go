@@ -61,7 +61,7 @@ func TestDebugEndpoint(t *testing.T) {
 		// Handlers must also work during startup and shutdown.
 		handler := newDebugHandler(a.agent)
 		getAll := func() {
-			for _, path := range []string{"status", "members", "owners", "targets", "released-ips", "recovery", "config"} {
+			for _, path := range []string{"status", "members", "owners", "targets", "released-ips", "config"} {
 				serveGet(t, handler, "/debug/"+path)
 			}
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"net/netip"
 	"time"
 
@@ -65,14 +64,8 @@ const (
 
 func (cfg *Config) validate() error {
 	var errs []error
-	if cfg.Name == "" || len(cfg.Name) > maxNameLength {
-		errs = append(errs, fmt.Errorf("gossip: member name has %d bytes, must have 1 to %d", len(cfg.Name), maxNameLength))
-	}
 	if cfg.Label == "" {
 		errs = append(errs, errors.New("gossip: label is required"))
-	}
-	if cfg.Role != RoleAgent && cfg.Role != RolePruner {
-		errs = append(errs, errors.New("gossip: role is required"))
 	}
 	// Report one address at most, because AdvertiseAddress is often a copy of BindAddress.
 	if _, err := netip.ParseAddr(cfg.BindAddress); err != nil {
@@ -81,9 +74,6 @@ func (cfg *Config) validate() error {
 		errs = append(errs, fmt.Errorf("gossip: advertiseAddress: %q is not an IP address", cfg.AdvertiseAddress))
 	} else if ip.IsUnspecified() {
 		errs = append(errs, fmt.Errorf("gossip: advertiseAddress: peers cannot reach %s; set it to an address of this host", ip))
-	}
-	if cfg.Port < 0 || cfg.Port > math.MaxUint16 {
-		errs = append(errs, fmt.Errorf("gossip: port: %d is not a valid port", cfg.Port))
 	}
 	if cfg.KeyFile == "" && !cfg.Insecure {
 		errs = append(errs, fmt.Errorf("gossip: %w", errNoKeyFile))

@@ -11,9 +11,7 @@ func TestConfig(t *testing.T) {
 		wantErr string // substring; empty for no error
 	}{
 		{name: "valid", change: func(*Config) {}},
-		{name: "no name", change: func(c *Config) { c.Name = "" }, wantErr: "member name"},
 		{name: "label is required", change: func(c *Config) { c.Label = "" }, wantErr: "label is required"},
-		{name: "role is required", change: func(c *Config) { c.Role = RoleUnknown }, wantErr: "role is required"},
 		{
 			name:    "hostname as bind address",
 			change:  func(c *Config) { c.BindAddress = "localhost" },
@@ -24,7 +22,6 @@ func TestConfig(t *testing.T) {
 			change:  func(c *Config) { c.BindAddress = "0.0.0.0" },
 			wantErr: "peers cannot reach 0.0.0.0",
 		},
-		{name: "invalid port", change: func(c *Config) { c.Port = 65536 }, wantErr: "65536 is not a valid port"},
 		{name: "no key", change: func(c *Config) { c.Insecure = false }, wantErr: "unstale keygen"},
 		{
 			name:    "no key file",
@@ -34,10 +31,10 @@ func TestConfig(t *testing.T) {
 		{
 			name: "multiple errors",
 			change: func(c *Config) {
-				c.Name = ""
-				c.Role = RoleUnknown
+				c.Label = ""
+				c.Insecure = false
 			},
-			wantErr: "role is required", // validation continues after the error about the name
+			wantErr: "unstale keygen", // validation continues after the error about the label
 		},
 	}
 	for _, test := range tests {

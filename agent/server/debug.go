@@ -10,7 +10,6 @@ import (
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -55,16 +54,11 @@ func registerDebugAPI(mux *http.ServeMux, v *View) {
 	owners := func(q Query) ([]Owner, int) {
 		return filterItems(v.Owners(), q.Limit, func(o *Owner) bool { return matches(q.Target, o.Target) && matches(q.Key, o.Key) })
 	}
-	recovery := func(q Query) ([]Target, int) {
-		q.Target = noderecovery.Target
-		return v.listTargets(q)
-	}
 	configs := func(Query) ([]*config.Config, int) { return []*config.Config{v.Config()}, 0 }
 
 	mux.Handle("/debug/members", newListHandler(v, "Members", members, maxItems, "key", "limit"))
 	mux.Handle("/debug/owners", newListHandler(v, "Owners", owners, maxItems, "target", "key", "limit"))
 	mux.Handle("/debug/targets", newListHandler(v, "Targets", v.listTargets, maxItems, allParameters...))
-	mux.Handle("/debug/recovery", newListHandler(v, "Recovery", recovery, maxItems, "key", "reason", "limit"))
 	mux.Handle("/debug/released-ips", newListHandler(v, "ReleasedIPs", v.listReleasedIPs, maxItems, allParameters...))
 	mux.Handle("/debug/decisions", newListHandler(v, "Decisions", v.Decisions.Find, maxDecisions, allParameters...))
 	mux.Handle("/debug/config", newListHandler(v, "Config", configs, 1))

@@ -23,7 +23,7 @@ import (
 )
 
 // debugEndpoints lists the paths under /debug/.
-var debugEndpoints = []string{"status", "members", "owners", "targets", "released-ips", "recovery", "decisions", "config"}
+var debugEndpoints = []string{"status", "members", "owners", "targets", "released-ips", "decisions", "config"}
 
 // newEmptyView returns the View of an agent that has no members, targets or decisions.
 func newEmptyView(node string) *View {
@@ -327,8 +327,8 @@ func TestDebugFilters(t *testing.T) {
 		{path: "targets?limit=1", want: []string{`"n7"`, `"more": 2`, "nodeRecovery"}, unwanted: []string{`"n8"`}},
 		{path: "targets?target=missing", want: []string{noItems}},
 
-		{path: "recovery?key=n9", want: []string{"BelowThreshold"}},
-		{path: "recovery?reason=GracePeriodActive", want: []string{noItems}},
+		{path: "targets?target=nodeRecovery&key=n9", want: []string{"BelowThreshold"}},
+		{path: "targets?target=nodeRecovery&reason=GracePeriodActive", want: []string{noItems}},
 
 		// The pod web-1 released 10.0.0.1, which has results from the table npm-pods. The IP of web-2 is listed first, and
 		// has no results yet.

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"strings"
 	"time"
 )
 
@@ -11,12 +10,10 @@ type memberSection struct {
 	Rows            truncated[memberRow] // members with a warning, or those that match the search
 	Names           truncated[memberRow] // live members
 	Expanded        bool                 // whether Names is visible by default
-	Domain          string               // DNS suffix of all names, which ShortName omits
 }
 
 type memberRow struct {
 	Member
-	ShortName  string
 	Warning    string // empty if the member is healthy
 	DepartedAt timestamp
 }
@@ -34,12 +31,10 @@ func newMemberSection(members []Member, term searchTerm, now time.Time) memberSe
 		}
 	}
 
-	domain := commonDomain(members)
 	var tableRows, aliveRows []memberRow
 	for _, m := range members {
 		row := memberRow{
 			Member:     m,
-			ShortName:  strings.TrimSuffix(m.Name, domain),
 			DepartedAt: timestamp{time: m.Since, now: now},
 		}
 		switch {
@@ -66,23 +61,5 @@ func newMemberSection(members []Member, term searchTerm, now time.Time) memberSe
 		Rows:     truncate(tableRows, term.rowLimit(maxMemberRows)),
 		Names:    truncate(aliveRows, maxMemberNames),
 		Expanded: alive <= maxExpandedNames,
-		Domain:   domain,
 	}
-}
-
-// commonDomain returns the domain that two or more members all share, such as ".ec2.internal", or "".
-func commonDomain(members []Member) string {
-	if len(members) < 2 {
-		return ""
-	}
-	_, domain, ok := strings.Cut(members[0].Name, ".")
-	if !ok {
-		return ""
-	}
-	for _, m := range members {
-		if !strings.HasSuffix(m.Name, "."+domain) {
-			return ""
-		}
-	}
-	return "." + domain
 }

@@ -693,24 +693,3 @@ func TestTimestampString(t *testing.T) {
 		}
 	}
 }
-
-// TestCommonDomain verifies the DNS suffix that the page omits from the names of members. Each case lists the names,
-// separated by spaces.
-func TestCommonDomain(t *testing.T) {
-	for names, want := range map[string]string{
-		"a.zone.example b.zone.example": ".zone.example",
-		"a.one.example b.two.example":   "",
-		"a b":                           "",
-		"a.example b":                   "",
-		"a.example":                     "", // a single name is shown in full
-		"10.0.0.1 10.0.0.2":             "", // these share a prefix, not a suffix
-	} {
-		var members []Member
-		for name := range strings.FieldsSeq(names) {
-			members = append(members, Member{Name: name})
-		}
-		if got := commonDomain(members); got != want {
-			t.Errorf("commonDomain(%s) = %q, want %q", names, got, want)
-		}
-	}
-}

@@ -214,11 +214,7 @@ func schemaForStruct(t reflect.Type) schema {
 		if field.Anonymous {
 			continue // its fields are listed next
 		}
-		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		switch {
-		case field.Anonymous:
-			maps.Copy(properties, schemaForType(field.Type)["properties"].(schema))
-		case name != "-":
+		if name, _, _ := strings.Cut(field.Tag.Get("json"), ","); name != "-" {
 			properties[name] = schemaForType(field.Type)
 		}
 	}
