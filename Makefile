@@ -139,7 +139,7 @@ test-windows: controlplane ## Run the Windows tests under Wine
 	trap 'wineserver --kill || true' EXIT; wineserver --persistent || true; wine cmd /c exit >/dev/null 2>&1 </dev/null; \
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
 	GOOS=windows go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/scrub ./gossip/...; \
-	GOOS=windows go test $$overlay -exec wine -run '^Test(Service|Load|Reload|ValidationAccepts|Kernel(Targets|Tables|Defaults))' $(ARGS) ./agent ./agent/config ./cmd/unstale/app; \
+	GOOS=windows go test $$overlay -exec wine -run '^Test(Load|Reload|ValidationAccepts|Kernel(Targets|Tables|Defaults))' $(ARGS) ./agent ./agent/config; \
 	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" $(CONTROLPLANE) go test -count=1 -tags=wine $(ARGS) ./test/integration/windows
 
 test-release: ## Build the release twice and verify that it is reproducible

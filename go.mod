@@ -25,7 +25,6 @@ require (
 	google.golang.org/grpc v1.82.1 // CRI client; the build tag grpcnotrace saves 7 MB
 	google.golang.org/protobuf v1.36.12 // skips the unused fields of pods and Nodes
 	gopkg.in/evanphx/json-patch.v4 v4.13.0 // merge patches for the SweepReport
-	gopkg.in/natefinch/lumberjack.v2 v2.2.1 // rotates --log-file
 	k8s.io/api v0.37.2
 	k8s.io/apimachinery v0.37.2
 	k8s.io/client-go v0.37.2

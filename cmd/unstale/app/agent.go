@@ -23,7 +23,6 @@ type agentOptions struct {
 	role       string
 	logFormat  string
 	logLevel   string
-	logFile    string
 }
 
 // agentRoles maps the values of --role to the roles that agents advertise through gossip.
@@ -54,8 +53,6 @@ cleared.`,
 	addEnumFlag(cmd, &o.role, "role", "", "Role of the agent. Only pruners perform node recovery", "agent", "pruner")
 	addEnumFlag(cmd, &o.logFormat, "log-format", "", "Log format", logFormatJSON, logFormatConsole)
 	addEnumFlag(cmd, &o.logLevel, "log-level", "", "Minimum log level. Removals are always logged", "info", "debug", "warn", "error")
-	cmd.Flags().StringVar(&o.logFile, "log-file", "",
-		"Log to this `file`, for example as a Windows service. It is rotated at 50 MiB, and one backup is kept")
 	return cmd
 }
 
@@ -74,14 +71,6 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 	}
 	if o.verbosity > 0 && !cmd.Flags().Changed("log-level") {
 		level = zap.DebugLevel
-	}
-	if o.logFile != "" {
-		file, err := openLogFile(o.logFile)
-		if err != nil {
-			return err
-		}
-		// Replace standard error, so that the command's final error also goes to the file.
-		cmd.Root().SetErr(file)
 	}
 	logOutput := &checkedWriter{out: cmd.ErrOrStderr()}
 	// Undo records use the info level and must never be dropped, so this logger always accepts that level. The agent

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -226,15 +225,5 @@ func TestAgentLogsStartupFailure(t *testing.T) {
 	}
 	if len(errs) != 1 || !strings.Contains(errs[0], "the port is in use") {
 		t.Errorf("got errors %q, want one about the port", errs)
-	}
-}
-
-// TestAgentWritesFinalErrorToLogFile verifies that with --log-file, the error that ends the agent goes to the file
-// instead of standard error.
-func TestAgentWritesFinalErrorToLogFile(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "unstale.log")
-	r := runCLI(t, "agent", "--config", writeFile(t, configHeader), "--node", "n", "--log-file", path).expect(t, exitUsage)
-	if log := framework.ReadFile(t, path); r.stderr != "" || !strings.Contains(log, "no kubeconfig was found") {
-		t.Errorf("got log file %q and standard error %q, want the error only in the file", log, r.stderr)
 	}
 }

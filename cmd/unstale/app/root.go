@@ -38,10 +38,8 @@ type BuildInfo struct {
 func Main(build BuildInfo) int {
 	signals := make(chan os.Signal, 2) // the first signal cancels the command, and the second exits the process
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	return runAsService(signals, func() int { return execute(contextWithSignals(signals), build) })
-}
+	ctx := contextWithSignals(signals)
 
-func execute(ctx context.Context, build BuildInfo) int {
 	program := strings.TrimSuffix(filepath.Base(os.Args[0]), ".exe")
 	args := os.Args[1:]
 	if program == "kubectl_complete-unstale" { // kubectl runs this to complete the arguments of a plugin
