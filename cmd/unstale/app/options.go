@@ -46,7 +46,6 @@ func (o *globalOptions) addFlags(root *cobra.Command) {
 	root.PersistentFlags().AddFlagSet(o.connectionFlags)
 	root.PersistentFlags().IntVarP(&o.verbosity, "v", "v", 0, "Log level: 1 logs each removal, and 6 each request")
 	registerCompletion(root, clientcmd.FlagContext, o.completeContexts)
-	registerCompletion(root, clientcmd.FlagNamespace, o.completeNamespaces)
 }
 
 func (o *globalOptions) clientConfig() clientcmd.ClientConfig {

@@ -68,7 +68,7 @@ The exit code is 1 if a target could not be evaluated completely.`,
   unstale plan --node worker-7
   unstale plan gpupools.acme.io
   unstale plan --config unstale.yaml -o json`,
-		ValidArgsFunction: o.completeTargets,
+		ValidArgsFunction: completePresets,
 		RunE:              func(cmd *cobra.Command, args []string) error { return runPlan(cmd, args, o, out) },
 	}
 	o.addFlags(cmd)

@@ -39,11 +39,9 @@ print one ClusterRole that can read the resources of all presets.`,
 		Example: `  unstale presets
   unstale presets nri-plugins
   unstale presets nri-plugins --rbac | kubectl apply -f -`,
-		Args: cobra.MaximumNArgs(1),
-		ValidArgsFunction: func(_ *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
-			return filterCompletions(presetNames(), prefix)
-		},
-		RunE: o.run,
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: completePresets,
+		RunE:              o.run,
 	}
 	cmd.Flags().BoolVar(&o.rbac, "rbac", false, "Print the RBAC roles for the preset")
 	cmd.Flags().BoolVar(&o.readOnly, "read-only", false, "With --rbac, print a read-only role for all presets")

@@ -362,11 +362,8 @@ func TestStructuredOutput(t *testing.T) {
 	}
 }
 
-// TestCompletion verifies that shell completion offers contexts, namespaces, node names, presets and resources. A name
-// from the SweepReport that contains shell syntax must not be offered.
 func TestCompletion(t *testing.T) {
 	f := newFixture(t)
-	f.setReport(f.nodes[0], 0, map[string]any{"name": "nri", "staleNames": []any{"deleted-1", "deleted;rm"}})
 	complete := func(args ...string) result {
 		cmd := newCommand(t, append([]string{"__complete"}, args...)...)
 		cmd.Env = append(cmd.Env, "KUBECONFIG="+f.kubeconfig)
@@ -374,11 +371,5 @@ func TestCompletion(t *testing.T) {
 	}
 
 	complete("plan", "--context", "").expect(t, exitOK, "test\n")
-	complete("plan", "-n", f.namespace).expect(t, exitOK, f.namespace+"\n")
-	complete("why", "").expect(t, exitOK, f.nodes[0]+"\n", "deleted-1\n").expectAbsent(t, ";rm")
-	// The fixture's Nodes are named node-*, so only they match the prefix "no".
-	complete("why", "node/no").expect(t, exitOK, "node/"+f.nodes[0]+"\n").expectAbsent(t, "deleted-1")
-	complete("undo", "file", "--node", "").expect(t, exitOK, f.nodes[0]+"\n")
-	complete("sweep", "--node", "node/"+f.nodes[0]).expect(t, exitOK, "node/"+f.nodes[0]+"\n")
-	complete("sweep", "").expect(t, exitOK, "nri-plugins\t", "topologyawarepolicies.config.nri\n")
+	complete("sweep", "n").expect(t, exitOK, "nri-plugins\n").expectAbsent(t, "kured")
 }

@@ -68,7 +68,7 @@ The exit code is 1 if a target could not be evaluated or swept completely.`,
   unstale sweep nri-plugins --dry-run
   unstale sweep --node worker-7 --node worker-8
   unstale sweep --config unstale.yaml --yes --undo-file - >undo.jsonl`,
-		ValidArgsFunction: o.completeTargets,
+		ValidArgsFunction: completePresets,
 		RunE:              o.run,
 	}
 	o.targetOptions.addFlags(cmd)

@@ -48,7 +48,6 @@ func (o *targetOptions) addFlags(cmd *cobra.Command) {
 func (o *targetOptions) addNodesFlag(cmd *cobra.Command) {
 	// A StringSlice would turn an empty value, as from an unset shell variable, into no limit at all.
 	cmd.Flags().StringArrayVar(&o.nodes, "node", nil, "Limit the command to this `node`, and trust that it was a Node. Can be repeated")
-	registerCompletion(cmd, "node", o.completeNodes)
 }
 
 // scope returns the scope that the flags select. It ignores the namespace of the kubeconfig context, because the state

@@ -53,7 +53,6 @@ The exit code is 1 if anything could not be restored.`,
 	flags.BoolVar(&o.createObjects, "create-objects", false, "Allow deleted objects to be created again")
 	flags.StringVar(&o.node, "node", "", "Restore only the entries and objects of this node")
 	flags.StringVar(&o.resource, "resource", "", "Restore only the records of this resource, such as gpupools.acme.io")
-	registerCompletion(cmd, "node", o.completeNodes)
 	return cmd
 }
 

@@ -27,7 +27,7 @@ The exit code is 1 if a target failed, or if no resource could be read.`,
 		Example: `  unstale why worker-7
   unstale why node/worker-7 -o yaml`,
 		Args:              cobra.ExactArgs(1),
-		ValidArgsFunction: o.completeNodes,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE:              func(cmd *cobra.Command, args []string) error { return runWhy(cmd, trimNodePrefix(args[0]), o) },
 	}
 	o.addFlags(cmd)
