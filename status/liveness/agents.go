@@ -31,18 +31,18 @@ func NewAgentSource(client *kube.Client, tracker *Tracker, reportName string) *A
 }
 
 // Refresh reads the SweepReports and tells the Tracker which agents are running. A running agent keeps the entries of
-// its node alive. Refresh returns the reports that have a recent heartbeat.
+// its node alive.
 //
 // The agents from earlier calls still count as running if there is no report, or if one is outdated or unreadable. Only
 // the latter is an error.
-func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepReport, err error) {
+func (a *AgentSource) Refresh(ctx context.Context) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
 	// If the last refresh failed too, the cause is probably not transient.
 	shouldRetry := func(err error) bool { return !a.failed && kube.IsAmbiguous(err) }
 	var reports []*v1alpha1.SweepReport
-	err = retry.OnError(retry.DefaultBackoff, shouldRetry, func() (err error) {
+	err := retry.OnError(retry.DefaultBackoff, shouldRetry, func() (err error) {
 		reports, err = a.client.FindReports(ctx, a.reportName)
 		return err
 	})
@@ -52,9 +52,7 @@ func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepRepor
 	for _, report := range reports {
 		a.tracker.AddDeletedNodes(report.Status.DeletedNodes) // these remain true after the agents have stopped
 		isFresh := report.Status.IsFresh(now)
-		if isFresh {
-			fresh = append(fresh, report)
-		} else {
+		if !isFresh {
 			staleErr := fmt.Errorf("the SweepReport %s is stale (%s)", report.Name, report.Status.DescribeHeartbeat(now))
 			err = errors.Join(err, staleErr)
 		}
@@ -76,7 +74,7 @@ func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepRepor
 	a.agents = agents
 
 	if err != nil {
-		return fresh, fmt.Errorf("agents could not be consulted, so a running agent may not protect the entries of its deleted Node: %w", err)
+		return fmt.Errorf("agents could not be consulted, so a running agent may not protect the entries of its deleted Node: %w", err)
 	}
-	return fresh, nil
+	return nil
 }

@@ -72,10 +72,10 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered u
 	return c, c.selectTargets(args, onUncovered)
 }
 
-// refreshAgents makes the nodes of running agents count as live, and returns the SweepReports with a recent heartbeat.
-func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, error) {
+// refreshAgents makes the nodes of running agents count as live.
+func (c *cluster) refreshAgents(ctx context.Context) error {
 	if c.agents == nil {
-		return nil, nil
+		return nil
 	}
 	return c.agents.Refresh(ctx)
 }
@@ -83,8 +83,7 @@ func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, e
 // loadTracker populates the tracker without a watch, which is enough for a command that removes nothing.
 func (c *cluster) loadTracker(ctx context.Context) {
 	c.tracker.Load(ctx)
-	_, err := c.refreshAgents(ctx)
-	c.addWarning(err)
+	c.addWarning(c.refreshAgents(ctx))
 }
 
 // startTracker waits up to one request timeout for the watch to sync. It fails only if the watch is forbidden. Other
@@ -103,8 +102,7 @@ func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 		return nil, fmt.Errorf("cannot sweep: %w", kube.Explain(err, status.NodeRules()...))
 	}
 
-	_, err = c.refreshAgents(ctx)
-	c.addWarning(err)
+	c.addWarning(c.refreshAgents(ctx))
 	return stop, nil
 }
 

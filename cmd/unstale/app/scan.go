@@ -55,7 +55,7 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	if err != nil {
 		return err
 	}
-	result, _, err := o.scan(c, "")
+	result, err := o.scan(c, "")
 	if err != nil {
 		return err
 	}
@@ -110,13 +110,13 @@ func (c *cluster) removalHints(result *scan.Result, flags ...string) []printer.H
 	return []printer.Hint{c.newHint("Remove "+printer.Count(count, "item"), "sweep", append(args, flags...)...)}
 }
 
-// scan returns the result for a node, or for all nodes if node is empty, and the SweepReports of running agents.
-func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, []*v1alpha1.SweepReport, error) {
+// scan returns the result for a node, or for all nodes if node is empty.
+func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 	defer c.progress.Clear()
 	c.progress.Status("Reading Nodes, pods, storage and targets")
 	api, err := c.discover()
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	opts := scan.Options{
 		Scope:        o.scope(),
@@ -130,15 +130,13 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, []*v1alpha1.S
 	for _, name := range o.exclude {
 		resource, err := api.resolve(name, nil)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		opts.Exclude = append(opts.Exclude, resource)
 	}
 
-	sweepReports, err := c.refreshAgents(c.cmd.Context())
-	c.addWarning(err)
-	result, err := scan.Cluster(c.cmd.Context(), c.client, opts)
-	return result, sweepReports, err
+	c.addWarning(c.refreshAgents(c.cmd.Context()))
+	return scan.Cluster(c.cmd.Context(), c.client, opts)
 }
 
 func (o *scanOptions) newOutput(c *cluster, kind string, result *scan.Result) printer.Scan {

@@ -282,7 +282,7 @@ type sweepRun struct {
 }
 
 func (r *sweepRun) refreshAgents(ctx context.Context) {
-	_, err := r.cluster.refreshAgents(ctx)
+	err := r.cluster.refreshAgents(ctx)
 	if err != nil && ctx.Err() == nil {
 		r.agentsWarning.Do(func() { r.cluster.progress.Printf("Warning: %v", err) })
 	}

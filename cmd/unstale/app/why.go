@@ -8,7 +8,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/stuck"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -20,8 +19,7 @@ func newWhyCommand(global *globalOptions) *cobra.Command {
 		Short: "Explain what a node has left behind, and what to do next",
 		Long: `Show the state of one node, the pods and storage that are stuck on it, the
 verdict for each of its entries, and every other object that mentions its name.
-If agents are running, also show what their SweepReport lists. This command
-changes nothing.
+This command changes nothing.
 
 The exit code is 1 if a target failed, or if no resource could be read.`,
 		Example: `  unstale why worker-7
@@ -55,12 +53,11 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	if err != nil {
 		return err
 	}
-	result, sweepReports, err := o.scan(c, node)
+	result, err := o.scan(c, node)
 	if err != nil {
 		return err
 	}
 	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
-	why.SweepReports = excerptReports(sweepReports, why)
 
 	stale, unverified := sets.New[string](), sets.New[string]()
 	for _, item := range result.Nodes[0].Items {
@@ -79,27 +76,4 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 		return err
 	}
 	return checkCoverage(result)
-}
-
-// excerptReports returns what each SweepReport says about the node and the targets of why.
-func excerptReports(reports []*v1alpha1.SweepReport, why *printer.Why) []printer.WhyReport {
-	excerpts := []printer.WhyReport{}
-	for _, report := range reports {
-		excerpt := printer.WhyReport{
-			Name:              report.Name,
-			LastHeartbeatTime: report.Status.LastHeartbeatTime.UTC(),
-			Targets:           map[string]v1alpha1.Result{},
-		}
-		isNode := func(n v1alpha1.DeletedNode) bool { return n.Name == why.Node || n.Hostname == why.Node }
-		if i := slices.IndexFunc(report.Status.DeletedNodes, isNode); i >= 0 {
-			excerpt.DeletedNode = &report.Status.DeletedNodes[i]
-		}
-		for _, target := range why.Targets {
-			if reported := report.Status.Target(target.Name); reported != nil && target.Total() > 0 {
-				excerpt.Targets[target.Name] = reported.Result
-			}
-		}
-		excerpts = append(excerpts, excerpt)
-	}
-	return excerpts
 }

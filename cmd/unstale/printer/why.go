@@ -1,16 +1,13 @@
 package printer
 
 import (
-	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"k8s.io/apimachinery/pkg/util/duration"
 	"k8s.io/client-go/tools/cache"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/stuck"
 	"github.com/unstale/unstale/status/verdict"
@@ -21,18 +18,6 @@ type Why struct {
 	Scan
 	// Node is the name that the user asked for, which may be an alias.
 	Node string `json:"node"`
-	// SweepReports has an element for each SweepReport with a recent heartbeat.
-	SweepReports []WhyReport `json:"sweepReports"`
-}
-
-// WhyReport is the part of a SweepReport that concerns one node.
-type WhyReport struct {
-	Name              string    `json:"name"`
-	LastHeartbeatTime time.Time `json:"lastHeartbeatTime"`
-	// DeletedNode is the node's element of status.deletedNodes, if it has one.
-	DeletedNode *v1alpha1.DeletedNode `json:"deletedNode,omitempty"`
-	// Targets holds the agents' results by target name. It has those of Why.Targets that the agents sweep.
-	Targets map[string]v1alpha1.Result `json:"targets"`
 }
 
 // WriteText writes the state of the node, what refers to it, and what was searched.
@@ -40,12 +25,6 @@ func (w *Why) WriteText(out *Buffer) {
 	w.writeContext(out)
 	for _, node := range w.Nodes {
 		writeNode(out, node, w.Now)
-	}
-	for _, report := range w.SweepReports {
-		w.writeReport(out, &report)
-	}
-	if len(w.SweepReports) == 0 && w.Stale > 0 {
-		out.Printf("No SweepReport of running agents was found.\n")
 	}
 	w.writeWarnings(out)
 	writeCoverage(out, w.Result, true)
@@ -167,30 +146,4 @@ func describeClaim(claim string) string {
 		return ""
 	}
 	return ", claim " + claim
-}
-
-func (w *Why) writeReport(out *Buffer, report *WhyReport) {
-	out.Printf("SweepReport %s (last heartbeat %s)\n", report.Name, formatAge(report.LastHeartbeatTime, w.Now))
-	if report.DeletedNode != nil {
-		out.Printf("  Agents saw the deletion %s.\n", formatAge(report.DeletedNode.DeletionTime.Time, w.Now))
-	}
-	for _, target := range w.Targets {
-		if target.Total() == 0 {
-			continue
-		}
-		result, ok := report.Targets[target.Name]
-		if !ok {
-			out.Printf("  %s: not a target of these agents\n", target.Name)
-			continue
-		}
-		listed := "not listed as stale"
-		if i, found := slices.BinarySearch(result.StaleNames, w.Node); found {
-			listed = "listed as stale"
-		} else if i >= v1alpha1.MaxStaleNames {
-			listed = fmt.Sprintf("unknown, because only the first %d stale nodes are listed", i)
-		}
-		out.Printf("  %s: %s (%s, %s, last sweep %s)\n", target.Name, listed,
-			cmp.Or(result.Mode, "unknown"), result.State, formatAge(result.LastSweepTime.Time, w.Now))
-	}
-	out.Printf("\n")
 }
