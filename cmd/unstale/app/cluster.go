@@ -29,22 +29,17 @@ type cluster struct {
 	discover func() (*apiResources, error) // performs API discovery once, and caches the result
 	progress *printer.Progress
 
-	targets   []status.Target       // selected by the arguments and flags
-	tracker   *liveness.Tracker     // knows which Nodes and agents exist; empty until it is loaded or started
-	agents    *liveness.AgentSource // nil if the configuration disables the SweepReport
-	uncovered []kube.APIResource    // resources whose targets were discovered
-	warnings  []string              // printed with the result
+	targets  []status.Target       // selected by the arguments and flags
+	tracker  *liveness.Tracker     // knows which Nodes and agents exist; empty until it is loaded or started
+	agents   *liveness.AgentSource // nil if the configuration disables the SweepReport
+	warnings []string              // printed with the result
 
-	unremovable   bool // discovery found names without a Node at a location that no target can cover
 	skipOverLimit bool // see sweep.Plan.SkipOverLimit
 }
 
-// uncoveredResourceFunc returns the targets for an argument that names a resource without a preset, or an error.
-type uncoveredResourceFunc func(*cluster, kube.APIResource) ([]status.Target, error)
-
-// connect selects the targets that the arguments name, or all targets. onUncovered may be nil if there are no arguments.
+// connect selects the targets that the arguments name, or all targets.
 // Call loadTracker or startTracker before evaluating the targets.
-func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered uncoveredResourceFunc) (*cluster, error) {
+func (o *targetOptions) connect(cmd *cobra.Command, args []string) (*cluster, error) {
 	cfg, err := o.loadConfig()
 	if err != nil {
 		return nil, err
@@ -69,7 +64,7 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered u
 	} else if name != "" {
 		c.agents = liveness.NewAgentSource(client, c.tracker, name)
 	}
-	return c, c.selectTargets(args, onUncovered)
+	return c, c.selectTargets(args)
 }
 
 // refreshAgents makes the nodes of running agents count as live.

@@ -95,17 +95,16 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 		{source: "why.go", args: []string{"why", "gone-c", untrusted}, want: "plan", wantKeys: allKeys},
 		{source: "plan.go", args: []string{"plan", config}, want: "sweep", wantKeys: liveKeys},
 		{source: "plan.go", args: []string{"plan", config, "--node=gone-b"}, want: "sweep", wantKeys: "gone-a gone-c n0 n1", repeated: true},
-		{source: "plan.go", args: []string{"plan", "widgets." + uncovered.Group}, want: "init", wantKeys: allKeys},
-		{source: "sweep.go", args: []string{"sweep", "--yes", "widgets." + uncovered.Group}, code: exitUsage, want: "init", wantKeys: allKeys},
+		{source: "targets.go", args: []string{"plan", "widgets." + uncovered.Group}, code: exitUsage, want: "init", wantKeys: allKeys},
+		{args: []string{"sweep", "--yes", "widgets." + uncovered.Group}, code: exitUsage, want: "init", wantKeys: allKeys},
 		{source: "sweep.go", args: []string{"sweep", "--yes", slowConfig}, want: "sweep", dryRun: true, wantKeys: allKeys},
 		{source: "sweep.go", args: []string{"sweep", "--yes", config, "--undo-file", filepath.Join(t.TempDir(), "a b")}, want: "undo", wantKeys: allKeys},
 		{source: "status.go", args: []string{"status", f.namespace}, want: "sweep", dryRun: true, wantKeys: allKeys},
 
-		// A guess is no reason to suggest a removal, and no target can cover a status without its subresource.
+		// A guess is no reason to suggest a removal.
 		{args: []string{"why", "other-1", config}, wantKeys: allKeys},
 		{args: []string{"why", "gone-a", untrusted}, wantKeys: allKeys},
 		{args: []string{"sweep", "--yes", "pods"}, code: exitUsage, wantKeys: allKeys},
-		{args: []string{"plan", "widgets." + noStatus.Group}, wantKeys: allKeys},
 		{args: []string{"sweep", "--yes", "widgets." + noStatus.Group}, code: exitUsage, want: "init", wantKeys: allKeys, repeated: true},
 	} {
 		f.addKeys("gone-a", "gone-b", "gone-c")

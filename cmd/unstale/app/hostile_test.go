@@ -54,7 +54,7 @@ func TestHostileData(t *testing.T) {
 	f.configure("mode: Enforce\nentries:\n" + f.widgetTarget(crd, "w", "paths: [{path: status.nodes}]"))
 	config := "--config=" + f.config
 
-	readers := [][]string{{}, {"plan", config}, {"plan", "widgets." + crd.Group}, {"why", "gone-1", config}, {"status"}, {"sweep", "--dry-run", config}}
+	readers := [][]string{{}, {"plan", config}, {"why", "gone-1", config}, {"status"}, {"sweep", "--dry-run", config}}
 	for _, args := range readers {
 		for _, format := range []string{"text", "json", "yaml"} {
 			run(append(args, "-o", format)...).expect(t, exitOK)

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -46,11 +45,18 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 	if err != nil {
 		return err
 	}
-	resource, err := discoverResource(cmd.Context(), client, resourceName)
+	api, err := discoverAPI(cmd.Context(), client)
 	if err != nil {
 		return err
 	}
-	found, err := findLocations(cmd.Context(), client, resource, o.scope())
+	resource, err := api.resolve(resourceName, nil)
+	if err != nil {
+		return err
+	}
+	if err := checkDiscoverable(resource, o.scope()); err != nil {
+		return err
+	}
+	found, err := scan.Find(cmd.Context(), client, liveness.NewTracker(client, nil), resource, o.scope())
 	if err != nil {
 		return err
 	}
@@ -59,13 +65,6 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 	}
 	listsAllNames := found.Complete && o.scope() == scan.Scope{}
 	return printer.Manifests(cmd.OutOrStdout(), output, formatConfig(resource, found.Locations, listsAllNames))
-}
-
-func findLocations(ctx context.Context, client *kube.Client, resource kube.APIResource, scope scan.Scope) (scan.FindResult, error) {
-	if err := checkDiscoverable(resource, scope); err != nil {
-		return scan.FindResult{}, err
-	}
-	return scan.Find(ctx, client, liveness.NewTracker(client, nil), resource, scope)
 }
 
 func checkDiscoverable(resource kube.APIResource, scope scan.Scope) error {
@@ -77,45 +76,6 @@ func checkDiscoverable(resource kube.APIResource, scope scan.Scope) error {
 		return usageErrorf("%s is cluster-scoped; omit --namespace", resource)
 	}
 	return nil
-}
-
-// discoverTargets returns the targets that init would generate, and adds warnings about what they do not cover.
-func (c *cluster) discoverTargets(resource kube.APIResource) ([]status.Target, error) {
-	found, err := findLocations(c.cmd.Context(), c.client, resource, c.opts.scope())
-	if err != nil {
-		return nil, err
-	}
-	if !found.Complete {
-		c.addWarning(fmt.Errorf("%s is too large to search completely", resource))
-	}
-	if len(found.Locations) == 0 {
-		c.addWarning(fmt.Errorf("no per-node state was recognized in %s", resource))
-	}
-	for _, location := range found.Locations {
-		reason, names := location.Unsupported(resource), location.PossiblyStale
-		if reason == "" {
-			continue
-		}
-		c.addWarning(fmt.Errorf("no target can cover %s, because %s", location.Describe(resource), reason))
-		if len(names) > 0 {
-			const maxListed = 10
-			listed := strings.Join(names[:min(len(names), maxListed)], ", ")
-			c.addWarning(fmt.Errorf("it has %s, such as %s", printer.Count(len(names), "possibly stale name"), listed))
-			c.unremovable = true
-		}
-	}
-
-	cfg, err := config.Parse([]byte(formatConfig(resource, found.Locations, true)))
-	if err != nil {
-		return nil, err
-	}
-	// Show the verdicts that a sweep would reach. Only the plan command uses these targets, so nothing is removed.
-	cfg.Mode = status.Enforce
-	targets := cfg.StatusTargets()
-	if len(targets) > 0 {
-		c.uncovered = append(c.uncovered, resource)
-	}
-	return targets, nil
 }
 
 // formatConfig returns a configuration file. Each location gets its own target, so that the user trusts them one by one.

@@ -12,16 +12,10 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// runOnResource runs a command for a resource, without a configuration file.
-func (f *fixture) runOnResource(command string, crd apiserver.CRD, args ...string) result {
-	f.Helper()
-	return runCLI(f.T, append([]string{command, crd.GVR().GroupResource().String(), "--kubeconfig", f.kubeconfig}, args...)...)
-}
-
 // enforceInit makes the output of init the fixture's configuration, in Enforce mode, and returns that output.
 func (f *fixture) enforceInit(crd apiserver.CRD) result {
 	f.Helper()
-	r := f.runOnResource("init", crd).expect(f.T, exitOK, "\nmode: Report\n")
+	r := runCLI(f.T, "init", crd.GVR().GroupResource().String(), "--kubeconfig", f.kubeconfig).expect(f.T, exitOK, "\nmode: Report\n")
 	settings := "\nmode: Enforce\ngracePeriod: 1s\nreport: {name: " + f.namespace + "}\n"
 	f.config = writeFile(f.T, strings.Replace(r.stdout, "\nmode: Report\n", settings, 1))
 	return r
@@ -106,9 +100,8 @@ func TestKeepAnnotationSilencesDiscovery(t *testing.T) {
 	f.expectDiscovered(2)
 }
 
-// TestInitAndPlanWithLittleEvidence verifies that both commands succeed and name the stale node, whether or not a target
-// is possible, and that plan suggests init only if one is.
-func TestInitAndPlanWithLittleEvidence(t *testing.T) {
+// TestInitWithLittleEvidence verifies that init succeeds and names the stale node, whether or not a target is possible.
+func TestInitWithLittleEvidence(t *testing.T) {
 	for name, tc := range map[string]struct {
 		status      string
 		noStatus    bool
@@ -129,12 +122,10 @@ func TestInitAndPlanWithLittleEvidence(t *testing.T) {
 			f.server.Install(t, crd.YAML())
 			f.applyWidget(crd, "main", "status: "+strings.ReplaceAll(tc.status, "NODE", f.nodes[0]))
 
-			code, text := exitOK, "per-node state was recognized"
+			text := "per-node state was recognized"
 			if tc.wantName {
-				code, text = exitAttention, "gone-1"
+				text = "gone-1"
 			}
-			plan := f.runOnResource("plan", crd, "--exit-code").expect(t, code, text)
-			framework.Equal(t, strings.Contains(plan.stdout, "unstale init"), tc.wantTargets > 0)
 			f.enforceInit(crd).expect(t, exitOK, text).expectAbsent(t, "unstale why")
 			framework.Equal(t, len(f.run("plan", "-o", "json").expect(t, exitOK).decodePlan(t)), tc.wantTargets)
 		})
@@ -161,7 +152,6 @@ func TestDiscoveryOfMostlyStaleMap(t *testing.T) {
 		t.Helper()
 		framework.Equal(t, plan.expect(t, exitOK).decodePlan(t)[0].Counts, want)
 	}
-	expectCounts(f.runOnResource("plan", crd, "-o", "json"), v1alpha1.Counts{Live: 3, Unverified: 50})
 	f.enforceInit(crd).expect(t, exitOK, deleted[49])
 	expectCounts(f.run("plan", "-o", "json"), v1alpha1.Counts{Live: 3, Unverified: 50})
 	expectCounts(f.run("plan", "-o", "json", "--trusted"), v1alpha1.Counts{Live: 3, Stale: 50})
@@ -230,6 +220,6 @@ func TestDiscoveryAgreesWithPlan(t *testing.T) {
 	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join(names, ", ")+"]}")
 
 	f.expectDiscovered(3)
-	framework.Equal(t, f.runOnResource("plan", crd, "-o", "json").decodePlan(t)[0].Counts, v1alpha1.Counts{Live: 4, Unverified: 3})
-	f.runOnResource("init", crd).expect(t, exitOK, "4 of 7 names")
+	f.enforceInit(crd).expect(t, exitOK, "4 of 7 names")
+	framework.Equal(t, f.run("plan", "-o", "json").decodePlan(t)[0].Counts, v1alpha1.Counts{Live: 4, Unverified: 3})
 }

@@ -56,7 +56,7 @@ func newPlanCommand(global *globalOptions) *cobra.Command {
 changes nothing.
 
 By default, it evaluates all presets whose resources are installed, or all
-targets of --config. A resource without a preset is searched for node names.
+targets of --config. For a resource without a preset, run init first.
 
 If --config enables nodeRecovery, the plan includes the earliest action for each
 unhealthy Node. It assumes that the Node's agent is down and that its Lease is
@@ -66,7 +66,6 @@ The exit code is 1 if a target could not be evaluated completely.`,
 		Example: `  unstale plan
   unstale plan nri-plugins -n kube-system
   unstale plan --node worker-7
-  unstale plan gpupools.acme.io
   unstale plan --config unstale.yaml -o json`,
 		ValidArgsFunction: completePresets,
 		RunE:              func(cmd *cobra.Command, args []string) error { return runPlan(cmd, args, o, out) },
@@ -78,7 +77,7 @@ The exit code is 1 if a target could not be evaluated completely.`,
 }
 
 func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutputOptions) error {
-	c, err := o.connect(cmd, args, (*cluster).discoverTargets)
+	c, err := o.connect(cmd, args)
 	if err != nil {
 		return err
 	}
@@ -97,18 +96,10 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 
 	var hints []printer.Hint
-	for _, resource := range c.uncovered {
-		hints = append(hints, c.newHint("Generate a configuration to review", "init", resource.String()))
-	}
-	// The sweep command would reject an argument that names a resource without a preset.
-	if plan.Size() > 0 && len(c.uncovered) == 0 {
+	if plan.Size() > 0 {
 		hints = append(hints, c.sweepHint("Remove "+printer.Count(plan.Size(), "item"), args...))
 	}
-	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
-	if err == nil && out.exitCode && c.unremovable {
-		return &exitError{code: exitAttention}
-	}
-	return err
+	return out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 }
 
 // sweepHint suggests a sweep that is limited to the same nodes.

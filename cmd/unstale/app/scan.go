@@ -51,7 +51,7 @@ not be read. Names that are only possibly stale do not affect it.`,
 }
 
 func runScan(cmd *cobra.Command, o *scanOptions) error {
-	c, err := o.connect(cmd, nil, nil)
+	c, err := o.connect(cmd, nil)
 	if err != nil {
 		return err
 	}

@@ -199,11 +199,8 @@ func (f *scanFixture) checkResourceArguments() {
 	run("plan").expect(t, exitOK, "Remove", "1 entry in TopologyAwarePolicy")
 	run("plan", "nfd", "nfd", "-o", "json").expect(t, exitOK, `"target": "nfd-features"`) // a preset may be repeated
 
-	// A resource without a target can be planned, but a sweep needs a configuration from init.
-	run("plan", "volumeset").withReasons().
-		expect(t, exitOK, "Keep UnknownName 1 entry in VolumeSet default/main",
-			"unstale init volumesets.acme.io --kubeconfig=")
-	run("plan", "backups").expect(t, exitOK, "no per-node state was recognized") // Backups only resemble per-node state
+	// A resource without a target needs a configuration from init.
+	run("plan", "volumeset").expect(t, exitUsage, "unstale init volumesets.acme.io --kubeconfig=")
 	run("sweep", "mesh", "--yes").expect(t, exitUsage, "unstale init meshs.acme.io --kubeconfig=")
 
 	run("plan", "gpupol").expect(t, exitUsage, "did you mean gpupools?")

@@ -100,14 +100,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		return usageErrorf("--undo-file - and --output %s cannot both use standard output", o.output)
 	}
 
-	c, err := o.connect(cmd, args, func(c *cluster, resource kube.APIResource) ([]status.Target, error) {
-		if err := checkDiscoverable(resource, o.scope()); err != nil {
-			return nil, err
-		}
-		// The user must review a discovered location before a sweep removes anything there.
-		return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s",
-			resource, c.opts.suggestCommand(cmd, "init", resource.String()))
-	})
+	c, err := o.connect(cmd, args)
 	if err != nil {
 		return err
 	}

@@ -111,17 +111,9 @@ func discoverAPI(ctx context.Context, client *kube.Client) (*apiResources, error
 	return &apiResources{served: served, failed: failed}, nil
 }
 
-func discoverResource(ctx context.Context, client *kube.Client, name string) (kube.APIResource, error) {
-	api, err := discoverAPI(ctx, client)
-	if err != nil {
-		return kube.APIResource{}, err
-	}
-	return api.resolve(name, nil)
-}
-
 // selectTargets sets c.targets, restricted to the scope. Without arguments, it selects all targets of --config, or else
 // the presets whose resources are installed.
-func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc) error {
+func (c *cluster) selectTargets(args []string) error {
 	if _, err := labels.Parse(c.opts.labelSelector); err != nil {
 		return usageErrorf("invalid --selector: %w", err)
 	}
@@ -135,7 +127,7 @@ func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc
 	if len(args) > 0 {
 		var named []status.Target
 		for _, arg := range args {
-			matches, err := c.resolveArgument(arg, targets, onUncovered)
+			matches, err := c.resolveArgument(arg, targets)
 			if err != nil {
 				return err
 			}
@@ -187,7 +179,7 @@ func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc
 }
 
 // resolveArgument tries an argument as the name of a target or a preset, and then as the name of an API resource.
-func (c *cluster) resolveArgument(arg string, configured []status.Target, onUncovered uncoveredResourceFunc) ([]status.Target, error) {
+func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]status.Target, error) {
 	preset, isPreset := findPreset(arg)
 	matches := slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool {
 		return t.Name != arg && !slices.Contains(targetNames(preset), t.Name)
@@ -221,5 +213,9 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target, onUnco
 		return nil, usageErrorf("%s has no target for %s", c.opts.configFile, resource)
 	}
 
-	return onUncovered(c, resource)
+	if err := checkDiscoverable(resource, c.opts.scope()); err != nil {
+		return nil, err
+	}
+	return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s",
+		resource, c.opts.suggestCommand(c.cmd, "init", resource.String()))
 }

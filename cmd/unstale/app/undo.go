@@ -11,7 +11,6 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/undo"
 )
 
@@ -20,7 +19,6 @@ type undoOptions struct {
 	writeOptions
 	createObjects bool
 	node          string
-	resource      string
 }
 
 func newUndoCommand(global *globalOptions) *cobra.Command {
@@ -52,7 +50,6 @@ The exit code is 1 if anything could not be restored.`,
 	flags := cmd.Flags()
 	flags.BoolVar(&o.createObjects, "create-objects", false, "Allow deleted objects to be created again")
 	flags.StringVar(&o.node, "node", "", "Restore only the entries and objects of this node")
-	flags.StringVar(&o.resource, "resource", "", "Restore only the records of this resource, such as gpupools.acme.io")
 	return cmd
 }
 
@@ -76,10 +73,10 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	records, err = o.filterRecords(cmd, client, records)
-	if err != nil {
-		return err
-	}
+	node, namespace := trimNodePrefix(o.node), o.scope().Namespace
+	records = slices.DeleteFunc(records, func(r status.UndoRecord) bool {
+		return (node != "" && r.Node != node) || (namespace != "" && r.Object.Namespace != namespace)
+	})
 	if len(records) == 0 {
 		// Include the malformed lines, which may be the records that the user is looking for.
 		noRecords := fmt.Errorf("%s has no matching undo records", file)
@@ -151,27 +148,6 @@ func readRecords(cmd *cobra.Command, name string) (records []status.UndoRecord, 
 	}
 	defer file.Close()
 	return undo.Read(file)
-}
-
-// filterRecords returns the records that match --node, --resource and --namespace. It modifies the slice.
-func (o *undoOptions) filterRecords(cmd *cobra.Command, client *kube.Client, records []status.UndoRecord) ([]status.UndoRecord, error) {
-	var resource kube.APIResource
-	if o.resource != "" {
-		var err error
-		resource, err = discoverResource(cmd.Context(), client, o.resource)
-		if err != nil {
-			return nil, err
-		}
-	}
-
-	node := trimNodePrefix(o.node)
-	namespace := o.scope().Namespace
-	return slices.DeleteFunc(records, func(r status.UndoRecord) bool {
-		otherNode := node != "" && r.Node != node
-		otherNamespace := namespace != "" && r.Object.Namespace != namespace
-		otherResource := o.resource != "" && r.Object.Ref().Resource.GroupResource() != resource.GroupResource()
-		return otherNode || otherNamespace || otherResource
-	}), nil
 }
 
 // restorableTargets returns the targets that undo may write to. It excludes targets that their preset defines as

@@ -112,13 +112,13 @@ func TestUndoFiltersAndConflicts(t *testing.T) {
 	// Nothing is written without confirmation, in a dry run, or if no record matches.
 	f.run("undo", file).expect(t, exitUsage, `+ gone-b: {"errors":"it's <broken>"`, "pass --yes")
 	f.run("undo", file, "--yes", "--dry-run").expect(t, exitOK, "3 to restore")
-	for _, filter := range []string{"--node=nonesuch", "--resource=cm", "--namespace=default"} {
+	for _, filter := range []string{"--node=nonesuch", "--namespace=default"} {
 		f.run("undo", file, "--yes", filter).expect(t, exitUsage, "no matching undo records")
 	}
 	f.expectNoWrites()
 
 	// Matching filters restore one entry.
-	f.run("undo", file, "--yes", "--node=node/gone-b", "--resource=topologyawarepolicy").expect(t, exitOK, "1 restored")
+	f.run("undo", file, "--yes", "--node=node/gone-b", "--namespace="+f.namespace).expect(t, exitOK, "1 restored")
 	f.expectKeys("gone-b n0 n1")
 
 	// gone-a is written again, with generation 2. Undo must not replace it with the saved entry, which has generation

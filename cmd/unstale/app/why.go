@@ -49,7 +49,7 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	if strings.Contains(node, "…") {
 		return usageErrorf("the scan has shortened this name to fit the terminal; to see it in full, run: %s | cat", cmd.Root().DisplayName())
 	}
-	c, err := o.connect(cmd, nil, nil)
+	c, err := o.connect(cmd, nil)
 	if err != nil {
 		return err
 	}
