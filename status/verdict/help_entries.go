@@ -26,7 +26,7 @@ var entryHelp = HelpSection{
 		{
 			Name: "UnknownName", Verdict: "Keep",
 			Meaning: "The name was never observed as a Node, and the target is not trusted. Even a trusted target keeps invalid names, ambiguous IP addresses and names that might be shortened.",
-			Advice:  "Find out what wrote the name. Set `trusted: true` only on your own target that holds nothing but node names; an untrusted preset also holds other names.",
+			Advice:  "Find out what wrote the name. If it was a Node, pass `--node NAME` to `plan` and `sweep`. Set `trusted: true` only on your own target that holds nothing but node names; an untrusted preset also holds other names.",
 		},
 		{
 			Name: "KeptByAnnotation", Verdict: "Keep",
