@@ -71,7 +71,7 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 	for _, crd := range []apiserver.CRD{uncovered, noStatus} {
 		f.applyWidget(crd, "main", fmt.Sprintf("status: {nodes: [%s, %s, other-1]}", f.nodes[0], f.nodes[1]))
 	}
-	f.setReport(f.nodes[0], 0, v1alpha1.TargetStatus{Name: "nri", Result: v1alpha1.Result{State: v1alpha1.TooManyStale}})
+	f.setReport(f.nodes[0], 0, v1alpha1.TargetStatus{Name: "nri-topology-aware", Result: v1alpha1.Result{State: v1alpha1.TooManyStale}})
 	config := "--config=" + f.config
 	f.configure("entries:\n" + f.policyTarget("trusted: true, gracePeriod: 1h"))
 	slowConfig := "--config=" + f.config

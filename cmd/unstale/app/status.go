@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
@@ -75,11 +76,20 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 		}
 	}
 	// Agents delay the removals from a target that exceeds maxStale. A user can review and remove them right away.
-	exceedsMaxStale := func(t v1alpha1.TargetStatus) bool { return t.State == status.TooManyStale }
-	if slices.ContainsFunc(summary.Report.Targets, exceedsMaxStale) {
+	var held []string
+	for _, target := range summary.Report.Targets {
+		// Any agent can write the report, and must not add a flag to the command.
+		if target.State == status.TooManyStale && len(validation.IsDNS1123Label(target.Name)) == 0 {
+			held = append(held, target.Name)
+		}
+	}
+	if slices.ContainsFunc(held, func(name string) bool { return summary.Presets[name] == "" }) {
+		held = append(held, "--config=FILE")
+	}
+	if len(held) > 0 {
 		summary.Hints = []printer.Hint{{
 			Description: "Review and remove what maxStale holds",
-			Command:     o.suggestCommand(cmd, "sweep"),
+			Command:     o.suggestCommand(cmd, "sweep", held...),
 		}}
 	}
 	if err := printer.Print(cmd.OutOrStdout(), o.output, summary); err != nil {

@@ -63,3 +63,16 @@ func TestStatus(t *testing.T) {
 	runStatus("nonesuch").expect(t, exitFailed, "has no SweepReport nonesuch")
 	runStatus("--as", user).expect(t, exitOK, "unstale: Unknown")
 }
+
+func TestStatusSuggestsSweepOfHeldTargets(t *testing.T) {
+	f := newFixture(t)
+	target := func(name string, state v1alpha1.State) v1alpha1.TargetStatus {
+		return v1alpha1.TargetStatus{Name: name, Result: v1alpha1.Result{State: state}}
+	}
+	f.setReport(f.nodes[0], 0,
+		target("nfd-features", v1alpha1.TooManyStale), target("nri-topology-aware", v1alpha1.OK), target("--yes", v1alpha1.TooManyStale))
+	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "unstale sweep nfd-features --kubeconfig=")
+
+	f.setReport(f.nodes[0], 0, target("own", v1alpha1.TooManyStale))
+	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "unstale sweep own --config=FILE ")
+}
