@@ -61,7 +61,7 @@ func TestUsage(t *testing.T) {
 
 func TestHelpFitsTerminal(t *testing.T) {
 	t.Parallel()
-	commandLines := [][]string{{"--help"}, {"kernel", "plan", "--help"}, {"explain"}, {"explain", "UnknownName"}}
+	commandLines := [][]string{{"--help"}, {"kernel", "plan", "--help"}, {"explain"}, {"explain", "UnknownName"}, {"presets"}}
 	for _, cmd := range newRootCommand(BuildInfo{}, "unstale").Commands() {
 		commandLines = append(commandLines, []string{cmd.Name(), "--help"})
 	}

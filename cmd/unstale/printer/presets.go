@@ -1,6 +1,8 @@
 package printer
 
 import (
+	"cmp"
+
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -18,9 +20,13 @@ type PresetSummary struct {
 
 // WriteText writes a table of the presets.
 func (l *PresetList) WriteText(out *Buffer) {
-	rows := [][]any{{"NAME", "SUMMARY"}}
+	column := 0
 	for _, item := range l.Items {
-		rows = append(rows, []any{item.Name, item.Summary})
+		column = max(column, len(item.Name)+2)
 	}
-	out.Table(rows)
+	out.Printf("%-*s%s\n", column, "NAME", "SUMMARY")
+	for _, item := range l.Items {
+		out.Printf("%-*s", column, item.Name)
+		out.fillFrom(column, column, item.Summary, cmp.Or(out.Width, screenWidth))
+	}
 }
