@@ -28,6 +28,8 @@ import (
 
 var endpointSlices = discoveryv1.SchemeGroupVersion.WithResource("endpointslices")
 
+const watchTimeout = 5 * time.Minute
+
 // sliceWatcher copies the cluster's EndpointSlices to an Index. An informer would hold a whole list in memory, and would
 // not tell when its watch is interrupted.
 type sliceWatcher struct {
@@ -66,6 +68,9 @@ func (w *sliceWatcher) run(ctx context.Context) {
 		if apierrors.IsResourceExpired(err) || apierrors.IsGone(err) || apierrors.HasStatusCause(err, metav1.CauseTypeResourceVersionTooLarge) {
 			version = ""
 		}
+		if errors.Is(err, backend.ErrTooLarge) {
+			version, delay = "", watchTimeout // the next list probably fails too
+		}
 		_ = sleep.For(ctx, wait.Jitter(delay, 1))
 		delay = min(2*delay, 30*time.Second)
 	}
@@ -79,11 +84,11 @@ func (w *sliceWatcher) list(ctx context.Context) (string, error) {
 		3: nil,                       // ports
 	}
 	keys := map[string]bool{}
-	opts := metav1.ListOptions{Limit: 5000} // before Kubernetes 1.34, every further page is read from etcd
+	// All agents list at once after a restart of the API server, so use its cache, from which the watch is served anyway.
+	opts := metav1.ListOptions{ResourceVersion: "0"}
 	version, err := kube.EachProtobuf(ctx, w.api, kube.Ref{Resource: endpointSlices}, opts, fields, func(s *discoveryv1.EndpointSlice) error {
 		keys[sliceKey(s)] = true
-		w.index.Set(sliceKey(s), convertSlice(s))
-		return nil
+		return w.index.Set(sliceKey(s), convertSlice(s))
 	})
 	if err != nil {
 		return "", err
@@ -94,7 +99,7 @@ func (w *sliceWatcher) list(ctx context.Context) (string, error) {
 
 // watch applies the changes since version until the watch ends, and returns the last version that it saw.
 func (w *sliceWatcher) watch(ctx context.Context, version string, listed bool) (string, error) {
-	timeout := wait.Jitter(5*time.Minute, 1)
+	timeout := wait.Jitter(watchTimeout, 1)
 	ctx, cancel := context.WithTimeout(ctx, timeout+kube.RequestTimeout)
 	defer cancel()
 	opts := metav1.ListOptions{Watch: true, ResourceVersion: version, AllowWatchBookmarks: true, TimeoutSeconds: new(int64(timeout.Seconds()))}
@@ -126,11 +131,14 @@ func (w *sliceWatcher) watch(ctx context.Context, version string, listed bool) (
 			case !isSlice:
 				return version, fmt.Errorf("watch EndpointSlices: %w", apierrors.FromObject(event.Object))
 			case event.Type == watch.Deleted:
-				w.index.Set(sliceKey(slice), backend.Slice{})
+				err = w.index.Set(sliceKey(slice), backend.Slice{})
 			case event.Type != watch.Bookmark:
-				w.index.Set(sliceKey(slice), convertSlice(slice))
+				err = w.index.Set(sliceKey(slice), convertSlice(slice))
 			case settling == nil:
 				w.index.MarkCurrent()
+			}
+			if err != nil {
+				return version, err
 			}
 			version = slice.ResourceVersion
 		}
@@ -175,7 +183,10 @@ func convertSlice(s *discoveryv1.EndpointSlice) backend.Slice {
 func (c *podClient) getBackend(ctx context.Context, ref podip.PodRef) (*podip.Pod, error) {
 	var pod struct {
 		Metadata struct{ Name, UID string }
-		Status   struct{ Phase podip.Phase }
+		Status   struct {
+			Phase  podip.Phase
+			PodIPs []struct{ IP string }
+		}
 	}
 	err := c.getObject(ctx, kube.Ref{Resource: kube.Pods, Namespace: ref.Namespace, Name: ref.Name}, &pod)
 	switch {
@@ -187,7 +198,15 @@ func (c *podClient) getBackend(ctx context.Context, ref podip.PodRef) (*podip.Po
 		return nil, fmt.Errorf("get pod %s: the response is not that pod", ref)
 	}
 	ref.UID = pod.Metadata.UID
-	return &podip.Pod{PodRef: ref, Phase: pod.Status.Phase}, nil
+	current := &podip.Pod{PodRef: ref, Phase: pod.Status.Phase}
+	for _, podIP := range pod.Status.PodIPs {
+		ip, err := netip.ParseAddr(podIP.IP)
+		if err != nil {
+			return nil, fmt.Errorf("get pod %s: %w", ref, err)
+		}
+		current.IPs = append(current.IPs, ip.Unmap())
+	}
+	return current, nil
 }
 
 // EndpointPods returns the pods under which any EndpointSlice lists ip. See backend.Index.Pods.

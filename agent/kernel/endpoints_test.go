@@ -70,6 +70,9 @@ func TestGetBackend(t *testing.T) {
 		wantErr bool
 	}{
 		{200, `{"metadata": {"name": "web", "uid": "uid"}, "status": {"phase": "Failed"}}`, &podip.Pod{PodRef: webPod, Phase: "Failed"}, false},
+		{200, `{"metadata": {"name": "web", "uid": "uid"}, "status": {"podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]}}`,
+			&podip.Pod{PodRef: webPod, IPs: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}}, false},
+		{200, `{"metadata": {"name": "web", "uid": "uid"}, "status": {"podIPs": [{"ip": "010.0.0.1"}]}}`, nil, true},
 		{404, notFound, nil, false},
 		{404, `"no such route"`, nil, true},
 		{200, `{}`, nil, true},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"time"
@@ -46,7 +47,7 @@ type Collector struct {
 	Table       Table
 	GracePeriod time.Duration // how long an IP must be absent from all slices
 	Enforce     bool
-	// GetPod reads the UID and phase of the pod with the given name from the API server. It returns nil only if the API
+	// GetPod reads the UID, phase and IPs of the pod with the given name from the API server. It returns nil only if the API
 	// server confirms that there is none.
 	GetPod func(context.Context, podip.PodRef) (*podip.Pod, error)
 	// NodePods returns the pods on this node.
@@ -152,7 +153,12 @@ func (c *Collector) sweep(
 	for i := range report.Findings {
 		switch f := &report.Findings[i]; {
 		case !c.Enforce || f.Verdict != verdict.Remove:
-			retryAt[f.IP] = now.Add(min(now.Sub(due[f.IP].since), recheckInterval)) // doubles with each check
+			// The delay grows with each check. It is random, because all agents saw the IP leave at the same time.
+			delay := min(now.Sub(due[f.IP].since), recheckInterval)
+			retryAt[f.IP] = now.Add(delay - rand.N(delay/2))
+			if f.Reason == verdict.Unconfirmed {
+				report.State, report.Message = v1alpha1.Unavailable, f.Message
+			}
 		case truncated && retryAt[f.IP].IsZero():
 			retryAt[f.IP] = now
 		}
@@ -163,11 +169,11 @@ func (c *Collector) sweep(
 	}
 }
 
-// checkPods returns Remove if all pods under which the IP was listed are gone. If one is not, the connections may be its own.
+// checkPods returns Remove if no pod under which the IP was listed still has it. If one does, the connections may be its own.
 func (c *Collector) checkPods(ctx context.Context, d *departure) verdict.Decision {
 	decision := d.released
 	if decision.Verdict == verdict.Remove {
-		return decision // a pod does not come back
+		return decision // a sandbox does not come back
 	}
 	checked := map[podip.PodRef]bool{}
 	for _, b := range d.backends {
@@ -176,15 +182,15 @@ func (c *Collector) checkPods(ctx context.Context, d *departure) verdict.Decisio
 		}
 		checked[b.pod] = true
 		current, err := c.GetPod(ctx, b.pod)
-		if decision = decidePod(b.pod, current, err); decision.Verdict != verdict.Remove {
+		if decision = decidePod(b.pod, d.ip, current, err); decision.Verdict != verdict.Remove {
 			break
 		}
 	}
 	return decision
 }
 
-// decidePod returns Remove if the pod is gone. current and err are the results of Collector.GetPod.
-func decidePod(pod podip.PodRef, current *podip.Pod, err error) verdict.Decision {
+// decidePod returns Remove if the pod is gone or has another IP. current and err are the results of Collector.GetPod.
+func decidePod(pod podip.PodRef, ip netip.Addr, current *podip.Pod, err error) verdict.Decision {
 	subject := "Service backend " + pod.String()
 	switch {
 	case err != nil:
@@ -193,6 +199,8 @@ func decidePod(pod podip.PodRef, current *podip.Pod, err error) verdict.Decision
 		return verdict.Remove.Because(verdict.PodNotFound, subject+" was deleted")
 	case current.IsTerminal():
 		return verdict.Remove.Because(verdict.PodFinished, subject+" has finished")
+	case len(current.IPs) > 0 && !slices.Contains(current.IPs, ip): // as after a reboot of its node
+		return verdict.Remove.Because(verdict.IPReleased, subject+" has another IP now")
 	}
 	return verdict.Keep.Because(verdict.IPInUse, subject+" left the EndpointSlices, but still exists")
 }

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -140,10 +141,10 @@ func (f *fixture) connect(ip netip.Addr, port backend.Port) {
 }
 
 func (f *fixture) list(slice string, pod podip.PodRef, ports ...backend.Port) {
-	f.Set(slice, backend.Slice{Ports: ports, Endpoints: []backend.Endpoint{{IP: ip, Pod: pod}}})
+	_ = f.Set(slice, backend.Slice{Ports: ports, Endpoints: []backend.Endpoint{{IP: ip, Pod: pod}}})
 }
 
-func (f *fixture) unlist(slice string) { f.Set(slice, backend.Slice{}) }
+func (f *fixture) unlist(slice string) { _ = f.Set(slice, backend.Slice{}) }
 
 // kill deletes web and its endpoint.
 func (f *fixture) kill() {
@@ -168,6 +169,21 @@ func TestRelease(t *testing.T) {
 		{"deleted", (*fixture).kill, 0, verdict.PodNotFound},
 		{"replaced", func(f *fixture) { f.pods["web"].UID = "3"; f.unlist("a") }, 0, verdict.PodNotFound},
 		{"finished", func(f *fixture) { f.pods["web"].Phase = podip.PodFailed; f.unlist("a") }, 0, verdict.PodFinished},
+		{"has another IP", func(f *fixture) { f.pods["web"].IPs = []netip.Addr{ip.Next()}; f.unlist("a") }, 0, verdict.IPReleased},
+		{"has the IP and another", func(f *fixture) { f.pods["web"].IPs = []netip.Addr{ip.Next(), ip}; f.unlist("a") }, 1, verdict.IPInUse},
+		{"leaves a second Service a minute later", func(f *fixture) {
+			f.list("b", web, https)
+			f.unlist("a")
+			f.expectFlows(time.Minute, 1)
+			delete(f.pods, "web")
+			f.unlist("b")
+		}, 0, verdict.PodNotFound},
+		{"a dead pod leaves a minute after a live one", func(f *fixture) {
+			f.list("b", stranger, http)
+			f.unlist("a")
+			f.wait(time.Minute)
+			f.unlist("b")
+		}, 1, verdict.IPInUse},
 		{"alive", func(f *fixture) { f.unlist("a") }, 1, verdict.IPInUse},
 		{"still listed", func(f *fixture) { delete(f.pods, "web"); f.list("a", web, http) }, 1, ""},
 		{"moved to another slice", func(f *fixture) { f.kill(); f.wait(time.Second); f.list("b", web, http) }, 1, ""},
@@ -254,7 +270,7 @@ func TestFailuresAreRetried(t *testing.T) {
 				*field(f) = errTest
 				f.kill()
 				f.expectFlows(time.Minute, 1)
-				if f.last.State == v1alpha1.OK && f.last.Findings[0].Reason != verdict.Unconfirmed {
+				if f.last.State == v1alpha1.OK {
 					f.t.Errorf("the report hides the failure: %+v", f.last)
 				}
 				*field(f) = nil
@@ -267,11 +283,11 @@ func TestFailuresAreRetried(t *testing.T) {
 func TestLiveBackendIsRechecked(t *testing.T) {
 	run(t, true, func(f *fixture) {
 		f.unlist("a")
-		if f.expectFlows(time.Hour, 1); f.gets > 20 {
-			f.t.Errorf("got %d lookups in an hour, want at most 20", f.gets)
+		if f.expectFlows(time.Hour, 1); f.gets > 32 {
+			f.t.Errorf("got %d lookups in an hour, want at most 32", f.gets)
 		}
 		delete(f.pods, "web")
-		f.expectFlows(5*time.Minute, 0)
+		f.expectFlows(5*time.Minute+time.Second, 0)
 	})
 }
 
@@ -316,7 +332,7 @@ func TestChurn(t *testing.T) {
 		other := ip
 		for range 50 * 100 {
 			other = other.Next()
-			f.Set("b", backend.Slice{Ports: []backend.Port{http}, Endpoints: []backend.Endpoint{{IP: other, Pod: stranger}}})
+			_ = f.Set("b", backend.Slice{Ports: []backend.Port{http}, Endpoints: []backend.Endpoint{{IP: other, Pod: stranger}}})
 			f.wait(20 * time.Millisecond)
 		}
 		if busy := time.Duration(f.dumps) * f.dumpTime; busy > 7*time.Second || f.gets > 0 {
@@ -325,6 +341,42 @@ func TestChurn(t *testing.T) {
 		f.kill()
 		f.expectFlows(gracePeriod+4*time.Second, 0)
 	})
+}
+
+func TestTooManyEndpoints(t *testing.T) {
+	huge := backend.Slice{Endpoints: []backend.Endpoint{{IP: ip.Next(), Pod: podip.PodRef{UID: strings.Repeat("x", 1<<20)}}}}
+	for name, add := range map[string]func(f *fixture, i int) error{
+		"slices": func(f *fixture, i int) error { return f.Set(strconv.Itoa(i), huge) },
+		"departures": func(f *fixture, i int) error {
+			e := backend.Endpoint{IP: netip.AddrFrom4([4]byte{10, 1, 0, byte(i)}), Pod: huge.Endpoints[0].Pod}
+			return f.Set("b", backend.Slice{Endpoints: []backend.Endpoint{e}})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, true, func(f *fixture) {
+				// What has been deleted does not count.
+				for range 100 {
+					if err := add(f, 0); err != nil {
+						f.t.Fatal(err)
+					}
+					f.unlist("0")
+					f.unlist("b")
+					f.wait(2 * gracePeriod)
+				}
+
+				f.kill()
+				for i := 0; !errors.Is(add(f, i), backend.ErrTooLarge); i++ {
+					if i == 64 {
+						f.t.Fatal("the index holds more than 64 MiB")
+					}
+				}
+				f.expectFlows(time.Hour, 1)
+				if _, err := f.Pods(ip); err == nil || f.last.State != v1alpha1.Unavailable {
+					f.t.Errorf("got the error %v and state %s, want an error and Unavailable", err, f.last.State)
+				}
+			})
+		})
+	}
 }
 
 func TestManyConnections(t *testing.T) {

@@ -31,11 +31,23 @@ type Endpoint struct {
 	Pod podip.PodRef // zero if there is no pod whose end would prove that the endpoint is dead
 }
 
-// Anyone who can write an EndpointSlice can cause departures, so their size is limited.
+// Anyone who can write an EndpointSlice can add endpoints and cause departures, so both are limited.
 const (
-	maxDepartures    = 20000
+	maxBytes         = 64 << 20 // about 300,000 endpoints
+	recordBytes      = 150      // an endpoint's or former backend's share of structs and maps
 	maxBackendsPerIP = 16
 )
+
+// ErrTooLarge means that the EndpointSlices do not fit in an Index.
+var ErrTooLarge = errors.New("the EndpointSlices need more than 64 MiB of memory")
+
+func (s Slice) size() int {
+	size := 4 * len(s.Ports)
+	for _, e := range s.Endpoints {
+		size += recordBytes + len(e.Pod.Name) + len(e.Pod.UID)
+	}
+	return size
+}
 
 // departure records that an IP has left a slice. It is replaced when the IP leaves another.
 type departure struct {
@@ -46,6 +58,13 @@ type departure struct {
 	// Only the Collector writes these, with Index.mu held.
 	retryAt  time.Time
 	released verdict.Decision // Remove once all pods are known to be gone
+}
+
+func (d *departure) size() (size int) {
+	for _, b := range d.backends {
+		size += 2*recordBytes + len(b.pod.Name) + len(b.pod.UID) + 4*len(b.ports)
+	}
+	return size
 }
 
 func (d *departure) lastPod() podip.PodRef { return d.backends[len(d.backends)-1].pod }
@@ -64,6 +83,7 @@ type Index struct {
 	slices     map[string]Slice   // by namespace and name
 	listings   map[netip.Addr]int // how many endpoints have the IP
 	departures map[netip.Addr]*departure
+	size       int       // estimated bytes of the slices and departures
 	err        error     // why the slices may be out of date
 	syncedAt   time.Time // when err last became nil
 	currentAt  time.Time // the last sign that the slices were up to date
@@ -97,11 +117,19 @@ func (x *Index) Interrupt(err error) {
 	x.err = err
 }
 
-// Set adds or replaces a slice. A Slice without endpoints deletes it.
-func (x *Index) Set(key string, slice Slice) {
+// Set adds or replaces a slice. A Slice without endpoints deletes it. If Set returns ErrTooLarge, the Index is empty and
+// interrupted, and the caller must list again.
+func (x *Index) Set(key string, slice Slice) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.setLocked(key, slice)
+	if x.setLocked(key, slice); x.size <= maxBytes {
+		return nil
+	}
+	clear(x.slices)
+	clear(x.listings)
+	clear(x.departures)
+	x.size, x.err = 0, ErrTooLarge
+	return ErrTooLarge
 }
 
 // Retain deletes all slices but the given ones.
@@ -121,9 +149,11 @@ func (x *Index) setLocked(key string, slice Slice) {
 		x.currentAt = now
 	}
 	old := x.slices[key]
-	x.slices[key] = slice
-	if len(slice.Endpoints) == 0 {
-		delete(x.slices, key)
+	x.size -= old.size()
+	delete(x.slices, key)
+	if len(slice.Endpoints) > 0 {
+		x.slices[key] = slice
+		x.size += slice.size()
 	}
 
 	remains := make(map[Endpoint]bool, len(slice.Endpoints))
@@ -144,15 +174,20 @@ func (x *Index) setLocked(key string, slice Slice) {
 			backends = slices.DeleteFunc(slices.Clone(earlier.backends), func(b formerBackend) bool {
 				return b.pod == e.Pod && slices.Equal(b.ports, old.Ports)
 			})
-		} else if len(x.departures) == maxDepartures {
-			continue
+			x.forgetLocked(earlier)
 		}
 		backends = append(backends, formerBackend{pod: e.Pod, ports: old.Ports, heldUntil: x.currentAt})
 		if len(backends) > maxBackendsPerIP {
 			backends = []formerBackend{{}} // like an endpoint without a pod, this prevents the release
 		}
 		x.departures[e.IP] = &departure{ip: e.IP, since: now, backends: backends}
+		x.size += x.departures[e.IP].size()
 	}
+}
+
+func (x *Index) forgetLocked(d *departure) {
+	delete(x.departures, d.ip)
+	x.size -= d.size()
 }
 
 // Pods returns the pods under which any slice lists ip, with a zero PodRef for an endpoint without a pod. It returns an
@@ -188,11 +223,13 @@ func (x *Index) due(gracePeriod time.Duration) (map[netip.Addr]*departure, error
 			continue
 		}
 		lacksPod := slices.ContainsFunc(d.backends, func(b formerBackend) bool { return b.pod.UID == "" })
-		if x.listings[ip] > 0 || lacksPod {
-			delete(x.departures, ip)
-			continue
+		switch {
+		case x.listings[ip] == 0 && !lacksPod:
+			due[ip] = d
+		case lacksPod, now.Sub(d.since) > recheckInterval:
+			// The pods of a deleted node leave some slices at once, and others only when they are garbage collected.
+			x.forgetLocked(d)
 		}
-		due[ip] = d
 	}
 	return due, nil
 }
@@ -210,7 +247,7 @@ func (x *Index) settle(d *departure, retryAt time.Time, released verdict.Decisio
 	defer x.mu.Unlock()
 	d.retryAt, d.released = retryAt, released
 	if retryAt.IsZero() && x.departures[d.ip] == d {
-		delete(x.departures, d.ip)
+		x.forgetLocked(d)
 	}
 }
 

@@ -21,7 +21,7 @@ const kernelConfig = configHeader + `kernel:
   neighbors: {enabled: false}
   bpfMaps:
   - {name: pods, pinPath: %s/pods, expect: {keySize: 4}, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox}
-  - {name: absent, pinPath: %[3]s/absent, ipFields: [{offset: 0, size: 4}], scope: Node}
+  - {name: absent, pinPath: %[3]s/absent, ipFields: [{offset: 0, size: 4}], scope: Node, writer: PerSandbox}
 `
 
 // TestKernelPlan verifies the verdicts for a BPF map with the IPs of a local pod, a remote pod and the host, and one IP
@@ -46,13 +46,10 @@ func TestKernelPlan(t *testing.T) {
 	// Two of the IPs belong to pods.
 	server := apiserver.Shared(t)
 	namespace, node := server.Namespace(t), apiserver.Unique("node")
-	createPod := func(name, node, ip string) {
-		server.CreatePod(t, namespace, name, node, nil)
-		server.PatchStatus(t, apiserver.Pods, namespace, name,
-			fmt.Sprintf(`{"status": {"phase": "Running", "podIP": %q, "podIPs": [{"ip": %[1]q}]}}`, ip))
-	}
-	createPod("local", node, "10.254.0.1")
-	createPod("remote", apiserver.Unique("other"), "10.254.0.2")
+	server.CreatePod(t, namespace, "local", node, nil)
+	server.PatchStatus(t, apiserver.Pods, namespace, "local", `{"status": {"phase": "Running", "podIPs": [{"ip": "10.254.0.1"}]}}`)
+	server.Apply(t, namespace, fmt.Sprintf(`{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: remote}, addressType: IPv4,
+  endpoints: [{addresses: [10.254.0.2], targetRef: {kind: Pod, namespace: %s, name: remote, uid: uid}}]}`, namespace))
 
 	kubeconfig := server.Proxy(t).Kubeconfig(t)
 	plan := func(runtimeEndpoint string, flags ...string) result {

@@ -42,7 +42,7 @@ func TestKernelTables(t *testing.T) {
 	// Start two pods with the IPs 10.95.0.0 and 10.95.0.1. Each has an entry in the map.
 	node := apiserver.Unique("kernel")
 	namespace := c.Namespace(t)
-	c.CreateNodes(t, node)
+	c.Apply(t, "", fmt.Sprintf("{apiVersion: v1, kind: Node, metadata: {name: %s}, spec: {podCIDRs: [10.95.0.0/24]}}", node))
 	pods := []string{"releases-ip", "keeps-ip"}
 	for i, name := range pods {
 		if err := ipMap.Put([]byte{10, 95, 0, byte(i)}, uint32(i)); err != nil {

@@ -61,6 +61,10 @@ var mutants = []mutant{
 	// Dead Service backends.
 	{"a backend's pod is gone", backends, "TestRelease",
 		"dataplane/backend/collector.go", "current == nil || current.UID != pod.UID", "true"},
+	{"a backend without IPs is kept", backends, "TestRelease",
+		"dataplane/backend/collector.go", "len(current.IPs) > 0 && ", ""},
+	{"a backend that still has the IP is kept", backends, "TestRelease",
+		"dataplane/backend/collector.go", " && !slices.Contains(current.IPs, ip)", ""},
 	{"a backend's lookup succeeded", backends, "TestFailuresAreRetried",
 		"dataplane/backend/collector.go", "case err != nil:", "case false:"},
 	{"all of a backend's pods are gone", backends, "TestRelease",
