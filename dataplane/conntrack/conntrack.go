@@ -1,28 +1,15 @@
 package conntrack
 
 import (
-	"bytes"
 	"encoding/binary"
 	"net"
 	"net/netip"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
 )
-
-// Table is the conntrack table of the caller's network namespace. An entry belongs to a pod if the pod IP is the source
-// of the original or reply tuple, which also holds under NAT. Cilium's eBPF conntrack maps are not covered, because
-// their keys do not identify an owner. A Table is safe for concurrent use.
-//
-// Each Read also notes whether the kernel records start times. A connection without one began before the Table first saw
-// that it does, so keep a Table for as long as possible.
-type Table struct {
-	mu              sync.Mutex
-	timestampsSince time.Time // zero while timestamps are off
-}
 
 // TargetName is the target name for Table.
 const TargetName = "conntrack"
@@ -50,11 +37,7 @@ const (
 
 	ctaTimestampStart = 1 // enum ctattr_tstamp
 
-	ctaProtoInfoTCP = 1 // enum ctattr_protoinfo
-	ctaTCPState     = 1 // enum ctattr_protoinfo_tcp
-
-	protocolTCP    = 6
-	tcpEstablished = 3 // enum tcp_conntrack
+	protocolTCP = 6
 )
 
 // tuple is one direction of a connection.
@@ -188,28 +171,6 @@ func (f *flow) matchIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 		}
 	}
 	return netip.Addr{}, false
-}
-
-// isOpenDNAT reports whether DNAT changed the flow's destination and, for TCP, whether the connection is established. It
-// compares the tuples, because an entry that was inserted through netlink has no NAT status.
-func (f *flow) isOpenDNAT() bool {
-	unchanged := bytes.Equal(f.reply.source, f.original.destination) && bytes.Equal(f.reply.sourcePort, f.original.destinationPort)
-	if unchanged || f.reply.sourcePort == nil {
-		return false
-	}
-	return f.original.protocol != protocolTCP ||
-		bytes.Equal(findAttr(findAttr(f.protocolInfo, ctaProtoInfoTCP), ctaTCPState), []byte{tcpEstablished})
-}
-
-// findAttr returns the payload of an attribute, or nil if b has none or is malformed before it.
-func findAttr(b []byte, want uint16) (found []byte) {
-	_ = nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
-		if kind == want {
-			found = value
-		}
-		return nil
-	})
-	return found
 }
 
 // format returns the original tuple, followed by the reply source if DNAT changed the destination.

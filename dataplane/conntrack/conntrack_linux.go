@@ -1,12 +1,14 @@
 package conntrack
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -15,12 +17,27 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
 )
 
+// Table is the conntrack table of the caller's network namespace. An entry belongs to a pod if the pod IP is the source
+// of the original or reply tuple, which also holds under NAT. Cilium's eBPF conntrack maps are not covered, because
+// their keys do not identify an owner. A Table is safe for concurrent use.
+//
+// Each Read also notes whether the kernel records start times. A connection without one began before the Table first saw
+// that it does, so keep a Table for as long as possible.
+type Table struct {
+	mu              sync.Mutex
+	timestampsSince time.Time // zero while timestamps are off
+}
+
 const (
 	// Message types: NFNL_SUBSYS_CTNETLINK (linux/netfilter/nfnetlink.h) in the high byte, and IPCTNL_MSG_CT_*
 	// (nfnetlink_conntrack.h) in the low byte.
 	conntrackGet    = 1<<8 | 1
 	conntrackDelete = 1<<8 | 2
 	conntrackStats  = 1<<8 | 5
+	// From nfnetlink_conntrack.h and nf_conntrack_tcp.h.
+	ctaProtoInfoTCP = 1
+	ctaTCPState     = 1
+	tcpEstablished  = 3
 	// deleteBatchSize limits the deletes in flight, so that their acknowledgments fit in the socket's receive buffer.
 	deleteBatchSize = 100
 )
@@ -86,6 +103,28 @@ func (t *Table) dump(ctx context.Context, filter *dataplane.IPFilter, visit func
 		return newTableError(op, err)
 	}
 	return nil
+}
+
+// isOpenDNAT reports whether DNAT changed the flow's destination and, for TCP, whether the connection is established. It
+// compares the tuples, because an entry that was inserted through netlink has no NAT status.
+func (f *flow) isOpenDNAT() bool {
+	unchanged := bytes.Equal(f.reply.source, f.original.destination) && bytes.Equal(f.reply.sourcePort, f.original.destinationPort)
+	if unchanged || f.reply.sourcePort == nil {
+		return false
+	}
+	return f.original.protocol != protocolTCP ||
+		bytes.Equal(findAttr(findAttr(f.protocolInfo, ctaProtoInfoTCP), ctaTCPState), []byte{tcpEstablished})
+}
+
+// findAttr returns the payload of an attribute, or nil if b has none or is malformed before it.
+func findAttr(b []byte, want uint16) (found []byte) {
+	_ = nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
+		if kind == want {
+			found = value
+		}
+		return nil
+	})
+	return found
 }
 
 // newHeader encodes a struct nfgenmsg for an address family, with version 0 and resource ID 0.

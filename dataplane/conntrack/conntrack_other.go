@@ -8,6 +8,9 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
+// Table is the conntrack table, which exists only on Linux.
+type Table struct{}
+
 // Read returns dataplane.ErrUnsupported on this platform.
 func (*Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) error {
 	return dataplane.ErrUnsupported
