@@ -52,8 +52,8 @@ func writeNode(out *Buffer, node *scan.Node, now time.Time) {
 	case stuck.Deleted:
 		state = "is deleted"
 		if len(node.Pods) > 0 {
-			nextStep = "Make sure that the machine is off, and then resolve the finalizers of these pods and delete them. " +
-				"If it still runs, they can run twice."
+			nextStep = "Kubernetes deletes these pods within about a minute. If they stay, make sure that the machine is off, " +
+				"resolve any finalizers, and delete them. If it still runs, they can run twice."
 		}
 	case scan.Exists:
 		state = "exists. It was created at " + node.Created.UTC().Format(time.RFC3339)
