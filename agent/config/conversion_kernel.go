@@ -14,8 +14,6 @@ import (
 
 // Targets returns the targets of a validated configuration for the given GOOS: the ipsets, the BPF maps, and the
 // enabled built-in tables of that OS. topLevelMode is Config.Mode.
-//
-// A target is enforced only if both kernel.mode and topLevelMode are Enforce.
 func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
 	var targets []scrub.Target
 	add := func(t KernelTarget, table dataplane.Table) {
@@ -24,7 +22,7 @@ func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
 			Table:   table,
 			Writer:  t.Writer,
 			Scope:   t.Scope,
-			Enforce: c.Mode == status.Enforce && topLevelMode == status.Enforce,
+			Enforce: c.Enforced(topLevelMode),
 		})
 	}
 	addBuiltin := func(name string, table dataplane.Table, scope scrub.Scope) {

@@ -55,7 +55,7 @@ type Config struct {
 
 // SweepReportReference identifies a SweepReport, which is cluster-scoped.
 type SweepReportReference struct {
-	// Name defaults to "unstale". An empty string disables the report, which nodeRecovery requires.
+	// Name defaults to "unstale". An empty string disables the report, and is invalid with nodeRecovery.
 	Name string `json:"name"`
 }
 
