@@ -126,7 +126,7 @@ var mutants = []mutant{
 	{"tombstones: a restored member is revoked", scrub, "TestEnforceIsNoWorseThanReport",
 		"dataplane/scrub/sweep.go", "sw.revocationOf(e) == nil && ", ""},
 	{"tombstones: a revocation waits for the grace period", scrub, "TestStartRevokesRestoredMembers",
-		"dataplane/scrub/revoke.go", "Since: now}", "Since: now.Add(-s.gracePeriod)}"},
+		"dataplane/scrub/revoke.go", "Since: now}", "Since: now.Add(-s.GracePeriod)}"},
 	{"tombstones: a revocation waits for a force-deleted pod", scrub, "TestRevocationWaitsForForceDeletedPod",
 		"dataplane/scrub/sweep.go", "append(slices.Clip(sw.releases[e.IP]), r)", "[]*podip.Release{r}"},
 
