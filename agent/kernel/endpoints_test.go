@@ -149,6 +149,7 @@ func TestSliceWatch(t *testing.T) {
 	failWatch(http.StatusGone, metav1.StatusReasonExpired)
 	server.Delete(t, endpointSlices, namespace, "b")
 	apply("c", "10.0.0.3")
+	defer server.Delete(t, endpointSlices, namespace, "c") // the watch covers all namespaces of the shared server
 	proxy.SetFault(nil)
 	expect("10.0.0.2")
 	expect("10.0.0.3", web)
