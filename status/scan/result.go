@@ -116,8 +116,6 @@ type Item struct {
 	Target string `json:"target"`
 	Object
 	verdict.Finding
-	// Removable is true if a sweep would remove the item, once a user has confirmed it.
-	Removable bool `json:"removable,omitempty"`
 	// NeedsNodeFlag is true if the finding applies only to a sweep with --node. The target does not know the name, but
 	// other evidence shows that a deleted Node had exactly that name. Counts has the item as unverified, as agents do.
 	NeedsNodeFlag bool `json:"needsNodeFlag,omitempty"`

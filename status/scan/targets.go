@@ -48,7 +48,7 @@ func (s *search) evaluateTargets(ctx context.Context) (items []Item, err error) 
 	for i := range items {
 		item := &items[i]
 		if o := s.Tracker.Lookup(item.Key); o.Exists() && item.Class != v1alpha1.Live {
-			item.Class, item.Removable = v1alpha1.Live, false
+			item.Class = v1alpha1.Live
 			item.Verdict, item.Reason, item.Message = verdict.Keep, verdict.NodeExists, "the Node exists"
 		}
 	}
@@ -94,8 +94,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, summa
 					Name:        r.Name,
 					Terminating: r.Terminating || finding.Reason == verdict.DeletionInProgress,
 				},
-				Finding:   finding,
-				Removable: finding.Class == v1alpha1.Stale,
+				Finding: finding,
 			})
 		}
 	}
@@ -142,7 +141,7 @@ func (s *search) evaluateWithNodeFlag(ctx context.Context, items []Item, deleted
 				switch item := unverified[id{r.Namespace, r.Name, f.Path, f.Key}]; {
 				case item == nil:
 				case deletedNodes.Has(f.Key) && f.Class != v1alpha1.Unverified:
-					item.Finding, item.Removable, item.NeedsNodeFlag = f, f.Class == v1alpha1.Stale, true
+					item.Finding, item.NeedsNodeFlag = f, true
 					item.Terminating = item.Terminating || f.Reason == verdict.DeletionInProgress
 				default:
 					item.IfNode = f.Verdict.Because(f.Reason, f.Message)

@@ -114,7 +114,7 @@ func (c *cluster) removalHints(result *scan.Result, wide bool) (hints []printer.
 		for _, item := range node.Items {
 			if c.isSwept(item) {
 				total += item.Entries
-			} else if item.Removable {
+			} else if item.Class == v1alpha1.Stale {
 				slow = cmp.Or(slow, node.Name)
 			}
 		}
@@ -145,7 +145,7 @@ func (c *cluster) removalHints(result *scan.Result, wide bool) (hints []printer.
 
 // isSwept reports whether a suggested sweep may include the item without further conditions.
 func (c *cluster) isSwept(item scan.Item) bool {
-	return item.Removable && !c.isSweptOnlyByName(c.target(item.Target))
+	return item.Class == v1alpha1.Stale && !c.isSweptOnlyByName(c.target(item.Target))
 }
 
 // sweepOfNodes returns the arguments of a sweep for the items of some nodes, and the number of entries and objects that it

@@ -10,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/stuck"
@@ -125,7 +126,7 @@ func (c *cluster) advise(result *scan.Result, name string) []printer.Advice {
 		target := c.target(item.Target)
 		isGuess := item.IfNode.Verdict == verdict.Remove
 		switch {
-		case !isGuess && !item.Removable:
+		case !isGuess && item.Class != v1alpha1.Stale:
 		case !c.isSweptOnlyByName(target):
 			if isGuess {
 				targets.Insert(argumentFor(target))
