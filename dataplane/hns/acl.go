@@ -52,8 +52,8 @@ func (t *ACLTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit f
 	}
 	for _, endpoint := range endpoints {
 		_, seen := t.lastRead[endpoint.ID] // an endpoint that changes state can be listed twice
-		ip, otherIPs, ok := endpoint.matchIP(filter)
-		if seen || !ok {
+		i := slices.IndexFunc(endpoint.IPs, filter.Has)
+		if seen || i < 0 {
 			continue
 		}
 
@@ -61,8 +61,8 @@ func (t *ACLTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit f
 		for _, policy := range endpoint.Policies {
 			if entry, ok := t.parseEntry(policy); ok {
 				entry.Table = endpoint.ID
-				entry.IP = ip
-				entry.OtherIPs = otherIPs
+				entry.IP = endpoint.IPs[i]
+				entry.OtherIPs = slices.Concat(endpoint.IPs[:i], endpoint.IPs[i+1:])
 				visit(entry)
 			}
 		}

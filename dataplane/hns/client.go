@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"runtime"
-	"slices"
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
@@ -29,16 +28,6 @@ type Endpoint struct {
 	ID       string
 	IPs      []netip.Addr
 	Policies []Policy
-}
-
-// matchIP returns the first IP of e that matches filter, and a copy of its other IPs. It returns false if none matches.
-func (e *Endpoint) matchIP(filter *dataplane.IPFilter) (ip netip.Addr, otherIPs []netip.Addr, ok bool) {
-	i := slices.IndexFunc(e.IPs, filter.Has)
-	if i < 0 {
-		return netip.Addr{}, nil, false
-	}
-	otherIPs = slices.Delete(slices.Clone(e.IPs), i, i+1)
-	return e.IPs[i], otherIPs, true
 }
 
 // Policy is an HNS endpoint policy. Settings holds raw JSON.
