@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/framework/node"
 )
 
@@ -145,6 +146,35 @@ spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}
 		}
 		return nil
 	})
+}
+
+// TestWhyRemovesGuessesByHand runs the commands for names that no generated target can remove.
+func TestWhyRemovesGuessesByHand(t *testing.T) {
+	c := useCluster(t)
+	crd := apiserver.CRD{Group: "manual.example.com"}
+	c.Install(t, crd.YAML())
+	defer c.Uninstall(t, crd.GVR())
+	live := c.machines[0].name()
+	c.Apply(t, "default", strings.NewReplacer("TYPE", "apiVersion: manual.example.com/v1, kind: Widget", "LIVE", live).Replace(`
+{TYPE, metadata: {name: pool}, status: {nodes: [LIVE, gone-1]}}
+---
+{TYPE, metadata: {name: task}, spec: {nodeName: gone-2}}
+---
+{TYPE, metadata: {name: held, finalizers: [example.com/on-gone-3]}}
+---
+{TYPE, metadata: {name: done}, spec: {nodeName: gone-2}, status: {phase: Succeeded, nodes: [LIVE, gone-1]}}
+---
+{TYPE, metadata: {name: running}, spec: {nodeName: LIVE}}
+`))
+	c.kubectl(t, "delete", "widgets.manual.example.com/held", "--wait=false")
+
+	t.Setenv("KUBE_EDITOR", "sed -i /gone-/d")
+	for _, name := range []string{"gone-1", "gone-2", "gone-3"} {
+		command, _ := c.nextCommand(t, name)
+		runPrinted(t, command)
+	}
+	framework.Equal(t, c.query("widgets.manual.example.com", "-o=jsonpath={range .items[*]}{.metadata.name}{.status.nodes} {end}"),
+		fmt.Sprintf(`done[%[1]q,"gone-1"] pool[%[1]q] running `, live))
 }
 
 // query returns the output of kubectl get, or "" if that fails.
