@@ -185,6 +185,19 @@ config:
   - {name: gears, resource: {group: chart.test, version: v1, resource: gears}, nodeName: {name: {}}, trusted: true}
 `
 
+// installCronJob installs the chart in Report mode, with a Node for each name in live, and state for each name in all.
+func installCronJob(t *testing.T, server *apiserver.Server, live, all []string) *cluster {
+	t.Helper()
+	server.CreateNodes(t, live...)
+	c := installChart(t, server, fmt.Sprintf(cronJobValues, status.Report))
+	c.Apply(t, "here", expandNodes(`
+{apiVersion: chart.test/v1, kind: Widget, metadata: {name: shared}, status: {nodes: {«NODE: {}, »}}}
+«---
+{apiVersion: chart.test/v1, kind: Gear, metadata: {name: NODE}}
+»`, all))
+	return c
+}
+
 // TestCronJob runs the CronJob's command with the token of the CronJob's pod. The namespace enforces the restricted Pod
 // Security Standard. The Job must remove nothing in Report mode, and exactly the state of deleted nodes in Enforce
 // mode. The Job's log must be enough to undo the removals.
@@ -194,13 +207,7 @@ func TestCronJob(t *testing.T) {
 	deleted := []string{"node-1", "node-2", "node-5"}
 	all := slices.Concat(live, deleted)
 	slices.Sort(all)
-	server.CreateNodes(t, live...)
-	c := installChart(t, server, fmt.Sprintf(cronJobValues, status.Report))
-	c.Apply(t, "here", expandNodes(`
-{apiVersion: chart.test/v1, kind: Widget, metadata: {name: shared}, status: {nodes: {«NODE: {}, »}}}
-«---
-{apiVersion: chart.test/v1, kind: Gear, metadata: {name: NODE}}
-»`, all))
+	c := installCronJob(t, server, live, all)
 	c.enforceRestrictedPodSecurity(t)
 
 	// In Report mode, the Job reports the deleted nodes, and removes nothing.
@@ -232,13 +239,7 @@ func TestCronJobAboveMaxStale(t *testing.T) {
 	server := apiserver.Start(t)
 	live := []string{"node-1"}
 	all := []string{"node-1", "node-2", "node-3", "node-4", "node-5", "node-6"}
-	server.CreateNodes(t, live...)
-	c := installChart(t, server, fmt.Sprintf(cronJobValues, status.Report))
-	c.Apply(t, "here", expandNodes(`
-{apiVersion: chart.test/v1, kind: Widget, metadata: {name: shared}, status: {nodes: {«NODE: {}, »}}}
-«---
-{apiVersion: chart.test/v1, kind: Gear, metadata: {name: NODE}}
-»`, all))
+	c := installCronJob(t, server, live, all)
 	if log := c.newJob(t, live[0]).run(t); !bytes.Contains(log, []byte("would hold")) {
 		t.Errorf("the Job did not announce the hold:\n%s", log)
 	}
