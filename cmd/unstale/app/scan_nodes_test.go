@@ -62,7 +62,7 @@ func (f *fixture) startDeletion(resource schema.GroupVersionResource, name strin
 	}
 }
 
-const cleanText = "Nothing was found in them"
+const cleanText, cleanScopeText = "Nothing was found in them", "which has no findings"
 
 // TestScanOfDeadNodesAndPods gives each kind of troubled node a healthy neighbor that looks like it.
 func TestScanOfDeadNodesAndPods(t *testing.T) {
@@ -89,8 +89,10 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 		applyNode(node, "True", 80*time.Hour, i+1)
 		applyPod(fmt.Sprint("db-", i+1), node, fmt.Sprintf("10.1.%d.5", i+1), owner)
 	}
-	clean := run("--exit-code").expect(t, exitOK, cleanText)
+	clean := run("--exit-code").expect(t, exitOK, cleanScopeText)
+	clean.expectAbsent(t, cleanText)
 	framework.Equal(t, strings.Count(clean.stdout+clean.stderr, "\n"), 2)
+	f.run("-n", f.namespace).expect(t, exitOK, cleanScopeText).expectAbsent(t, cleanText)
 	applyNode("joining", "False", time.Second, 4)
 	f.run("--exit-code").expect(t, exitOK, "Briefly not Ready, blocking nothing: joining\n", "unstale why joining").expectAbsent(t, cleanText)
 
@@ -110,7 +112,7 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 		"lost | deleted | 1 pod | -",
 		"replaced | replaced? | 1 pod | -",
 	})
-	scan.expectAbsent(t, "unstale sweep", cleanText)
+	scan.expectAbsent(t, "unstale sweep", cleanScopeText)
 	framework.Equal(t, run("scan").expect(t, exitOK).stdout, scan.stdout)
 
 	run("why", "dead").expect(t, exitOK, "Unknown for 3d", "/db-0", "csi-dead", "run twice", "Then run again:  unstale why dead")
@@ -127,7 +129,7 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 	f.expectNoWrites()
 
 	f.proxy.SetFault(apiserver.On("LIST pods", forbiddenFault("list", "pods")))
-	f.run("-l", "test=none").expect(t, exitOK, "1 could not be read").expectAbsent(t, cleanText)
+	f.run("-l", "test=none").expect(t, exitOK, "1 could not be read").expectAbsent(t, cleanScopeText)
 	f.run("-l", "test=none", "--exit-code", "-o", "wide").expect(t, exitFailed, "Not checked (forbidden): pods")
 }
 
@@ -233,7 +235,7 @@ func TestGuessesAreNoDeletedNodes(t *testing.T) {
 	f.configure("entries:\n" + f.policyTarget("trusted: false"))
 	f.run("-n", f.namespace, "--exit-code").
 		expect(t, exitOK, "TopologyAwarePolicy "+f.namespace+"/default (3 names), widgets."+crd.Group+" (1 name)").
-		expectAbsent(t, "NODE", " deleted", "unstale sweep", "--node", cleanText)
+		expectAbsent(t, "NODE", " deleted", "unstale sweep", "--node", cleanScopeText)
 	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Keep UnknownName", "was gone-a a node of this cluster").expectAbsent(t, "is deleted")
 
 	f.createReport()

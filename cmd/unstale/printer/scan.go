@@ -50,10 +50,13 @@ func (s *Scan) WriteText(out *Buffer) {
 	s.writeBrieflyNotReady(footer)
 	s.writeGuesses(footer)
 	s.writeWarnings(footer)
-	if len(nodes)+len(s.BrieflyNotReady)+len(s.PossiblyStale)+len(s.NotChecked) == 0 && len(s.Checked) > 0 {
-		footer.Printf("Checked %s. Nothing was found in them.\n", Count(len(s.Checked), "resource type"))
-	} else {
+	switch checked := Count(len(s.Checked), "resource type"); {
+	case len(nodes)+len(s.BrieflyNotReady)+len(s.PossiblyStale)+len(s.NotChecked) > 0 || len(s.Checked) == 0:
 		writeCoverage(footer, s.Result, s.Wide)
+	case s.Namespace+s.LabelSelector != "": // a mistyped selector matches nothing
+		footer.Printf("Checked %s, but only in the scope above, which has no findings.\n", checked)
+	default:
+		footer.Printf("Checked %s. Nothing was found in them.\n", checked)
 	}
 	writeHints(footer, s.Hints)
 
