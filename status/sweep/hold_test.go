@@ -500,6 +500,7 @@ func TestReturningNodeIsNoLongerDeleted(t *testing.T) {
 		expectEqual(f, "deleted Nodes", len(outdated), 1)
 
 		f.createNodes("live-1")
+		outdated[0].NodeCount = 100 // would show as a drop
 		f.tracker.AddDeletedNodes(outdated)
 		expectEqual(f, "deleted Nodes after the return", len(f.reportedDeletions()), 0)
 		deleted, live := f.tracker.CountNodes(time.Time{})

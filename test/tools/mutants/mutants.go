@@ -299,7 +299,7 @@ var mutants = []mutant{
 	{"a list finds hostname labels", sweep, "TestStalledWatchRemovesNoLiveItem/hostname",
 		"status/liveness/list.go", "t.nodes.add(node.Name, hostname)", "t.nodes.add(node.Name)"},
 	{"a list finds changed hostname labels", sweep, "TestStalledWatchRemovesNoLiveItem/changed_hostname",
-		"status/liveness/list.go", "slices.Contains(r.names, hostname)", "true"},
+		"status/liveness/list.go", "slices.Contains(r.names, hostname)", "true || slices.Contains(r.names, hostname)"},
 	{"an event during the list stops the write", sweep, "TestLateDeletionEvent",
 		"status/sweep/batch.go", " && o.Epoch <= r.state.candidates[it.ID].epoch", ""},
 	{"the cache is checked again before the write", sweep, "TestChangeBetweenListAndWrite",
