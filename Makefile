@@ -96,7 +96,7 @@ demo: build controlplane ## Run five agents against a local API server (ARGS=--k
 test: controlplane ## Run the tests that need only Go, git and make (ARGS is passed to go test)
 	@echo "Compiling the tests." >&2
 	@go list -export -test ./... >/dev/null
-	@echo "Running the tests. This takes about 3 minutes on 2 cores." >&2
+	@echo "Running the tests. This takes about 5 minutes on 2 cores." >&2
 	@$(TEST_ENV) go test $(TEST_FLAGS) ./...; status=$$?; \
 	[ $$status = 0 ] && result=Passed || result=FAILED; \
 	echo; \
