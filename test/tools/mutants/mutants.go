@@ -481,7 +481,7 @@ var mutants = []mutant{
 	{"a future heartbeat is not fresh", cli, "TestStatus",
 		"status/api/v1alpha1/helpers.go", ".Abs() < maxHeartbeatAge", " < maxHeartbeatAge"},
 	{"a scan with a failed target is not clean", cli, "TestScanIsNotCleanIfTargetFails",
-		"cmd/unstale/printer/scan.go", "+len(s.NotChecked) == 0", " == 0"},
+		"cmd/unstale/printer/scan.go", "+len(s.NotChecked) > 0", " > 0"},
 	{"a scan lists the Nodes again after the targets", cli, "TestJoiningNodeIsNotReported",
 		"status/scan/targets.go", "o.Exists() && item.Class != v1alpha1.Live", "o.Exists() && false"},
 	{"undo creates objects only on request", cli, "TestUndoRestoresJob",
