@@ -184,7 +184,8 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	if in.Name == "" {
 		return false, nil
 	}
-	hasRole := state.IsActive || state.IsPruner || r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
+	// An agent that is cut off in a minority may have been the reporter, or have rows to remove.
+	hasRole := state.IsActive || state.IsPruner || state.IsFallbackReporter || state.Minority && in.previous != nil
 	if !hasRole && len(in.removed) == 0 {
 		return false, nil
 	}
@@ -244,7 +245,9 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		r.setAgents(s, in)
 	}
 	if isReporter {
-		dropFormerOwners(s, in)
+		if !in.state.Minority { // a minority does not know whom the other agents have elected
+			dropFormerOwners(s, in)
+		}
 		s.Mode = in.Mode
 		s.KernelMode = in.KernelMode
 		if heartbeatAge(s, in.now) >= v1alpha1.HeartbeatInterval || s.Reporter != r.opts.Node {

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -130,6 +131,29 @@ func TestMinorityPartition(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestMinorityRemovesOnlyItsOwnRows cuts off the reporter and another agent. The majority cannot write the SweepReport, so
+// it neither takes over the heartbeat nor repairs its rows.
+func TestMinorityRemovesOnlyItsOwnRows(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(5)
+		rows, want := slices.Clone(f.report.Status.Targets[0].Owners), f.owners()
+		reporter := f.report.Status.Reporter
+		other := without(sortedKeys(want), reporter)[0]
+		delete(want, reporter)
+		delete(want, other)
+
+		f.injectOn("patch sweepreports", fault{err: errForbidden}, without(without(nodes, reporter), other)...)
+		f.network.Partition(reporter, other)
+		f.advance(3 * time.Minute)
+
+		// The two agents dropped rows until they noticed the partition.
+		f.report.Status.Targets[0].Owners = rows
+		f.report.ResourceVersion = f.nextRevision()
+		f.advance(2 * v1alpha1.HeartbeatInterval)
+		f.expect(f.hasState(v1alpha1.AgentsUnreachable), f.hasOwners(want))
+	})
 }
 
 // TestUnreadyAndTerminatingEndpointsAreNotExpected verifies that an agent does not expect unready or terminating pods
