@@ -129,7 +129,9 @@ func createNodeBridge(t testing.TB) {
 	t.Helper()
 	commands := []string{
 		"ip link set lo up",
-		"ip link add nodes type bridge",
+		// By default, a bridge has the lowest MAC address of its ports. It would then change when a machine starts or stops,
+		// and cut the others off from the API server until their ARP entries expire.
+		"ip link add nodes address 02:00:00:00:00:01 type bridge",
 		"ip address add " + controlPlaneIP + "/24 dev nodes",
 		// Most tests run without kube-proxy, so the bridge also has the IP of the kubernetes Service.
 		"ip address add " + apiServerIP + "/32 dev nodes",

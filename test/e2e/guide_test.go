@@ -141,6 +141,12 @@ func TestInstallationGuide(t *testing.T) {
 	dead := c.machines[2]
 	dead.powerOff(t)
 	dead.waitForUnknown(t)
+	waitFor(t, "the agents to miss their peer", func() error {
+		if agent, _ := c.reportedAgents(t)[dead.name()].(map[string]any); agent["missing"] != true {
+			return fmt.Errorf("the agent has the status %v", agent)
+		}
+		return nil
+	})
 	if !strings.Contains(r.run(review[0].Text), "Agents: 2; missing on node-3") {
 		t.Error("status does not name the missing agent")
 	}
