@@ -58,11 +58,12 @@ func (t *ACLTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit f
 		}
 
 		t.lastRead[endpoint.ID] = endpoint.Policies
+		otherIPs := slices.Concat(endpoint.IPs[:i], endpoint.IPs[i+1:])
 		for _, policy := range endpoint.Policies {
 			if entry, ok := t.parseEntry(policy); ok {
 				entry.Table = endpoint.ID
 				entry.IP = endpoint.IPs[i]
-				entry.OtherIPs = slices.Concat(endpoint.IPs[:i], endpoint.IPs[i+1:])
+				entry.OtherIPs = otherIPs
 				visit(entry)
 			}
 		}
