@@ -112,7 +112,7 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 		"lost | deleted | 1 pod | -",
 		"replaced | replaced? | 1 pod | -",
 	})
-	scan.expectAbsent(t, "unstale sweep", cleanScopeText)
+	scan.expectAbsent(t, "unstale sweep", cleanText, cleanScopeText)
 	framework.Equal(t, run("scan").expect(t, exitOK).stdout, scan.stdout)
 
 	run("why", "dead").expect(t, exitOK, "Unknown for 3d", "/db-0", "csi-dead", "run twice", "Then run again:  unstale why dead")
@@ -129,7 +129,7 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 	f.expectNoWrites()
 
 	f.proxy.SetFault(apiserver.On("LIST pods", forbiddenFault("list", "pods")))
-	f.run("-l", "test=none").expect(t, exitOK, "1 could not be read").expectAbsent(t, cleanScopeText)
+	f.run("-l", "test=none").expect(t, exitOK, "1 could not be read").expectAbsent(t, cleanText, cleanScopeText)
 	f.run("-l", "test=none", "--exit-code", "-o", "wide").expect(t, exitFailed, "Not checked (forbidden): pods")
 }
 
@@ -235,7 +235,7 @@ func TestGuessesAreNoDeletedNodes(t *testing.T) {
 	f.configure("entries:\n" + f.policyTarget("trusted: false"))
 	f.run("-n", f.namespace, "--exit-code").
 		expect(t, exitOK, "TopologyAwarePolicy "+f.namespace+"/default (3 names), widgets."+crd.Group+" (1 name)").
-		expectAbsent(t, "NODE", " deleted", "unstale sweep", "--node", cleanScopeText)
+		expectAbsent(t, "NODE", " deleted", "unstale sweep", "--node", cleanText, cleanScopeText)
 	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Keep UnknownName", "was gone-a a node of this cluster").expectAbsent(t, "is deleted")
 
 	f.createReport()

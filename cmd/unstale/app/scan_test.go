@@ -311,7 +311,7 @@ func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
 	f.expectScan(2, 0)
 	f.run("-n", f.namespace, "--exit-code", "-o", "wide").
 		expect(t, exitAttention, "Keep OwnerExists").
-		expectAbsent(t, cleanScopeText, "unstale sweep")
+		expectAbsent(t, cleanText, cleanScopeText, "unstale sweep")
 }
 
 // TestScanDoesNotCountBlockedObjectWithUnknownName verifies that an untrusted target does not count an object with a
@@ -324,7 +324,7 @@ func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
 	f.applyWidgetWithMetadata(crd, "default-settings", "finalizers: [example.com/in-use]", "")
 	f.run("-n", f.namespace).
 		expect(t, exitOK, "Possibly stale").
-		expectAbsent(t, " deleted", cleanScopeText)
+		expectAbsent(t, " deleted", cleanText, cleanScopeText)
 }
 
 // TestScanIsNotCleanWithPrefixOfExistingNode verifies that a name that may be a deleted node, or the truncated name of an
@@ -339,7 +339,7 @@ func TestScanIsNotCleanWithPrefixOfExistingNode(t *testing.T) {
 
 	for _, config := range []string{"", "entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")} {
 		f.configure(config)
-		f.run("-n", f.namespace).expect(t, exitOK, "Possibly stale").expectAbsent(t, cleanScopeText)
+		f.run("-n", f.namespace).expect(t, exitOK, "Possibly stale").expectAbsent(t, cleanText, cleanScopeText)
 	}
 }
 
@@ -348,7 +348,7 @@ func TestScanIsNotCleanIfTargetFails(t *testing.T) {
 	f := newFixture(t)
 	for _, class := range []string{getPolicy, "GET /apis/config.nri/v1alpha1"} {
 		f.proxy.SetFault(apiserver.On(class, forbiddenFault("get", "topologyawarepolicies")))
-		f.run("-n", f.namespace).expect(t, exitFailed, "the result is incomplete", "could not be read").expectAbsent(t, cleanScopeText)
+		f.run("-n", f.namespace).expect(t, exitFailed, "the result is incomplete", "could not be read").expectAbsent(t, cleanText, cleanScopeText)
 	}
 }
 
