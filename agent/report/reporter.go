@@ -35,6 +35,8 @@ const (
 	// syncInterval is how often the desired status is computed, which sends no request unless a write or read is due. It is
 	// also how long Get reuses the last read.
 	syncInterval = 5 * writeInterval
+	// takeOverTimeout is how soon the report's owner, if there is one, sends a heartbeat.
+	takeOverTimeout = 2 * v1alpha1.HeartbeatInterval
 )
 
 // Settings holds the parameters that a configuration reload can change.
@@ -66,7 +68,8 @@ type Reporter struct {
 	opts Options
 	wake chan struct{}
 	// writing serializes updates, so that a cleared key is not added back by a concurrent sync.
-	writing *semaphore.Weighted
+	writing        *semaphore.Weighted
+	lastInMajority time.Time // used only by Run
 
 	mu          sync.Mutex
 	rows        map[string]v1alpha1.OwnerStatus // by target
@@ -181,11 +184,13 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	}
 	r.mu.Unlock()
 
+	if !state.Minority {
+		r.lastInMajority = in.now
+	}
 	if in.Name == "" {
 		return false, nil
 	}
-	// An agent that is cut off in a minority may have been the reporter, or have rows to remove.
-	hasRole := state.IsActive || state.IsPruner || state.IsFallbackReporter || state.Minority && in.previous != nil
+	hasRole := state.IsActive || state.IsPruner || r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
 	if !hasRole && len(in.removed) == 0 {
 		return false, nil
 	}
@@ -245,7 +250,8 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		r.setAgents(s, in)
 	}
 	if isReporter {
-		if !in.state.Minority { // a minority does not know whom the other agents have elected
+		// A minority does not know whom the other agents have elected, so it first gives them time to take over.
+		if !in.state.Minority || in.now.Sub(r.lastInMajority) > takeOverTimeout {
 			dropFormerOwners(s, in)
 		}
 		s.Mode = in.Mode
@@ -270,7 +276,7 @@ func (r *Reporter) isReporter(s *v1alpha1.SweepReportStatus, in *syncInput) bool
 	if in.isOwner || in.state.Minority && s.Reporter == r.opts.Node {
 		return true
 	}
-	hasOtherReporter := s.Reporter != r.opts.Node && heartbeatAge(s, in.now) <= 2*v1alpha1.HeartbeatInterval
+	hasOtherReporter := s.Reporter != r.opts.Node && heartbeatAge(s, in.now) <= takeOverTimeout
 	return in.state.IsFallbackReporter && !hasOtherReporter
 }
 

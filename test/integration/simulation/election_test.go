@@ -133,26 +133,22 @@ func TestMinorityPartition(t *testing.T) {
 	}
 }
 
-// TestMinorityRemovesOnlyItsOwnRows cuts off the reporter and another agent. The majority cannot write the SweepReport, so
-// it neither takes over the heartbeat nor repairs its rows.
-func TestMinorityRemovesOnlyItsOwnRows(t *testing.T) {
+// TestMinorityWaitsBeforeDroppingRows cuts off the reporter. The other agents cannot write the SweepReport, so they
+// neither repair their rows nor take over the heartbeat.
+func TestMinorityWaitsBeforeDroppingRows(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(5)
-		rows, want := slices.Clone(f.report.Status.Targets[0].Owners), f.owners()
+		rows := slices.Clone(f.report.Status.Targets[0].Owners)
 		reporter := f.report.Status.Reporter
-		other := without(sortedKeys(want), reporter)[0]
-		delete(want, reporter)
-		delete(want, other)
+		f.injectOn("patch sweepreports", fault{err: errForbidden}, without(nodes, reporter)...)
+		f.network.Partition(reporter)
+		f.eventually(3*time.Minute, f.hasState(v1alpha1.AgentsUnreachable))
 
-		f.injectOn("patch sweepreports", fault{err: errForbidden}, without(without(nodes, reporter), other)...)
-		f.network.Partition(reporter, other)
-		f.advance(3 * time.Minute)
-
-		// The two agents dropped rows until they noticed the partition.
-		f.report.Status.Targets[0].Owners = rows
+		// The reporter dropped rows until it noticed the partition. It must leave them alone if they are written again.
+		f.report.Status.Targets[0].Owners = slices.DeleteFunc(rows, func(row v1alpha1.OwnerStatus) bool { return row.Name == reporter })
 		f.report.ResourceVersion = f.nextRevision()
-		f.advance(2 * v1alpha1.HeartbeatInterval)
-		f.expect(f.hasState(v1alpha1.AgentsUnreachable), f.hasOwners(want))
+		f.consistently(v1alpha1.HeartbeatInterval*3/2, f.hasOwners(f.owners()))
+		f.eventually(2*time.Minute, f.hasOwners(nil))
 	})
 }
 
