@@ -10,6 +10,6 @@ jobs:
     steps:
     - uses: actions/checkout@v4
     - uses: actions/setup-go@v5
-      with: {go-version-file: go.mod}
+      with: {go-version: "1.26", check-latest: true}
     - run: go install golang.org/x/vuln/cmd/govulncheck@latest
     - run: for os in linux windows; do GOOS=$os govulncheck ./cmd/unstale; done

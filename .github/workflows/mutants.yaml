@@ -10,5 +10,5 @@ jobs:
     steps:
     - uses: actions/checkout@v4
     - uses: actions/setup-go@v5
-      with: {go-version-file: go.mod}
+      with: {go-version: "1.26", check-latest: true}
     - run: make mutants

@@ -12,7 +12,7 @@ jobs:
     - uses: actions/checkout@v4
       with: {fetch-depth: 0} # the version comes from the tags
     - uses: actions/setup-go@v5
-      with: {go-version-file: go.mod}
+      with: {go-version: "1.26", check-latest: true}
     - uses: actions/cache@v4 # the test control plane and tools
       with:
         path: ~/.cache/unstale
