@@ -46,6 +46,7 @@ krews:
 release:
   github: {owner: "{{ dir .Env.REPOSITORY }}", name: "{{ base .Env.REPOSITORY }}"}
   prerelease: auto
+  replace_existing_artifacts: true # so that the job can be repeated if pushing the image fails
   extra_files:
   - *chart
   - *manifests

@@ -6,8 +6,10 @@
 	test-compat test-dockerfile test-windows test-release e2e lint generate screenshots bench bench-kernel mutants fuzz cover \
 	controlplane clean
 
+# A commit tagged vX.Y.Z is a release. Any other commit yields a snapshot. Set TAG if the commit has several tags.
+TAG     := $(shell git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null)
 # --abbrev is fixed because git's default depends on the size of the clone, and builds must be reproducible.
-VERSION := $(shell git describe --tags --always --dirty --abbrev=12 2>/dev/null || echo dev)
+VERSION := $(shell git describe --tags --match '$(or $(TAG),*)' --always --dirty --abbrev=12 2>/dev/null || echo dev)
 COMMIT  := $(shell git rev-parse --verify HEAD 2>/dev/null || echo unknown)
 DATE    := $(shell TZ=UTC0 git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format=%cd 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.date=$(DATE)
@@ -21,8 +23,6 @@ export MAKECMDGOALS # used in the hints of test/tools/preflight.sh
 CONTROLLER_GEN = "$$(test/tools/tool.sh controllergen)" paths=./status/api/...
 BUILD = go build -ldflags "$(LDFLAGS)"
 
-# A commit tagged vX.Y.Z is a release. Any other commit yields a snapshot.
-TAG     := $(shell git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null)
 RELEASE := $(or $(TAG:v%=%),0.0.0-dev)
 IMAGE_TAG = $(or $(TAG),dev)
 CHART   = bin/unstale-$(RELEASE).tgz
@@ -87,7 +87,8 @@ release: image chart ## Build all release artifacts in bin (PUBLISH=1 also signs
 	@for file in setup unstale; do $(RETARGET) -e 's/unstale:dev$$/unstale:$(IMAGE_TAG)/' -e 's/version: "dev"/version: "$(IMAGE_TAG)"/' deploy/manifests/$$file.yaml >bin/manifests/$$file.yaml; done
 	@echo $(REGISTRY) >bin/registry
 	@goreleaser=$$($(RELEASE_TOOL) -n goreleaser) || exit; \
-	REPOSITORY="$(REPOSITORY)" RELEASE="$(RELEASE)" LDFLAGS="$(LDFLAGS)" "$$goreleaser" release --clean $(if $(TAG),,--snapshot) $(if $(PUBLISH),,--skip=publish$(comma)sign)
+	REPOSITORY="$(REPOSITORY)" RELEASE="$(RELEASE)" LDFLAGS="$(LDFLAGS)" GORELEASER_CURRENT_TAG="$(TAG)" \
+	"$$goreleaser" release --clean $(if $(TAG),,--snapshot) $(if $(PUBLISH),,--skip=publish$(comma)sign)
 
 demo: build controlplane ## Run five agents against a local API server (ARGS=--keep leaves it running)
 	@$(CONTROLPLANE) go run ./test/demo $(ARGS)

@@ -17,12 +17,12 @@ jobs:
     - uses: actions/checkout@v4
       with: {fetch-depth: 0}
     - uses: actions/setup-go@v5
-      with: {go-version-file: go.mod}
+      with: {go-version: "1.26", check-latest: true}
     - uses: sigstore/cosign-installer@v3
     - uses: docker/login-action@v3
       with: {registry: ghcr.io, username: "${{ github.actor }}", password: "${{ github.token }}"}
     - run: |
-        make release PUBLISH=1 REPOSITORY="$GITHUB_REPOSITORY"
+        make release PUBLISH=1 REPOSITORY="$GITHUB_REPOSITORY" TAG="$GITHUB_REF_NAME"
         echo "REGISTRY=$(cat bin/registry)" >>"$GITHUB_ENV"
       env: {GITHUB_TOKEN: "${{ github.token }}"}
     - name: Publish and sign the image and the chart

@@ -11,18 +11,23 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 trap 'exit 1' INT TERM
 
-git clone -q --config core.abbrev=7 . "$dir/one"
-git clone -q --config core.abbrev=9 . "$dir/two"
+git clone -q --no-tags --config core.abbrev=7 . "$dir/one"
+git clone -q --no-tags --config core.abbrev=9 . "$dir/two"
 # The version of an untagged commit must not depend on how Git abbreviates it.
 for clone in "$dir/one" "$dir/two"; do
 	make -C "$clone" --no-print-directory --dry-run build >"$clone.commands"
 done
 diff "$dir/one.commands" "$dir/two.commands"
 
-for clone in "$dir/one" "$dir/two"; do
-	git -C "$clone" tag --force v0.0.1
-	make -C "$clone" --no-print-directory release REPOSITORY=Other-Owner/fork >"$dir/log" 2>&1 || { cat "$dir/log" >&2; exit 1; }
-done
+release() {
+	clone=$1 && shift
+	git -C "$clone" tag v0.0.1
+	make -C "$clone" --no-print-directory release REPOSITORY=Other-Owner/fork "$@" >"$dir/log" 2>&1 || { cat "$dir/log" >&2; exit 1; }
+}
+release "$dir/one"
+# The second commit was a release candidate first. Like the workflow, name the tag to release.
+git -C "$dir/two" -c user.name=test -c user.email=test@example.com tag --no-sign --message=candidate v0.0.1-rc.1
+release "$dir/two" TAG=v0.0.1
 diff "$dir/one/bin/release/checksums.txt" "$dir/two/bin/release/checksums.txt"
 cmp "$dir/one/bin/unstale-image.tar" "$dir/two/bin/unstale-image.tar"
 
