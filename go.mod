@@ -21,6 +21,7 @@ require (
 	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.47.0
 	golang.org/x/term v0.45.0 // terminal detection
+	golang.org/x/text v0.41.0 // reads undo records in UTF-16
 	golang.org/x/time v0.15.0 // rate limits
 	google.golang.org/grpc v1.82.1 // CRI client; the build tag grpcnotrace saves 7 MB
 	google.golang.org/protobuf v1.36.12 // skips the unused fields of pods and Nodes
@@ -87,7 +88,6 @@ require (
 	go.uber.org/multierr v1.10.0 // indirect
 	go.yaml.in/yaml/v2 v2.4.4 // indirect
 	golang.org/x/oauth2 v0.36.0 // indirect
-	golang.org/x/text v0.41.0 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260526163538-3dc84a4a5aaa // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
 	k8s.io/kube-openapi v0.0.0-20260721132016-d427ff9ee9ad // indirect

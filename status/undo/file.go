@@ -11,6 +11,9 @@ import (
 	"path/filepath"
 	"sync"
 
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+
 	"github.com/unstale/unstale/status"
 )
 
@@ -117,8 +120,10 @@ func (w *Writer) Close() error {
 // Read returns the undo records in an undo file or a log. It ignores unrelated lines, and line prefixes such as
 // timestamps. If a line appears to hold a record but cannot be decoded, Read adds an error to the malformed list and
 // continues. The err result is non-nil only if reading fails.
+//
+// The input is UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell saves it.
 func Read(in io.Reader) (records []status.UndoRecord, malformed []error, err error) {
-	reader := bufio.NewReader(in)
+	reader := bufio.NewReader(transform.NewReader(in, unicode.BOMOverride(transform.Nop)))
 	for lineNumber := 1; ; lineNumber++ {
 		// Parse the line before checking readErr, because a last line without a line break comes with io.EOF.
 		line, readErr := reader.ReadBytes('\n')

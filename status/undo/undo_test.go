@@ -2,15 +2,18 @@ package undo
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"unicode/utf16"
 
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -128,6 +131,22 @@ func TestRead(t *testing.T) {
 	wantPrefix := fmt.Sprintf("line %d: ", len(valid)+len(unrelated)+1)
 	if !strings.HasPrefix(malformed[0].Error(), wantPrefix) {
 		t.Errorf("got error %q, want prefix %q", malformed[0], wantPrefix)
+	}
+}
+
+// TestReadWithByteOrderMark verifies that a log has the same records in each encoding that PowerShell marks as such.
+func TestReadWithByteOrderMark(t *testing.T) {
+	lines := []string{mustReplace(mapRecord, `"k/~"`, `"é😀"`), "unrelated", listRecord, ""}
+	want := mustRead(t, lines...)
+	text := "\ufeff" + strings.Join(lines, "\r\n")
+	inUTF16 := func(order binary.ByteOrder) string {
+		data, _ := binary.Append(nil, order, utf16.Encode([]rune(text)))
+		return string(data)
+	}
+	for name, input := range map[string]string{"UTF-8": text, "UTF-16LE": inUTF16(binary.LittleEndian), "UTF-16BE": inUTF16(binary.BigEndian)} {
+		if got := mustRead(t, input); !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: got %+v, want %+v", name, got, want)
+		}
 	}
 }
 
