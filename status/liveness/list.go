@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -14,12 +15,15 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
 const (
 	// MaxConfirmNames is the number of names whose GETs fit in a second of kube.Client's rate limit.
 	MaxConfirmNames = 100
+	// MaxConfirmTime is how long after the start of its oldest GET Confirm stops waiting for the others.
+	MaxConfirmTime = 3 * time.Second
 	// nodePageSize is client-go's default page size.
 	nodePageSize = 500
 	// maxListAge bounds how long a stalled watch can hide the aliases of a new Node.
@@ -32,17 +36,27 @@ type nodeList struct {
 	err        error
 }
 
+// Confirmation is the result of Confirm.
+type Confirmation struct {
+	// Absent holds the names for which each GET returned a strict NotFound.
+	Absent sets.Set[string]
+	// Time is when the oldest of those GETs started.
+	Time time.Time
+}
+
 // Confirm checks names that Lookup reports as absent, at most MaxConfirmNames of them. It takes two steps, whose requests
 // concurrent and recent calls share:
 //
 //   - It adds a consistent list of Nodes to the cache, which started after since and ended within the last minute. Call
 //     Lookup again afterward: the list finds the Nodes that the watch has missed, under all of their aliases.
-//   - It gets each name that is still absent, and the deleted Node of which it is an alias.
+//   - It gets each name that is still absent, and the deleted Node of which it is an alias, in order and for at most
+//     MaxConfirmTime.
 //
-// It fails unless each GET returns a strict NotFound, and returns the time at which the oldest of them started.
-func (t *Tracker) Confirm(ctx context.Context, since time.Time, names ...string) (time.Time, error) {
+// A name whose GET fails or comes too late is left out of the result. Confirm fails if the list does, if a GET finds a
+// Node, or if failed GETs leave no name confirmed.
+func (t *Tracker) Confirm(ctx context.Context, since time.Time, names ...string) (Confirmation, error) {
 	if err := t.confirming.Acquire(ctx, 1); err != nil {
-		return time.Time{}, err
+		return Confirmation{}, err
 	}
 	defer t.confirming.Release(1)
 
@@ -50,7 +64,7 @@ func (t *Tracker) Confirm(ctx context.Context, since time.Time, names ...string)
 	watching := !t.downSince.IsZero() && !t.usableAt.IsZero()
 	t.mu.RUnlock()
 	if !watching {
-		return time.Time{}, errNotSynced
+		return Confirmation{}, errNotSynced
 	}
 
 	list := &t.lastList
@@ -63,7 +77,7 @@ func (t *Tracker) Confirm(ctx context.Context, since time.Time, names ...string)
 		list.end = t.clock.Now()
 	}
 	if list.err != nil {
-		return time.Time{}, list.err
+		return Confirmation{}, list.err
 	}
 	return t.getNodes(ctx, names)
 }
@@ -114,62 +128,92 @@ func (t *Tracker) disputeLocked(name string) {
 
 // getNodes gets even the Nodes whose deletion the watch has reported: a filtered watch does so for a Node that merely
 // stops matching.
-func (t *Tracker) getNodes(ctx context.Context, names []string) (oldest time.Time, err error) {
-	absent := sets.New[string]()
+func (t *Tracker) getNodes(ctx context.Context, names []string) (Confirmation, error) {
+	required := map[string][]string{} // the GETs that confirm each name
+	var gets []string
 	t.mu.RLock()
 	for _, name := range names {
 		node := t.nodes.find(name)
 		if node != nil && node.live {
 			continue
 		}
-		absent.Insert(name)
+		required[name] = []string{name}
 		if node = cmp.Or(node, t.nodes.findByPrefix(name)); node != nil && !node.live {
-			absent.Insert(node.names[0])
+			required[name] = append(required[name], node.names[0])
 		}
+		gets = append(gets, required[name]...)
 	}
-	disputed := absent.Intersection(sets.KeySet(t.disputed))
+	disputed := sets.New(gets...).Intersection(sets.KeySet(t.disputed))
 	t.mu.RUnlock()
 	// Such a Node has existed until recently. Its grace period restarts when the dispute ends.
 	if disputed.Len() > 0 {
-		return time.Time{}, missedNodeError(sets.List(disputed)[0])
+		return Confirmation{}, missedNodeError(sets.List(disputed)[0])
 	}
 
 	start := t.clock.Now()
 	maps.DeleteFunc(t.notFound, func(_ string, at time.Time) bool { return start.Sub(at) >= kube.CheckTimeout })
-	oldest = start
-	var group errgroup.Group
-	group.SetLimit(MaxConfirmNames / 4) // waiting for the rate limiter or in the server's queue counts toward each timeout
-	for name := range absent {
+	oldest := start
+	absent := sets.New[string]()
+	var pending []string
+	for _, name := range gets {
 		if at, ok := t.notFound[name]; ok {
+			absent.Insert(name)
 			if at.Before(oldest) {
 				oldest = at
 			}
-			absent.Delete(name)
-			continue
+		} else if !slices.Contains(pending, name) {
+			pending = append(pending, name)
 		}
+	}
+
+	end := time.Now().Add(deadline.Of(MaxConfirmTime) - start.Sub(oldest))
+	ctx, cancel := context.WithDeadline(ctx, end)
+	defer cancel()
+	var (
+		group   errgroup.Group
+		mu      sync.Mutex // guards absent, t.notFound and the following
+		failure error
+		latency time.Duration // of the latest NotFound
+	)
+	group.SetLimit(MaxConfirmNames / 4) // waiting for the rate limiter or in the server's queue counts toward each timeout
+	for _, name := range pending {
 		group.Go(func() error {
-			_, err := t.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: name})
-			if kube.IsNotFound(err) {
+			sent := time.Now()
+			mu.Lock()
+			tooLate := sent.Add(latency).After(end) // waiting for it would only take time from the write
+			mu.Unlock()
+			if tooLate {
 				return nil
 			}
-			if err != nil {
-				return err
+			_, err := t.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: name})
+			if err == nil {
+				t.mu.Lock()
+				defer t.mu.Unlock()
+				if r := t.nodes.records[name]; r == nil || !r.live {
+					t.disputeLocked(name)
+				}
+				return missedNodeError(name)
 			}
-			t.mu.Lock()
-			defer t.mu.Unlock()
-			if r := t.nodes.records[name]; r == nil || !r.live {
-				t.disputeLocked(name)
+			mu.Lock()
+			defer mu.Unlock()
+			if kube.IsNotFound(err) {
+				absent.Insert(name)
+				t.notFound[name] = start
+				latency = time.Since(sent)
+			} else {
+				failure = cmp.Or(failure, err)
 			}
-			return missedNodeError(name)
+			return nil
 		})
 	}
 	if err := group.Wait(); err != nil {
-		return time.Time{}, err
+		return Confirmation{}, err
 	}
-	for name := range absent {
-		t.notFound[name] = start
+	maps.DeleteFunc(required, func(_ string, gets []string) bool { return !absent.HasAll(gets...) })
+	if len(required) == 0 && failure != nil {
+		return Confirmation{}, failure
 	}
-	return oldest, nil
+	return Confirmation{Absent: sets.KeySet(required), Time: oldest}, nil
 }
 
 func missedNodeError(name string) error {

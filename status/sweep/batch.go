@@ -15,7 +15,8 @@ import (
 
 const (
 	// writeWindow is the maximum time from the start of the oldest confirming GET of a Node to the completion of a write.
-	writeWindow = 6 * time.Second
+	// The GETs may take half of it.
+	writeWindow = 2 * liveness.MaxConfirmTime
 	// minWriteTime is how much of writeWindow must remain for a write to be attempted. With less, it would often time out.
 	minWriteTime = 500 * time.Millisecond
 	// objectBatchDuration is how much of writeWindow a batch of objects may take at the delete rate.
@@ -61,8 +62,8 @@ func (r *run) maxBatchItems() int {
 	return min(limit, status.DeletesPerSecond*int(objectBatchDuration.Seconds()))
 }
 
-// confirmBatch checks the items against the API server. It returns a batch of those that are still stale, which the store
-// may write only within writeWindow of that check.
+// confirmBatch checks the items against the API server. It returns a batch of those that are confirmed and still stale,
+// which the store may write only within writeWindow of that check.
 //
 // A node registers before it writes anything, so any list that starts after an item was last seen to change has its Node.
 func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
@@ -72,13 +73,13 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 		graceStart = latest(graceStart, it.candidate.start)
 		names[i] = it.Node
 	}
-	checked, err := r.tracker.Confirm(ctx, graceStart, names...)
+	confirmed, err := r.tracker.Confirm(ctx, graceStart, names...)
 	r.addError(err)
 
 	batch := status.Batch{
 		Reason: verdict.NodeNotFound,
 		TimeLeft: func(it *status.Item) time.Duration {
-			timeLeft := deadline.Of(writeWindow) - r.now().Sub(checked)
+			timeLeft := deadline.Of(writeWindow) - r.now().Sub(confirmed.Time)
 			if timeLeft < minWriteTime || !r.isStillStale(it) {
 				return 0
 			}
@@ -89,6 +90,9 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 		switch {
 		case err != nil:
 			it.decision = unconfirmed(err)
+		case !confirmed.Absent.Has(it.Node):
+			it.decision = batchFull
+			it.candidate.lastFailure = r.now()
 		case r.isStillStale(it.Item):
 			batch.Items = append(batch.Items, it.Item)
 		default:

@@ -444,7 +444,7 @@ func TestContradictionRebuildsCache(t *testing.T) {
 }
 
 // TestGetRequiresStrictNotFound verifies that only the API server's NotFound for the requested Node confirms its
-// absence. After any other response, the whole batch is kept and the failure is reported.
+// absence. After any other response, its item is kept, and the failure is reported once nothing else is left to remove.
 func TestGetRequiresStrictNotFound(t *testing.T) {
 	notFound := func(httpCode int, kind, name string) *apiserver.Fault {
 		return jsonResponse(httpCode, notFoundStatus(kind, name))
@@ -478,12 +478,12 @@ func TestGetRequiresStrictNotFound(t *testing.T) {
 				f.fault = onURL("GET nodes", "/gone-a", fault)
 
 				result := f.sweep()
-				f.expectFindings(result,
-					wantKeep("gone-a", verdict.Unconfirmed),
-					wantKeep("gone-b", verdict.Unconfirmed),
-				)
+				f.expectFindings(result, wantWait("gone-a", verdict.BatchFull), wantRemove("gone-b", verdict.NodeNotFound))
+
+				result = f.sweepAfter(result.RequeueAfter)
+				f.expectFindings(result, wantKeep("gone-a", verdict.Unconfirmed))
 				expectEqual(f, "failed", result.Report.State.Failed(), true)
-				f.expectNoWrites()
+				f.expectRemaining("gone-a", "live-0")
 			})
 		})
 	}

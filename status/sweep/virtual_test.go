@@ -25,6 +25,7 @@ import (
 	"k8s.io/client-go/util/flowcontrol"
 	"k8s.io/utils/clock"
 
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -168,6 +169,11 @@ func (c *virtualCluster) expectNoWrites() {
 	expectEqual(c, "writes", c.requests[patchWidget]+c.requests[deleteWidget], 0)
 }
 
+// delayBy returns a fault that delays a request, unless the client gives up sooner.
+func delayBy(d time.Duration) *apiserver.Fault {
+	return &apiserver.Fault{Before: func(r *http.Request) { _ = sleep.For(r.Context(), d) }}
+}
+
 // RoundTrip serves a request. It ignores the After and DropResponse fields of a fault.
 func (c *virtualCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	c.mu.Lock()
@@ -183,7 +189,7 @@ func (c *virtualCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	response := &fault
 	switch {
-	case fault.Hang:
+	case fault.Hang, r.Context().Err() != nil:
 		<-r.Context().Done()
 		return nil, r.Context().Err()
 	case fault.Drop:
