@@ -30,9 +30,11 @@ type Item struct {
 	Hash [sha256.Size]byte
 	// Protection, if set, keeps the item regardless of its node.
 	Protection verdict.Decision
+	// RecheckAfter, unless it is zero, is when to read the item again, because Protection can end without an event.
+	RecheckAfter time.Duration
 	// CheckBlockers, if set, is called once the item is stale. It returns a decision to keep the item for now, for
-	// example because an owner exists, or the zero value.
-	CheckBlockers func(context.Context) (verdict.Decision, error)
+	// example because an owner exists, or the zero value, and a delay like RecheckAfter.
+	CheckBlockers func(context.Context) (verdict.Decision, time.Duration, error)
 }
 
 // Size returns the number of entries, which is 1 for an object.

@@ -52,12 +52,16 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 	}
 
 	owners, keep := ownersToRead(obj, node, s.target.Objects.IgnoreOwnerKinds)
-	item.Protection = cmp.Or(item.Protection, keep, s.owners.checkCached(owners))
+	item.Protection = cmp.Or(item.Protection, keep)
+	if item.Protection.Verdict == "" {
+		item.Protection, item.RecheckAfter = s.owners.checkCached(owners)
+	}
 	if len(owners) > 0 || !leaseExpiry.IsZero() {
 		// An unexpired Lease is not a Protection, because the Leases of live nodes must count toward maxStale.
-		item.CheckBlockers = func(ctx context.Context) (verdict.Decision, error) {
+		item.CheckBlockers = func(ctx context.Context) (verdict.Decision, time.Duration, error) {
 			if s.clock.Now().Before(leaseExpiry) {
-				return verdict.Keep.Because(verdict.LeaseNotExpired, "the Lease expires at "+leaseExpiry.UTC().Format(time.RFC3339)), nil
+				message := "the Lease expires at " + leaseExpiry.UTC().Format(time.RFC3339)
+				return verdict.Keep.Because(verdict.LeaseNotExpired, message), s.target.GracePeriod, nil
 			}
 			return s.owners.check(ctx, owners)
 		}

@@ -20,7 +20,10 @@ import (
 
 const (
 	// maxOwners bounds the memory and requests for one object.
-	maxOwners   = 16
+	maxOwners = 16
+	// An owner that exists is read again after a quarter of the time since it was first read, within these bounds. Pod
+	// garbage collection usually deletes it within a minute of its Node. Each check also lists the target's objects.
+	minOwnerTTL = 10 * time.Second
 	maxOwnerTTL = time.Hour
 )
 
@@ -33,10 +36,6 @@ type owner struct {
 	kind string
 	ref  kube.Ref
 	uid  types.UID
-}
-
-func (o owner) keep() verdict.Decision {
-	return verdict.Keep.Because(verdict.OwnerExists, fmt.Sprintf("the object is owned by %s %s, which exists", o.kind, o.ref.Name))
 }
 
 // ownersToRead returns the owners that protect an object while they exist, or a decision to keep the object.
@@ -86,7 +85,7 @@ func truncateName(s string) string { return strings.Clone(s[:min(len(s), 300)]) 
 type ownerState struct {
 	exists    bool
 	firstRead time.Time
-	expires   time.Time // the result is valid for reads that start no later than this
+	expires   time.Time // the result is valid for reads that start before this
 }
 
 // ownerChecker determines whether owners exist. It is not safe for concurrent use.
@@ -105,35 +104,38 @@ func (c *ownerChecker) reset(now time.Time) {
 	maps.DeleteFunc(c.cache, func(_ owner, s ownerState) bool { return now.Sub(s.expires) > maxOwnerTTL })
 }
 
-// checkCached returns a decision to keep an object if the cache shows that one of its owners exists.
-func (c *ownerChecker) checkCached(owners []owner) verdict.Decision {
+// checkCached returns a decision to keep an object if the cache shows that one of its owners exists, and when to check again.
+func (c *ownerChecker) checkCached(owners []owner) (keep verdict.Decision, recheckAfter time.Duration) {
 	for _, o := range owners {
-		if state := c.cache[o]; state.exists && !c.now.After(state.expires) {
-			return o.keep()
+		if state := c.cache[o]; state.exists && c.now.Before(state.expires) {
+			message := fmt.Sprintf("the object is owned by %s %s, which exists", o.kind, o.ref.Name)
+			// The lower bound keeps many owners, which expire at different times, from causing a list each.
+			return verdict.Keep.Because(verdict.OwnerExists, message), max(state.expires.Sub(c.now), minOwnerTTL)
 		}
 	}
-	return verdict.Decision{}
+	return verdict.Decision{}, 0
 }
 
-// check returns a decision to keep an object, unless all of its owners are confirmed to be deleted. If an owner cannot be
+// check is like checkCached, but keeps an object unless all of its owners are confirmed to be deleted. If an owner cannot be
 // read, it also returns the error.
-func (c *ownerChecker) check(ctx context.Context, owners []owner) (verdict.Decision, error) {
+func (c *ownerChecker) check(ctx context.Context, owners []owner) (keep verdict.Decision, recheckAfter time.Duration, err error) {
 	for _, o := range owners {
 		exists, err := c.exists(ctx, o)
 		if err != nil {
 			message := fmt.Sprintf("cannot confirm that the owner %s %s is deleted: %v", o.kind, o.ref.Name, err)
-			return verdict.Keep.Because(verdict.Unconfirmed, message), err
+			return verdict.Keep.Because(verdict.Unconfirmed, message), 0, err
 		}
 		if exists {
-			return o.keep(), nil
+			break
 		}
 	}
-	return verdict.Decision{}, nil
+	keep, recheckAfter = c.checkCached(owners)
+	return keep, recheckAfter, nil
 }
 
 func (c *ownerChecker) exists(ctx context.Context, o owner) (bool, error) {
 	previous, ok := c.cache[o]
-	if ok && !c.now.After(previous.expires) {
+	if ok && c.now.Before(previous.expires) {
 		return previous.exists, nil
 	}
 	if errs := c.failures[o.kind]; len(errs) >= maxFailures {
@@ -151,9 +153,7 @@ func (c *ownerChecker) exists(ctx context.Context, o owner) (bool, error) {
 	firstRead := cmp.Or(previous.firstRead, c.now)
 	ttl := maxOwnerTTL // a deleted UID never returns
 	if exists {
-		// Cache the result for as long as the owner has been known to exist, which backs off exponentially. The first
-		// checks are frequent because the pods of a deleted Node follow it within about a minute.
-		ttl = min(ttl, c.now.Sub(firstRead))
+		ttl = min(max(c.now.Sub(firstRead)/4, minOwnerTTL), maxOwnerTTL)
 	}
 	c.cache[o] = ownerState{exists: exists, firstRead: firstRead, expires: c.now.Add(ttl)}
 	return exists, nil

@@ -251,12 +251,12 @@ func TestOwnersAreCached(t *testing.T) {
 	f.applyObject("owned", ownedBy(f.createOwnerPod()), "")
 	f.applyObject("gone", ownedBy(ownerRef("v1", "Pod", "deleted", staleUID)), "")
 
-	// An owner that was first read 20 minutes ago is cached for as long again, so five minutes later, the sweep only
+	// An owner that was first read 20 minutes ago is cached for five minutes, so until then, the sweep only
 	// lists the objects.
 	f.sweep()
 	f.sweepAfter(20 * time.Minute)
 	f.proxy.Reset()
-	f.expectFindings(f.sweepAfter(5*time.Minute),
+	f.expectFindings(f.sweepAfter(4*time.Minute),
 		wantRemove("gone", verdict.NodeNotFound),
 		wantKeep("owned", verdict.OwnerExists),
 	)

@@ -57,6 +57,9 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 		it := &item{Item: stored, observation: r.tracker.Lookup(stored.Node)}
 		it.class, it.decision = classify(&r.target, stored, it.observation, r.now())
 		snap.entries += it.Size()
+		if it.class == v1alpha1.Blocked {
+			r.requeue(it.RecheckAfter)
+		}
 		switch {
 		case it.observation.Exists():
 			snap.live++
@@ -123,7 +126,7 @@ func (r *run) isBlocked(ctx context.Context, it *item) bool {
 	if it.CheckBlockers == nil {
 		return false
 	}
-	decision, err := it.CheckBlockers(ctx)
+	decision, recheckAfter, err := it.CheckBlockers(ctx)
 	r.addError(err)
 	if decision.Verdict == "" {
 		return false
@@ -131,9 +134,7 @@ func (r *run) isBlocked(ctx context.Context, it *item) bool {
 
 	it.class, it.decision = v1alpha1.Blocked, decision
 	r.snapshot.stale--
-	if err == nil {
-		r.requeue(r.target.GracePeriod) // blockers are not watched, so poll them
-	}
+	r.requeue(recheckAfter) // blockers are not watched, so poll them
 	return true
 }
 

@@ -263,9 +263,9 @@ func (r *run) now() time.Time { return r.opts.Clock.Now() }
 
 func (r *run) addError(err error) { addError(&r.report, &r.target, err) }
 
-// requeue requests a reconcile after d, unless an earlier one is already requested.
+// requeue requests a reconcile after d, unless d is zero or an earlier one is already requested.
 func (r *run) requeue(d time.Duration) {
-	if r.requeueAfter == 0 || d < r.requeueAfter {
+	if d > 0 && (r.requeueAfter == 0 || d < r.requeueAfter) {
 		r.requeueAfter = d
 	}
 }
