@@ -7,7 +7,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -18,12 +17,10 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/stuck"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // concurrency limits the resources that are searched at once. Each list holds one object in memory.
@@ -91,11 +88,10 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 	s := &search{
 		Options:   opts,
 		client:    client,
-		byName:    map[string]*Node{},
 		evaluated: map[string]evaluations{},
 		checked:   sets.New[string](),
 		// Empty lists are encoded as [] rather than null.
-		result: &Result{Nodes: []*Node{}, Targets: []Target{}, Storage: []storage.Finding{}, PossiblyStale: []Guess{}, NotChecked: []NotChecked{}},
+		result: &Result{Targets: []Target{}, Storage: []storage.Finding{}, PossiblyStale: []Guess{}, NotChecked: []NotChecked{}},
 	}
 	for name, err := range opts.Unreadable {
 		s.recordRead(name, err)
@@ -121,7 +117,7 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 			s.recordRead(list.Resource.String(), list.Err)
 		}
 	}
-	if err := s.groupByNode(ctx, items, found); err != nil {
+	if err := s.addNodes(ctx, items, found); err != nil {
 		return nil, err
 	}
 	if err := s.searchResources(ctx); err != nil {
@@ -169,100 +165,20 @@ func (s *search) recordRead(name string, err error) {
 	}
 }
 
-// groupByNode creates the nodes of the result from the evidence, and counts the items of the targets.
-func (s *search) groupByNode(ctx context.Context, items []Item, found *stuck.Result) error {
-	deleted := sets.New[string]()
-	for _, item := range items {
-		if item.Class == v1alpha1.Stale || item.Class == v1alpha1.Blocked {
-			deleted.Insert(item.Key)
-		}
-	}
-	exact := sets.New[string]() // a kubelet does not run the pods that are bound to an alias of its Node
-	for _, node := range found.Nodes {
-		exact.Insert(node.Name)
-		if node.State == stuck.Deleted {
-			deleted.Insert(node.Name)
-		}
-	}
-	for _, finding := range found.Storage {
-		// Whoever can write a claim can put any name in its annotation.
-		if finding.NodesDeleted() && finding.Reason != verdict.SelectedNodeDeleted {
-			deleted.Insert(finding.Nodes...)
-		}
-	}
-	fullNames := map[string][]string{} // by hostname or short name
-	for _, node := range s.Tracker.DeletedNodes() {
-		if o := s.Tracker.Lookup(node.Name); o.Exists() {
-			continue
-		}
-		deleted.Insert(node.Name)
-		if o := s.Tracker.Lookup(node.Hostname); node.Hostname != "" && !o.Exists() {
-			deleted.Insert(node.Hostname)
-			fullNames[node.Hostname] = append(fullNames[node.Hostname], node.Name)
-		}
-	}
-	names := deleted.Clone()
-	if o := s.Tracker.Lookup(s.Node); s.Node != "" && !o.Exists() {
-		names.Insert(s.Node)
-	}
-	for name := range names {
-		if short, _, isLonger := strings.Cut(name, "."); isLonger && !slices.Contains(fullNames[short], name) {
-			fullNames[short] = append(fullNames[short], name)
-		}
+// addNodes creates the nodes of the result from the evidence, and counts the items of the targets.
+func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result) error {
+	g := groupByNode(evidence{
+		items:     items,
+		targets:   s.Targets,
+		found:     found,
+		existing:  s.nodes,
+		deletions: s.Tracker.DeletedNodes(),
+		lookup:    s.Tracker.Lookup,
+	}, s.Node)
+	if g.only != nil {
+		items = slices.DeleteFunc(items, func(item Item) bool { return g.nodeOf(item.Key) != g.only })
 	}
 
-	nodeOf := func(name string) *Node {
-		if node := s.byName[name]; node != nil {
-			return node
-		}
-		fullName := name
-		if o := s.Tracker.Lookup(name); o.Exists() && !deleted.Has(name) && !exact.Has(name) {
-			fullName = o.Node
-		} else if candidates := fullNames[name]; len(candidates) == 1 { // otherwise, the name is ambiguous
-			fullName = candidates[0]
-		}
-		node := s.byName[fullName]
-		if node == nil {
-			node = &Node{Node: stuck.Node{Name: fullName, State: stuck.NotFound}}
-			if created, exists := s.nodes[fullName]; exists {
-				node.State, node.Created = stuck.Exists, created
-			}
-			if other := found.Others[fullName]; other != nil {
-				node.Node = *other
-			}
-			s.byName[fullName] = node
-			s.result.Nodes = append(s.result.Nodes, node)
-		}
-		if name != fullName {
-			node.Aliases = append(node.Aliases, name)
-			s.byName[name] = node
-		}
-		return node
-	}
-	for _, name := range sets.List(deleted) {
-		if node := nodeOf(name); found.Others[node.Name] == nil {
-			node.State = stuck.Deleted
-		}
-	}
-	for _, stuckNode := range found.Nodes {
-		node := nodeOf(stuckNode.Name)
-		stuckNode.Name = node.Name
-		if stuckNode.State == stuck.NotFound && node.State == stuck.Deleted {
-			stuckNode.State = stuck.Deleted
-		}
-		stuckNode.Pods = append(stuckNode.Pods, node.Pods...) // of an alias
-		stuckNode.Blocks = append(stuckNode.Blocks, node.Blocks...)
-		node.Node = stuckNode
-	}
-	var only *Node
-	if s.Node != "" {
-		only = nodeOf(s.Node)
-	}
-
-	nodeNames := s.exactNames(items, found)
-	if only != nil {
-		items = slices.DeleteFunc(items, func(item Item) bool { return nodeOf(item.Key) != only })
-	}
 	targets := map[string]*Target{}
 	for i := range s.result.Targets {
 		targets[s.result.Targets[i].Name] = &s.result.Targets[i]
@@ -271,132 +187,15 @@ func (s *search) groupByNode(ctx context.Context, items []Item, found *stuck.Res
 		targets[item.Target].Add(item.Class, item.Entries)
 		s.result.Add(item.Class, item.Entries)
 	}
-	if err := s.evaluateWithNodeFlag(ctx, items, nodeNames); err != nil {
+	// This changes the class of some items, so it follows the counting and precedes their assignment.
+	if err := s.evaluateWithNodeFlag(ctx, items, g.exactNames); err != nil {
 		return err
 	}
 
-	for _, finding := range found.Storage {
-		if finding.Kept && len(finding.PendingPods) == 0 && only == nil {
-			continue
-		}
-		nodes := sets.New[*Node]()
-		for _, name := range finding.Nodes {
-			nodes.Insert(nodeOf(name))
-		}
-		for node := range nodes {
-			node.Storage = append(node.Storage, finding)
-		}
-		if only == nil || nodes.Has(only) {
-			s.result.Storage = append(s.result.Storage, finding)
-		}
-	}
-
-	unverified := map[string]*Guess{} // by target
-	for _, item := range items {
-		switch {
-		case only == nil && (item.Class == v1alpha1.Live || (item.Reason == verdict.KeptByAnnotation && !item.blocksDeletion())):
-		case only != nil || item.Class != v1alpha1.Unverified:
-			node := nodeOf(item.Key)
-			names := slices.Concat([]string{item.Key, node.Name}, node.Aliases)
-			if i := slices.IndexFunc(names, nodeNames.Has); i >= 0 {
-				item.NodeName = names[i]
-			}
-			node.Items = append(node.Items, item)
-		default:
-			if unverified[item.Target] == nil {
-				unverified[item.Target] = &Guess{Resource: item.Resource, Target: item.Target, Object: item.String(), Location: "target " + item.Target}
-			}
-			guess := unverified[item.Target]
-			if guess.Object != item.String() {
-				guess.Object = ""
-			}
-			guess.Names = append(guess.Names, item.Key)
-			guess.Entries += item.Entries
-		}
-	}
-	for _, guess := range unverified {
-		guess.Names = sets.List(sets.New(guess.Names...))
-		s.result.PossiblyStale = append(s.result.PossiblyStale, *guess)
-	}
-
-	if only != nil {
-		s.result.Nodes = []*Node{only}
-	}
-	// From now on, byName holds the names to search for. A pod can be bound to a name that is also a live Node's alias.
-	maps.DeleteFunc(s.byName, func(name string, node *Node) bool {
-		if only != nil {
-			return node != only
-		}
-		o := s.Tracker.Lookup(name)
-		return node.State != stuck.Deleted || o.Exists()
-	})
+	s.result.Storage = append(s.result.Storage, g.assignStorage()...)
+	s.result.PossiblyStale = append(s.result.PossiblyStale, g.assignItems(items)...)
+	s.result.Nodes, s.byName = g.result()
 	return nil
-}
-
-// exactNames returns the names that deleted Nodes are known to have had. It leaves out their aliases, which can also mean
-// something else, such as a node pool, and the names in the affinity of volumes, which are hostname labels.
-func (s *search) exactNames(items []Item, found *stuck.Result) sets.Set[string] {
-	names, exactTargets := sets.New[string](), map[string]bool{}
-	for i := range s.Targets {
-		exactTargets[s.Targets[i].Name] = namesNodesExactly(&s.Targets[i])
-	}
-	for _, item := range items {
-		if !exactTargets[item.Target] || (item.Class != v1alpha1.Stale && item.Class != v1alpha1.Blocked) {
-			continue
-		}
-		// A name with a deletion time is added below, unless it is an alias.
-		if s.byName[item.Key].Name == item.Key && s.Tracker.Lookup(item.Key).DeletionTime.IsZero() {
-			names.Insert(item.Key)
-		}
-	}
-	for _, node := range s.Tracker.DeletedNodes() {
-		names.Insert(node.Name)
-	}
-	for _, node := range found.Nodes {
-		if node.State == stuck.Deleted {
-			names.Insert(node.Name)
-		}
-	}
-	for _, finding := range found.Storage {
-		if finding.Reason == verdict.AttachedToDeletedNode {
-			names.Insert(finding.Nodes...)
-		}
-	}
-	return names
-}
-
-// addBlocks adds the pods that wait for the node's storage, and the terminating objects that refer to a deleted node.
-func (n *Node) addBlocks() {
-	seen := sets.New(n.Blocks...)
-	add := func(blocked stuck.Blocked) {
-		if !seen.Has(blocked) {
-			seen.Insert(blocked)
-			n.Blocks = append(n.Blocks, blocked)
-		}
-	}
-	for _, finding := range n.Storage {
-		for _, pod := range finding.PendingPods {
-			namespace, name, _ := strings.Cut(pod, "/")
-			add(stuck.Blocked{Kind: "Pod", Namespace: namespace, Name: name})
-		}
-	}
-	// Only the node's own finalizer is certain to hold an object. Any other reference may be a coincidence.
-	addDeletion := func(o Object, isFinalizer bool) {
-		blocked := stuck.Blocked{Kind: o.Kind, Namespace: o.Namespace, Name: o.Name, Deletion: true}
-		if o.Terminating && n.State == stuck.Deleted && !seen.Has(blocked) {
-			blocked.Possibly = !isFinalizer
-			add(blocked)
-		}
-	}
-	for _, item := range n.Items {
-		if item.blocksDeletion() {
-			addDeletion(item.Object, true)
-		}
-	}
-	for _, mention := range n.Mentions {
-		inFinalizers := func(field string) bool { return strings.HasPrefix(field, document.FinalizersPath) }
-		addDeletion(mention.Object, slices.ContainsFunc(mention.Fields, inFinalizers))
-	}
 }
 
 // searchResources adds the mentions and the discovered locations to the result.

@@ -495,7 +495,7 @@ var mutants = []mutant{
 	{"only a prompt overrides the top-level mode", cli, "TestSweepInReportMode",
 		"cmd/unstale/app/sweep.go", "!o.yes && !target.ReportOnly", "!target.ReportOnly"},
 	{"the scan passes no alias to --node", cli, "TestScanPassesOnlyExactNames",
-		"status/scan/cluster.go", "s.byName[item.Key].Name == item.Key && ", ""},
+		"status/scan/group.go", "g.byName[item.Key].Name == item.Key && ", ""},
 	{"a value cannot forge a line", cli, "TestHostileData",
 		"cmd/unstale/printer/escape.go", "args[i] = untrusted{arg}", "args[i] = arg"},
 	{"an invalid time is repaired", "./status/kube", "TestInvalidTimesAreRepaired",
