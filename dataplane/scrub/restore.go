@@ -190,9 +190,9 @@ func (s *Scrubber) restoreForHolders(ctx context.Context, current holders) bool 
 	return s.restoreMembers(ctx, needed)
 }
 
-// RestoreUnheld restores the removed members whose IP no pod holds, and whose pod still exists and has had no other IP. The
-// writer may count on those, and nothing would restore them for the next pod. It leaves out all others, because a working
-// writer has forgotten them and would never remove them.
+// RestoreUnheld restores the removed members whose IP no pod holds, and whose pod still exists, has had no other IP, and
+// has not finished with an IP in its status. The writer may count on those, and nothing would restore them for the next pod.
+// It leaves out all others, because a working writer has forgotten them and would never remove them.
 //
 // Call it after Run has returned, unless another Scrubber follows at once. The tombstones remain, so a later Scrubber revokes
 // the members again.

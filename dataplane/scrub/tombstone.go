@@ -26,7 +26,7 @@ var errJournalFull = errors.New("the journal cannot hold more tombstones; restar
 type tombstone struct {
 	Target string       `json:"target"`
 	Pod    podip.PodRef `json:"pod"` // the last pod that released the IP and belonged in the set
-	// Moved is true once Pod has been seen with another IP, which makes the writer drop the member.
+	// Moved is true once Pod has been seen with another IP, or finished with any IP. Both make the writer drop the member.
 	Moved bool `json:"moved,omitempty"`
 	// Restored is true while the member is back in its set. The writer may not know about a restored member, so the tombstone
 	// is kept in order to revoke the member later.

@@ -3,7 +3,6 @@ package scrub
 import (
 	"context"
 	"maps"
-	"net/netip"
 	"slices"
 	"sync"
 
@@ -51,18 +50,21 @@ func (s *tombstoneStore) listRemoved() []tombstone {
 	return slices.DeleteFunc(s.list(), func(t tombstone) bool { return t.Restored })
 }
 
-// markMoved sets Moved in the tombstones of the given pods whose status has IPs, but not the tombstone's. It reports whether
-// any changed.
+// markMoved sets Moved in the tombstones of the given pods whose status lists an IP, if the pod has finished or the tombstone's
+// IP is not listed. It reports whether any changed.
+//
+// A status without an IP never counts. NPM ignores it in a finished pod, and may have missed it in a running one.
 func (s *tombstoneStore) markMoved(pods []podip.Pod) (changed bool) {
-	ipsByUID := map[string][]netip.Addr{}
+	byUID := map[string]*podip.Pod{}
 	for i := range pods {
-		ipsByUID[pods[i].UID] = pods[i].IPs
+		byUID[pods[i].UID] = &pods[i]
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, t := range s.items {
-		if ips := ipsByUID[t.Pod.UID]; !t.Moved && len(ips) > 0 && !slices.Contains(ips, t.IP) {
+		pod := byUID[t.Pod.UID]
+		if !t.Moved && pod != nil && len(pod.IPs) > 0 && (pod.IsTerminal() || !slices.Contains(pod.IPs, t.IP)) {
 			t.Moved, s.dirty, changed = true, true, true
 			s.items[id] = t
 		}

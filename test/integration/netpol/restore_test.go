@@ -110,6 +110,19 @@ func TestStopDoesNotOpenPolicy(t *testing.T) {
 			f.waitForScrub(f.web)
 			f.deletePod(f.web)
 		},
+		"pod loses its sandbox, fails and lingers": func(f *fixture) {
+			f.web.stopSandbox()
+			f.web.setSandboxCondition("False")
+			f.waitForScrub(f.web)
+			f.web.setStatus("Failed", withIP) // the kubelet leaves the IP in the status
+		},
+		"pod of a Job succeeds while the writer lags": func(f *fixture) {
+			f.writer.startLagging()
+			f.web.stopSandbox()
+			f.web.setStatus("Succeeded", withIP)
+			f.waitForScrub(f.web)
+			f.writer.catchUp()
+		},
 		"pod loses its sandbox and gets another IP": func(f *fixture) {
 			f.web.stopSandbox()
 			f.web.setSandboxCondition("False")

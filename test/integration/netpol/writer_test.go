@@ -40,6 +40,9 @@ func (w *writer) enqueuePod(p *pod) {
 	if p.app == markerApp {
 		return // marker pods only serve to synchronize with the agent
 	}
+	if !p.deleted && !p.statusHasIP && p.phase != "Running" {
+		return // NPM's needSync drops the update. It does act on a finished pod whose status still lists an IP.
+	}
 	if !slices.Contains(w.pods, p) {
 		w.pods = append(w.pods, p)
 	}
@@ -109,9 +112,6 @@ func (w *writer) resetState() {
 // syncPod adds the pod's IP to the sets that select the pod, and removes the IP from all other sets. It skips a member
 // that is already in the cache (w.owners), even if that member is missing from the kernel.
 func (w *writer) syncPod(p *pod) {
-	if !p.deleted && !p.statusHasIP && p.phase != "Running" {
-		return // NPM's needSync ignores a pod that has no IP and is not running.
-	}
 	var sets []string
 	if p.holdsIP() {
 		sets = []string{npmSetName("ns-" + w.node.namespace), npmSetName("podlabel-app"), npmSetName("podlabel-app:" + p.app)}
