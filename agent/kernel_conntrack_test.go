@@ -23,8 +23,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// inNetworkNamespace lets a test run in its own network namespace:
-//   - In the original process, it reruns the test in a child process with a new namespace, and returns false. The
+// inNetworkNamespace lets a test run in its own network and mount namespaces:
+//   - In the original process, it reruns the test in a child process with new namespaces, and returns false. The
 //     caller must then return. A failure of the child fails the test.
 //   - In the child process, it returns true.
 func inNetworkNamespace(t *testing.T) bool {
@@ -36,7 +36,7 @@ func inNetworkNamespace(t *testing.T) bool {
 
 	// The loopback interface of a new namespace is down, and the API server needs it.
 	const script = `ip link set lo up && exec "$0" "$@"`
-	cmd := exec.Command("unshare", "--net", "sh", "-c", script, os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1")
+	cmd := exec.Command("unshare", "--net", "--mount", "sh", "-c", script, os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1")
 	cmd.Env = append(os.Environ(), envVar+"="+t.Name())
 	out, err := cmd.CombinedOutput()
 	if err != nil || !bytes.Contains(out, []byte("PASS")) {
@@ -232,4 +232,46 @@ func TestKernelModeReload(t *testing.T) {
 	f.clearPodIP("c")
 	f.waitForDecision(conntrack.TargetName, third, verdict.IPReleased)
 	f.waitForConnections("Report mode again", firstConnection, "udp "+f.podAddress(third, 4000)+" > "+peer)
+}
+
+// TestKernelTimestampsComeLate hides the sysctl for conntrack timestamps when the agent starts, as on a node that loads the
+// module later. The target must not be OK until then, and must remove connections afterward.
+func TestKernelTimestampsComeLate(t *testing.T) {
+	if !inNetworkNamespace(t) {
+		return
+	}
+	const dir = "/proc/sys/net/netfilter"
+	if err := unix.Mount("none", dir, "tmpfs", unix.MS_RDONLY, ""); err != nil {
+		t.Fatal(err)
+	}
+	f := newKernelFixture(t)
+	f.createPod("a", 1)
+	addConnection(t, unix.IPPROTO_UDP, f.podAddress(1, 4000), "192.0.2.1:80")
+	f.start()
+	f.waitForJournal(1)
+	hasState := func(want v1alpha1.State) func() bool {
+		return func() bool {
+			report := f.agent.recorder.Status(conntrack.TargetName)
+			return report != nil && report.State == want
+		}
+	}
+	f.waitFor("the target to be unavailable", hasState(v1alpha1.Unavailable))
+
+	if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
+		t.Fatal(err)
+	}
+	isEnabled := func() bool {
+		value, _ := os.ReadFile(dir + "/nf_conntrack_timestamp")
+		return string(value) == "1\n"
+	}
+	f.waitFor("the sysctl", isEnabled)
+	f.waitForSync(nodeTable.name) // the agent has noted the time by the end of a sweep
+	f.clearPodIP("a")
+	f.waitForConnections("the removal")
+	f.waitFor("the target to be OK", hasState(v1alpha1.OK))
+
+	if err := os.WriteFile(dir+"/nf_conntrack_timestamp", []byte("0\n"), 0); err != nil {
+		t.Fatal(err)
+	}
+	f.waitFor("the sysctl after a reset", isEnabled)
 }

@@ -174,11 +174,13 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		if !target.Enforce {
 			continue
 		}
-		if changed, err := table.EnableTimestamps(); err != nil {
-			c.Log.Warn("failed to enable conntrack timestamps; all connections are kept", zap.Error(err))
-		} else if changed {
-			c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to tell which connections predate a release; it is not reset on exit")
-		}
+		// The first attempt precedes the first sweep. The module may load later, or somebody may reset the sysctl.
+		enabled := c.enableTimestamps(table, true)
+		wg.Go(func() {
+			for sleep.For(ctx, time.Second) == nil {
+				enabled = c.enableTimestamps(table, enabled)
+			}
+		})
 	}
 
 	// Discard client-go's log output. The watch error handler reports failures.
@@ -196,6 +198,18 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	}
 	wg.Wait()
 	return nil
+}
+
+// enableTimestamps reports whether conntrack timestamps are on. It logs a failure only if warn is true.
+func (c *Cleaner) enableTimestamps(table *conntrack.Table, warn bool) bool {
+	changed, err := table.EnableTimestamps()
+	if err != nil && warn {
+		c.Log.Warn("failed to enable conntrack timestamps; all connections are kept until a retry succeeds", zap.Error(err))
+	}
+	if changed {
+		c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to tell which connections predate a release; it is not reset on exit")
+	}
+	return err == nil
 }
 
 func (c *Cleaner) newReservationCollector(client *cri.Client) *hostlocal.Collector {

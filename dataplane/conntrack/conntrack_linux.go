@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
-	"fmt"
 	"net/netip"
 	"os"
 	"slices"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // Table is the conntrack table of the caller's network namespace. An entry belongs to a pod if the pod IP is the source
@@ -26,6 +26,7 @@ import (
 type Table struct {
 	mu              sync.Mutex
 	timestampsSince time.Time // zero while timestamps are off
+	enableErr       error     // why the last EnableTimestamps failed; nil if it succeeded or was never called
 }
 
 const (
@@ -50,7 +51,7 @@ const (
 )
 
 // Read dumps both IP families and calls visit for each entry that matches filter. With an empty filter it only checks
-// access. Errors are of type *dataplane.TableError.
+// access. It also fails, after the dump, if the last EnableTimestamps did. Errors are of type *dataplane.TableError.
 func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	return t.dump(ctx, filter, func(f flow, family byte, attributes []byte) {
 		if ip, ok := f.matchIP(filter); ok {
@@ -102,7 +103,9 @@ func (t *Table) dump(ctx context.Context, filter *dataplane.IPFilter, visit func
 	if err != nil {
 		return newTableError(op, err)
 	}
-	return nil
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.enableErr
 }
 
 // isOpenDNAT reports whether DNAT changed the flow's destination and, for TCP, whether the connection is established. It
@@ -206,8 +209,13 @@ func (t *Table) checkTimestamps() time.Time {
 }
 
 // EnableTimestamps sets net.netfilter.nf_conntrack_timestamp=1 in the caller's network namespace and reports whether
-// the value changed.
+// the value changed. The sysctl exists only once the nf_conntrack module is loaded, so call it again after an error.
 func (t *Table) EnableTimestamps() (changed bool, err error) {
+	defer func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.enableErr = err
+	}()
 	if !t.checkTimestamps().IsZero() {
 		return false, nil
 	}
@@ -220,5 +228,6 @@ func (t *Table) EnableTimestamps() (changed bool, err error) {
 			return true, nil
 		}
 	}
-	return false, fmt.Errorf("enable conntrack timestamps: %w; set net.netfilter.nf_conntrack_timestamp=1 on the node", err)
+	return false, dataplane.Errorf(v1alpha1.Unavailable,
+		"enable conntrack timestamps: %v; set net.netfilter.nf_conntrack_timestamp=1 on the node", err)
 }
