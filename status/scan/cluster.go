@@ -125,13 +125,12 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 	}
 
 	result := s.result
-	result.ExistingNodes, result.ReadyNodes = len(s.nodes), found.ReadyNodes
+	result.ExistingNodes, result.ReadyNodes, result.Complete = len(s.nodes), found.ReadyNodes, found.Complete
 	for _, node := range result.Nodes {
 		slices.SortFunc(node.Mentions, func(a, b Mention) int {
 			return cmp.Or(cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 		})
 		node.addBlocks()
-		node.NextStep = stuck.NextStep(&node.Node, node.Storage, found.Complete, time.Now())
 	}
 	if s.Node == "" {
 		result.BrieflyNotReady = found.BrieflyNotReady

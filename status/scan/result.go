@@ -36,6 +36,8 @@ type Result struct {
 	// Checked lists the resources that were read without errors. If it is empty, an empty result proves nothing.
 	Checked    []string     `json:"checked"`
 	NotChecked []NotChecked `json:"notChecked"`
+	// Complete is true if all pods and storage objects of the cluster were read.
+	Complete bool `json:"-"`
 }
 
 // Target is the outcome of one target.
@@ -59,7 +61,7 @@ type Node struct {
 	Mentions []Mention `json:"mentions,omitempty"`
 	// Storage is the node's part of Result.Storage.
 	Storage []storage.Finding `json:"-"`
-	// NextStep is nil if there is nothing to do about the Node, its pods and its storage.
+	// NextStep is nil if there is nothing to do about the Node, its pods and its storage. The caller sets it.
 	NextStep *stuck.Step `json:"nextStep,omitempty"`
 }
 

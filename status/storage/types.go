@@ -61,6 +61,8 @@ type LocalVolume struct {
 	Claim string `json:"claim"`
 	// Kept is true if the volume or its claim has the annotation unstale.dev/keep.
 	Kept bool `json:"kept,omitempty"`
+	// Awaited is true if a Pending pod uses the claim. Package stuck sets it.
+	Awaited bool `json:"-"`
 }
 
 // The following types hold only the fields that decisions need, so that thousands of them fit in memory, and so that

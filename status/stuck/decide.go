@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/duration"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/storage"
 )
 
@@ -104,6 +105,9 @@ func (c *cluster) describe(name string, earlier map[*pod]string, now time.Time) 
 	provesNode := func(p *pod) bool { return !p.started.IsZero() || isOlder(p.scheduled, longTime, now) }
 	if n != nil {
 		f.State, f.Ready, f.DeletionTime, f.Finalizers = n.state(), n.ready, n.deletion, n.finalizers
+		f.Recent = !isOlder(n.ready.Since, shortTime, now)
+		f.Tainted, f.ShutDown = n.hasTaint(corev1.TaintNodeOutOfService), n.hasTaint(kube.ShutdownTaint)
+		f.Parked, f.ControlPlane, f.Karpenter, f.Machine = n.parked, n.controlPlane, n.karpenter, n.machine
 		for _, taint := range n.taints {
 			f.Taints = append(f.Taints, taint.ToString())
 		}
@@ -117,7 +121,11 @@ func (c *cluster) describe(name string, earlier map[*pod]string, now time.Time) 
 	blocks := sets.New[Blocked]()
 	for _, p := range pods {
 		if message, blocked := c.decidePod(p, f, earlier[p], now); message != "" {
-			f.Pods = append(f.Pods, Pod{Namespace: p.namespace, Name: p.name, Message: message, Finalizers: p.finalizers, object: p})
+			f.Pods = append(f.Pods, Pod{
+				Namespace: p.namespace, Name: p.name, Message: message, Finalizers: p.finalizers,
+				Started: !p.started.IsZero(), Finished: p.finished(), Terminating: !p.deletion.IsZero(), Held: p.held,
+				Overdue: f.isOverdue(p, now), Evicted: n != nil && n.evicts(p), Attracted: n != nil && n.attracts(p),
+			})
 			blocks.Insert(blocked...)
 		}
 	}
@@ -128,10 +136,10 @@ func (c *cluster) describe(name string, earlier map[*pod]string, now time.Time) 
 			blocks.Insert(c.waitingFor(a)...)
 		}
 	}
-	for _, v := range f.LocalVolumes {
+	for i, v := range f.LocalVolumes {
 		for _, p := range c.pendingByClaim[v.Claim] {
 			if p.node == "" {
-				f.awaitedClaims = append(f.awaitedClaims, v.Claim)
+				f.LocalVolumes[i].Awaited = true
 				blocks.Insert(Blocked{Kind: "Pod", Namespace: p.namespace, Name: p.name})
 			}
 		}
@@ -258,7 +266,7 @@ func (c *cluster) decidePod(p *pod, n *Node, earlier string, now time.Time) (mes
 		return "terminating, and held only by finalizers", blocks
 	case isOverdue:
 		return "terminating, and " + duration.ShortHumanDuration(now.Sub(p.deletion)) + " past its deadline", blocks
-	case terminating && n.State == Unknown && !n.object.hasTaint(corev1.TaintNodeOutOfService):
+	case terminating && n.State == Unknown && !n.Tainted:
 		return "terminating, and only the kubelet can finish that", blocks
 	case terminating:
 		return "terminating", blocks
@@ -278,4 +286,21 @@ func (c *cluster) waitingFor(a storage.Attachment) (blocks []Blocked) {
 		}
 	}
 	return blocks
+}
+
+// attracts reports whether a replacement of the pod can be scheduled onto the Unknown Node: the pod tolerates every taint, or
+// was itself scheduled long after the Node had stopped reporting.
+func (n *node) attracts(p *pod) bool {
+	toleratesAll := slices.ContainsFunc(p.tolerations, func(t corev1.Toleration) bool { return t.Key == "" && t.Effect == "" })
+	return p.controlled && (toleratesAll || p.scheduled.After(n.ready.Since.Add(time.Minute)))
+}
+
+// evicts reports whether the Node's out-of-service taint makes Kubernetes delete the pod at once.
+func (n *node) evicts(p *pod) bool {
+	return slices.ContainsFunc(n.taints, func(taint corev1.Taint) bool {
+		tolerates := func(t corev1.Toleration) bool {
+			return t.Operator == corev1.TolerationOpExists || t.Value == taint.Value
+		}
+		return taint.Key == corev1.TaintNodeOutOfService && taint.Effect == corev1.TaintEffectNoExecute && !slices.ContainsFunc(p.tolerations, tolerates)
+	})
 }

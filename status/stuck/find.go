@@ -200,7 +200,7 @@ func newNode(in *corev1.Node, selected bool) *node {
 		selected:     selected,
 		parked:       in.Annotations[document.KeepAnnotation] == "true",
 		controlPlane: kube.ControlPlaneRole(in.Labels) != "",
-		karpenter:    slices.Contains(in.Finalizers, karpenterFinalizer),
+		karpenter:    slices.Contains(in.Finalizers, KarpenterFinalizer),
 		zone:         in.Labels[corev1.LabelTopologyZone],
 		systemUUID:   in.Status.NodeInfo.SystemUUID,
 		created:      in.CreationTimestamp.Time,

@@ -1,7 +1,6 @@
 package stuck
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"os"
@@ -12,113 +11,32 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/incident"
 )
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// fixture creates objects from fragments of YAML in flow style, and deletes them when the test ends.
-type fixture struct {
-	*testing.T
-	server    *apiserver.Server
-	proxy     *apiserver.Proxy
-	namespace string
-	// now is an hour ahead, because the API server decides the time of a deletion.
-	now time.Time
-}
+type fixture struct{ *incident.Fixture }
 
-func newFixture(t *testing.T) *fixture {
-	server := apiserver.Shared(t)
-	return &fixture{T: t, server: server, proxy: server.Proxy(t), namespace: server.Namespace(t), now: time.Now().Add(time.Hour)}
-}
+func newFixture(t *testing.T) *fixture { return &fixture{incident.New(t)} }
 
-func (f *fixture) ago(d time.Duration) string {
-	return `"` + f.now.Add(-d).UTC().Format(time.RFC3339) + `"`
-}
+const held, running, done, pending = incident.Held, incident.Running, incident.Done, incident.Pending
 
-// apply returns a function that requests a graceful deletion of the object.
-func (f *fixture) apply(resource schema.GroupVersionResource, kind, name, metadata, spec, status string) (terminate func()) {
-	f.Helper()
-	const format = "---\n{apiVersion: %s, kind: %s, metadata: {name: %s, %s}, spec: {%s}, status: {%s}}"
-	obj := f.server.Apply(f.T, f.namespace, fmt.Sprintf(format, resource.GroupVersion(), kind, name, metadata, spec, status))[0]
-	client := f.server.Dynamic().Resource(resource).Namespace(obj.GetNamespace())
-	f.Cleanup(func() {
-		// The API server cannot patch an object while its managedFields have an invalid time.
-		const release = `{"metadata": {"finalizers": null, "managedFields": [{}]}}`
-		_, patchErr := client.Patch(context.Background(), name, types.MergePatchType, []byte(release), metav1.PatchOptions{})
-		deleteErr := client.Delete(context.Background(), name, *metav1.NewDeleteOptions(0))
-		for _, err := range []error{patchErr, deleteErr} {
-			if err != nil && !apierrors.IsNotFound(err) {
-				f.Errorf("later tests would see %s %s: %v", kind, name, err)
-			}
-		}
-	})
-	return func() {
-		if err := client.Delete(f.Context(), name, metav1.DeleteOptions{}); err != nil {
-			f.Fatal(err)
-		}
-	}
-}
-
-func (f *fixture) node(name, metadata, ready string, since time.Duration) (terminate func()) {
-	return f.apply(kube.Nodes, "Node", name, metadata, "",
-		fmt.Sprintf("conditions: [{type: Ready, status: %q, lastTransitionTime: %s}]", ready, f.ago(since)))
-}
-
-func (f *fixture) pod(name, node, metadata, spec, status string) (terminate func()) {
-	return f.apply(kube.Pods, "Pod", name, metadata, fmt.Sprintf("nodeName: %q, containers: [{name: c, image: none}], %s", node, spec), status)
-}
-
-// volume creates a bound volume and its claim, both with the given name, and attaches it to a node.
-func (f *fixture) volume(name, accessMode, node string) (terminateClaim, detach func()) {
-	modes := "accessModes: [" + accessMode + "], "
-	f.apply(status.PersistentVolumes.GroupVersionResource, "PersistentVolume", name, "",
-		modes+"capacity: {storage: 1Gi}, hostPath: {path: /d}, claimRef: {namespace: "+f.namespace+", name: "+name+"}", "phase: Bound")
-	return f.apply(status.PersistentVolumeClaims.GroupVersionResource, "PersistentVolumeClaim", name, "",
-			modes+"resources: {requests: {storage: 1Gi}}, volumeName: "+name, ""),
-		f.apply(status.VolumeAttachments.GroupVersionResource, "VolumeAttachment", name, held,
-			"attacher: disks.example.com, nodeName: "+node+", source: {persistentVolumeName: "+name+"}", "attached: true")
-}
-
-// localVolume creates a volume with a node affinity, and a claim of the same name.
-func (f *fixture) localVolume(name, phase, key, values string) {
-	const modes = "accessModes: [ReadWriteOnce], "
-	f.apply(status.PersistentVolumes.GroupVersionResource, "PersistentVolume", name, "",
-		modes+"capacity: {storage: 1Gi}, local: {path: /d}, claimRef: {namespace: "+f.namespace+", name: "+name+"}, "+
-			"nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: "+key+", operator: In, values: ["+values+"]}]}]}}", "phase: "+phase)
-	f.apply(status.PersistentVolumeClaims.GroupVersionResource, "PersistentVolumeClaim", name, "",
-		modes+"resources: {requests: {storage: 1Gi}}, volumeName: "+name, "")
-}
-
-const (
-	held    = "finalizers: [example.com/hold]"
-	running = `phase: Running, startTime: "2020-01-01T00:00:00Z"`
-	done    = `phase: Succeeded, startTime: "2020-01-01T00:00:00Z"`
-	pending = "phase: Pending"
-)
-
-func ownedBy(kind, name string) string {
-	return "ownerReferences: [{apiVersion: apps/v1, kind: " + kind + ", name: " + name + ", uid: u, controller: true}]"
-}
-
-func uses(claim string) string {
-	return "volumes: [{name: v, persistentVolumeClaim: {claimName: " + claim + "}}]"
-}
+var ownedBy, uses = incident.OwnedBy, incident.Uses
 
 func (f *fixture) find(config *rest.Config, namespace, selector string) *Result {
 	client, err := kube.NewClient(config, "test")
 	if err != nil {
 		f.Fatal(err)
 	}
-	return Find(f.Context(), client, namespace, selector, f.now)
+	return Find(f.Context(), client, namespace, selector, f.Now)
 }
 
 // expect compares a line for each node, each storage finding and each failed list.
@@ -140,7 +58,7 @@ func (f *fixture) expect(result *Result, want ...string) {
 			line += ", volume " + v.Name
 		}
 		for _, b := range n.Blocks {
-			line += "; " + strings.Replace(b.String(), f.namespace+"/", "", 1)
+			line += "; " + strings.Replace(b.String(), f.Namespace+"/", "", 1)
 		}
 		got = append(got, line)
 	}
@@ -148,7 +66,7 @@ func (f *fixture) expect(result *Result, want ...string) {
 		got = append(got, fmt.Sprint("briefly ", result.BrieflyNotReady))
 	}
 	for _, s := range result.Storage {
-		got = append(got, strings.ReplaceAll(fmt.Sprint(s.Reason, " ", s.Name, s.PendingPods), f.namespace+"/", ""))
+		got = append(got, strings.ReplaceAll(fmt.Sprint(s.Reason, " ", s.Name, s.PendingPods), f.Namespace+"/", ""))
 	}
 	for _, list := range result.Lists {
 		if list.Err != nil {
@@ -161,51 +79,51 @@ func (f *fixture) expect(result *Result, want ...string) {
 func TestDeadNodes(t *testing.T) {
 	f := newFixture(t)
 	const days = 72 * time.Hour
-	f.node("dead", "", "Unknown", days)
-	f.node("empty", "labels: {team: a}", "Unknown", days)
-	f.node("ready", "", "True", days)
-	f.volume("db-0", "ReadWriteOnce", "dead")
-	f.pod("db-0", "dead", ownedBy("StatefulSet", "db"), uses("db-0"), running)()
-	f.volume("db-1", "ReadWriteOnce", "ready")
-	f.pod("db-1", "ready", ownedBy("StatefulSet", "db"), uses("db-1"), running)
+	f.Node("dead", "", "Unknown", days)
+	f.Node("empty", "labels: {team: a}", "Unknown", days)
+	f.Node("ready", "", "True", days)
+	f.Volume("db-0", "ReadWriteOnce", "dead")
+	f.Pod("db-0", "dead", ownedBy("StatefulSet", "db"), uses("db-0"), running)()
+	f.Volume("db-1", "ReadWriteOnce", "ready")
+	f.Pod("db-1", "ready", ownedBy("StatefulSet", "db"), uses("db-1"), running)
 
-	f.pod("web", "dead", "labels: {team: b}", "", running)
-	f.pod("daemon", "dead", ownedBy("DaemonSet", "daemon"), "", running)
-	f.pod("mirror", "dead", ownedBy("Node", "dead"), "", running)
-	f.pod("finished-0", "dead", ownedBy("StatefulSet", "finished"), "", done)
-	f.pod("finished-held", "dead", held, "", done)()
-	f.pod("finished-with-claim", "dead", "", uses("unwanted"), done)
-	terminateClaim, _ := f.volume("unwanted", "ReadWriteOnce", "ready")
+	f.Pod("web", "dead", "labels: {team: b}", "", running)
+	f.Pod("daemon", "dead", ownedBy("DaemonSet", "daemon"), "", running)
+	f.Pod("mirror", "dead", ownedBy("Node", "dead"), "", running)
+	f.Pod("finished-0", "dead", ownedBy("StatefulSet", "finished"), "", done)
+	f.Pod("finished-held", "dead", held, "", done)()
+	f.Pod("finished-with-claim", "dead", "", uses("unwanted"), done)
+	terminateClaim, _ := f.Volume("unwanted", "ReadWriteOnce", "ready")
 	terminateClaim()
 
 	// Of these Pending pods, only the first waits for the dead Node.
-	f.volume("single", "ReadWriteOnce", "dead")
-	f.volume("shared", "ReadWriteMany", "dead")
-	f.pod("waiting", "ready", "", uses("single"), pending)
-	f.pod("unscheduled", "", "", uses("single"), pending)
-	f.pod("sharing", "ready", "", uses("shared"), pending)
+	f.Volume("single", "ReadWriteOnce", "dead")
+	f.Volume("shared", "ReadWriteMany", "dead")
+	f.Pod("waiting", "ready", "", uses("single"), pending)
+	f.Pod("unscheduled", "", "", uses("single"), pending)
+	f.Pod("sharing", "ready", "", uses("shared"), pending)
 
 	// Find needs no permission beyond these, which the read-only role has.
-	f.server.Grant(t, "reader", rbacv1.PolicyRule{
+	f.Server.Grant(t, "reader", rbacv1.PolicyRule{
 		APIGroups: []string{"", "storage.k8s.io"},
 		Resources: []string{"nodes", "pods", "persistentvolumes", "persistentvolumeclaims", "volumeattachments"},
 		Verbs:     []string{"list"},
 	})
-	f.server.WaitForNodeAccess(t, "reader", "list")
+	f.Server.WaitForNodeAccess(t, "reader", "list")
 	const (
 		attachments = ", attachment db-0, attachment shared, attachment single"
 		dead        = "dead Unknown, db-0, finished-held example.com/hold, finished-with-claim, web" + attachments +
 			"; StatefulSet db; Pod waiting; deletion of PersistentVolumeClaim unwanted"
 	)
-	result := f.find(f.proxy.As("reader"), "", "")
+	result := f.find(f.Proxy.As("reader"), "", "")
 	f.expect(result, dead, "empty Unknown")
-	framework.Equal(t, result.Nodes[0].Ready.Since.Unix(), f.now.Add(-days).Unix())
-	framework.Equal(t, len(f.proxy.Requests()), 5)
+	framework.Equal(t, result.Nodes[0].Ready.Since.Unix(), f.Now.Add(-days).Unix())
+	framework.Equal(t, len(f.Proxy.Requests()), 5)
 
-	f.expect(f.find(f.proxy.Config(), f.namespace, ""), dead)
-	f.expect(f.find(f.proxy.Config(), "default", ""))
-	f.expect(f.find(f.proxy.Config(), "", "team=a"), "empty Unknown")
-	f.expect(f.find(f.proxy.Config(), "", "team=b"), "dead Unknown, web"+attachments)
+	f.expect(f.find(f.Proxy.Config(), f.Namespace, ""), dead)
+	f.expect(f.find(f.Proxy.Config(), "default", ""))
+	f.expect(f.find(f.Proxy.Config(), "", "team=a"), "empty Unknown")
+	f.expect(f.find(f.Proxy.Config(), "", "team=b"), "dead Unknown, web"+attachments)
 }
 
 // TestWhenNodesAreReported verifies that a Node is reported as soon as it blocks something, and otherwise only if it is
@@ -213,29 +131,29 @@ func TestDeadNodes(t *testing.T) {
 func TestWhenNodesAreReported(t *testing.T) {
 	f := newFixture(t)
 	const keep = `annotations: {unstale.dev/keep: "true"}`
-	f.node("blocking", "", "Unknown", time.Second)
-	f.pod("db-0", "blocking", ownedBy("StatefulSet", "db"), "", running)
-	f.node("broken", "", "False", time.Hour)
-	f.node("joining", "", "False", 10*time.Minute)
-	f.node("leaving", "", "Unknown", time.Minute)
-	f.volume("shared", "ReadWriteMany", "leaving")
-	f.pod("web", "leaving", ownedBy("ReplicaSet", "web"), uses("shared"), running)
-	f.node("operated", "labels: {kubernetes.io/hostname: operated}", "Unknown", 10*time.Minute)
-	f.volume("pg", "ReadWriteOnce", "operated")
-	f.pod("pg-1", "operated", ownedBy("Cluster", "pg"), uses("pg"), running)()
-	f.localVolume("kafka", "Bound", "kubernetes.io/hostname", "operated")
-	f.pod("kafka-1", "operated", ownedBy("StrimziPodSet", "kafka"), uses("kafka"), running)
-	f.node("parked", keep, "Unknown", time.Hour)
-	f.node("parked-with-data", keep+", labels: {kubernetes.io/hostname: rack-1}", "Unknown", time.Hour)
-	f.localVolume("log", "Bound", "kubernetes.io/hostname", "rack-1")
-	f.pod("log-0", "", "", uses("log"), pending)
-	f.apply(kube.Nodes, "Node", "registering", "", "", "")
-	f.pod("early", "registering", "", "", running)()
-	f.apply(kube.Nodes, "Node", "tainted", "", "taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]", `conditions: [{type: Ready, status: "True"}]`)
-	f.node("wedged", "", "True", time.Hour)
-	f.pod("overdue", "wedged", "", "", running)()
+	f.Node("blocking", "", "Unknown", time.Second)
+	f.Pod("db-0", "blocking", ownedBy("StatefulSet", "db"), "", running)
+	f.Node("broken", "", "False", time.Hour)
+	f.Node("joining", "", "False", 10*time.Minute)
+	f.Node("leaving", "", "Unknown", time.Minute)
+	f.Volume("shared", "ReadWriteMany", "leaving")
+	f.Pod("web", "leaving", ownedBy("ReplicaSet", "web"), uses("shared"), running)
+	f.Node("operated", "labels: {kubernetes.io/hostname: operated}", "Unknown", 10*time.Minute)
+	f.Volume("pg", "ReadWriteOnce", "operated")
+	f.Pod("pg-1", "operated", ownedBy("Cluster", "pg"), uses("pg"), running)()
+	f.LocalVolume("kafka", "Bound", "kubernetes.io/hostname", "operated")
+	f.Pod("kafka-1", "operated", ownedBy("StrimziPodSet", "kafka"), uses("kafka"), running)
+	f.Node("parked", keep, "Unknown", time.Hour)
+	f.Node("parked-with-data", keep+", labels: {kubernetes.io/hostname: rack-1}", "Unknown", time.Hour)
+	f.LocalVolume("log", "Bound", "kubernetes.io/hostname", "rack-1")
+	f.Pod("log-0", "", "", uses("log"), pending)
+	f.Apply(kube.Nodes, "Node", "registering", "", "", "")
+	f.Pod("early", "registering", "", "", running)()
+	f.Apply(kube.Nodes, "Node", "tainted", "", "taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]", `conditions: [{type: Ready, status: "True"}]`)
+	f.Node("wedged", "", "True", time.Hour)
+	f.Pod("overdue", "wedged", "", "", running)()
 
-	f.expect(f.find(f.proxy.Config(), "", ""),
+	f.expect(f.find(f.Proxy.Config(), "", ""),
 		"blocking Unknown, db-0; StatefulSet db",
 		"broken NotReady",
 		"operated Unknown, kafka-1, pg-1, attachment pg, volume kafka; Pod kafka-1; Pod pg-1",
@@ -245,8 +163,8 @@ func TestWhenNodesAreReported(t *testing.T) {
 		"briefly [joining leaving]")
 
 	// Without the pods, nothing shows that a Node blocks nothing.
-	f.proxy.SetFault(apiserver.On("LIST pods", apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "no")))
-	f.expect(f.find(f.proxy.Config(), "", ""),
+	f.Proxy.SetFault(apiserver.On("LIST pods", apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "no")))
+	f.expect(f.find(f.Proxy.Config(), "", ""),
 		"blocking Unknown", "broken NotReady", "joining NotReady", "leaving Unknown, attachment shared", "operated Unknown, attachment pg, volume kafka",
 		"tainted OutOfService", "Pod failed, forbidden: true")
 }
@@ -254,61 +172,61 @@ func TestWhenNodesAreReported(t *testing.T) {
 func TestOutageIsReportedAtOnce(t *testing.T) {
 	f := newFixture(t)
 	for _, name := range []string{"a", "b", "c"} {
-		f.node(name, "", "Unknown", time.Second)
+		f.Node(name, "", "Unknown", time.Second)
 	}
-	f.pod("web", "a", ownedBy("ReplicaSet", "web"), "", running)
-	f.expect(f.find(f.proxy.Config(), "", ""), "a Unknown, web", "briefly [b c]")
+	f.Pod("web", "a", ownedBy("ReplicaSet", "web"), "", running)
+	f.expect(f.find(f.Proxy.Config(), "", ""), "a Unknown, web", "briefly [b c]")
 }
 
 // TestScopeSelectsVolumesByClaim covers volumes, which have neither the namespace nor the labels of their pods.
 func TestScopeSelectsVolumesByClaim(t *testing.T) {
 	f := newFixture(t)
-	f.node("live", "", "True", time.Hour)
-	f.localVolume("data", "Bound", "kubernetes.io/hostname", "gone")
-	f.pod("db-0", "", "labels: {app: db}", uses("data"), pending)
-	f.expect(f.find(f.proxy.Config(), f.namespace, ""), "PinnedToDeletedNode data[db-0]")
-	f.expect(f.find(f.proxy.Config(), "", "app=db"), "PinnedToDeletedNode data[db-0]")
-	f.expect(f.find(f.proxy.Config(), "default", ""))
-	f.expect(f.find(f.proxy.Config(), "", "app=web"))
+	f.Node("live", "", "True", time.Hour)
+	f.LocalVolume("data", "Bound", "kubernetes.io/hostname", "gone")
+	f.Pod("db-0", "", "labels: {app: db}", uses("data"), pending)
+	f.expect(f.find(f.Proxy.Config(), f.Namespace, ""), "PinnedToDeletedNode data[db-0]")
+	f.expect(f.find(f.Proxy.Config(), "", "app=db"), "PinnedToDeletedNode data[db-0]")
+	f.expect(f.find(f.Proxy.Config(), "default", ""))
+	f.expect(f.find(f.Proxy.Config(), "", "app=web"))
 }
 
 func TestTerminatingNode(t *testing.T) {
 	f := newFixture(t)
-	f.node("leaving", held, "True", time.Hour)()
-	f.volume("in-use", "ReadWriteOnce", "leaving")
-	f.pod("protected-0", "leaving", ownedBy("StatefulSet", "protected"), uses("in-use"), running)
-	f.pod("graceful", "leaving", "", "terminationGracePeriodSeconds: 7200", running)()
-	f.pod("overdue", "leaving", held, "", running)()
-	_, detach := f.volume("detaching", "ReadWriteOnce", "leaving")
+	f.Node("leaving", held, "True", time.Hour)()
+	f.Volume("in-use", "ReadWriteOnce", "leaving")
+	f.Pod("protected-0", "leaving", ownedBy("StatefulSet", "protected"), uses("in-use"), running)
+	f.Pod("graceful", "leaving", "", "terminationGracePeriodSeconds: 7200", running)()
+	f.Pod("overdue", "leaving", held, "", running)()
+	_, detach := f.Volume("detaching", "ReadWriteOnce", "leaving")
 	detach()
-	f.expect(f.find(f.proxy.Config(), "", ""), "leaving Terminating example.com/hold, overdue example.com/hold, attachment detaching")
+	f.expect(f.find(f.Proxy.Config(), "", ""), "leaving Terminating example.com/hold, overdue example.com/hold, attachment detaching")
 
-	f.now = time.Now() // an ordinary drain
-	f.expect(f.find(f.proxy.Config(), "", ""))
+	f.Now = time.Now() // an ordinary drain
+	f.expect(f.find(f.Proxy.Config(), "", ""))
 }
 
 func TestPodsOfDeletedNodes(t *testing.T) {
 	f := newFixture(t)
-	f.node("live.example.com", "labels: {kubernetes.io/hostname: live}", "True", time.Hour)
+	f.Node("live.example.com", "labels: {kubernetes.io/hostname: live}", "True", time.Hour)
 	scheduled := func(d time.Duration) string {
-		return pending + `, conditions: [{type: PodScheduled, status: "True", lastTransitionTime: ` + f.ago(d) + "}]"
+		return pending + `, conditions: [{type: PodScheduled, status: "True", lastTransitionTime: ` + f.Ago(d) + "}]"
 	}
-	f.pod("fine", "live.example.com", held, "", running)
-	f.pod("renamed", "live", "", "", running)
-	f.pod("db-0", "gone", held+", "+ownedBy("StatefulSet", "db"), "", running)()
-	f.pod("never-started", "short-lived", "", "", scheduled(time.Hour))
-	f.pod("early", "registering", "", "", scheduled(time.Second))
-	f.pod("invented", "no-such-node", held, "", pending)()
-	f.volume("job-v", "ReadWriteOnce", "gone")
-	f.pod("job", "", "", "volumes: [{name: v, ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}}}}}]", pending)
+	f.Pod("fine", "live.example.com", held, "", running)
+	f.Pod("renamed", "live", "", "", running)
+	f.Pod("db-0", "gone", held+", "+ownedBy("StatefulSet", "db"), "", running)()
+	f.Pod("never-started", "short-lived", "", "", scheduled(time.Hour))
+	f.Pod("early", "registering", "", "", scheduled(time.Second))
+	f.Pod("invented", "no-such-node", held, "", pending)()
+	f.Volume("job-v", "ReadWriteOnce", "gone")
+	f.Pod("job", "", "", "volumes: [{name: v, ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}}}}}]", pending)
 
 	// A Node joins, and gets a pod and a volume, just before the pods are listed.
-	f.volume("new", "ReadWriteOnce", "joining")
-	f.proxy.SetFault(apiserver.On("LIST pods", &apiserver.Fault{Before: func(*http.Request) {
-		f.node("joining", "", "True", 0)
-		f.pod("new", "joining", "", "", running)
+	f.Volume("new", "ReadWriteOnce", "joining")
+	f.Proxy.SetFault(apiserver.On("LIST pods", &apiserver.Fault{Before: func(*http.Request) {
+		f.Node("joining", "", "True", 0)
+		f.Pod("new", "joining", "", "", running)
 	}}))
-	f.expect(f.find(f.proxy.Config(), "", ""),
+	f.expect(f.find(f.Proxy.Config(), "", ""),
 		"gone Deleted, db-0 example.com/hold; StatefulSet db",
 		"live Deleted, renamed",
 		"no-such-node NotFound, invented example.com/hold",
@@ -319,52 +237,52 @@ func TestPodsOfDeletedNodes(t *testing.T) {
 func TestReplacedNode(t *testing.T) {
 	f := newFixture(t)
 	for i, name := range []string{"a", "b", "c"} {
-		f.apply(kube.Nodes, "Node", name, "", fmt.Sprintf("podCIDRs: [10.244.%d.0/24]", i), fmt.Sprintf("addresses: [{type: InternalIP, address: 172.16.0.%d}]", i))
-		f.pod(name, name, "", "", fmt.Sprintf("%s, podIP: 10.244.%d.5, hostIP: 172.16.0.%[2]d", running, i))
+		f.Apply(kube.Nodes, "Node", name, "", fmt.Sprintf("podCIDRs: [10.244.%d.0/24]", i), fmt.Sprintf("addresses: [{type: InternalIP, address: 172.16.0.%d}]", i))
+		f.Pod(name, name, "", "", fmt.Sprintf("%s, podIP: 10.244.%d.5, hostIP: 172.16.0.%[2]d", running, i))
 	}
-	f.pod("old-range-0", "b", ownedBy("StatefulSet", "old-range"), "", running+", podIP: 10.244.9.5, hostIP: 172.16.0.1")
-	f.pod("old-host", "c", "", "", running+", podIP: 10.244.2.6, hostIP: 172.16.0.9")
-	f.pod("host-network", "c", "", "hostNetwork: true", running+", podIP: 172.16.0.9, hostIP: 172.16.0.9")
-	f.expect(f.find(f.proxy.Config(), "", ""), "b Replaced, old-range-0", "c Replaced, old-host")
+	f.Pod("old-range-0", "b", ownedBy("StatefulSet", "old-range"), "", running+", podIP: 10.244.9.5, hostIP: 172.16.0.1")
+	f.Pod("old-host", "c", "", "", running+", podIP: 10.244.2.6, hostIP: 172.16.0.9")
+	f.Pod("host-network", "c", "", "hostNetwork: true", running+", podIP: 172.16.0.9, hostIP: 172.16.0.9")
+	f.expect(f.find(f.Proxy.Config(), "", ""), "b Replaced, old-range-0", "c Replaced, old-host")
 }
 
 // TestFailedLists verifies that a list that fails is reported, and never makes a Node look deleted.
 func TestFailedLists(t *testing.T) {
 	f := newFixture(t)
-	f.pod("web", "live", "", "", running)
-	f.expect(f.find(f.proxy.Config(), "", ""), "Node failed, forbidden: false") // there are none
+	f.Pod("web", "live", "", "", running)
+	f.expect(f.find(f.Proxy.Config(), "", ""), "Node failed, forbidden: false") // there are none
 
-	f.node("dead", "", "Unknown", time.Hour)
-	f.node("live", "", "True", time.Hour)
-	result := f.find(f.server.As("nobody"), "", "")
+	f.Node("dead", "", "Unknown", time.Hour)
+	f.Node("live", "", "True", time.Hour)
+	result := f.find(f.Server.As("nobody"), "", "")
 	f.expect(result, "Node failed, forbidden: true")
 	if message := kube.Explain(result.Lists[0].Err).Error(); !strings.Contains(message, "nobody lacks this rule") {
 		t.Errorf("the server's message was lost: %s", message)
 	}
 
-	f.proxy.SetFault(apiserver.On("LIST nodes", &apiserver.Fault{Truncate: true, TruncateAfter: 100}))
-	f.expect(f.find(f.proxy.Config(), "", ""), "Node failed, forbidden: false")
-	f.proxy.SetFault(apiserver.On("LIST pods", apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "no")))
-	f.expect(f.find(f.proxy.Config(), "", ""), "dead Unknown", "Pod failed, forbidden: true")
+	f.Proxy.SetFault(apiserver.On("LIST nodes", &apiserver.Fault{Truncate: true, TruncateAfter: 100}))
+	f.expect(f.find(f.Proxy.Config(), "", ""), "Node failed, forbidden: false")
+	f.Proxy.SetFault(apiserver.On("LIST pods", apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "no")))
+	f.expect(f.find(f.Proxy.Config(), "", ""), "dead Unknown", "Pod failed, forbidden: true")
 }
 
 func TestTenantCannotInflateResult(t *testing.T) {
 	f := newFixture(t)
-	f.node("dead", "", "Unknown", time.Hour)
+	f.Node("dead", "", "Unknown", time.Hour)
 	var finalizers []string
 	for i := range 1000 {
 		finalizers = append(finalizers, fmt.Sprint("example.com/f", i))
 	}
 	long := strings.Repeat("x", 100_000)
-	f.pod("huge", "dead", "finalizers: ["+strings.Join(finalizers, ", ")+"], "+ownedBy("StatefulSet", long), uses(long), running)()
+	f.Pod("huge", "dead", "finalizers: ["+strings.Join(finalizers, ", ")+"], "+ownedBy("StatefulSet", long), uses(long), running)()
 	// The API server returns this time with a five-digit year.
 	const patch = `{"metadata":{"managedFields":[{"manager":"m","operation":"Update","apiVersion":"v1","time":"9999-12-31T23:59:59-23:00",` +
 		`"fieldsType":"FieldsV1","fieldsV1":{"f:spec":{}}}]}}`
-	if _, err := f.server.Dynamic().Resource(kube.Pods).Namespace(f.namespace).
+	if _, err := f.Server.Dynamic().Resource(kube.Pods).Namespace(f.Namespace).
 		Patch(f.Context(), "huge", types.MergePatchType, []byte(patch), metav1.PatchOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	f.expect(f.find(f.proxy.Config(), "", ""), "dead Unknown, huge "+strings.Join(finalizers[:maxFinalizers], " "))
+	f.expect(f.find(f.Proxy.Config(), "", ""), "dead Unknown, huge "+strings.Join(finalizers[:maxFinalizers], " "))
 }
 
 // TestPresetsNeverSweepPodsOrNodes relies on the fact that a sweep writes only to its targets.

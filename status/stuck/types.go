@@ -12,6 +12,9 @@ import (
 // HelpURL is the page with the manual steps and their risks.
 const HelpURL = "https://github.com/unstale/unstale/blob/main/docs/troubleshooting/dead-nodes.md"
 
+// KarpenterFinalizer is on each Node whose instance Karpenter terminates when the Node is deleted.
+const KarpenterFinalizer = "karpenter.sh/termination"
+
 // State is the most important fact about a node.
 type State string
 
@@ -80,8 +83,17 @@ type Node struct {
 	// Blocks lists what waits for the above: first StatefulSets, then pods, then deletions.
 	Blocks []Blocked `json:"blocks,omitempty"`
 
-	object        *node    // nil unless the Node exists
-	awaitedClaims []string // those of LocalVolumes that have a Pending pod
+	// The remaining fields are for package advice. They are zero unless the Node exists.
+
+	Recent       bool   `json:"-"` // Ready changed less than five minutes ago
+	Tainted      bool   `json:"-"` // it has the out-of-service taint
+	ShutDown     bool   `json:"-"` // it has the cloud provider's shutdown taint
+	Parked       bool   `json:"-"` // it has the keep annotation
+	ControlPlane bool   `json:"-"` // it has the role of a control plane or etcd node
+	Karpenter    bool   `json:"-"` // it has KarpenterFinalizer
+	Machine      string `json:"-"` // its Cluster API Machine, as NAMESPACE/NAME
+
+	object *node // nil unless the Node exists
 }
 
 // Condition is a condition of a Node.
@@ -102,8 +114,19 @@ type Pod struct {
 	// Finalizers lists the first few finalizers of a terminating pod.
 	Finalizers []string `json:"finalizers,omitempty"`
 
-	object *pod
+	// The remaining fields are for package advice.
+
+	Started     bool `json:"-"` // a kubelet has accepted it
+	Finished    bool `json:"-"` // it has succeeded or failed
+	Terminating bool `json:"-"`
+	Held        bool `json:"-"` // only finalizers keep it
+	Overdue     bool `json:"-"` // a Ready kubelet has had the time to stop it
+	Evicted     bool `json:"-"` // the Node's out-of-service taint makes Kubernetes delete it at once
+	Attracted   bool `json:"-"` // its replacement can be scheduled onto the Unknown Node
 }
+
+// String returns, for example, "Pod shop/db-0".
+func (p *Pod) String() string { return "Pod " + p.Namespace + "/" + p.Name }
 
 // Blocked is an object that cannot make progress.
 type Blocked struct {

@@ -220,14 +220,7 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, n := range result.Nodes {
-		if step := n.NextStep; step != nil && len(step.Args) > 0 {
-			step.Command = o.suggestKubectl(c.cmd, step.Args)
-		}
-		for i := range n.Items {
-			n.Items[i].Advice = c.adviceFor(&n.Items[i])
-		}
-	}
+	c.adviser().Annotate(result)
 	return result, nil
 }
 

@@ -2,16 +2,13 @@ package app
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/advice"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/stuck"
 	"github.com/unstale/unstale/status/verdict"
@@ -74,7 +71,7 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	if i := slices.IndexFunc(result.Nodes[0].Items, isOtherName); i >= 0 {
 		why.Hints = append(why.Hints, c.newHint("Review another name", "why", result.Nodes[0].Items[i].Key))
 	}
-	why.Advice = c.advise(result, node)
+	why.Advice = c.adviser().ForLeftovers(result, node)
 	if step := result.Nodes[0].NextStep; step != nil {
 		var omitted []string
 		if step.Action == stuck.ReadEverything {
@@ -88,116 +85,20 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	return c.checkCoverage(result)
 }
 
-// adviceFor returns the line that follows a kept item, or "".
-func (c *cluster) adviceFor(item *scan.Item) string {
-	reason := cmp.Or(item.IfNode.Reason, item.Reason)
-	advice, label := verdict.LookupHelp(string(reason)).Advice, "Next step"
-	target := c.target(item.Target)
-	preset, _ := presetForTarget(target.Name)
-	switch {
-	case item.Verdict != verdict.Keep || advice == "" || (item.Reason == verdict.UnknownName && item.IfNode.Reason == ""):
-		return ""
-	case reason == verdict.UnknownName:
-		return "Next step: Find out what wrote the name, because --node does not remove it. To silence it, annotate the object with " + keepSetting + "."
-	case !target.FromPreset:
-	case target.ReportOnly && !slices.Contains([]verdict.Reason{verdict.AgentRunning, verdict.AgentWithoutNode, verdict.Unconfirmed}, reason):
-		advice = strings.NewReplacer("$NODE", shellQuote(item.Key), "$OBJECT", shellQuote(item.Name)).Replace(preset.ManualStep)
-		fallthrough
-	default:
-		label += " (preset " + preset.Name + ")"
-	}
-	if item.IfNode.Reason != "" {
-		label += ", if this was a node of this cluster"
-	}
-	return label + ": " + advice
-}
-
-const keepSetting = document.KeepAnnotation + "=true"
-
-// advise returns the steps for a name that depend on what the user knows: those for guesses, and for targets that wait
-// long because the node might return.
-func (c *cluster) advise(result *scan.Result, name string) []printer.Advice {
-	node := result.Nodes[0]
-	sweep := func(args ...string) string { return c.opts.suggestCommand(c.cmd, "sweep", args...) }
-
-	var locks, guesses []printer.Advice
-	seen, targets := sets.New[string](), sets.New[string]()
-	for _, item := range node.Items {
-		target := c.target(item.Target)
-		isGuess := item.IfNode.Verdict == verdict.Remove
-		switch {
-		case !isGuess && item.Class != v1alpha1.Stale:
-		case !c.isSweptOnlyByName(target):
-			if isGuess {
-				targets.Insert(argumentFor(target))
+// adviser returns an Adviser whose commands use the cluster and the targets of this one.
+func (c *cluster) adviser() *advice.Adviser {
+	return &advice.Adviser{
+		Target: func(name string) advice.Target {
+			target := c.target(name)
+			t := advice.Target{Argument: argumentFor(target), ReportOnly: target.ReportOnly, SweptOnlyByName: c.isSweptOnlyByName(target)}
+			if preset, _ := presetForTarget(name); target.FromPreset {
+				t.Preset, t.ManualStep = preset.Name, preset.ManualStep
 			}
-		case !seen.Has(target.Name):
-			seen.Insert(target.Name)
-			advice := printer.Advice{
-				Text:     fmt.Sprintf("A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release %s:", target.Name),
-				Commands: []string{sweep(argumentFor(target), "--node="+cmp.Or(item.NodeName, item.Key))},
-			}
-			if isGuess {
-				advice.Commands = []string{sweep(argumentFor(target), "--node="+name)}
-				guesses = append(guesses, advice)
-			} else {
-				locks = append(locks, advice)
-			}
-		}
+			return t
+		},
+		Sweep:   func(args ...string) string { return c.opts.suggestCommand(c.cmd, "sweep", args...) },
+		Init:    func(resource string) string { return c.opts.suggestCommand(c.cmd, "init", resource) },
+		Kubectl: func(args []string) string { return c.opts.suggestKubectl(c.cmd, args) },
+		Quote:   shellQuote,
 	}
-	if len(targets) > 0 {
-		command := sweep(append(sets.List(targets), "--node="+name)...)
-		guesses = append(guesses, printer.Advice{Text: "Review and confirm the removal:", Commands: []string{command}})
-	}
-
-	guessed := sets.New[string]()
-	for _, guess := range result.PossiblyStale {
-		switch {
-		case guess.Manual != nil:
-			advice := printer.Advice{Text: guess.Manual.Instruction}
-			for _, args := range guess.Manual.Commands {
-				advice.Commands = append(advice.Commands, c.opts.suggestKubectl(c.cmd, args))
-			}
-			guesses = append(guesses, advice)
-		case !seen.Has(guess.Resource):
-			seen.Insert(guess.Resource)
-			file := "unstale-" + guess.Resource + ".yaml"
-			guesses = append(guesses, printer.Advice{
-				Text: "Generate a target for " + guess.Resource + ", and then review and confirm the removal:",
-				Commands: []string{
-					c.opts.suggestCommand(c.cmd, "init", guess.Resource) + " >" + shellQuote(file),
-					sweep("--config="+file, "--node="+name),
-				},
-			})
-		}
-		guessed.Insert(guess.Resource)
-	}
-	if node.State == stuck.Deleted || node.State == stuck.NotFound {
-		// Once the other nodes have removed their finalizers, nothing is left from which init could derive a pattern.
-		for _, mention := range node.Mentions {
-			i := slices.IndexFunc(mention.Fields, func(field string) bool { return strings.HasPrefix(field, document.FinalizersPath) })
-			if i >= 0 && mention.Terminating && !guessed.Has(mention.Resource) {
-				guesses = append(guesses, printer.Advice{
-					Text:     fmt.Sprintf("Remove %s of %s by hand. That skips its cleanup, and cannot be undone.", mention.Fields[i], mention.Object),
-					Commands: []string{c.opts.suggestKubectl(c.cmd, mention.Kubectl("edit"))},
-				})
-			}
-		}
-		if len(guesses)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
-			guesses = append(guesses, printer.Advice{
-				Text: "unstale recognizes no stale entries in the fields above, which may be history, or about another cluster. If one is wrong, edit it by hand.",
-			})
-		}
-	}
-	if len(guesses) == 0 {
-		return locks
-	}
-
-	question := "Next step: Only you can tell: was " + name + " a node of this cluster, and does the product still need its entry?"
-	if name != node.Name {
-		question += " This alias can also mean something else, such as a node pool."
-	}
-	question += " To keep the entry and silence the scan, annotate its object with " + keepSetting + ". Go on only if it was a node, and the entry is not needed."
-	question += " Another cluster can have a node of the same name, so review the plan or the object for its entries, which must stay."
-	return slices.Concat(locks, []printer.Advice{{Text: question}}, guesses)
 }

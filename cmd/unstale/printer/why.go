@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/tools/cache"
 
+	"github.com/unstale/unstale/status/advice"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/stuck"
@@ -27,13 +28,7 @@ type Why struct {
 	// Node is the name that the user asked for, which may be an alias.
 	Node string `json:"node"`
 	// Advice lists the steps that depend on something that only the user knows.
-	Advice []Advice `json:"advice,omitempty"`
-}
-
-// Advice is a condition or an instruction, and the shell commands that follow from it.
-type Advice struct {
-	Text     string   `json:"text"`
-	Commands []string `json:"commands,omitempty"`
+	Advice []advice.Advice `json:"advice,omitempty"`
 }
 
 // WriteText writes the state of the node, what refers to it, what was searched, and the next step.
@@ -51,10 +46,10 @@ func (w *Why) WriteText(out *Buffer) {
 		}
 	}
 	writeHints(out, w.Hints)
-	for _, advice := range w.Advice {
+	for _, a := range w.Advice {
 		out.Printf("\n")
-		out.fillFrom(0, 0, advice.Text, out.Width)
-		for i, command := range advice.Commands {
+		out.fillFrom(0, 0, a.Text, out.Width)
+		for i, command := range a.Commands {
 			if i == 0 {
 				out.Printf("\n")
 			}
@@ -83,6 +78,12 @@ func (s *Scan) age(since time.Time) string {
 
 // writeNode writes everything that is known about a node, in paragraphs.
 func (s *Scan) writeNode(out *Buffer, node *scan.Node) {
+	s.writeState(out, node)
+	s.writeStuck(out, node)
+	s.writeLeftovers(out, node)
+}
+
+func (s *Scan) writeState(out *Buffer, node *scan.Node) {
 	name := Quote(node.Name)
 	if len(node.Aliases) > 0 {
 		name += " (also " + joinNames(node.Aliases) + ")"
@@ -117,17 +118,21 @@ func (s *Scan) writeNode(out *Buffer, node *scan.Node) {
 		}
 	}
 	out.Printf("\n")
+}
 
-	writeList := func(heading string, lines []string) {
-		if len(lines) == 0 {
-			return
-		}
-		out.fill("", heading, out.Width)
-		for _, line := range lines {
-			out.fill("  ", line, out.Width)
-		}
-		out.Printf("\n")
+func writeList(out *Buffer, heading string, lines []string) {
+	if len(lines) == 0 {
+		return
 	}
+	out.fill("", heading, out.Width)
+	for _, line := range lines {
+		out.fill("  ", line, out.Width)
+	}
+	out.Printf("\n")
+}
+
+// writeStuck writes what the node blocks, and its pods and storage.
+func (s *Scan) writeStuck(out *Buffer, node *scan.Node) {
 	first := func(lines []string) []string {
 		const maxListed = 10
 		if s.Wide || len(lines) <= maxListed+1 {
@@ -135,11 +140,11 @@ func (s *Scan) writeNode(out *Buffer, node *scan.Node) {
 		}
 		return append(lines[:maxListed], fmt.Sprintf("and %d more; use -o wide", len(lines)-maxListed))
 	}
-	var blocks, pods, volumes, mentions []string
+	var blocks, pods, volumes []string
 	for _, blocked := range node.Blocks {
 		blocks = append(blocks, blocked.String())
 	}
-	writeList("Blocks:", first(blocks))
+	writeList(out, "Blocks:", first(blocks))
 
 	for _, pod := range node.Pods {
 		line := "Pod " + cache.NewObjectName(pod.Namespace, pod.Name).String() + ": " + pod.Message
@@ -158,18 +163,21 @@ func (s *Scan) writeNode(out *Buffer, node *scan.Node) {
 	for _, v := range node.LocalVolumes {
 		volumes = append(volumes, "Claim "+v.Claim+": its volume "+v.Name+" is local to this node")
 	}
-	writeList("Stuck on the node:", append(first(pods), first(volumes)...))
+	writeList(out, "Stuck on the node:", append(first(pods), first(volumes)...))
 
 	var lines []string
 	for i, f := range node.Storage { // sorted by reason
 		lines = append(lines, describeStorage(f.Kind+" "+cache.NewObjectName(f.Namespace, f.Name).String(), f.Claim, f.Message))
 		if i+1 == len(node.Storage) || node.Storage[i+1].Reason != f.Reason {
-			writeList(string(f.Reason)+": "+verdict.LookupHelp(string(f.Reason)).Meaning, first(lines))
+			writeList(out, string(f.Reason)+": "+verdict.LookupHelp(string(f.Reason)).Meaning, first(lines))
 			lines = nil
 		}
 	}
+}
 
-	var inUse []string
+// writeLeftovers writes the node's entries and objects, and the other objects that mention it.
+func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node) {
+	var inUse, mentions []string
 	type group struct{ heading, advice string }
 	var groups []group
 	locations := map[group][]string{}
@@ -190,12 +198,12 @@ func (s *Scan) writeNode(out *Buffer, node *scan.Node) {
 		}
 		locations[g] = append(locations[g], location)
 	}
-	writeList("For a sweep to remove once the Node is deleted:", inUse)
+	writeList(out, "For a sweep to remove once the Node is deleted:", inUse)
 	for _, g := range groups {
 		if g.advice != "" {
 			locations[g] = append(locations[g], g.advice)
 		}
-		writeList(g.heading, locations[g])
+		writeList(out, g.heading, locations[g])
 	}
 
 	for _, mention := range node.Mentions {
@@ -205,7 +213,7 @@ func (s *Scan) writeNode(out *Buffer, node *scan.Node) {
 		}
 		mentions = append(mentions, object+": "+joinNames(mention.Fields))
 	}
-	writeList("Other objects that mention the name:", mentions)
+	writeList(out, "Other objects that mention the name:", mentions)
 }
 
 // describeStorage puts the claim first, because that is the name that people know.

@@ -5,7 +5,7 @@ const (
 	sweep      = "./status/sweep"
 	liveness   = "./status/liveness"
 	document   = "./status/document"
-	steps      = "./status/stuck"
+	steps      = "./status/advice"
 	undo       = "./status/undo"
 	cli        = "./cmd/unstale/app"
 	election   = "./agent/election"
@@ -53,13 +53,13 @@ var mutants = []mutant{
 
 	// The next step for a node.
 	{"a renamed host is not tainted", steps, "TestNextStep/renamed",
-		"status/stuck/step.go", `case n.RenamedTo != "":`, "case false:"},
+		"status/advice/steps.go", `if f.RenamedTo == "" {`, "if true {"},
 	{"a partition is not tainted", steps, "TestNextStep/partition",
-		"status/stuck/step.go", `n.Outage != "" && `, "false && "},
+		"status/advice/steps.go", `f.Outage == "" || `, "true || "},
 	{"a Node is not deleted while a volume is attached", steps, "TestNextStep/tainted_with_an_attachment",
-		"status/stuck/step.go", "len(n.Pods)+len(attachments) > 0", "len(n.Pods) > 0"},
+		"status/advice/steps.go", "len(f.Pods)+len(f.attachments) == 0", "len(f.Pods) == 0"},
 	{"a Node is not deleted after a partial read", steps, "TestNextStep/attachments_unknown",
-		"status/stuck/step.go", "case n.State == Unknown && !complete:", "case false:"},
+		"status/advice/steps.go", "\tif !f.complete {\n\t\treturn readEverything()\n\t}\n\tleft :=", "\tleft :="},
 
 	// Reservations of host-local.
 	{"a listed sandbox keeps its reservation", hostlocal, "TestRule",

@@ -1,7 +1,8 @@
-package stuck
+package advice
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -13,9 +14,19 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/storage"
+	"github.com/unstale/unstale/status/stuck"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/incident"
 )
+
+func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
+
+type fixture = incident.Fixture
+
+const held, running, done, pending = incident.Held, incident.Running, incident.Done, incident.Pending
+
+var ownedBy, uses = incident.OwnedBy, incident.Uses
 
 // TestNextStep has each rule, followed by the states that look like it, but in which its step would do harm.
 func TestNextStep(t *testing.T) {
@@ -36,21 +47,21 @@ func TestNextStep(t *testing.T) {
 	// Each case describes the node w, in a cluster that has one other, Ready Node.
 	type part func(*fixture)
 	applyNode := func(f *fixture, name, ready string, age time.Duration, metadata, spec, status string) func() {
-		return f.apply(kube.Nodes, "Node", name, metadata, spec,
-			fmt.Sprintf("conditions: [{type: Ready, status: %q, lastTransitionTime: %s}], %s", ready, f.ago(age), status))
+		return f.Apply(kube.Nodes, "Node", name, metadata, spec,
+			fmt.Sprintf("conditions: [{type: Ready, status: %q, lastTransitionTime: %s}], %s", ready, f.Ago(age), status))
 	}
 	w := func(ready, metadata, spec string) part {
 		return func(f *fixture) { applyNode(f, "w", ready, time.Hour, metadata, spec, "") }
 	}
-	recently := func(ready string) part { return func(f *fixture) { f.node("w", "", ready, time.Minute) } }
+	recently := func(ready string) part { return func(f *fixture) { f.Node("w", "", ready, time.Minute) } }
 	terminating := func(ready, finalizer string) part {
-		return func(f *fixture) { f.node("w", "finalizers: ["+finalizer+"]", ready, time.Hour)() }
+		return func(f *fixture) { f.Node("w", "finalizers: ["+finalizer+"]", ready, time.Hour)() }
 	}
 	ready, dead, tainted := w("True", "", ""), w("Unknown", "", ""), w("Unknown", "", outOfService)
 	others := func(count int, ready string, age time.Duration, metadata string) part {
 		return func(f *fixture) {
 			for range count {
-				f.node(apiserver.Unique("other"), metadata, ready, age)
+				f.Node(apiserver.Unique("other"), metadata, ready, age)
 			}
 		}
 	}
@@ -59,28 +70,28 @@ func TestNextStep(t *testing.T) {
 			applyNode(f, name, ready, time.Hour, metadata, "", fmt.Sprintf("addresses: [{type: InternalIP, address: %s}], nodeInfo: {systemUUID: %q}", address, uuid))
 		}
 	}
-	pod := func(spec string) part { return func(f *fixture) { f.pod("db-0", "w", "", spec, running) } }
+	pod := func(spec string) part { return func(f *fixture) { f.Pod("db-0", "w", "", spec, running) } }
 	evicted := func(metadata, spec string) part {
-		return func(f *fixture) { f.pod("db-0", "w", metadata, spec, running)() }
+		return func(f *fixture) { f.Pod("db-0", "w", metadata, spec, running)() }
 	}
-	finalized := func(f *fixture) { f.pod("db-0", "w", held, "", done)() }
+	finalized := func(f *fixture) { f.Pod("db-0", "w", held, "", done)() }
 	forced := func(f *fixture) {
-		f.pod("db-0", "w", held, "", running)
-		if err := f.server.Dynamic().Resource(kube.Pods).Namespace(f.namespace).Delete(f.Context(), "db-0", *metav1.NewDeleteOptions(0)); err != nil {
+		f.Pod("db-0", "w", held, "", running)
+		if err := f.Server.Dynamic().Resource(kube.Pods).Namespace(f.Namespace).Delete(f.Context(), "db-0", *metav1.NewDeleteOptions(0)); err != nil {
 			f.Fatal(err)
 		}
 	}
 	daemons := func(f *fixture) {
-		f.pod("daemon", "w", ownedBy("DaemonSet", "daemon"), "tolerations: [{operator: Exists}]", running)
-		f.pod("mirror", "w", ownedBy("Node", "w"), "", running)()
+		f.Pod("daemon", "w", ownedBy("DaemonSet", "daemon"), "tolerations: [{operator: Exists}]", running)
+		f.Pod("mirror", "w", ownedBy("Node", "w"), "", running)()
 	}
-	attached := func(f *fixture) { f.volume("disk", "ReadWriteOnce", "w") }
+	attached := func(f *fixture) { f.Volume("disk", "ReadWriteOnce", "w") }
 	detachFails := func(f *fixture) {
-		f.apply(status.VolumeAttachments.GroupVersionResource, "VolumeAttachment", "disk", held,
+		f.Apply(status.VolumeAttachments.GroupVersionResource, "VolumeAttachment", "disk", held,
 			"attacher: disks.example.com, nodeName: w, source: {persistentVolumeName: disk}", "attached: true, detachError: {message: no route}")()
 	}
 	volume := func(phase, key, values string) part {
-		return func(f *fixture) { f.localVolume("local", phase, key, values) }
+		return func(f *fixture) { f.LocalVolume("local", phase, key, values) }
 	}
 	const hostname = "kubernetes.io/hostname"
 	labeled := "labels: {" + hostname + ": w}"
@@ -89,35 +100,35 @@ func TestNextStep(t *testing.T) {
 		return func(f *fixture) {
 			var namespace string
 			if resource.Kind == "PersistentVolumeClaim" {
-				namespace = f.namespace
+				namespace = f.Namespace
 			}
 			patch := []byte(`{"metadata": {"annotations": {"unstale.dev/keep": "true"}}}`)
-			client := f.server.Dynamic().Resource(resource.GroupVersionResource).Namespace(namespace)
+			client := f.Server.Dynamic().Resource(resource.GroupVersionResource).Namespace(namespace)
 			if _, err := client.Patch(f.Context(), name, types.MergePatchType, patch, metav1.PatchOptions{}); err != nil {
 				f.Fatal(err)
 			}
 		}
 	}
 	keptClaim, keptVolume := kept(status.PersistentVolumeClaims, "local"), kept(status.PersistentVolumes, "local")
-	earlierClaim := func(f *fixture) { f.localVolume("a", "Bound", hostname, "w") }
-	waiting := func(claim string) part { return func(f *fixture) { f.pod("waiting", "", "", uses(claim), pending) } }
+	earlierClaim := func(f *fixture) { f.LocalVolume("a", "Bound", hostname, "w") }
+	waiting := func(claim string) part { return func(f *fixture) { f.Pod("waiting", "", "", uses(claim), pending) } }
 	member := func(toleration, status string) part {
 		return func(f *fixture) {
-			f.pod("db-0", "w", ownedBy("StatefulSet", "db"), "tolerations: ["+toleration+"]", status)
+			f.Pod("db-0", "w", ownedBy("StatefulSet", "db"), "tolerations: ["+toleration+"]", status)
 		}
 	}
 	const everything = "{operator: Exists}"
 	rescheduled := func(f *fixture) {
 		member("{operator: Exists, effect: NoExecute}, {operator: Exists, effect: NoSchedule}",
-			pending+`, conditions: [{type: PodScheduled, status: "True", lastTransitionTime: `+f.ago(time.Minute)+"}]")(f)
+			pending+`, conditions: [{type: PodScheduled, status: "True", lastTransitionTime: `+f.Ago(time.Minute)+"}]")(f)
 	}
 	selected := func(f *fixture) {
-		f.apply(status.PersistentVolumeClaims.GroupVersionResource, "PersistentVolumeClaim", "new", "annotations: {volume.kubernetes.io/selected-node: w}",
+		f.Apply(status.PersistentVolumeClaims.GroupVersionResource, "PersistentVolumeClaim", "new", "annotations: {volume.kubernetes.io/selected-node: w}",
 			"accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}", "")
 	}
 	forbidden := func(resource string) part {
 		return func(f *fixture) {
-			f.proxy.SetFault(apiserver.On("LIST "+resource, apiserver.StatusFault(403, metav1.StatusReasonForbidden, "no")))
+			f.Proxy.SetFault(apiserver.On("LIST "+resource, apiserver.StatusFault(403, metav1.StatusReasonForbidden, "no")))
 		}
 	}
 
@@ -167,7 +178,7 @@ func TestNextStep(t *testing.T) {
 		{name: "shut down", parts: []part{w("Unknown", "", shutDown), pod("")}, want: taint, says: "cloud provider", omit: "make sure"},
 		{name: "parked with a pod", parts: []part{w("Unknown", keep, ""), pod("")}, want: taint},
 		{name: "healthy", parts: []part{w("True", labeled, ""), pod(""), attached, local}},
-		{name: "no Ready condition", parts: []part{func(f *fixture) { f.apply(kube.Nodes, "Node", "w", "", "", "") }, evicted("", ""), attached}},
+		{name: "no Ready condition", parts: []part{func(f *fixture) { f.Apply(kube.Nodes, "Node", "w", "", "", "") }, evicted("", ""), attached}},
 
 		{name: "tolerates everything", parts: []part{tainted, pod("tolerations: [{operator: Exists}]")}, want: deletePod},
 		{name: "replacement would return", parts: []part{tainted, member(everything, running)}, want: deletePod, says: "narrow the tolerations"},
@@ -219,32 +230,36 @@ func TestNextStep(t *testing.T) {
 
 		{name: "terminating", parts: []part{terminating("True", "example.com/drain")}, want: "CheckFinalizer", says: "example.com/drain"},
 		{name: "terminating server", parts: []part{terminating("Unknown", etcdFinalizer)}, want: "CheckFinalizer", says: "removes the etcd member"},
-		{name: "terminating with a volume", parts: []part{terminating("Unknown", karpenterFinalizer), attached}, want: taint},
+		{name: "terminating with a volume", parts: []part{terminating("Unknown", stuck.KarpenterFinalizer), attached}, want: taint},
 
 		{name: "empty", parts: []part{dead, daemons}, want: deleteNode, says: "unstale.dev/keep", omit: "taint"},
 		{name: "empty and tainted", parts: []part{tainted, daemons}, want: deleteNode, says: "remove the out-of-service taint"},
 		{name: "control plane", parts: []part{w("Unknown", etcd, "")}, want: deleteNode, says: "first remove its etcd member"},
 		{name: "Cluster API", parts: []part{w("Unknown", "annotations: {cluster.x-k8s.io/machine: m, cluster.x-k8s.io/cluster-namespace: capi}", "")},
 			want: "DeleteMachine (data)", says: "Machine capi/m"},
-		{name: "Karpenter", parts: []part{w("Unknown", "finalizers: ["+karpenterFinalizer+"]", "")}, want: deleteNode + " (data)", says: "terminates the instance"},
+		{name: "Karpenter", parts: []part{w("Unknown", "finalizers: ["+stuck.KarpenterFinalizer+"]", "")}, want: deleteNode + " (data)", says: "terminates the instance"},
 		{name: "parked", parts: []part{w("Unknown", keep, "")}},
 		{name: "attachments unknown", parts: []part{dead, forbidden("volumeattachments.storage.k8s.io")}, want: "ReadEverything"},
 		{name: "other namespaces unknown", parts: []part{dead}, scoped: true, want: "ReadEverything"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := newFixture(t)
-			f.node("well", "labels: {"+hostname+": well}", "True", time.Hour)
+			f := incident.New(t)
+			f.Node("well", "labels: {"+hostname+": well}", "True", time.Hour)
 			for _, apply := range tc.parts {
 				apply(f)
 			}
 			var namespace string
 			if tc.scoped {
-				namespace = f.namespace
+				namespace = f.Namespace
 			}
-			result := f.find(f.proxy.Config(), namespace, "")
+			client, err := kube.NewClient(f.Proxy.Config(), "test")
+			if err != nil {
+				t.Fatal(err)
+			}
+			result := stuck.Find(t.Context(), client, namespace, "", f.Now)
 
-			n := &Node{Name: "w", State: Deleted}
-			if i := slices.IndexFunc(result.Nodes, func(n Node) bool { return n.Name == "w" }); i >= 0 {
+			n := &stuck.Node{Name: "w", State: stuck.Deleted}
+			if i := slices.IndexFunc(result.Nodes, func(n stuck.Node) bool { return n.Name == "w" }); i >= 0 {
 				n = &result.Nodes[i]
 			} else if other := result.Others["w"]; other != nil {
 				n = other
@@ -252,7 +267,7 @@ func TestNextStep(t *testing.T) {
 			findings := slices.DeleteFunc(result.Storage, func(s storage.Finding) bool { return !slices.Contains(s.Nodes, "w") })
 
 			var got, text string
-			if step := NextStep(n, findings, result.Complete, f.now); step != nil {
+			if step := NextStep(n, findings, result.Complete); step != nil {
 				got, text = strings.TrimSuffix(string(step.Action)+": "+strings.Join(step.Args, " "), ": "), step.Instruction+" "+step.Expect
 				if step.CanLoseData {
 					got += " (data)"
@@ -261,7 +276,7 @@ func TestNextStep(t *testing.T) {
 					}
 				}
 			}
-			framework.Equal(t, strings.ReplaceAll(got, f.namespace, "NS"), tc.want)
+			framework.Equal(t, strings.ReplaceAll(got, f.Namespace, "NS"), tc.want)
 			if !strings.Contains(text, tc.says) || (tc.omit != "" && strings.Contains(text, tc.omit)) {
 				t.Errorf("want %q and not %q in: %s", tc.says, tc.omit, text)
 			}

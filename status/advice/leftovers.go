@@ -1,0 +1,179 @@
+package advice
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/scan"
+	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+const keepSetting = document.KeepAnnotation + "=true"
+
+// Advice is a condition or an instruction, and the shell commands that follow from it.
+type Advice struct {
+	Text     string   `json:"text"`
+	Commands []string `json:"commands,omitempty"`
+}
+
+// Adviser adds advice to the result of a scan. All fields are required.
+type Adviser struct {
+	// Target describes a target of the scan.
+	Target func(name string) Target
+	// Sweep, Init and Kubectl return shell commands for the cluster that was scanned.
+	Sweep   func(args ...string) string
+	Init    func(resource string) string
+	Kubectl func(args []string) string
+	// Quote quotes a word for a shell.
+	Quote func(word string) string
+}
+
+// Target is what advice needs to know about a target.
+type Target struct {
+	// Argument selects the target in a sweep.
+	Argument string
+	// Preset and ManualStep are those of the target's preset, if it has one.
+	Preset, ManualStep string
+	ReportOnly         bool
+	// SweptOnlyByName is true if the target waits long, because the node might return.
+	SweptOnlyByName bool
+}
+
+// Annotate sets the next step of each node, and the advice for each of its items.
+func (a *Adviser) Annotate(result *scan.Result) {
+	for _, n := range result.Nodes {
+		n.NextStep = NextStep(&n.Node, n.Storage, result.Complete)
+		if step := n.NextStep; step != nil && len(step.Args) > 0 {
+			step.Command = a.Kubectl(step.Args)
+		}
+		for i := range n.Items {
+			n.Items[i].Advice = a.forItem(&n.Items[i])
+		}
+	}
+}
+
+// forItem returns the line that follows a kept item, or "".
+func (a *Adviser) forItem(item *scan.Item) string {
+	reason := cmp.Or(item.IfNode.Reason, item.Reason)
+	advice, label := verdict.LookupHelp(string(reason)).Advice, "Next step"
+	target := a.Target(item.Target)
+	switch {
+	case item.Verdict != verdict.Keep || advice == "" || (item.Reason == verdict.UnknownName && item.IfNode.Reason == ""):
+		return ""
+	case reason == verdict.UnknownName:
+		return "Next step: Find out what wrote the name, because --node does not remove it. To silence it, annotate the object with " + keepSetting + "."
+	case target.Preset == "":
+	case target.ReportOnly && !slices.Contains([]verdict.Reason{verdict.AgentRunning, verdict.AgentWithoutNode, verdict.Unconfirmed}, reason):
+		advice = strings.NewReplacer("$NODE", a.Quote(item.Key), "$OBJECT", a.Quote(item.Name)).Replace(target.ManualStep)
+		fallthrough
+	default:
+		label += " (preset " + target.Preset + ")"
+	}
+	if item.IfNode.Reason != "" {
+		label += ", if this was a node of this cluster"
+	}
+	return label + ": " + advice
+}
+
+// ForLeftovers returns the steps for a name that depend on what the user knows: those for guesses, and for targets that wait
+// long because the node might return. result must be that of a scan for the name, and have been passed to Annotate.
+func (a *Adviser) ForLeftovers(result *scan.Result, name string) []Advice {
+	node := result.Nodes[0]
+	locks, guesses := a.forTargets(node, name)
+	guesses = append(guesses, a.forGuesses(result.PossiblyStale, name)...)
+	if node.State == stuck.Deleted || node.State == stuck.NotFound {
+		guesses = append(guesses, a.forMentions(node.Mentions, result.PossiblyStale)...)
+		if len(guesses)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
+			guesses = append(guesses, Advice{
+				Text: "unstale recognizes no stale entries in the fields above, which may be history, or about another cluster. If one is wrong, edit it by hand.",
+			})
+		}
+	}
+	if len(guesses) == 0 {
+		return locks
+	}
+	return slices.Concat(locks, []Advice{{Text: question(node, name)}}, guesses)
+}
+
+// question returns what the operator must decide before acting on a guess.
+func question(node *scan.Node, name string) string {
+	text := "Next step: Only you can tell: was " + name + " a node of this cluster, and does the product still need its entry?"
+	if name != node.Name {
+		text += " This alias can also mean something else, such as a node pool."
+	}
+	text += " To keep the entry and silence the scan, annotate its object with " + keepSetting + ". Go on only if it was a node, and the entry is not needed."
+	return text + " Another cluster can have a node of the same name, so review the plan or the object for its entries, which must stay."
+}
+
+// forTargets returns the sweeps that must name the node: those of stale locks, and those that trust an unverified name.
+func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Advice) {
+	seen, targets := sets.New[string](), sets.New[string]()
+	for _, item := range node.Items {
+		target := a.Target(item.Target)
+		isGuess := item.IfNode.Verdict == verdict.Remove
+		switch {
+		case !isGuess && item.Class != v1alpha1.Stale:
+		case !target.SweptOnlyByName:
+			if isGuess {
+				targets.Insert(target.Argument)
+			}
+		case !seen.Has(item.Target):
+			seen.Insert(item.Target)
+			text := fmt.Sprintf("A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release %s:", item.Target)
+			if isGuess {
+				guesses = append(guesses, Advice{text, []string{a.Sweep(target.Argument, "--node="+name)}})
+			} else {
+				locks = append(locks, Advice{text, []string{a.Sweep(target.Argument, "--node="+cmp.Or(item.NodeName, item.Key))}})
+			}
+		}
+	}
+	if len(targets) > 0 {
+		guesses = append(guesses, Advice{"Review and confirm the removal:", []string{a.Sweep(append(sets.List(targets), "--node="+name)...)}})
+	}
+	return locks, guesses
+}
+
+// forGuesses returns the steps for the locations that discovery has found.
+func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice) {
+	seen := sets.New[string]()
+	for _, guess := range guesses {
+		switch {
+		case guess.Manual != nil:
+			advice := Advice{Text: guess.Manual.Instruction}
+			for _, args := range guess.Manual.Commands {
+				advice.Commands = append(advice.Commands, a.Kubectl(args))
+			}
+			steps = append(steps, advice)
+		case !seen.Has(guess.Resource):
+			seen.Insert(guess.Resource)
+			file := "unstale-" + guess.Resource + ".yaml"
+			steps = append(steps, Advice{
+				Text:     "Generate a target for " + guess.Resource + ", and then review and confirm the removal:",
+				Commands: []string{a.Init(guess.Resource) + " >" + a.Quote(file), a.Sweep("--config="+file, "--node="+name)},
+			})
+		}
+	}
+	return steps
+}
+
+// forMentions returns the steps for the finalizers that name the node, and that no guess covers. Once the other nodes have
+// removed their finalizers, nothing is left from which init could derive a pattern.
+func (a *Adviser) forMentions(mentions []scan.Mention, guesses []scan.Guess) (steps []Advice) {
+	for _, mention := range mentions {
+		i := slices.IndexFunc(mention.Fields, func(field string) bool { return strings.HasPrefix(field, document.FinalizersPath) })
+		if i >= 0 && mention.Terminating && !slices.ContainsFunc(guesses, func(g scan.Guess) bool { return g.Resource == mention.Resource }) {
+			steps = append(steps, Advice{
+				Text:     fmt.Sprintf("Remove %s of %s by hand. That skips its cleanup, and cannot be undone.", mention.Fields[i], mention.Object),
+				Commands: []string{a.Kubectl(mention.Kubectl("edit"))},
+			})
+		}
+	}
+	return steps
+}
