@@ -10,6 +10,7 @@ linters:
     - depguard
     - errorlint
     - gocritic
+    - gocyclo
     - misspell
     - nolintlint
     - revive
@@ -20,7 +21,12 @@ linters:
       # Tests ignore teardown errors, and format errors that may be nil.
       - path: (_test\.go$|^test/)
         linters: [errcheck, errorlint]
+      # A test's table of cases counts as one function.
+      - path: (_test\.go$|^test/)
+        linters: [gocyclo]
   settings:
+    gocyclo:
+      min-complexity: 30
     staticcheck:
       checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022] # the defaults, without refactoring hints
     misspell:
