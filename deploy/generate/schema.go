@@ -89,6 +89,11 @@ func valuesSchema() schema {
 			"suspend":      boolean,
 			"historyLimit": schema{"type": "integer", "minimum": 0},
 		}),
+		"pruner": strictObject(schema{
+			"nodeLabels":        schema{"type": "array", "minItems": 1, "items": str},
+			"extraVolumes":      array,
+			"extraVolumeMounts": array,
+		}),
 		"image": strictObject(schema{
 			"repository": schema{"type": "string", "minLength": 1},
 			"tag":        str,
@@ -113,7 +118,6 @@ func valuesSchema() schema {
 		"priorityClassName":  str,
 		"extraVolumes":       array,
 		"extraVolumeMounts":  array,
-		"pruner":             strictObject(schema{"nodeLabels": schema{"type": "array", "minItems": 1, "items": str}}),
 		"podMonitor":         strictObject(schema{"enabled": boolean, "labels": object}),
 		"prometheusRule":     strictObject(schema{"enabled": boolean, "labels": object}),
 		"grafanaDashboard":   strictObject(schema{"enabled": boolean, "labels": object}),

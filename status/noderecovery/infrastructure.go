@@ -73,10 +73,11 @@ func (c *connection) recordError(err error) error {
 
 // infrastructure tracks the objects that represent machines. It is not safe for concurrent use.
 type infrastructure struct {
-	machines connection                                 // Cluster API management cluster
-	remote   bool                                       // Machines are in another cluster
-	refs     map[types.NamespacedName]infrastructureRef // by Machine
-	sources  []*source
+	machines    connection // Cluster API management cluster
+	remote      bool       // Machines are in another cluster
+	known       map[types.NamespacedName]knownMachine
+	inventories map[inventoryScope]*inventory // listed on demand, at most once per Node list
+	sources     []*source
 }
 
 // newInfrastructure uses the local client if openManagement is nil, and for each source whose Open is nil.
@@ -92,7 +93,7 @@ func newInfrastructure(local *kube.Client, openManagement func() (*kube.Client, 
 	i := &infrastructure{
 		machines: newConnection(openManagement),
 		remote:   openManagement != nil,
-		refs:     map[types.NamespacedName]infrastructureRef{},
+		known:    map[types.NamespacedName]knownMachine{},
 	}
 	for _, s := range sources {
 		i.sources = append(i.sources, &source{
@@ -108,6 +109,7 @@ func newInfrastructure(local *kube.Client, openManagement func() (*kube.Client, 
 // refresh prepares for a Node list, and returns a message for each cluster or source that cannot be read.
 func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 	i.machines.reconnect()
+	i.inventories = map[inventoryScope]*inventory{}
 	if i.remote {
 		if _, err := i.machinesResource(ctx); err != nil {
 			problems = append(problems, fmt.Sprintf("clusterAPI: %v", err))
@@ -130,7 +132,7 @@ func (i *infrastructure) matchNodes(nodes []NodeView) {
 			machines[key] = true
 		}
 	}
-	maps.DeleteFunc(i.refs, func(key types.NamespacedName, _ infrastructureRef) bool { return !machines[key] })
+	maps.DeleteFunc(i.known, func(key types.NamespacedName, _ knownMachine) bool { return !machines[key] })
 	for _, s := range i.sources {
 		s.matchNodes(nodes)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -27,7 +29,9 @@ var (
 	capiVersions = []string{"v1beta1", "v1beta2"}
 	machineCRD   = apiserver.CRD{Group: machineGroup, Plural: "machines", Kind: "Machine", Versions: capiVersions}
 	infraCRD     = apiserver.CRD{Group: infraGroup, Plural: "testmachines", Kind: "TestMachine", Versions: capiVersions}
-	hostCRD      = apiserver.CRD{Group: "example.com", Plural: "hosts", Kind: "Host"}
+	// poolCRD is a second kind of infrastructure object. It lacks the preferred version of its group.
+	poolCRD = apiserver.CRD{Group: infraGroup, Plural: "poolmachines", Kind: "PoolMachine", Versions: capiVersions[:1]}
+	hostCRD = apiserver.CRD{Group: "example.com", Plural: "hosts", Kind: "Host"}
 )
 
 // uninstall makes the API server respond as if a CRD were not installed, by redirecting its requests to an unknown group.
@@ -55,8 +59,8 @@ func newCAPIFixture(t *testing.T, contract string) *capiFixture {
 	f.options.Policy.PruneAfter = 2 * time.Minute
 	f.restart()
 
-	f.applyObject(infraCRD, "i-dead", "")
-	f.applyObject(infraCRD, "i-live", "")
+	f.applyObject(infraCRD, "i-dead", "spec: {providerID: x://dead}")
+	f.applyObject(infraCRD, "i-live", "spec: {providerID: x://worker-0}")
 	f.applyMachine("m-dead", "i-dead", "dead")
 	f.applyMachine("m-live", "i-live", "worker-0")
 	f.createFailedNode("dead")
@@ -78,19 +82,31 @@ metadata: {name: %s, finalizers: [example.com/f]}
 	f.Cleanup(func() { f.forceDelete(crd, name) })
 }
 
-// applyMachine applies a Machine that refers to the named TestMachine and Node.
+// applyMachine applies a provisioned Machine that refers to the named TestMachine and Node.
 func (f *capiFixture) applyMachine(name, infrastructure, node string) {
 	f.Helper()
-	ref := fmt.Sprintf("{apiVersion: %s/%s, kind: TestMachine, name: %s, namespace: %s}", infraCRD.Group,
-		infraCRD.Versions[0], infrastructure, infraNamespace)
-	if f.contract == "v1beta2" {
-		ref = fmt.Sprintf("{apiGroup: %s, kind: TestMachine, name: %s}", infraCRD.Group, infrastructure)
-	}
-	f.applyObject(machineCRD, name, fmt.Sprintf("spec: {infrastructureRef: %s}\nstatus: {nodeRef: {name: %s}}", ref, node))
+	f.applyMachineOfKind(infraCRD, name, infrastructure, node, true)
 }
 
-// linkNode annotates a Node with the name of its Machine, and opts the Node in to recovery.
+func (f *capiFixture) applyMachineOfKind(crd apiserver.CRD, name, infrastructure, node string, provisioned bool) {
+	f.Helper()
+	ref := fmt.Sprintf("{apiVersion: %s/%s, kind: %s, name: %s, namespace: %s}", crd.Group, crd.Versions[0], crd.Kind,
+		infrastructure, infraNamespace)
+	state := fmt.Sprintf("infrastructureReady: %t", provisioned)
+	if f.contract == "v1beta2" {
+		ref = fmt.Sprintf("{apiGroup: %s, kind: %s, name: %s}", crd.Group, crd.Kind, infrastructure)
+		state = fmt.Sprintf("initialization: {infrastructureProvisioned: %t}", provisioned)
+	}
+	f.applyObject(machineCRD, name, fmt.Sprintf("spec: {infrastructureRef: %s}\nstatus: {nodeRef: {name: %s}, %s}", ref, node, state))
+}
+
+// linkNode annotates a Node with the name of its Machine, gives it the provider ID x://NODE, and opts it in to recovery.
 func (f *capiFixture) linkNode(node, machineName string) {
+	f.Helper()
+	f.linkNodeWithID(node, machineName, "x://"+node)
+}
+
+func (f *capiFixture) linkNodeWithID(node, machineName, providerID string) {
 	f.Helper()
 	f.applyf("", `
 apiVersion: v1
@@ -99,7 +115,30 @@ metadata:
   name: %s
   labels: {%s: "true"}
   annotations: {%s: %s, %s: %s}
-`, node, removableLabel, machineAnnotation, machineName, namespaceAnnotation, infraNamespace)
+spec: {providerID: %q}
+`, node, removableLabel, machineAnnotation, machineName, namespaceAnnotation, infraNamespace, providerID)
+}
+
+// replaceDeadNode registers the Node "dead" again with another provider ID, because that field is immutable.
+func (f *capiFixture) replaceDeadNode(providerID string) {
+	f.Helper()
+	f.server.DeleteNode(f, "dead")
+	f.createFailedNode("dead")
+	f.linkNodeWithID("dead", "m-dead", providerID)
+}
+
+// destroyMachine deletes the infrastructure object and the Machine of the Node "dead", as Cluster API does.
+func (f *capiFixture) destroyMachine() {
+	f.forceDelete(infraCRD, "i-dead")
+	f.forceDelete(machineCRD, "m-dead")
+}
+
+// addPoolNode gives the Ready Node worker-1 a Machine with a PoolMachine.
+func (f *capiFixture) addPoolNode() {
+	f.Helper()
+	f.applyObject(poolCRD, "i-pool", "spec: {providerID: x://worker-1}")
+	f.applyMachineOfKind(poolCRD, "m-pool", "i-pool", "worker-1", true)
+	f.linkNode("worker-1", "m-pool")
 }
 
 // startDeletion deletes an object. The object's finalizer keeps the object terminating until the test calls
@@ -161,6 +200,7 @@ func TestClusterAPIDeletionOrder(t *testing.T) {
 // object i-dead. The objects m-live and i-live belong to a Ready Node.
 func TestClusterAPIConfirmation(t *testing.T) {
 	for name, test := range map[string]struct {
+		v1beta1     bool               // use the older format of Machines
 		before      func(*capiFixture) // runs before the first reconcile
 		after       func(*capiFixture) // runs after the first reconcile
 		want        string             // Verdict/Reason, or actionApplied if the Node must be deleted
@@ -168,51 +208,144 @@ func TestClusterAPIConfirmation(t *testing.T) {
 	}{
 		"terminating Machine, infrastructure never observed": {
 			before: func(f *capiFixture) {
+				f.applyMachineOfKind(infraCRD, "m-dead", "i-dead", "dead", false)
 				f.startDeletion(machineCRD, "m-dead")
 				f.forceDelete(infraCRD, "i-dead")
 			},
 			want: actionApplied,
 		},
 		// The infrastructure object may not have been created yet.
-		"live Machine whose infrastructure was never seen": {
-			before:      func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
+		"unprovisioned": {
+			before: func(f *capiFixture) {
+				f.applyMachineOfKind(infraCRD, "m-dead", "i-dead", "dead", false)
+				f.forceDelete(infraCRD, "i-dead")
+			},
 			want:        "Refuse/Unconfirmed",
 			wantMessage: "not being deleted",
 		},
-		"live Machine whose infrastructure was seen": {
-			after: func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
-			want:  actionApplied,
+		"unprovisioned Machine whose infrastructure was seen": {
+			before: func(f *capiFixture) { f.applyMachineOfKind(infraCRD, "m-dead", "i-dead", "dead", false) },
+			after:  func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
+			want:   actionApplied,
 		},
-		"both deleted before the first reconcile": {
+		// The usual order: the Node fails because its infrastructure was deleted.
+		"provisioned": {
+			before: func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
+			want:   actionApplied,
+		},
+		"provisioned in v1beta1": {
+			v1beta1: true,
+			before:  func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
+			want:    actionApplied,
+		},
+		// A restored Machine has no status yet, and its infrastructure object may follow later.
+		"Machine restored from a backup": {
+			after: func(f *capiFixture) {
+				f.destroyMachine()
+				f.applyMachineOfKind(infraCRD, "m-dead", "i-dead", "dead", false)
+			},
+			want: "Refuse/Unconfirmed",
+		},
+		"both deleted before the first reconcile": {before: (*capiFixture).destroyMachine, want: actionApplied},
+		"both deleted in v1beta1":                 {v1beta1: true, before: (*capiFixture).destroyMachine, want: actionApplied},
+		"both deleted after the first reconcile":  {after: (*capiFixture).destroyMachine, want: actionApplied},
+
+		// In the following cases, the Machine's finalizer was removed by hand.
+		"orphan with the provider ID": {
 			before: func(f *capiFixture) {
-				f.forceDelete(infraCRD, "i-dead")
+				f.startDeletion(infraCRD, "i-dead")
 				f.forceDelete(machineCRD, "m-dead")
 			},
-			want: actionApplied,
+			want:        "Refuse/MachineExists",
+			wantMessage: "TestMachine i-dead still exists",
 		},
-		"Machine deleted, infrastructure exists": {
+		"orphan with the name": {
+			v1beta1: true,
+			before: func(f *capiFixture) {
+				f.destroyMachine()
+				f.applyObject(infraCRD, "m-dead", "")
+			},
+			want: "Refuse/MachineExists",
+		},
+		"orphan of a second kind": {
+			before: func(f *capiFixture) {
+				f.destroyMachine()
+				f.addPoolNode()
+				f.applyObject(poolCRD, "i-dead", "spec: {providerID: x://dead}")
+			},
+			want:        "Refuse/MachineExists",
+			wantMessage: "PoolMachine i-dead",
+		},
+		"orphan of a remembered kind": {
+			before: func(f *capiFixture) {
+				f.destroyMachine()
+				f.applyObject(poolCRD, "i-dead", "spec: {providerID: x://dead}")
+				f.applyMachineOfKind(poolCRD, "m-dead", "i-dead", "dead", true)
+			},
 			after:       func(f *capiFixture) { f.forceDelete(machineCRD, "m-dead") },
 			want:        "Refuse/MachineExists",
 			wantMessage: "still exists",
 		},
-		// To verify the management cluster, the pruner reads at most maxClusterProbes Machines of other Nodes. This
-		// case adds that many Unknown Nodes, but does not create their Machines. These Nodes must not use up the reads.
-		"Machines of other Unknown Nodes deleted": {
+		"orphan of another provider": {
 			before: func(f *capiFixture) {
-				for i := range maxClusterProbes {
-					name := fmt.Sprint("another-", i)
-					f.createNode(name, "Unknown", time.Minute, optInLabel)
-					f.linkNode(name, "m-"+name)
-				}
-				f.forceDelete(infraCRD, "i-dead")
+				f.destroyMachine()
+				f.replaceDeadNode("y://dead")
+				f.applyObject(poolCRD, "m-dead", "spec: {providerID: y://dead}")
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: `scheme "y"`,
+		},
+		"orphan without a provider ID": {
+			before: func(f *capiFixture) {
 				f.forceDelete(machineCRD, "m-dead")
+				f.replaceDeadNode("")
+				f.linkNodeWithID("worker-1", "m-live", "")
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "no providerID",
+		},
+		"orphan deleted later": {
+			before: func(f *capiFixture) { f.forceDelete(machineCRD, "m-dead") },
+			after:  func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
+			want:   actionApplied,
+		},
+		"orphan in a list that fails": {
+			before: func(f *capiFixture) {
+				f.forceDelete(machineCRD, "m-dead")
+				f.proxy.SetFault(apiserver.On("LIST testmachines."+infraGroup, forbidden("no list")))
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "no list",
+		},
+		"failed list of Machines": {
+			before: func(f *capiFixture) {
+				f.destroyMachine()
+				f.proxy.SetFault(apiserver.On("LIST machines."+machineGroup, forbidden("no list")))
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "no list",
+		},
+		"object of a Ready Node missing": {
+			before: func(f *capiFixture) {
+				f.destroyMachine()
+				f.forceDelete(infraCRD, "i-live")
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "i-live is missing",
+		},
+		"object of an Unknown Node missing": {
+			before: func(f *capiFixture) {
+				f.destroyMachine()
+				f.createNode("another", "Unknown", time.Minute)
+				f.linkNode("another", "m-another")
+				f.applyMachine("m-another", "i-another", "another")
 			},
 			want: actionApplied,
 		},
 		// This is how the wrong management cluster would look.
 		"no Machines": {
 			before: func(f *capiFixture) {
-				f.forceDelete(machineCRD, "m-dead")
+				f.destroyMachine()
 				f.forceDelete(machineCRD, "m-live")
 			},
 			want:        "Refuse/Unconfirmed",
@@ -262,7 +395,11 @@ func TestClusterAPIConfirmation(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newCAPIFixture(t, "v1beta1")
+			contract := "v1beta2"
+			if test.v1beta1 {
+				contract = "v1beta1"
+			}
+			f := newCAPIFixture(t, contract)
 			if test.before != nil {
 				test.before(f)
 			}
@@ -309,6 +446,44 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	f.expectDecision(report, "dead", "none")
 	if report.State != status.OK {
 		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
+	}
+}
+
+// TestManagementClusterRole verifies that the documented Role suffices in the management cluster, and that Nodes without
+// a Machine share their lists.
+func TestManagementClusterRole(t *testing.T) {
+	f := newCAPIFixture(t, "v1beta2")
+	f.forceDelete(machineCRD, "m-dead")
+	f.createFailedNode("gone")
+	f.linkNode("gone", "m-gone")
+
+	user := apiserver.Unique("pruner")
+	_, blocks := framework.SplitMarkdown(framework.ReadFile(t, "../../docs/concepts/node-recovery.md"))
+	role := blocks[slices.IndexFunc(blocks, func(b framework.CodeBlock) bool { return strings.Contains(b.Text, "kind: Role") })]
+	f.server.Apply(t, infraNamespace, strings.ReplaceAll(role.Text, "my-cluster", infraNamespace))
+	f.applyf(infraNamespace, `
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: %s}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: unstale}
+subjects: [{kind: User, name: %[1]s}]
+`, user)
+	management := f.server.Proxy(t)
+	client, err := kube.NewClient(management.As(user), "t")
+	if err != nil {
+		t.Fatal(err)
+	}
+	apiserver.Eventually(t, "the Role to take effect", func() error {
+		_, err := client.GetMetadata(t.Context(), kube.Ref{Resource: machineCRD.GVR(), Namespace: infraNamespace, Name: "m-live"})
+		return err
+	})
+	f.options.Machines = func() (*kube.Client, error) { return client, nil }
+
+	report := f.newRecovery().Plan(t.Context())
+	f.expectDecision(report, "dead", "Refuse/MachineExists")
+	f.expectDecision(report, "gone", "Prune/UnknownTimeoutExceeded")
+	if n := len(management.Matching("LIST testmachines." + infraGroup)); n != 1 {
+		t.Errorf("got %d lists of the infrastructure objects, want 1", n)
 	}
 }
 

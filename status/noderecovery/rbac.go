@@ -35,8 +35,8 @@ func Rules(o *Options) []kube.Rule {
 
 	// Objects in another cluster are read with that cluster's credentials, so they need no rule here.
 	if o.Machines == nil {
-		rules = append(rules, kube.Allow("", machineGroup, "machines", "get"),
-			kube.Allow("", "infrastructure."+machineGroup, "*", "get"))
+		rules = append(rules, kube.Allow("", machineGroup, "machines", "get", "list"),
+			kube.Allow("", "infrastructure."+machineGroup, "*", "get", "list"))
 	}
 	for _, s := range o.Infrastructure {
 		if s.Open == nil {

@@ -18,7 +18,7 @@ import (
 // TestRecoveryRules verifies that the RBAC rules allow a pruner to taint and delete Nodes. A pruner without permissions
 // must report the missing rule.
 func TestRecoveryRules(t *testing.T) {
-	f := newCAPIFixture(t, "v1beta2").fixture
+	f := newCAPIFixture(t, "v1beta2")
 	f.enableTaintAndPruneAfter(5 * time.Minute)
 	f.createNode("plain", "Unknown", 2*time.Hour, optInLabel) // unlike Node dead, it has no Machine
 
@@ -48,6 +48,11 @@ func TestRecoveryRules(t *testing.T) {
 	if f.nodeExists("plain") {
 		t.Errorf("the Node was not deleted: %s", describeDecision(report, "plain"))
 	}
+
+	// The user can also find the infrastructure object without its Machine.
+	f.forceDelete(machineCRD, "m-dead")
+	f.restart()
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineExists")
 
 	// For a user without any rules, the report names the rule for listing Nodes.
 	f.user = apiserver.Unique("unprivileged")
@@ -85,8 +90,8 @@ func TestRulesAreMinimal(t *testing.T) {
 			want: []kube.Rule{
 				newRule("", "", "nodes", "patch"),
 				newRule("kube-node-lease", "coordination.k8s.io", "leases", "get"),
-				newRule("", "cluster.x-k8s.io", "machines", "get"),
-				newRule("", "infrastructure.cluster.x-k8s.io", "*", "get"),
+				newRule("", "cluster.x-k8s.io", "machines", "get", "list"),
+				newRule("", "infrastructure.cluster.x-k8s.io", "*", "get", "list"),
 			},
 		},
 		// The pruner reads another cluster with that cluster's credentials. Only the local source, which is in

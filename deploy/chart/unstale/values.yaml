@@ -45,6 +45,9 @@ flowControl:
 pruner:
   # If config.nodeRecovery is set, agents on nodes with any of these labels run as pruners, which taint and delete Nodes.
   nodeLabels: [node-role.kubernetes.io/control-plane]
+  # Volumes that only the pruners mount, such as the kubeconfigs in config.nodeRecovery. Mount them outside /etc/unstale.
+  extraVolumes: []
+  extraVolumeMounts: []
 
 windows:
   # Run agents on Windows nodes, as HostProcess containers. Requires containerd 1.7 or later.
@@ -76,7 +79,7 @@ podLabels: {}
 # Merged into the chart's pod security context, for example to set seLinuxOptions.
 podSecurityContext: {}
 
-# Volumes for files that the configuration refers to, such as kubeconfigs (nodeRecovery) and certificates (http).
+# Volumes that the agents on all nodes mount, such as the certificates in config.http. Mount them outside /etc/unstale.
 extraVolumes: []
 extraVolumeMounts: []
 

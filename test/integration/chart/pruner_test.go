@@ -7,7 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"path"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,6 +20,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -137,4 +141,41 @@ config:
 	pruner := c.serviceAccountConfig(t, "unstale-pruner", "self")
 	jsonPatchRequest("/api/v1/nodes/other", addOutOfServiceTaint).waitUntilForbidden(t, pruner, "not opted in")
 	jsonPatchRequest("/api/v1/nodes/selected", addOutOfServiceTaint).waitUntilAllowed(t, pruner)
+}
+
+// TestManagementKubeconfig renders the documented values for a separate management cluster. Only the pruners may get the
+// kubeconfig, at the path that their configuration names.
+func TestManagementKubeconfig(t *testing.T) {
+	_, blocks := framework.SplitMarkdown(framework.ReadFile(t, filepath.Join(repoRoot(t), "docs/concepts/node-recovery.md")))
+	values := blocks[slices.IndexFunc(blocks, func(b framework.CodeBlock) bool { return strings.Contains(b.Text, "clusterAPI:") })].Text
+	objects := renderObjects(t, values+"windows: {enabled: true}")
+	directory := path.Dir(parseAgentConfig(t, objects).NodeRecovery.ClusterAPI.Kubeconfig)
+
+	var holders []string
+	for name, template := range podTemplates(t, objects) {
+		pod := &template.Spec
+		hasVolume := slices.ContainsFunc(pod.Volumes, func(v corev1.Volume) bool { return v.Name == "management" })
+		hasMount := slices.ContainsFunc(pod.Containers[0].VolumeMounts, func(m corev1.VolumeMount) bool {
+			return m.Name == "management" && m.MountPath == directory
+		})
+		if hasVolume != hasMount {
+			t.Errorf("%s: has the volume: %t, mounts it at %s: %t", name, hasVolume, directory, hasMount)
+		}
+		if !hasVolume {
+			continue
+		}
+		holders = append(holders, name)
+		for _, os := range []string{"linux", "windows"} {
+			if matchesNode(pod, map[string]string{corev1.LabelOSStable: os}) {
+				t.Errorf("%s puts the kubeconfig on a %s worker", name, os)
+			}
+		}
+	}
+	if !slices.Equal(holders, []string{"unstale-pruner"}) {
+		t.Errorf("%q have the kubeconfig, want only the pruners", holders)
+	}
+
+	// No container would start with a mount inside that of the ConfigMap.
+	assertRejected(t, "holds the configuration", strings.ReplaceAll(values, "/etc/unstale-management", "/etc/unstale/management"))
+	assertRejected(t, "holds the configuration", "extraVolumeMounts: [{name: a, mountPath: /etc/unstale/a}]")
 }

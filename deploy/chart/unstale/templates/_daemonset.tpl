@@ -161,6 +161,7 @@ spec:
         - {name: host-local-{{ $i }}, mountPath: {{ quote $dir }}}
         {{- end }}
         {{- with $values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- with and (eq $role "pruner") $values.pruner.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
       - name: config
         configMap: {name: {{ $name }}}
@@ -195,6 +196,7 @@ spec:
         hostPath: {path: {{ quote $dir }}, type: DirectoryOrCreate}
       {{- end }}
       {{- with $values.extraVolumes }}{{ toYaml . | nindent 6 }}{{ end }}
+      {{- with and (eq $role "pruner") $values.pruner.extraVolumes }}{{ toYaml . | nindent 6 }}{{ end }}
 {{- end -}}
 
 {{/*

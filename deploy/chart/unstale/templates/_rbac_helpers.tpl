@@ -123,8 +123,8 @@ in its errors.
 - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [list]}
 {{- end }}
 {{- if and (not .namespace) (not ($recovery.clusterAPI).kubeconfig) }}
-- {apiGroups: [cluster.x-k8s.io], resources: [machines], verbs: [get]}
-- {apiGroups: [infrastructure.cluster.x-k8s.io], resources: ["*"], verbs: [get]}
+- {apiGroups: [cluster.x-k8s.io], resources: [machines], verbs: [get, list]}
+- {apiGroups: [infrastructure.cluster.x-k8s.io], resources: ["*"], verbs: [get, list]}
 {{- end }}
 {{- range $recovery.infrastructure }}
 {{- if and (eq (.namespace | default "") $.namespace) (not .kubeconfig) }}

@@ -13,6 +13,13 @@
 {{- end }}
 {{- end }}
 
+{{- /* The container runtime cannot create a mount point in the read-only ConfigMap, so no pod would start. */}}
+{{- range concat (.Values.extraVolumeMounts | default list) ((.Values.pruner).extraVolumeMounts | default list) }}
+{{- if hasPrefix "/etc/unstale/" (printf "%s/" .mountPath) }}
+{{- fail (printf "the volume %s cannot be mounted at %s, because /etc/unstale holds the configuration; choose a path outside it, such as /etc/unstale-%s" .name .mountPath .name) }}
+{{- end }}
+{{- end }}
+
 {{- if eq .Values.kind "CronJob" }}
 {{- $needsAgents := dict
   "config.kernel, or a preset with kernel tables," $settings.kernel
