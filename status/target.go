@@ -72,7 +72,7 @@ type Target struct {
 	// is invalid.
 	Names []string `json:"names,omitempty"`
 	// ClearOnStop removes a node's entries from the status whenever its unstale agent stops, even for a restart. Use it
-	// only if their writer refreshes them periodically.
+	// only if their writer refreshes them periodically, which NRI plugins, for example, do not.
 	ClearOnStop bool `json:"clearOnStop,omitempty"`
 
 	// Objects is nil for a target of entries.

@@ -14,10 +14,11 @@ import (
 )
 
 var target = status.Target{
-	Resource: schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"},
-	Paths:    []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
-	Trusted:  true, // every key is a node name
-	Mode:     status.Enforce,
+	Resource:  schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"},
+	Namespace: "default", // if empty, all namespaces are listed, which a Role does not allow
+	Paths:     []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
+	Trusted:   true, // every entry is named after a node
+	Mode:      status.Enforce,
 }
 
 // Remove the keys of deleted nodes from a shared status.

@@ -27,7 +27,7 @@ func TestExamples(t *testing.T) {
 		const format = "{apiVersion: v1, kind: Node, metadata: {%s}, spec: {%s}, status: {conditions: [%s]}}"
 		server.Apply(t, "", fmt.Sprintf(format, metadata, spec, condition))
 	}
-	// The karpenter, cluster-api and kubeadm cases each add a failed Node. These healthy Nodes keep the share of failed
+	// The four cases of node recovery each add a failed Node. These healthy Nodes keep the share of failed
 	// ones below maxUnhealthy, which would block node recovery.
 	for i := range 8 {
 		applyNode("True", fmt.Sprint("name: worker-", i), "")
@@ -71,6 +71,13 @@ status: {nodes: {gone-nri: {status: Success, generation: 1}}}
 				}
 			},
 			wantPlan: []string{"gone-k3s"},
+		},
+		"k3s-node-recovery": {
+			setup: func() {
+				const metadata = "name: dead-k3s, finalizers: [wrangler.cattle.io/node], labels: {unstale.dev/removable: 'true'}"
+				applyNode("Unknown", metadata, "providerID: 'k3s://dead-k3s'")
+			},
+			wantPlan: []string{"dead-k3s", "Taint", "UnknownTimeoutExceeded"},
 		},
 		"karpenter": {
 			setup: func() {
