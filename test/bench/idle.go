@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"slices"
+	"strconv"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -14,13 +16,17 @@ import (
 )
 
 const (
-	idleAgents     = 50
-	idleManyAgents = 300
+	// idleAgents is the size at which memory and CPU time are measured, and from which the goals for requests apply.
+	idleAgents = 50
 	// idleRequestsGoal is the maximum ratio of the agents' requests to those of the Lease candidates.
 	idleRequestsGoal = 0.33
-	// idleGrowthGoal is the maximum ratio of the requests of 300 agents to those of 50. Resyncs have a jitter of 10%.
+	// idleGrowthGoal is the maximum ratio of the requests of the largest fleet to those of idleAgents. Resyncs have a
+	// jitter of 10%.
 	idleGrowthGoal = 1.1
 )
+
+// idleSizes holds the numbers of agents whose requests are counted, in ascending order.
+var idleSizes = []int{10, idleAgents, 150, 300}
 
 // The intervals are far below the defaults, so the agents send more requests than in a real cluster.
 var idleOptions = entriesOptions{
@@ -31,26 +37,27 @@ var idleOptions = entriesOptions{
 }
 
 var idleBenchmark = benchmark{
-	name:        "idle",
-	description: "one idle minute with a SweepReport and 3 resources that are resynced every 5 s: 50 agents against 50 Lease candidates, and 300 agents against 50",
-	run:         measureIdle,
+	name: "idle",
+	description: fmt.Sprintf("one idle minute with a SweepReport and 3 resources that are resynced every 5 s: "+
+		"the requests of %v agents, and the memory and CPU time of %d; baseline: as many Lease candidates", idleSizes, idleAgents),
+	run: measureIdle,
 }
 
 func measureIdle(ctx context.Context, r *runner) error {
-	// At full scale, the window is one heartbeat interval of the SweepReport. At any scale, it includes a resync.
-	window := max(v1alpha1.HeartbeatInterval/time.Duration(r.scale), idleOptions.sweepInterval)
-	if err := r.compareWithCandidates(ctx, window); err != nil {
-		return err
-	}
-	return r.compareFleetSizes(ctx, window)
-}
-
-// compareWithCandidates measures agent processes and as many Lease candidates over the same period.
-func (r *runner) compareWithCandidates(ctx context.Context, window time.Duration) (err error) {
 	candidate, err := r.buildBaseline(ctx, "candidate")
 	if err != nil {
 		return err
 	}
+	// At full scale, the window is one heartbeat interval of the SweepReport. At any scale, it includes a resync.
+	window := max(v1alpha1.HeartbeatInterval/time.Duration(r.scale), idleOptions.sweepInterval)
+	if err := r.compareProcesses(ctx, candidate, window); err != nil {
+		return err
+	}
+	return r.compareRequests(ctx, candidate, window)
+}
+
+// compareProcesses measures the memory and CPU time of agent processes and as many Lease candidates over the same period.
+func (r *runner) compareProcesses(ctx context.Context, candidate string, window time.Duration) (err error) {
 	c, err := r.startCluster(ctx)
 	if err != nil {
 		return err
@@ -100,8 +107,6 @@ func (r *runner) compareWithCandidates(ctx context.Context, window time.Duration
 		runs:         runs,
 		baseline:     baseline,
 	}
-	results.addMetric("requests", "requests", totalRequests).wantRatioAtMost(idleRequestsGoal)
-	addRequestsByClass(results)
 	results.addMetric("memoryPerAgent", "bytes", memoryBytes)
 	results.addMetric("cpuPerAgent", "s", cpuSeconds)
 	r.addMetric("idle/maxAgentMemory", "bytes", float64(agents.maxPeakRSS())).wantAtMost(idleMemoryGoal)
@@ -129,63 +134,93 @@ func (c *cluster) observeDaemons(ctx context.Context, daemons daemonGroup, userA
 	return result, errors.Join(err, daemons.checkRunning())
 }
 
-// compareFleetSizes counts the requests of a small and a large fleet over the same period. 300 agent processes would
-// not fit in memory, so both fleets run in this process. Their agents discover each other through a Service.
-func (r *runner) compareFleetSizes(ctx context.Context, window time.Duration) (err error) {
-	opts := fleetOptions{entriesOptions: idleOptions, service: "unstale", probeSlowdown: 2}
-	opts.agents = max(r.scaled(idleAgents), activeAgents)
-	small, err := r.startFleet(ctx, opts)
-	if err != nil {
+// compareRequests counts the requests of agents and of as many Lease candidates, at each of idleSizes and over the same
+// period. Each size has its own control plane. So many processes would not fit in memory, so the agents run in this
+// process, and the candidates of each size share another.
+func (r *runner) compareRequests(ctx context.Context, candidate string, window time.Duration) (err error) {
+	fleets, candidates := make([]*fleet, len(idleSizes)), make([]daemonGroup, len(idleSizes))
+	defer func() {
+		for i, f := range fleets {
+			candidates[i].kill()
+			if f != nil {
+				f.close(&err)
+			}
+		}
+	}()
+	var starts errgroup.Group
+	for i, size := range idleSizes {
+		starts.Go(func() (err error) {
+			size := max(r.scaled(size), activeAgents+i) // the sizes stay distinct at any scale
+			fleets[i], err = r.startFleet(ctx, fleetOptions{entriesOptions: idleOptions, agents: size, service: "unstale", probeSlowdown: 2})
+			if err != nil {
+				return err
+			}
+			candidates[i], err = r.startCandidates(ctx, fleets[i].cluster, candidate, []string{"candidate"},
+				"-lease", "election", "-count", strconv.Itoa(size))
+			if err != nil {
+				return err
+			}
+			_, err = candidates[i].waitForOwner(ctx, settleTime)
+			return err
+		})
+	}
+	if err := starts.Wait(); err != nil {
 		return err
 	}
-	defer small.close(&err)
-	opts.agents = max(r.scaled(idleManyAgents), 2*activeAgents)
-	large, err := r.startFleet(ctx, opts)
-	if err != nil {
-		return err
-	}
-	defer large.close(&err)
 
-	runs, baseline := make([]fleetRequests, r.runs), make([]fleetRequests, r.runs)
+	counts := make([][]idleRequests, len(fleets)) // by size and run
 	for run := range r.runs {
 		log.Printf("run %d of %d", run+1, r.runs)
 		var group errgroup.Group
-		group.Go(func() (err error) {
-			runs[run], err = large.countRequests(ctx, window)
-			return err
-		})
-		group.Go(func() (err error) {
-			baseline[run], err = small.countRequests(ctx, window)
-			return err
-		})
+		for i, f := range fleets {
+			group.Go(func() error {
+				count, err := f.countRequests(ctx, window)
+				counts[i] = append(counts[i], count)
+				return errors.Join(err, candidates[i].checkRunning())
+			})
+		}
 		if err := group.Wait(); err != nil {
 			return err
 		}
 	}
 
-	results := comparison[fleetRequests]{
-		runner:       r,
-		prefix:       fmt.Sprintf("idle/%dAgents", len(large.nodes)),
-		baselineName: fmt.Sprintf("%d agents", len(small.nodes)),
-		runs:         runs,
-		baseline:     baseline,
+	recurring := func(c idleRequests) float64 { return float64(c.recurring) / window.Minutes() }
+	lease := func(c idleRequests) float64 { return float64(c.lease) / window.Minutes() }
+	oneTime := func(c idleRequests) float64 { return float64(c.oneTime) }
+	for i, f := range fleets {
+		prefix := fmt.Sprintf("idle/%dAgents", len(f.nodes))
+		m := r.addMetric(prefix+"/requestsPerMinute", "requests", collectSamples(counts[i], recurring)...).
+			withBaseline(fmt.Sprintf("%d Lease candidates", len(f.nodes)), collectSamples(counts[i], lease)...)
+		if idleSizes[i] >= idleAgents {
+			m.wantRatioAtMost(idleRequestsGoal)
+		}
+		r.addMetric(prefix+"/oneTimeRequests", "requests", collectSamples(counts[i], oneTime)...)
 	}
-	results.addMetric("recurringRequests", "requests", func(f fleetRequests) float64 { return float64(f.recurring) }).
+	base, largest := slices.Index(idleSizes, idleAgents), len(idleSizes)-1
+	r.addMetric("idle/growth/requestsPerMinute", "requests", collectSamples(counts[largest], recurring)...).
+		withBaseline(fmt.Sprintf("%d agents instead of %d", len(fleets[base].nodes), len(fleets[largest].nodes)),
+			collectSamples(counts[base], recurring)...).
 		wantRatioAtMost(idleGrowthGoal)
-	results.addMetric("oneTimeRequests", "requests", func(f fleetRequests) float64 { return float64(f.oneTime) })
 	return nil
 }
 
-// fleetRequests sets apart the list of the EndpointSlices that each of N agents sends once, within N seconds of its
-// start. This avoids waiting five minutes for those lists to end.
-type fleetRequests struct{ recurring, oneTime int }
+// idleRequests counts the requests of one window.
+type idleRequests struct {
+	recurring int // of the agents, except for oneTime
+	// oneTime is the list of the EndpointSlices that each of N agents sends once, within N seconds of its start. Setting
+	// it apart avoids waiting five minutes for those lists to end.
+	oneTime int
+	lease   int // of the Lease candidates
+}
 
-func (f *fleet) countRequests(ctx context.Context, window time.Duration) (fleetRequests, error) {
+func (f *fleet) countRequests(ctx context.Context, window time.Duration) (idleRequests, error) {
 	start, before := time.Now(), f.agents.Stats()
 	if err := sleep(ctx, window); err != nil {
-		return fleetRequests{}, err
+		return idleRequests{}, err
 	}
+	end := time.Now()
 	oneTime := f.agents.Stats().FirstRosterLoads - before.FirstRosterLoads
-	requests, err := f.readRequests(agentfleet.UserAgent, start, time.Now())
-	return fleetRequests{recurring: len(requests) - oneTime, oneTime: oneTime}, err
+	agents, agentsErr := f.readRequests(agentfleet.UserAgent, start, end)
+	candidates, candidatesErr := f.readRequests("candidate", start, end)
+	return idleRequests{recurring: len(agents) - oneTime, oneTime: oneTime, lease: len(candidates)}, errors.Join(agentsErr, candidatesErr)
 }
