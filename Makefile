@@ -181,7 +181,7 @@ generate: ## Regenerate the CRD, the chart's files, the manifests and the refere
 
 screenshots: build controlplane ## Regenerate docs/images from the demo (requires Chromium)
 	@test/tools/preflight.sh chromium
-	@$(CONTROLPLANE) test/demo/screenshots.sh docs/images
+	@$(CONTROLPLANE) go run ./test/demo -screenshot docs/images/page.png
 
 bench: build controlplane ## Run the benchmarks and write bench.json (B=NAME selects one)
 	@$(CONTROLPLANE) UNSTALE="$(CURDIR)/bin/unstale" B="$(B)" go run ./test/bench $(ARGS)

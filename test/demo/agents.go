@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"os"
@@ -43,12 +44,7 @@ func (f *fleet) start(node, config string) error {
 	}
 	defer log.Close()
 
-	cmd := exec.Command(f.binary, "agent",
-		"--config", configFile,
-		"--node", node,
-		"--kubeconfig", f.kubeconfig,
-		"--log-format", "console",
-	)
+	cmd := exec.Command(f.binary, "agent", "--config", configFile, "--node", node, "--kubeconfig", f.kubeconfig)
 	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start the agent on %s: %w", node, err)
@@ -98,30 +94,30 @@ func (f *fleet) readLog(node string) ([]string, error) {
 	return strings.Split(strings.TrimSpace(string(data)), "\n"), nil
 }
 
-// findRemoval searches the logs of the given nodes for the removal of a key from the policy. It returns the node whose
-// agent removed the key, and the log line.
-func (f *fleet) findRemoval(nodes []string, key string) (node, line string, err error) {
-	for _, node := range nodes {
-		lines, err := f.readLog(node)
+// removal is the log record of an entry's removal.
+type removal struct {
+	Msg, Target, Key, Reason string
+	Undo                     json.RawMessage
+
+	agent string // the node whose agent logged it
+}
+
+// findRemoval searches the logs of the initial agents, including stopped ones, for the removal of a node's entry from the
+// policy.
+func (f *fleet) findRemoval(node string) (removal, error) {
+	for _, agent := range liveNodes {
+		lines, err := f.readLog(agent)
 		if err != nil {
-			return "", "", err
+			return removal{}, err
 		}
 		for _, line := range lines {
-			if isRemovalLine(line, key) {
-				return node, line, nil
+			r := removal{agent: agent}
+			if json.Unmarshal([]byte(line), &r) == nil && r.Msg == "removing" && r.Target == policyTarget && r.Key == node && r.Undo != nil {
+				return r, nil
 			}
 		}
 	}
-	return "", "", fmt.Errorf("no agent logged the removal of %s", key)
-}
-
-// isRemovalLine reports whether a line of an agent's log records the removal of key from the policy.
-func isRemovalLine(line, key string) bool {
-	// The agents log in the console format, in which the message is a bare word and the fields follow as JSON.
-	hasMessage := slices.Contains(strings.Fields(line), "removing")
-	hasKey := strings.Contains(line, `"key": "`+key+`"`)
-	hasTarget := strings.Contains(line, `"target": "`+policyTarget+`"`)
-	return hasMessage && hasKey && hasTarget
+	return removal{}, fmt.Errorf("no agent logged the removal of %s with an undo record", node)
 }
 
 // withLogs appends the last log lines of each running agent to err. It skips logs that cannot be read.

@@ -4,29 +4,22 @@ import (
 	"bufio"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"syscall"
 	"time"
 
 	"github.com/vishvananda/netlink"
-	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/dataplane/backend"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
-
-const clientNode = "client-node"
 
 var (
 	serviceIP = netip.MustParseAddr("10.96.0.80")
@@ -36,42 +29,14 @@ var (
 	endpointSlices = discoveryv1.SchemeGroupVersion.WithResource("endpointslices")
 )
 
-const kernelConfig = `apiVersion: unstale.dev/v1alpha1
-kind: AgentConfiguration
-mode: Enforce
-kernel: {mode: Enforce, gracePeriod: 1s, stateDir: %q}
-gossip: {bindAddress: 127.0.0.1, insecure: true}
-report: {name: ""}
-`
-
-// showDeadBackend shows an agent resetting a connection whose backend has died on another node. It skips the step if it
-// cannot build the network.
+// showDeadBackend shows an agent resetting a connection whose backend has died on another node.
 func (d *demo) showDeadBackend(ctx context.Context) error {
-	printStep("Recover a hung connection")
-	if os.Geteuid() != 0 {
-		printLine("Skipped: this step requires root.")
-		return nil
-	}
-	var nodes [2]*framework.NetNS
-	for i := range nodes {
-		ns, err := framework.NewNetNS()
-		if err != nil {
-			printLine("Skipped: this step requires CAP_SYS_ADMIN and CAP_NET_ADMIN (%v).", err)
-			return nil
-		}
-		defer ns.Close()
-		nodes[i] = ns
-	}
-	local, remote := nodes[0], nodes[1]
-	if err := connectNodes(local, remote); err != nil {
-		printLine("Skipped: this step requires a kernel with veth, nftables NAT and ctnetlink (%v).", err)
-		return nil
-	}
-	printLine("Two private network namespaces act as nodes. One runs a client and an agent, the other the Service's pods.")
+	local, remote := d.network.local, d.network.remote
+	printLine("A client runs on %s. A second private network namespace acts as the node of a Service's pods.", kernelNode)
 
 	var listener net.Listener
 	err := remote.Do(func() (err error) {
-		listener, err = net.Listen("tcp4", ":80")
+		listener, err = net.Listen("tcp4", ":8080")
 		return err
 	})
 	if err != nil {
@@ -82,10 +47,10 @@ func (d *demo) showDeadBackend(ctx context.Context) error {
 	if err := d.cluster.createBackend(ctx, "web-1", web1IP); err != nil {
 		return err
 	}
-	if err := d.startClientNode(ctx, local); err != nil {
+	if err := d.waitForKernelTarget(ctx, backend.TargetName); err != nil {
 		return err
 	}
-	conn, err := connect(local, web1IP)
+	conn, err := d.network.connect(web1IP)
 	if err != nil {
 		return err
 	}
@@ -116,13 +81,13 @@ func (d *demo) showDeadBackend(ctx context.Context) error {
 		return fmt.Errorf("the client got the error %v, want a reset", err)
 	}
 	printCheck("the client was reset after %.1fs", time.Since(deleted).Seconds())
-	conn, err = connect(local, web2IP)
+	conn, err = d.network.connect(web2IP)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	printCheck("the client has reconnected, and web-2 (%s) answers", web2IP)
-	return d.cluster.deleteNode(ctx, clientNode)
+	return nil
 }
 
 // loopback holds the pods' IPs on the remote node.
@@ -150,7 +115,9 @@ func connectNodes(local, remote *framework.NetNS) error {
 		local.Do(func() error {
 			veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "eth0", PeerNamespace: remote.PID()}
 			_, err := netlink.ConntrackTableList(netlink.ConntrackTable, netlink.FAMILY_V4)
-			return cmp.Or(err, netlink.LinkAdd(veth), configure(localIP, remoteIP), routeService(serviceIP, web1IP))
+			// The agent needs this setting, which some kernels hide in a user namespace.
+			timestampsErr := os.WriteFile("/proc/sys/net/netfilter/nf_conntrack_timestamp", []byte("1\n"), 0)
+			return cmp.Or(err, timestampsErr, netlink.LinkAdd(veth), configure(localIP, remoteIP), routeService(serviceIP, web1IP))
 		}),
 		remote.Do(func() error {
 			return cmp.Or(configure(remoteIP, localIP),
@@ -175,17 +142,9 @@ func serve(listener net.Listener) {
 	}
 }
 
-func dial(ns *framework.NetNS, address string) (conn net.Conn, err error) {
-	err = ns.Do(func() (err error) {
-		conn, err = net.DialTimeout("tcp4", address, time.Minute)
-		return err
-	})
-	return conn, err
-}
-
 // connect opens a connection to the Service, and checks that the backend with the given IP answers.
-func connect(ns *framework.NetNS, ip netip.Addr) (net.Conn, error) {
-	conn, err := dial(ns, serviceIP.String()+":80")
+func (n *network) connect(ip netip.Addr) (net.Conn, error) {
+	conn, err := n.dial(serviceIP.String() + ":8080")
 	if err != nil {
 		return nil, err
 	}
@@ -203,54 +162,19 @@ func readAnswer(conn net.Conn, timeout time.Duration) (string, error) {
 	return string(line), err
 }
 
-// startClientNode creates the client's Node, starts its agent in ns, and waits until the agent knows the backends.
-func (d *demo) startClientNode(ctx context.Context, ns *framework.NetNS) error {
-	if err := d.cluster.createNodes(ctx, []string{clientNode}); err != nil {
-		return err
-	}
-	// The namespace has its own loopback interface, so the agent needs a forwarded port to reach the API server.
-	if err := ns.Forward(d.cluster.server.Config().Host); err != nil {
-		return err
-	}
-	stateDir := filepath.Join(d.dir, "state")
-	if err := ns.Do(func() error { return d.agents.start(clientNode, fmt.Sprintf(kernelConfig, stateDir)) }); err != nil {
-		return err
-	}
-
-	transport := &http.Transport{DialContext: func(_ context.Context, _, address string) (net.Conn, error) { return dial(ns, address) }}
-	client := &http.Client{Transport: transport, Timeout: time.Minute}
-	defer client.CloseIdleConnections()
-	return retry(ctx, "wait for the agent to read the EndpointSlices", func() error {
-		response, err := client.Get("http://" + debugAddress + "/debug/targets?target=" + backend.TargetName)
-		if err != nil {
-			return err
-		}
-		defer response.Body.Close()
-		var targets struct{ Items []status.TargetReport }
-		if err := json.NewDecoder(response.Body).Decode(&targets); err != nil {
-			return err
-		}
-		if len(targets.Items) != 1 || targets.Items[0].State != status.OK {
-			return fmt.Errorf("got the targets %+v", targets.Items)
-		}
-		return nil
-	})
+// createRunningPod creates a pod with the status that its kubelet would report.
+func (c *cluster) createRunningPod(ctx context.Context, name, node string, ip netip.Addr) error {
+	return c.createPod(ctx, fmt.Sprintf(`apiVersion: v1
+kind: Pod
+metadata: {name: %s}
+spec: {nodeName: %s, terminationGracePeriodSeconds: 0, containers: [{name: app, image: app}]}
+status: {phase: Running, podIP: %s}`, name, node, ip))
 }
 
 // createBackend creates a running pod on another node, and an EndpointSlice for it, as the controller would.
 func (c *cluster) createBackend(ctx context.Context, name string, ip netip.Addr) error {
 	const namespace = metav1.NamespaceDefault
-	// Pods require the default ServiceAccount, and there is no controller manager to create it.
-	const account = "{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}}"
-	if err := c.create(ctx, corev1.SchemeGroupVersion.WithResource("serviceaccounts"), namespace, account); err != nil {
-		return err
-	}
-	err := c.create(ctx, apiserver.Pods, namespace, fmt.Sprintf(`apiVersion: v1
-kind: Pod
-metadata: {name: %s}
-spec: {nodeName: backend-node, terminationGracePeriodSeconds: 0, containers: [{name: web, image: web}]}
-status: {phase: Running, podIP: %s}`, name, ip))
-	if err != nil {
+	if err := c.createRunningPod(ctx, name, "backend-node", ip); err != nil {
 		return err
 	}
 	pod, err := c.client.Resource(apiserver.Pods).Namespace(namespace).Get(ctx, name, metav1.GetOptions{})
@@ -263,7 +187,7 @@ metadata:
   name: %[1]s
   labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}
 addressType: IPv4
-ports: [{port: 80}]
+ports: [{port: 8080}]
 endpoints:
 - {addresses: [%[2]s], nodeName: backend-node, targetRef: {kind: Pod, namespace: default, name: %[1]s, uid: %[3]q}}`,
 		name, ip, pod.GetUID()))

@@ -69,6 +69,27 @@ func (c *cluster) createNodes(ctx context.Context, names []string) error {
 	return nil
 }
 
+// createTopologies creates a NodeResourceTopology for each node.
+func (c *cluster) createTopologies(ctx context.Context, nodes []string) error {
+	for _, node := range nodes {
+		manifest := fmt.Sprintf("{apiVersion: topology.node.k8s.io/v1alpha2, kind: NodeResourceTopology, metadata: {name: %s}}", node)
+		if err := c.create(ctx, apiserver.NodeResourceTopologies, "", manifest); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// createPod creates a pod in the default namespace.
+func (c *cluster) createPod(ctx context.Context, manifest string) error {
+	// Pods require the default ServiceAccount, and there is no controller manager to create it.
+	const account = "{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}}"
+	if err := c.create(ctx, schema.GroupVersionResource{Version: "v1", Resource: "serviceaccounts"}, metav1.NamespaceDefault, account); err != nil {
+		return err
+	}
+	return c.create(ctx, apiserver.Pods, metav1.NamespaceDefault, manifest)
+}
+
 func (c *cluster) deleteNode(ctx context.Context, name string) error {
 	if err := c.client.Resource(apiserver.Nodes).Delete(ctx, name, metav1.DeleteOptions{}); err != nil {
 		return fmt.Errorf("delete Node %s: %w", name, err)

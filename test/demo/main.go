@@ -1,6 +1,9 @@
-// Command demo runs five agents against a local API server. It shows how they find, explain and remove the entries that
-// deleted nodes leave in a shared resource, after both graceful shutdowns and node failures. As root on Linux, it also
-// recovers a connection to a dead backend, in private network namespaces.
+// Command demo runs five agents against a local API server. It shows how they find and remove the entries that deleted
+// nodes leave in a shared resource, after both graceful shutdowns and node failures. An agent then removes a released pod
+// IP from an ipset, and recovers a connection to a dead backend. Finally, the CLI explains a dead Node.
+//
+// The demo needs no root. The kernel tables are those of private network namespaces, which it creates in a user namespace
+// if necessary. If the kernel refuses, the demo skips those steps, and says why.
 //
 // The demo verifies each step, and exits with code 1 if a check fails.
 //
@@ -17,6 +20,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -31,11 +35,16 @@ const gracePeriod = 3 * time.Second
 func main() {
 	keep := flag.Bool("keep", false, "leave the API server running until Enter or Ctrl-C is pressed")
 	binary := flag.String("unstale", "bin/unstale", "`path` of the unstale binary")
+	screenshot := flag.String("screenshot", "", "save an agent's status page as this PNG `file` (requires Chromium)")
 	flag.Parse()
 	rest.SetDefaultWarningHandler(rest.NoWarnings{}) // the playground has a real operator's unqualified finalizer
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, *binary, *keep)
+	if code, ok := rerunInUserNamespace(ctx); ok {
+		stop()
+		os.Exit(code)
+	}
+	err := run(ctx, *binary, *screenshot, *keep)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "\nThe demo failed:", err)
@@ -47,13 +56,15 @@ func main() {
 type demo struct {
 	dir     string // temporary directory for configuration files and logs
 	cluster *cluster
+	network *network
 	cli     *cli
 	agents  *fleet
+	skipped int // number of steps that this machine cannot run
 }
 
 // run starts an API server, runs each part of the demo against it, and cleans up. If keep is true, it leaves the cluster
 // running for the user to explore before it cleans up.
-func run(ctx context.Context, binary string, keep bool) (err error) {
+func run(ctx context.Context, binary, screenshot string, keep bool) (err error) {
 	binary, err = filepath.Abs(binary)
 	if err != nil {
 		return err
@@ -82,19 +93,27 @@ func run(ctx context.Context, binary string, keep bool) (err error) {
 	d := &demo{
 		dir:     dir,
 		cluster: &cluster{server: server, client: server.Dynamic()},
-		cli:     &cli{binary: binary, configFile: filepath.Join(dir, "unstale.yaml"), kubeconfig: server.Kubeconfig},
+		network: newNetwork(server.Config().Host),
+		cli:     &cli{binary: binary, kubeconfig: server.Kubeconfig, dir: dir},
 		agents:  &fleet{binary: binary, kubeconfig: server.Kubeconfig, dir: dir, running: map[string]*agentProcess{}},
 	}
+	defer d.network.close()
 	defer d.agents.killAll()
 
-	parts := []func(context.Context) error{d.showPlan, d.showCleanup, d.showDeadBackend}
-	for _, show := range parts {
+	parts := []func(context.Context) error{d.showPlan, d.showCleanup, d.showNewNodes, d.showKernelTables, d.showDebugEndpoint}
+	if screenshot != "" {
+		parts = append(parts, func(ctx context.Context) error { return d.saveScreenshot(ctx, screenshot) })
+	}
+	for _, show := range append(parts, d.showWhy) {
 		if err := show(ctx); err != nil {
 			return d.agents.withLogs(err)
 		}
-		d.agents.killAll() // each part starts the agents that it needs
 	}
+	d.agents.killAll()
 	fmt.Printf("\nAll checks passed in %.0fs.\n", time.Since(start).Seconds())
+	if d.skipped > 0 {
+		fmt.Printf("The demo skipped %d of its %d steps. The reasons are above.\n", d.skipped, stepNumber)
+	}
 
 	if keep {
 		return d.runPlayground(ctx)
@@ -118,12 +137,20 @@ var stepNumber int
 // printStep prints a numbered heading.
 func printStep(format string, args ...any) {
 	stepNumber++
-	fmt.Printf("\n%d.  %s\n", stepNumber, fmt.Sprintf(format, args...))
+	fmt.Printf("\n%-4s%s\n", fmt.Sprint(stepNumber, "."), fmt.Sprintf(format, args...))
 }
 
 // printLine prints an indented line under the current step.
 func printLine(format string, args ...any) {
 	fmt.Printf("    %s\n", fmt.Sprintf(format, args...))
+}
+
+// printOutput prints the output of a command under the current step, followed by an empty line.
+func printOutput(output string) {
+	for line := range strings.Lines(output) {
+		fmt.Println(strings.TrimRight("      "+line, " \n"))
+	}
+	fmt.Println()
 }
 
 // printCheck reports a successful check.

@@ -3,12 +3,10 @@ package main
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -29,7 +27,7 @@ presets: [nri-plugins, security-profiles-operator, kured]
 gossip: {bindAddress: 127.0.0.1, insecure: true}
 `
 
-// playgroundHelp is printed once the playground is ready. screenshots.sh waits for its last line.
+// playgroundHelp is printed once the playground is ready.
 const playgroundHelp = `
 The cluster now has a dead Node, and stale entries of three deleted ones. An agent is running in Report mode. Try:
 
@@ -41,18 +39,6 @@ The cluster now has a dead Node, and stale entries of three deleted ones. An age
 
 The status page is at http://%s/. Press Enter or Ctrl-C to stop.
 `
-
-const deadNodeManifest = `apiVersion: v1
-kind: Node
-metadata: {name: gpu-7}
-status: {conditions: [{type: Ready, status: Unknown, lastTransitionTime: %q}]}`
-
-const stuckPodManifest = `apiVersion: v1
-kind: Pod
-metadata:
-  name: db-0
-  ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db, uid: db, controller: true}]
-spec: {nodeName: gpu-7, containers: [{name: db, image: db}]}`
 
 const profileManifest = `apiVersion: security-profiles-operator.x-k8s.io/v1
 kind: SeccompProfile
@@ -133,15 +119,12 @@ func (d *demo) startPlaygroundAgent(ctx context.Context, node string) error {
 	})
 }
 
-// createBlockedWork creates a pod that is stuck on a dead Node, and a deletion and a reboot lock that wait for deleted nodes.
+// createBlockedWork creates a deletion and a reboot lock that wait for deleted nodes.
 func (c *cluster) createBlockedWork(ctx context.Context) error {
-	since := time.Now().Add(-3 * 24 * time.Hour).UTC().Format(time.RFC3339)
 	objects := []struct {
 		resource            schema.GroupVersionResource
 		namespace, manifest string
 	}{
-		{apiserver.Nodes, "", fmt.Sprintf(deadNodeManifest, since)},
-		{apiserver.Pods, metav1.NamespaceDefault, stuckPodManifest},
 		{apiserver.CRDs, "", profiles.YAML()},
 		{profiles.GVR(), "", profileManifest},
 		{schema.GroupVersionResource{Group: "apps", Version: "v1", Resource: "daemonsets"}, metav1.NamespaceSystem, kuredManifest},
@@ -152,11 +135,8 @@ func (c *cluster) createBlockedWork(ctx context.Context) error {
 		}
 	}
 
-	// Neither deletion completes, because no kubelet confirms the first, and no agent removes the finalizer of the second.
-	return errors.Join(
-		c.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault).Delete(ctx, "db-0", metav1.DeleteOptions{}),
-		c.client.Resource(profiles.GVR()).Delete(ctx, "web", metav1.DeleteOptions{}),
-	)
+	// The deletion never completes, because no agent removes the finalizer.
+	return c.client.Resource(profiles.GVR()).Delete(ctx, "web", metav1.DeleteOptions{})
 }
 
 // createPerNodeState creates a TopologyAwarePolicy and a GPUPool with an entry for each node.

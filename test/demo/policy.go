@@ -14,6 +14,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/dynamic"
@@ -61,6 +62,16 @@ func (c *cluster) createPolicy(ctx context.Context, name string, nodes []string)
 		return err
 	}
 	return c.create(ctx, apiserver.TopologyAwarePolicies, policyNamespace, string(manifest))
+}
+
+// addEntries adds an entry for each node to the policy.
+func (c *cluster) addEntries(ctx context.Context, nodes []string) error {
+	patch, err := json.Marshal(map[string]any{"status": map[string]any{"nodes": newEntries(nodes)}})
+	if err != nil {
+		return err
+	}
+	_, err = c.policies().Patch(ctx, policyName, types.MergePatchType, patch, metav1.PatchOptions{}, "status")
+	return err
 }
 
 // getEntries returns the policy's entries by node name.

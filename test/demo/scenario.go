@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -22,6 +23,12 @@ var (
 	allNodes     = slices.Concat(liveNodes, deletedNodes)
 )
 
+// kernelNode is the only node whose agent scrubs kernel tables, because all agents share one network namespace.
+const kernelNode = "node-9"
+
+// newNodes replace the nodes that the demo shuts down.
+var newNodes = []string{kernelNode, "node-10", "node-11"}
+
 const planConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
@@ -35,15 +42,42 @@ kind: AgentConfiguration
 mode: Enforce
 gracePeriod: %s
 sweepInterval: 5s
-presets: [nri-plugins]
-gossip: {bindAddress: 127.0.0.%d, keyFile: %q, peers: ["127.0.0.14:7947", "127.0.0.15:7947"]}
-http: {debugAddress: "", metricsAddress: ""}
+gossip: {bindAddress: %[2]s, keyFile: %[3]q, peers: ["127.0.0.14:7947", "127.0.0.15:7947"]}
+http: {debugAddress: "%[2]s:9810", metricsAddress: ""}
 `
+
+const kernelConfig = `presets: [nri-plugins, azure-npm]
+kernel: {mode: Enforce, gracePeriod: 1s, nodeLocalIPs: true, stateDir: %q}
+`
+
+// agentIP returns the loopback address of a node's agent, starting with 127.0.0.11.
+func agentIP(node string) string {
+	return fmt.Sprint("127.0.0.", 11+slices.Index(slices.Concat(liveNodes, newNodes), node))
+}
+
+func (d *demo) keyFile() string { return filepath.Join(d.dir, "gossip.key") }
+
+// startAgentsOn starts an agent for each node, and waits until the SweepReport lists all of them.
+func (d *demo) startAgentsOn(ctx context.Context, nodes []string) error {
+	for _, node := range nodes {
+		config := fmt.Sprintf(agentConfig, gracePeriod, agentIP(node), d.keyFile())
+		if node == kernelNode && d.network.isPrivate() { // never touch the tables of the host
+			config += fmt.Sprintf(kernelConfig, filepath.Join(d.dir, "state"))
+		} else {
+			config += "presets: [nri-plugins]\n"
+		}
+		if err := d.network.do(func() error { return d.agents.start(node, config) }); err != nil {
+			return err
+		}
+	}
+	return d.cluster.waitForAgents(ctx, nodes...)
+}
 
 // showPlan creates a policy with stale entries, and shows that "unstale plan" finds them without changing anything.
 func (d *demo) showPlan(ctx context.Context) error {
 	printStep("Create five Nodes and a TopologyAwarePolicy (containers/nri-plugins)")
-	printLine("Each node has an entry in the policy's status. Three deleted nodes have left theirs behind.")
+	printLine("Each node has an entry in the policy's status, and a NodeResourceTopology object of its own.")
+	printLine("Three deleted nodes have left theirs behind.")
 	if err := d.cluster.createNodes(ctx, liveNodes); err != nil {
 		return err
 	}
@@ -53,21 +87,22 @@ func (d *demo) showPlan(ctx context.Context) error {
 	if err := d.cluster.createPolicy(ctx, policyName, allNodes); err != nil {
 		return err
 	}
+	if err := d.cluster.create(ctx, apiserver.CRDs, "", apiserver.NodeResourceTopologyCRD); err != nil {
+		return err
+	}
+	if err := d.cluster.createTopologies(ctx, allNodes); err != nil {
+		return err
+	}
 	if err := d.cluster.printEntries(ctx); err != nil {
 		return err
 	}
 
 	printStep("Preview the cleanup")
-	if err := os.WriteFile(d.cli.configFile, fmt.Appendf(nil, planConfig, gracePeriod), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(d.dir, "unstale.yaml"), fmt.Appendf(nil, planConfig, gracePeriod), 0o600); err != nil {
 		return err
 	}
-	printLine("$ unstale plan --exit-code --config unstale.yaml")
-	output, err := d.cli.plan(ctx, exitStale)
-	if err != nil {
+	if _, err := d.cli.show(ctx, exitStale, planArgs...); err != nil {
 		return err
-	}
-	for line := range strings.Lines(output) {
-		printLine("%s", strings.TrimSuffix(line, "\n"))
 	}
 	if err := d.cluster.verifyEntries(ctx, allNodes); err != nil {
 		return err
@@ -116,39 +151,30 @@ func (d *demo) startAgents(ctx context.Context) error {
 	if err := d.cluster.create(ctx, v1alpha1.SweepReports, "", deploy.SweepReport); err != nil {
 		return err
 	}
-	keyFile := filepath.Join(d.dir, "gossip.key")
-	if err := os.WriteFile(keyFile, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(d.keyFile(), []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
 		return err
 	}
-
-	const firstHostNumber = 11 // 127.0.0.11
-	for i, node := range liveNodes {
-		config := fmt.Sprintf(agentConfig, gracePeriod, firstHostNumber+i, keyFile)
-		if err := d.agents.start(node, config); err != nil {
-			return err
-		}
-	}
-	if err := d.cluster.waitForAgents(ctx, liveNodes...); err != nil {
+	if err := d.startAgentsOn(ctx, liveNodes); err != nil {
 		return err
 	}
 	printCheck("the SweepReport lists all five agents")
 	return nil
 }
 
-// showFirstSweep waits until the initial stale entries are removed, and prints the log line of each removal. It returns
+// showFirstSweep waits until the initial stale entries are removed, and summarizes the log record of each removal. It returns
 // the node whose agent owns the policy.
 func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
 	if err := d.cluster.waitForRemoval(ctx, deletedNodes...); err != nil {
 		return "", err
 	}
 
-	printLine("Each removal is logged with an undo record:")
-	for _, key := range deletedNodes {
-		_, line, err := d.agents.findRemoval(liveNodes, key)
+	printLine("Each removal is logged first, with a record that can undo it:")
+	for _, node := range deletedNodes {
+		r, err := d.agents.findRemoval(node)
 		if err != nil {
 			return "", err
 		}
-		printLine("  %.200s…", line) // the line is long, so show only its first 200 characters
+		printLine("  agent on %s: %s %s (%s)", r.agent, r.Msg, r.Key, r.Reason)
 	}
 
 	owner, err := d.cluster.waitForOwner(ctx)
@@ -210,15 +236,14 @@ func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node
 	}
 
 	// Only the policy's owner removes entries, so the agent that removed the old owner's entry is the new owner.
-	// liveNodes lists the nodes at the start of the demo, so the logs of the killed agents are searched as well.
-	newOwner, _, err := d.agents.findRemoval(liveNodes, owner)
+	r, err := d.agents.findRemoval(owner)
 	if err != nil {
 		return err
 	}
-	if newOwner == owner {
+	if r.agent == owner {
 		return fmt.Errorf("the agent on %s removed its own entry before it was killed", owner)
 	}
-	printCheck("the agent on %s took over", newOwner)
+	printCheck("the agent on %s took over", r.agent)
 	return nil
 }
 
@@ -239,9 +264,52 @@ func (d *demo) showResult(ctx context.Context, monitor *safetyMonitor, remaining
 	}
 	printCheck("all %d updates of the policy kept the entries of live nodes", versions)
 
-	if _, err := d.cli.plan(ctx, exitClean); err != nil {
+	// The objects can have another owner than the policy, which may finish a little later.
+	err = retry(ctx, "wait for the deletion of stale objects", func() error {
+		_, err := d.cli.run(ctx, exitOK, planArgs...)
+		return err
+	})
+	if err != nil {
 		return err
 	}
-	printCheck("plan finds nothing to remove")
+	printCheck("plan finds no entry or object to remove")
+	return nil
+}
+
+// showNewNodes replaces the three nodes that showCleanup has shut down.
+func (d *demo) showNewNodes(ctx context.Context) error {
+	printStep("Replace the three lost nodes")
+	if err := d.cluster.createNodes(ctx, newNodes); err != nil {
+		return err
+	}
+	if err := errors.Join(d.cluster.addEntries(ctx, newNodes), d.cluster.createTopologies(ctx, newNodes)); err != nil {
+		return err
+	}
+	if err := d.startAgentsOn(ctx, newNodes); err != nil {
+		return err
+	}
+	printCheck("the agents on %s have joined through gossip", strings.Join(newNodes, ", "))
+	return nil
+}
+
+// showKernelTables runs the steps that change kernel tables, or says why this machine cannot.
+func (d *demo) showKernelTables(ctx context.Context) error {
+	steps := []struct {
+		title       string
+		unavailable error
+		show        func(context.Context) error
+	}{
+		{"Restart a pod without an IP", d.network.ipsetErr, d.showReleasedIP},
+		{"Recover a hung connection", d.network.serviceErr, d.showDeadBackend},
+	}
+	for _, step := range steps {
+		printStep("%s", step.title)
+		if step.unavailable != nil {
+			printLine("Skipped: %v.", step.unavailable)
+			d.skipped++
+		} else if err := step.show(ctx); err != nil {
+			return err
+		}
+	}
 	return nil
 }
