@@ -8,6 +8,7 @@ require (
 	github.com/cespare/xxhash/v2 v2.3.0 // rendezvous hashing
 	github.com/cilium/ebpf v0.22.0 // BPF maps
 	github.com/go-logr/logr v1.4.3 // discards client-go's logs
+	github.com/google/go-cmp v0.7.0 // tests: prints the difference between two values
 	github.com/google/go-containerregistry v0.21.7 // builds the image; not linked into the binary
 	github.com/hashicorp/go-msgpack/v2 v2.1.5 // tests: encodes memberlist messages
 	github.com/hashicorp/memberlist v0.7.0 // gossip
@@ -59,7 +60,6 @@ require (
 	github.com/go-openapi/swag/yamlutils v0.27.1 // indirect
 	github.com/google/btree v1.1.3 // indirect
 	github.com/google/gnostic-models v0.7.0 // indirect
-	github.com/google/go-cmp v0.7.0 // indirect
 	github.com/google/uuid v1.6.0 // indirect
 	github.com/hashicorp/errwrap v1.1.0 // indirect
 	github.com/hashicorp/go-immutable-radix v1.3.1 // indirect

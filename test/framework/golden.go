@@ -1,26 +1,30 @@
 package framework
 
 import (
-	"encoding/json"
 	"flag"
 	"os"
 	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 var update = flag.Bool("update", false, "rewrite golden files instead of comparing against them")
 
-// Equal reports a test error, with both values as JSON, unless they are deeply equal.
+// Equal reports a test error, with a diff, unless the values are deeply equal.
 func Equal[T any](t testing.TB, got, want T) {
 	t.Helper()
 	if reflect.DeepEqual(got, want) {
 		return
 	}
-	gotJSON, _ := json.MarshalIndent(got, "", " ")
-	wantJSON, _ := json.MarshalIndent(want, "", " ")
-	t.Errorf("got\n%s\nwant\n%s", gotJSON, wantJSON)
+	diff := cmp.Diff(want, got, cmp.Exporter(func(reflect.Type) bool { return true }))
+	if diff == "" { // an Equal method, such as that of time.Time, hides the difference
+		t.Errorf("got\n%#v\nwant\n%#v", got, want)
+		return
+	}
+	t.Errorf("unexpected value (-want +got):\n%s", diff)
 }
 
 // AssertGolden reports a test error unless got equals the contents of a golden file. With the -update flag, it rewrites
