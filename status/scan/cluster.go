@@ -297,7 +297,7 @@ func (s *search) searchResource(ctx context.Context, resource kube.APIResource, 
 		})
 	}
 
-	scanner := newScanner(names)
+	scanner := newScanner(names, resource.Kind)
 	scanner.evaluations = s.evaluated[resource.String()]
 	if s.Node != "" {
 		state := s.result.Nodes[0].State

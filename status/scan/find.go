@@ -54,7 +54,7 @@ func Find(ctx context.Context, client *kube.Client, tracker *liveness.Tracker, r
 	if err != nil {
 		return FindResult{}, err
 	}
-	s := newScanner(newNodeNames(nodes, tracker))
+	s := newScanner(newNodeNames(nodes, tracker), resource.Kind)
 	s.minExisting--
 	s.includeFinished, s.includeForeign = true, true
 	found, err := s.scan(ctx, client, resource, scope)

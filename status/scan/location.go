@@ -28,12 +28,12 @@ const (
 // objectPaths is in order of preference.
 var objectPaths = [...]string{SpecNodeNamePath, HostnameLabelPath, StatusNodeNamePath, ObjectNamePath}
 
-func isObjectPath(path string) bool { return slices.Contains(objectPaths[:], path) }
-
 // Location describes a field of a resource that holds node names.
 type Location struct {
-	// Path locates the map or list, for example status.nodes. Variable segments are "*". See also IsObject.
+	// Path locates the map or list, for example status.nodes. Variable segments are "*".
 	Path string
+	// IsObject is true if each object belongs to one node. Path is then the field that names it.
+	IsObject bool
 	// NodeField is the field of a list item that holds the node name. It is empty for map keys and lists of strings.
 	NodeField string
 	// Ambiguous is true if another field of the items also holds node names.
@@ -83,9 +83,6 @@ func (s *scanner) classifyNames(l *Location, names map[string]*occurrences) {
 	slices.Sort(l.Unrelated)
 }
 
-// IsObject reports whether each object belongs to one node. Path is then the field that names it.
-func (l *Location) IsObject() bool { return isObjectPath(l.Path) }
-
 // Pattern returns an anchored regular expression that extracts the node name from a finalizer, or "" if the location
 // has no prefix or suffix.
 func (l *Location) Pattern() string {
@@ -105,7 +102,7 @@ func (l *Location) Unsupported(resource kube.APIResource) string {
 		}
 	case l.Machines:
 		return "the objects appear to represent machines, and deleting one ends its machine"
-	case l.IsObject():
+	case l.IsObject:
 	case !resource.HasStatus:
 		return "the resource has no status subresource"
 	case l.Path == "status" || strings.Contains(l.Path, "*"):
@@ -123,7 +120,7 @@ func (l *Location) Describe(resource kube.APIResource) string {
 		path += "[]." + l.NodeField
 	}
 	switch {
-	case l.IsObject():
+	case l.IsObject:
 		return resource.Kind + " objects"
 	case l.Object.Name != "":
 		return fmt.Sprintf("%s %s, %s", resource.Kind, cache.NewObjectName(l.Object.Namespace, l.Object.Name).String(), path)
@@ -135,13 +132,13 @@ func (l *Location) Describe(resource kube.APIResource) string {
 // is true if the resource also has the name in entries that must stay.
 func (l *Location) manualStep(resource kube.APIResource, name string, spared bool) *ManualStep {
 	reason := l.Unsupported(resource)
-	held := l.IsObject() && l.wanted.held
+	held := l.IsObject && l.wanted.held
 	switch {
 	case reason != "":
 	case held:
 		reason = "it has finalizers or an owner"
 	case spared:
-		reason = "a new target would also cover other entries with this name, such as those of finished objects"
+		reason = "a new target would also cover other entries with this name, such as those of finished objects or of another cluster"
 	default:
 		return nil
 	}
@@ -154,7 +151,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		objects = append(objects, object.String())
 		switch {
 		case l.Machines || held:
-		case l.IsObject():
+		case l.IsObject:
 			step.Commands = append(step.Commands, object.Kubectl("delete"))
 		case resource.HasStatus && l.Path != document.FinalizersPath:
 			step.Commands = append(step.Commands, append(object.Kubectl("edit"), "--subresource=status"))
@@ -168,7 +165,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		step.Instruction = "Check the machine of " + list + " at its provider. Delete the object only if that machine is gone or unwanted."
 	case held:
 		step.Instruction = "Remove " + list + " as its product documents. If a finalizer then waits for the node's own agent, remove that finalizer."
-	case l.IsObject():
+	case l.IsObject:
 		step.Instruction = "Delete " + list + " by hand."
 	default:
 		step.Instruction = "Remove " + name + " from " + l.Path + " of " + list + " by hand."

@@ -1,6 +1,8 @@
 package scan
 
 import (
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -56,6 +58,14 @@ func (n *nodeNames) nodeOf(text string) string {
 	return n.tracker.Lookup(text).Node
 }
 
+// hasNode reports whether any of the texts is the name or alias of an existing Node, even if it may match by accident.
+func (n *nodeNames) hasNode(texts ...string) bool {
+	return slices.ContainsFunc(texts, func(text string) bool {
+		_, exists := n.nodes[text]
+		return exists || n.nodeOf(text) != ""
+	})
+}
+
 func (n *nodeNames) isWord(text string) bool { return n.requireDigit && !hasDigit(text) }
 
 // resemblesNode reports whether text could be the name of a deleted node of this cluster.
@@ -72,6 +82,17 @@ func shapeOf(name string) string {
 		}
 		return -1 // drop the character
 	}, name)
+}
+
+var (
+	nodeWord      = regexp.MustCompile(`(?i)(node|hostname)[^.]*(\.name)?\.?$`)
+	nodeGroupWord = regexp.MustCompile(`(?i)node_?(pool|group|class|type|role)(e?s)?_?(names?)?(\.name)?\.?$`)
+)
+
+// saysNode reports whether a kind or the end of a path says that it holds node names, as status.nodes and
+// status.nodeRefs.name do, and status.nodePools does not.
+func saysNode(name string) bool {
+	return nodeWord.MatchString(name) && !nodeGroupWord.MatchString(name)
 }
 
 // isFieldName reports whether a map key is the name of an API field. Other keys are data, such as node, image or zone

@@ -2,13 +2,14 @@ package scan
 
 import (
 	"cmp"
-	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 )
 
 const (
@@ -29,10 +30,11 @@ const (
 // scanner accumulates statistics for the objects of one resource. Scanners can run concurrently.
 type scanner struct {
 	*nodeNames
+	kind        string // of the resource
 	evaluations evaluations
 	minExisting int
-	// includeFinished and includeForeign also report the names in finished objects, and in the lists and maps without
-	// an existing Node. Most of those are correct: history, and the nodes of other clusters.
+	// includeFinished and includeForeign also report the names in finished objects, and in the lists, maps and clusters
+	// without an existing Node. Most of those are correct: history, and the nodes of other clusters.
 	includeFinished, includeForeign bool
 	// wanted is the name whose objects are recorded, if any.
 	wanted string
@@ -48,26 +50,38 @@ type scanner struct {
 	incomplete bool // an object or a value was beyond a limit
 	machines   bool // an object has a providerID
 	// clusters holds the objects with a status.nodeName by object.cluster.
-	clusters map[string][]machine
+	clusters map[string]*cluster
 }
 
-type machine struct {
+// cluster holds the objects that appear to describe the nodes of one cluster.
+type cluster struct {
+	isLocal bool // the status.nodeName of an object is an existing Node
+	members []member
+}
+
+// member is an object that is not silenced for another reason.
+type member struct {
 	object types.NamespacedName
-	node   string
+	names  [len(objectPaths)]string
 }
 
-func newScanner(names *nodeNames) *scanner {
+func newScanner(names *nodeNames, kind string) *scanner {
 	return &scanner{
 		nodeNames:   names,
+		kind:        kind,
 		minExisting: minExistingNodes,
 		stats:       map[locationKey]*nameStats{},
 		finalizers:  map[string]*occurrences{},
-		clusters:    map[string][]machine{},
+		clusters:    map[string]*cluster{},
 	}
 }
 
-// locationKey holds the Path and NodeField of a Location.
-type locationKey struct{ path, field string }
+// locationKey holds the Path, NodeField and IsObject of a Location. The path alone does not decide the last, because
+// status.nodeName can also be a list or a map.
+type locationKey struct {
+	path, field string
+	isObject    bool
+}
 
 // occurrences counts the entries of one name at one location.
 type occurrences struct {
@@ -114,6 +128,7 @@ type nameStats struct {
 	existing   int  // number of names of existing Nodes
 	dissimilar int  // number of other names that do not resemble a Node's name
 	repeated   bool // a Node occurs twice in one list
+	vouched    bool // its name says "node", and another list in the same status names an existing Node
 	older      int  // number of objects that predate their Node, less the number of those that do not
 }
 
@@ -214,14 +229,11 @@ func (s *scanner) addObject(obj *object) {
 		if name == "" {
 			continue
 		}
-		stats := s.recordNames(locationKey{path: objectPaths[i]}, obj, []string{name})
-		if stats == nil || stats.names[name] == nil {
-			continue
-		}
 		if objectPaths[i] == StatusNodeNamePath {
-			s.clusters[obj.cluster()] = append(s.clusters[obj.cluster()], machine{obj.key(), name})
+			s.addToCluster(obj, name)
 		}
-		if !stats.names[name].isNode {
+		stats := s.recordNames(locationKey{path: objectPaths[i], isObject: true}, obj, []string{name}, true)
+		if stats == nil || stats.names[name] == nil || !stats.names[name].isNode {
 			continue
 		}
 		if obj.Metadata.CreationTimestamp.Before(s.nodes[s.nodeOf(name)]) {
@@ -231,16 +243,58 @@ func (s *scanner) addObject(obj *object) {
 		}
 	}
 	s.recordFinalizers(obj)
-	s.walk(obj, obj.Status, "status", false)
+	s.recordLists(obj, s.walk(obj, obj.Status, "status", false, nil))
 }
 
-// walk records the map keys and list items in a value as possible node names. It descends into maps, but not into lists.
+func (s *scanner) isSilenced(obj *object) bool {
+	return obj.isKept() || (obj.finished && !s.includeFinished)
+}
+
+func (s *scanner) addToCluster(obj *object, node string) {
+	id := obj.cluster()
+	c := cmp.Or(s.clusters[id], &cluster{})
+	s.clusters[id] = c
+	c.isLocal = c.isLocal || s.hasNode(node)
+	if c.isLocal {
+		c.members = nil
+	} else if !s.isSilenced(obj) && !s.evaluations.hasEntry(entryID{object: obj.key()}) {
+		c.members = append(c.members, member{obj.key(), obj.ownNames()})
+	}
+}
+
+// nameList holds the strings of one list, or of one field of its items.
+type nameList struct {
+	key     locationKey
+	names   []string
+	hasNode bool
+}
+
+// recordLists records the lists of one status. A list of failures, for example, can name only deleted nodes. It still
+// counts as this cluster's if its name says "node", and another list names an existing Node.
+func (s *scanner) recordLists(obj *object, lists []nameList) {
+	withNode := sets.New[string]()
+	for _, list := range lists {
+		if list.hasNode {
+			withNode.Insert(list.key.path)
+		}
+	}
+	for _, list := range lists {
+		vouched := len(withNode) > 0 && !withNode.Has(list.key.path) && saysNode(list.key.path+"."+list.key.field)
+		if stats := s.recordNames(list.key, obj, list.names, list.hasNode || vouched); stats != nil && vouched {
+			stats.vouched = true
+		}
+	}
+}
+
+// walk records the map keys in a value as possible node names, and appends its lists to lists. It descends into maps, but
+// not into lists.
+//
 // The values of all keys that are data share the path segment "*". Below such a key, a map describes a single entry, so
 // its keys are not entries themselves.
-func (s *scanner) walk(obj *object, value any, path string, belowData bool) {
+func (s *scanner) walk(obj *object, value any, path string, belowData bool, lists []nameList) []nameList {
 	if len(path) > maxPathLength {
 		s.incomplete = true
-		return
+		return lists
 	}
 	switch value := value.(type) {
 	case map[string]any:
@@ -250,14 +304,14 @@ func (s *scanner) walk(obj *object, value any, path string, belowData bool) {
 			switch child.(type) {
 			case map[string]any, []any:
 				if isFieldName(key) && !s.isNode(key) {
-					s.walk(obj, child, path+"."+key, belowData)
+					lists = s.walk(obj, child, path+"."+key, belowData, lists)
 				} else {
-					s.walk(obj, child, path+".*", true)
+					lists = s.walk(obj, child, path+".*", true, lists)
 				}
 			}
 		}
 		if !belowData {
-			s.recordNames(locationKey{path: path}, obj, keys)
+			s.recordNames(locationKey{path: path}, obj, keys, s.hasNode(keys...))
 		}
 	case []any:
 		namesByField := map[string][]string{}
@@ -265,9 +319,10 @@ func (s *scanner) walk(obj *object, value any, path string, belowData bool) {
 			s.collectStrings(item, "", namesByField)
 		}
 		for field, names := range namesByField {
-			s.recordNames(locationKey{path: path, field: field}, obj, names)
+			lists = append(lists, nameList{locationKey{path: path, field: field}, names, s.hasNode(names...)})
 		}
 	}
+	return lists
 }
 
 // collectStrings adds each string in a list item to namesByField, under its dotted path within the item, such as
@@ -294,7 +349,8 @@ func (s *scanner) collectStrings(value any, field string, namesByField map[strin
 
 // recordNames adds the names in one map, list or field to the statistics of its location. To bound the memory usage, it
 // returns nil for a location beyond maxLocations, and ignores the rest of a location that has too many unrelated names.
-func (s *scanner) recordNames(key locationKey, obj *object, names []string) *nameStats {
+// isLocal is false if nothing shows that the names are this cluster's.
+func (s *scanner) recordNames(key locationKey, obj *object, names []string, isLocal bool) *nameStats {
 	stats := s.stats[key]
 	if stats == nil {
 		if len(s.stats) == maxLocations {
@@ -305,12 +361,8 @@ func (s *scanner) recordNames(key locationKey, obj *object, names []string) *nam
 	}
 
 	s.lists++
-	isObject, ownNames := isObjectPath(key.path), obj.ownNames()
-	isForeign := !isObject && !s.includeForeign && !slices.ContainsFunc(names, func(name string) bool {
-		_, exists := s.nodes[name]
-		return exists || s.nodeOf(name) != ""
-	})
-	silenced := obj.isKept() || (obj.finished && !s.includeFinished)
+	isObject, ownNames := key.isObject, obj.ownNames()
+	isForeign, silenced := !isLocal && !s.includeForeign, s.isSilenced(obj)
 	for _, name := range names {
 		// An object that repeats its own node in its status is one finding.
 		if name == "" || s.isAbandoned(stats) || (!isObject && slices.Contains(ownNames[:], name)) {
@@ -356,15 +408,16 @@ func (s *scanner) isAbandoned(stats *nameStats) bool {
 	return stats.dissimilar > len(s.nodes)+dissimilarMargin
 }
 
-// saysNode matches a field whose own name says that it holds node names, such as status.nodes or status.nodeRefs.name.
-var saysNode = regexp.MustCompile(`(?i)(node|hostname)[^.]*(\.name)?\.?$`)
-
 // holdsNodeNames is the rule that decides whether a location is reported.
 func (s *scanner) holdsNodeNames(key locationKey, stats *nameStats) bool {
 	if len(stats.names) == 0 || 2*stats.dissimilar > len(stats.names) || s.isAbandoned(stats) {
 		return false
 	}
-	return stats.existing >= s.minExisting || (stats.existing == s.minExisting-1 && saysNode.MatchString(key.path+"."+key.field))
+	name := key.path + "." + key.field
+	if key.isObject && key.path == ObjectNamePath {
+		name = s.kind
+	}
+	return stats.existing >= s.minExisting || stats.vouched || (stats.existing == s.minExisting-1 && saysNode(name))
 }
 
 // locations returns the locations that appear to hold per-node entries in the objects added so far, sorted by path.
@@ -376,33 +429,37 @@ func (s *scanner) locations() []Location {
 	// A machine exists before its Node, so a missing Node means nothing, unless the status shows that it had registered.
 	areMachines := func(stats *nameStats) bool { return s.machines || stats.older > 0 }
 	isReported := func(key locationKey, stats *nameStats) bool {
-		return (key.path == StatusNodeNamePath || !areMachines(stats)) && s.holdsNodeNames(key, stats)
+		return (key == locationKey{path: StatusNodeNamePath, isObject: true} || !areMachines(stats)) && s.holdsNodeNames(key, stats)
 	}
 	mostNodes := -1
 	for _, path := range objectPaths {
-		key := locationKey{path: path}
+		key := locationKey{path: path, isObject: true}
 		if stats := s.stats[key]; stats != nil && stats.existing > mostNodes && isReported(key, stats) {
 			objectPath, mostNodes = path, stats.existing
 		}
 	}
 
 	for key, stats := range s.stats {
-		if (isObjectPath(key.path) && key.path != objectPath) || !isReported(key, stats) {
+		if (key.isObject && key.path != objectPath) || !isReported(key, stats) {
 			continue
 		}
-		ambiguous, isPlacement := false, false
+		ambiguous, otherHasNode, isPlacement := false, false, false
 		for other, otherStats := range s.stats {
-			if other.path == key.path { // the fields of the same list items
-				ambiguous = ambiguous || (other != key && otherStats.existing > 0)
+			if other.path == key.path && other.isObject == key.isObject { // the fields of the same list items
+				otherHasNode = otherHasNode || (other != key && otherStats.existing > 0)
+				ambiguous = ambiguous || otherHasNode || (other != key && otherStats.vouched && s.holdsNodeNames(other, otherStats))
 				isPlacement = isPlacement || otherStats.repeated // the items are workloads, not one entry per node
 			}
 		}
-		if isPlacement || (ambiguous && stats.existing == 0) {
+		if isPlacement || (otherHasNode && stats.existing == 0) {
 			continue
 		}
-		location := Location{Path: key.path, NodeField: key.field, Ambiguous: ambiguous, Machines: areMachines(stats)}
-		if location.Machines {
-			s.silenceOtherClusters(stats)
+		location := Location{Path: key.path, NodeField: key.field, IsObject: key.isObject, Ambiguous: ambiguous, Machines: areMachines(stats)}
+		if key.isObject {
+			// Machines get no target, so there is none that would cover the names of other clusters.
+			if !s.includeForeign || location.Machines {
+				s.silenceOtherClusters(key.path, stats)
+			}
 		} else if found := stats.names[s.wanted]; found != nil && s.wantedIsDeleted && !s.wantedIsLocal {
 			stats.names[s.wanted] = cmp.Or(found.withForeign, found)
 		}
@@ -414,6 +471,7 @@ func (s *scanner) locations() []Location {
 		return cmp.Or(
 			strings.Compare(a.Path, b.Path),
 			strings.Compare(a.NodeField, b.NodeField),
+			strings.Compare(strconv.FormatBool(a.IsObject), strconv.FormatBool(b.IsObject)),
 			strings.Compare(a.Prefix, b.Prefix),
 			strings.Compare(a.Suffix, b.Suffix),
 		)
@@ -421,16 +479,22 @@ func (s *scanner) locations() []Location {
 	return locations
 }
 
-// silenceOtherClusters leaves out the machines of each cluster in which no machine is an existing Node.
-func (s *scanner) silenceOtherClusters(stats *nameStats) {
-	for _, machines := range s.clusters {
-		if slices.ContainsFunc(machines, func(m machine) bool { return stats.names[m.node].isNode }) {
-			continue
+// silenceOtherClusters leaves out the objects of each cluster in which no status.nodeName is an existing Node. path is one
+// of objectPaths.
+func (s *scanner) silenceOtherClusters(path string, stats *nameStats) {
+	index := slices.Index(objectPaths[:], path)
+	foreign := sets.New[types.NamespacedName]() // with the wanted name
+	for _, c := range s.clusters {
+		for _, m := range c.members {
+			if found := stats.names[m.names[index]]; found != nil { // otherwise, the name is beyond a limit, or a word
+				found.silenced = min(found.silenced+1, found.count)
+			}
+			if m.names[index] == s.wanted {
+				foreign.Insert(m.object)
+			}
 		}
-		for _, m := range machines {
-			found := stats.names[m.node]
-			found.objects = slices.DeleteFunc(found.objects, func(key types.NamespacedName) bool { return key == m.object })
-			found.silenced = min(found.silenced+1, found.count)
-		}
+	}
+	if found := stats.names[s.wanted]; found != nil && len(foreign) > 0 {
+		found.objects, found.spared = slices.DeleteFunc(found.objects, foreign.Has), true
 	}
 }

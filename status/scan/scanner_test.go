@@ -27,7 +27,7 @@ import (
 var nodeCreationTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
 // newNodes loads Nodes with the given names from a server.
-func newNodes(t *testing.T, names ...string) *nodeNames {
+func newNodes(t testing.TB, names ...string) *nodeNames {
 	t.Helper()
 	list := metav1.PartialObjectMetadataList{
 		TypeMeta: metav1.TypeMeta{APIVersion: "meta.k8s.io/v1", Kind: "PartialObjectMetadataList"},
@@ -102,7 +102,11 @@ type locationSummary struct {
 // scanObjects returns the locations that a scanner finds in the objects. An object without a name is called object-INDEX.
 func scanObjects(t *testing.T, nodes *nodeNames, objects ...testObject) []locationSummary {
 	t.Helper()
-	s := newScanner(nodes)
+	return scanWith(t, newScanner(nodes, "Widget"), objects...)
+}
+
+func scanWith(t *testing.T, s *scanner, objects ...testObject) []locationSummary {
+	t.Helper()
 	for i, obj := range objects {
 		if err := s.add(obj.encode(t, fmt.Sprintf("object-%d", i))); err != nil {
 			t.Fatal(err)
@@ -234,6 +238,37 @@ func TestLocations(t *testing.T) {
 				{spec: `{"clusterName": "lab"}`, status: `{"providerID": "e", "nodeName": "lab1"}`},
 			},
 			want: []locationSummary{{Path: StatusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"}},
+		},
+		"records of nodes, here and in other clusters": {
+			objects: []testObject{
+				{namespace: "local", status: `{"nodeName": "n1"}`},
+				{namespace: "local", status: `{"nodeName": "gone1"}`},
+				{namespace: "shop", status: `{"nodeName": "shop1"}`},
+				{namespace: "local", spec: `{"clusterName": "lab"}`, status: `{"nodeName": "lab1"}`},
+			},
+			want: []locationSummary{{Path: StatusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "local/object-1"}},
+		},
+		"records of another cluster that also have the label": {
+			objects: []testObject{
+				{namespace: "local", hostname: "n1", status: `{"nodeName": "n1"}`},
+				{namespace: "shop", hostname: "shop1", status: `{"nodeName": "shop1"}`},
+			},
+			want: []locationSummary{{Path: HostnameLabelPath, Existing: 1}},
+		},
+		"a kept record of another cluster does not hide a local one": {
+			objects: []testObject{
+				{status: `{"nodeName": "n1"}`}, {status: `{"nodeName": "gone1"}`}, {namespace: "shop", keep: true, status: `{"nodeName": "gone1"}`},
+			},
+			want: []locationSummary{{Path: StatusNodeNamePath, Existing: 1, Stale: []string{"gone1"}}},
+		},
+		"status.nodeName of several shapes": {
+			objects: []testObject{
+				{status: `{"nodeName": "n1"}`}, {status: `{"nodeName": "gone1"}`}, {status: `{"nodeName": [{"id": "n2"}, {"id": "n3"}, {"id": "gone2"}]}`},
+			},
+			want: []locationSummary{
+				{Path: StatusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"},
+				{Path: StatusNodeNamePath, NodeField: "id", Existing: 2, Stale: []string{"gone2"}, Object: "object-2"},
+			},
 		},
 		"ordinary word": {
 			objects: []testObject{{name: "n1"}, {name: "n2"}, {name: "global"}},
@@ -486,7 +521,7 @@ func TestScannerMemoryIsBounded(t *testing.T) {
 		// The locations are the object names, status and status.images. The bound allows for one more.
 		maxStats = 4
 	)
-	s := newScanner(newNodes(t, "n1", "n2"))
+	s := newScanner(newNodes(t, "n1", "n2"), "Widget")
 	for _, text := range expand(`{"status": {"images": ["image:#"], "k-#": {"x": 1}}}`, 1, 10*dissimilarMargin) {
 		var obj object
 		if err := json.Unmarshal([]byte(text), &obj); err != nil {
@@ -570,7 +605,7 @@ func TestDeepObjectsTakeLinearSpace(t *testing.T) {
 		nodes := newNodes(t, "n1", "n2")
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		s := newScanner(nodes)
+		s := newScanner(nodes, "Widget")
 		s.addObject(&obj)
 		node := &Node{}
 		search := &search{byName: map[string]*Node{"n1": node}, result: &Result{}}
@@ -595,6 +630,11 @@ func TestDeletedNameInOtherClusters(t *testing.T) {
 	live := testObject{name: "live", status: `{"providerID": "a", "nodeName": "n1"}`}
 	lost := testObject{name: "local", status: `{"providerID": "b", "nodeName": "n7"}`}
 	foreign := testObject{namespace: "lab", name: "foreign", status: lost.status}
+	records := []testObject{
+		{name: "live", status: `{"nodeName": "n1"}`},
+		{namespace: "lab", name: "foreign", status: `{"nodeName": "n7"}`},
+		{name: "local", status: `{"nodeName": "n7"}`},
+	}
 	for name, tc := range map[string]struct {
 		objects []testObject
 		want    string
@@ -603,10 +643,12 @@ func TestDeletedNameInOtherClusters(t *testing.T) {
 		"only a list without an existing Node": {objects: []testObject{foreignList}, want: "foreign"},
 		"also a local list":                    {objects: []testObject{foreignList, list}, want: "local", spared: true},
 		"machine of another cluster":           {objects: []testObject{live, foreign}},
-		"machines of both clusters":            {objects: []testObject{live, foreign, lost}, want: "local"},
+		"machines of both clusters":            {objects: []testObject{live, foreign, lost}, want: "local", spared: true},
+		"record of another cluster":            {objects: records[:2]},
+		"records of both clusters":             {objects: records, want: "local", spared: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScanner(newNodes(t, "n1", "n2"))
+			s := newScanner(newNodes(t, "n1", "n2"), "Widget")
 			s.wanted, s.wantedIsDeleted, s.minExisting = "n7", true, 1
 			for _, obj := range tc.objects {
 				if err := s.add(obj.encode(t, "")); err != nil {

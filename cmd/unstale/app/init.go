@@ -102,7 +102,7 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 				skipped.Printf("# If the product no longer needs a name, remove it by hand: %s.\n", location.Describe(resource))
 			}
 			skipped.Printf("#\n")
-		case location.IsObject():
+		case location.IsObject:
 			writeLocationComment(&objects, &location)
 			writeTarget(&objects, "", base)
 			objects.Printf("  nodeName: {%s}\n", map[string]string{

@@ -1,0 +1,117 @@
+package scan
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/test/framework"
+)
+
+// TestListsWithoutExistingNode verifies when another list of the same status shows that a list is about this cluster.
+func TestListsWithoutExistingNode(t *testing.T) {
+	nodes := newNodes(t, "pool-1", "pool-2")
+	const applied = `"applied": ["pool-1"], `
+	for name, tc := range map[string]struct {
+		statuses []string
+		want     []string
+	}{
+		"field that says node":    {[]string{applied + `"failures": [{"nodeName": "pool-4", "reason": "e-1"}]`}, []string{"status.failures nodeName [pool-4]"}},
+		"list that says node":     {[]string{applied + `"failedNodes": [{"name": "pool-4"}]`}, []string{"status.failedNodes name [pool-4]"}},
+		"strings that say node":   {[]string{applied + `"failedNodes": ["pool-4"]`}, []string{"status.failedNodes  [pool-4]"}},
+		"next to another cluster": {[]string{applied + `"nodes": ["pool-4"]`, `"nodes": ["shop-1"]`}, []string{"status.nodes  [pool-4]"}},
+
+		"field with another name":   {statuses: []string{applied + `"failures": [{"pod": "web-4"}]`}},
+		"node pools":                {statuses: []string{applied + `"nodePools": [{"name": "gpu-1"}], "a": [{"nodeGroupName": "gpu-1"}]`}},
+		"names of another shape":    {statuses: []string{applied + `"failures": [{"nodeIP": "10.0.0.4"}]`}},
+		"map keys":                  {statuses: []string{applied + `"nodes": {"step-1": {}}`}},
+		"only map keys name a Node": {statuses: []string{`"applied": {"pool-1": 1}, "nodes": ["pool-4"]`}},
+		"Node in another object":    {statuses: []string{`"applied": ["pool-1"]`, `"nodes": ["pool-4"]`}},
+		"Node in the same list":     {statuses: []string{`"moves": [{"to": "pool-1", "fromNode": "pool-4"}]`}},
+		"one list for each cluster": {statuses: []string{`"clusters": {"c-1": {"nodes": ["pool-1"]}, "c-2": {"nodes": ["shop-1"]}}`}},
+		"finished object":           {statuses: []string{applied + `"phase": "Completed", "failedNodes": ["pool-4"]`}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var objects []testObject
+			for _, status := range tc.statuses {
+				objects = append(objects, testObject{status: "{" + status + "}"})
+			}
+			var got []string
+			for _, l := range scanObjects(t, nodes, objects...) {
+				if len(l.Stale) > 0 {
+					got = append(got, fmt.Sprintf("%s %s %v", l.Path, l.NodeField, l.Stale))
+				}
+			}
+			framework.Equal(t, got, tc.want)
+		})
+	}
+}
+
+// TestNoTargetForOneOfTwoNodeFields covers a list in which either field could be the node that an entry belongs to.
+func TestNoTargetForOneOfTwoNodeFields(t *testing.T) {
+	s := newScanner(newNodes(t, "n1", "n2"), "Widget")
+	scanWith(t, s, testObject{status: `{"applied": ["n1"], "moves": [{"fromNode": "n4", "toNode": "n5"}]}`})
+	var ambiguous []bool
+	for _, location := range s.locations() {
+		ambiguous = append(ambiguous, location.Ambiguous)
+	}
+	framework.Equal(t, ambiguous, []bool{true, true})
+}
+
+// TestKindSaysNode covers a small cluster, in which only one object is named after an existing Node.
+func TestKindSaysNode(t *testing.T) {
+	nodes := newNodes(t, "n1", "n2")
+	found := []locationSummary{{Path: ObjectNamePath, Existing: 1, Stale: []string{"n3"}, Object: "n3"}}
+	for kind, want := range map[string][]locationSummary{"SriovFecNodeConfig": found, "Node": found, "Backup": nil, "NodePool": nil} {
+		t.Run(kind, func(t *testing.T) {
+			framework.Equal(t, scanWith(t, newScanner(nodes, kind), testObject{name: "n1"}, testObject{name: "n3"}), want)
+			framework.Equal(t, scanWith(t, newScanner(nodes, kind), testObject{name: "n3"}, testObject{name: "n4"}), nil)
+		})
+	}
+}
+
+// FuzzScanner gives the objects of one resource different shapes, as a scan, Find and a search for one name see them.
+func FuzzScanner(f *testing.F) {
+	shapes := []string{
+		`{"status": {"nodeName": "n1", "providerID": "a"}}`,
+		`{"status": {"nodeName": "n7"}, "spec": {"nodeName": ["n1"]}}`,
+		`{"status": {"nodeName": [{"name": "n1"}, {"name": "n2"}, {"name": "n7"}]}}`,
+		`{"status": {"nodeName": ["n1", "n2", "n7", 1, null], "nodes": [{"node": "n7"}]}}`,
+		`{"status": {"nodeName": {"n1": [], "n2": {}, "n7": 1}, "conditions": [1]}}`,
+		`{"metadata": {"namespace": "b", "finalizers": ["a/n1", "a/n2", "a/n7"], "deletionTimestamp": "2020-01-01T00:00:00Z"}, "status": {"nodeName": "n7"}}`,
+	}
+	for _, a := range shapes {
+		for _, b := range shapes {
+			f.Add(shapes[0], a, b)
+		}
+	}
+	nodes := newNodes(f, "n1", "n2")
+	f.Fuzz(func(t *testing.T, a, b, c string) {
+		scan, find, search := newScanner(nodes, "Node"), newScanner(nodes, "Node"), newScanner(nodes, "Node")
+		find.minExisting, find.includeFinished, find.includeForeign = 1, true, true
+		search.minExisting, search.wanted, search.wantedIsDeleted = 1, "n7", true
+		for _, s := range []*scanner{scan, find, search} {
+			hasString := false
+			for _, text := range []string{a, b, c} {
+				_ = s.add(new(json.RawMessage(text))) // an invalid object is an error
+				var obj object
+				_ = json.Unmarshal([]byte(text), &obj)
+				_, isString := obj.Status["nodeName"].(string)
+				hasString = hasString || isString
+			}
+			for _, l := range s.result().Locations {
+				if slices.ContainsFunc(l.PossiblyStale, func(name string) bool { return nodes.hasNode(name) }) {
+					t.Errorf("an existing Node is possibly stale: %+v", l)
+				}
+				if l.IsObject && (l.NodeField != "" || (l.Path == StatusNodeNamePath && !hasString)) {
+					t.Errorf("entries are taken for whole objects: %+v", l)
+				}
+				if l.Entries[s.wanted] > 0 {
+					l.manualStep(kube.APIResource{}, s.wanted, l.wanted.spared)
+				}
+			}
+		}
+	})
+}
