@@ -1,14 +1,16 @@
 # Pod placements on deleted nodes in OpenKruise PersistentPodStates. Report-only, because each entry also stores the
 # pod's annotations and zone.
 #
-# Impact: A pod that is pinned to the deleted node stays Pending.
+# Impact: A pod stays Pending if its required topology includes the hostname of the deleted node.
 #
-# Upstream: Leaks. Nothing removes the entries (openkruise/kruise#2582).
+# Upstream: Leaks in some cases. kruise-manager rewrites an entry once its pod is Ready on another node, which a pod that is
+# pinned to the hostname never is (openkruise/kruise#2582).
 #
 # Written by kruise-manager when a pod becomes ready.
 #
-# Manual step: If the pod can run without what it had on $NODE, remove its entry from status.podStates of $OBJECT, and
-# then delete the pod.
+# Manual step: Kruise rewrites the entry once its pod is Ready on another node. Act only if the pod is Pending because it is
+# pinned to the hostname, and can run without what it had on $NODE. Edit $OBJECT with kubectl's flag --subresource=status.
+# Remove only kubernetes.io/hostname from the pod's nodeTopologyLabels, so that it keeps its zone. Then delete the pod.
 #
 # Checked against openkruise/kruise@07169cf (2026-07-02).
 apiVersion: unstale.dev/v1alpha1

@@ -4,14 +4,15 @@
 # Impact: The status of every policy grows, in one report to 295 conditions for 81 nodes
 # (ovn-kubernetes/ovn-kubernetes#6478).
 #
-# Upstream: Fixed. ovnkube-cluster-manager removes the entries when it observes the Node deletion and, in releases since
-# June 2026, also when it restarts (ovn-kubernetes/ovn-kubernetes#6479).
+# Upstream: Fixed. ovnkube-cluster-manager has removed the messages on every reconcile since November 2023, and since
+# 21 August 2026 also removes the conditions of network policies when it starts, in case it has missed the Node deletion
+# (ovn-kubernetes/ovn-kubernetes#6479).
 #
 # Written by ovnkube-controller on each node. Entries are named after zones, which are not always nodes, so without
 # agents, `unstale sweep` requires --node or --trusted.
 #
-# Manual step: Upgrade OVN-Kubernetes to a release since June 2026, whose ovnkube-cluster-manager removes the entries of
-# deleted nodes when it starts.
+# Manual step: Check that ovnkube-cluster-manager runs, and read its log for errors about $OBJECT. It removes the messages
+# of deleted nodes by itself.
 #
 # Checked against ovn-kubernetes/ovn-kubernetes@8871cd9 (2026-08-21).
 apiVersion: unstale.dev/v1alpha1

@@ -1,16 +1,19 @@
 # Piraeus LinstorSatellites of deleted nodes. Report-only, because LINSTOR may still have volumes on them.
 #
-# Impact: The satellite of a failed node stays until someone declares the node lost.
+# Impact: A failed node stays in LINSTOR until someone declares it lost, but this preset finds nothing with the default
+# `deletionPolicy: Retain` of newer operators, so check `linstor node list` too.
 #
-# Upstream: Leaks in some cases. The operator cleans up only after LINSTOR has evacuated the node
-# (piraeusdatastore/piraeus-operator#519).
+# Upstream: Leaks in some cases. With Retain, the operator deletes the LinstorSatellite and leaves the node in LINSTOR, while
+# with Evacuate, as in older operators, the LinstorSatellite stays until LINSTOR has evacuated the node
+# (piraeusdatastore/piraeus-operator#822).
 #
 # Written by the Piraeus operator.
 #
 # Manual step: If the node and its disks are gone for good, run `linstor node lost $NODE`. That gives up the replicas on
 # it.
 #
-# Checked against piraeusdatastore/piraeus-operator@0ef3228 (2024-10-23).
+# Checked against piraeusdatastore/piraeus-operator@0ef3228 (2024-10-23), and for deletionPolicy, against the pull
+# request above.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:
