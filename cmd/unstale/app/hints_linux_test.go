@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,6 +18,32 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/integration/presets"
 )
+
+// TestInitOffersOneSweepForAllNames runs the command in the header of a generated file, in which most names are stale.
+func TestInitOffersOneSweepForAllNames(t *testing.T) {
+	f := newFixture(t)
+	live, deleted := f.createPool(2, 8)
+	crd := f.installOwnWidgets()
+	for _, name := range slices.Concat(live, deleted) {
+		f.applyWidget(crd, name, "")
+	}
+	generate := func(args ...string) result {
+		return runCLI(t, append(args, "init", crd.Name(), "--kubeconfig", f.kubeconfig)...).expect(t, exitOK, deleted[0])
+	}
+	generate("--namespace="+f.namespace).expectAbsent(t, "--trusted")
+	generate("--selector=!a").expectAbsent(t, "--trusted")
+	f.run("why", deleted[0], "-n", f.namespace).expect(t, exitOK, "unstale init").expectAbsent(t, "--trusted")
+
+	config := generate().stdout
+	command := regexp.MustCompile(`(?m)^#   unstale (.* --trusted)$`).FindStringSubmatch(config)
+	if command == nil {
+		t.Fatalf("no command for all names:\n%s", config)
+	}
+	args := strings.Fields(command[1])
+	args[slices.Index(args, "FILE")] = writeFile(t, config+"gracePeriod: 1s\n")
+	startInTerminal(t, newCommand(t, append(args, "--kubeconfig", f.kubeconfig)...)).waitFor(prompt).send("y\n").wait().expect(t, exitOK)
+	framework.Equal(t, f.widgetNames(crd), strings.Join(live, " "))
+}
 
 // TestFollowingTheHints starts from the bare scan, and pastes only the printed commands into a shell. No file shortens the
 // default grace period, so the sweeps wait for it side by side.

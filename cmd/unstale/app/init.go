@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -93,8 +94,14 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 	}
 
 	var skipped, entries, objects printer.Buffer
+	possiblyStale, inUse := sets.New[string](), 0 // in the generated targets
 	for _, location := range locations {
-		switch reason := location.Unsupported(resource); {
+		reason := location.Unsupported(resource)
+		if reason == "" {
+			possiblyStale.Insert(location.PossiblyStale...)
+			inUse += len(location.Unrelated)
+		}
+		switch {
 		case reason != "":
 			writeLocationComment(&skipped, &location)
 			skipped.Printf("# No target can cover it: %s.\n", reason)
@@ -143,7 +150,16 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 # To clean up once, leave this file as it is. This shows a plan, and asks:
 #   unstale sweep --config FILE --node NAME
 #
-# Only for unattended use: set the mode to Enforce, or copy the fields after mode
+`)
+		// --trusted also removes the names that were not searched, and those that are probably in use.
+		if listsAllNames && inUse == 0 && len(possiblyStale) > 1 {
+			header.Printf(`# Only if every name below was a node of this cluster, and none of their entries
+# is needed, remove them all at once. This also shows a plan, and asks:
+#   unstale sweep --config FILE --trusted
+#
+`)
+		}
+		header.Printf(`# Only for unattended use: set the mode to Enforce, or copy the fields after mode
 # into the Helm chart's config value. Add "trusted: true" to a target only if all
 # its names are this cluster's nodes, and no entry is needed once its node is gone.
 #

@@ -185,7 +185,7 @@ func TestDiscoveryOfObjectNames(t *testing.T) {
 	}
 	f.expectDiscovered(4)
 
-	f.enforceInit(crd).expect(t, exitOK, "before you trust a target:\n#   default\n")
+	f.enforceInit(crd).expect(t, exitOK, "before you trust a target:\n#   default\n").expectAbsent(t, "--trusted")
 	f.sweep().expect(t, exitOK)
 	framework.Equal(t, f.widgetNames(crd), strings.Join(all, " "))
 	f.server.Delete(t, crd.GVR(), f.namespace, "default")

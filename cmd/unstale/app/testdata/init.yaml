@@ -7,6 +7,10 @@
 # To clean up once, leave this file as it is. This shows a plan, and asks:
 #   unstale sweep --config FILE --node NAME
 #
+# Only if every name below was a node of this cluster, and none of their entries
+# is needed, remove them all at once. This also shows a plan, and asks:
+#   unstale sweep --config FILE --trusted
+#
 # Only for unattended use: set the mode to Enforce, or copy the fields after mode
 # into the Helm chart's config value. Add "trusted: true" to a target only if all
 # its names are this cluster's nodes, and no entry is needed once its node is gone.
