@@ -89,9 +89,9 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 		applyNode(node, "True", 80*time.Hour, i+1)
 		applyPod(fmt.Sprint("db-", i+1), node, fmt.Sprintf("10.1.%d.5", i+1), owner)
 	}
-	clean := run("--exit-code").expect(t, exitOK, cleanScopeText)
+	clean := run("--exit-code").expect(t, exitOK, cleanScopeText, "The nodes themselves were not examined")
 	clean.expectAbsent(t, cleanText)
-	framework.Equal(t, strings.Count(clean.stdout+clean.stderr, "\n"), 2)
+	framework.Equal(t, strings.Count(clean.stdout+clean.stderr, "\n"), 3)
 	f.run("-n", f.namespace).expect(t, exitOK, cleanScopeText).expectAbsent(t, cleanText)
 	applyNode("joining", "False", time.Second, 4)
 	f.run("--exit-code").expect(t, exitOK, "Briefly not Ready, blocking nothing: joining\n", "unstale why joining").expectAbsent(t, cleanText)

@@ -24,6 +24,10 @@ const (
 	screenHeight = 24
 )
 
+// nodesNotExamined follows an all-clear, because a scan reads only the API.
+const nodesNotExamined = "The nodes themselves were not examined. Agents can check their kernel tables: " +
+	"https://github.com/unstale/unstale/blob/main/docs/concepts/kernel-tables.md"
+
 // Scan is the output of the scan.
 type Scan struct {
 	Header
@@ -55,8 +59,10 @@ func (s *Scan) WriteText(out *Buffer) {
 		writeCoverage(footer, s.Result, s.Wide)
 	case s.Namespace+s.LabelSelector != "": // a mistyped selector matches nothing
 		footer.Printf("Checked %s, but only in the scope above, which has no findings.\n", checked)
+		footer.fill("", nodesNotExamined, out.Width)
 	default:
 		footer.Printf("Checked %s. Nothing was found in them.\n", checked)
+		footer.fill("", nodesNotExamined, out.Width)
 	}
 	writeHints(footer, s.Hints)
 
