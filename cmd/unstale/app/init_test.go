@@ -89,18 +89,6 @@ func TestDiscoveryOfObjects(t *testing.T) {
 	}
 }
 
-func TestKeepAnnotationSilencesDiscovery(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	nodes := append([]string{"gone-1"}, f.nodes...)
-	finalizers := "finalizers: [" + repeatForNodes("example.com/on-NODE", ", ", nodes) + "]"
-	status := "status: {nodes: [" + strings.Join(nodes, ", ") + "]}"
-	f.applyWidgetWithMetadata(crd, "reviewed", finalizers+", annotations: {unstale.dev/keep: 'true'}", status)
-	f.expectDiscovered(0)
-	f.applyWidgetWithMetadata(crd, "other", finalizers, status)
-	f.expectDiscovered(2)
-}
-
 // TestInitWithLittleEvidence verifies that init succeeds and names the stale node, whether or not a target is possible.
 func TestInitWithLittleEvidence(t *testing.T) {
 	for name, tc := range map[string]struct {

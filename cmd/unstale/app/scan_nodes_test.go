@@ -15,7 +15,6 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -213,20 +212,6 @@ func TestScanMentions(t *testing.T) {
 	f.run("--exclude", "nonesuch").expect(t, exitUsage)
 }
 
-func TestScanShowsWhatFinalizersBlock(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	finalizers := "finalizers: [example.com/on-gone-%d, example.com/on-" + f.nodes[0] + "]"
-	f.applyWidgetWithMetadata(crd, "in-use", fmt.Sprintf(finalizers, 1), "")
-	f.applyWidgetWithMetadata(crd, "removed", fmt.Sprintf(finalizers, 2), "")
-	f.startDeletion(crd.GVR(), "removed")
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", `paths: [{path: metadata.finalizers, pattern: '^example\.com/on-(.+)$'}]`))
-	framework.Equal(t, f.run("-n", f.namespace).expect(t, exitOK).tableRows(), []string{
-		"gone-2 | deleted | 1 finalizer | deletion of Widget " + f.namespace + "/removed",
-		"gone-1 | deleted | 1 finalizer | -",
-	})
-}
-
 // TestGuessesAreNoDeletedNodes verifies that neither discovery nor an untrusted target yields a row, a hint or exit code 3.
 func TestGuessesAreNoDeletedNodes(t *testing.T) {
 	f := newFixture(t)
@@ -241,56 +226,6 @@ func TestGuessesAreNoDeletedNodes(t *testing.T) {
 	f.createReport()
 	f.setDeletedNodes(time.Hour, "gone-a", "tidy-1")
 	framework.Equal(t, f.run("-n", f.namespace, "--exit-code").expect(t, exitAttention).tableRows(), []string{"gone-a | deleted | 1 key"})
-}
-
-func TestScanHasOneRowForAliases(t *testing.T) {
-	f := newFixture(t)
-	f.createReport()
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
-		`{"status": {"deletedNodes": [{"name": "gone-b", "hostname": "rack-7", "deletionTime": "2020-01-01T00:00:00Z"}]}}`)
-	f.addKeys("gone-a.example.com", "rack-7", "gone-c.east", "gone-c.west")
-	framework.Equal(t, f.run("-n", f.namespace).expect(t, exitOK).tableRows(), []string{
-		"gone-a.example.com | deleted | 2 keys",
-		"gone-b | deleted | 2 keys",
-		"gone-c | deleted | 1 key", // it may be either of the next two
-		"gone-c.east | deleted | 1 key",
-		"gone-c.west | deleted | 1 key",
-	})
-	for _, name := range []string{"gone-a", "gone-a.example.com", "gone-b", "rack-7"} {
-		framework.Equal(t, f.scan("why", name).Stale, 2)
-	}
-}
-
-// TestJoiningNodeIsNotReported lets a node join while the scan reads the only object that names it.
-func TestJoiningNodeIsNotReported(t *testing.T) {
-	for _, source := range []string{"target", "pod", "discovery"} {
-		t.Run(source, func(t *testing.T) {
-			f := newFixture(t)
-			node, class := apiserver.Unique("node"), getPolicy
-			switch source {
-			case "target":
-				f.addKeys(node)
-			case "pod":
-				class = "LIST pods"
-				f.applyLabeled("v1", "Pod", "web", "",
-					"spec: {nodeName: "+node+", containers: [{name: c, image: none}]}, status: {startTime: '2020-01-01T00:00:00Z'}")
-			case "discovery":
-				crd := f.installOwnWidgets()
-				class = "LIST widgets." + crd.Group
-				f.applyWidget(crd, "main", fmt.Sprintf("status: {nodes: [%s, %s, %s]}", f.nodes[0], f.nodes[1], node))
-			}
-			f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK, node)
-
-			join := sync.OnceFunc(func() { f.server.CreateNodes(t, node) })
-			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-				if apiserver.Class(r) == class {
-					join()
-				}
-				return nil
-			})
-			f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK).expectAbsent(t, node)
-		})
-	}
 }
 
 // TestScanListsConcurrently holds the list of each resource until all of them have started.

@@ -295,54 +295,6 @@ func applyBlockedObjects(t *testing.T, server *apiserver.Server, nodes ...string
 	}
 }
 
-// TestScanCountsObjectWithUnresolvableOwner verifies that the scan counts the object of a deleted node as
-// blocked if the CRD of its owner is not installed.
-func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	f.configure("objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
-
-	f.applyWidgetWithMetadata(crd, "gone-1", "annotations: {unstale.dev/keep: 'true'}", "")
-
-	const owner = "ownerReferences: [{apiVersion: uninstalled.example.com/v1, kind: Pool, name: main, uid: abc}]"
-	f.applyWidgetWithMetadata(crd, "gone-2", owner, "")
-	f.applyWidgetWithMetadata(crd, f.nodes[0], owner, "")
-
-	f.expectScan(2, 0)
-	f.run("-n", f.namespace, "--exit-code", "-o", "wide").
-		expect(t, exitAttention, "Keep OwnerExists").
-		expectAbsent(t, cleanText, cleanScopeText, "unstale sweep")
-}
-
-// TestScanDoesNotCountBlockedObjectWithUnknownName verifies that an untrusted target does not count an object with a
-// finalizer as stale if its name was never seen as a Node.
-func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	target := f.widgetTarget(crd, "widgets", "nodeName: {name: {}}")
-	f.configure("objects:\n" + strings.Replace(target, "trusted: true", "trusted: false", 1))
-	f.applyWidgetWithMetadata(crd, "default-settings", "finalizers: [example.com/in-use]", "")
-	f.run("-n", f.namespace).
-		expect(t, exitOK, "Possibly stale").
-		expectAbsent(t, " deleted", cleanText, cleanScopeText)
-}
-
-// TestScanIsNotCleanWithPrefixOfExistingNode verifies that a name that may be a deleted node, or the truncated name of an
-// existing one, is reported with and without a target.
-func TestScanIsNotCleanWithPrefixOfExistingNode(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	prefix := f.namespace + strings.Repeat("x", 40) + "-1"
-	f.server.CreateNodes(t, prefix+"0")
-	f.applyWidget(crd, "shared", fmt.Sprintf("status: {nodes: [%s, %s, %s, %[3]s0]}", f.nodes[0], f.nodes[1], prefix))
-	f.server.Delete(t, apiserver.TopologyAwarePolicies, f.namespace, "default")
-
-	for _, config := range []string{"", "entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")} {
-		f.configure(config)
-		f.run("-n", f.namespace).expect(t, exitOK, "Possibly stale").expectAbsent(t, cleanText, cleanScopeText)
-	}
-}
-
 // TestScanIsNotCleanIfTargetFails verifies that the scan says that it is incomplete, whichever request of a target fails.
 func TestScanIsNotCleanIfTargetFails(t *testing.T) {
 	f := newFixture(t)
@@ -369,20 +321,11 @@ func (f *fixture) createPool(live, deleted int) (liveNames, deletedNames []strin
 // poolCount is the number of calls to createPool so far.
 var poolCount atomic.Int32
 
-// TestScanReportsWhatTargetsMiss verifies that the scan reports stale entries that a target misses, even though the
-// target is configured for the same resource.
-func TestScanReportsWhatTargetsMiss(t *testing.T) {
+// TestScanSaysWhatItMisses covers a target that cannot be read, and a selector that excludes its objects.
+func TestScanSaysWhatItMisses(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "other", fmt.Sprintf("status: {nodes: {%s: 1, %s: 1, gone-1: 1}}", f.nodes[0], f.nodes[1]))
-
-	// The target names a different Widget.
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [shared]"))
-	f.expectScan(0, 1)
-
-	// The target's pattern excludes gone-1.
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes, pattern: '^(.*[^1])$'}]"))
-	f.expectScan(0, 1)
 
 	// The target's version is not served. Every command must say so.
 	target := f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]")
@@ -422,68 +365,6 @@ func TestScanReportsEntriesOfMisconfiguredTarget(t *testing.T) {
 	f.configure("entries:\n" + f.widgetTarget(shared, "list", "paths: [{path: status.nodes, nodeField: name}]") +
 		"objects:\n" + f.widgetTarget(perNode, "objects", "nodeName: {name: {}}"))
 	framework.Equal(t, len(f.expectScan(2, 0).Warnings), 0)
-}
-
-// TestScanCountsPartlyCoveredEntriesOnce verifies the total if a target selects only one of two Widgets that have an
-// entry of the same deleted node.
-func TestScanCountsPartlyCoveredEntriesOnce(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	for _, name := range []string{"selected", "other"} {
-		f.applyWidget(crd, name, fmt.Sprintf("status: {nodes: {%s: 1, %s: 1, gone-1: 1}}", f.nodes[0], f.nodes[1]))
-	}
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [selected]"))
-	f.expectScan(1, 1)
-}
-
-// TestScanCountsEachEntryOfName verifies that a list that names a deleted node twice has two stale entries, with and
-// without a target. The list's field name has a digit, which must not make discovery mistake it for data.
-func TestScanCountsEachEntryOfName(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	f.applyWidget(crd, "shared", fmt.Sprintf("status: {ipv4Nodes: [%s, %s, gone-1, gone-1]}", f.nodes[0], f.nodes[1]))
-
-	f.configure("")
-	f.expectScan(0, 2)
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.ipv4Nodes}]"))
-	f.expectScan(2, 0)
-}
-
-// TestScanCountsEntriesBelowDataKeyOnce verifies that discovery, which calls the list status.pools.*, recognizes the
-// entries of a target for status.pools[gpu-a].
-func TestScanCountsEntriesBelowDataKeyOnce(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	f.applyWidget(crd, "shared", fmt.Sprintf("status: {pools: {gpu-a: [%s, %s, gone-1]}}", f.nodes[0], f.nodes[1]))
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: 'status.pools[gpu-a]'}]"))
-	f.expectScan(1, 0)
-}
-
-// TestScanReportsShortenedFinalizersAsNotChecked verifies that the scan mentions a finalizer that it cannot attribute to
-// a node, because its writer has cut the node name to fit the limit of 63 characters.
-func TestScanReportsShortenedFinalizersAsNotChecked(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installWidgets()
-	f.configure("")
-	const notChecked = "Not checked (finalizers that may hold a truncated or hashed node name): widgets."
-
-	f.applyWidgetWithMetadata(crd, "short", "finalizers: ["+f.nodes[0]+"-deleted]", "")
-	f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK).expectAbsent(t, notChecked)
-
-	const longName = "worker-1.general-purpose.europe-west4-a.c.example-project.internal"
-	f.applyWidgetWithMetadata(crd, "long", "finalizers: ["+longName[:55]+"-deleted]", "")
-	f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK, notChecked)
-}
-
-func TestScanDecidesFromLists(t *testing.T) {
-	f := newFixture(t)
-	crd := f.installOwnWidgets()
-	for i := range 5 {
-		f.applyWidget(crd, fmt.Sprint("w", i), "status: {nodes: {gone-1: 1}}")
-	}
-	f.configure("entries:\n" + f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"))
-	f.expectScan(5, 0)
-	framework.Equal(t, len(f.proxy.Matching("GET widgets."+crd.Group)), 0)
 }
 
 // TestScanWithUnavailableGroups uses its own server, because the groups would affect other tests.

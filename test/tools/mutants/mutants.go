@@ -6,6 +6,7 @@ const (
 	liveness   = "./status/liveness"
 	document   = "./status/document"
 	steps      = "./status/advice"
+	scan       = "./status/scan"
 	undo       = "./status/undo"
 	cli        = "./cmd/unstale/app"
 	election   = "./agent/election"
@@ -528,8 +529,18 @@ var mutants = []mutant{
 		"status/api/v1alpha1/helpers.go", ".Abs() < maxHeartbeatAge", " < maxHeartbeatAge"},
 	{"a scan with a failed target is not clean", cli, "TestScanIsNotCleanIfTargetFails",
 		"cmd/unstale/printer/scan.go", "+len(s.NotChecked) > 0", " > 0"},
-	{"a scan lists the Nodes again after the targets", cli, "TestJoiningNodeIsNotReported",
+	{"a scan lists the Nodes again after the targets", scan, "TestJoiningNodeIsNotReported",
 		"status/scan/targets.go", "o.Exists() && item.Class != v1alpha1.Live", "o.Exists() && false"},
+	{"discovery skips the records of other clusters", scan, "TestLocations",
+		"status/scan/scanner.go", "if !s.includeForeign || location.Machines {", "if location.Machines {"},
+	{"why suggests no target that covers another cluster", scan, "TestDeletedNameInOtherClusters",
+		"status/scan/scanner.go", "foreign.Has), true", "foreign.Has), false"},
+	{"a list without a Node needs another list with one", scan, "TestListsWithoutExistingNode",
+		"status/scan/scanner.go", "len(withNode) > 0 && ", ""},
+	{"init offers --trusted only after a whole search", cli, "TestInitOffersOneSweepForAllNames",
+		"cmd/unstale/app/init.go", "listsAllNames && inUse == 0", "inUse == 0"},
+	{"init offers --trusted only if no name is in use", cli, "TestDiscoveryOfObjectNames",
+		"cmd/unstale/app/init.go", "listsAllNames && inUse == 0", "listsAllNames"},
 	{"undo creates objects only on request", cli, "TestUndoRestoresJob",
 		"status/undo/plan.go", "!opts.CreateObjects", "false"},
 
