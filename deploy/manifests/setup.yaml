@@ -178,8 +178,7 @@ spec:
                 x-kubernetes-list-type: atomic
               holds:
                 description: Holds lists the nodes whose state a CronJob keeps because
-                  of maxStale, oldest first. It is the only field that a CronJob writes,
-                  and agents do not use it.
+                  of maxStale, oldest first. Agents do not use it.
                 items:
                   description: Hold records when a Job first held the state of a node.
                     Unlike a DeletedNode, it is no evidence that the name was a Node.
@@ -216,6 +215,12 @@ spec:
                 description: Mode is Enforce if any target or kernel table is in Enforce
                   mode, and Report otherwise.
                 type: string
+              nodeCount:
+                description: NodeCount is the number of Nodes when a Job last recorded
+                  the holds. The next Job uses it to tell a mass deletion from steady
+                  autoscaling.
+                format: int64
+                type: integer
               nodes:
                 additionalProperties:
                   description: AgentStatus describes the configuration of one agent.

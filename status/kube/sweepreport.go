@@ -215,11 +215,11 @@ func (c *Client) UpdateReportStatus(
 
 // SetHolds replaces the holds in a SweepReport. Unless there are none, it creates the report if necessary, as one that
 // FindReports does not list.
-func (c *Client) SetHolds(ctx context.Context, name string, holds []v1alpha1.Hold) error {
-	setHolds := func(report *v1alpha1.SweepReport) { report.Status.Holds = holds }
+func (c *Client) SetHolds(ctx context.Context, name string, job v1alpha1.JobStatus) error {
+	setHolds := func(report *v1alpha1.SweepReport) { report.Status.JobStatus = job }
 	if _, err := c.UpdateReportStatus(ctx, name, setHolds); !apierrors.IsNotFound(err) {
 		return err
-	} else if len(holds) == 0 {
+	} else if len(job.Holds) == 0 {
 		return nil
 	}
 	// Unlike a POST, server-side apply can be authorized for one name.

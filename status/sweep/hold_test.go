@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -420,7 +421,7 @@ func TestHoldsBetweenRuns(t *testing.T) {
 			inVirtualTime(t, liveNodes(1), append(gone, "live-0"), func(f *virtualCluster) {
 				f.target.MaxStale = 50
 				start := time.Now()
-				var holds []v1alpha1.Hold
+				var holds v1alpha1.JobStatus
 				for _, run := range runs {
 					f.clock.Step(time.Until(start.Add(run.at)))
 					f.fault = apiserver.OnEach(nil)
@@ -440,6 +441,57 @@ func TestHoldsBetweenRuns(t *testing.T) {
 					}
 					isLive := func(node string) bool { return strings.HasPrefix(node, "live") }
 					expectSliceEqual(f, "remaining at "+run.at.String(), slices.DeleteFunc(slices.Sorted(maps.Keys(f.items)), isLive), run.want)
+				}
+			})
+		})
+	}
+}
+
+// TestRoutineHolds runs unattended plans on a cluster in which 30 short-lived Nodes leave their items before each run.
+func TestRoutineHolds(t *testing.T) {
+	type run struct {
+		after       time.Duration
+		nodes       int
+		killed      bool // before it removes anything
+		uncounted   bool // the number of Nodes is missing from the previous run's record
+		wantRoutine bool
+	}
+	first := run{nodes: 20}
+	steady := func(nodes int) run { return run{after: time.Hour, nodes: nodes, wantRoutine: true} }
+	for name, runs := range map[string][]run{
+		"steady":            {first, steady(20), steady(20)},
+		"gradual decline":   {first, steady(10), steady(5), steady(1)},
+		"drop":              {first, {after: time.Hour, nodes: 9}, steady(9)},
+		"drop after a rise": {{nodes: 5}, steady(20), {after: time.Hour, nodes: 9}},
+		"interrupted drop":  {first, {after: time.Hour, nodes: 9, killed: true}, {after: time.Minute, nodes: 9}},
+		"no release":        {first, {after: time.Minute, nodes: 20}},
+		"no count":          {first, {after: time.Hour, nodes: 20, uncounted: true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, nil, nil, func(f *virtualCluster) {
+				f.target.MaxStale = 50
+				var holds v1alpha1.JobStatus
+				for i, run := range runs {
+					f.clock.Step(run.after)
+					f.nodes.Clear().Insert(liveNodes(run.nodes)...)
+					for _, node := range numbered("job-"+strconv.Itoa(i)+"-%d", 30) {
+						f.items[node] = initialValue
+					}
+					if run.uncounted {
+						holds.NodeCount = 0
+					}
+					f.start()
+					plan := NewPlan(f.client, f.tracker)
+					plan.SkipOverLimit(holds)
+					must(0, plan.Add(f.Context(), f.target))
+					expectEqual(f, "run "+strconv.Itoa(i)+" is routine", plan.HoldsAreRoutine(), run.wantRoutine)
+					if !run.killed {
+						must(plan.Execute(f.Context(), ExecuteOptions{}))
+					}
+					holds, _ = plan.Holds(!run.killed)
+					if run.wantRoutine {
+						f.expectRemaining(numbered("job-"+strconv.Itoa(i)+"-%d", 30)...)
+					}
 				}
 			})
 		})

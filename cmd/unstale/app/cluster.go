@@ -35,8 +35,8 @@ type cluster struct {
 	agents   *liveness.AgentSource // nil if the configuration disables the SweepReport
 	warnings []string              // printed with the result
 
-	skipOverLimit bool            // see sweep.Plan.SkipOverLimit
-	earlierHolds  []v1alpha1.Hold // from --hold-report
+	skipOverLimit bool               // see sweep.Plan.SkipOverLimit
+	earlierHolds  v1alpha1.JobStatus // from --hold-report
 }
 
 // connect selects the targets that the arguments name, or all targets.

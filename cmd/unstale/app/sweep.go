@@ -144,7 +144,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	c.skipOverLimit = o.yes
 	if o.holdReport != "" {
 		if report, err := c.client.GetReport(cmd.Context(), o.holdReport); err == nil {
-			c.earlierHolds = report.Status.Holds
+			c.earlierHolds = report.Status.JobStatus
 		} else if !apierrors.IsNotFound(err) { // the first hold creates the report
 			return err
 		}
@@ -165,7 +165,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	if len(skipped) == 0 {
 		err = cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
 	}
-	return errors.Join(err, cmp.Or(recordErr, o.checkOverLimit(plan)))
+	return errors.Join(err, cmp.Or(recordErr, o.checkOverLimit(c, plan)))
 }
 
 // recordHolds updates the SweepReport of --hold-report, if there is one. See sweep.Plan.Holds.
@@ -180,8 +180,8 @@ func (o *sweepOptions) recordHolds(c *cluster, plan *sweep.Plan, swept bool) err
 	return nil
 }
 
-// checkOverLimit fails if maxStale keeps anything from an unattended sweep.
-func (o *sweepOptions) checkOverLimit(plan *sweep.Plan) error {
+// checkOverLimit fails if maxStale keeps anything from an unattended sweep, unless the holds are routine.
+func (o *sweepOptions) checkOverLimit(c *cluster, plan *sweep.Plan) error {
 	if !o.yes || len(plan.OverLimit) == 0 {
 		return nil
 	}
@@ -190,8 +190,12 @@ func (o *sweepOptions) checkOverLimit(plan *sweep.Plan) error {
 		return fmt.Errorf("skipped %s because of maxStale; if the nodes were deleted on purpose, pass --max-stale=100%%", resources)
 	}
 	_, end := plan.Holds(false)
-	return fmt.Errorf("maxStale holds the removals from %s until %s, when a later run makes them; if the Nodes were deleted by "+
-		"mistake, restore them before then, or suspend the CronJob and delete any running Job", resources, end.UTC().Format(time.RFC3339))
+	held := fmt.Sprintf("maxStale holds the removals from %s until %s, when a later run makes them", resources, end.UTC().Format(time.RFC3339))
+	if plan.HoldsAreRoutine() {
+		c.progress.Printf("%s. This is no failure, because the number of Nodes has not dropped sharply since the last run.", held)
+		return nil
+	}
+	return fmt.Errorf("%s; if the Nodes were deleted by mistake, restore them before then, or suspend the CronJob and delete any running Job", held)
 }
 
 // confirmAndExecute returns nil and changes nothing if the user declines. An empty plan needs no approval.

@@ -235,6 +235,7 @@ func TestCronJob(t *testing.T) {
 }
 
 // TestCronJobAboveMaxStale verifies that a Job fails once for a large leak, and that a Job an hour later removes it.
+// That Job holds the next leak without failing, because the number of Nodes is the same.
 func TestCronJobAboveMaxStale(t *testing.T) {
 	server := apiserver.Start(t)
 	live := []string{"node-1"}
@@ -268,8 +269,12 @@ func TestCronJobAboveMaxStale(t *testing.T) {
 	}
 	patch, _ := json.Marshal(map[string]any{"status": map[string]any{"holds": holds}})
 	c.PatchStatus(t, v1alpha1.SweepReports, "", "unstale-cronjob", string(patch))
-	job.run(t)
+	c.Apply(t, "here", `{apiVersion: chart.test/v1, kind: Widget, metadata: {name: small}, status: {nodes: {node-1: {}, job-1: {}, job-2: {}, job-3: {}, job-4: {}, job-5: {}}}}`)
+	runCLI(t, apiserver.WriteKubeconfig(t, job.api), nil, job.args...)
 	c.assertNodesWithState(t, live)
+	if entries, _, _ := unstructured.NestedMap(c.list(t, "widgets")[1].Object, "status", "nodes"); len(entries) != 6 {
+		t.Errorf("got the entries %v, want the new ones to be held", entries)
+	}
 }
 
 // enforceRestrictedPodSecurity applies the restricted Pod Security Standard to the chart's namespace. The standard
