@@ -66,7 +66,8 @@ resources:
 updateStrategy:
   rollingUpdate: {maxUnavailable: 10%}
 
-# If unset, agents are system-node-critical, and the CronJob has no priority class.
+# If unset, agents are system-node-critical, and the CronJob has no priority class. For a system class, the chart adds a
+# ResourceQuota without limits, which GKE requires.
 # priorityClassName: ""
 # Jobs, including the hook that validates config, use only the tolerations that have a key, so that they are not scheduled on failed nodes.
 tolerations: [{operator: Exists}]

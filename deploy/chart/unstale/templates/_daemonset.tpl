@@ -68,7 +68,7 @@ spec:
       # Gossip must work without the pod network, and kernel tables belong to the host's network namespace.
       hostNetwork: true
       dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" $windows }}
-      {{- with ternary $values.priorityClassName "system-node-critical" (hasKey $values "priorityClassName") }}
+      {{- with include "unstale.priorityClassName" $root }}
       priorityClassName: {{ . }}
       {{- end }}
       # The agent exits within 56 seconds, even if it cannot clear its entries.

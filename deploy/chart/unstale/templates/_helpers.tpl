@@ -16,8 +16,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- merge $labels (.Values.commonLabels | default dict) | toYaml -}}
 {{- end -}}
 
+{{/* unstale.podLabels omits the chart's versions, which would replace the pods even if their image stays the same. */}}
 {{- define "unstale.podLabels" -}}
-{{- mergeOverwrite (include "unstale.labels" . | fromYaml) (.Values.podLabels | default dict) | toYaml -}}
+{{- $labels := omit (include "unstale.labels" . | fromYaml) "helm.sh/chart" "app.kubernetes.io/version" -}}
+{{- mergeOverwrite $labels (.Values.podLabels | default dict) | toYaml -}}
 {{- end -}}
 
 {{- define "unstale.image" -}}
@@ -40,7 +42,17 @@ failed node, which looks the least loaded.
 {{- $tolerations | toJson -}}
 {{- end -}}
 
-{{/* unstale.hookPod returns the pod spec of a hook's Job. It ends with the container, so that the caller can add its fields. */}}
+{{/* unstale.priorityClassName returns the priority class of the agents or of the CronJob's pods, which may be empty. */}}
+{{- define "unstale.priorityClassName" -}}
+{{- if hasKey .Values "priorityClassName" }}{{ .Values.priorityClassName | default "" }}
+{{- else if eq .Values.kind "DaemonSet" }}system-node-critical
+{{- end -}}
+{{- end -}}
+
+{{/*
+unstale.hookPod returns the pod spec of a hook's Job. It ends with the container, so that the caller can add its fields.
+Jobs run as the image's user, because OpenShift rejects a user ID that it has not assigned.
+*/}}
 {{- define "unstale.hookPod" -}}
 restartPolicy: Never
 nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") .Values.nodeSelector | toJson }}
@@ -54,7 +66,7 @@ tolerations:
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets: {{- toYaml . | nindent 0 }}
 {{- end }}
-securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
+securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
 containers:
 - name: unstale
   image: {{ include "unstale.image" . }}

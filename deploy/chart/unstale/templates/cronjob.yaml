@@ -40,7 +40,7 @@ spec:
         spec:
           serviceAccountName: {{ $name }}
           restartPolicy: Never
-          {{- with .Values.priorityClassName }}
+          {{- with include "unstale.priorityClassName" . }}
           priorityClassName: {{ . }}
           {{- end }}
           os: {name: linux}
@@ -52,7 +52,8 @@ spec:
           {{- with .Values.imagePullSecrets }}
           imagePullSecrets: {{- toYaml . | nindent 10 }}
           {{- end }}
-          {{- $securityContext := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "seccompProfile" (dict "type" "RuntimeDefault") }}
+          {{- /* As in unstale.hookPod, the user is the image's. */}}
+          {{- $securityContext := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") }}
           securityContext: {{- mergeOverwrite $securityContext (deepCopy .Values.podSecurityContext) | toYaml | nindent 12 }}
           containers:
           - name: unstale

@@ -9,6 +9,8 @@ metadata:
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   clusterIP: None
+  # Agents gossip over their Node's first address family, which need not be the first one of Services.
+  ipFamilyPolicy: PreferDualStack
   # Agents must discover each other before they can become ready.
   publishNotReadyAddresses: true
   selector: {{- include "unstale.selectorLabels" . | nindent 4 }}

@@ -12,6 +12,8 @@ metadata:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
+    # Argo CD would wait for this Job before every sync, so a pod that cannot start would block an emergency stop.
+    argocd.argoproj.io/hook: Skip
 spec:
   backoffLimit: 0
   template:
