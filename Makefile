@@ -84,7 +84,7 @@ chart: ## Package the Helm chart (bin/unstale-VERSION.tgz)
 
 release: image chart ## Build all release artifacts in bin (PUBLISH=1 also signs and publishes them)
 	@rm -rf bin/manifests && mkdir -p bin/manifests
-	@for file in setup unstale; do $(RETARGET) -e 's/unstale:dev$$/unstale:$(IMAGE_TAG)/' -e 's/version: "dev"/version: "$(IMAGE_TAG)"/' deploy/manifests/$$file.yaml >bin/manifests/$$file.yaml; done
+	@for file in setup unstale; do $(RETARGET) -e 's/unstale:dev$$/unstale:$(IMAGE_TAG)/' -e 's/version: dev$$/version: $(IMAGE_TAG)/' deploy/manifests/$$file.yaml >bin/manifests/$$file.yaml; done
 	@echo $(REGISTRY) >bin/registry
 	@goreleaser=$$($(RELEASE_TOOL) -n goreleaser) || exit; \
 	REPOSITORY="$(REPOSITORY)" RELEASE="$(RELEASE)" LDFLAGS="$(LDFLAGS)" GORELEASER_CURRENT_TAG="$(TAG)" \
