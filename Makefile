@@ -4,7 +4,7 @@
 .DEFAULT_GOAL := help
 .PHONY: help build licenses image chart release demo test test-all test-race test-kernel test-chart test-alerts test-browser \
 	test-compat test-dockerfile test-windows test-release e2e lint generate screenshots bench bench-kernel mutants fuzz cover \
-	controlplane clean
+	test-vm controlplane clean
 
 # A commit tagged vX.Y.Z is a release. Any other commit yields a snapshot. Set TAG if the commit has several tags.
 TAG     := $(shell git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null)
@@ -116,6 +116,10 @@ test-race: controlplane ## Test the concurrent packages with the race detector
 test-kernel: controlplane ## Test real kernel tables and packets (requires root)
 	@test/tools/preflight.sh $(KERNEL_TOOLS)
 	@$(TEST_ENV) test/tools/tagged.sh kernel $(TEST_TAGS) $(TEST_FLAGS)
+
+test-vm: ## Test the kernel tables under QEMU, on Linux 5.10 for amd64 and 6.1 for arm64 (requires apt)
+	@test/tools/preflight.sh go qemu
+	@test/tools/vm/run.sh $(ARGS)
 
 test-chart: controlplane ## Test the Helm chart and the generated files
 	@test/tools/tool.sh helm >/dev/null

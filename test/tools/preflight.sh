@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the prerequisites of a build or test run before it starts:
 #
-#   preflight.sh [go] [cc] [make] [promtool] [chromium] [ipset] [iptables] [containerd] [ip] [root] [wine] [buildah] [bpftool]
+#   preflight.sh [go] [cc] [make] [promtool] [chromium] [ipset] [iptables] [containerd] [ip] [root] [wine] [buildah] [bpftool] [qemu]
 #
 # As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
@@ -89,6 +89,14 @@ need_buildah() {
 # The BPF benchmarks use it as a baseline.
 need_bpftool() {
 	command -v bpftool >/dev/null || missing="$missing bpftool"
+}
+
+# Other kernels run in virtual machines, which are assembled from Debian packages.
+need_qemu() {
+	for part in qemu-system-x86_64:qemu-system-x86 qemu-system-aarch64:qemu-system-arm cpio:cpio kmod:kmod; do
+		command -v "${part%:*}" >/dev/null || missing="$missing ${part#*:}"
+	done
+	[ -e /usr/share/keyrings/debian-archive-keyring.gpg ] || missing="$missing debian-archive-keyring"
 }
 
 need_make() {
