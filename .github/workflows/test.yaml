@@ -5,17 +5,50 @@ on:
   workflow_call:
 permissions: {contents: read}
 jobs:
-  test:
+  make:
+    name: ${{ matrix.target }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      # .ci/run has the same targets.
+      matrix:
+        include:
+        - {target: lint}
+        - {target: test}
+        - {target: test-chart}
+        - {target: test-compat}
+        - {target: test-release}
+        # These install packages, or use the kernel's tables and namespaces.
+        - {target: test-race, root: true}
+        - {target: test-kernel, root: true}
+        - {target: test-alerts, root: true}
+        - {target: test-browser, root: true}
+        - {target: test-windows, root: true}
+        - {target: test-dockerfile, root: true}
+        - {target: e2e, root: true}
+    env:
+      TARGET: ${{ matrix.target }}
     steps:
     - uses: actions/checkout@v4
       with: {fetch-depth: 0} # the version comes from the tags
+    # setup-go's own cache has one key for all jobs, so it would hold only what the fastest job has compiled.
     - uses: actions/setup-go@v5
-      with: {go-version: "1.26", check-latest: true}
-    - uses: actions/cache@v4 # the test control plane and tools
+      id: go
+      with: {go-version: "1.26", check-latest: true, cache: false}
+    - name: Put Go's caches, the test control plane and the tools in one directory
+      run: |
+        mkdir -p ~/cache
+        printf '%s\n' "GOCACHE=$HOME/cache/build" "GOMODCACHE=$HOME/cache/modules" "UNSTALE_CACHE=$HOME/cache/unstale" >>"$GITHUB_ENV"
+    - uses: actions/cache@v4
       with:
-        path: ~/.cache/unstale
-        key: tools-${{ hashFiles('test/tools/**') }}
-    # The kernel and end-to-end tests require root.
-    - run: sudo env "PATH=$PATH" "UNSTALE_CACHE=$HOME/.cache/unstale" HOME=/root bash .ci/run
+        path: ~/cache
+        key: ${{ matrix.target }}-go${{ steps.go.outputs.go-version }}-${{ hashFiles('**/go.sum', 'test/**/*.sh', 'test/tools/controlplane/*.go') }}
+    - if: ${{ !matrix.root }}
+      run: make "$TARGET"
+    # Wine rejects a cached prefix of another owner, and the cache action cannot read all of root's files.
+    - if: ${{ matrix.root }}
+      run: |
+        sudo chown -R root: ~/cache
+        sudo --preserve-env=GOCACHE,GOMODCACHE,UNSTALE_CACHE env "PATH=$PATH" HOME=/root make "$TARGET"
+        sudo chown -R "$USER": ~/cache
