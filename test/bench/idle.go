@@ -140,12 +140,17 @@ func (c *cluster) observeDaemons(ctx context.Context, daemons daemonGroup, userA
 func (r *runner) compareRequests(ctx context.Context, candidate string, window time.Duration) (err error) {
 	fleets, candidates := make([]*fleet, len(idleSizes)), make([]daemonGroup, len(idleSizes))
 	defer func() {
+		var closes errgroup.Group
 		for i, f := range fleets {
-			candidates[i].kill()
-			if f != nil {
-				f.close(&err)
-			}
+			closes.Go(func() (err error) {
+				candidates[i].kill()
+				if f != nil {
+					f.close(&err)
+				}
+				return err
+			})
 		}
+		err = errors.Join(err, closes.Wait())
 	}()
 	var starts errgroup.Group
 	for i, size := range idleSizes {
