@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/KimMachineGun/automemlimit v1.0.2 // sets GOMEMLIMIT from the cgroup limit
-	github.com/Microsoft/hnslib v0.1.3 // Windows HNS endpoints
+	github.com/Microsoft/hnslib v0.1.3 // Windows HNS endpoints and networks
 	github.com/cespare/xxhash/v2 v2.3.0 // rendezvous hashing
 	github.com/cilium/ebpf v0.22.0 // BPF maps
 	github.com/go-logr/logr v1.4.3 // discards client-go's logs

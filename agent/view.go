@@ -15,6 +15,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/server"
+	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -146,8 +147,11 @@ func (a *Agent) targets() []server.Target {
 		})
 	}
 	if cfg.Kernel != nil {
-		mode := cfg.KernelMode(runtime.GOOS)
 		for _, name := range cfg.Kernel.TargetNames(runtime.GOOS) {
+			mode := cfg.KernelMode(runtime.GOOS)
+			if name == hns.SetTargetName && cfg.Kernel.HNS.SetPolicyMode != status.Enforce {
+				mode = status.Report
+			}
 			gracePeriod := cfg.Kernel.GracePeriod
 			if name == hostlocal.TargetName {
 				gracePeriod.Duration = hostlocal.GracePeriod

@@ -49,6 +49,8 @@ type Entry struct {
 	Protected string
 	// Interface is the index of the pod's host interface as recorded in the entry, or 0 if unknown.
 	Interface uint32
+	// Endpoint is the ID of an attached HNS endpoint that had IP when the entry was read. It is set only for set members.
+	Endpoint string
 	// Connection is set for connection tracking entries.
 	Connection *Connection
 	// Policy is "<namespace>-<name>" of the NetworkPolicy that produced the entry, if any. Both parts may contain

@@ -38,6 +38,13 @@ func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
 	if goos == "windows" {
 		if c.HNS.Enabled {
 			addBuiltin(hns.ACLTargetName, &hns.ACLTable{Prefix: c.HNS.ACLPrefix, Client: hns.DefaultClient}, scrub.ScopeNode)
+			targets = append(targets, scrub.Target{
+				Name:    hns.SetTargetName,
+				Table:   &hns.SetTable{Client: hns.DefaultClient},
+				Writer:  scrub.AzureNPM,
+				Scope:   scrub.ScopeCluster,
+				Enforce: c.Enforced(topLevelMode) && c.HNS.SetPolicyMode == status.Enforce,
+			})
 		}
 		return targets
 	}

@@ -86,20 +86,23 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 }
 
 // TestKernelTargetsOnWindows verifies when HNS becomes a target on Windows, and in which mode.
-// Enforcement requires kernel.mode to be Enforce.
+// Enforcement requires kernel.mode to be Enforce, and for the sets also their own mode.
 func TestKernelTargetsOnWindows(t *testing.T) {
 	// The expected targets in Report mode.
 	acls := kernelTargetSummary{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "azure-acl-"}
+	sets := kernelTargetSummary{Name: "hns-sets", Scope: scrub.ScopeCluster}
 
 	for _, test := range []struct {
 		kernel string
 		want   []kernelTargetSummary
 	}{
-		{kernel: "{}", want: []kernelTargetSummary{acls}},
-		{kernel: "{mode: Enforce}", want: []kernelTargetSummary{acls.enforced()}},
+		{kernel: "{}", want: []kernelTargetSummary{acls, sets}},
+		{kernel: "{mode: Enforce}", want: []kernelTargetSummary{acls.enforced(), sets}},
+		{kernel: "{hns: {setPolicyMode: Enforce}}", want: []kernelTargetSummary{acls, sets}},
+		{kernel: "{mode: Enforce, hns: {setPolicyMode: Enforce}}", want: []kernelTargetSummary{acls.enforced(), sets.enforced()}},
 		{
 			kernel: "{hns: {aclPrefix: x-}}",
-			want:   []kernelTargetSummary{{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "x-"}},
+			want:   []kernelTargetSummary{{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "x-"}, sets},
 		},
 		{kernel: "{hns: {enabled: false}}", want: nil},
 	} {

@@ -37,7 +37,7 @@ func defaultKernel() *Kernel {
 		GracePeriod: metav1.Duration{Duration: 10 * time.Second},
 		StateDir:    "/var/lib/unstale",
 		Conntrack:   Conntrack{Enabled: true},
-		HNS:         HNS{Enabled: true, ACLPrefix: "azure-acl-"},
+		HNS:         HNS{Enabled: true, ACLPrefix: "azure-acl-", SetPolicyMode: status.Report},
 	}
 }
 

@@ -48,7 +48,7 @@ kernel:
 			Table:        bpfmap.Table{PinPath: "/x", Layout: bpfmap.Layout{IPFields: []bpfmap.IPField{{Size: 4}}}},
 		}},
 		Conntrack: Conntrack{Enabled: true},
-		HNS:       HNS{Enabled: true, ACLPrefix: "azure-acl-"},
+		HNS:       HNS{Enabled: true, ACLPrefix: "azure-acl-", SetPolicyMode: "Report"},
 	})
 }
 

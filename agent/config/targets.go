@@ -55,7 +55,7 @@ func (c *Config) TargetNames() []string {
 }
 
 var builtinTargetNames = sets.New(
-	conntrack.TargetName, backend.TargetName, hns.ACLTargetName, hostlocal.TargetName)
+	conntrack.TargetName, backend.TargetName, hns.ACLTargetName, hns.SetTargetName, hostlocal.TargetName)
 
 // validateTargets adds the rules of the file to status.Target.Validate: each target is in the right list, and has a
 // name that no other target or kernel table has.

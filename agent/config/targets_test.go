@@ -116,7 +116,7 @@ func TestModes(t *testing.T) {
 mode: %[1]s
 entries: [{name: a, resource: {version: v1, resource: things}, paths: [{path: status.nodes}], mode: %[2]s}]
 objects: [{name: b, resource: {version: v1, resource: things}, nodeName: {name: {}}, mode: %[2]s}]
-kernel: {mode: %[2]s}
+kernel: {mode: %[2]s, hns: {setPolicyMode: %[2]s}}
 nodeRecovery: {}
 `, test.topLevel, test.own))
 

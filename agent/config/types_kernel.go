@@ -74,9 +74,13 @@ type Conntrack struct {
 
 // HNS configures the cleanup of the Windows Host Networking Service.
 type HNS struct {
-	// Enabled defaults to true.
+	// Enabled covers both the ACLs of endpoints and the SetPolicies of the network. Defaults to true.
 	Enabled bool `json:"enabled"`
 	// ACLPrefix limits the cleanup to ACLs whose names have this prefix, which must not be empty. Defaults to
 	// "azure-acl-".
 	ACLPrefix string `json:"aclPrefix"`
+	// SetPolicyMode is Enforce or Report, the default. Released IPs are removed from the SetPolicies of Azure NPM only if
+	// this, kernel.mode and the top-level mode are all Enforce. A removal or restore can overwrite a simultaneous change
+	// by NPM, and neither has run on a real Windows node.
+	SetPolicyMode status.Mode `json:"setPolicyMode"`
 }

@@ -20,6 +20,7 @@ var windowsAbsolutePath = regexp.MustCompile(`^[A-Za-z]:[\\/]`)
 func validateKernel(kernel *Kernel, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateEnum(kernel.Mode, fldPath.Child("mode"), status.Enforce, status.Report),
+		validateEnum(kernel.HNS.SetPolicyMode, fldPath.Child("hns", "setPolicyMode"), status.Enforce, status.Report),
 		validateGracePeriod(&kernel.GracePeriod, fldPath.Child("gracePeriod")),
 	)
 	if kernel.HNS.Enabled && kernel.HNS.ACLPrefix == "" {

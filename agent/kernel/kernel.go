@@ -25,6 +25,7 @@ import (
 	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/cri"
+	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/podip"
@@ -124,7 +125,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		sandboxes = client
 	}
 	targets := c.Config.Targets(c.Mode, runtime.GOOS)
-	scrubber, err := scrub.New(scrub.Options{
+	options := scrub.Options{
 		Targets:     targets,
 		GracePeriod: c.Config.GracePeriod.Duration,
 		Runtime:     sandboxes,
@@ -140,7 +141,11 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		OnRestore:   c.recordRestore,
 		Log:         c.Log,
 		Now:         time.Now,
-	})
+	}
+	if runtime.GOOS == "windows" {
+		options.Sets, options.LookupReadsAll = &hns.SetTable{Client: hns.TombstoneClient}, true
+	}
+	scrubber, err := scrub.New(options)
 	if err != nil {
 		return fmt.Errorf("create scrubber: %w", err)
 	}
@@ -193,7 +198,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	})
 	wg.Go(func() { scrubber.Run(ctx) })
 	clusterScope := slices.ContainsFunc(targets, func(t scrub.Target) bool { return t.Scope == scrub.ScopeCluster })
-	if runtime.GOOS == "linux" && (clusterScope || len(c.Config.BPFMaps) > 0) {
+	if clusterScope || len(c.Config.BPFMaps) > 0 {
 		wg.Go(func() { c.pods.slices.run(ctx) })
 	}
 	wg.Wait()

@@ -21,6 +21,16 @@ type Service interface {
 	Replace(id string, policies []Policy) error
 	// Add appends policies to an endpoint.
 	Add(id string, policies []Policy) error
+	// Network returns the network with the given name, or a zero Network if there is none.
+	Network(name string) (Network, error)
+	// UpdateNetwork overwrites the network's policy that has the same Id, and leaves its other policies unchanged.
+	UpdateNetwork(id string, policy Policy) error
+}
+
+// Network is an HNS network.
+type Network struct {
+	ID       string
+	Policies []Policy
 }
 
 // Endpoint is the network interface of a container.
@@ -30,11 +40,14 @@ type Endpoint struct {
 	Policies []Policy
 }
 
-// Policy is an HNS endpoint policy. Settings holds raw JSON.
+// Policy is a policy of an endpoint or a network. Settings holds raw JSON.
 type Policy struct{ Type, Settings string }
 
-// PolicyTypeACL is the Policy.Type of ACLs.
-const PolicyTypeACL = "ACL"
+// Values of Policy.Type.
+const (
+	PolicyTypeACL = "ACL"
+	PolicyTypeSet = "SetPolicy"
+)
 
 const (
 	// CallTimeout bounds the wait for an HNS call. It is shorter than the shutdown timeout, because shutdown does not

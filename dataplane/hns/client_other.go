@@ -2,5 +2,5 @@
 
 package hns
 
-// DefaultClient is nil because HNS is only available on Windows.
-var DefaultClient *Client
+// DefaultClient and TombstoneClient are nil because HNS is only available on Windows.
+var DefaultClient, TombstoneClient *Client

@@ -14,6 +14,10 @@ import (
 // DefaultClient is the client for the local HNS.
 var DefaultClient = NewClient(hostHNS{})
 
+// TombstoneClient is a second client for the local HNS, which removes and restores set members. A restore therefore does not
+// fail while a sweep reads through DefaultClient.
+var TombstoneClient = NewClient(hostHNS{})
+
 // hostHNS implements Service using computenetwork.dll.
 type hostHNS struct{}
 
@@ -43,12 +47,19 @@ func (hostHNS) Endpoints(id string) (all []Endpoint, err error) {
 	return all, nil
 }
 
+// checkInstalled must precede a query, because hcn would panic if the API is missing.
+func checkInstalled() error {
+	if err := windows.NewLazySystemDLL("computenetwork.dll").NewProc("HcnEnumerateEndpoints").Find(); err != nil {
+		return dataplane.Errorf(v1alpha1.NotInstalled,
+			"the Host Networking Service is not installed (%v); enable the Windows Containers feature", err)
+	}
+	return nil
+}
+
 // listEndpoints returns the local endpoints whose properties match filter.
 func listEndpoints(filter map[string]any) ([]Endpoint, error) {
-	// hcn would panic if the API is missing.
-	if err := windows.NewLazySystemDLL("computenetwork.dll").NewProc("HcnEnumerateEndpoints").Find(); err != nil {
-		return nil, dataplane.Errorf(v1alpha1.NotInstalled,
-			"the Host Networking Service is not installed (%v); enable the Windows Containers feature", err)
+	if err := checkInstalled(); err != nil {
+		return nil, err
 	}
 	filterJSON, err := json.Marshal(filter)
 	if err != nil {
@@ -118,6 +129,41 @@ func modifyEndpoint(id string, requestType hcn.RequestType, policies []Policy) e
 		Settings:     settings,
 	}
 	return classifyError(hcn.ModifyEndpointSettings(id, &request))
+}
+
+// Network implements Service.
+func (hostHNS) Network(name string) (Network, error) {
+	if err := checkInstalled(); err != nil {
+		return Network{}, err
+	}
+	network, err := hcn.GetNetworkByName(name)
+	if hcn.IsNotFoundError(err) {
+		return Network{}, nil
+	}
+	if err != nil {
+		return Network{}, classifyError(err)
+	}
+	result := Network{ID: network.Id}
+	for _, p := range network.Policies {
+		result.Policies = append(result.Policies, Policy{Type: string(p.Type), Settings: string(p.Settings)})
+	}
+	return result, nil
+}
+
+// UpdateNetwork implements Service.
+func (hostHNS) UpdateNetwork(id string, policy Policy) error {
+	settings, err := json.Marshal(hcn.PolicyNetworkRequest{
+		Policies: []hcn.NetworkPolicy{{Type: hcn.NetworkPolicyType(policy.Type), Settings: json.RawMessage(policy.Settings)}},
+	})
+	if err != nil {
+		return err
+	}
+	network := hcn.HostComputeNetwork{Id: id}
+	return classifyError(network.ModifyNetworkSettings(&hcn.ModifyNetworkSettingRequest{
+		ResourceType: hcn.NetworkResourceTypePolicy,
+		RequestType:  hcn.RequestTypeUpdate,
+		Settings:     settings,
+	}))
 }
 
 func classifyError(err error) error {

@@ -12,8 +12,8 @@ import (
 )
 
 // findLocalClaim returns a possible owner of e on this node, or nil. In order of precedence, it checks host interfaces,
-// pod statuses, sandboxes, routes and pod annotations. It ignores the status and annotations of a pod that lost its sandbox
-// according to one of the given releases, because both may still list the old IP.
+// pod statuses, sandboxes, routes, HNS endpoints and pod annotations. It ignores the status and annotations of a pod that lost
+// its sandbox according to one of the given releases, because both may still list the old IP.
 func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
 	if name, ok := live.network.IPs[e.IP]; ok {
 		return &Claim{Reason: verdict.IPInUse, Owner: "host interface " + name, Host: true}
@@ -59,6 +59,9 @@ func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Rele
 	// Routed CNI plugins create a host route for each sandbox.
 	if link := live.network.Routes[e.IP]; link != "" {
 		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox routed through interface " + link}
+	}
+	if e.Endpoint != "" {
+		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox attached to HNS endpoint " + e.Endpoint}
 	}
 	return annotationClaim
 }

@@ -216,6 +216,7 @@ type fixture struct {
 	api       *fakeCluster
 	tables    map[string]*memTable // by target name
 	sets      *fakeSets
+	hnsSets   SetStore // replaces sets, if not nil
 	startTime time.Time
 
 	// Changes to these settings take effect at the next start.
@@ -321,7 +322,7 @@ func (f *fixture) start() {
 	if f.runtime != nil {
 		runtime = f.runtime
 	}
-	scrubber, err := New(Options{
+	options := Options{
 		Targets:     slices.Clone(f.targets),
 		GracePeriod: f.gracePeriod,
 		Runtime:     runtime,
@@ -336,7 +337,11 @@ func (f *fixture) start() {
 		OnRestore:   f.countFailedRestore,
 		Log:         zap.New(core),
 		Now:         time.Now,
-	})
+	}
+	if f.hnsSets != nil {
+		options.Sets, options.LookupReadsAll = f.hnsSets, true
+	}
+	scrubber, err := New(options)
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -29,6 +29,8 @@ const probeEndpointID = "00000000-0000-0000-0000-000000000000"
 type fakeHNS struct {
 	mu        sync.Mutex
 	endpoints []hns.Endpoint // attached to a sandbox
+	network   string         // the name of the only network
+	policies  []hns.Policy   // of the network
 	calls     []string       // such as "list", "list E" and "replace E", where E is an endpoint ID
 	// before runs at the start of each call, without mu. It may block, modify the endpoints or fail the call.
 	before func(call string) error

@@ -256,7 +256,11 @@ func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 			pruneAt = now.Add(pruneInterval)
 			bySet := map[string][]string{} // one set at a time, so that restores are not delayed
 			for _, t := range s.tombstones.list() {
-				bySet[t.Set] = append(bySet[t.Set], t.id())
+				if s.LookupReadsAll {
+					bySet[""] = append(bySet[""], t.id())
+				} else {
+					bySet[t.Set] = append(bySet[t.Set], t.id())
+				}
 			}
 			s.pruneTombstones(ctx, slices.Collect(maps.Values(bySet))...)
 		}

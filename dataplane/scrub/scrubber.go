@@ -18,7 +18,7 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// Options configures a Scrubber. All fields except Runtime, Recorder, OnRelease and OnRestore are required.
+// Options configures a Scrubber. All fields except Runtime, Recorder, LookupReadsAll, OnRelease and OnRestore are required.
 type Options struct {
 	Targets     []Target
 	GracePeriod time.Duration // between the release of an IP and the removal of its entries
@@ -31,6 +31,8 @@ type Options struct {
 	// Sets removes and restores the entries of all targets that need tombstones. It is used instead of Target.Table
 	// because a tombstone can outlive its target.
 	Sets SetStore
+	// LookupReadsAll says that Sets.Lookup takes as long for one set as for all, so that sets are not looked up one by one.
+	LookupReadsAll bool
 	// GetPod reads a pod from the API server. Unlike Cluster, it does not truncate the identity.
 	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
 	// OnRelease is called for each newly scheduled release. It runs under the Scrubber's lock and must not call the

@@ -24,8 +24,8 @@ type Writer string
 const (
 	// PerSandbox means that the kernel or the writer recreates the entries for every new sandbox.
 	PerSandbox Writer = "PerSandbox"
-	// AzureNPM is Azure Network Policy Manager v2 on Linux. It compares against its own cache and never recreates an entry, so
-	// the Scrubber must restore it for the next pod that needs it.
+	// AzureNPM is Azure Network Policy Manager v2. It compares against its own cache, and so never recreates an entry on Linux,
+	// and on Windows only when the set next changes. The Scrubber must restore it for the next pod that needs it.
 	AzureNPM Writer = "AzureNPM"
 )
 

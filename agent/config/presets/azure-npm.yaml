@@ -5,7 +5,8 @@
 # Upstream: Leaks in some cases. NPM cleans up and resets its sets at startup, but not while it is down or if it misses
 # a pod update.
 #
-# Written by NPM on each node.
+# Written by NPM on each node. On Windows, its sets are SetPolicies of the Host Networking Service, which the built-in
+# target hns-sets covers. That target only reports unless kernel.hns.setPolicyMode is also Enforce.
 #
 # Checked against Azure/azure-container-networking@cbd7560 (2026-08-20).
 apiVersion: unstale.dev/v1alpha1

@@ -87,7 +87,7 @@ kernel:
     writer: PerSandbox
     scope: Cluster
   conntrack: {enabled: true}
-  hns: {enabled: true, aclPrefix: "azure-acl-"}
+  hns: {enabled: true, aclPrefix: "azure-acl-", setPolicyMode: Enforce}
 nodeRecovery:
   taint: {after: 120s, confirm: Infrastructure, nodeSelector: {unstale.dev/removable: "true"}}
   prune: {after: 600s, label: unstale.dev/removable, minReadyEtcdMembers: 3, maxUnhealthy: 40%}

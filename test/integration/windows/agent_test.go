@@ -1,12 +1,14 @@
 //go:build wine
 
 // Package windows tests the Windows agent under Wine, against a real API server. The Host Networking Service (HNS) is
-// replaced by dll/computenetwork.c, which stores endpoints in files. Run the tests with "make test-windows".
+// replaced by dll/computenetwork.c, which stores endpoints and networks in files. Run the tests with "make test-windows".
 package windows
 
 import (
 	"bytes"
 	"fmt"
+	"io"
+	"net/http"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -33,6 +35,8 @@ type fixture struct {
 	node, namespace  string
 	hnsDir, stateDir string
 	kubeconfig       string
+	debugAddress     string
+	kernelOptions    string // further fields of the kernel section, in YAML flow style
 }
 
 // newFixture creates a Node, a namespace for its pods, and a fake HNS without endpoints.
@@ -149,14 +153,16 @@ func windowsPath(file string) string { return `Z:` + strings.ReplaceAll(file, "/
 func (f *fixture) startAgent() (stop func(), log *logBuffer) {
 	f.Helper()
 	config := filepath.Join(f.stateDir, "unstale.yaml")
+	ip := apiserver.LoopbackIP()
+	f.debugAddress = fmt.Sprint(ip, ":9810")
 	text := fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
 report: {name: ""}
 gossip: {bindAddress: %s, insecure: true}
-http: {debugAddress: "", metricsAddress: ""}
-kernel: {mode: Enforce, gracePeriod: 1s, stateDir: '%s'}
-`, apiserver.LoopbackIP(), windowsPath(f.stateDir))
+http: {debugAddress: "%s", metricsAddress: ""}
+kernel: {mode: Enforce, gracePeriod: 1s, stateDir: '%s', %s}
+`, ip, f.debugAddress, windowsPath(f.stateDir), f.kernelOptions)
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 		f.Fatal(err)
 	}
@@ -193,6 +199,22 @@ func (f *fixture) waitForJournal(log *logBuffer, ip string) {
 		holdsIP := func(p podip.PodRecord) bool { return !p.IPs[netip.MustParseAddr(ip)].IsZero() }
 		if err != nil || !slices.ContainsFunc(journal.Pods, holdsIP) {
 			return fmt.Errorf("got journal %v, error %v; agent log:\n%s", journal, err, log)
+		}
+		return nil
+	})
+}
+
+// waitForDebug waits until done accepts the response of a debug endpoint.
+func (f *fixture) waitForDebug(log *logBuffer, path string, done func(body []byte) bool) {
+	f.Helper()
+	apiserver.Eventually(f.T, "the debug endpoint "+path, func() error {
+		response, err := http.Get("http://" + f.debugAddress + "/debug/" + path)
+		if err != nil {
+			return err
+		}
+		defer response.Body.Close()
+		if body, _ := io.ReadAll(response.Body); !done(body) {
+			return fmt.Errorf("got %s; agent log:\n%s", body, log)
 		}
 		return nil
 	})

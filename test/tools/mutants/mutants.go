@@ -192,6 +192,28 @@ var mutants = []mutant{
 	{"tombstones: a revocation waits for a force-deleted pod", scrub, "TestRevocationWaitsForForceDeletedPod",
 		"dataplane/scrub/sweep.go", "append(slices.Clip(sw.releases[e.IP]), r)", "[]*podip.Release{r}"},
 
+	// HNS SetPolicies.
+	{"hns sets: they have a mode of their own", "./agent/config", "TestKernelTargetsOnWindows",
+		"agent/config/conversion_kernel.go", " && c.HNS.SetPolicyMode == status.Enforce", ""},
+	{"hns sets: their mode does not override the others", "./agent/config", "TestKernelTargetsOnWindows",
+		"agent/config/conversion_kernel.go", "c.Enforced(topLevelMode) && c.HNS", "c.HNS"},
+	{"hns sets: another writer's set is kept", scrub, "TestHNSSetsRead",
+		"dataplane/hns/sets.go", `strings.HasPrefix(fields.ID, "azure-npm-") && `, ""},
+	{"hns sets: a nested set is kept", scrub, "TestHNSSetsRead",
+		"dataplane/hns/sets.go", ` && fields.PolicyType == "IPSET"`, ""},
+	{"hns sets: a CIDR set is kept", scrub, "TestHNSSetsRead",
+		"dataplane/hns/sets.go", " && holdsPods", " && (holdsPods || true)"},
+	{"hns sets: an attached endpoint keeps its members", scrub, "TestHNSSetsAttachedEndpoint",
+		"dataplane/scrub/claim.go", `e.Endpoint != ""`, "false"},
+	{"hns sets: nothing is removed while the endpoints are unknown", scrub, "TestHNSSetsAttachedEndpoint",
+		"dataplane/hns/sets.go", "s.Endpoints(\"\") })\n\tif err != nil {", "s.Endpoints(\"\") })\n\tif false {"},
+	{"hns sets: other members are kept", scrub, "TestHNSSetsWrite",
+		"dataplane/hns/sets.go", "return slices.Contains(changed, m) })", "return strings.HasPrefix(m, changed[0]) })"},
+	{"hns sets: a write is verified", scrub, "TestHNSSetsWrite",
+		"dataplane/hns/sets.go", "slices.Contains(sets[id].members, m) != present", "false"},
+	{"hns sets: a slow removal is confirmed again", scrub, "TestHNSSetsSlowRemoval",
+		"dataplane/hns/sets.go", "time.Since(start) > removalWindow", "time.Since(start) < 0"},
+
 	// Released pod IPs.
 	{"a connection predates the release", scrub, "TestScrubIgnoresRetryingClient",
 		"dataplane/scrub/decide.go", "!connection.Started.Before(e.HeldUntil)", "false"},

@@ -5,7 +5,9 @@
  * GUID.endpoint         its properties without the policies and the closing brace: {"ID":"GUID",...
  * GUID.policies         its policies: [{...},...]
  * GUID.delete-on-query  if present, the endpoint is deleted when its properties are queried
- * requests              one line for each call to HcnModifyEndpoint
+ * GUID.network          a network's properties without the policies and the closing brace
+ * GUID.ID.policy        one of its policies, whose settings have that Id: {"Type":...}
+ * requests              one line for each call to HcnModifyEndpoint or HcnModifyNetwork
  * fail                  if present, listing endpoints fails with E_ACCESSDENIED
  */
 #include <windows.h>
@@ -16,12 +18,13 @@
 
 #define NOT_FOUND HRESULT_FROM_WIN32(ERROR_NOT_FOUND)
 #define ID_LENGTH 36
+#define PATH_SIZE 1024
 
-/* Returns the path of a state file. The result is valid until the next call. */
-static char *state_path(const char *name, const char *suffix)
+/* Returns the path of a state file. The result is valid until the end of the caller's block. */
+#define state_path(name, suffix) format_path((char[PATH_SIZE]){0}, name, suffix)
+static char *format_path(char *text, const char *name, const char *suffix)
 {
-	static char text[1024];
-	snprintf(text, sizeof text, "%s\\%s%s", getenv("UNSTALE_TEST_HNS"), name, suffix);
+	snprintf(text, PATH_SIZE, "%s\\%s%s", getenv("UNSTALE_TEST_HNS"), name, suffix);
 	return text;
 }
 
@@ -77,16 +80,29 @@ static int matches_query(const char *query, const char *id)
 	return match;
 }
 
-__declspec(dllexport) HRESULT WINAPI HcnEnumerateEndpoints(PCWSTR query, PWSTR *endpoints, PWSTR *error)
+/* Reports whether a network matches a query, whose filter is {\"Name\":\"NAME\"}. */
+static int matches_name(const char *query, const char *id)
 {
-	if (file_exists(state_path("fail", "")))
-		return E_ACCESSDENIED;
+	char name[64], field[80], *network = read_file(state_path(id, ".network"));
+	const char *filter = strstr(query, "Name\\\":\\\"");
+	int match = !filter;
+	if (filter && sscanf(filter + 9, "%63[^\\]", name) == 1) {
+		sprintf(field, "\"Name\":\"%s\"", name);
+		match = network && strstr(network, field);
+	}
+	free(network);
+	return match;
+}
+
+/* Lists the IDs that have a file with the given suffix and match the query. */
+static HRESULT enumerate(const char *suffix, int (*matches)(const char *, const char *), PCWSTR query, PWSTR *ids)
+{
 	char *q = to_utf8(query), *list = strdup("[");
 	WIN32_FIND_DATAA found;
-	HANDLE search = FindFirstFileA(state_path("*", ".endpoint"), &found);
+	HANDLE search = FindFirstFileA(state_path("*", suffix), &found);
 	for (int more = search != INVALID_HANDLE_VALUE; more; more = FindNextFileA(search, &found)) {
 		found.cFileName[ID_LENGTH] = 0;
-		if (!matches_query(q, found.cFileName))
+		if (!matches(q, found.cFileName))
 			continue;
 		list = realloc(list, strlen(list) + ID_LENGTH + 8);
 		sprintf(list + strlen(list), "%s\"%s\"", list[1] ? "," : "", found.cFileName);
@@ -94,22 +110,34 @@ __declspec(dllexport) HRESULT WINAPI HcnEnumerateEndpoints(PCWSTR query, PWSTR *
 	if (search != INVALID_HANDLE_VALUE)
 		FindClose(search);
 	strcat(list, "]");
-	*endpoints = to_utf16(list);
+	*ids = to_utf16(list);
 	free(list);
 	free(q);
 	return S_OK;
 }
 
-/* The returned handle is a copy of the endpoint's ID. */
-__declspec(dllexport) HRESULT WINAPI HcnOpenEndpoint(REFGUID guid, void **endpoint, PWSTR *error)
+__declspec(dllexport) HRESULT WINAPI HcnEnumerateEndpoints(PCWSTR query, PWSTR *endpoints, PWSTR *error)
+{
+	if (file_exists(state_path("fail", "")))
+		return E_ACCESSDENIED;
+	return enumerate(".endpoint", matches_query, query, endpoints);
+}
+
+/* The returned handle is a copy of the ID. */
+static HRESULT open_handle(const char *suffix, REFGUID guid, void **handle)
 {
 	char id[ID_LENGTH + 1];
 	sprintf(id, "%08lx-%04x-%04x-%02x%02x-%02x%02x%02x%02x%02x%02x", guid->Data1, guid->Data2, guid->Data3, guid->Data4[0], guid->Data4[1],
 		guid->Data4[2], guid->Data4[3], guid->Data4[4], guid->Data4[5], guid->Data4[6], guid->Data4[7]);
-	if (!file_exists(state_path(id, ".endpoint")))
+	if (!file_exists(state_path(id, suffix)))
 		return NOT_FOUND;
-	*endpoint = strdup(id);
+	*handle = strdup(id);
 	return S_OK;
+}
+
+__declspec(dllexport) HRESULT WINAPI HcnOpenEndpoint(REFGUID guid, void **endpoint, PWSTR *error)
+{
+	return open_handle(".endpoint", guid, endpoint);
 }
 
 __declspec(dllexport) HRESULT WINAPI HcnCloseEndpoint(void *endpoint)
@@ -154,5 +182,73 @@ __declspec(dllexport) HRESULT WINAPI HcnModifyEndpoint(void *endpoint, PCWSTR se
 	fclose(f);
 	free(request);
 	free(before);
+	return S_OK;
+}
+
+/* Makes each query and update of a network atomic. */
+static SRWLOCK network_lock = SRWLOCK_INIT;
+
+__declspec(dllexport) HRESULT WINAPI HcnEnumerateNetworks(PCWSTR query, PWSTR *networks, PWSTR *error)
+{
+	return enumerate(".network", matches_name, query, networks);
+}
+
+__declspec(dllexport) HRESULT WINAPI HcnOpenNetwork(REFGUID guid, void **network, PWSTR *error)
+{
+	return open_handle(".network", guid, network);
+}
+
+__declspec(dllexport) HRESULT WINAPI HcnCloseNetwork(void *network)
+{
+	free(network);
+	return S_OK;
+}
+
+__declspec(dllexport) HRESULT WINAPI HcnQueryNetworkProperties(void *network, PCWSTR query, PWSTR *properties, PWSTR *error)
+{
+	char *json = read_file(state_path(network, ".network"));
+	if (!json)
+		return NOT_FOUND;
+	json = strcat(realloc(json, strlen(json) + 32), ",\"Policies\":[");
+	AcquireSRWLockExclusive(&network_lock);
+	WIN32_FIND_DATAA found;
+	HANDLE search = FindFirstFileA(state_path(network, ".*.policy"), &found);
+	for (int more = search != INVALID_HANDLE_VALUE, n = 0; more; more = FindNextFileA(search, &found)) {
+		char *policy = read_file(state_path(found.cFileName, ""));
+		json = realloc(json, strlen(json) + strlen(policy) + 8);
+		sprintf(json + strlen(json), "%s%s", n++ ? "," : "", policy);
+		free(policy);
+	}
+	if (search != INVALID_HANDLE_VALUE)
+		FindClose(search);
+	ReleaseSRWLockExclusive(&network_lock);
+	*properties = to_utf16(strcat(json, "]}"));
+	free(json);
+	return S_OK;
+}
+
+/*
+ * Handles an Update of one policy. As Azure NPM expects of HNS, it replaces the policy that has the same Id and leaves the others.
+ * It fails if there is none.
+ */
+__declspec(dllexport) HRESULT WINAPI HcnModifyNetwork(void *network, PCWSTR settings, PWSTR *error)
+{
+	const char *start = "{\"ResourceType\":\"Policy\",\"RequestType\":\"Update\",\"Settings\":{\"Policies\":[";
+	char *request = to_utf8(settings), *field = strstr(request, "\"Id\":\""), id[64], suffix[80];
+	FILE *f = fopen(state_path("requests", ""), "ab");
+	fprintf(f, "%s %s\n", (char *)network, request);
+	fclose(f);
+	if (strncmp(request, start, strlen(start)) || !field || sscanf(field + 6, "%63[^\"]", id) != 1)
+		return E_INVALIDARG;
+	sprintf(suffix, ".%s.policy", id);
+	if (!file_exists(state_path(network, suffix)))
+		return NOT_FOUND;
+	request[strlen(request) - 3] = 0; /* ]}} */
+	AcquireSRWLockExclusive(&network_lock);
+	f = fopen(state_path(network, suffix), "wb");
+	fputs(request + strlen(start), f);
+	fclose(f);
+	ReleaseSRWLockExclusive(&network_lock);
+	free(request);
 	return S_OK;
 }
