@@ -30,7 +30,7 @@ func TestDocumentedController(t *testing.T) {
 	server := apiserver.Shared(t)
 	server.Install(t, apiserver.CRD{Group: target.Resource.Group}.YAML())
 	server.CreateNodes(t, "live")
-	namespace := server.Namespace(t)
+	namespace := target.Namespace
 	server.Apply(t, namespace, `{apiVersion: example.com/v1, kind: Widget, metadata: {name: w}, status: {nodes: {live: 1, orphan: 1}}}`)
 
 	client, err := kube.NewClient(server.As("embedder"), "test")
