@@ -134,6 +134,16 @@ func (r *Reporter) filterRunning(ctx context.Context, members []*gossip.Member) 
 	return running
 }
 
+// markMissingAgents is for a reporter that is not the owner. Its heartbeat vouches for the agents that are not marked as
+// missing, but it knows too little to add or remove any.
+func (r *Reporter) markMissingAgents(s *v1alpha1.SweepReportStatus) {
+	for name, agent := range s.Nodes {
+		_, isMember := r.opts.Cluster.Member(name)
+		agent.Missing = !isMember
+		s.Nodes[name] = agent
+	}
+}
+
 // setAgents reconciles status.nodes with the gossip members.
 func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	r.mu.Lock()

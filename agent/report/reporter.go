@@ -248,6 +248,8 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	isReporter := r.isReporter(s, in)
 	if in.isOwner {
 		r.setAgents(s, in)
+	} else if isReporter {
+		r.markMissingAgents(s)
 	}
 	if isReporter {
 		// A minority does not know whom the other agents have elected, so it first gives them time to take over.

@@ -215,6 +215,22 @@ func TestKeysOfKilledAgents(t *testing.T) {
 	})
 }
 
+// TestMinorityMarksMissingAgents leaves too few agents to elect an owner of the report. The heartbeat of the survivor must not
+// vouch for the others.
+func TestMinorityMarksMissingAgents(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(5)
+		f.kill(nodes[1:]...)
+		f.eventually(5*time.Minute, f.hasState(v1alpha1.AgentsUnreachable), func() error {
+			var missing []bool
+			for _, node := range nodes {
+				missing = append(missing, f.report.Status.Nodes[node].Missing)
+			}
+			return compare("missing", missing, []bool{false, true, true, true, true})
+		})
+	})
+}
+
 // TestEditedReportIsRepaired verifies that the agents repair an overwritten SweepReport without waiting for the sweep
 // interval. The agents must drop the target "former", which is no longer configured. That target has timestamps in the
 // future, as if its owner's clock had been ahead.
