@@ -2,7 +2,10 @@ package advice
 
 import (
 	"fmt"
+	"slices"
 	"strings"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/stuck"
@@ -10,28 +13,44 @@ import (
 
 const etcdFinalizer = "wrangler.cattle.io/managed-etcd-controller"
 
-// removeFinalizer returns the step for finalizers[i] of a terminating object. name is for display, such as "Pod shop/db-0",
-// and ref has the arguments that select the object in kubectl. condition continues the precondition, and may be empty.
-func removeFinalizer(name string, ref, finalizers []string, i int, condition string) *stuck.Step {
+// removeFinalizer returns the step for a finalizer of a terminating object, at an index of its finalizers. name is for display,
+// such as "Pod shop/db-0", and ref has the arguments that select the object in kubectl. condition continues the precondition,
+// and may be empty.
+func removeFinalizer(name string, ref []string, finalizer string, index int, condition string) *stuck.Step {
 	// The test fails if the finalizers have changed since.
 	patch := fmt.Sprintf(`[{"op":"test","path":"/metadata/finalizers/%d","value":%s},{"op":"remove","path":"/metadata/finalizers/%[1]d"}]`,
-		i, document.Quote(finalizers[i]))
+		index, document.Quote(finalizer))
 	return &stuck.Step{
-		Action: stuck.RemoveFinalizer,
-		Instruction: "Check the controller of the finalizer " + finalizers[i] + ", which holds " + name +
-			". Removing the finalizer skips its cleanup, which can leak resources or lose data. Only if the controller is gone for good" + condition + ":",
-		Args:        append(append([]string{"patch"}, ref...), "--type=json", "--patch", patch),
+		Action:      stuck.RemoveFinalizer,
+		Instruction: checkController(name, finalizer) + condition + ":",
+		Args:        slices.Concat([]string{"patch"}, ref, []string{"--type=json", "--patch", patch}),
 		CanLoseData: true,
 	}
 }
 
+// checkController names a finalizer and its controller, and ends with the condition for removing it.
+func checkController(name, finalizer string) string {
+	return "The finalizer " + finalizer + " holds " + name + ". It belongs to " + controllerOf(finalizer) + ". Check that controller first. " +
+		"Removing the finalizer skips its cleanup, which can leak resources or lose data. Only if the controller will never act"
+}
+
+// isRemovable is false for the finalizers with which Kubernetes protects storage that is in use.
+func isRemovable(finalizer string) bool {
+	return finalizer != "kubernetes.io/pvc-protection" && finalizer != "kubernetes.io/pv-protection"
+}
+
 func controllerOf(finalizer string) string {
-	switch finalizer {
-	case stuck.KarpenterFinalizer:
+	switch domain, _, hasDomain := strings.Cut(finalizer, "/"); {
+	case finalizer == stuck.KarpenterFinalizer:
 		return "Karpenter, which terminates the instance"
-	case etcdFinalizer:
+	case finalizer == etcdFinalizer:
 		return "the k3s or RKE2 server, which removes the etcd member"
+	case domain == "external-provisioner.volume.kubernetes.io":
+		return "the volume's provisioner, which erases the volume"
+	case slices.Contains([]string{"batch.kubernetes.io", "kubernetes.io", metav1.FinalizerDeleteDependents, metav1.FinalizerOrphanDependents}, domain):
+		return "kube-controller-manager"
+	case hasDomain:
+		return "a controller of " + domain
 	}
-	domain, _, _ := strings.Cut(finalizer, "/")
-	return "a controller of " + domain
+	return "the controller that added it"
 }

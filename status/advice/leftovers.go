@@ -15,7 +15,10 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-const keepSetting = document.KeepAnnotation + "=true"
+const (
+	keepSetting = document.KeepAnnotation + "=true"
+	nextStep    = "Next step"
+)
 
 // Advice is a condition or an instruction, and the shell commands that follow from it.
 type Advice struct {
@@ -54,21 +57,21 @@ func (a *Adviser) Annotate(result *scan.Result) {
 			step.Command = a.Kubectl(step.Args)
 		}
 		for i := range n.Items {
-			n.Items[i].Advice = a.forItem(&n.Items[i])
+			n.Items[i].Advice = a.forItem(n, &n.Items[i])
 		}
 	}
 }
 
 // forItem returns the line that follows a kept item, or "".
-func (a *Adviser) forItem(item *scan.Item) string {
+func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 	reason := cmp.Or(item.IfNode.Reason, item.Reason)
-	advice, label := verdict.LookupHelp(string(reason)).Advice, "Next step"
+	advice, label := verdict.LookupHelp(string(reason)).Advice, nextStep
 	target := a.Target(item.Target)
 	switch {
 	case item.Verdict != verdict.Keep || advice == "" || (item.Reason == verdict.UnknownName && item.IfNode.Reason == ""):
 		return ""
 	case reason == verdict.UnknownName:
-		return "Next step: Find out what wrote the name, because --node does not remove it. To silence it, annotate the object with " + keepSetting + "."
+		return nextStep + ": Find out what wrote the name, because --node does not remove it. To silence it, annotate the object with " + keepSetting + "."
 	case target.Preset == "":
 	case target.ReportOnly && !slices.Contains([]verdict.Reason{verdict.AgentRunning, verdict.AgentWithoutNode, verdict.Unconfirmed}, reason):
 		advice = strings.NewReplacer("$NODE", a.Quote(item.Key), "$OBJECT", a.Quote(item.Name)).Replace(target.ManualStep)
@@ -76,19 +79,20 @@ func (a *Adviser) forItem(item *scan.Item) string {
 	default:
 		label += " (preset " + target.Preset + ")"
 	}
-	if item.IfNode.Reason != "" {
+	if item.IfNode.Reason != "" && !wasNode(node, item.Key) {
 		label += ", if this was a node of this cluster"
 	}
 	return label + ": " + advice
 }
 
-// ForLeftovers returns the steps for a name that depend on what the user knows: those for guesses, and for targets that wait
-// long because the node might return. result must be that of a scan for the name, and have been passed to Annotate.
-func (a *Adviser) ForLeftovers(result *scan.Result, name string) []Advice {
+// ForLeftovers returns the advice for a name that depends on what the user knows: that for kept items, for targets that wait
+// long because the node might return, and for guesses. Only its start is labeled as the next step, and only if the node has no
+// other. result must be that of a scan for the name, and have been passed to Annotate.
+func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) {
 	node := result.Nodes[0]
 	locks, guesses := a.forTargets(node, name)
 	guesses = append(guesses, a.forGuesses(result.PossiblyStale, name)...)
-	if node.State == stuck.Deleted || node.State == stuck.NotFound {
+	if (node.State == stuck.Deleted || node.State == stuck.NotFound) && node.RenamedTo == "" && !node.AgentRuns {
 		guesses = append(guesses, a.forMentions(node.Mentions, result.PossiblyStale)...)
 		if len(guesses)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
 			guesses = append(guesses, Advice{
@@ -96,20 +100,47 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) []Advice {
 			})
 		}
 	}
-	if len(guesses) == 0 {
-		return locks
+
+	// rest continues the label, with a colon or a qualifier.
+	add := func(rest string, commands []string) {
+		label := nextStep
+		if len(all) > 0 || node.NextStep != nil {
+			label = "Later"
+		}
+		all = append(all, Advice{label + rest, commands})
 	}
-	return slices.Concat(locks, []Advice{{Text: question(node, name)}}, guesses)
+	seen := sets.New("")
+	for _, item := range node.Items {
+		if !seen.Has(item.Advice) {
+			seen.Insert(item.Advice)
+			add(strings.TrimPrefix(item.Advice, nextStep)+" See "+item.Object.String()+" above.", nil)
+		}
+	}
+	for _, lock := range locks {
+		add(": "+lock.Text, lock.Commands)
+	}
+	if len(guesses) > 0 {
+		add(": "+question(node, name), nil)
+	}
+	return append(all, guesses...)
+}
+
+func wasNode(node *scan.Node, name string) bool {
+	return node.State == stuck.Deleted && name == node.Name
 }
 
 // question returns what the operator must decide before acting on a guess.
 func question(node *scan.Node, name string) string {
-	text := "Next step: Only you can tell: was " + name + " a node of this cluster, and does the product still need its entry?"
+	text := "Only you can tell: was " + name + " a node of this cluster, and does the product still need its entry? "
 	if name != node.Name {
-		text += " This alias can also mean something else, such as a node pool."
+		text += "This alias can also mean something else, such as a node pool. "
 	}
-	text += " To keep the entry and silence the scan, annotate its object with " + keepSetting + ". Go on only if it was a node, and the entry is not needed."
-	return text + " Another cluster can have a node of the same name, so review the plan or the object for its entries, which must stay."
+	text += "Go on only if it was a node, and the entry is not needed."
+	if wasNode(node, name) {
+		text = "Only you can tell whether the product still needs the entry of this deleted node. Go on only if it does not."
+	}
+	return text + " Check that the entry belongs to this cluster: another cluster can have a node of the same name. " +
+		"To keep the entry and silence the scan, annotate its object with " + keepSetting + "."
 }
 
 // forTargets returns the sweeps that must name the node: those of stale locks, and those that trust an unverified name.
@@ -142,7 +173,7 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 
 // forGuesses returns the steps for the locations that discovery has found.
 func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice) {
-	seen := sets.New[string]()
+	var resources, commands []string
 	for _, guess := range guesses {
 		switch {
 		case guess.Manual != nil:
@@ -151,14 +182,14 @@ func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice)
 				advice.Commands = append(advice.Commands, a.Kubectl(args))
 			}
 			steps = append(steps, advice)
-		case !seen.Has(guess.Resource):
-			seen.Insert(guess.Resource)
+		case !slices.Contains(resources, guess.Resource):
 			file := "unstale-" + guess.Resource + ".yaml"
-			steps = append(steps, Advice{
-				Text:     "Generate a target for " + guess.Resource + ", and then review and confirm the removal:",
-				Commands: []string{a.Init(guess.Resource) + " >" + a.Quote(file), a.Sweep("--config="+file, "--node="+name)},
-			})
+			resources = append(resources, guess.Resource)
+			commands = append(commands, a.Init(guess.Resource)+" >"+a.Quote(file), a.Sweep("--config="+file, "--node="+name))
 		}
+	}
+	if len(resources) > 0 {
+		steps = append(steps, Advice{"Generate a target for " + strings.Join(resources, ", ") + ", and then review and confirm the removal:", commands})
 	}
 	return steps
 }
@@ -167,12 +198,9 @@ func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice)
 // removed their finalizers, nothing is left from which init could derive a pattern.
 func (a *Adviser) forMentions(mentions []scan.Mention, guesses []scan.Guess) (steps []Advice) {
 	for _, mention := range mentions {
-		i := slices.IndexFunc(mention.Fields, func(field string) bool { return strings.HasPrefix(field, document.FinalizersPath) })
-		if i >= 0 && mention.Terminating && !slices.ContainsFunc(guesses, func(g scan.Guess) bool { return g.Resource == mention.Resource }) {
-			steps = append(steps, Advice{
-				Text:     fmt.Sprintf("Remove %s of %s by hand. That skips its cleanup, and cannot be undone.", mention.Fields[i], mention.Object),
-				Commands: []string{a.Kubectl(mention.Kubectl("edit"))},
-			})
+		if mention.Finalizer != "" && mention.Terminating && !slices.ContainsFunc(guesses, func(g scan.Guess) bool { return g.Resource == mention.Resource }) {
+			step := removeFinalizer(mention.String(), mention.Kubectl("patch")[1:], mention.Finalizer, mention.FinalizerIndex, "")
+			steps = append(steps, Advice{step.Instruction, []string{a.Kubectl(step.Args)}})
 		}
 	}
 	return steps

@@ -13,33 +13,56 @@ import (
 //
 // The order matters. The out-of-service taint frees pods and volumes in seconds, but only while the Node exists, and only a
 // machine that is off makes it safe.
-var rules = []func(*facts) *stuck.Step{
-	untaint,
-	repairMachine,
-	checkRenamedHost,
-	checkNetwork,
-	taint,
-	deleteToleratingPod,
-	narrowToleration,
-	releasePod,
-	waitForPods,
-	deleteAttachments,
-	waitForDetach,
-	deleteClaim,
-	releaseNode,
-	deleteNode,
-	deleteEarlierPod,
-	reselectNode,
-	restoreLabels,
-	deleteVolume,
+var rules = []struct {
+	step func(*facts) *stuck.Step
+	requirement
+}{
+	{untaint, 0},
+	{repairMachine, 0},
+	{checkNetwork, machineOff},
+	{taint, machineOff},
+	{deleteToleratingPod, machineOff},
+	{removeNodeName, machineOff},
+	{narrowToleration, machineOff},
+	{releasePod, machineOff},
+	{waitForPods, 0},
+	{deleteAttachments, machineOff | fullRead},
+	{checkDriver, machineOff},
+	{waitForDetach, machineOff},
+	{deleteClaim, machineOff | fullRead},
+	{reselectNode, 0},
+	{deleteVolume, machineOff | fullRead},
+	{releaseClaim, machineOff | fullRead},
+	{releaseVolume, machineOff | fullRead},
+	{releaseNode, machineOff | fullRead},
+	{checkNodeFinalizer, 0},
+	{deleteNode, machineOff | fullRead},
+	{deleteEarlierPod, 0},
+	{restoreLabels, 0},
 }
+
+// requirement is a set of conditions without which a rule's step is replaced by another.
+type requirement int
+
+const (
+	machineOff requirement = 1 << iota // the step assumes that a machine whose kubelet does not report is off
+	fullRead                           // the step ends a claim, a volume, an attachment or a Node
+)
 
 // NextStep returns the step of the first rule that applies to a node, or nil if there is nothing to do. findings is the
 // node's part of stuck.Result.Storage, and complete is stuck.Result.Complete.
 func NextStep(n *stuck.Node, findings []storage.Finding, complete bool) *stuck.Step {
 	f := newFacts(n, findings, complete)
 	for _, rule := range rules {
-		if step := rule(f); step != nil {
+		switch step := rule.step(f); {
+		case step == nil:
+		case rule.requirement&machineOff != 0 && f.RenamedTo != "":
+			return checkRenamedHost(f)
+		case rule.requirement&machineOff != 0 && f.AgentRuns:
+			return repairKubelet(f)
+		case rule.requirement&fullRead != 0 && !complete:
+			return readEverything()
+		default:
 			return step
 		}
 	}
@@ -55,9 +78,10 @@ type facts struct {
 
 	attachments []storage.Attachment
 	detachable  []string // the attachments of a deleted node that are not kept, and whose detach has not been requested
-	// claim is the first volume with a claim: one that is awaited, and among equals, one that is not kept.
-	claim    storage.LocalVolume
-	findings map[verdict.Reason]*storage.Finding // the first of each reason
+	// claimed and unclaimed hold the local volumes. Those that a pod waits for come first, and among equals, those that are
+	// not kept.
+	claimed, unclaimed []storage.LocalVolume
+	findings           map[verdict.Reason]*storage.Finding // the first of each reason
 }
 
 func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
@@ -69,9 +93,10 @@ func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
 		attachments: slices.Clone(n.Attachments),
 		findings:    map[verdict.Reason]*storage.Finding{},
 	}
+	hasClaim := func(v *storage.LocalVolume) bool { return v.Claim != "" && (v.ClaimListed || !complete) }
 	for _, v := range n.LocalVolumes {
-		if f.unknown && (v.Awaited || !v.Kept || !n.Parked) {
-			f.addClaim(v)
+		if f.unknown && hasClaim(&v) && (v.Awaited || !v.Kept || !n.Parked) {
+			f.claimed = append(f.claimed, v)
 		}
 	}
 	for _, found := range findings {
@@ -79,29 +104,37 @@ func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
 			continue
 		}
 		f.findings[found.Reason] = cmp.Or(f.findings[found.Reason], &found)
-		if a := found.Attachment; a != nil {
+		switch a, v := found.Attachment, found.Volume; {
+		case a != nil:
 			f.attachments = append(f.attachments, *a)
 			if !a.Terminating && !found.Kept {
 				f.detachable = append(f.detachable, found.Name)
 			}
-		} else if found.Reason == verdict.PinnedToDeletedNode && found.Claim != "" {
-			f.addClaim(storage.LocalVolume{Claim: found.Claim, Awaited: len(found.PendingPods) > 0, Kept: found.Kept})
+		case v == nil:
+		case hasClaim(v):
+			f.claimed = append(f.claimed, *v)
+		case !v.Kept:
+			f.unclaimed = append(f.unclaimed, *v)
 		}
 	}
 	slices.Sort(f.detachable)
+	rank := func(v storage.LocalVolume) (rank int) {
+		if !v.Awaited {
+			rank += 2
+		}
+		if v.Kept {
+			rank++
+		}
+		return rank
+	}
+	slices.SortStableFunc(f.claimed, func(a, b storage.LocalVolume) int { return rank(a) - rank(b) })
 	return f
 }
 
-func (f *facts) addClaim(v storage.LocalVolume) {
-	if c := f.claim; c.Claim == "" || (v.Awaited && !c.Awaited) || (v.Awaited == c.Awaited && c.Kept && !v.Kept) {
-		f.claim = v
-	}
-}
-
-// pod returns the first stuck pod that matches, or nil.
-func (f *facts) pod(matches func(stuck.Pod) bool) *stuck.Pod {
-	if i := slices.IndexFunc(f.Pods, matches); i >= 0 {
-		return &f.Pods[i]
+// first returns the first element that matches, or nil.
+func first[T any](all []T, matches func(T) bool) *T {
+	if i := slices.IndexFunc(all, matches); i >= 0 {
+		return &all[i]
 	}
 	return nil
 }
@@ -111,8 +144,12 @@ func tolerates(p stuck.Pod) bool { return !p.Terminating && !p.Evicted }
 // hasReturned reports whether the pod is what an earlier deletion has produced, so that deleting it achieves nothing.
 func hasReturned(p stuck.Pod) bool { return tolerates(p) && !p.Started && p.Attracted }
 
+// isPinned reports whether the pod's controller puts each replacement on the node, whatever its taints are, and even if it is
+// deleted. A finalizer can hold a pod long after its controller has changed.
+func isPinned(p stuck.Pod) bool { return p.Pinned && !p.Held }
+
 // onlyReturned reports whether deleting the Node is the next step, although it has pods. That also stops them from returning.
 func (f *facts) onlyReturned() bool {
-	return f.unknown && len(f.Pods) > 0 && f.pod(func(p stuck.Pod) bool { return !hasReturned(p) }) == nil &&
-		len(f.attachments) == 0 && f.claim.Claim == "" && f.DeletionTime.IsZero() && !f.Parked
+	return f.unknown && len(f.Pods) > 0 && first(f.Pods, func(p stuck.Pod) bool { return !hasReturned(p) }) == nil &&
+		len(f.attachments) == 0 && len(f.claimed) == 0 && f.DeletionTime.IsZero() && !f.Parked
 }

@@ -7,11 +7,17 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/stuck"
 	"github.com/unstale/unstale/status/verdict"
 )
 
 // The times in the steps were measured with kube-controller-manager 1.34 at its defaults.
+
+const (
+	outOfService    = corev1.TaintNodeOutOfService + "=nodeshutdown:NoExecute"
+	nodeRecoveryURL = "https://github.com/unstale/unstale/blob/main/docs/concepts/node-recovery.md"
+)
 
 func untaint(f *facts) *stuck.Step {
 	if f.State != stuck.OutOfService {
@@ -26,7 +32,7 @@ func untaint(f *facts) *stuck.Step {
 }
 
 func repairMachine(f *facts) *stuck.Step {
-	overdue := f.pod(func(p stuck.Pod) bool { return p.Overdue && !p.Held })
+	overdue := first(f.Pods, func(p stuck.Pod) bool { return p.Overdue && !p.Held })
 	if f.State != stuck.NotReady && overdue == nil {
 		return nil
 	}
@@ -34,7 +40,7 @@ func repairMachine(f *facts) *stuck.Step {
 		Action:      stuck.RepairMachine,
 		Instruction: "Repair the machine, or power it off.",
 		Expect: "Its kubelet reports, so the machine is on. Do not taint the Node or force a deletion: " +
-			"a pod could run twice, and a volume could be detached while it is mounted.",
+			"a pod could run twice, and a volume could be detached while it is mounted. Once the machine is off, its Node becomes Unknown, and other steps follow.",
 	}
 	switch {
 	case overdue != nil:
@@ -48,17 +54,36 @@ func repairMachine(f *facts) *stuck.Step {
 }
 
 func checkRenamedHost(f *facts) *stuck.Step {
-	if f.RenamedTo == "" {
-		return nil
-	}
 	step := &stuck.Step{
 		Action: stuck.CheckRenamedHost,
 		Instruction: "Check whether the host was renamed: the Ready Node " + f.RenamedTo + " has the same address and system UUID. " +
 			"If so, the machine is on, and its volumes may be mounted, so do not taint this Node.",
+		Expect: "Either restore the old hostname, which also makes its local volumes usable again, or reboot the machine and then delete this Node. " +
+			"If this is another machine, delete this Node once it is off.",
 		HelpURL: stuck.HelpURL + "#renamed-hosts",
+	}
+	if f.gone {
+		step.Instruction = "Check whether the host was renamed: the Node " + f.RenamedTo + " has a matching name, and its kubelet reports. " +
+			"If so, the machine is on, and its data is intact, so delete nothing."
+		step.Expect = "Restore the old hostname, or replace each local volume with one that names the new Node. " +
+			"If this was another machine, and it is gone for good, remove what is listed above by hand."
 	}
 	if f.ControlPlane {
 		step.Instruction += " Both Nodes may stand for one etcd member, so back up etcd and check its members before you delete either."
+	}
+	return step
+}
+
+func repairKubelet(f *facts) *stuck.Step {
+	step := &stuck.Step{
+		Action: stuck.RepairMachine,
+		Instruction: "The machine is on, because its unstale agent is still running. So its pods may be running too. " +
+			"Restart the kubelet and check its connection to the API server, or power the machine off.",
+		Expect: "Until then, free none of its pods or volumes: a second copy of a pod can corrupt data. " +
+			"Once the machine is off, its agent is reported as missing within a few minutes, and other steps follow.",
+	}
+	if f.Tainted {
+		step.Instruction += " If it stays on, remove the out-of-service taint now."
 	}
 	return step
 }
@@ -71,13 +96,13 @@ func checkNetwork(f *facts) *stuck.Step {
 		Action:      stuck.CheckNetwork,
 		Instruction: "Check the network, the power and the control plane: " + f.Outage + ".",
 		Expect: "If they are only cut off, their pods still run. A taint or a deletion would start second copies, " +
-			"which can corrupt their volumes.",
+			"which can corrupt their volumes. Once you know that this machine is off, give its Node the taint " + outOfService + ", and other steps follow.",
 		HelpURL: stuck.HelpURL + "#many-nodes-at-once",
 	}
 }
 
 func taint(f *facts) *stuck.Step {
-	mayRun := f.pod(func(p stuck.Pod) bool { return !p.Held || !p.Finished })
+	mayRun := first(f.Pods, func(p stuck.Pod) bool { return !p.Held || !p.Finished })
 	if !f.unknown || f.Tainted || (mayRun == nil && len(f.attachments) == 0) {
 		return nil
 	}
@@ -85,21 +110,27 @@ func taint(f *facts) *stuck.Step {
 		Action: stuck.Taint,
 		Instruction: rebooting(f) + "Bring the machine back, or make sure that it is powered off. If it is only cut off, " +
 			"its pods will run twice and can corrupt data. Once it is off:",
-		Args:        []string{"taint", "node", f.Name, corev1.TaintNodeOutOfService + "=nodeshutdown:NoExecute"},
+		Args:        []string{"taint", "node", f.Name, outOfService},
 		Expect:      "Kubernetes then frees the pods and their volumes in about 30 seconds. Do not delete the Node before that: a volume would take 7 minutes.",
 		CanLoseData: true,
 	}
 	if f.ShutDown {
 		step.Instruction = "The cloud provider reports that the machine is shut down. Start it again, or move its pods, which lose their emptyDir data:"
 	}
-	if f.claim.Claim != "" {
+	if !f.complete {
+		step.Expect += " The taint affects the pods of every namespace, including those that were not read."
+	}
+	if len(f.claimed) > 0 {
 		step.Expect += " A pod with a local volume cannot move, and stays Pending."
+	}
+	if p := first(f.Pods, isPinned); p != nil {
+		step.Expect += " Remove nodeName from the template of " + p.String() + " first, or its controller creates pods here without pause."
 	}
 	return step
 }
 
 func deleteToleratingPod(f *facts) *stuck.Step {
-	p := f.pod(func(p stuck.Pod) bool { return tolerates(p) && !hasReturned(p) })
+	p := first(f.Pods, func(p stuck.Pod) bool { return tolerates(p) && !hasReturned(p) && !p.Pinned })
 	if !f.unknown || !f.Tainted || p == nil {
 		return nil
 	}
@@ -117,8 +148,26 @@ func deleteToleratingPod(f *facts) *stuck.Step {
 	return step
 }
 
+func removeNodeName(f *facts) *stuck.Step {
+	p := first(f.Pods, isPinned)
+	if (!f.unknown && !f.gone) || p == nil {
+		return nil
+	}
+	step := &stuck.Step{
+		Action: stuck.RemoveNodeName,
+		Instruction: p.String() + " was created with this node in spec.nodeName, and so is each replacement. " +
+			"Remove nodeName from the pod template of " + workload(p) + ".",
+		Expect: "Kubernetes then removes the pods that are left here in about a minute." + changingTemplate(p),
+	}
+	if f.unknown && tolerates(*p) {
+		step.Instruction += " Once the template also no longer tolerates " + corev1.TaintNodeOutOfService + ", and if the machine is powered off:"
+		step.Args = deletePodArgs(p)
+	}
+	return step
+}
+
 func narrowToleration(f *facts) *stuck.Step {
-	p := f.pod(hasReturned)
+	p := first(f.Pods, hasReturned)
 	if !f.unknown || !f.Tainted || p == nil || f.onlyReturned() {
 		return nil
 	}
@@ -126,12 +175,12 @@ func narrowToleration(f *facts) *stuck.Step {
 		Action:      stuck.NarrowToleration,
 		Instruction: returning(p) + ". Once the template no longer tolerates " + corev1.TaintNodeOutOfService + ", and if the machine is powered off:",
 		Args:        deletePodArgs(p),
-		Expect:      "Its replacement then stays off this Node.",
+		Expect:      "Its replacement then stays off this Node." + changingTemplate(p),
 	}
 }
 
 func releasePod(f *facts) *stuck.Step {
-	p := f.pod(func(p stuck.Pod) bool { return p.Held })
+	p := first(f.Pods, func(p stuck.Pod) bool { return p.Held })
 	if p == nil {
 		return nil
 	}
@@ -139,7 +188,7 @@ func releasePod(f *facts) *stuck.Step {
 	if f.Ready.Status != corev1.ConditionTrue {
 		condition = ", and the pod no longer runs or its machine is powered off"
 	}
-	step := removeFinalizer(p.String(), []string{"pod", p.Name, "--namespace=" + p.Namespace}, p.Finalizers, 0, condition)
+	step := removeFinalizer(p.String(), []string{"pod", p.Name, "--namespace=" + p.Namespace}, p.Finalizers[0], 0, condition)
 	step.Expect = "The pod disappears with its last finalizer. A forced deletion does not help."
 	return step
 }
@@ -153,7 +202,7 @@ func waitForPods(f *facts) *stuck.Step {
 		Instruction: "Wait a minute. Kubernetes deletes these pods by itself. If the machine is still on, power it off, or they can run twice.",
 	}
 	if len(f.attachments) > 0 {
-		step.Expect = "Their volumes stay attached for 6 minutes more, unless you take the step that follows."
+		step.Expect = "Their volumes stay attached for 6 minutes more. Run this command again once the pods are gone, to free the volumes sooner."
 	}
 	return step
 }
@@ -161,9 +210,6 @@ func waitForPods(f *facts) *stuck.Step {
 func deleteAttachments(f *facts) *stuck.Step {
 	if !f.gone || len(f.detachable) == 0 {
 		return nil
-	}
-	if !f.complete {
-		return readEverything()
 	}
 	return &stuck.Step{
 		Action: stuck.DeleteAttachment,
@@ -175,72 +221,161 @@ func deleteAttachments(f *facts) *stuck.Step {
 	}
 }
 
+func checkDriver(f *facts) *stuck.Step {
+	a := first(f.attachments, func(a storage.Attachment) bool { return a.DetachError != "" || a.Overdue })
+	if (!f.gone && !f.unknown) || a == nil {
+		return nil
+	}
+	step := &stuck.Step{
+		Action:      stuck.CheckDriver,
+		Instruction: "Check that the controller of the CSI driver runs on a healthy node. It has been asked to detach a volume, but has not.",
+		Expect: "Only if the driver will never act, and the machine is off, detach the volume in the storage system, " +
+			"and then remove the finalizer of VolumeAttachment " + a.Name + ".",
+		HelpURL: stuck.HelpURL + "#a-volume-does-not-detach",
+	}
+	if a.DetachError != "" {
+		step.Instruction = "Fix the CSI driver's error, and it tries again. It cannot detach a volume: " + a.DetachError
+	}
+	if !f.gone {
+		step.Expect += keepNode
+	}
+	return step
+}
+
+const keepNode = " Do not delete the Node yet: the taint works only while the Node exists."
+
 func waitForDetach(f *facts) *stuck.Step {
 	if (!f.gone && !f.unknown) || len(f.Pods)+len(f.attachments) == 0 || f.onlyReturned() {
 		return nil
 	}
 	step := &stuck.Step{
 		Action:      stuck.Wait,
-		Instruction: "Wait a minute, while Kubernetes frees the pods and volumes. If a volume stays attached, check its CSI driver.",
+		Instruction: "Wait a minute, while Kubernetes frees the pods and volumes.",
+		Expect:      "If nothing has changed after 7 minutes, check kube-controller-manager and the CSI driver.",
 		HelpURL:     stuck.HelpURL + "#a-volume-does-not-detach",
 	}
-	for _, a := range f.attachments {
-		if a.DetachError != "" {
-			step.Instruction = "Fix the CSI driver's error, and wait for it to try again. It cannot detach a volume: " + a.DetachError
-		}
-	}
 	if !f.gone {
-		step.Expect = "Do not delete the Node yet: the taint works only while the Node exists."
+		step.Expect += keepNode
 	}
 	return step
 }
 
 func deleteClaim(f *facts) *stuck.Step {
-	if f.claim.Claim == "" {
+	v := first(f.claimed, func(v storage.LocalVolume) bool { return v.Kept || len(v.ClaimFinalizers) == 0 })
+	if v == nil {
 		return nil
 	}
-	if f.unknown && !f.Tainted && !f.complete { // the taint may be due
-		return readEverything()
-	}
-	restore := rebooting(f) + "Bring the machine back: the data of claim " + f.claim.Claim + " is on its disk, and no pod can use it elsewhere. "
-	if f.claim.Kept {
+	restore := rebooting(f) + "Bring the machine back: the data of claim " + v.Claim + " is on its disk, and no pod can use it elsewhere. "
+	if v.Kept {
 		return &stuck.Step{
 			Action:      stuck.RestoreMachine,
 			Instruction: restore + "Only to give up that data, remove the annotation " + document.KeepAnnotation + " from the claim and its volume.",
 		}
 	}
-	namespace, name, _ := strings.Cut(f.claim.Claim, "/")
 	return &stuck.Step{
 		Action:      stuck.DeleteClaim,
 		Instruction: restore + "Deleting the claim loses that data. Only if it is lost anyway, or the application can rebuild it:",
-		Args:        []string{"delete", "pvc", name, "--namespace=" + namespace, "--wait=false"},
+		Args:        slices.Concat([]string{"delete"}, claimRef(v), []string{"--wait=false"}),
 		Expect: "A StatefulSet then creates a new claim, and its pod starts with an empty volume. If the pod stays Pending, delete it. " +
 			"Any other claim is yours to recreate. Let a database recover before you replace its next member.",
 		CanLoseData: true,
 	}
 }
 
-func releaseNode(f *facts) *stuck.Step {
-	if f.DeletionTime.IsZero() {
+func reselectNode(f *facts) *stuck.Step {
+	claim := f.findings[verdict.SelectedNodeDeleted]
+	if claim == nil {
 		return nil
 	}
-	step := &stuck.Step{
-		Action:      stuck.CheckFinalizer,
-		Instruction: "Read the logs of the controllers that hold the Node, which may be waiting for a drain or a volume.",
-		Expect:      "Do not remove a finalizer yourself: that skips its cleanup, and can leave a machine or an etcd member behind.",
+	return &stuck.Step{
+		Action:      stuck.ReselectNode,
+		Instruction: "If the node will not return, let the scheduler select another one for claim " + claim.Claim + ":",
+		Args:        []string{"annotate", "pvc", claim.Name, "--namespace=" + claim.Namespace, "volume.kubernetes.io/selected-node-"},
+		Expect:      "The volume is then provisioned there. A partly provisioned one might remain in the storage system.",
 	}
-	for _, finalizer := range f.Finalizers {
-		step.Instruction += " The finalizer " + finalizer + " belongs to " + controllerOf(finalizer) + "."
+}
+
+func deleteVolume(f *facts) *stuck.Step {
+	v := first(f.unclaimed, func(v storage.LocalVolume) bool { return len(v.Finalizers) == 0 })
+	if v == nil {
+		return nil
 	}
+	return &stuck.Step{
+		Action:      stuck.DeleteVolume,
+		Instruction: "No claim is bound to PersistentVolume " + v.Name + ". Deleting it can lose its data. If nobody needs that, and the machine is gone for good:",
+		Args:        []string{"delete", "pv", v.Name, "--wait=false"},
+		Expect:      "To keep the volume instead, annotate it with " + keepSetting + ".",
+		CanLoseData: true,
+	}
+}
+
+// releaseClaim follows deleteClaim, so every claim is terminating.
+func releaseClaim(f *facts) *stuck.Step {
+	if len(f.claimed) == 0 {
+		return nil
+	}
+	if v := first(f.claimed, func(v storage.LocalVolume) bool { return v.ClaimHolder != "" }); v != nil {
+		return &stuck.Step{
+			Action:      stuck.CheckFinalizer,
+			Instruction: "Claim " + v.Claim + " is terminating, and stays for as long as " + v.ClaimHolder + " uses it. Delete that pod once it is not needed.",
+			Expect:      "If the pod then stays too, run this command for its node.",
+		}
+	}
+	for _, v := range f.claimed {
+		if i := slices.IndexFunc(v.ClaimFinalizers, isRemovable); i >= 0 {
+			return removeFinalizer("claim "+v.Claim, claimRef(&v), v.ClaimFinalizers[i], i, goneForGood)
+		}
+	}
+	return &stuck.Step{
+		Action:      stuck.Wait,
+		Instruction: "Wait a minute. Kubernetes finishes deleting claim " + f.claimed[0].Claim + ", because no scheduled pod uses it.",
+	}
+}
+
+// releaseVolume follows deleteVolume, so every volume is terminating.
+func releaseVolume(f *facts) *stuck.Step {
+	if len(f.unclaimed) == 0 {
+		return nil
+	}
+	for _, v := range f.unclaimed {
+		if i := slices.IndexFunc(v.Finalizers, isRemovable); i >= 0 {
+			return removeFinalizer("PersistentVolume "+v.Name, []string{"pv", v.Name}, v.Finalizers[i], i, goneForGood)
+		}
+	}
+	return &stuck.Step{
+		Action:      stuck.Wait,
+		Instruction: "Wait a minute. Kubernetes finishes deleting PersistentVolume " + f.unclaimed[0].Name + ", because no claim is bound to it.",
+	}
+}
+
+const goneForGood = ", and the machine is gone for good"
+
+func releaseNode(f *facts) *stuck.Step {
+	if !f.unknown || len(f.Finalizers) == 0 {
+		return nil
+	}
+	step := removeFinalizer("the Node", []string{"node", f.Name}, f.Finalizers[0], 0,
+		", first end the machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer")
+	step.Expect = "The Node disappears with its last finalizer."
 	return step
+}
+
+// checkNodeFinalizer has no command, because the Node is still Ready.
+func checkNodeFinalizer(f *facts) *stuck.Step {
+	if len(f.Finalizers) == 0 {
+		return nil
+	}
+	return &stuck.Step{
+		Action: stuck.CheckFinalizer,
+		Instruction: checkController("the Node", f.Finalizers[0]) +
+			", drain the Node, end its machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer.",
+		Expect: "The controller may only be waiting for a drain or a volume. Once the machine is off, its Node becomes Unknown, and the command for the finalizer follows.",
+	}
 }
 
 func deleteNode(f *facts) *stuck.Step {
 	if !f.unknown || f.Parked {
 		return nil
-	}
-	if !f.complete {
-		return readEverything()
 	}
 	left := "No workload is left on the Node."
 	if f.onlyReturned() {
@@ -268,6 +403,10 @@ func deleteNode(f *facts) *stuck.Step {
 	if f.Tainted {
 		step.Expect += " If you keep the Node and the machine returns, remove the out-of-service taint."
 	}
+	if !f.ControlPlane { // node recovery never deletes those
+		step.Expect += " If Nodes die often, node recovery can take these steps for you:"
+		step.HelpURL = nodeRecoveryURL
+	}
 	return step
 }
 
@@ -275,7 +414,10 @@ func deleteEarlierPod(f *facts) *stuck.Step {
 	if f.State != stuck.Replaced || len(f.Pods) == 0 {
 		return nil
 	}
-	p := &f.Pods[0]
+	p := first(f.Pods, func(p stuck.Pod) bool { return !p.Terminating })
+	if p == nil {
+		return &stuck.Step{Action: stuck.Wait, Instruction: "Wait a few minutes, while the kubelet removes these pods."}
+	}
 	return &stuck.Step{
 		Action: stuck.DeletePod,
 		Instruction: "The addresses of these pods suggest an earlier Node of this name. Deleting a pod loses its emptyDir data. " +
@@ -283,19 +425,6 @@ func deleteEarlierPod(f *facts) *stuck.Step {
 		Args:        deletePodArgs(p),
 		Expect:      "Its controller then replaces it. Nothing recreates a pod that has no controller.",
 		CanLoseData: true,
-	}
-}
-
-func reselectNode(f *facts) *stuck.Step {
-	claim := f.findings[verdict.SelectedNodeDeleted]
-	if claim == nil {
-		return nil
-	}
-	return &stuck.Step{
-		Action:      stuck.ReselectNode,
-		Instruction: "If the node will not return, let the scheduler select another one for claim " + claim.Claim + ":",
-		Args:        []string{"annotate", "pvc", claim.Name, "--namespace=" + claim.Namespace, "volume.kubernetes.io/selected-node-"},
-		Expect:      "The volume is then provisioned there. A partly provisioned one might remain in the storage system.",
 	}
 }
 
@@ -308,21 +437,8 @@ func restoreLabels(f *facts) *stuck.Step {
 		Action: stuck.RestoreLabels,
 		Instruction: "Confirm that this is the same machine with the same disks. Then start the CSI driver on it, or restore the labels " +
 			"that the node affinity of PersistentVolume " + volume.Name + " requires.",
-		Expect: "Do not delete the volume, because its data might be intact.",
-	}
-}
-
-func deleteVolume(f *facts) *stuck.Step {
-	volume := f.findings[verdict.PinnedToDeletedNode]
-	if volume == nil {
-		return nil
-	}
-	return &stuck.Step{
-		Action:      stuck.DeleteVolume,
-		Instruction: "No claim is bound to PersistentVolume " + volume.Name + ". Deleting it can lose its data. If nobody needs that, and the machine is gone for good:",
-		Args:        []string{"delete", "pv", volume.Name, "--wait=false"},
-		Expect:      "If the volume stays terminating, check the provisioner that its finalizer names.",
-		CanLoseData: true,
+		Expect:  "Do not delete the volume unless the machine or its disks were replaced, because its data might be intact.",
+		HelpURL: volume.HelpURL,
 	}
 }
 
@@ -343,7 +459,31 @@ func rebooting(f *facts) string {
 
 func returning(p *stuck.Pod) string {
 	return p.String() + " has not started. It tolerates the Node's taints, so each replacement can be scheduled here again. " +
-		"Narrow the tolerations in its controller's pod template, and then delete the pod"
+		"Narrow the tolerations in the pod template of " + workload(p) + ", and then delete the pod"
+}
+
+// workload names the object whose template the operator must change.
+func workload(p *stuck.Pod) string {
+	switch p.Controller {
+	case "ReplicaSet":
+		return "its Deployment or ReplicaSet"
+	case "Job":
+		return "its Job or CronJob"
+	}
+	return "its " + p.Controller
+}
+
+// changingTemplate returns a sentence for the controllers that go on with the old template.
+func changingTemplate(p *stuck.Pod) string {
+	return map[string]string{
+		"ReplicaSet": " If the Deployment's old ReplicaSet still creates pods, delete that ReplicaSet.",
+		"Job":        " The template of a Job cannot be changed, so delete the Job and create it again.",
+	}[p.Controller]
+}
+
+func claimRef(v *storage.LocalVolume) []string {
+	namespace, name, _ := strings.Cut(v.Claim, "/")
+	return []string{"pvc", name, "--namespace=" + namespace}
 }
 
 func deletePodArgs(p *stuck.Pod) []string {

@@ -10,6 +10,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/dynamic"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
@@ -37,13 +38,18 @@ func TestNextStep(t *testing.T) {
 		zoneA        = "labels: {topology.kubernetes.io/zone: a}"
 		keep         = `annotations: {unstale.dev/keep: "true"}`
 
-		taint      = "Taint: taint node w node.kubernetes.io/out-of-service=nodeshutdown:NoExecute (data)"
-		deletePod  = "DeletePod: delete pod db-0 --namespace=NS --wait=false (data)"
-		deleteNode = "DeleteNode: delete node w --wait=false"
-		unfinalize = `RemoveFinalizer: patch pod db-0 --namespace=NS --type=json --patch [{"op":"test","path":"/metadata/finalizers/0",` +
-			`"value":"example.com/hold"},{"op":"remove","path":"/metadata/finalizers/0"}] (data)`
-		deleteClaim = "DeleteClaim: delete pvc local --namespace=NS --wait=false (data)"
+		taint        = "Taint: taint node w node.kubernetes.io/out-of-service=nodeshutdown:NoExecute (data)"
+		deletePod    = "DeletePod: delete pod db-0 --namespace=NS --wait=false (data)"
+		deleteNode   = "DeleteNode: delete node w --wait=false"
+		deleteVolume = "DeleteVolume: delete pv local --wait=false (data)"
+		deleteClaim  = "DeleteClaim: delete pvc local --namespace=NS --wait=false (data)"
 	)
+	remove := func(ref, finalizer string, index int) string {
+		return fmt.Sprintf(`RemoveFinalizer: patch %s --type=json --patch [{"op":"test","path":"/metadata/finalizers/%d","value":%q},`+
+			`{"op":"remove","path":"/metadata/finalizers/%[2]d"}] (data)`, ref, index, finalizer)
+	}
+	unfinalize := remove("pod db-0 --namespace=NS", "example.com/hold", 0)
+
 	// Each case describes the node w, in a cluster that has one other, Ready Node.
 	type part func(*fixture)
 	applyNode := func(f *fixture, name, ready string, age time.Duration, metadata, spec, status string) func() {
@@ -96,19 +102,34 @@ func TestNextStep(t *testing.T) {
 	const hostname = "kubernetes.io/hostname"
 	labeled := "labels: {" + hostname + ": w}"
 	local := volume("Bound", hostname, "w")
-	kept := func(resource kube.APIResource, name string) part {
+	clientFor := func(f *fixture, resource kube.APIResource) dynamic.ResourceInterface {
+		if resource.Kind == "PersistentVolumeClaim" {
+			return f.Server.Dynamic().Resource(resource.GroupVersionResource).Namespace(f.Namespace)
+		}
+		return f.Server.Dynamic().Resource(resource.GroupVersionResource)
+	}
+	patched := func(resource kube.APIResource, name, patch string) part {
 		return func(f *fixture) {
-			var namespace string
-			if resource.Kind == "PersistentVolumeClaim" {
-				namespace = f.Namespace
-			}
-			patch := []byte(`{"metadata": {"annotations": {"unstale.dev/keep": "true"}}}`)
-			client := f.Server.Dynamic().Resource(resource.GroupVersionResource).Namespace(namespace)
-			if _, err := client.Patch(f.Context(), name, types.MergePatchType, patch, metav1.PatchOptions{}); err != nil {
+			if _, err := clientFor(f, resource).Patch(f.Context(), name, types.MergePatchType, []byte(patch), metav1.PatchOptions{}); err != nil {
 				f.Fatal(err)
 			}
 		}
 	}
+	kept := func(resource kube.APIResource, name string) part {
+		return patched(resource, name, `{"metadata": {"annotations": {"unstale.dev/keep": "true"}}}`)
+	}
+	deleted := func(resource kube.APIResource, name, finalizers string) part {
+		return func(f *fixture) {
+			patched(resource, name, `{"metadata": {"finalizers": [`+finalizers+`]}}`)(f)
+			if err := clientFor(f, resource).Delete(f.Context(), name, metav1.DeleteOptions{}); err != nil {
+				f.Fatal(err)
+			}
+		}
+	}
+	const claimProtection, volumeProtection, hold = `"kubernetes.io/pvc-protection"`, `"kubernetes.io/pv-protection"`, `, "example.com/hold"`
+	claims, volumes := status.PersistentVolumeClaims, status.PersistentVolumes
+	released := volume("Released", hostname, "w")
+	earlierVolume := func(f *fixture) { f.LocalVolume("a", "Released", hostname, "w") }
 	keptClaim, keptVolume := kept(status.PersistentVolumeClaims, "local"), kept(status.PersistentVolumes, "local")
 	earlierClaim := func(f *fixture) { f.LocalVolume("a", "Bound", hostname, "w") }
 	waiting := func(claim string) part { return func(f *fixture) { f.Pod("waiting", "", "", uses(claim), pending) } }
@@ -117,6 +138,14 @@ func TestNextStep(t *testing.T) {
 			f.Pod("db-0", "w", ownedBy("StatefulSet", "db"), "tolerations: ["+toleration+"]", status)
 		}
 	}
+	const scheduled = pending + `, conditions: [{type: PodScheduled, status: "True", lastTransitionTime: "2020-01-01T00:00:00Z"}]`
+	pinned := func(f *fixture) { f.Pod("web", "w", ownedBy("ReplicaSet", "web"), "", pending)() }
+	daemonWith := func(claim string) part {
+		return func(f *fixture) {
+			f.Pod("db-0", "w", ownedBy("DaemonSet", "db"), "tolerations: [{operator: Exists}], "+uses(claim), running)
+		}
+	}
+	shared := func(f *fixture) { f.Volume("shared", "ReadWriteMany", "w") }
 	const everything = "{operator: Exists}"
 	rescheduled := func(f *fixture) {
 		member("{operator: Exists, effect: NoExecute}, {operator: Exists, effect: NoSchedule}",
@@ -133,11 +162,12 @@ func TestNextStep(t *testing.T) {
 	}
 
 	for _, tc := range []struct {
-		name       string
-		parts      []part
-		scoped     bool   // to the namespace
-		want       string // the action, the command, and whether it can lose data
-		says, omit string
+		name         string
+		parts        []part
+		scoped       bool   // to the namespace
+		agent, alias bool   // the node's agent runs, or its name is an alias of a Ready Node
+		want         string // the action, the command, and whether it can lose data
+		says, omit   string
 	}{
 		{name: "forgotten taint", parts: []part{w("True", "", outOfService)}, want: "Untaint: taint node w node.kubernetes.io/out-of-service-"},
 		{name: "another taint", parts: []part{w("True", "", "taints: [{key: gpu, effect: NoExecute}]"), pod(""), attached}},
@@ -158,8 +188,23 @@ func TestNextStep(t *testing.T) {
 		{name: "reused address, no UUIDs", parts: []part{host("w", "Unknown", "", "10.0.0.1", ""), host("new", "True", "", "10.0.0.1", ""), pod("")}, want: taint},
 		{name: "cloned machine", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "True", "", "10.0.0.2", "u"), pod("")}, want: taint},
 
+		{name: "alias with a claim", parts: []part{local}, alias: true, want: "CheckRenamedHost", says: "w.example"},
+		{name: "alias with a volume", parts: []part{released}, alias: true, want: "CheckRenamedHost"},
+		{name: "alias with an attachment", parts: []part{attached}, alias: true, want: "CheckRenamedHost"},
+		{name: "alias with a pod", parts: []part{pod("")}, alias: true, want: "Wait"},
+
+		{name: "agent with a pod", parts: []part{dead, pod("")}, agent: true, want: "RepairMachine", says: "agent", omit: "taint"},
+		{name: "agent, shut down", parts: []part{w("Unknown", "", shutDown), pod("")}, agent: true, want: "RepairMachine"},
+		{name: "agent, tainted", parts: []part{tainted, attached}, agent: true, want: "RepairMachine", says: "remove the out-of-service taint"},
+		{name: "agent with a tolerating pod", parts: []part{tainted, member(everything, running)}, agent: true, want: "RepairMachine"},
+		{name: "agent with a finalizer", parts: []part{forced}, agent: true, want: "RepairMachine"},
+		{name: "agent with an attachment", parts: []part{attached}, agent: true, want: "RepairMachine"},
+		{name: "agent with a terminating claim", parts: []part{local, deleted(claims, "local", claimProtection+hold)}, agent: true, want: "RepairMachine"},
+		{name: "agent of a terminating Node", parts: []part{terminating("Unknown", etcdFinalizer)}, agent: true, want: "RepairMachine"},
+		{name: "agent of an empty Node", parts: []part{dead}, agent: true, want: "RepairMachine"},
+
 		{name: "partition", parts: []part{dead, pod(""), others(2, "Unknown", 58*time.Minute, "")}, want: "CheckNetwork", says: "3 of 4 Nodes"},
-		{name: "partition, empty Node", parts: []part{dead, others(2, "Unknown", time.Hour, "")}, want: "CheckNetwork"},
+		{name: "partition, empty Node", parts: []part{dead, others(2, "Unknown", time.Hour, "")}, want: "CheckNetwork", says: "machine is off"},
 		{name: "partition while others join", parts: []part{dead, pod(""), others(2, "Unknown", time.Hour, ""), others(5, "False", 0, "")}, want: "CheckNetwork"},
 		{name: "lost zone", parts: []part{w("Unknown", zoneA, ""), pod(""), others(1, "Unknown", time.Hour, zoneA), others(4, "True", 0, "")},
 			want: "CheckNetwork", says: "2 of 2 Nodes in zone a"},
@@ -173,6 +218,7 @@ func TestNextStep(t *testing.T) {
 		{name: "many, but tainted", parts: []part{tainted, pod(""), others(2, "Unknown", time.Hour, "")}, want: "Wait"},
 
 		{name: "dead with a pod", parts: []part{dead, evicted("", "")}, want: taint, says: "make sure that it is powered off", omit: "rebooting"},
+		{name: "dead, other namespaces unknown", parts: []part{dead, pod("")}, scoped: true, want: taint, says: "every namespace"},
 		{name: "dead with an attachment", parts: []part{dead, attached}, want: taint},
 		{name: "first minutes", parts: []part{recently("Unknown"), pod("")}, want: taint, says: "rebooting"},
 		{name: "shut down", parts: []part{w("Unknown", "", shutDown), pod("")}, want: taint, says: "cloud provider", omit: "make sure"},
@@ -182,16 +228,29 @@ func TestNextStep(t *testing.T) {
 
 		{name: "tolerates everything", parts: []part{tainted, pod("tolerations: [{operator: Exists}]")}, want: deletePod},
 		{name: "replacement would return", parts: []part{tainted, member(everything, running)}, want: deletePod, says: "narrow the tolerations"},
-		{name: "replacement stays away", parts: []part{tainted, member("{operator: Exists, effect: NoExecute}", pending)}, want: deletePod, omit: "tolerations"},
-		{name: "replacement has returned", parts: []part{tainted, member(everything, pending)}, want: deleteNode, says: "Narrow the tolerations"},
+		{name: "replacement stays away", parts: []part{tainted, member("{operator: Exists, effect: NoExecute}", scheduled)}, want: deletePod, omit: "tolerations"},
+		{name: "replacement has returned", parts: []part{tainted, member(everything, scheduled)}, want: deleteNode, says: "Narrow the tolerations"},
 		{name: "replacement was scheduled later", parts: []part{tainted, rescheduled}, want: deleteNode, says: "Narrow the tolerations"},
-		{name: "replacement has an attachment", parts: []part{tainted, member(everything, pending), attached},
+		{name: "replacement has an attachment", parts: []part{tainted, member(everything, scheduled), attached},
 			want: "NarrowToleration: delete pod db-0 --namespace=NS --wait=false"},
 		{name: "tolerates the value", parts: []part{tainted, pod("tolerations: [{key: node.kubernetes.io/out-of-service, value: nodeshutdown}]")}, want: deletePod},
 		{name: "taint does not evict", parts: []part{w("Unknown", "", strings.Replace(outOfService, "NoExecute", "NoSchedule", 1)), pod("")}, want: deletePod},
 		{name: "tolerates other taints", parts: []part{tainted, pod("tolerations: [{key: gpu, operator: Exists}, {operator: Exists, effect: NoSchedule}]")}, want: "Wait"},
 		{name: "tolerates, but is terminating", parts: []part{tainted, evicted("", "tolerations: [{operator: Exists}]")}, want: "Wait"},
 		{name: "tolerates, but no taint", parts: []part{dead, pod("tolerations: [{operator: Exists}]")}, want: taint},
+
+		{name: "nodeName", parts: []part{tainted, pinned}, want: "RemoveNodeName", says: "its Deployment"},
+		{name: "nodeName, no taint yet", parts: []part{dead, pinned}, want: taint, says: "nodeName"},
+		{name: "nodeName, no Node", parts: []part{pinned, attached}, want: "RemoveNodeName"},
+		{name: "nodeName and a toleration", parts: []part{tainted, member(everything, pending)}, want: "RemoveNodeName: delete pod db-0 --namespace=NS --wait=false"},
+		{name: "nodeName without a controller", parts: []part{tainted, func(f *fixture) { f.Pod("bare", "w", "", "", pending) }}, want: "Wait"},
+		{name: "nodeName, Ready Node", parts: []part{ready, member("", pending)}},
+		{name: "scheduled, but not started", parts: []part{tainted, member("", scheduled)}, want: "Wait"},
+
+		{name: "daemon with an exclusive volume", parts: []part{tainted, attached, daemonWith("disk")}, want: deletePod},
+		{name: "daemon with a local volume", parts: []part{w("Unknown", labeled, outOfService), local, daemonWith("local")}, want: deletePod},
+		{name: "daemon with a shared volume", parts: []part{tainted, shared, daemonWith("shared")}, want: deleteNode},
+		{name: "shared volume without its pod", parts: []part{tainted, shared}, want: "Wait"},
 
 		{name: "finalizer, Ready Node", parts: []part{ready, finalized}, want: unfinalize, omit: "powered off"},
 		{name: "finalizer, dead Node", parts: []part{dead, finalized}, want: unfinalize},
@@ -201,17 +260,30 @@ func TestNextStep(t *testing.T) {
 		{name: "finalizer and kubelet", parts: []part{tainted, evicted(held, "")}, want: "Wait"},
 
 		{name: "tainted with an attachment", parts: []part{tainted, attached}, want: "Wait", says: "Do not delete the Node"},
-		{name: "tainted, detach fails", parts: []part{tainted, detachFails}, want: "Wait", says: "no route"},
+		{name: "tainted, detach fails", parts: []part{tainted, detachFails}, want: "CheckDriver", says: "no route"},
 		{name: "deleted with an attachment", parts: []part{attached}, want: "DeleteAttachment: delete volumeattachment disk --wait=false (data)", says: "powered off"},
 		{name: "kept attachment", parts: []part{attached, kept(status.VolumeAttachments, "disk")}},
 		{name: "kept attachment, awaited", parts: []part{attached, kept(status.VolumeAttachments, "disk"), waiting("disk")}, want: "Wait"},
 		{name: "deleted with a pod", parts: []part{attached, pod("")}, want: "Wait"},
-		{name: "deleted, detach fails", parts: []part{detachFails}, want: "Wait", says: "no route"},
+		{name: "deleted, detach fails", parts: []part{detachFails}, want: "CheckDriver", says: "no route"},
+		{name: "deleted, detach hangs", parts: []part{attached, deleted(status.VolumeAttachments, "disk", `"example.com/hold"`)},
+			want: "CheckDriver", says: "VolumeAttachment disk"},
 		{name: "deleted, pods unknown", parts: []part{attached, forbidden("pods")}, want: "ReadEverything"},
 		{name: "deleted, other namespaces unknown", parts: []part{attached}, scoped: true, want: "ReadEverything"},
 
 		{name: "local volume", parts: []part{w("Unknown", labeled, outOfService), local}, want: deleteClaim, says: "Bring the machine back"},
-		{name: "local volume, deleted", parts: []part{local}, scoped: true, want: deleteClaim},
+		{name: "local volume, deleted", parts: []part{local}, want: deleteClaim},
+		{name: "claim after a partial read", parts: []part{local}, scoped: true, want: "ReadEverything"},
+		{name: "volume after a partial read", parts: []part{released, forbidden("pods")}, want: "ReadEverything"},
+		{name: "terminating claim last", parts: []part{earlierClaim, deleted(claims, "a", claimProtection+hold), waiting("a"), local}, want: deleteClaim},
+		{name: "terminating claim", parts: []part{local, deleted(claims, "local", claimProtection+hold)}, want: remove("pvc local --namespace=NS", "example.com/hold", 1)},
+		{name: "protected claim", parts: []part{local, deleted(claims, "local", claimProtection), waiting("local")}, want: "Wait"},
+		{name: "claim in use", want: "CheckFinalizer", says: "/user on node well",
+			parts: []part{local, deleted(claims, "local", claimProtection+hold), func(f *fixture) { f.Pod("user", "well", "", uses("local"), running) }}},
+		{name: "later claim of the same name", parts: []part{local, patched(volumes, "local", `{"spec": {"claimRef": {"uid": "earlier"}}}`)}, want: deleteVolume},
+		{name: "terminating volume last", parts: []part{earlierVolume, deleted(volumes, "a", volumeProtection+hold), released}, want: deleteVolume},
+		{name: "terminating volume", parts: []part{released, deleted(volumes, "local", volumeProtection+hold)}, want: remove("pv local", "example.com/hold", 1)},
+		{name: "protected volume", parts: []part{released, deleted(volumes, "local", volumeProtection)}, want: "Wait"},
 		{name: "local volume, other namespaces unknown", parts: []part{w("Unknown", labeled, ""), local}, scoped: true, want: "ReadEverything"},
 		{name: "awaited claim first", parts: []part{w("Unknown", labeled, ""), earlierClaim, local, waiting("local")}, want: deleteClaim},
 		{name: "awaited claim first, deleted", parts: []part{earlierClaim, local, waiting("local")}, want: deleteClaim},
@@ -223,16 +295,18 @@ func TestNextStep(t *testing.T) {
 		{name: "local volume with its pod", parts: []part{w("Unknown", labeled, ""), local, pod(uses("local"))}, want: taint, says: "stays Pending"},
 		{name: "volume with a live replica", parts: []part{w("Unknown", labeled, ""), volume("Bound", hostname, "w, well")}, want: deleteNode},
 		{name: "volume of a zone", parts: []part{w("Unknown", zoneA, ""), volume("Bound", "topology.kubernetes.io/zone", "a")}, want: deleteNode},
-		{name: "released volume", parts: []part{volume("Released", hostname, "w")}, want: "DeleteVolume: delete pv local --wait=false (data)"},
+		{name: "released volume", parts: []part{released}, want: deleteVolume},
 		{name: "volume of a Node without the label", parts: []part{ready, local}, want: "RestoreLabels"},
 		{name: "selected node", parts: []part{selected}, want: "ReselectNode: annotate pvc new --namespace=NS volume.kubernetes.io/selected-node-"},
 		{name: "selected node exists", parts: []part{ready, selected}},
 
 		{name: "terminating", parts: []part{terminating("True", "example.com/drain")}, want: "CheckFinalizer", says: "example.com/drain"},
-		{name: "terminating server", parts: []part{terminating("Unknown", etcdFinalizer)}, want: "CheckFinalizer", says: "removes the etcd member"},
+		{name: "terminating server", parts: []part{terminating("Unknown", etcdFinalizer)}, want: remove("node w", etcdFinalizer, 0), says: "first end the machine"},
+		{name: "terminating, other namespaces unknown", parts: []part{terminating("Unknown", etcdFinalizer)}, scoped: true, want: "ReadEverything"},
 		{name: "terminating with a volume", parts: []part{terminating("Unknown", stuck.KarpenterFinalizer), attached}, want: taint},
 
-		{name: "empty", parts: []part{dead, daemons}, want: deleteNode, says: "unstale.dev/keep", omit: "taint"},
+		{name: "empty", parts: []part{dead, daemons}, want: deleteNode, says: "unstale.dev/keep", omit: "out-of-service"},
+		{name: "last step", parts: []part{dead}, want: deleteNode, says: "node recovery"},
 		{name: "empty and tainted", parts: []part{tainted, daemons}, want: deleteNode, says: "remove the out-of-service taint"},
 		{name: "control plane", parts: []part{w("Unknown", etcd, "")}, want: deleteNode, says: "first remove its etcd member"},
 		{name: "Cluster API", parts: []part{w("Unknown", "annotations: {cluster.x-k8s.io/machine: m, cluster.x-k8s.io/cluster-namespace: capi}", "")},
@@ -263,6 +337,11 @@ func TestNextStep(t *testing.T) {
 				n = &result.Nodes[i]
 			} else if other := result.Others["w"]; other != nil {
 				n = other
+			} else if unproven := result.Unproven["w"]; unproven != nil {
+				n = unproven
+			}
+			if n.AgentRuns = tc.agent; tc.alias {
+				n.RenamedTo = "w.example"
 			}
 			findings := slices.DeleteFunc(result.Storage, func(s storage.Finding) bool { return !slices.Contains(s.Nodes, "w") })
 

@@ -20,14 +20,23 @@ type AgentSource struct {
 	tracker    *Tracker
 	reportName string
 
-	mu     sync.Mutex // serializes refreshes and guards the following fields
-	agents sets.Set[string]
-	failed bool // the last refresh failed
+	mu      sync.Mutex // serializes refreshes and guards the following fields
+	agents  sets.Set[string]
+	running []string
+	failed  bool // the last refresh failed
 }
 
 // NewAgentSource returns an AgentSource for the named SweepReport, or for all of them if reportName is empty.
 func NewAgentSource(client *kube.Client, tracker *Tracker, reportName string) *AgentSource {
 	return &AgentSource{client: client, tracker: tracker, reportName: reportName}
+}
+
+// Running returns the nodes whose agents the last Refresh found in a fresh SweepReport, and not marked as missing. Their
+// machines were on a few minutes ago at most. The Tracker is more cautious, and also counts the agents that might be running.
+func (a *AgentSource) Running() []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.running
 }
 
 // Refresh reads the SweepReports and tells the Tracker which agents are running. A running agent keeps the entries of
@@ -48,6 +57,7 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 	})
 
 	agents := sets.New[string]()
+	a.running = nil
 	now := a.tracker.clock.Now()
 	for _, report := range reports {
 		a.tracker.AddDeletedNodes(report.Status.DeletedNodes) // these remain true after the agents have stopped
@@ -55,6 +65,11 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 		if !isFresh {
 			staleErr := fmt.Errorf("the SweepReport %s is stale (%s)", report.Name, report.Status.DescribeHeartbeat(now))
 			err = errors.Join(err, staleErr)
+		}
+		for name, agent := range report.Status.Nodes {
+			if isFresh && !agent.Missing {
+				a.running = append(a.running, name)
+			}
 		}
 		// A heartbeat in the future shows no health, but its agents may well be running with another clock.
 		if isFresh || report.Status.LastHeartbeatTime.After(now) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -21,6 +22,7 @@ import (
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // concurrency limits the resources that are searched at once. Each list holds one object in memory.
@@ -63,6 +65,8 @@ type Options struct {
 	Targets []status.Target
 	// Tracker is loaded by Cluster. The deletions that it already knows count as evidence.
 	Tracker *liveness.Tracker
+	// RunningAgents names the nodes whose unstale agents are known to be running.
+	RunningAgents []string
 	// OnProgress is optionally called, concurrently, with the number of resources that have been searched.
 	OnProgress func(done, total int)
 }
@@ -166,6 +170,11 @@ func (s *search) recordRead(name string, err error) {
 
 // addNodes creates the nodes of the result from the evidence, and counts the items of the targets.
 func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result) error {
+	for _, item := range items {
+		if isLock(item.Target) && item.Reason == verdict.NodeExists {
+			found.AddLock(s.Tracker.Lookup(item.Key).Node, item.lock())
+		}
+	}
 	g := groupByNode(evidence{
 		items:     items,
 		targets:   s.Targets,
@@ -194,7 +203,41 @@ func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result
 	s.result.Storage = append(s.result.Storage, g.assignStorage()...)
 	s.result.PossiblyStale = append(s.result.PossiblyStale, g.assignItems(items)...)
 	s.result.Nodes, s.byName = g.result()
+	s.addSignsOfLife(found)
 	return nil
+}
+
+// addSignsOfLife looks for signs that the machines of Unknown and deleted nodes are on.
+func (s *search) addSignsOfLife(found *stuck.Result) {
+	var reporting []string
+	note := func(n *stuck.Node) {
+		if n.Ready.Status == corev1.ConditionTrue || n.Ready.Status == corev1.ConditionFalse {
+			reporting = append(reporting, n.Name)
+		}
+	}
+	for i := range found.Nodes {
+		note(&found.Nodes[i])
+	}
+	for _, n := range found.Others {
+		note(n)
+	}
+	isReporting, hasAgent := s.Tracker.Matcher(reporting...), s.Tracker.Matcher(s.RunningAgents...)
+
+	for _, n := range s.result.Nodes {
+		switch n.State {
+		case stuck.Unknown:
+			n.AgentRuns = slices.Contains(s.RunningAgents, n.Name)
+		case stuck.Deleted, stuck.NotFound:
+			names := append([]string{n.Name}, n.Aliases...)
+			for _, finding := range n.Storage { // a volume can be on several machines
+				names = append(names, finding.Nodes...)
+			}
+			n.AgentRuns = slices.ContainsFunc(names, hasAgent)
+			if i := slices.IndexFunc(names, isReporting); i >= 0 {
+				n.RenamedTo = s.Tracker.Lookup(names[i]).Node
+			}
+		}
+	}
 }
 
 // searchResources adds the mentions and the discovered locations to the result.

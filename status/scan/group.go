@@ -126,7 +126,8 @@ func (g *grouping) nodeOf(name string) *Node {
 	// A stuck name stays apart, because a kubelet does not run the pods that are bound to an alias of its Node.
 	if o := g.lookup(name); o.Exists() && !g.deleted.Has(name) && !g.stuckNames.Has(name) {
 		fullName = o.Node
-	} else if candidates := g.fullNames[name]; len(candidates) == 1 { // otherwise, the name is ambiguous
+	} else if candidates := g.fullNames[name]; len(candidates) == 1 && o.Node != name {
+		// With more candidates, the name is ambiguous. An existing Node always keeps its own name.
 		fullName = candidates[0]
 	}
 	node := g.byName[fullName]
@@ -134,6 +135,8 @@ func (g *grouping) nodeOf(name string) *Node {
 		node = &Node{Node: stuck.Node{Name: fullName, State: stuck.NotFound}}
 		if created, exists := g.existing[fullName]; exists {
 			node.State, node.Created = stuck.Exists, created
+		} else if unproven := g.found.Unproven[fullName]; unproven != nil {
+			node.Node = *unproven
 		}
 		if other := g.found.Others[fullName]; other != nil {
 			node.Node = *other
@@ -244,7 +247,7 @@ func (g *grouping) result() (nodes []*Node, wanted map[string]*Node) {
 	return g.nodes, wanted
 }
 
-// addBlocks adds the pods that wait for the node's storage, and the terminating objects that refer to a deleted node.
+// addBlocks adds the pods that wait for the node's storage, and the locks and terminating objects of a deleted node.
 func (n *Node) addBlocks() {
 	seen := sets.New(n.Blocks...)
 	add := func(blocked stuck.Blocked) {
@@ -270,6 +273,8 @@ func (n *Node) addBlocks() {
 	for _, item := range n.Items {
 		if item.blocksDeletion() {
 			addDeletion(item.Object, true)
+		} else if isLock(item.Target) && item.Class == v1alpha1.Stale {
+			add(item.lock())
 		}
 	}
 	for _, mention := range n.Mentions {

@@ -193,6 +193,10 @@ func (m *mentionSearch) record(text string) bool {
 			m.found[node] = mentions
 		}
 		mention := &mentions[len(mentions)-1]
+		if len(m.path) == 3 && m.path[0] == "metadata" && m.path[1] == "finalizers" && mention.Finalizer == "" {
+			mention.Finalizer = text
+			mention.FinalizerIndex, _ = m.path[2].(int)
+		}
 		if len(mention.Fields) < maxFieldsPerMention {
 			mention.Fields = append(mention.Fields, m.formatPath())
 			m.fields++

@@ -3,6 +3,7 @@ package scan
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"k8s.io/client-go/tools/cache"
@@ -70,6 +71,11 @@ func (n *Node) NeedsAttention() bool {
 	return n.isUnhealthy() || len(n.Blocks)+len(n.Pods)+len(n.Storage)+len(n.Items) > 0
 }
 
+// BlocksWorkload reports whether a pod cannot run because of the node.
+func (n *Node) BlocksWorkload() bool {
+	return slices.ContainsFunc(n.Blocks, func(b stuck.Blocked) bool { return !b.Deletion && !b.Lock })
+}
+
 func (n *Node) isUnhealthy() bool {
 	return slices.Contains([]stuck.State{stuck.Unknown, stuck.NotReady, stuck.OutOfService, stuck.Terminating}, n.State)
 }
@@ -134,11 +140,21 @@ func (i *Item) blocksDeletion() bool {
 	return i.Terminating && (i.Path == "" || i.Path == document.FinalizersPath)
 }
 
+// isLock reports whether the entries of a target are locks, such as those of kured-lock.
+func isLock(target string) bool { return strings.HasSuffix(target, "-lock") }
+
+func (i *Item) lock() stuck.Blocked {
+	return stuck.Blocked{Kind: i.Kind, Namespace: i.Namespace, Name: i.Name, Lock: true}
+}
+
 // Mention is an object that contains a node's name in fields that no Item covers.
 type Mention struct {
 	Object
 	// Fields lists the paths of the first keys and values that contain the name. A very long path ends with "…".
 	Fields []string `json:"fields"`
+	// Finalizer is the first finalizer that contains the name, if any does, and FinalizerIndex is its position.
+	Finalizer      string `json:"-"`
+	FinalizerIndex int    `json:"-"`
 }
 
 // Guess lists the names without a Node at a discovered location, or the unverified names of a target.

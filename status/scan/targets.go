@@ -17,7 +17,7 @@ import (
 )
 
 // evaluateTargets loads the Nodes, and returns the items of all targets. Unless Options.Node is set, it counts the live
-// items instead of returning them.
+// items instead of returning them, except for locks.
 func (s *search) evaluateTargets(ctx context.Context) (items []Item, err error) {
 	if s.nodes, err = ReadNodes(ctx, s.Tracker); err != nil {
 		return nil, err
@@ -81,7 +81,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, summa
 	var items []Item
 	for _, r := range report.Resources {
 		for _, finding := range r.Findings {
-			if finding.Class == v1alpha1.Live && s.Node == "" {
+			if finding.Class == v1alpha1.Live && s.Node == "" && !isLock(target.Name) {
 				summary.Add(v1alpha1.Live, finding.Entries)
 				continue
 			}

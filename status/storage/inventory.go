@@ -38,8 +38,14 @@ type Inventory struct {
 	attachments   []*attachment
 	volumes       []*volume
 	unboundClaims []*claim
-	kept          map[[2]string]bool // by kind and name; a claim's name is NAMESPACE/NAME
+	claims        map[string]claimState // by NAMESPACE/NAME
+	kept          map[[2]string]bool    // by kind and name; a claim's name is NAMESPACE/NAME
 	nodes         *nodeIndex
+}
+
+type claimState struct {
+	uid    string
+	heldBy []string
 }
 
 // Read lists the claims in a namespace that match a label selector, either of which may be empty. It lists all volumes and
@@ -47,7 +53,7 @@ type Inventory struct {
 // belong to ClaimsInScope or match Selector. Errors are recorded in Inventory.Lists.
 func Read(ctx context.Context, client *kube.Client, namespace, labelSelector string) *Inventory {
 	inv := &Inventory{TerminatingClaims: sets.New[string](), ClaimsInScope: sets.New[string](), nodes: newNodeIndex()}
-	inv.kept = map[[2]string]bool{}
+	inv.kept, inv.claims = map[[2]string]bool{}, map[string]claimState{}
 	var err error
 	if inv.Selector, err = labels.Parse(labelSelector); err != nil || namespace != "" {
 		inv.Selector = labels.Nothing()
@@ -74,10 +80,12 @@ func Read(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	opts.LabelSelector = labelSelector
 	claims := kube.Ref{Resource: status.PersistentVolumeClaims.GroupVersionResource, Namespace: namespace}
 	err = kube.Each(ctx, client, claims, opts, func(c *claim) error {
-		inv.ClaimsInScope.Insert(c.Metadata.Namespace + "/" + c.Metadata.Name)
-		inv.noteKept(status.PersistentVolumeClaims, c.Metadata.Namespace+"/"+c.Metadata.Name, c.Metadata.Annotations)
+		name := c.Metadata.Namespace + "/" + c.Metadata.Name
+		inv.ClaimsInScope.Insert(name)
+		inv.claims[name] = claimState{c.Metadata.UID, c.Metadata.heldBy()}
+		inv.noteKept(status.PersistentVolumeClaims, name, c.Metadata.Annotations)
 		if c.Metadata.DeletionTimestamp != nil && slices.Contains(c.Metadata.Finalizers, "kubernetes.io/pvc-protection") {
-			inv.TerminatingClaims.Insert(c.Metadata.Namespace + "/" + c.Metadata.Name)
+			inv.TerminatingClaims.Insert(name)
 		}
 		// A bound claim keeps the annotation, but the scheduler ignores it. A tenant can set it to anything.
 		if c.Spec.VolumeName == "" && len(validation.IsDNS1123Subdomain(c.Metadata.Annotations.SelectedNode)) == 0 {
@@ -117,6 +125,9 @@ func (inv *Inventory) Attachments() map[string][]Attachment {
 	byNode := map[string][]Attachment{}
 	for _, a := range inv.attachments {
 		out := Attachment{Name: a.Metadata.Name, Message: a.describe(), DetachError: a.Status.DetachError.Message, Terminating: a.Metadata.DeletionTimestamp != nil}
+		if out.Terminating {
+			out.DeletionTime = a.Metadata.DeletionTimestamp.Time
+		}
 		if v := volumes[a.Spec.Source.PersistentVolumeName]; v != nil {
 			modes := v.Spec.AccessModes
 			out.Claim = v.boundClaim()
@@ -153,10 +164,20 @@ volumes:
 			}
 		}
 		for name := range names {
-			byNode[name] = append(byNode[name], LocalVolume{Name: v.Metadata.Name, Claim: claim, Kept: inv.isKept(status.PersistentVolumes.Kind, v.Metadata.Name, claim)})
+			byNode[name] = append(byNode[name], *inv.localVolume(v))
 		}
 	}
 	return byNode
+}
+
+func (inv *Inventory) localVolume(v *volume) *LocalVolume {
+	out := &LocalVolume{Name: v.Metadata.Name, Claim: v.boundClaim(), Finalizers: v.Metadata.heldBy()}
+	out.Kept = inv.isKept(status.PersistentVolumes.Kind, out.Name, out.Claim)
+	// A volume stays Bound for a moment after its claim is gone, by which time a StatefulSet may have created a new one.
+	if c, listed := inv.claims[out.Claim]; listed && (v.Spec.ClaimRef.UID == "" || v.Spec.ClaimRef.UID == c.uid) {
+		out.ClaimListed, out.ClaimFinalizers = true, c.heldBy
+	}
+	return out
 }
 
 // Evaluate returns a finding for each storage object that needs attention, sorted by reason, namespace and name. All
@@ -169,14 +190,18 @@ func (inv *Inventory) Evaluate() []Finding {
 			continue
 		}
 		if decision, nodes := decideVolume(v, inv.nodes); decision.Reason != "" {
-			findings = append(findings, Finding{
+			finding := Finding{
 				Kind:    status.PersistentVolumes.Kind,
 				Name:    v.Metadata.Name,
 				Reason:  decision.Reason,
 				Message: decision.Message,
 				Nodes:   nodes,
 				Claim:   v.boundClaim(),
-			})
+			}
+			if decision.Reason == verdict.PinnedToDeletedNode {
+				finding.Volume = inv.localVolume(v)
+			}
+			findings = append(findings, finding)
 		}
 	}
 	for node, attachments := range inv.Attachments() {

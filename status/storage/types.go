@@ -1,6 +1,9 @@
 package storage
 
 import (
+	"slices"
+	"time"
+
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
@@ -31,6 +34,8 @@ type Finding struct {
 	Kept bool `json:"kept,omitempty"`
 	// Attachment is set if the object is a VolumeAttachment.
 	Attachment *Attachment `json:"-"`
+	// Volume is set if the reason is PinnedToDeletedNode.
+	Volume *LocalVolume `json:"-"`
 }
 
 // NodesDeleted reports whether f.Nodes lists deleted nodes. The only exception is the reason NodeAffinityMismatch,
@@ -50,19 +55,33 @@ type Attachment struct {
 	Exclusive bool `json:"-"`
 	// Terminating is true if a detach was requested.
 	Terminating bool `json:"terminating,omitempty"`
+	// DeletionTime is when it was. Package stuck sets Overdue if a CSI driver would have finished since.
+	DeletionTime time.Time `json:"-"`
+	Overdue      bool      `json:"-"`
 	// InScope is true if the attachment belongs to the scope that was passed to Read.
 	InScope bool `json:"-"`
 }
 
-// LocalVolume is a bound PersistentVolume whose node affinity names individual Nodes. Its JSON format is stable.
+// LocalVolume is a PersistentVolume whose node affinity names individual Nodes. Its JSON format is stable.
 type LocalVolume struct {
 	Name string `json:"name"`
 	// Claim is the PersistentVolumeClaim that is bound to the volume, as NAMESPACE/NAME.
 	Claim string `json:"claim"`
 	// Kept is true if the volume or its claim has the annotation unstale.dev/keep.
 	Kept bool `json:"kept,omitempty"`
-	// Awaited is true if a Pending pod uses the claim. Package stuck sets it.
+	// Finalizers and ClaimFinalizers list the first few finalizers of the volume and of its claim. Each is empty unless that
+	// object is terminating.
+	Finalizers      []string `json:"-"`
+	ClaimFinalizers []string `json:"-"`
+	// ClaimListed is false if the claim was not read, or if the one that was read is a later claim of the same name.
+	ClaimListed bool `json:"-"`
+
+	// Package stuck sets the remaining fields.
+
+	// Awaited is true if a Pending pod uses the claim.
 	Awaited bool `json:"-"`
+	// ClaimHolder describes a pod that keeps the terminating claim from being deleted, as "Pod NAMESPACE/NAME on node NODE".
+	ClaimHolder string `json:"-"`
 }
 
 // The following types hold only the fields that decisions need, so that thousands of them fit in memory, and so that
@@ -71,6 +90,19 @@ type LocalVolume struct {
 type annotations struct {
 	Keep         string `json:"unstale.dev/keep"`
 	SelectedNode string `json:"volume.kubernetes.io/selected-node"`
+}
+
+type deletion struct {
+	DeletionTimestamp *metav1.Time `json:"deletionTimestamp"`
+	Finalizers        []string     `json:"finalizers"`
+}
+
+// heldBy returns the first finalizers of a terminating object. A tenant can give a claim thousands.
+func (d *deletion) heldBy() []string {
+	if d.DeletionTimestamp == nil {
+		return nil
+	}
+	return slices.Clone(d.Finalizers[:min(len(d.Finalizers), 5)])
 }
 
 type attachment struct {
@@ -114,9 +146,11 @@ type volume struct {
 		Name        string      `json:"name"`
 		Labels      labels.Set  `json:"labels"`
 		Annotations annotations `json:"annotations"`
+		deletion
 	} `json:"metadata"`
 	Spec struct {
 		ClaimRef struct {
+			UID       string `json:"uid"`
 			Namespace string `json:"namespace"`
 			Name      string `json:"name"`
 		} `json:"claimRef"`
@@ -140,11 +174,11 @@ func (v *volume) boundClaim() string {
 
 type claim struct {
 	Metadata struct {
-		Namespace         string       `json:"namespace"`
-		Name              string       `json:"name"`
-		DeletionTimestamp *metav1.Time `json:"deletionTimestamp"`
-		Finalizers        []string     `json:"finalizers"`
-		Annotations       annotations  `json:"annotations"`
+		Namespace   string      `json:"namespace"`
+		Name        string      `json:"name"`
+		UID         string      `json:"uid"`
+		Annotations annotations `json:"annotations"`
+		deletion
 	} `json:"metadata"`
 	Spec struct {
 		VolumeName string `json:"volumeName"`

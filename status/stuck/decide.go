@@ -37,11 +37,12 @@ type cluster struct {
 	attachments       map[string][]storage.Attachment  // by node
 	localVolumes      map[string][]storage.LocalVolume // by node
 	pendingByClaim    map[string][]*pod
+	claimHolders      map[string]string // see storage.LocalVolume.ClaimHolder
 	terminatingClaims sets.Set[string]
 }
 
 func (c *cluster) decide(now time.Time) *Result {
-	result := &Result{Others: map[string]*Node{}}
+	result := &Result{Others: map[string]*Node{}, Unproven: map[string]*Node{}}
 	earlier, outages := c.podsOfEarlierNodes(), c.outages()
 	readyByUUID := map[string][]string{}
 	for name, n := range c.nodes {
@@ -55,8 +56,10 @@ func (c *cluster) decide(now time.Time) *Result {
 		f := c.describe(name, earlier, now)
 		n := f.object
 		if n == nil {
-			if len(f.Pods) > 0 {
+			if f.State == Deleted || slices.ContainsFunc(f.Pods, func(p Pod) bool { return len(p.Finalizers) > 0 }) {
 				result.Nodes = append(result.Nodes, *f)
+			} else {
+				result.Unproven[name] = f
 			}
 			continue
 		}
@@ -119,24 +122,34 @@ func (c *cluster) describe(name string, earlier map[*pod]string, now time.Time) 
 	}
 
 	blocks := sets.New[Blocked]()
+	counted, ignored := sets.New[string](), sets.New[string]() // claims
 	for _, p := range pods {
-		if message, blocked := c.decidePod(p, f, earlier[p], now); message != "" {
-			f.Pods = append(f.Pods, Pod{
-				Namespace: p.namespace, Name: p.name, Message: message, Finalizers: p.finalizers,
-				Started: !p.started.IsZero(), Finished: p.finished(), Terminating: !p.deletion.IsZero(), Held: p.held,
-				Overdue: f.isOverdue(p, now), Evicted: n != nil && n.evicts(p), Attracted: n != nil && n.attracts(p),
-			})
+		message, blocked := c.decidePod(p, f, earlier[p], now)
+		for _, claim := range p.claims {
+			if message != "" {
+				counted.Insert(p.namespace + "/" + claim)
+			} else if p.perNode {
+				ignored.Insert(p.namespace + "/" + claim)
+			}
+		}
+		if message != "" {
+			f.Pods = append(f.Pods, f.describePod(p, message, now))
 			blocks.Insert(blocked...)
 		}
 	}
+	ignored = ignored.Difference(counted)
 	for _, a := range c.attachments[name] {
+		// The shared volume of a pod that does not count stays attached for as long as the Node exists.
+		isStuck := (f.State == Unknown || f.State == NotReady) && (a.Exclusive || !ignored.Has(a.Claim))
 		// A Terminating Node may well be running pods that use its volumes.
-		if f.State == Unknown || f.State == NotReady || (a.Terminating && isOlder(f.DeletionTime, longTime, now)) {
+		if isStuck || (a.Terminating && isOlder(f.DeletionTime, longTime, now)) {
+			a.Overdue = isOlder(a.DeletionTime, shortTime, now)
 			f.Attachments = append(f.Attachments, a)
 			blocks.Insert(c.waitingFor(a)...)
 		}
 	}
 	for i, v := range f.LocalVolumes {
+		f.LocalVolumes[i].ClaimHolder = c.claimHolders[v.Claim]
 		for _, p := range c.pendingByClaim[v.Claim] {
 			if p.node == "" {
 				f.LocalVolumes[i].Awaited = true
@@ -151,6 +164,37 @@ func (c *cluster) describe(name string, earlier map[*pod]string, now time.Time) 
 		return cmp.Or(slices.Index(order, a.Kind)-slices.Index(order, b.Kind), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 	})
 	return f
+}
+
+func (n *Node) describePod(p *pod, message string, now time.Time) Pod {
+	return Pod{
+		Namespace: p.namespace, Name: p.name, Message: message, Finalizers: p.finalizers, Controller: p.controller,
+		Started: !p.started.IsZero(), Finished: p.finished(), Terminating: !p.deletion.IsZero(), Held: p.held,
+		Overdue:   n.isOverdue(p, now),
+		Evicted:   n.object != nil && n.object.evicts(p),
+		Attracted: n.object != nil && n.object.attracts(p),
+		// A kubelet adds the condition PodScheduled to a pod that had no binding, so only one that has not started shows this.
+		Pinned: p.controller != "" && p.controller != "Node" && p.started.IsZero() && p.scheduled.IsZero(),
+	}
+}
+
+// AddLock records that an existing Node holds a lock. The lock counts as blocked once the Node has not been Ready for longer
+// than a reboot takes, and the Node is then in Nodes.
+func (r *Result) AddLock(name string, lock Blocked) {
+	n := r.Others[name]
+	i, listed := slices.BinarySearchFunc(r.Nodes, name, func(n Node, name string) int { return cmp.Compare(n.Name, name) })
+	if listed {
+		n = &r.Nodes[i]
+	}
+	if n == nil || (n.State != Unknown && n.State != NotReady) || n.Recent {
+		return
+	}
+	n.Blocks = append(n.Blocks, lock)
+	if !listed {
+		delete(r.Others, name)
+		r.Nodes = slices.Insert(r.Nodes, i, *n)
+		r.BrieflyNotReady = slices.DeleteFunc(r.BrieflyNotReady, func(other string) bool { return other == name })
+	}
 }
 
 // state returns the state as far as the Node itself shows it.
@@ -233,11 +277,7 @@ func (c *cluster) holdsVolume(node string, p *pod) bool {
 func (c *cluster) decidePod(p *pod, n *Node, earlier string, now time.Time) (message string, blocks []Blocked) {
 	isOverdue := n.isOverdue(p, now)
 	switch n.State {
-	case Deleted, Unknown, NotReady:
-	case NotFound:
-		if len(p.finalizers) == 0 {
-			return "", nil // the Node may be about to register
-		}
+	case Deleted, NotFound, Unknown, NotReady:
 	default:
 		if !isOverdue && n.State == Replaced {
 			return earlier, nil // a kubelet may be running the pod
@@ -260,7 +300,8 @@ func (c *cluster) decidePod(p *pod, n *Node, earlier string, now time.Time) (mes
 	}
 
 	switch {
-	case n.object != nil && (p.perNode || (p.finished() && !terminating && len(blocks) == 0)):
+	// A DaemonSet's pod would not run elsewhere, but its volume might.
+	case n.object != nil && len(blocks) == 0 && ((p.perNode && !c.holdsVolume(n.Name, p)) || (p.finished() && !terminating)):
 		return "", nil
 	case p.held:
 		return "terminating, and held only by finalizers", blocks
@@ -292,7 +333,7 @@ func (c *cluster) waitingFor(a storage.Attachment) (blocks []Blocked) {
 // was itself scheduled long after the Node had stopped reporting.
 func (n *node) attracts(p *pod) bool {
 	toleratesAll := slices.ContainsFunc(p.tolerations, func(t corev1.Toleration) bool { return t.Key == "" && t.Effect == "" })
-	return p.controlled && (toleratesAll || p.scheduled.After(n.ready.Since.Add(time.Minute)))
+	return p.controller != "" && (toleratesAll || p.scheduled.After(n.ready.Since.Add(time.Minute)))
 }
 
 // evicts reports whether the Node's out-of-service taint makes Kubernetes delete the pod at once.

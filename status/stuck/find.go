@@ -88,12 +88,15 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 		return &Result{Storage: []storage.Finding{}, Lists: []storage.ListResult{nodes}}
 	}
 
-	c.pendingByClaim = map[string][]*pod{}
+	c.pendingByClaim, c.claimHolders = map[string][]*pod{}, map[string]string{}
 	for _, onNode := range c.pods {
 		for _, p := range onNode {
 			for _, name := range p.claims {
 				claim := p.namespace + "/" + name
 				inventory.ClaimsInScope.Insert(claim)
+				if p.node != "" && inventory.TerminatingClaims.Has(claim) { // Kubernetes ignores pods that are not scheduled
+					c.claimHolders[claim] = max(c.claimHolders[claim], "Pod "+p.namespace+"/"+p.name+" on node "+p.node)
+				}
 				if p.phase == corev1.PodPending {
 					c.pendingByClaim[claim] = append(c.pendingByClaim[claim], p)
 				}
@@ -112,6 +115,11 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 			f.PendingPods = append(f.PendingPods, p.namespace+"/"+p.name)
 		}
 		slices.Sort(f.PendingPods)
+		if f.Volume != nil {
+			f.Volume.Awaited, f.Volume.ClaimHolder = len(f.PendingPods) > 0, c.claimHolders[f.Claim]
+		} else if f.Attachment != nil {
+			f.Attachment.Overdue = isOlder(f.Attachment.DeletionTime, shortTime, now)
+		}
 	}
 	return result
 }
@@ -127,8 +135,8 @@ type pod struct {
 	tolerations           []corev1.Toleration // those that can match the out-of-service taint
 	claims                []string
 	statefulSet           string
-	controlled            bool // a controller would replace the pod
-	perNode               bool // a DaemonSet's pod or a mirror pod, which would not run elsewhere
+	controller            string // the kind of the controller that would replace the pod
+	perNode               bool   // a DaemonSet's pod or a mirror pod, which would not run elsewhere
 	hostNetwork           bool
 	ip, hostIP            netip.Addr
 }
@@ -157,7 +165,7 @@ func newPod(in *corev1.Pod) *pod {
 	}
 
 	if owner := metav1.GetControllerOfNoCopy(in); owner != nil {
-		p.controlled = true
+		p.controller = strings.Clone(owner.Kind[:min(len(owner.Kind), validation.DNS1035LabelMaxLength)]) // any length is valid
 		p.perNode = owner.Kind == "DaemonSet" || owner.Kind == "Node"
 		// The API server does not validate the name of an owner.
 		if owner.APIVersion == "apps/v1" && owner.Kind == "StatefulSet" && strings.HasPrefix(in.Name, owner.Name+"-") {

@@ -12,12 +12,14 @@ const (
 	Taint            Action = "Taint"            // add the out-of-service taint
 	DeletePod        Action = "DeletePod"        // without force
 	NarrowToleration Action = "NarrowToleration" // keep a pod's replacements off the Node
-	RemoveFinalizer  Action = "RemoveFinalizer"  // of a pod
-	Wait             Action = "Wait"             // Kubernetes is removing pods or detaching volumes
+	RemoveNodeName   Action = "RemoveNodeName"   // from the template of a pod's controller
+	RemoveFinalizer  Action = "RemoveFinalizer"  // of a pod, claim, volume or Node
+	CheckDriver      Action = "CheckDriver"      // a CSI driver does not detach a volume
+	Wait             Action = "Wait"             // Kubernetes is removing pods or storage objects
 	DeleteAttachment Action = "DeleteAttachment" // delete the VolumeAttachments of a deleted node
 	DeleteClaim      Action = "DeleteClaim"      // give up the data of a local volume
 	RestoreMachine   Action = "RestoreMachine"   // the machine has a local volume with the keep annotation
-	CheckFinalizer   Action = "CheckFinalizer"   // of the Node
+	CheckFinalizer   Action = "CheckFinalizer"   // it must not be removed yet
 	DeleteMachine    Action = "DeleteMachine"    // delete the Node's Cluster API Machine
 	DeleteNode       Action = "DeleteNode"       // nothing is left on the Node
 	ReselectNode     Action = "ReselectNode"     // let the scheduler select another node for a claim

@@ -44,6 +44,8 @@ type Result struct {
 	Nodes []Node
 	// Others holds all other existing Nodes by name.
 	Others map[string]*Node
+	// Unproven holds the other names that pods are bound to, and that no Node has. It may be about to register.
+	Unproven map[string]*Node
 	// BrieflyNotReady names those of Others that block nothing and became Unknown or NotReady recently, as Nodes do when they
 	// join or are scaled down. It is sorted.
 	BrieflyNotReady []string
@@ -71,8 +73,11 @@ type Node struct {
 	Finalizers   []string  `json:"finalizers,omitempty"`
 	// Outage is set if the Node became Unknown together with many others. It is a sentence without a period.
 	Outage string `json:"outage,omitempty"`
-	// RenamedTo names a Ready Node that has an address and the system UUID of this Unknown one.
+	// RenamedTo names a Node whose kubelet reports, and that seems to be the same machine. It has an address and the system
+	// UUID of this Unknown Node. If no Node has this name, it has the name as an alias, and package scan sets the field.
 	RenamedTo string `json:"renamedTo,omitempty"`
+	// AgentRuns is true if the kubelet does not report, but the node's unstale agent is running. Package scan sets it.
+	AgentRuns bool `json:"agentRuns,omitempty"`
 	// Pods is sorted by namespace and name.
 	Pods []Pod `json:"pods,omitempty"`
 	// Attachments lists the VolumeAttachments of a Node that is not Ready, and those that a Terminating one fails to detach.
@@ -80,7 +85,7 @@ type Node struct {
 	Attachments []storage.Attachment `json:"attachments,omitempty"`
 	// LocalVolumes lists the volumes that no pod can use while the Node is Unknown, NotReady or OutOfService.
 	LocalVolumes []storage.LocalVolume `json:"localVolumes,omitempty"`
-	// Blocks lists what waits for the above: first StatefulSets, then pods, then deletions.
+	// Blocks lists what waits for the above: first StatefulSets, then pods, then deletions and locks.
 	Blocks []Blocked `json:"blocks,omitempty"`
 
 	// The remaining fields are for package advice. They are zero unless the Node exists.
@@ -116,13 +121,15 @@ type Pod struct {
 
 	// The remaining fields are for package advice.
 
-	Started     bool `json:"-"` // a kubelet has accepted it
-	Finished    bool `json:"-"` // it has succeeded or failed
-	Terminating bool `json:"-"`
-	Held        bool `json:"-"` // only finalizers keep it
-	Overdue     bool `json:"-"` // a Ready kubelet has had the time to stop it
-	Evicted     bool `json:"-"` // the Node's out-of-service taint makes Kubernetes delete it at once
-	Attracted   bool `json:"-"` // its replacement can be scheduled onto the Unknown Node
+	Started     bool   `json:"-"` // a kubelet has accepted it
+	Finished    bool   `json:"-"` // it has succeeded or failed
+	Terminating bool   `json:"-"`
+	Held        bool   `json:"-"` // only finalizers keep it
+	Overdue     bool   `json:"-"` // a Ready kubelet has had the time to stop it
+	Evicted     bool   `json:"-"` // the Node's out-of-service taint makes Kubernetes delete it at once
+	Attracted   bool   `json:"-"` // its replacement can be scheduled onto the Unknown Node
+	Pinned      bool   `json:"-"` // its controller has created it with spec.nodeName, and it has not started
+	Controller  string `json:"-"` // the kind of its controller, if it has one
 }
 
 // String returns, for example, "Pod shop/db-0".
@@ -137,6 +144,8 @@ type Blocked struct {
 	Deletion bool `json:"deletion,omitempty"`
 	// Possibly is true if the object waits and refers to the node, but nothing shows that it waits for the node.
 	Possibly bool `json:"possibly,omitempty"`
+	// Lock is true if the object has a lock that the node holds, so that other nodes cannot take it.
+	Lock bool `json:"lock,omitempty"`
 }
 
 // String returns, for example, "StatefulSet shop/db" or "deletion of PersistentVolumeClaim shop/data".
@@ -144,6 +153,9 @@ func (b Blocked) String() string {
 	s := b.Kind + " " + path.Join(b.Namespace, b.Name)
 	if b.Deletion {
 		s = "deletion of " + s
+	}
+	if b.Lock {
+		s = "lock of " + s
 	}
 	if b.Possibly {
 		s = "maybe " + s

@@ -103,7 +103,7 @@ func TestFollowingTheHints(t *testing.T) {
 	}
 	follow("unstale")
 	text := regexp.MustCompile(`Checked \d+`).ReplaceAllString(transcript.String(), "Checked N")
-	expectGolden(t, "hints.txt", text)
+	expectGolden(t, "hints.txt", strings.ReplaceAll(text, server.Kubeconfig, "FILE"))
 	for _, sweep := range sweeps {
 		sweep.send("y\n").waitFor("Waiting for the grace period")
 		started := time.Now().Unix()

@@ -97,7 +97,7 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 		{source: "scan.go", args: []string{untrusted}, want: "why sweep why", wantKeys: "gone-a gone-b n0 n1", repeated: 2},
 		{source: "scan.go", args: []string{slowConfig}, want: "why why why", wantKeys: allKeys, repeated: 2},
 		{args: []string{"why", "gone-b", config}, want: "sweep", wantKeys: "gone-a gone-c n0 n1"},
-		{source: "why.go", args: []string{"why", "gone-c", untrusted}, want: "why sweep", wantKeys: "gone-a gone-b n0 n1"},
+		{source: "why.go", args: []string{"why", "gone-c", untrusted}, want: "sweep why", wantKeys: "gone-a gone-b n0 n1"},
 		{source: "why.go", args: []string{"why", "gone-a", untrusted}, want: "sweep", wantKeys: "gone-b gone-c n0 n1"},
 		{source: "why.go", args: []string{"why", "gone-a.example.com", untrusted}, want: "why", wantKeys: allKeys},
 		{args: []string{"why", "gone-a", slowConfig}, want: "sweep", wantKeys: "gone-b gone-c n0 n1"},

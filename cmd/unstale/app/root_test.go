@@ -180,13 +180,11 @@ func TestHintsKeepFlags(t *testing.T) {
 	args := strings.Split(strings.TrimSpace(string(words)), "\n")
 	framework.Equal(t, args, []string{
 		"sweep", "nri", "--as=admin", "--as-group=system:masters", "--as-group=a,b", "--config=" + config,
-		"--namespace=" + f.namespace, "--trusted", "--context=test",
+		"--namespace=" + f.namespace, "--trusted", "--kubeconfig=" + f.kubeconfig, "--context=test",
 	})
 
-	// The hints of the suggested command keep the flags too.
-	sweep := newCommand(t, append(args, "--yes")...)
-	sweep.Env = plan.Env
-	runCommand(t, sweep).expect(t, exitOK, "--config=", "--context=test").expectAbsent(t, "--kubeconfig")
+	// The suggested command works without KUBECONFIG, and its hints keep the flags too.
+	runCommand(t, newCommand(t, append(args, "--yes")...)).expect(t, exitOK, "--config=", "--context=test", "--kubeconfig=")
 	f.expectKeys(liveKeys)
 }
 

@@ -216,6 +216,9 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 	}
 
 	c.addWarning(c.refreshAgents(c.cmd.Context()))
+	if c.agents != nil {
+		opts.RunningAgents = c.agents.Running()
+	}
 	result, err := scan.Cluster(c.cmd.Context(), c.client, opts)
 	if err != nil {
 		return nil, err

@@ -77,7 +77,7 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 		if step.Action == stuck.ReadEverything {
 			omitted = []string{"namespace", "selector"}
 		}
-		why.Hints = slices.Insert(why.Hints, 0, printer.Hint{Description: "Then run again", Command: c.opts.suggestCommandWithout(c.cmd, omitted, "why", node)})
+		why.Again = printer.Hint{Description: "Then run again", Command: c.opts.suggestCommandWithout(c.cmd, omitted, "why", node)}
 	}
 	if err := printer.Print(cmd.OutOrStdout(), o.output, why); err != nil {
 		return err

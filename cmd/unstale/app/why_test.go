@@ -70,7 +70,8 @@ func TestWhyNamesTheManualStep(t *testing.T) {
 		},
 		"last finalizer": {
 			metadata: "finalizers: [example.com/on-gone-1]", terminating: true,
-			want: "metadata.finalizers[0] of Widget NAMESPACE/main", wantCommand: "edit widgets.GROUP/main --namespace=NAMESPACE",
+			want: "example.com/on-gone-1 holds Widget NAMESPACE/main", wantCommand: `patch widgets.GROUP/main --namespace=NAMESPACE --type=json --patch ` +
+				`'[{"op":"test","path":"/metadata/finalizers/0","value":"example.com/on-gone-1"},{"op":"remove","path":"/metadata/finalizers/0"}]'`,
 		},
 		"object with a finalizer": {metadata: "finalizers: [example.com/f]", fields: "spec: {nodeName: gone-1}", want: "Remove Widget NAMESPACE/main as"},
 		"machine": {

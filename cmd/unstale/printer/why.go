@@ -29,23 +29,57 @@ type Why struct {
 	Node string `json:"node"`
 	// Advice lists the steps that depend on something that only the user knows.
 	Advice []advice.Advice `json:"advice,omitempty"`
+	// Again is the command that follows the node's next step.
+	Again Hint `json:"-"`
 }
 
-// WriteText writes the state of the node, what refers to it, what was searched, and the next step.
+// WriteText writes the state of the node, what refers to it and what was searched, and ends with the next step. If that is
+// about the Node, its pods or its storage, only wide output also has the advice for the leftovers.
 func (w *Why) WriteText(out *Buffer) {
+	node := w.Nodes[0]
+	deferred := node.NextStep != nil && !w.Wide
+	urgent := deferred && node.BlocksWorkload()
+
 	w.writeContext(out)
-	for _, node := range w.Nodes {
-		w.writeNode(out, node)
+	w.writeState(out, node)
+	w.writeStuck(out, node)
+	if !urgent {
+		w.writeLeftovers(out, node, false)
+	} else if count := countReferences(node); count > 0 {
+		out.Printf("Its name is also in %s, which can wait. For details, use -o wide.\n", Count(count, "object"))
 	}
 	w.writeWarnings(out)
 	writeCoverage(out, w.Result, true)
-	for _, node := range w.Nodes {
-		if node.NextStep != nil {
-			out.Printf("\n")
-			writeStep(out, node.NextStep)
+	if !urgent {
+		writeHints(out, w.Hints)
+	}
+	if !deferred {
+		w.writeAdvice(out)
+	} else if !urgent && len(w.Advice) > 0 {
+		out.Printf("\nMore advice follows after this step. To see it now, use -o wide.\n")
+	}
+	if node.NextStep != nil {
+		out.Printf("\n")
+		writeStep(out, node.NextStep)
+		writeHints(out, []Hint{w.Again})
+	}
+}
+
+// countReferences returns the number of objects that writeLeftovers lists.
+func countReferences(node *scan.Node) int {
+	objects := sets.New[scan.Object]()
+	for _, item := range node.Items {
+		if item.Reason != verdict.NodeExists || !ownedByNode.Has(item.Resource) {
+			objects.Insert(item.Object)
 		}
 	}
-	writeHints(out, w.Hints)
+	for _, mention := range node.Mentions {
+		objects.Insert(mention.Object)
+	}
+	return len(objects)
+}
+
+func (w *Why) writeAdvice(out *Buffer) {
 	for _, a := range w.Advice {
 		out.Printf("\n")
 		out.fillFrom(0, 0, a.Text, out.Width)
@@ -62,7 +96,10 @@ func (w *Why) WriteText(out *Buffer) {
 func writeStep(out *Buffer, step *stuck.Step) {
 	out.fillFrom(0, 0, "Next step: "+step.Instruction, out.Width)
 	if step.Command != "" {
-		out.Printf("\n  %s\n\n", step.Command)
+		out.Printf("\n  %s\n", step.Command)
+		if step.Expect != "" {
+			out.Printf("\n")
+		}
 	}
 	if step.Expect != "" {
 		out.fillFrom(0, 0, step.Expect, out.Width)
@@ -80,7 +117,7 @@ func (s *Scan) age(since time.Time) string {
 func (s *Scan) writeNode(out *Buffer, node *scan.Node) {
 	s.writeState(out, node)
 	s.writeStuck(out, node)
-	s.writeLeftovers(out, node)
+	s.writeLeftovers(out, node, true)
 }
 
 func (s *Scan) writeState(out *Buffer, node *scan.Node) {
@@ -176,7 +213,7 @@ func (s *Scan) writeStuck(out *Buffer, node *scan.Node) {
 }
 
 // writeLeftovers writes the node's entries and objects, and the other objects that mention it.
-func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node) {
+func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 	var inUse, mentions []string
 	type group struct{ heading, advice string }
 	var groups []group
@@ -200,7 +237,7 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node) {
 	}
 	writeList(out, "For a sweep to remove once the Node is deleted:", inUse)
 	for _, g := range groups {
-		if g.advice != "" {
+		if withAdvice && g.advice != "" {
 			locations[g] = append(locations[g], g.advice)
 		}
 		writeList(out, g.heading, locations[g])

@@ -1,0 +1,130 @@
+package app
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// TestWhyDuringIncident covers what the step depends on besides Nodes, pods and storage, and how it is printed. The subtests
+// share a cluster, in which each has nodes of its own.
+func TestWhyDuringIncident(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t))
+	f.server.CreateNodes(t, "well-1", "well-2")
+	node := func(name, ready string, age time.Duration) {
+		f.server.Apply(t, "", fmt.Sprintf(`{apiVersion: v1, kind: Node, metadata: {name: %s}, status: {conditions: [{type: Ready, status: %q, lastTransitionTime: %q}]}}`,
+			name, ready, time.Now().Add(-age).UTC().Format(time.RFC3339)))
+	}
+	for i := range 6 { // so that the dead Nodes are no outage
+		node(fmt.Sprint("ready-", i), "True", time.Hour)
+	}
+	member := func(set, node string) {
+		f.applyLabeled("v1", "Pod", set+"-0", "ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: "+set+", uid: u, controller: true}]",
+			`spec: {nodeName: `+node+`, containers: [{name: c, image: none}]}, status: {phase: Running, startTime: "2020-01-01T00:00:00Z"}`)
+	}
+	localVolume := func(name, nodes string) {
+		f.applyLabeled("v1", "PersistentVolume", name, "", `spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1}, local: {path: /d},
+			nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [`+nodes+`]}]}]}}}`)
+	}
+	why := func(args ...string) result {
+		return runCLI(t, append([]string{"why", "--kubeconfig", f.kubeconfig}, args...)...).expect(t, exitOK)
+	}
+	step := func(name string) stuck.Step {
+		var output printer.Why
+		why(name, "-o", "json").decode(t, &output)
+		return *output.Nodes[0].NextStep
+	}
+
+	t.Run("agent", func(t *testing.T) {
+		node("silent", "Unknown", time.Hour)
+		member("silent", "silent")
+		f.setReport("silent", 0)
+		framework.Equal(t, step("silent").Action, stuck.RepairMachine)
+		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"nodes": {"silent": {"missing": true}}}}`)
+		framework.Equal(t, step("silent").Action, stuck.Taint)
+		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
+			`{"status": {"lastHeartbeatTime": "2020-01-01T00:00:00Z", "nodes": {"silent": {"missing": false}}}}`)
+		framework.Equal(t, step("silent").Action, stuck.Taint)
+
+		localVolume("of-running", "running")
+		f.setReport("running.example", 0)
+		framework.Equal(t, step("running").Action, stuck.RepairMachine)
+	})
+
+	t.Run("alias", func(t *testing.T) {
+		node("renamed.example", "True", time.Hour)
+		localVolume("of-renamed", "renamed, partner")
+		framework.Equal(t, step("renamed").Action, stuck.CheckRenamedHost)
+		framework.Equal(t, step("partner").Action, stuck.CheckRenamedHost)
+
+		node("short", "Unknown", 2*time.Hour)
+		member("short", "short")
+		localVolume("of-short", "short.example")
+		result{stdout: step("short").Command}.expect(t, exitOK, "kubectl taint node short node.kubernetes.io")
+		framework.Equal(t, step("short.example").Action, stuck.DeleteVolume)
+	})
+
+	t.Run("KUBECONFIG", func(t *testing.T) {
+		localVolume("of-lost", "lost")
+		for value, flags := range map[string]string{
+			f.kubeconfig: " --kubeconfig=" + f.kubeconfig + " --context=test",
+			f.kubeconfig + string(os.PathListSeparator) + "other": " --context=test",
+		} {
+			cmd := newCommand(t, "why", "lost")
+			cmd.Env = append(cmd.Env, "KUBECONFIG="+value)
+			runCommand(t, cmd).expect(t, exitOK, "kubectl delete pv of-lost --wait=false"+flags+"\n")
+		}
+	})
+
+	t.Run("one step", func(t *testing.T) {
+		crd := f.installOwnWidgets()
+		f.applyWidget(crd, "main", "status: {nodes: [well-1, well-2, gone-1]}")
+		localVolume("of-gone", "gone-1")
+		member("db", "gone-1")
+		expectOneStep := func(r result, start string) result {
+			_, last, _ := strings.Cut(r.stdout, "\nNext step: ")
+			if !strings.HasPrefix(last, start) || strings.Count(r.stdout, "Next step") != 1 {
+				t.Errorf("want one step, which starts with %q:\n%s", start, r.stdout)
+			}
+			return result{stdout: last}
+		}
+
+		blocking := why("gone-1").expect(t, exitOK, "also in 1 object")
+		blocking.expectAbsent(t, "Widget", "unstale init")
+		expectOneStep(blocking, "Wait")
+		expectOneStep(why("gone-1", "-o", "wide").expect(t, exitOK, "Widget", "unstale init"), "Wait").expectAbsent(t, "unstale init")
+		f.server.Delete(t, apiserver.Pods, f.namespace, "db-0")
+		idle := why("gone-1").expect(t, exitOK, "Widget")
+		idle.expectAbsent(t, "unstale init")
+		expectOneStep(idle, "No claim")
+		const keep = `{"metadata": {"annotations": {"unstale.dev/keep": "true"}}}`
+		volumes := f.server.Dynamic().Resource(status.PersistentVolumes.GroupVersionResource)
+		if _, err := volumes.Patch(t.Context(), "of-gone", types.MergePatchType, []byte(keep), metav1.PatchOptions{}); err != nil {
+			t.Fatal(err)
+		}
+		expectOneStep(why("gone-1"), "Only you").expect(t, exitOK, "unstale init").expectAbsent(t, "a node of this cluster")
+	})
+
+	t.Run("lock", func(t *testing.T) {
+		f.server.Apply(t, "default", kuredYAML("kured", "default", "locker"))
+		scan := func() result { return runCLI(t, "--kubeconfig", f.kubeconfig).expect(t, exitOK) }
+		node("locker", "Unknown", time.Second) // an ordinary reboot
+		scan().expectAbsent(t, "lock of")
+		node("locker", "Unknown", 10*time.Minute)
+		scan().expect(t, exitOK, "lock of DaemonSet default/kured").expectAbsent(t, "blocking nothing")
+		node("locker", "True", time.Hour)
+		scan().expectAbsent(t, "locker")
+	})
+}
