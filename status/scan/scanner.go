@@ -443,14 +443,7 @@ func (s *scanner) locations() []Location {
 		if (key.isObject && key.path != objectPath) || !isReported(key, stats) {
 			continue
 		}
-		ambiguous, otherHasNode, isPlacement := false, false, false
-		for other, otherStats := range s.stats {
-			if other.path == key.path && other.isObject == key.isObject { // the fields of the same list items
-				otherHasNode = otherHasNode || (other != key && otherStats.existing > 0)
-				ambiguous = ambiguous || otherHasNode || (other != key && otherStats.vouched && s.holdsNodeNames(other, otherStats))
-				isPlacement = isPlacement || otherStats.repeated // the items are workloads, not one entry per node
-			}
-		}
+		ambiguous, otherHasNode, isPlacement := s.compareFields(key)
 		if isPlacement || (otherHasNode && stats.existing == 0) {
 			continue
 		}
@@ -477,6 +470,18 @@ func (s *scanner) locations() []Location {
 		)
 	})
 	return locations
+}
+
+// compareFields returns what the other fields of the same list items say about a location.
+func (s *scanner) compareFields(key locationKey) (ambiguous, otherHasNode, isPlacement bool) {
+	for other, otherStats := range s.stats {
+		if other.path == key.path && other.isObject == key.isObject {
+			otherHasNode = otherHasNode || (other != key && otherStats.existing > 0)
+			ambiguous = ambiguous || otherHasNode || (other != key && otherStats.vouched && s.holdsNodeNames(other, otherStats))
+			isPlacement = isPlacement || otherStats.repeated // the items are workloads, not one entry per node
+		}
+	}
+	return ambiguous, otherHasNode, isPlacement
 }
 
 // silenceOtherClusters leaves out the objects of each cluster in which no status.nodeName is an existing Node. path is one
