@@ -1,7 +1,7 @@
 version: "2"
 
 run:
-  build-tags: [grpcnotrace, kernel, chart, alerts, browser, e2e, wine]
+  build-tags: [grpcnotrace, kernel, chart, alerts, browser, advice, e2e, wine]
 
 linters:
   default: standard

@@ -3,7 +3,7 @@
 
 .DEFAULT_GOAL := help
 .PHONY: help build licenses image chart release demo test test-all test-race test-kernel test-chart test-alerts test-browser \
-	test-compat test-dockerfile test-windows test-release e2e lint generate screenshots bench bench-kernel mutants fuzz cover \
+	test-advice test-compat test-dockerfile test-windows test-release e2e lint generate screenshots bench bench-kernel mutants fuzz cover \
 	test-vm controlplane clean
 
 # A commit tagged vX.Y.Z is a release. Any other commit yields a snapshot. Set TAG if the commit has several tags.
@@ -132,6 +132,11 @@ test-alerts: ## Test the alert rules and the dashboard's queries with promtool
 test-browser: ## Test the status page in Chromium
 	@test/tools/preflight.sh go chromium
 	@test/tools/tagged.sh browser $(TEST_TAGS) $(TEST_FLAGS)
+
+test-advice: controlplane ## Follow the steps of "unstale why" with a real controller manager (ARGS=-all tests every combination)
+	@set -e; export $(TEST_ENV); version=$$("$${UNSTALE_CONTROLPLANE%/*}/kube-apiserver" --version); \
+	components=$$(test/tools/components.sh "$${version#Kubernetes }"); \
+	PATH="$$components:$$PATH" go test -tags=grpcnotrace,advice ./test/integration/advice $(TEST_FLAGS)
 
 test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34
 	@test/tools/preflight.sh go

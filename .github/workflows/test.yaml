@@ -17,6 +17,7 @@ jobs:
         - {target: lint}
         - {target: test}
         - {target: test-chart}
+        - {target: test-advice}
         - {target: test-compat}
         - {target: test-release}
         # These install packages, or use the kernel's tables and namespaces.

@@ -1,0 +1,7 @@
+// Package advice verifies that an operator who follows the steps of "unstale why" comes to an end, and does no harm on the way.
+//
+// The API server, kube-controller-manager, kube-scheduler and kubectl are real. The kubelets and the CSI attacher are
+// scripted. Each scenario has a Node of its own, and all of them run side by side.
+//
+// Run the tests with "make test-advice". They cover every pair of factors, and with ARGS=-all every combination.
+package advice
