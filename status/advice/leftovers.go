@@ -95,9 +95,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	if (node.State == stuck.Deleted || node.State == stuck.NotFound) && node.RenamedTo == "" && !node.AgentRuns {
 		guesses = append(guesses, a.forMentions(node.Mentions, result.PossiblyStale)...)
 		if len(guesses)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
-			guesses = append(guesses, Advice{
-				Text: "unstale recognizes no stale entries in the fields above, which may be history, or about another cluster. If one is wrong, edit it by hand.",
-			})
+			guesses = append(guesses, a.editByHand(node.Mentions))
 		}
 	}
 
@@ -204,4 +202,22 @@ func (a *Adviser) forMentions(mentions []scan.Mention, guesses []scan.Guess) (st
 		}
 	}
 	return steps
+}
+
+// editByHand returns the advice for mentions in which nothing looks stale. It has commands for the first few statuses, because
+// a plain kubectl edit reports success, and drops the changes to a status.
+func (a *Adviser) editByHand(mentions []scan.Mention) Advice {
+	const maxCommands = 3
+	advice := Advice{Text: "unstale recognizes no stale entries in the fields above, which may be history, or about another cluster. " +
+		"If one is wrong, edit it by hand."}
+	if slices.ContainsFunc(mentions, func(m scan.Mention) bool { return m.InStatus }) {
+		advice.Text += " A status changes only if you pass --subresource=status to kubectl."
+	}
+	for _, mention := range mentions {
+		// With status.nodeName, the whole object is about the node, and has no entry to remove.
+		if mention.InStatus && !slices.Contains(mention.Fields, scan.StatusNodeNamePath) && len(advice.Commands) < maxCommands {
+			advice.Commands = append(advice.Commands, a.Kubectl(append(mention.Kubectl("edit"), "--subresource=status")))
+		}
+	}
+	return advice
 }

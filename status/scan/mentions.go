@@ -197,6 +197,7 @@ func (m *mentionSearch) record(text string) bool {
 			mention.Finalizer = text
 			mention.FinalizerIndex, _ = m.path[2].(int)
 		}
+		mention.InStatus = mention.InStatus || (m.resource.HasStatus && m.path[0] == "status")
 		if len(mention.Fields) < maxFieldsPerMention {
 			mention.Fields = append(mention.Fields, m.formatPath())
 			m.fields++

@@ -155,6 +155,8 @@ type Mention struct {
 	// Finalizer is the first finalizer that contains the name, if any does, and FinalizerIndex is its position.
 	Finalizer      string `json:"-"`
 	FinalizerIndex int    `json:"-"`
+	// InStatus is true if a field can be changed only through the status subresource.
+	InStatus bool `json:"-"`
 }
 
 // Guess lists the names without a Node at a discovered location, or the unverified names of a target.

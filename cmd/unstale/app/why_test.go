@@ -78,7 +78,14 @@ func TestWhyNamesTheManualStep(t *testing.T) {
 			fields: "status: {providerID: a, nodeName: gone-1}", other: "status: {providerID: b, nodeName: NODE}",
 			want: "Check the machine of Widget NAMESPACE/main",
 		},
-		"only a finished object": {fields: "status: {phase: Succeeded, nodes: [NODE, gone-1]}", want: "by hand"},
+		"only a finished object": {
+			fields: "status: {phase: Succeeded, nodes: [NODE, gone-1]}",
+			want:   "If one is wrong", wantCommand: "edit widgets.GROUP/main --namespace=NAMESPACE --subresource=status",
+		},
+		"only a field of the spec": {fields: "spec: {disk: gone-1}", want: "If one is wrong"},
+		"record of another cluster's node": {
+			fields: "spec: {clusterName: shop}\nstatus: {nodeName: gone-1}", other: "status: {nodeName: NODE}", want: "about another cluster",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
