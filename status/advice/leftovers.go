@@ -49,7 +49,7 @@ type Target struct {
 	SweptOnlyByName bool
 }
 
-// Annotate sets the next step of each node, and the advice for each of its items.
+// Annotate sets the next step of each node and hung deletion, and the advice for each item.
 func (a *Adviser) Annotate(result *scan.Result) {
 	for _, n := range result.Nodes {
 		n.NextStep = NextStep(&n.Node, n.Storage, result.Complete)
@@ -58,6 +58,14 @@ func (a *Adviser) Annotate(result *scan.Result) {
 		}
 		for i := range n.Items {
 			n.Items[i].Advice = a.forItem(n, &n.Items[i])
+		}
+	}
+	for i, d := range result.HungDeletions {
+		if j := slices.IndexFunc(d.Finalizers, isRemovable); j >= 0 {
+			step := removeFinalizer(d.String(), d.Kubectl("patch")[1:], d.Finalizers[j], j, "")
+			step.Command = a.Kubectl(step.Args)
+			step.Expect = "The object disappears with its last finalizer. To let it wait and silence the scan, annotate it with " + keepSetting + "."
+			result.HungDeletions[i].NextStep = step
 		}
 	}
 }
@@ -92,9 +100,11 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	node := result.Nodes[0]
 	locks, guesses := a.forTargets(node, name)
 	guesses = append(guesses, a.forGuesses(result.PossiblyStale, name)...)
+	var releases []*stuck.Step
 	if (node.State == stuck.Deleted || node.State == stuck.NotFound) && node.RenamedTo == "" && !node.AgentRuns {
 		guesses = append(guesses, a.forMentions(node.Mentions, result.PossiblyStale)...)
-		if len(guesses)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
+		releases = forDeletions(result.HungDeletions, node.Mentions)
+		if len(guesses)+len(releases)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
 			guesses = append(guesses, a.editByHand(node.Mentions))
 		}
 	}
@@ -116,6 +126,9 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	}
 	for _, lock := range locks {
 		add(": "+lock.Text, lock.Commands)
+	}
+	for _, step := range releases {
+		add(": "+step.Instruction, []string{step.Command})
 	}
 	if len(guesses) > 0 {
 		add(": "+question(node, name), nil)
@@ -199,6 +212,16 @@ func (a *Adviser) forMentions(mentions []scan.Mention, guesses []scan.Guess) (st
 		if mention.Finalizer != "" && mention.Terminating && !slices.ContainsFunc(guesses, func(g scan.Guess) bool { return g.Resource == mention.Resource }) {
 			step := removeFinalizer(mention.String(), mention.Kubectl("patch")[1:], mention.Finalizer, mention.FinalizerIndex, "")
 			steps = append(steps, Advice{step.Instruction, []string{a.Kubectl(step.Args)}})
+		}
+	}
+	return steps
+}
+
+// forDeletions returns the steps for the hung deletions in which no finalizer names the node.
+func forDeletions(deletions []scan.HungDeletion, mentions []scan.Mention) (steps []*stuck.Step) {
+	for _, d := range deletions {
+		if d.NextStep != nil && !slices.ContainsFunc(mentions, func(m scan.Mention) bool { return m.Object == d.Object && m.Finalizer != "" }) {
+			steps = append(steps, d.NextStep)
 		}
 	}
 	return steps

@@ -141,6 +141,7 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 		result.Nodes = slices.DeleteFunc(result.Nodes, func(n *Node) bool { return !n.NeedsAttention() && len(n.Mentions) == 0 })
 	}
 	slices.SortFunc(result.Nodes, compareNodes)
+	result.HungDeletions = selectDeletions(result.HungDeletions, result.Nodes, s.Node != "")
 	slices.SortStableFunc(result.PossiblyStale, func(a, b Guess) int {
 		return cmp.Or(cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Location, b.Location))
 	})
@@ -341,7 +342,8 @@ func (s *search) searchResource(ctx context.Context, resource kube.APIResource, 
 	}
 
 	scanner := newScanner(names, resource.Kind)
-	scanner.evaluations = s.evaluated[resource.String()]
+	scanner.evaluations, scanner.hungBefore = s.evaluated[resource.String()], time.Now().Add(-stuck.LongTime)
+	defer s.addDeletions(resource, scanner)
 	if s.Node != "" {
 		state := s.result.Nodes[0].State
 		scanner.wanted, scanner.wantedIsDeleted = s.Node, state == stuck.Deleted

@@ -72,6 +72,24 @@ func TestKindSaysNode(t *testing.T) {
 	}
 }
 
+func TestHungDeletions(t *testing.T) {
+	const old, held = `"deletionTimestamp": "2026-07-01T11:59:00Z"`, `"finalizers": ["route.10.0.0.7.example.com"]`
+	nodes := newNodes(t, "n1")
+	for metadata, want := range map[string]int{
+		old + ", " + held: 1,
+		old + ", " + held + `, "annotations": {"unstale.dev/keep": "true"}`: 0,
+		`"deletionTimestamp": "2026-07-01T12:01:00Z", ` + held:              0,
+		old:  0,
+		held: 0,
+	} {
+		s := newScanner(nodes, "Widget")
+		s.hungBefore = nodeCreationTime
+		if err := s.add(new(json.RawMessage(`{"metadata": {"name": "a", ` + metadata + `}}`))); err != nil || len(s.deletions) != want {
+			t.Errorf("%s: got %v and the error %v, want %d deletions", metadata, s.deletions, err, want)
+		}
+	}
+}
+
 // FuzzScanner gives the objects of one resource different shapes, as a scan, Find and a search for one name see them.
 func FuzzScanner(f *testing.F) {
 	shapes := []string{
@@ -92,6 +110,7 @@ func FuzzScanner(f *testing.F) {
 		scan, find, search := newScanner(nodes, "Node"), newScanner(nodes, "Node"), newScanner(nodes, "Node")
 		find.minExisting, find.includeFinished, find.includeForeign = 1, true, true
 		search.minExisting, search.wanted, search.wantedIsDeleted = 1, "n7", true
+		scan.hungBefore, search.hungBefore = nodeCreationTime, nodeCreationTime
 		for _, s := range []*scanner{scan, find, search} {
 			hasString := false
 			for _, text := range []string{a, b, c} {

@@ -41,12 +41,15 @@ type scanner struct {
 	// If wanted is known to be a deleted Node's, a list without an existing Node may be this cluster's after all. That is
 	// assumed only if the resource has the name nowhere else, which wantedIsLocal records.
 	wantedIsDeleted, wantedIsLocal bool
+	// hungBefore is the latest deletionTimestamp of a deletion that hangs. If it is zero, none does.
+	hungBefore time.Time
 
+	deletions  []HungDeletion
 	stats      map[locationKey]*nameStats
 	finalizers map[string]*occurrences
 	bytesRead  int
 	lists      int  // number of calls to recordNames
-	tracked    int  // number of finalizers, and of names without a Node in stats
+	tracked    int  // number of finalizers, of deletions, and of names without a Node in stats
 	incomplete bool // an object or a value was beyond a limit
 	machines   bool // an object has a providerID
 	// clusters holds the objects with a status.nodeName by object.cluster.
@@ -156,6 +159,7 @@ type object struct {
 	Status map[string]any `json:"status"`
 
 	finished bool // caches isFinished
+	hung     bool // its deletion hangs
 }
 
 func (o *object) key() types.NamespacedName {
@@ -223,7 +227,7 @@ func (o *object) ownNames() [len(objectPaths)]string {
 
 func (s *scanner) addObject(obj *object) {
 	s.machines = s.machines || obj.isMachine()
-	obj.finished = obj.isFinished()
+	obj.finished, obj.hung = obj.isFinished(), s.recordDeletion(obj)
 
 	for i, name := range obj.ownNames() {
 		if name == "" {
@@ -246,8 +250,10 @@ func (s *scanner) addObject(obj *object) {
 	s.recordLists(obj, s.walk(obj, obj.Status, "status", false, nil))
 }
 
-func (s *scanner) isSilenced(obj *object) bool {
-	return obj.isKept() || (obj.finished && !s.includeFinished)
+// isSilenced reports whether the entries of an object, or the whole object, are left out. The step for a whole object whose
+// deletion hangs is about its finalizers, so a search for one name must not also suggest deleting it.
+func (s *scanner) isSilenced(obj *object, whole bool) bool {
+	return obj.isKept() || (obj.finished && !s.includeFinished) || (whole && obj.hung && s.wanted != "")
 }
 
 func (s *scanner) addToCluster(obj *object, node string) {
@@ -257,7 +263,7 @@ func (s *scanner) addToCluster(obj *object, node string) {
 	c.isLocal = c.isLocal || s.hasNode(node)
 	if c.isLocal {
 		c.members = nil
-	} else if !s.isSilenced(obj) && !s.evaluations.hasEntry(entryID{object: obj.key()}) {
+	} else if !s.isSilenced(obj, true) && !s.evaluations.hasEntry(entryID{object: obj.key()}) {
 		c.members = append(c.members, member{obj.key(), obj.ownNames()})
 	}
 }
@@ -362,7 +368,7 @@ func (s *scanner) recordNames(key locationKey, obj *object, names []string, isLo
 
 	s.lists++
 	isObject, ownNames := key.isObject, obj.ownNames()
-	isForeign, silenced := !isLocal && !s.includeForeign, s.isSilenced(obj)
+	isForeign, silenced := !isLocal && !s.includeForeign, s.isSilenced(obj, isObject)
 	for _, name := range names {
 		// An object that repeats its own node in its status is one finding.
 		if name == "" || s.isAbandoned(stats) || (!isObject && slices.Contains(ownNames[:], name)) {

@@ -21,8 +21,8 @@ const (
 	// shortTime is longer than most reboots, than a kubelet needs to remove a pod after its deadline, and than Kubernetes needs
 	// to notice all Nodes of one outage.
 	shortTime = 5 * time.Minute
-	// longTime is longer than a node needs to join the cluster or to leave it.
-	longTime = 3 * shortTime
+	// LongTime is longer than a node needs to join the cluster or to leave it.
+	LongTime = 3 * shortTime
 )
 
 func isOlder(t time.Time, age time.Duration, now time.Time) bool {
@@ -80,10 +80,10 @@ func (c *cluster) decide(now time.Time) *Result {
 		case len(f.Blocks) > 0:
 			report = true
 		case !inScope || n.parked:
-		case isOlder(n.deletion, longTime, now) || (f.Outage != "" && len(f.Pods) > 0): // a scale-down drains the Nodes first
+		case isOlder(n.deletion, LongTime, now) || (f.Outage != "" && len(f.Pods) > 0): // a scale-down drains the Nodes first
 			report = true
 		case f.State == Unknown || f.State == NotReady:
-			if report = c.podsFailed || isOlder(n.ready.Since, longTime, now); !report {
+			if report = c.podsFailed || isOlder(n.ready.Since, LongTime, now); !report {
 				result.BrieflyNotReady = append(result.BrieflyNotReady, name)
 			}
 		default:
@@ -105,7 +105,7 @@ func (c *cluster) describe(name string, earlier map[*pod]string, now time.Time) 
 	f := &Node{Name: name, State: NotFound, LocalVolumes: c.localVolumes[name], object: n}
 	// Whoever creates a pod can put any name in spec.nodeName, such as that of a Node that is about to register. Only a
 	// kubelet sets the start time, and only a binding sets the condition PodScheduled.
-	provesNode := func(p *pod) bool { return !p.started.IsZero() || isOlder(p.scheduled, longTime, now) }
+	provesNode := func(p *pod) bool { return !p.started.IsZero() || isOlder(p.scheduled, LongTime, now) }
 	if n != nil {
 		f.State, f.Ready, f.DeletionTime, f.Finalizers = n.state(), n.ready, n.deletion, n.finalizers
 		f.Recent = !isOlder(n.ready.Since, shortTime, now)
@@ -142,7 +142,7 @@ func (c *cluster) describe(name string, earlier map[*pod]string, now time.Time) 
 		// The shared volume of a pod that does not count stays attached for as long as the Node exists.
 		isStuck := (f.State == Unknown || f.State == NotReady) && (a.Exclusive || !ignored.Has(a.Claim))
 		// A Terminating Node may well be running pods that use its volumes.
-		if isStuck || (a.Terminating && isOlder(f.DeletionTime, longTime, now)) {
+		if isStuck || (a.Terminating && isOlder(f.DeletionTime, LongTime, now)) {
 			a.Overdue = isOlder(a.DeletionTime, shortTime, now)
 			f.Attachments = append(f.Attachments, a)
 			blocks.Insert(c.waitingFor(a)...)

@@ -13,7 +13,7 @@ const (
 	DeletePod        Action = "DeletePod"        // without force
 	NarrowToleration Action = "NarrowToleration" // keep a pod's replacements off the Node
 	RemoveNodeName   Action = "RemoveNodeName"   // from the template of a pod's controller
-	RemoveFinalizer  Action = "RemoveFinalizer"  // of a pod, claim, volume or Node
+	RemoveFinalizer  Action = "RemoveFinalizer"  // of a pod, claim, volume, Node or custom resource
 	CheckDriver      Action = "CheckDriver"      // a CSI driver does not detach a volume
 	Wait             Action = "Wait"             // Kubernetes is removing pods or storage objects
 	DeleteAttachment Action = "DeleteAttachment" // delete the VolumeAttachments of a deleted node

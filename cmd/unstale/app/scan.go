@@ -42,7 +42,8 @@ that blocks, worst first. This command changes nothing.
 The exit code is 1 if a target failed, or if no resource could be read. With
 --exit-code, it is 3 if a node is listed, and otherwise 1 if any resource could
 not be read. Names that are only possibly stale do not affect it, nor do Nodes
-that are briefly not Ready and block nothing.`,
+that are briefly not Ready and block nothing, or other objects that are still
+terminating.`,
 		Example: `  unstale
   unstale scan -o wide --exclude backups.velero.io
   unstale scan --context staging --exit-code`,

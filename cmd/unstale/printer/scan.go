@@ -53,9 +53,10 @@ func (s *Scan) WriteText(out *Buffer) {
 	}
 	s.writeBrieflyNotReady(footer)
 	s.writeGuesses(footer)
+	s.writeHungDeletions(footer)
 	s.writeWarnings(footer)
 	switch checked := Count(len(s.Checked), "resource type"); {
-	case len(nodes)+len(s.BrieflyNotReady)+len(s.PossiblyStale)+len(s.NotChecked) > 0 || len(s.Checked) == 0:
+	case len(nodes)+len(s.BrieflyNotReady)+len(s.PossiblyStale)+len(s.HungDeletions)+len(s.NotChecked) > 0 || len(s.Checked) == 0:
 		writeCoverage(footer, s.Result, s.Wide)
 	case s.Namespace+s.LabelSelector != "": // a mistyped selector matches nothing
 		footer.Printf("Checked %s, but only in the scope above, which has no findings.\n", checked)
@@ -103,9 +104,8 @@ func (s *Scan) WriteText(out *Buffer) {
 	out.text.WriteString(footer.String())
 }
 
-// writeBrieflyNotReady names as many Nodes as fit on one line.
 func (s *Scan) writeBrieflyNotReady(out *Buffer) {
-	const heading, maxListed = "Briefly not Ready, blocking nothing: ", 3
+	const heading = "Briefly not Ready, blocking nothing: "
 	names := s.BrieflyNotReady
 	if len(names) == 0 {
 		return
@@ -114,14 +114,38 @@ func (s *Scan) writeBrieflyNotReady(out *Buffer) {
 		out.fill("", heading+strings.Join(names, ", "), out.Width)
 		return
 	}
-	examples := slices.Clone(names[:min(len(names), maxListed)])
-	for i, name := range examples {
+	names = slices.Clone(names)
+	for i, name := range names {
 		if out.Width > 0 {
-			examples[i] = withoutDomain(name)
+			names[i] = withoutDomain(name)
 		}
 	}
-	for count := len(examples); ; count-- {
-		listed, more := strings.Join(examples[:count], ", "), ""
+	writeExamples(out, heading, names)
+}
+
+func (s *Scan) writeHungDeletions(out *Buffer) {
+	var names []string
+	for _, d := range s.HungDeletions {
+		if !s.Wide {
+			names = append(names, d.String())
+			continue
+		}
+		out.fill("", d.String()+" has been terminating for "+s.age(d.Since)+", held by "+joinNames(d.Finalizers)+".", out.Width)
+		if d.NextStep != nil {
+			writeStep(out, d.NextStep)
+		}
+		out.Printf("\n")
+	}
+	if len(names) > 0 {
+		writeExamples(out, "Still terminating (see -o wide): ", names)
+	}
+}
+
+// writeExamples writes as many of the first few names as fit on one line.
+func writeExamples(out *Buffer, heading string, names []string) {
+	const maxListed = 3
+	for count := min(len(names), maxListed); ; count-- {
+		listed, more := strings.Join(names[:count], ", "), ""
 		if count < len(names) {
 			more = fmt.Sprintf(" and %d more", len(names)-count)
 		}

@@ -43,6 +43,8 @@ func TestScanFitsOneScreen(t *testing.T) {
 
 	for _, node := range result.Nodes[200:] {
 		result.BrieflyNotReady = append(result.BrieflyNotReady, node.Name)
+		object := scan.Object{Kind: "TunnelEndpoint", Namespace: "liqo-tenant-east", Name: "to-" + node.Name}
+		result.HungDeletions = append(result.HungDeletions, scan.HungDeletion{Object: object, Since: now, Finalizers: []string{"example.com/f"}})
 	}
 	result.Nodes[0].Outage, result.Nodes[0].NextStep = "137 of 137 Nodes in zone eu-central-1a stopped reporting together", &stuck.Step{Action: stuck.CheckNetwork}
 	for _, name := range []string{"spot-12", strings.Repeat("n", 253)} {
@@ -58,7 +60,7 @@ func TestScanFitsOneScreen(t *testing.T) {
 
 	result.Wide = true
 	wide := render(result, 80)
-	for _, want := range []string{"ip-10-0-499-34.eu-central-1.compute.internal", "gpupools.g639.example.com", "secretstores.example.com"} {
+	for _, want := range []string{"ip-10-0-499-34.eu-central-1.compute.internal", "gpupools.g639.example.com", "secretstores.example.com", "to-ip-10-0-499-34"} {
 		if !strings.Contains(wide, want) {
 			t.Errorf("-o wide lacks %s", want)
 		}

@@ -1,0 +1,85 @@
+package app
+
+import (
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"testing"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/unstale/unstale/test/framework"
+)
+
+// backdateDeletions returns a flag for a server that shows each deletion as a thousand years old. The API server sets
+// deletionTimestamp itself.
+func (f *fixture) backdateDeletions() string {
+	millennium := regexp.MustCompile(`("deletionTimestamp":")2`)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("Accept-Encoding")
+		response := httptest.NewRecorder()
+		f.proxy.ServeHTTP(response, r)
+		maps.Copy(w.Header(), response.Header())
+		w.WriteHeader(response.Code)
+		w.Write(millennium.ReplaceAll(response.Body.Bytes(), []byte("${1}1")))
+	}))
+	f.Cleanup(server.Close)
+	return "--server=" + server.URL
+}
+
+// TestScanLeadsToFinalizers covers a finalizer with a node's IP, and the record of another cluster's node that waits for a
+// controller that is gone.
+func TestScanLeadsToFinalizers(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // the Nodes of other tests could affect the exit code
+	f.configure("")
+	crd := f.installOwnWidgets()
+	const shop = "spec: {clusterName: shop}\nstatus: {nodeName: "
+	f.applyWidget(crd, "local", "status: {nodeName: "+f.nodes[0]+"}")
+	f.applyWidgetWithMetadata(crd, "running", "finalizers: [example.com/record]", shop+"shop-1}")
+	f.applyWidgetWithMetadata(crd, "removed", "finalizers: [example.com/user-node]", shop+"shop-4}")
+	f.applyWidgetWithMetadata(crd, "lost", "finalizers: [example.com/drain]", "status: {nodeName: lost-1}")
+	f.applyWidgetWithMetadata(crd, "tunnel", "finalizers: [route.10.0.0.7.example.com]", "")
+	f.applyWidgetWithMetadata(crd, "reviewed", "finalizers: [example.com/f], annotations: {unstale.dev/keep: 'true'}", "")
+	for _, name := range []string{"removed", "tunnel", "reviewed"} {
+		f.startDeletion(crd.GVR(), name)
+	}
+	server := f.backdateDeletions()
+	later := func(args ...string) result {
+		return f.run(append(args, server, "-n", f.namespace, "--exclude=topologyawarepolicies")...).expect(t, exitOK)
+	}
+	runPatch := func(name string, r result) {
+		t.Helper()
+		command := regexp.MustCompile(`kubectl patch ` + crd.Name() + `/` + name + ` --namespace=` + f.namespace + ` --type=json --patch '(.*)'`)
+		match := command.FindStringSubmatch(r.stdout)
+		if match == nil {
+			t.Fatalf("no command for %s:\n%s", name, r.stdout)
+		}
+		widgets := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace)
+		if _, err := widgets.Patch(t.Context(), name, types.JSONPatchType, []byte(match[1]), metav1.PatchOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	f.run("-n", f.namespace).expect(t, exitOK).expectAbsent(t, "terminating")
+	f.startDeletion(crd.GVR(), "lost")
+	why := f.run("why", "lost-1", "-n", f.namespace).expect(t, exitOK, "example.com/drain holds")
+	why.expectAbsent(t, "Remove Widget", "kubectl delete", "/tunnel", "/removed")
+	runPatch("lost", why)
+
+	later("--exit-code").expect(t, exitOK, "Still terminating (see -o wide): Widget ", "/removed", "/tunnel").
+		expectAbsent(t, "NODE", "Possibly stale", "reviewed", "running", cleanScopeText)
+	later("why", "shop-1").expectAbsent(t, "kubectl patch", "kubectl delete", "Remove Widget")
+	runPatch("removed", later("why", "shop-4").expect(t, exitOK, "will never act"))
+	runPatch("tunnel", later("-o", "wide").expect(t, exitOK, "held by route.10.0.0.7.example.com", "will never act"))
+	later().expect(t, exitOK, cleanScopeText)
+	framework.Equal(t, f.widgetNames(crd), "local reviewed running")
+
+	// The row of a deleted node already shows the deletions that it may block.
+	f.applyWidgetWithMetadata(crd, "backup-of-gone-a", "finalizers: [example.com/cleanup]", "")
+	f.startDeletion(crd.GVR(), "backup-of-gone-a")
+	f.configure("entries:\n" + f.policyTarget("trusted: true"))
+	later().expect(t, exitOK, "maybe deletion of").expectAbsent(t, "Still terminating")
+	runPatch("backup-of-gone-a", later("why", "gone-a"))
+}

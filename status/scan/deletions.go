@@ -1,0 +1,84 @@
+package scan
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/stuck"
+)
+
+// maxFinalizers bounds the memory for one HungDeletion. A tenant can give an object thousands of finalizers.
+const maxFinalizers = 5
+
+// HungDeletion is a custom resource that has been terminating for longer than stuck.LongTime. The cause need not be a node.
+type HungDeletion struct {
+	Object
+	// Since is the object's deletionTimestamp.
+	Since time.Time `json:"since"`
+	// Finalizers lists the first few finalizers of the object.
+	Finalizers []string `json:"finalizers"`
+	// NextStep is set by package advice.
+	NextStep *stuck.Step `json:"nextStep,omitempty"`
+}
+
+// recordDeletion records an object whose deletion hangs, unless it is kept, and reports whether it did. A search for one name
+// records recent deletions too, because the user has asked about the node.
+func (s *scanner) recordDeletion(obj *object) bool {
+	meta := &obj.Metadata
+	if meta.DeletionTimestamp == "" || len(meta.Finalizers) == 0 || obj.isKept() {
+		return false
+	}
+	since, err := time.Parse(time.RFC3339, meta.DeletionTimestamp)
+	if err != nil || (s.wanted == "" && !since.Before(s.hungBefore)) {
+		return false
+	}
+	s.tracked++
+	s.deletions = append(s.deletions, HungDeletion{
+		Object:     Object{Kind: s.kind, Namespace: meta.Namespace, Name: meta.Name, Terminating: true},
+		Since:      since,
+		Finalizers: slices.Clone(meta.Finalizers[:min(len(meta.Finalizers), maxFinalizers)]),
+	})
+	return true
+}
+
+func (s *search) addDeletions(resource kube.APIResource, scanner *scanner) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, deletion := range scanner.deletions {
+		deletion.Resource = resource.String()
+		s.result.HungDeletions = append(s.result.HungDeletions, deletion)
+	}
+}
+
+// selectDeletions returns the deletions to report, oldest first. For one node, they are those of the objects that mention it.
+// Otherwise, they are those that the row of no node has already.
+func selectDeletions(deletions []HungDeletion, nodes []*Node, isOneNode bool) []HungDeletion {
+	mentioned, blocked := sets.New[Object](), sets.New[Object]()
+	for _, node := range nodes {
+		for _, mention := range node.Mentions {
+			mentioned.Insert(mention.Object)
+			if node.State == stuck.Deleted {
+				blocked.Insert(mention.Object)
+			}
+		}
+		for _, item := range node.Items {
+			if item.blocksDeletion() && node.State == stuck.Deleted {
+				blocked.Insert(item.Object)
+			}
+		}
+	}
+	deletions = slices.DeleteFunc(deletions, func(d HungDeletion) bool {
+		if isOneNode {
+			return !mentioned.Has(d.Object)
+		}
+		return blocked.Has(d.Object)
+	})
+	slices.SortFunc(deletions, func(a, b HungDeletion) int {
+		return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
+	})
+	return deletions
+}
