@@ -52,7 +52,7 @@ const NodeGone = "the Node is gone"
 
 // CompletesDeletion is the message for the finalizers of a terminating resource that has only stale finalizers left. It
 // holds for each of them, however they are divided into batches.
-const CompletesDeletion = "only stale finalizers remain; removing them completes the deletion of the resource, which cannot be undone"
+const CompletesDeletion = "the resource is terminating, and only stale finalizers remain; removing them completes the deletion, which cannot be undone"
 
 // ReadInfo describes a completed read of items.
 type ReadInfo struct {

@@ -61,7 +61,7 @@ type Target struct {
 	// Mode is Report, the default in Go, or Enforce, the default in a file, where the top-level mode then decides. It
 	// must be Report if the target could delete Pods, PersistentVolumes, PersistentVolumeClaims or VolumeAttachments.
 	Mode Mode `json:"mode,omitempty"`
-	// GracePeriod is how long an item must be stale before it is removed, from 1s to 1h. Defaults to the file's
+	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to the file's
 	// top-level value, or in Go to 1m.
 	GracePeriod time.Duration `json:"gracePeriod,omitempty"`
 

@@ -83,11 +83,11 @@ func TestPageInBrowser(t *testing.T) {
 		b.eval(t, `getSelection().selectAllChildren(document.querySelector("h2"))`)
 		extraRemovals.Store(1000)
 		b.eval(t, `refresh()`)
-		b.expect(t, `document.body.innerText.includes("Removed entries\n334\n")`)
+		b.expect(t, `document.body.innerText.includes("Removed\n334\n")`)
 
 		// Without the selection, it shows the new count and keeps the list of members expanded.
 		b.eval(t, `getSelection().empty(); refresh()`)
-		b.expect(t, `document.body.innerText.includes("Removed entries\n1334\n")`)
+		b.expect(t, `document.body.innerText.includes("Removed\n1334\n")`)
 		b.expect(t, `document.querySelector("details").open`)
 		b.expectNoErrors(t)
 	})

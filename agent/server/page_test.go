@@ -341,7 +341,7 @@ func TestPageSearch(t *testing.T) {
 	}{
 		{
 			name:     "no search",
-			want:     []string{"Health Degraded Forbidden", "Removed entries 334", "GracePeriodActive: 100"},
+			want:     []string{"Health Degraded Forbidden", "Removed 334", "GracePeriodActive: 100"},
 			unwanted: "NodeExists",
 		},
 		{

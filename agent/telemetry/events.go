@@ -96,11 +96,11 @@ func removalMessage(target string, keys []string) string {
 		listed = listed[:len(listed)-1]
 	}
 
-	noun := "keys"
+	noun := "nodes"
 	if len(keys) == 1 {
-		noun = "key"
+		noun = "node"
 	}
-	message := fmt.Sprintf("removed %d %s (target %s): %s", len(keys), noun, target, strings.Join(listed, ", "))
+	message := fmt.Sprintf("removed the state of %d %s (target %s): %s", len(keys), noun, target, strings.Join(listed, ", "))
 	if more := len(keys) - len(listed); more > 0 {
 		message += fmt.Sprintf(" and %d more", more)
 	}

@@ -55,7 +55,7 @@ func TestReconcileEmitsEventsOnce(t *testing.T) {
 	}
 	framework.Equal(t, got, []string{
 		"Warning AgentWithoutNode a: message",
-		"Normal NodeNotFound removed 1 key (target nri): b",
+		"Normal NodeNotFound removed the state of 1 node (target nri): b",
 	})
 }
 
@@ -69,7 +69,7 @@ func TestEventSaysThatRemovalCompletesDeletion(t *testing.T) {
 		},
 	}
 	newTestRecorder(NewMetrics("test"), events).emitChanges(&status.TargetReport{Target: "falco"}, &widget, widget.Findings)
-	framework.Equal(t, <-events, "Normal NodeNotFound removed 2 keys (target falco): a, b; "+status.CompletesDeletion)
+	framework.Equal(t, <-events, "Normal NodeNotFound removed the state of 2 nodes (target falco): a, b; "+status.CompletesDeletion)
 }
 
 // TestRefusalIsRepeatedHourly verifies that a refused node recovery causes an Event when it is new, when its reason changes,
@@ -128,19 +128,19 @@ func TestRemovalMessage(t *testing.T) {
 	}{
 		"all keys fit": {
 			keys: []string{"a", "b", "c", "d", "e", "f", "g", "h", "i", "j"},
-			want: "removed 10 keys (target nri): a, b, c, d, e, f, g, h, i, j",
+			want: "removed the state of 10 nodes (target nri): a, b, c, d, e, f, g, h, i, j",
 		},
 		"too many keys": {
 			keys: []string{"a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"},
-			want: "removed 12 keys (target nri): a, b, c, d, e, f, g, h, i, j and 2 more",
+			want: "removed the state of 12 nodes (target nri): a, b, c, d, e, f, g, h, i, j and 2 more",
 		},
 		"a long key is omitted": {
 			keys: []string{"a", "b", longKey},
-			want: "removed 3 keys (target nri): a, b and 1 more",
+			want: "removed the state of 3 nodes (target nri): a, b and 1 more",
 		},
 		"the first key is always listed": {
 			keys: []string{longKey, "a"},
-			want: "removed 2 keys (target nri): " + longKey + " and 1 more",
+			want: "removed the state of 2 nodes (target nri): " + longKey + " and 1 more",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

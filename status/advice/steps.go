@@ -111,7 +111,7 @@ func taint(f *facts) *stuck.Step {
 		Instruction: rebooting(f) + "Bring the machine back, or make sure that it is powered off. If it is only cut off, " +
 			"its pods will run twice and can corrupt data. Once it is off:",
 		Args:        []string{"taint", "node", f.Name, outOfService},
-		Expect:      "Kubernetes then frees the pods and their volumes in about 30 seconds. Do not delete the Node before that: a volume would take 7 minutes.",
+		Expect:      "Kubernetes then frees the pods and their volumes in about 30 seconds. Do not delete the Node before then, or freeing a volume takes 7 minutes.",
 		CanLoseData: true,
 	}
 	if f.ShutDown {

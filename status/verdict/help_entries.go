@@ -3,7 +3,7 @@ package verdict
 // entryHelp follows the order of the rules in packages sweep and objects.
 var entryHelp = HelpSection{
 	Title:       "Entries and objects",
-	Description: "An item is either one node's entry in a shared resource, or an object that belongs to one node.",
+	Description: "These reasons apply to one node's entry in a shared resource, or to an object that belongs to one node.",
 	Items: []Help{
 		{
 			Name: "NoNodeName", Verdict: "Keep",
@@ -74,25 +74,25 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "NotApproved", Verdict: "Keep",
-			Meaning: "The item became stale or changed after you approved the plan, so it was skipped.",
+			Meaning: "The entry or object became stale or changed after you approved the plan, so it was skipped.",
 			Advice:  "Run `unstale sweep` again.",
 		},
 		{
 			Name: "Modified", Verdict: "Wait",
-			Meaning: "The item is stale, but a change restarted its grace period.",
+			Meaning: "The entry or object is stale, but a change restarted its grace period.",
 			Advice:  "If this continues, stop the component that updates it.",
 		},
 		{
 			Name: "GracePeriodActive", Verdict: "Wait",
-			Meaning: "The item is stale, and waits for its grace period or for a `maxStale` hold to end.",
+			Meaning: "The entry or object is stale, and waits for its grace period or for a `maxStale` hold to end.",
 		},
 		{
 			Name: "BatchFull", Verdict: "Wait",
-			Meaning: "The item is stale, and waits for a later batch, usually because of `maxRemovals`.",
+			Meaning: "The entry or object is stale, and waits for a later batch, usually because of `maxRemovals`.",
 		},
 		{
 			Name: "NodeNotFound", Verdict: "Remove",
-			Meaning: "The Node was deleted. In Enforce mode, unstale logs an undo record and removes the item.",
+			Meaning: "The Node was deleted. In Enforce mode, unstale logs an undo record and removes the entry or object.",
 		},
 		{
 			Name: "AgentStopped", Verdict: "Remove",

@@ -160,5 +160,5 @@ objects:
 	const kept = "Kept: 11 live, 8 blocked, 10 unverified."
 	f.run("plan", "--exit-code").expect(t, exitAttention, kept)
 	f.run("sweep", "--dry-run").expect(t, exitOK, kept)
-	runCLI(t, "status", "--exit-code", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Live: 11, stale: 4, blocked: 8, unverified: 10")
+	runCLI(t, "status", "--exit-code", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "11 live, 4 stale, 8 blocked, 10 unverified")
 }

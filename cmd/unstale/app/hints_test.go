@@ -146,7 +146,7 @@ func TestScanPassesOnlyExactNames(t *testing.T) {
 	f.configure("entries:\n" + f.widgetTarget(crd, "nodes", "paths: [{path: status.nodes}]") +
 		strings.Replace(f.widgetTarget(crd, "zones", "paths: [{path: status.zones}]"), "trusted: true", "trusted: false", 1))
 
-	r := f.run("-n", f.namespace, "--exclude=topologyawarepolicies").expect(t, exitOK, "Remove 4 items", "sweep --node=pool-1.example --node=seen-1 --config")
+	r := f.run("-n", f.namespace, "--exclude=topologyawarepolicies").expect(t, exitOK, "Remove 4 entries", "sweep --node=pool-1.example --node=seen-1 --config")
 	runCLI(t, append(r.suggestions(t)[1], "--yes")...).expect(t, exitOK, "Removed 4 of 4")
 	framework.Equal(t, f.getWidget(crd, "zones").Object["status"], any(map[string]any{"zones": []any{"pool-1", "rack-1", "other-1"}}))
 }

@@ -28,7 +28,8 @@ func newInitCommand(global *globalOptions) *cobra.Command {
 locations that have them. Its comments list the names without a Node. They are
 only possibly stale: they could be the nodes of another cluster, or history that
 is kept on purpose. The targets are therefore never trusted. Objects that
-represent machines get no target, because deleting one ends its machine.
+represent machines, such as Karpenter's NodeClaims, get no target, because
+deleting one terminates its machine.
 
 --namespace and --selector limit the search, but not the generated targets. This
 command changes nothing.`,

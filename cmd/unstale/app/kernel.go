@@ -33,7 +33,7 @@ func newKernelPlanCommand(global *globalOptions) *cobra.Command {
 		Short: "Show which entries would be removed, and why the rest are kept",
 		Long: `Show the kernel table entries whose IP no pod holds, and the verdict that each
 gets after the grace period. With --all, also show the entries of IPs that are
-in use, and their owners. Run this command as root on the node. It changes
+in use, and what uses them. Run this command as root on the node. It changes
 nothing.
 
 The exit code is 1 if a table could not be read completely.`,

@@ -28,7 +28,7 @@ type planOutputOptions struct {
 func (o *planOutputOptions) addFlags(cmd *cobra.Command) {
 	addOutputFlag(cmd, &o.output, printer.Wide, printer.Name)
 	addShowAllFlag(cmd, &o.showAll)
-	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 if anything is stale, blocked or unverified, unless an annotation keeps it")
+	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 if anything is not live. Objects with the annotation unstale.dev/keep=true do not count")
 }
 
 func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
@@ -65,8 +65,14 @@ func newPlanCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "plan [PRESET|TARGET|RESOURCE]...",
 		Short: "Show what would be removed, and why the rest is kept",
-		Long: `Show what would be removed if nothing changed for a grace period. This command
-changes nothing.
+		Long: `Show what a sweep would remove, and why it would keep the rest. This command
+changes nothing. Unlike a scan, it reads only the targets, which are the rules
+that say where per-node state is stored.
+
+Each entry or object is in one class. It is live if its Node exists, and stale
+if its Node is deleted. It is blocked if its Node is deleted but something else
+protects it, such as a finalizer. It is unverified if no Node has its name, and
+nothing shows that one ever did.
 
 By default, it evaluates all presets whose resources are installed, or all
 targets of --config. For a resource without a preset, run init first.
@@ -109,14 +115,14 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 
 	var hints []printer.Hint
-	stale := 0 // in either mode, because a sweep that asks needs none
+	var stale printer.Tally // in either mode, because a sweep that asks needs none
 	for i, report := range plan.Reports {
 		if len(args) > 0 || !c.isSweptOnlyByName(&c.targets[i]) {
-			stale += int(report.Stale)
+			stale.Add(int(report.Stale), report.Kind == status.KindObjects)
 		}
 	}
-	if stale > 0 {
-		hints = append(hints, c.sweepHint("Remove "+printer.Count(stale, "item"), args...))
+	if stale.Total() > 0 {
+		hints = append(hints, c.sweepHint("Remove "+stale.String(), args...))
 	}
 	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 	return cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))

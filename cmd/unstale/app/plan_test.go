@@ -83,8 +83,8 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 
 	f.run("plan", "--exit-code").expect(t, exitAttention)
 	f.run("sweep", "--dry-run").expect(t, exitOK, "gone-a  Remove")
-	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Remove NodeNotFound")
-	f.run("-n", f.namespace).expect(t, exitOK, "Remove 3 items")
+	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "A sweep would remove:")
+	f.run("-n", f.namespace).expect(t, exitOK, "Remove 3 entries")
 	if n := len(f.proxy.Matching("WATCH nodes")); n > 0 {
 		t.Errorf("read-only commands opened %d watches", n)
 	}
@@ -161,7 +161,7 @@ func TestNodeFlagWithLongNames(t *testing.T) {
 
 	f.configure(strings.Replace(trusted, "trusted: true", "trusted: false", 1))
 	f.run("plan", "--exit-code", "--node", long).expect(t, exitAttention).expectAbsent(t, "no state")
-	f.sweep("--node", fits, "--node", long, "--node", live[:63]).expect(t, exitFailed, "widgets still has 2 items")
+	f.sweep("--node", fits, "--node", long, "--node", live[:63]).expect(t, exitFailed, "widgets still has 2 objects")
 	framework.Equal(t, f.widgetNames(crd), "cut live")
 
 	f.configure(trusted)

@@ -285,7 +285,7 @@ subjects: [{kind: User, name: %s}]
 	})
 
 	runCLI(t, "-n", f.namespace, "--as", user, "--kubeconfig", f.kubeconfig).
-		expect(t, exitOK, "namespace: "+f.namespace, "Remove 3 items", "; 2 could not be read") // volumes and attachments
+		expect(t, exitOK, "namespace: "+f.namespace, "Remove 3 entries", "; 2 could not be read") // volumes and attachments
 	runCLI(t, "--as", user, "--kubeconfig", f.kubeconfig, "-o", "wide").expect(t, exitFailed, "Not checked (forbidden)")
 }
 

@@ -27,7 +27,7 @@ type scanOptions struct {
 }
 
 func (o *scanOptions) addSearchFlags(cmd *cobra.Command) {
-	cmd.Flags().StringSliceVar(&o.exclude, "exclude", nil, "Do not search this `resource`, or unavailable API group, for node names. Its targets are still checked")
+	cmd.Flags().StringSliceVar(&o.exclude, "exclude", nil, "Do not search this `resource` or unavailable API group for node names. A preset or target that covers it still reads it")
 	addOutputFlag(cmd, &o.output, printer.Wide)
 }
 
@@ -39,11 +39,12 @@ func newScanCommand(global *globalOptions) *cobra.Command {
 		Long: `Show unhealthy Nodes and deleted nodes, with what they have left behind and what
 that blocks, worst first. This command changes nothing.
 
-The exit code is 1 if a target failed, or if no resource could be read. With
---exit-code, it is 3 if a node is listed, and otherwise 1 if any resource could
-not be read. Names that are only possibly stale do not affect it, nor do Nodes
-that are briefly not Ready and block nothing, or other objects that are still
-terminating.`,
+The exit code is 1 if a target failed, or if no resource could be read.
+
+With --exit-code, the command is stricter. It exits with 3 if the table lists a
+node. If the table is empty, but some resource could not be read, it exits
+with 1. The lines below the table, such as the names that are only possibly
+stale, do not affect the exit code.`,
 		Example: `  unstale
   unstale scan -o wide --exclude backups.velero.io
   unstale scan --context staging --exit-code`,
@@ -105,7 +106,7 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 func (c *cluster) removalHints(result *scan.Result, wide bool) (hints []printer.Hint) {
 	needsFlag := func(item scan.Item) bool { return item.NeedsNodeFlag && c.isSwept(item) }
 	var first, others []*scan.Node
-	total, slow := 0, ""
+	total, slow := printer.Tally{}, ""
 	for _, node := range result.Nodes {
 		if slices.ContainsFunc(node.Items, needsFlag) {
 			first = append(first, node)
@@ -114,7 +115,7 @@ func (c *cluster) removalHints(result *scan.Result, wide bool) (hints []printer.
 		}
 		for _, item := range node.Items {
 			if c.isSwept(item) {
-				total += item.Entries
+				total.Add(item.Entries, item.Path == "")
 			} else if item.Class == v1alpha1.Stale {
 				slow = cmp.Or(slow, node.Name)
 			}
@@ -130,13 +131,13 @@ func (c *cluster) removalHints(result *scan.Result, wide bool) (hints []printer.
 			nodes = nodes[:min(len(nodes), maxNodes)]
 		}
 		args, count := c.sweepOfNodes(nodes, func(item scan.Item) string { return item.NodeName })
-		description := "Remove " + printer.Count(total, "item")
-		if count < total {
-			description = fmt.Sprintf("Remove %d of %d items, and scan again", count, total)
+		description := "Remove " + total.String()
+		if count != total {
+			description = "Remove the first " + count.String() + ", and scan again"
 		}
 		hints = append(hints, c.newHint(description, "sweep", args...))
-	} else if total > 0 {
-		hints = append(hints, c.newHint("Remove "+printer.Count(total, "item"), "sweep"))
+	} else if total.Total() > 0 {
+		hints = append(hints, c.newHint("Remove "+total.String(), "sweep"))
 	}
 	if slow != "" && slow != result.Nodes[0].Name {
 		hints = append(hints, c.newHint("Review a lock", "why", slow))
@@ -151,14 +152,14 @@ func (c *cluster) isSwept(item scan.Item) bool {
 
 // sweepOfNodes returns the arguments of a sweep for the items of some nodes, and the number of entries and objects that it
 // removes. nameOf returns the value of --node for an item, or "" to leave it out.
-func (c *cluster) sweepOfNodes(nodes []*scan.Node, nameOf func(scan.Item) string) (args []string, count int) {
+func (c *cluster) sweepOfNodes(nodes []*scan.Node, nameOf func(scan.Item) string) (args []string, count printer.Tally) {
 	targets, flags, leavesItems := sets.New[string](), sets.New[string](), false
 	for _, node := range nodes {
 		for _, item := range node.Items {
 			if target := c.target(item.Target); c.isSwept(item) && nameOf(item) != "" {
 				targets.Insert(argumentFor(target))
 				flags.Insert("--node=" + nameOf(item))
-				count += item.Entries
+				count.Add(item.Entries, item.Path == "")
 			} else if item.Class != v1alpha1.Live && !target.ReportOnly {
 				leavesItems = true
 			}

@@ -151,7 +151,7 @@ func TestScanStatesNoGuessAsFact(t *testing.T) {
 	// The pod proves that gone-a was a node. Nothing does for the target's other names.
 	scan := f.run().expect(t, exitOK, "Possibly stale", "(2 names)")
 	framework.Equal(t, scan.tableRows(), []string{
-		"gone-a | deleted | 1 pod, 1 key, 1 object | maybe deletion of Widget " + f.namespace + "/backup-of-gone-a",
+		"gone-a | deleted | 1 pod, 1 entry, 1 object | maybe deletion of Widget " + f.namespace + "/backup-of-gone-a",
 		"prod | not found | 1 claim | -",
 	})
 
@@ -221,11 +221,11 @@ func TestGuessesAreNoDeletedNodes(t *testing.T) {
 	f.run("-n", f.namespace, "--exit-code").
 		expect(t, exitOK, "TopologyAwarePolicy "+f.namespace+"/default (3 names), widgets."+crd.Group+" (1 name)").
 		expectAbsent(t, "NODE", " deleted", "unstale sweep", "--node", cleanText, cleanScopeText)
-	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Keep UnknownName", "was gone-a a node of this cluster").expectAbsent(t, "is deleted")
+	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "would keep (UnknownName", "was gone-a a node of this cluster").expectAbsent(t, "is deleted")
 
 	f.createReport()
 	f.setDeletedNodes(time.Hour, "gone-a", "tidy-1")
-	framework.Equal(t, f.run("-n", f.namespace, "--exit-code").expect(t, exitAttention).tableRows(), []string{"gone-a | deleted | 1 key"})
+	framework.Equal(t, f.run("-n", f.namespace, "--exit-code").expect(t, exitAttention).tableRows(), []string{"gone-a | deleted | 1 entry"})
 }
 
 // TestScanListsConcurrently holds the list of each resource until all of them have started.

@@ -256,7 +256,7 @@ func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted st
 		runCLI(t, "plan", target, "--exit-code", "--kubeconfig", kubeconfig).expect(t, exitAttention)
 	}
 	runCLI(t, "why", deleted, "--kubeconfig", kubeconfig).
-		expect(t, exitOK, "deletion of Node default/"+deleted, "Keep ReportOnly", "finalizers: longhorn.io", "Next step (preset longhorn): ", "linstor node lost "+deleted)
+		expect(t, exitOK, "deletion of Node default/"+deleted, "would keep (ReportOnly", "finalizers: longhorn.io", "Next step (preset longhorn): ", "linstor node lost "+deleted)
 }
 
 var longhornNodes = apiserver.CRD{Group: "longhorn.io", Plural: "nodes", Kind: "Node", Versions: []string{"v1beta2"}}

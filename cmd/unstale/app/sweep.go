@@ -49,28 +49,31 @@ func newSweepCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sweep [PRESET|TARGET|RESOURCE]...",
 		Short: "Remove stale entries and objects, after confirmation",
-		Long: `Print a plan, ask for confirmation, wait for the grace period, and remove the
-approved items that are still stale and unchanged. Each removal is first saved
-to an undo file. This command needs no agents, and is safe to interrupt and
-repeat.
+		Long: `Print a plan, ask for confirmation, and wait for the grace period, which is 60
+seconds by default. Then remove the approved entries and objects that are still
+stale and unchanged. Each removal is first saved to an undo file. This command
+needs no agents, and is safe to interrupt and repeat.
 
 By default, it sweeps all presets whose resources are installed, or all targets
-of --config. A target whose own grace period exceeds 5 minutes is skipped unless
-you name it. If you also pass --node, it waits only for the default period.
+of --config. A target that sets "mode: Report" is never swept.
 
---yes with --config removes nothing unless the file sets "mode: Enforce". A
-target that sets "mode: Report" itself is never swept.
+A target with a grace period of more than 5 minutes is swept only if you name
+it. For example, "sweep kured" waits for an hour before it releases kured's
+lock. If you also pass --node, it waits only for the default grace period.
 
-With --yes, it skips the resources that exceed maxStale or whose removals agents
-hold, cleans the others, and fails. Use --max-stale to override that limit.
+--node limits the sweep to one node, including its other names, such as its
+short name. It also tells unstale that exactly this name was a Node. Every other
+check still applies.
 
---node limits the sweep to a node, its aliases and its truncated names, and
-declares that exactly this name was a Node. Every other check still applies, and
-maxStale still counts all nodes.
+With --yes, nobody reviews the plan, so two more rules apply. If you pass
+--config, the file must set "mode: Enforce". And if most entries of a resource
+look stale, or agents are delaying its removals for that reason, that resource
+is skipped. The others are cleaned, and the command exits with 1. Use
+--max-stale to change that limit.
 
-The exit code is 1 if a target could not be evaluated or swept completely. With
---node, it is also 1 if the Node exists, or if state is left that neither
-unstale.dev/keep nor a report-only target protects.`,
+The exit code is also 1 if a target could not be swept completely. With --node,
+it is 1 if the Node exists, or if some of its state remains. State that is kept
+on purpose, by unstale.dev/keep or by "mode: Report", does not count.`,
 		Example: `  unstale sweep
   unstale sweep nri-plugins --dry-run
   unstale sweep --node worker-7 --node worker-8
@@ -84,10 +87,10 @@ unstale.dev/keep nor a report-only target protects.`,
 	addShowAllFlag(cmd, &o.showAll)
 	flags := cmd.Flags()
 	flags.StringVar(&o.maxStale, "max-stale", "",
-		"Override maxStale, the `percentage` of a resource's entries, or of all Nodes, that may be gone, such as 100%")
+		"With --yes, skip a resource if more than this `percentage` of its entries is stale. Overrides maxStale, which is 50% by default")
 	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request. More than 100 has no effect")
 	flags.StringVar(&o.holdReport, "hold-report", "",
-		"With --yes, record what maxStale holds in the SweepReport of this `name`, and remove what it has held for an hour, as the CronJob does")
+		"With --yes, remember the skipped nodes in the SweepReport of this `name`, so that a sweep an hour later removes their state. The CronJob uses this")
 	flags.StringVar(&o.undoFile, "undo-file", "",
 		"Path of the undo `file` to create, or - for standard output. Defaults to unstale-undo-TIME.jsonl")
 	return cmd
@@ -201,8 +204,9 @@ func (o *sweepOptions) checkOverLimit(c *cluster, plan *sweep.Plan) error {
 // confirmAndExecute returns nil and changes nothing if the user declines. An empty plan needs no approval.
 func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan, skipped []status.TargetReport) error {
 	result := &printer.Sweep{
-		Header:   c.newHeader("Sweep"),
-		Approved: plan.Size(),
+		Header:        c.newHeader("Sweep"),
+		Approved:      plan.Size(),
+		ApprovedKinds: printer.Tally{Entries: plan.Entries, Objects: plan.Objects},
 		// executePlan replaces Targets with the outcome, which the output compares with Planned.
 		Targets: plan.Reports,
 		Planned: plan.Reports,
@@ -216,14 +220,7 @@ func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan, skipped [
 	if err != nil {
 		return fmt.Errorf("identify the cluster for the undo file: %w", err)
 	}
-	var items []string
-	if plan.Entries > 0 {
-		items = append(items, printer.Count(plan.Entries, "entry"))
-	}
-	if plan.Objects > 0 {
-		items = append(items, printer.Count(plan.Objects, "object"))
-	}
-	question := fmt.Sprintf("Remove %s from context %s?", strings.Join(items, " and "), result.Context)
+	question := fmt.Sprintf("Remove %s from context %s?", result.ApprovedKinds, result.Context)
 	if c.cfg.Mode != status.Enforce {
 		question = "The file's mode is Report, so removals may have been stopped on purpose. " + question
 	}
@@ -256,7 +253,7 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan
 	}
 	var hints []printer.Hint
 	for i, report := range skippedPlan.Reports {
-		summary := printer.Count(int(report.Stale), "stale item")
+		summary := fmt.Sprint(report.Stale, " stale")
 		if report.State.Failed() {
 			summary = string(report.State)
 		} else if report.Stale == 0 {
@@ -295,7 +292,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	}
 
 	run := &sweepRun{cluster: c, planned: plan.Size(), undoOnStdout: o.stdoutReserved}
-	c.progress.Status("Verifying %s", printer.Count(plan.Size(), "item"))
+	c.progress.Status("Verifying %s", result.ApprovedKinds)
 	result.Targets, err = plan.Execute(c.cmd.Context(), sweep.ExecuteOptions{
 		Undo:       undoLog,
 		BatchSize:  o.batchSize,
@@ -389,7 +386,7 @@ func (o *sweepOptions) printResult(c *cluster, result *printer.Sweep, skipped []
 
 	hasWaitingItems := func(report status.TargetReport) bool { return report.Count(verdict.Wait) > 0 }
 	if slices.ContainsFunc(result.Targets, hasWaitingItems) {
-		return errors.New("the result is incomplete: the grace period of some items kept restarting; run the sweep again")
+		return errors.New("the result is incomplete: some grace periods kept restarting; run the sweep again")
 	}
 	return c.checkNodesSwept(slices.Concat(result.Targets, skipped))
 }
@@ -406,19 +403,19 @@ func (c *cluster) checkNodesSwept(reports []status.TargetReport) error {
 		}
 	}
 	for _, report := range reports {
-		left := 0
+		var left printer.Tally
 		for f := range report.Findings() {
 			// An unverified alias need not mean the node. It may be the name of its pool.
 			isNamed := slices.Contains(c.opts.nodes, f.Key) || slices.ContainsFunc(c.opts.nodes, (&status.Item{Node: f.Key}).IsTruncationOf)
 			if !f.Removed && f.Class != v1alpha1.Live && f.Reason != verdict.KeptByAnnotation && (isNamed || f.Reason != verdict.UnknownName) {
-				left += f.Entries
+				left.Add(f.Entries, report.Kind == status.KindObjects)
 			}
 		}
 		switch {
 		case report.State.Failed():
 			problems = append(problems, fmt.Sprintf("%s is %s", report.Target, report.State))
-		case left > 0 && !c.target(report.Target).ReportOnly:
-			problems = append(problems, report.Target+" still has "+printer.Count(left, "item"))
+		case left.Total() > 0 && !c.target(report.Target).ReportOnly:
+			problems = append(problems, report.Target+" still has "+left.String())
 		}
 	}
 	return incompleteError(problems)

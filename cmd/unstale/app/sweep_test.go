@@ -77,7 +77,7 @@ func TestSweepRequiresConfirmation(t *testing.T) {
 func TestSweepInReportMode(t *testing.T) {
 	f := newFixture(t, "mode: Report")
 	f.sweep().expect(t, exitOK, "(report only)", "Nothing was removed.")
-	f.sweep("--node=gone-a").expect(t, exitFailed, "nri still has 1 item")
+	f.sweep("--node=gone-a").expect(t, exitFailed, "nri still has 1 entry")
 	f.expectNoWrites()
 }
 
@@ -245,7 +245,7 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + lockTarget)
 
 	f.sweep().
-		expect(t, exitOK, "skipped lock (1 stale item), because its grace period is 1h0m0s", "unstale sweep lock --config=",
+		expect(t, exitOK, "skipped lock (1 stale), because its grace period is 1h0m0s", "unstale sweep lock --config=",
 			"Removed 3 of 3").
 		expectAbsent(t, "gone-d")
 	f.expectKeys(liveKeys)

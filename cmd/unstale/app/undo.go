@@ -130,8 +130,11 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, heade
 
 	shouldApply := !o.isDryRun() && len(result.Attempted) > 0
 	if shouldApply {
-		items := printer.Count(len(result.Attempted), "item")
-		question := fmt.Sprintf("Restore %s in context %s?", items, header.Context)
+		var restored printer.Tally
+		for _, change := range result.Attempted {
+			restored.Add(max(len(change.Entries), 1), change.Path == "")
+		}
+		question := fmt.Sprintf("Restore %s in context %s?", restored, header.Context)
 		approved, err := o.confirm(cmd, question)
 		if err != nil || !approved {
 			return err
@@ -147,7 +150,7 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, heade
 		}
 	}
 	if failed := plan.Count(undo.Failed) + len(problems); failed > 0 {
-		return fmt.Errorf("%s cannot be restored", printer.Count(failed, "item"))
+		return fmt.Errorf("%s cannot be undone", printer.Count(failed, "removal"))
 	}
 	return nil
 }

@@ -475,7 +475,7 @@ func TestUndoRefusesForgedRecords(t *testing.T) {
 	// Four forged records and one malformed line do not block the three valid records.
 	valid := f.sweepToFile()
 	mixed := framework.ReadFile(t, forged) + `{"kind": "UndoRecord"` + "\n" + framework.ReadFile(t, valid)
-	f.run("undo", writeFile(t, mixed), "--yes").expect(t, exitFailed, "3 restored", "5 items cannot be restored")
+	f.run("undo", writeFile(t, mixed), "--yes").expect(t, exitFailed, "3 restored", "5 removals cannot be undone")
 	f.expectKeys(allKeys)
 }
 
@@ -507,7 +507,7 @@ func TestUndoOutputIsBounded(t *testing.T) {
 		if size := len(r.stdout) + len(r.stderr); size > len(input) {
 			t.Fatalf("%v: got %d bytes of output for %d bytes of input", args, size, len(input))
 		}
-		r.expect(t, exitFailed, "5 items cannot be restored")
+		r.expect(t, exitFailed, "5 removals cannot be undone")
 	}
 	f.expectKeys(allKeys)
 }

@@ -13,9 +13,9 @@ func newUntaintCommand(o *globalOptions) *cobra.Command {
 		Use:   "untaint",
 		Short: "Remove the taint of node recovery from all Nodes",
 		Long: `Remove the taint node.kubernetes.io/out-of-service=unstale from all Nodes,
-including those that are still unhealthy. Taints with other values are kept. Run
-this command after disabling nodeRecovery or uninstalling unstale, because
-agents with nodeRecovery.taint add the taint again.
+including those that are still unhealthy. Taints with other values are kept.
+Disable nodeRecovery or uninstall unstale first. Otherwise, the agents add the
+taint again.
 
 It requires permission to get, list and patch Nodes. The exit code is 1 if a
 Node could not be updated.`,

@@ -64,8 +64,8 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
 
 	// Without an exact name, the key itself is safe to pass, because then only trusted targets have stale items.
-	if args, count := c.sweepOfNodes(result.Nodes, func(item scan.Item) string { return cmp.Or(item.NodeName, item.Key) }); count > 0 {
-		why.Hints = append(why.Hints, c.newHint("Remove "+printer.Count(count, "item"), "sweep", args...))
+	if args, count := c.sweepOfNodes(result.Nodes, func(item scan.Item) string { return cmp.Or(item.NodeName, item.Key) }); count.Total() > 0 {
+		why.Hints = append(why.Hints, c.newHint("Remove "+count.String(), "sweep", args...))
 	}
 	isOtherName := func(item scan.Item) bool { return item.Reason == verdict.UnknownName && item.Key != node }
 	if i := slices.IndexFunc(result.Nodes[0].Items, isOtherName); i >= 0 {

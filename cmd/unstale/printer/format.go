@@ -119,8 +119,30 @@ func Count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-func describeCounts(c v1alpha1.Counts) string {
-	return fmt.Sprintf("Live: %d, stale: %d, blocked: %d, unverified: %d", c.Live, c.Stale, c.Blocked, c.Unverified)
+// Tally counts entries and objects, the two kinds of things that unstale removes. A finalizer or a lock is an entry.
+type Tally struct{ Entries, Objects int }
+
+// Add counts n objects if areObjects is true, and otherwise n entries.
+func (t *Tally) Add(n int, areObjects bool) {
+	if areObjects {
+		t.Objects += n
+	} else {
+		t.Entries += n
+	}
+}
+
+// Total returns the sum of both counts.
+func (t Tally) Total() int { return t.Entries + t.Objects }
+
+// String returns a text such as "3 entries", "1 object" or "3 entries and 1 object".
+func (t Tally) String() string {
+	switch {
+	case t.Objects == 0:
+		return Count(t.Entries, "entry")
+	case t.Entries == 0:
+		return Count(t.Objects, "object")
+	}
+	return Count(t.Entries, "entry") + " and " + Count(t.Objects, "object")
 }
 
 func joinNames(names []string) string {

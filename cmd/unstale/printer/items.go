@@ -208,7 +208,7 @@ func writeItems(out *Buffer, items []item, combine bool) {
 	out.Printf("\n")
 	out.text.WriteString(notes.String())
 	if abridged {
-		out.Printf("Similar rows are combined. To list every item, use -o wide.\n")
+		out.Printf("Similar rows are combined. To list each one, use -o wide.\n")
 	}
 	if notes.Len() > 0 || abridged {
 		out.Printf("\n")

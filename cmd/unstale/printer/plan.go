@@ -161,7 +161,7 @@ func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
 }
 
 func (p *Plan) writeTable(out *Buffer) {
-	rows := [][]any{{"TARGET", "RESOURCE", "PATH", "KEY", "VERDICT", "REASON", "MESSAGE"}}
+	rows := [][]any{{"TARGET", "RESOURCE", "PATH", "NODE/IP", "VERDICT", "REASON", "MESSAGE"}}
 	for _, target := range p.Targets {
 		for _, resource := range target.Resources {
 			for _, f := range resource.Findings {

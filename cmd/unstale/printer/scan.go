@@ -76,16 +76,14 @@ func (s *Scan) WriteText(out *Buffer) {
 		out.Printf("\n")
 		s.writeTable(out, nodes[:rows])
 		if rest := nodes[rows:]; len(rest) > 0 {
-			noun, total := "more deleted node", 0
+			noun := "more deleted node"
 			for _, node := range rest {
-				_, n := describeLeftovers(node)
-				total += n
 				if node.State != stuck.Deleted {
 					noun = "more node"
 				}
 			}
-			if total > 0 {
-				out.Printf("%s left %s.\n", Count(len(rest), noun), Count(total, "item"))
+			if left, total := describeLeftovers(rest...); total > 0 {
+				out.Printf("%s left %s.\n", Count(len(rest), noun), left)
 			} else {
 				out.Printf("%s.\n", Count(len(rest), noun))
 			}
@@ -226,7 +224,7 @@ func (s *Scan) writeTable(out *Buffer, nodes []*scan.Node) {
 		limit := slices.Max(widths) - 1
 		for i, row := range rows {
 			if len(row[leftColumn]) > limit {
-				row[leftColumn] = Count(totals[i], "item")
+				row[leftColumn] = fmt.Sprintf("%d in all", totals[i])
 			}
 			if len(row[blocksColumn]) > limit && i > 0 { // the namespace and the name matter more than the kind
 				row[blocksColumn] = strings.Replace(row[blocksColumn], nodes[i-1].Blocks[0].Kind+" ", "", 1)
@@ -252,38 +250,43 @@ func withoutDomain(name string) string {
 	return name
 }
 
-// describeLeftovers returns a text such as "2 pods, 1 key", and the sum of its numbers.
-func describeLeftovers(node *scan.Node) (string, int) {
-	counts := map[string]int{"pod": len(node.Pods), "attachment": len(node.Attachments), "volume": len(node.LocalVolumes)}
-	for _, finding := range node.Storage {
-		switch finding.Kind {
-		case status.VolumeAttachments.Kind:
-			counts["attachment"]++
-		case status.PersistentVolumes.Kind:
-			counts["volume"]++
-		default:
-			counts["claim"]++
+// describeLeftovers returns a text such as "2 pods, 1 entry", and the sum of its numbers.
+func describeLeftovers(nodes ...*scan.Node) (string, int) {
+	counts := map[string]int{}
+	for _, node := range nodes {
+		counts["pod"] += len(node.Pods)
+		counts["attachment"] += len(node.Attachments)
+		counts["volume"] += len(node.LocalVolumes)
+		for _, finding := range node.Storage {
+			switch finding.Kind {
+			case status.VolumeAttachments.Kind:
+				counts["attachment"]++
+			case status.PersistentVolumes.Kind:
+				counts["volume"]++
+			default:
+				counts["claim"]++
+			}
 		}
-	}
-	for _, item := range node.Items {
-		switch item.Path {
-		case "":
-			counts["object"] += item.Entries
-		case document.FinalizersPath:
-			counts["finalizer"] += item.Entries
-		default:
-			counts["key"] += item.Entries
+		for _, item := range node.Items {
+			switch item.Path {
+			case "":
+				counts["object"] += item.Entries
+			case document.FinalizersPath:
+				counts["finalizer"] += item.Entries
+			default:
+				counts["entry"] += item.Entries
+			}
 		}
-	}
-	for _, mention := range node.Mentions {
-		if mention.Terminating {
-			counts["object"]++
+		for _, mention := range node.Mentions {
+			if mention.Terminating {
+				counts["object"]++
+			}
 		}
 	}
 
 	var parts []string
 	total := 0
-	for _, noun := range []string{"pod", "attachment", "volume", "claim", "key", "object", "finalizer"} {
+	for _, noun := range []string{"pod", "attachment", "volume", "claim", "entry", "object", "finalizer"} {
 		if counts[noun] > 0 {
 			parts = append(parts, Count(counts[noun], noun))
 			total += counts[noun]

@@ -18,7 +18,7 @@ func TestScanFitsOneScreen(t *testing.T) {
 	result := &Scan{
 		Header: Header{Context: "prod"},
 		Now:    now,
-		Hints:  []Hint{{"Explain a node", "kubectl unstale why gpu-7"}, {"Remove 1500 items", "kubectl unstale sweep --context=prod"}},
+		Hints:  []Hint{{"Explain a node", "kubectl unstale why gpu-7"}, {"Remove 1000 entries and 500 objects", "kubectl unstale sweep --context=prod"}},
 		Result: &scan.Result{
 			ExistingNodes: 412,
 			Checked:       make([]string, 655),

@@ -66,10 +66,11 @@ func (s *Status) WriteText(out *Buffer) {
 		out.Printf("Mode: %s\n", cmp.Or(report.Mode, "unknown"))
 		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
 		if report.KernelMode != "" {
-			out.fill("Kernel tables: ", "not included in this health. For their failures, see the alert UnstaleTargetFailing, "+
+			out.fill("Kernel tables: ", "this report does not cover them. For their failures, see the alert UnstaleTargetFailing, "+
 				`or search an agent's log for "target state changed".`, out.Width)
 		}
-		out.Printf("%s, removed so far: %d\n\n", describeCounts(report.Counts), report.Removed)
+		out.Printf("Entries and objects: %d live, %d stale, %d blocked, %d unverified, %d removed so far\n\n",
+			report.Live, report.Stale, report.Blocked, report.Unverified, report.Removed)
 	case len(report.Targets) > 0:
 		out.Printf("\nLast known state of the targets:\n")
 	default:

@@ -1,6 +1,7 @@
 package printer
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/unstale/unstale/status"
@@ -18,6 +19,8 @@ type Sweep struct {
 	UndoFile string `json:"undoFile,omitempty"`
 	// Planned holds the reports of the approved plan, in the order of Targets.
 	Planned []status.TargetReport `json:"-"`
+	// ApprovedKinds divides Approved into entries and objects.
+	ApprovedKinds Tally `json:"-"`
 	// Wide lists every deviation in a row of its own.
 	Wide  bool   `json:"-"`
 	Hints []Hint `json:"-"`
@@ -60,6 +63,12 @@ func (s *Sweep) WriteText(out *Buffer) {
 	out.Printf("\n")
 	writeItems(out, deviations, !s.Wide)
 	writeMessages(out, withNews, true)
-	out.Printf("Removed %d of %s in context %s.\n", s.Removed, Count(s.Approved, "approved item"), s.Context)
+	approved := fmt.Sprint(s.Approved, " approved entries and objects")
+	if s.ApprovedKinds.Objects == 0 {
+		approved = Count(s.Approved, "approved entry")
+	} else if s.ApprovedKinds.Entries == 0 {
+		approved = Count(s.Approved, "approved object")
+	}
+	out.Printf("Removed %d of %s in context %s.\n", s.Removed, approved, s.Context)
 	writeHints(out, s.Hints)
 }

@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/tools/cache"
 
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/advice"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
@@ -229,7 +230,12 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 			}
 			continue
 		}
-		g := group{fmt.Sprintf("%s %s: %s", item.Verdict, item.Reason, item.Message), item.Advice}
+		g := group{fmt.Sprintf("A sweep would keep (%s: %s):", item.Reason, item.Message), item.Advice}
+		if item.Message == status.NodeGone {
+			g.heading = "A sweep would remove:"
+		} else if item.Class == v1alpha1.Stale {
+			g.heading = "A sweep would remove (" + item.Message + "):"
+		}
 		if locations[g] == nil {
 			groups = append(groups, g)
 		}
