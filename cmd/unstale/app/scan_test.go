@@ -56,7 +56,7 @@ func TestScan(t *testing.T) {
 
 	// The rook preset names the namespace rook-ceph, but the CLI finds the exporters in any namespace.
 	server.Apply(t, "default", fmt.Sprintf(rookExporterYAML, deleted[0]))
-	f.runWithPresets("-o", "wide").expect(t, exitOK, "the Node is gone\n", "  Deployment default/exporter\n")
+	f.runWithPresets("-o", "wide").expect(t, exitOK, "A sweep would remove:\n", "  Deployment default/exporter\n")
 	f.runWithPresets("plan", "rook").expect(t, exitOK, "1 deleted node: ")
 
 	// This preset's state can hold zone names as well as node names. The scan therefore counts only names that it has

@@ -360,7 +360,8 @@ func TestSweepRetries(t *testing.T) {
 func TestSweepKeepsEntryOfRunningAgent(t *testing.T) {
 	f := newFixture(t)
 	f.setReport("gone-a", 0)
-	for _, r := range []result{f.run("plan"), f.run("why", "gone-a", "-n", f.namespace), f.sweep()} {
+	f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "would keep (AgentWithoutNode").expectAbsent(t, "Warning")
+	for _, r := range []result{f.run("plan"), f.sweep()} {
 		r.withReasons().expect(t, exitOK, "Keep AgentWithoutNode").expectAbsent(t, "Warning")
 	}
 	f.expectKeys("gone-a n0 n1")
