@@ -3,4 +3,7 @@
 package hns
 
 // DefaultClient and TombstoneClient are nil because HNS is only available on Windows.
-var DefaultClient, TombstoneClient *Client
+var (
+	DefaultClient   *Client
+	TombstoneClient *Client
+)
