@@ -3,6 +3,7 @@ package kube
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -56,3 +57,9 @@ func unmarshal(raw []byte, obj any) error {
 	raw, _ = json.Marshal(fields) // cannot fail for decoded JSON
 	return json.Unmarshal(raw, obj)
 }
+
+// MaxFinalizers is the number of finalizers that a scan keeps of one object. A tenant can give an object thousands.
+const MaxFinalizers = 5
+
+// FirstFinalizers returns a copy of the first MaxFinalizers finalizers.
+func FirstFinalizers(all []string) []string { return slices.Clone(all[:min(len(all), MaxFinalizers)]) }

@@ -11,9 +11,6 @@ import (
 	"github.com/unstale/unstale/status/stuck"
 )
 
-// maxFinalizers bounds the memory for one HungDeletion. A tenant can give an object thousands of finalizers.
-const maxFinalizers = 5
-
 // HungDeletion is a custom resource that has been terminating for longer than stuck.LongTime. The cause need not be a node.
 type HungDeletion struct {
 	Object
@@ -40,7 +37,7 @@ func (s *scanner) recordDeletion(obj *object) bool {
 	s.deletions = append(s.deletions, HungDeletion{
 		Object:     Object{Kind: s.kind, Namespace: meta.Namespace, Name: meta.Name, Terminating: true},
 		Since:      since,
-		Finalizers: slices.Clone(meta.Finalizers[:min(len(meta.Finalizers), maxFinalizers)]),
+		Finalizers: kube.FirstFinalizers(meta.Finalizers),
 	})
 	return true
 }

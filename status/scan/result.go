@@ -66,7 +66,7 @@ type Node struct {
 	Mentions []Mention `json:"mentions,omitempty"`
 	// Storage is the node's part of Result.Storage.
 	Storage []storage.Finding `json:"-"`
-	// NextStep is nil if there is nothing to do about the Node, its pods and its storage. The caller sets it.
+	// NextStep is nil if there is nothing to do about the Node, its pods and its storage. Package advice sets it.
 	NextStep *stuck.Step `json:"nextStep,omitempty"`
 }
 
@@ -135,7 +135,7 @@ type Item struct {
 	NodeName string `json:"nodeName,omitempty"`
 	// IfNode is set for an unverified item with the name in Options.Node. It is what a sweep with --node would decide.
 	IfNode verdict.Decision `json:"-"`
-	// Advice says what to do about an item that is kept. The caller sets it.
+	// Advice says what to do about an item that is kept. Package advice sets it.
 	Advice string `json:"advice,omitempty"`
 }
 

@@ -367,11 +367,11 @@ func (s *scanner) recordNames(key locationKey, obj *object, names []string, isLo
 	}
 
 	s.lists++
-	isObject, ownNames := key.isObject, obj.ownNames()
-	isForeign, silenced := !isLocal && !s.includeForeign, s.isSilenced(obj, isObject)
+	ownNames := obj.ownNames()
+	isForeign, silenced := !isLocal && !s.includeForeign, s.isSilenced(obj, key.isObject)
 	for _, name := range names {
 		// An object that repeats its own node in its status is one finding.
-		if name == "" || s.isAbandoned(stats) || (!isObject && slices.Contains(ownNames[:], name)) {
+		if name == "" || s.isAbandoned(stats) || (!key.isObject && slices.Contains(ownNames[:], name)) {
 			continue
 		}
 		found := stats.names[name]
@@ -385,7 +385,7 @@ func (s *scanner) recordNames(key locationKey, obj *object, names []string, isLo
 				stats.existing++
 			} else {
 				s.tracked++
-				if (!isObject || key.path == ObjectNamePath) && !s.resemblesNode(name) {
+				if (!key.isObject || key.path == ObjectNamePath) && !s.resemblesNode(name) {
 					stats.dissimilar++
 				}
 			}
@@ -394,7 +394,7 @@ func (s *scanner) recordNames(key locationKey, obj *object, names []string, isLo
 		found.lastList = s.lists
 
 		id := entryID{object: obj.key()}
-		if !isObject {
+		if !key.isObject {
 			id.path, id.name = key.path, name
 		}
 		silenced := silenced || s.evaluations.hasEntry(id)

@@ -1,13 +1,13 @@
 package storage
 
 import (
-	"slices"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -97,12 +97,12 @@ type deletion struct {
 	Finalizers        []string     `json:"finalizers"`
 }
 
-// heldBy returns the first finalizers of a terminating object. A tenant can give a claim thousands.
+// heldBy returns the first finalizers of a terminating object.
 func (d *deletion) heldBy() []string {
 	if d.DeletionTimestamp == nil {
 		return nil
 	}
-	return slices.Clone(d.Finalizers[:min(len(d.Finalizers), 5)])
+	return kube.FirstFinalizers(d.Finalizers)
 }
 
 type attachment struct {

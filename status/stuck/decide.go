@@ -260,7 +260,7 @@ func (c *cluster) outages() map[*node]string {
 
 // isOverdue reports whether the kubelet has had the time to stop a terminating pod. It has none while the Node is not Ready.
 func (n *Node) isOverdue(p *pod, now time.Time) bool {
-	return n.Ready.Status == corev1.ConditionTrue && isOlder(n.Ready.Since, shortTime, now) && isOlder(p.deletion, shortTime, now)
+	return n.Ready.Status == corev1.ConditionTrue && !n.Recent && isOlder(p.deletion, shortTime, now)
 }
 
 // holdsVolume reports whether one of the pod's volumes cannot be used on another node.

@@ -24,8 +24,7 @@ import (
 
 const (
 	pageSize = 1000
-	// A tenant can give a pod thousands of finalizers, tolerations and volumes.
-	maxFinalizers  = 5
+	// A tenant can give a pod thousands of tolerations and volumes.
 	maxTolerations = 5
 	maxClaims      = 32
 )
@@ -154,7 +153,7 @@ func newPod(in *corev1.Pod) *pod {
 		}
 	}
 	if in.DeletionTimestamp != nil {
-		p.deletion, p.finalizers = in.DeletionTimestamp.Time, firstFinalizers(in.Finalizers)
+		p.deletion, p.finalizers = in.DeletionTimestamp.Time, kube.FirstFinalizers(in.Finalizers)
 		p.held = len(in.Finalizers) > 0 && (in.DeletionGracePeriodSeconds == nil || *in.DeletionGracePeriodSeconds == 0)
 	}
 	for _, t := range in.Spec.Tolerations {
@@ -217,7 +216,7 @@ func newNode(in *corev1.Node, selected bool) *node {
 		n.machine = path.Join(in.Annotations["cluster.x-k8s.io/cluster-namespace"], machine)
 	}
 	if in.DeletionTimestamp != nil {
-		n.deletion, n.finalizers = in.DeletionTimestamp.Time, firstFinalizers(in.Finalizers)
+		n.deletion, n.finalizers = in.DeletionTimestamp.Time, kube.FirstFinalizers(in.Finalizers)
 	}
 	for _, c := range in.Status.Conditions {
 		if c.Type == corev1.NodeReady {
@@ -245,5 +244,3 @@ func newNode(in *corev1.Node, selected bool) *node {
 func (n *node) hasTaint(key string) bool {
 	return slices.ContainsFunc(n.taints, func(t corev1.Taint) bool { return t.Key == key })
 }
-
-func firstFinalizers(all []string) []string { return slices.Clone(all[:min(len(all), maxFinalizers)]) }

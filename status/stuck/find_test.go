@@ -282,7 +282,7 @@ func TestTenantCannotInflateResult(t *testing.T) {
 		Patch(f.Context(), "huge", types.MergePatchType, []byte(patch), metav1.PatchOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	f.expect(f.find(f.Proxy.Config(), "", ""), "dead Unknown, huge "+strings.Join(finalizers[:maxFinalizers], " "))
+	f.expect(f.find(f.Proxy.Config(), "", ""), "dead Unknown, huge "+strings.Join(finalizers[:kube.MaxFinalizers], " "))
 }
 
 // TestPresetsNeverSweepPodsOrNodes relies on the fact that a sweep writes only to its targets.

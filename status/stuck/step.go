@@ -36,7 +36,7 @@ type Step struct {
 	Instruction string `json:"instruction"`
 	// Args holds the arguments of a kubectl command that writes, or nothing.
 	Args []string `json:"-"`
-	// Command is Args as a shell command for a particular cluster. advice.NextStep leaves it to the caller.
+	// Command is Args as a shell command for a particular cluster. Package advice sets it.
 	Command string `json:"command,omitempty"`
 	// Expect says what happens afterward.
 	Expect string `json:"expect,omitempty"`
