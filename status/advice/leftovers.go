@@ -62,8 +62,13 @@ func (a *Adviser) Annotate(result *scan.Result) {
 	}
 	for i, d := range result.HungDeletions {
 		if j := slices.IndexFunc(d.Finalizers, isRemovable); j >= 0 {
-			step := removeFinalizer(d.String(), d.Kubectl("patch")[1:], d.Finalizers[j], j, "")
-			step.Command = a.Kubectl(step.Args)
+			var step *stuck.Step
+			if d.Machine { // without its object, a machine that still runs is lost to its controller
+				step = &stuck.Step{Action: stuck.CheckFinalizer, Instruction: checkController(d.String(), d.Finalizers[j]) + endMachine + "."}
+			} else {
+				step = removeFinalizer(d.String(), d.Kubectl("patch")[1:], d.Finalizers[j], j, "")
+				step.Command = a.Kubectl(step.Args)
+			}
 			step.Expect = "The object disappears with its last finalizer. To let it wait and silence the scan, annotate it with " + keepSetting + "."
 			result.HungDeletions[i].NextStep = step
 		}
@@ -101,7 +106,10 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	locks, guesses := a.forTargets(node, name)
 	guesses = append(guesses, a.forGuesses(result.PossiblyStale, name)...)
 	var releases []*stuck.Step
-	if (node.State == stuck.Deleted || node.State == stuck.NotFound) && node.RenamedTo == "" && !node.AgentRuns {
+	isGone, sign := node.State == stuck.Deleted || node.State == stuck.NotFound, signOfLife(node)
+	if sign != "" {
+		guesses = nil
+	} else if isGone {
 		guesses = append(guesses, a.forMentions(node.Mentions, result.PossiblyStale)...)
 		releases = forDeletions(result.HungDeletions, node.Mentions)
 		if len(guesses)+len(releases)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
@@ -128,12 +136,32 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 		add(": "+lock.Text, lock.Commands)
 	}
 	for _, step := range releases {
-		add(": "+step.Instruction, []string{step.Command})
+		var commands []string
+		if step.Command != "" {
+			commands = []string{step.Command}
+		}
+		add(": "+step.Instruction, commands)
+	}
+	if sign != "" && isGone && node.NextStep == nil {
+		add(": "+sign, nil)
 	}
 	if len(guesses) > 0 {
 		add(": "+question(node, name), nil)
 	}
 	return append(all, guesses...)
+}
+
+// signOfLife says why what mentions a node may be in use, or returns "".
+func signOfLife(node *scan.Node) string {
+	const leave = "Remove nothing by hand, because what has this name may be in use. "
+	switch {
+	case node.RenamedTo != "":
+		return leave + "The Node " + node.RenamedTo + " has a matching name or address, and its kubelet reports."
+	case node.AgentRuns:
+		return leave + "The machine is on: its unstale agent is still running. " +
+			"Restart the kubelet, or power the machine off and run this command again in a few minutes."
+	}
+	return ""
 }
 
 func wasNode(node *scan.Node, name string) bool {
@@ -233,6 +261,9 @@ func (a *Adviser) editByHand(mentions []scan.Mention) Advice {
 	const maxCommands = 3
 	advice := Advice{Text: "unstale recognizes no stale entries in the fields above, which may be history, or about another cluster. " +
 		"If one is wrong, edit it by hand."}
+	if slices.ContainsFunc(mentions, func(m scan.Mention) bool { return m.Terminating }) {
+		advice.Text += fmt.Sprintf(" A custom resource that is terminating gets a step once it has waited for %.0f minutes.", stuck.LongTime.Minutes())
+	}
 	if slices.ContainsFunc(mentions, func(m scan.Mention) bool { return m.InStatus }) {
 		advice.Text += " A status changes only if you pass --subresource=status to kubectl."
 	}

@@ -56,14 +56,14 @@ func repairMachine(f *facts) *stuck.Step {
 func checkRenamedHost(f *facts) *stuck.Step {
 	step := &stuck.Step{
 		Action: stuck.CheckRenamedHost,
-		Instruction: "Check whether the host was renamed: the Ready Node " + f.RenamedTo + " has the same address and system UUID. " +
+		Instruction: "Check whether the host was renamed: the Node " + f.RenamedTo + " has the same address and system UUID, and its kubelet reports. " +
 			"If so, the machine is on, and its volumes may be mounted, so do not taint this Node.",
 		Expect: "Either restore the old hostname, which also makes its local volumes usable again, or reboot the machine and then delete this Node. " +
 			"If this is another machine, delete this Node once it is off.",
 		HelpURL: stuck.HelpURL + "#renamed-hosts",
 	}
 	if f.gone {
-		step.Instruction = "Check whether the host was renamed: the Node " + f.RenamedTo + " has a matching name, and its kubelet reports. " +
+		step.Instruction = "Check whether the host was renamed: the Node " + f.RenamedTo + " has a matching name or address, and its kubelet reports. " +
 			"If so, the machine is on, and its data is intact, so delete nothing."
 		step.Expect = "Restore the old hostname, or replace each local volume with one that names the new Node. " +
 			"If this was another machine, and it is gone for good, remove what is listed above by hand."
@@ -96,7 +96,8 @@ func checkNetwork(f *facts) *stuck.Step {
 		Action:      stuck.CheckNetwork,
 		Instruction: "Check the network, the power and the control plane: " + f.Outage + ".",
 		Expect: "If they are only cut off, their pods still run. A taint or a deletion would start second copies, " +
-			"which can corrupt their volumes. Once you know that this machine is off, give its Node the taint " + outOfService + ", and other steps follow.",
+			"which can corrupt their volumes. Once you know that this machine is off, give its Node the taint " + outOfService + ", and other steps follow." +
+			taintScope(f),
 		HelpURL: stuck.HelpURL + "#many-nodes-at-once",
 	}
 }
@@ -117,9 +118,7 @@ func taint(f *facts) *stuck.Step {
 	if f.ShutDown {
 		step.Instruction = "The cloud provider reports that the machine is shut down. Start it again, or move its pods, which lose their emptyDir data:"
 	}
-	if !f.complete {
-		step.Expect += " The taint affects the pods of every namespace, including those that were not read."
-	}
+	step.Expect += taintScope(f)
 	if len(f.claimed) > 0 {
 		step.Expect += " A pod with a local volume cannot move, and stays Pending."
 	}
@@ -232,6 +231,9 @@ func checkDriver(f *facts) *stuck.Step {
 		Expect: "Only if the driver will never act, and the machine is off, detach the volume in the storage system, " +
 			"and then remove the finalizer of VolumeAttachment " + a.Name + ".",
 		HelpURL: stuck.HelpURL + "#a-volume-does-not-detach",
+	}
+	if !f.complete {
+		step.Expect = "If the driver will never act, another step follows. " + readEverything().Instruction
 	}
 	if a.DetachError != "" {
 		step.Instruction = "Fix the CSI driver's error, and it tries again. It cannot detach a volume: " + a.DetachError
@@ -348,14 +350,16 @@ func releaseVolume(f *facts) *stuck.Step {
 	}
 }
 
-const goneForGood = ", and the machine is gone for good"
+const (
+	goneForGood = ", and the machine is gone for good"
+	endMachine  = ", first end the machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer"
+)
 
 func releaseNode(f *facts) *stuck.Step {
 	if !f.unknown || len(f.Finalizers) == 0 {
 		return nil
 	}
-	step := removeFinalizer("the Node", []string{"node", f.Name}, f.Finalizers[0], 0,
-		", first end the machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer")
+	step := removeFinalizer("the Node", []string{"node", f.Name}, f.Finalizers[0], 0, endMachine)
 	step.Expect = "The Node disappears with its last finalizer."
 	return step
 }
@@ -448,6 +452,13 @@ func readEverything() *stuck.Step {
 		Instruction: "Look at the whole cluster: without --namespace or --selector, and with permission to list all pods and storage " +
 			"objects. The step depends on whether others are left on this node.",
 	}
+}
+
+func taintScope(f *facts) string {
+	if f.complete {
+		return ""
+	}
+	return " The taint affects the pods of every namespace, including those that were not read."
 }
 
 func rebooting(f *facts) string {

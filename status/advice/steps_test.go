@@ -184,6 +184,9 @@ func TestNextStep(t *testing.T) {
 			want: "CheckRenamedHost", says: "Node new", omit: "etcd"},
 		{name: "renamed server", parts: []part{host("w", "Unknown", etcd, "10.0.0.1", "u"), host("new", "True", etcd, "10.0.0.1", "u")},
 			want: "CheckRenamedHost", says: "etcd"},
+		{name: "renamed and NotReady", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "False", "", "10.0.0.1", "u"), pod("")},
+			want: "CheckRenamedHost"},
+		{name: "renamed and off", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "Unknown", "", "10.0.0.1", "u"), pod("")}, want: taint},
 		{name: "reused address", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "True", "", "10.0.0.1", "v"), pod("")}, want: taint},
 		{name: "reused address, no UUIDs", parts: []part{host("w", "Unknown", "", "10.0.0.1", ""), host("new", "True", "", "10.0.0.1", ""), pod("")}, want: taint},
 		{name: "cloned machine", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "True", "", "10.0.0.2", "u"), pod("")}, want: taint},
@@ -205,6 +208,8 @@ func TestNextStep(t *testing.T) {
 
 		{name: "partition", parts: []part{dead, pod(""), others(2, "Unknown", 58*time.Minute, "")}, want: "CheckNetwork", says: "3 of 4 Nodes"},
 		{name: "partition, empty Node", parts: []part{dead, others(2, "Unknown", time.Hour, "")}, want: "CheckNetwork", says: "machine is off"},
+		{name: "partition, other namespaces unknown", parts: []part{dead, pod(""), others(2, "Unknown", time.Hour, "")}, scoped: true,
+			want: "CheckNetwork", says: "every namespace"},
 		{name: "partition while others join", parts: []part{dead, pod(""), others(2, "Unknown", time.Hour, ""), others(5, "False", 0, "")}, want: "CheckNetwork"},
 		{name: "lost zone", parts: []part{w("Unknown", zoneA, ""), pod(""), others(1, "Unknown", time.Hour, zoneA), others(4, "True", 0, "")},
 			want: "CheckNetwork", says: "2 of 2 Nodes in zone a"},
@@ -268,6 +273,7 @@ func TestNextStep(t *testing.T) {
 		{name: "deleted, detach fails", parts: []part{detachFails}, want: "CheckDriver", says: "no route"},
 		{name: "deleted, detach hangs", parts: []part{attached, deleted(status.VolumeAttachments, "disk", `"example.com/hold"`)},
 			want: "CheckDriver", says: "VolumeAttachment disk"},
+		{name: "detach fails, pods unknown", parts: []part{detachFails, forbidden("pods")}, want: "CheckDriver", says: "whole cluster", omit: "finalizer"},
 		{name: "deleted, pods unknown", parts: []part{attached, forbidden("pods")}, want: "ReadEverything"},
 		{name: "deleted, other namespaces unknown", parts: []part{attached}, scoped: true, want: "ReadEverything"},
 

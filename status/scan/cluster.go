@@ -6,12 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -212,7 +212,7 @@ func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result
 func (s *search) addSignsOfLife(found *stuck.Result) {
 	var reporting []string
 	note := func(n *stuck.Node) {
-		if n.Ready.Status == corev1.ConditionTrue || n.Ready.Status == corev1.ConditionFalse {
+		if n.Ready.Reports() {
 			reporting = append(reporting, n.Name)
 		}
 	}
@@ -236,6 +236,8 @@ func (s *search) addSignsOfLife(found *stuck.Result) {
 			n.AgentRuns = slices.ContainsFunc(names, hasAgent)
 			if i := slices.IndexFunc(names, isReporting); i >= 0 {
 				n.RenamedTo = s.Tracker.Lookup(names[i]).Node
+			} else if ip, err := netip.ParseAddr(n.Name); err == nil {
+				n.RenamedTo = found.ReportingByAddress[ip]
 			}
 		}
 	}

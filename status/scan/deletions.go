@@ -18,20 +18,21 @@ type HungDeletion struct {
 	Since time.Time `json:"since"`
 	// Finalizers lists the first few finalizers of the object.
 	Finalizers []string `json:"finalizers"`
+	// Machine is true if the objects of the resource represent machines.
+	Machine bool `json:"-"`
 	// NextStep is set by package advice.
 	NextStep *stuck.Step `json:"nextStep,omitempty"`
 }
 
-// recordDeletion records an object whose deletion hangs, unless it is kept, and reports whether it did. A search for one name
-// records recent deletions too, because the user has asked about the node.
-func (s *scanner) recordDeletion(obj *object) bool {
+// recordDeletion records an object whose deletion hangs, unless it is kept.
+func (s *scanner) recordDeletion(obj *object) {
 	meta := &obj.Metadata
-	if meta.DeletionTimestamp == "" || len(meta.Finalizers) == 0 || obj.isKept() {
-		return false
+	if !obj.isTerminating() || obj.isKept() {
+		return
 	}
 	since, err := time.Parse(time.RFC3339, meta.DeletionTimestamp)
-	if err != nil || (s.wanted == "" && !since.Before(s.hungBefore)) {
-		return false
+	if err != nil || !since.Before(s.hungBefore) {
+		return
 	}
 	s.tracked++
 	s.deletions = append(s.deletions, HungDeletion{
@@ -39,14 +40,13 @@ func (s *scanner) recordDeletion(obj *object) bool {
 		Since:      since,
 		Finalizers: kube.FirstFinalizers(meta.Finalizers),
 	})
-	return true
 }
 
 func (s *search) addDeletions(resource kube.APIResource, scanner *scanner) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, deletion := range scanner.deletions {
-		deletion.Resource = resource.String()
+		deletion.Resource, deletion.Machine = resource.String(), scanner.machines
 		s.result.HungDeletions = append(s.result.HungDeletions, deletion)
 	}
 }

@@ -82,11 +82,26 @@ func TestHungDeletions(t *testing.T) {
 		old:  0,
 		held: 0,
 	} {
-		s := newScanner(nodes, "Widget")
-		s.hungBefore = nodeCreationTime
-		if err := s.add(new(json.RawMessage(`{"metadata": {"name": "a", ` + metadata + `}}`))); err != nil || len(s.deletions) != want {
-			t.Errorf("%s: got %v and the error %v, want %d deletions", metadata, s.deletions, err, want)
+		for _, wanted := range []string{"", "a"} {
+			s := newScanner(nodes, "Widget")
+			s.hungBefore, s.wanted = nodeCreationTime, wanted
+			if err := s.add(new(json.RawMessage(`{"metadata": {"name": "a", ` + metadata + `}}`))); err != nil || len(s.deletions) != want {
+				t.Errorf("%s, name %q: got %v and the error %v, want %d deletions", metadata, wanted, s.deletions, err, want)
+			}
 		}
+	}
+}
+
+func TestHungMachines(t *testing.T) {
+	const metadata = `{"metadata": {"deletionTimestamp": "2026-07-01T11:59:00Z", "finalizers": ["example.com/f"]}, `
+	for rest, want := range map[string]bool{`"spec": {"providerID": "a"}}`: true, `"status": {"providerID": "a"}}`: true, `"spec": {}}`: false} {
+		s, all := newScanner(newNodes(t, "n1"), "Widget"), &search{result: &Result{}}
+		s.hungBefore = nodeCreationTime
+		if err := s.add(new(json.RawMessage(metadata + rest))); err != nil {
+			t.Fatal(err)
+		}
+		all.addDeletions(kube.APIResource{}, s)
+		framework.Equal(t, all.result.HungDeletions[0].Machine, want)
 	}
 }
 

@@ -35,7 +35,7 @@ type Result struct {
 	// PossiblyStale lists what discovery has found, and the unverified items of targets, sorted by resource.
 	PossiblyStale []Guess `json:"possiblyStale"`
 	// HungDeletions lists those that Nodes does not explain, oldest first. With Options.Node, it has those of the objects that
-	// mention the name, however recent, if no Node has it. Otherwise, it omits the resources in which a target has attributed
+	// mention the name, if no Node has it. Otherwise, it omits the resources in which a target has attributed
 	// every object to a node.
 	HungDeletions []HungDeletion `json:"hungDeletions,omitempty"`
 	// Checked lists the resources that were read without errors. If it is empty, an empty result proves nothing.

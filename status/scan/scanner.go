@@ -159,7 +159,6 @@ type object struct {
 	Status map[string]any `json:"status"`
 
 	finished bool // caches isFinished
-	hung     bool // its deletion hangs
 }
 
 func (o *object) key() types.NamespacedName {
@@ -167,6 +166,10 @@ func (o *object) key() types.NamespacedName {
 }
 
 func (o *object) isKept() bool { return o.Metadata.Annotations.Keep == "true" }
+
+func (o *object) isTerminating() bool {
+	return o.Metadata.DeletionTimestamp != "" && len(o.Metadata.Finalizers) > 0
+}
 
 func (o *object) isMachine() bool { return o.Spec.ProviderID != "" || o.Status["providerID"] != nil }
 
@@ -227,7 +230,8 @@ func (o *object) ownNames() [len(objectPaths)]string {
 
 func (s *scanner) addObject(obj *object) {
 	s.machines = s.machines || obj.isMachine()
-	obj.finished, obj.hung = obj.isFinished(), s.recordDeletion(obj)
+	obj.finished = obj.isFinished()
+	s.recordDeletion(obj)
 
 	for i, name := range obj.ownNames() {
 		if name == "" {
@@ -250,10 +254,10 @@ func (s *scanner) addObject(obj *object) {
 	s.recordLists(obj, s.walk(obj, obj.Status, "status", false, nil))
 }
 
-// isSilenced reports whether the entries of an object, or the whole object, are left out. The step for a whole object whose
-// deletion hangs is about its finalizers, so a search for one name must not also suggest deleting it.
+// isSilenced reports whether the entries of an object, or the whole object, are left out. The step for a whole object that is
+// terminating is about its finalizers, so a search for one name must not suggest deleting it.
 func (s *scanner) isSilenced(obj *object, whole bool) bool {
-	return obj.isKept() || (obj.finished && !s.includeFinished) || (whole && obj.hung && s.wanted != "")
+	return obj.isKept() || (obj.finished && !s.includeFinished) || (whole && obj.isTerminating() && s.wanted != "")
 }
 
 func (s *scanner) addToCluster(obj *object, node string) {

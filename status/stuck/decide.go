@@ -42,13 +42,18 @@ type cluster struct {
 }
 
 func (c *cluster) decide(now time.Time) *Result {
-	result := &Result{Others: map[string]*Node{}, Unproven: map[string]*Node{}}
+	result := &Result{Others: map[string]*Node{}, Unproven: map[string]*Node{}, ReportingByAddress: map[netip.Addr]string{}}
 	earlier, outages := c.podsOfEarlierNodes(), c.outages()
-	readyByUUID := map[string][]string{}
+	reportingByUUID := map[string][]string{}
 	for name, n := range c.nodes {
 		if n.ready.Status == corev1.ConditionTrue {
 			result.ReadyNodes++
-			readyByUUID[n.systemUUID] = append(readyByUUID[n.systemUUID], name)
+		}
+		if n.ready.Reports() {
+			reportingByUUID[n.systemUUID] = append(reportingByUUID[n.systemUUID], name)
+			for _, ip := range n.addresses {
+				result.ReportingByAddress[ip] = max(result.ReportingByAddress[ip], name)
+			}
 		}
 	}
 
@@ -66,7 +71,7 @@ func (c *cluster) decide(now time.Time) *Result {
 
 		f.Outage = outages[n]
 		if f.State == Unknown && n.systemUUID != "" {
-			for _, other := range readyByUUID[n.systemUUID] { // cloned machines can share a UUID
+			for _, other := range reportingByUUID[n.systemUUID] { // cloned machines can share a UUID
 				if slices.ContainsFunc(c.nodes[other].addresses, func(ip netip.Addr) bool { return slices.Contains(n.addresses, ip) }) {
 					f.RenamedTo = max(f.RenamedTo, other)
 				}

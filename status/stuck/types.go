@@ -1,6 +1,7 @@
 package stuck
 
 import (
+	"net/netip"
 	"path"
 	"time"
 
@@ -51,6 +52,8 @@ type Result struct {
 	BrieflyNotReady []string
 	// ReadyNodes is the number of Ready Nodes in the cluster.
 	ReadyNodes int
+	// ReportingByAddress names a Node for each address of the Nodes whose kubelets report.
+	ReportingByAddress map[netip.Addr]string
 	// Storage lists the storage objects that depend on deleted nodes, with their Pending pods.
 	Storage []storage.Finding
 	// Lists has an item for each resource that Find tried to list, including Pods and Nodes. The caller must report those
@@ -74,7 +77,7 @@ type Node struct {
 	// Outage is set if the Node became Unknown together with many others. It is a sentence without a period.
 	Outage string `json:"outage,omitempty"`
 	// RenamedTo names a Node whose kubelet reports, and that seems to be the same machine. It has an address and the system
-	// UUID of this Unknown Node. If no Node has this name, it has the name as an alias, and package scan sets the field.
+	// UUID of this Unknown Node. If no Node has this name, it has the name as an alias or address, and package scan sets the field.
 	RenamedTo string `json:"renamedTo,omitempty"`
 	// AgentRuns is true if the kubelet does not report, but the node's unstale agent is running. Package scan sets it.
 	AgentRuns bool `json:"agentRuns,omitempty"`
@@ -108,6 +111,11 @@ type Condition struct {
 	// Since is the time of the last transition, or else that of the Node's creation.
 	Since   time.Time `json:"since"`
 	Message string    `json:"message,omitempty"`
+}
+
+// Reports is true for the Ready condition of a Node whose kubelet reports, so that its machine is on.
+func (c Condition) Reports() bool {
+	return c.Status == corev1.ConditionTrue || c.Status == corev1.ConditionFalse
 }
 
 // Pod is a pod that is stuck on a node.

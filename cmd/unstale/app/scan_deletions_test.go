@@ -64,7 +64,8 @@ func TestScanLeadsToFinalizers(t *testing.T) {
 
 	f.run("-n", f.namespace).expect(t, exitOK).expectAbsent(t, "terminating")
 	f.startDeletion(crd.GVR(), "lost")
-	why := f.run("why", "lost-1", "-n", f.namespace).expect(t, exitOK, "example.com/drain holds")
+	f.run("why", "lost-1", "-n", f.namespace).expect(t, exitOK, "15 minutes").expectAbsent(t, "Remove Widget", "  kubectl ")
+	why := later("why", "lost-1").expect(t, exitOK, "example.com/drain holds")
 	why.expectAbsent(t, "Remove Widget", "kubectl delete", "/tunnel", "/removed")
 	runPatch("lost", why)
 

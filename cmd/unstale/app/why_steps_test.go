@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -74,6 +75,15 @@ func TestWhyDuringIncident(t *testing.T) {
 		localVolume("of-short", "short.example")
 		result{stdout: step("short").Command}.expect(t, exitOK, "kubectl taint node short node.kubernetes.io")
 		framework.Equal(t, step("short.example").Action, stuck.DeleteVolume)
+	})
+
+	t.Run("address", func(t *testing.T) {
+		f.server.Apply(t, "", `{apiVersion: v1, kind: Node, metadata: {name: addressed},
+			status: {addresses: [{type: InternalIP, address: 10.0.0.4}], conditions: [{type: Ready, status: "True"}]}}`)
+		f.applyLabeled("v1", "ConfigMap", "routes", "finalizers: [example.com/route.10.0.0.4, example.com/route.10.0.0.5]", "")
+		f.startDeletion(corev1.SchemeGroupVersion.WithResource("configmaps"), "routes")
+		why("10.0.0.4").expect(t, exitOK, "Node addressed").expectAbsent(t, "kubectl")
+		why("10.0.0.5").expect(t, exitOK, "kubectl patch")
 	})
 
 	t.Run("KUBECONFIG", func(t *testing.T) {

@@ -1,0 +1,47 @@
+package advice
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/unstale/unstale/status/scan"
+	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/test/framework"
+)
+
+// TestForLeftovers verifies when the advice for a name without a Node has commands.
+func TestForLeftovers(t *testing.T) {
+	adviser := &Adviser{Kubectl: func(args []string) string { return args[0] }}
+	object := scan.Object{Resource: "widgets.example.com", Kind: "Widget", Name: "a", Terminating: true}
+	guess := []scan.Guess{{Resource: "pools.example.com", Manual: &scan.ManualStep{Commands: [][]string{{"edit"}}}}}
+	for _, tc := range []struct {
+		name           string
+		node           stuck.Node
+		guesses        []scan.Guess
+		machine        bool
+		commands, says string
+	}{
+		{name: "gone", guesses: guess, commands: "patch edit"},
+		{name: "agent", node: stuck.Node{AgentRuns: true}, guesses: guess, says: "agent is still running"},
+		{name: "reporting Node", node: stuck.Node{RenamedTo: "well"}, guesses: guess, says: "Node well"},
+		{name: "machine", machine: true, says: "first end the machine"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			tc.node.Name, tc.node.State = "w", stuck.NotFound
+			result := &scan.Result{
+				Nodes:         []*scan.Node{{Node: tc.node, Mentions: []scan.Mention{{Object: object}}}},
+				PossiblyStale: tc.guesses,
+				HungDeletions: []scan.HungDeletion{{Object: object, Finalizers: []string{"example.com/f"}, Machine: tc.machine}},
+			}
+			adviser.Annotate(result)
+			var commands, texts []string
+			for _, a := range adviser.ForLeftovers(result, "w") {
+				commands, texts = append(commands, a.Commands...), append(texts, a.Text)
+			}
+			framework.Equal(t, strings.Join(commands, " "), tc.commands)
+			if text := strings.Join(texts, " "); !strings.Contains(text, tc.says) {
+				t.Errorf("want %q in: %s", tc.says, text)
+			}
+		})
+	}
+}
