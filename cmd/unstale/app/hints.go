@@ -12,8 +12,8 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// suggestCommand returns a shell command that runs a subcommand against the same cluster and targets as cmd. A command
-// that writes names the kubeconfig and the context even if the user did not, because both may change before it is pasted.
+// suggestCommand returns a shell command that runs a subcommand against the same cluster and targets as cmd. It names
+// the file in KUBECONFIG. A command that writes also names the context, because that may change before it is pasted.
 func (o *globalOptions) suggestCommand(cmd *cobra.Command, subcommand string, args ...string) string {
 	return o.suggestCommandWithout(cmd, nil, subcommand, args...)
 }
@@ -62,7 +62,7 @@ func (o *globalOptions) commandLine(cmd *cobra.Command, program string, words []
 	contextName := o.contextName()
 	// KUBECONFIG may have been set for this command alone. No flag can stand for several files.
 	files := slices.DeleteFunc(filepath.SplitList(os.Getenv(clientcmd.RecommendedConfigPathEnvVar)), func(file string) bool { return file == "" })
-	if files = slices.Compact(files); writes && o.kubeconfig == "" && len(files) == 1 && contextName != "" {
+	if files = slices.Compact(files); o.kubeconfig == "" && len(files) == 1 && contextName != "" {
 		words = append(words, "--kubeconfig="+files[0])
 	}
 	if writes && o.overrides.CurrentContext == "" && contextName != "" {

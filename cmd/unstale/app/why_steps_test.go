@@ -89,12 +89,12 @@ func TestWhyDuringIncident(t *testing.T) {
 	t.Run("KUBECONFIG", func(t *testing.T) {
 		localVolume("of-lost", "lost")
 		for value, flags := range map[string]string{
-			f.kubeconfig: " --kubeconfig=" + f.kubeconfig + " --context=test",
-			f.kubeconfig + string(os.PathListSeparator) + "other": " --context=test",
+			f.kubeconfig: " --kubeconfig=" + f.kubeconfig,
+			f.kubeconfig + string(os.PathListSeparator) + "other": "",
 		} {
 			cmd := newCommand(t, "why", "lost")
 			cmd.Env = append(cmd.Env, "KUBECONFIG="+value)
-			runCommand(t, cmd).expect(t, exitOK, "kubectl delete pv of-lost --wait=false"+flags+"\n")
+			runCommand(t, cmd).expect(t, exitOK, "kubectl delete pv of-lost --wait=false"+flags+" --context=test\n", "unstale why lost"+flags+"\n")
 		}
 	})
 
