@@ -37,9 +37,6 @@ const (
 	InfrastructureExists                             // the machine exists
 )
 
-// maxClusterProbes limits the objects that are read to rule out that a NotFound came from the wrong cluster.
-const maxClusterProbes = 3
-
 // machineStatus is the result of an infrastructure check.
 type machineStatus struct {
 	state   InfrastructureState

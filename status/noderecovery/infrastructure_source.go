@@ -15,6 +15,9 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
+// maxClusterProbes limits the objects that are read to rule out that a NotFound came from the wrong cluster.
+const maxClusterProbes = 3
+
 // source is an InfrastructureSource with its observed state.
 type source struct {
 	InfrastructureSource
