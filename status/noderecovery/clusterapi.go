@@ -40,6 +40,13 @@ type infrastructureRef struct {
 	Namespace  string `json:"namespace"`
 }
 
+// withoutVersion returns the reference in the format of v1beta2, so that references to one object are equal.
+func (r infrastructureRef) withoutVersion() infrastructureRef {
+	r.APIGroup = cmp.Or(r.APIGroup, schema.FromAPIVersionAndKind(r.APIVersion, r.Kind).Group)
+	r.APIVersion = ""
+	return r
+}
+
 // knownMachine is what an earlier check learned about a Machine.
 type knownMachine struct {
 	uid     types.UID
@@ -85,8 +92,8 @@ func (m *machine) ref() (infrastructureRef, error) {
 }
 
 // checkMachine determines whether the Node's machine exists according to Cluster API. It follows the Node's annotations
-// to the Machine, and the Machine's infrastructureRef to the infrastructure object. Only that object says whether the
-// machine exists. Any failure makes the result inconclusive.
+// to the Machine, and the Machine's infrastructureRef to the infrastructure object. If that object is missing,
+// confirmDeletion has the last word. Any failure makes the result inconclusive.
 func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes []NodeView) machineStatus {
 	key, err := machineKey(n)
 	if err != nil {
@@ -102,13 +109,14 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes
 	var m machine
 	err = getObject(getCtx, i.machines.client, objectRef(resource, key), &m)
 	if kube.IsNotFound(err) {
-		// The remembered object can be the last of its kind, which the search would miss.
+		// The remembered object can be of a kind that the inventory does not cover.
 		if known, ok := i.known[key]; ok {
 			if result := i.checkInfrastructureRef(getCtx, key, known, true); result.state != InfrastructureDeleted {
 				return result
 			}
 		}
-		return i.searchInfrastructure(ctx, resource, key, n, allNodes)
+		deleted := machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("Machine %s and its infrastructure were deleted", key)}
+		return i.inventoryOf(ctx, resource, key.Namespace, allNodes).confirmDeletion(deleted, key, n, false)
 	}
 	if err != nil {
 		return cannotConfirm("Machine %s: %v", key, i.machines.recordError(err))
@@ -132,11 +140,16 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes
 	}
 	known.existed = known.existed || m.Status.Initialization.InfrastructureProvisioned || m.Status.InfrastructureReady
 	i.known[key] = known
-	return i.checkInfrastructureRef(getCtx, key, known, m.Metadata.DeletionTimestamp != nil)
+	result := i.checkInfrastructureRef(getCtx, key, known, m.Metadata.DeletionTimestamp != nil)
+	if result.state != InfrastructureDeleted {
+		return result
+	}
+	hadHost := known.existed || m.Status.NodeRef.Name != ""
+	return i.inventoryOf(ctx, resource, key.Namespace, allNodes).confirmDeletion(result, key, n, hadHost)
 }
 
 // checkInfrastructureRef reads the infrastructure object of the Machine key. A missing object may not have been created
-// yet, so NotFound confirms a deletion only if the object has existed, or the Machine is terminating or deleted.
+// yet, so NotFound suggests a deletion only if the object has existed, or the Machine is terminating or deleted.
 func (i *infrastructure) checkInfrastructureRef(ctx context.Context, key types.NamespacedName,
 	known knownMachine, machineDeleting bool) machineStatus {
 	description := fmt.Sprintf("infrastructure %s %s of Machine %s", known.ref.Kind, known.ref.Name, key)
@@ -189,13 +202,12 @@ func (i *infrastructure) resolve(ctx context.Context, ref infrastructureRef) (ku
 	return kube.Ref{Resource: resource.GroupVersionResource, Namespace: ref.Namespace, Name: ref.Name}, err
 }
 
-// inventoryScope is a namespace of Machines, and a scheme of provider IDs, such as "aws".
-type inventoryScope struct{ namespace, scheme string }
-
-// inventory holds the infrastructure objects of a scope, each as "KIND NAME", or the reason why they are unknown.
+// inventory holds the infrastructure objects that can belong to the Machines of one namespace.
 type inventory struct {
-	byName, byProviderID map[string]string
-	err                  error
+	byName, byProviderID map[string]string // each value is "KIND NAME"
+	readySchemes         sets.Set[string]  // provider ID schemes, such as "aws", of the Ready Nodes that have a Machine
+	missing              string            // a Ready Node whose object is missing, if any
+	err                  error             // why the inventory is incomplete
 }
 
 func providerScheme(n *NodeView) string {
@@ -203,86 +215,130 @@ func providerScheme(n *NodeView) string {
 	return scheme
 }
 
-// searchInfrastructure looks for the infrastructure object of a missing Machine. That a Machine is missing proves
-// nothing, because its finalizer can be removed by hand. MachineSets give the object the name of its Machine, and
+// find returns an object that may represent the Node, or "". MachineSets give the object the name of its Machine, and
 // every provider must set its spec.providerID.
-func (i *infrastructure) searchInfrastructure(ctx context.Context, machines schema.GroupVersionResource,
-	key types.NamespacedName, n *NodeView, allNodes []NodeView) machineStatus {
-	if n.ProviderID == "" {
-		return cannotConfirm("Machine %s not found, and the Node has no providerID by which to find its infrastructure object", key)
-	}
-	scope := inventoryScope{namespace: key.Namespace, scheme: providerScheme(n)}
-	objects := i.inventories[scope]
-	if objects == nil {
-		objects = &inventory{byName: map[string]string{}, byProviderID: map[string]string{}}
-		objects.err = i.machines.recordError(i.listInfrastructure(ctx, machines, scope, allNodes, objects))
-		i.inventories[scope] = objects
-	}
-
-	if found := cmp.Or(objects.byName[key.Name], objects.byProviderID[n.ProviderID]); found != "" {
-		return machineStatus{state: InfrastructureExists,
-			message: fmt.Sprintf("Machine %s was deleted, but its infrastructure %s still exists", key, found)}
-	}
-	if objects.err != nil {
-		return cannotConfirm("Machine %s not found: %v", key, kube.Explain(objects.err))
-	}
-	return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("Machine %s and its infrastructure were deleted", key)}
+func (v *inventory) find(key types.NamespacedName, n *NodeView) string {
+	return cmp.Or(v.byName[key.Name], v.byProviderID[n.ProviderID])
 }
 
-// listInfrastructure fills objects with all objects of the kinds that the Machines of the scope's Ready Nodes refer to.
-// Those Machines and their own objects also prove that this is the right management cluster. Nodes that are not Ready
-// are skipped, because their objects may have been deleted too.
-func (i *infrastructure) listInfrastructure(ctx context.Context, machines schema.GroupVersionResource,
-	scope inventoryScope, allNodes []NodeView, objects *inventory) error {
-	ready := map[types.NamespacedName]bool{}
-	for k := range allNodes {
-		other := &allNodes[k]
-		if key, err := machineKey(other); err == nil && other.Ready == corev1.ConditionTrue && providerScheme(other) == scope.scheme {
-			ready[key] = true
-		}
+// confirmDeletion returns deleted if the inventory supports it, and a more cautious status otherwise. A NotFound alone
+// proves nothing: a Machine can be force-deleted or replaced, and a restore or a move can lose the objects of running hosts.
+//
+// hadHost means that the Machine exists and has had a host. Such a Machine verifies the management cluster and names the
+// object. Otherwise, that takes the Machine of a Ready Node from the same provider, and the Node's provider ID.
+func (v *inventory) confirmDeletion(deleted machineStatus, key types.NamespacedName, n *NodeView, hadHost bool) machineStatus {
+	if found := v.find(key, n); found != "" {
+		return machineStatus{state: InfrastructureExists,
+			message: fmt.Sprintf("Machine %s is missing or refers to a missing object, but infrastructure %s still exists", key, found)}
 	}
 
-	expected := map[infrastructureRef][]string{} // names of objects, by their reference without the name
-	collection := kube.Ref{Resource: machines, Namespace: scope.namespace}
-	err := kube.Each(ctx, i.machines.client, collection, metav1.ListOptions{}, func(m *machine) error {
-		if !ready[types.NamespacedName{Namespace: m.Metadata.Namespace, Name: m.Metadata.Name}] {
-			return nil
+	var doubt string
+	switch {
+	case v.err != nil:
+		doubt = kube.Explain(v.err).Error()
+	case !hadHost && n.ProviderID == "":
+		doubt = "the Node has no providerID by which to search for it"
+	case !hadHost && !v.readySchemes.Has(providerScheme(n)):
+		doubt = fmt.Sprintf("no Ready Node with the providerID scheme %q has a Machine, which is needed to verify the "+
+			"management cluster and to learn the provider's kinds", providerScheme(n))
+	case v.missing != "":
+		doubt = fmt.Sprintf("that of the Ready Node %s is missing too", v.missing)
+	default:
+		return deleted
+	}
+	return cannotConfirm("found no infrastructure object of Machine %s, but cannot confirm its deletion: %s", key, doubt)
+}
+
+// inventoryOf returns the inventory of a namespace of Machines, and lists it if this Node list has not done so yet.
+func (i *infrastructure) inventoryOf(ctx context.Context, machines schema.GroupVersionResource, namespace string,
+	allNodes []NodeView) *inventory {
+	v := i.inventories[namespace]
+	if v == nil {
+		v = &inventory{byName: map[string]string{}, byProviderID: map[string]string{}, readySchemes: sets.New[string]()}
+		v.err = i.machines.recordError(v.list(ctx, i.machines.client, kube.Ref{Resource: machines, Namespace: namespace}, allNodes))
+		i.inventories[namespace] = v
+	}
+	return v
+}
+
+// list fills the inventory, and looks up the objects of the Ready Nodes. Other Nodes may rightly have lost theirs.
+func (v *inventory) list(ctx context.Context, client *kube.Client, machines kube.Ref, allNodes []NodeView) error {
+	refs := map[string]infrastructureRef{} // by the name of the Machine
+	err := kube.Each(ctx, client, machines, metav1.ListOptions{}, func(m *machine) error {
+		if ref, err := m.ref(); err == nil {
+			refs[m.Metadata.Name] = ref.withoutVersion()
 		}
-		kind, err := m.ref()
-		kind.Name = ""
-		expected[kind] = append(expected[kind], m.Spec.InfrastructureRef.Name)
-		return err
+		return nil
 	})
 	if err != nil {
 		return err
 	}
-	if len(expected) == 0 {
-		return fmt.Errorf("no Ready Node with the providerID scheme %q has a Machine, which is needed to verify the "+
-			"management cluster and to learn the kind of the infrastructure object", scope.scheme)
+	listed, err := v.listObjects(ctx, client, refs)
+	if err != nil {
+		return err
 	}
 
-	for kind, names := range expected {
-		collection, err := i.resolve(ctx, kind)
-		if err != nil {
-			return err
+	for k := range allNodes {
+		n := &allNodes[k]
+		key, err := machineKey(n)
+		if err != nil || key.Namespace != machines.Namespace || n.Ready != corev1.ConditionTrue {
+			continue
 		}
-		missing := sets.New(names...)
-		err = kube.Each(ctx, i.machines.client, collection, metav1.ListOptions{}, func(o *infrastructureObject) error {
-			missing.Delete(o.Metadata.Name)
-			description := kind.Kind + " " + o.Metadata.Name
-			objects.byName[o.Metadata.Name] = description
-			objects.byProviderID[o.Spec.ProviderID] = description
-			return nil
-		})
-		if err != nil {
-			return err
+		ref, hasMachine := refs[key.Name]
+		if hasMachine {
+			v.readySchemes.Insert(providerScheme(n))
 		}
-		if len(missing) > 0 {
-			return fmt.Errorf("the %s %s is missing although its Node is Ready, so a missing object proves nothing",
-				kind.Kind, sets.List(missing)[0])
+		if !listed.Has(ref) && v.find(key, n) == "" {
+			v.missing = n.Name
 		}
 	}
 	return nil
+}
+
+// listObjects adds the objects of the kinds in refs, and returns a reference to each. The last object of a kind can
+// outlive its Machine, so it also lists each kind in the same API groups whose name ends in "Machine", as is the convention.
+func (v *inventory) listObjects(ctx context.Context, client *kube.Client,
+	refs map[string]infrastructureRef) (sets.Set[infrastructureRef], error) {
+	resources, failed, err := client.PreferredResources(ctx)
+	if err != nil {
+		return nil, err
+	}
+	kinds := sets.New[schema.GroupKind]()
+	groups := sets.New[infrastructureRef]() // only APIGroup and Namespace are set
+	for _, ref := range refs {
+		if err := failed[ref.APIGroup]; err != nil {
+			return nil, err
+		}
+		kinds.Insert(schema.GroupKind{Group: ref.APIGroup, Kind: ref.Kind})
+		groups.Insert(infrastructureRef{APIGroup: ref.APIGroup, Namespace: ref.Namespace})
+	}
+
+	listed := sets.New[infrastructureRef]()
+	for group := range groups {
+		for _, r := range resources {
+			wanted := kinds.Has(schema.GroupKind{Group: r.Group, Kind: r.Kind}) || strings.HasSuffix(r.Kind, "Machine")
+			if r.Group != group.APIGroup || !wanted {
+				continue
+			}
+			collection := kube.Ref{Resource: r.GroupVersionResource}
+			if r.Namespaced {
+				collection.Namespace = group.Namespace
+			}
+			err := kube.Each(ctx, client, collection, metav1.ListOptions{}, func(o *infrastructureObject) error {
+				listed.Insert(infrastructureRef{APIGroup: r.Group, Kind: r.Kind, Name: o.Metadata.Name, Namespace: group.Namespace})
+				description := r.Kind + " " + o.Metadata.Name
+				v.byName[o.Metadata.Name] = description
+				if o.Spec.ProviderID != "" {
+					v.byProviderID[o.Spec.ProviderID] = description
+				}
+				return nil
+			})
+			if err != nil {
+				return nil, err
+			}
+		}
+	}
+	return listed, nil
 }
 
 func machineKey(n *NodeView) (types.NamespacedName, error) {

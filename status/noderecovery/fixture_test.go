@@ -129,7 +129,7 @@ func newFixture(t *testing.T) *fixture {
 
 	installOnce.Do(func() {
 		f.server.Install(t, framework.ReadFile(t, "../../deploy/crds/unstale.dev_sweepreports.yaml"))
-		for _, crd := range []apiserver.CRD{machineCRD, infraCRD, poolCRD, hostCRD} {
+		for _, crd := range []apiserver.CRD{machineCRD, infraCRD, poolCRD, boxCRD, hostCRD} {
 			f.server.Install(t, crd.YAML())
 		}
 		for _, name := range []string{corev1.NamespaceNodeLease, infraNamespace} {

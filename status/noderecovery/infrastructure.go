@@ -73,7 +73,7 @@ type infrastructure struct {
 	machines    connection // Cluster API management cluster
 	remote      bool       // Machines are in another cluster
 	known       map[types.NamespacedName]knownMachine
-	inventories map[inventoryScope]*inventory // listed on demand, at most once per Node list
+	inventories map[string]*inventory // by namespace of Machines; listed on demand, at most once per Node list
 	sources     []*source
 }
 
@@ -106,7 +106,7 @@ func newInfrastructure(local *kube.Client, openManagement func() (*kube.Client, 
 // refresh prepares for a Node list, and returns a message for each cluster or source that cannot be read.
 func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 	i.machines.reconnect()
-	i.inventories = map[inventoryScope]*inventory{}
+	i.inventories = map[string]*inventory{}
 	if i.remote {
 		if _, err := i.machinesResource(ctx); err != nil {
 			problems = append(problems, fmt.Sprintf("clusterAPI: %v", err))

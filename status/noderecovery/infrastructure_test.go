@@ -31,6 +31,8 @@ var (
 	infraCRD     = apiserver.CRD{Group: infraGroup, Plural: "testmachines", Kind: "TestMachine", Versions: capiVersions}
 	// poolCRD is a second kind of infrastructure object. It lacks the preferred version of its group.
 	poolCRD = apiserver.CRD{Group: infraGroup, Plural: "poolmachines", Kind: "PoolMachine", Versions: capiVersions[:1]}
+	// boxCRD is a kind of infrastructure object whose name does not end in "Machine".
+	boxCRD  = apiserver.CRD{Group: infraGroup, Plural: "boxes", Kind: "Box", Versions: capiVersions}
 	hostCRD = apiserver.CRD{Group: "example.com", Plural: "hosts", Kind: "Host"}
 )
 
@@ -131,6 +133,14 @@ func (f *capiFixture) replaceDeadNode(providerID string) {
 func (f *capiFixture) destroyMachine() {
 	f.forceDelete(infraCRD, "i-dead")
 	f.forceDelete(machineCRD, "m-dead")
+}
+
+// replaceMachine force-deletes m-dead, and leaves a terminating Machine of that name that never had a Node or an object.
+func (f *capiFixture) replaceMachine() {
+	f.Helper()
+	f.forceDelete(machineCRD, "m-dead")
+	f.applyMachineOfKind(infraCRD, "m-dead", "i-never", `""`, false)
+	f.startDeletion(machineCRD, "m-dead")
 }
 
 // addPoolNode gives the Ready Node worker-1 a Machine with a PoolMachine.
@@ -238,6 +248,40 @@ func TestClusterAPIConfirmation(t *testing.T) {
 			before:  func(f *capiFixture) { f.forceDelete(infraCRD, "i-dead") },
 			want:    actionApplied,
 		},
+		"provisioned without a provider ID or a Ready peer": {
+			before: func(f *capiFixture) {
+				f.forceDelete(infraCRD, "i-dead")
+				f.replaceDeadNode("")
+				f.applyObject(infraCRD, "i-new", "") // has no provider ID either
+				f.mergePatch(apiserver.Nodes, "worker-0", `{"metadata": {"annotations": null}}`)
+			},
+			want: actionApplied,
+		},
+		"provisioned beside a Machine of an unknown kind": {
+			before: func(f *capiFixture) {
+				f.forceDelete(infraCRD, "i-dead")
+				f.applyObject(machineCRD, "m-typo", "spec: {infrastructureRef: {apiGroup: typo.example.com, kind: Typo, name: a}}")
+			},
+			want: actionApplied,
+		},
+		// This is how an incomplete restore or an interrupted move would look.
+		"all objects lost": {
+			before: func(f *capiFixture) {
+				f.forceDelete(infraCRD, "i-dead")
+				f.forceDelete(infraCRD, "i-live")
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "Ready Node worker-0 is missing",
+		},
+		"all objects and the other Machines lost": {
+			before: func(f *capiFixture) {
+				f.forceDelete(infraCRD, "i-dead")
+				f.forceDelete(infraCRD, "i-live")
+				f.forceDelete(machineCRD, "m-live")
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "Ready Node worker-0 is missing",
+		},
 		// A restored Machine has no status yet, and its infrastructure object may follow later.
 		"Machine restored from a backup": {
 			after: func(f *capiFixture) {
@@ -279,18 +323,48 @@ func TestClusterAPIConfirmation(t *testing.T) {
 		"orphan of a remembered kind": {
 			before: func(f *capiFixture) {
 				f.destroyMachine()
-				f.applyObject(poolCRD, "i-dead", "spec: {providerID: x://dead}")
-				f.applyMachineOfKind(poolCRD, "m-dead", "i-dead", "dead", true)
+				f.applyObject(boxCRD, "i-dead", "spec: {providerID: x://dead}")
+				f.applyMachineOfKind(boxCRD, "m-dead", "i-dead", "dead", true)
 			},
 			after:       func(f *capiFixture) { f.forceDelete(machineCRD, "m-dead") },
 			want:        "Refuse/MachineExists",
 			wantMessage: "still exists",
 		},
+		"orphan that is the last of its kind": {
+			before: func(f *capiFixture) {
+				f.destroyMachine()
+				f.applyObject(poolCRD, "i-dead", "spec: {providerID: x://dead}")
+			},
+			want:        "Refuse/MachineExists",
+			wantMessage: "PoolMachine i-dead",
+		},
+		"orphan of a pool without a Ready Node": {
+			before: func(f *capiFixture) {
+				f.destroyMachine()
+				f.applyObject(boxCRD, "i-dead", "spec: {providerID: x://dead}")
+				f.applyMachineOfKind(boxCRD, "m-another", "i-another", "another", true)
+			},
+			want:        "Refuse/MachineExists",
+			wantMessage: "Box i-dead",
+		},
+		"orphan of a replaced Machine": {
+			before:      (*capiFixture).replaceMachine,
+			want:        "Refuse/MachineExists",
+			wantMessage: "TestMachine i-dead",
+		},
+		"replaced Machine of a Node without a provider ID": {
+			before: func(f *capiFixture) {
+				f.replaceMachine()
+				f.replaceDeadNode("")
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "no providerID",
+		},
 		"orphan of another provider": {
 			before: func(f *capiFixture) {
 				f.destroyMachine()
 				f.replaceDeadNode("y://dead")
-				f.applyObject(poolCRD, "m-dead", "spec: {providerID: y://dead}")
+				f.applyObject(boxCRD, "m-dead", "spec: {providerID: y://dead}")
 			},
 			want:        "Refuse/Unconfirmed",
 			wantMessage: `scheme "y"`,
@@ -331,7 +405,7 @@ func TestClusterAPIConfirmation(t *testing.T) {
 				f.forceDelete(infraCRD, "i-live")
 			},
 			want:        "Refuse/Unconfirmed",
-			wantMessage: "i-live is missing",
+			wantMessage: "Ready Node worker-0 is missing",
 		},
 		"object of an Unknown Node missing": {
 			before: func(f *capiFixture) {
@@ -417,6 +491,23 @@ func TestClusterAPIConfirmation(t *testing.T) {
 				t.Errorf("got Node deleted = %t, want %t; decision: %s", deleted, wantDeleted, describeDecision(report, "dead"))
 			}
 		})
+	}
+}
+
+// TestClusterAPIHostsDeletedTogether verifies that a Node that is still Ready after the deletion of its host only delays
+// the recovery of other Nodes.
+func TestClusterAPIHostsDeletedTogether(t *testing.T) {
+	f := newCAPIFixture(t, "v1beta2")
+	f.createNode("late", "True", time.Hour)
+	f.linkNode("late", "m-late")
+	f.applyMachine("m-late", "i-late", "late")
+	f.forceDelete(infraCRD, "i-dead")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/Unconfirmed", "Ready Node late is missing")
+
+	f.setReady("late", "Unknown", 0)
+	f.advance(6 * time.Minute)
+	if f.nodeExists("dead") {
+		t.Error("the Node was not deleted")
 	}
 }
 
