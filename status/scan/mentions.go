@@ -121,7 +121,8 @@ type mentionSearch struct {
 	fields   int // in found
 
 	object Object
-	path   []any // of the current value in object: a string for a key, and an int for an index
+	heldBy []string // the finalizers of object, if it is terminating
+	path   []any    // of the current value in object: a string for a key, and an int for an index
 }
 
 // escapedSpace replaces the JSON escapes that would otherwise join the word that follows them.
@@ -147,6 +148,10 @@ func (m *mentionSearch) add(raw []byte) error {
 		Namespace:   obj.GetNamespace(),
 		Name:        obj.GetName(),
 		Terminating: obj.GetDeletionTimestamp() != nil,
+	}
+	m.heldBy = nil
+	if m.object.Terminating {
+		m.heldBy = kube.FirstFinalizers(obj.GetFinalizers())
 	}
 	for _, path := range ignoredFields {
 		unstructured.RemoveNestedField(obj.Object, path...)
@@ -189,7 +194,7 @@ func (m *mentionSearch) record(text string) bool {
 		}
 		mentions := m.found[node]
 		if len(mentions) == 0 || mentions[len(mentions)-1].Object != m.object {
-			mentions = append(mentions, Mention{Object: m.object})
+			mentions = append(mentions, Mention{Object: m.object, HeldBy: m.heldBy})
 			m.found[node] = mentions
 		}
 		mention := &mentions[len(mentions)-1]

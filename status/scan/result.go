@@ -159,6 +159,8 @@ type Mention struct {
 	// Finalizer is the first finalizer that contains the name, if any does, and FinalizerIndex is its position.
 	Finalizer      string `json:"-"`
 	FinalizerIndex int    `json:"-"`
+	// HeldBy lists the first few finalizers of a terminating object.
+	HeldBy []string `json:"-"`
 	// InStatus is true if a field can be changed only through the status subresource.
 	InStatus bool `json:"-"`
 }

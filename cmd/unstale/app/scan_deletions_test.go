@@ -64,7 +64,7 @@ func TestScanLeadsToFinalizers(t *testing.T) {
 
 	f.run("-n", f.namespace).expect(t, exitOK).expectAbsent(t, "terminating")
 	f.startDeletion(crd.GVR(), "lost")
-	f.run("why", "lost-1", "-n", f.namespace).expect(t, exitOK, "15 minutes").expectAbsent(t, "Remove Widget", "  kubectl ")
+	f.run("why", "lost-1", "-n", f.namespace).expect(t, exitOK, "held by example.com/drain", "15 minutes").expectAbsent(t, "Remove Widget", "  kubectl ")
 	why := later("why", "lost-1").expect(t, exitOK, "example.com/drain holds")
 	why.expectAbsent(t, "Remove Widget", "kubectl delete", "/tunnel", "/removed")
 	runPatch("lost", why)

@@ -254,7 +254,11 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 		if mention.Terminating {
 			object += " (terminating)"
 		}
-		mentions = append(mentions, object+": "+joinNames(mention.Fields))
+		line := object + ": " + joinNames(mention.Fields)
+		if len(mention.HeldBy) > 0 {
+			line += "; held by " + joinNames(mention.HeldBy)
+		}
+		mentions = append(mentions, line)
 	}
 	writeList(out, "Other objects that mention the name:", mentions)
 }
