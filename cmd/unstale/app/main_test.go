@@ -287,7 +287,13 @@ func newFixtureOn(t *testing.T, server *apiserver.Server, settings ...string) *f
 
 	f.nodes = []string{apiserver.Unique("node"), apiserver.Unique("node")}
 	slices.Sort(f.nodes) // match the output order: node-10 sorts before node-9
-	server.CreateNodes(t, f.nodes...)
+	// The Nodes outlive the test. A sweep of another test would otherwise see many Nodes disappear, and start a hold.
+	for _, name := range f.nodes {
+		node := &unstructured.Unstructured{Object: map[string]any{"apiVersion": "v1", "kind": "Node", "metadata": map[string]any{"name": name}}}
+		if _, err := server.Dynamic().Resource(apiserver.Nodes).Create(t.Context(), node, metav1.CreateOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
 
 	installOnce(t, server, apiserver.TopologyAwarePolicyCRD)
 	server.Apply(t, f.namespace, fmt.Sprintf(`

@@ -22,6 +22,7 @@ type recoveryFixture struct {
 // parallel, because node recovery lists all Nodes.
 func newRecoveryFixture(t *testing.T) *recoveryFixture {
 	t.Helper()
+	emptyServer(t)
 	f := &recoveryFixture{
 		fixture:     &fixture{T: t, server: installCRD(t)},
 		readyNode:   apiserver.Unique("ready"),
