@@ -23,7 +23,8 @@ kind: Pod
 metadata:
   name: db-0
   ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db, uid: db, controller: true}]
-spec: {nodeName: gpu-7, containers: [{name: db, image: db}]}`
+spec: {nodeName: gpu-7, containers: [{name: db, image: db}]}
+status: {phase: Running, startTime: %q}`
 
 // showWhy creates a dead Node with a stuck pod, and verifies that "unstale why" names the pod and advises the taint that
 // frees it. Both remain for the playground.
@@ -34,7 +35,7 @@ func (d *demo) showWhy(ctx context.Context) error {
 	if err := d.cluster.create(ctx, apiserver.Nodes, "", fmt.Sprintf(deadNodeManifest, since)); err != nil {
 		return err
 	}
-	if err := d.cluster.createPod(ctx, stuckPodManifest); err != nil {
+	if err := d.cluster.createPod(ctx, fmt.Sprintf(stuckPodManifest, since)); err != nil {
 		return err
 	}
 	// The deletion never completes, because no kubelet confirms it.
