@@ -165,11 +165,12 @@ func (n *node) allocatePort() int {
 
 // pod is a Pod on a node.
 type pod struct {
-	node *node
-	name string
-	uid  types.UID
-	app  string // value of the pod's only label, app
-	ip   netip.Addr
+	onBridge bool // the sandbox is a port of br0, and has no host route
+	node     *node
+	name     string
+	uid      types.UID
+	app      string // value of the pod's only label, app
+	ip       netip.Addr
 
 	phase       string
 	statusHasIP bool

@@ -28,9 +28,9 @@ func (p *pod) startOnBridge() *pod {
 			"ntable change name arp_cache dev br0 mcast_probes 200", // a new port can be slow to come up
 		}, "ip", "-batch", "-")
 	}
+	p.onBridge = true
 	p.startSandbox()
-	veth := strings.Fields(n.runCommand(nil, "ip", "route", "show", p.ip.String()))[2]
-	n.runCommand([]string{"link set " + veth + " master br0", "route del " + p.ip.String(), "neigh flush dev br0"}, "ip", "-batch", "-")
+	n.runCommand(nil, "ip", "neigh", "flush", "dev", "br0")
 	return p
 }
 

@@ -60,6 +60,16 @@ func (p *pod) startSandbox() {
 		if err := netlink.LinkAdd(veth); err != nil {
 			return fmt.Errorf("create veth pair: %w", err)
 		}
+		if p.onBridge { // even a brief host route would tell the agent that a sandbox has the IP
+			bridge, err := netlink.LinkByName("br0")
+			if err != nil {
+				return err
+			}
+			if err := netlink.LinkSetMaster(veth, bridge); err != nil {
+				return err
+			}
+			return netlink.LinkSetUp(veth)
+		}
 		return configureLink(veth.Name, gatewayIP, p.ip.AsSlice())
 	}))
 	must(t, ns.Do(func() error {
