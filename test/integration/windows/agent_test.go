@@ -155,14 +155,17 @@ func (f *fixture) startAgent() (stop func(), log *logBuffer) {
 	config := filepath.Join(f.stateDir, "unstale.yaml")
 	ip := apiserver.LoopbackIP()
 	f.debugAddress = fmt.Sprint(ip, ":9810")
+	// Wine 8 binds a UDP socket to all addresses if no interface has the requested one. The default gossip port would then
+	// collide with the agents of other test processes. The second octet of the IP is unique to this process.
+	gossipPort := 20000 + int(netip.MustParseAddr(ip).As4()[1])
 	text := fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
 report: {name: ""}
-gossip: {bindAddress: %s, insecure: true}
+gossip: {bindAddress: %s, port: %d, insecure: true}
 http: {debugAddress: "%s", metricsAddress: ""}
 kernel: {mode: Enforce, gracePeriod: 1s, stateDir: '%s', %s}
-`, ip, f.debugAddress, windowsPath(f.stateDir), f.kernelOptions)
+`, ip, gossipPort, f.debugAddress, windowsPath(f.stateDir), f.kernelOptions)
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 		f.Fatal(err)
 	}
