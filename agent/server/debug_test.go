@@ -351,6 +351,7 @@ func TestTargetResults(t *testing.T) {
 		{name: "no local result", owners: both, row: status.OK, want: v1alpha1.Pending, wantBlocked: 1},
 		{name: "failure outranks a missing result", owners: both, row: status.Forbidden, want: status.Forbidden, wantBlocked: 1},
 		{name: "row of a former owner", owners: []string{"n1", "n3"}, local: local, row: status.OK, want: v1alpha1.Pending, wantBlocked: 1},
+		{name: "only the summary of former owners", owners: []string{"n3"}, row: status.OK, summary: status.OK, want: v1alpha1.Pending},
 		{name: "old row", owners: both, local: local, row: status.OK, summary: v1alpha1.Pending, want: v1alpha1.Pending, wantBlocked: 2},
 		{name: "old report", owners: both, local: local, row: status.OK, reportAge: time.Hour, want: v1alpha1.Pending, wantBlocked: 2},
 		{name: "no result", owners: []string{"n1"}, row: status.OK, want: v1alpha1.Pending},

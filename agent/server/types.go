@@ -123,7 +123,9 @@ func (t *Target) SetResults(node string, local *status.TargetReport, report *v1a
 				t.Merge(&row.Result)
 			}
 		}
-		if t.HasOtherOwners && reported.State.WorseThan(t.State) { // for example, because a row is too old
+		// The summary can reveal a problem, such as a row that is too old. It cannot replace a missing row, because it
+		// outlasts a change of owners.
+		if t.HasOtherOwners && reported.State.Health() != v1alpha1.Healthy && reported.State.WorseThan(t.State) {
 			t.AddMessage(reported.State, reported.Message)
 		}
 	}

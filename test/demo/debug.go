@@ -82,10 +82,7 @@ func (d *demo) saveScreenshot(ctx context.Context, file string) error {
 	err := retry(ctx, "wait for the results of all targets", func() error {
 		var targets struct{ Items []status.TargetReport }
 		body, err := d.getDebug("/debug/targets", &targets)
-		unsettled := func(t status.TargetReport) bool {
-			// After a change of owners, a target can be OK before this agent has seen the new owner's counts.
-			return t.State != status.NotInstalled && (t.State != status.OK || t.LastSweepTime.IsZero())
-		}
+		unsettled := func(t status.TargetReport) bool { return t.State != status.OK && t.State != status.NotInstalled }
 		if err == nil && slices.ContainsFunc(targets.Items, unsettled) {
 			return fmt.Errorf("got %s", body)
 		}
