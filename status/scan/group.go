@@ -9,7 +9,6 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/stuck"
@@ -278,7 +277,6 @@ func (n *Node) addBlocks() {
 		}
 	}
 	for _, mention := range n.Mentions {
-		inFinalizers := func(field string) bool { return strings.HasPrefix(field, document.FinalizersPath) }
-		addDeletion(mention.Object, slices.ContainsFunc(mention.Fields, inFinalizers))
+		addDeletion(mention.Object, mention.Finalizer != "")
 	}
 }
