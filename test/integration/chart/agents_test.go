@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -35,9 +34,7 @@ func (c *cluster) writeAgentConfig(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	keyFile := filepath.Join(dir, "gossip.key")
-	if err := os.WriteFile(keyFile, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, keyFile, gossip.GenerateKey()+"\n")
 
 	var cfg map[string]any
 	if err := yaml.Unmarshal([]byte(agentConfigText(t, c.objects)), &cfg); err != nil {
@@ -45,15 +42,9 @@ func (c *cluster) writeAgentConfig(t *testing.T) string {
 	}
 	cfg["gossip"].(map[string]any)["keyFile"] = keyFile
 	cfg["http"] = map[string]any{"debugAddress": "", "metricsAddress": ""}
-	text, err := yaml.Marshal(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
 
 	file := filepath.Join(dir, "unstale.yaml")
-	if err := os.WriteFile(file, text, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, file, toYAML(t, cfg))
 	return file
 }
 

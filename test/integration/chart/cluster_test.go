@@ -13,7 +13,6 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
-	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/deploy"
@@ -73,11 +72,7 @@ func installChart(t testing.TB, server *apiserver.Server, values string) *cluste
 		if _, isHook := obj.GetAnnotations()["helm.sh/hook"]; isHook {
 			continue // hooks are not part of an installed release
 		}
-		text, err := yaml.Marshal(obj.Object)
-		if err != nil {
-			t.Fatal(err)
-		}
-		c.Apply(t, "unstale", string(text))
+		c.Apply(t, "unstale", toYAML(t, obj.Object))
 	}
 	return c
 }

@@ -22,7 +22,6 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/rest"
-	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -319,9 +318,7 @@ func (c *cluster) newJob(t *testing.T, node string) *job {
 	j.configFile = filepath.Join(dir, "unstale.yaml")
 	configMaps := corev1.SchemeGroupVersion.WithResource("configmaps")
 	configMap := convert[corev1.ConfigMap](t, c.Get(t, configMaps, "unstale", spec.Volumes[0].ConfigMap.Name))
-	if err := os.WriteFile(j.configFile, []byte(configMap.Data["unstale.yaml"]), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, j.configFile, configMap.Data["unstale.yaml"])
 	container := spec.Containers[0]
 	mountPath := container.VolumeMounts[0].MountPath
 	for _, arg := range container.Args {
@@ -361,15 +358,11 @@ func tryCLI(kubeconfig string, stdin []byte, args ...string) ([]byte, error) {
 // podManifest returns a Pod with a unique name.
 func podManifest(t *testing.T, spec *corev1.PodSpec) string {
 	t.Helper()
-	text, err := yaml.Marshal(corev1.Pod{
+	return toYAML(t, corev1.Pod{
 		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"},
 		ObjectMeta: metav1.ObjectMeta{Name: apiserver.Unique("unstale")},
 		Spec:       *spec,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
 }
 
 // list returns all objects of a resource in the group chart.test, sorted by namespace and name.

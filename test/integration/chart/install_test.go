@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -81,9 +80,7 @@ func TestInstall(t *testing.T) {
 
 	// Enable all features, and then Enforce mode. The gossip key must survive both upgrades.
 	valuesFile := filepath.Join(t.TempDir(), "values.yaml")
-	if err := os.WriteFile(valuesFile, []byte(allFeaturesValues), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, valuesFile, allFeaturesValues)
 	upgrade("--values", valuesFile)
 	enforceNotes := upgrade("--reset-then-reuse-values", "--set", "config.mode=Enforce,config.kernel.mode=Enforce")
 	secret := s.Get(t, secrets, "unstale", "unstale-gossip")

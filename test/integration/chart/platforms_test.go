@@ -232,7 +232,7 @@ func applyKind(t *testing.T, s *apiserver.Server, namespace string, objects []*u
 	return applied
 }
 
-func toYAML(t *testing.T, value any) string {
+func toYAML(t testing.TB, value any) string {
 	t.Helper()
 	text, err := yaml.Marshal(value)
 	if err != nil {

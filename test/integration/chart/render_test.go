@@ -338,9 +338,7 @@ func TestValidationHook(t *testing.T) {
 		framework.Equal(t, strings.TrimSpace(text), strings.TrimSpace(agentConfigText(t, objects)))
 
 		dir, container := t.TempDir(), pod.Spec.Containers[0]
-		if err := os.WriteFile(filepath.Join(dir, pod.Spec.Volumes[0].DownwardAPI.Items[0].Path), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, filepath.Join(dir, pod.Spec.Volumes[0].DownwardAPI.Items[0].Path), text)
 		cmd := exec.Command(os.Args[0], container.Args[0], strings.Replace(container.Args[1], container.VolumeMounts[0].MountPath, dir, 1))
 		cmd.Env = append(os.Environ(), runCLIEnv+"=1")
 		if out, err := cmd.CombinedOutput(); (err == nil) != (wantErr == "") || !strings.Contains(string(out), wantErr) {
