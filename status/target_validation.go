@@ -80,7 +80,7 @@ func (t *Target) validateEntries(fldPath *field.Path) field.ErrorList {
 	}
 
 	if len(t.Paths) == 0 {
-		allErrs = append(allErrs, field.Required(fldPath.Child("paths"), "must have at least one item, such as {path: status.nodes}"))
+		allErrs = append(allErrs, field.Required(fldPath.Child("paths"), "must have at least one element, such as {path: status.nodes}"))
 	}
 	var earlier []document.FieldPath
 	for i, item := range t.Paths {

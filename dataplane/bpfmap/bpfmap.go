@@ -120,7 +120,7 @@ func (l *Layout) validate(fldPath *field.Path) field.ErrorList {
 func (l *Layout) validateFor(m MapProperties, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	if len(l.IPFields) == 0 {
-		allErrs = append(allErrs, field.Required(fldPath.Child("ipFields"), "must have at least one item, such as {offset: 0, size: 16}"))
+		allErrs = append(allErrs, field.Required(fldPath.Child("ipFields"), "must have at least one element, such as {offset: 0, size: 16}"))
 	}
 	for i, ip := range l.IPFields {
 		allErrs = append(allErrs, ip.validate(m.KeySize, fldPath.Child("ipFields").Index(i))...)

@@ -39,7 +39,7 @@ func (s *Selector) Validate(fldPath *field.Path) field.ErrorList {
 	}
 
 	if len(s.Types) == 0 {
-		allErrs = append(allErrs, field.Required(fldPath.Child("types"), "must have at least one item, such as hash:ip"))
+		allErrs = append(allErrs, field.Required(fldPath.Child("types"), "must have at least one element, such as hash:ip"))
 	}
 	for i, setType := range s.Types {
 		if !slices.Contains(supportedTypes, setType) {

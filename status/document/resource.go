@@ -39,7 +39,7 @@ type EntryPath struct {
 	// metadata.finalizers. Required.
 	Path FieldPath `json:"path"`
 	// NodeField is the path of the node name within an entry, or "." (in Go, empty but not nil) for the entry's value.
-	// Defaults to the key in a map, and to the item in a list of strings.
+	// Defaults to the key in a map, and to the element in a list of strings.
 	NodeField FieldPath `json:"nodeField,omitzero"`
 	// Pattern is an RE2 expression whose only capture group extracts the node name; entries that do not match are kept.
 	// Finalizers, and labels and annotations without nodeField, require one that is anchored with ^ and $, is literal
@@ -156,7 +156,7 @@ func (p *EntryPath) parseEntries(data json.RawMessage, pathIndex int) (entries [
 		return nil, true, &LayoutError{Path: p.Path, Text: "is neither a map nor a list"}
 	}
 	if len(items) > maxListItems {
-		text := fmt.Sprintf("has %d items, more than the limit of %d", len(items), maxListItems)
+		text := fmt.Sprintf("has %d elements, more than the limit of %d", len(items), maxListItems)
 		return nil, true, &LayoutError{Path: p.Path, Text: text}
 	}
 	entries = slices.Grow(entries, len(items))

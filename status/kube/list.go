@@ -36,7 +36,7 @@ func EachMetadata(
 	_, err := streamList(ctx, c, collection, opts, acceptMetadataList, jsonPages(func(metadata *wireMetadata) error {
 		item := metadata.object()
 		if item.Name == "" || item.UID == "" {
-			return errors.New("an item has no name or UID")
+			return errors.New("a listed object has no name or UID")
 		}
 		return fn(item)
 	}))

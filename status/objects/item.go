@@ -20,7 +20,7 @@ import (
 // newItem requires raw, the JSON of the object, only for Leases and if the node name is outside the metadata.
 func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.Item, error) {
 	if obj.Name == "" || obj.UID == "" || obj.ResourceVersion == "" {
-		return nil, errors.New("an item has no name, uid or resourceVersion")
+		return nil, errors.New("a listed object has no name, uid or resourceVersion")
 	}
 	value := nodeField(s.field, obj, raw)
 	node := truncateName(document.FirstGroup(s.target.Objects.NodeName.Pattern, value))

@@ -108,7 +108,7 @@ func (l *Location) Unsupported(resource kube.APIResource) string {
 	case l.Path == "status" || strings.Contains(l.Path, "*"):
 		return "the names are not in a fixed field of the status"
 	case l.Ambiguous:
-		return "several fields of each item hold node names"
+		return "several fields of each entry hold node names"
 	}
 	return ""
 }
