@@ -7,24 +7,24 @@ require (
 	github.com/Microsoft/hnslib v0.1.3 // Windows HNS endpoints and networks
 	github.com/cespare/xxhash/v2 v2.3.0 // rendezvous hashing
 	github.com/cilium/ebpf v0.22.0 // BPF maps
-	github.com/go-logr/logr v1.4.3 // discards client-go's logs
+	github.com/go-logr/logr v1.4.4 // discards client-go's logs
 	github.com/google/go-cmp v0.7.0 // tests: prints the difference between two values
-	github.com/google/go-containerregistry v0.21.7 // builds the image; not linked into the binary
+	github.com/google/go-containerregistry v0.22.1 // builds the image; not linked into the binary
 	github.com/hashicorp/go-msgpack/v2 v2.1.5 // tests: encodes memberlist messages
 	github.com/hashicorp/memberlist v0.7.0 // gossip
-	github.com/prometheus/client_golang v1.24.1 // metrics
+	github.com/prometheus/client_golang v1.25.0 // metrics
 	github.com/spf13/cobra v1.10.2 // CLI
-	github.com/spf13/pflag v1.0.10
+	github.com/spf13/pflag v1.1.0
 	github.com/vishvananda/netlink v1.3.1 // the netlink socket for ipsets and conntrack, and the host's links, addresses and routes
 	go.uber.org/zap v1.28.0 // logging
 	go.yaml.in/yaml/v3 v3.0.6 // rejects aliases and extra documents in the configuration, and quotes untrusted output
-	golang.org/x/net v0.58.0 // tests: parses HTML
+	golang.org/x/net v0.65.0 // tests: parses HTML
 	golang.org/x/sync v0.25.0
-	golang.org/x/sys v0.47.0
-	golang.org/x/term v0.45.0 // terminal detection
-	golang.org/x/text v0.41.0 // reads undo records in UTF-16
-	golang.org/x/time v0.15.0 // rate limits
-	google.golang.org/grpc v1.82.1 // CRI client; the build tag grpcnotrace saves 7 MB
+	golang.org/x/sys v0.51.0
+	golang.org/x/term v0.49.0 // terminal detection
+	golang.org/x/text v0.45.0 // reads undo records in UTF-16
+	golang.org/x/time v0.16.0 // rate limits
+	google.golang.org/grpc v1.86.0 // CRI client; the build tag grpcnotrace saves 7 MB
 	google.golang.org/protobuf v1.36.12 // skips the unused fields of pods and Nodes
 	gopkg.in/evanphx/json-patch.v4 v4.13.0 // merge patches for the SweepReport
 	k8s.io/api v0.37.2
@@ -33,9 +33,9 @@ require (
 	k8s.io/component-helpers v0.37.2 // matches the node affinity of volumes
 	k8s.io/cri-api v0.37.2 // CRI client
 	k8s.io/klog/v2 v2.140.0
-	k8s.io/utils v0.0.0-20260626114624-be93311217bd
+	k8s.io/utils v0.0.0-20261209134722-0fdc4ec4e9cd
 	pgregory.net/rapid v1.3.0 // tests: property-based testing
-	sigs.k8s.io/json v0.0.0-20250730193827-2d320260d730 // strict, case-sensitive decoding of the configuration
+	sigs.k8s.io/json v0.0.0-20260909141634-11ed52e25bc5 // strict, case-sensitive decoding of the configuration
 	sigs.k8s.io/yaml v1.6.0 // YAML with JSON field names
 )
 
@@ -69,7 +69,7 @@ require (
 	github.com/hashicorp/golang-lru v1.0.2 // indirect
 	github.com/inconshreveable/mousetrap v1.1.0 // indirect
 	github.com/json-iterator/go v1.1.12 // indirect
-	github.com/klauspost/compress v1.19.1 // indirect
+	github.com/klauspost/compress v1.20.1 // indirect
 	github.com/miekg/dns v1.1.73 // indirect
 	github.com/modern-go/concurrent v0.0.0-20180306012644-bacd9c7ef1dd // indirect
 	github.com/modern-go/reflect2 v1.0.3-0.20250322232337-35a7c28c31ee // indirect
@@ -79,16 +79,16 @@ require (
 	github.com/pbnjay/memory v0.0.0-20210728143218-7b4eea64cf58 // indirect
 	github.com/pmezard/go-difflib v1.0.1-0.20181226105442-5d4384ee4fb2 // indirect
 	github.com/prometheus/client_model v0.6.3 // indirect
-	github.com/prometheus/common v0.71.0 // indirect
-	github.com/prometheus/procfs v0.21.1 // indirect
+	github.com/prometheus/common v0.72.0 // indirect
+	github.com/prometheus/procfs v0.22.0 // indirect
 	github.com/sean-/seed v0.0.0-20170313163322-e2103e2c3529 // indirect
 	github.com/sirupsen/logrus v1.9.4 // indirect
 	github.com/vishvananda/netns v0.0.5 // indirect
 	github.com/x448/float16 v0.8.4 // indirect
 	go.uber.org/multierr v1.10.0 // indirect
 	go.yaml.in/yaml/v2 v2.4.4 // indirect
-	golang.org/x/oauth2 v0.36.0 // indirect
-	google.golang.org/genproto/googleapis/rpc v0.0.0-20260526163538-3dc84a4a5aaa // indirect
+	golang.org/x/oauth2 v0.37.0 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20260921155816-b14227669459 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
 	k8s.io/kube-openapi v0.0.0-20260721132016-d427ff9ee9ad // indirect
 	sigs.k8s.io/randfill v1.0.0 // indirect
