@@ -1,7 +1,6 @@
 package status
 
 import (
-	"context"
 	"crypto/sha256"
 	"strings"
 	"time"
@@ -30,11 +29,8 @@ type Item struct {
 	Hash [sha256.Size]byte
 	// Protection, if set, keeps the item regardless of its node.
 	Protection verdict.Decision
-	// RecheckAfter, unless it is zero, is when to read the item again, because Protection can end without an event.
-	RecheckAfter time.Duration
-	// CheckBlockers, if set, is called once the item is stale. It returns a decision to keep the item for now, for
-	// example because an owner exists, or the zero value, and a delay like RecheckAfter.
-	CheckBlockers func(context.Context) (verdict.Decision, time.Duration, error)
+	// LeaseExpiry is zero unless the item is a Lease that a kubelet has renewed. The item is kept until then.
+	LeaseExpiry time.Time
 }
 
 // Size returns the number of entries, which is 1 for an object.

@@ -21,8 +21,7 @@ func Rules(t *Target) []kube.Rule {
 			// The CLI gets each object for its undo record. That reveals no more than a list does.
 			rule.Verbs = append(rule.Verbs, "get", "delete")
 		}
-		// An object is kept unless its owners are known to be deleted, and most owners are pods.
-		return []kube.Rule{rule, kube.Allow(t.Namespace, "", "pods", "get")}
+		return []kube.Rule{rule}
 	}
 
 	// resourceNames cannot restrict a list.

@@ -175,88 +175,60 @@ rules:
 - {apiGroups: ["security-profiles-operator.x-k8s.io"], resources: ["apparmorprofiles"], verbs: [get, list]}
 # bpfman-cluster-application-states
 - {apiGroups: ["bpfman.io"], resources: ["clusterbpfapplicationstates"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # bpfman-application-states
 - {apiGroups: ["bpfman.io"], resources: ["bpfapplicationstates"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # calico-block-affinities
 - {apiGroups: ["crd.projectcalico.org"], resources: ["blockaffinities"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # frr-node-states
 - {apiGroups: ["frrk8s.metallb.io"], resources: ["frrnodestates"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # k0s-control-nodes
 - {apiGroups: ["autopilot.k0sproject.io"], resources: ["controlnodes"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kserve-model-nodes
 - {apiGroups: ["serving.kserve.io"], resources: ["localmodelnodes"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # csi-nodes
 - {apiGroups: ["storage.k8s.io"], resources: ["csinodes"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-cloudproviderinfos
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["cloudproviderinfos"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-cniinfos
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["cniinfos"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-controlplaneinfos
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["controlplaneinfos"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-kernelversions
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["kernelversions"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-kubeletinfos
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["kubeletinfos"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-kubeproxyinfos
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["kubeproxyinfos"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-linuxkernelvariables
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["linuxkernelvariables"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-linuxsecurityhardeningstatuses
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["linuxsecurityhardeningstatuses"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-openportslists
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["openportslists"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # kubescape-osreleasefiles
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["osreleasefiles"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # longhorn-nodes
 - {apiGroups: ["longhorn.io"], resources: ["nodes"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # metallb-configuration-states
 - {apiGroups: ["metallb.io"], resources: ["configurationstates"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # nfd-features
 - {apiGroups: ["nfd.k8s-sigs.io"], resources: ["nodefeatures"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # node-resource-topologies
 - {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # nri-topology-aware-of-node
 - {apiGroups: ["config.nri"], resources: ["topologyawarepolicies"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # nri-balloons-of-node
 - {apiGroups: ["config.nri"], resources: ["balloonspolicies"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # nri-template-of-node
 - {apiGroups: ["config.nri"], resources: ["templatepolicies"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # piraeus-satellites
 - {apiGroups: ["piraeus.io"], resources: ["linstorsatellites"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # sriov-node-states
 - {apiGroups: ["sriovnetwork.openshift.io"], resources: ["sriovnetworknodestates"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # trident-nodes
 - {apiGroups: ["trident.netapp.io"], resources: ["tridentnodes"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 # volcano-numatopologies
 - {apiGroups: ["nodeinfo.volcano.sh"], resources: ["numatopologies"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -297,7 +269,6 @@ metadata:
 rules:
 # node-leases
 - {apiGroups: ["coordination.k8s.io"], resources: ["leases"], verbs: [list]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1

@@ -2,12 +2,11 @@ package objects
 
 import (
 	"cmp"
-	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"slices"
-	"time"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -40,34 +39,20 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 		Protection: checkProtection(obj, s.target.Objects),
 	}
 
-	var leaseExpiry time.Time // zero unless the object is a Lease that a kubelet has renewed
 	if obj.Namespace == corev1.NamespaceNodeLease && mayHoldNodeLeases(&s.target) {
 		var decision verdict.Decision
-		leaseExpiry, decision = checkNodeLease(raw)
+		item.LeaseExpiry, decision = checkNodeLease(raw)
 		item.Protection = cmp.Or(item.Protection, decision)
 	}
-
-	if s.target.ReportOnly {
-		return item, nil // its owners make no difference
-	}
-
-	owners, keep := ownersToRead(obj, node, s.target.Objects.IgnoreOwnerKinds)
-	item.Protection = cmp.Or(item.Protection, keep)
-	if item.Protection.Verdict == "" {
-		item.Protection, item.RecheckAfter = s.owners.checkCached(owners)
-	}
-	if len(owners) > 0 || !leaseExpiry.IsZero() {
-		// An unexpired Lease is not a Protection, because the Leases of live nodes must count toward maxStale.
-		item.CheckBlockers = func(ctx context.Context) (verdict.Decision, time.Duration, error) {
-			if s.clock.Now().Before(leaseExpiry) {
-				message := "the Lease expires at " + leaseExpiry.UTC().Format(time.RFC3339)
-				return verdict.Keep.Because(verdict.LeaseNotExpired, message), s.target.GracePeriod, nil
-			}
-			return s.owners.check(ctx, owners)
-		}
+	if !s.target.ReportOnly { // owners make no difference to such a target
+		item.Protection = cmp.Or(item.Protection, checkOwners(obj, node, s.target.Objects.IgnoreOwnerKinds))
 	}
 	return item, nil
 }
+
+// truncateName bounds the memory for an untrusted string. The limit exceeds the length of any valid name, so a truncated
+// name stays invalid.
+func truncateName(s string) string { return strings.Clone(s[:min(len(s), 300)]) }
 
 // NodeName returns the name of the node that an object belongs to, or "". raw is the JSON of the object.
 func NodeName(source *status.NodeNameSource, obj *metav1.ObjectMeta, raw json.RawMessage) string {

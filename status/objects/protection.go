@@ -11,6 +11,7 @@ import (
 	coordinationv1 "k8s.io/api/coordination/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -43,6 +44,30 @@ func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.D
 		return verdict.Keep.Because(verdict.ExternallyManaged, message)
 	}
 	return verdict.Decision{}
+}
+
+// sharedOwnerKinds own the objects of all nodes, and so protect none of them. For example, Node Feature Discovery makes
+// a Namespace the owner of its topology objects.
+var sharedOwnerKinds = []metav1.GroupKind{{Group: "apps", Kind: "DaemonSet"}, {Kind: "Namespace"}}
+
+// checkOwners returns a decision to keep an object of the given node because of an owner reference, or the zero Decision.
+// No owner is read. The garbage collector removes the reference, or the whole object, once that owner is deleted.
+func checkOwners(obj *metav1.ObjectMeta, node string, ignoredKinds []metav1.GroupKind) verdict.Decision {
+	for _, ref := range obj.OwnerReferences {
+		isOwnNode := isNode(ref) && ref.Name == node // the sweep checks that Node anyway
+		if !isOwnNode && !hasKind(ref, sharedOwnerKinds) && !hasKind(ref, ignoredKinds) {
+			message := fmt.Sprintf("the object has an owner reference to %s %s", truncateName(ref.Kind), truncateName(ref.Name))
+			return verdict.Keep.Because(verdict.OwnerExists, message)
+		}
+	}
+	return verdict.Decision{}
+}
+
+func isNode(ref metav1.OwnerReference) bool { return ref.APIVersion == "v1" && ref.Kind == "Node" }
+
+func hasKind(ref metav1.OwnerReference, kinds []metav1.GroupKind) bool {
+	gv, err := schema.ParseGroupVersion(ref.APIVersion)
+	return err == nil && slices.Contains(kinds, metav1.GroupKind{Group: gv.Group, Kind: ref.Kind})
 }
 
 // deploymentTool returns the name of the tool that manages the object, or "". It checks for Flux before Helm, because

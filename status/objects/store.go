@@ -14,7 +14,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/utils/clock"
 
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
@@ -23,8 +22,7 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// maxFailures is the number of failed requests after which the remaining deletions of a batch, or the remaining reads of
-// one kind of owner, are left to the next sweep.
+// maxFailures is the number of failed requests after which the remaining deletions of a batch are left to the next sweep.
 const maxFailures = 5
 
 // Store accesses the objects of one target. Only Keys is safe for concurrent use.
@@ -34,21 +32,17 @@ type Store struct {
 	undo    status.UndoLog
 	field   document.FieldPath // holds the node name
 	limiter *rate.Limiter
-	owners  *ownerChecker
-	clock   clock.PassiveClock
 	kind    string // empty until the first deletion
 }
 
 // NewStore returns a Store for a completed target.
-func NewStore(client *kube.Client, target status.Target, undo status.UndoLog, clk clock.PassiveClock) *Store {
+func NewStore(client *kube.Client, target status.Target, undo status.UndoLog) *Store {
 	return &Store{
 		client:  client,
 		target:  target,
 		undo:    undo.ForTarget(target.Name),
-		clock:   clk,
 		field:   target.Objects.NodeName.Path(),
 		limiter: rate.NewLimiter(status.DeletesPerSecond, 1),
-		owners:  &ownerChecker{client: client, cache: map[owner]ownerState{}},
 	}
 }
 
@@ -60,7 +54,6 @@ func (s *Store) Keys(context.Context) ([]types.NamespacedName, error) {
 
 // Read lists the objects of the target, and calls visit for each.
 func (s *Store) Read(ctx context.Context, _ types.NamespacedName, visit func(*status.Item)) (status.ReadInfo, error) {
-	s.owners.reset(s.clock.Now())
 	usage := status.PathEmpty
 	add := func(obj *metav1.PartialObjectMetadata, raw json.RawMessage) error {
 		if !s.target.Objects.Matches(obj.Annotations) {

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/utils/clock"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -17,7 +16,7 @@ import (
 // protects an object.
 func newTestStore(field document.FieldPath) *Store {
 	target := status.Target{Objects: &status.Objects{NodeName: status.NodeNameSource{Field: field}, KeepIfAnnotated: "keep"}}
-	return NewStore(nil, target, status.UndoLog{}, clock.RealClock{})
+	return NewStore(nil, target, status.UndoLog{})
 }
 
 // parseItem returns the Item for the JSON of an object that holds its node name in field.

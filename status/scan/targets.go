@@ -113,7 +113,7 @@ func namesNodesExactly(target *status.Target) bool {
 }
 
 // evaluateWithNodeFlag finds out what a sweep with --node would do with the unverified items whose key is the exact name
-// of a deleted Node, or Options.Node. It reads their targets again, because objects may turn out to have owners.
+// of a deleted Node, or Options.Node. It reads their targets again, because something else may keep them.
 func (s *search) evaluateWithNodeFlag(ctx context.Context, items []Item, deletedNodes sets.Set[string]) error {
 	type id struct{ namespace, name, path, key string }
 	for _, target := range s.Targets {

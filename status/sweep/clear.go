@@ -112,8 +112,7 @@ func (c *keyClearer) clearBatch(ctx context.Context) error {
 	totalEntries := 0
 	info, err := c.store.Read(ctx, c.key, func(it *status.Item) {
 		totalEntries += it.Size()
-		// An item with CheckBlockers has an owner or a Lease expiry. ClearNodes keeps it without checking either.
-		isProtected := it.Protection.Verdict != "" || it.CheckBlockers != nil
+		isProtected := it.Protection.Verdict != "" || !it.LeaseExpiry.IsZero()
 		if c.nodes.Has(it.Node) && !isProtected && c.mayClear(it.Node) {
 			items = append(items, it)
 		}

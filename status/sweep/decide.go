@@ -77,6 +77,8 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 			"the Node is gone, but its agent is running; restart the kubelet if the Node was deleted by mistake")
 	case target.ReportOnly:
 		return v1alpha1.Blocked, keep(verdict.ReportOnly, "the Node is gone, but the target only reports")
+	case now.Before(item.LeaseExpiry):
+		return v1alpha1.Blocked, keep(verdict.LeaseNotExpired, "the Lease expires at "+item.LeaseExpiry.UTC().Format(time.RFC3339))
 	}
 	return v1alpha1.Stale, verdict.Remove.Because(verdict.NodeNotFound, status.NodeGone)
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -27,7 +26,7 @@ func TestOwnerReferencesCauseNoOtherRequests(t *testing.T) {
 		"role":         ownerRef("rbac.authorization.k8s.io/v1", "ClusterRole", "x", staleUID),
 		"aggregated":   ownerRef("metrics.k8s.io/v1beta1", "PodMetrics", "x", staleUID),
 		"not-readable": ownerRef("authentication.k8s.io/v1", "TokenReview", "x", staleUID),
-		"foreign-pod":  ownerRef("example.com/v1", "Pod", "x", staleUID),
+		"pod":          ownerRef("v1", "Pod", "x", staleUID),
 	}
 	var kept []string
 	for name, owner := range owners {
@@ -95,11 +94,7 @@ func TestHostileContent(t *testing.T) {
 			f.createNodes(apiserver.Unique("live"))
 			f.target.Resource = configMaps
 			f.target.Objects.NodeName = status.NodeNameSource{Field: field}
-			owner := ownerRef("v1", "Pod", "owner", staleUID) // an earlier pod with this name
-			f.createOwnerPod()
-			f.server.Apply(t, f.target.Namespace,
-				"{apiVersion: v1, kind: ConfigMap, metadata: {name: gone, "+ownedBy(owner)+"}, data: {node: gone}}")
-			f.setUndecodableTime(kube.Pods, "owner")
+			f.server.Apply(t, f.target.Namespace, "{apiVersion: v1, kind: ConfigMap, metadata: {name: gone}, data: {node: gone}}")
 			f.setUndecodableTime(configMaps, "gone")
 			check(f, 1)
 		}

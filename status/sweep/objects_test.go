@@ -125,7 +125,6 @@ func TestObjectProtection(t *testing.T) {
 		expectEqual(t, finding.Key, finding.Reason, cases[finding.Key].want)
 	}
 	f.expectRemaining(wantRemaining...)
-	f.expectRequests("GET secrets", 0) // an owner's name must not redirect a request to another resource
 }
 
 // protectionCase is an object whose Node does not exist.
@@ -140,15 +139,12 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 	nodeUID := f.server.Get(f, kube.Nodes, "", "live-0").GetUID()
 	widgetUID := f.server.Get(f, f.target.Resource, f.target.Namespace, "live-0").GetUID()
 	var (
-		livePod       = f.createOwnerPod()
-		deletedPod    = ownerRef("v1", "Pod", "deleted", staleUID)
-		replacedPod   = ownerRef("v1", "Pod", "owner", "old") // the UIDs of one object's owners must differ
-		liveNode      = ownerRef("v1", "Node", "live-0", nodeUID)
-		liveWidget    = ownerRef("example.com/v1alpha1", "Widget", "live-0", widgetUID)
-		deletedWidget = ownerRef("example.com/v1alpha1", "Widget", "deleted", staleUID)
-		unknownGroup  = ownerRef("unknown.example.com/v1", "Widget", "x", staleUID)
+		livePod    = f.createOwnerPod()
+		liveNode   = ownerRef("v1", "Node", "live-0", nodeUID)
+		liveWidget = ownerRef("example.com/v1alpha1", "Widget", "live-0", widgetUID)
+		daemonSet  = ownerRef("apps/v1", "DaemonSet", "d", staleUID)
 	)
-	cases := map[string]protectionCase{
+	return map[string]protectionCase{
 		// Finalizers and annotations.
 		"finalizer":        {metadata: "finalizers: [example.com/f]", want: verdict.HasFinalizers},
 		"terminating":      {metadata: "finalizers: [example.com/f]", want: verdict.DeletionInProgress},
@@ -156,31 +152,21 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 		"keep-if-mismatch": {metadata: "annotations: {other: always}", want: verdict.NodeNotFound},
 		"annotated":        {metadata: `annotations: {unstale.dev/keep: "true"}`, want: verdict.KeptByAnnotation},
 
-		// Any owner that exists keeps the object.
-		"first-owner": {metadata: ownedBy(livePod, deletedPod), want: verdict.OwnerExists},
-		"last-owner":  {metadata: ownedBy(deletedPod, livePod), want: verdict.OwnerExists},
-		"two-nodes":   {metadata: ownedBy(ownerRef("v1", "Node", "two-nodes", staleUID), liveNode), want: verdict.OwnerExists},
-		"old-version": {metadata: ownedBy(liveWidget), want: verdict.OwnerExists},
-
-		// Deleted and replaced owners do not, and neither do DaemonSets or the object's own Node.
-		"deleted-owner":  {metadata: ownedBy(deletedPod), want: verdict.NodeNotFound},
-		"replaced-owner": {metadata: ownedBy(deletedPod, replacedPod), want: verdict.NodeNotFound},
-		"daemonset":      {metadata: ownedBy(ownerRef("apps/v1", "DaemonSet", "d", staleUID)), want: verdict.NodeNotFound},
-		"own-node":       {metadata: ownedBy(ownerRef("v1", "Node", "own-node", staleUID)), want: verdict.NodeNotFound},
-		"deleted-node":   {metadata: ownedBy(ownerRef("v1", "Node", "deleted", staleUID)), want: verdict.NodeNotFound},
-		"replaced-node":  {metadata: ownedBy(ownerRef("v1", "Node", "live-0", "old")), want: verdict.NodeNotFound},
-
-		// Only pods and Nodes with valid names are read.
-		"deleted-widget": {metadata: ownedBy(replacedPod, deletedWidget), want: verdict.OwnerExists},
+		// An owner reference keeps the object. The garbage collector drops it if that owner is deleted.
+		"live-pod":       {metadata: ownedBy(livePod), want: verdict.OwnerExists},
+		"deleted-pod":    {metadata: ownedBy(ownerRef("v1", "Pod", "deleted", staleUID)), want: verdict.OwnerExists},
+		"first-owner":    {metadata: ownedBy(livePod, daemonSet), want: verdict.OwnerExists},
+		"last-owner":     {metadata: ownedBy(daemonSet, livePod), want: verdict.OwnerExists},
+		"two-nodes":      {metadata: ownedBy(ownerRef("v1", "Node", "two-nodes", staleUID), liveNode), want: verdict.OwnerExists},
+		"old-version":    {metadata: ownedBy(liveWidget), want: verdict.OwnerExists},
 		"unknown-kind":   {metadata: ownedBy(ownerRef("v1", "Unknown", "x", staleUID)), want: verdict.OwnerExists},
-		"unknown-group":  {metadata: ownedBy(unknownGroup), want: verdict.OwnerExists},
-		"invalid-group":  {metadata: ownedBy(ownerRef("../v1", "Pod", "x", staleUID)), want: verdict.OwnerExists},
+		"foreign-node":   {metadata: ownedBy(ownerRef("example.com/v1", "Node", "foreign-node", staleUID)), want: verdict.OwnerExists},
+		"foreign-daemon": {metadata: ownedBy(ownerRef("example.com/v1", "DaemonSet", "d", staleUID)), want: verdict.OwnerExists},
+
+		// DaemonSets and the object's own Node do not.
+		"daemonset": {metadata: ownedBy(daemonSet), want: verdict.NodeNotFound},
+		"own-node":  {metadata: ownedBy(ownerRef("v1", "Node", "own-node", staleUID)), want: verdict.NodeNotFound},
 	}
-	for i, invalidName := range []string{"../secrets/x", "..", "a/b", "%2e%2e", ".", "../../x"} {
-		owner := ownerRef("v1", "Pod", invalidName, staleUID)
-		cases[fmt.Sprint("invalid-name-", i)] = protectionCase{metadata: ownedBy(owner), want: verdict.OwnerExists}
-	}
-	return cases
 }
 
 // TestIgnoreOwnerKinds verifies that an existing owner does not keep an object if the target ignores its group and kind,
@@ -227,74 +213,6 @@ func TestReportOnlyTargetIgnoresOwners(t *testing.T) {
 	result := f.sweep()
 	f.expectState(result, status.OK)
 	f.expectFindings(result, wantKeep("gone", verdict.ReportOnly))
-}
-
-// TestGracePeriodStartsAfterOwnerDeletion verifies that an object's grace period starts only after its owner is deleted.
-// This is the usual order, because the pod garbage collector deletes an owning pod about a minute after its Node.
-func TestGracePeriodStartsAfterOwnerDeletion(t *testing.T) {
-	f := newObjectFixture(t, liveNodes(1))
-	f.applyObject("gone", ownedBy(f.createOwnerPod()), "")
-	result := f.sweep()
-	f.expectFindings(result, wantKeep("gone", verdict.OwnerExists))
-
-	f.server.Delete(t, kube.Pods, f.target.Namespace, "owner")
-	f.expectFindings(f.sweepAfter(result.RequeueAfter), wantWait("gone", verdict.GracePeriodActive))
-	f.sweepAfter(gracePeriod)
-	f.expectRemaining()
-}
-
-// TestOwnersAreCached verifies that owners are not read again at every sweep, but that the deletion of an owner is still
-// noticed within an hour.
-func TestOwnersAreCached(t *testing.T) {
-	f := newObjectFixture(t, liveNodes(1))
-	f.target.Mode = status.Report // so that "gone", whose owner is deleted, remains and is checked at every sweep
-	f.applyObject("owned", ownedBy(f.createOwnerPod()), "")
-	f.applyObject("gone", ownedBy(ownerRef("v1", "Pod", "deleted", staleUID)), "")
-
-	// An owner that was first read 20 minutes ago is cached for five minutes, so until then, the sweep only
-	// lists the objects.
-	f.sweep()
-	f.sweepAfter(20 * time.Minute)
-	f.proxy.Reset()
-	f.expectFindings(f.sweepAfter(4*time.Minute),
-		wantRemove("gone", verdict.NodeNotFound),
-		wantKeep("owned", verdict.OwnerExists),
-	)
-	expectEqual(t, "requests", len(f.proxy.Requests()), 1)
-
-	// An hour later, the owner is read again and found to be deleted, which makes "owned" stale. The other
-	// object has a Node by then, so it has no finding.
-	f.server.Delete(t, kube.Pods, f.target.Namespace, "owner")
-	f.createNodes("gone")
-	f.expectFindings(f.sweepAfter(time.Hour), wantRemove("owned", verdict.NodeNotFound))
-}
-
-// TestUnreadableOwners verifies that, while the owners of one kind cannot be read, a sweep:
-//   - keeps the objects of those owners;
-//   - limits the number of failing requests;
-//   - still removes objects whose owners have another kind.
-func TestUnreadableOwners(t *testing.T) {
-	f := newObjectFixture(t, liveNodes(1))
-	ownedByPods := numbered("gone-%d", 7)
-	for _, name := range ownedByPods {
-		f.applyObject(name, ownedBy(ownerRef("v1", "Pod", name, staleUID)), "")
-	}
-	f.applyObject("other", ownedBy(ownerRef("v1", "Node", "deleted", staleUID)), "")
-
-	f.proxy.SetFault(apiserver.On("GET pods", deniedError))
-	f.expectState(f.sweep(), status.Forbidden)
-	f.expectRequests("GET pods", 5)
-
-	f.proxy.Reset()
-	f.proxy.SetFault(apiserver.On("GET pods", serverError))
-	f.expectState(f.sweepAfter(gracePeriod), status.Unavailable, "get pods")
-	f.expectRequests("GET pods", 5)
-	f.expectRemaining(ownedByPods...)
-
-	// Once the pods are confirmed absent, their objects are removed too.
-	f.proxy.SetFault(nil)
-	f.sweepUntilIdle()
-	f.expectRemaining()
 }
 
 // TestWriteBetweenListAndDelete lets another client write immediately before a DELETE reaches the API server. The sweep
@@ -544,7 +462,7 @@ spec: {features: {attributes: {all: {elements: {large: %[3]s}}}}}
 
 // TestClusterScopedObjects verifies how two kinds of owners affect a cluster-scoped object:
 //   - An existing Namespace does not keep the object.
-//   - A pod keeps the object. The pod is not read, because the owner reference does not name the pod's namespace.
+//   - A pod keeps the object.
 func TestClusterScopedObjects(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
 	f.server.Install(t, apiserver.NodeResourceTopologyCRD)
@@ -568,5 +486,4 @@ zones: []
 		wantKeep("pod-owned", verdict.OwnerExists),
 	)
 	f.expectRemaining("live-0", "pod-owned")
-	f.expectRequests("GET pods", 0)
 }

@@ -9,13 +9,14 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// withOwnedObjects runs a test in virtual time, with a Node, a pod, and an object that the pod owns, for each name.
-func withOwnedObjects(t *testing.T, names []string, test func(*virtualCluster)) {
+// withOwnedObjects runs a test in virtual time, with a Node, and an object that a pod owns, for each name.
+func withOwnedObjects(t *testing.T, names []string, grace time.Duration, test func(*virtualCluster)) {
 	framework.UseProductionDeadlines(t)
 	synctest.Test(t, func(t *testing.T) {
 		f := newVirtualCluster(t, "objects", append(liveNodes(1), names...), names)
+		f.target.GracePeriod = grace
 		for _, name := range names {
-			f.pods[name] = true
+			f.owned[name] = true
 		}
 		f.start()
 		test(f)
@@ -35,51 +36,48 @@ func (c *virtualCluster) followRequeues(d time.Duration, before func(elapsed tim
 	}
 }
 
-// TestObjectFollowsOwnerPod verifies that an object is deleted soon after the grace period that starts with the deletion of
-// its pod, without a periodic sweep.
+// TestObjectFollowsOwnerPod verifies that an object is deleted between one and two grace periods after the garbage collector
+// has dropped the reference to its pod, without a periodic sweep. The virtualCluster fails on any request for a pod.
 func TestObjectFollowsOwnerPod(t *testing.T) {
-	for podLifetime, maxDelay := range map[time.Duration]time.Duration{
-		20 * time.Second: 10 * time.Second,
-		45 * time.Second: 10 * time.Second,
-		65 * time.Second: 15 * time.Second,
-		4 * time.Minute:  time.Minute,
-	} {
-		t.Run(fmt.Sprint(podLifetime), func(t *testing.T) {
-			withOwnedObjects(t, itemsFor("gone"), func(f *virtualCluster) {
-				f.deleteNodes("gone")
-				// Other events cause sweeps too. The one that follows finds the pod in the cache.
-				f.sweep()
-				f.sweepAfter(time.Second)
-				f.followRequeues(podLifetime+maxDelay+gracePeriod, func(elapsed time.Duration) {
-					f.pods["gone"] = elapsed < podLifetime
-					if elapsed < podLifetime+gracePeriod {
-						f.expectRemaining("gone")
-					}
+	for _, grace := range []time.Duration{3 * time.Second, 30 * time.Second, time.Minute} {
+		for _, ownedFor := range []time.Duration{time.Second, 46 * time.Second, 66 * time.Second, 2 * time.Minute} {
+			for _, sawDeletion := range []bool{true, false} {
+				t.Run(fmt.Sprint(grace, "/", ownedFor, "/", sawDeletion), func(t *testing.T) {
+					withOwnedObjects(t, itemsFor("gone"), grace, func(f *virtualCluster) {
+						f.sweep()
+						f.clock.Step(time.Hour)
+						f.deleteNodes("gone")
+						if !sawDeletion {
+							f.start()
+						}
+						f.followRequeues(ownedFor+2*grace, func(elapsed time.Duration) {
+							f.owned["gone"] = elapsed < ownedFor
+							if elapsed < ownedFor+grace {
+								f.expectRemaining("gone")
+							}
+						})
+						f.expectRemaining()
+					})
 				})
-				f.expectRemaining()
-			})
-		})
+			}
+		}
 	}
 }
 
-// TestPollingOfOwnersBacksOff verifies that pods that stay cause few requests, and those of existing Nodes none.
+// TestPollingOfOwnersBacksOff verifies that owners that stay cause few requests, and those of existing Nodes none.
 func TestPollingOfOwnersBacksOff(t *testing.T) {
 	names := numbered("node-%d", 10)
-	withOwnedObjects(t, names, func(f *virtualCluster) {
+	withOwnedObjects(t, names, time.Minute, func(f *virtualCluster) {
 		expectEqual(f, "delay while the Nodes exist", f.sweep().RequeueAfter, 0)
-		expectEqual(f, "GETs while the Nodes exist", f.requests["GET pods"], 0)
 		for _, name := range names {
 			f.deleteNodes(name)
 			f.sweepAfter(time.Second)
 		}
 
 		clear(f.requests)
-		f.followRequeues(time.Minute, func(time.Duration) {})
-		expectEqual(f, "lists in the first minute", f.requests[listWidgets], 7)
-
 		f.followRequeues(time.Hour, func(time.Duration) {})
-		if gets := f.requests["GET pods"] / len(names); gets > 30 {
-			f.Errorf("got %d GETs of each pod in an hour, want at most 30", gets)
+		if lists := f.requests[listWidgets]; lists > 30 {
+			f.Errorf("got %d lists in an hour, want at most 30", lists)
 		}
 		f.expectNoWrites()
 	})

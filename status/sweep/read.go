@@ -1,9 +1,11 @@
 package sweep
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -22,6 +24,10 @@ const (
 	maxKeptPerTarget = 1000
 	maxKeptPerKey    = 100
 )
+
+// ownerLifetime is how long an owner reference normally outlives the object's Node, with a margin. Kubernetes deletes the
+// pods of a deleted Node after 40 to 60 seconds, and the garbage collector then drops the references to them.
+const ownerLifetime = 2 * time.Minute
 
 type item struct {
 	*status.Item
@@ -57,9 +63,7 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 		it := &item{Item: stored, observation: r.tracker.Lookup(stored.Node)}
 		it.class, it.decision = classify(&r.target, stored, it.observation, r.now())
 		snap.entries += it.Size()
-		if it.class == v1alpha1.Blocked {
-			r.requeue(it.RecheckAfter)
-		}
+		r.requeue(r.recheckAfter(it))
 		switch {
 		case it.observation.Exists():
 			snap.live++
@@ -99,13 +103,10 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 	var stale []*item
 	for _, it := range snap.items {
 		switch {
-		case it.class == v1alpha1.Stale && !r.isBlocked(ctx, it):
+		case it.class == v1alpha1.Stale:
 			stale = append(stale, it)
 		case it.decision.Reason == verdict.Unconfirmed:
 			r.addError(it.observation.Err)
-		case it.decision.Reason == verdict.AgentRunning:
-			// If the agent is still running after a grace period, the reason changes to AgentWithoutNode.
-			r.requeue(r.target.GracePeriod)
 		}
 	}
 	if len(r.target.Nodes) > 0 { // only now, so that maxStale has counted the other nodes
@@ -120,22 +121,18 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 	return stale, nil
 }
 
-// isBlocked runs the checks of a stale item that need requests, such as whether its owners exist. If one of them keeps
-// the item, it becomes Blocked.
-func (r *run) isBlocked(ctx context.Context, it *item) bool {
-	if it.CheckBlockers == nil {
-		return false
+// recheckAfter returns when to read a kept item again because its reason can end without an event, or zero if it cannot.
+func (r *run) recheckAfter(it *item) time.Duration {
+	switch it.decision.Reason {
+	case verdict.AgentRunning, verdict.LeaseNotExpired:
+		return r.target.GracePeriod
+	case verdict.OwnerExists:
+		// Each check lists the target's objects, so back off once the owner is overdue.
+		since := cmp.Or(it.observation.DeletionTime, r.state.ownedSince, r.now())
+		overdue := r.now().Sub(since) - ownerLifetime
+		return max(r.target.GracePeriod/2, overdue/4)
 	}
-	decision, recheckAfter, err := it.CheckBlockers(ctx)
-	r.addError(err)
-	if decision.Verdict == "" {
-		return false
-	}
-
-	it.class, it.decision = v1alpha1.Blocked, decision
-	r.snapshot.stale--
-	r.requeue(recheckAfter) // blockers are not watched, so poll them
-	return true
+	return 0
 }
 
 // setRetained records how many items a key holds in memory, including the findings in its last report.

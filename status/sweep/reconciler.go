@@ -43,7 +43,7 @@ type Store interface {
 
 func newStore(client *kube.Client, target status.Target, undo status.UndoLog, clk clock.PassiveClock) Store {
 	if target.Objects != nil {
-		return objects.NewStore(client, target, undo, clk)
+		return objects.NewStore(client, target, undo)
 	}
 	return entries.NewStore(client, target, undo, clk)
 }

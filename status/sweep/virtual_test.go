@@ -44,7 +44,7 @@ type virtualCluster struct {
 	hostnames map[string]string // the hostname label of each Node that has one
 	hidden    sets.Set[string]  // the Nodes that lists and watches omit, as behind a filtering proxy
 	items     map[string]int    // the value of each node's entry, or the resourceVersion of its object
-	pods      map[string]bool   // whether the pod that owns the object of the same name exists, if it has one
+	owned     map[string]bool   // the objects that have an owner reference to a pod
 	watch     *io.PipeWriter    // the body of the latest watch
 	fault     apiserver.FaultFunc
 	requests  map[string]int // by apiserver.Class
@@ -90,7 +90,7 @@ func newVirtualCluster(t *testing.T, kind string, nodes, items []string) *virtua
 		hostnames: map[string]string{},
 		hidden:    sets.New[string](),
 		items:     map[string]int{},
-		pods:      map[string]bool{},
+		owned:     map[string]bool{},
 		fault:     apiserver.OnEach(nil),
 		requests:  map[string]int{},
 	}
@@ -235,11 +235,6 @@ func (c *virtualCluster) serve(r *http.Request) (code int, body any) {
 			return http.StatusNotFound, json.RawMessage(notFoundStatus("nodes", name))
 		}
 		return http.StatusOK, metadataOf(name, 1)
-	case "GET pods":
-		if !c.pods[name] {
-			return http.StatusNotFound, json.RawMessage(notFoundStatus("pods", name))
-		}
-		return http.StatusOK, metadataOf(name, 1)
 	case getWidget:
 		return http.StatusOK, widget
 	case patchWidget:
@@ -274,7 +269,7 @@ func (c *virtualCluster) serve(r *http.Request) (code int, body any) {
 		}
 		for node, version := range c.items {
 			object := metadataOf(node, version)
-			if _, isOwned := c.pods[node]; isOwned {
+			if c.owned[node] {
 				owner := map[string]string{"apiVersion": "v1", "kind": "Pod", "name": node, "uid": node}
 				object["metadata"].(map[string]any)["ownerReferences"] = []any{owner}
 			}

@@ -69,8 +69,8 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "OwnerExists", Verdict: "Keep",
-			Meaning: "The object has an owner other than its own Node, a DaemonSet, a Namespace, or a deleted pod or Node.",
-			Advice:  "Remove the node through the owner's controller. If the owner never cleans up after nodes, add its kind to `ignoreOwnerKinds`.",
+			Meaning: "The object has an owner reference to something other than its own Node, a DaemonSet or a Namespace.",
+			Advice:  "If the owner is a pod, wait until Kubernetes has deleted it. Otherwise, remove the node through the owner's controller. If the owner never cleans up after nodes, add its kind to `ignoreOwnerKinds`.",
 		},
 		{
 			Name: "NotApproved", Verdict: "Keep",

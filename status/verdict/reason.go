@@ -14,7 +14,7 @@ const (
 	UnknownName        Reason = "UnknownName"        // the name was never observed as a Node
 	DeletionInProgress Reason = "DeletionInProgress" // the object is terminating
 	HasFinalizers      Reason = "HasFinalizers"      // the object has finalizers
-	OwnerExists        Reason = "OwnerExists"        // an owner of the object exists
+	OwnerExists        Reason = "OwnerExists"        // the object has an owner
 	ExternallyManaged  Reason = "ExternallyManaged"  // Argo CD, Flux or Helm manages the object
 	NotNodeLease       Reason = "NotNodeLease"       // the Lease is not held by its own name
 	LeaseNotExpired    Reason = "LeaseNotExpired"    // the node's Lease has not expired

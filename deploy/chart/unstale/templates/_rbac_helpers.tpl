@@ -95,7 +95,6 @@ in its errors.
 {{- if eq .namespace $.namespace }}
 # {{ .name }}
 - {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [list{{ if eq .mode "Enforce" }}, get, delete{{ end }}]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
 {{- end }}
 {{- end }}
 {{- if and (not .namespace) .settings.kernel }}

@@ -1,4 +1,4 @@
-# The hostpath objects have the default owner of external-provisioner, and the others that of --capacity-ownerref-level=0.
+# A DaemonSet is external-provisioner's default owner. The pods are those of --capacity-ownerref-level=0, which leaks nothing.
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
 metadata: {name: scylla-1, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-1}, ownerReferences: [{apiVersion: v1, kind: Pod, name: csi-node-a, uid: pod-uid}]}
@@ -15,7 +15,7 @@ capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: scylla-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}, ownerReferences: [{apiVersion: v1, kind: Pod, name: csi-node-c, uid: pod-uid}]}
+metadata: {name: scylla-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: csi-node, uid: daemonset-uid}]}
 nodeTopology: {matchLabels: {local.csi.scylladb.com/node: worker-10}}
 storageClassName: local
 capacity: 20Gi
@@ -43,7 +43,7 @@ capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: azure-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}, ownerReferences: [{apiVersion: v1, kind: Pod, name: csi-node-c, uid: pod-uid}]}
+metadata: {name: azure-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: csi-node, uid: daemonset-uid}]}
 nodeTopology: {matchLabels: {topology.localdisk.csi.acstor.io/node: worker-10}}
 storageClassName: local
 capacity: 20Gi

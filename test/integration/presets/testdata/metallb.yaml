@@ -1,3 +1,4 @@
+# The object of worker-10 is from a version that set no owner.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: configurationstates.metallb.io, annotations: {api-approved.kubernetes.io: "unapproved, for tests only"}}
@@ -25,7 +26,7 @@ status: {result: Valid}
 ---
 apiVersion: metallb.io/v1beta1
 kind: ConfigurationState
-metadata: {name: speaker-worker-10, namespace: metallb-system, labels: {metallb.io/node-name: worker-10, metallb.io/component-type: speaker}, ownerReferences: [{apiVersion: v1, kind: Pod, name: speaker-c, uid: pod-uid}]}
+metadata: {name: speaker-worker-10, namespace: metallb-system, labels: {metallb.io/node-name: worker-10, metallb.io/component-type: speaker}}
 status: {result: Valid}
 ---
 apiVersion: metallb.io/v1beta1

@@ -1,3 +1,4 @@
+# The garbage collector has dropped the reference to the pod of worker-10.
 apiVersion: nfd.k8s-sigs.io/v1alpha1
 kind: NodeFeature
 metadata: {name: worker-1, namespace: node-feature-discovery, labels: {nfd.node.kubernetes.io/node-name: worker-1}, ownerReferences: [{apiVersion: v1, kind: Pod, name: nfd-worker-a, uid: pod-uid}, {apiVersion: apps/v1, kind: DaemonSet, name: nfd-worker, uid: daemonset-uid}]}
@@ -10,7 +11,7 @@ spec: {}
 ---
 apiVersion: nfd.k8s-sigs.io/v1alpha1
 kind: NodeFeature
-metadata: {name: worker-10, namespace: node-feature-discovery, labels: {nfd.node.kubernetes.io/node-name: worker-10}, ownerReferences: [{apiVersion: v1, kind: Pod, name: nfd-worker-c, uid: pod-uid}, {apiVersion: apps/v1, kind: DaemonSet, name: nfd-worker, uid: daemonset-uid}]}
+metadata: {name: worker-10, namespace: node-feature-discovery, labels: {nfd.node.kubernetes.io/node-name: worker-10}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: nfd-worker, uid: daemonset-uid}]}
 spec: {}
 ---
 apiVersion: nfd.k8s-sigs.io/v1alpha1
