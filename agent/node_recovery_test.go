@@ -15,7 +15,7 @@ import (
 // TestNodeRecovery verifies that a pruner evaluates the Nodes, spares its own, and records the result in Events and in
 // the SweepReport. Every action takes a minute of observation, so the simulations cover those.
 func TestNodeRecovery(t *testing.T) {
-	f := newFixture(t, "nodeRecovery: {taint: {after: 1h, confirm: Label}}")
+	f := newFixture(t, "nodeRecovery: {confirm: Label, taint: {after: 1h}}")
 	f.createReport()
 	a := f.newAgent(apiserver.Unique("node"))
 	f.server.CreateNode(t, a.name, map[string]string{config.RemovableLabel: "true"})

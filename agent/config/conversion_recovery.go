@@ -18,12 +18,12 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 	opts := noderecovery.Options{
 		Policy: noderecovery.Policy{
 			TaintAfter:          durationOrZero(taint.After),
-			ConfirmByLabel:      taint.Confirm == ConfirmLabel,
+			ConfirmByLabel:      c.NodeRecovery.Confirm == ConfirmLabel,
 			TaintSelector:       taint.NodeSelector,
 			PruneAfter:          durationOrZero(prune.After),
-			Label:               prune.Label,
+			Label:               c.NodeRecovery.Label,
 			MinReadyEtcdMembers: prune.MinReadyEtcdMembers,
-			MaxUnhealthy:        int(prune.MaxUnhealthy),
+			MaxUnhealthy:        int(c.NodeRecovery.MaxUnhealthy),
 		},
 		Mode:     c.Mode,
 		Report:   c.Report.Name,

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -20,12 +21,11 @@ func TestRecoveryOptions(t *testing.T) {
 	cfg := mustParse(t, `
 mode: Enforce
 nodeRecovery:
-  taint: {after: 2m, confirm: Label, nodeSelector: {a: b}}
-  prune:
-    after: 10m
-    label: example.com/opt-in
-    minReadyEtcdMembers: 0
-    maxUnhealthy: 25%
+  confirm: Label
+  label: example.com/opt-in
+  maxUnhealthy: 25%
+  taint: {after: 2m, nodeSelector: {a: b}}
+  prune: {after: 10m, minReadyEtcdMembers: 0}
   infrastructure:
   - resource: {group: metal3.io, version: v1, resource: hosts}
     namespace: metal
@@ -75,6 +75,18 @@ nodeRecovery:
 	} {
 		if _, err := newClient(); err == nil || !strings.Contains(err.Error(), path) {
 			t.Errorf("error = %v, want it to contain %s", err, path)
+		}
+	}
+}
+
+// TestSharedRecoverySettingsAreNotIgnored verifies that an action rejects the settings that govern both actions.
+func TestSharedRecoverySettingsAreNotIgnored(t *testing.T) {
+	for _, action := range []string{"taint", "prune"} {
+		for key, value := range map[string]string{"confirm": "Label", "label": "a/b", "maxUnhealthy": "10%"} {
+			_, err := Parse(fmt.Appendf(nil, "{apiVersion: %s, kind: %s, nodeRecovery: {%s: {%s: %s}}}", APIVersion, Kind, action, key, value))
+			if want := "nodeRecovery." + action + "." + key + ": Forbidden: unknown field"; err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got error %v, want %q", err, want)
+			}
 		}
 	}
 }

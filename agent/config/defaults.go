@@ -43,12 +43,10 @@ func defaultKernel() *Kernel {
 
 func defaultNodeRecovery() *NodeRecovery {
 	return &NodeRecovery{
-		Taint: TaintPolicy{Confirm: ConfirmInfrastructure},
-		Prune: PrunePolicy{
-			Label:               RemovableLabel,
-			MinReadyEtcdMembers: 3,
-			MaxUnhealthy:        40,
-		},
+		Confirm:      ConfirmInfrastructure,
+		Label:        RemovableLabel,
+		MaxUnhealthy: 40,
+		Prune:        PrunePolicy{MinReadyEtcdMembers: 3},
 	}
 }
 
@@ -66,6 +64,6 @@ func setRemainingDefaults(cfg *Config) {
 
 	// An explicitly empty selector is kept, and selects all Nodes.
 	if recovery := cfg.NodeRecovery; recovery != nil && recovery.Taint.NodeSelector == nil {
-		recovery.Taint.NodeSelector = map[string]string{recovery.Prune.Label: "true"}
+		recovery.Taint.NodeSelector = map[string]string{recovery.Label: "true"}
 	}
 }

@@ -54,23 +54,22 @@ kernel:
 
 func TestNodeRecoveryDefaults(t *testing.T) {
 	framework.Equal(t, mustParse(t, "nodeRecovery: {}").NodeRecovery, &NodeRecovery{
-		Taint: TaintPolicy{Confirm: "Infrastructure", NodeSelector: map[string]string{"unstale.dev/removable": "true"}},
-		Prune: PrunePolicy{
-			Label:               "unstale.dev/removable",
-			MinReadyEtcdMembers: 3,
-			MaxUnhealthy:        40,
-		},
+		Confirm:      "Infrastructure",
+		Label:        "unstale.dev/removable",
+		MaxUnhealthy: 40,
+		Taint:        TaintPolicy{NodeSelector: map[string]string{"unstale.dev/removable": "true"}},
+		Prune:        PrunePolicy{MinReadyEtcdMembers: 3},
 	})
 }
 
 // TestNodeSelectorDefault checks that only an explicit {} allows tainting every Node. An omitted or null selector
-// requires the prune label, and a null value within a selector is an empty label value.
+// requires the opt-in label, and a null value within a selector is an empty label value.
 func TestNodeSelectorDefault(t *testing.T) {
 	for body, want := range map[string]map[string]string{
-		"nodeRecovery: {taint: {nodeSelector: {}}}":          {},
-		"nodeRecovery: {taint: {nodeSelector: null}}":        {RemovableLabel: "true"},
-		"nodeRecovery: {taint: {nodeSelector: {a: null}}}":   {"a": ""},
-		"nodeRecovery: {prune: {label: example.com/opt-in}}": {"example.com/opt-in": "true"},
+		"nodeRecovery: {taint: {nodeSelector: {}}}":        {},
+		"nodeRecovery: {taint: {nodeSelector: null}}":      {RemovableLabel: "true"},
+		"nodeRecovery: {taint: {nodeSelector: {a: null}}}": {"a": ""},
+		"nodeRecovery: {label: example.com/opt-in}":        {"example.com/opt-in": "true"},
 	} {
 		got := mustParse(t, body).NodeRecovery.Taint.NodeSelector
 		if !reflect.DeepEqual(got, want) {
@@ -112,9 +111,9 @@ func TestInvalidZeroValueIsNotDefaulted(t *testing.T) {
 		{body: "mode: ''", path: "mode"},
 		{body: minimalEntryTarget + "  gracePeriod: 0s", path: "entries[0].gracePeriod"},
 		{body: "kernel: {mode: ''}", path: "kernel.mode"},
-		{body: "nodeRecovery: {prune: {maxUnhealthy: 0%}}", path: "nodeRecovery.prune.maxUnhealthy"},
+		{body: "nodeRecovery: {maxUnhealthy: 0%}", path: "nodeRecovery.maxUnhealthy"},
 		// The default nodeSelector would inherit the empty label and cause a second error.
-		{body: "nodeRecovery: {prune: {label: ''}, taint: {nodeSelector: {a: b}}}", path: "nodeRecovery.prune.label"},
+		{body: "nodeRecovery: {label: '', taint: {nodeSelector: {a: b}}}", path: "nodeRecovery.label"},
 	} {
 		t.Run(test.path, func(t *testing.T) { assertSingleError(t, test.body, test.path+": ") })
 	}

@@ -6,9 +6,17 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
-// NodeRecovery configures tainting and deleting failed Nodes. The two actions are independent, and both are off by
-// default.
+// NodeRecovery configures tainting and deleting failed Nodes. Both actions are off by default.
 type NodeRecovery struct {
+	// Confirm is the proof that a machine is gone, for both actions. Infrastructure, the default, requires that the Node's
+	// infrastructure object was deleted. Label also accepts the opt-in label on a Node without a known object, whose machine
+	// may still run. The cloud provider's shutdown taint always suffices for the taint, but never for the deletion.
+	Confirm Confirmation `json:"confirm"`
+	// Label is the key of the label that opts a Node in if its value is "true". Defaults to unstale.dev/removable.
+	Label string `json:"label"`
+	// MaxUnhealthy is the share of unhealthy Nodes above which no Node is tainted or deleted, from 1% to 100%. Defaults
+	// to 40%.
+	MaxUnhealthy Percent `json:"maxUnhealthy"`
 	// Taint determines when a Node gets the node.kubernetes.io/out-of-service taint.
 	Taint TaintPolicy `json:"taint"`
 	// Prune determines when a Node is deleted.
@@ -24,12 +32,8 @@ type TaintPolicy struct {
 	// After is how long the Node's Ready condition must be Unknown. Its Lease must also be idle for a minute, so any
 	// shorter value acts as 1m. If unset, no Node is tainted.
 	After *metav1.Duration `json:"after,omitempty"`
-	// Confirm is the evidence that the machine is off. Infrastructure, the default, requires that its infrastructure
-	// object was deleted, while Label also accepts prune.label on a Node without a known object. The cloud provider's
-	// shutdown taint is always accepted.
-	Confirm Confirmation `json:"confirm"`
-	// NodeSelector limits tainting to Nodes with these labels, and `{}` selects all Nodes. Defaults to prune.label with
-	// the value "true".
+	// NodeSelector limits tainting to Nodes with these labels, and `{}` selects all Nodes. Defaults to the opt-in
+	// label.
 	NodeSelector map[string]string `json:"nodeSelector,omitzero"`
 }
 
@@ -49,14 +53,9 @@ type PrunePolicy struct {
 	// After is how long the Node's Ready condition must be Unknown, longer than taint.after. Any value below a minute
 	// acts as 1m. If unset, no Node is deleted.
 	After *metav1.Duration `json:"after,omitempty"`
-	// Label is the label that must be "true" on a Node for it to be deleted. Defaults to unstale.dev/removable.
-	Label string `json:"label"`
 	// MinReadyEtcdMembers is how many Nodes with the etcd role must be Ready before any Node is deleted. It
 	// defaults to 3, so set 0 if no Node has that role.
 	MinReadyEtcdMembers int `json:"minReadyEtcdMembers"`
-	// MaxUnhealthy is the share of unhealthy Nodes above which no Node is tainted or deleted, from 1% to 100%. Defaults
-	// to 40%.
-	MaxUnhealthy Percent `json:"maxUnhealthy"`
 }
 
 // ClusterAPI locates the management cluster, which holds the Cluster API Machines.

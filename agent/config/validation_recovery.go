@@ -15,8 +15,10 @@ import (
 func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.ErrorList {
 	taint, taintPath := recovery.Taint, fldPath.Child("taint")
 	allErrs := slices.Concat(
+		validateEnum(recovery.Confirm, fldPath.Child("confirm"), ConfirmInfrastructure, ConfirmLabel),
+		validateName(recovery.Label, validation.IsQualifiedName, fldPath.Child("label")),
+		validateRange(recovery.MaxUnhealthy, 1, 100, fldPath.Child("maxUnhealthy")),
 		validateConditionDuration(taint.After, taintPath.Child("after")),
-		validateEnum(taint.Confirm, taintPath.Child("confirm"), ConfirmInfrastructure, ConfirmLabel),
 	)
 	for _, key := range slices.Sorted(maps.Keys(taint.NodeSelector)) {
 		keyPath := taintPath.Child("nodeSelector").Key(key)
@@ -27,9 +29,7 @@ func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.Err
 	prune, prunePath := recovery.Prune, fldPath.Child("prune")
 	allErrs = slices.Concat(allErrs,
 		validateConditionDuration(prune.After, prunePath.Child("after")),
-		validateName(prune.Label, validation.IsQualifiedName, prunePath.Child("label")),
 		validateNonNegative(prune.MinReadyEtcdMembers, prunePath.Child("minReadyEtcdMembers")),
-		validateRange(prune.MaxUnhealthy, 1, 100, prunePath.Child("maxUnhealthy")),
 	)
 	if taint.After != nil && prune.After != nil && prune.After.Duration <= taint.After.Duration {
 		allErrs = append(allErrs, field.Invalid(prunePath.Child("after"), prune.After, "must be longer than taint.after"))

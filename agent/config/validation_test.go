@@ -58,9 +58,9 @@ objects:
   expect: {keySize: 17, valueSize: 8},
   interfaceOffset: 4`),
 
-		"shortest recovery delays":  "nodeRecovery: {taint: {after: 1s, confirm: Label, nodeSelector: {a: ''}}, prune: {after: 2s}}",
-		"loosest recovery guards":   "nodeRecovery: {prune: {minReadyEtcdMembers: 0, maxUnhealthy: 100%}}",
-		"strictest recovery guards": "nodeRecovery: {taint: {after: 10m}, prune: {maxUnhealthy: 1%}}",
+		"shortest recovery delays":  "nodeRecovery: {confirm: Label, taint: {after: 1s, nodeSelector: {a: ''}}, prune: {after: 2s}}",
+		"loosest recovery guards":   "nodeRecovery: {prune: {minReadyEtcdMembers: 0}, maxUnhealthy: 100%}",
+		"strictest recovery guards": "nodeRecovery: {taint: {after: 10m}, maxUnhealthy: 1%}",
 		"match by annotation": `
 nodeRecovery:
   infrastructure:
@@ -121,7 +121,7 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		{path: "kernel.stateDir", body: "kernel: {stateDir: /..}"}, // equivalent to /
 		// prune.after must be longer than taint.after.
 		{path: "nodeRecovery.prune.after", body: "nodeRecovery: {taint: {after: 60s}, prune: {after: 60s}}"},
-		{path: "nodeRecovery.prune.maxUnhealthy", body: "nodeRecovery: {prune: {maxUnhealthy: 101%}}"},
+		{path: "nodeRecovery.maxUnhealthy", body: "nodeRecovery: {maxUnhealthy: 101%}"},
 	} {
 		t.Run(test.path, func(t *testing.T) { assertSingleError(t, test.body, test.path+": ") })
 	}

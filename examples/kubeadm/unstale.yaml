@@ -2,5 +2,6 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
 nodeRecovery:
-  taint: {after: 5m, confirm: Label}
+  confirm: Label # the label is the only proof, so the machine may still run
+  taint: {after: 5m}
   prune: {after: 10m, minReadyEtcdMembers: 0} # kubeadm does not set the etcd role label

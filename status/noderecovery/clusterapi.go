@@ -341,6 +341,13 @@ func (v *inventory) listObjects(ctx context.Context, client *kube.Client,
 	return listed, nil
 }
 
+func (n *NodeView) hasMachine() bool { return n.Annotations[machineAnnotation] != "" }
+
+// isInMachinePool reports whether the Node belongs to Cluster API but has no Machine, as in some MachinePools.
+func (n *NodeView) isInMachinePool() bool {
+	return !n.hasMachine() && n.Annotations[namespaceAnnotation] != ""
+}
+
 func machineKey(n *NodeView) (types.NamespacedName, error) {
 	key := types.NamespacedName{Namespace: n.Annotations[namespaceAnnotation], Name: n.Annotations[machineAnnotation]}
 	if len(validation.IsDNS1123Label(key.Namespace)) > 0 || len(validation.IsDNS1123Subdomain(key.Name)) > 0 {

@@ -48,12 +48,15 @@ const (
 	pruneInterval = time.Minute
 )
 
+const noInfrastructureMessage = "no known object represents its machine; list that object's resource in " +
+	"nodeRecovery.infrastructure, or set nodeRecovery.confirm: Label, which also acts on machines that may still run"
+
 // Policy configures when Nodes are tainted and deleted.
 type Policy struct {
 	// TaintAfter and PruneAfter are how long a Node must be Unknown before it is tainted or deleted. Zero disables
 	// the action.
 	TaintAfter, PruneAfter time.Duration
-	// ConfirmByLabel allows tainting a Node that has Label but no infrastructure object.
+	// ConfirmByLabel allows tainting and deleting a Node that has Label but no infrastructure object.
 	ConfirmByLabel      bool
 	TaintSelector       map[string]string // labels required for the taint; empty selects all Nodes
 	Label               string            // label that opts a Node in to deletion when "true"
@@ -124,9 +127,9 @@ func (e *Evidence) waitUntilAge(threshold time.Duration, format string, args ...
 
 // Decide returns the next action for a Node, or the reason why there is none. It has no side effects.
 //
-// A Node whose Ready condition is Unknown is tainted first and deleted later, but a refused taint does not block the
-// deletion. If an object represents the Node's machine, both actions require that the machine is confirmed deleted. The
-// cloud provider's shutdown taint confirms instead that it is off, which suffices for the taint, but not for deletion.
+// A Node whose Ready condition is Unknown is tainted first and deleted later. Both actions need the same proof: the object
+// that represents the Node's machine is confirmed deleted, or the Node has none and Policy.ConfirmByLabel is set. The cloud
+// provider's shutdown taint confirms instead that the machine is off, which suffices for the taint, but not for deletion.
 func Decide(e Evidence) Decision {
 	if d, decided := e.checkNodeState(); decided {
 		return d
@@ -140,17 +143,10 @@ func Decide(e Evidence) Decision {
 	}
 
 	taint := e.decideTaint()
-	if !e.mayPrune() || e.Node.controlPlaneRole() != "" {
-		return taint
-	}
-	if taint.Verdict == Taint {
+	if taint.Verdict == Taint && e.mayPrune() && e.Node.controlPlaneRole() == "" {
 		taint.Message += fmt.Sprintf("; the Node itself is deleted after %s, unless a guard blocks it", e.Policy.PruneAfter)
-		return taint
 	}
-	if prune := e.decidePrune(); prune.Reason != BelowThreshold {
-		return prune
-	}
-	return taint // the next step, so report why it has not been applied
+	return taint
 }
 
 // checkNodeState tries to decide from the Node and its agent alone, which needs no requests. It returns false if the
@@ -189,22 +185,14 @@ func (e *Evidence) checkNodeState() (decision Decision, decided bool) {
 	return Decision{}, false
 }
 
-// decideTaint requires more than decidePrune of a Node without an infrastructure object, because the taint detaches
-// the Node's volumes.
 func (e *Evidence) decideTaint() Decision {
 	shutDown := e.Node.hasTaint(kube.ShutdownTaint)
 	if d, refused := e.checkGuards("tainted", e.Policy.TaintAfter, shutDown); refused {
 		return d
 	}
-	switch {
-	case shutDown:
+	if shutDown {
 		return newDecision(Taint, UnknownTimeoutExceeded,
 			"Unknown for %s, and shut down according to the cloud provider", e.readyAge().Round(time.Second))
-	case e.Infrastructure == InfrastructureNone && !e.Policy.ConfirmByLabel:
-		return newDecision(Refuse, NoInfrastructure,
-			"the Node has no infrastructure object, and taint.confirm requires its machine to be confirmed deleted")
-	case e.Infrastructure == InfrastructureNone && !e.isOptedIn():
-		return newDecision(Refuse, NotOptedIn, "the Node lacks the label %s=true, required by taint.confirm: Label", e.Policy.Label)
 	}
 	return newDecision(Taint, UnknownTimeoutExceeded, "Unknown for %s", e.readyAge().Round(time.Second))
 }
@@ -246,6 +234,7 @@ func (e *Evidence) checkGuards(action string, threshold time.Duration, mayExist 
 	// room for another one under maxUnhealthy.
 	peak := max(counts.HighWaterMark, counts.Total)
 	unhealthy := peak - ready
+	labelIsOnlyProof := e.Infrastructure == InfrastructureNone && !e.Node.hasTaint(kube.ShutdownTaint)
 
 	switch {
 	case counts.inMinority():
@@ -278,6 +267,10 @@ func (e *Evidence) checkGuards(action string, threshold time.Duration, mayExist 
 		return newDecision(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureMessage), true
 	case e.Infrastructure != InfrastructureNone && !mayExist:
 		return newDecision(Refuse, verdict.Unconfirmed, "cannot confirm that its machine was deleted: %s", e.InfrastructureMessage), true
+	case labelIsOnlyProof && !e.Policy.ConfirmByLabel:
+		return newDecision(Refuse, NoInfrastructure, noInfrastructureMessage), true
+	case labelIsOnlyProof && !e.isOptedIn():
+		return newDecision(Refuse, NotOptedIn, "the Node lacks the label %s=true, required by confirm: Label", e.Policy.Label), true
 	case counts.ZoneTotal > 1 && counts.ZoneUnhealthy == counts.ZoneTotal:
 		return newDecision(Refuse, TooManyUnhealthy,
 			"all %d Nodes in its zone are unhealthy, which suggests a network failure", counts.ZoneTotal), true

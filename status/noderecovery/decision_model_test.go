@@ -154,7 +154,7 @@ func (m *model) pruneInvariants() []invariant {
 		unsafeIf(!m.hasOptInLabel(), "the Node is not opted in"),
 		unsafeIf(m.isControlPlane(), "the Node has a control plane role"),
 		unsafeIf(m.Counts.ReadyEtcd < m.Policy.MinReadyEtcdMembers, "too few etcd members are Ready"),
-		unsafeIf(hasMachine && m.Infrastructure != InfrastructureDeleted, "the machine is not confirmed deleted"),
+		unsafeIf(m.Infrastructure != InfrastructureDeleted && (hasMachine || !m.Policy.ConfirmByLabel), "the machine is not confirmed deleted"),
 		unsafeIf(volumesMayBeAttached, "volumes may be attached"),
 		unsafeIf(recentDeletion, "a Node was deleted within the last minute"),
 	}

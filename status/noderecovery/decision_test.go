@@ -17,11 +17,12 @@ import (
 var testTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
 // prunableEvidence returns evidence that results in Prune: an opted-in Node without an infrastructure object has been
-// Unknown for an hour, and the other nine Nodes are healthy. Tainting is disabled.
+// Unknown for an hour, and the other nine Nodes are healthy. The label counts as proof, and tainting is disabled.
 func prunableEvidence() Evidence {
 	return Evidence{
 		Policy: Policy{
 			PruneAfter:          10 * time.Minute,
+			ConfirmByLabel:      true,
 			Label:               "unstale.dev/removable",
 			TaintSelector:       map[string]string{"unstale.dev/removable": "true"},
 			MinReadyEtcdMembers: 3,
@@ -47,6 +48,7 @@ func prunableEvidence() Evidence {
 func enableOnlyTaint(e *Evidence) {
 	e.Policy.PruneAfter = 0
 	e.Policy.TaintAfter = 2 * time.Minute
+	e.Policy.ConfirmByLabel = false
 	e.Infrastructure = InfrastructureDeleted
 }
 
@@ -118,24 +120,33 @@ func TestDecideNode(t *testing.T) {
 			wantReason:  UnknownTimeoutExceeded,
 		},
 		{
-			// The Node has no infrastructure object, so Decide refuses the taint. Decide reports that refusal until the
-			// deletion is due. In the next case, the deletion is due.
-			name: "taint unconfirmed, deletion below threshold",
-			change: func(e *Evidence) {
-				e.Policy.TaintAfter = 2 * time.Minute
-				e.Observed = 5 * time.Minute
-			},
+			name:        "deletion without proof",
+			change:      func(e *Evidence) { e.Policy.ConfirmByLabel = false },
 			wantVerdict: Refuse,
 			wantReason:  NoInfrastructure,
-			wantMessage: "confirmed deleted",
+			wantMessage: "nodeRecovery.confirm: Label, which also acts on machines that may still run",
 		},
 		{
-			name: "taint unconfirmed, deletion opted in",
-			change: func(e *Evidence) {
-				e.Policy.TaintAfter = 2 * time.Minute
-			},
+			name:        "taint and deletion without proof",
+			change:      func(e *Evidence) { e.Policy.TaintAfter, e.Policy.ConfirmByLabel = 2*time.Minute, false },
+			wantVerdict: Refuse,
+			wantReason:  NoInfrastructure,
+			wantMessage: "nodeRecovery.infrastructure",
+		},
+		{
+			name:        "deletion of a deleted machine needs no confirmation by label",
+			change:      func(e *Evidence) { e.Policy.ConfirmByLabel, e.Infrastructure = false, InfrastructureDeleted },
 			wantVerdict: Prune,
 			wantReason:  UnknownTimeoutExceeded,
+		},
+		{
+			name: "confirmation by label is not suggested for a machine that is shut down",
+			change: func(e *Evidence) {
+				e.Policy.ConfirmByLabel = false
+				e.Node.Taints = []corev1.Taint{{Key: kube.ShutdownTaint}}
+			},
+			wantVerdict: Refuse,
+			wantReason:  MachineExists,
 		},
 		{
 			name: "empty selector without opt-in label",
@@ -148,7 +159,7 @@ func TestDecideNode(t *testing.T) {
 			},
 			wantVerdict: Refuse,
 			wantReason:  NotOptedIn,
-			wantMessage: "required by taint.confirm",
+			wantMessage: "required by confirm: Label",
 		},
 		{
 			name: "empty selector with deleted machine",

@@ -102,7 +102,7 @@ var (
 
 // newFixture creates a cluster of seven Ready Nodes: the etcd members cp-0 to cp-2, and the workers worker-0 to
 // worker-3. A Recovery, called the "pruner", runs on cp-0. The pruner deletes an opted-in Node after the Node has been
-// Unknown for ten minutes. Tainting is disabled.
+// Unknown for ten minutes, and accepts the label as proof. Tainting is disabled.
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{
@@ -115,6 +115,7 @@ func newFixture(t *testing.T) *fixture {
 	f.options = Options{
 		Policy: Policy{
 			PruneAfter:          10 * time.Minute,
+			ConfirmByLabel:      true,
 			Label:               removableLabel,
 			TaintSelector:       map[string]string{removableLabel: "true"},
 			MinReadyEtcdMembers: 3,
@@ -521,12 +522,11 @@ spec: {holderIdentity: %s, renewTime: %q}
 	f.deleteAllOnCleanup(leases, corev1.NamespaceNodeLease)
 }
 
-// enableTaintAndPruneAfter restarts the pruner with a policy that taints opted-in Nodes after two minutes, and accepts the
-// opt-in label as confirmation. Nodes are deleted after pruneAfter, or never if it is zero.
+// enableTaintAndPruneAfter restarts the pruner with a policy that taints opted-in Nodes after two minutes. Nodes are
+// deleted after pruneAfter, or never if it is zero.
 func (f *fixture) enableTaintAndPruneAfter(pruneAfter time.Duration) {
 	f.options.Policy.TaintAfter = 2 * time.Minute
 	f.options.Policy.PruneAfter = pruneAfter
-	f.options.Policy.ConfirmByLabel = true
 	f.restart()
 }
 

@@ -138,8 +138,11 @@ func (i *infrastructure) matchNodes(nodes []NodeView) {
 // checkNode asks Cluster API and every source whether the Node's machine exists, and returns the most cautious answer.
 func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, allNodes []NodeView) machineStatus {
 	var combined machineStatus
-	if n.Annotations[machineAnnotation] != "" {
+	switch {
+	case n.hasMachine():
 		combined = i.checkMachine(ctx, n, allNodes)
+	case n.isInMachinePool():
+		combined = cannotConfirm("Cluster API manages the Node without a Machine, so its MachinePool deletes it")
 	}
 	for _, s := range i.sources {
 		result := s.checkNode(ctx, n)

@@ -734,11 +734,17 @@ func TestInfrastructureSources(t *testing.T) {
 			},
 			want: "Refuse/MachineExists",
 		},
-		// The Host is deleted before the first reconcile, so the Node appears to have no infrastructure object. Such a
-		// Node may be deleted. The next case shows that it may not be tainted.
+		// The Host is deleted before the first reconcile, so the Node appears to have no infrastructure object.
 		"no matching object": {
 			before: func(h *hostFixture) { h.deleteHost(deadHost) },
-			want:   actionApplied,
+			want:   "Refuse/NoInfrastructure",
+		},
+		"no matching object, confirmed by label": {
+			before: func(h *hostFixture) {
+				h.deleteHost(deadHost)
+				h.options.Policy.ConfirmByLabel = true
+			},
+			want: actionApplied,
 		},
 		"taint without a matching object": {
 			before:    func(h *hostFixture) { h.deleteHost(deadHost) },
@@ -831,6 +837,7 @@ func TestInfrastructureSources(t *testing.T) {
 			h.linkNode("dead")
 			h.linkNode("worker-0")
 			h.options.Infrastructure = []InfrastructureSource{h.sourceByProviderID()}
+			h.options.Policy.ConfirmByLabel = false
 			if test.testTaint {
 				h.options.Policy.TaintAfter = 2 * time.Minute
 				h.options.Policy.PruneAfter = 0
@@ -895,4 +902,20 @@ func TestKarpenter(t *testing.T) {
 	if f.nodeExists("dead") {
 		t.Error("the Node was not deleted")
 	}
+}
+
+// TestMachinePool verifies that the pruner leaves the Node of a MachinePool without Machines alone, even if the label counts
+// as proof. Cluster API deletes that Node when its host leaves the pool.
+func TestMachinePool(t *testing.T) {
+	f := newFixture(t)
+	f.enableTaintAndPruneAfter(3 * time.Minute)
+	f.createFailedNode("pooled")
+	f.createFailedNode("plain")
+	f.mergePatch(apiserver.Nodes, "pooled", fmt.Sprintf(`{"metadata": {"annotations": {%q: "shop"}}}`, namespaceAnnotation))
+
+	f.advance(6 * time.Minute)
+	f.expirePruneInterval()
+	f.expectDecision(f.advance(6*time.Minute), "pooled", "Refuse/Unconfirmed", "MachinePool")
+	framework.Equal(t, f.taintsOf("pooled"), "")
+	framework.Equal(t, f.nodeExists("plain"), false)
 }

@@ -38,7 +38,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "NotOptedIn", Verdict: "Refuse",
-			Meaning: "The Node lacks `prune.label`, or does not match `taint.nodeSelector`.",
+			Meaning: "The Node lacks the opt-in label, or does not match `taint.nodeSelector`.",
 			Advice:  "To allow recovery, add the labels in the message.",
 		},
 		{
@@ -58,7 +58,7 @@ var nodeHelp = HelpSection{
 		{
 			Name: "Unconfirmed", Verdict: "Refuse",
 			Meaning: "The pruner cannot check the Node's Lease, volumes or machine, or cannot use the SweepReport.",
-			Advice:  "Resolve the error in the message.",
+			Advice:  "Resolve the error in the message. Leave the Node of a MachinePool to Cluster API.",
 		},
 		{
 			Name: "TooFewEtcdMembers", Verdict: "Refuse",
@@ -67,7 +67,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "TooManyUnhealthy", Verdict: "Refuse",
-			Meaning: "No Node is Ready, the Node's whole zone is unhealthy, or unhealthy and deleted Nodes exceed `prune.maxUnhealthy` of the peak cluster size.",
+			Meaning: "No Node is Ready, the Node's whole zone is unhealthy, or unhealthy and deleted Nodes exceed `maxUnhealthy` of the peak cluster size.",
 			Advice:  "Look for a shared cause, such as a network outage. After a deliberate scale-down, clear `status.recovery` in the SweepReport.",
 		},
 		{
@@ -82,8 +82,8 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "NoInfrastructure", Verdict: "Refuse",
-			Meaning: "The Node has neither the cloud provider's shutdown taint nor an object for its machine, which `taint.confirm: Infrastructure` requires.",
-			Advice:  "Name your machines' resource in `infrastructure`, or set `taint.confirm: Label`.",
+			Meaning: "The Node has neither the cloud provider's shutdown taint nor an object for its machine, so nothing shows that the machine is gone.",
+			Advice:  "List your machines' resource in `nodeRecovery.infrastructure`. Or set `nodeRecovery.confirm: Label`, which also acts on machines that may still run.",
 		},
 		{
 			Name: "UnknownTimeoutExceeded", Verdict: "Taint",

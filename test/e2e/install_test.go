@@ -27,7 +27,8 @@ config:
   sweepInterval: 10s
   presets: [nri-plugins, nfd, kubernetes]
   nodeRecovery:
-    taint: {after: 5s, confirm: Label}
+    confirm: Label
+    taint: {after: 5s}
     prune: {after: 15s, minReadyEtcdMembers: 0}
   kernel:
     mode: Enforce

@@ -89,8 +89,11 @@ kernel:
   conntrack: {enabled: true}
   hns: {enabled: true, aclPrefix: "azure-acl-", setPolicyMode: Enforce}
 nodeRecovery:
-  taint: {after: 120s, confirm: Infrastructure, nodeSelector: {unstale.dev/removable: "true"}}
-  prune: {after: 600s, label: unstale.dev/removable, minReadyEtcdMembers: 3, maxUnhealthy: 40%}
+  confirm: Infrastructure
+  label: unstale.dev/removable
+  maxUnhealthy: 40%
+  taint: {after: 120s, nodeSelector: {unstale.dev/removable: "true"}}
+  prune: {after: 600s, minReadyEtcdMembers: 3}
   clusterAPI: {kubeconfig: ""}
   infrastructure:
   - resource: {group: infrastructure.cluster.x-k8s.io, version: v1beta1, resource: metal3machines}

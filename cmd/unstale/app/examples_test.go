@@ -98,7 +98,7 @@ status: {providerID: 'aws:///a/i-1'}
 			setup: func() {
 				applyNode("Unknown", "name: dead-capi, labels: {node.cluster.x-k8s.io/removable: 'true'}", "")
 			},
-			wantPlan: []string{"dead-capi", "Prune", "UnknownTimeoutExceeded"},
+			wantPlan: []string{"dead-capi", "Refuse", "NoInfrastructure"},
 		},
 		"kubeadm": {
 			setup: func() {

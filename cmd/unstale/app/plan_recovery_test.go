@@ -43,7 +43,7 @@ func newRecoveryFixture(t *testing.T) *recoveryFixture {
 // and unhealthy Nodes. The fields argument adds further nodeRecovery fields, in YAML flow style.
 func (f *recoveryFixture) configurePrune(after, fields string) {
 	f.Helper()
-	const format = "nodeRecovery: {prune: {after: %s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}, %s}\n"
+	const format = "nodeRecovery: {confirm: Label, maxUnhealthy: 100%%, prune: {after: %s, minReadyEtcdMembers: 0}, %s}\n"
 	f.config = writeFile(f.T, configHeader+fmt.Sprintf(format, after, fields))
 }
 

@@ -35,8 +35,10 @@ config:
   maxRemovals: 1
   presets: [%s]
   nodeRecovery:
-    taint: {after: 1s, confirm: Label}
-    prune: {after: 2s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}
+    confirm: Label
+    taint: {after: 1s}
+    prune: {after: 2s, minReadyEtcdMembers: 0}
+    maxUnhealthy: 100%%
   entries:
   - name: widgets
     resource: {group: chart.test, version: v1, resource: widgets}

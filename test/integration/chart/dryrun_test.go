@@ -73,7 +73,7 @@ config: {report: {name: ""}, http: {debugAddress: "", metricsAddress: ""}, kerne
 config: {mode: Enforce, presets: [], nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}
 pruner: {nodeLabels: [a/b]}`},
 		{name: "deletion only", values: `
-config: {mode: Enforce, presets: [], nodeRecovery: {prune: {after: 60s, label: a/b}, clusterAPI: {kubeconfig: /a}}}`},
+config: {mode: Enforce, presets: [], nodeRecovery: {label: a/b, prune: {after: 60s}, clusterAPI: {kubeconfig: /a}}}`},
 		{name: "recovery without actions", values: "config: {mode: Enforce, presets: [], nodeRecovery: {}}"},
 		{name: "static peers and authenticated endpoints", values: `
 gossip: {existingSecret: a}

@@ -396,6 +396,16 @@ func TestInvalidValues(t *testing.T) {
 			wantErr: "prune/after",
 		},
 		{
+			name:    "confirm under taint",
+			values:  "config: {nodeRecovery: {taint: {confirm: Label}}}",
+			wantErr: "'confirm' not allowed",
+		},
+		{
+			name:    "label under prune",
+			values:  "config: {nodeRecovery: {prune: {label: a/b}}}",
+			wantErr: "'label' not allowed",
+		},
+		{
 			name:    "percentage without its sign",
 			values:  `config: {maxStale: "50"}`,
 			wantErr: "maxStale",

@@ -173,7 +173,7 @@ func TestUnreadyAndTerminatingEndpointsAreNotExpected(t *testing.T) {
 // that the widgets are cleaned up regardless.
 func TestTargetWithoutOwnerIsDegraded(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.extraConfig = "nodeRecovery: {taint: {after: 10m, confirm: Label}}" // no agent is a pruner
+		f.extraConfig = "nodeRecovery: {confirm: Label, taint: {after: 10m}}" // no agent is a pruner
 		f.start(0, rankedNodes(3)...)
 		degraded := f.hasState(v1alpha1.NotSwept)
 		f.eventually(3*time.Minute, degraded)

@@ -42,7 +42,7 @@ func (f *fixture) setReady(ready corev1.ConditionStatus, names ...string) {
 // TestFailedNodeIsNoticedPromptly verifies that a taint does not wait for the next periodic list, although the pruner has
 // just started its term, and sees no agent leave.
 func TestFailedNodeIsNoticedPromptly(t *testing.T) {
-	const recovery = "nodeRecovery: {taint: {after: 30s, confirm: Label}}"
+	const recovery = "nodeRecovery: {confirm: Label, taint: {after: 30s}}"
 	for name, interrupt := range map[string]func(f *fixture, pruner string){
 		"reload":   func(f *fixture, pruner string) { f.writeConfig(pruner, "maxRemovals: 7\n"+recovery) },
 		"failover": func(f *fixture, pruner string) { f.stopCleanly(pruner) },
@@ -71,8 +71,10 @@ func TestFailedNodeIsNoticedPromptly(t *testing.T) {
 func TestNodeRecovery(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.extraConfig = `nodeRecovery:
-  taint: {after: 2m, confirm: Label}
-  prune: {after: 10m, minReadyEtcdMembers: 0, maxUnhealthy: 100%}`
+  confirm: Label
+  taint: {after: 2m}
+  prune: {after: 10m, minReadyEtcdMembers: 0}
+  maxUnhealthy: 100%`
 		f.setOptions = setPrunerRole
 		pruners := gossip.Rank(numbered("pruner", 2), election.PrunerKey, 2)
 		f.setReady(corev1.ConditionTrue, pruners[0], pruners[1], "worker")
@@ -102,7 +104,7 @@ func TestNodeRecovery(t *testing.T) {
 // a request, instead of waiting for that request to time out.
 func TestReportModeInterruptsRecovery(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		const recovery = "nodeRecovery: {prune: {after: 10m}}"
+		const recovery = "nodeRecovery: {confirm: Label, prune: {after: 10m}}"
 		f.extraConfig = recovery
 		f.setOptions = setPrunerRole
 		f.start(time.Hour, "pruner")

@@ -4,6 +4,6 @@ gracePeriod: [1m]
 sweepInterval: {}
 nodeRecovery:
   taint: {nodeSelector: [a]}
-  prune: {maxUnhealthy: [40%]}
+  maxUnhealthy: [40%]
 kernel:
   ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node, excludeMaxElem: many}]

@@ -2,8 +2,11 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 report: {name: ""}
 nodeRecovery:
-  taint: {after: 90500ms, confirm: None, nodeSelector: {"not a label": "a", "": d, unstale.dev/removable: "not a value"}}
-  prune: {after: 60s, label: "", minReadyEtcdMembers: -1, maxUnhealthy: 0%}
+  confirm: None
+  label: ""
+  maxUnhealthy: 0%
+  taint: {after: 90500ms, nodeSelector: {"not a label": "a", "": d, unstale.dev/removable: "not a value"}}
+  prune: {after: 60s, minReadyEtcdMembers: -1}
   infrastructure:
   - resource: {version: v1, resource: machines}
     match: {}

@@ -119,7 +119,7 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- /* Node recovery. */}}
 {{- if and $settings.recovery (eq $settings.mode "Enforce") }}
 {{- $recovery := $settings.config.nodeRecovery }}
-{{- $label := ($recovery.prune).label | default "unstale.dev/removable" }}
+{{- $label := $recovery.label | default "unstale.dev/removable" }}
 {{- $variables := list (dict "name" "labels" "expression" "oldObject.metadata.?labels.orValue({})") }}
 {{- $variables = append $variables (dict "name" "readyUnknown" "expression" `oldObject.?status.?conditions.orValue([]).exists(c, c.type == "Ready" && c.status == "Unknown")`) }}
 {{- $isOwnTaint := `t.key == "node.kubernetes.io/out-of-service" && t.?value.orValue("") == "unstale"` }}
