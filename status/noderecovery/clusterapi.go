@@ -97,13 +97,13 @@ func (m *machine) ref() (infrastructureRef, error) {
 func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes []NodeView) machineStatus {
 	key, err := machineKey(n)
 	if err != nil {
-		return cannotConfirm("%v", err)
+		return cannotConfirm("%w", err)
 	}
 	getCtx, cancel := context.WithTimeout(ctx, deadline.Of(machineTimeout))
 	defer cancel()
 	resource, err := i.machinesResource(getCtx)
 	if err != nil {
-		return cannotConfirm("Machine %s: %v", key, err)
+		return cannotConfirm("Machine %s: %w", key, err)
 	}
 
 	var m machine
@@ -119,7 +119,7 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes
 		return i.inventoryOf(ctx, resource, key.Namespace, allNodes).confirmDeletion(deleted, key, n, false)
 	}
 	if err != nil {
-		return cannotConfirm("Machine %s: %v", key, i.machines.recordError(err))
+		return cannotConfirm("Machine %s: %w", key, i.machines.recordError(err))
 	}
 
 	if m.Metadata.Name != key.Name || m.Metadata.UID == "" {
@@ -130,7 +130,7 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes
 	}
 	ref, err := m.ref()
 	if err != nil {
-		return cannotConfirm("%v", err)
+		return cannotConfirm("%w", err)
 	}
 
 	// An earlier observation counts only if it was of the same Machine and the same infrastructure object.
@@ -155,7 +155,7 @@ func (i *infrastructure) checkInfrastructureRef(ctx context.Context, key types.N
 	description := fmt.Sprintf("infrastructure %s %s of Machine %s", known.ref.Kind, known.ref.Name, key)
 	object, err := i.resolve(ctx, known.ref)
 	if err != nil {
-		return cannotConfirm("%s: %v", description, i.machines.recordError(err))
+		return cannotConfirm("%s: %w", description, i.machines.recordError(err))
 	}
 
 	_, err = i.machines.client.GetMetadata(ctx, object)
@@ -166,7 +166,7 @@ func (i *infrastructure) checkInfrastructureRef(ctx context.Context, key types.N
 		}
 		return machineStatus{state: InfrastructureDeleted, message: description + " was deleted"}
 	case err != nil:
-		return cannotConfirm("%s: %v", description, i.machines.recordError(err))
+		return cannotConfirm("%s: %w", description, i.machines.recordError(err))
 	}
 
 	known.existed = true
@@ -259,6 +259,20 @@ func (i *infrastructure) inventoryOf(ctx context.Context, machines schema.GroupV
 		i.inventories[namespace] = v
 	}
 	return v
+}
+
+// checkListable returns an error if the inventory for a Node's Machine cannot be listed, which only the confirmation of a
+// deletion would otherwise reveal. The lists are large, so it does nothing after its first success.
+func (i *infrastructure) checkListable(ctx context.Context, n *NodeView, allNodes []NodeView) error {
+	if i.hasListed {
+		return nil
+	}
+	resource, err := i.machinesResource(ctx)
+	if err == nil {
+		err = i.inventoryOf(ctx, resource, n.Annotations[namespaceAnnotation], allNodes).err
+	}
+	i.hasListed = err == nil
+	return err
 }
 
 // list fills the inventory, and looks up the objects of the Ready Nodes. Other Nodes may rightly have lost theirs.

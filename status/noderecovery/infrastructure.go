@@ -41,10 +41,12 @@ const (
 type machineStatus struct {
 	state   InfrastructureState
 	message string
+	err     error // why the check is inconclusive
 }
 
 func cannotConfirm(format string, args ...any) machineStatus {
-	return machineStatus{state: InfrastructureUnknown, message: fmt.Sprintf(format, args...)}
+	err := kube.Explain(fmt.Errorf(format, args...))
+	return machineStatus{state: InfrastructureUnknown, message: err.Error(), err: err}
 }
 
 // connection is a client that is created anew for each Node list. Once the cluster is unreachable, err stays set until
@@ -74,6 +76,7 @@ type infrastructure struct {
 	remote      bool       // Machines are in another cluster
 	known       map[types.NamespacedName]knownMachine
 	inventories map[string]*inventory // by namespace of Machines; listed on demand, at most once per Node list
+	hasListed   bool                  // checkListable has succeeded
 	sources     []*source
 }
 

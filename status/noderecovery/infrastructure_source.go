@@ -130,11 +130,11 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 	name, found, err := s.objectFromProviderID(n)
 	switch {
 	case err != nil:
-		return cannotConfirm("%s: %v", s.name, err)
+		return cannotConfirm("%s: %w", s.name, err)
 	case !found:
 		return machineStatus{state: InfrastructureNone}
 	case s.err != nil:
-		return cannotConfirm("%s: %v", s.name, s.err)
+		return cannotConfirm("%s: %w", s.name, s.err)
 	}
 
 	var body json.RawMessage
@@ -146,13 +146,13 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 		return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("%s %s was deleted", s.name, name)}
 	}
 	if err != nil {
-		return cannotConfirm("%s: %v", s.name, s.recordError(err))
+		return cannotConfirm("%s: %w", s.name, s.recordError(err))
 	}
 
 	object, err := s.parseObject(body)
 	switch {
 	case err != nil:
-		return cannotConfirm("%s %s: %v", s.name, name, err)
+		return cannotConfirm("%s %s: %w", s.name, name, err)
 	case object.providerID != n.ProviderID:
 		return cannotConfirm("%s %s now refers to another machine, %q", s.name, name, object.providerID)
 	}

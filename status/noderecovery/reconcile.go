@@ -71,6 +71,9 @@ func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
 	} else if !r.dryRun && len(actions) > 0 {
 		r.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
 	}
+	if r.Policy.enablesRecovery() && r.report.State == status.OK { // after the actions, whose evidence it must not age
+		r.checkReadyNode(ctx)
+	}
 	if !r.dryRun {
 		r.describeNodes()
 	}
