@@ -36,7 +36,7 @@ type Preset struct {
 	// node and its object.
 	ManualStep string
 	// DetectionGroup is the API group whose presence shows that a cluster needs the preset, or empty if there is none. It
-	// is the group of the first target if that is a custom resource, unless the file has "# +detectionGroup=GROUP".
+	// is the group of the first target if that is a custom resource.
 	DetectionGroup string
 	// AnyNamespace is true if the file has "# +anyNamespace": labels or annotations alone identify the product's objects,
 	// and the namespace and names of a target only limit the permissions of agents. The CLI then ignores both.
@@ -96,9 +96,7 @@ func loadPreset(name string) (Preset, bool) {
 	preset.Summary, preset.Impact, preset.Upstream = paragraph(""), paragraph("Impact: "), paragraph("Upstream: ")
 	preset.ManualStep = paragraph("Manual step: ")
 	preset.AnyNamespace = strings.Contains(preset.YAML, "\n# +anyNamespace\n")
-	if _, rest, ok := strings.Cut(preset.YAML, "\n# +detectionGroup="); ok {
-		preset.DetectionGroup, _, _ = strings.Cut(rest, "\n")
-	} else if targets := cfg.StatusTargets(); len(targets) > 0 && kube.IsCustomGroup(targets[0].Resource.Group) {
+	if targets := cfg.StatusTargets(); len(targets) > 0 && kube.IsCustomGroup(targets[0].Resource.Group) {
 		preset.DetectionGroup = targets[0].Resource.Group
 	}
 	return preset, true

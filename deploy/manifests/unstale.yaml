@@ -80,7 +80,6 @@ data:
     - k0s
     - kruise
     - kserve
-    - kubernetes
     - kubescape
     - longhorn
     - metallb
@@ -110,8 +109,8 @@ rules:
 # Its UID identifies the cluster.
 - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
 - {apiGroups: [""], resources: [events], verbs: [create, patch]}
-- {apiGroups: [unstale.dev], resources: [sweepreports], verbs: [get]}
-- {apiGroups: [unstale.dev], resources: [sweepreports/status], verbs: [patch]}
+- {apiGroups: [unstale.dev], resources: [sweepreports], resourceNames: ["unstale"], verbs: [get]}
+- {apiGroups: [unstale.dev], resources: [sweepreports/status], resourceNames: ["unstale"], verbs: [patch]}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -185,8 +184,6 @@ rules:
 - {apiGroups: ["autopilot.k0sproject.io"], resources: ["controlnodes"], verbs: [list]}
 # kserve-model-nodes
 - {apiGroups: ["serving.kserve.io"], resources: ["localmodelnodes"], verbs: [list]}
-# csi-nodes
-- {apiGroups: ["storage.k8s.io"], resources: ["csinodes"], verbs: [list]}
 # kubescape-cloudproviderinfos
 - {apiGroups: ["hostdata.kubescape.cloud"], resources: ["cloudproviderinfos"], verbs: [list]}
 # kubescape-cniinfos
@@ -260,20 +257,6 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: unstale-targets
-  namespace: "kube-node-lease"
-  labels:
-    app.kubernetes.io/instance: unstale
-    app.kubernetes.io/name: unstale
-    app.kubernetes.io/version: dev
-rules:
-# node-leases
-- {apiGroups: ["coordination.k8s.io"], resources: ["leases"], verbs: [list]}
----
-# Source: unstale/templates/rbac.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
   name: unstale
   namespace: "unstale"
   labels:
@@ -282,20 +265,6 @@ metadata:
     app.kubernetes.io/version: dev
 rules:
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list]}
----
-# Source: unstale/templates/rbac.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: unstale-targets
-  namespace: "kube-node-lease"
-  labels:
-    app.kubernetes.io/instance: unstale
-    app.kubernetes.io/name: unstale
-    app.kubernetes.io/version: dev
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: unstale-targets}
-subjects:
-- {kind: ServiceAccount, name: unstale, namespace: "unstale"}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -482,6 +451,2308 @@ metadata:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
+  name: unstale-entries-adminnetworkpolicies.policy.networking.k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["policy.networking.k8s.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["adminnetworkpolicies/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"conditions"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"conditions"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.conditions may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["conditions"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["conditions"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-adminpolicybasedexternalroutes.k8s.ovn.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["k8s.ovn.org"], apiVersions: ["*"], operations: [UPDATE], resources: ["adminpolicybasedexternalroutes/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-apparmorprofiles-metadata.security-profiles-operator.x-k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["security-profiles-operator.x-k8s.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["apparmorprofiles"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"metadata"][?"finalizers"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"metadata"][?"finalizers"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in metadata.finalizers may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.old0.all(v, v in variables.new0 || v.matches("^([^/]{1,54})-deleted$") && !v.matches("^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)"))'
+    message: "only entries that a target selects may be removed from metadata.finalizers"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-balloonspolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["config.nri"], apiVersions: ["*"], operations: [UPDATE], resources: ["balloonspolicies/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"nodes"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"nodes"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.nodes may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["nodes"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-baselineadminnetworkpolicies.policy.networking.k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["policy.networking.k8s.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["baselineadminnetworkpolicies/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"conditions"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"conditions"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.conditions may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["conditions"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["conditions"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-configs-metadata.artifact.falcosecurity.dev
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["artifact.falcosecurity.dev"], apiVersions: ["*"], operations: [UPDATE], resources: ["configs"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"metadata"][?"finalizers"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"metadata"][?"finalizers"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in metadata.finalizers may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.old0.all(v, v in variables.new0 || v.matches("^config\\.artifact\\.falcosecurity\\.dev/finalizer-(.+)$") && !v.matches("^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)"))'
+    message: "only entries that a target selects may be removed from metadata.finalizers"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-egressfirewalls.k8s.ovn.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["k8s.ovn.org"], apiVersions: ["*"], operations: [UPDATE], resources: ["egressfirewalls/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-egressqoses.k8s.ovn.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["k8s.ovn.org"], apiVersions: ["*"], operations: [UPDATE], resources: ["egressqoses/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"conditions"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"conditions"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.conditions may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["conditions"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["conditions"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-localmodelcaches.serving.kserve.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["serving.kserve.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["localmodelcaches/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"nodeStatus"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"nodeStatus"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.nodeStatus may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["nodeStatus"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["nodeStatus"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-localmodelnamespacecaches.serving.kserve.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["serving.kserve.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["localmodelnamespacecaches/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"nodeStatus"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"nodeStatus"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.nodeStatus may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["nodeStatus"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["nodeStatus"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-networkqoses.k8s.ovn.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["k8s.ovn.org"], apiVersions: ["*"], operations: [UPDATE], resources: ["networkqoses/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"conditions"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"conditions"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.conditions may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["conditions"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["conditions"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-nodeconfigs.scylla.scylladb.com
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["scylla.scylladb.com"], apiVersions: ["*"], operations: [UPDATE], resources: ["nodeconfigs/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"conditions"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"conditions"].orValue([])'
+  - name: new1
+    expression: 'object[?"status"][?"nodeStatuses"].orValue([])'
+  - name: old1
+    expression: 'oldObject[?"status"][?"nodeStatuses"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.conditions may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'type(variables.new1) == map && variables.new1.all(k, k in variables.old1 && variables.new1[k] == variables.old1[k]) || type(variables.new1) == list && variables.new1.size() <= variables.old1.size() && (variables.new1.all(v, v in variables.old1))'
+    message: "entries in status.nodeStatuses may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["conditions","nodeStatuses"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["conditions","nodeStatuses"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-nodefeaturegroups.nfd.k8s-sigs.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["nfd.k8s-sigs.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["nodefeaturegroups/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"nodes"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"nodes"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.nodes may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["nodes"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-nodewrights.nodewright.nvidia.com
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["nodewright.nvidia.com"], apiVersions: ["*"], operations: [UPDATE], resources: ["nodewrights/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"nodeBootIds"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"nodeBootIds"].orValue([])'
+  - name: new1
+    expression: 'object[?"status"][?"nodeState"].orValue([])'
+  - name: old1
+    expression: 'oldObject[?"status"][?"nodeState"].orValue([])'
+  - name: new2
+    expression: 'object[?"status"][?"nodeStatus"].orValue([])'
+  - name: old2
+    expression: 'oldObject[?"status"][?"nodeStatus"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.nodeBootIds may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'type(variables.new1) == map && variables.new1.all(k, k in variables.old1 && variables.new1[k] == variables.old1[k]) || type(variables.new1) == list && variables.new1.size() <= variables.old1.size() && (variables.new1.all(v, v in variables.old1))'
+    message: "entries in status.nodeState may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'type(variables.new2) == map && variables.new2.all(k, k in variables.old2 && variables.new2[k] == variables.old2[k]) || type(variables.new2) == list && variables.new2.size() <= variables.old2.size() && (variables.new2.all(v, v in variables.old2))'
+    message: "entries in status.nodeStatus may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["nodeBootIds","nodeState","nodeStatus"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["nodeBootIds","nodeState","nodeStatus"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-persistentpodstates.apps.kruise.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["apps.kruise.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["persistentpodstates/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-plugins-metadata.artifact.falcosecurity.dev
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["artifact.falcosecurity.dev"], apiVersions: ["*"], operations: [UPDATE], resources: ["plugins"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"metadata"][?"finalizers"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"metadata"][?"finalizers"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in metadata.finalizers may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.old0.all(v, v in variables.new0 || v.matches("^plugin\\.artifact\\.falcosecurity\\.dev/finalizer-(.+)$") && !v.matches("^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)"))'
+    message: "only entries that a target selects may be removed from metadata.finalizers"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-rawselinuxprofiles-metadata.security-profiles-operator.x-k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["security-profiles-operator.x-k8s.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["rawselinuxprofiles"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"metadata"][?"finalizers"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"metadata"][?"finalizers"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in metadata.finalizers may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.old0.all(v, v in variables.new0 || v.matches("^([^/]{1,54})-deleted$") && !v.matches("^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)"))'
+    message: "only entries that a target selects may be removed from metadata.finalizers"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-rulesfiles-metadata.artifact.falcosecurity.dev
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["artifact.falcosecurity.dev"], apiVersions: ["*"], operations: [UPDATE], resources: ["rulesfiles"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"metadata"][?"finalizers"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"metadata"][?"finalizers"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in metadata.finalizers may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.old0.all(v, v in variables.new0 || v.matches("^rulesfile\\.artifact\\.falcosecurity\\.dev/finalizer-(.+)$") && !v.matches("^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)"))'
+    message: "only entries that a target selects may be removed from metadata.finalizers"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-seccompprofiles-metadata.security-profiles-operator.x-k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["security-profiles-operator.x-k8s.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["seccompprofiles"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"metadata"][?"finalizers"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"metadata"][?"finalizers"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in metadata.finalizers may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.old0.all(v, v in variables.new0 || v.matches("^([^/]{1,54})-deleted$") && !v.matches("^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)"))'
+    message: "only entries that a target selects may be removed from metadata.finalizers"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-selinuxprofiles-metadata.security-profiles-operator.x-k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["security-profiles-operator.x-k8s.io"], apiVersions: ["*"], operations: [UPDATE], resources: ["selinuxprofiles"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"metadata"][?"finalizers"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"metadata"][?"finalizers"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'dyn(object)'
+  - name: oldParent1
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in metadata.finalizers may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.old0.all(v, v in variables.new0 || v.matches("^([^/]{1,54})-deleted$") && !v.matches("^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)"))'
+    message: "only entries that a target selects may be removed from metadata.finalizers"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation","finalizers"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["metadata"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-skyhooks.skyhook.nvidia.com
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["skyhook.nvidia.com"], apiVersions: ["*"], operations: [UPDATE], resources: ["skyhooks/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"nodeBootIds"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"nodeBootIds"].orValue([])'
+  - name: new1
+    expression: 'object[?"status"][?"nodeState"].orValue([])'
+  - name: old1
+    expression: 'oldObject[?"status"][?"nodeState"].orValue([])'
+  - name: new2
+    expression: 'object[?"status"][?"nodeStatus"].orValue([])'
+  - name: old2
+    expression: 'oldObject[?"status"][?"nodeStatus"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.nodeBootIds may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'type(variables.new1) == map && variables.new1.all(k, k in variables.old1 && variables.new1[k] == variables.old1[k]) || type(variables.new1) == list && variables.new1.size() <= variables.old1.size() && (variables.new1.all(v, v in variables.old1))'
+    message: "entries in status.nodeState may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'type(variables.new2) == map && variables.new2.all(k, k in variables.old2 && variables.new2[k] == variables.old2[k]) || type(variables.new2) == list && variables.new2.size() <= variables.old2.size() && (variables.new2.all(v, v in variables.old2))'
+    message: "entries in status.nodeStatus may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["nodeBootIds","nodeState","nodeStatus"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["nodeBootIds","nodeState","nodeStatus"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-templatepolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["config.nri"], apiVersions: ["*"], operations: [UPDATE], resources: ["templatepolicies/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"nodes"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"nodes"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.nodes may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["nodes"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-entries-topologyawarepolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["config.nri"], apiVersions: ["*"], operations: [UPDATE], resources: ["topologyawarepolicies/status"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: new0
+    expression: 'object[?"status"][?"nodes"].orValue([])'
+  - name: old0
+    expression: 'oldObject[?"status"][?"nodes"].orValue([])'
+  - name: newParent0
+    expression: 'object[?"metadata"].orValue({})'
+  - name: oldParent0
+    expression: 'oldObject[?"metadata"].orValue({})'
+  - name: newParent1
+    expression: 'object[?"status"].orValue({})'
+  - name: oldParent1
+    expression: 'oldObject[?"status"].orValue({})'
+  - name: newParent2
+    expression: 'dyn(object)'
+  - name: oldParent2
+    expression: 'dyn(oldObject)'
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'type(variables.new0) == map && variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) || type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (variables.new0.all(v, v in variables.old0))'
+    message: "entries in status.nodes may only be removed, not added or changed"
+    reason: Forbidden
+  - expression: 'variables.newParent0.all(k, k in ["managedFields","generation"] || k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) && variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)'
+    message: "other fields in metadata must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent1.all(k, k in ["nodes"] || k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) && variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)'
+    message: "other fields in status must not change"
+    reason: Forbidden
+  - expression: 'variables.newParent2.all(k, k in ["metadata","status"] || k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) && variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)'
+    message: "other fields in the object must not change"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-balloonspolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["config.nri"], apiVersions: ["*"], operations: [DELETE], resources: ["balloonspolicies"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-blockaffinities.crd.projectcalico.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["crd.projectcalico.org"], apiVersions: ["*"], operations: [DELETE], resources: ["blockaffinities"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-bpfapplicationstates.bpfman.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["bpfman.io"], apiVersions: ["*"], operations: [DELETE], resources: ["bpfapplicationstates"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-cloudproviderinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["cloudproviderinfos"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-clusterbpfapplicationstates.bpfman.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["bpfman.io"], apiVersions: ["*"], operations: [DELETE], resources: ["clusterbpfapplicationstates"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-cniinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["cniinfos"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-configurationstates.metallb.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["metallb.io"], apiVersions: ["*"], operations: [DELETE], resources: ["configurationstates"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-controlnodes.autopilot.k0sproject.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["autopilot.k0sproject.io"], apiVersions: ["*"], operations: [DELETE], resources: ["controlnodes"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-controlplaneinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["controlplaneinfos"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-frrnodestates.frrk8s.metallb.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["frrk8s.metallb.io"], apiVersions: ["*"], operations: [DELETE], resources: ["frrnodestates"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-kernelversions.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["kernelversions"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-kubeletinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["kubeletinfos"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-kubeproxyinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["kubeproxyinfos"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-linstorsatellites.piraeus.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["piraeus.io"], apiVersions: ["*"], operations: [DELETE], resources: ["linstorsatellites"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-linuxkernelvariables.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["linuxkernelvariables"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-linuxsecurityhardeningstatuses.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["linuxsecurityhardeningstatuses"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-localmodelnodes.serving.kserve.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["serving.kserve.io"], apiVersions: ["*"], operations: [DELETE], resources: ["localmodelnodes"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-nodefeatures.nfd.k8s-sigs.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["nfd.k8s-sigs.io"], apiVersions: ["*"], operations: [DELETE], resources: ["nodefeatures"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-noderesourcetopologies.topology.node.k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["topology.node.k8s.io"], apiVersions: ["*"], operations: [DELETE], resources: ["noderesourcetopologies"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-nodes.longhorn.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["longhorn.io"], apiVersions: ["*"], operations: [DELETE], resources: ["nodes"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-numatopologies.nodeinfo.volcano.sh
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["nodeinfo.volcano.sh"], apiVersions: ["*"], operations: [DELETE], resources: ["numatopologies"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-openportslists.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["openportslists"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-osreleasefiles.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["hostdata.kubescape.cloud"], apiVersions: ["*"], operations: [DELETE], resources: ["osreleasefiles"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'true'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-sriovnetworknodestates.sriovnetwork.openshift.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["sriovnetwork.openshift.io"], apiVersions: ["*"], operations: [DELETE], resources: ["sriovnetworknodestates"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-templatepolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["config.nri"], apiVersions: ["*"], operations: [DELETE], resources: ["templatepolicies"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-topologyawarepolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["config.nri"], apiVersions: ["*"], operations: [DELETE], resources: ["topologyawarepolicies"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: unstale-objects-tridentnodes.trident.netapp.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["trident.netapp.io"], apiVersions: ["*"], operations: [DELETE], resources: ["tridentnodes"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
   name: unstale-reports
   labels:
     app.kubernetes.io/instance: unstale
@@ -491,7 +2762,7 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     resourceRules:
-    - {apiGroups: ["unstale.dev"], apiVersions: ["*"], operations: [UPDATE], resources: ["sweepreports/status"]}
+    - {apiGroups: ["unstale.dev"], apiVersions: ["*"], operations: [UPDATE], resources: ["sweepreports/status"], resourceNames: ["unstale"]}
   variables:
   # The node name claim of a pod-bound token, or empty.
   - name: callerNode
@@ -510,6 +2781,656 @@ spec:
   - expression: '!(request.userInfo.username in ["system:serviceaccount:unstale:unstale"]) || object.?status.?recovery == oldObject.?status.?recovery'
     message: "only pruners may write status.recovery"
     reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-adminnetworkpolicies.policy.networking.k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-adminnetworkpolicies.policy.networking.k8s.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-adminpolicybasedexternalroutes.k8s.ovn.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-adminpolicybasedexternalroutes.k8s.ovn.org
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-apparmorprofiles-metadata.security-profiles-operator.x-k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-apparmorprofiles-metadata.security-profiles-operator.x-k8s.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-balloonspolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-balloonspolicies.config.nri
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-baselineadminnetworkpolicies.policy.networking.k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-baselineadminnetworkpolicies.policy.networking.k8s.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-configs-metadata.artifact.falcosecurity.dev
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-configs-metadata.artifact.falcosecurity.dev
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-egressfirewalls.k8s.ovn.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-egressfirewalls.k8s.ovn.org
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-egressqoses.k8s.ovn.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-egressqoses.k8s.ovn.org
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-localmodelcaches.serving.kserve.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-localmodelcaches.serving.kserve.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-localmodelnamespacecaches.serving.kserve.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-localmodelnamespacecaches.serving.kserve.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-networkqoses.k8s.ovn.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-networkqoses.k8s.ovn.org
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-nodeconfigs.scylla.scylladb.com
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-nodeconfigs.scylla.scylladb.com
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-nodefeaturegroups.nfd.k8s-sigs.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-nodefeaturegroups.nfd.k8s-sigs.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-nodewrights.nodewright.nvidia.com
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-nodewrights.nodewright.nvidia.com
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-persistentpodstates.apps.kruise.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-persistentpodstates.apps.kruise.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-plugins-metadata.artifact.falcosecurity.dev
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-plugins-metadata.artifact.falcosecurity.dev
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-rawselinuxprofiles-metadata.security-profiles-operator.x-k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-rawselinuxprofiles-metadata.security-profiles-operator.x-k8s.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-rulesfiles-metadata.artifact.falcosecurity.dev
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-rulesfiles-metadata.artifact.falcosecurity.dev
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-seccompprofiles-metadata.security-profiles-operator.x-k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-seccompprofiles-metadata.security-profiles-operator.x-k8s.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-selinuxprofiles-metadata.security-profiles-operator.x-k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-selinuxprofiles-metadata.security-profiles-operator.x-k8s.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-skyhooks.skyhook.nvidia.com
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-skyhooks.skyhook.nvidia.com
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-templatepolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-templatepolicies.config.nri
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-entries-topologyawarepolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-entries-topologyawarepolicies.config.nri
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-balloonspolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-balloonspolicies.config.nri
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-blockaffinities.crd.projectcalico.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-blockaffinities.crd.projectcalico.org
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-bpfapplicationstates.bpfman.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-bpfapplicationstates.bpfman.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-cloudproviderinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-cloudproviderinfos.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-clusterbpfapplicationstates.bpfman.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-clusterbpfapplicationstates.bpfman.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-cniinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-cniinfos.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-configurationstates.metallb.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-configurationstates.metallb.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-controlnodes.autopilot.k0sproject.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-controlnodes.autopilot.k0sproject.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-controlplaneinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-controlplaneinfos.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-frrnodestates.frrk8s.metallb.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-frrnodestates.frrk8s.metallb.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-kernelversions.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-kernelversions.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-kubeletinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-kubeletinfos.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-kubeproxyinfos.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-kubeproxyinfos.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-linstorsatellites.piraeus.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-linstorsatellites.piraeus.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-linuxkernelvariables.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-linuxkernelvariables.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-linuxsecurityhardeningstatuses.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-linuxsecurityhardeningstatuses.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-localmodelnodes.serving.kserve.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-localmodelnodes.serving.kserve.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-nodefeatures.nfd.k8s-sigs.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-nodefeatures.nfd.k8s-sigs.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-noderesourcetopologies.topology.node.k8s.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-noderesourcetopologies.topology.node.k8s.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-nodes.longhorn.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-nodes.longhorn.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-numatopologies.nodeinfo.volcano.sh
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-numatopologies.nodeinfo.volcano.sh
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-openportslists.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-openportslists.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-osreleasefiles.hostdata.kubescape.cloud
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-osreleasefiles.hostdata.kubescape.cloud
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-sriovnetworknodestates.sriovnetwork.openshift.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-sriovnetworknodestates.sriovnetwork.openshift.io
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-templatepolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-templatepolicies.config.nri
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-topologyawarepolicies.config.nri
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-topologyawarepolicies.config.nri
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-tridentnodes.trident.netapp.io
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-tridentnodes.trident.netapp.io
+  validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies.yaml
 apiVersion: admissionregistration.k8s.io/v1

@@ -8,14 +8,15 @@
 # Written by the kubelet on each node. Other components also use kube-node-lease, so unstale deletes a
 # Lease only if it has expired and its holder equals its name.
 #
+# Warning: Prefer the CLI for this preset. The chart never selects it by itself, because enforcing it lets the token of every
+# agent or Job delete any node's Lease. Root on one node could then make all other Nodes Unknown, and their pods unready.
+#
 # Manual step: Kubernetes deletes the CSINode of a deleted Node. If it stays, check that kube-controller-manager runs,
 # and delete the CSINode $OBJECT.
 #
 # Checked against kubernetes/kubernetes@v1.37.2.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-# The preset applies to every cluster, and every cluster serves this group.
-# +detectionGroup=coordination.k8s.io
 objects:
 - name: node-leases
   resource: {group: coordination.k8s.io, version: v1, resource: leases}

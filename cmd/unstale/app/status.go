@@ -102,6 +102,9 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 			break
 		}
 	}
+	if summary.HasNoTargets() {
+		summary.Hints = append(summary.Hints, printer.Hint{Description: "List the presets", Command: o.suggestCommand(cmd, "presets")})
+	}
 	if err := printer.Print(cmd.OutOrStdout(), o.output, summary); err != nil {
 		return err
 	}

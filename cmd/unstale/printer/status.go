@@ -51,6 +51,11 @@ func NewStatus(header Header, report *v1alpha1.SweepReport, now time.Time) *Stat
 	}
 }
 
+// HasNoTargets reports whether agents are running, but have nothing to clean up.
+func (s *Status) HasNoTargets() bool {
+	return s.Reason != v1alpha1.NoAgents && len(s.Report.Targets) == 0 && s.Report.KernelMode == ""
+}
+
 // WriteText writes the health, the totals and a table of the targets. If no agent is reporting, it omits the totals, and
 // labels the table as the last known state.
 func (s *Status) WriteText(out *Buffer) {
@@ -107,6 +112,9 @@ func (s *Status) WriteText(out *Buffer) {
 	}
 	if len(rows) > 1 {
 		out.Table(rows)
+	}
+	if s.HasNoTargets() {
+		out.Printf("No targets are configured. Add presets to config.presets in the chart's values.\n")
 	}
 	if n := len(absentPresets.Difference(presentPresets)); n > 0 {
 		notInstalled = slices.Insert(notInstalled, 0, Count(n, "preset"))

@@ -31,7 +31,7 @@ imagePullSecrets: []
 
 gossip:
   # Name of a Secret that holds the gossip keys in its gossip.key field. Set this to rotate keys yourself.
-  # If empty, the chart creates a Secret and Kubernetes generates the key.
+  # If empty, the chart creates a Secret and Kubernetes generates the key, which is then an API login that never expires.
   existingSecret: ""
 
 admissionPolicies:
@@ -44,6 +44,7 @@ flowControl:
 
 pruner:
   # If config.nodeRecovery is set, agents on nodes with any of these labels run as pruners, which taint and delete Nodes.
+  # A kubelet can set most labels of its own Node, so choose any other key under node-restriction.kubernetes.io/.
   nodeLabels: [node-role.kubernetes.io/control-plane]
   # Volumes that only the pruners mount, such as the kubeconfigs in config.nodeRecovery. Mount them outside /etc/unstale.
   extraVolumes: []

@@ -85,6 +85,8 @@ type testNodes struct {
 	deleted string // has no Node
 	// These are opted in to node recovery. Only healthy is Ready.
 	unknown, healthy, controlPlane string
+	// These are like unknown, but have the keep annotation. keptAndTainted already has the taint of a pruner.
+	kept, keptAndTainted string
 }
 
 // createTestNodes chooses unique names, and creates all Nodes except the deleted one.
@@ -97,19 +99,27 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 		unknown:      apiserver.Unique("unknown"),
 		healthy:      apiserver.Unique("healthy"),
 		controlPlane: apiserver.Unique("control"),
+
+		kept:           apiserver.Unique("kept"),
+		keptAndTainted: apiserver.Unique("tainted"),
 	}
 	optIn := map[string]string{"unstale.dev/removable": "true"}
 	c.CreateNodes(t, nodes.self, nodes.live)
 	c.CreateNode(t, nodes.unknown, optIn)
 	c.CreateNode(t, nodes.healthy, optIn)
 	c.CreateNode(t, nodes.controlPlane, map[string]string{"unstale.dev/removable": "true", "node-role.kubernetes.io/control-plane": ""})
+	const keptNode = `{apiVersion: v1, kind: Node, metadata: {name: %s, annotations: {unstale.dev/keep: "true"}}, spec: {%s}}`
+	c.CreateNode(t, nodes.kept, optIn)
+	c.CreateNode(t, nodes.keptAndTainted, optIn)
+	c.Apply(t, "", fmt.Sprintf(keptNode, nodes.kept, ""))
+	c.Apply(t, "", fmt.Sprintf(keptNode, nodes.keptAndTainted, "taints: [{key: node.kubernetes.io/out-of-service, value: unstale, effect: NoExecute}]"))
 
 	// nodes.live and nodes.controlPlane get the same failed status as nodes.unknown, so that only their labels protect
 	// them from a pruner. For cleanup, nodes.live still counts as live, because its Node exists.
 	ready := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
 	notReady := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "Unknown"}}}
 	c.SetStatus(t, apiserver.Nodes, "", nodes.healthy, ready)
-	for _, name := range []string{nodes.controlPlane, nodes.live, nodes.unknown} {
+	for _, name := range []string{nodes.controlPlane, nodes.live, nodes.unknown, nodes.kept, nodes.keptAndTainted} {
 		c.SetStatus(t, apiserver.Nodes, "", name, notReady)
 	}
 	return nodes
@@ -402,6 +412,18 @@ func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
 			request: jsonPatchRequest(nodesPath+nodes.live, addOutOfServiceTaint),
 		},
 		{
+			name:    "taint a Node with the keep annotation",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: jsonPatchRequest(nodesPath+nodes.kept, addOutOfServiceTaint),
+		},
+		{
+			name:    "untaint a Node with the keep annotation",
+			agent:   deniedByRBAC,
+			pruner:  allowed,
+			request: jsonPatchRequest(nodesPath+nodes.keptAndTainted, removeOps("/spec/taints/0")),
+		},
+		{
 			name:    "taint a control plane Node",
 			agent:   deniedByRBAC,
 			pruner:  allowed,
@@ -466,6 +488,12 @@ func otherAttempts(nodes testNodes) []attempt {
 			agent:   deniedByRBAC,
 			pruner:  deniedByRBAC,
 			request: dryRunRequest{method: http.MethodPost, path: "/api/v1/namespaces/unstale/configmaps", body: `{"metadata":{"name":"a"}}`},
+		},
+		{
+			name:    "read a pod",
+			agent:   deniedByRBAC,
+			pruner:  deniedByRBAC,
+			request: getRequest("/api/v1/namespaces/unstale/pods/a"),
 		},
 		{
 			name:    "delete a pod",

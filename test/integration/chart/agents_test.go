@@ -389,3 +389,26 @@ func (c *cluster) checkReportIsComplete(t *testing.T, agentNodes []string) error
 	}
 	return nil
 }
+
+// TestAgentsWithoutTargets verifies that the default installation in a plain cluster becomes Ready, and that the next steps
+// in the status and in the chart's notes work.
+func TestAgentsWithoutTargets(t *testing.T) {
+	c := &cluster{Server: apiserver.Start(t), objects: renderObjects(t, "")}
+	c.config = parseAgentConfig(t, c.objects)
+	notes := runHelmScript(t, c.Server, "helm install unstale CHART --namespace unstale --create-namespace")
+	c.CreateNodes(t, "self")
+	stop := c.startAgents(t, "self")
+	defer stop()
+	apiserver.Eventually(t, "the SweepReport to be Ready", func() error { return c.checkReportIsComplete(t, []string{"self"}) })
+
+	text := string(runCLI(t, c.Kubeconfig, nil, "status", "--exit-code"))
+	_, hint, found := strings.Cut(text, " presets --")
+	if !found || !strings.Contains(text, "No targets are configured") {
+		t.Fatalf("the status has no next step:\n%s", text)
+	}
+	runCLI(t, c.Kubeconfig, nil, append([]string{"presets"}, strings.Fields("--"+hint)...)...)
+
+	if notes = runHelmScript(t, c.Server, findHelmCommand(t, notes, "kured")); !strings.Contains(notes, "kured-lock") {
+		t.Errorf("the printed command added no target:\n%s", notes)
+	}
+}

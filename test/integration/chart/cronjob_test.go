@@ -134,6 +134,10 @@ func TestCronJobInvalidValues(t *testing.T) {
 			wantErr: "requires a target",
 		},
 		{
+			name:    "no detected preset",
+			wantErr: "requires a target",
+		},
+		{
 			name:    "Enforce with detected presets",
 			values:  "config: {mode: Enforce}",
 			wantErr: "config.presets",

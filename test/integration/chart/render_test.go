@@ -109,15 +109,18 @@ type permissions map[string]bool
 
 // add inserts every permission that rule grants in namespace, which is empty for a ClusterRole.
 func (p permissions) add(namespace string, rule rbacv1.PolicyRule) {
-	names := rule.ResourceNames
-	if len(names) == 0 {
-		names = []string{"*"}
+	if namespace != "" {
+		namespace = " in " + namespace
+	}
+	names := []string{""}
+	if len(rule.ResourceNames) > 0 {
+		names = rule.ResourceNames
 	}
 	for _, group := range rule.APIGroups {
 		for _, resource := range rule.Resources {
 			for _, name := range names {
 				for _, verb := range rule.Verbs {
-					p[fmt.Sprintf("%s %s.%s %s in %q", verb, resource, group, name, namespace)] = true
+					p[strings.TrimSuffix(resource+"."+group, ".")+": "+strings.TrimSpace(verb+" "+name)+namespace] = true
 				}
 			}
 		}
@@ -299,7 +302,7 @@ func podTemplates(t *testing.T, objects []*unstructured.Unstructured) map[string
 
 // TestCommonLabels verifies that every object and pod gets commonLabels, and that podLabels take precedence.
 func TestCommonLabels(t *testing.T) {
-	for _, values := range []string{allFeaturesValues + "  mode: Enforce\n", "kind: CronJob" + podValues} {
+	for _, values := range []string{allFeaturesValues + "  mode: Enforce\n", minimalCronJob + podValues} {
 		objects := renderObjects(t, values)
 		for _, obj := range objects {
 			if got := obj.GetLabels(); got["team"] != "1" {
@@ -463,7 +466,7 @@ func TestInvalidValues(t *testing.T) {
 		{
 			name:    "Enforce with detected presets",
 			values:  "config: {mode: Enforce}",
-			wantErr: `config.presets=["kubernetes"]`, // Enforce needs an explicit list; the error suggests the detected one
+			wantErr: `config.presets=[]`, // Enforce needs an explicit list; the error suggests the detected one
 		},
 		{
 			name:    "unknown kind",
@@ -718,7 +721,7 @@ affinity:
 		nodes  []node
 	}{
 		{name: "DaemonSet", nodes: withoutPruners},
-		{name: "CronJob", values: "kind: CronJob", nodes: withoutPruners},
+		{name: "CronJob", values: minimalCronJob, nodes: withoutPruners},
 		{name: "with pruners", values: "config: {nodeRecovery: {}}", nodes: []node{
 			{labelKeys: nil, want: nil},
 			{labelKeys: []string{"master"}, want: nil},
@@ -859,8 +862,7 @@ func TestProbes(t *testing.T) {
 }
 
 // TestPresetDetection verifies that presets default to those whose API group is served, and that an explicit list
-// overrides them. The preset "kubernetes" covers built-in resources, so it is always detected. In every case, the mode
-// must default to Report and rendering must be deterministic.
+// overrides them. In every case, the mode must default to Report and rendering must be deterministic.
 func TestPresetDetection(t *testing.T) {
 	const nfdAPI = "nfd.k8s-sigs.io/v1alpha1"
 	tests := []struct {
@@ -869,8 +871,8 @@ func TestPresetDetection(t *testing.T) {
 		apiVersions []string // served in addition to the built-in ones
 		want        []string
 	}{
-		{name: "no CRDs", want: []string{"kubernetes"}},
-		{name: "detected", apiVersions: []string{nfdAPI, nfdAPI + "/NodeFeature"}, want: []string{"kubernetes", "nfd"}},
+		{name: "no CRDs"},
+		{name: "detected", apiVersions: []string{nfdAPI, nfdAPI + "/NodeFeature"}, want: []string{"nfd"}},
 		{name: "explicitly empty", values: "config: {presets: []}", apiVersions: []string{nfdAPI}, want: nil},
 		{name: "explicit list", values: "config: {presets: [aws-network-policy]}", apiVersions: []string{nfdAPI}, want: []string{"aws-network-policy"}},
 	}

@@ -173,7 +173,6 @@ kserve:
       version: v1alpha1
     trusted: true
 kubernetes:
-  group: coordination.k8s.io
   objects:
   - labelSelector: '!k0s.k0sproject.io/lease-type'
     mode: Enforce

@@ -56,7 +56,7 @@ unstale.admissionPolicy renders a ValidatingAdmissionPolicy and its binding. Arg
   root                        the top-level context
   name                        the name of both objects
   group, resource, operation  the requests to match
-  allUsers                    match requests from all users, not only from the agents
+  object                      if set, match only the object of this name, but the requests of all users, not only the agents
   variables                   a list of {name, expression}
   validations                 a list of {expression, message}
 */}}
@@ -72,8 +72,8 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     resourceRules:
-    - {apiGroups: [{{ .group | quote }}], apiVersions: ["*"], operations: [{{ .operation }}], resources: [{{ .resource | quote }}]}
-  {{- if not .allUsers }}
+    - {apiGroups: [{{ .group | quote }}], apiVersions: ["*"], operations: [{{ .operation }}], resources: [{{ .resource | quote }}]{{ with .object }}, resourceNames: [{{ quote . }}]{{ end }}}
+  {{- if not .object }}
   matchConditions:
   - name: agents
     expression: {{ printf "request.userInfo.username in %s" (include "unstale.agentUsers" .root) | squote }}

@@ -108,8 +108,9 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 
   config            the agent configuration
   mode              the top-level mode
-  entries, objects  all targets, including those of presets, each with its effective mode and a namespace, which may be
-                    empty; entries also have patchedResource, such as widgets/status
+  entries, objects  all targets, including those of presets, each with its effective mode, reportOnly if its own mode
+                    is Report, and a namespace, which may be empty; entries also have patchedResource, such as widgets/status
+  report            the name of the agents' SweepReport, which may be empty
   kernel            whether any kernel table is configured
   bpf               whether agents need access to BPF maps
   recovery          whether nodeRecovery is configured
@@ -118,7 +119,7 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- $config := include "unstale.config" . | fromYaml -}}
 {{- $presets := .Files.Get "files/presets.yaml" | fromYaml -}}
 {{- $mode := $config.mode -}}
-{{- $settings := dict "config" $config "mode" $mode "kernel" (kindIs "map" $config.kernel) "bpf" (not (empty ($config.kernel).bpfMaps)) "recovery" (kindIs "map" $config.nodeRecovery) -}}
+{{- $settings := dict "config" $config "mode" $mode "report" (dig "name" "unstale" $config.report) "kernel" (kindIs "map" $config.kernel) "bpf" (not (empty ($config.kernel).bpfMaps)) "recovery" (kindIs "map" $config.nodeRecovery) -}}
 {{- range $config.presets -}}
 {{- $preset := index $presets . -}}
 {{- if $preset.kernel }}{{ $_ := set $settings "kernel" true }}{{ end -}}
@@ -138,7 +139,8 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- end -}}
 {{- $targets = concat (uniq $targets) (index $config $kind | default list) | deepCopy | default list -}}
 {{- range $target := $targets -}}
-{{- $_ := set . "mode" (ternary "Report" $mode (eq (.mode | default "") "Report")) -}}
+{{- $_ := set . "reportOnly" (eq (.mode | default "") "Report") -}}
+{{- $_ := set . "mode" (ternary "Report" $mode .reportOnly) -}}
 {{- $_ := set . "namespace" (.namespace | default "") -}}
 {{- range .paths -}}
 {{- $_ := set $target "patchedResource" (printf "%s%s" $target.resource.resource (ternary "/status" "" (hasPrefix "status" .path))) -}}

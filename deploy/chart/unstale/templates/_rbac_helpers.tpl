@@ -52,8 +52,10 @@ in its errors.
 - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
 {{- if eq .root.Values.kind "DaemonSet" }}
 - {apiGroups: [""], resources: [events], verbs: [create, patch]}
-- {apiGroups: [unstale.dev], resources: [sweepreports], verbs: [get]}
-- {apiGroups: [unstale.dev], resources: [sweepreports/status], verbs: [patch]}
+{{- end }}
+{{- with .settings.report }}
+- {apiGroups: [unstale.dev], resources: [sweepreports], resourceNames: [{{ quote . }}], verbs: [get]}
+- {apiGroups: [unstale.dev], resources: [sweepreports/status], resourceNames: [{{ quote . }}], verbs: [patch]}
 {{- end }}
 {{- if eq .root.Values.kind "CronJob" }}
 {{- $report := printf "%s-cronjob" (include "unstale.fullname" .root) }}

@@ -1,6 +1,7 @@
 {{- /*
-These policies restrict the agents beyond RBAC, to limit what a stolen token can do. Only enforced targets get policies,
-because agents cannot write to the others. All targets of a resource share its policies.
+These policies restrict the agents beyond RBAC, to limit what a stolen token can do. All targets of a resource share its
+policies, to which a target in Report mode adds no right. Helm applies roles before policies, so the policies do not depend on the
+top-level mode: they must be in effect before an upgrade grants the writes.
 */}}
 {{- if .Values.admissionPolicies.enabled }}
 {{- $settings := include "unstale.settings" . | fromJson }}
@@ -11,11 +12,12 @@ because agents cannot write to the others. All targets of a resource share its p
 {{- /* Entry targets. Group them by resource, keeping status and metadata apart. */}}
 {{- $resources := dict }}
 {{- range $target := $settings.entries }}
-{{- if eq .mode "Enforce" }}
+{{- /* Node recovery has its own policy for Nodes, and validation.yaml rejects such a target unless it only reports. */}}
+{{- if not (and $settings.recovery (not .resource.group) (eq .patchedResource "nodes")) }}
 {{- $inStatus := hasSuffix "/status" .patchedResource }}
 {{- $id := printf "%s%s.%s" .resource.resource (ternary "" "-metadata" $inStatus) (.resource.group | default "") | trimSuffix "." }}
 {{- $spec := index $resources $id | default (dict "group" (.resource.group | default "") "resource" .patchedResource "paths" dict) }}
-{{- range .paths }}
+{{- range ternary list .paths .reportOnly }}
 {{- $field := index $spec.paths .path | default (dict "nodeField" (.nodeField | default "") "selectors" list) }}
 {{- if not $inStatus }}
 {{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" . "reservedNames" ($.Files.Get "files/reserved-names.txt" | trim)) }}
@@ -84,18 +86,16 @@ list by node name. That fails if a node appears twice, in which case || falls ba
 {{- /* Object targets. */}}
 {{- $resources = dict }}
 {{- range $settings.objects }}
-{{- if eq .mode "Enforce" }}
 {{- $id := printf "%s.%s" .resource.resource (.resource.group | default "") | trimSuffix "." }}
 {{- $spec := index $resources $id | default (dict "group" (.resource.group | default "") "resource" .resource.resource "selectors" list) }}
-{{- $_ := set $spec "selectors" (append $spec.selectors (include "unstale.cel.selectsObject" .) | uniq) }}
+{{- if not .reportOnly }}{{ $_ := set $spec "selectors" (append $spec.selectors (include "unstale.cel.selectsObject" .) | uniq) }}{{ end }}
 {{- $_ := set $resources $id $spec }}
-{{- end }}
 {{- end }}
 {{- range $id, $spec := $resources }}
 {{- $validations := append $requireBoundToken $requireNotKept }}
 {{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid` "message" "a deletion requires a UID precondition") }}
 {{- $validations = append $validations (dict "expression" `oldObject.metadata.?finalizers.orValue([]).size() == 0` "message" "cannot delete an object that has finalizers") }}
-{{- $validations = append $validations (dict "expression" (join " || " $spec.selectors) "message" "the object does not match the namespace and label selector of any target") }}
+{{- $validations = append $validations (dict "expression" (join " || " $spec.selectors | default "false") "message" "the object does not match the namespace and label selector of any target") }}
 {{- include "unstale.admissionPolicy" (dict "root" $ "name" (printf "%s-objects-%s" $name $id) "group" $spec.group "resource" $spec.resource "operation" "DELETE" "validations" $validations) }}
 {{- end }}
 
@@ -103,7 +103,7 @@ list by node name. That fails if a node appears twice, in which case || falls ba
 The SweepReport. One agent reports on behalf of all, so any agent may write any node's entry. Only pruners may write
 status.recovery. Other users may only delete status.recovery, which resets the recorded cluster size after a scale-down.
 */}}
-{{- if eq .Values.kind "DaemonSet" }}
+{{- if $settings.report }}
 {{- $isAgent := printf "request.userInfo.username in %s" (include "unstale.agentUsers" .) }}
 {{- $statusVariables := list (dict "name" "oldStatus" "expression" "dyn(oldObject).?status.orValue({})") (dict "name" "newStatus" "expression" "dyn(object).?status.orValue({})") }}
 {{- /* Iterating over the keys also guards fields that are added to the API later. */}}
@@ -113,11 +113,11 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- $recoveryAllowed := printf "!(%s) || object.?status.?recovery == oldObject.?status.?recovery" $isAgent }}
 {{- if $settings.recovery }}{{ $recoveryAllowed = printf "%s || request.userInfo.username == %s" $recoveryAllowed (include "unstale.prunerUser" . | toJson) }}{{ end }}
 {{- $validations = append $validations (dict "expression" $recoveryAllowed "message" "only pruners may write status.recovery") }}
-{{- include "unstale.admissionPolicy" (dict "root" . "name" (printf "%s-reports" $name) "group" "unstale.dev" "resource" "sweepreports/status" "operation" "UPDATE" "allUsers" true "variables" $statusVariables "validations" $validations) }}
+{{- include "unstale.admissionPolicy" (dict "root" . "name" (printf "%s-reports" $name) "group" "unstale.dev" "resource" "sweepreports/status" "operation" "UPDATE" "object" $settings.report "variables" $statusVariables "validations" $validations) }}
 {{- end }}
 
 {{- /* Node recovery. */}}
-{{- if and $settings.recovery (eq $settings.mode "Enforce") }}
+{{- if $settings.recovery }}
 {{- $recovery := $settings.config.nodeRecovery }}
 {{- $label := $recovery.label | default "unstale.dev/removable" }}
 {{- $variables := list (dict "name" "labels" "expression" "oldObject.metadata.?labels.orValue({})") }}
@@ -145,12 +145,12 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- end }}
 {{- $validations = append $validations (dict "expression" (printf "%s || variables.readyUnknown && variables.callerNode != oldObject.metadata.name" $addsNoTaint) "message" "cannot taint the pruner's own Node, or a Node whose Ready condition is not Unknown") }}
 {{- $validations = append $validations (dict "expression" (join " && " $selected | default "true" | printf "%s || %s" $addsNoTaint) "message" "the Node is not opted in") }}
+{{- $validations = append $validations (dict "expression" (printf "%s || %s" $addsNoTaint $requireNotKept.expression) "message" $requireNotKept.message) }}
 {{- else }}
 {{- $validations = append $validations (dict "expression" $addsNoTaint "message" "cannot add the taint, because config.nodeRecovery.taint is disabled") }}
 {{- end }}
 {{- include "unstale.admissionPolicy" (dict "root" $ "name" (printf "%s-node-taint" $name) "group" "" "resource" "nodes" "operation" "UPDATE" "variables" $variables "validations" $validations) }}
-{{- if ($recovery.prune).after }}
-{{- $validations := append $requireBoundToken $requireNotKept }}
+{{- $validations = append $requireBoundToken $requireNotKept }}
 {{- $validations = append $validations (dict "expression" $optedIn "message" "the Node is not opted in") }}
 {{- $validations = append $validations (dict "expression" "variables.readyUnknown" "message" "cannot delete a Node whose Ready condition is not Unknown") }}
 {{- $validations = append $validations (dict "expression" `!["control-plane", "master", "controlplane", "etcd"].exists(r, "node-role.kubernetes.io/" + r in variables.labels)` "message" "cannot delete a control plane or etcd Node") }}
@@ -158,6 +158,5 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid && request.?options.?preconditions.?resourceVersion.orValue("") == oldObject.metadata.resourceVersion` "message" "a Node deletion requires UID and resourceVersion preconditions") }}
 {{- /* A DELETE request has no new object, so drop the taint variables. */}}
 {{- include "unstale.admissionPolicy" (dict "root" $ "name" (printf "%s-node-delete" $name) "group" "" "resource" "nodes" "operation" "DELETE" "variables" (slice $variables 0 2) "validations" $validations) }}
-{{- end }}
 {{- end }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- $settings := include "unstale.settings" . | fromJson }}
-{{- with dig "name" "unstale" $settings.config.report }}
+{{- with $settings.report }}
 apiVersion: unstale.dev/v1alpha1
 kind: SweepReport
 metadata:

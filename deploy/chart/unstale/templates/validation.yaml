@@ -9,7 +9,7 @@
 {{- /* Each of the two policies for Nodes would deny what the other allows. */}}
 {{- range $settings.entries }}
 {{- if and $settings.recovery $.Values.admissionPolicies.enabled (eq .mode "Enforce") (not .resource.group) (eq .patchedResource "nodes") }}
-{{- fail (printf "target %s patches Nodes, which the admission policies cannot allow together with config.nodeRecovery; set mode: Report on the target, or use a second release" .name) }}
+{{- fail (printf "target %s patches Nodes, which the admission policies cannot allow together with config.nodeRecovery; set mode: Report on the target, or move it to a second release with its own config.report.name and ports" .name) }}
 {{- end }}
 {{- end }}
 
