@@ -14,12 +14,12 @@ jobs:
       id-token: write       # keyless signing
       attestations: write   # build provenance
     steps:
-    - uses: actions/checkout@v4
-      with: {fetch-depth: 0}
-    - uses: actions/setup-go@v5
-      with: {go-version: "1.26", check-latest: true}
-    - uses: sigstore/cosign-installer@v3
-    - uses: docker/login-action@v3
+    - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+      with: {fetch-depth: 0, persist-credentials: false}
+    - uses: actions/setup-go@40f1582b2485089dde7abd97c1529aa768e1baff # v5.6.0
+      with: {go-version: "1.26", check-latest: true, cache: false} # another job could have poisoned a cache
+    - uses: sigstore/cosign-installer@7e8b541eb2e61bf99390e1afd4be13a184e9ebc5 # v3.10.1
+    - uses: docker/login-action@c94ce9fb468520275223c153574b00df6fe4bcc9 # v3.7.0
       with: {registry: ghcr.io, username: "${{ github.actor }}", password: "${{ github.token }}"}
     - run: |
         make release PUBLISH=1 REPOSITORY="$GITHUB_REPOSITORY" TAG="$GITHUB_REF_NAME"
@@ -30,9 +30,12 @@ jobs:
         skopeo copy --all --digestfile bin/digest oci-archive:bin/unstale-image.tar "docker://$REGISTRY/unstale:$GITHUB_REF_NAME"
         cosign sign --yes "$REGISTRY/unstale@$(cat bin/digest)"
         echo "digest=$(cat bin/digest)" >>"$GITHUB_OUTPUT"
-        helm push "bin/unstale-${GITHUB_REF_NAME#v}.tgz" "oci://$REGISTRY/charts"
+        helm push "bin/unstale-${GITHUB_REF_NAME#v}.tgz" "oci://$REGISTRY/charts" 2>&1 | tee bin/push.log
+        chart=$(grep '^Digest: ' bin/push.log | cut -d ' ' -f 2)
+        cosign sign --yes "$REGISTRY/charts/unstale@$chart"
+      shell: bash # sets pipefail
       id: image
-    - uses: actions/attest-build-provenance@v2
+    - uses: actions/attest-build-provenance@e8998f949152b193b063cb0ec769d69d929409be # v2.4.0
       with: {subject-checksums: bin/release/checksums.txt}
-    - uses: actions/attest-build-provenance@v2
+    - uses: actions/attest-build-provenance@e8998f949152b193b063cb0ec769d69d929409be # v2.4.0
       with: {subject-name: "${{ env.REGISTRY }}/unstale", subject-digest: "${{ steps.image.outputs.digest }}", push-to-registry: true}

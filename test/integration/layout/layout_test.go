@@ -85,3 +85,27 @@ func TestNamedTestsExist(t *testing.T) {
 		}
 	}
 }
+
+// TestActionsArePinned verifies that the workflows name each action by its commit, because its owner can move a tag.
+func TestActionsArePinned(t *testing.T) {
+	pinned := regexp.MustCompile(`^(\./.*|\S+@[0-9a-f]{40} # v[\d.]+)$`)
+	found := 0
+	for _, file := range findFiles(t, "*.yaml") {
+		if filepath.Base(filepath.Dir(file)) != "workflows" {
+			continue
+		}
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, match := range regexp.MustCompile(`uses: (.*)`).FindAllSubmatch(text, -1) {
+			found++
+			if !pinned.Match(match[1]) {
+				t.Errorf("%s uses %s, want ACTION@COMMIT # VERSION", file, match[1])
+			}
+		}
+	}
+	if found == 0 {
+		t.Error("found no action")
+	}
+}
