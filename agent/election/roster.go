@@ -3,6 +3,7 @@ package election
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"slices"
@@ -72,8 +73,7 @@ func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc
 				for _, ip := range endpoint.Addresses {
 					roster.Endpoints.Insert(Endpoint{Node: *endpoint.NodeName, IP: ip})
 				}
-				// Ready is always true, because the Service publishes unready addresses.
-				if ptr.Deref(endpoint.Conditions.Serving, true) && !ptr.Deref(endpoint.Conditions.Terminating, false) {
+				if isServing(endpoint.Conditions) {
 					roster.Expected.Insert(*endpoint.NodeName)
 				}
 			}
@@ -81,6 +81,11 @@ func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc
 		})
 		return roster, err
 	}
+}
+
+// isServing ignores Ready, which is always true, because the Service publishes unready addresses.
+func isServing(conditions discoveryv1.EndpointConditions) bool {
+	return ptr.Deref(conditions.Serving, true) && !ptr.Deref(conditions.Terminating, false)
 }
 
 // PeerRoster returns a RosterFunc that expects an agent at each address of the host:port peers. self returns the local
@@ -111,17 +116,22 @@ func PeerRoster(peers []string, resolver *net.Resolver, self func() gossip.Membe
 	}
 }
 
-// ServicePeers returns host:port addresses to join. It takes them from the first non-empty EndpointSlice of the address
-// family. It uses the port named "gossip", or else defaultPort.
+// ServicePeers returns host:port addresses to join. It reads the EndpointSlices of the address family until it has found
+// about 100 serving endpoints. The other endpoints may belong to dead nodes, so it adds only two of them, unless none is
+// serving, as in a new installation. It uses the port named "gossip", or else defaultPort.
 //
 // ServicePeers fails if the Service has no slice of that family. If all slices of that family are empty, it returns no
 // peers and no error.
 func ServicePeers(
 	ctx context.Context, client *kube.Client, service types.NamespacedName, family discoveryv1.AddressType, defaultPort int,
 ) ([]string, error) {
-	var peers []string
+	const (
+		enoughPeers = 100 // the default size of a full slice
+		pageSize    = 1   // the first slice is usually enough
+		maxOthers   = 2   // gossip tries three peers at a time, so one of them is serving
+	)
+	var serving, others []string
 	seenFamilies := sets.New[discoveryv1.AddressType]()
-	const pageSize = 1 // the first slice is usually enough
 	err := eachSlice(ctx, client, service, pageSize, func(slice *discoveryv1.EndpointSlice) error {
 		seenFamilies.Insert(slice.AddressType)
 		if slice.AddressType != family {
@@ -134,17 +144,27 @@ func ServicePeers(
 			}
 		}
 		for _, endpoint := range slice.Endpoints {
-			if len(endpoint.Addresses) > 0 { // the API defines no meaning for further addresses
-				peers = append(peers, net.JoinHostPort(endpoint.Addresses[0], strconv.Itoa(port)))
+			if len(endpoint.Addresses) == 0 {
+				continue
+			}
+			peer := net.JoinHostPort(endpoint.Addresses[0], strconv.Itoa(port)) // the API defines no meaning for further addresses
+			if isServing(endpoint.Conditions) {
+				serving = append(serving, peer)
+			} else {
+				others = append(others, peer)
 			}
 		}
-		if len(peers) > 0 {
+		if len(serving) >= enoughPeers {
 			return kube.ErrStop
 		}
 		return nil
 	})
+	if len(serving) > 0 {
+		rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
+		others = others[:min(len(others), maxOthers)]
+	}
 	if err != nil || seenFamilies.Has(family) {
-		return peers, err
+		return append(serving, others...), err
 	}
 
 	if len(seenFamilies) == 0 {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
@@ -81,8 +82,8 @@ func assertErrorContains(t *testing.T, err error, want string) {
 	}
 }
 
-// TestServicePeers verifies which addresses and ports ServicePeers takes from an EndpointSlice, and that it needs only one
-// request for one slice. Without a port named "gossip", the peers have defaultGossipPort, which is 7947.
+// TestServicePeers verifies which addresses and ports ServicePeers takes from an EndpointSlice. Without a port named
+// "gossip", the peers have defaultGossipPort, which is 7947.
 func TestServicePeers(t *testing.T) {
 	for name, tc := range map[string]struct {
 		family discoveryv1.AddressType // defaults to IPv4
@@ -128,19 +129,56 @@ func TestServicePeers(t *testing.T) {
 				sliceYAML("IPv4", "endpoints: [{addresses: [192.0.2.1]}]"),
 				sliceYAML("IPv4", "endpoints: [{addresses: [192.0.2.2]}]"),
 			},
-			want: []string{"192.0.2.1:7947"},
+			want: []string{"192.0.2.1:7947", "192.0.2.2:7947"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			client, queries := serveSlices(t, tc.slices...)
+			client, _ := serveSlices(t, tc.slices...)
 			family := cmp.Or(tc.family, discoveryv1.AddressTypeIPv4)
 			got, err := ServicePeers(t.Context(), client, gossipService, family, defaultGossipPort)
 			if err != nil || !slices.Equal(got, tc.want) {
 				t.Errorf("got %q and the error %v, want %q", got, err, tc.want)
 			}
-			if len(*queries) != 1 || (*queries)[0].Get("limit") != "1" {
-				t.Errorf("got the queries %v, want one, for one slice", *queries)
-			}
+		})
+	}
+}
+
+// TestServicePeersPrefersServingEndpoints verifies that dead nodes neither hide the running agents nor crowd them out, and
+// that ServicePeers does not read all slices of a large cluster.
+func TestServicePeersPrefersServingEndpoints(t *testing.T) {
+	// The addresses of serving endpoints start with "10.1.", and all others with "10.0.".
+	var sliceCount int
+	slice := func(size int, prefix, conditions string) string {
+		sliceCount++
+		lines := []string{"endpoints:"}
+		for i := range size {
+			lines = append(lines, fmt.Sprintf("- {addresses: [%s%d.%d], conditions: {%s}}", prefix, sliceCount, i, conditions))
+		}
+		return sliceYAML("IPv4", lines...)
+	}
+	serving := func(size int) string { return slice(size, "10.1.", "ready: true, serving: true") }
+	unready := func(size int) string { return slice(size, "10.0.", "ready: true, serving: false") }
+	terminating := func(size int) string { return slice(size, "10.0.", "ready: true, serving: true, terminating: true") }
+
+	type result struct{ Serving, Others, Requests int }
+	for name, tc := range map[string]struct {
+		slices []string
+		want   result
+	}{
+		"a dead node alone in a slice": {[]string{unready(1), serving(20)}, result{20, 1, 2}},
+		"full slices of dead nodes":    {[]string{unready(100), unready(100), serving(1)}, result{1, 2, 3}},
+		"dead nodes that are drained":  {[]string{terminating(100), serving(20)}, result{20, 2, 2}},
+		"a new installation":           {[]string{unready(100), unready(20)}, result{0, 120, 2}},
+		"a large cluster":              {[]string{serving(100), serving(100)}, result{100, 0, 1}},
+		"slices that are half full":    {[]string{serving(50), serving(50), serving(50)}, result{100, 0, 2}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			client, queries := serveSlices(t, tc.slices...)
+			peers, err := ServicePeers(t.Context(), client, gossipService, discoveryv1.AddressTypeIPv4, defaultGossipPort)
+			framework.Equal(t, err, nil)
+			others := slices.DeleteFunc(slices.Clone(peers), func(peer string) bool { return strings.HasPrefix(peer, "10.1.") })
+			framework.Equal(t, result{len(peers) - len(others), len(others), len(*queries)}, tc.want)
+			framework.Equal(t, (*queries)[0].Get("limit"), "1")
 		})
 	}
 }

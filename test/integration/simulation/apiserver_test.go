@@ -77,7 +77,7 @@ type fault struct {
 	loseResponse bool
 }
 
-// apiServer is a fake API server for Nodes, widgets, one EndpointSlice and one SweepReport.
+// apiServer is a fake API server for Nodes, widgets, two EndpointSlices and one SweepReport.
 type apiServer struct {
 	*testing.T
 	// mu guards all simulation state. See withAPIServer.
@@ -91,6 +91,7 @@ type apiServer struct {
 	watches    []*nodeWatch
 	widgets    map[string]*widget
 	endpoints  map[string]*discoveryv1.Endpoint // by node
+	firstSlice []*discoveryv1.Endpoint          // listed before endpoints, in a slice of their own
 	report     v1alpha1.SweepReport
 	events     sets.Set[string] // "OBJECT REASON"
 	requests   map[string]int   // by action
@@ -333,8 +334,10 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	case "patch events":
 		return object{"kind": "Event", "apiVersion": "v1"}, nil
 	case "list endpointslices":
-		endpoints := slices.Collect(maps.Values(s.endpoints))
-		return list([]object{{"addressType": "IPv4", "endpoints": endpoints}}), nil
+		return list([]object{
+			{"addressType": "IPv4", "endpoints": s.firstSlice},
+			{"addressType": "IPv4", "endpoints": slices.Collect(maps.Values(s.endpoints))},
+		}), nil
 	case "list nodes":
 		if s.onListNodes != nil {
 			s.onListNodes(req)

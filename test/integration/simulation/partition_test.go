@@ -126,3 +126,26 @@ func TestPartialConnectivity(t *testing.T) {
 		})
 	}
 }
+
+// TestDeadNodesInFirstSlice replaces all agents while the first EndpointSlice is full of the pods of dead nodes.
+func TestDeadNodesInFirstSlice(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(3)
+		for _, node := range numbered("dead", 100) {
+			endpoint := f.addEndpoint(node)
+			endpoint.Conditions.Serving = new(false)
+			f.firstSlice = append(f.firstSlice, endpoint)
+			delete(f.endpoints, node)
+		}
+
+		for _, node := range nodes {
+			f.stopCleanly(node)
+			f.startPod(node, readinessPeriod)
+			f.advance(readinessPeriod)
+			f.eventually(time.Minute, f.listsAgents())
+		}
+		f.advance(gracePeriod) // the owners change as the new agents become old enough, which restarts grace periods
+		f.eventually(3*time.Minute, f.isReady, f.isOwnedBy(nodes...))
+		f.expectCleanup()
+	})
+}
