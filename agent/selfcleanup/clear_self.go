@@ -3,7 +3,8 @@
 //
 // The agent asks the owners to do this, and they batch the requests, because 1,000 concurrent patches of one object
 // overload the API server. Any member serves any request, even while shutting down itself, so cleanup needs no
-// majority, minimum age or informer. If an owner fails, the agent falls through the ranking.
+// majority, minimum age or informer. If an owner fails, the agent falls through the ranking, and
+// finally makes the change itself.
 package selfcleanup
 
 import (
@@ -31,7 +32,8 @@ const (
 	// nodes: 20 writes of up to a second each for 1,000 nodes. Giving up on a busy owner would only add a competing writer.
 	// gossip.Cluster.Call has its own limit of 30s.
 	targetTimeout = 8 * ownerTimeout
-	// ClearTimeout is the time to allow for ClearSelf, 44 seconds. It leaves some for the successor of a target's owner.
+	// ClearTimeout is the time to allow for ClearSelf, 44 seconds. It leaves some for the successor of a target's owner, and
+	// the last ownerTimeout for the agent itself.
 	ClearTimeout = targetTimeout + 3*ownerTimeout
 )
 
@@ -106,12 +108,9 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 
 	var group errgroup.Group
 	if hasReport {
-		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, deadline.Of(4*ownerTimeout)) // give up after four unresponsive owners
-			defer cancel()
-			owners := gossip.Rank(active, election.ReportKey, len(active))
-			return s.sendRequest(ctx, clearRequest{Target: reportTarget}, slices.Concat(owners, others))
-		})
+		recipients := slices.Concat(gossip.Rank(active, election.ReportKey, len(active)), others)
+		const patience = 4 * ownerTimeout // four unresponsive owners
+		group.Go(func() error { return s.sendRequest(ctx, clearRequest{Target: reportTarget}, recipients, patience) })
 	}
 	// The resources of a target are spread over the active agents, so each of them gets a request for its share.
 	for _, target := range targets {
@@ -123,7 +122,7 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 			}
 			// Try the owner first, then the other active agents, then the remaining members.
 			recipients := slices.Concat(active[i:], active[:i], others)
-			group.Go(func() error { return s.sendRequest(ctx, req, recipients) })
+			group.Go(func() error { return s.sendRequest(ctx, req, recipients, ClearTimeout-ownerTimeout) })
 		}
 	}
 	return group.Wait()
@@ -137,27 +136,27 @@ func timeoutFor(target string) time.Duration {
 	return targetTimeout
 }
 
-// sendRequest tries each of the members in turn, until one succeeds or ctx is done.
-func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string) error {
+// sendRequest tries each of the members in turn, until one succeeds or patience runs out. It then serves the request itself,
+// because this agent may reach the API server although no other member does, or although it reaches no other member.
+func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string, patience time.Duration) error {
 	payload, err := json.Marshal(req)
 	if err != nil {
 		return err
 	}
 
-	members = slices.Compact(members) // a substitute for an empty active set is listed twice
-	for i, member := range members {
-		if i < len(members)-1 {
-			err = s.callWithTimeout(ctx, member, req.Target, string(payload))
-		} else {
-			// There is no member left to fall back to, so there is no reason to give up early.
-			err = s.opts.Cluster.Call(ctx, member, methodClear, string(payload))
-		}
-		if err == nil {
+	membersCtx, cancel := context.WithTimeout(ctx, deadline.Of(patience))
+	defer cancel()
+	for _, member := range slices.Compact(members) { // a substitute for an empty active set is listed twice
+		if s.callWithTimeout(membersCtx, member, req.Target, string(payload)) == nil {
 			return nil
 		}
-		if ctx.Err() != nil {
+		if membersCtx.Err() != nil {
 			break
 		}
+	}
+	err = s.opts.Cluster.Call(ctx, s.opts.Node, methodClear, string(payload))
+	if err == nil {
+		return nil
 	}
 
 	description := req.Target

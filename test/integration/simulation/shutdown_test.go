@@ -98,6 +98,39 @@ func TestShutdownInMinority(t *testing.T) {
 	})
 }
 
+// TestShutdownWhenNoPeerCanHelp stops an agent that can reach the API server, but ranks below more useless peers than it
+// has time to try. It must clear its entries itself.
+func TestShutdownWhenNoPeerCanHelp(t *testing.T) {
+	for name, breakPeers := range map[string]func(f *fixture, stopping string){
+		"it is cut off": func(f *fixture, stopping string) { f.network.Partition(stopping) },
+		"their API requests hang": func(f *fixture, stopping string) {
+			f.inject = func(req request) fault {
+				if req.client != stopping {
+					return fault{delay: time.Minute}
+				}
+				return fault{}
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			skipUnderRace(t)
+			runScenario(t, func(f *fixture) {
+				f.targetConfig = "clearOnStop: true"
+				nodes := f.startCluster(30)
+				stopping := nodes[len(nodes)-1]
+				breakPeers(f, stopping)
+
+				start := time.Now()
+				f.stopCleanly(stopping)
+				if took := time.Since(start); took > agent.StopTimeout {
+					f.Errorf("shutdown took %s, want at most %s", took, agent.StopTimeout)
+				}
+				f.expect(f.hasNoEntries(stopping), f.hasEntries(without(nodes, stopping)...))
+			})
+		})
+	}
+}
+
 // TestShutdownAmongRecentlyStartedAgents stops a recently started agent just after the only active agent has failed.
 // The stopping agent's key must still be cleared from the SweepReport.
 func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
