@@ -75,7 +75,7 @@ func (c *Cluster) toMember(node *memberlist.Node) *Member {
 	member := &Member{Name: node.Name, Address: netip.AddrPortFrom(ip.Unmap(), node.Port), Metadata: metadata}
 	if err != nil {
 		c.enqueueTask(func() {
-			if c.problems.allowLog("metadata " + member.Name) {
+			if c.problems.allowLog("metadata") {
 				c.log.Warn("failed to decode member metadata; treating the member as live but not eligible",
 					zap.String("member", member.Name), zap.Stringer("address", member.Address), zap.Error(err))
 			}

@@ -36,9 +36,9 @@ func (a *logAdapter) Write(data []byte) (int, error) {
 			level = zapcore.DebugLevel
 		}
 
-		// Similar lines start with the same three words.
-		words := strings.Fields(text)
-		if level == zapcore.DebugLevel || a.problems.allowLog("line "+strings.Join(words[:min(len(words), 3)], " ")) {
+		// The first word stands for the kind of line. The second can already be a peer, as in "Suspect NAME has failed".
+		firstWord, _, _ := strings.Cut(text, " ")
+		if level == zapcore.DebugLevel || a.problems.allowLog("line "+firstWord) {
 			a.log.Log(level, text)
 		}
 	})

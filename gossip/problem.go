@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"maps"
 	"net"
 	"strings"
 	"sync"
@@ -72,13 +71,9 @@ var problemMessages = map[Problem]string{
 	Overloaded:      "dropping gossip messages; check for CPU throttling or a flood on the gossip port",
 }
 
-const (
-	// warnInterval is the minimum interval between similar log lines. A failed node or a port scan causes many.
-	warnInterval = time.Minute
-	// maxWarnings limits distinct warnings per warnInterval, so that spoofed addresses cannot flood the log and rotate
-	// out undo records.
-	maxWarnings = 100
-)
+// warnInterval is the minimum interval between log lines of one kind, whichever peers they are about. A firewall or a port
+// scan affects many peers, and a line for each would rotate the undo records out of the log.
+const warnInterval = time.Minute
 
 // problemRecorder counts problems and logs rate-limited warnings. It is safe for concurrent use.
 type problemRecorder struct {
@@ -86,7 +81,7 @@ type problemRecorder struct {
 
 	mu         sync.Mutex
 	counts     map[Problem]int64
-	lastLogged map[string]time.Time // by rate limit key
+	lastLogged map[string]time.Time // by kind of line
 }
 
 func newProblemRecorder(log *zap.Logger) *problemRecorder {
@@ -97,18 +92,13 @@ func newProblemRecorder(log *zap.Logger) *problemRecorder {
 	}
 }
 
-// record counts a problem, and warns once per host and warnInterval. peer is an address, a member name or empty.
+// record counts a problem, and warns of it once per warnInterval. peer is an address, a member name or empty.
 func (r *problemRecorder) record(problem Problem, peer string, extraFields ...zap.Field) {
 	r.mu.Lock()
 	r.counts[problem]++
 	r.mu.Unlock()
 
-	// Ignore the port, which differs for each connection from the same host.
-	host, _, err := net.SplitHostPort(peer)
-	if err != nil {
-		host = peer
-	}
-	if !r.allowLog(string(problem) + " " + host) {
+	if !r.allowLog(string(problem)) {
 		return
 	}
 
@@ -116,22 +106,16 @@ func (r *problemRecorder) record(problem Problem, peer string, extraFields ...za
 	r.log.Warn(problemMessages[problem], append(fields, extraFields...)...)
 }
 
-// allowLog reports whether a message with this key may be logged now, and if so, assumes that it is.
-func (r *problemRecorder) allowLog(key string) bool {
+// allowLog reports whether a line of this kind may be logged now, and if so, assumes that it is. The kinds are never
+// forgotten, so they must not contain data from peers.
+func (r *problemRecorder) allowLog(kind string) bool {
 	now := time.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if last, ok := r.lastLogged[key]; ok && now.Sub(last) < warnInterval {
+	if last, ok := r.lastLogged[kind]; ok && now.Sub(last) < warnInterval {
 		return false
 	}
-
-	if len(r.lastLogged) >= maxWarnings {
-		maps.DeleteFunc(r.lastLogged, func(_ string, last time.Time) bool { return now.Sub(last) >= warnInterval })
-	}
-	if len(r.lastLogged) >= maxWarnings {
-		return false
-	}
-	r.lastLogged[key] = now
+	r.lastLogged[kind] = now
 	return true
 }
 

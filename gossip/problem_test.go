@@ -6,12 +6,13 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"go.uber.org/zap"
+	"github.com/hashicorp/memberlist"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/unstale/unstale/test/framework"
 )
 
 // TestClassifyLogLine verifies the problem and the peer that classifyLogLine finds in each memberlist log line. It also
@@ -103,51 +104,38 @@ func TestParseLine(t *testing.T) {
 	}
 }
 
-// TestWarningsAreRateLimited verifies that warnings are limited per problem and host, that every occurrence is still
-// counted, and that the state of the rate limiter is bounded.
+// TestWarningsAreRateLimited verifies that the log gets one line per kind of problem and warnInterval, however many peers
+// have the problem, and that every occurrence is still counted.
 func TestWarningsAreRateLimited(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		core, logs := observer.New(zapcore.DebugLevel)
-		recorder := newProblemRecorder(zap.New(core))
-		expectTotalWarnings := func(want int) {
-			t.Helper()
-			if got := logs.FilterLevelExact(zapcore.WarnLevel).Len(); got != want {
-				t.Errorf("%d warnings, want %d", got, want)
+	memberlistLine := func(format string) func(*Cluster, string) {
+		return func(c *Cluster, peer string) {
+			newLogger(c.log, c.problems, c.reportProblem, c.enqueueTask).Printf(format, peer)
+		}
+	}
+	kinds := []func(c *Cluster, peer string){
+		func(c *Cluster, peer string) { c.problems.record(KeyMismatch, peer) },
+		func(c *Cluster, peer string) { c.toMember(&memberlist.Node{Name: peer, Meta: []byte{0xff}}) },
+		memberlistLine("[WARN] memberlist: Was able to connect to %s over TCP but UDP probes failed"),
+		memberlistLine("[ERR] memberlist: Failed to send gossip to %s: network is unreachable"),
+		memberlistLine("[INFO] memberlist: Suspect %s has failed, no acks received"),
+		memberlistLine("[INFO] memberlist: Marking %s as failed, suspect timeout reached"),
+		memberlistLine("[ERR] memberlist: Push/Pull with %s failed: EOF"),
+	}
+	withFixture(t, func(t *testing.T, f *fixture) {
+		a := f.start(f.newConfig("a"))
+		const rounds, peers = 2, 50
+		for range rounds {
+			a.logs.TakeAll()
+			for _, provoke := range kinds {
+				for i := range peers {
+					provoke(a.Cluster, fmt.Sprint("10.0.0.", i))
+				}
 			}
+			time.Sleep(warnInterval)
+			lines := a.logs.Filter(func(entry observer.LoggedEntry) bool { return entry.Level > zapcore.DebugLevel })
+			framework.Equal(t, lines.Len(), len(kinds))
 		}
-
-		// One host gets one warning, regardless of the port.
-		const repeats = 50
-		for port := range repeats {
-			recorder.record(KeyMismatch, fmt.Sprintf("10.0.0.1:%d", port))
-		}
-		expectTotalWarnings(1)
-
-		// A second host gets its own warning, and another one after warnInterval.
-		recorder.record(KeyMismatch, "10.0.0.2:7947")
-		expectTotalWarnings(2)
-		time.Sleep(warnInterval)
-		recorder.record(KeyMismatch, "10.0.0.2:7947")
-		expectTotalWarnings(3)
-		if got, want := recorder.count(KeyMismatch), int64(repeats+2); got != want {
-			t.Errorf("got count %d, want %d", got, want)
-		}
-
-		// Similar memberlist lines get one warning too, even though they indicate no known problem.
-		runNow := func(task func()) { task() }
-		memberlistLogger := newLogger(zap.New(core), recorder, nil, runNow)
-		for i := range repeats {
-			memberlistLogger.Printf("[ERR] memberlist: Failed to send gossip to 10.0.0.%d: network is unreachable", i)
-		}
-		expectTotalWarnings(4)
-
-		// A flood from distinct hosts does not grow the rate limiter beyond maxWarnings.
-		for i := range 10 * maxWarnings {
-			recorder.record(KeyMismatch, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
-		}
-		if len(recorder.lastLogged) > maxWarnings {
-			t.Errorf("tracking %d keys, want at most %d", len(recorder.lastLogged), maxWarnings)
-		}
+		framework.Equal(t, a.Stats().Problems[KeyMismatch], rounds*peers)
 	})
 }
 
