@@ -61,7 +61,8 @@ var stateHelp = HelpSection{
 		{
 			Name:    "AgentsUnreachable",
 			Meaning: "Expected agents are not gossip members.",
-			Advice:  "Check that they are running, have the same key, and can reach each other's gossip port.",
+			Advice: "Check that the agents' pods are running, and that the gossip port (7947 by default) is open between all nodes, " +
+				`for TCP and UDP. Then search the agents' logs for "problem". Those warnings name other causes, such as different keys.`,
 		},
 	},
 }

@@ -93,8 +93,10 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 			Command:     o.suggestCommand(cmd, "sweep", held...),
 		}}
 	}
+	// In these two states, a missing agent says little about its node.
+	suspectsNodes := summary.Reason != v1alpha1.NoAgents && summary.Reason != v1alpha1.AgentsUnreachable
 	for _, node := range slices.Sorted(maps.Keys(summary.Report.Nodes)) {
-		if summary.Report.Nodes[node].Missing && summary.Reason != v1alpha1.NoAgents && len(validation.IsDNS1123Subdomain(node)) == 0 {
+		if suspectsNodes && summary.Report.Nodes[node].Missing && len(validation.IsDNS1123Subdomain(node)) == 0 {
 			summary.Hints = append(summary.Hints, printer.Hint{
 				Description: "Check the node of a missing agent",
 				Command:     o.suggestCommand(cmd, "why", node),

@@ -88,3 +88,16 @@ func TestStatusSuggestsCheckOfMissingAgent(t *testing.T) {
 		expect(t, exitOK, "Agents: 1; missing on "+f.nodes[1], "unstale why "+f.nodes[1]+" --kubeconfig=")
 	runCLI(t, "why", f.nodes[1], "--kubeconfig", f.kubeconfig).expect(t, exitOK, f.nodes[1])
 }
+
+// TestStatusAdvisesOnUnreachableAgents verifies that the next step is about gossip, of which why knows nothing.
+func TestStatusAdvisesOnUnreachableAgents(t *testing.T) {
+	f := newFixture(t)
+	f.setReport(f.nodes[0], 0)
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {
+		"nodes": {"`+f.nodes[1]+`": {"configHash": "a", "generation": 1, "applied": true, "missing": true}},
+		"conditions": [{"type": "Ready", "status": "False", "reason": "AgentsUnreachable", "message": "",
+			"lastTransitionTime": "2026-07-01T12:00:00Z"}]
+	}}`)
+	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).
+		expect(t, exitOK, "Next step: ", "7947", "TCP", "UDP").expectAbsent(t, "unstale why")
+}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // Status is the output of the status command.
@@ -127,6 +128,10 @@ func (s *Status) WriteText(out *Buffer) {
 		out.Printf("Not installed: %s. For details, use -o wide.\n", joinNames(notInstalled))
 	}
 	writeHints(out, s.Hints)
+	if s.Reason == v1alpha1.AgentsUnreachable {
+		out.Printf("\n")
+		out.fillFrom(0, 0, "Next step: "+verdict.LookupHelp(string(s.Reason)).Advice, out.Width)
+	}
 }
 
 // compareUrgency sorts the targets that need attention first, then those with the most items that are not live.
