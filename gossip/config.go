@@ -104,7 +104,7 @@ func (c *Cluster) createMemberlist() (*memberlist.Memberlist, netip.AddrPort, er
 	if err != nil {
 		return nil, netip.AddrPort{}, err
 	}
-	encrypted := transport.New(inner, c.cipher, c.recordRejected)
+	encrypted := transport.New(inner, c.cipher, c.recordRejected, c.logFallback)
 	cfg.Transport = encrypted
 
 	list, err := memberlist.Create(cfg)

@@ -100,6 +100,20 @@ func (c *Cluster) recordRejected(from net.Addr, err error) {
 	})
 }
 
+// logFallback is the transport's callback for the start and the end of its fallback to TCP, and must not block. The fallback
+// is not a Problem, because gossip works, and because it also starts when all other members have failed.
+func (c *Cluster) logFallback(active bool) {
+	c.enqueueTask(func() {
+		switch {
+		case active && c.problems.allowLog("fallback started"):
+			c.log.Warn("no gossip arrives over UDP, so packets are also sent over TCP; " +
+				"check that the gossip port is open for UDP in both directions")
+		case !active && c.problems.allowLog("fallback ended"):
+			c.log.Info("gossip arrives over UDP again, so packets are no longer sent over TCP")
+		}
+	})
+}
+
 // NotifyAlive makes memberlist ignore an announcement by returning an error.
 func (d delegate) NotifyAlive(member *memberlist.Node) error {
 	// A single incompatible member would make every push/pull fail memberlist's protocol check. The P versions are

@@ -9,6 +9,7 @@
 //   - Periodic rejoins, about three per minute in the whole cluster, because memberlist does not heal partitions.
 //   - Repeated announcements after a name conflict, so that a node can rejoin with a new IP.
 //   - Encryption, message validation and memory limits; see the transport package.
+//   - A fallback to TCP while UDP is blocked, also in the transport package.
 //   - Responses to requests, because memberlist does not acknowledge user messages.
 //   - Metrics and rate-limited warnings for failures that memberlist only logs; see [Problem].
 //

@@ -10,7 +10,7 @@ import (
 )
 
 // TestStreamFlood verifies that requests and joins succeed while attackers open thousands of streams, and leave them
-// either idle or in the middle of a 4 MiB message.
+// idle, in the middle of a 4 MiB message, or after a replayed packet.
 func TestStreamFlood(t *testing.T) {
 	f := newSocketFixture(t)
 	key := GenerateKey()
@@ -18,7 +18,10 @@ func TestStreamFlood(t *testing.T) {
 	b := f.start(f.newConfigWithKeys("b", key))
 	waitForMembers(t, "a b", a, b)
 
+	const compoundMsg = 7 // memberlist's type for a list of messages, which is empty here
+	captured := b.cipher.Seal(transport.KindPacket, []byte{compoundMsg, 0})
 	attackers := []streamFlooder{
+		{ip: nextLoopbackIP(), replays: captured},
 		{ip: nextLoopbackIP(), sendsPartialMessage: true},
 		{ip: nextLoopbackIP()},
 		{ip: nextLoopbackIP(), sendsPartialMessage: true},
@@ -47,6 +50,8 @@ type streamFlooder struct {
 	ip string
 	// sendsPartialMessage makes each stream announce the largest allowed message, and send only its first 64 KiB.
 	sendsPartialMessage bool
+	// replays is an encrypted packet to send on each stream, if any.
+	replays []byte
 }
 
 // openStreams opens count streams to the victim, and does not close them until the test ends.
@@ -60,8 +65,11 @@ func (s streamFlooder) openStreams(t *testing.T, victim *testMember, count int) 
 		}
 		t.Cleanup(func() { conn.Close() })
 
+		// The writes may fail, because the victim evicts streams.
+		if s.replays != nil {
+			_, _ = conn.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(s.replays))), s.replays...))
+		}
 		if s.sendsPartialMessage {
-			// The writes may fail, because the victim evicts streams.
 			lengthPrefix := binary.BigEndian.AppendUint32(nil, transport.MaxStreamMessageSize)
 			_, _ = conn.Write(lengthPrefix)
 			_, _ = conn.Write(make([]byte, 64<<10))

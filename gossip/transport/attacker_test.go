@@ -21,6 +21,7 @@ const memberAddress = "10.0.0.1:7947"
 // attacker holds the cluster's key and sends arbitrary messages to a member.
 type attacker struct {
 	*transport.Transport
+	cipher *transport.Cipher
 	member *gossip.Cluster
 }
 
@@ -53,7 +54,7 @@ func newAttacker(t *testing.T) attacker {
 	onReject := func(from net.Addr, err error) {
 		t.Errorf("the member at %v sent an invalid response: %v", from, err)
 	}
-	a := attacker{Transport: transport.New(inner, cipher, onReject), member: member}
+	a := attacker{Transport: transport.New(inner, cipher, onReject, func(bool) {}), cipher: cipher, member: member}
 	t.Cleanup(func() { a.Shutdown() })
 	return a
 }
@@ -85,15 +86,29 @@ func (a attacker) sendStream(t *testing.T, data []byte) {
 	}
 }
 
-// FuzzPacket verifies that a member still responds to pings after any packet from a holder of the key.
+// sendPacketOverTCP sends data as a member does while UDP is blocked.
+func (a attacker) sendPacketOverTCP(t *testing.T, data []byte) {
+	t.Helper()
+	conn, err := a.NodeAwareTransport.DialTimeout(memberAddress, time.Second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_, _ = conn.Write(transport.EncodeFrame(a.cipher.Seal(transport.KindPacket, data))) // the member may reject it early
+}
+
+// FuzzPacket verifies that a member still responds to pings after any packet from a holder of the key, over UDP or TCP.
 func FuzzPacket(f *testing.F) {
 	for _, seed := range transport.FuzzSeeds {
-		f.Add(seed)
+		f.Add(seed, false)
+		f.Add(seed, true)
 	}
-	f.Fuzz(func(t *testing.T, data []byte) {
+	f.Fuzz(func(t *testing.T, data []byte, overTCP bool) {
 		synctest.Test(t, func(t *testing.T) {
 			a := newAttacker(t)
-			if _, err := a.WriteTo(data, memberAddress); err != nil {
+			if overTCP {
+				a.sendPacketOverTCP(t, data)
+			} else if _, err := a.WriteTo(data, memberAddress); err != nil {
 				t.Fatal(err)
 			}
 			a.waitForAck(t)

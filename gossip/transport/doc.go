@@ -7,4 +7,7 @@
 //   - A [Cipher] authenticates and decrypts each message.
 //   - A filter rejects malformed messages. memberlist 0.7.0 trusts length fields, so a 31-byte message from a
 //     compromised node could make it allocate 4 GB.
+//
+// memberlist spreads news in UDP packets, and only slowly without them. While no packets arrive over UDP, the transport
+// therefore also sends each packet on a TCP stream of its own. Such packets pass the same three stages.
 package transport

@@ -6,6 +6,7 @@ const AliveMsg = aliveMsg
 
 var (
 	EncodeMessage = encodeMessage
+	EncodeFrame   = encodeFrame
 	PingMessage   = pingMessage
 	FuzzSeeds     = fuzzSeeds
 )

@@ -24,7 +24,11 @@ type Transport struct {
 	streams chan net.Conn
 	limiter *streamLimiter
 	// pushPulls is a semaphore for inbound push/pulls, whose responses contain all members.
-	pushPulls    chan struct{}
+	pushPulls chan struct{}
+	// packetStreams is a semaphore for the outbound streams that carry packets while UDP is blocked.
+	packetStreams chan struct{}
+	udp           udpMonitor
+
 	stopOnce     sync.Once
 	stopping     chan struct{} // closed when Shutdown starts
 	innerStopped chan struct{} // closed when the inner transport has shut down
@@ -54,8 +58,9 @@ const (
 )
 
 // New returns a Transport that encrypts the traffic of the inner transport. The Transport receives messages from now
-// until Shutdown. It calls onReject for each rejected message, possibly concurrently. onReject must not block.
-func New(inner memberlist.NodeAwareTransport, cipher *Cipher, onReject func(net.Addr, error)) *Transport {
+// until Shutdown. It calls onReject for each rejected message, possibly concurrently. It calls onFallback with true when it
+// starts to send packets over TCP as well, and with false when it stops. Neither callback may block or use the Transport.
+func New(inner memberlist.NodeAwareTransport, cipher *Cipher, onReject func(net.Addr, error), onFallback func(bool)) *Transport {
 	t := &Transport{
 		NodeAwareTransport: inner,
 		cipher:             cipher,
@@ -64,6 +69,8 @@ func New(inner memberlist.NodeAwareTransport, cipher *Cipher, onReject func(net.
 		streams:            make(chan net.Conn),
 		limiter:            newStreamLimiter(maxInboundBytes, hostShare),
 		pushPulls:          make(chan struct{}, maxPushPulls),
+		packetStreams:      make(chan struct{}, maxPacketStreams),
+		udp:                udpMonitor{onChange: onFallback},
 		stopping:           make(chan struct{}),
 		innerStopped:       make(chan struct{}),
 	}
@@ -89,6 +96,10 @@ func (t *Transport) Shutdown() error {
 		t.limiter.close()
 		err = t.NodeAwareTransport.Shutdown()
 		close(t.innerStopped)
+		// The inner transport has aborted its dials. Taking every slot waits for them, and prevents new ones.
+		for range maxPacketStreams {
+			t.packetStreams <- struct{}{}
+		}
 	})
 	t.workers.Wait()
 	return err
@@ -103,13 +114,18 @@ func (t *Transport) receivePackets() {
 				t.onReject(packet.From, err)
 				continue
 			}
-			select {
-			case t.packets <- &memberlist.Packet{Buf: data, From: packet.From, Timestamp: packet.Timestamp}:
-			case <-t.stopping:
-			}
+			t.udp.received()
+			t.deliver(&memberlist.Packet{Buf: data, From: packet.From, Timestamp: packet.Timestamp})
 		case <-t.innerStopped:
 			return
 		}
+	}
+}
+
+func (t *Transport) deliver(packet *memberlist.Packet) {
+	select {
+	case t.packets <- packet:
+	case <-t.stopping:
 	}
 }
 
@@ -142,11 +158,17 @@ func (t *Transport) acceptStreams() {
 	}
 }
 
-// handleStream hands a stream over to memberlist once its request is validated.
+// handleStream hands a stream over to memberlist once its request is validated. If the stream carries a packet, memberlist
+// gets only the packet, which counts toward the limiter's budget until then.
 func (t *Transport) handleStream(stream *inboundStream) {
-	request, err := t.readRequest(stream)
+	request, isPacket, err := t.readRequest(stream)
 	if err != nil {
 		t.reportRejected(stream.RemoteAddr(), err)
+		stream.Close()
+		return
+	}
+	if isPacket {
+		t.deliver(&memberlist.Packet{Buf: request, From: stream.RemoteAddr(), Timestamp: time.Now()})
 		stream.Close()
 		return
 	}
@@ -177,22 +199,37 @@ func (t *Transport) reportRejected(from net.Addr, err error) {
 	t.onReject(from, err)
 }
 
-func (t *Transport) readRequest(stream *inboundStream) ([]byte, error) {
+func (t *Transport) readRequest(stream *inboundStream) (data []byte, isPacket bool, err error) {
 	if err := stream.SetDeadline(time.Now().Add(deadline.Of(readTimeout))); err != nil {
-		return nil, err
+		return nil, false, err
+	}
+	sealed, err := readFrame(stream, stream.grow)
+	if err != nil {
+		return nil, false, err
 	}
 
-	data, err := t.readMessage(stream, stream.grow)
-	if errors.Is(err, ErrWrongKey) || errors.Is(err, ErrWrongLabel) {
+	isPacket = len(sealed) > 0 && sealed[0] == KindPacket
+	if isPacket {
+		data, err = t.openPacket(sealed)
+	} else {
+		data, err = t.openStreamMessage(sealed)
+	}
+	switch {
+	case err == nil:
+		stream.markAuthenticated()
+	case errors.Is(err, ErrWrongKey), errors.Is(err, ErrWrongLabel):
 		// Best effort: this lets the peer report the mismatch.
 		rejection := t.cipher.newHeader(kindRejection, headerSize)
 		_, _ = stream.Write(encodeFrame(rejection))
 	}
+	return data, isPacket, err
+}
+
+func (t *Transport) openStreamMessage(sealed []byte) ([]byte, error) {
+	data, err := t.cipher.Open(KindStream, sealed)
 	if err != nil {
 		return nil, err
 	}
-
-	stream.markAuthenticated()
 	return data, checkStream(data)
 }
 
@@ -203,8 +240,8 @@ func encodeFrame(message []byte) []byte {
 	return append(frame, message...)
 }
 
-// readMessage reads and decrypts one length-prefixed message. It first reserves the memory for a large one.
-func (t *Transport) readMessage(stream io.Reader, reserve func(bytes int) bool) ([]byte, error) {
+// readFrame reads one length-prefixed message. It first reserves the memory for a large one.
+func readFrame(stream io.Reader, reserve func(bytes int) bool) ([]byte, error) {
 	var length [frameHeaderSize]byte
 	if _, err := io.ReadFull(stream, length[:]); err != nil {
 		return nil, err
@@ -227,7 +264,7 @@ func (t *Transport) readMessage(stream io.Reader, reserve func(bytes int) bool) 
 	if len(message) < int(size) {
 		return nil, io.ErrUnexpectedEOF
 	}
-	return t.cipher.Open(KindStream, message)
+	return message, nil
 }
 
 // WriteTo encrypts and sends a packet.
@@ -235,9 +272,17 @@ func (t *Transport) WriteTo(data []byte, address string) (time.Time, error) {
 	return t.WriteToAddress(data, memberlist.Address{Addr: address})
 }
 
-// WriteToAddress encrypts and sends a packet.
+// WriteToAddress encrypts and sends a packet. While UDP is blocked, it also sends the packet over TCP. It then ignores
+// errors from UDP, which a firewall on this host can cause.
 func (t *Transport) WriteToAddress(data []byte, address memberlist.Address) (time.Time, error) {
-	return t.NodeAwareTransport.WriteToAddress(t.cipher.Seal(KindPacket, data), address)
+	sealed := t.cipher.Seal(KindPacket, data)
+	blocked := t.udp.sent(time.Now())
+	sentAt, err := t.NodeAwareTransport.WriteToAddress(sealed, address)
+	if !blocked {
+		return sentAt, err
+	}
+	t.sendOverTCP(sealed, address)
+	return time.Now(), nil
 }
 
 // DialTimeout opens an encrypted stream.
@@ -288,9 +333,9 @@ func (c *encryptedConn) Write(data []byte) (int, error) {
 func (c *encryptedConn) Read(data []byte) (int, error) {
 	if !c.received {
 		c.received = true
-		response, err := c.transport.readMessage(c.Conn, func(int) bool { return true }) // only inbound streams are limited
+		response, err := readFrame(c.Conn, func(int) bool { return true }) // only inbound streams are limited
 		if err == nil {
-			err = checkStream(response)
+			response, err = c.transport.openStreamMessage(response)
 		}
 		if err != nil {
 			c.transport.reportRejected(c.RemoteAddr(), err)

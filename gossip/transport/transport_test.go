@@ -43,7 +43,7 @@ func TestBurstFromManyHostsIsNotEvicted(t *testing.T) {
 		const hosts = 3000 // about three times the streams that fit in maxInboundBytes
 		listener := fakeListener{streams: make(chan net.Conn)}
 		cipher := NewCipher("cluster", nil)
-		server := New(listener, cipher, func(net.Addr, error) {})
+		server := New(listener, cipher, func(net.Addr, error) {}, nil)
 		defer server.Shutdown()
 
 		for host := range hosts {
@@ -74,7 +74,7 @@ func TestIdleStreamsFromManyHostsAreEvicted(t *testing.T) {
 		const backlog = 4096 // Linux's default net.core.somaxconn
 		listener := fakeListener{streams: make(chan net.Conn)}
 		cipher := NewCipher("cluster", nil)
-		server := New(listener, cipher, func(net.Addr, error) {})
+		server := New(listener, cipher, func(net.Addr, error) {}, nil)
 		defer server.Shutdown()
 
 		// The attacker opens a full listen backlog of idle streams.

@@ -87,11 +87,34 @@ func TestEvenPartition(t *testing.T) {
 	})
 }
 
+// useLossyNetwork makes the agents that start afterward lose traffic while the returned switch is on. isLost receives
+// "udp" or "tcp", and the IPs of the sender and the recipient.
+func (f *fixture) useLossyNetwork(isLost func(network, from, to string) bool) *atomic.Bool {
+	var lossy atomic.Bool
+	f.setOptions = func(opts *agent.Options) {
+		configure := opts.Gossip
+		opts.Gossip = func(cfg *gossip.Config) {
+			configure(cfg)
+			attach := cfg.Transport
+			cfg.Transport = func(m *memberlist.Config) (memberlist.NodeAwareTransport, error) {
+				inner, err := attach(m)
+				return memnet.NewLossyTransport(inner, func(network string, to netip.Addr) bool {
+					return lossy.Load() && isLost(network, m.BindAddr, to.String())
+				}), err
+			}
+		}
+	}
+	return &lossy
+}
+
 // TestPartialConnectivity verifies that agents remove stale entries, and no others, while part of their gossip is lost.
 func TestPartialConnectivity(t *testing.T) {
 	const firstIP = "10.0.0.1"
 	for name, isLost := range map[string]func(network, from, to string) bool{
 		"UDP is blocked": func(network, _, _ string) bool { return network == "udp" },
+		"one agent has no UDP": func(network, from, to string) bool {
+			return network == "udp" && (from == firstIP || to == firstIP)
+		},
 		// A TCP connection needs both directions.
 		"one agent receives nothing": func(network, from, to string) bool {
 			return to == firstIP || network == "tcp" && from == firstIP
@@ -99,20 +122,7 @@ func TestPartialConnectivity(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
-				var lossy atomic.Bool
-				f.setOptions = func(opts *agent.Options) {
-					configure := opts.Gossip
-					opts.Gossip = func(cfg *gossip.Config) {
-						configure(cfg)
-						attach := cfg.Transport
-						cfg.Transport = func(m *memberlist.Config) (memberlist.NodeAwareTransport, error) {
-							inner, err := attach(m)
-							return memnet.NewLossyTransport(inner, func(network string, to netip.Addr) bool {
-								return lossy.Load() && isLost(network, m.BindAddr, to.String())
-							}), err
-						}
-					}
-				}
+				lossy := f.useLossyNetwork(isLost)
 				nodes := f.startCluster(3)
 
 				lossy.Store(true)
@@ -125,6 +135,26 @@ func TestPartialConnectivity(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestChurnWithoutUDP replaces the most important agent again and again while only TCP is open. Cleanup must take little
+// longer than the grace period, and the report must stay Ready.
+func TestChurnWithoutUDP(t *testing.T) {
+	skipUnderRace(t)
+	runScenario(t, func(f *fixture) {
+		f.useLossyNetwork(func(network, _, _ string) bool { return network == "udp" }).Store(true)
+		f.start(time.Hour, rankedNodes(20)...)
+		f.eventually(10*time.Minute, f.isReady, f.listsAgents())
+
+		for _, replacement := range numbered("new", 3) {
+			node := f.report.Status.Reporter
+			f.stopCleanly(node)
+			f.deleteNode(node)
+			f.startPod(replacement, readinessPeriod)
+			f.consistently(gracePeriod+15*time.Second, f.isReady)
+			f.expect(f.hasNoEntries(node), f.hasEntries(sortedKeys(f.nodes)...))
+		}
+	})
 }
 
 // TestDeadNodesInFirstSlice replaces all agents while the first EndpointSlice is full of the pods of dead nodes.
