@@ -144,7 +144,7 @@ test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt
 	@for version in $(COMPAT_VERSIONS); do \
 		echo "Testing on Kubernetes $$version." >&2; \
 		export K8S=$$version; test/tools/controlplane/build.sh >/dev/null || exit; \
-		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner)$$' $(TEST_TAGS) $(TEST_FLAGS) ./test/integration/chart || exit; done
+		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner|TargetInReportMode)$$' $(TEST_TAGS) $(TEST_FLAGS) ./test/integration/chart || exit; done
 
 test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary (requires root)
 	@test/tools/preflight.sh go root buildah
