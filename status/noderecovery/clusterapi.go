@@ -3,6 +3,7 @@ package noderecovery
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -232,21 +233,21 @@ func (v *inventory) confirmDeletion(deleted machineStatus, key types.NamespacedN
 			message: fmt.Sprintf("Machine %s is missing or refers to a missing object, but infrastructure %s still exists", key, found)}
 	}
 
-	var doubt string
+	var doubt error
 	switch {
 	case v.err != nil:
-		doubt = kube.Explain(v.err).Error()
+		doubt = v.err
 	case !hadHost && n.ProviderID == "":
-		doubt = "the Node has no providerID by which to search for it"
+		doubt = errors.New("the Node has no providerID by which to search for it")
 	case !hadHost && !v.readySchemes.Has(providerScheme(n)):
-		doubt = fmt.Sprintf("no Ready Node with the providerID scheme %q has a Machine, which is needed to verify the "+
+		doubt = fmt.Errorf("no Ready Node with the providerID scheme %q has a Machine, which is needed to verify the "+
 			"management cluster and to learn the provider's kinds", providerScheme(n))
 	case v.missing != "":
-		doubt = fmt.Sprintf("that of the Ready Node %s is missing too", v.missing)
+		doubt = fmt.Errorf("that of the Ready Node %s is missing too", v.missing)
 	default:
 		return deleted
 	}
-	return cannotConfirm("found no infrastructure object of Machine %s, but cannot confirm its deletion: %s", key, doubt)
+	return cannotConfirm("found no infrastructure object of Machine %s, but cannot confirm its deletion: %w", key, doubt)
 }
 
 // inventoryOf returns the inventory of a namespace of Machines, and lists it if this Node list has not done so yet.

@@ -48,8 +48,12 @@ const (
 	pruneInterval = time.Minute
 )
 
-const noInfrastructureMessage = "no known object represents its machine; list that object's resource in " +
-	"nodeRecovery.infrastructure, or set nodeRecovery.confirm: Label, which also acts on machines that may still run"
+const (
+	noInfrastructureMessage = "no known object represents its machine; list that object's resource in " +
+		"nodeRecovery.infrastructure, or set nodeRecovery.confirm: Label, which also acts on machines that may still run"
+	tooFewEtcdFormat = "%d Ready Nodes have the label " + kube.EtcdRole + ", fewer than %d; if the cluster does not use this " +
+		"label, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0"
+)
 
 // Policy configures when Nodes are tainted and deleted.
 type Policy struct {
@@ -101,6 +105,9 @@ func (e *Evidence) isOptedIn() bool { return e.Node.Labels[e.Policy.Label] == "t
 
 func (e *Evidence) mayPrune() bool { return e.Policy.PruneAfter > 0 && e.isOptedIn() }
 
+// isDeletable reports whether the Node would be deleted if it failed, and no guard blocked that.
+func (e *Evidence) isDeletable() bool { return e.mayPrune() && e.Node.controlPlaneRole() == "" }
+
 func (e *Evidence) mayTaint() bool {
 	return e.Policy.TaintAfter > 0 && labels.ValidatedSetSelector(e.Policy.TaintSelector).Matches(labels.Set(e.Node.Labels))
 }
@@ -143,7 +150,7 @@ func Decide(e Evidence) Decision {
 	}
 
 	taint := e.decideTaint()
-	if taint.Verdict == Taint && e.mayPrune() && e.Node.controlPlaneRole() == "" {
+	if taint.Verdict == Taint && e.isDeletable() {
 		taint.Message += fmt.Sprintf("; the Node itself is deleted after %s, unless a guard blocks it", e.Policy.PruneAfter)
 	}
 	return taint
@@ -209,9 +216,7 @@ func (e *Evidence) decidePrune() Decision {
 	case e.Node.hasTaint(kube.ShutdownTaint) && e.Infrastructure != InfrastructureDeleted:
 		return newDecision(Refuse, MachineExists, "its machine is shut down and may be started again, so the Node is not deleted")
 	case e.Counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
-		return newDecision(Refuse, TooFewEtcdMembers,
-			"%d Ready Nodes have the label %s, fewer than %d; if the cluster does not use this label, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0",
-			e.Counts.ReadyEtcd, kube.EtcdRole, e.Policy.MinReadyEtcdMembers)
+		return newDecision(Refuse, TooFewEtcdMembers, tooFewEtcdFormat, e.Counts.ReadyEtcd, e.Policy.MinReadyEtcdMembers)
 	case e.VolumesError != "":
 		return newDecision(Refuse, verdict.Unconfirmed, "cannot check for attached volumes: %s", e.VolumesError)
 	case len(e.Volumes) > 0:

@@ -70,6 +70,9 @@ func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 	}
 
 	result := r.infrastructure.checkNode(ctx, node, r.nodes)
+	if kube.IsDenied(result.err) {
+		r.addError(result.err)
+	}
 	e.Infrastructure = result.state
 	e.InfrastructureMessage = result.message
 	e.ServerNow = r.serverNow() // the requests took time

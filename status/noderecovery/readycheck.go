@@ -33,7 +33,10 @@ func (r *run) checkReadyNode(ctx context.Context) {
 	case result.state == InfrastructureUnknown:
 		r.report.AddMessage(status.StateOf(result.err), fmt.Sprintf(failure, n.Name, result.message))
 		return
-	case lacksProof && !e.mayPrune() && n.ProviderID != "":
+	case e.isDeletable() && r.summary.counts.ReadyEtcd == 0 && r.Policy.MinReadyEtcdMembers > 0:
+		r.report.AddMessage(status.Unavailable, fmt.Sprintf("no Node can be deleted: "+tooFewEtcdFormat, 0, r.Policy.MinReadyEtcdMembers))
+		return
+	case lacksProof && !e.isDeletable() && n.ProviderID != "":
 		r.report.AddMessage(status.OK, "Nodes without an infrastructure object are tainted only if a cloud provider reports them as shut down")
 	case lacksProof:
 		r.report.AddMessage(status.Unavailable, fmt.Sprintf(failure, n.Name, noInfrastructureMessage))
@@ -53,7 +56,7 @@ func (r *run) checkableNodes() []*NodeView {
 		isExempt := n.optOutMarker() != "" || n.isInMachinePool()
 		switch {
 		case n.Ready != corev1.ConditionTrue || isLeaving || isExempt:
-		case e.mayTaint() || e.mayPrune():
+		case e.mayTaint() || e.isDeletable():
 			optedIn = append(optedIn, n)
 		case n.hasMachine():
 			withMachine = append(withMachine, n)

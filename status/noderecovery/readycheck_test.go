@@ -70,6 +70,14 @@ func TestStateBeforeAnyNodeFails(t *testing.T) {
 			change: onlyTaint,
 			want:   status.Unavailable, wantMessage: "nodeRecovery.confirm: Label",
 		},
+		"no Node has the etcd role": {
+			change: func(f *capiFixture) {
+				for i := range 3 {
+					f.mergePatch(apiserver.Nodes, fmt.Sprint("cp-", i), `{"metadata": {"labels": null}}`)
+				}
+			},
+			want: status.Unavailable, wantMessage: "minReadyEtcdMembers: 0",
+		},
 
 		// The following only look like faults.
 		"no object, but a cloud provider, for the taint": {
@@ -78,6 +86,10 @@ func TestStateBeforeAnyNodeFails(t *testing.T) {
 				f.mergePatch(apiserver.Nodes, "worker-1", `{"spec": {"providerID": "cloud://worker-1"}}`)
 			},
 			want: status.OK, wantMessage: "shut down",
+		},
+		"a control plane Node, which is never deleted, has no object": {
+			change: func(f *capiFixture) { f.optIn("cp-1") },
+			want:   status.OK,
 		},
 		"the label counts as proof": {
 			change: func(f *capiFixture) {
@@ -156,4 +168,15 @@ func TestReadyNodesTakeTurns(t *testing.T) {
 	framework.Equal(t, f.advance(6*time.Minute).State, status.Forbidden)
 	f.proxy.SetFault(nil)
 	framework.Equal(t, f.advance(6*time.Minute).State, status.OK)
+}
+
+// TestRevokedListIsForbidden verifies the state if the right to list ends after the check of a Ready Node has verified it.
+func TestRevokedListIsForbidden(t *testing.T) {
+	f := newCAPIFixture(t, "v1beta2")
+	framework.Equal(t, f.advance(time.Second).State, status.OK)
+	f.deny("list", infraCRD)
+	f.destroyMachine()
+	report := f.advance(6 * time.Minute)
+	f.expectDecision(report, "dead", "Refuse/Unconfirmed", "lacks this rule")
+	framework.Equal(t, report.State, status.Forbidden)
 }
