@@ -94,6 +94,10 @@ func TestInstall(t *testing.T) {
 	deleteConfigMap.waitUntilForbidden(t, s.As("system:serviceaccount:unstale:unstale"), deniedByPolicy)
 	deleteConfigMap.waitUntilAllowed(t, s.Config())
 
+	if !strings.Contains(enforceNotes, "delete the Leases") {
+		t.Errorf("the notes do not name the risk of the preset kubernetes:\n%s", enforceNotes)
+	}
+
 	// Pruners in Report mode do not remove their taints, so the notes must mention "unstale untaint" after the switch.
 	const hint = "unstale untaint"
 	if strings.Contains(enforceNotes, hint) {

@@ -3,7 +3,7 @@
 
 {{- /* Detection runs on every upgrade, so it would enforce the preset of a new product without a review. */}}
 {{- if and (eq $settings.mode "Enforce") (not (hasKey .Values.config "presets")) }}
-{{- fail (printf "config.mode=Enforce requires an explicit config.presets list, which may be empty; to enforce the presets detected in this cluster, pass %s" (include "unstale.presetsFlag" .)) }}
+{{- fail (printf "config.mode=Enforce requires an explicit config.presets list, which may be empty; to select the presets detected in this cluster, pass %s; select a new preset in Report mode first, so that its admission policies precede its permissions" (include "unstale.presetsFlag" .)) }}
 {{- end }}
 
 {{- /* Each of the two policies for Nodes would deny what the other allows. */}}
