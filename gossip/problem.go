@@ -43,7 +43,7 @@ func classifyLogLine(line string) (problem Problem, peer string, ok bool) {
 }
 
 // reportProblem records a problem from memberlist's log. A connection also fails if the peer is down, so the port counts
-// as blocked only if the peer answers over UDP.
+// as blocked only if the peer answers a ping.
 func (c *Cluster) reportProblem(problem Problem, peer string) {
 	if problem != TCPBlocked {
 		c.problems.record(problem, peer)
@@ -65,7 +65,7 @@ var problemMessages = map[Problem]string{
 	KeyMismatch:     "a peer uses an unknown gossip key, or only one side has a key file; configure the same keys on all agents, and distribute a new key before moving it to the first line",
 	ClusterMismatch: "ignoring gossip from another cluster (the kube-system namespace UID differs); check the sender's peer list",
 	UDPBlocked:      "a member is reachable over TCP but not UDP; allow UDP on the gossip port in both directions",
-	TCPBlocked:      "a member is reachable over UDP but not TCP; allow TCP on the gossip port in both directions",
+	TCPBlocked:      "a member answers pings, but a TCP connection to it failed; if this lasts, allow TCP on the gossip port in both directions",
 	NameConflict:    "two agents use the same node name; if the node's IP changed, the conflict resolves within a minute",
 	JoinFailed:      "failed to join any peer; retrying",
 	Overloaded:      "dropping gossip messages; check for CPU throttling or a flood on the gossip port",
