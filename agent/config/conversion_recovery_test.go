@@ -84,7 +84,8 @@ func TestSharedRecoverySettingsAreNotIgnored(t *testing.T) {
 	for _, action := range []string{"taint", "prune"} {
 		for key, value := range map[string]string{"confirm": "Label", "label": "a/b", "maxUnhealthy": "10%"} {
 			_, err := Parse(fmt.Appendf(nil, "{apiVersion: %s, kind: %s, nodeRecovery: {%s: {%s: %s}}}", APIVersion, Kind, action, key, value))
-			if want := "nodeRecovery." + action + "." + key + ": Forbidden: unknown field"; err == nil || !strings.Contains(err.Error(), want) {
+			want := fmt.Sprintf("nodeRecovery.%s.%s: Forbidden: unknown field; did you mean nodeRecovery.%[2]s?", action, key)
+			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("got error %v, want %q", err, want)
 			}
 		}

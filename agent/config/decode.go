@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"k8s.io/apimachinery/pkg/util/validation/field"
 	kjson "sigs.k8s.io/json"
@@ -76,7 +77,14 @@ func locateErrors(value any, fldPath *field.Path, try func(any) error) field.Err
 	if object, ok := value.(map[string]any); ok && try(map[string]any{}) == nil {
 		for _, key := range slices.Sorted(maps.Keys(object)) {
 			tryField := func(v any) error { return try(map[string]any{key: v}) }
-			allErrs = append(allErrs, locateErrors(object[key], fldPath.Child(key), tryField)...)
+			for _, e := range locateErrors(object[key], fldPath.Child(key), tryField) {
+				// An unknown field may only be nested too deeply.
+				name := strings.TrimPrefix(e.Field, fldPath.Child(key).String()+".")
+				if e.Type == field.ErrorTypeForbidden && try(map[string]any{name: nil}) == nil {
+					e.Detail += "; did you mean " + fldPath.Child(name).String() + "?"
+				}
+				allErrs = append(allErrs, e)
+			}
 		}
 	}
 	if list, ok := value.([]any); ok && try([]any{}) == nil {
