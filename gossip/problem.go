@@ -17,7 +17,7 @@ const (
 	KeyMismatch     Problem = "KeyMismatch"     // a peer uses an unknown key, or only one side has a key file
 	ClusterMismatch Problem = "ClusterMismatch" // traffic arrives from another cluster
 	UDPBlocked      Problem = "UDPBlocked"      // a member is reachable only over TCP
-	TCPBlocked      Problem = "TCPBlocked"      // a member is reachable only over UDP
+	TCPBlocked      Problem = "TCPBlocked"      // a member answers pings, but not a TCP connection
 	NameConflict    Problem = "NameConflict"    // two agents use the same name
 	JoinFailed      Problem = "JoinFailed"      // no peer could be joined
 	Overloaded      Problem = "Overloaded"      // the local member is dropping messages

@@ -63,7 +63,7 @@ type Policy struct {
 	// ConfirmByLabel allows tainting and deleting a Node that has Label but no infrastructure object.
 	ConfirmByLabel      bool
 	TaintSelector       map[string]string // labels required for the taint; empty selects all Nodes
-	Label               string            // label that opts a Node in to deletion when "true"
+	Label               string            // key of the opt-in label, whose value must be "true"
 	MinReadyEtcdMembers int               // minimum number of Ready Nodes with the etcd role, for deletion
 	MaxUnhealthy        int               // percentage of unhealthy Nodes above which recovery stops
 }

@@ -12,7 +12,6 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -47,14 +46,8 @@ func ownerRef(apiVersion, kind, name string, uid types.UID) string {
 // ownedBy returns the metadata field ownerReferences in YAML flow style.
 func ownedBy(refs ...string) string { return "ownerReferences: [" + strings.Join(refs, ", ") + "]" }
 
-// staleUID is the UID in references to owners that were deleted or replaced. No object has it.
+// staleUID is the UID in most owner references. No owner is read, so none needs to exist.
 const staleUID = "u"
-
-// createOwnerPod creates a pod named "owner" on the nonexistent node "gone", and returns an owner reference to it.
-func (f *fixture) createOwnerPod() string {
-	pod := f.server.CreatePod(f, f.target.Namespace, "owner", "gone", nil)
-	return ownerRef("v1", "Pod", "owner", pod.GetUID())
-}
 
 // TestNodeNameSources verifies, for each field that can hold an object's node name, that the objects of a deleted node are
 // removed, and that objects of a live node or without a node name are kept.
@@ -105,7 +98,7 @@ func TestObjectProtection(t *testing.T) {
 	f.target.Objects.KeepIfAnnotated = "keep"
 	f.applyObject("live-0", "", "")
 
-	cases := f.newProtectionCases()
+	cases := newProtectionCases()
 	wantRemaining := []string{"live-0"}
 	for name, tc := range cases {
 		f.applyObject(name, tc.metadata, "")
@@ -133,16 +126,12 @@ type protectionCase struct {
 	want     verdict.Reason // NodeNotFound if the object must be removed
 }
 
-// newProtectionCases returns the cases of TestObjectProtection by object name. It creates a pod to serve as an owner, and
-// expects a Node and a Widget named live-0 to exist.
-func (f *fixture) newProtectionCases() map[string]protectionCase {
-	nodeUID := f.server.Get(f, kube.Nodes, "", "live-0").GetUID()
-	widgetUID := f.server.Get(f, f.target.Resource, f.target.Namespace, "live-0").GetUID()
+// newProtectionCases returns the cases of TestObjectProtection by object name.
+func newProtectionCases() map[string]protectionCase {
 	var (
-		livePod    = f.createOwnerPod()
-		liveNode   = ownerRef("v1", "Node", "live-0", nodeUID)
-		liveWidget = ownerRef("example.com/v1alpha1", "Widget", "live-0", widgetUID)
-		daemonSet  = ownerRef("apps/v1", "DaemonSet", "d", staleUID)
+		pod       = ownerRef("v1", "Pod", "owner", "pod") // the UIDs of one object's owners must differ
+		otherNode = ownerRef("v1", "Node", "live-0", "node")
+		daemonSet = ownerRef("apps/v1", "DaemonSet", "d", staleUID)
 	)
 	return map[string]protectionCase{
 		// Finalizers and annotations.
@@ -153,12 +142,10 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 		"annotated":        {metadata: `annotations: {unstale.dev/keep: "true"}`, want: verdict.KeptByAnnotation},
 
 		// An owner reference keeps the object. The garbage collector drops it if that owner is deleted.
-		"live-pod":       {metadata: ownedBy(livePod), want: verdict.OwnerExists},
-		"deleted-pod":    {metadata: ownedBy(ownerRef("v1", "Pod", "deleted", staleUID)), want: verdict.OwnerExists},
-		"first-owner":    {metadata: ownedBy(livePod, daemonSet), want: verdict.OwnerExists},
-		"last-owner":     {metadata: ownedBy(daemonSet, livePod), want: verdict.OwnerExists},
-		"two-nodes":      {metadata: ownedBy(ownerRef("v1", "Node", "two-nodes", staleUID), liveNode), want: verdict.OwnerExists},
-		"old-version":    {metadata: ownedBy(liveWidget), want: verdict.OwnerExists},
+		"pod":            {metadata: ownedBy(pod), want: verdict.OwnerExists},
+		"first-owner":    {metadata: ownedBy(pod, daemonSet), want: verdict.OwnerExists},
+		"last-owner":     {metadata: ownedBy(daemonSet, pod), want: verdict.OwnerExists},
+		"two-nodes":      {metadata: ownedBy(ownerRef("v1", "Node", "two-nodes", staleUID), otherNode), want: verdict.OwnerExists},
 		"unknown-kind":   {metadata: ownedBy(ownerRef("v1", "Unknown", "x", staleUID)), want: verdict.OwnerExists},
 		"foreign-node":   {metadata: ownedBy(ownerRef("example.com/v1", "Node", "foreign-node", staleUID)), want: verdict.OwnerExists},
 		"foreign-daemon": {metadata: ownedBy(ownerRef("example.com/v1", "DaemonSet", "d", staleUID)), want: verdict.OwnerExists},
@@ -169,15 +156,14 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 	}
 }
 
-// TestIgnoreOwnerKinds verifies that an existing owner does not keep an object if the target ignores its group and kind,
+// TestIgnoreOwnerKinds verifies that an owner does not keep an object if the target ignores its group and kind,
 // in any version. Other owners, finalizers and the label selector still apply.
 func TestIgnoreOwnerKinds(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1))
-	// There are two owners, and both exist: the Widget "cluster", whose kind the target ignores, and a pod.
-	f.applyObject("cluster", "", "")
-	uid := f.server.Get(t, f.target.Resource, f.target.Namespace, "cluster").GetUID()
+	// There are two owners: a Widget, whose kind the target ignores, and a pod.
+	const uid = "cluster"
 	cluster := ownerRef("example.com/v1", "Widget", "cluster", uid)
-	pod := f.createOwnerPod()
+	pod := ownerRef("v1", "Pod", "owner", staleUID)
 
 	f.target.LabelSelector = "app=exporter"
 	f.target.Objects.IgnoreOwnerKinds = []metav1.GroupKind{
@@ -202,7 +188,7 @@ func TestIgnoreOwnerKinds(t *testing.T) {
 		wantRemove("other-version", verdict.NodeNotFound),
 		wantKeep("second-owner", verdict.OwnerExists),
 	)
-	f.expectRemaining("cluster", "finalizer", "live-0", "second-owner", "unselected")
+	f.expectRemaining("finalizer", "live-0", "second-owner", "unselected")
 }
 
 // TestReportOnlyTargetIgnoresOwners verifies that a report-only target gives the reason that an operator cannot change.

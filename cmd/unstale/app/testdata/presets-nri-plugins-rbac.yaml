@@ -98,12 +98,6 @@ rules:
   - get
   - delete
 - apiGroups:
-  - ""
-  resources:
-  - pods
-  verbs:
-  - get
-- apiGroups:
   - config.nri
   resources:
   - topologyawarepolicies
