@@ -82,8 +82,8 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 			status: {startTime: "2020-01-01T00:00:00Z"}`)
 	}
 
-	// TestFollowingTheHints has the init of why, and TestStatusSuggestsCheckOfMissingAgent the why of status.
-	covered := map[string]int{"why.go": 1, "status.go": 1}
+	// TestFollowingTheHints has the init of why, and the other TestStatusSuggests tests have the why and the presets of status.
+	covered := map[string]int{"why.go": 1, "status.go": 2}
 	for _, tc := range []struct {
 		source   string // the file with the hints
 		args     []string

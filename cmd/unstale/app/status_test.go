@@ -101,3 +101,16 @@ func TestStatusAdvisesOnUnreachableAgents(t *testing.T) {
 	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).
 		expect(t, exitOK, "Next step: ", "7947", "TCP", "UDP").expectAbsent(t, "unstale why")
 }
+
+func TestStatusSuggestsPresetsWithoutTargets(t *testing.T) {
+	f := newFixture(t)
+	f.setReport(f.nodes[0], 0)
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {
+		"conditions": [{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}]
+	}}`)
+	r := runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "No targets are configured", "unstale presets")
+	runCLI(t, r.suggestions(t)[0]...).expect(t, exitOK, "nri-plugins")
+
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"kernelMode": "Report"}}`)
+	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK).expectAbsent(t, "No targets", "unstale presets")
+}

@@ -390,8 +390,8 @@ func (c *cluster) checkReportIsComplete(t *testing.T, agentNodes []string) error
 	return nil
 }
 
-// TestAgentsWithoutTargets verifies that the default installation in a plain cluster becomes Ready, and that the next steps
-// in the status and in the chart's notes work.
+// TestAgentsWithoutTargets verifies that the default installation in a plain cluster becomes Ready, and that the next step in
+// the chart's notes works.
 func TestAgentsWithoutTargets(t *testing.T) {
 	c := &cluster{Server: apiserver.Start(t), objects: renderObjects(t, "")}
 	c.config = parseAgentConfig(t, c.objects)
@@ -401,12 +401,9 @@ func TestAgentsWithoutTargets(t *testing.T) {
 	defer stop()
 	apiserver.Eventually(t, "the SweepReport to be Ready", func() error { return c.checkReportIsComplete(t, []string{"self"}) })
 
-	text := string(runCLI(t, c.Kubeconfig, nil, "status", "--exit-code"))
-	_, hint, found := strings.Cut(text, " presets --")
-	if !found || !strings.Contains(text, "No targets are configured") {
-		t.Fatalf("the status has no next step:\n%s", text)
+	if text := string(runCLI(t, c.Kubeconfig, nil, "status", "--exit-code")); !strings.Contains(text, "No targets are configured") {
+		t.Errorf("the status has no next step:\n%s", text)
 	}
-	runCLI(t, c.Kubeconfig, nil, append([]string{"presets"}, strings.Fields("--"+hint)...)...)
 
 	if notes = runHelmScript(t, c.Server, findHelmCommand(t, notes, "kured")); !strings.Contains(notes, "kured-lock") {
 		t.Errorf("the printed command added no target:\n%s", notes)
