@@ -103,7 +103,7 @@ linters:
             - "${config-path}/status/liveness/**"
             - "${config-path}/status/noderecovery/**"
             - "${config-path}/status/objects/**"
-            - "${config-path}/status/storage/**"
+            - "${config-path}/status/diagnosis/storage/**"
             - "!$test"
           allow:
             - github.com/unstale/unstale/internal
@@ -117,15 +117,26 @@ linters:
         status-stuck:
           list-mode: lax
           files:
-            - "${config-path}/status/stuck/**"
+            - "${config-path}/status/diagnosis/stuck/**"
             - "!$test"
           allow:
             - github.com/unstale/unstale/status/document
             - github.com/unstale/unstale/status/kube
-            - github.com/unstale/unstale/status/storage
+            - github.com/unstale/unstale/status/diagnosis/storage
             - github.com/unstale/unstale/status/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        # Only the plugin diagnoses. Neither the agent nor the packages that remove state depend on that code.
+        diagnosis:
+          list-mode: lax
+          files:
+            - "$all"
+            - "!${config-path}/status/diagnosis/**"
+            - "!${config-path}/cmd/**"
+            - "!${config-path}/test/**"
+            - "!$test"
+          deny:
+            - {pkg: github.com/unstale/unstale/status/diagnosis, desc: only the plugin may import it}
         agent:
           list-mode: lax
           files:

@@ -12,10 +12,10 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/status/scan"
 )
 
 func newInitCommand(global *globalOptions) *cobra.Command {

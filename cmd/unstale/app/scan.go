@@ -14,8 +14,8 @@ import (
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/scan"
 )
 
 // scanOptions holds the flags of the scan and of why.

@@ -8,9 +8,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/advice"
-	"github.com/unstale/unstale/status/scan"
-	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/status/diagnosis/advice"
+	"github.com/unstale/unstale/status/diagnosis/scan"
+	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/verdict"
 )
 

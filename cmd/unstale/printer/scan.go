@@ -13,9 +13,9 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/diagnosis/scan"
+	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/scan"
-	"github.com/unstale/unstale/status/stuck"
 )
 
 // The default output of a scan fits a screen of this size, together with the next prompt.

@@ -13,10 +13,10 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/advice"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/scan"
-	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/status/diagnosis/advice"
+	"github.com/unstale/unstale/status/diagnosis/scan"
+	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/verdict"
 )
 

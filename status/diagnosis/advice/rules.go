@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/unstale/unstale/status/storage"
-	"github.com/unstale/unstale/status/stuck"
+	"github.com/unstale/unstale/status/diagnosis/storage"
+	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/verdict"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/stuck"
 )
 
 // HungDeletion is a custom resource that has been terminating for longer than stuck.LongTime. The cause need not be a node.

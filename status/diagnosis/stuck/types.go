@@ -7,7 +7,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/unstale/unstale/status/storage"
+	"github.com/unstale/unstale/status/diagnosis/storage"
 )
 
 // HelpURL is the page with the manual steps and their risks.

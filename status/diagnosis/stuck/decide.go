@@ -13,8 +13,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/duration"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/status/diagnosis/storage"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/storage"
 )
 
 const (

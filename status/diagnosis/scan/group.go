@@ -9,9 +9,9 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/diagnosis/storage"
+	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/status/storage"
-	"github.com/unstale/unstale/status/stuck"
 	"github.com/unstale/unstale/status/verdict"
 )
 
