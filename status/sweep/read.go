@@ -48,44 +48,69 @@ type snapshot struct {
 	live, stale int
 }
 
+// countForMaxStale adds an item to the counts that maxStale compares.
+func (s *snapshot) countForMaxStale(it *item, target *status.Target) {
+	switch {
+	case it.observation.Exists():
+		s.live++
+	case it.class == v1alpha1.Stale || it.decision.Reason == verdict.Unconfirmed:
+		// The cache may recover during the read and allow removals, so an unconfirmed item counts as stale.
+		s.stale++
+	case (it.decision == neverSeen || it.decision == maybeShortened) && len(target.Nodes) > 0:
+		s.stale++ // otherwise, naming the nodes one at a time would never exceed maxStale
+	}
+}
+
+// budget limits the items that one read holds in memory.
+type budget struct {
+	stale, maxStale int
+	kept, maxKept   int
+}
+
+// newBudget gives the run's key the part of the target's limits that other keys have left, within the bounds for one key.
+func (r *run) newBudget() budget {
+	staleLeft := maxStalePerTarget - int(r.retainedStale.Load()) + r.state.retainedStale
+	keptLeft := maxKeptPerTarget - int(r.retainedKept.Load()) + r.state.retainedKept
+	return budget{
+		stale:    len(r.state.candidates),
+		maxStale: min(max(staleLeft, minStalePerKey), maxStalePerKey),
+		maxKept:  min(keptLeft, maxKeptPerKey),
+	}
+}
+
+// retain reports whether an item stays in memory, and charges it to the budget.
+func (r *run) retain(it *item, b *budget) bool {
+	switch {
+	case r.opts.AllFindings:
+	case it.class == v1alpha1.Live:
+		return false
+	case r.state.candidates[it.ID] != nil: // dropping it would discard its grace period
+	case it.class == v1alpha1.Stale && b.stale < b.maxStale:
+		b.stale++
+	case it.class != v1alpha1.Stale && b.kept < b.maxKept:
+		b.kept++
+	default:
+		return false
+	}
+	return true
+}
+
 // read reads and classifies the items of the run's key into r.snapshot, and returns the stale ones.
 func (r *run) read(ctx context.Context) ([]*item, error) {
 	syncErr := r.tracker.WaitForSync(ctx)
 
-	// This key may use the part of the target's limits that other keys have left, within the bounds for one key.
-	staleLimit := maxStalePerTarget - int(r.retainedStale.Load()) + r.state.retainedStale
-	staleLimit = min(max(staleLimit, minStalePerKey), maxStalePerKey)
-	keptLimit := min(maxKeptPerTarget-int(r.retainedKept.Load())+r.state.retainedKept, maxKeptPerKey)
-	retainedStale, retainedKept := len(r.state.candidates), 0
-
-	snap := &r.snapshot
+	snap, budget := &r.snapshot, r.newBudget()
 	info, err := r.source.Read(ctx, r.key, func(stored *status.Item) {
 		it := &item{Item: stored, observation: r.tracker.Lookup(stored.Node)}
 		it.class, it.decision = classify(&r.target, stored, it.observation, r.now())
-		snap.entries += it.Size()
 		r.requeue(r.recheckAfter(it))
-		switch {
-		case it.observation.Exists():
-			snap.live++
-		case it.class == v1alpha1.Stale || it.decision.Reason == verdict.Unconfirmed:
-			// The cache may recover during the read and allow removals, so an unconfirmed item counts as stale.
-			snap.stale++
-		case (it.decision == neverSeen || it.decision == maybeShortened) && len(r.target.Nodes) > 0:
-			snap.stale++ // otherwise, naming the nodes one at a time would never exceed maxStale
-		}
-
-		switch {
-		case r.opts.AllFindings:
-		case it.class != v1alpha1.Live && r.state.candidates[it.ID] != nil: // dropping it would discard its grace period
-		case it.class == v1alpha1.Stale && retainedStale < staleLimit:
-			retainedStale++
-		case it.class != v1alpha1.Stale && it.class != v1alpha1.Live && retainedKept < keptLimit:
-			retainedKept++
-		default:
+		snap.entries += it.Size()
+		snap.countForMaxStale(it, &r.target)
+		if r.retain(it, &budget) {
+			snap.items = append(snap.items, it)
+		} else {
 			snap.omitted.Add(it.class, it.Size())
-			return
 		}
-		snap.items = append(snap.items, it)
 	})
 	if err != nil {
 		return nil, err
@@ -95,30 +120,32 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 		r.state.ownedSince = r.now()
 	}
 	slices.SortFunc(snap.items, func(a, b *item) int { return strings.Compare(a.ID, b.ID) })
-	r.setRetained(r.state, len(snap.items)-retainedKept, retainedKept)
+	r.setRetained(r.state, len(snap.items)-budget.kept, budget.kept)
+
 	if snap.entries > 0 {
 		r.addError(syncErr) // a cache that has not synced can make stale items look live
 	}
-
-	var stale []*item
 	for _, it := range snap.items {
-		switch {
-		case it.class == v1alpha1.Stale:
-			stale = append(stale, it)
-		case it.decision.Reason == verdict.Unconfirmed:
+		if it.decision.Reason == verdict.Unconfirmed {
 			r.addError(it.observation.Err)
 		}
 	}
-	if len(r.target.Nodes) > 0 { // only now, so that maxStale has counted the other nodes
-		isNamed := r.tracker.Matcher(r.target.Nodes...)
-		isOther := func(it *item) bool {
-			return !isNamed(it.Node) && !slices.ContainsFunc(r.target.Nodes, it.IsTruncationOf)
-		}
-		snap.items = slices.DeleteFunc(snap.items, isOther)
-		stale = slices.DeleteFunc(stale, isOther)
-	}
+
+	snap.items = r.selectNamed(snap.items) // only now, so that maxStale has counted the other nodes
+	stale := slices.DeleteFunc(slices.Clone(snap.items), func(it *item) bool { return it.class != v1alpha1.Stale })
 	explainFinalizers(&r.target, stale)
 	return stale, nil
+}
+
+// selectNamed returns the items of the nodes that the target is limited to, or all items if it has no such limit.
+func (r *run) selectNamed(items []*item) []*item {
+	if len(r.target.Nodes) == 0 {
+		return items
+	}
+	isNamed := r.tracker.Matcher(r.target.Nodes...)
+	return slices.DeleteFunc(items, func(it *item) bool {
+		return !isNamed(it.Node) && !slices.ContainsFunc(r.target.Nodes, it.IsTruncationOf)
+	})
 }
 
 // recheckAfter returns when to read a kept item again because its reason can end without an event, or zero if it cannot.

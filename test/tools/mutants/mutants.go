@@ -324,7 +324,7 @@ var mutants = []mutant{
 	{"--node does not vouch for a prefix", sweep, "TestNamedNodes",
 		"status/sweep/decide.go", "(!o.WasNode || item.Truncated)", "(!o.WasNode && len(target.Nodes) == 0 || item.Truncated)"},
 	{"--node keeps the items of other nodes", sweep, "TestNamedNodes",
-		"status/sweep/read.go", "stale = slices.DeleteFunc(stale, isOther)", ""},
+		"status/sweep/read.go", "snap.items = r.selectNamed(snap.items)", ""},
 	{"--node counts unseen names for maxStale", sweep, "TestNamedNodes",
 		"status/sweep/read.go", "it.decision == neverSeen ||", "false ||"},
 	{"a truncated name was once a Node", sweep, "TestClassify",
@@ -530,7 +530,7 @@ var mutants = []mutant{
 	{"the reported deletions are bounded", liveness, "TestDeletedNodesAreBounded",
 		"status/liveness/deleted.go", "size > maxDeletedNodesBytes", "false"},
 	{"kept items are bounded for each target", sweep, "TestKeptItemsAreBounded",
-		"status/sweep/read.go", "-int(r.retainedKept.Load())", ""},
+		"status/sweep/read.go", "- int(r.retainedKept.Load())", ""},
 	{"sweep can skip resources over the limit", sweep, "TestSkipOverLimit",
 		"status/sweep/plan.go", "stale, cause = p.holds", "_, cause = p.holds"},
 
