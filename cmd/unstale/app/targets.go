@@ -140,65 +140,99 @@ func (c *cluster) selectTargets(args []string) error {
 	if err := c.opts.parseNodes(); err != nil {
 		return err
 	}
-	targets := c.cfg.StatusTargets()
-	if len(args) > 0 {
-		var named []status.Target
-		for _, arg := range args {
-			matches, err := c.resolveArgument(arg, targets)
-			if err != nil {
-				return err
-			}
-			for _, target := range matches {
-				if !slices.ContainsFunc(named, func(t status.Target) bool { return t.Name == target.Name }) {
-					named = append(named, target)
-				}
-			}
-		}
-		targets = named
+	targets, err := c.resolveArguments(args)
+	if err != nil {
+		return err
 	}
-
 	scope := c.opts.scope()
-	if scope.Namespace != "" {
-		// Ignore other errors, because a user with access to one namespace may not be allowed to get the Namespace.
-		if _, err := c.client.GetRaw(c.cmd.Context(), kube.Ref{Resource: kube.Namespaces, Name: scope.Namespace}); kube.IsNotFound(err) {
-			return usageErrorf("namespace %s does not exist", scope.Namespace)
-		}
+	if err := c.checkNamespace(scope.Namespace); err != nil {
+		return err
 	}
 
 	// Discovery is needed only to tell which resources are installed, or which are cluster-scoped.
 	onlyInstalled := len(args) == 0 && c.opts.configFile == ""
 	api := &apiResources{}
 	if onlyInstalled || scope.Namespace != "" {
-		var err error
 		if api, err = c.discover(); err != nil {
 			return err
 		}
 	}
 
+	targets, outside := restrictToScope(targets, scope, api)
+	if len(args) > 0 {
+		for _, name := range outside {
+			c.addWarning(fmt.Errorf("target %s was skipped, because it is outside namespace %s", name, scope.Namespace))
+		}
+	}
+	if onlyInstalled {
+		targets = c.selectInstalled(targets, api)
+	}
 	for _, target := range targets {
-		resource, served := api.find(&target)
-		if onlyInstalled && !served && api.failed[target.Resource.Group] == nil { // after a failure, the resource may exist
-			continue
-		}
-
-		if (served && !scope.Includes(resource)) || !target.Restrict(scope.Namespace, scope.LabelSelector) {
-			if len(args) > 0 {
-				c.addWarning(fmt.Errorf("target %s was skipped, because it is outside namespace %s", target.Name, scope.Namespace))
-			}
-			continue
-		}
-
-		version := target.Resource.Version
-		if onlyInstalled && served && version != resource.Version && !slices.Contains(resource.OtherVersions, version) {
-			c.unserved[resource.String()] = fmt.Errorf("its preset needs version %s, which is not served", version)
-			continue
-		}
-
 		target.Trusted = target.Trusted || c.opts.trusted
 		target.Nodes = c.opts.nodes
 		c.targets = append(c.targets, target)
 	}
 	return nil
+}
+
+// checkNamespace fails only if the namespace is known not to exist. A user with access to one namespace may not be allowed to
+// get the Namespace.
+func (c *cluster) checkNamespace(name string) error {
+	if name == "" {
+		return nil
+	}
+	if _, err := c.client.GetRaw(c.cmd.Context(), kube.Ref{Resource: kube.Namespaces, Name: name}); kube.IsNotFound(err) {
+		return usageErrorf("namespace %s does not exist", name)
+	}
+	return nil
+}
+
+// restrictToScope returns the targets that can have objects in the scope, limited to it, and the names of the others.
+func restrictToScope(targets []status.Target, scope scan.Scope, api *apiResources) (inside []status.Target, outside []string) {
+	for _, target := range targets {
+		resource, served := api.find(&target)
+		if (!served || scope.Includes(resource)) && target.Restrict(scope.Namespace, scope.LabelSelector) {
+			inside = append(inside, target)
+		} else {
+			outside = append(outside, target.Name)
+		}
+	}
+	return inside, outside
+}
+
+// selectInstalled returns the targets whose resources may be served. It records those that are served only in other versions.
+func (c *cluster) selectInstalled(targets []status.Target, api *apiResources) (installed []status.Target) {
+	for _, target := range targets {
+		resource, served := api.find(&target)
+		switch version := target.Resource.Version; {
+		case !served && api.failed[target.Resource.Group] == nil: // after a failure, the resource may exist
+		case served && version != resource.Version && !slices.Contains(resource.OtherVersions, version):
+			c.unserved[resource.String()] = fmt.Errorf("its preset needs version %s, which is not served", version)
+		default:
+			installed = append(installed, target)
+		}
+	}
+	return installed
+}
+
+// resolveArguments returns each configured target that the arguments name once, or all of them if there is no argument.
+func (c *cluster) resolveArguments(args []string) (named []status.Target, err error) {
+	configured := c.cfg.StatusTargets()
+	if len(args) == 0 {
+		return configured, nil
+	}
+	for _, arg := range args {
+		matches, err := c.resolveArgument(arg, configured)
+		if err != nil {
+			return nil, err
+		}
+		for _, target := range matches {
+			if !slices.ContainsFunc(named, func(t status.Target) bool { return t.Name == target.Name }) {
+				named = append(named, target)
+			}
+		}
+	}
+	return named, nil
 }
 
 // resolveArgument tries an argument as the name of a target or a preset, and then as the name of an API resource.
