@@ -133,58 +133,99 @@ func describeResource(row []item) (text string, counted bool) {
 	return name + ": " + first.Path, false
 }
 
+// footnotes numbers the notes of a table, and holds those that have not been written yet.
+type footnotes struct {
+	numbers map[string]int
+	pending Buffer
+}
+
+// add returns the mark that refers to a note, or "" if the note is empty. Equal notes share a number.
+func (f *footnotes) add(note string, width int) string {
+	if note == "" {
+		return ""
+	}
+	if f.numbers[note] == 0 {
+		number := len(f.numbers) + 1
+		f.numbers[note] = number
+		f.pending.fill(fmt.Sprintf("[%d] ", number), note, width)
+	}
+	return fmt.Sprintf(" [%d]", f.numbers[note])
+}
+
+// take returns the text of the notes that were added since the last call.
+func (f *footnotes) take() string {
+	text := f.pending.String()
+	f.pending = Buffer{}
+	return text
+}
+
+// itemCells is a line of the table of items. mark refers to the footnote of the action.
+type itemCells struct{ node, action, mark, resource string }
+
 // writeItems writes a table of node, action and resource. Footnotes hold the reasons, and the names of all nodes of a
 // combined row. Nothing is truncated, because the user approves what is shown.
 func writeItems(out *Buffer, items []item, combine bool) {
 	if len(items) == 0 {
 		return
 	}
-	var notes Buffer
-	numbers := map[string]int{}
-	footnote := func(note string, width int) string {
-		if note == "" {
-			return ""
+	keyNoun := "node"
+	if items[0].target.Resource.Empty() && items[0].target.Kind != noderecovery.Kind {
+		keyNoun = "IP" // a plan of kernel tables has no other targets
+	}
+	rows, notes := groupIntoRows(items, combine), footnotes{numbers: map[string]int{}}
+
+	table := []itemCells{{strings.ToUpper(keyNoun), "ACTION", "", "RESOURCE"}}
+	for _, row := range rows {
+		keys := quotedKeys(row)
+		node := keys[0]
+		if len(keys) > 1 {
+			node = Count(len(keys), keyNoun) + notes.add(strings.Join(keys, " "), cmp.Or(out.Width, screenWidth))
 		}
-		if numbers[note] == 0 {
-			number := len(numbers) + 1
-			numbers[note] = number
-			notes.fill(fmt.Sprintf("[%d] ", number), note, width)
-		}
-		return fmt.Sprintf(" [%d]", numbers[note])
+		table = append(table, itemCells{node: node, action: verdictOf(&row[0].Finding)})
+	}
+	if names := notes.take(); names != "" { // the lists of names come first, so that they cannot push the table off the screen
+		out.text.WriteString(names + "\n")
 	}
 
-	type cells struct{ node, action, mark, resource string }
-	table, keyNoun := []cells{{"NODE", "ACTION", "", "RESOURCE"}}, "node"
-	if items[0].target.Resource.Empty() && items[0].target.Kind != noderecovery.Kind {
-		table[0].node, keyNoun = "IP", "IP" // a plan of kernel tables has no other targets
-	}
-	rows := groupIntoRows(items, combine)
-	for _, row := range rows {
-		nodes := sets.New[string]()
-		for _, it := range row {
-			nodes.Insert(Quote(it.Key))
-		}
-		node := Quote(row[0].Key)
-		if len(nodes) > 1 {
-			node = Count(len(nodes), keyNoun) + footnote(strings.Join(sets.List(nodes), " "), cmp.Or(out.Width, 80))
-		}
-		table = append(table, cells{node: node, action: verdictOf(&row[0].Finding)})
-	}
-	if notes.Len() > 0 { // the lists of names come first, so that they cannot push the table off the screen
-		out.text.WriteString(notes.String() + "\n")
-		notes = Buffer{}
-	}
 	abridged := false
 	for i, row := range rows {
-		note := row[0].note()
-		if slices.ContainsFunc(row, func(it item) bool { return it.note() != note }) {
-			note, abridged = "For example, "+note, true
-		}
+		note, isExample := describeReason(row)
 		resource, counted := describeResource(row)
-		abridged = abridged || counted
-		table[i+1].mark, table[i+1].resource = footnote(note, out.Width), resource
+		abridged = abridged || isExample || counted
+		table[i+1].mark, table[i+1].resource = notes.add(note, out.Width), resource
 	}
+	writeItemCells(out, table)
 
+	footer := notes.take()
+	if abridged {
+		footer += "Similar rows are combined. To list each one, use -o wide.\n"
+	}
+	out.Printf("\n")
+	if footer != "" {
+		out.text.WriteString(footer + "\n")
+	}
+}
+
+// quotedKeys returns the distinct nodes or IPs of a row, sorted.
+func quotedKeys(row []item) []string {
+	keys := sets.New[string]()
+	for _, it := range row {
+		keys.Insert(Quote(it.Key))
+	}
+	return sets.List(keys)
+}
+
+// describeReason returns the note of a row, and whether it applies only to some of the items.
+func describeReason(row []item) (note string, isExample bool) {
+	note = row[0].note()
+	if slices.ContainsFunc(row, func(it item) bool { return it.note() != note }) {
+		return "For example, " + note, true
+	}
+	return note, false
+}
+
+// writeItemCells aligns the columns. If they do not fit, each name gets a line of its own, above its rows.
+func writeItemCells(out *Buffer, table []itemCells) {
 	var nodeWidth, actionWidth, resourceWidth int
 	for _, row := range table {
 		nodeWidth = max(nodeWidth, len(row.node))
@@ -192,7 +233,7 @@ func writeItems(out *Buffer, items []item, combine bool) {
 		resourceWidth = max(resourceWidth, len(row.resource))
 	}
 	if out.Width > 0 && nodeWidth+actionWidth+resourceWidth+4 > out.Width {
-		nodeWidth = len(table[0].node) // each name gets a line of its own, above its rows
+		nodeWidth = len(table[0].node)
 	}
 	for i, row := range table {
 		if len(row.node) > nodeWidth {
@@ -203,15 +244,6 @@ func writeItems(out *Buffer, items []item, combine bool) {
 		}
 		out.Printf("%-*s  %s%-*s  ", nodeWidth, row.node, out.colorize(row.action), actionWidth-len(row.action), row.mark)
 		out.fillFrom(nodeWidth+actionWidth+4, nodeWidth+actionWidth+4, row.resource, out.Width)
-	}
-
-	out.Printf("\n")
-	out.text.WriteString(notes.String())
-	if abridged {
-		out.Printf("Similar rows are combined. To list each one, use -o wide.\n")
-	}
-	if notes.Len() > 0 || abridged {
-		out.Printf("\n")
 	}
 }
 

@@ -167,40 +167,62 @@ func countLines(text string) int {
 	return lines
 }
 
+// The columns of the scan's table.
+const nameColumn, stateColumn, leftColumn, blocksColumn = 0, 1, 2, 3
+
 func (s *Scan) writeTable(out *Buffer, nodes []*scan.Node) {
-	const nameColumn, stateColumn, leftColumn, blocksColumn = 0, 1, 2, 3
 	rows := [][]string{{"NODE", "STATE", "LEFT BEHIND", "BLOCKS"}}
-	totals := []int{0}
 	for _, node := range nodes {
-		state := map[stuck.State]string{
-			stuck.Deleted: "deleted", stuck.NotFound: "not found", stuck.OutOfService: "Ready, tainted", stuck.Replaced: "replaced?", stuck.Exists: "exists",
-		}[node.State]
-		switch {
-		case node.State == stuck.Unknown || node.State == stuck.NotReady:
-			state = string(node.State) + " for " + s.age(node.Ready.Since)
-		case node.State == stuck.Terminating:
-			state = string(node.State) + " for " + s.age(node.DeletionTime)
-		case node.State == stuck.Exists && node.Ready.Status == corev1.ConditionTrue:
-			state = "Ready"
-		}
-		left, total := describeLeftovers(node)
-		blocks := "-"
-		if len(node.Blocks) > 0 {
-			blocks = node.Blocks[0].String()
-		}
-		if len(node.Blocks) > 1 {
-			blocks += fmt.Sprintf(" +%d", len(node.Blocks)-1)
-		}
-		rows = append(rows, []string{Sprintf("%s", node.Name), state, left, Sprintf("%s", blocks)})
-		totals = append(totals, total)
+		left, _ := describeLeftovers(node)
+		rows = append(rows, []string{Sprintf("%s", node.Name), s.describeState(node), left, Sprintf("%s", describeBlocks(node))})
+	}
+	columns := blocksColumn
+	if slices.ContainsFunc(nodes, func(n *scan.Node) bool { return len(n.Blocks) > 0 }) {
+		columns++
+	}
+	if out.Width > 0 && !s.Wide {
+		fitRows(rows, nodes, columns, max(out.Width, screenWidth))
 	}
 
-	widths := make([]int, blocksColumn+1)
-	if !slices.ContainsFunc(nodes, func(n *scan.Node) bool { return len(n.Blocks) > 0 }) {
-		widths = widths[:blocksColumn]
+	table := make([][]any, len(rows))
+	for i, row := range rows {
+		for _, cell := range row[:columns] {
+			table[i] = append(table[i], cell)
+		}
 	}
-	excess := func() int {
-		total := 2 * (len(widths) - 1)
+	out.Table(table)
+}
+
+func (s *Scan) describeState(node *scan.Node) string {
+	switch {
+	case node.State == stuck.Unknown || node.State == stuck.NotReady:
+		return string(node.State) + " for " + s.age(node.Ready.Since)
+	case node.State == stuck.Terminating:
+		return string(node.State) + " for " + s.age(node.DeletionTime)
+	case node.State == stuck.Exists && node.Ready.Status == corev1.ConditionTrue:
+		return "Ready"
+	}
+	return map[stuck.State]string{
+		stuck.Deleted: "deleted", stuck.NotFound: "not found", stuck.OutOfService: "Ready, tainted", stuck.Replaced: "replaced?", stuck.Exists: "exists",
+	}[node.State]
+}
+
+func describeBlocks(node *scan.Node) string {
+	switch len(node.Blocks) {
+	case 0:
+		return "-"
+	case 1:
+		return node.Blocks[0].String()
+	}
+	return fmt.Sprintf("%s +%d", node.Blocks[0], len(node.Blocks)-1)
+}
+
+// fitRows shortens cells until the first columns fit a width. rows has the heading, followed by the row of each node. It gives
+// up the domains of the names first, and then a part of the widest column.
+func fitRows(rows [][]string, nodes []*scan.Node, columns, width int) {
+	widths := make([]int, columns)
+	fits := func() bool {
+		total := 2 * (columns - 1)
 		for column := range widths {
 			widths[column] = 0
 			for _, row := range rows {
@@ -208,38 +230,29 @@ func (s *Scan) writeTable(out *Buffer, nodes []*scan.Node) {
 			}
 			total += widths[column]
 		}
-		if out.Width == 0 || s.Wide {
-			return 0
-		}
-		return total - max(out.Width, screenWidth)
+		return total <= width
 	}
-	// Give up the domains of the names first, and then a part of the widest column.
-	if excess() > 0 {
-		for _, row := range rows {
-			row[nameColumn] = withoutDomain(row[nameColumn])
-		}
+	if fits() {
+		return
 	}
-	for excess() > 0 {
+	for _, row := range rows {
+		row[nameColumn] = withoutDomain(row[nameColumn])
+	}
+	for !fits() {
 		widths[stateColumn] = 0
 		limit := slices.Max(widths) - 1
-		for i, row := range rows {
+		for i, node := range nodes {
+			row := rows[i+1]
 			if len(row[leftColumn]) > limit {
-				row[leftColumn] = fmt.Sprintf("%d in all", totals[i])
+				_, total := describeLeftovers(node)
+				row[leftColumn] = fmt.Sprintf("%d in all", total)
 			}
-			if len(row[blocksColumn]) > limit && i > 0 { // the namespace and the name matter more than the kind
-				row[blocksColumn] = strings.Replace(row[blocksColumn], nodes[i-1].Blocks[0].Kind+" ", "", 1)
+			if len(row[blocksColumn]) > limit { // the namespace and the name matter more than the kind
+				row[blocksColumn] = strings.Replace(row[blocksColumn], node.Blocks[0].Kind+" ", "", 1)
 			}
 			row[nameColumn], row[blocksColumn] = shorten(row[nameColumn], limit), shorten(row[blocksColumn], limit)
 		}
 	}
-
-	table := make([][]any, len(rows))
-	for i, row := range rows {
-		for _, cell := range row[:len(widths)] {
-			table[i] = append(table[i], cell)
-		}
-	}
-	out.Table(table)
 }
 
 // withoutDomain leaves an IP address whole.
