@@ -195,7 +195,7 @@ func (s *Scan) writeTable(out *Buffer, nodes []*scan.Node) {
 
 func (s *Scan) describeState(node *scan.Node) string {
 	switch {
-	case node.State == stuck.Unknown || node.State == stuck.NotReady:
+	case node.State.IsDown():
 		return string(node.State) + " for " + s.age(node.Ready.Since)
 	case node.State == stuck.Terminating:
 		return string(node.State) + " for " + s.age(node.DeletionTime)

@@ -148,7 +148,7 @@ func (s *Scan) writeState(out *Buffer, node *scan.Node) {
 	if !node.DeletionTime.IsZero() {
 		out.fill("", "It has been terminating for "+s.age(node.DeletionTime)+", held by "+joinNames(node.Finalizers)+".", out.Width)
 	}
-	if others := s.ExistingNodes - 1; others > 1 && (node.State == stuck.Unknown || node.State == stuck.NotReady) {
+	if others := s.ExistingNodes - 1; others > 1 && node.State.IsDown() {
 		if s.ReadyNodes >= others {
 			out.Printf("The other %d Nodes are Ready.\n", others)
 		} else {

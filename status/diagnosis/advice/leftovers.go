@@ -106,7 +106,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	locks, guesses := a.forTargets(node, name)
 	guesses = append(guesses, a.forGuesses(result.PossiblyStale, name)...)
 	var releases []*stuck.Step
-	isGone, sign := node.State == stuck.Deleted || node.State == stuck.NotFound, signOfLife(node)
+	isGone, sign := node.State.IsGone(), signOfLife(node)
 	if sign != "" {
 		guesses = nil
 	} else if isGone {

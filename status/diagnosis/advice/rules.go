@@ -89,7 +89,7 @@ func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
 		Node:        n,
 		complete:    complete,
 		unknown:     n.State == stuck.Unknown,
-		gone:        n.State == stuck.Deleted || n.State == stuck.NotFound,
+		gone:        n.State.IsGone(),
 		attachments: slices.Clone(n.Attachments),
 		findings:    map[verdict.Reason]*storage.Finding{},
 	}

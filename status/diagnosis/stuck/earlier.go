@@ -13,69 +13,94 @@ import (
 // kubelets report any hostIP. It counts only if the addresses do match on most Nodes, and if the pod either started
 // before its Node was created, or has neighbors whose addresses match.
 func (c *cluster) podsOfEarlierNodes() map[*pod]string {
-	// For each Node with a pod to compare, whether any pod matches.
-	cidrMatches, hostMatches := map[string]bool{}, map[string]bool{}
-	matchingNamespaces := sets.New[string]()
-	clusterRanges := sets.New[netip.Prefix]()
-	outside := map[*pod]netip.Prefix{} // the podCIDR that the pod's IP would have come from
-	nodesByRange := map[netip.Prefix]sets.Set[string]{}
-	var otherHost []*pod
+	evidence := map[*pod]string{}
+	for _, p := range c.podsWithOtherHostIP() {
+		evidence[p] = "hostIP " + p.hostIP.String() + " is not an address of the Node"
+	}
+	for _, p := range c.podsOutsidePodCIDRs() {
+		evidence[p] = "IP " + p.ip.String() + " is outside the Node's podCIDRs"
+	}
+	return evidence
+}
 
+// unfinishedPods yields the unfinished pods of the existing Nodes.
+func (c *cluster) unfinishedPods(yield func(*Node, *pod) bool) {
 	for name, n := range c.nodes {
+		for _, p := range c.pods[name] {
+			if !p.finished() && !yield(n, p) {
+				return
+			}
+		}
+	}
+}
+
+func (c *cluster) predatesNode(p *pod) bool {
+	return !p.started.IsZero() && p.started.Before(c.nodes[p.node].created)
+}
+
+// podsWithOtherHostIP finds the pods that the new kubelet has not taken over, because a kubelet updates the hostIP whenever it
+// syncs a pod.
+func (c *cluster) podsWithOtherHostIP() (pods []*pod) {
+	hasMatch := map[string]bool{} // for each Node with a pod to compare
+	for n, p := range c.unfinishedPods {
+		if !p.hostIP.IsValid() || len(n.addresses) == 0 {
+			continue
+		}
+		matches := slices.Contains(n.addresses, p.hostIP)
+		hasMatch[n.Name] = hasMatch[n.Name] || matches
+		if !matches && !p.hostNetwork {
+			pods = append(pods, p)
+		}
+	}
+	if !isMostlyTrue(hasMatch) {
+		return nil
+	}
+	return slices.DeleteFunc(pods, func(p *pod) bool { return !c.predatesNode(p) && !hasMatch[p.node] })
+}
+
+func (c *cluster) podsOutsidePodCIDRs() (pods []*pod) {
+	hasMatch := map[string]bool{} // for each Node with a pod to compare
+	matchingNamespaces := sets.New[string]()
+	outside := map[netip.Prefix][]*pod{} // by the podCIDR that their IP would have come from
+	for n, p := range c.unfinishedPods {
+		i := slices.IndexFunc(n.podCIDRs, func(cidr netip.Prefix) bool { return cidr.Addr().BitLen() == p.ip.BitLen() })
+		if i < 0 || p.hostNetwork {
+			continue
+		}
+		matches := n.podCIDRs[i].Contains(p.ip)
+		hasMatch[n.Name] = hasMatch[n.Name] || matches
+		if matches {
+			matchingNamespaces.Insert(p.namespace)
+		} else {
+			cidr := netip.PrefixFrom(p.ip, n.podCIDRs[i].Bits()).Masked()
+			outside[cidr] = append(outside[cidr], p)
+		}
+	}
+	if !isMostlyTrue(hasMatch) {
+		return nil
+	}
+	return slices.DeleteFunc(c.podsInEarlierPodCIDRs(outside), func(p *pod) bool {
+		neighborsMatch := hasMatch[p.node] && matchingNamespaces.Has(p.namespace)
+		return !c.predatesNode(p) && !neighborsMatch
+	})
+}
+
+// podsInEarlierPodCIDRs returns the pods of those ranges that look like an earlier podCIDR. Unlike a separate IP pool, that is
+// near the current ones, and served only one node.
+func (c *cluster) podsInEarlierPodCIDRs(byRange map[netip.Prefix][]*pod) (found []*pod) {
+	clusterRanges := sets.New[netip.Prefix]()
+	for _, n := range c.nodes {
 		for _, cidr := range n.podCIDRs {
 			clusterRanges.Insert(clusterRange(cidr))
 		}
-		for _, p := range c.pods[name] {
-			if p.finished() {
-				continue
-			}
-			if p.hostIP.IsValid() && len(n.addresses) > 0 {
-				matches := slices.Contains(n.addresses, p.hostIP)
-				hostMatches[name] = hostMatches[name] || matches
-				if !matches && !p.hostNetwork {
-					otherHost = append(otherHost, p)
-				}
-			}
-
-			i := slices.IndexFunc(n.podCIDRs, func(cidr netip.Prefix) bool { return cidr.Addr().BitLen() == p.ip.BitLen() })
-			if i < 0 || p.hostNetwork {
-				continue
-			}
-			matches := n.podCIDRs[i].Contains(p.ip)
-			cidrMatches[name] = cidrMatches[name] || matches
-			if matches {
-				matchingNamespaces.Insert(p.namespace)
-				continue
-			}
-			cidr := netip.PrefixFrom(p.ip, n.podCIDRs[i].Bits()).Masked()
-			outside[p] = cidr
-			if nodesByRange[cidr] == nil {
-				nodesByRange[cidr] = sets.New[string]()
-			}
-			nodesByRange[cidr].Insert(name)
+	}
+	for cidr, pods := range byRange {
+		spansNodes := slices.ContainsFunc(pods, func(p *pod) bool { return p.node != pods[0].node })
+		if clusterRanges.Has(clusterRange(cidr)) && !spansNodes {
+			found = append(found, pods...)
 		}
 	}
-
-	evidence := map[*pod]string{}
-	predatesNode := func(p *pod) bool { return !p.started.IsZero() && p.started.Before(c.nodes[p.node].created) }
-	// A kubelet updates the hostIP whenever it syncs a pod, so this finds the pods that the new kubelet has not taken over.
-	if isMostlyTrue(hostMatches) {
-		for _, p := range otherHost {
-			if predatesNode(p) || hostMatches[p.node] {
-				evidence[p] = "hostIP " + p.hostIP.String() + " is not an address of the Node"
-			}
-		}
-	}
-	if isMostlyTrue(cidrMatches) {
-		for p, cidr := range outside {
-			// Unlike a separate IP pool, an earlier podCIDR is near the current ones, and served only one node.
-			wasPodCIDR := clusterRanges.Has(clusterRange(cidr)) && len(nodesByRange[cidr]) == 1
-			if wasPodCIDR && (predatesNode(p) || (cidrMatches[p.node] && matchingNamespaces.Has(p.namespace))) {
-				evidence[p] = "IP " + p.ip.String() + " is outside the Node's podCIDRs"
-			}
-		}
-	}
-	return evidence
+	return found
 }
 
 // clusterRange estimates the range that a podCIDR was allocated from, which the API does not publish. The usual sizes

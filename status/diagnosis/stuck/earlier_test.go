@@ -47,10 +47,10 @@ func TestPodsOfEarlierNodes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			created := time.Now()
-			c := cluster{nodes: map[string]*node{}, pods: map[string][]*pod{}}
+			c := cluster{nodes: map[string]*Node{}, pods: map[string][]*pod{}}
 			for _, text := range tc.nodes {
 				cidrs, pods, _ := strings.Cut(text, ": ")
-				n := &node{created: created, addresses: []netip.Addr{netip.MustParseAddr("172.16.0.1")}}
+				n := &Node{Name: text, created: created, addresses: []netip.Addr{netip.MustParseAddr("172.16.0.1")}}
 				c.nodes[text] = n
 				for _, cidr := range strings.Fields(strings.ReplaceAll(cidrs, ",", " ")) {
 					n.podCIDRs = append(n.podCIDRs, netip.MustParsePrefix(cidr))

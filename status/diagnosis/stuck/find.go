@@ -61,7 +61,7 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	var wg sync.WaitGroup
 	wg.Go(func() { inventory = storage.Read(ctx, client, namespace, labelSelector) })
 
-	c := cluster{nodes: map[string]*node{}, pods: map[string][]*pod{}}
+	c := &cluster{now: now, nodes: map[string]*Node{}, pods: map[string][]*pod{}}
 	pods := storage.ListResult{Resource: kube.APIResource{GroupVersionResource: kube.Pods, Kind: "Pod", Namespaced: true}}
 	opts := metav1.ListOptions{LabelSelector: labelSelector, Limit: pageSize}
 	_, pods.Err = kube.EachProtobuf(ctx, client, kube.Ref{Resource: kube.Pods, Namespace: namespace}, opts, podFields, func(p *corev1.Pod) error {
@@ -77,7 +77,7 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	opts = metav1.ListOptions{Limit: pageSize}
 	_, nodes.Err = kube.EachProtobuf(ctx, client, kube.Ref{Resource: kube.Nodes}, opts, nodeFields, func(n *corev1.Node) error {
 		inventory.AddNode(&metav1.PartialObjectMetadata{ObjectMeta: n.ObjectMeta})
-		c.nodes[n.Name] = newNode(n, inventory.Selector.Matches(labels.Set(n.Labels)))
+		c.nodes[n.Name] = c.newNode(n, inventory.Selector.Matches(labels.Set(n.Labels)))
 		return nil
 	})
 	if nodes.Err == nil && len(c.nodes) == 0 {
@@ -87,13 +87,25 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 		return &Result{Storage: []storage.Finding{}, Lists: []storage.ListResult{nodes}}
 	}
 
-	c.pendingByClaim, c.claimHolders = map[string][]*pod{}, map[string]string{}
+	c.podsFailed = pods.Err != nil
+	c.addStorage(inventory)
+	result := c.decide()
+	result.Storage, result.Lists = inventory.Evaluate(), slices.Concat(inventory.Lists, []storage.ListResult{pods, nodes})
+	result.Complete = namespace+labelSelector == "" && !slices.ContainsFunc(result.Lists, func(l storage.ListResult) bool { return l.Err != nil })
+	for i := range result.Storage {
+		c.completeFinding(&result.Storage[i])
+	}
+	return result
+}
+
+// addStorage indexes the pods by claim, adds their claims to the inventory's scope, and takes the storage objects from it.
+func (c *cluster) addStorage(inventory *storage.Inventory) {
+	c.terminatingClaims, c.pendingByClaim, c.claimHolders = inventory.TerminatingClaims, map[string][]*pod{}, map[string]string{}
 	for _, onNode := range c.pods {
 		for _, p := range onNode {
-			for _, name := range p.claims {
-				claim := p.namespace + "/" + name
-				inventory.ClaimsInScope.Insert(claim)
-				if p.node != "" && inventory.TerminatingClaims.Has(claim) { // Kubernetes ignores pods that are not scheduled
+			inventory.ClaimsInScope.Insert(p.claims...)
+			for _, claim := range p.claims {
+				if p.node != "" && c.terminatingClaims.Has(claim) { // Kubernetes ignores pods that are not scheduled
 					c.claimHolders[claim] = max(c.claimHolders[claim], "Pod "+p.namespace+"/"+p.name+" on node "+p.node)
 				}
 				if p.phase == corev1.PodPending {
@@ -102,25 +114,21 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 			}
 		}
 	}
-	c.attachments, c.terminatingClaims, c.podsFailed = inventory.Attachments(), inventory.TerminatingClaims, pods.Err != nil
-	c.localVolumes = inventory.LocalVolumes(func(name string) bool { return !c.nodes[name].state().takesNoPods() })
+	c.attachments = inventory.Attachments()
+	c.localVolumes = inventory.LocalVolumes(func(name string) bool { return !c.nodes[name].State.takesNoPods() })
+}
 
-	result := c.decide(now)
-	result.Storage, result.Lists = inventory.Evaluate(), slices.Concat(inventory.Lists, []storage.ListResult{pods, nodes})
-	result.Complete = namespace+labelSelector == "" && !slices.ContainsFunc(result.Lists, func(l storage.ListResult) bool { return l.Err != nil })
-	for i := range result.Storage {
-		f := &result.Storage[i]
-		for _, p := range c.pendingByClaim[f.Claim] {
-			f.PendingPods = append(f.PendingPods, p.namespace+"/"+p.name)
-		}
-		slices.Sort(f.PendingPods)
-		if f.Volume != nil {
-			f.Volume.Awaited, f.Volume.ClaimHolder = len(f.PendingPods) > 0, c.claimHolders[f.Claim]
-		} else if f.Attachment != nil {
-			f.Attachment.Overdue = isOlder(f.Attachment.DeletionTime, shortTime, now)
-		}
+// completeFinding sets the fields that depend on pods or on the time.
+func (c *cluster) completeFinding(f *storage.Finding) {
+	for _, p := range c.pendingByClaim[f.Claim] {
+		f.PendingPods = append(f.PendingPods, p.namespace+"/"+p.name)
 	}
-	return result
+	slices.Sort(f.PendingPods)
+	if f.Volume != nil {
+		f.Volume.Awaited, f.Volume.ClaimHolder = len(f.PendingPods) > 0, c.claimHolders[f.Claim]
+	} else if f.Attachment != nil {
+		f.Attachment.Overdue = c.isOlder(f.Attachment.DeletionTime, shortTime)
+	}
 }
 
 // pod holds what decisions need of a Pod. A time is zero if the event has not happened.
@@ -132,7 +140,7 @@ type pod struct {
 	finalizers            []string
 	held                  bool                // only finalizers keep the pod: its kubelet has stopped it, or its deletion was forced
 	tolerations           []corev1.Toleration // those that can match the out-of-service taint
-	claims                []string
+	claims                []string            // as NAMESPACE/NAME
 	statefulSet           string
 	controller            string // the kind of the controller that would replace the pod
 	perNode               bool   // a DaemonSet's pod or a mirror pod, which would not run elsewhere
@@ -156,12 +164,7 @@ func newPod(in *corev1.Pod) *pod {
 		p.deletion, p.finalizers = in.DeletionTimestamp.Time, kube.FirstFinalizers(in.Finalizers)
 		p.held = len(in.Finalizers) > 0 && (in.DeletionGracePeriodSeconds == nil || *in.DeletionGracePeriodSeconds == 0)
 	}
-	for _, t := range in.Spec.Tolerations {
-		if (t.Key == "" || t.Key == corev1.TaintNodeOutOfService) && t.Effect != corev1.TaintEffectNoSchedule &&
-			t.Effect != corev1.TaintEffectPreferNoSchedule && len(p.tolerations) < maxTolerations {
-			p.tolerations = append(p.tolerations, t)
-		}
-	}
+	p.tolerations, p.claims = outOfServiceTolerations(in), claimsOf(in)
 
 	if owner := metav1.GetControllerOfNoCopy(in); owner != nil {
 		p.controller = strings.Clone(owner.Kind[:min(len(owner.Kind), validation.DNS1035LabelMaxLength)]) // any length is valid
@@ -171,61 +174,75 @@ func newPod(in *corev1.Pod) *pod {
 			p.statefulSet = owner.Name
 		}
 	}
-	for _, v := range in.Spec.Volumes {
-		var claim string
-		if v.PersistentVolumeClaim != nil {
-			claim = v.PersistentVolumeClaim.ClaimName
-		} else if v.Ephemeral != nil {
-			claim = ephemeral.VolumeClaimName(in, &v)
-		}
-		// Nor does it validate the name of a claim.
-		if claim != "" && len(claim) <= validation.DNS1123SubdomainMaxLength && len(p.claims) < maxClaims && !slices.Contains(p.claims, claim) {
-			p.claims = append(p.claims, claim)
-		}
-	}
 	return p
 }
 
-func (p *pod) finished() bool { return p.phase == corev1.PodSucceeded || p.phase == corev1.PodFailed }
-
-// node holds what decisions need of a Node.
-type node struct {
-	selected, parked        bool
-	controlPlane, karpenter bool
-	machine                 string // Cluster API's, as NAMESPACE/NAME
-	zone, systemUUID        string
-	created, deletion       time.Time
-	ready                   Condition
-	taints                  []corev1.Taint // only the out-of-service and shutdown taints
-	finalizers              []string
-	podCIDRs                []netip.Prefix
-	addresses               []netip.Addr
+func outOfServiceTolerations(in *corev1.Pod) (tolerations []corev1.Toleration) {
+	for _, t := range in.Spec.Tolerations {
+		matchesKey := t.Key == "" || t.Key == corev1.TaintNodeOutOfService
+		matchesEffect := t.Effect == "" || t.Effect == corev1.TaintEffectNoExecute
+		if matchesKey && matchesEffect && len(tolerations) < maxTolerations {
+			tolerations = append(tolerations, t)
+		}
+	}
+	return tolerations
 }
 
-func newNode(in *corev1.Node, selected bool) *node {
-	n := &node{
+func claimsOf(in *corev1.Pod) (claims []string) {
+	for _, v := range in.Spec.Volumes {
+		var name string
+		if v.PersistentVolumeClaim != nil {
+			name = v.PersistentVolumeClaim.ClaimName
+		} else if v.Ephemeral != nil {
+			name = ephemeral.VolumeClaimName(in, &v)
+		}
+		if name == "" || len(name) > validation.DNS1123SubdomainMaxLength { // the API server does not validate the name
+			continue
+		}
+		if claim := in.Namespace + "/" + name; len(claims) < maxClaims && !slices.Contains(claims, claim) {
+			claims = append(claims, claim)
+		}
+	}
+	return claims
+}
+
+func (p *pod) finished() bool    { return p.phase == corev1.PodSucceeded || p.phase == corev1.PodFailed }
+func (p *pod) terminating() bool { return !p.deletion.IsZero() }
+
+// isWorkload reports whether the pod has work that would have to go on elsewhere.
+func (p *pod) isWorkload() bool { return !p.perNode && !p.finished() }
+
+func (p *pod) asBlocked() Blocked { return Blocked{Kind: "Pod", Namespace: p.namespace, Name: p.name} }
+
+// newNode returns what the Node itself shows. decide adds the rest.
+func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
+	n := &Node{
+		Name:         in.Name,
+		Parked:       in.Annotations[document.KeepAnnotation] == "true",
+		ControlPlane: kube.ControlPlaneRole(in.Labels) != "",
+		Karpenter:    slices.Contains(in.Finalizers, KarpenterFinalizer),
 		selected:     selected,
-		parked:       in.Annotations[document.KeepAnnotation] == "true",
-		controlPlane: kube.ControlPlaneRole(in.Labels) != "",
-		karpenter:    slices.Contains(in.Finalizers, KarpenterFinalizer),
 		zone:         in.Labels[corev1.LabelTopologyZone],
 		systemUUID:   in.Status.NodeInfo.SystemUUID,
 		created:      in.CreationTimestamp.Time,
 	}
 	if machine := in.Annotations["cluster.x-k8s.io/machine"]; machine != "" {
-		n.machine = path.Join(in.Annotations["cluster.x-k8s.io/cluster-namespace"], machine)
+		n.Machine = path.Join(in.Annotations["cluster.x-k8s.io/cluster-namespace"], machine)
 	}
 	if in.DeletionTimestamp != nil {
-		n.deletion, n.finalizers = in.DeletionTimestamp.Time, kube.FirstFinalizers(in.Finalizers)
+		n.DeletionTime, n.Finalizers = in.DeletionTimestamp.Time, kube.FirstFinalizers(in.Finalizers)
 	}
-	for _, c := range in.Status.Conditions {
-		if c.Type == corev1.NodeReady {
-			n.ready = Condition{Status: c.Status, Since: cmp.Or(c.LastTransitionTime.Time, n.created), Message: c.Message}
+	for _, condition := range in.Status.Conditions {
+		if condition.Type == corev1.NodeReady {
+			n.Ready = Condition{Status: condition.Status, Since: cmp.Or(condition.LastTransitionTime.Time, n.created), Message: condition.Message}
 		}
 	}
 	for _, taint := range in.Spec.Taints {
-		if taint.Key == corev1.TaintNodeOutOfService || taint.Key == kube.ShutdownTaint {
-			n.taints = append(n.taints, taint)
+		switch taint.Key {
+		case corev1.TaintNodeOutOfService:
+			n.Tainted, n.outOfService, n.Taints = true, append(n.outOfService, taint), append(n.Taints, taint.ToString())
+		case kube.ShutdownTaint:
+			n.ShutDown, n.Taints = true, append(n.Taints, taint.ToString())
 		}
 	}
 	for _, text := range in.Spec.PodCIDRs {
@@ -238,9 +255,20 @@ func newNode(in *corev1.Node, selected bool) *node {
 			n.addresses = append(n.addresses, ip)
 		}
 	}
+	n.State, n.Recent = stateOf(n), !c.isOlder(n.Ready.Since, shortTime)
 	return n
 }
 
-func (n *node) hasTaint(key string) bool {
-	return slices.ContainsFunc(n.taints, func(t corev1.Taint) bool { return t.Key == key })
+func stateOf(n *Node) State {
+	switch {
+	case n.Ready.Status == corev1.ConditionUnknown:
+		return Unknown
+	case n.Ready.Status == corev1.ConditionFalse:
+		return NotReady
+	case n.Ready.Status == corev1.ConditionTrue && n.Tainted:
+		return OutOfService
+	case !n.DeletionTime.IsZero():
+		return Terminating
+	}
+	return Exists
 }

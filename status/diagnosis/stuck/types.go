@@ -39,6 +39,14 @@ const (
 	Exists State = "Exists"
 )
 
+// IsGone reports whether no Node has the name.
+func (s State) IsGone() bool { return s == Deleted || s == NotFound }
+
+// IsDown reports whether the Node exists, and its Ready condition is Unknown or False.
+func (s State) IsDown() bool { return s == Unknown || s == NotReady }
+
+func (s State) takesNoPods() bool { return s.IsDown() || s == OutOfService }
+
 // Result is the result of Find.
 type Result struct {
 	// Nodes lists the nodes that need an operator's attention, sorted by name.
@@ -101,7 +109,12 @@ type Node struct {
 	Karpenter    bool   `json:"-"` // it has KarpenterFinalizer
 	Machine      string `json:"-"` // its Cluster API Machine, as NAMESPACE/NAME
 
-	object *node // nil unless the Node exists
+	selected         bool // its labels are in scope
+	zone, systemUUID string
+	created          time.Time
+	outOfService     []corev1.Taint // the taints with that key
+	podCIDRs         []netip.Prefix
+	addresses        []netip.Addr
 }
 
 // Condition is a condition of a Node.
