@@ -62,6 +62,7 @@ type testObject struct {
 	predatesNodes   bool // created before the Nodes, rather than at the same time
 	hostname        string
 	keep            bool
+	terminating     bool
 	spec, status    string // JSON
 }
 
@@ -78,6 +79,9 @@ func (o testObject) encode(t *testing.T, defaultName string) *json.RawMessage {
 	}
 	if o.ownerKind != "" {
 		metadata.OwnerReferences = []metav1.OwnerReference{{Kind: o.ownerKind}}
+	}
+	if o.terminating {
+		metadata.DeletionTimestamp = &metadata.CreationTimestamp
 	}
 	if o.predatesNodes {
 		metadata.CreationTimestamp = metav1.NewTime(nodeCreationTime.AddDate(0, -1, 0))
@@ -274,8 +278,55 @@ func TestLocations(t *testing.T) {
 			objects: []testObject{{name: "n1"}, {name: "n2"}, {name: "global"}},
 			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Unrelated: []string{"global"}}},
 		},
+		"objects of a Node, a DaemonSet or a Namespace": {
+			objects: []testObject{{name: "n1", ownerKind: "Node"}, {name: "n2", ownerKind: "DaemonSet"}, {name: "gone1", ownerKind: "Namespace"}},
+			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Stale: []string{"gone1"}, Object: "gone1"}},
+		},
+		"names of any shape in spec.nodeName": {
+			objects: []testObject{{spec: `{"nodeName": "n1"}`}, {spec: `{"nodeName": "old-1"}`}, {spec: `{"nodeName": "old-2"}`}},
+			want:    []locationSummary{{Path: SpecNodeNamePath, Existing: 1, Stale: []string{"old-1", "old-2"}}},
+		},
+		"the source that names the most Nodes": {
+			objects: []testObject{{hostname: "n1", spec: `{"nodeName": "n1"}`}, {hostname: "n2"}, {hostname: "gone1"}},
+			want:    []locationSummary{{Path: HostnameLabelPath, Existing: 2, Stale: []string{"gone1"}, Object: "object-2"}},
+		},
+		// It is no evidence, but neither does it count against the location, as "x" and "y" do.
+		"Node whose name is a word": {
+			objects: []testObject{{status: `{"a": ["default", "n1", "n2", "x", "y"]}`}},
+			want:    []locationSummary{{Path: "status.a", Existing: 2, Unrelated: []string{"x", "y"}}},
+		},
+		"key with a digit is data": {
+			objects: []testObject{{status: `{"racks": {"rack1": ["n1"], "rack2": ["n2"]}}`}},
+			want:    []locationSummary{{Path: "status.racks.*", Existing: 2}},
+		},
+		"other signs that an object has finished": {
+			objects: []testObject{
+				{hostname: "n1"},
+				{hostname: "gone1", status: `{"state": "Completed"}`},
+				{hostname: "gone2", status: `{"phase": "Canceled", "completionTimestamp": "2026-07-01T12:00:00Z"}`},
+				{hostname: "gone3", status: `{"phase": "Error", "finishedAt": "2026-07-01T12:00:00Z"}`},
+			},
+			want: []locationSummary{{Path: HostnameLabelPath, Existing: 1}},
+		},
+		"the condition Failed does not finish an object": {
+			objects: []testObject{{status: `{"nodes": ["n1", "gone1"], "conditions": [{"type": "Failed", "status": "True"}]}`}},
+			want:    []locationSummary{{Path: "status.nodes", Existing: 1, Stale: []string{"gone1"}, Object: "object-0"}},
+		},
+		"a terminating object may be stuck, although it has finished": {
+			objects: []testObject{{terminating: true, finalizers: []string{"f"}, status: `{"nodes": ["n1", "gone1"], "phase": "Completed"}`}},
+			want:    []locationSummary{{Path: "status.nodes", Existing: 1, Stale: []string{"gone1"}, Object: "object-0"}},
+		},
 
 		// Not recognized: the remaining cases yield no location.
+		// The field of the second list would count, as it says "node", if its items did not name a Node in another field.
+		"secondary field": {
+			objects: []testObject{
+				{status: `{"applied": ["n1"], "moves": [{"fromNode": "gone1"}]}`}, {status: `{"moves": [{"to": "n1"}]}`},
+			},
+		},
+		"mostly names in upper case": {
+			objects: []testObject{{status: `{"a": ["n1", "n2", "X1", "Y1", "Z1"]}`}},
+		},
 		"one existing Node only": {
 			objects: []testObject{{status: `{"a": {"n1": {}, "gone1": {}}}`}},
 		},
@@ -343,6 +394,18 @@ func TestNodeNamesWithoutDigits(t *testing.T) {
 	framework.Equal(t, got, []locationSummary{
 		{Path: "status.nodes", Existing: 2, Stale: []string{"delta"}, Object: "object-0"},
 	})
+}
+
+// TestNodeNamesAreData verifies that the key of an existing Node is no field name, even if it looks like one.
+func TestNodeNamesAreData(t *testing.T) {
+	got := scanObjects(t, newNodes(t, "alpha", "beta"), testObject{status: `{"peers": {"alpha": {"alpha": 1, "beta": 1, "latency": 1}}}`})
+	framework.Equal(t, got, nil)
+}
+
+// TestShortHostNames verifies that the first part of a Node's name also gives the shape of deleted nodes' names.
+func TestShortHostNames(t *testing.T) {
+	got := scanObjects(t, newNodes(t, "w-1.example.com", "w-2.example.com"), testObject{status: `{"a": ["w-1", "w-2", "w-3", "w-4", "w-5"]}`})
+	framework.Equal(t, got, []locationSummary{{Path: "status.a", Existing: 2, Stale: []string{"w-3", "w-4", "w-5"}, Object: "object-0"}})
 }
 
 // expand returns the template for each number from first to last, with # replaced by the number.
