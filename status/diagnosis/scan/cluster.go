@@ -348,7 +348,7 @@ func (s *search) searchResource(ctx context.Context, resource kube.APIResource, 
 	defer s.addDeletions(resource, scanner)
 	if s.Node != "" {
 		state := s.result.Nodes[0].State
-		scanner.wanted, scanner.wantedIsDeleted = s.Node, state == stuck.Deleted
+		scanner.wanted = s.Node
 		scanner.minExisting--
 		err := kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
 			if state == stuck.Deleted || state == stuck.NotFound {

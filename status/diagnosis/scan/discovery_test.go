@@ -124,7 +124,7 @@ func FuzzScanner(f *testing.F) {
 	f.Fuzz(func(t *testing.T, a, b, c string) {
 		scan, find, search := newScanner(nodes, "Node"), newScanner(nodes, "Node"), newScanner(nodes, "Node")
 		find.minExisting, find.includeFinished, find.includeForeign = 1, true, true
-		search.minExisting, search.wanted, search.wantedIsDeleted = 1, "n7", true
+		search.minExisting, search.wanted = 1, "n7"
 		scan.hungBefore, search.hungBefore = nodeCreationTime, nodeCreationTime
 		for _, s := range []*scanner{scan, find, search} {
 			hasString := false

@@ -38,9 +38,6 @@ type scanner struct {
 	includeFinished, includeForeign bool
 	// wanted is the name whose objects are recorded, if any.
 	wanted string
-	// If wanted is known to be a deleted Node's, a list without an existing Node may be this cluster's after all. That is
-	// assumed only if the resource has the name nowhere else, which wantedIsLocal records.
-	wantedIsDeleted, wantedIsLocal bool
 	// hungBefore is the latest deletionTimestamp of a deletion that hangs. If it is zero, none does.
 	hungBefore time.Time
 
@@ -98,8 +95,6 @@ type occurrences struct {
 	objects []types.NamespacedName // those that are not silenced
 	held    bool                   // one of those has finalizers or an owner, so that a target would not delete it
 	spared  bool                   // an entry is silenced, but has no keep annotation that would protect it from a new target
-	// withForeign is the same, except that the entries of lists without an existing Node are not silenced.
-	withForeign *occurrences
 }
 
 func (o *occurrences) addWanted(obj *object, silenced bool) {
@@ -405,10 +400,6 @@ func (s *scanner) recordNames(key locationKey, obj *object, names []string, isLo
 		found.add(id.object, silenced || isForeign)
 		if name == s.wanted {
 			found.addWanted(obj, silenced || isForeign)
-			s.wantedIsLocal = s.wantedIsLocal || !isForeign
-			found.withForeign = cmp.Or(found.withForeign, &occurrences{})
-			found.withForeign.add(id.object, silenced)
-			found.withForeign.addWanted(obj, silenced)
 		}
 	}
 	return stats
@@ -463,8 +454,6 @@ func (s *scanner) locations() []Location {
 			if !s.includeForeign || location.Machines {
 				s.silenceOtherClusters(key.path, stats)
 			}
-		} else if found := stats.names[s.wanted]; found != nil && s.wantedIsDeleted && !s.wantedIsLocal {
-			stats.names[s.wanted] = cmp.Or(found.withForeign, found)
 		}
 		s.classifyNames(&location, stats.names)
 		locations = append(locations, location)

@@ -703,7 +703,7 @@ func TestDeletedNameInOtherClusters(t *testing.T) {
 		want    string
 		spared  bool // a generated target would remove too much
 	}{
-		"only a list without an existing Node": {objects: []testObject{foreignList}, want: "foreign"},
+		"only a list without an existing Node": {objects: []testObject{foreignList}},
 		"also a local list":                    {objects: []testObject{foreignList, list}, want: "local", spared: true},
 		"machine of another cluster":           {objects: []testObject{live, foreign}},
 		"machines of both clusters":            {objects: []testObject{live, foreign, lost}, want: "local", spared: true},
@@ -712,7 +712,7 @@ func TestDeletedNameInOtherClusters(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScanner(newNodes(t, "n1", "n2"), "Widget")
-			s.wanted, s.wantedIsDeleted, s.minExisting = "n7", true, 1
+			s.wanted, s.minExisting = "n7", 1
 			for _, obj := range tc.objects {
 				if err := s.add(obj.encode(t, "")); err != nil {
 					t.Fatal(err)
