@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/config"
@@ -110,15 +109,10 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 				skipped.Printf("# If the product no longer needs a name, remove it by hand: %s.\n", location.Describe(resource))
 			}
 			skipped.Printf("#\n")
-		case location.IsObject:
+		case location.NodeName != nil:
 			writeLocationComment(&objects, &location)
 			writeTarget(&objects, "", base)
-			objects.Printf("  nodeName: {%s}\n", map[string]string{
-				scan.ObjectNamePath:     "name: {}",
-				scan.HostnameLabelPath:  "label: " + corev1.LabelHostname,
-				scan.SpecNodeNamePath:   "field: " + scan.SpecNodeNamePath,
-				scan.StatusNodeNamePath: "field: " + scan.StatusNodeNamePath,
-			}[location.Path])
+			objects.Printf("  nodeName: {%s}\n", formatNodeName(location.NodeName))
 		case location.Path == document.FinalizersPath:
 			writeLocationComment(&entries, &location)
 			writeTarget(&entries, "", base+"-finalizers")
@@ -180,6 +174,16 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 	}
 	return header.String() + skipped.String() +
 		fmt.Sprintf("apiVersion: %s\nkind: %s\nmode: Report\n", config.APIVersion, config.Kind) + targets + examples.String()
+}
+
+func formatNodeName(source *status.NodeNameSource) string {
+	switch {
+	case bool(source.Name):
+		return "name: {}"
+	case source.Label != "":
+		return "label: " + source.Label
+	}
+	return "field: " + source.Field.String()
 }
 
 // writeLocationComment lists the names that the user must review.

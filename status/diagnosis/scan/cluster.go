@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -243,16 +242,25 @@ func (s *search) addSignsOfLife(found *stuck.Result) {
 	}
 }
 
-// searchResources adds the mentions and the discovered locations to the result.
-func (s *search) searchResources(ctx context.Context) error {
-	resources := slices.DeleteFunc(slices.Clone(s.Resources), func(r kube.APIResource) bool {
-		isExcluded := func(excluded kube.APIResource) bool { return excluded.GroupResource() == r.GroupResource() }
-		// Per-node objects can be numerous and large, and their target has already attributed each of them to a node.
-		isCovered := func(e *evaluation) bool { return s.Node == "" && e.coversAllObjects(s.Scope) }
-		isSearched := (r.IsCustom() && r.Group != v1alpha1.SweepReports.Group) || (searchedBuiltIns.Has(r.String()) && len(s.byName) > 0)
-		return !isSearched || !s.Includes(r) || slices.ContainsFunc(s.Exclude, isExcluded) || slices.ContainsFunc(s.evaluated[r.String()], isCovered)
-	})
+// isSearched reports whether a resource is listed for mentions or for discovery.
+func (s *search) isSearched(r kube.APIResource) bool {
+	isExcluded := func(excluded kube.APIResource) bool { return excluded.GroupResource() == r.GroupResource() }
+	isCovered := func(e *evaluation) bool { return e.coversAllObjects(s.Scope) }
+	switch {
+	case !s.Includes(r), slices.ContainsFunc(s.Exclude, isExcluded):
+		return false
+	// Per-node objects can be numerous and large, and their target has already attributed each of them to a node.
+	case s.Node == "" && slices.ContainsFunc(s.evaluated[r.String()], isCovered):
+		return false
+	case r.IsCustom():
+		return r.Group != v1alpha1.SweepReports.Group
+	}
+	return searchedBuiltIns.Has(r.String()) && len(s.byName) > 0
+}
 
+// searchResources adds the mentions, the hung deletions and the discovered locations to the result.
+func (s *search) searchResources(ctx context.Context) error {
+	resources := slices.DeleteFunc(slices.Clone(s.Resources), func(r kube.APIResource) bool { return !s.isSearched(r) })
 	matcher, names := s.newMatcher(), newNodeNames(s.nodes, s.Tracker)
 	locations := make([][]Location, len(resources))
 	done := 0
@@ -261,12 +269,18 @@ func (s *search) searchResources(ctx context.Context) error {
 	for i, resource := range resources {
 		group.Go(func() error {
 			mentions := &mentionSearch{matcher: matcher, resource: resource, found: map[*Node][]Mention{}}
+			t := newTally(names, resource, s.evaluated[resource.String()])
 			var err error
-			locations[i], err = s.searchResource(ctx, resource, names, mentions)
+			if s.Node == "" {
+				locations[i], err = s.searchForAll(ctx, t, mentions)
+			} else {
+				locations[i], err = s.searchForNode(ctx, t, mentions)
+			}
 			s.recordRead(resource.String(), err)
 
 			s.mu.Lock()
 			defer s.mu.Unlock()
+			s.result.HungDeletions = append(s.result.HungDeletions, t.hungDeletions(time.Now())...)
 			for node, found := range mentions.found {
 				node.Mentions = append(node.Mentions, found...)
 			}
@@ -287,24 +301,73 @@ func (s *search) searchResources(ctx context.Context) error {
 		}
 	}
 	for i, resource := range resources {
-		if s.Node != "" {
+		if s.Node == "" {
+			s.addGuesses(resource, locations[i])
+		} else {
 			s.addGuessesOfNode(resource, locations[i])
-			continue
-		}
-		for _, location := range locations[i] {
-			guess := Guess{Resource: resource.String(), Location: location.Describe(resource)}
-			for _, name := range slices.Sorted(maps.Keys(location.Entries)) {
-				if o := s.Tracker.Lookup(name); !o.Exists() {
-					guess.Names = append(guess.Names, name)
-					guess.Entries += location.Entries[name]
-				}
-			}
-			if guess.Entries > 0 {
-				s.result.PossiblyStale = append(s.result.PossiblyStale, guess)
-			}
 		}
 	}
 	return nil
+}
+
+// searchForAll returns the locations with names that no target has evaluated, even if it could not read everything.
+func (s *search) searchForAll(ctx context.Context, t *tally, mentions *mentionSearch) ([]Location, error) {
+	err := s.list(ctx, t.resource, t.add, mentions)
+	switch {
+	case err != nil:
+	case t.incomplete:
+		err = errTooLarge
+	case t.hasShortenedFinalizers(scanQuery):
+		err = errors.New("finalizers that may hold a truncated or hashed node name")
+	}
+	return slices.DeleteFunc(t.locations(scanQuery), func(l Location) bool { return len(l.Entries) == 0 }), err
+}
+
+// searchForNode returns the locations that have the name in Options.Node, even if it could not read everything.
+func (s *search) searchForNode(ctx context.Context, t *tally, mentions *mentionSearch) ([]Location, error) {
+	err := s.list(ctx, t.resource, func(raw *json.RawMessage) error {
+		if s.result.Nodes[0].State.IsGone() {
+			_ = t.add(raw) // beyond the limits of discovery, the name is still found as a mention
+		}
+		return nil
+	}, mentions)
+	return slices.DeleteFunc(t.locations(whyQuery(s.Node)), func(l Location) bool { return l.wanted == nil }), err
+}
+
+// list reads a resource once. It passes the custom resources to discover, and all objects to mentions.
+func (s *search) list(ctx context.Context, resource kube.APIResource, discover func(*json.RawMessage) error, mentions *mentionSearch) error {
+	if resource.IsCustom() {
+		return s.each(ctx, s.client, resource, func(raw *json.RawMessage) error {
+			if err := discover(raw); err != nil {
+				return err
+			}
+			return mentions.add(*raw)
+		})
+	}
+	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
+	opts := metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}
+	return kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
+		raw, err := json.Marshal(obj)
+		if err != nil {
+			return err
+		}
+		return mentions.add(raw)
+	})
+}
+
+func (s *search) addGuesses(resource kube.APIResource, locations []Location) {
+	for _, location := range locations {
+		guess := Guess{Resource: resource.String(), Location: location.Describe(resource)}
+		for _, name := range location.PossiblyStale {
+			if o := s.Tracker.Lookup(name); !o.Exists() {
+				guess.Names = append(guess.Names, name)
+				guess.Entries += location.Entries[name]
+			}
+		}
+		if guess.Entries > 0 {
+			s.result.PossiblyStale = append(s.result.PossiblyStale, guess)
+		}
+	}
 }
 
 // addGuessesOfNode adds the locations that have exactly the name in Options.Node.
@@ -316,7 +379,7 @@ func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Locatio
 	spared := slices.ContainsFunc(locations, func(l Location) bool { return l.wanted.spared && l.Unsupported(resource) == "" })
 	for _, location := range locations {
 		if entries := location.Entries[s.Node]; entries > 0 {
-			location.Object = location.wanted.object
+			location.Object = onlyObject(location.wanted.allObjects)
 			s.result.PossiblyStale = append(s.result.PossiblyStale, Guess{
 				Resource: resource.String(),
 				Location: location.Describe(resource),
@@ -326,53 +389,6 @@ func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Locatio
 			})
 		}
 	}
-}
-
-// searchResource lists a resource once, and returns the locations with names that no target has evaluated. It returns
-// what it has found even if it could not read everything.
-func (s *search) searchResource(ctx context.Context, resource kube.APIResource, names *nodeNames, mentions *mentionSearch) ([]Location, error) {
-	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
-	opts := metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}
-	if !resource.IsCustom() {
-		return nil, kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
-			raw, err := json.Marshal(obj)
-			if err != nil {
-				return err
-			}
-			return mentions.add(raw)
-		})
-	}
-
-	scanner := newScanner(names, resource.Kind)
-	scanner.evaluations, scanner.hungBefore = s.evaluated[resource.String()], time.Now().Add(-stuck.LongTime)
-	defer s.addDeletions(resource, scanner)
-	if s.Node != "" {
-		state := s.result.Nodes[0].State
-		scanner.wanted = s.Node
-		scanner.minExisting--
-		err := kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
-			if state == stuck.Deleted || state == stuck.NotFound {
-				_ = scanner.add(raw) // beyond the limits of discovery, the name is still found as a mention
-			}
-			return mentions.add(*raw)
-		})
-		return slices.DeleteFunc(scanner.locations(), func(l Location) bool { return l.wanted == nil }), err
-	}
-	err := kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
-		if err := scanner.add(raw); err != nil {
-			return err
-		}
-		return mentions.add(*raw)
-	})
-	found := scanner.result()
-	switch {
-	case err != nil:
-	case !found.Complete:
-		err = errTooLarge
-	case found.HasShortenedFinalizers:
-		err = errors.New("finalizers that may hold a truncated or hashed node name")
-	}
-	return slices.DeleteFunc(found.Locations, func(l Location) bool { return len(l.Entries) == 0 }), err
 }
 
 var errTooLarge = errors.New("too large to read completely")

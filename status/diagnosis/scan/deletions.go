@@ -24,31 +24,30 @@ type HungDeletion struct {
 	NextStep *stuck.Step `json:"nextStep,omitempty"`
 }
 
-// recordDeletion records an object whose deletion hangs, unless it is kept.
-func (s *scanner) recordDeletion(obj *object) {
+// addDeletion records a terminating object, unless it is kept.
+func (t *tally) addDeletion(obj *object) {
 	meta := &obj.Metadata
 	if !obj.isTerminating() || obj.isKept() {
 		return
 	}
-	since, err := time.Parse(time.RFC3339, meta.DeletionTimestamp)
-	if err != nil || !since.Before(s.hungBefore) {
-		return
+	if since, err := time.Parse(time.RFC3339, meta.DeletionTimestamp); err == nil {
+		t.size++
+		t.deletions = append(t.deletions, HungDeletion{
+			Object:     Object{Resource: t.resource.String(), Kind: t.resource.Kind, Namespace: meta.Namespace, Name: meta.Name, Terminating: true},
+			Since:      since,
+			Finalizers: kube.FirstFinalizers(meta.Finalizers),
+		})
 	}
-	s.tracked++
-	s.deletions = append(s.deletions, HungDeletion{
-		Object:     Object{Kind: s.kind, Namespace: meta.Namespace, Name: meta.Name, Terminating: true},
-		Since:      since,
-		Finalizers: kube.FirstFinalizers(meta.Finalizers),
-	})
 }
 
-func (s *search) addDeletions(resource kube.APIResource, scanner *scanner) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, deletion := range scanner.deletions {
-		deletion.Resource, deletion.Machine = resource.String(), scanner.machines
-		s.result.HungDeletions = append(s.result.HungDeletions, deletion)
+func (t *tally) hungDeletions(now time.Time) (hung []HungDeletion) {
+	for _, d := range t.deletions {
+		if now.Sub(d.Since) > stuck.LongTime {
+			d.Machine = t.machines
+			hung = append(hung, d)
+		}
 	}
+	return hung
 }
 
 // selectDeletions returns the deletions to report, oldest first. For one node, they are those of the objects that mention it.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -51,10 +52,9 @@ func TestListsWithoutExistingNode(t *testing.T) {
 
 // TestNoTargetForOneOfTwoNodeFields covers a list in which either field could be the node that an entry belongs to.
 func TestNoTargetForOneOfTwoNodeFields(t *testing.T) {
-	s := newScanner(newNodes(t, "n1", "n2"), "Widget")
-	scanWith(t, s, testObject{status: `{"applied": ["n1"], "moves": [{"fromNode": "n4", "toNode": "n5"}]}`})
+	obj := testObject{status: `{"applied": ["n1"], "moves": [{"fromNode": "n4", "toNode": "n5"}]}`}
 	var ambiguous []bool
-	for _, location := range s.locations() {
+	for _, location := range tallyObjects(t, newNodes(t, "n1", "n2"), widgetResource, obj).locations(scanQuery) {
 		ambiguous = append(ambiguous, location.Ambiguous)
 	}
 	framework.Equal(t, ambiguous, []bool{true, true})
@@ -63,11 +63,14 @@ func TestNoTargetForOneOfTwoNodeFields(t *testing.T) {
 // TestKindSaysNode covers a small cluster, in which only one object is named after an existing Node.
 func TestKindSaysNode(t *testing.T) {
 	nodes := newNodes(t, "n1", "n2")
-	found := []locationSummary{{Path: ObjectNamePath, Existing: 1, Stale: []string{"n3"}, Object: "n3"}}
+	found := []locationSummary{{Path: objectNamePath, Existing: 1, Stale: []string{"n3"}, Object: "n3"}}
 	for kind, want := range map[string][]locationSummary{"SriovFecNodeConfig": found, "Node": found, "Backup": nil, "NodePool": nil} {
 		t.Run(kind, func(t *testing.T) {
-			framework.Equal(t, scanWith(t, newScanner(nodes, kind), testObject{name: "n1"}, testObject{name: "n3"}), want)
-			framework.Equal(t, scanWith(t, newScanner(nodes, kind), testObject{name: "n3"}, testObject{name: "n4"}), nil)
+			scan := func(a, b string) []locationSummary {
+				return summarize(tallyObjects(t, nodes, kube.APIResource{Kind: kind}, testObject{name: a}, testObject{name: b}).locations(scanQuery))
+			}
+			framework.Equal(t, scan("n1", "n3"), want)
+			framework.Equal(t, scan("n3", "n4"), nil)
 		})
 	}
 }
@@ -82,31 +85,28 @@ func TestHungDeletions(t *testing.T) {
 		old:  0,
 		held: 0,
 	} {
-		for _, wanted := range []string{"", "a"} {
-			s := newScanner(nodes, "Widget")
-			s.hungBefore, s.wanted = nodeCreationTime, wanted
-			if err := s.add(new(json.RawMessage(`{"metadata": {"name": "a", ` + metadata + `}}`))); err != nil || len(s.deletions) != want {
-				t.Errorf("%s, name %q: got %v and the error %v, want %d deletions", metadata, wanted, s.deletions, err, want)
-			}
-		}
+		framework.Equal(t, len(findHungDeletions(t, nodes, `{"metadata": {"name": "a", `+metadata+`}}`)), want)
 	}
+}
+
+// findHungDeletions reports the deletions that began before nodeCreationTime.
+func findHungDeletions(t *testing.T, nodes *nodeNames, object string) []HungDeletion {
+	all := newTally(nodes, widgetResource, nil)
+	if err := all.add(new(json.RawMessage(object))); err != nil {
+		t.Fatal(err)
+	}
+	return all.hungDeletions(nodeCreationTime.Add(stuck.LongTime))
 }
 
 func TestHungMachines(t *testing.T) {
 	const metadata = `{"metadata": {"deletionTimestamp": "2026-07-01T11:59:00Z", "finalizers": ["example.com/f"]}, `
 	for rest, want := range map[string]bool{`"spec": {"providerID": "a"}}`: true, `"status": {"providerID": "a"}}`: true, `"spec": {}}`: false} {
-		s, all := newScanner(newNodes(t, "n1"), "Widget"), &search{result: &Result{}}
-		s.hungBefore = nodeCreationTime
-		if err := s.add(new(json.RawMessage(metadata + rest))); err != nil {
-			t.Fatal(err)
-		}
-		all.addDeletions(kube.APIResource{}, s)
-		framework.Equal(t, all.result.HungDeletions[0].Machine, want)
+		framework.Equal(t, findHungDeletions(t, newNodes(t, "n1"), metadata+rest)[0].Machine, want)
 	}
 }
 
-// FuzzScanner gives the objects of one resource different shapes, as a scan, Find and a search for one name see them.
-func FuzzScanner(f *testing.F) {
+// FuzzDiscovery gives the objects of one resource different shapes, as a scan, Find and a search for one name see them.
+func FuzzDiscovery(f *testing.F) {
 	shapes := []string{
 		`{"status": {"nodeName": "n1", "providerID": "a"}}`,
 		`{"status": {"nodeName": "n7"}, "spec": {"nodeName": ["n1"]}}`,
@@ -122,28 +122,24 @@ func FuzzScanner(f *testing.F) {
 	}
 	nodes := newNodes(f, "n1", "n2")
 	f.Fuzz(func(t *testing.T, a, b, c string) {
-		scan, find, search := newScanner(nodes, "Node"), newScanner(nodes, "Node"), newScanner(nodes, "Node")
-		find.minExisting, find.includeFinished, find.includeForeign = 1, true, true
-		search.minExisting, search.wanted = 1, "n7"
-		scan.hungBefore, search.hungBefore = nodeCreationTime, nodeCreationTime
-		for _, s := range []*scanner{scan, find, search} {
-			hasString := false
-			for _, text := range []string{a, b, c} {
-				_ = s.add(new(json.RawMessage(text))) // an invalid object is an error
-				var obj object
-				_ = json.Unmarshal([]byte(text), &obj)
-				_, isString := obj.Status["nodeName"].(string)
-				hasString = hasString || isString
-			}
-			for _, l := range s.result().Locations {
+		all, hasString := newTally(nodes, kube.APIResource{Kind: "Node"}, nil), false
+		for _, text := range []string{a, b, c} {
+			_ = all.add(new(json.RawMessage(text))) // an invalid object is an error
+			var obj object
+			_ = json.Unmarshal([]byte(text), &obj)
+			_, isString := obj.Status["nodeName"].(string)
+			hasString = hasString || isString
+		}
+		for _, q := range []query{scanQuery, initQuery, whyQuery("n7")} {
+			for _, l := range all.locations(q) {
 				if slices.ContainsFunc(l.PossiblyStale, func(name string) bool { return nodes.hasNode(name) }) {
 					t.Errorf("an existing Node is possibly stale: %+v", l)
 				}
-				if l.IsObject && (l.NodeField != "" || (l.Path == StatusNodeNamePath && !hasString)) {
+				if l.isObject() && (l.NodeField != "" || (l.Path == StatusNodeNamePath && !hasString)) {
 					t.Errorf("entries are taken for whole objects: %+v", l)
 				}
-				if l.Entries[s.wanted] > 0 {
-					l.manualStep(kube.APIResource{}, s.wanted, l.wanted.spared)
+				if l.Entries[q.node] > 0 {
+					l.manualStep(kube.APIResource{}, q.node, l.wanted.spared)
 				}
 			}
 		}

@@ -1,7 +1,6 @@
 package scan
 
 import (
-	"slices"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -12,70 +11,56 @@ import (
 // affixes holds the text before and after the node name in a finalizer.
 type affixes struct{ prefix, suffix string }
 
-// recordFinalizers counts the finalizers of an object. finalizerLocations interprets them after all objects were read,
-// because only the finalizers of existing Nodes reveal which text surrounds a node name.
-func (s *scanner) recordFinalizers(obj *object) {
-	ownNames := obj.ownNames()
-	for _, finalizer := range obj.Metadata.Finalizers {
-		if slices.ContainsFunc(ownNames[:], func(name string) bool { return name != "" && indexWord(finalizer, name) >= 0 }) {
-			continue // the object itself is the finding
-		}
-		if s.finalizers[finalizer] == nil {
-			s.finalizers[finalizer] = &occurrences{}
-			s.tracked++
-		}
-		silenced := obj.isKept() || s.evaluations.hasFinalizer(obj.key(), finalizer)
-		s.finalizers[finalizer].add(obj.key(), silenced)
-		if s.wanted != "" && strings.Contains(finalizer, s.wanted) {
-			s.finalizers[finalizer].addWanted(obj, silenced)
-		}
-	}
-}
-
 // finalizerLocations returns a location for each pattern of per-node finalizers. A pattern is the prefix and suffix
-// around a Node name. For example, a.io/f-node-1 and a.io/f-node-2 yield the prefix a.io/f-.
-func (s *scanner) finalizerLocations() []Location {
-	liveFinalizers := sets.New[string]()
-	nodeCounts := map[affixes]int{}
-	for finalizer := range s.finalizers {
-		if around, ok := s.cutNodeName(finalizer); ok {
-			liveFinalizers.Insert(finalizer)
+// around the name of an existing Node. For example, a.io/f-node-1 and a.io/f-node-2 yield the prefix a.io/f-.
+func (t *tally) finalizerLocations(q query) (locations []Location) {
+	finalizers := t.summarize(t.finalizers, q.accepts)
+	live, nodeCounts := sets.New[string](), map[affixes]int{}
+	for finalizer := range finalizers {
+		if around, ok := t.nodes.cutNodeName(finalizer); ok {
+			live.Insert(finalizer)
 			nodeCounts[around]++
 		}
 	}
 
-	var locations []Location
 	for around, count := range nodeCounts {
-		if count < s.minExisting || len(locations) == maxLocations {
+		if count < q.minExisting || len(locations) == maxPlaces {
 			continue
 		}
 		location := Location{Path: document.FinalizersPath, Prefix: around.prefix, Suffix: around.suffix}
-		names := map[string]*occurrences{}
-		for finalizer, found := range s.finalizers {
-			rest, hasPrefix := strings.CutPrefix(finalizer, around.prefix)
-			name, hasSuffix := strings.CutSuffix(rest, around.suffix)
-			switch {
-			case !hasPrefix || !hasSuffix || name == "":
-			case liveFinalizers.Has(finalizer) && s.nodeOf(name) == "": // it has other text around the name of a Node
+		findings := map[string]*finding{}
+		for finalizer, f := range finalizers {
+			switch name := around.cut(finalizer); {
+			case name == "":
+			case live.Has(finalizer) && t.nodes.nodeOf(name) == "": // it has other text around the name of a Node
 				location.Unrelated = append(location.Unrelated, name)
 			default:
-				names[name] = found
+				findings[name] = f
 			}
 		}
-		s.classifyNames(&location, names)
+		t.classifyNames(&location, findings, q)
 		locations = append(locations, location)
 	}
 	return locations
 }
 
-// hasShortenedFinalizers reports whether any finalizer is at the length limit, and contains no name of an existing Node.
-func (s *scanner) hasShortenedFinalizers() bool {
-	for finalizer, found := range s.finalizers {
-		if !document.IsNearQualifiedNameLimit(finalizer) || found.silenced == found.count {
-			continue
-		}
-		if _, namesNode := s.cutNodeName(finalizer); !namesNode {
-			return true
+// cut returns the text between the affixes, or "" if the finalizer lacks one of them.
+func (a affixes) cut(finalizer string) string {
+	rest, hasPrefix := strings.CutPrefix(finalizer, a.prefix)
+	if name, hasSuffix := strings.CutSuffix(rest, a.suffix); hasPrefix && hasSuffix {
+		return name
+	}
+	return ""
+}
+
+// hasShortenedFinalizers reports whether a finalizer is at the length limit, and names no existing Node. It may hold a
+// truncated or hashed node name, which discovery cannot attribute to a node.
+func (t *tally) hasShortenedFinalizers(q query) bool {
+	for r := range t.finalizers {
+		if r.reasons&q.accepts == 0 && document.IsNearQualifiedNameLimit(r.name) {
+			if _, namesNode := t.nodes.cutNodeName(r.name); !namesNode {
+				return true
+			}
 		}
 	}
 	return false
@@ -83,7 +68,7 @@ func (s *scanner) hasShortenedFinalizers() bool {
 
 // cutNodeName finds the longest name of an existing Node that a finalizer contains between separators, and returns the
 // text around it. ok is false if there is no such name.
-func (s *scanner) cutNodeName(finalizer string) (around affixes, ok bool) {
+func (n *nodeNames) cutNodeName(finalizer string) (around affixes, ok bool) {
 	longest := 0
 	for start := range len(finalizer) {
 		if !startsWord(finalizer, start) {
@@ -91,7 +76,7 @@ func (s *scanner) cutNodeName(finalizer string) (around affixes, ok bool) {
 		}
 		// Try only the substrings that are longer than the best match so far.
 		for end := len(finalizer); end-start > longest; end-- {
-			if endsWord(finalizer, end) && s.isNode(finalizer[start:end]) {
+			if endsWord(finalizer, end) && n.isNode(finalizer[start:end]) {
 				around = affixes{prefix: finalizer[:start], suffix: finalizer[end:]}
 				longest = end - start
 			}

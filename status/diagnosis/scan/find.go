@@ -6,7 +6,6 @@ import (
 	"errors"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	utiljson "k8s.io/apimachinery/pkg/util/json"
 
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -15,10 +14,6 @@ import (
 // pageSize is the page size of a scan's lists, and is the same as kubectl's. With smaller pages, the API server needs
 // considerably more CPU time for a large collection. A resource whose pages time out is reported as not checked.
 const pageSize = 500
-
-// maxBytesPerResource limits how much of one resource is read. The reports of security scanners can add up to
-// gigabytes.
-const maxBytesPerResource = 64 << 20
 
 // ReadNodes loads the tracker, and returns the Nodes from the same list. It fails if there are no Nodes.
 func ReadNodes(ctx context.Context, tracker *liveness.Tracker) (Nodes, error) {
@@ -41,9 +36,6 @@ type FindResult struct {
 	Locations []Location
 	// Complete is false if Find stopped early or skipped deeply nested fields. Locations then describes only what was read.
 	Complete bool
-	// HasShortenedFinalizers is true if a finalizer is at the length limit and names no existing Node. It may hold a
-	// truncated or hashed node name, which Find cannot attribute to a node.
-	HasShortenedFinalizers bool
 }
 
 // Find loads the tracker, lists a resource, and returns the locations that appear to hold node names. It stops early after
@@ -54,38 +46,15 @@ func Find(ctx context.Context, client *kube.Client, tracker *liveness.Tracker, r
 	if err != nil {
 		return FindResult{}, err
 	}
-	s := newScanner(newNodeNames(nodes, tracker), resource.Kind)
-	s.minExisting--
-	s.includeFinished, s.includeForeign = true, true
-	found, err := s.scan(ctx, client, resource, scope)
-	return found, kube.Explain(err)
+	t := newTally(newNodeNames(nodes, tracker), resource, nil)
+	if err := scope.each(ctx, client, resource, t.add); err != nil {
+		return FindResult{}, kube.Explain(err)
+	}
+	return FindResult{Locations: t.locations(initQuery), Complete: !t.incomplete}, nil
 }
 
-func (s *scanner) scan(ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope) (FindResult, error) {
-	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: scope.Namespace}
-	opts := metav1.ListOptions{LabelSelector: scope.LabelSelector, Limit: pageSize}
-	if err := kube.Each(ctx, client, collection, opts, s.add); err != nil {
-		return FindResult{}, err
-	}
-	return s.result(), nil
-}
-
-// add records one object. It returns kube.ErrStop once a limit is reached.
-func (s *scanner) add(raw *json.RawMessage) error {
-	s.bytesRead += len(*raw)
-	if s.bytesRead > maxBytesPerResource || s.tracked > maxTrackedNames {
-		s.incomplete = true
-		return kube.ErrStop
-	}
-	// A spec or status of another shape is an error, but the other fields are still decoded.
-	var obj object
-	if err := utiljson.Unmarshal(*raw, &obj); err != nil && obj.Metadata.Name == "" {
-		return err
-	}
-	s.addObject(&obj)
-	return nil
-}
-
-func (s *scanner) result() FindResult {
-	return FindResult{Locations: s.locations(), Complete: !s.incomplete, HasShortenedFinalizers: s.hasShortenedFinalizers()}
+// each lists the objects in scope.
+func (s Scope) each(ctx context.Context, client *kube.Client, resource kube.APIResource, fn func(*json.RawMessage) error) error {
+	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
+	return kube.Each(ctx, client, collection, metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}, fn)
 }

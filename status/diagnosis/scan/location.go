@@ -6,34 +6,20 @@ import (
 	"slices"
 	"strings"
 
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/client-go/tools/cache"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/sweep"
 )
-
-// The values of Location.Path for objects that each belong to one node.
-const (
-	SpecNodeNamePath   = "spec.nodeName"
-	StatusNodeNamePath = "status.nodeName"
-	HostnameLabelPath  = "metadata.labels[" + corev1.LabelHostname + "]"
-	ObjectNamePath     = "metadata.name"
-)
-
-// objectPaths is in order of preference.
-var objectPaths = [...]string{SpecNodeNamePath, HostnameLabelPath, StatusNodeNamePath, ObjectNamePath}
 
 // Location describes a field of a resource that holds node names.
 type Location struct {
 	// Path locates the map or list, for example status.nodes. Variable segments are "*".
 	Path string
-	// IsObject is true if each object belongs to one node. Path is then the field that names it.
-	IsObject bool
+	// NodeName is set if each object belongs to one node. It is the setting of a target for them, and Path is its field.
+	NodeName *status.NodeNameSource
 	// NodeField is the field of a list item that holds the node name. It is empty for map keys and lists of strings.
 	NodeField string
 	// Ambiguous is true if another field of the items also holds node names.
@@ -54,34 +40,10 @@ type Location struct {
 	// Entries counts the entries or objects of each name in PossiblyStale.
 	Entries map[string]int
 
-	wanted *occurrences // of scanner.wanted, or nil
+	wanted *finding // of query.node, or nil
 }
 
-// classifyNames sorts names into the lists of a location, by what a target would do with them.
-func (s *scanner) classifyNames(l *Location, names map[string]*occurrences) {
-	l.Entries, l.wanted = map[string]int{}, names[s.wanted]
-	var all occurrences
-	for name, found := range names {
-		class := sweep.ClassifyName(name, s.tracker.Lookup(name))
-		switch {
-		case class == v1alpha1.Live:
-			l.Existing++
-			continue
-		case found.silenced == found.count:
-			continue
-		case class != v1alpha1.Unverified, !s.isWord(name) && len(validation.IsDNS1123Subdomain(name)) == 0:
-			l.PossiblyStale = append(l.PossiblyStale, name)
-		default:
-			l.Unrelated = append(l.Unrelated, name)
-			continue
-		}
-		l.Entries[name] = found.count - found.silenced
-		all.add(found.object, false)
-	}
-	l.Object = all.object
-	slices.Sort(l.PossiblyStale)
-	slices.Sort(l.Unrelated)
-}
+func (l *Location) isObject() bool { return l.NodeName != nil }
 
 // Pattern returns an anchored regular expression that extracts the node name from a finalizer, or "" if the location
 // has no prefix or suffix.
@@ -102,7 +64,7 @@ func (l *Location) Unsupported(resource kube.APIResource) string {
 		}
 	case l.Machines:
 		return "the objects appear to represent machines, and deleting one ends its machine"
-	case l.IsObject:
+	case l.isObject():
 	case !resource.HasStatus:
 		return "the resource has no status subresource"
 	case l.Path == "status" || strings.Contains(l.Path, "*"):
@@ -120,7 +82,7 @@ func (l *Location) Describe(resource kube.APIResource) string {
 		path += "[]." + l.NodeField
 	}
 	switch {
-	case l.IsObject:
+	case l.isObject():
 		return resource.Kind + " objects"
 	case l.Object.Name != "":
 		return fmt.Sprintf("%s %s, %s", resource.Kind, cache.NewObjectName(l.Object.Namespace, l.Object.Name).String(), path)
@@ -132,7 +94,7 @@ func (l *Location) Describe(resource kube.APIResource) string {
 // is true if the resource also has the name in entries that must stay.
 func (l *Location) manualStep(resource kube.APIResource, name string, spared bool) *ManualStep {
 	reason := l.Unsupported(resource)
-	held := l.IsObject && l.wanted.held
+	held := l.wanted.held
 	switch {
 	case reason != "":
 	case held:
@@ -145,13 +107,15 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 
 	step := &ManualStep{}
 	var objects []string
-	const maxObjects = 5
-	for _, key := range l.wanted.objects[:min(len(l.wanted.objects), maxObjects)] {
+	keys := slices.Compact(slices.SortedFunc(slices.Values(l.wanted.objects), func(a, b types.NamespacedName) int {
+		return strings.Compare(a.String(), b.String())
+	}))
+	for _, key := range keys[:min(len(keys), maxObjects)] {
 		object := Object{Resource: resource.String(), Kind: resource.Kind, Namespace: key.Namespace, Name: key.Name}
 		objects = append(objects, object.String())
 		switch {
 		case l.Machines || held:
-		case l.IsObject:
+		case l.isObject():
 			step.Commands = append(step.Commands, object.Kubectl("delete"))
 		case resource.HasStatus && l.Path != document.FinalizersPath:
 			step.Commands = append(step.Commands, append(object.Kubectl("edit"), "--subresource=status"))
@@ -165,7 +129,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		step.Instruction = "Check the machine of " + list + " at its provider. Delete the object only if that machine is gone or unwanted."
 	case held:
 		step.Instruction = "Remove " + list + " as its product documents. If a finalizer then waits for the node's own agent, remove that finalizer."
-	case l.IsObject:
+	case l.isObject():
 		step.Instruction = "Delete " + list + " by hand."
 	default:
 		step.Instruction = "Remove " + name + " from " + l.Path + " of " + list + " by hand."

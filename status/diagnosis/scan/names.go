@@ -58,6 +58,9 @@ func (n *nodeNames) nodeOf(text string) string {
 	return n.tracker.Lookup(text).Node
 }
 
+// creationTime returns that of the Node with a name or alias.
+func (n *nodeNames) creationTime(name string) time.Time { return n.nodes[n.nodeOf(name)] }
+
 // hasNode reports whether any of the texts is the name or alias of an existing Node, even if it may match by accident.
 func (n *nodeNames) hasNode(texts ...string) bool {
 	return slices.ContainsFunc(texts, func(text string) bool {

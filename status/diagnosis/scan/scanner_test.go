@@ -24,6 +24,10 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+const specNodeNamePath, hostnameLabelPath = "spec.nodeName", "metadata.labels[kubernetes.io/hostname]"
+
+var widgetResource = kube.APIResource{Kind: "Widget"}
+
 var nodeCreationTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
 // newNodes loads Nodes with the given names from a server.
@@ -103,22 +107,26 @@ type locationSummary struct {
 	Object                   string // NAMESPACE/NAME or NAME; empty if the stale entries are in several objects
 }
 
-// scanObjects returns the locations that a scanner finds in the objects. An object without a name is called object-INDEX.
-func scanObjects(t *testing.T, nodes *nodeNames, objects ...testObject) []locationSummary {
+// tallyObjects returns the tally of the objects. An object without a name is called object-INDEX.
+func tallyObjects(t *testing.T, nodes *nodeNames, resource kube.APIResource, objects ...testObject) *tally {
 	t.Helper()
-	return scanWith(t, newScanner(nodes, "Widget"), objects...)
-}
-
-func scanWith(t *testing.T, s *scanner, objects ...testObject) []locationSummary {
-	t.Helper()
+	all := newTally(nodes, resource, nil)
 	for i, obj := range objects {
-		if err := s.add(obj.encode(t, fmt.Sprintf("object-%d", i))); err != nil {
+		if err := all.add(obj.encode(t, fmt.Sprintf("object-%d", i))); err != nil {
 			t.Fatal(err)
 		}
 	}
+	return all
+}
 
-	var summaries []locationSummary
-	for _, location := range s.locations() {
+// scanObjects returns the locations that a scan finds in the objects.
+func scanObjects(t *testing.T, nodes *nodeNames, objects ...testObject) []locationSummary {
+	t.Helper()
+	return summarize(tallyObjects(t, nodes, widgetResource, objects...).locations(scanQuery))
+}
+
+func summarize(locations []Location) (summaries []locationSummary) {
+	for _, location := range locations {
 		summaries = append(summaries, locationSummary{
 			Path:      location.Path,
 			NodeField: location.NodeField,
@@ -176,7 +184,7 @@ func TestLocations(t *testing.T) {
 		},
 		"objects named after Nodes": {
 			objects: []testObject{{name: "n1"}, {name: "n2"}, {name: "gone1"}},
-			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Stale: []string{"gone1"}, Object: "gone1"}},
+			want:    []locationSummary{{Path: objectNamePath, Existing: 2, Stale: []string{"gone1"}, Object: "gone1"}},
 		},
 		"exactly half are existing Nodes": {
 			objects: []testObject{{status: `{"a": ["n1", "n2", "x1", "y1"]}`}},
@@ -194,7 +202,7 @@ func TestLocations(t *testing.T) {
 				{hostname: "n1", ownerKind: "App", finalizers: []string{"f"}},
 				{hostname: "old-pool.a1", ownerKind: "App", finalizers: []string{"f"}},
 			},
-			want: []locationSummary{{Path: HostnameLabelPath, Existing: 1, Stale: []string{"old-pool.a1"}, Object: "object-1"}},
+			want: []locationSummary{{Path: hostnameLabelPath, Existing: 1, Stale: []string{"old-pool.a1"}, Object: "object-1"}},
 		},
 		"node named in several ways": {
 			objects: []testObject{
@@ -204,11 +212,11 @@ func TestLocations(t *testing.T) {
 				{hostname: "n1", spec: `{"nodeName": "n1"}`, finalizers: []string{"a.io/n1"}},
 				{name: "gone1", hostname: "gone1", spec: `{"nodeName": "gone1"}`, status: `{"nodes": ["gone1"]}`},
 			},
-			want: []locationSummary{{Path: SpecNodeNamePath, Existing: 3, Stale: []string{"gone1"}, Object: "gone1"}},
+			want: []locationSummary{{Path: specNodeNamePath, Existing: 3, Stale: []string{"gone1"}, Object: "gone1"}},
 		},
 		"spec of another shape": {
 			objects: []testObject{{spec: `"text"`, hostname: "n1"}, {spec: `{"nodeName": [1]}`, hostname: "n2"}},
-			want:    []locationSummary{{Path: HostnameLabelPath, Existing: 2}},
+			want:    []locationSummary{{Path: hostnameLabelPath, Existing: 2}},
 		},
 		// The existing Nodes of a kept object still reveal the location.
 		"kept object": {
@@ -227,7 +235,7 @@ func TestLocations(t *testing.T) {
 				{hostname: "gone3", status: `{"completionTime": "2026-07-01T12:00:00Z"}`},
 				{hostname: "gone4", status: `{"conditions": [{"type": "Complete", "status": "True"}]}`},
 			},
-			want: []locationSummary{{Path: HostnameLabelPath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"}},
+			want: []locationSummary{{Path: hostnameLabelPath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"}},
 		},
 		"node in the status": {
 			objects: []testObject{{status: `{"nodeName": "n1"}`}, {status: `{"nodeName": "gone1"}`}},
@@ -257,7 +265,7 @@ func TestLocations(t *testing.T) {
 				{namespace: "local", hostname: "n1", status: `{"nodeName": "n1"}`},
 				{namespace: "shop", hostname: "shop1", status: `{"nodeName": "shop1"}`},
 			},
-			want: []locationSummary{{Path: HostnameLabelPath, Existing: 1}},
+			want: []locationSummary{{Path: hostnameLabelPath, Existing: 1}},
 		},
 		"a kept record of another cluster does not hide a local one": {
 			objects: []testObject{
@@ -276,19 +284,19 @@ func TestLocations(t *testing.T) {
 		},
 		"ordinary word": {
 			objects: []testObject{{name: "n1"}, {name: "n2"}, {name: "global"}},
-			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Unrelated: []string{"global"}}},
+			want:    []locationSummary{{Path: objectNamePath, Existing: 2, Unrelated: []string{"global"}}},
 		},
 		"objects of a Node, a DaemonSet or a Namespace": {
 			objects: []testObject{{name: "n1", ownerKind: "Node"}, {name: "n2", ownerKind: "DaemonSet"}, {name: "gone1", ownerKind: "Namespace"}},
-			want:    []locationSummary{{Path: ObjectNamePath, Existing: 2, Stale: []string{"gone1"}, Object: "gone1"}},
+			want:    []locationSummary{{Path: objectNamePath, Existing: 2, Stale: []string{"gone1"}, Object: "gone1"}},
 		},
 		"names of any shape in spec.nodeName": {
 			objects: []testObject{{spec: `{"nodeName": "n1"}`}, {spec: `{"nodeName": "old-1"}`}, {spec: `{"nodeName": "old-2"}`}},
-			want:    []locationSummary{{Path: SpecNodeNamePath, Existing: 1, Stale: []string{"old-1", "old-2"}}},
+			want:    []locationSummary{{Path: specNodeNamePath, Existing: 1, Stale: []string{"old-1", "old-2"}}},
 		},
 		"the source that names the most Nodes": {
 			objects: []testObject{{hostname: "n1", spec: `{"nodeName": "n1"}`}, {hostname: "n2"}, {hostname: "gone1"}},
-			want:    []locationSummary{{Path: HostnameLabelPath, Existing: 2, Stale: []string{"gone1"}, Object: "object-2"}},
+			want:    []locationSummary{{Path: hostnameLabelPath, Existing: 2, Stale: []string{"gone1"}, Object: "object-2"}},
 		},
 		// It is no evidence, but neither does it count against the location, as "x" and "y" do.
 		"Node whose name is a word": {
@@ -306,7 +314,7 @@ func TestLocations(t *testing.T) {
 				{hostname: "gone2", status: `{"phase": "Canceled", "completionTimestamp": "2026-07-01T12:00:00Z"}`},
 				{hostname: "gone3", status: `{"phase": "Error", "finishedAt": "2026-07-01T12:00:00Z"}`},
 			},
-			want: []locationSummary{{Path: HostnameLabelPath, Existing: 1}},
+			want: []locationSummary{{Path: hostnameLabelPath, Existing: 1}},
 		},
 		"the condition Failed does not finish an object": {
 			objects: []testObject{{status: `{"nodes": ["n1", "gone1"], "conditions": [{"type": "Failed", "status": "True"}]}`}},
@@ -467,7 +475,7 @@ func TestMostlyStaleLocations(t *testing.T) {
 			objects: slices.Concat(
 				expandObjects(testObject{name: "lost-#"}, 1, 4),
 				expandObjects(testObject{name: "worker-#"}, 1, 3)),
-			wantPath:    ObjectNamePath,
+			wantPath:    objectNamePath,
 			wantEntries: 7,
 		},
 		// The 100 names of old.pool resemble no Node, but the 500 deleted workers outnumber them.
@@ -574,9 +582,9 @@ func TestFinalizerLocations(t *testing.T) {
 	}
 }
 
-// TestScannerMemoryIsBounded verifies that the scanner stops tracking the names at a location once too many of them
+// TestTallyIsBounded verifies that the tally stops tracking the names at a location once too many of them
 // resemble no Node, and that map keys that are not API field names do not each become a location.
-func TestScannerMemoryIsBounded(t *testing.T) {
+func TestTallyIsBounded(t *testing.T) {
 	const (
 		// Each object adds a new name at two locations: the key k-# to status, and image:# to status.images. Each location
 		// is abandoned soon after dissimilarMargin names.
@@ -584,7 +592,7 @@ func TestScannerMemoryIsBounded(t *testing.T) {
 		// The locations are the object names, status and status.images. The bound allows for one more.
 		maxStats = 4
 	)
-	s := newScanner(newNodes(t, "n1", "n2"), "Widget")
+	s := newTally(newNodes(t, "n1", "n2"), widgetResource, nil)
 	for _, text := range expand(`{"status": {"images": ["image:#"], "k-#": {"x": 1}}}`, 1, 10*dissimilarMargin) {
 		var obj object
 		if err := json.Unmarshal([]byte(text), &obj); err != nil {
@@ -592,8 +600,8 @@ func TestScannerMemoryIsBounded(t *testing.T) {
 		}
 		s.addObject(&obj)
 	}
-	if s.tracked > maxNames || len(s.stats) > maxStats {
-		t.Errorf("tracking %d names at %d locations, want at most %d and %d", s.tracked, len(s.stats), maxNames, maxStats)
+	if s.size > maxNames || len(s.places) > maxStats {
+		t.Errorf("tracking %d names at %d locations, want at most %d and %d", s.size, len(s.places), maxNames, maxStats)
 	}
 }
 
@@ -668,7 +676,7 @@ func TestDeepObjectsTakeLinearSpace(t *testing.T) {
 		nodes := newNodes(t, "n1", "n2")
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		s := newScanner(nodes, "Widget")
+		s := newTally(nodes, widgetResource, nil)
 		s.addObject(&obj)
 		node := &Node{}
 		search := &search{byName: map[string]*Node{"n1": node}, result: &Result{}}
@@ -711,15 +719,8 @@ func TestDeletedNameInOtherClusters(t *testing.T) {
 		"records of both clusters":             {objects: records, want: "local", spared: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScanner(newNodes(t, "n1", "n2"), "Widget")
-			s.wanted, s.minExisting = "n7", 1
-			for _, obj := range tc.objects {
-				if err := s.add(obj.encode(t, "")); err != nil {
-					t.Fatal(err)
-				}
-			}
 			var got []string
-			for _, location := range s.locations() {
+			for _, location := range tallyObjects(t, newNodes(t, "n1", "n2"), widgetResource, tc.objects...).locations(whyQuery("n7")) {
 				if location.Entries["n7"] > 0 {
 					framework.Equal(t, location.wanted.spared, tc.spared)
 					for _, object := range location.wanted.objects {

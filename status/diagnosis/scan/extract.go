@@ -1,0 +1,141 @@
+package scan
+
+import (
+	"slices"
+
+	"k8s.io/apimachinery/pkg/util/sets"
+)
+
+// maxPathLength limits field paths, in bytes. Otherwise, deep nesting or a huge key would take quadratic time and space. It
+// leaves room for a key that is a node name.
+const maxPathLength = 512
+
+// place is where the objects of a resource may have node names. A place that passes a query becomes a Location.
+type place struct {
+	path  string // as in Location.Path
+	field string // as in Location.NodeField
+	// source is nil for a map or list of entries. The path alone does not decide that, because status.nodeName can be one too.
+	source *source
+	label  string // the key, if the source is a label
+}
+
+// nameList holds the strings that one object has at a place: its own name, the keys of a map, or the items of a list.
+type nameList struct {
+	place
+	names []string
+	// hasNode is true if one of the strings was an existing Node, even if extract has since left that one out.
+	hasNode bool
+	// isVouched is true for a list without an existing Node that still counts as this cluster's, such as a list of failures.
+	// Its name says "node", and another list of the same status names an existing Node.
+	isVouched bool
+}
+
+// extraction holds the possible node names of one object.
+type extraction struct {
+	own        []ownName
+	entries    []nameList // the maps and lists of the status
+	finalizers []string
+	incomplete bool // a value was nested too deeply
+}
+
+// extract is the first stage of discovery. An object that repeats its own node in its status or in a finalizer is one
+// finding, so those repetitions are left out.
+func extract(obj *object, nodes *nodeNames) extraction {
+	w := statusWalker{nodes: nodes}
+	w.walk(obj.Status, "status", false)
+	vouch(w.lists)
+	e := extraction{own: obj.ownNames(), entries: append(w.maps, w.lists...), incomplete: w.incomplete}
+
+	omitted := sets.New("")
+	for _, own := range e.own {
+		omitted.Insert(own.name)
+	}
+	for i, list := range e.entries {
+		e.entries[i].names = slices.DeleteFunc(list.names, omitted.Has)
+	}
+	for _, finalizer := range obj.Metadata.Finalizers {
+		if !slices.ContainsFunc(e.own, func(own ownName) bool { return indexWord(finalizer, own.name) >= 0 }) {
+			e.finalizers = append(e.finalizers, finalizer)
+		}
+	}
+	return e
+}
+
+// vouch sets isVouched in the lists of one status.
+func vouch(lists []nameList) {
+	withNode := sets.New[string]()
+	for _, list := range lists {
+		if list.hasNode {
+			withNode.Insert(list.path)
+		}
+	}
+	for i, list := range lists {
+		lists[i].isVouched = len(withNode) > 0 && !withNode.Has(list.path) && saysNode(list.path+"."+list.field)
+	}
+}
+
+// statusWalker collects the maps and lists of a status.
+type statusWalker struct {
+	nodes       *nodeNames
+	maps, lists []nameList
+	incomplete  bool
+}
+
+// walk descends into maps, but not into lists.
+//
+// The values of all keys that are data share the path segment "*". Below such a key, a map describes a single entry, so
+// its keys are not entries themselves.
+func (w *statusWalker) walk(value any, path string, belowData bool) {
+	if len(path) > maxPathLength {
+		w.incomplete = true
+		return
+	}
+	switch value := value.(type) {
+	case map[string]any:
+		keys := make([]string, 0, len(value))
+		for key, child := range value {
+			keys = append(keys, key)
+			switch child.(type) {
+			case map[string]any, []any:
+				if isFieldName(key) && !w.nodes.isNode(key) {
+					w.walk(child, path+"."+key, belowData)
+				} else {
+					w.walk(child, path+".*", true)
+				}
+			}
+		}
+		if !belowData {
+			w.maps = append(w.maps, nameList{place: place{path: path}, names: keys, hasNode: w.nodes.hasNode(keys...)})
+		}
+	case []any:
+		namesByField := map[string][]string{}
+		for _, item := range value {
+			w.collectStrings(item, "", namesByField)
+		}
+		for field, names := range namesByField {
+			w.lists = append(w.lists, nameList{place: place{path: path, field: field}, names: names, hasNode: w.nodes.hasNode(names...)})
+		}
+	}
+}
+
+// collectStrings adds each string in a list item to namesByField, under its dotted path within the item, such as
+// nodeRef.name. It skips nested lists, and keys that are data.
+func (w *statusWalker) collectStrings(value any, field string, namesByField map[string][]string) {
+	if len(field) > maxPathLength {
+		w.incomplete = true
+		return
+	}
+	switch value := value.(type) {
+	case string:
+		namesByField[field] = append(namesByField[field], value)
+	case map[string]any:
+		if field != "" {
+			field += "."
+		}
+		for key, child := range value {
+			if isFieldName(key) {
+				w.collectStrings(child, field+key, namesByField)
+			}
+		}
+	}
+}

@@ -1,0 +1,169 @@
+package scan
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
+)
+
+// object holds the fields of an object that discovery reads.
+type object struct {
+	Metadata struct {
+		Namespace         string            `json:"namespace"`
+		Name              string            `json:"name"`
+		CreationTimestamp time.Time         `json:"creationTimestamp"`
+		DeletionTimestamp string            `json:"deletionTimestamp"`
+		Finalizers        []string          `json:"finalizers"`
+		Labels            map[string]string `json:"labels"`
+		Annotations       struct {
+			Keep string `json:"unstale.dev/keep"`
+		} `json:"annotations"`
+		OwnerReferences []struct {
+			Kind string `json:"kind"`
+		} `json:"ownerReferences"`
+	} `json:"metadata"`
+	Spec struct {
+		NodeName    string `json:"nodeName"`
+		ProviderID  string `json:"providerID"`
+		ClusterName string `json:"clusterName"`
+	} `json:"spec"`
+	Status map[string]any `json:"status"`
+}
+
+const (
+	// StatusNodeNamePath is the field in which the record of a machine names the Node that has registered.
+	StatusNodeNamePath = "status.nodeName"
+	objectNamePath     = "metadata.name"
+)
+
+// source is a way in which an object names the one node that it belongs to. It is either a field or a kind of label.
+type source struct {
+	field   string
+	read    func(*object) string
+	isLabel func(key string) bool
+}
+
+// sources is in order of preference.
+var sources = []*source{
+	{field: "spec.nodeName", read: func(o *object) string { return o.Spec.NodeName }},
+	{isLabel: func(key string) bool { return key == corev1.LabelHostname }},
+	{field: StatusNodeNamePath, read: (*object).statusNodeName},
+	{field: objectNamePath, read: (*object).nameUnlessHeld},
+}
+
+// ownName is the name that an object has in one source.
+type ownName struct {
+	place
+	name string
+}
+
+// ownNames returns the names that may be that of the object's node, in the order of sources.
+func (o *object) ownNames() (names []ownName) {
+	for _, s := range sources {
+		if s.isLabel == nil {
+			names = append(names, ownName{place{source: s, path: s.field}, s.read(o)})
+			continue
+		}
+		for key, value := range o.Metadata.Labels {
+			if s.isLabel(key) {
+				names = append(names, ownName{place{source: s, path: "metadata.labels[" + key + "]", label: key}, value})
+			}
+		}
+	}
+	return slices.DeleteFunc(names, func(own ownName) bool { return own.name == "" })
+}
+
+// nodeNameSource returns the nodeName of a target for the objects at the place, or nil if the place has entries.
+func (p place) nodeNameSource() *status.NodeNameSource {
+	switch {
+	case p.source == nil:
+		return nil
+	case p.label != "":
+		return &status.NodeNameSource{Label: p.label}
+	case p.path == objectNamePath:
+		return &status.NodeNameSource{Name: true}
+	}
+	return &status.NodeNameSource{Field: document.FieldPath(strings.Split(p.path, "."))}
+}
+
+func (o *object) statusNodeName() string {
+	name, _ := o.Status["nodeName"].(string)
+	return name
+}
+
+// nameUnlessHeld omits the name of an object that is held, because that usually represents a machine, after which the Node
+// was named.
+func (o *object) nameUnlessHeld() string {
+	if o.isHeld() {
+		return ""
+	}
+	return o.Metadata.Name
+}
+
+func (o *object) key() types.NamespacedName {
+	return types.NamespacedName{Namespace: o.Metadata.Namespace, Name: o.Metadata.Name}
+}
+
+func (o *object) isKept() bool { return o.Metadata.Annotations.Keep == "true" }
+
+func (o *object) isTerminating() bool {
+	return o.Metadata.DeletionTimestamp != "" && len(o.Metadata.Finalizers) > 0
+}
+
+func (o *object) isMachine() bool { return o.Spec.ProviderID != "" || o.Status["providerID"] != nil }
+
+// isHeld reports whether the object has finalizers, or an owner other than a Node, DaemonSet or Namespace.
+func (o *object) isHeld() bool {
+	held := len(o.Metadata.Finalizers) > 0
+	for _, owner := range o.Metadata.OwnerReferences {
+		held = held || !slices.Contains([]string{"Node", "DaemonSet", "Namespace"}, owner.Kind)
+	}
+	return held
+}
+
+// cluster returns a text that differs between the records of different clusters' nodes. It returns "" for an object without
+// status.nodeName, which is no such record.
+func (o *object) cluster() string {
+	if o.statusNodeName() == "" {
+		return ""
+	}
+	parts := []string{o.Metadata.Namespace, o.Spec.ClusterName}
+	for key, value := range o.Metadata.Labels {
+		if strings.Contains(withoutPrefix(key), "cluster") { // such as cluster.x-k8s.io/cluster-name
+			parts = append(parts, key+"="+value)
+		}
+	}
+	slices.Sort(parts[2:])
+	return strings.Join(parts, " ")
+}
+
+func withoutPrefix(labelKey string) string { return labelKey[strings.LastIndex(labelKey, "/")+1:] }
+
+// isFinished reports whether the object is the record of a task that has ended, by the conventions of Jobs and pods.
+// One that waits for its deletion, or a failed machine, may be stuck instead.
+func (o *object) isFinished() bool {
+	if o.Metadata.DeletionTimestamp != "" || o.isMachine() {
+		return false
+	}
+	hasEnded := func(value any) bool {
+		text, _ := value.(string)
+		return slices.Contains([]string{"succeeded", "complete", "completed", "finished", "done", "failed"}, strings.ToLower(text))
+	}
+	for _, field := range []string{"completionTime", "completionTimestamp", "finishedAt"} {
+		if text, _ := o.Status[field].(string); text != "" {
+			return true
+		}
+	}
+	conditions, _ := o.Status["conditions"].([]any)
+	return hasEnded(o.Status["phase"]) || hasEnded(o.Status["state"]) || slices.ContainsFunc(conditions, func(item any) bool {
+		// A long-lived resource can have the condition Failed because of a deleted node.
+		condition, _ := item.(map[string]any)
+		return condition["status"] == "True" && condition["type"] != "Failed" && hasEnded(condition["type"])
+	})
+}
