@@ -1,9 +1,6 @@
 package app
 
 import (
-	"maps"
-	"net/http"
-	"net/http/httptest"
 	"regexp"
 	"testing"
 
@@ -12,22 +9,6 @@ import (
 
 	"github.com/unstale/unstale/test/framework"
 )
-
-// backdateDeletions returns a flag for a server that shows each deletion as a thousand years old. The API server sets
-// deletionTimestamp itself.
-func (f *fixture) backdateDeletions() string {
-	millennium := regexp.MustCompile(`("deletionTimestamp":")2`)
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r.Header.Del("Accept-Encoding")
-		response := httptest.NewRecorder()
-		f.proxy.ServeHTTP(response, r)
-		maps.Copy(w.Header(), response.Header())
-		w.WriteHeader(response.Code)
-		w.Write(millennium.ReplaceAll(response.Body.Bytes(), []byte("${1}1")))
-	}))
-	f.Cleanup(server.Close)
-	return "--server=" + server.URL
-}
 
 // TestScanLeadsToFinalizers covers a finalizer with a node's IP, and the record of another cluster's node that waits for a
 // controller that is gone.
@@ -45,7 +26,7 @@ func TestScanLeadsToFinalizers(t *testing.T) {
 	for _, name := range []string{"removed", "tunnel", "reviewed"} {
 		f.startDeletion(crd.GVR(), name)
 	}
-	server := f.backdateDeletions()
+	server := "--server=" + f.proxy.BackdateDeletions(t, crd.Name())
 	later := func(args ...string) result {
 		return f.run(append(args, server, "-n", f.namespace, "--exclude=topologyawarepolicies")...).expect(t, exitOK)
 	}
@@ -73,7 +54,8 @@ func TestScanLeadsToFinalizers(t *testing.T) {
 		expectAbsent(t, "NODE", "Possibly stale", "reviewed", "running", cleanScopeText)
 	later("why", "shop-1").expectAbsent(t, "kubectl patch", "kubectl delete", "Remove Widget")
 	runPatch("removed", later("why", "shop-4").expect(t, exitOK, "will never act"))
-	runPatch("tunnel", later("-o", "wide").expect(t, exitOK, "held by route.10.0.0.7.example.com", "will never act"))
+	later("-o", "wide").expect(t, exitOK, "held by route.10.0.0.7.example.com", "name or address").expectAbsent(t, "kubectl patch")
+	runPatch("tunnel", later("why", "10.0.0.7").expect(t, exitOK, "will never act"))
 	later().expect(t, exitOK, cleanScopeText)
 	framework.Equal(t, f.widgetNames(crd), "local reviewed running")
 
@@ -83,4 +65,17 @@ func TestScanLeadsToFinalizers(t *testing.T) {
 	f.configure("entries:\n" + f.policyTarget("trusted: true"))
 	later().expect(t, exitOK, "maybe deletion of").expectAbsent(t, "Still terminating")
 	runPatch("backup-of-gone-a", later("why", "gone-a"))
+}
+
+// TestRunningVMKeepsItsFinalizer covers an object that has moved from a deleted node to one that exists.
+func TestRunningVMKeepsItsFinalizer(t *testing.T) {
+	f := newFixture(t)
+	f.configure("")
+	crd := f.installOwnWidgets()
+	f.applyWidgetWithMetadata(crd, "vm", "finalizers: [example.com/wait-for-pods]", "status: {nodeName: "+f.nodes[0]+", movedFrom: gone-1}")
+	f.startDeletion(crd.GVR(), "vm")
+	server := "--server=" + f.proxy.BackdateDeletions(t, crd.Name())
+	for _, args := range [][]string{{"scan", "-o=wide"}, {"scan", "-o=json"}, {"why", "gone-1"}, {"why", "gone-1", "-o=json"}} {
+		f.run(append(args, server, "-n", f.namespace)...).expect(t, exitOK, "example.com/wait-for-pods", "Node "+f.nodes[0]).expectAbsent(t, "kubectl patch")
+	}
 }

@@ -132,6 +132,22 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 	f.run("-l", "test=none", "--exit-code", "-o", "wide").expect(t, exitFailed, "Not checked (forbidden): pods")
 }
 
+// TestScanAfterConsolidation verifies that a DaemonSet's pod does not list its deleted Node, but still proves the name.
+func TestScanAfterConsolidation(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installOwnWidgets()
+	f.configure("entries:\n" + strings.Replace(f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"), "trusted: true", "trusted: false", 1))
+	f.applyLabeled("v1", "Pod", "proxy", "ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: proxy, uid: u, controller: true}]",
+		`spec: {nodeName: drained-1, containers: [{name: c, image: none}]}, status: {phase: Running, startTime: "2020-01-01T00:00:00Z"}`)
+	f.applyWidgetWithMetadata(crd, "claim", "finalizers: [example.com/termination]", "status: {providerID: a, nodeName: drained-1}")
+	f.startDeletion(crd.GVR(), "claim")
+	f.run("--exit-code", "-n", f.namespace).expect(t, exitOK)
+	f.run("why", "drained-1", "-n", f.namespace).expect(t, exitOK, "is deleted").expectAbsent(t, "proxy")
+
+	f.applyWidget(crd, "pool", "status: {nodes: [drained-1]}")
+	f.run("--exit-code", "-n", f.namespace).expect(t, exitAttention, "--node=drained-1")
+}
+
 // TestScanStatesNoGuessAsFact covers names that anybody can invent, and references that may be a coincidence.
 func TestScanStatesNoGuessAsFact(t *testing.T) {
 	f := newFixtureOn(t, emptyServer(t))

@@ -7,6 +7,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/document"
 )
@@ -28,9 +29,38 @@ func removeFinalizer(name string, ref []string, finalizer string, index int, con
 	}
 }
 
+// forHungDeletion returns the step for a custom resource, or nil if only Kubernetes' protections hold it. The step has a command
+// only if one of the nodes explains why the finalizer's controller would never act.
+func forHungDeletion(d *scan.HungDeletion, nodes []*scan.Node) *stuck.Step {
+	i := slices.IndexFunc(d.Finalizers, isRemovable)
+	if i < 0 {
+		return nil
+	}
+	mentionsLostNode := slices.ContainsFunc(nodes, func(n *scan.Node) bool {
+		return isLost(n) && slices.ContainsFunc(n.Mentions, func(m scan.Mention) bool { return m.Object == d.Object })
+	})
+	step := &stuck.Step{Action: stuck.CheckFinalizer, Instruction: describeFinalizer(d.String(), d.Finalizers[i]) + " Check that controller."}
+	switch {
+	case d.Node != "":
+		step.Instruction += " The object is about the Node " + d.Node + ", which exists, so the controller may be waiting for something that still runs there."
+	case !mentionsLostNode:
+		step.Instruction += ` If it waits for a node that is gone, pass that node's name or address to "unstale why".`
+	case d.Machine: // without its object, a machine that still runs is lost to its controller
+		step.Instruction = checkController(d.String(), d.Finalizers[i]) + endMachine + "."
+	default:
+		step = removeFinalizer(d.String(), d.Kubectl("patch")[1:], d.Finalizers[i], i, "")
+	}
+	step.Expect = "The object disappears with its last finalizer. To let it wait and silence the scan, annotate it with " + keepSetting + "."
+	return step
+}
+
+func describeFinalizer(name, finalizer string) string {
+	return "The finalizer " + finalizer + " holds " + name + ". It belongs to " + controllerOf(finalizer) + "."
+}
+
 // checkController names a finalizer and its controller, and ends with the condition for removing it.
 func checkController(name, finalizer string) string {
-	return "The finalizer " + finalizer + " holds " + name + ". It belongs to " + controllerOf(finalizer) + ". Check that controller first. " +
+	return describeFinalizer(name, finalizer) + " Check that controller first. " +
 		"Removing the finalizer skips its cleanup, which can leak resources or lose data. Only if the controller will never act"
 }
 

@@ -52,27 +52,22 @@ type Target struct {
 // Annotate sets the next step of each node and hung deletion, and the advice for each item.
 func (a *Adviser) Annotate(result *scan.Result) {
 	for _, n := range result.Nodes {
-		n.NextStep = NextStep(&n.Node, n.Storage, result.Complete)
-		if step := n.NextStep; step != nil && len(step.Args) > 0 {
-			step.Command = a.Kubectl(step.Args)
-		}
+		n.NextStep = a.withCommand(NextStep(&n.Node, n.Storage, result.Complete))
 		for i := range n.Items {
 			n.Items[i].Advice = a.forItem(n, &n.Items[i])
 		}
 	}
-	for i, d := range result.HungDeletions {
-		if j := slices.IndexFunc(d.Finalizers, isRemovable); j >= 0 {
-			var step *stuck.Step
-			if d.Machine { // without its object, a machine that still runs is lost to its controller
-				step = &stuck.Step{Action: stuck.CheckFinalizer, Instruction: checkController(d.String(), d.Finalizers[j]) + endMachine + "."}
-			} else {
-				step = removeFinalizer(d.String(), d.Kubectl("patch")[1:], d.Finalizers[j], j, "")
-				step.Command = a.Kubectl(step.Args)
-			}
-			step.Expect = "The object disappears with its last finalizer. To let it wait and silence the scan, annotate it with " + keepSetting + "."
-			result.HungDeletions[i].NextStep = step
-		}
+	for i := range result.HungDeletions {
+		d := &result.HungDeletions[i]
+		d.NextStep = a.withCommand(forHungDeletion(d, result.Nodes))
 	}
+}
+
+func (a *Adviser) withCommand(step *stuck.Step) *stuck.Step {
+	if step != nil && len(step.Args) > 0 {
+		step.Command = a.Kubectl(step.Args)
+	}
+	return step
 }
 
 // forItem returns the line that follows a kept item, or "".
@@ -106,10 +101,11 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	locks, guesses := a.forTargets(node, name)
 	guesses = append(guesses, a.forGuesses(result.PossiblyStale, name)...)
 	var releases []*stuck.Step
-	isGone, sign := node.State.IsGone(), signOfLife(node)
+	sign := signOfLife(node)
 	if sign != "" {
 		guesses = nil
-	} else if isGone {
+	}
+	if isLost(node) {
 		guesses = append(guesses, a.forMentions(node.Mentions, result.PossiblyStale)...)
 		releases = forDeletions(result.HungDeletions, node.Mentions)
 		if len(guesses)+len(releases)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
@@ -142,7 +138,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 		}
 		add(": "+step.Instruction, commands)
 	}
-	if sign != "" && isGone && node.NextStep == nil {
+	if sign != "" && node.State.IsGone() && node.NextStep == nil {
 		add(": "+sign, nil)
 	}
 	if len(guesses) > 0 {
@@ -150,6 +146,9 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	}
 	return append(all, guesses...)
 }
+
+// isLost reports whether no Node has the name, and nothing shows that its machine is on.
+func isLost(node *scan.Node) bool { return node.State.IsGone() && signOfLife(node) == "" }
 
 // signOfLife says why what mentions a node may be in use, or returns "".
 func signOfLife(node *scan.Node) string {

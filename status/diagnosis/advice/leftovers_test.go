@@ -45,3 +45,35 @@ func TestForLeftovers(t *testing.T) {
 		})
 	}
 }
+
+// TestFinalizerOfCustomResource verifies when a hung deletion gets a command, in the scan and in why alike.
+func TestFinalizerOfCustomResource(t *testing.T) {
+	object := scan.Object{Resource: "widgets.example.com", Kind: "Widget", Name: "a", Terminating: true}
+	for _, tc := range []struct {
+		name             string
+		node             stuck.Node
+		mentions         scan.Object
+		owner            string
+		machine, command bool
+	}{
+		{name: "deleted", node: stuck.Node{State: stuck.Deleted}, mentions: object, command: true},
+		{name: "not found", node: stuck.Node{State: stuck.NotFound}, mentions: object, command: true},
+		{name: "no mention", node: stuck.Node{State: stuck.Deleted}, mentions: scan.Object{Name: "b"}},
+		{name: "Unknown", node: stuck.Node{State: stuck.Unknown}, mentions: object},
+		{name: "agent", node: stuck.Node{State: stuck.Deleted, AgentRuns: true}, mentions: object},
+		{name: "renamed", node: stuck.Node{State: stuck.Deleted, RenamedTo: "well"}, mentions: object},
+		{name: "moved to another Node", node: stuck.Node{State: stuck.Deleted}, mentions: object, owner: "well"},
+		{name: "machine of a Node", node: stuck.Node{State: stuck.Deleted}, mentions: object, owner: "well", machine: true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			result := &scan.Result{
+				Nodes:         []*scan.Node{{Node: tc.node, Mentions: []scan.Mention{{Object: tc.mentions}}}},
+				HungDeletions: []scan.HungDeletion{{Object: object, Finalizers: []string{"example.com/f"}, Node: tc.owner, Machine: tc.machine}},
+			}
+			(&Adviser{Kubectl: func(args []string) string { return args[0] }}).Annotate(result)
+			step := result.HungDeletions[0].NextStep
+			framework.Equal(t, step.Command != "", tc.command)
+			framework.Equal(t, strings.Contains(step.Instruction, "end the machine"), false)
+		})
+	}
+}

@@ -27,6 +27,7 @@ var rules = []struct {
 	{releasePod, machineOff},
 	{waitForPods, 0},
 	{deleteAttachments, machineOff | fullRead},
+	{deleteOrphanedAttachments, machineOff | fullRead},
 	{checkDriver, machineOff},
 	{waitForDetach, machineOff},
 	{deleteClaim, machineOff | fullRead},
@@ -34,8 +35,10 @@ var rules = []struct {
 	{deleteVolume, machineOff | fullRead},
 	{releaseClaim, machineOff | fullRead},
 	{releaseVolume, machineOff | fullRead},
+	{checkDrain, 0},
+	{waitForController, machineOff},
 	{releaseNode, machineOff | fullRead},
-	{checkNodeFinalizer, 0},
+	{checkNodeFinalizer, fullRead},
 	{deleteNode, machineOff | fullRead},
 	{deleteEarlierPod, 0},
 	{restoreLabels, 0},
@@ -46,7 +49,7 @@ type requirement int
 
 const (
 	machineOff requirement = 1 << iota // the step assumes that a machine whose kubelet does not report is off
-	fullRead                           // the step ends a claim, a volume, an attachment or a Node
+	fullRead                           // the step ends a claim, a volume, an attachment, a Node or a machine
 )
 
 // NextStep returns the step of the first rule that applies to a node, or nil if there is nothing to do. findings is the
@@ -77,7 +80,6 @@ type facts struct {
 	gone     bool // no Node has the name
 
 	attachments []storage.Attachment
-	detachable  []string // the attachments of a deleted node that are not kept, and whose detach has not been requested
 	// claimed and unclaimed hold the local volumes. Those that a pod waits for come first, and among equals, those that are
 	// not kept.
 	claimed, unclaimed []storage.LocalVolume
@@ -107,9 +109,6 @@ func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
 		switch a, v := found.Attachment, found.Volume; {
 		case a != nil:
 			f.attachments = append(f.attachments, *a)
-			if !a.Terminating && !found.Kept {
-				f.detachable = append(f.detachable, found.Name)
-			}
 		case v == nil:
 		case hasClaim(v):
 			f.claimed = append(f.claimed, *v)
@@ -117,7 +116,6 @@ func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
 			f.unclaimed = append(f.unclaimed, *v)
 		}
 	}
-	slices.Sort(f.detachable)
 	rank := func(v storage.LocalVolume) (rank int) {
 		if !v.Awaited {
 			rank += 2
@@ -138,6 +136,21 @@ func first[T any](all []T, matches func(T) bool) *T {
 	}
 	return nil
 }
+
+func isDetachable(a storage.Attachment) bool { return !a.Terminating && !a.Kept }
+
+// attachmentNames returns the sorted names of the attachments that match.
+func (f *facts) attachmentNames(matches func(storage.Attachment) bool) (names []string) {
+	for _, a := range f.attachments {
+		if matches(a) {
+			names = append(names, a.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+func isOverdue(p stuck.Pod) bool { return p.Overdue && !p.Held }
 
 func tolerates(p stuck.Pod) bool { return !p.Terminating && !p.Evicted }
 

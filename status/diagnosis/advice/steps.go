@@ -1,6 +1,7 @@
 package advice
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -32,8 +33,8 @@ func untaint(f *facts) *stuck.Step {
 }
 
 func repairMachine(f *facts) *stuck.Step {
-	overdue := first(f.Pods, func(p stuck.Pod) bool { return p.Overdue && !p.Held })
-	if f.State != stuck.NotReady && overdue == nil {
+	overdue := first(f.Pods, isOverdue)
+	if (f.State != stuck.NotReady && overdue == nil) || len(f.Undrained) > 0 {
 		return nil
 	}
 	step := &stuck.Step{
@@ -44,13 +45,17 @@ func repairMachine(f *facts) *stuck.Step {
 	}
 	switch {
 	case overdue != nil:
-		step.Instruction = "The kubelet has not stopped " + overdue.String() + ". Its log says why. " + step.Instruction
+		step.Instruction = notStopped(overdue) + " " + step.Instruction
 	case f.Tainted:
 		step.Instruction += " If it needs a pod that the out-of-service taint keeps away, remove the taint."
 	case f.Recent:
 		step.Instruction = "A node that is joining or restarting needs a few minutes. If this one stays NotReady, repair the machine, or power it off."
 	}
 	return step
+}
+
+func notStopped(p *stuck.Pod) string {
+	return "The kubelet has not stopped " + p.String() + ". Its log says why."
 }
 
 func checkRenamedHost(f *facts) *stuck.Step {
@@ -192,6 +197,8 @@ func releasePod(f *facts) *stuck.Step {
 	return step
 }
 
+const checkControllerManager = "If nothing has changed after 5 minutes, check kube-controller-manager."
+
 func waitForPods(f *facts) *stuck.Step {
 	if !f.gone || len(f.Pods) == 0 {
 		return nil
@@ -199,26 +206,44 @@ func waitForPods(f *facts) *stuck.Step {
 	step := &stuck.Step{
 		Action:      stuck.Wait,
 		Instruction: "Wait a minute. Kubernetes deletes these pods by itself. If the machine is still on, power it off, or they can run twice.",
+		Expect:      checkControllerManager,
 	}
 	if len(f.attachments) > 0 {
-		step.Expect = "Their volumes stay attached for 6 minutes more. Run this command again once the pods are gone, to free the volumes sooner."
+		step.Expect += " Their volumes stay attached for 6 minutes more. Run this command again once the pods are gone, to free the volumes sooner."
 	}
 	return step
 }
 
 func deleteAttachments(f *facts) *stuck.Step {
-	if !f.gone || len(f.detachable) == 0 {
+	names := f.attachmentNames(isDetachable)
+	if !f.gone || len(names) == 0 {
 		return nil
 	}
 	return &stuck.Step{
-		Action: stuck.DeleteAttachment,
-		Instruction: "Kubernetes normally detaches a volume 6 minutes after its pod is gone. Detaching it from a machine that still runs " +
-			"can corrupt its data. If the machine is powered off, you need not wait:",
-		Args:        slices.Concat([]string{"delete", "volumeattachment"}, f.detachable, []string{"--wait=false"}),
+		Action:      stuck.DeleteAttachment,
+		Instruction: "Kubernetes normally detaches a volume 6 minutes after its pod is gone. " + riskOfDetaching + "If the machine is powered off, you need not wait:",
+		Args:        deleteAttachmentArgs(names),
 		Expect:      "The CSI driver then detaches the volume, and its pod can start elsewhere in about a minute.",
 		CanLoseData: true,
 	}
 }
+
+// deleteOrphanedAttachments follows taint, so the Node is tainted, and Kubernetes detaches the other volumes.
+func deleteOrphanedAttachments(f *facts) *stuck.Step {
+	names := f.attachmentNames(func(a storage.Attachment) bool { return a.Orphaned && isDetachable(a) })
+	if !f.unknown || len(f.Pods) > 0 || len(names) == 0 {
+		return nil
+	}
+	return &stuck.Step{
+		Action:      stuck.DeleteAttachment,
+		Instruction: "Kubernetes does not detach a volume whose PersistentVolume is gone. " + riskOfDetaching + "If the machine is powered off:",
+		Args:        deleteAttachmentArgs(names),
+		Expect:      "The VolumeAttachment then disappears, unless the finalizer of its CSI driver holds it." + keepNode,
+		CanLoseData: true,
+	}
+}
+
+const riskOfDetaching = "Detaching it from a machine that still runs can corrupt its data. "
 
 func checkDriver(f *facts) *stuck.Step {
 	a := first(f.attachments, func(a storage.Attachment) bool { return a.DetachError != "" || a.Overdue })
@@ -255,6 +280,17 @@ func waitForDetach(f *facts) *stuck.Step {
 		Instruction: "Wait a minute, while Kubernetes frees the pods and volumes.",
 		Expect:      "If nothing has changed after 7 minutes, check kube-controller-manager and the CSI driver.",
 		HelpURL:     stuck.HelpURL + "#a-volume-does-not-detach",
+	}
+	// Kubernetes never detaches a volume that it has lost track of.
+	if a := first(f.attachments, func(a storage.Attachment) bool { return !a.Terminating }); a != nil && len(f.Pods) == 0 {
+		switch {
+		case !f.complete:
+			step.Expect += " If both work, another step follows. " + readEverything().Instruction
+		case a.Kept:
+			step.Expect += " If both work, and VolumeAttachment " + a.Name + " need not stay, remove the annotation " + document.KeepAnnotation + " from it and its claim."
+		default:
+			step.Expect += " If both work, and the machine is powered off, delete VolumeAttachment " + a.Name + "."
+		}
 	}
 	if !f.gone {
 		step.Expect += keepNode
@@ -331,6 +367,7 @@ func releaseClaim(f *facts) *stuck.Step {
 	return &stuck.Step{
 		Action:      stuck.Wait,
 		Instruction: "Wait a minute. Kubernetes finishes deleting claim " + f.claimed[0].Claim + ", because no scheduled pod uses it.",
+		Expect:      checkControllerManager,
 	}
 }
 
@@ -347,6 +384,7 @@ func releaseVolume(f *facts) *stuck.Step {
 	return &stuck.Step{
 		Action:      stuck.Wait,
 		Instruction: "Wait a minute. Kubernetes finishes deleting PersistentVolume " + f.unclaimed[0].Name + ", because no claim is bound to it.",
+		Expect:      checkControllerManager,
 	}
 }
 
@@ -354,6 +392,40 @@ const (
 	goneForGood = ", and the machine is gone for good"
 	endMachine  = ", first end the machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer"
 )
+
+// checkDrain says nothing about the machine, because the Node is Ready, and its pods may be protected on purpose.
+func checkDrain(f *facts) *stuck.Step {
+	const maxListed = 10
+	if len(f.Undrained) == 0 {
+		return nil
+	}
+	pods := strings.Join(f.Undrained[:min(len(f.Undrained), maxListed)], ", ")
+	if more := len(f.Undrained) - maxListed; more > 0 {
+		pods += fmt.Sprintf(" and %d more", more)
+	}
+	step := &stuck.Step{
+		Action: stuck.CheckFinalizer,
+		Instruction: "The deletion of the Node may be waiting for what still runs on it: " + pods + ". Let that finish, or find out what keeps it " +
+			"from being evicted, such as a PodDisruptionBudget or the annotation karpenter.sh/do-not-disrupt.",
+		Expect: "If nothing protects a pod and it still stays, check the controller of the Node's finalizers, or drain the Node yourself. " +
+			"Other steps follow once these pods are gone.",
+	}
+	if p := first(f.Pods, isOverdue); p != nil {
+		step.Instruction += " " + notStopped(p)
+	}
+	return step
+}
+
+func waitForController(f *facts) *stuck.Step {
+	if !f.JustDeleted || len(f.Finalizers) == 0 {
+		return nil
+	}
+	return &stuck.Step{
+		Action:      stuck.Wait,
+		Instruction: "Wait a few minutes. " + describeFinalizer("the Node", f.Finalizers[0]) + " That controller needs time to finish its cleanup.",
+		Expect:      "If the Node is still there 5 minutes after its deletion, another step follows.",
+	}
+}
 
 func releaseNode(f *facts) *stuck.Step {
 	if !f.unknown || len(f.Finalizers) == 0 {
@@ -420,7 +492,11 @@ func deleteEarlierPod(f *facts) *stuck.Step {
 	}
 	p := first(f.Pods, func(p stuck.Pod) bool { return !p.Terminating })
 	if p == nil {
-		return &stuck.Step{Action: stuck.Wait, Instruction: "Wait a few minutes, while the kubelet removes these pods."}
+		return &stuck.Step{
+			Action:      stuck.Wait,
+			Instruction: "Wait a few minutes, while the kubelet removes these pods.",
+			Expect:      "If they are still there 5 minutes after their deadline, read the kubelet's log.",
+		}
 	}
 	return &stuck.Step{
 		Action: stuck.DeletePod,
@@ -495,6 +571,10 @@ func changingTemplate(p *stuck.Pod) string {
 func claimRef(v *storage.LocalVolume) []string {
 	namespace, name, _ := strings.Cut(v.Claim, "/")
 	return []string{"pvc", name, "--namespace=" + namespace}
+}
+
+func deleteAttachmentArgs(names []string) []string {
+	return slices.Concat([]string{"delete", "volumeattachment"}, names, []string{"--wait=false"})
 }
 
 func deletePodArgs(p *stuck.Pod) []string {

@@ -63,6 +63,7 @@ func TestNextStep(t *testing.T) {
 	terminating := func(ready, finalizer string) part {
 		return func(f *fixture) { f.Node("w", "finalizers: ["+finalizer+"]", ready, time.Hour)() }
 	}
+	justDeleted := func(f *fixture) { f.Now = time.Now() } // otherwise, each deletion is an hour old
 	ready, dead, tainted := w("True", "", ""), w("Unknown", "", ""), w("Unknown", "", outOfService)
 	others := func(count int, ready string, age time.Duration, metadata string) part {
 		return func(f *fixture) {
@@ -71,6 +72,15 @@ func TestNextStep(t *testing.T) {
 			}
 		}
 	}
+	const weeks = 8 * 24 * time.Hour
+	oldOutage := func(metadata string) part {
+		return func(f *fixture) {
+			f.Node("w", metadata, "Unknown", weeks)
+			f.Node("x", "labels: {kubernetes.io/hostname: x}", "Unknown", weeks)
+			f.Node("z", "labels: {kubernetes.io/hostname: z}", "Unknown", weeks)
+		}
+	}
+	podOnX := func(status string) part { return func(f *fixture) { f.Pod("other", "x", "", "", status) } }
 	host := func(name, ready, metadata, address, uuid string) part {
 		return func(f *fixture) {
 			applyNode(f, name, ready, time.Hour, metadata, "", fmt.Sprintf("addresses: [{type: InternalIP, address: %s}], nodeInfo: {systemUUID: %q}", address, uuid))
@@ -96,12 +106,25 @@ func TestNextStep(t *testing.T) {
 		f.Apply(status.VolumeAttachments.GroupVersionResource, "VolumeAttachment", "disk", held,
 			"attacher: disks.example.com, nodeName: w, source: {persistentVolumeName: disk}", "attached: true, detachError: {message: no route}")()
 	}
+	attachment := func(source string) part {
+		return func(f *fixture) {
+			f.Apply(status.VolumeAttachments.GroupVersionResource, "VolumeAttachment", "old", "", "attacher: disks.example.com, nodeName: w, source: {"+source+"}", "")
+		}
+	}
+	orphan := attachment("persistentVolumeName: long-gone")
+	inline := attachment("inlineVolumeSpec: {accessModes: [ReadWriteOnce], csi: {driver: disks.example.com, volumeHandle: h}}")
 	volume := func(phase, key, values string) part {
 		return func(f *fixture) { f.LocalVolume("local", phase, key, values) }
 	}
 	const hostname = "kubernetes.io/hostname"
 	labeled := "labels: {" + hostname + ": w}"
 	local := volume("Bound", hostname, "w")
+	replica := func(ready, spec string) part {
+		return func(f *fixture) {
+			applyNode(f, "replica", ready, 2*time.Hour, "labels: {"+hostname+": replica}", spec, "")
+			volume("Bound", hostname, "w, replica")(f)
+		}
+	}
 	clientFor := func(f *fixture, resource kube.APIResource) dynamic.ResourceInterface {
 		if resource.Kind == "PersistentVolumeClaim" {
 			return f.Server.Dynamic().Resource(resource.GroupVersionResource).Namespace(f.Namespace)
@@ -222,6 +245,14 @@ func TestNextStep(t *testing.T) {
 		{name: "many, but shut down", parts: []part{w("Unknown", "", shutDown), pod(""), others(2, "Unknown", time.Hour, "")}, want: taint},
 		{name: "many, but tainted", parts: []part{tainted, pod(""), others(2, "Unknown", time.Hour, "")}, want: "Wait"},
 
+		{name: "old outage", parts: []part{oldOutage(""), daemons, podOnX(done)}, want: deleteNode},
+		{name: "outage of six days", parts: []part{oldOutage(""), func(f *fixture) { f.Now = f.Now.Add(-48 * time.Hour) }}, want: "CheckNetwork"},
+		{name: "old outage, control plane", parts: []part{oldOutage(etcd)}, want: "CheckNetwork"},
+		{name: "old outage with a pod elsewhere", parts: []part{oldOutage(""), podOnX(running)}, want: "CheckNetwork"},
+		{name: "old outage with an attachment elsewhere", parts: []part{oldOutage(""), func(f *fixture) { f.Volume("disk", "ReadWriteOnce", "x") }}, want: "CheckNetwork"},
+		{name: "old outage with a replicated volume", parts: []part{oldOutage(""), volume("Bound", hostname, "x, z")}, want: "CheckNetwork"},
+		{name: "old outage, pods unknown", parts: []part{oldOutage(""), forbidden("pods")}, want: "CheckNetwork"},
+
 		{name: "dead with a pod", parts: []part{dead, evicted("", "")}, want: taint, says: "make sure that it is powered off", omit: "rebooting"},
 		{name: "dead, other namespaces unknown", parts: []part{dead, pod("")}, scoped: true, want: taint, says: "every namespace"},
 		{name: "dead with an attachment", parts: []part{dead, attached}, want: taint},
@@ -265,6 +296,19 @@ func TestNextStep(t *testing.T) {
 		{name: "finalizer and kubelet", parts: []part{tainted, evicted(held, "")}, want: "Wait"},
 
 		{name: "tainted with an attachment", parts: []part{tainted, attached}, want: "Wait", says: "Do not delete the Node"},
+		{name: "attachment that may never detach", parts: []part{tainted, attached}, want: "Wait", says: "delete VolumeAttachment disk"},
+		{name: "attachment of a pod", parts: []part{tainted, attached, pod("")}, want: "Wait", omit: "delete VolumeAttachment"},
+		{name: "attachment, pods unknown", parts: []part{tainted, attached, forbidden("pods")}, want: "Wait", omit: "delete VolumeAttachment"},
+		{name: "orphaned attachment", parts: []part{w("Unknown", labeled, outOfService), orphan, attached, local},
+			want: "DeleteAttachment: delete volumeattachment old --wait=false (data)", says: "powered off"},
+		{name: "orphaned attachment, no taint yet", parts: []part{dead, orphan}, want: taint},
+		{name: "orphaned attachment and a pod", parts: []part{tainted, orphan, pod("")}, want: "Wait"},
+		{name: "orphaned attachment, agent", parts: []part{tainted, orphan}, agent: true, want: "RepairMachine"},
+		{name: "orphaned attachment, pods unknown", parts: []part{tainted, orphan, forbidden("pods")}, want: "ReadEverything"},
+		{name: "orphaned attachment, kept", parts: []part{tainted, orphan, kept(status.VolumeAttachments, "old")},
+			want: "Wait", says: "unstale.dev/keep", omit: "delete VolumeAttachment"},
+		{name: "orphaned attachment, terminating", parts: []part{tainted, orphan, deleted(status.VolumeAttachments, "old", `"example.com/hold"`)}, want: "CheckDriver"},
+		{name: "attachment without a PersistentVolume", parts: []part{tainted, inline}, want: "Wait"},
 		{name: "tainted, detach fails", parts: []part{tainted, detachFails}, want: "CheckDriver", says: "no route"},
 		{name: "deleted with an attachment", parts: []part{attached}, want: "DeleteAttachment: delete volumeattachment disk --wait=false (data)", says: "powered off"},
 		{name: "kept attachment", parts: []part{attached, kept(status.VolumeAttachments, "disk")}},
@@ -300,6 +344,10 @@ func TestNextStep(t *testing.T) {
 		{name: "kept released volume", parts: []part{volume("Released", hostname, "w"), keptVolume}},
 		{name: "local volume with its pod", parts: []part{w("Unknown", labeled, ""), local, pod(uses("local"))}, want: taint, says: "stays Pending"},
 		{name: "volume with a live replica", parts: []part{w("Unknown", labeled, ""), volume("Bound", hostname, "w, well")}, want: deleteNode},
+		{name: "volume with a NotReady replica", parts: []part{w("Unknown", labeled, ""), replica("False", "")}, want: deleteNode},
+		{name: "volume with a tainted replica", parts: []part{w("Unknown", labeled, ""), replica("True", outOfService)}, want: deleteNode},
+		{name: "volume with an Unknown replica", parts: []part{w("Unknown", labeled, ""), replica("Unknown", "")}, want: deleteNode},
+		{name: "volume with a deleted replica", parts: []part{w("Unknown", labeled, ""), volume("Bound", hostname, "w, gone")}, want: deleteClaim},
 		{name: "volume of a zone", parts: []part{w("Unknown", zoneA, ""), volume("Bound", "topology.kubernetes.io/zone", "a")}, want: deleteNode},
 		{name: "released volume", parts: []part{released}, want: deleteVolume},
 		{name: "volume of a Node without the label", parts: []part{ready, local}, want: "RestoreLabels"},
@@ -307,6 +355,14 @@ func TestNextStep(t *testing.T) {
 		{name: "selected node exists", parts: []part{ready, selected}},
 
 		{name: "terminating", parts: []part{terminating("True", "example.com/drain")}, want: "CheckFinalizer", says: "example.com/drain"},
+		{name: "terminating with idle pods", parts: []part{terminating("True", stuck.KarpenterFinalizer), daemonWith("none"), func(f *fixture) { f.Pod("job", "w", "", "", done) }},
+			want: "CheckFinalizer", says: "end its machine", omit: "Pod "},
+		{name: "terminating with a workload", parts: []part{terminating("True", stuck.KarpenterFinalizer), pod("")}, want: "CheckFinalizer", says: "/db-0", omit: "machine"},
+		{name: "terminating with an overdue pod", parts: []part{terminating("True", "example.com/drain"), evicted("", "")}, want: "CheckFinalizer", says: "has not stopped", omit: "machine"},
+		{name: "terminating with a held pod", parts: []part{terminating("True", "example.com/drain"), finalized}, want: unfinalize},
+		{name: "terminating and Ready, pods unknown", parts: []part{terminating("True", "example.com/drain"), forbidden("pods")}, want: "ReadEverything"},
+		{name: "just deleted", parts: []part{terminating("Unknown", stuck.KarpenterFinalizer), justDeleted}, want: "Wait", says: "Karpenter"},
+		{name: "just deleted and Ready", parts: []part{terminating("True", "example.com/drain"), justDeleted}, want: "Wait", omit: "machine"},
 		{name: "terminating server", parts: []part{terminating("Unknown", etcdFinalizer)}, want: remove("node w", etcdFinalizer, 0), says: "first end the machine"},
 		{name: "terminating, other namespaces unknown", parts: []part{terminating("Unknown", etcdFinalizer)}, scoped: true, want: "ReadEverything"},
 		{name: "terminating with a volume", parts: []part{terminating("Unknown", stuck.KarpenterFinalizer), attached}, want: taint},
@@ -343,8 +399,8 @@ func TestNextStep(t *testing.T) {
 				n = &result.Nodes[i]
 			} else if other := result.Others["w"]; other != nil {
 				n = other
-			} else if unproven := result.Unproven["w"]; unproven != nil {
-				n = unproven
+			} else if absent := result.Absent["w"]; absent != nil {
+				n = absent
 			}
 			if n.AgentRuns = tc.agent; tc.alias {
 				n.RenamedTo = "w.example"
@@ -354,6 +410,9 @@ func TestNextStep(t *testing.T) {
 			var got, text string
 			if step := NextStep(n, findings, result.Complete); step != nil {
 				got, text = strings.TrimSuffix(string(step.Action)+": "+strings.Join(step.Args, " "), ": "), step.Instruction+" "+step.Expect
+				if step.Action == stuck.Wait && !strings.Contains(step.Expect, " after ") {
+					t.Errorf("the step does not say when to stop waiting: %s", text)
+				}
 				if step.CanLoseData {
 					got += " (data)"
 					if !strings.Contains(text, "data") {

@@ -18,6 +18,8 @@ type HungDeletion struct {
 	Since time.Time `json:"since"`
 	// Finalizers lists the first few finalizers of the object.
 	Finalizers []string `json:"finalizers"`
+	// Node names the existing Node that the object belongs to, if there is one.
+	Node string `json:"node,omitempty"`
 	// Machine is true if the objects of the resource represent machines.
 	Machine bool `json:"-"`
 	// NextStep is set by package advice.
@@ -25,19 +27,22 @@ type HungDeletion struct {
 }
 
 // addDeletion records a terminating object, unless it is kept.
-func (t *tally) addDeletion(obj *object) {
+func (t *tally) addDeletion(obj *object, names []ownName) {
 	meta := &obj.Metadata
-	if !obj.isTerminating() || obj.isKept() {
+	since, err := time.Parse(time.RFC3339, meta.DeletionTimestamp)
+	if err != nil || !obj.isTerminating() || obj.isKept() {
 		return
 	}
-	if since, err := time.Parse(time.RFC3339, meta.DeletionTimestamp); err == nil {
-		t.size++
-		t.deletions = append(t.deletions, HungDeletion{
-			Object:     Object{Resource: t.resource.String(), Kind: t.resource.Kind, Namespace: meta.Namespace, Name: meta.Name, Terminating: true},
-			Since:      since,
-			Finalizers: kube.FirstFinalizers(meta.Finalizers),
-		})
+	d := HungDeletion{
+		Object:     Object{Resource: t.resource.String(), Kind: t.resource.Kind, Namespace: meta.Namespace, Name: meta.Name, Terminating: true},
+		Since:      since,
+		Finalizers: kube.FirstFinalizers(meta.Finalizers),
 	}
+	for _, own := range names {
+		d.Node = cmp.Or(d.Node, t.nodes.tracker.Lookup(own.name).Node)
+	}
+	t.deletions = append(t.deletions, d)
+	t.size++
 }
 
 func (t *tally) hungDeletions(now time.Time) (hung []HungDeletion) {

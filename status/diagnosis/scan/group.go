@@ -134,8 +134,8 @@ func (g *grouping) nodeOf(name string) *Node {
 		node = &Node{Node: stuck.Node{Name: fullName, State: stuck.NotFound}}
 		if created, exists := g.existing[fullName]; exists {
 			node.State, node.Created = stuck.Exists, created
-		} else if unproven := g.found.Unproven[fullName]; unproven != nil {
-			node.Node = *unproven
+		} else if absent := g.found.Absent[fullName]; absent != nil {
+			node.Node = *absent
 		}
 		if other := g.found.Others[fullName]; other != nil {
 			node.Node = *other
@@ -168,6 +168,11 @@ func (g *grouping) findExactNames() sets.Set[string] {
 		names.Insert(node.Name)
 	}
 	for _, node := range g.found.Nodes {
+		if node.State == stuck.Deleted {
+			names.Insert(node.Name)
+		}
+	}
+	for _, node := range g.found.Absent {
 		if node.State == stuck.Deleted {
 			names.Insert(node.Name)
 		}

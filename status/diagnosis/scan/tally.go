@@ -116,7 +116,7 @@ func (t *tally) addObject(obj *object) {
 	e := extract(obj, t.nodes)
 	t.incomplete = t.incomplete || e.incomplete
 	t.machines = t.machines || obj.isMachine()
-	t.addDeletion(obj)
+	t.addDeletion(obj, e.own)
 
 	common := kept.when(obj.isKept()) | finished.when(obj.isFinished())
 	t.addOwnNames(obj, e.own, common)

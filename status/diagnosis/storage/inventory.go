@@ -37,6 +37,7 @@ type Inventory struct {
 
 	attachments   []*attachment
 	volumes       []*volume
+	hasAllVolumes bool
 	unboundClaims []*claim
 	claims        map[string]claimState // by NAMESPACE/NAME
 	kept          map[[2]string]bool    // by kind and name; a claim's name is NAMESPACE/NAME
@@ -76,6 +77,7 @@ func Read(ctx context.Context, client *kube.Client, namespace, labelSelector str
 		return nil
 	})
 	inv.Lists = append(inv.Lists, ListResult{Resource: status.PersistentVolumes, Err: err})
+	inv.hasAllVolumes = err == nil
 
 	opts.LabelSelector = labelSelector
 	claims := kube.Ref{Resource: status.PersistentVolumeClaims.GroupVersionResource, Namespace: namespace}
@@ -132,42 +134,51 @@ func (inv *Inventory) Attachments() map[string][]Attachment {
 			modes := v.Spec.AccessModes
 			out.Claim = v.boundClaim()
 			out.Exclusive = a.Status.Attached && !slices.Contains(modes, corev1.ReadWriteMany) && !slices.Contains(modes, corev1.ReadOnlyMany)
+		} else {
+			// Read lists the volumes after the attachments, so it does not miss a new one. An inline volume has no name.
+			out.Orphaned = inv.hasAllVolumes && a.Spec.Source.PersistentVolumeName != ""
 		}
-		out.InScope = inv.inScope(a.Metadata.Labels, out.Claim)
+		out.InScope, out.Kept = inv.inScope(a.Metadata.Labels, out.Claim), inv.isKept(status.VolumeAttachments.Kind, out.Name, out.Claim)
 		byNode[a.Spec.NodeName] = append(byNode[a.Spec.NodeName], out)
 	}
 	return byNode
 }
 
-// LocalVolumes returns, by Node, the bound volumes in scope that only unusable Nodes can reach. They are sorted by name.
-func (inv *Inventory) LocalVolumes(isUsable func(node string) bool) map[string][]LocalVolume {
+// LocalVolumes returns, by existing Node, the bound volumes in scope whose node affinity names it. They are sorted by name.
+func (inv *Inventory) LocalVolumes() map[string][]LocalVolume {
 	byNode := map[string][]LocalVolume{}
-volumes:
 	for _, v := range inv.volumes {
-		claim, required := v.boundClaim(), v.Spec.NodeAffinity.Required
-		if claim == "" || required == nil || !inv.inScope(v.Metadata.Labels, claim) {
+		if claim := v.boundClaim(); claim == "" || !inv.inScope(v.Metadata.Labels, claim) {
 			continue
 		}
-		names := sets.New[string]()
-		for _, term := range required.NodeSelectorTerms {
-			key, values := pinnedNodes(&term, inv.nodes)
-			if len(values) == 0 {
-				continue volumes
-			}
-			for _, value := range values {
-				for _, n := range inv.nodes.lookup(key, value) {
-					if isUsable(n.name) {
-						continue volumes
-					}
-					names.Insert(n.name)
-				}
-			}
-		}
+		names := inv.nodesOf(v)
 		for name := range names {
-			byNode[name] = append(byNode[name], *inv.localVolume(v))
+			out := inv.localVolume(v)
+			out.Replicated = len(names) > 1
+			byNode[name] = append(byNode[name], *out)
 		}
 	}
 	return byNode
+}
+
+// nodesOf returns the existing Nodes that a volume is limited to, or nil if its affinity does not name individual nodes.
+func (inv *Inventory) nodesOf(v *volume) sets.Set[string] {
+	if v.Spec.NodeAffinity.Required == nil {
+		return nil
+	}
+	names := sets.New[string]()
+	for _, term := range v.Spec.NodeAffinity.Required.NodeSelectorTerms {
+		key, values := pinnedNodes(&term, inv.nodes)
+		if len(values) == 0 {
+			return nil
+		}
+		for _, value := range values {
+			for _, n := range inv.nodes.lookup(key, value) {
+				names.Insert(n.name)
+			}
+		}
+	}
+	return names
 }
 
 func (inv *Inventory) localVolume(v *volume) *LocalVolume {

@@ -58,6 +58,10 @@ type Attachment struct {
 	// DeletionTime is when it was. Package stuck sets Overdue if a CSI driver would have finished since.
 	DeletionTime time.Time `json:"-"`
 	Overdue      bool      `json:"-"`
+	// Orphaned is true if its PersistentVolume is known to be gone. Kubernetes then never detaches it.
+	Orphaned bool `json:"-"`
+	// Kept is true if the attachment or its claim has the annotation unstale.dev/keep.
+	Kept bool `json:"-"`
 	// InScope is true if the attachment belongs to the scope that was passed to Read.
 	InScope bool `json:"-"`
 }
@@ -73,6 +77,8 @@ type LocalVolume struct {
 	// object is terminating.
 	Finalizers      []string `json:"-"`
 	ClaimFinalizers []string `json:"-"`
+	// Replicated is true if several existing Nodes can use the volume, whether or not they are Ready.
+	Replicated bool `json:"-"`
 	// ClaimListed is false if the claim was not read, or if the one that was read is a later claim of the same name.
 	ClaimListed bool `json:"-"`
 

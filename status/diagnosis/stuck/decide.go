@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// shortTime is longer than most reboots, than a kubelet needs to remove a pod after its deadline, and than Kubernetes needs
-	// to notice all Nodes of one outage.
+	// shortTime is longer than most reboots, than a kubelet needs to remove a pod after its deadline, than a controller needs to
+	// end a machine, and than Kubernetes needs to notice all Nodes of one outage.
 	shortTime = 5 * time.Minute
 	// LongTime is longer than a node needs to join the cluster or to leave it.
 	LongTime = 3 * shortTime
@@ -26,6 +26,7 @@ type cluster struct {
 	nodes             map[string]*Node  // those that exist
 	pods              map[string][]*pod // by spec.nodeName, which may be empty
 	podsFailed        bool
+	complete          bool                             // all pods and storage objects of the cluster were read
 	attachments       map[string][]storage.Attachment  // by node
 	localVolumes      map[string][]storage.LocalVolume // by node
 	pendingByClaim    map[string][]*pod
@@ -40,7 +41,7 @@ func (c *cluster) isOlder(t time.Time, age time.Duration) bool {
 
 // decide completes the Nodes, adds the names that only pods have, and sorts all of them into a result.
 func (c *cluster) decide() *Result {
-	result := &Result{Others: map[string]*Node{}, Unproven: map[string]*Node{}, ReportingByAddress: map[netip.Addr]string{}}
+	result := &Result{Others: map[string]*Node{}, Absent: map[string]*Node{}, ReportingByAddress: map[netip.Addr]string{}}
 	c.markOutages()
 	c.markRenamedHosts()
 	earlier := c.podsOfEarlierNodes()
@@ -50,8 +51,8 @@ func (c *cluster) decide() *Result {
 		switch c.placeOf(n) {
 		case listed:
 			result.Nodes = append(result.Nodes, *n)
-		case unproven:
-			result.Unproven[name] = n
+		case absent:
+			result.Absent[name] = n
 		case brieflyNotReady:
 			result.BrieflyNotReady = append(result.BrieflyNotReady, name)
 			result.Others[name] = n
@@ -76,7 +77,7 @@ type place int
 
 const (
 	listed          place = iota // Nodes
-	unproven                     // Unproven
+	absent                       // Absent
 	brieflyNotReady              // Others and BrieflyNotReady
 	unlisted                     // Others
 )
@@ -86,7 +87,9 @@ func (c *cluster) placeOf(n *Node) place {
 	hasFinalizers := func(p Pod) bool { return len(p.Finalizers) > 0 }
 	switch {
 	case n.State == NotFound && !slices.ContainsFunc(n.Pods, hasFinalizers):
-		return unproven
+		return absent
+	case n.State == Deleted && len(n.Pods) == 0:
+		return absent
 	case n.State.IsGone(), len(n.Blocks) > 0:
 		return listed
 	case !n.isInScope(), n.Parked:

@@ -24,10 +24,16 @@ func (c *cluster) describe(name string, earlier map[*pod]string) *Node {
 		n.State = Replaced
 	}
 
+	c.addLocalVolumes(n) // they decide what its pods block
 	ignoredClaims := c.addPods(n, earlier)
 	c.addAttachments(n, ignoredClaims)
-	c.addLocalVolumes(n)
+	for _, p := range pods {
+		if n.State == Terminating && p.isWorkload() && !p.held {
+			n.Undrained = append(n.Undrained, p.asBlocked().String())
+		}
+	}
 
+	slices.Sort(n.Undrained)
 	slices.SortFunc(n.Pods, func(a, b Pod) int { return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name)) })
 	order := []string{"StatefulSet", "Pod", "PersistentVolumeClaim"}
 	slices.SortFunc(n.Blocks, func(a, b Blocked) int {
@@ -91,6 +97,9 @@ func (c *cluster) isAttachedOnlyTo(node, claim string) bool {
 
 func (c *cluster) addLocalVolumes(n *Node) {
 	for _, v := range c.localVolumes[n.Name] {
+		if v.Replicated || !n.State.takesNoPods() {
+			continue
+		}
 		v.ClaimHolder = c.claimHolders[v.Claim]
 		for _, p := range c.pendingByClaim[v.Claim] {
 			if p.node == "" {
@@ -111,30 +120,30 @@ func (c *cluster) decidePod(p *pod, n *Node, earlier string) (message string, bl
 		}
 		return "", nil
 	}
-	blocks = c.blockedBy(p)
+	blocks = c.blockedBy(p, n)
 	if len(blocks) == 0 && c.canStay(p, n) {
 		return "", nil
 	}
 	return c.explainPod(p, n), blocks
 }
 
-// canStay reports whether nothing would be gained by removing the pod. A per-node pod would not run elsewhere, but its volume
-// might.
+// canStay reports whether an operator would gain nothing by removing the pod. A per-node pod would not run elsewhere, but its
+// volume might.
 func (c *cluster) canStay(p *pod, n *Node) bool {
-	if n.State.IsGone() {
-		return false
+	isIdleDaemon := p.perNode && !c.holdsVolume(p, n)
+	if n.State.IsGone() { // Kubernetes deletes its pods within a minute, unless finalizers hold them
+		return (isIdleDaemon || p.finished()) && len(p.finalizers) == 0
 	}
-	isRecord := p.finished() && !p.terminating()
-	return isRecord || (p.perNode && !c.holdsVolume(p))
+	return isIdleDaemon || (p.finished() && !p.terminating())
 }
 
 // blockedBy returns what cannot make progress until a stuck pod is gone.
-func (c *cluster) blockedBy(p *pod) (blocks []Blocked) {
+func (c *cluster) blockedBy(p *pod, n *Node) (blocks []Blocked) {
 	switch {
 	// A StatefulSet replaces a pod only after the pod is gone, but deletes a finished one by itself.
 	case p.statefulSet != "" && (p.terminating() || !p.finished()):
 		blocks = append(blocks, Blocked{Kind: "StatefulSet", Namespace: p.namespace, Name: p.statefulSet})
-	case p.isWorkload() && c.holdsVolume(p): // whatever its controller is
+	case p.isWorkload() && (p.mayDelayReplacement() || c.holdsVolume(p, n)):
 		blocks = append(blocks, p.asBlocked())
 	}
 	for _, claim := range p.claims {
@@ -147,10 +156,10 @@ func (c *cluster) blockedBy(p *pod) (blocks []Blocked) {
 }
 
 // holdsVolume reports whether one of the pod's volumes cannot be used on another node.
-func (c *cluster) holdsVolume(p *pod) bool {
+func (c *cluster) holdsVolume(p *pod, n *Node) bool {
 	return slices.ContainsFunc(p.claims, func(claim string) bool {
-		isLocal := slices.ContainsFunc(c.localVolumes[p.node], func(v storage.LocalVolume) bool { return v.Claim == claim })
-		return isLocal || c.isAttachedOnlyTo(p.node, claim)
+		isLocal := slices.ContainsFunc(n.LocalVolumes, func(v storage.LocalVolume) bool { return v.Claim == claim })
+		return isLocal || c.isAttachedOnlyTo(n.Name, claim)
 	})
 }
 

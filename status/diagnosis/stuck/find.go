@@ -87,11 +87,12 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 		return &Result{Storage: []storage.Finding{}, Lists: []storage.ListResult{nodes}}
 	}
 
+	lists := slices.Concat(inventory.Lists, []storage.ListResult{pods, nodes})
 	c.podsFailed = pods.Err != nil
+	c.complete = namespace+labelSelector == "" && !slices.ContainsFunc(lists, func(l storage.ListResult) bool { return l.Err != nil })
 	c.addStorage(inventory)
 	result := c.decide()
-	result.Storage, result.Lists = inventory.Evaluate(), slices.Concat(inventory.Lists, []storage.ListResult{pods, nodes})
-	result.Complete = namespace+labelSelector == "" && !slices.ContainsFunc(result.Lists, func(l storage.ListResult) bool { return l.Err != nil })
+	result.Storage, result.Lists, result.Complete = inventory.Evaluate(), lists, c.complete
 	for i := range result.Storage {
 		c.completeFinding(&result.Storage[i])
 	}
@@ -114,8 +115,7 @@ func (c *cluster) addStorage(inventory *storage.Inventory) {
 			}
 		}
 	}
-	c.attachments = inventory.Attachments()
-	c.localVolumes = inventory.LocalVolumes(func(name string) bool { return !c.nodes[name].State.takesNoPods() })
+	c.attachments, c.localVolumes = inventory.Attachments(), inventory.LocalVolumes()
 }
 
 // completeFinding sets the fields that depend on pods or on the time.
@@ -212,6 +212,12 @@ func (p *pod) terminating() bool { return !p.deletion.IsZero() }
 // isWorkload reports whether the pod has work that would have to go on elsewhere.
 func (p *pod) isWorkload() bool { return !p.perNode && !p.finished() }
 
+// mayDelayReplacement reports whether the pod's controller can be expected to wait until the pod is gone, as operators of
+// databases and virtual machines do with a pod that has a volume.
+func (p *pod) mayDelayReplacement() bool {
+	return len(p.claims) > 0 && !slices.Contains([]string{"", "ReplicaSet", "Job"}, p.controller)
+}
+
 func (p *pod) asBlocked() Blocked { return Blocked{Kind: "Pod", Namespace: p.namespace, Name: p.name} }
 
 // newNode returns what the Node itself shows. decide adds the rest.
@@ -231,6 +237,7 @@ func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
 	}
 	if in.DeletionTimestamp != nil {
 		n.DeletionTime, n.Finalizers = in.DeletionTimestamp.Time, kube.FirstFinalizers(in.Finalizers)
+		n.JustDeleted = !c.isOlder(n.DeletionTime, shortTime)
 	}
 	for _, condition := range in.Status.Conditions {
 		if condition.Type == corev1.NodeReady {

@@ -169,6 +169,43 @@ func TestWhenNodesAreReported(t *testing.T) {
 		"tainted OutOfService", "Pod failed, forbidden: true")
 }
 
+// TestOperatedPodsAreBlocked covers a shared volume, which only a controller that waits for the old pod makes a problem.
+func TestOperatedPodsAreBlocked(t *testing.T) {
+	f := newFixture(t)
+	f.Node("dead", "", "Unknown", time.Minute)
+	f.Pod("web", "dead", ownedBy("ReplicaSet", "web"), uses("shared"), running)
+	f.Pod("job", "dead", ownedBy("Job", "job"), uses("shared"), running)
+	f.Pod("daemon", "dead", ownedBy("DaemonSet", "daemon"), uses("shared"), running)
+	f.Pod("bare", "dead", "", uses("shared"), running)
+	f.Pod("diskless", "dead", ownedBy("VirtualMachineInstance", "diskless"), "", running)
+	f.Pod("stopped", "dead", ownedBy("VirtualMachineInstance", "stopped"), uses("shared"), done)
+	f.expect(f.find(f.Proxy.Config(), "", ""), "briefly [dead]")
+
+	f.Pod("vm", "dead", ownedBy("VirtualMachineInstance", "vm"), uses("shared"), running)
+	f.expect(f.find(f.Proxy.Config(), "", ""), "dead Unknown, bare, diskless, job, vm, web; Pod vm")
+}
+
+// TestDrainedNodeIsNotListed covers the pods that outlive each Node that an autoscaler removes.
+func TestDrainedNodeIsNotListed(t *testing.T) {
+	f := newFixture(t)
+	f.Node("live", "", "True", time.Hour)
+	f.Pod("daemon", "drained", ownedBy("DaemonSet", "daemon"), "", running)
+	f.Pod("mirror", "drained", ownedBy("Node", "drained"), "", running)()
+	f.Pod("job", "drained", ownedBy("Job", "job"), "", done)
+	result := f.find(f.Proxy.Config(), "", "")
+	f.expect(result)
+	framework.Equal(t, result.Absent["drained"].State, Deleted)
+
+	f.Pod("web", "not-drained", ownedBy("ReplicaSet", "web"), "", running)
+	f.Pod("held-daemon", "held", held+", "+ownedBy("DaemonSet", "daemon"), "", running)()
+	f.Pod("held-job", "held", held, "", done)()
+	f.Volume("disk", "ReadWriteOnce", "with-disk")
+	f.Pod("disk-daemon", "with-disk", ownedBy("DaemonSet", "disk"), uses("disk"), running)
+	f.expect(f.find(f.Proxy.Config(), "", ""),
+		"held Deleted, held-daemon example.com/hold, held-job example.com/hold", "not-drained Deleted, web", "with-disk Deleted, disk-daemon",
+		"AttachedToDeletedNode disk[]")
+}
+
 func TestOutageIsReportedAtOnce(t *testing.T) {
 	f := newFixture(t)
 	for _, name := range []string{"a", "b", "c"} {

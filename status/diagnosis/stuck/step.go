@@ -15,8 +15,8 @@ const (
 	RemoveNodeName   Action = "RemoveNodeName"   // from the template of a pod's controller
 	RemoveFinalizer  Action = "RemoveFinalizer"  // of a pod, claim, volume, Node or custom resource
 	CheckDriver      Action = "CheckDriver"      // a CSI driver does not detach a volume
-	Wait             Action = "Wait"             // Kubernetes is removing pods or storage objects
-	DeleteAttachment Action = "DeleteAttachment" // delete the VolumeAttachments of a deleted node
+	Wait             Action = "Wait"             // Kubernetes or a controller is removing something
+	DeleteAttachment Action = "DeleteAttachment" // delete VolumeAttachments that Kubernetes would detach late or never
 	DeleteClaim      Action = "DeleteClaim"      // give up the data of a local volume
 	RestoreMachine   Action = "RestoreMachine"   // the machine has a local volume with the keep annotation
 	CheckFinalizer   Action = "CheckFinalizer"   // it must not be removed yet

@@ -53,8 +53,9 @@ type Result struct {
 	Nodes []Node
 	// Others holds all other existing Nodes by name.
 	Others map[string]*Node
-	// Unproven holds the other names that pods are bound to, and that no Node has. It may be about to register.
-	Unproven map[string]*Node
+	// Absent holds the other names that pods are bound to, and that no Node has. Such a Node may be about to register, or it was
+	// deleted, and has left only per-node and finished pods.
+	Absent map[string]*Node
 	// BrieflyNotReady names those of Others that block nothing and became Unknown or NotReady recently, as Nodes do when they
 	// join or are scaled down. It is sorted.
 	BrieflyNotReady []string
@@ -94,7 +95,7 @@ type Node struct {
 	// Attachments lists the VolumeAttachments of a Node that is not Ready, and those that a Terminating one fails to detach.
 	// Those of a deleted node are in Result.Storage.
 	Attachments []storage.Attachment `json:"attachments,omitempty"`
-	// LocalVolumes lists the volumes that no pod can use while the Node is Unknown, NotReady or OutOfService.
+	// LocalVolumes lists the volumes that no other existing Node can use, if this one is Unknown, NotReady or OutOfService.
 	LocalVolumes []storage.LocalVolume `json:"localVolumes,omitempty"`
 	// Blocks lists what waits for the above: first StatefulSets, then pods, then deletions and locks.
 	Blocks []Blocked `json:"blocks,omitempty"`
@@ -102,12 +103,15 @@ type Node struct {
 	// The remaining fields are for package advice. They are zero unless the Node exists.
 
 	Recent       bool   `json:"-"` // Ready changed less than five minutes ago
+	JustDeleted  bool   `json:"-"` // its deletion was requested less than five minutes ago
 	Tainted      bool   `json:"-"` // it has the out-of-service taint
 	ShutDown     bool   `json:"-"` // it has the cloud provider's shutdown taint
 	Parked       bool   `json:"-"` // it has the keep annotation
 	ControlPlane bool   `json:"-"` // it has the role of a control plane or etcd node
 	Karpenter    bool   `json:"-"` // it has KarpenterFinalizer
 	Machine      string `json:"-"` // its Cluster API Machine, as NAMESPACE/NAME
+	// Undrained lists the workload pods that a Terminating Node still runs, as "Pod NAMESPACE/NAME". It is sorted.
+	Undrained []string `json:"-"`
 
 	selected         bool // its labels are in scope
 	zone, systemUUID string

@@ -193,8 +193,9 @@ func (s *scenario) get(t *testing.T, r ref) metav1.Object {
 }
 
 // why returns the next step, which is zero if there is none. The SweepReport lists the node's agent as running or missing.
+// The time that why gives the controller of a Node's finalizer has always passed.
 func (s *scenario) why(t *testing.T, agentRuns bool) stuck.Step {
-	cmd := exec.Command(os.Args[0], "why", s.node, "--output=json")
+	cmd := exec.Command(os.Args[0], "why", s.node, "--output=json", "--server="+s.laterURL)
 	cmd.Env = append(os.Environ(), runCLIEnv+"=1")
 	out, err := s.run(cmd, func() { s.reportAgent(t, s.node, agentRuns) })
 	must(t, err)

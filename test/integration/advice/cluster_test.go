@@ -55,9 +55,23 @@ var (
 	reports     = schema.GroupVersionResource{Group: "unstale.dev", Version: "v1alpha1", Resource: "sweepreports"}
 )
 
-// cluster is a control plane with scripted kubelets and a scripted attacher.
+// operated is the resource of an operator that runs one pod for each object, as those of virtual machines do.
+var operated = apiserver.CRD{Group: "operator.example.com", Plural: "instances", Kind: "Instance"}
+
+type operatedApp struct {
+	metav1.ObjectMeta `json:"metadata"`
+	Spec              struct {
+		Template corev1.PodTemplateSpec `json:"template"`
+	} `json:"spec"`
+	Status struct {
+		ObservedGeneration int64 `json:"observedGeneration"`
+	} `json:"status"`
+}
+
+// cluster is a control plane with scripted kubelets, a scripted attacher and a scripted operator.
 type cluster struct {
 	*apiserver.Server
+	laterURL string // of a server that shows the deletion of each Node as old
 
 	// These return the contents of caches, which can lag behind the API server.
 	nodes       func() []*corev1.Node
@@ -65,6 +79,7 @@ type cluster struct {
 	claims      func() []*corev1.PersistentVolumeClaim
 	volumes     func() []*corev1.PersistentVolume
 	attachments func() []*storagev1.VolumeAttachment
+	operated    func() []*operatedApp
 
 	mu  sync.Mutex       // held while the kubelets work
 	off sets.Set[string] // the Nodes whose kubelets do nothing
@@ -80,6 +95,8 @@ func startCluster(t *testing.T) *cluster {
 	t.Setenv("KUBECACHEDIR", t.TempDir())
 	c.Install(t, deploy.SweepReportCRD)
 	c.Apply(t, "", deploy.SweepReport)
+	c.Install(t, operated.YAML())
+	c.laterURL = c.Proxy(t).BackdateDeletions(t, "nodes")
 	c.Apply(t, "", `{apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: `+localDriver+`}, spec: {attachRequired: false}}`)
 
 	c.startComponent(t, "kube-scheduler")
@@ -91,7 +108,9 @@ func startCluster(t *testing.T) *cluster {
 	c.claims = startCache[corev1.PersistentVolumeClaim](t, c, claims)
 	c.volumes = startCache[corev1.PersistentVolume](t, c, volumes)
 	c.attachments = startCache[storagev1.VolumeAttachment](t, c, attachments)
-	// Both ignore a failed request, and repeat it in the next round.
+	c.operated = startCache[operatedApp](t, c, operated.GVR())
+	// These ignore a failed request, and repeat it in the next round.
+	go wait.UntilWithContext(t.Context(), c.playOperator, pollInterval)
 	go wait.UntilWithContext(t.Context(), c.playKubelets, pollInterval)
 	go wait.UntilWithContext(t.Context(), c.playAttacher, pollInterval)
 	return c
@@ -201,6 +220,25 @@ func (c *cluster) playAttacher(ctx context.Context) {
 		} else if !a.Status.Attached && setFinalizers(`["external-attacher/disk-example-com"]`) == nil {
 			c.patch(ctx, attachments, "", a.Name, `{"status": {"attached": true}}`, "status")
 		}
+	}
+}
+
+// playOperator creates the pod of each object, but only once the previous one is gone.
+func (c *cluster) playOperator(ctx context.Context) {
+	for _, app := range c.operated() {
+		if app.Status.ObservedGeneration != app.Generation {
+			c.patch(ctx, operated.GVR(), app.Namespace, app.Name, fmt.Sprintf(`{"status": {"observedGeneration": %d}}`, app.Generation), "status")
+		}
+		if slices.ContainsFunc(c.pods(), func(p *corev1.Pod) bool { return p.Namespace == app.Namespace }) {
+			continue
+		}
+		owner := metav1.NewControllerRef(app, operated.GVR().GroupVersion().WithKind(operated.Kind))
+		pod, _ := runtime.DefaultUnstructuredConverter.ToUnstructured(&corev1.Pod{
+			TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"},
+			ObjectMeta: metav1.ObjectMeta{Name: app.Name, OwnerReferences: []metav1.OwnerReference{*owner}},
+			Spec:       app.Spec.Template.Spec,
+		})
+		c.Dynamic().Resource(pods).Namespace(app.Namespace).Create(ctx, &unstructured.Unstructured{Object: pod}, metav1.CreateOptions{})
 	}
 }
 

@@ -24,7 +24,7 @@ type scenario struct {
 
 // scenarios returns every combination of the factors, or a third of them that still has every pair.
 func scenarios(all bool) (list []scenario) {
-	for i, workload := range []string{"StatefulSet", "Deployment", "nodeName", "DaemonSet", "Job", "Pod"} {
+	for i, workload := range []string{"StatefulSet", "Deployment", "nodeName", "DaemonSet", "Job", "Pod", "operator"} {
 		for j, volume := range []string{"none", "attached", "local", "provisioned"} {
 			for k, toleration := range []string{"default", "tolerant"} {
 				for l, state := range []string{"Unknown", "deleted", "terminating"} {
@@ -137,6 +137,8 @@ func (s *scenario) workloadManifest() string {
 	switch s.workload {
 	case "Pod":
 		return `{apiVersion: v1, kind: Pod, metadata: {name: app}, spec: {` + pod + `}}`
+	case "operator":
+		return `{apiVersion: operator.example.com/v1, kind: Instance, metadata: {name: app}, spec: {template: {spec: {` + pod + `}}}}`
 	case "Job":
 		return `{apiVersion: batch/v1, kind: Job, metadata: {name: app}, spec: {template: {spec: {restartPolicy: Never, ` + pod + `}}}}`
 	}
