@@ -39,11 +39,12 @@ const (
 
 var scanBenchmark = benchmark{
 	name: "scan",
-	description: "unstale without arguments, with 5,000 Nodes, 50,000 pods, 20,000 objects of 30 CRDs and 10,000 volumes, " +
-		"and then with 600 CRDs and 80 ms per request; baseline: list the same resources in parallel",
+	description: "unstale without arguments, with 5,000 Nodes, 50,000 pods, 20,000 objects of 30 CRDs, 20,000 ConfigMaps " +
+		"and 10,000 volumes, and then with 600 CRDs and 80 ms per request; baseline: list the same resources in parallel",
 	run: func(ctx context.Context, r *runner) error {
 		large := scanCluster{
 			name: "scan", nodes: r.scaled(5000), pods: r.scaled(50_000), volumes: r.scaled(10_000), crds: 30, objects: r.scaled(20_000),
+			configMaps: r.scaled(20_000),
 		}
 		if err := large.measure(ctx, r); err != nil {
 			return err
@@ -58,6 +59,7 @@ var scanBenchmark = benchmark{
 type scanCluster struct {
 	name                                string
 	nodes, pods, volumes, crds, objects int
+	configMaps                          int
 	delay                               time.Duration // added to each request
 }
 
@@ -90,7 +92,7 @@ func (s scanCluster) measure(ctx context.Context, r *runner) (err error) {
 	if _, err := r.measureOneScan(ctx, c, proxy.Config().Host); err != nil {
 		return err
 	}
-	if s.volumes > 0 && lists["/api/v1/persistentvolumes"] == nil || len(lists) < s.crds {
+	if lists["/api/v1/persistentvolumes"] == nil || lists["/api/v1/configmaps"] == nil || len(lists) < s.crds {
 		return fmt.Errorf("the scan listed only %v", slices.Sorted(maps.Keys(lists)))
 	}
 
@@ -152,6 +154,20 @@ func (s scanCluster) populate(ctx context.Context, c *cluster) error {
 			status["nodes"] = entries
 		}
 		return c.createWidget(ctx, crd(i%s.crds), fmt.Sprint("object-", i), status)
+	})
+	if err != nil {
+		return err
+	}
+
+	log.Printf("creating %d ConfigMaps", s.configMaps)
+	err = parallelize(ctx, setupWorkers, s.configMaps, func(ctx context.Context, i int) error {
+		labels := "app.kubernetes.io/name: web"
+		if i < len(live) { // one product has a ConfigMap for each Node
+			labels += ", node: " + live[i]
+		}
+		manifest := fmt.Sprintf("{apiVersion: v1, kind: ConfigMap, metadata: {namespace: %s, name: config-%d, labels: {%s}}, data: {config: %s}}",
+			namespace, i, labels, strings.Repeat("x", 1000))
+		return c.createFromYAML(ctx, corev1.SchemeGroupVersion.WithResource("configmaps"), manifest)
 	})
 	if err != nil {
 		return err
