@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/util/sets"
+	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -29,6 +30,9 @@ only possibly stale: they could be the nodes of another cluster, or history that
 is kept on purpose. The targets are therefore never trusted. Objects that
 represent machines, such as Karpenter's NodeClaims, get no target, because
 deleting one terminates its machine.
+
+For configmaps, only labels are searched. Each target is limited to one label in
+one namespace, because all products share that resource.
 
 --namespace and --selector limit the search, but not the generated targets. This
 command changes nothing.`,
@@ -90,7 +94,7 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 			name = fmt.Sprintf("%s-%d", name, uses[name])
 		}
 		out.Printf("%s- name: %s\n%s  resource: {group: %s, version: %s, resource: %s}\n",
-			prefix, name, prefix, resource.Group, resource.Version, resource.Resource)
+			prefix, name, prefix, yamlString(resource.Group), resource.Version, resource.Resource)
 	}
 
 	var skipped, entries, objects printer.Buffer
@@ -112,6 +116,9 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 		case location.NodeName != nil:
 			writeLocationComment(&objects, &location)
 			writeTarget(&objects, "", base)
+			if location.Namespace != "" {
+				objects.Printf("  namespace: %s\n  labelSelector: %s\n", yamlString(location.Namespace), location.NodeName.Label)
+			}
 			objects.Printf("  nodeName: {%s}\n", formatNodeName(location.NodeName))
 		case location.Path == document.FinalizersPath:
 			writeLocationComment(&entries, &location)
@@ -174,6 +181,12 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 	}
 	return header.String() + skipped.String() +
 		fmt.Sprintf("apiVersion: %s\nkind: %s\nmode: Report\n", config.APIVersion, config.Kind) + targets + examples.String()
+}
+
+// yamlString quotes a name that YAML would take for another type, such as 123 or no.
+func yamlString(name string) string {
+	text, _ := yaml.Marshal(name) // cannot fail for a string
+	return strings.TrimSpace(string(text))
 }
 
 func formatNodeName(source *status.NodeNameSource) string {

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
+
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -60,6 +62,9 @@ func TestDiscoveryOfObjects(t *testing.T) {
 		"label":               {metadata: label, wantSource: "{label: kubernetes.io/hostname}"},
 		"spec":                {fields: "spec: {nodeName: NODE}", wantSource: "{field: spec.nodeName}"},
 		"status":              {fields: "status: {nodeName: NODE}", wantSource: "{field: status.nodeName}"},
+		"spec.node":           {fields: "spec: {node: NODE}", wantSource: "{field: spec.node}"},
+		"top level":           {fields: "nodeName: NODE", wantSource: "{field: nodeName}"},
+		"other label":         {metadata: "labels: {example.com/node-name: NODE}", wantSource: "{label: example.com/node-name}"},
 		"several ways":        {metadata: label, fields: "spec: {nodeName: NODE}\nstatus: {nodes: [NODE]}", wantSource: "{field: spec.nodeName}"},
 		"owner and finalizer": {metadata: label + held, wantSource: "{label: kubernetes.io/hostname}", wantKept: true},
 	} {
@@ -87,6 +92,46 @@ func TestDiscoveryOfObjects(t *testing.T) {
 			framework.Equal(t, f.widgetNames(crd), want)
 		})
 	}
+}
+
+// TestDiscoveryOfConfigMaps follows the scan to a sweep. The ConfigMaps of other products must survive even a trusted one.
+func TestDiscoveryOfConfigMaps(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // init reads all namespaces
+	f.configure("")
+	const numeric = "123" // YAML would take it for a number
+	f.server.Apply(t, "", "{apiVersion: v1, kind: Namespace, metadata: {name: '"+numeric+"'}}")
+	configMaps := corev1.SchemeGroupVersion.WithResource("configmaps")
+	all := []struct {
+		namespace, name, labels string
+		stale                   bool
+	}{
+		{numeric, "live", "node: " + f.nodes[0], false},
+		{numeric, "gone", "node: gone-1", true},
+		{numeric, "gone-1", "", false},
+		{numeric, "other-label", "example.com/node: gone-1", false},
+		{f.namespace, "other-namespace", "node: gone-1", false},
+	}
+	for _, c := range all {
+		f.server.Apply(t, c.namespace, fmt.Sprintf("{apiVersion: v1, kind: ConfigMap, metadata: {name: %s, labels: {%s}}}", c.name, c.labels))
+	}
+	t.Cleanup(func() { deleteAll(t, f.server, configMaps) })
+
+	f.run("--exit-code", "-o", "wide").expect(t, exitOK, "configmaps: ConfigMap objects in namespace 123, label node\n    gone-1\n")
+	f.run("why", "gone-1").expect(t, exitOK, "unstale init configmaps")
+	generated := runCLI(t, "init", "configmaps", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "labelSelector: node\n").stdout
+	f.config = writeFile(t, strings.Replace(generated, "\nmode: Report\n", "\nmode: Enforce\ngracePeriod: 1s\n", 1))
+	f.sweep("--trusted").expect(t, exitOK)
+	for _, c := range all {
+		if f.server.Exists(t, configMaps, c.namespace, c.name) == c.stale {
+			t.Errorf("ConfigMap %s: want it deleted: %t", c.name, c.stale)
+		}
+	}
+
+	f.configure("")
+	f.proxy.SetFault(apiserver.On("LIST configmaps", forbiddenFault("list", "configmaps")))
+	f.run("-o", "wide").expect(t, exitOK, "Not checked (forbidden): configmaps")
+	f.run("--exit-code").expect(t, exitFailed)
+	f.run("--exit-code", "--exclude=configmaps").expect(t, exitOK)
 }
 
 // TestInitWithLittleEvidence verifies that init succeeds and names the stale node, whether or not a target is possible.

@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
@@ -27,8 +26,8 @@ import (
 // concurrency limits the resources that are searched at once. Each list holds one object in memory.
 const concurrency = 32
 
-// searchedBuiltIns holds the built-in resources that controllers create for single nodes. Only their metadata is read.
-var searchedBuiltIns = sets.New("configmaps", "deployments.apps", "jobs.batch")
+// searchedForMentions holds the built-in resources that controllers create for single nodes, besides ConfigMaps.
+var searchedForMentions = sets.New("deployments.apps", "jobs.batch")
 
 // Scope limits a scan. The zero value covers the whole cluster.
 type Scope struct {
@@ -255,7 +254,7 @@ func (s *search) isSearched(r kube.APIResource) bool {
 	case r.IsCustom():
 		return r.Group != v1alpha1.SweepReports.Group
 	}
-	return searchedBuiltIns.Has(r.String()) && len(s.byName) > 0
+	return isConfigMaps(r) || (searchedForMentions.Has(r.String()) && len(s.byName) > 0)
 }
 
 // searchResources adds the mentions, the hung deletions and the discovered locations to the result.
@@ -334,24 +333,15 @@ func (s *search) searchForNode(ctx context.Context, t *tally, mentions *mentionS
 	return slices.DeleteFunc(t.locations(whyQuery(s.Node)), func(l Location) bool { return l.wanted == nil }), err
 }
 
-// list reads a resource once. It passes the custom resources to discover, and all objects to mentions.
+// list reads a resource once. It passes custom resources and ConfigMaps to discover, and all objects to mentions.
 func (s *search) list(ctx context.Context, resource kube.APIResource, discover func(*json.RawMessage) error, mentions *mentionSearch) error {
-	if resource.IsCustom() {
-		return s.each(ctx, s.client, resource, func(raw *json.RawMessage) error {
+	return s.each(ctx, s.client, resource, !resource.IsCustom(), func(raw *json.RawMessage) error {
+		if resource.IsCustom() || isConfigMaps(resource) {
 			if err := discover(raw); err != nil {
 				return err
 			}
-			return mentions.add(*raw)
-		})
-	}
-	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
-	opts := metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}
-	return kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
-		raw, err := json.Marshal(obj)
-		if err != nil {
-			return err
 		}
-		return mentions.add(raw)
+		return mentions.add(*raw)
 	})
 }
 

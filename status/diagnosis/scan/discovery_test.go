@@ -75,6 +75,52 @@ func TestKindSaysNode(t *testing.T) {
 	}
 }
 
+func TestNodeLabels(t *testing.T) {
+	nodes := newNodes(t, "n1", "n2")
+	for key, want := range map[string]bool{
+		"node": true, "a.io/node": true, "nodeName": true, "a.io/node-name": true, "a.io/node_name": true, "a.io/Node.Name": true, "nodename": true,
+		"a.io/node-pool": false, "a.io/source-node": false, "node.a.io/name": false, "nodes": false,
+	} {
+		got := scanObjects(t, nodes, testObject{labels: map[string]string{key: "n1"}}, testObject{labels: map[string]string{key: "gone1"}})
+		if found := len(got) == 1 && slices.Equal(got[0].Stale, []string{"gone1"}); found != want {
+			t.Errorf("%s: got %+v, want a finding: %t", key, got, want)
+		}
+	}
+}
+
+// TestConfigMaps verifies that each label in each namespace needs an existing Node, in every command.
+func TestConfigMaps(t *testing.T) {
+	labeled := func(namespace, name string, keys ...string) testObject {
+		obj := testObject{namespace: namespace, labels: map[string]string{}}
+		for _, key := range keys {
+			obj.labels[key] = name
+		}
+		return obj
+	}
+	all := tallyObjects(t, newNodes(t, "n1", "n2"), kube.APIResource{GroupVersionResource: configMaps},
+		labeled("a", "n1", "node"), labeled("a", "n2", "node"), labeled("a", "gone1", "node"),
+		labeled("a", "n1", "b.io/nodeName"), labeled("a", "gone2", "b.io/nodeName"),
+		labeled("a", "gone1", "c.io/node"), labeled("kafka", "gone1", "node"),
+		labeled("twice", "n1", "a.io/node", "b.io/node"), labeled("twice", "gone3", "a.io/node", "b.io/node"),
+		testObject{name: "n1"}, testObject{name: "n2"}, testObject{name: "gone4"})
+	for _, q := range []query{scanQuery, initQuery, whyQuery("gone1")} {
+		var got []string
+		for _, l := range all.locations(q) {
+			got = append(got, fmt.Sprint(l.Namespace, " ", l.NodeName.Label, l.PossiblyStale))
+		}
+		framework.Equal(t, got, []string{"a b.io/nodeName[gone2]", "a node[gone1]", "twice a.io/node[gone3]"})
+	}
+}
+
+// TestTooManyPlaces verifies that the objects of one tenant cannot silently hide those of the others.
+func TestTooManyPlaces(t *testing.T) {
+	obj := testObject{labels: map[string]string{}}
+	for i, key := range expand("a#.io/node", 0, maxPlaces) {
+		obj.labels[key] = fmt.Sprint("x", i)
+	}
+	framework.Equal(t, tallyObjects(t, newNodes(t, "n1"), kube.APIResource{GroupVersionResource: configMaps}, obj).incomplete, true)
+}
+
 func TestHungDeletions(t *testing.T) {
 	const old, held = `"deletionTimestamp": "2026-07-01T11:59:00Z"`, `"finalizers": ["route.10.0.0.7.example.com"]`
 	nodes := newNodes(t, "n1")

@@ -15,8 +15,9 @@ type place struct {
 	path  string // as in Location.Path
 	field string // as in Location.NodeField
 	// source is nil for a map or list of entries. The path alone does not decide that, because status.nodeName can be one too.
-	source *source
-	label  string // the key, if the source is a label
+	source    *source
+	label     string // the key, if the source is a label
+	namespace string // only for ConfigMaps
 }
 
 // nameList holds the strings that one object has at a place: its own name, the keys of a map, or the items of a list.
@@ -54,11 +55,27 @@ func extract(obj *object, nodes *nodeNames) extraction {
 		e.entries[i].names = slices.DeleteFunc(list.names, omitted.Has)
 	}
 	for _, finalizer := range obj.Metadata.Finalizers {
-		if !slices.ContainsFunc(e.own, func(own ownName) bool { return indexWord(finalizer, own.name) >= 0 }) {
+		// A label can hold a role, such as "worker", that is also a part of each Node's name.
+		isOwn := func(own ownName) bool { return !nodes.isWord(own.name) && indexWord(finalizer, own.name) >= 0 }
+		if !slices.ContainsFunc(e.own, isOwn) {
 			e.finalizers = append(e.finalizers, finalizer)
 		}
 	}
 	return e
+}
+
+// extractLabels replaces extract for a ConfigMap. All products share that resource, so each label in each namespace is a place
+// of its own, and the names of the objects say nothing. Of the labels that have the same value, only the first counts.
+func extractLabels(obj *object) (names []ownName) {
+	seen := sets.New[string]()
+	for _, own := range obj.ownNames() {
+		if own.label != "" && !seen.Has(own.name) {
+			seen.Insert(own.name)
+			own.namespace = obj.Metadata.Namespace
+			names = append(names, own)
+		}
+	}
+	return names
 }
 
 // vouch sets isVouched in the lists of one status.

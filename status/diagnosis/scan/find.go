@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status/kube"
@@ -47,14 +48,28 @@ func Find(ctx context.Context, client *kube.Client, tracker *liveness.Tracker, r
 		return FindResult{}, err
 	}
 	t := newTally(newNodeNames(nodes, tracker), resource, nil)
-	if err := scope.each(ctx, client, resource, t.add); err != nil {
+	if err := scope.each(ctx, client, resource, isConfigMaps(resource), t.add); err != nil {
 		return FindResult{}, kube.Explain(err)
 	}
 	return FindResult{Locations: t.locations(initQuery), Complete: !t.incomplete}, nil
 }
 
+var configMaps = corev1.SchemeGroupVersion.WithResource("configmaps")
+
+func isConfigMaps(resource kube.APIResource) bool { return resource.GroupVersionResource == configMaps }
+
 // each lists the objects in scope.
-func (s Scope) each(ctx context.Context, client *kube.Client, resource kube.APIResource, fn func(*json.RawMessage) error) error {
+func (s Scope) each(ctx context.Context, client *kube.Client, resource kube.APIResource, onlyMetadata bool, fn func(*json.RawMessage) error) error {
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
-	return kube.Each(ctx, client, collection, metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}, fn)
+	opts := metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}
+	if !onlyMetadata {
+		return kube.Each(ctx, client, collection, opts, fn)
+	}
+	return kube.EachMetadata(ctx, client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
+		raw, err := json.Marshal(obj)
+		if err != nil {
+			return err
+		}
+		return fn(new(json.RawMessage(raw)))
+	})
 }

@@ -20,6 +20,9 @@ type Location struct {
 	Path string
 	// NodeName is set if each object belongs to one node. It is the setting of a target for them, and Path is its field.
 	NodeName *status.NodeNameSource
+	// Namespace is set only for ConfigMaps, which all products share. The location is then the objects in this namespace that
+	// have the label in NodeName, and a target must cover no others.
+	Namespace string
 	// NodeField is the field of a list item that holds the node name. It is empty for map keys and lists of strings.
 	NodeField string
 	// Ambiguous is true if another field of the items also holds node names.
@@ -82,6 +85,8 @@ func (l *Location) Describe(resource kube.APIResource) string {
 		path += "[]." + l.NodeField
 	}
 	switch {
+	case l.Namespace != "":
+		return fmt.Sprintf("%s objects in namespace %s, label %s", resource.Kind, l.Namespace, l.NodeName.Label)
 	case l.isObject():
 		return resource.Kind + " objects"
 	case l.Object.Name != "":

@@ -1,6 +1,8 @@
 package scan
 
 import (
+	"cmp"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -28,7 +30,9 @@ type object struct {
 			Kind string `json:"kind"`
 		} `json:"ownerReferences"`
 	} `json:"metadata"`
-	Spec struct {
+	NodeName string `json:"nodeName"`
+	Spec     struct {
+		Node        string `json:"node"`
 		NodeName    string `json:"nodeName"`
 		ProviderID  string `json:"providerID"`
 		ClusterName string `json:"clusterName"`
@@ -49,11 +53,17 @@ type source struct {
 	isLabel func(key string) bool
 }
 
+// nodeLabel matches the keys whose last part is node or nodeName, in any spelling.
+var nodeLabel = regexp.MustCompile(`(?i)(^|/)node([-_.]?name)?$`)
+
 // sources is in order of preference.
 var sources = []*source{
 	{field: "spec.nodeName", read: func(o *object) string { return o.Spec.NodeName }},
 	{isLabel: func(key string) bool { return key == corev1.LabelHostname }},
 	{field: StatusNodeNamePath, read: (*object).statusNodeName},
+	{field: "spec.node", read: func(o *object) string { return o.Spec.Node }},
+	{field: "nodeName", read: func(o *object) string { return o.NodeName }},
+	{isLabel: nodeLabel.MatchString},
 	{field: objectNamePath, read: (*object).nameUnlessHeld},
 }
 
@@ -76,7 +86,14 @@ func (o *object) ownNames() (names []ownName) {
 			}
 		}
 	}
-	return slices.DeleteFunc(names, func(own ownName) bool { return own.name == "" })
+	names = slices.DeleteFunc(names, func(own ownName) bool { return own.name == "" })
+	slices.SortFunc(names, func(a, b ownName) int { return compareSources(a.place, b.place) })
+	return names
+}
+
+// compareSources puts the preferred source first.
+func compareSources(a, b place) int {
+	return cmp.Or(slices.Index(sources, a.source)-slices.Index(sources, b.source), strings.Compare(a.label, b.label))
 }
 
 // nodeNameSource returns the nodeName of a target for the objects at the place, or nil if the place has entries.
@@ -135,15 +152,13 @@ func (o *object) cluster() string {
 	}
 	parts := []string{o.Metadata.Namespace, o.Spec.ClusterName}
 	for key, value := range o.Metadata.Labels {
-		if strings.Contains(withoutPrefix(key), "cluster") { // such as cluster.x-k8s.io/cluster-name
+		if strings.Contains(key[strings.LastIndex(key, "/")+1:], "cluster") { // such as cluster.x-k8s.io/cluster-name
 			parts = append(parts, key+"="+value)
 		}
 	}
 	slices.Sort(parts[2:])
 	return strings.Join(parts, " ")
 }
-
-func withoutPrefix(labelKey string) string { return labelKey[strings.LastIndex(labelKey, "/")+1:] }
 
 // isFinished reports whether the object is the record of a task that has ended, by the conventions of Jobs and pods.
 // One that waits for its deletion, or a failed machine, may be stuck instead.

@@ -46,13 +46,16 @@ var rejections = []func(*tally, *placeTally, query) bool{
 }
 
 func hasTooFewNodes(t *tally, p *placeTally, q query) bool {
-	title := p.path + "." + p.field
+	title := cmp.Or(p.label, p.path+"."+p.field)
 	if p.path == objectNamePath {
 		title = t.resource.Kind
 	}
 	needed := q.minExisting
 	if saysNode(title) {
 		needed--
+	}
+	if isConfigMaps(t.resource) { // choosing that resource, or a name, does not choose a product
+		needed = max(needed, 1)
 	}
 	return p.existing < needed && !p.vouched
 }
@@ -101,7 +104,7 @@ func (t *tally) locations(q query) []Location {
 	}
 	locations := t.finalizerLocations(q)
 	for _, p := range passed {
-		if !slices.ContainsFunc(passed, p.yieldsTo) {
+		if isConfigMaps(t.resource) || !slices.ContainsFunc(passed, p.yieldsTo) {
 			locations = append(locations, t.newLocation(p, q))
 		}
 	}
@@ -115,11 +118,11 @@ func (p *placeTally) yieldsTo(other *placeTally) bool {
 	if p.source == nil || other.source == nil {
 		return false
 	}
-	return cmp.Or(other.existing-p.existing, slices.Index(sources, p.source)-slices.Index(sources, other.source)) > 0
+	return cmp.Or(other.existing-p.existing, compareSources(p.place, other.place)) > 0
 }
 
 func (t *tally) newLocation(p *placeTally, q query) Location {
-	l := Location{Path: p.path, NodeField: p.field, NodeName: p.nodeNameSource(), Machines: t.areMachines(p)}
+	l := Location{Namespace: p.namespace, Path: p.path, NodeField: p.field, NodeName: p.nodeNameSource(), Machines: t.areMachines(p)}
 	l.Ambiguous = t.hasSibling(p, func(other *placeTally) bool {
 		return other.existing > 0 || (other.vouched && !hasOtherNames(t, other, q))
 	})
@@ -192,7 +195,7 @@ func onlyObject(objects []types.NamespacedName) types.NamespacedName {
 
 func compareLocations(a, b Location) int {
 	key := func(l *Location) []string {
-		return []string{l.Path, l.NodeField, strconv.FormatBool(l.isObject()), l.Prefix, l.Suffix}
+		return []string{l.Namespace, l.Path, l.NodeField, strconv.FormatBool(l.isObject()), l.Prefix, l.Suffix}
 	}
 	return slices.Compare(key(&a), key(&b))
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"runtime"
@@ -65,6 +66,8 @@ type testObject struct {
 	ownerKind       string
 	predatesNodes   bool // created before the Nodes, rather than at the same time
 	hostname        string
+	labels          map[string]string
+	nodeName        string // at the top level
 	keep            bool
 	terminating     bool
 	spec, status    string // JSON
@@ -81,6 +84,7 @@ func (o testObject) encode(t *testing.T, defaultName string) *json.RawMessage {
 		Annotations:       map[string]string{document.KeepAnnotation: strconv.FormatBool(o.keep)},
 		CreationTimestamp: metav1.NewTime(nodeCreationTime),
 	}
+	maps.Copy(metadata.Labels, o.labels)
 	if o.ownerKind != "" {
 		metadata.OwnerReferences = []metav1.OwnerReference{{Kind: o.ownerKind}}
 	}
@@ -92,7 +96,7 @@ func (o testObject) encode(t *testing.T, defaultName string) *json.RawMessage {
 	}
 
 	spec, status := json.RawMessage(cmp.Or(o.spec, "null")), json.RawMessage(cmp.Or(o.status, "null"))
-	data, err := json.Marshal(map[string]any{"metadata": metadata, "spec": spec, "status": status})
+	data, err := json.Marshal(map[string]any{"metadata": metadata, "spec": spec, "status": status, "nodeName": o.nodeName})
 	if err != nil {
 		t.Fatalf("encode %+v: %v", o, err)
 	}
@@ -290,6 +294,22 @@ func TestLocations(t *testing.T) {
 			objects: []testObject{{name: "n1", ownerKind: "Node"}, {name: "n2", ownerKind: "DaemonSet"}, {name: "gone1", ownerKind: "Namespace"}},
 			want:    []locationSummary{{Path: objectNamePath, Existing: 2, Stale: []string{"gone1"}, Object: "gone1"}},
 		},
+		"spec.node": {
+			objects: []testObject{{spec: `{"node": "n1"}`}, {spec: `{"node": "gone1"}`}, {spec: `{"node": {"size": "gone2"}}`}},
+			want:    []locationSummary{{Path: "spec.node", Existing: 1, Stale: []string{"gone1"}, Object: "object-1"}},
+		},
+		"nodeName at the top level": {
+			objects: []testObject{{nodeName: "n1"}, {nodeName: "gone1"}},
+			want:    []locationSummary{{Path: "nodeName", Existing: 1, Stale: []string{"gone1"}, Object: "object-1"}},
+		},
+		"two labels with the same Nodes": {
+			objects: []testObject{{labels: map[string]string{"b.io/node": "n1", "a.io/node": "n1"}}},
+			want:    []locationSummary{{Path: "metadata.labels[a.io/node]", Existing: 1}},
+		},
+		"label with a role, which hides no finalizer": {
+			objects: []testObject{{labels: map[string]string{"node": "worker"}, finalizers: []string{"a.io/worker-n1", "a.io/worker-n2"}}},
+			want:    []locationSummary{{Path: "metadata.finalizers", Pattern: `^a\.io/worker-(.+)$`, Existing: 2}},
+		},
 		"names of any shape in spec.nodeName": {
 			objects: []testObject{{spec: `{"nodeName": "n1"}`}, {spec: `{"nodeName": "old-1"}`}, {spec: `{"nodeName": "old-2"}`}},
 			want:    []locationSummary{{Path: specNodeNamePath, Existing: 1, Stale: []string{"old-1", "old-2"}}},
@@ -331,6 +351,9 @@ func TestLocations(t *testing.T) {
 			objects: []testObject{
 				{status: `{"applied": ["n1"], "moves": [{"fromNode": "gone1"}]}`}, {status: `{"moves": [{"to": "n1"}]}`},
 			},
+		},
+		"hosts of a hypervisor in spec.node": {
+			objects: []testObject{{spec: `{"node": "pve1"}`}, {spec: `{"node": "pve2"}`}},
 		},
 		"mostly names in upper case": {
 			objects: []testObject{{status: `{"a": ["n1", "n2", "X1", "Y1", "Z1"]}`}},

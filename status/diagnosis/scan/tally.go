@@ -98,7 +98,9 @@ func newTally(nodes *nodeNames, resource kube.APIResource, evaluations evaluatio
 
 // add records one object. It returns kube.ErrStop once a limit is reached.
 func (t *tally) add(raw *json.RawMessage) error {
-	t.bytes += len(*raw)
+	if !isConfigMaps(t.resource) { // only their metadata is read
+		t.bytes += len(*raw)
+	}
 	if t.bytes > maxBytes || t.size > maxRecords {
 		t.incomplete = true
 		return kube.ErrStop
@@ -113,6 +115,10 @@ func (t *tally) add(raw *json.RawMessage) error {
 }
 
 func (t *tally) addObject(obj *object) {
+	if isConfigMaps(t.resource) {
+		t.addOwnNames(obj, extractLabels(obj), kept.when(obj.isKept()))
+		return
+	}
 	e := extract(obj, t.nodes)
 	t.incomplete = t.incomplete || e.incomplete
 	t.machines = t.machines || obj.isMachine()
@@ -176,6 +182,7 @@ func (t *tally) at(where place) *placeTally {
 	if t.places[where] == nil && len(t.places) < maxPlaces {
 		t.places[where] = &placeTally{place: where, records: records{}, isNode: map[string]bool{}}
 	}
+	t.incomplete = t.incomplete || t.places[where] == nil
 	return t.places[where]
 }
 
