@@ -81,7 +81,7 @@ type expression struct {
 func readExpressions(t *testing.T) []expression {
 	t.Helper()
 	// The test file is not parsed. Its metrics and labels are matched in the raw text.
-	alertTests := expression{source: "alert tests", query: framework.ReadFile(t, "alerts/unstale.test.yaml")}
+	alertTests := expression{source: "alert tests", query: framework.ReadFile(t, "testdata/alerts.test.yaml")}
 	return slices.Concat(readDashboardExpressions(t), readAlertExpressions(t), []expression{alertTests})
 }
 

@@ -27,7 +27,7 @@ func runPromtool(t *testing.T, args ...string) {
 // TestAlertRules lints the alerting rules and runs their unit tests with promtool.
 func TestAlertRules(t *testing.T) {
 	runPromtool(t, "check", "rules", "--lint-fatal", "alerts/unstale.yaml")
-	runPromtool(t, "test", "rules", "alerts/unstale.test.yaml")
+	runPromtool(t, "test", "rules", "testdata/alerts.test.yaml")
 }
 
 // TestDashboardExpressions verifies that each query is valid PromQL. It expands the Grafana variables, and has promtool

@@ -1,4 +1,5 @@
-# Prometheus alerting rules for unstale. The runbooks are in docs/troubleshooting/alerts.md, and the tests in unstale.test.yaml.
+# Prometheus alerting rules for unstale. The runbooks are in docs/troubleshooting/alerts.md, and the tests in
+# deploy/testdata/alerts.test.yaml.
 #
 # Only UnstaleRestoreFailed is critical. If unstale stops working, stale state just remains until it recovers.
 # An alert for a fault has a range that is much shorter than its "for", so that it ignores a short fault and resolves soon
