@@ -21,6 +21,7 @@ export CGO_ENABLED := 0
 export MAKECMDGOALS # used in the hints of test/tools/preflight.sh
 
 CONTROLLER_GEN = "$$(test/tools/tool.sh controllergen)" paths=./status/api/...
+CRD = deploy/chart/unstale/crds/sweepreports.yaml
 BUILD = go build -ldflags "$(LDFLAGS)"
 
 RELEASE := $(or $(TAG:v%=%),0.0.0-dev)
@@ -176,7 +177,7 @@ lint: ## Run golangci-lint and actionlint, and verify the generated API, the mut
 	@set -e; lint=$$(test/tools/tool.sh lint); \
 	for os in linux windows; do echo "golangci-lint: $$os"; GOOS=$$os "$$lint" run; done
 	@for dir in test/tools/controlplane test/tools/envtest; do go -C $$dir vet . || exit; done
-	@$(CONTROLLER_GEN) crd output:stdout | diff - deploy/crds/unstale.dev_sweepreports.yaml
+	@$(CONTROLLER_GEN) crd output:stdout | diff - $(CRD)
 	@$(CONTROLLER_GEN) object output:stdout | diff - status/api/v1alpha1/zz_generated.deepcopy.go
 	@go run ./test/tools/mutants -check
 	@actionlint=$$(test/tools/tool.sh actionlint) && "$$actionlint"
@@ -185,7 +186,7 @@ lint: ## Run golangci-lint and actionlint, and verify the generated API, the mut
 generate: ## Regenerate the CRD, the chart's files, the manifests and the reference documentation
 	@test/tools/preflight.sh go
 	@$(CONTROLLER_GEN) object
-	@$(CONTROLLER_GEN) crd output:dir=deploy/crds
+	@$(CONTROLLER_GEN) crd output:stdout >$(CRD)
 	@go run ./deploy/generate "$$(test/tools/tool.sh helm)"
 
 screenshots: build controlplane ## Regenerate docs/images from the demo (requires Chromium)

@@ -33,7 +33,7 @@ type dashboard struct {
 
 func readDashboard(t *testing.T) dashboard {
 	t.Helper()
-	text, err := os.ReadFile("dashboards/unstale.json")
+	text, err := os.ReadFile("chart/unstale/files/dashboard.json")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +117,7 @@ func readAlertExpressions(t *testing.T) []expression {
 			}
 		}
 	}
-	if err := yaml.Unmarshal([]byte(framework.ReadFile(t, "alerts/unstale.yaml")), &alerts); err != nil {
+	if err := yaml.Unmarshal([]byte(framework.ReadFile(t, "chart/unstale/files/alerts.yaml")), &alerts); err != nil {
 		t.Fatal(err)
 	}
 

@@ -26,7 +26,7 @@ func runPromtool(t *testing.T, args ...string) {
 
 // TestAlertRules lints the alerting rules and runs their unit tests with promtool.
 func TestAlertRules(t *testing.T) {
-	runPromtool(t, "check", "rules", "--lint-fatal", "alerts/unstale.yaml")
+	runPromtool(t, "check", "rules", "--lint-fatal", "chart/unstale/files/alerts.yaml")
 	runPromtool(t, "test", "rules", "testdata/alerts.test.yaml")
 }
 

@@ -95,7 +95,7 @@ func checkLinks(t *testing.T, documents map[string]string, source string) (targe
 // TestAlertsHaveRunbooks verifies that every alert links to its runbook, and that every runbook belongs to an alert.
 func TestAlertsHaveRunbooks(t *testing.T) {
 	const page = "docs/troubleshooting/alerts.md"
-	rules := framework.ReadFile(t, filepath.Join(repoRoot, "deploy/alerts/unstale.yaml"))
+	rules := framework.ReadFile(t, filepath.Join(repoRoot, "deploy/chart/unstale/files/alerts.yaml"))
 	want := sets.New("alert-runbooks") // the title of the page
 	alertPattern := regexp.MustCompile(`(?m)^ *- alert: (\w+)$`)
 	for _, match := range alertPattern.FindAllStringSubmatch(rules, -1) {

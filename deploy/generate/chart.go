@@ -8,7 +8,6 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 )
@@ -25,22 +24,16 @@ DaemonSet or a CronJob. It needs Kubernetes 1.30 or later, and removes nothing u
 
 `
 
-// chartFiles returns the chart's generated files. The CRD, alerts and dashboard are copies, because Helm cannot read
-// files outside the chart.
+// chartFiles returns the chart's generated files, except for the CRD, which controller-gen writes.
 func chartFiles() (map[string][]byte, error) {
 	presets, presetsErr := yaml.Marshal(chartPresets())
 	values, valuesErr := json.MarshalIndent(valuesSchema(), "", "  ")
-	alerts, alertsErr := os.ReadFile("deploy/alerts/unstale.yaml")
-	dashboard, dashboardErr := os.ReadFile("deploy/dashboards/unstale.json")
 	defaults, defaultsErr := os.ReadFile(chartDir + "/values.yaml")
-	if err := errors.Join(presetsErr, valuesErr, alertsErr, dashboardErr, defaultsErr); err != nil {
+	if err := errors.Join(presetsErr, valuesErr, defaultsErr); err != nil {
 		return nil, err
 	}
 	return map[string][]byte{
 		"README.md":                []byte(chartReadme + "```yaml\n" + string(defaults) + "```\n"),
-		"crds/sweepreports.yaml":   []byte(deploy.SweepReportCRD),
-		"files/alerts.yaml":        alerts,
-		"files/dashboard.json":     dashboard,
 		"files/presets.yaml":       append([]byte(yamlHeader), presets...),
 		"files/reserved-names.txt": []byte(document.ReservedNamePattern + "\n"),
 		"values.schema.json":       append(values, '\n'),

@@ -1,6 +1,6 @@
 // Command generate writes the files that are derived from the Go code:
 //
-//   - the chart's presets, values schema and CRD, because Helm cannot run the binary
+//   - the chart's presets and values schema, because Helm cannot run the binary
 //   - the static manifests, which are rendered from the chart
 //   - the reference documentation
 //

@@ -1,5 +1,5 @@
 # Run with "promtool test rules". Each exp_samples list holds all alerts that are expected at that time.
-rule_files: [../alerts/unstale.yaml]
+rule_files: [../chart/unstale/files/alerts.yaml]
 evaluation_interval: 1m
 
 tests:

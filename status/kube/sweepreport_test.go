@@ -38,7 +38,7 @@ type reportFixture struct {
 func newReportFixture(t *testing.T) *reportFixture {
 	t.Helper()
 	f := &reportFixture{T: t, server: apiserver.Shared(t), name: apiserver.Unique("report")}
-	f.server.Install(t, framework.ReadFile(t, "../../deploy/crds/unstale.dev_sweepreports.yaml"))
+	f.server.Install(t, framework.ReadFile(t, "../../deploy/chart/unstale/crds/sweepreports.yaml"))
 	f.createReport()
 	f.proxy = f.server.Proxy(t)
 	f.client = newTestClient(t, f.proxy.Config())

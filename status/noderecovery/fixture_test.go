@@ -129,7 +129,7 @@ func newFixture(t *testing.T) *fixture {
 	}
 
 	installOnce.Do(func() {
-		f.server.Install(t, framework.ReadFile(t, "../../deploy/crds/unstale.dev_sweepreports.yaml"))
+		f.server.Install(t, framework.ReadFile(t, "../../deploy/chart/unstale/crds/sweepreports.yaml"))
 		for _, crd := range []apiserver.CRD{machineCRD, infraCRD, poolCRD, boxCRD, hostCRD} {
 			f.server.Install(t, crd.YAML())
 		}
