@@ -1,4 +1,4 @@
-// Package agent (unstable) wires together the components that run on every node, reloads their configuration, and shuts them
+// Package agent wires together the components that run on every node, reloads their configuration, and shuts them
 // down in order.
 //
 // Gossip, the election, the SweepReport, shutdown cleanup and the HTTP servers run for the lifetime of the process. The

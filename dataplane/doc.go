@@ -1,4 +1,4 @@
-// Package dataplane (unstable) defines [Table], the interface to the kernel tables of a node that hold pod IPs.
+// Package dataplane defines [Table], the interface to the kernel tables of a node that hold pod IPs.
 //
 // When a pod releases its IP, the network plugin or the kernel may leave entries for it behind, and the next pod to get
 // that IP inherits them. The subpackages find and remove such entries:

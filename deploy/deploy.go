@@ -1,4 +1,4 @@
-// Package deploy (unstable) embeds the SweepReport manifests. Its subdirectories hold the Helm chart, with the alerts and
+// Package deploy embeds the SweepReport manifests. Its subdirectories hold the Helm chart, with the alerts and
 // the dashboard, and the static manifests and image tooling.
 package deploy
 

@@ -1,4 +1,4 @@
-// Package gossip (unstable) provides cluster membership, owner election by rendezvous hashing, and requests between members.
+// Package gossip provides cluster membership, owner election by rendezvous hashing, and requests between members.
 //
 // Create a [Cluster] with [New] and start it with [Cluster.Run]. Pass [Cluster.Members] to [Owner] or [Rank] to elect
 // the owner of a key, and use [Cluster.Subscribe] to learn when the result may have changed.

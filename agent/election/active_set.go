@@ -1,4 +1,4 @@
-// Package election (unstable) assigns an owner to each shared resource, without a Lease and without messages.
+// Package election assigns an owner to each shared resource, without a Lease and without messages.
 //
 // It uses two rounds of rendezvous hashing over the gossip members. The first selects the active set: the few agents
 // that watch Nodes and list targets. The second selects an active agent for each resource. Agents with different views

@@ -1,4 +1,4 @@
-// Package kernel (unstable) runs kernel table cleanup inside the agent. It connects package scrub, which does not depend on
+// Package kernel runs kernel table cleanup inside the agent. It connects package scrub, which does not depend on
 // Kubernetes clients, to the rest of the system.
 //
 // A [Cleaner] watches the node's pods, passes them to a scrub.Scrubber, and answers the Scrubber's live queries from the

@@ -1,4 +1,4 @@
-// Package report (unstable) maintains the SweepReport.
+// Package report maintains the SweepReport.
 //
 // Each agent that owns part of a target writes its own row, which is an item of status.targets[].owners. The agent that
 // owns the report also writes the heartbeat and status.nodes, and drops the rows of former owners. All writes are

@@ -1,4 +1,4 @@
-// Package selfcleanup (unstable) clears an agent's own entries when it shuts down: its key in the SweepReport, and its entries in
+// Package selfcleanup clears an agent's own entries when it shuts down: its key in the SweepReport, and its entries in
 // targets with clearOnStop.
 //
 // The agent asks the owners to do this, and they batch the requests, because 1,000 concurrent patches of one object

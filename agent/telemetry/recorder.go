@@ -1,4 +1,4 @@
-// Package telemetry (unstable) turns sweep results into logs, metrics, Events and the data of the debug endpoint.
+// Package telemetry turns sweep results into logs, metrics, Events and the data of the debug endpoint.
 package telemetry
 
 import (

@@ -1,4 +1,4 @@
-// Package hostlocal (unstable) removes the leaked IP reservations of the host-local IPAM plugin.
+// Package hostlocal removes the leaked IP reservations of the host-local IPAM plugin.
 //
 // The plugin keeps a directory for each network. It reserves an IP by creating a file that is named after the IP and
 // holds the ID of a sandbox, and releases it on CNI DEL. If the runtime never sends that DEL, the file remains, until

@@ -1,4 +1,4 @@
-// Package ipset (unstable) implements dataplane.Table for Linux ipsets, using netlink.
+// Package ipset implements dataplane.Table for Linux ipsets, using netlink.
 //
 // A [Table] selects sets by name and type. Only members that stand for a single IP are read: subnets and nomatch entries
 // are skipped. Members are deleted in batches, and restored with their extensions, such as timeouts and comments. Table

@@ -1,4 +1,4 @@
-// Package podip (unstable) tracks the IPs that a node's pods hold and release.
+// Package podip tracks the IPs that a node's pods hold and release.
 //
 // A [Tracker] consumes pod updates and deletions, and produces a [Release] when an IP leaves a pod's status, or when the
 // pod finishes, is deleted or loses its sandbox. A release is only evidence that entries may be stale: package scrub

@@ -1,4 +1,4 @@
-// Package scrub (unstable) removes the kernel table entries of released pod IPs.
+// Package scrub removes the kernel table entries of released pod IPs.
 //
 // # Sweeps
 //

@@ -1,4 +1,4 @@
-// Package oci (unstable) packages a static binary as a multi-architecture OCI image archive, without a container engine.
+// Package oci packages a static binary as a multi-architecture OCI image archive, without a container engine.
 package oci
 
 import (

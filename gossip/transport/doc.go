@@ -1,4 +1,4 @@
-// Package transport (unstable) wraps a memberlist transport to protect it from hostile peers.
+// Package transport wraps a memberlist transport to protect it from hostile peers.
 //
 // Inbound traffic passes three stages before it reaches memberlist:
 //

@@ -1,4 +1,4 @@
-// Package entries (unstable) reads and removes per-node entries in the maps and lists of shared resources.
+// Package entries reads and removes per-node entries in the maps and lists of shared resources.
 package entries
 
 import (

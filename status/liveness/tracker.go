@@ -1,4 +1,4 @@
-// Package liveness (unstable) determines whether a name identifies something that is alive: a Node, a gossip member, or an alias
+// Package liveness determines whether a name identifies something that is alive: a Node, a gossip member, or an alias
 // of one of them.
 //
 // A Tracker caches Nodes, and remembers recent deletions. Lookup reads that cache, and Confirm checks it against the

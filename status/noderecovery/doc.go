@@ -1,4 +1,4 @@
-// Package noderecovery (unstable) taints and deletes Nodes whose machines have failed permanently.
+// Package noderecovery taints and deletes Nodes whose machines have failed permanently.
 //
 // A Recovery lists all Nodes periodically and when one fails, and gathers Evidence from Leases, gossip, VolumeAttachments
 // and infrastructure objects. Decide maps the evidence to an action. Before each write, the Recovery reads the Node again

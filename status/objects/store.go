@@ -1,4 +1,4 @@
-// Package objects (unstable) reads and deletes objects that each belong to one node.
+// Package objects reads and deletes objects that each belong to one node.
 package objects
 
 import (

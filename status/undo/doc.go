@@ -1,4 +1,4 @@
-// Package undo (unstable) writes undo files, and restores removed entries and objects from those files or from the logs of agents.
+// Package undo writes undo files, and restores removed entries and objects from those files or from the logs of agents.
 //
 // Records are untrusted: root on any node controls that node's log, and undo usually runs with an administrator's
 // credentials. A record therefore only selects among the writes that the caller's targets allow:

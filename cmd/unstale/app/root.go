@@ -1,4 +1,4 @@
-// Package app (unstable) implements the commands of unstale, one per file. It translates flags, signals and exit codes. Packages
+// Package app implements the commands of unstale, one per file. It translates flags, signals and exit codes. Packages
 // agent and status do the work, and package printer formats the results.
 package app
 

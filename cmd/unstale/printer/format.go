@@ -1,4 +1,4 @@
-// Package printer (unstable) formats the results of unstale's commands. It sends no requests. JSON and YAML output is stable.
+// Package printer formats the results of unstale's commands. It sends no requests. JSON and YAML output is stable.
 //
 // Any name or message can come from an attacker. Callers need not escape them: Buffer and Sprintf escape every value, and
 // Stream catches whatever is written without them.
