@@ -16,18 +16,23 @@ import (
 
 var testTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
+// prunePolicy returns the policy that tests start from. It deletes opted-in Nodes, and taints none.
+func prunePolicy() Policy {
+	return Policy{
+		PruneAfter:          10 * time.Minute,
+		ConfirmByLabel:      true,
+		Label:               removableLabel,
+		TaintSelector:       map[string]string{removableLabel: "true"},
+		MinReadyEtcdMembers: 3,
+		MaxUnhealthy:        40,
+	}
+}
+
 // prunableEvidence returns evidence that results in Prune: an opted-in Node without an infrastructure object has been
 // Unknown for an hour, and the other nine Nodes are healthy. The label counts as proof, and tainting is disabled.
 func prunableEvidence() Evidence {
 	return Evidence{
-		Policy: Policy{
-			PruneAfter:          10 * time.Minute,
-			ConfirmByLabel:      true,
-			Label:               "unstale.dev/removable",
-			TaintSelector:       map[string]string{"unstale.dev/removable": "true"},
-			MinReadyEtcdMembers: 3,
-			MaxUnhealthy:        40,
-		},
+		Policy: prunePolicy(),
 		Node: NodeView{
 			Name:            "node-1",
 			UID:             "u",

@@ -113,14 +113,7 @@ func newFixture(t *testing.T) *fixture {
 		serverNow: testTime.Add(-24 * time.Hour),
 	}
 	f.options = Options{
-		Policy: Policy{
-			PruneAfter:          10 * time.Minute,
-			ConfirmByLabel:      true,
-			Label:               removableLabel,
-			TaintSelector:       map[string]string{removableLabel: "true"},
-			MinReadyEtcdMembers: 3,
-			MaxUnhealthy:        40,
-		},
+		Policy:   prunePolicy(),
 		Mode:     status.Enforce,
 		Report:   apiserver.Unique("report"),
 		Self:     "cp-0",
