@@ -88,7 +88,7 @@ on purpose, by unstale.dev/keep or by "mode: Report", does not count.`,
 	flags := cmd.Flags()
 	flags.StringVar(&o.maxStale, "max-stale", "",
 		"With --yes, skip a resource if more than this `percentage` of its entries is stale. Overrides maxStale, which is 50% by default")
-	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request. More than 100 has no effect")
+	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request, from 1 to 100")
 	flags.StringVar(&o.holdReport, "hold-report", "",
 		"With --yes, remember the skipped nodes in the SweepReport of this `name`, so that a sweep an hour later removes their state. The CronJob uses this")
 	flags.StringVar(&o.undoFile, "undo-file", "",
@@ -104,8 +104,8 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 			return usageErrorf("invalid --max-stale %q: must be between 1%% and 100%%", o.maxStale)
 		}
 	}
-	if o.batchSize < 1 || o.batchSize > status.MaxRemovalsLimit {
-		return usageErrorf("invalid --batch-size %d: must be between 1 and %d", o.batchSize, status.MaxRemovalsLimit)
+	if o.batchSize < 1 || o.batchSize > sweep.DefaultBatchSize {
+		return usageErrorf("invalid --batch-size %d: must be between 1 and %d", o.batchSize, sweep.DefaultBatchSize)
 	}
 	if o.holdReport != "" && !o.yes {
 		return usageErrorf("--hold-report requires --yes")

@@ -26,6 +26,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -96,6 +97,15 @@ config:
 		if deadline := *job.ActiveDeadlineSeconds; float64(deadline) <= 3*target.GracePeriod.Seconds() {
 			t.Errorf("the deadline of %d s is too short for %s, whose grace period is %s", deadline, target.Name, target.GracePeriod)
 		}
+	}
+}
+
+// TestCronJobBatchSize verifies that the largest maxRemovals yields a batch size that the CLI accepts.
+func TestCronJobBatchSize(t *testing.T) {
+	values := fmt.Sprintf("{kind: CronJob, config: {presets: [nfd], maxRemovals: %d}}", status.MaxRemovalsLimit)
+	args := findCronJob(t, renderObjects(t, values)).Spec.JobTemplate.Spec.Template.Spec.Containers[0].Args
+	if want := fmt.Sprint("--batch-size=", sweep.DefaultBatchSize); !slices.Contains(args, want) {
+		t.Errorf("the arguments %q lack %s", args, want)
 	}
 }
 

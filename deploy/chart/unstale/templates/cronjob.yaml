@@ -65,7 +65,7 @@ spec:
             - --yes
             - --undo-file=-
             - --hold-report={{ $name }}-cronjob
-            - --batch-size={{ $settings.config.maxRemovals | default 50 | int }}
+            - --batch-size={{ $settings.config.maxRemovals | default 50 | int | min 100 }}
             # A target with a long grace period is swept only if it is named.
             {{- range concat $settings.entries $settings.objects }}
             - {{ .name | quote }}
