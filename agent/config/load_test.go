@@ -266,10 +266,13 @@ func TestLoadErrors(t *testing.T) {
 // FuzzParse checks that Parse never panics, that its errors are bounded, and that an accepted configuration is
 // deterministic and can be converted.
 func FuzzParse(f *testing.F) {
-	for _, pattern := range []string{"testdata/*.yaml", "testdata/errors/*.yaml", "presets/*.yaml"} {
+	for _, pattern := range []string{"testdata/*.yaml", "testdata/errors/*.yaml"} {
 		for _, file := range mustGlob(f, pattern) {
 			f.Add([]byte(framework.ReadFile(f, file)))
 		}
+	}
+	for _, preset := range Presets() {
+		f.Add([]byte(preset.YAML))
 	}
 	// This seed has the YAML features that Parse rejects: an anchor, a merge key, a complex key, a tag and a second document.
 	f.Add([]byte("a: &a [x]\nb: {<<: {c: *a}, ? [d] : !!binary eA==}\n---\n"))

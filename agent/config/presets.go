@@ -9,46 +9,47 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation/field"
+	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
 
-// presetFiles holds one configuration file per preset. A file sets nothing but targets, and starts with a comment of
-// five paragraphs: the summary, "Impact: ...", "Upstream: ...", "Written by ..." and "Checked against ...". A preset with
-// a report-only target also has "Manual step: ..." before the last one.
+// presetFiles holds one file per preset, with two YAML documents. The first has the fields of Preset that have a JSON
+// name. The second is a configuration that sets nothing but targets.
 //
 //go:embed presets/*.yaml
 var presetFiles embed.FS
 
 // Preset is a built-in set of targets for one product.
 type Preset struct {
-	// Name is the name used in Config.Presets.
-	Name string
 	// Summary describes the stale state that the preset covers.
-	Summary string
+	Summary string `json:"summary"`
 	// Impact says in one sentence what an operator suffers from that state.
-	Impact string
+	Impact string `json:"impact"`
 	// Upstream says whether the product still leaks at the checked revision: "Leaks.", "Leaks in some cases.",
 	// "Fixed.", "Cleans up." or "Not verified.", followed by one sentence.
-	Upstream string
+	Upstream string `json:"upstream"`
 	// ManualStep says what to do about an item of a report-only target. $NODE and $OBJECT stand for the names of its
 	// node and its object.
-	ManualStep string
+	ManualStep string `json:"manualStep"`
+	// AnyNamespace is true if labels or annotations alone identify the product's objects, and the namespace and names of
+	// a target only limit the permissions of agents. The CLI then ignores both.
+	AnyNamespace bool `json:"anyNamespace"`
+
+	// Name is the name of the file without its extension, as used in Config.Presets.
+	Name string `json:"-"`
 	// DetectionGroup is the API group whose presence shows that a cluster needs the preset, or empty if there is none. It
 	// is the group of the first target if that is a custom resource.
-	DetectionGroup string
-	// AnyNamespace is true if the file has "# +anyNamespace": labels or annotations alone identify the product's objects,
-	// and the namespace and names of a target only limit the permissions of agents. The CLI then ignores both.
-	AnyNamespace bool
-	// YAML is the preset's source, a valid configuration file.
-	YAML string
+	DetectionGroup string `json:"-"`
+	// YAML is the preset's configuration, with its comments. It is a valid configuration file.
+	YAML string `json:"-"`
 	// Entries holds the preset's entry targets, with defaults applied.
-	Entries []status.Target
+	Entries []status.Target `json:"-"`
 	// Objects holds the preset's object targets, with defaults applied.
-	Objects []status.Target
+	Objects []status.Target `json:"-"`
 	// Kernel holds the preset's kernel tables and the default kernel settings. It is nil if there are no tables.
-	Kernel *Kernel
+	Kernel *Kernel `json:"-"`
 }
 
 // Presets returns all presets, sorted by name. The caller may modify the result.
@@ -82,20 +83,13 @@ func loadPreset(name string) (Preset, bool) {
 	if err != nil {
 		return Preset{}, false
 	}
-	cfg, err := Parse(data)
-	if err != nil {
+	fields, configuration, _ := strings.Cut(string(data), "\n---\n")
+	preset := Preset{Name: name, YAML: configuration}
+	cfg, err := Parse([]byte(configuration))
+	if err := cmp.Or(err, yaml.UnmarshalStrict([]byte(fields), &preset)); err != nil {
 		panic(fmt.Sprintf("invalid preset %s:\n%v", name, err))
 	}
-	preset := Preset{Name: name, YAML: string(data), Entries: cfg.Entries, Objects: cfg.Objects, Kernel: cfg.Kernel}
-	header, _, _ := strings.Cut(preset.YAML, "\napiVersion:")
-	paragraph := func(prefix string) string {
-		_, text, _ := strings.Cut("\n#\n"+header, "\n#\n# "+prefix)
-		text, _, _ = strings.Cut(text, "\n#\n")
-		return strings.ReplaceAll(text, "\n# ", " ")
-	}
-	preset.Summary, preset.Impact, preset.Upstream = paragraph(""), paragraph("Impact: "), paragraph("Upstream: ")
-	preset.ManualStep = paragraph("Manual step: ")
-	preset.AnyNamespace = strings.Contains(preset.YAML, "\n# +anyNamespace\n")
+	preset.Entries, preset.Objects, preset.Kernel = cfg.Entries, cfg.Objects, cfg.Kernel
 	if targets := cfg.StatusTargets(); len(targets) > 0 && kube.IsCustomGroup(targets[0].Resource.Group) {
 		preset.DetectionGroup = targets[0].Resource.Group
 	}

@@ -21,7 +21,7 @@ func TestPresetsAreValid(t *testing.T) {
 	framework.Equal(t, len(presets), len(mustGlob(t, "presets/*.yaml")))
 	for _, preset := range presets {
 		t.Run(preset.Name, func(t *testing.T) {
-			assertPresetHeader(t, &preset)
+			assertPresetIsDocumented(t, &preset)
 
 			hasKernelTables := preset.Kernel != nil && len(preset.Kernel.IPSets)+len(preset.Kernel.BPFMaps) > 0
 			if preset.Kernel != nil && !hasKernelTables {
@@ -44,15 +44,14 @@ func TestPresetsAreValid(t *testing.T) {
 	}
 }
 
-// assertPresetHeader checks that the comment at the top of a preset's file has the expected paragraphs.
-func assertPresetHeader(t *testing.T, preset *Preset) {
+func assertPresetIsDocumented(t *testing.T, preset *Preset) {
 	t.Helper()
 	const sentence = `[^.#\n]([^.#\n]|\.[^ ]|#\d){20,}\.`
 	for _, paragraph := range []struct{ name, text, pattern string }{
 		{"Summary", preset.Summary, `^[^#\n]{20,}\.$`},
 		{"Impact", preset.Impact, `^` + sentence + `$`},
 		{"Upstream", preset.Upstream, `^(Leaks|Leaks in some cases|Fixed|Cleans up|Not verified)\. ` + sentence + `$`},
-		{"YAML", preset.YAML, `\n#\n# Written by `},
+		{"YAML", preset.YAML, `^# Written by `},
 		{"YAML", preset.YAML, `\n#\n# Checked against .*\w/[\w-]+(@[0-9a-f]{7}|[@ ]v\d)`},
 	} {
 		if !regexp.MustCompile(paragraph.pattern).MatchString(paragraph.text) {
@@ -61,7 +60,7 @@ func assertPresetHeader(t *testing.T, preset *Preset) {
 	}
 }
 
-// TestPresetsSetOnlyTargets checks that enabling a preset by name is equivalent to using a copy of its file.
+// TestPresetsSetOnlyTargets checks that enabling a preset by name is equivalent to using a copy of its configuration.
 func TestPresetsSetOnlyTargets(t *testing.T) {
 	for _, preset := range Presets() {
 		t.Run(preset.Name, func(t *testing.T) {

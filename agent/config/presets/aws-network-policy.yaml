@@ -1,10 +1,8 @@
-# Connections of released pod IPs in the BPF map of the AWS network policy agent.
-#
-# Impact: A pod that reuses an IP passes NetworkPolicies if it also reuses the ports of a connection of the previous pod.
-#
-# Upstream: Cleans up. By default, the agent removes the connections that the kernel no longer tracks only every five
-# minutes.
-#
+summary: Connections of released pod IPs in the BPF map of the AWS network policy agent.
+impact: A pod that reuses an IP passes NetworkPolicies if it also reuses the ports of a connection of the previous pod.
+upstream: >-
+  Cleans up. By default, the agent removes the connections that the kernel no longer tracks only every five minutes.
+---
 # Written by the AWS network policy agent on each node.
 #
 # Checked against aws/aws-network-policy-agent@c8619c0 (2026-08-21).

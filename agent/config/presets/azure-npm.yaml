@@ -1,10 +1,9 @@
-# Entries for released pod IPs in the ipsets of Azure Network Policy Manager (NPM).
-#
-# Impact: A pod that reuses the IP is subject to the network policies of the previous pod.
-#
-# Upstream: Leaks in some cases. NPM cleans up and resets its sets at startup, but not while it is down or if it misses
-# a pod update.
-#
+summary: Entries for released pod IPs in the ipsets of Azure Network Policy Manager (NPM).
+impact: A pod that reuses the IP is subject to the network policies of the previous pod.
+upstream: >-
+  Leaks in some cases. NPM cleans up and resets its sets at startup, but not while it is down or if it misses a pod
+  update.
+---
 # Written by NPM on each node. On Windows, its sets are SetPolicies of the Host Networking Service, which the built-in
 # target hns-sets covers. That target only reports unless kernel.hns.setPolicyMode is also Enforce.
 #

@@ -1,15 +1,15 @@
-# Calico IPAM BlockAffinities of deleted nodes. Report-only, because releasing a block partially can assign one IP to
-# two pods.
-#
-# Impact: The IP blocks of deleted nodes stay reserved, so the pool can run out of blocks.
-#
-# Upstream: Leaks in some cases. calico-kube-controllers cleans up, except for blocks that it considers in use
-# (projectcalico/calico#8643).
-#
+summary: >-
+  Calico IPAM BlockAffinities of deleted nodes. Report-only, because releasing a block partially can assign one IP to
+  two pods.
+impact: The IP blocks of deleted nodes stay reserved, so the pool can run out of blocks.
+upstream: >-
+  Leaks in some cases. calico-kube-controllers cleans up, except for blocks that it considers in use
+  (projectcalico/calico#8643).
+manualStep: >-
+  Follow the workflow in the reference of `calicoctl ipam check`, which finds and releases leaked addresses. Do not
+  delete the BlockAffinity, because that can assign one IP to two pods.
+---
 # Written by Calico on each node.
-#
-# Manual step: Follow the workflow in the reference of `calicoctl ipam check`, which finds and releases leaked
-# addresses. Do not delete the BlockAffinity, because that can assign one IP to two pods.
 #
 # Checked against projectcalico/calico@87c1590 (2026-08-22).
 apiVersion: unstale.dev/v1alpha1

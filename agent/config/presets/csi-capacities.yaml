@@ -1,12 +1,11 @@
-# CSIStorageCapacities of deleted nodes, for the node-local ScyllaDB, Azure and hostpath CSI drivers. Needed only if the
-# driver does not run with --capacity-ownerref-level=0.
-#
-# Impact: The objects accumulate, and the scheduler has to cache and search all of them.
-#
-# Upstream: Leaks in some cases. The garbage collector deletes them if a pod owns them, as in the manifests of all three
-# drivers, but not if the DaemonSet does, which is external-provisioner's default
-# (kubernetes-csi/external-provisioner#1337).
-#
+summary: >-
+  CSIStorageCapacities of deleted nodes, for the node-local ScyllaDB, Azure and hostpath CSI drivers. Needed only if the
+  driver does not run with --capacity-ownerref-level=0.
+impact: The objects accumulate, and the scheduler has to cache and search all of them.
+upstream: >-
+  Leaks in some cases. The garbage collector deletes them if a pod owns them, as in the manifests of all three drivers,
+  but not if the DaemonSet does, which is external-provisioner's default (kubernetes-csi/external-provisioner#1337).
+---
 # Written by external-provisioner on each node (--node-deployment).
 #
 # Checked against scylladb/local-csi-driver@a341561 (2026-08-21), Azure/local-csi-driver@cda8915 (2026-08-21),

@@ -1,11 +1,11 @@
-# Finalizers of deleted nodes on the Rulesfiles, Plugins and Configs of the Falco operator. Removing the last one
-# completes a pending deletion.
-#
-# Impact: The finalizers grow without bound, and block the deletion of their objects.
-#
-# Upstream: Fixed. Releases up to v0.4.1 leak (falcosecurity/falco-operator#377), but the checked revision removes these
-# finalizers.
-#
+summary: >-
+  Finalizers of deleted nodes on the Rulesfiles, Plugins and Configs of the Falco operator. Removing the last one
+  completes a pending deletion.
+impact: The finalizers grow without bound, and block the deletion of their objects.
+upstream: >-
+  Fixed. Releases up to v0.4.1 leak (falcosecurity/falco-operator#377), but the checked revision removes these
+  finalizers.
+---
 # Written by the artifact operator on each node.
 #
 # Checked against falcosecurity/falco-operator@13be954 (2026-08-20).

@@ -1,9 +1,7 @@
-# FRR-K8s FRRNodeStates of deleted nodes.
-#
-# Impact: Deleted nodes still appear to have an FRR configuration and status.
-#
-# Upstream: Fixed. The status cleaner, which was added in July 2025, deletes them.
-#
+summary: FRR-K8s FRRNodeStates of deleted nodes.
+impact: Deleted nodes still appear to have an FRR configuration and status.
+upstream: Fixed. The status cleaner, which was added in July 2025, deletes them.
+---
 # Written by the FRR-K8s daemon on each node. BGPSessionStates are owned by the daemon's pod and deleted with it.
 #
 # Checked against metallb/frr-k8s@43dd6d6 (2026-06-24).

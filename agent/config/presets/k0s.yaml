@@ -1,16 +1,15 @@
-# k0s ControlNodes of controllers that were also workers, and whose Node is deleted. Report-only, because a controller
-# can keep running without its Node.
-#
-# Impact: An Autopilot update that selects the removed controller updates no controller, because it needs all of them to
-# be ready.
-#
-# Upstream: Leaks. k0s leaves it to the administrator to delete the ControlNode of a removed controller.
-#
+summary: >-
+  k0s ControlNodes of controllers that were also workers, and whose Node is deleted. Report-only, because a controller
+  can keep running without its Node.
+impact: >-
+  An Autopilot update that selects the removed controller updates no controller, because it needs all of them to be
+  ready.
+upstream: Leaks. k0s leaves it to the administrator to delete the ControlNode of a removed controller.
+manualStep: >-
+  If the controller is gone too, and not only its Node, run `kubectl delete controlnode $OBJECT` in this cluster.
+---
 # Written by each controller when it starts. A controller without a kubelet never has a Node, so unstale cannot tell
 # whether it is gone, and skips it.
-#
-# Manual step: If the controller is gone too, and not only its Node, run `kubectl delete controlnode $OBJECT` in this
-# cluster.
 #
 # Checked against k0sproject/k0s@dff90ce (2026-08-21).
 apiVersion: unstale.dev/v1alpha1

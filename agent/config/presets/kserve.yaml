@@ -1,10 +1,9 @@
-# KServe LocalModelNodes of deleted nodes, with their pending download jobs, and entries for those nodes in the status
-# of LocalModelCaches and LocalModelNamespaceCaches.
-#
-# Impact: Model caches keep listing deleted nodes, whose download jobs stay pending.
-#
-# Upstream: Leaks. Nothing removes the objects or the entries (kserve/kserve#6159).
-#
+summary: >-
+  KServe LocalModelNodes of deleted nodes, with their pending download jobs, and entries for those nodes in the status
+  of LocalModelCaches and LocalModelNamespaceCaches.
+impact: Model caches keep listing deleted nodes, whose download jobs stay pending.
+upstream: Leaks. Nothing removes the objects or the entries (kserve/kserve#6159).
+---
 # Written by kserve-localmodel-controller.
 #
 # Checked against kserve/kserve@aaac4e2 (2026-08-21).

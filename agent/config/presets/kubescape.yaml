@@ -1,9 +1,7 @@
-# Kubescape host data of deleted nodes, in ten resources of the hostdata.kubescape.cloud group.
-#
-# Impact: Up to ten objects stay in etcd for each node that the cluster ever had.
-#
-# Upstream: Leaks. Nothing deletes the objects (kubescape/node-agent#963).
-#
+summary: Kubescape host data of deleted nodes, in ten resources of the hostdata.kubescape.cloud group.
+impact: Up to ten objects stay in etcd for each node that the cluster ever had.
+upstream: Leaks. Nothing deletes the objects (kubescape/node-agent#963).
+---
 # Written by the Kubescape node agent.
 #
 # Checked against kubescape/node-agent@de4676b (2026-08-22).

@@ -1,10 +1,10 @@
-# A kured reboot lock held by a deleted node. Requires a concurrency of 1. Agents require the DaemonSet kured in
-# kube-system; for any other, copy the target and change its namespace and names.
-#
-# Impact: No node reboots again, so updates that need a reboot are not applied.
-#
-# Upstream: Leaks in some cases. The lock expires only if kured runs with --lock-ttl (kubereboot/kured#822).
-#
+summary: >-
+  A kured reboot lock held by a deleted node. Requires a concurrency of 1. Agents require the DaemonSet kured in
+  kube-system; for any other, copy the target and change its namespace and names.
+impact: No node reboots again, so updates that need a reboot are not applied.
+upstream: Leaks in some cases. The lock expires only if kured runs with --lock-ttl (kubereboot/kured#822).
+anyNamespace: true
+---
 # Written by kured on the node that is about to reboot, and by people, under any name, to pause reboots. A lock is
 # therefore removed only if agents have seen its holder as a Node, or with `unstale sweep kured --node NAME`. Agents
 # wait for an hour, because on some clouds a Node is deleted while its machine reboots.
@@ -14,7 +14,6 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 # The annotation identifies the lock, so the CLI finds it in any DaemonSet. The namespace and the name limit what agents
 # may patch, because whoever can patch a DaemonSet can run code on every node.
-# +anyNamespace
 entries:
 - name: kured-lock
   resource: {group: apps, version: v1, resource: daemonsets}

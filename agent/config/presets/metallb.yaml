@@ -1,9 +1,7 @@
-# ConfigurationStates of the MetalLB speakers on deleted nodes, for MetalLB 0.15.3 and later.
-#
-# Impact: Speakers that no longer exist still appear to report on the configuration.
-#
-# Upstream: Fixed. The speaker's pod now owns the object, so the garbage collector deletes it.
-#
+summary: ConfigurationStates of the MetalLB speakers on deleted nodes, for MetalLB 0.15.3 and later.
+impact: Speakers that no longer exist still appear to report on the configuration.
+upstream: Fixed. The speaker's pod now owns the object, so the garbage collector deletes it.
+---
 # Written by the MetalLB speaker on each node. The controller's ConfigurationState has no node label, so unstale keeps
 # it.
 #

@@ -1,10 +1,9 @@
-# Node Feature Discovery NodeFeatures and NodeResourceTopologies of deleted nodes, and entries for those nodes in the
-# status of NodeFeatureGroups.
-#
-# Impact: Without nfd-gc, large objects accumulate, and NodeFeatureGroups can list deleted nodes.
-#
-# Upstream: Cleans up. nfd-gc deletes the objects, and nfd-master drops the entries when it next evaluates the group.
-#
+summary: >-
+  Node Feature Discovery NodeFeatures and NodeResourceTopologies of deleted nodes, and entries for those nodes in the
+  status of NodeFeatureGroups.
+impact: Without nfd-gc, large objects accumulate, and NodeFeatureGroups can list deleted nodes.
+upstream: Cleans up. nfd-gc deletes the objects, and nfd-master drops the entries when it next evaluates the group.
+---
 # Written by nfd-worker, nfd-topology-updater and nfd-master. Unlike unstale, nfd-gc also deletes the objects of a live
 # node when its Node is re-registered.
 #

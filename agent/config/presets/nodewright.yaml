@@ -1,14 +1,13 @@
-# Entries for deleted nodes in the status of NVIDIA NodeWrights, and of the Skyhooks that they replace. Entries in
-# nodePriority are report-only, because removing one can change the rollout order of live nodes.
-#
-# Impact: The status grows with each node that the cluster ever had.
-#
-# Upstream: Fixed. The operator removes the entries in releases since July 2025 (NVIDIA/nodewright#59).
-#
+summary: >-
+  Entries for deleted nodes in the status of NVIDIA NodeWrights, and of the Skyhooks that they replace. Entries in
+  nodePriority are report-only, because removing one can change the rollout order of live nodes.
+impact: The status grows with each node that the cluster ever had.
+upstream: Fixed. The operator removes the entries in releases since July 2025 (NVIDIA/nodewright#59).
+manualStep: >-
+  Upgrade the operator, which removes these entries in releases since July 2025. Do not edit nodePriority during a
+  rollout, because that can change the order of live nodes.
+---
 # Written by the NodeWright operator.
-#
-# Manual step: Upgrade the operator, which removes these entries in releases since July 2025. Do not edit nodePriority
-# during a rollout, because that can change the order of live nodes.
 #
 # Checked against NVIDIA/nodewright@71ca22b (2026-05-01) for Skyhooks, and for NodeWrights, the API types at
 # NVIDIA/nodewright@8c59135 and the code that writes their status at NVIDIA/nodewright@5f33c2a.

@@ -1,15 +1,14 @@
-# Entries for deleted nodes in the status of NRI plugin policies (topology-aware, balloons and template), and the
-# NodeResourceTopologies of those nodes.
-#
-# Impact: A policy's status grows with each lost node, and keeps showing its last result.
-#
-# Upstream: Leaks in some cases. An agent removes its entry only on a graceful shutdown (containers/nri-plugins#718),
-# and the topologies stay unless nfd-gc is installed.
-#
+summary: >-
+  Entries for deleted nodes in the status of NRI plugin policies (topology-aware, balloons and template), and the
+  NodeResourceTopologies of those nodes.
+impact: A policy's status grows with each lost node, and keeps showing its last result.
+upstream: >-
+  Leaks in some cases. An agent removes its entry only on a graceful shutdown (containers/nri-plugins#718), and the
+  topologies stay unless nfd-gc is installed.
+manualStep: If no node will be named $NODE again, delete the policy $OBJECT, and remove it from your manifests.
+---
 # Written by the plugin's agent on each node. Per-node policies (node.NAME) are created by users, so unstale only
 # reports them.
-#
-# Manual step: If no node will be named $NODE again, delete the policy $OBJECT, and remove it from your manifests.
 #
 # Checked against containers/nri-plugins@0705acc (2026-08-21).
 apiVersion: unstale.dev/v1alpha1

@@ -1,18 +1,18 @@
-# OVN-Kubernetes status entries for deleted nodes. Conditions of network policies and QoS rules are removed; messages of
-# egress firewalls and external routes are report-only.
-#
-# Impact: The status of every policy grows, in one report to 295 conditions for 81 nodes
-# (ovn-kubernetes/ovn-kubernetes#6478).
-#
-# Upstream: Fixed. ovnkube-cluster-manager has removed the messages on every reconcile since November 2023, and since
-# 21 August 2026 also removes the conditions of network policies when it starts, in case it has missed the Node deletion
-# (ovn-kubernetes/ovn-kubernetes#6479).
-#
+summary: >-
+  OVN-Kubernetes status entries for deleted nodes. Conditions of network policies and QoS rules are removed; messages of
+  egress firewalls and external routes are report-only.
+impact: >-
+  The status of every policy grows, in one report to 295 conditions for 81 nodes (ovn-kubernetes/ovn-kubernetes#6478).
+upstream: >-
+  Fixed. ovnkube-cluster-manager has removed the messages on every reconcile since November 2023, and since 21 August
+  2026 also removes the conditions of network policies when it starts, in case it has missed the Node deletion
+  (ovn-kubernetes/ovn-kubernetes#6479).
+manualStep: >-
+  Check that ovnkube-cluster-manager runs, and read its log for errors about $OBJECT. It removes the messages of deleted
+  nodes by itself.
+---
 # Written by ovnkube-controller on each node. Entries are named after zones, which are not always nodes, so without
 # agents, `unstale sweep` requires --node or --trusted.
-#
-# Manual step: Check that ovnkube-cluster-manager runs, and read its log for errors about $OBJECT. It removes the messages
-# of deleted nodes by itself.
 #
 # Checked against ovn-kubernetes/ovn-kubernetes@8871cd9 (2026-08-21).
 apiVersion: unstale.dev/v1alpha1

@@ -1,11 +1,10 @@
-# Conditions and node statuses of deleted nodes in ScyllaDB NodeConfigs.
-#
-# Impact: A NodeConfig grows by up to 19 conditions per node, and stays unavailable, progressing or degraded if a node
-# was deleted in that state.
-#
-# Upstream: Leaks. Nothing removes the entries of a deleted node, and the operator includes them in the overall
-# conditions.
-#
+summary: Conditions and node statuses of deleted nodes in ScyllaDB NodeConfigs.
+impact: >-
+  A NodeConfig grows by up to 19 conditions per node, and stays unavailable, progressing or degraded if a node was
+  deleted in that state.
+upstream: >-
+  Leaks. Nothing removes the entries of a deleted node, and the operator includes them in the overall conditions.
+---
 # Written by the Scylla operator, and by its setup and tuning daemons on each node.
 #
 # Checked against scylladb/scylla-operator@adefed4 (2026-08-21).

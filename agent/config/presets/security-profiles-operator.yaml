@@ -1,12 +1,12 @@
-# Finalizers of deleted nodes on the seccomp, SELinux and AppArmor profiles of the Security Profiles Operator. Removing
-# the last one completes a pending deletion. Requires the operator's v1 API, and skips node names of 55 or more
-# characters. A name of 54 characters is removed only by an agent that has seen the Node.
-#
-# Impact: A profile cannot be deleted.
-#
-# Upstream: Leaks in some cases. The operator cleans up only while the node's SecurityProfileNodeStatus still exists and
-# the daemon is ready on all nodes.
-#
+summary: >-
+  Finalizers of deleted nodes on the seccomp, SELinux and AppArmor profiles of the Security Profiles Operator. Removing
+  the last one completes a pending deletion. Requires the operator's v1 API, and skips node names of 55 or more
+  characters. A name of 54 characters is removed only by an agent that has seen the Node.
+impact: A profile cannot be deleted.
+upstream: >-
+  Leaks in some cases. The operator cleans up only while the node's SecurityProfileNodeStatus still exists and the
+  daemon is ready on all nodes.
+---
 # Written by the operator's daemon on each node.
 #
 # Checked against kubernetes-sigs/security-profiles-operator@a2e4c4b (2026-08-21).

@@ -1,12 +1,9 @@
-# SriovNetworkNodeStates of deleted nodes. Report-only, because the SR-IOV operator deletes them.
-#
-# Impact: None is known beyond unused objects.
-#
-# Upstream: Cleans up. The operator deletes an object after the time in its keep-state-until annotation.
-#
+summary: SriovNetworkNodeStates of deleted nodes. Report-only, because the SR-IOV operator deletes them.
+impact: None is known beyond unused objects.
+upstream: Cleans up. The operator deletes an object after the time in its keep-state-until annotation.
+manualStep: Wait for the SR-IOV operator to delete $OBJECT. If it stays, check that the operator runs.
+---
 # Written by the SR-IOV operator.
-#
-# Manual step: Wait for the SR-IOV operator to delete $OBJECT. If it stays, check that the operator runs.
 #
 # Checked against k8snetworkplumbingwg/sriov-network-operator@249e200 (2026-08-06).
 apiVersion: unstale.dev/v1alpha1

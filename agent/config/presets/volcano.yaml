@@ -1,10 +1,9 @@
-# Volcano Numatopologies of deleted nodes.
-#
-# Impact: None is known beyond unused objects.
-#
-# Upstream: Not verified. The scheduler appears to try only once, when it observes the Node deletion, but only the
-# exporter was checked at a named revision.
-#
+summary: Volcano Numatopologies of deleted nodes.
+impact: None is known beyond unused objects.
+upstream: >-
+  Not verified. The scheduler appears to try only once, when it observes the Node deletion, but only the exporter was
+  checked at a named revision.
+---
 # Written by the Volcano resource exporter on each node.
 #
 # Checked against volcano-sh/resource-exporter@a4bd424 (2026-08-04).

@@ -71,7 +71,11 @@ func (o *presetsOptions) run(cmd *cobra.Command, args []string) (err error) {
 		if !ok {
 			return unknownPresetError(args[0])
 		}
-		manifests = preset.YAML
+		paragraphs := []string{preset.Summary, "Impact: " + preset.Impact, "Upstream: " + preset.Upstream}
+		if preset.ManualStep != "" {
+			paragraphs = append(paragraphs, "Manual step: "+preset.ManualStep)
+		}
+		manifests = printer.Comment(paragraphs...) + preset.YAML
 	}
 	if err != nil {
 		return err

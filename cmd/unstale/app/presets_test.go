@@ -21,7 +21,10 @@ func TestPresets(t *testing.T) {
 	t.Parallel()
 	runCLI(t, "presets").expect(t, exitOK, "nri-plugins", "nfd", "azure-npm", "aws-network-policy")
 	runCLI(t, "presets", "azure-npm", "--rbac").expect(t, exitOK, "- pods", "- watch") // its kernel tables hold pod IPs
-	runCLI(t, "presets", "nri-plugins").expect(t, exitOK, "# Impact: ", "# Upstream: ", "topologyawarepolicies", "kind: AgentConfiguration")
+	runCLI(t, "presets", "nri-plugins").expect(t, exitOK, "# Impact: ", "# Upstream: ", "# Manual step: ", "topologyawarepolicies")
+	for _, name := range presetNames() {
+		runCLI(t, "validate", writeFile(t, runCLI(t, "presets", name).expect(t, exitOK).stdout)).expect(t, exitOK)
+	}
 	expectGolden(t, "presets-nri-plugins-rbac.yaml", runCLI(t, "presets", "nri-plugins", "--rbac").expect(t, exitOK).stdout)
 	runCLI(t, "presets", "nonesuch").expect(t, exitUsage, `unknown preset "nonesuch"`, "nri-plugins")
 	clusterRole, role, _ := strings.Cut(runCLI(t, "presets", "kured", "--rbac").expect(t, exitOK).stdout, "---")

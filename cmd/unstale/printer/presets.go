@@ -2,6 +2,7 @@ package printer
 
 import (
 	"cmp"
+	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
@@ -29,4 +30,18 @@ func (l *PresetList) WriteText(out *Buffer) {
 		out.Printf("%-*s", column, item.Name)
 		out.fillFrom(column, column, item.Summary, cmp.Or(out.Width, screenWidth))
 	}
+}
+
+// Comment formats paragraphs as a YAML comment, with an empty comment line after each.
+func Comment(paragraphs ...string) string {
+	const width = 120 - len("# ") // as the comments in the files of presets
+	var text, comment Buffer
+	for _, paragraph := range paragraphs {
+		text.fillFrom(0, 0, paragraph, width)
+		text.Printf("\n")
+	}
+	for line := range strings.Lines(text.String()) {
+		comment.Printf("%s\n", strings.TrimSpace("# "+line))
+	}
+	return comment.String()
 }
