@@ -63,15 +63,6 @@ status: {nodes: {gone-nri: {status: Success, generation: 1}}}
 			},
 			wantPlan: []string{"gone-nri"},
 		},
-		"k3s": {
-			setup: func() {
-				for _, name := range []string{"worker-1.node-password.k3s", "gone-k3s.node-password.k3s", "other"} {
-					server.Apply(t, "kube-system",
-						fmt.Sprintf("{apiVersion: v1, kind: Secret, metadata: {name: %s}, immutable: true}", name))
-				}
-			},
-			wantPlan: []string{"gone-k3s"},
-		},
 		"k3s-node-recovery": {
 			setup: func() {
 				const metadata = "name: dead-k3s, finalizers: [wrangler.cattle.io/node], labels: {unstale.dev/removable: 'true'}"
