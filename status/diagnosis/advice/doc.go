@@ -1,4 +1,4 @@
-// Package advice (unstable) decides and words what an operator should do next about a node. It does no I/O.
+// Package advice decides and words what an operator should do next about a node. It does no I/O.
 //
 //   - rules.go has the facts about a Node, its pods and its storage, and the order of the rules that apply to them.
 //   - steps.go has each of those rules, with the text of its step.

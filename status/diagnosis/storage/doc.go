@@ -1,4 +1,4 @@
-// Package storage (unstable) finds the storage objects that depend on deleted nodes: VolumeAttachments, PersistentVolumes that are
+// Package storage finds the storage objects that depend on deleted nodes: VolumeAttachments, PersistentVolumes that are
 // pinned to a node, and unbound claims for which the scheduler selected a node.
 //
 // It never writes, and its findings are not items that a sweep could remove. A deleted Node does not prove that its
