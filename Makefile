@@ -40,8 +40,9 @@ ARCHIVE = bin/unstale-image.tar
 IMAGE   = $(REGISTRY)/unstale:$(IMAGE_TAG)
 
 # K8S selects the Kubernetes version; see test/tools/controlplane/build.sh. By default, tests accept any prebuilt version.
-# e2e and bench use the pinned one, which is the newest that unstale supports. Its kubelet is built from source.
-e2e bench: export K8S ?= $(shell awk '$$1 == "k8s.io/kubernetes" { print $$2; exit }' test/tools/controlplane/go.mod)
+# e2e uses the pinned one, which is the newest that unstale supports. Its kubelet is built from source. A server that is built
+# from source is compiled without inlining, so publish no benchmark that ran on one.
+e2e: export K8S ?= $(shell awk '$$1 == "k8s.io/kubernetes" { print $$2; exit }' test/tools/controlplane/go.mod)
 COMPAT_VERSIONS = v1.30 v1.34
 
 CONTROLPLANE = UNSTALE_CONTROLPLANE="$$(test/tools/controlplane/build.sh)"

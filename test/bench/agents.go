@@ -18,10 +18,17 @@ import (
 
 // Defaults of the agent that the benchmarks depend on.
 const (
-	activeAgents = 5               // the number of elected agents that watch Nodes and clean up
-	agentWorkers = 4               // concurrent reconciles per agent
-	settleTime   = 3 * time.Second // how long an agent must be elected before it becomes active
-	gossipPort   = 7947
+	activeAgents         = 5               // the number of elected agents that watch Nodes and clean up
+	agentWorkers         = 4               // concurrent reconciles per agent
+	settleTime           = 3 * time.Second // how long an agent must be elected before it becomes active
+	gossipPort           = 7947
+	defaultSweepInterval = 5 * time.Minute
+)
+
+// The conventional way to run a controller is a Deployment with a leader and one standby.
+const (
+	baselineReplicas   = 2
+	baselineDeployment = "2 replicas with client-go's leader election at its defaults"
 )
 
 // policyTarget is the name of the entries target in the agent configuration.
@@ -72,9 +79,9 @@ func gossipIP(i int) string {
 	return fmt.Sprintf("127.%d.%d.%d", byte(pid>>8), byte(pid), i+1)
 }
 
-// startCandidates starts the binary of baselines/candidate for each node, without waiting for a leader.
-func (r *runner) startCandidates(ctx context.Context, c *cluster, binary string, nodes []string, flags ...string) (daemonGroup, error) {
-	return startForEachNode(nodes, func(_ int, node string) (*daemon, error) {
+// startCandidates starts the binary of baselines/candidate for each replica, without waiting for a leader.
+func (r *runner) startCandidates(ctx context.Context, c *cluster, binary string, flags ...string) (daemonGroup, error) {
+	return startForEachNode(nodeNames(baselineReplicas), func(_ int, node string) (*daemon, error) {
 		args := append([]string{"-kubeconfig", c.server.Kubeconfig, "-identity", node, "-namespace", namespace}, flags...)
 		return r.startDaemon(ctx, node, binary, args...)
 	})
@@ -121,7 +128,7 @@ func (o entriesOptions) config() map[string]any {
 	return map[string]any{
 		"mode":          "Enforce",
 		"gracePeriod":   o.gracePeriod.String(),
-		"sweepInterval": cmp.Or(o.sweepInterval, 5*time.Minute).String(),
+		"sweepInterval": cmp.Or(o.sweepInterval, defaultSweepInterval).String(),
 		"report":        map[string]any{"name": o.report},
 		"entries":       []any{target},
 	}

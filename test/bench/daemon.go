@@ -163,6 +163,14 @@ func (g daemonGroup) resetPeakRSS() (err error) {
 	return err
 }
 
+// cpuTime returns the user and system time of all daemons together.
+func (g daemonGroup) cpuTime() (total time.Duration) {
+	for _, d := range g {
+		total += readCPUTime(d.pid())
+	}
+	return total
+}
+
 // maxPeakRSS returns the highest peak RSS of any daemon in bytes.
 func (g daemonGroup) maxPeakRSS() (peak int64) {
 	for _, d := range g {

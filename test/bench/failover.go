@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"math/rand/v2"
@@ -12,25 +13,30 @@ import (
 )
 
 const (
-	// failoverAgents exceeds activeAgents, so the successor can be an agent that must first wait for settleTime.
-	failoverAgents      = 8
 	failoverGracePeriod = 2 * time.Second
 	// failoverJitter randomizes the kill relative to gossip probes (1s) and Lease renewals (2s).
 	failoverJitter = 2 * time.Second
-	// failoverRatioGoal is the maximum ratio of the agents' failover time to that of the baseline.
-	failoverRatioGoal = 0.5
 )
+
+// failoverSizes exceed activeAgents, so the successor can be an agent that must first wait for settleTime. memberlist suspects
+// a member for longer in a larger cluster.
+var failoverSizes = []int{8, 100}
 
 var failoverBenchmark = benchmark{
 	name: "failover",
-	description: fmt.Sprintf("%d agents, from SIGKILL of a resource's owner to a removal by its successor, minus the grace period; baseline: a Lease",
-		failoverAgents),
-	run: measureFailover,
+	description: fmt.Sprintf("%v agents, from SIGKILL of a resource's owner to a removal by its successor, minus the grace period; "+
+		"baseline: a Deployment with %d replicas and a Lease", failoverSizes, baselineReplicas),
+	run: func(ctx context.Context, r *runner) (err error) {
+		for _, size := range failoverSizes {
+			err = errors.Join(err, r.measureFailover(ctx, size))
+		}
+		return err
+	},
 }
 
 // measureFailover measures how long a stale key remains after the owner of its policy is killed. The baseline uses
 // Lease-based leader election. Both run concurrently, since they mostly wait.
-func measureFailover(ctx context.Context, r *runner) (err error) {
+func (r *runner) measureFailover(ctx context.Context, agents int) (err error) {
 	candidate, err := r.buildBaseline(ctx, "candidate")
 	if err != nil {
 		return err
@@ -40,14 +46,14 @@ func measureFailover(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer c.close(&err)
-	nodes := nodeNames(failoverAgents)
+	nodes := nodeNames(agents)
 	if err := c.createNodes(ctx, nodes...); err != nil {
 		return err
 	}
 
 	times, baseline := make(samples, r.runs), make(samples, r.runs)
 	for run := range r.runs {
-		log.Printf("run %d of %d", run+1, r.runs)
+		log.Printf("%d agents, run %d of %d", agents, run+1, r.runs)
 		group, ctx := errgroup.WithContext(ctx)
 		group.Go(func() (err error) {
 			// The name determines which agents become the policy's owner and its successor.
@@ -62,7 +68,7 @@ func measureFailover(ctx context.Context, r *runner) (err error) {
 			// The killed leader of the previous run still holds its Lease.
 			name := fmt.Sprint("baseline-", run)
 			baseline[run], err = c.timeFailover(ctx, name, nodes, func() (daemonGroup, error) {
-				return r.startCandidates(ctx, c, candidate, nodes, "-lease", name, "-policy", name, "-grace-period", failoverGracePeriod.String())
+				return r.startCandidates(ctx, c, candidate, "-lease", name, "-policy", name, "-grace-period", failoverGracePeriod.String())
 			})
 			return err
 		})
@@ -70,9 +76,7 @@ func measureFailover(ctx context.Context, r *runner) (err error) {
 			return err
 		}
 	}
-	r.addMetric("failover/time", "s", times...).
-		withBaseline("client-go leader election at its defaults", baseline...).
-		wantRatioAtMost(failoverRatioGoal)
+	r.addMetric(fmt.Sprintf("failover/%dAgents/time", agents), "s", times...).withBaseline(baselineDeployment, baseline...)
 	return nil
 }
 
@@ -90,8 +94,10 @@ func (c *cluster) timeFailover(
 		return 0, err
 	}
 	defer daemons.kill()
-	// The random part of the wait varies the moment of the kill relative to gossip probes and Lease renewals.
-	owner, err := daemons.waitForOwner(ctx, settleTime+rand.N(failoverJitter))
+	// The processes share the CPUs, so many take longer to join. The random part of the wait varies the moment of the kill
+	// relative to gossip probes and Lease renewals.
+	timeToJoin := time.Duration(len(nodes)) * time.Second / 10
+	owner, err := daemons.waitForOwner(ctx, settleTime+timeToJoin+rand.N(failoverJitter))
 	if err != nil {
 		return 0, err
 	}

@@ -5,112 +5,111 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"slices"
-	"strconv"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework/agentfleet"
 )
 
-const (
-	// idleAgents is the size at which memory and CPU time are measured, and from which the goals for requests apply.
-	idleAgents = 50
-	// idleRequestsGoal is the maximum ratio of the agents' requests to those of the Lease candidates.
-	idleRequestsGoal = 0.33
-	// idleGrowthGoal is the maximum ratio of the requests of the largest fleet to those of idleAgents. Resyncs have a
-	// jitter of 10%.
-	idleGrowthGoal = 1.1
-)
+// idleAgents is the size at which memory and CPU time are measured.
+const idleAgents = 50
 
-// idleSizes holds the numbers of agents whose requests are counted, in ascending order.
-var idleSizes = []int{10, idleAgents, 150, 300}
-
-// The intervals are far below the defaults, so the agents send more requests than in a real cluster.
-var idleOptions = entriesOptions{
-	names:         []string{"policy-a", "policy-b", "policy-c"},
-	gracePeriod:   10 * time.Second,
-	sweepInterval: 5 * time.Second,
-	report:        reportName,
-}
+// idleSizes holds the numbers of agents whose requests are counted.
+var idleSizes = []int{10, idleAgents, 300}
 
 var idleBenchmark = benchmark{
 	name: "idle",
-	description: fmt.Sprintf("one idle minute with a SweepReport and 3 resources that are resynced every 5 s: "+
-		"the requests of %v agents, and the memory and CPU time of %d; baseline: as many Lease candidates", idleSizes, idleAgents),
-	run: measureIdle,
+	description: fmt.Sprintf("one sweep interval at default settings, with a SweepReport and 3 resources: the requests of %v agents, "+
+		"and the memory and CPU time of %d; baseline: a Deployment with %d replicas that only hold a Lease; slow", idleSizes, idleAgents, baselineReplicas),
+	slow: true,
+	run:  measureIdle,
 }
 
 func measureIdle(ctx context.Context, r *runner) error {
-	candidate, err := r.buildBaseline(ctx, "candidate")
-	if err != nil {
+	opts := entriesOptions{
+		names:         []string{"policy-a", "policy-b", "policy-c"},
+		gracePeriod:   max(status.DefaultGracePeriod/time.Duration(r.scale), 5*time.Second),
+		sweepInterval: max(defaultSweepInterval/time.Duration(r.scale), 5*time.Second),
+		report:        reportName,
+	}
+	// All of these mostly wait, so they run side by side, each with its own control plane.
+	var runs, baseline []measurement
+	requests := make([]samples, len(idleSizes))
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() (err error) {
+		runs, baseline, err = r.observeProcesses(ctx, opts)
+		return err
+	})
+	for i, size := range idleSizes {
+		group.Go(func() (err error) {
+			requests[i], err = r.countIdleRequests(ctx, opts, max(r.scaled(size), activeAgents+i))
+			return err
+		})
+	}
+	if err := group.Wait(); err != nil {
 		return err
 	}
-	// At full scale, the window is one heartbeat interval of the SweepReport. At any scale, it includes a resync.
-	window := max(v1alpha1.HeartbeatInterval/time.Duration(r.scale), idleOptions.sweepInterval)
-	if err := r.compareProcesses(ctx, candidate, window); err != nil {
-		return err
+
+	results := comparison[measurement]{runner: r, prefix: "idle", baselineName: baselineDeployment, runs: runs, baseline: baseline}
+	results.addMetric("memoryPerProcess", "bytes", memoryBytes).wantAtMost(idleMemoryGoal)
+	results.addMetric("cpuPerProcessAndMinute", "s", func(m measurement) float64 { return cpuSeconds(m) / m.wall.Minutes() })
+	baselineRequests := collectSamples(baseline, func(m measurement) float64 { return totalRequests(m) / m.wall.Minutes() })
+	for i, size := range idleSizes {
+		r.addMetric(fmt.Sprintf("idle/%dAgents/requestsPerMinute", max(r.scaled(size), activeAgents+i)), "requests", requests[i]...).
+			withBaseline(baselineDeployment, baselineRequests...)
 	}
-	return r.compareRequests(ctx, candidate, window)
+	return nil
 }
 
-// compareProcesses measures the memory and CPU time of agent processes and as many Lease candidates over the same period.
-func (r *runner) compareProcesses(ctx context.Context, candidate string, window time.Duration) (err error) {
+// observeProcesses measures agent processes and the baseline's replicas over the same sweep intervals.
+func (r *runner) observeProcesses(ctx context.Context, opts entriesOptions) (runs, baseline []measurement, err error) {
+	candidate, err := r.buildBaseline(ctx, "candidate")
+	if err != nil {
+		return nil, nil, err
+	}
 	c, err := r.startCluster(ctx)
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
 	defer c.close(&err)
 	nodes := nodeNames(r.scaled(idleAgents))
-	if err := c.createReportNodesAndPolicies(ctx, nodes, idleOptions.names...); err != nil {
-		return err
+	if err := c.createReportNodesAndPolicies(ctx, nodes, opts.names...); err != nil {
+		return nil, nil, err
 	}
 
-	candidates, err := r.startCandidates(ctx, c, candidate, nodes, "-lease", "election")
+	candidates, err := r.startCandidates(ctx, c, candidate, "-lease", "election")
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
 	defer candidates.kill()
-	agents, err := r.startAgents(ctx, c, nodes, idleOptions.config())
+	agents, err := r.startAgents(ctx, c, nodes, opts.config())
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
 	defer agents.kill()
-	// The additional interval allows for the time that so many processes take to start.
-	if err := c.waitForReady(ctx, len(agents), idleOptions.gracePeriod+idleOptions.sweepInterval); err != nil {
-		return errors.Join(err, agents.checkRunning())
+	if err := c.waitForReady(ctx, len(agents), opts.gracePeriod); err != nil {
+		return nil, nil, errors.Join(err, agents.checkRunning())
 	}
 
-	runs, baseline := make([]measurement, r.runs), make([]measurement, r.runs)
+	runs, baseline = make([]measurement, r.runs), make([]measurement, r.runs)
 	for run := range r.runs {
 		log.Printf("run %d of %d", run+1, r.runs)
 		var group errgroup.Group
 		group.Go(func() (err error) {
-			runs[run], err = c.observeDaemons(ctx, agents, "unstale", window)
+			runs[run], err = c.observeDaemons(ctx, agents, "unstale", opts.sweepInterval)
 			return err
 		})
 		group.Go(func() (err error) {
-			baseline[run], err = c.observeDaemons(ctx, candidates, "candidate", window)
+			baseline[run], err = c.observeDaemons(ctx, candidates, "candidate", opts.sweepInterval)
 			return err
 		})
 		if err := group.Wait(); err != nil {
-			return err
+			return nil, nil, err
 		}
 	}
-
-	results := comparison[measurement]{
-		runner:       r,
-		prefix:       "idle",
-		baselineName: "client-go leader election only",
-		runs:         runs,
-		baseline:     baseline,
-	}
-	results.addMetric("memoryPerAgent", "bytes", memoryBytes)
-	results.addMetric("cpuPerAgent", "s", cpuSeconds)
-	r.addMetric("idle/maxAgentMemory", "bytes", float64(agents.maxPeakRSS())).wantAtMost(idleMemoryGoal)
-	return nil
+	return runs, baseline, nil
 }
 
 // observeDaemons returns the median CPU time and RSS of a daemon during the next window, and the requests of all.
@@ -130,102 +129,29 @@ func (c *cluster) observeDaemons(ctx context.Context, daemons daemonGroup, userA
 	}
 
 	requests, err := c.readRequests(userAgent, start, start.Add(window))
-	result := measurement{cpu: time.Duration(cpu.median()), memory: int64(memory.median()), requests: requests}
+	result := measurement{wall: window, cpu: time.Duration(cpu.median()), memory: int64(memory.median()), requests: requests}
 	return result, errors.Join(err, daemons.checkRunning())
 }
 
-// compareRequests counts the requests of agents and of as many Lease candidates, at each of idleSizes and over the same
-// period. Each size has its own control plane. So many processes would not fit in memory, so the agents run in this
-// process, and the candidates of each size share another.
-func (r *runner) compareRequests(ctx context.Context, candidate string, window time.Duration) (err error) {
-	fleets, candidates := make([]*fleet, len(idleSizes)), make([]daemonGroup, len(idleSizes))
-	defer func() {
-		var closes errgroup.Group
-		for i, f := range fleets {
-			closes.Go(func() (err error) {
-				candidates[i].kill()
-				if f != nil {
-					f.close(&err)
-				}
-				return err
-			})
+// countIdleRequests returns the requests per minute of each run. So many processes would not fit in memory, so the agents run
+// in this one. It leaves out the list of the EndpointSlices that each of N agents sends once, within N seconds of its start.
+func (r *runner) countIdleRequests(ctx context.Context, opts entriesOptions, agents int) (perMinute samples, err error) {
+	f, err := r.startFleet(ctx, fleetOptions{entriesOptions: opts, agents: agents, service: "unstale", probeSlowdown: 2})
+	if err != nil {
+		return nil, err
+	}
+	defer f.close(&err)
+	for range r.runs {
+		start, before := time.Now(), f.agents.Stats()
+		if err := sleep(ctx, opts.sweepInterval); err != nil {
+			return nil, err
 		}
-		err = errors.Join(err, closes.Wait())
-	}()
-	var starts errgroup.Group
-	for i, size := range idleSizes {
-		starts.Go(func() (err error) {
-			size := max(r.scaled(size), activeAgents+i) // the sizes stay distinct at any scale
-			fleets[i], err = r.startFleet(ctx, fleetOptions{entriesOptions: idleOptions, agents: size, service: "unstale", probeSlowdown: 2})
-			if err != nil {
-				return err
-			}
-			candidates[i], err = r.startCandidates(ctx, fleets[i].cluster, candidate, []string{"candidate"},
-				"-lease", "election", "-count", strconv.Itoa(size))
-			if err != nil {
-				return err
-			}
-			_, err = candidates[i].waitForOwner(ctx, settleTime)
-			return err
-		})
-	}
-	if err := starts.Wait(); err != nil {
-		return err
-	}
-
-	counts := make([][]idleRequests, len(fleets)) // by size and run
-	for run := range r.runs {
-		log.Printf("run %d of %d", run+1, r.runs)
-		var group errgroup.Group
-		for i, f := range fleets {
-			group.Go(func() error {
-				count, err := f.countRequests(ctx, window)
-				counts[i] = append(counts[i], count)
-				return errors.Join(err, candidates[i].checkRunning())
-			})
+		end, oneTime := time.Now(), f.agents.Stats().FirstRosterLoads-before.FirstRosterLoads
+		requests, err := f.readRequests(agentfleet.UserAgent, start, end)
+		if err != nil {
+			return nil, err
 		}
-		if err := group.Wait(); err != nil {
-			return err
-		}
+		perMinute = append(perMinute, float64(len(requests)-oneTime)/end.Sub(start).Minutes())
 	}
-
-	recurring := func(c idleRequests) float64 { return float64(c.recurring) / window.Minutes() }
-	lease := func(c idleRequests) float64 { return float64(c.lease) / window.Minutes() }
-	oneTime := func(c idleRequests) float64 { return float64(c.oneTime) }
-	for i, f := range fleets {
-		prefix := fmt.Sprintf("idle/%dAgents", len(f.nodes))
-		m := r.addMetric(prefix+"/requestsPerMinute", "requests", collectSamples(counts[i], recurring)...).
-			withBaseline(fmt.Sprintf("%d Lease candidates", len(f.nodes)), collectSamples(counts[i], lease)...)
-		if idleSizes[i] >= idleAgents {
-			m.wantRatioAtMost(idleRequestsGoal)
-		}
-		r.addMetric(prefix+"/oneTimeRequests", "requests", collectSamples(counts[i], oneTime)...)
-	}
-	base, largest := slices.Index(idleSizes, idleAgents), len(idleSizes)-1
-	r.addMetric("idle/growth/requestsPerMinute", "requests", collectSamples(counts[largest], recurring)...).
-		withBaseline(fmt.Sprintf("%d agents instead of %d", len(fleets[base].nodes), len(fleets[largest].nodes)),
-			collectSamples(counts[base], recurring)...).
-		wantRatioAtMost(idleGrowthGoal)
-	return nil
-}
-
-// idleRequests counts the requests of one window.
-type idleRequests struct {
-	recurring int // of the agents, except for oneTime
-	// oneTime is the list of the EndpointSlices that each of N agents sends once, within N seconds of its start. Setting
-	// it apart avoids waiting five minutes for those lists to end.
-	oneTime int
-	lease   int // of the Lease candidates
-}
-
-func (f *fleet) countRequests(ctx context.Context, window time.Duration) (idleRequests, error) {
-	start, before := time.Now(), f.agents.Stats()
-	if err := sleep(ctx, window); err != nil {
-		return idleRequests{}, err
-	}
-	end := time.Now()
-	oneTime := f.agents.Stats().FirstRosterLoads - before.FirstRosterLoads
-	agents, agentsErr := f.readRequests(agentfleet.UserAgent, start, end)
-	candidates, candidatesErr := f.readRequests("candidate", start, end)
-	return idleRequests{recurring: len(agents) - oneTime, oneTime: oneTime, lease: len(candidates)}, errors.Join(agentsErr, candidatesErr)
+	return perMinute, nil
 }

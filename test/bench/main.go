@@ -37,7 +37,8 @@ type benchmark struct {
 }
 
 var benchmarks = []benchmark{
-	scanBenchmark, idleBenchmark, failoverBenchmark, stopBenchmark, resourcesBenchmark, objectsMemoryBenchmark, gossipBenchmark,
+	scanBenchmark, idleBenchmark, failoverBenchmark, stopBenchmark, resourcesBenchmark, resourcesSchemaBenchmark,
+	objectsMemoryBenchmark, gossipBenchmark,
 }
 
 // runner holds the state that the benchmarks of one invocation share.

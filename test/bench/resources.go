@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
@@ -19,8 +21,6 @@ import (
 )
 
 const (
-	resourcesNodes = 5000
-	resourcesCount = 1000
 	resourcesKeys  = 1000 // per resource, including the stale ones
 	resourcesStale = 10
 	// resourcesGracePeriod is the default. It must exceed the time that the agents need to observe all stale keys.
@@ -30,27 +30,49 @@ const (
 	resourcesRatioGoal = 2
 	// churnInterval is the time between two Node deletions in the second phase.
 	churnInterval = 2 * time.Second
-	// patchClass is the class of the requests that remove keys.
-	patchClass = "PATCH widgets.example.com/status"
 )
 
-// resourcesCRD has no schema, and its entries are short strings. With the NRI plugins' CRD and entries, the API server
-// needs about a second of CPU for each write.
-var resourcesCRD = apiserver.CRD{Group: "example.com"}
+// resourcesShape describes the shared resources of a benchmark.
+type resourcesShape struct {
+	name         string
+	nodes, count int
+	resource     schema.GroupVersionResource
+	kind         string
+	entry        any
+	churn        bool // run the second phase
+}
 
-const resourcesEntry = "Ready"
+var schemalessCRD = apiserver.CRD{Group: "example.com"}
 
 var resourcesBenchmark = benchmark{
-	name:        "resources",
-	description: "5 agents remove 10 of 1,000 keys from each of 1,000 resources, with 5,000 Nodes, and then keep up with a Node deletion every 2 s; baseline: a GET-and-PATCH loop; one run; slow",
-	slow:        true,
-	run:         measureResources,
+	name: "resources",
+	description: "5 agents remove 10 of 1,000 short strings from each of 1,000 resources without a schema, with 5,000 Nodes, " +
+		"and then keep up with a Node deletion every 2 s; baseline: a GET-and-PATCH loop; one run; slow",
+	slow: true,
+	run:  resourcesShape{name: "resources", nodes: 5000, count: 1000, resource: schemalessCRD.GVR(), kind: "Widget", entry: "Ready", churn: true}.measure,
+}
+
+// The API server validates each entry of a schema, and tracks the manager of each field, so a write costs it far more.
+var resourcesSchemaBenchmark = benchmark{
+	name: "resources-schema",
+	description: "5 agents remove 10 of 1,000 entries from each of 50 resources with the status schema of the NRI plugins, with 2,000 Nodes; " +
+		"baseline: a GET-and-PATCH loop; one run; slow",
+	slow: true,
+	run: resourcesShape{
+		name: "resources-schema", nodes: 2000, count: 50, resource: apiserver.TopologyAwarePolicies, kind: "TopologyAwarePolicy", entry: newPolicyEntry(),
+	}.measure,
+}
+
+// patchClass returns the class of the requests that remove keys.
+func (s resourcesShape) patchClass() string {
+	return "PATCH " + s.resource.GroupResource().String() + "/status"
 }
 
 // resourcesFixture is shared with the baseline, because creating the resources takes as long as cleaning them. Each resource
 // starts with 10 extra keys, which the baseline removes before the agents start.
 type resourcesFixture struct {
 	*cluster
+	resourcesShape
 	objects       []string // names
 	live          []string // names of the Nodes that the first phase keeps
 	stale         []string // names of the Nodes that are deleted; the agents remove their keys
@@ -59,33 +81,33 @@ type resourcesFixture struct {
 	livePerObject int
 }
 
-// measureResources deletes Nodes that have a key in many resources, and measures how the agents clean up: time, memory
+// measure deletes Nodes that have a key in many resources, and measures how the agents clean up: time, memory
 // and requests. It also checks that only stale keys are removed, after the grace period, with one patch per resource.
 //
 // The time runs from the deletion of the Nodes until the last patch completes, minus the grace period. It therefore
 // includes any delay in noticing the deletion.
-func measureResources(ctx context.Context, r *runner) (err error) {
+func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 	c, err := r.startCluster(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.close(&err)
-	f, err := r.newResourcesFixture(ctx, c)
+	f, err := r.newResourcesFixture(ctx, c, s)
 	if err != nil {
 		return err
 	}
 
 	log.Print("running the baseline")
-	start := time.Now()
+	start, serverCPU := time.Now(), readCPUTime(c.server.PID())
 	if err := f.runBaseline(ctx); err != nil {
 		return fmt.Errorf("run the baseline: %w", err)
 	}
-	baselineTime := time.Since(start)
+	baselineTime, baselineCPU := time.Since(start), readCPUTime(c.server.PID())-serverCPU
 
 	// The grace period shrinks with the -scale flag, down to 5 seconds.
 	gracePeriod := max(resourcesGracePeriod/time.Duration(r.scale), 5*time.Second)
 	log.Printf("starting the agents, with a grace period of %s", gracePeriod)
-	opts := entriesOptions{gracePeriod: gracePeriod, report: reportName, resource: resourcesCRD.GVR()}
+	opts := entriesOptions{gracePeriod: gracePeriod, report: reportName, resource: s.resource}
 	// Only activeAgents agents are elected to clean up, so there is no need to start more.
 	agents, err := r.startAgents(ctx, c, f.live[:activeAgents], opts.config())
 	if err != nil {
@@ -105,10 +127,16 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 	if err := c.deleteNodes(ctx, f.stale...); err != nil {
 		return err
 	}
+	graceEnd := deletedAt.Add(gracePeriod)
+	if err := sleep(ctx, time.Until(graceEnd)); err != nil {
+		return err
+	}
+	serverCPU, agentCPU := readCPUTime(c.server.PID()), agents.cpuTime()
 	if err := f.waitForRemoval(ctx, agents, f.stale); err != nil {
 		return err
 	}
-	if err := nodeReads.addMetrics(ctx, r, "resources", false); err != nil {
+	serverCPU, agentCPU = readCPUTime(c.server.PID())-serverCPU, agents.cpuTime()-agentCPU
+	if err := nodeReads.addMetrics(ctx, r, s.name, false); err != nil {
 		return err
 	}
 
@@ -121,33 +149,35 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 	if err != nil {
 		return err
 	}
-	graceEnd := deletedAt.Add(gracePeriod)
 	patches := map[string]int{}
 	var maxPatches, patchesDuringGrace int
-	var timeAfterGrace time.Duration
+	var timeToFirstPatch, timeAfterGrace time.Duration
 	for _, req := range requests {
-		if req.class() != patchClass {
+		if req.class() != s.patchClass() {
 			continue
 		}
 		patches[req.ObjectRef.Name]++
 		maxPatches = max(maxPatches, patches[req.ObjectRef.Name])
+		timeToFirstPatch = cmp.Or(timeToFirstPatch, req.RequestReceivedTimestamp.Sub(graceEnd))
 		timeAfterGrace = req.StageTimestamp.Sub(graceEnd)
 		if req.RequestReceivedTimestamp.Before(graceEnd) {
 			patchesDuringGrace++
 		}
 	}
 
-	r.addMetric("resources/staleKeysLeft", "keys", float64(staleKeysLeft)).requireAtMost(0)
-	r.addMetric("resources/liveKeysLost", "keys", float64(liveKeysLost)).requireAtMost(0)
-	r.addMetric("resources/patchesDuringGrace", "patches", float64(patchesDuringGrace)).requireAtMost(0)
-	r.addMetric("resources/maxPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
-	r.addMetric("resources/maxAgentMemory", "bytes", float64(agents.maxPeakRSS())).wantAtMost(busyMemoryGoal)
-	r.addMetric("resources/timeAfterGrace", "s", timeAfterGrace.Seconds()).
-		withBaseline(fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers), baselineTime.Seconds()).
-		wantRatioAtMost(resourcesRatioGoal)
-	addRequestsByClass(comparison[measurement]{runner: r, prefix: "resources", runs: []measurement{{requests: requests}}})
-	if staleKeysLeft > 0 || liveKeysLost > 0 {
-		return nil // the run has failed, and the second phase would count the same keys again
+	r.addMetric(s.name+"/staleKeysLeft", "keys", float64(staleKeysLeft)).requireAtMost(0)
+	r.addMetric(s.name+"/liveKeysLost", "keys", float64(liveKeysLost)).requireAtMost(0)
+	r.addMetric(s.name+"/patchesDuringGrace", "patches", float64(patchesDuringGrace)).requireAtMost(0)
+	r.addMetric(s.name+"/maxPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
+	r.addMetric(s.name+"/maxAgentMemory", "bytes", float64(agents.maxPeakRSS())).wantAtMost(busyMemoryGoal)
+	baselineName := fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers)
+	r.addMetric(s.name+"/timeAfterGrace", "s", timeAfterGrace.Seconds()).withBaseline(baselineName, baselineTime.Seconds()).wantRatioAtMost(resourcesRatioGoal)
+	r.addMetric(s.name+"/timeToFirstPatch", "s", timeToFirstPatch.Seconds())
+	r.addMetric(s.name+"/serverCPU", "s", serverCPU.Seconds()).withBaseline(baselineName, baselineCPU.Seconds())
+	r.addMetric(s.name+"/agentCPU", "s", agentCPU.Seconds())
+	addRequestsByClass(comparison[measurement]{runner: r, prefix: s.name, runs: []measurement{{requests: requests}}})
+	if !s.churn || staleKeysLeft+liveKeysLost > 0 { // after a failure, the second phase would count the same keys again
+		return nil
 	}
 	return f.measureChurn(ctx, r, agents, gracePeriod)
 }
@@ -196,9 +226,9 @@ func (f *resourcesFixture) measureChurn(ctx context.Context, r *runner, agents d
 	minutes := end.Sub(nodeReads.start).Minutes()
 	r.addMetric("resources/churn/staleKeysLeft", "keys", float64(staleKeysLeft)).requireAtMost(0)
 	r.addMetric("resources/churn/liveKeysLost", "keys", float64(liveKeysLost)).requireAtMost(0)
-	r.addMetric("resources/churn/patchesDuringGrace", "patches", float64(countByClass(duringGrace)[patchClass])).requireAtMost(0)
+	r.addMetric("resources/churn/patchesDuringGrace", "patches", float64(countByClass(duringGrace)[f.patchClass()])).requireAtMost(0)
 	r.addMetric("resources/churn/maxAgentMemory", "bytes", float64(memory)).wantAtMost(busyMemoryGoal)
-	r.addMetric("resources/churn/patchesPerMinute", "patches", float64(countByClass(requests)[patchClass])/minutes)
+	r.addMetric("resources/churn/patchesPerMinute", "patches", float64(countByClass(requests)[f.patchClass()])/minutes)
 	r.addMetric("resources/churn/requestsPerMinute", "requests", float64(len(requests))/minutes)
 	return nil
 }
@@ -224,27 +254,28 @@ func (f *resourcesFixture) waitForRemoval(ctx context.Context, agents daemonGrou
 }
 
 // newResourcesFixture creates the CRD, the SweepReport, the Nodes and the objects.
-func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resourcesFixture, error) {
+func (r *runner) newResourcesFixture(ctx context.Context, c *cluster, s resourcesShape) (*resourcesFixture, error) {
 	// At any scale, at most a third of the keys and of the Nodes are stale, which stays below the agents' maxStale limit.
 	keysPerObject := max(r.scaled(resourcesKeys), 3*resourcesStale)
-	nodeCount := max(r.scaled(resourcesNodes), 2*keysPerObject)
+	nodeCount := max(r.scaled(s.nodes), 2*keysPerObject)
 	// The extra names get no Node, and the baseline removes their keys. The benchmark later deletes as many Nodes, so
 	// the agents and the baseline remove the same number of keys.
 	names := nodeNames(resourcesStale + nodeCount)
 	extra, nodes := names[:resourcesStale], names[resourcesStale:]
 	f := &resourcesFixture{
-		cluster:       c,
-		extra:         extra,
-		stale:         nodes[:resourcesStale],
-		live:          nodes[resourcesStale:],
-		livePerObject: keysPerObject - resourcesStale,
+		cluster:        c,
+		resourcesShape: s,
+		extra:          extra,
+		stale:          nodes[:resourcesStale],
+		live:           nodes[resourcesStale:],
+		livePerObject:  keysPerObject - resourcesStale,
 	}
-	for i := range r.scaled(resourcesCount) {
+	for i := range r.scaled(s.count) {
 		f.objects = append(f.objects, fmt.Sprintf("policy-%04d", i))
 	}
 
 	log.Printf("creating %d Nodes and %d resources", len(nodes), len(f.objects))
-	crdErr := c.installCRD(ctx, resourcesCRD.YAML(), resourcesCRD.GVR())
+	crdErr := c.installCRD(ctx, schemalessCRD.YAML(), schemalessCRD.GVR())
 	reportErr := c.installReport(ctx)
 	nodesErr := c.createNodes(ctx, nodes...)
 	if err := errors.Join(crdErr, reportErr, nodesErr); err != nil {
@@ -256,13 +287,13 @@ func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resource
 // createObject creates object i with three kinds of keys: its live keys, the stale keys that the agents will remove,
 // and the extra keys that the baseline will remove.
 func (f *resourcesFixture) createObject(ctx context.Context, i int) error {
-	widget := fmt.Appendf(nil, `{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": %q}}`, f.objects[i])
+	object := fmt.Appendf(nil, `{"apiVersion": %q, "kind": %q, "metadata": {"name": %q}, "spec": {}}`, f.resource.GroupVersion(), f.kind, f.objects[i])
 	collectionPath := path.Dir(f.objectPath(i))
-	if err := f.rest.Post().AbsPath(collectionPath).Body(widget).Do(ctx).Error(); err != nil {
+	if err := f.rest.Post().AbsPath(collectionPath).Body(object).Do(ctx).Error(); err != nil {
 		return err
 	}
 	keys := slices.Concat(f.liveKeys(i), f.stale, f.extra)
-	return f.setKeys(ctx, i, keys, resourcesEntry)
+	return f.setKeys(ctx, i, keys, f.entry)
 }
 
 // liveKeys returns the live keys of object i. Together, the objects cover all Nodes.
@@ -274,8 +305,7 @@ func (f *resourcesFixture) liveKeys(i int) []string {
 }
 
 func (f *resourcesFixture) objectPath(i int) string {
-	gvr := resourcesCRD.GVR()
-	return path.Join("/apis", gvr.Group, gvr.Version, "namespaces", namespace, gvr.Resource, f.objects[i])
+	return path.Join("/apis", f.resource.Group, f.resource.Version, "namespaces", namespace, f.resource.Resource, f.objects[i])
 }
 
 // setKeys sets keys of object i with a merge patch. A nil value removes them.
@@ -302,7 +332,7 @@ func (f *resourcesFixture) runBaseline(ctx context.Context) error {
 // countWrongKeys reads all objects. It counts the keys that should have been removed, and the live keys that are
 // missing or were modified.
 func (f *resourcesFixture) countWrongKeys(ctx context.Context) (staleLeft, liveLost int64, err error) {
-	want, err := json.Marshal(resourcesEntry)
+	want, err := json.Marshal(f.entry)
 	if err != nil {
 		return 0, 0, err
 	}

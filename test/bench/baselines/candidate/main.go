@@ -48,20 +48,12 @@ func main() {
 	flag.StringVar(&o.lease, "lease", "", "`name` of the Lease")
 	flag.StringVar(&o.policy, "policy", "", "`name` of the policy to clean up, if any")
 	flag.DurationVar(&o.gracePeriod, "grace-period", time.Minute, "time that a Node must be missing before its key is removed")
-	count := flag.Int("count", 1, "`number` of candidates in this process, each with its own identity and client")
 	flag.Parse()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	log := slog.New(slog.NewJSONHandler(os.Stderr, nil))
-	results := make(chan error)
-	for i := range *count {
-		own := o
-		own.identity = fmt.Sprintf("%s-%d", o.identity, i)
-		go func() { results <- run(ctx, own, log) }()
-	}
-	// The process ends with the first candidate that stops, so that a benchmark notices.
-	if err := <-results; err != nil {
+	if err := run(ctx, o, log); err != nil {
 		log.Error("candidate failed", "error", err)
 		os.Exit(1)
 	}

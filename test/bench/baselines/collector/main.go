@@ -1,6 +1,6 @@
 // Command collector is the baseline of objects-memory: a conventional garbage collector for NodeFeatures, with
 // a metadata informer for Nodes. At startup, every hour and after each Node deletion, it lists the metadata of all
-// NodeFeatures and immediately deletes those whose Node is not in the informer's cache.
+// NodeFeatures in pages, and immediately deletes those whose Node is not in the informer's cache.
 package main
 
 import (
@@ -23,6 +23,7 @@ import (
 
 const (
 	resyncInterval = time.Hour
+	pageSize       = 200 // as in nfd-gc
 	nodeLabel      = "nfd.node.kubernetes.io/node-name"
 )
 
@@ -89,18 +90,22 @@ func run(ctx context.Context, kubeconfig string, log *slog.Logger) error {
 
 // deleteStaleObjects deletes the objects whose Node is not in the cache.
 func deleteStaleObjects(ctx context.Context, objects metadata.Getter, nodes cache.GenericLister) error {
-	list, err := objects.List(ctx, metav1.ListOptions{})
-	if err != nil {
-		return fmt.Errorf("list the objects: %w", err)
-	}
-	for i := range list.Items {
-		object := &list.Items[i]
-		if _, err := nodes.Get(object.Labels[nodeLabel]); err == nil {
-			continue
+	for opts := (metav1.ListOptions{Limit: pageSize}); ; {
+		page, err := objects.List(ctx, opts)
+		if err != nil {
+			return fmt.Errorf("list the objects: %w", err)
 		}
-		if err := objects.Namespace(object.Namespace).Delete(ctx, object.Name, metav1.DeleteOptions{}); err != nil {
-			return fmt.Errorf("delete %s: %w", object.Name, err)
+		for i := range page.Items {
+			object := &page.Items[i]
+			if _, err := nodes.Get(object.Labels[nodeLabel]); err == nil {
+				continue
+			}
+			if err := objects.Namespace(object.Namespace).Delete(ctx, object.Name, metav1.DeleteOptions{}); err != nil {
+				return fmt.Errorf("delete %s: %w", object.Name, err)
+			}
+		}
+		if opts.Continue = page.Continue; opts.Continue == "" {
+			return nil
 		}
 	}
-	return nil
 }
