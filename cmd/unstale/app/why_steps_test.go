@@ -84,6 +84,10 @@ func TestWhyDuringIncident(t *testing.T) {
 		f.startDeletion(corev1.SchemeGroupVersion.WithResource("configmaps"), "routes")
 		why("10.0.0.4").expect(t, exitOK, "Node addressed").expectAbsent(t, "kubectl")
 		why("10.0.0.5").expect(t, exitOK, "kubectl patch")
+		f.server.Apply(t, "", `{apiVersion: v1, kind: Node, metadata: {name: addressed},
+			status: {addresses: [{type: InternalIP, address: 10.0.0.4}], conditions: [{type: Ready, status: Unknown}]}}`)
+		why("10.0.0.4").expect(t, exitOK, "Node addressed").expectAbsent(t, "kubectl", "kubelet reports")
+		f.server.Delete(t, apiserver.Nodes, "", "addressed")
 	})
 
 	t.Run("KUBECONFIG", func(t *testing.T) {

@@ -50,7 +50,7 @@ func forHungDeletion(d *scan.HungDeletion, nodes []*scan.Node) *stuck.Step {
 	default:
 		step = removeFinalizer(d.String(), d.Kubectl("patch")[1:], d.Finalizers[i], i, "")
 	}
-	step.Expect = "The object disappears with its last finalizer. To let it wait and silence the scan, annotate it with " + keepSetting + "."
+	step.Expect = "To let the object wait and silence the scan, annotate it with " + keepSetting + "."
 	return step
 }
 

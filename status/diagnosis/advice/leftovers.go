@@ -156,6 +156,8 @@ func signOfLife(node *scan.Node) string {
 	switch {
 	case node.RenamedTo != "":
 		return leave + "The Node " + node.RenamedTo + " has a matching name or address, and its kubelet reports."
+	case node.AddressOf != "":
+		return leave + "It is an address of the Node " + node.AddressOf + ", which exists. Run this command for that Node."
 	case node.AgentRuns:
 		return leave + "The machine is on: its unstale agent is still running. " +
 			"Restart the kubelet, or power the machine off and run this command again in a few minutes."

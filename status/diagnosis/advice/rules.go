@@ -18,6 +18,7 @@ var rules = []struct {
 	requirement
 }{
 	{untaint, 0},
+	{checkDrain, 0},
 	{repairMachine, 0},
 	{checkNetwork, machineOff},
 	{taint, machineOff},
@@ -35,7 +36,6 @@ var rules = []struct {
 	{deleteVolume, machineOff | fullRead},
 	{releaseClaim, machineOff | fullRead},
 	{releaseVolume, machineOff | fullRead},
-	{checkDrain, 0},
 	{waitForController, machineOff},
 	{releaseNode, machineOff | fullRead},
 	{checkNodeFinalizer, fullRead},

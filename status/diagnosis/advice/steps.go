@@ -32,9 +32,32 @@ func untaint(f *facts) *stuck.Step {
 	}
 }
 
+// checkDrain says nothing about the machine, because the Node is Ready, and its pods may be protected on purpose.
+func checkDrain(f *facts) *stuck.Step {
+	const maxListed = 10
+	if len(f.Undrained) == 0 {
+		return nil
+	}
+	pods := strings.Join(f.Undrained[:min(len(f.Undrained), maxListed)], ", ")
+	if more := len(f.Undrained) - maxListed; more > 0 {
+		pods += fmt.Sprintf(" and %d more", more)
+	}
+	step := &stuck.Step{
+		Action: stuck.CheckFinalizer,
+		Instruction: "The deletion of the Node may be waiting for what still runs on it: " + pods + ". Let that finish, or find out what keeps it " +
+			"from being evicted, such as a PodDisruptionBudget or the annotation karpenter.sh/do-not-disrupt.",
+		Expect: "If nothing protects a pod and it still stays, check the controller of the Node's finalizers, or drain the Node yourself. " +
+			"Other steps follow once these pods are gone.",
+	}
+	if p := first(f.Pods, isOverdue); p != nil {
+		step.Instruction += " " + notStopped(p)
+	}
+	return step
+}
+
 func repairMachine(f *facts) *stuck.Step {
 	overdue := first(f.Pods, isOverdue)
-	if (f.State != stuck.NotReady && overdue == nil) || len(f.Undrained) > 0 {
+	if f.State != stuck.NotReady && overdue == nil {
 		return nil
 	}
 	step := &stuck.Step{
@@ -392,29 +415,6 @@ const (
 	goneForGood = ", and the machine is gone for good"
 	endMachine  = ", first end the machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer"
 )
-
-// checkDrain says nothing about the machine, because the Node is Ready, and its pods may be protected on purpose.
-func checkDrain(f *facts) *stuck.Step {
-	const maxListed = 10
-	if len(f.Undrained) == 0 {
-		return nil
-	}
-	pods := strings.Join(f.Undrained[:min(len(f.Undrained), maxListed)], ", ")
-	if more := len(f.Undrained) - maxListed; more > 0 {
-		pods += fmt.Sprintf(" and %d more", more)
-	}
-	step := &stuck.Step{
-		Action: stuck.CheckFinalizer,
-		Instruction: "The deletion of the Node may be waiting for what still runs on it: " + pods + ". Let that finish, or find out what keeps it " +
-			"from being evicted, such as a PodDisruptionBudget or the annotation karpenter.sh/do-not-disrupt.",
-		Expect: "If nothing protects a pod and it still stays, check the controller of the Node's finalizers, or drain the Node yourself. " +
-			"Other steps follow once these pods are gone.",
-	}
-	if p := first(f.Pods, isOverdue); p != nil {
-		step.Instruction += " " + notStopped(p)
-	}
-	return step
-}
 
 func waitForController(f *facts) *stuck.Step {
 	if !f.JustDeleted || len(f.Finalizers) == 0 {

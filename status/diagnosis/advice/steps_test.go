@@ -359,6 +359,8 @@ func TestNextStep(t *testing.T) {
 			want: "CheckFinalizer", says: "end its machine", omit: "Pod "},
 		{name: "terminating with a workload", parts: []part{terminating("True", stuck.KarpenterFinalizer), pod("")}, want: "CheckFinalizer", says: "/db-0", omit: "machine"},
 		{name: "terminating with an overdue pod", parts: []part{terminating("True", "example.com/drain"), evicted("", "")}, want: "CheckFinalizer", says: "has not stopped", omit: "machine"},
+		{name: "terminating with a workload and a held pod", want: "CheckFinalizer", says: "/web",
+			parts: []part{terminating("True", "example.com/drain"), finalized, func(f *fixture) { f.Pod("web", "w", "", "", running) }}},
 		{name: "terminating with a held pod", parts: []part{terminating("True", "example.com/drain"), finalized}, want: unfinalize},
 		{name: "terminating and Ready, pods unknown", parts: []part{terminating("True", "example.com/drain"), forbidden("pods")}, want: "ReadEverything"},
 		{name: "just deleted", parts: []part{terminating("Unknown", stuck.KarpenterFinalizer), justDeleted}, want: "Wait", says: "Karpenter"},

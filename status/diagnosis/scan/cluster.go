@@ -235,7 +235,11 @@ func (s *search) addSignsOfLife(found *stuck.Result) {
 			if i := slices.IndexFunc(names, isReporting); i >= 0 {
 				n.RenamedTo = s.Tracker.Lookup(names[i]).Node
 			} else if ip, err := netip.ParseAddr(n.Name); err == nil {
-				n.RenamedTo = found.ReportingByAddress[ip]
+				if owner := found.ByAddress[ip]; slices.Contains(reporting, owner) {
+					n.RenamedTo = owner
+				} else {
+					n.AddressOf = owner
+				}
 			}
 		}
 	}
@@ -316,7 +320,7 @@ func (s *search) searchForAll(ctx context.Context, t *tally, mentions *mentionSe
 	case err != nil:
 	case t.incomplete:
 		err = errTooLarge
-	case t.hasShortenedFinalizers(scanQuery):
+	case t.hasShortenedFinalizers():
 		err = errors.New("finalizers that may hold a truncated or hashed node name")
 	}
 	return slices.DeleteFunc(t.locations(scanQuery), func(l Location) bool { return len(l.Entries) == 0 }), err

@@ -33,15 +33,12 @@ func (t *tally) addDeletion(obj *object, names []ownName) {
 	if err != nil || !obj.isTerminating() || obj.isKept() {
 		return
 	}
-	d := HungDeletion{
+	t.deletions = append(t.deletions, HungDeletion{
 		Object:     Object{Resource: t.resource.String(), Kind: t.resource.Kind, Namespace: meta.Namespace, Name: meta.Name, Terminating: true},
 		Since:      since,
 		Finalizers: kube.FirstFinalizers(meta.Finalizers),
-	}
-	for _, own := range names {
-		d.Node = cmp.Or(d.Node, t.nodes.tracker.Lookup(own.name).Node)
-	}
-	t.deletions = append(t.deletions, d)
+		Node:       t.nodes.ownerAmong(names),
+	})
 	t.size++
 }
 

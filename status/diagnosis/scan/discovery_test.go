@@ -102,13 +102,18 @@ func TestConfigMaps(t *testing.T) {
 		labeled("a", "n1", "b.io/nodeName"), labeled("a", "gone2", "b.io/nodeName"),
 		labeled("a", "gone1", "c.io/node"), labeled("kafka", "gone1", "node"),
 		labeled("twice", "n1", "a.io/node", "b.io/node"), labeled("twice", "gone3", "a.io/node", "b.io/node"),
-		testObject{name: "n1"}, testObject{name: "n2"}, testObject{name: "gone4"})
+		testObject{name: "n1"}, testObject{name: "n2"}, testObject{name: "gone4"},
+		testObject{namespace: "a", labels: map[string]string{"node": "gone5", "b.io/nodeName": "n2"}})
 	for _, q := range []query{scanQuery, initQuery, whyQuery("gone1")} {
 		var got []string
 		for _, l := range all.locations(q) {
 			got = append(got, fmt.Sprint(l.Namespace, " ", l.NodeName.Label, l.PossiblyStale))
 		}
-		framework.Equal(t, got, []string{"a b.io/nodeName[gone2]", "a node[gone1]", "twice a.io/node[gone3]"})
+		want := []string{"a b.io/nodeName[gone2]", "a node[gone1]", "twice a.io/node[gone3]"}
+		if q == initQuery { // a target would also cover the object that names an existing Node in another label
+			want[1] = "a node[gone1 gone5]"
+		}
+		framework.Equal(t, got, want)
 	}
 }
 

@@ -55,9 +55,9 @@ func (a affixes) cut(finalizer string) string {
 
 // hasShortenedFinalizers reports whether a finalizer is at the length limit, and names no existing Node. It may hold a
 // truncated or hashed node name, which discovery cannot attribute to a node.
-func (t *tally) hasShortenedFinalizers(q query) bool {
+func (t *tally) hasShortenedFinalizers() bool {
 	for r := range t.finalizers {
-		if r.reasons&q.accepts == 0 && document.IsNearQualifiedNameLimit(r.name) {
+		if r.reasons == 0 && document.IsNearQualifiedNameLimit(r.name) {
 			if _, namesNode := t.nodes.cutNodeName(r.name); !namesNode {
 				return true
 			}

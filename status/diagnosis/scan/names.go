@@ -58,6 +58,16 @@ func (n *nodeNames) nodeOf(text string) string {
 	return n.tracker.Lookup(text).Node
 }
 
+// ownerAmong returns the first existing Node that one of an object's own names stands for, or "".
+func (n *nodeNames) ownerAmong(names []ownName) string {
+	for _, own := range names {
+		if node := n.tracker.Lookup(own.name).Node; node != "" {
+			return node
+		}
+	}
+	return ""
+}
+
 // creationTime returns that of the Node with a name or alias.
 func (n *nodeNames) creationTime(name string) time.Time { return n.nodes[n.nodeOf(name)] }
 

@@ -51,6 +51,9 @@ type source struct {
 	field   string
 	read    func(*object) string
 	isLabel func(key string) bool
+	// anyShape is true if the source is meant for Nodes by convention. A name that resemblesNode rejects is then likely to be
+	// that of a deleted pool, and not of some other host.
+	anyShape bool
 }
 
 // nodeLabel matches the keys whose last part is node or nodeName, in any spelling.
@@ -58,9 +61,9 @@ var nodeLabel = regexp.MustCompile(`(?i)(^|/)node([-_.]?name)?$`)
 
 // sources is in order of preference.
 var sources = []*source{
-	{field: "spec.nodeName", read: func(o *object) string { return o.Spec.NodeName }},
-	{isLabel: func(key string) bool { return key == corev1.LabelHostname }},
-	{field: StatusNodeNamePath, read: (*object).statusNodeName},
+	{field: "spec.nodeName", read: func(o *object) string { return o.Spec.NodeName }, anyShape: true},
+	{isLabel: func(key string) bool { return key == corev1.LabelHostname }, anyShape: true},
+	{field: StatusNodeNamePath, read: (*object).statusNodeName, anyShape: true},
 	{field: "spec.node", read: func(o *object) string { return o.Spec.Node }},
 	{field: "nodeName", read: func(o *object) string { return o.NodeName }},
 	{isLabel: nodeLabel.MatchString},

@@ -24,7 +24,7 @@ type query struct {
 }
 
 // scanQuery needs two Nodes, because one could be a coincidence.
-var scanQuery = query{minExisting: 2, accepts: kept | evaluated | finished | foreignList | otherCluster}
+var scanQuery = query{minExisting: 2, accepts: kept | evaluated | finished | otherNode | foreignList | otherCluster}
 
 // initQuery needs less evidence, because the user has chosen the resource. It includes the names that appear to be correct,
 // because a target would cover them.

@@ -59,6 +59,8 @@ type Node struct {
 	stuck.Node
 	// Aliases lists the node's other names, such as its hostname label.
 	Aliases []string `json:"aliases,omitempty"`
+	// AddressOf names an existing Node whose kubelet does not report, if this name is one of its addresses.
+	AddressOf string `json:"addressOf,omitempty"`
 	// Created is zero unless the Node exists.
 	Created time.Time `json:"created,omitzero"`
 	// Items lists the items of targets. It has live ones only with Options.Node.

@@ -355,6 +355,9 @@ func TestLocations(t *testing.T) {
 		"hosts of a hypervisor in spec.node": {
 			objects: []testObject{{spec: `{"node": "pve1"}`}, {spec: `{"node": "pve2"}`}},
 		},
+		"mostly hosts outside the cluster in spec.node": {
+			objects: []testObject{{spec: `{"node": "n1"}`}, {spec: `{"node": "db1.example"}`}, {spec: `{"node": "db2.example"}`}},
+		},
 		"mostly names in upper case": {
 			objects: []testObject{{status: `{"a": ["n1", "n2", "X1", "Y1", "Z1"]}`}},
 		},

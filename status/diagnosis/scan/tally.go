@@ -34,6 +34,7 @@ const (
 	evaluated                        // a target has reached a verdict
 	finished                         // the object is the record of a task that has ended
 	terminating                      // the object belongs to the node, and waits for its finalizers
+	otherNode                        // the object also belongs to an existing Node, according to another source
 	foreignList                      // the list or map names no existing Node
 	otherCluster                     // no record of the same cluster's nodes names an existing Node
 )
@@ -138,6 +139,7 @@ func (t *tally) addObject(obj *object) {
 func (t *tally) addOwnNames(obj *object, names []ownName, common reasons) {
 	r := record{reasons: common, held: obj.isHeld(), cluster: obj.cluster()}
 	r.reasons |= terminating.when(obj.isTerminating()) | evaluated.when(t.evaluations.hasEntry(entryID{object: obj.key()}))
+	r.reasons |= otherNode.when(t.nodes.ownerAmong(names) != "")
 	if r.cluster != "" && t.nodes.hasNode(obj.statusNodeName()) {
 		t.localClusters.Insert(r.cluster)
 	}
@@ -196,8 +198,7 @@ func (t *tally) addName(p *placeTally, name string) bool {
 		return true
 	}
 	p.isNode[name] = t.nodes.nodeOf(name) != ""
-	// A field or label that is meant for the node can hold the name of a deleted pool, whatever its shape.
-	acceptsAnyShape := p.source != nil && p.path != objectNamePath
+	acceptsAnyShape := p.source != nil && p.source.anyShape
 	if p.isNode[name] {
 		p.existing++
 	} else if !acceptsAnyShape && !t.nodes.resemblesNode(name) {

@@ -41,14 +41,14 @@ func (c *cluster) isOlder(t time.Time, age time.Duration) bool {
 
 // decide completes the Nodes, adds the names that only pods have, and sorts all of them into a result.
 func (c *cluster) decide() *Result {
-	result := &Result{Others: map[string]*Node{}, Absent: map[string]*Node{}, ReportingByAddress: map[netip.Addr]string{}}
+	result := &Result{Others: map[string]*Node{}, Absent: map[string]*Node{}, ByAddress: map[netip.Addr]string{}}
 	c.markOutages()
 	c.markRenamedHosts()
 	earlier := c.podsOfEarlierNodes()
 
 	for _, name := range sets.List(sets.KeySet(c.nodes).Union(sets.KeySet(c.pods)).Delete("")) {
 		n := c.describe(name, earlier)
-		switch c.placeOf(n) {
+		switch c.sectionOf(n) {
 		case listed:
 			result.Nodes = append(result.Nodes, *n)
 		case absent:
@@ -63,27 +63,27 @@ func (c *cluster) decide() *Result {
 		if n.Ready.Status == corev1.ConditionTrue {
 			result.ReadyNodes++
 		}
-		if n.Ready.Reports() {
-			for _, ip := range n.addresses {
-				result.ReportingByAddress[ip] = name
+		for _, ip := range n.addresses {
+			if n.Ready.Reports() || result.ByAddress[ip] == "" {
+				result.ByAddress[ip] = name
 			}
 		}
 	}
 	return result
 }
 
-// place is the part of a Result that a node belongs in.
-type place int
+// section is the part of a Result that a node belongs in.
+type section int
 
 const (
-	listed          place = iota // Nodes
-	absent                       // Absent
-	brieflyNotReady              // Others and BrieflyNotReady
-	unlisted                     // Others
+	listed          section = iota // Nodes
+	absent                         // Absent
+	brieflyNotReady                // Others and BrieflyNotReady
+	unlisted                       // Others
 )
 
-// placeOf decides whether a node needs attention. The first case that matches wins.
-func (c *cluster) placeOf(n *Node) place {
+// sectionOf decides whether a node needs attention. The first case that matches wins.
+func (c *cluster) sectionOf(n *Node) section {
 	hasFinalizers := func(p Pod) bool { return len(p.Finalizers) > 0 }
 	switch {
 	case n.State == NotFound && !slices.ContainsFunc(n.Pods, hasFinalizers):

@@ -61,8 +61,8 @@ type Result struct {
 	BrieflyNotReady []string
 	// ReadyNodes is the number of Ready Nodes in the cluster.
 	ReadyNodes int
-	// ReportingByAddress names a Node for each address of the Nodes whose kubelets report.
-	ReportingByAddress map[netip.Addr]string
+	// ByAddress names a Node for each address of the existing Nodes. It prefers one whose kubelet reports.
+	ByAddress map[netip.Addr]string
 	// Storage lists the storage objects that depend on deleted nodes, with their Pending pods.
 	Storage []storage.Finding
 	// Lists has an item for each resource that Find tried to list, including Pods and Nodes. The caller must report those
