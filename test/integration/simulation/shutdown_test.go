@@ -131,8 +131,20 @@ func TestShutdownWhenNoPeerCanHelp(t *testing.T) {
 	}
 }
 
+// TestLastAgentWithAKeyHasSuccessor stops the only agent in the SweepReport while another one runs that is not listed yet, as
+// in the rolling update of a small cluster.
+func TestLastAgentWithAKeyHasSuccessor(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(1)
+		f.join("successor", nil) // it has no endpoint, and so gets no key
+		f.consistently(10*time.Second, f.listsAgents())
+		f.stopCleanly(nodes...)
+		f.expect(f.isReady)
+	})
+}
+
 // TestShutdownAmongRecentlyStartedAgents stops a recently started agent just after the only active agent has failed.
-// The stopping agent's key must still be cleared from the SweepReport.
+// The stopping agent's key must still be cleared from the SweepReport, even if its own requests fail.
 func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.start(time.Hour, "old")
@@ -140,6 +152,7 @@ func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
 		f.eventually(30*time.Second, f.listsAgents())
 		// The election avoids recently started agents, so "old" is the only active one.
 		f.kill("old")
+		f.injectOn("patch sweepreports", fault{err: errForbidden}, "new-0")
 		f.stopCleanly("new-0")
 		f.expect(f.listsAgents("old")) // the key of the killed agent may remain
 	})

@@ -679,7 +679,7 @@ var mutants = []mutant{
 		"agent/report/reporter.go", "previous != v1alpha1.NoAgents", "true"},
 	{"Ready survives a change of owner", simulation, "TestReadyDoesNotFlap/static_peers",
 		"agent/report/targets.go", "hadAgents && target.State.Health() != v1alpha1.Unknown", "false"},
-	{"Ready survives the last agent that has a key", simulation, "TestReadyDoesNotFlap/two_agents",
+	{"Ready survives the last agent that has a key", simulation, "TestLastAgentWithAKeyHasSuccessor",
 		"agent/report/agents.go", " && !r.hasSuccessor(ctx)", ""},
 	{"Ready is not set by an agent that has stopped", simulation, "TestSyncDuringLastShutdown",
 		"agent/report/reporter.go", "in.state = r.opts.Elector.State()", ""},
