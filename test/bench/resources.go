@@ -151,8 +151,11 @@ func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 	}
 	patches := map[string]int{}
 	var maxPatches, patchesDuringGrace int
-	var timeToFirstPatch, timeAfterGrace time.Duration
+	var timeToFirstRead, timeToFirstPatch, timeAfterGrace time.Duration
 	for _, req := range requests {
+		if req.class() == "GET "+s.resource.GroupResource().String() { // it starts the grace period of the resource's keys
+			timeToFirstRead = cmp.Or(timeToFirstRead, req.StageTimestamp.Sub(deletedAt))
+		}
 		if req.class() != s.patchClass() {
 			continue
 		}
@@ -172,6 +175,7 @@ func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 	r.addMetric(s.name+"/maxAgentMemory", "bytes", float64(agents.maxPeakRSS())).wantAtMost(busyMemoryGoal)
 	baselineName := fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers)
 	r.addMetric(s.name+"/timeAfterGrace", "s", timeAfterGrace.Seconds()).withBaseline(baselineName, baselineTime.Seconds()).wantRatioAtMost(resourcesRatioGoal)
+	r.addMetric(s.name+"/timeToFirstRead", "s", timeToFirstRead.Seconds())
 	r.addMetric(s.name+"/timeToFirstPatch", "s", timeToFirstPatch.Seconds())
 	r.addMetric(s.name+"/serverCPU", "s", serverCPU.Seconds()).withBaseline(baselineName, baselineCPU.Seconds())
 	r.addMetric(s.name+"/agentCPU", "s", agentCPU.Seconds())

@@ -34,10 +34,10 @@ func (c *cluster) getReport(ctx context.Context) (*v1alpha1.SweepReportStatus, e
 	return &report.Status, err
 }
 
-// waitForReady waits until the SweepReport is Ready and lists the given number of agents. It first sleeps for the
-// agents' grace period and settleTime, because the election can change until every agent has run for that long.
+// waitForReady waits until the SweepReport is Ready and lists the given number of agents. It first sleeps for one and
+// a half grace periods and settleTime, because the election can change until every agent has run for that long.
 func (c *cluster) waitForReady(ctx context.Context, agents int, gracePeriod time.Duration) error {
-	if err := sleep(ctx, gracePeriod+settleTime); err != nil {
+	if err := sleep(ctx, gracePeriod*3/2+settleTime); err != nil {
 		return err
 	}
 
