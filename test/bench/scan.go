@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log"
 	"maps"
@@ -104,8 +105,11 @@ func (s scanCluster) measure(ctx context.Context, r *runner) (err error) {
 	var runs []measurement
 	var baseline samples
 	for range r.runs {
+		if err := c.collectGarbage(ctx); err != nil {
+			return err
+		}
 		scan, err := r.measureOneScan(ctx, c, config.Host)
-		if err != nil {
+		if err := errors.Join(err, c.collectGarbage(ctx)); err != nil {
 			return err
 		}
 		start := time.Now()
@@ -121,6 +125,13 @@ func (s scanCluster) measure(ctx context.Context, r *runner) (err error) {
 	r.addMetric(s.name+"/requests", "requests", collectSamples(runs, totalRequests)...)
 	r.addMetric(s.name+"/peakMemory", "bytes", collectSamples(runs, memoryBytes)...).wantAtMost(scanMemoryGoal)
 	return nil
+}
+
+// collectGarbage runs the API server's garbage collector. A cycle takes it seconds, and would otherwise be charged to whichever
+// side happens to run when the other has filled the heap.
+func (c *cluster) collectGarbage(ctx context.Context) error {
+	_, err := c.rest.Get().AbsPath("/debug/pprof/heap").Param("gc", "1").DoRaw(ctx)
+	return err
 }
 
 func (s scanCluster) populate(ctx context.Context, c *cluster) error {
