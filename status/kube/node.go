@@ -8,11 +8,13 @@ const (
 	EtcdRole = "node-role.kubernetes.io/etcd"
 )
 
-// ControlPlaneRole returns the key of a label that marks a control plane or etcd Node, or "" if there is none.
+// ControlPlaneRole returns the key of a label that marks a control plane or etcd Node, or "" if there is none. It
+// returns EtcdRole only for a Node that has no other of these roles.
 func ControlPlaneRole(labels map[string]string) string {
 	for _, role := range []string{
-		"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", EtcdRole,
+		"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master",
 		"node-role.kubernetes.io/controlplane", // kubespray and RKE
+		EtcdRole,
 	} {
 		if _, ok := labels[role]; ok {
 			return role

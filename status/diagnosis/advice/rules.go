@@ -19,6 +19,7 @@ var rules = []struct {
 }{
 	{untaint, 0},
 	{checkDrain, 0},
+	{checkKubelet, 0},
 	{repairMachine, 0},
 	{checkNetwork, machineOff},
 	{taint, machineOff},
@@ -61,6 +62,8 @@ func NextStep(n *stuck.Node, findings []storage.Finding, complete bool) *stuck.S
 		case step == nil:
 		case rule.requirement&machineOff != 0 && f.RenamedTo != "":
 			return checkRenamedHost(f)
+		case rule.requirement&machineOff != 0 && f.mustStayOn():
+			return repairControlPlane(f)
 		case rule.requirement&machineOff != 0 && f.AgentRuns:
 			return repairKubelet(f)
 		case rule.requirement&fullRead != 0 && !complete:
@@ -127,6 +130,12 @@ func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
 	}
 	slices.SortStableFunc(f.claimed, func(a, b storage.LocalVolume) int { return rank(a) - rank(b) })
 	return f
+}
+
+// mustStayOn reports whether the cluster may depend on the machine. A taint says that it is off, unless its agent runs.
+func (f *facts) mustStayOn() bool {
+	isDeclaredOff := f.unknown && (f.Tainted || f.ShutDown)
+	return f.MayServeAPI && (f.AgentRuns || !isDeclaredOff)
 }
 
 // first returns the first element that matches, or nil.

@@ -55,24 +55,58 @@ func checkDrain(f *facts) *stuck.Step {
 	return step
 }
 
+const doNotForce = "Do not taint the Node or force a deletion: a pod could run twice, and a volume could be detached while it is mounted."
+
+// checkKubelet never suggests powering off, because the Node is Ready, and its other pods work.
+func checkKubelet(f *facts) *stuck.Step {
+	p := first(f.Pods, isOverdue)
+	if p == nil {
+		return nil
+	}
+	return &stuck.Step{
+		Action:      stuck.RepairMachine,
+		Instruction: notStopped(p) + " Fix that cause, or restart the kubelet and the container runtime.",
+		Expect:      "The Node is Ready, so the pod may still run. " + doNotForce,
+	}
+}
+
 func repairMachine(f *facts) *stuck.Step {
-	overdue := first(f.Pods, isOverdue)
-	if f.State != stuck.NotReady && overdue == nil {
+	if f.State != stuck.NotReady {
 		return nil
 	}
 	step := &stuck.Step{
 		Action:      stuck.RepairMachine,
 		Instruction: "Repair the machine, or power it off.",
-		Expect: "Its kubelet reports, so the machine is on. Do not taint the Node or force a deletion: " +
-			"a pod could run twice, and a volume could be detached while it is mounted. Once the machine is off, its Node becomes Unknown, and other steps follow.",
+		Expect:      "Its kubelet reports, so the machine is on. " + doNotForce + " Once the machine is off, its Node becomes Unknown, and other steps follow.",
+	}
+	if f.mustStayOn() {
+		step = repairControlPlane(f)
 	}
 	switch {
-	case overdue != nil:
-		step.Instruction = notStopped(overdue) + " " + step.Instruction
 	case f.Tainted:
 		step.Instruction += " If it needs a pod that the out-of-service taint keeps away, remove the taint."
 	case f.Recent:
-		step.Instruction = "A node that is joining or restarting needs a few minutes. If this one stays NotReady, repair the machine, or power it off."
+		step.Instruction = "A node that is joining or restarting needs a few minutes. Act only if this one stays NotReady. " + step.Instruction
+	}
+	return step
+}
+
+func repairControlPlane(f *facts) *stuck.Step {
+	step := &stuck.Step{
+		Action: stuck.RepairMachine,
+		Instruction: rebooting(f) + "Leave the machine on, and repair its kubelet. The API server has answered although too few control plane Nodes are Ready, " +
+			"so the API server or etcd may still run on this machine.",
+		Expect: "Stopping that machine, or removing it from the cluster, can take the whole control plane down.",
+	}
+	if f.Outage != "" {
+		step.Action, step.HelpURL = stuck.CheckNetwork, stuck.HelpURL+"#many-nodes-at-once"
+		step.Instruction = "Check the network: " + f.Outage + ". " + step.Instruction
+	}
+	switch {
+	case f.AgentRuns && f.Tainted:
+		step.Expect += " Its unstale agent is still running, so remove the out-of-service taint now."
+	case f.unknown && !f.AgentRuns:
+		step.Expect += " If you know that the machine is already off, give its Node the taint " + outOfService + ", and other steps follow." + taintScope(f)
 	}
 	return step
 }

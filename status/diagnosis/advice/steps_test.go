@@ -35,6 +35,7 @@ func TestNextStep(t *testing.T) {
 		outOfService = "taints: [{key: node.kubernetes.io/out-of-service, value: nodeshutdown, effect: NoExecute}]"
 		shutDown     = "taints: [{key: node.cloudprovider.kubernetes.io/shutdown, effect: NoSchedule}]"
 		etcd         = `labels: {node-role.kubernetes.io/etcd: "true"}`
+		server       = `labels: {node-role.kubernetes.io/control-plane: ""}`
 		zoneA        = "labels: {topology.kubernetes.io/zone: a}"
 		keep         = `annotations: {unstale.dev/keep: "true"}`
 
@@ -198,10 +199,26 @@ func TestNextStep(t *testing.T) {
 
 		{name: "NotReady", parts: []part{w("False", "", ""), evicted("", ""), attached, local}, want: "RepairMachine", omit: "joining"},
 		{name: "joining", parts: []part{recently("False")}, want: "RepairMachine", says: "joining"},
-		{name: "overdue pod", parts: []part{ready, evicted("", "")}, want: "RepairMachine", says: "db-0"},
+		{name: "overdue pod", parts: []part{ready, evicted("", "")}, want: "RepairMachine", says: "db-0", omit: " off"},
 		{name: "overdue pod with a finalizer", parts: []part{ready, evicted(held, "")}, want: "RepairMachine"},
 		{name: "deadline passed during an outage", parts: []part{recently("True"), evicted("", "")}},
 		{name: "pod just past its deadline", parts: []part{ready, evicted("", "terminationGracePeriodSeconds: 3540")}},
+
+		{name: "only server", parts: []part{w("Unknown", server, "")}, want: "RepairMachine", says: "Leave the machine on", omit: "powered off"},
+		{name: "only server with a pod", parts: []part{w("Unknown", server, ""), pod("")}, want: "RepairMachine", says: "node.kubernetes.io/out-of-service"},
+		{name: "only server, NotReady", parts: []part{w("False", server, "")}, want: "RepairMachine", says: "Leave the machine on", omit: " off"},
+		{name: "only server, agent", parts: []part{w("Unknown", server, "")}, agent: true, want: "RepairMachine", says: "Leave the machine on", omit: " off"},
+		{name: "only server, tainted with an agent", parts: []part{w("Unknown", server, outOfService)}, agent: true,
+			want: "RepairMachine", says: "remove the out-of-service taint", omit: " off"},
+		{name: "only server, terminating", parts: []part{func(f *fixture) { f.Node("w", server+", "+held, "Unknown", time.Hour)() }}, want: "RepairMachine"},
+		{name: "only server in an outage", parts: []part{w("Unknown", server, ""), others(2, "Unknown", time.Hour, "")}, want: "CheckNetwork", says: "Leave the machine on"},
+		{name: "one of two servers", parts: []part{w("Unknown", server, ""), others(1, "True", 0, server)}, want: "RepairMachine"},
+		{name: "only server next to etcd", parts: []part{w("Unknown", server, ""), others(3, "True", 0, etcd)}, want: "RepairMachine"},
+		{name: "only etcd member", parts: []part{w("Unknown", etcd, ""), others(3, "True", 0, server)}, want: "RepairMachine"},
+		{name: "one of three servers", parts: []part{w("Unknown", server, ""), pod(""), others(2, "True", 0, server)}, want: taint},
+		{name: "only server, tainted", parts: []part{w("Unknown", server, outOfService)}, want: deleteNode},
+		{name: "only server, shut down", parts: []part{w("Unknown", server, shutDown), pod("")}, want: taint},
+		{name: "worker of a silent server", parts: []part{dead, pod(""), others(1, "Unknown", 2*time.Hour, server)}, want: taint},
 
 		{name: "renamed", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "True", "", "10.0.0.1", "u"), pod("")},
 			want: "CheckRenamedHost", says: "Node new", omit: "etcd"},
@@ -247,7 +264,7 @@ func TestNextStep(t *testing.T) {
 
 		{name: "old outage", parts: []part{oldOutage(""), daemons, podOnX(done)}, want: deleteNode},
 		{name: "outage of six days", parts: []part{oldOutage(""), func(f *fixture) { f.Now = f.Now.Add(-48 * time.Hour) }}, want: "CheckNetwork"},
-		{name: "old outage, control plane", parts: []part{oldOutage(etcd)}, want: "CheckNetwork"},
+		{name: "old outage, control plane", parts: []part{oldOutage(etcd), others(2, "True", 0, etcd)}, want: "CheckNetwork"},
 		{name: "old outage with a pod elsewhere", parts: []part{oldOutage(""), podOnX(running)}, want: "CheckNetwork"},
 		{name: "old outage with an attachment elsewhere", parts: []part{oldOutage(""), func(f *fixture) { f.Volume("disk", "ReadWriteOnce", "x") }}, want: "CheckNetwork"},
 		{name: "old outage with a replicated volume", parts: []part{oldOutage(""), volume("Bound", hostname, "x, z")}, want: "CheckNetwork"},
@@ -372,7 +389,7 @@ func TestNextStep(t *testing.T) {
 		{name: "empty", parts: []part{dead, daemons}, want: deleteNode, says: "unstale.dev/keep", omit: "out-of-service"},
 		{name: "last step", parts: []part{dead}, want: deleteNode, says: "node recovery"},
 		{name: "empty and tainted", parts: []part{tainted, daemons}, want: deleteNode, says: "remove the out-of-service taint"},
-		{name: "control plane", parts: []part{w("Unknown", etcd, "")}, want: deleteNode, says: "first remove its etcd member"},
+		{name: "control plane", parts: []part{w("Unknown", etcd, ""), others(2, "True", 0, etcd)}, want: deleteNode, says: "first remove its etcd member"},
 		{name: "Cluster API", parts: []part{w("Unknown", "annotations: {cluster.x-k8s.io/machine: m, cluster.x-k8s.io/cluster-namespace: capi}", "")},
 			want: "DeleteMachine (data)", says: "Machine capi/m"},
 		{name: "Karpenter", parts: []part{w("Unknown", "finalizers: ["+stuck.KarpenterFinalizer+"]", "")}, want: deleteNode + " (data)", says: "terminates the instance"},

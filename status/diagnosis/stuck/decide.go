@@ -44,6 +44,8 @@ func (c *cluster) decide() *Result {
 	result := &Result{Others: map[string]*Node{}, Absent: map[string]*Node{}, ByAddress: map[netip.Addr]string{}}
 	c.markOutages()
 	c.markRenamedHosts()
+	c.markPossibleServers(func(n *Node) bool { return n.runsAPIServer })
+	c.markPossibleServers(func(n *Node) bool { return n.runsEtcd })
 	earlier := c.podsOfEarlierNodes()
 
 	for _, name := range sets.List(sets.KeySet(c.nodes).Union(sets.KeySet(c.pods)).Delete("")) {
@@ -136,6 +138,27 @@ func (c *cluster) markRenamedHosts() {
 			for _, ip := range n.addresses {
 				n.RenamedTo = max(n.RenamedTo, reporting[host{n.systemUUID, ip}])
 			}
+		}
+	}
+}
+
+// markPossibleServers sets MayServeAPI for the Nodes of one role that are not Ready, unless most Nodes of that role are. The API
+// server has answered, so it runs somewhere, and so do most members of etcd. Their containers outlive a failed kubelet.
+func (c *cluster) markPossibleServers(hasRole func(*Node) bool) {
+	var ready int
+	var others []*Node
+	for _, n := range c.nodes {
+		switch {
+		case !hasRole(n):
+		case n.Ready.Status == corev1.ConditionTrue:
+			ready++
+		default:
+			others = append(others, n)
+		}
+	}
+	for _, n := range others {
+		if n.State.IsDown() && ready <= len(others) {
+			n.MayServeAPI = true
 		}
 	}
 }

@@ -222,16 +222,19 @@ func (p *pod) asBlocked() Blocked { return Blocked{Kind: "Pod", Namespace: p.nam
 
 // newNode returns what the Node itself shows. decide adds the rest.
 func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
+	role := kube.ControlPlaneRole(in.Labels)
 	n := &Node{
 		Name:         in.Name,
 		Parked:       in.Annotations[document.KeepAnnotation] == "true",
-		ControlPlane: kube.ControlPlaneRole(in.Labels) != "",
+		ControlPlane: role != "",
 		Karpenter:    slices.Contains(in.Finalizers, KarpenterFinalizer),
 		selected:     selected,
 		zone:         in.Labels[corev1.LabelTopologyZone],
 		systemUUID:   in.Status.NodeInfo.SystemUUID,
 		created:      in.CreationTimestamp.Time,
 	}
+	_, n.runsEtcd = in.Labels[kube.EtcdRole]
+	n.runsAPIServer = n.ControlPlane && role != kube.EtcdRole
 	if machine := in.Annotations["cluster.x-k8s.io/machine"]; machine != "" {
 		n.Machine = path.Join(in.Annotations["cluster.x-k8s.io/cluster-namespace"], machine)
 	}

@@ -110,10 +110,15 @@ type Node struct {
 	ControlPlane bool   `json:"-"` // it has the role of a control plane or etcd node
 	Karpenter    bool   `json:"-"` // it has KarpenterFinalizer
 	Machine      string `json:"-"` // its Cluster API Machine, as NAMESPACE/NAME
+	// MayServeAPI is true for a control plane Node that is not Ready, if too few others are Ready to explain why the API server
+	// has answered.
+	MayServeAPI bool `json:"-"`
 	// Undrained lists the workload pods that a Terminating Node still runs, as "Pod NAMESPACE/NAME". It is sorted.
 	Undrained []string `json:"-"`
 
 	selected         bool // its labels are in scope
+	runsAPIServer    bool
+	runsEtcd         bool
 	zone, systemUUID string
 	created          time.Time
 	outOfService     []corev1.Taint // the taints with that key
