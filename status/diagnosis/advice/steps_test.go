@@ -172,7 +172,7 @@ func TestNextStep(t *testing.T) {
 	shared := func(f *fixture) { f.Volume("shared", "ReadWriteMany", "w") }
 	const everything = "{operator: Exists}"
 	rescheduled := func(f *fixture) {
-		member("{operator: Exists, effect: NoExecute}, {operator: Exists, effect: NoSchedule}",
+		member("{operator: Exists, effect: NoExecute}, {key: node.kubernetes.io/unreachable, operator: Exists}",
 			pending+`, conditions: [{type: PodScheduled, status: "True", lastTransitionTime: `+f.Ago(time.Minute)+"}]")(f)
 	}
 	selected := func(f *fixture) {
@@ -201,6 +201,8 @@ func TestNextStep(t *testing.T) {
 		{name: "joining", parts: []part{recently("False")}, want: "RepairMachine", says: "joining"},
 		{name: "overdue pod", parts: []part{ready, evicted("", "")}, want: "RepairMachine", says: "db-0", omit: " off"},
 		{name: "overdue pod with a finalizer", parts: []part{ready, evicted(held, "")}, want: "RepairMachine"},
+		{name: "overdue daemon", parts: []part{ready, evicted(ownedBy("DaemonSet", "db"), "")}, want: "RepairMachine", says: "db-0", omit: " off"},
+		{name: "daemon that was just deleted", parts: []part{ready, evicted(ownedBy("DaemonSet", "db"), ""), justDeleted}},
 		{name: "deadline passed during an outage", parts: []part{recently("True"), evicted("", "")}},
 		{name: "pod just past its deadline", parts: []part{ready, evicted("", "terminationGracePeriodSeconds: 3540")}},
 
@@ -281,6 +283,10 @@ func TestNextStep(t *testing.T) {
 
 		{name: "tolerates everything", parts: []part{tainted, pod("tolerations: [{operator: Exists}]")}, want: deletePod},
 		{name: "replacement would return", parts: []part{tainted, member(everything, running)}, want: deletePod, says: "narrow the tolerations"},
+		{name: "one toleration for each effect", want: deletePod, says: "narrow the tolerations",
+			parts: []part{tainted, member("{operator: Exists, effect: NoSchedule}, {operator: Exists, effect: NoExecute}", running)}},
+		{name: "one toleration has a key", want: deletePod, omit: "tolerations",
+			parts: []part{tainted, member("{key: gpu, operator: Exists, effect: NoSchedule}, {operator: Exists, effect: NoExecute}", running)}},
 		{name: "replacement stays away", parts: []part{tainted, member("{operator: Exists, effect: NoExecute}", scheduled)}, want: deletePod, omit: "tolerations"},
 		{name: "replacement has returned", parts: []part{tainted, member(everything, scheduled)}, want: deleteNode, says: "Narrow the tolerations"},
 		{name: "replacement was scheduled later", parts: []part{tainted, rescheduled}, want: deleteNode, says: "Narrow the tolerations"},

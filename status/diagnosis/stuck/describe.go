@@ -130,6 +130,9 @@ func (c *cluster) decidePod(p *pod, n *Node, earlier string) (message string, bl
 // canStay reports whether an operator would gain nothing by removing the pod. A per-node pod would not run elsewhere, but its
 // volume might.
 func (c *cluster) canStay(p *pod, n *Node) bool {
+	if c.isOverdue(p, n) { // even a DaemonSet creates no other pod on the Node until this one is gone
+		return false
+	}
 	isIdleDaemon := p.perNode && !c.holdsVolume(p, n)
 	if n.State.IsGone() { // Kubernetes deletes its pods within a minute, unless finalizers hold them
 		return (isIdleDaemon || p.finished()) && len(p.finalizers) == 0
@@ -198,8 +201,7 @@ func (c *cluster) describePod(p *pod, n *Node, message string) Pod {
 // attracts reports whether a replacement of the pod can be scheduled onto the Unknown Node: the pod tolerates every taint, or
 // was itself scheduled long after the Node had stopped reporting.
 func (n *Node) attracts(p *pod) bool {
-	toleratesAll := slices.ContainsFunc(p.tolerations, func(t corev1.Toleration) bool { return t.Key == "" && t.Effect == "" })
-	return p.controller != "" && (toleratesAll || p.scheduled.After(n.Ready.Since.Add(time.Minute)))
+	return p.controller != "" && (p.toleratesAll || p.scheduled.After(n.Ready.Since.Add(time.Minute)))
 }
 
 // evicts reports whether the Node's out-of-service taint makes Kubernetes delete the pod at once.

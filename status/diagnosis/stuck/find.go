@@ -140,7 +140,8 @@ type pod struct {
 	finalizers            []string
 	held                  bool                // only finalizers keep the pod: its kubelet has stopped it, or its deletion was forced
 	tolerations           []corev1.Toleration // those that can match the out-of-service taint
-	claims                []string            // as NAMESPACE/NAME
+	toleratesAll          bool
+	claims                []string // as NAMESPACE/NAME
 	statefulSet           string
 	controller            string // the kind of the controller that would replace the pod
 	perNode               bool   // a DaemonSet's pod or a mirror pod, which would not run elsewhere
@@ -165,6 +166,7 @@ func newPod(in *corev1.Pod) *pod {
 		p.held = len(in.Finalizers) > 0 && (in.DeletionGracePeriodSeconds == nil || *in.DeletionGracePeriodSeconds == 0)
 	}
 	p.tolerations, p.claims = outOfServiceTolerations(in), claimsOf(in)
+	p.toleratesAll = toleratesAnyKey(in, corev1.TaintEffectNoSchedule) && toleratesAnyKey(in, corev1.TaintEffectNoExecute)
 
 	if owner := metav1.GetControllerOfNoCopy(in); owner != nil {
 		p.controller = strings.Clone(owner.Kind[:min(len(owner.Kind), validation.DNS1035LabelMaxLength)]) // any length is valid
@@ -186,6 +188,12 @@ func outOfServiceTolerations(in *corev1.Pod) (tolerations []corev1.Toleration) {
 		}
 	}
 	return tolerations
+}
+
+func toleratesAnyKey(in *corev1.Pod, effect corev1.TaintEffect) bool {
+	return slices.ContainsFunc(in.Spec.Tolerations, func(t corev1.Toleration) bool {
+		return t.Key == "" && (t.Effect == "" || t.Effect == effect)
+	})
 }
 
 func claimsOf(in *corev1.Pod) (claims []string) {

@@ -152,6 +152,9 @@ func TestWhenNodesAreReported(t *testing.T) {
 	f.Apply(kube.Nodes, "Node", "tainted", "", "taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]", `conditions: [{type: Ready, status: "True"}]`)
 	f.Node("wedged", "", "True", time.Hour)
 	f.Pod("overdue", "wedged", "", "", running)()
+	f.Node("without-network", "", "True", time.Hour)
+	f.Pod("cni", "without-network", ownedBy("DaemonSet", "cni"), "", running)()
+	f.Pod("proxy", "without-network", ownedBy("DaemonSet", "proxy"), "", running)
 
 	f.expect(f.find(f.Proxy.Config(), "", ""),
 		"blocking Unknown, db-0; StatefulSet db",
@@ -160,6 +163,7 @@ func TestWhenNodesAreReported(t *testing.T) {
 		"parked-with-data Unknown, volume log; Pod log-0",
 		"tainted OutOfService",
 		"wedged Exists, overdue",
+		"without-network Exists, cni",
 		"briefly [joining leaving]")
 
 	// Without the pods, nothing shows that a Node blocks nothing.
