@@ -20,17 +20,22 @@ type ObjectMeta struct {
 	} `json:"managedFields"`
 }
 
+// Standard returns the metadata in its usual type.
+func (m *ObjectMeta) Standard() *metav1.ObjectMeta {
+	meta := m.ObjectMeta
+	for _, entry := range m.ManagedFields {
+		meta.ManagedFields = append(meta.ManagedFields, metav1.ManagedFieldsEntry{Manager: entry.Manager})
+	}
+	return &meta
+}
+
 type wireMetadata struct {
 	metav1.TypeMeta
 	Metadata ObjectMeta `json:"metadata"`
 }
 
 func (w *wireMetadata) object() *metav1.PartialObjectMetadata {
-	obj := &metav1.PartialObjectMetadata{TypeMeta: w.TypeMeta, ObjectMeta: w.Metadata.ObjectMeta}
-	for _, entry := range w.Metadata.ManagedFields {
-		obj.ManagedFields = append(obj.ManagedFields, metav1.ManagedFieldsEntry{Manager: entry.Manager})
-	}
-	return obj
+	return &metav1.PartialObjectMetadata{TypeMeta: w.TypeMeta, ObjectMeta: *w.Metadata.Standard()}
 }
 
 // DecodeMetadata returns the metadata in the JSON of an untrusted object. Of managedFields, it keeps only the names of

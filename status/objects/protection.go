@@ -46,6 +46,17 @@ func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.D
 	return verdict.Decision{}
 }
 
+// CheckHolds returns the decision with which any target without special settings keeps an object of the given node, although
+// that node is gone. It returns the zero Decision if such a target would delete the object.
+func CheckHolds(obj *metav1.ObjectMeta, node string) verdict.Decision {
+	return cmp.Or(checkProtection(obj, &status.Objects{}), checkOwners(obj, node, nil))
+}
+
+// IsOtherOwner reports whether an owner is none of those that per-node objects usually have: a Node, a DaemonSet or a Namespace.
+func IsOtherOwner(ref metav1.OwnerReference) bool {
+	return !isNode(ref) && !hasKind(ref, sharedOwnerKinds)
+}
+
 // sharedOwnerKinds own the objects of all nodes, and so protect none of them. For example, Node Feature Discovery makes
 // a Namespace the owner of its topology objects.
 var sharedOwnerKinds = []metav1.GroupKind{{Group: "apps", Kind: "DaemonSet"}, {Kind: "Namespace"}}

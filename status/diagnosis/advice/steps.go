@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/status/diagnosis/storage"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
@@ -586,19 +587,19 @@ func returning(p *stuck.Pod) string {
 // workload names the object whose template the operator must change.
 func workload(p *stuck.Pod) string {
 	switch p.Controller {
-	case "ReplicaSet":
+	case stuck.ReplicaSetKind:
 		return "its Deployment or ReplicaSet"
-	case "Job":
+	case stuck.JobKind:
 		return "its Job or CronJob"
 	}
-	return "its " + p.Controller
+	return "its " + p.Controller.Kind
 }
 
 // changingTemplate returns a sentence for the controllers that go on with the old template.
 func changingTemplate(p *stuck.Pod) string {
-	return map[string]string{
-		"ReplicaSet": " If the Deployment's old ReplicaSet still creates pods, delete that ReplicaSet.",
-		"Job":        " The template of a Job cannot be changed, so delete the Job and create it again.",
+	return map[schema.GroupKind]string{
+		stuck.ReplicaSetKind: " If the Deployment's old ReplicaSet still creates pods, delete that ReplicaSet.",
+		stuck.JobKind:        " The template of a Job cannot be changed, so delete the Job and create it again.",
 	}[p.Controller]
 }
 

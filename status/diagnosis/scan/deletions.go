@@ -28,14 +28,13 @@ type HungDeletion struct {
 
 // addDeletion records a terminating object, unless it is kept.
 func (t *tally) addDeletion(obj *object, names []ownName) {
-	meta := &obj.Metadata
-	since, err := time.Parse(time.RFC3339, meta.DeletionTimestamp)
-	if err != nil || !obj.isTerminating() || obj.isKept() {
+	if !obj.isTerminating() || obj.isKept() {
 		return
 	}
+	meta := &obj.Metadata
 	t.deletions = append(t.deletions, HungDeletion{
 		Object:     Object{Resource: t.resource.String(), Kind: t.resource.Kind, Namespace: meta.Namespace, Name: meta.Name, Terminating: true},
-		Since:      since,
+		Since:      meta.DeletionTimestamp.Time,
 		Finalizers: kube.FirstFinalizers(meta.Finalizers),
 		Node:       t.nodes.ownerAmong(names),
 	})

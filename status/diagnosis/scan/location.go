@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // Location describes a field of a resource that holds node names.
@@ -99,9 +100,11 @@ func (l *Location) Describe(resource kube.APIResource) string {
 // is true if the resource also has the name in entries that must stay.
 func (l *Location) manualStep(resource kube.APIResource, name string, spared bool) *ManualStep {
 	reason := l.Unsupported(resource)
-	held := l.wanted.held
+	held, isDeployed := l.wanted.heldBy != "", l.wanted.heldBy == verdict.ExternallyManaged
 	switch {
 	case reason != "":
+	case isDeployed:
+		reason = "Helm, Argo CD or Flux manages it"
 	case held:
 		reason = "it has finalizers or an owner"
 	case spared:
@@ -132,6 +135,8 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 	switch {
 	case l.Machines:
 		step.Instruction = "Check the machine of " + list + " at its provider. Delete the object only if that machine is gone or unwanted."
+	case isDeployed:
+		step.Instruction = "Remove " + list + " from the chart or the repository that deploys it."
 	case held:
 		step.Instruction = "Remove " + list + " as its product documents. If a finalizer then waits for the node's own agent, remove that finalizer."
 	case l.isObject():

@@ -5,32 +5,20 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/objects"
 )
 
 // object holds the fields of an object that discovery reads.
 type object struct {
-	Metadata struct {
-		Namespace         string            `json:"namespace"`
-		Name              string            `json:"name"`
-		CreationTimestamp time.Time         `json:"creationTimestamp"`
-		DeletionTimestamp string            `json:"deletionTimestamp"`
-		Finalizers        []string          `json:"finalizers"`
-		Labels            map[string]string `json:"labels"`
-		Annotations       struct {
-			Keep string `json:"unstale.dev/keep"`
-		} `json:"annotations"`
-		OwnerReferences []struct {
-			Kind string `json:"kind"`
-		} `json:"ownerReferences"`
-	} `json:"metadata"`
-	NodeName string `json:"nodeName"`
+	Metadata kube.ObjectMeta `json:"metadata"`
+	NodeName string          `json:"nodeName"`
 	Spec     struct {
 		Node        string `json:"node"`
 		NodeName    string `json:"nodeName"`
@@ -117,10 +105,10 @@ func (o *object) statusNodeName() string {
 	return name
 }
 
-// nameUnlessHeld omits the name of an object that is held, because that usually represents a machine, after which the Node
-// was named.
+// nameUnlessHeld omits the name of an object with finalizers or an unusual owner, because that usually represents a machine,
+// after which the Node was named.
 func (o *object) nameUnlessHeld() string {
-	if o.isHeld() {
+	if len(o.Metadata.Finalizers) > 0 || slices.ContainsFunc(o.Metadata.OwnerReferences, objects.IsOtherOwner) {
 		return ""
 	}
 	return o.Metadata.Name
@@ -130,22 +118,13 @@ func (o *object) key() types.NamespacedName {
 	return types.NamespacedName{Namespace: o.Metadata.Namespace, Name: o.Metadata.Name}
 }
 
-func (o *object) isKept() bool { return o.Metadata.Annotations.Keep == "true" }
+func (o *object) isKept() bool { return o.Metadata.Annotations[document.KeepAnnotation] == "true" }
 
 func (o *object) isTerminating() bool {
-	return o.Metadata.DeletionTimestamp != "" && len(o.Metadata.Finalizers) > 0
+	return o.Metadata.DeletionTimestamp != nil && len(o.Metadata.Finalizers) > 0
 }
 
 func (o *object) isMachine() bool { return o.Spec.ProviderID != "" || o.Status["providerID"] != nil }
-
-// isHeld reports whether the object has finalizers, or an owner other than a Node, DaemonSet or Namespace.
-func (o *object) isHeld() bool {
-	held := len(o.Metadata.Finalizers) > 0
-	for _, owner := range o.Metadata.OwnerReferences {
-		held = held || !slices.Contains([]string{"Node", "DaemonSet", "Namespace"}, owner.Kind)
-	}
-	return held
-}
 
 // cluster returns a text that differs between the records of different clusters' nodes. It returns "" for an object without
 // status.nodeName, which is no such record.
@@ -166,7 +145,7 @@ func (o *object) cluster() string {
 // isFinished reports whether the object is the record of a task that has ended, by the conventions of Jobs and pods.
 // One that waits for its deletion, or a failed machine, may be stuck instead.
 func (o *object) isFinished() bool {
-	if o.Metadata.DeletionTimestamp != "" || o.isMachine() {
+	if o.Metadata.DeletionTimestamp != nil || o.isMachine() {
 		return false
 	}
 	hasEnded := func(value any) bool {

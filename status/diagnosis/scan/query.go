@@ -11,6 +11,7 @@ import (
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // query is what a command asks of a tally, in the third stage of discovery.
@@ -137,7 +138,7 @@ func (t *tally) newLocation(p *placeTally, q query) Location {
 type finding struct {
 	entries int                    // those without an accepted reason
 	objects []types.NamespacedName // the first ones with such entries
-	held    bool                   // a target would not delete one of those objects
+	heldBy  verdict.Reason         // why a target would not delete one of those objects, if it would not
 	// spared is true if another entry must stay, but has no keep annotation that would protect it from a new target.
 	spared bool
 	// allObjects also has the first objects of the other entries.
@@ -157,7 +158,7 @@ func (t *tally) summarize(all records, accepts reasons) map[string]*finding {
 			continue
 		}
 		f.entries += found.count
-		f.objects, f.held = append(f.objects, found.objects...), f.held || r.held
+		f.objects, f.heldBy = append(f.objects, found.objects...), max(f.heldBy, r.heldBy)
 	}
 	return findings
 }

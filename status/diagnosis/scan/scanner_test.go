@@ -86,7 +86,10 @@ func (o testObject) encode(t *testing.T, defaultName string) *json.RawMessage {
 	}
 	maps.Copy(metadata.Labels, o.labels)
 	if o.ownerKind != "" {
-		metadata.OwnerReferences = []metav1.OwnerReference{{Kind: o.ownerKind}}
+		metadata.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: o.ownerKind, Name: metadata.Name}}
+		if o.ownerKind == "DaemonSet" {
+			metadata.OwnerReferences[0].APIVersion = "apps/v1"
+		}
 	}
 	if o.terminating {
 		metadata.DeletionTimestamp = &metadata.CreationTimestamp

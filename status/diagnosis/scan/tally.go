@@ -9,6 +9,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/objects"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // The limits of the tally of one resource.
@@ -50,8 +52,8 @@ func (r reasons) when(applies bool) reasons {
 type record struct {
 	name    string
 	reasons reasons
-	held    bool   // the object has finalizers or an owner, so that a target would not delete it
-	cluster string // decides otherCluster, once all objects are known
+	heldBy  verdict.Reason // why a target would not delete the object, if it would not
+	cluster string         // decides otherCluster, once all objects are known
 }
 
 // occurrences counts equal records, and names their first objects.
@@ -137,7 +139,7 @@ func (t *tally) addObject(obj *object) {
 }
 
 func (t *tally) addOwnNames(obj *object, names []ownName, common reasons) {
-	r := record{reasons: common, held: obj.isHeld(), cluster: obj.cluster()}
+	r := record{reasons: common, cluster: obj.cluster()}
 	r.reasons |= terminating.when(obj.isTerminating()) | evaluated.when(t.evaluations.hasEntry(entryID{object: obj.key()}))
 	r.reasons |= otherNode.when(t.nodes.ownerAmong(names) != "")
 	if r.cluster != "" && t.nodes.hasNode(obj.statusNodeName()) {
@@ -148,9 +150,9 @@ func (t *tally) addOwnNames(obj *object, names []ownName, common reasons) {
 		switch {
 		case p == nil || !t.addName(p, own.name):
 		case !p.isNode[own.name]:
-			r.name = own.name
+			r.name, r.heldBy = own.name, objects.CheckHolds(obj.Metadata.Standard(), own.name).Reason
 			t.addRecord(p.records, r, obj)
-		case obj.Metadata.CreationTimestamp.Before(t.nodes.creationTime(own.name)):
+		case obj.Metadata.CreationTimestamp.Time.Before(t.nodes.creationTime(own.name)):
 			p.older++
 		default:
 			p.older--

@@ -186,7 +186,7 @@ func (c *cluster) explainPod(p *pod, n *Node) string {
 }
 
 func (c *cluster) describePod(p *pod, n *Node, message string) Pod {
-	hasTemplate := p.controller != "" && p.controller != "Node"
+	hasTemplate := !p.controller.Empty() && p.controller != nodeKind
 	return Pod{
 		Namespace: p.namespace, Name: p.name, Message: message, Finalizers: p.finalizers, Controller: p.controller,
 		Started: !p.started.IsZero(), Finished: p.finished(), Terminating: p.terminating(), Held: p.held,
@@ -201,7 +201,7 @@ func (c *cluster) describePod(p *pod, n *Node, message string) Pod {
 // attracts reports whether a replacement of the pod can be scheduled onto the Unknown Node: the pod tolerates every taint, or
 // was itself scheduled long after the Node had stopped reporting.
 func (n *Node) attracts(p *pod) bool {
-	return p.controller != "" && (p.toleratesAll || p.scheduled.After(n.Ready.Since.Add(time.Minute)))
+	return !p.controller.Empty() && (p.toleratesAll || p.scheduled.After(n.Ready.Since.Add(time.Minute)))
 }
 
 // evicts reports whether the Node's out-of-service taint makes Kubernetes delete the pod at once.

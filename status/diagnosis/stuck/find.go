@@ -14,6 +14,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/component-helpers/storage/ephemeral"
 
@@ -143,8 +144,8 @@ type pod struct {
 	toleratesAll          bool
 	claims                []string // as NAMESPACE/NAME
 	statefulSet           string
-	controller            string // the kind of the controller that would replace the pod
-	perNode               bool   // a DaemonSet's pod or a mirror pod, which would not run elsewhere
+	controller            schema.GroupKind // of the controller that would replace the pod
+	perNode               bool             // a DaemonSet's pod or a mirror pod, which would not run elsewhere
 	hostNetwork           bool
 	ip, hostIP            netip.Addr
 }
@@ -169,14 +170,19 @@ func newPod(in *corev1.Pod) *pod {
 	p.toleratesAll = toleratesAnyKey(in, corev1.TaintEffectNoSchedule) && toleratesAnyKey(in, corev1.TaintEffectNoExecute)
 
 	if owner := metav1.GetControllerOfNoCopy(in); owner != nil {
-		p.controller = strings.Clone(owner.Kind[:min(len(owner.Kind), validation.DNS1035LabelMaxLength)]) // any length is valid
-		p.perNode = owner.Kind == "DaemonSet" || owner.Kind == "Node"
-		// The API server does not validate the name of an owner.
-		if owner.APIVersion == "apps/v1" && owner.Kind == "StatefulSet" && strings.HasPrefix(in.Name, owner.Name+"-") {
+		// The API server accepts any length for the kind and the group of an owner, and any name.
+		kind := schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind)
+		p.controller = schema.GroupKind{Group: truncate(kind.Group), Kind: truncate(kind.Kind)}
+		p.perNode = slices.Contains(perNodeKinds, p.controller)
+		if p.controller == statefulSetKind && strings.HasPrefix(in.Name, owner.Name+"-") {
 			p.statefulSet = owner.Name
 		}
 	}
 	return p
+}
+
+func truncate(s string) string {
+	return strings.Clone(s[:min(len(s), validation.DNS1035LabelMaxLength)])
 }
 
 func outOfServiceTolerations(in *corev1.Pod) (tolerations []corev1.Toleration) {
@@ -223,7 +229,7 @@ func (p *pod) isWorkload() bool { return !p.perNode && !p.finished() }
 // mayDelayReplacement reports whether the pod's controller can be expected to wait until the pod is gone, as operators of
 // databases and virtual machines do with a pod that has a volume.
 func (p *pod) mayDelayReplacement() bool {
-	return len(p.claims) > 0 && !slices.Contains([]string{"", "ReplicaSet", "Job"}, p.controller)
+	return len(p.claims) > 0 && !slices.Contains([]schema.GroupKind{{}, ReplicaSetKind, JobKind}, p.controller)
 }
 
 func (p *pod) asBlocked() Blocked { return Blocked{Kind: "Pod", Namespace: p.namespace, Name: p.name} }

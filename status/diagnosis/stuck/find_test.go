@@ -189,6 +189,20 @@ func TestOperatedPodsAreBlocked(t *testing.T) {
 	f.expect(f.find(f.Proxy.Config(), "", ""), "dead Unknown, bare, diskless, job, vm, web; Pod vm")
 }
 
+// TestKindsOfOtherProducts covers controllers that only share their kind with one of Kubernetes.
+func TestKindsOfOtherProducts(t *testing.T) {
+	f := newFixture(t)
+	f.Node("dead", "", "Unknown", time.Hour)
+	owner := func(group, kind string) string {
+		return "ownerReferences: [{apiVersion: " + group + "/v1, kind: " + kind + ", name: a, uid: u, controller: true}]"
+	}
+	f.Pod("mirror", "dead", ownedBy("Node", "dead"), "", running)
+	f.Pod("daemon", "dead", owner("apps.kruise.io", "DaemonSet"), "", running)
+	f.Pod("validator", "dead", owner("chain.example.com", "Node"), "", running)
+	f.Pod("training", "dead", owner("batch.example.com", "Job"), uses("shared"), running)
+	f.expect(f.find(f.Proxy.Config(), "", ""), "dead Unknown, training, validator; Pod training")
+}
+
 // TestDrainedNodeIsNotListed covers the pods that outlive each Node that an autoscaler removes.
 func TestDrainedNodeIsNotListed(t *testing.T) {
 	f := newFixture(t)

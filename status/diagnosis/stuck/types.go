@@ -6,6 +6,7 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/status/diagnosis/storage"
 )
@@ -15,6 +16,16 @@ const HelpURL = "https://github.com/unstale/unstale/blob/main/docs/troubleshooti
 
 // KarpenterFinalizer is on each Node whose instance Karpenter terminates when the Node is deleted.
 const KarpenterFinalizer = "karpenter.sh/termination"
+
+// The controllers whose behavior is known. Another product can have a kind of the same name.
+var (
+	ReplicaSetKind = schema.GroupKind{Group: "apps", Kind: "ReplicaSet"}
+	JobKind        = schema.GroupKind{Group: "batch", Kind: "Job"}
+
+	statefulSetKind = schema.GroupKind{Group: "apps", Kind: "StatefulSet"}
+	nodeKind        = schema.GroupKind{Kind: "Node"} // of a mirror pod
+	perNodeKinds    = []schema.GroupKind{nodeKind, {Group: "apps", Kind: "DaemonSet"}, {Group: "apps.kruise.io", Kind: "DaemonSet"}}
+)
 
 // State is the most important fact about a node.
 type State string
@@ -151,15 +162,16 @@ type Pod struct {
 
 	// The remaining fields are for package advice.
 
-	Started     bool   `json:"-"` // a kubelet has accepted it
-	Finished    bool   `json:"-"` // it has succeeded or failed
-	Terminating bool   `json:"-"`
-	Held        bool   `json:"-"` // only finalizers keep it
-	Overdue     bool   `json:"-"` // a Ready kubelet has had the time to stop it
-	Evicted     bool   `json:"-"` // the Node's out-of-service taint makes Kubernetes delete it at once
-	Attracted   bool   `json:"-"` // its replacement can be scheduled onto the Unknown Node
-	Pinned      bool   `json:"-"` // its controller has created it with spec.nodeName, and it has not started
-	Controller  string `json:"-"` // the kind of its controller, if it has one
+	Started     bool `json:"-"` // a kubelet has accepted it
+	Finished    bool `json:"-"` // it has succeeded or failed
+	Terminating bool `json:"-"`
+	Held        bool `json:"-"` // only finalizers keep it
+	Overdue     bool `json:"-"` // a Ready kubelet has had the time to stop it
+	Evicted     bool `json:"-"` // the Node's out-of-service taint makes Kubernetes delete it at once
+	Attracted   bool `json:"-"` // its replacement can be scheduled onto the Unknown Node
+	Pinned      bool `json:"-"` // its controller has created it with spec.nodeName, and it has not started
+	// Controller is empty if the pod has none.
+	Controller schema.GroupKind `json:"-"`
 }
 
 // String returns, for example, "Pod shop/db-0".

@@ -2,6 +2,7 @@
 package incident
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"testing"
@@ -102,9 +103,10 @@ const (
 	Pending = "phase: Pending"
 )
 
-// OwnedBy returns the metadata of an object with a controller.
+// OwnedBy returns the metadata of an object with a controller. A kind is that of Kubernetes, if there is one.
 func OwnedBy(kind, name string) string {
-	return "ownerReferences: [{apiVersion: apps/v1, kind: " + kind + ", name: " + name + ", uid: u, controller: true}]"
+	apiVersion := cmp.Or(map[string]string{"Node": "v1", "Job": "batch/v1"}[kind], "apps/v1")
+	return "ownerReferences: [{apiVersion: " + apiVersion + ", kind: " + kind + ", name: " + name + ", uid: u, controller: true}]"
 }
 
 // Uses returns the spec of a pod with a claim.
