@@ -90,6 +90,24 @@ func TestWhyDuringIncident(t *testing.T) {
 		f.server.Delete(t, apiserver.Nodes, "", "addressed")
 	})
 
+	t.Run("selector", func(t *testing.T) {
+		for pod, hostname := range map[string]string{"mon-a": "rack-1", "mon-b": "rakc-1", "mon-c": "well-1"} {
+			f.applyLabeled("v1", "Pod", pod, "", "spec: {nodeSelector: {kubernetes.io/hostname: "+hostname+"}, containers: [{name: c, image: none}]}")
+		}
+		scan := func() result { return runCLI(t, "-o", "wide", "--kubeconfig", f.kubeconfig).expect(t, exitOK) }
+		scan().expectAbsent(t, "/mon-", "rack-1", "rakc-1")
+		why("rakc-1").expect(t, exitOK, "does not exist", "/mon-b")
+		why("well-1").expectAbsent(t, "/mon-")
+
+		f.createReport()
+		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
+			`{"status": {"deletedNodes": [{"name": "store-1", "hostname": "rack-1", "deletionTime": "2020-01-01T00:00:00Z"}]}}`)
+		scan().expect(t, exitOK, "store-1", "/mon-a").expectAbsent(t, "/mon-b", "/mon-c")
+		framework.Equal(t, step("store-1").Action, stuck.ChangeSelector)
+		f.server.Delete(t, apiserver.Pods, f.namespace, "mon-a")
+		why("store-1").expectAbsent(t, "Next step")
+	})
+
 	t.Run("KUBECONFIG", func(t *testing.T) {
 		localVolume("of-lost", "lost")
 		for value, flags := range map[string]string{

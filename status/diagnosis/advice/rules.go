@@ -41,6 +41,7 @@ var rules = []struct {
 	{releaseNode, machineOff | fullRead},
 	{checkNodeFinalizer, fullRead},
 	{deleteNode, machineOff | fullRead},
+	{changeSelector, machineOff},
 	{deleteEarlierPod, 0},
 	{restoreLabels, 0},
 }

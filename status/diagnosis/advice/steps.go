@@ -521,6 +521,25 @@ func deleteNode(f *facts) *stuck.Step {
 	return step
 }
 
+// changeSelector follows deleteNode, so the Node is deleted or parked. It has no command, because the pod is probably pinned to
+// data on that machine.
+func changeSelector(f *facts) *stuck.Step {
+	if len(f.SelectedBy) == 0 {
+		return nil
+	}
+	p := &f.SelectedBy[0]
+	change := "delete the pod, and create it again with another node selector or affinity."
+	if !p.Controller.Empty() {
+		change = "change the node selector or affinity in the pod template of " + workload(p) + ", or delete that workload. " +
+			"If an operator manages it, replace that member as the operator documents."
+	}
+	return &stuck.Step{
+		Action:      stuck.ChangeSelector,
+		Instruction: p.String() + " selects this hostname, so it can run on no other node. Bring the machine back. If it is gone for good, " + change,
+		Expect:      "The new pod starts without the data on that machine's disks." + changingTemplate(p),
+	}
+}
+
 func deleteEarlierPod(f *facts) *stuck.Step {
 	if f.State != stuck.Replaced || len(f.Pods) == 0 {
 		return nil

@@ -201,6 +201,7 @@ func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result
 
 	s.result.Storage = append(s.result.Storage, g.assignStorage()...)
 	s.result.PossiblyStale = append(s.result.PossiblyStale, g.assignItems(items)...)
+	g.assignSelectors()
 	s.result.Nodes, s.byName = g.result()
 	s.addSignsOfLife(found)
 	return nil

@@ -239,6 +239,21 @@ func (g *grouping) assignItems(items []Item) []Guess {
 	return guesses
 }
 
+// assignSelectors adds the pods that select a missing hostname to the node that had it, if other evidence or the user has named
+// that node.
+func (g *grouping) assignSelectors() {
+	for _, hostname := range slices.Sorted(maps.Keys(g.found.ByMissingHostname)) {
+		name := hostname
+		if candidates := g.fullNames[hostname]; len(candidates) == 1 {
+			name = candidates[0]
+		}
+		if isKnown := g.byName[name] != nil || g.exactNames.Has(name); isKnown && !g.exists(hostname) {
+			node := g.nodeOf(name)
+			node.SelectedBy = append(node.SelectedBy, g.found.ByMissingHostname[hostname]...)
+		}
+	}
+}
+
 // result returns the nodes to report, and those to search for in other resources, by name and alias.
 func (g *grouping) result() (nodes []*Node, wanted map[string]*Node) {
 	wanted = maps.Clone(g.byName)
@@ -251,7 +266,7 @@ func (g *grouping) result() (nodes []*Node, wanted map[string]*Node) {
 	return g.nodes, wanted
 }
 
-// addBlocks adds the pods that wait for the node's storage, and the locks and terminating objects of a deleted node.
+// addBlocks adds the pods that wait for the node or its storage, and the locks and terminating objects of a deleted node.
 func (n *Node) addBlocks() {
 	seen := sets.New(n.Blocks...)
 	add := func(blocked stuck.Blocked) {
@@ -259,6 +274,9 @@ func (n *Node) addBlocks() {
 			seen.Insert(blocked)
 			n.Blocks = append(n.Blocks, blocked)
 		}
+	}
+	for _, pod := range n.SelectedBy {
+		add(pod.AsBlocked())
 	}
 	for _, finding := range n.Storage {
 		for _, pod := range finding.PendingPods {

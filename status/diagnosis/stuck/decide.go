@@ -46,6 +46,7 @@ func (c *cluster) decide() *Result {
 	c.markRenamedHosts()
 	c.markPossibleServers(func(n *Node) bool { return n.runsAPIServer })
 	c.markPossibleServers(func(n *Node) bool { return n.runsEtcd })
+	result.ByMissingHostname = c.markSelectedNodes()
 	earlier := c.podsOfEarlierNodes()
 
 	for _, name := range sets.List(sets.KeySet(c.nodes).Union(sets.KeySet(c.pods)).Delete("")) {

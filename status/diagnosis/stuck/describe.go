@@ -27,6 +27,9 @@ func (c *cluster) describe(name string, earlier map[*pod]string) *Node {
 	c.addLocalVolumes(n) // they decide what its pods block
 	ignoredClaims := c.addPods(n, earlier)
 	c.addAttachments(n, ignoredClaims)
+	for _, p := range n.SelectedBy {
+		n.Blocks = append(n.Blocks, p.AsBlocked())
+	}
 	for _, p := range pods {
 		if n.State == Terminating && p.isWorkload() && !p.held {
 			n.Undrained = append(n.Undrained, p.asBlocked().String())

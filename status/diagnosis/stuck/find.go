@@ -36,8 +36,9 @@ var (
 		// metadata: name, namespace, deletionTimestamp, deletionGracePeriodSeconds, the kind, name, apiVersion and controller
 		// of owners, finalizers
 		1: {1: nil, 3: nil, 9: nil, 10: nil, 13: {1: nil, 3: nil, 5: nil, 6: nil}, 14: nil},
-		// spec: the name, persistentVolumeClaim and ephemeral of volumes, nodeName, hostNetwork, tolerations
-		2: {1: {1: nil, 2: {10: nil, 29: {}}}, 10: nil, 11: nil, 22: nil},
+		// spec: the name, persistentVolumeClaim and ephemeral of volumes, nodeSelector, nodeName, hostNetwork, the required node
+		// affinity, tolerations
+		2: {1: {1: nil, 2: {10: nil, 29: {}}}, 7: nil, 10: nil, 11: nil, 18: {1: {1: nil}}, 22: nil},
 		// status: phase, the type, status and lastTransitionTime of conditions, hostIP, podIP, startTime
 		3: {1: nil, 2: {1: nil, 2: nil, 4: nil}, 5: nil, 6: nil, 7: nil},
 	}
@@ -144,6 +145,7 @@ type pod struct {
 	toleratesAll          bool
 	claims                []string // as NAMESPACE/NAME
 	statefulSet           string
+	selectedHostname      string           // the only value of the hostname label that suits an unscheduled pod
 	controller            schema.GroupKind // of the controller that would replace the pod
 	perNode               bool             // a DaemonSet's pod or a mirror pod, which would not run elsewhere
 	hostNetwork           bool
@@ -168,6 +170,9 @@ func newPod(in *corev1.Pod) *pod {
 	}
 	p.tolerations, p.claims = outOfServiceTolerations(in), claimsOf(in)
 	p.toleratesAll = toleratesAnyKey(in, corev1.TaintEffectNoSchedule) && toleratesAnyKey(in, corev1.TaintEffectNoExecute)
+	if p.node == "" {
+		p.selectedHostname = selectedHostname(&in.Spec)
+	}
 
 	if owner := metav1.GetControllerOfNoCopy(in); owner != nil {
 		// The API server accepts any length for the kind and the group of an owner, and any name.
@@ -243,6 +248,7 @@ func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
 		ControlPlane: role != "",
 		Karpenter:    slices.Contains(in.Finalizers, KarpenterFinalizer),
 		selected:     selected,
+		hostname:     cmp.Or(in.Labels[corev1.LabelHostname], in.Name),
 		zone:         in.Labels[corev1.LabelTopologyZone],
 		systemUUID:   in.Status.NodeInfo.SystemUUID,
 		created:      in.CreationTimestamp.Time,

@@ -2,8 +2,10 @@ package stuck
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -187,6 +189,40 @@ func TestOperatedPodsAreBlocked(t *testing.T) {
 
 	f.Pod("vm", "dead", ownedBy("VirtualMachineInstance", "vm"), uses("shared"), running)
 	f.expect(f.find(f.Proxy.Config(), "", ""), "dead Unknown, bare, diskless, job, vm, web; Pod vm")
+}
+
+func TestPodsThatSelectAHostname(t *testing.T) {
+	f := newFixture(t)
+	node := func(name, hostname, ready string) {
+		f.Node(name, "labels: {kubernetes.io/hostname: "+hostname+"}", ready, time.Minute)
+	}
+	selects := func(hostname string) string { return "nodeSelector: {kubernetes.io/hostname: " + hostname + "}" }
+	requires := func(terms ...string) string {
+		for i, values := range terms {
+			terms[i] = "{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [" + values + "]}]}"
+		}
+		return "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [" + strings.Join(terms, ", ") + "]}}}"
+	}
+	node("dead.example.com", "store-1", "Unknown")
+	f.Pod("mon", "", "", selects("store-1"), pending)
+	f.Pod("osd", "", "", requires("store-1", "store-1"), pending)
+	f.Pod("lost", "", "", selects("store-2"), pending)
+
+	node("well", "well", "True")
+	node("store-3", "rack-3", "Unknown")
+	node("old-name", "store-4", "Unknown")
+	node("new-name", "store-4", "True")
+	f.Pod("too-large", "", "", selects("well"), pending)
+	f.Pod("name-for-label", "", "", selects("store-3"), pending)
+	f.Pod("renamed", "", "", selects("store-4"), pending)
+	f.Pod("either-value", "", "", requires("store-1, well"), pending)
+	f.Pod("either-term", "", "", requires("store-1", "well"), pending)
+	f.Pod("daemon", "", ownedBy("DaemonSet", "daemon"), selects("store-1"), pending)
+	f.Pod("deleted", "", held, selects("store-1"), pending)()
+
+	result := f.find(f.Proxy.Config(), "", "")
+	f.expect(result, "dead.example.com Unknown; Pod mon; Pod osd", "briefly [old-name store-3]")
+	framework.Equal(t, slices.Sorted(maps.Keys(result.ByMissingHostname)), []string{"store-2", "store-3"})
 }
 
 // TestKindsOfOtherProducts covers controllers that only share their kind with one of Kubernetes.

@@ -13,6 +13,7 @@ const (
 	DeletePod        Action = "DeletePod"        // without force
 	NarrowToleration Action = "NarrowToleration" // keep a pod's replacements off the Node
 	RemoveNodeName   Action = "RemoveNodeName"   // from the template of a pod's controller
+	ChangeSelector   Action = "ChangeSelector"   // a pod selects the hostname of a node that is gone
 	RemoveFinalizer  Action = "RemoveFinalizer"  // of a pod, claim, volume, Node or custom resource
 	CheckDriver      Action = "CheckDriver"      // a CSI driver does not detach a volume
 	Wait             Action = "Wait"             // Kubernetes or a controller is removing something

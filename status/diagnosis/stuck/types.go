@@ -74,6 +74,8 @@ type Result struct {
 	ReadyNodes int
 	// ByAddress names a Node for each address of the existing Nodes. It prefers one whose kubelet reports.
 	ByAddress map[netip.Addr]string
+	// ByMissingHostname holds the unscheduled pods that select a hostname that no Node has. That is no evidence that one had.
+	ByMissingHostname map[string][]Pod
 	// Storage lists the storage objects that depend on deleted nodes, with their Pending pods.
 	Storage []storage.Finding
 	// Lists has an item for each resource that Find tried to list, including Pods and Nodes. The caller must report those
@@ -111,6 +113,10 @@ type Node struct {
 	// Blocks lists what waits for the above: first StatefulSets, then pods, then deletions and locks.
 	Blocks []Blocked `json:"blocks,omitempty"`
 
+	// SelectedBy lists the unscheduled pods that select the node's hostname, and so wait for it. They are also in Blocks. If no
+	// Node has the name, package scan sets both.
+	SelectedBy []Pod `json:"-"`
+
 	// The remaining fields are for package advice. They are zero unless the Node exists.
 
 	Recent       bool   `json:"-"` // Ready changed less than five minutes ago
@@ -127,14 +133,14 @@ type Node struct {
 	// Undrained lists the workload pods that a Terminating Node still runs, as "Pod NAMESPACE/NAME". It is sorted.
 	Undrained []string `json:"-"`
 
-	selected         bool // its labels are in scope
-	runsAPIServer    bool
-	runsEtcd         bool
-	zone, systemUUID string
-	created          time.Time
-	outOfService     []corev1.Taint // the taints with that key
-	podCIDRs         []netip.Prefix
-	addresses        []netip.Addr
+	selected                   bool // its labels are in scope
+	runsAPIServer              bool
+	runsEtcd                   bool
+	hostname, zone, systemUUID string
+	created                    time.Time
+	outOfService               []corev1.Taint // the taints with that key
+	podCIDRs                   []netip.Prefix
+	addresses                  []netip.Addr
 }
 
 // Condition is a condition of a Node.
@@ -176,6 +182,9 @@ type Pod struct {
 
 // String returns, for example, "Pod shop/db-0".
 func (p *Pod) String() string { return "Pod " + p.Namespace + "/" + p.Name }
+
+// AsBlocked returns the pod as an object that cannot make progress.
+func (p *Pod) AsBlocked() Blocked { return Blocked{Kind: "Pod", Namespace: p.Namespace, Name: p.Name} }
 
 // Blocked is an object that cannot make progress.
 type Blocked struct {
