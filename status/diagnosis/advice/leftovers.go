@@ -270,7 +270,7 @@ func (a *Adviser) editByHand(mentions []scan.Mention) Advice {
 	}
 	for _, mention := range mentions {
 		// With status.nodeName, the whole object is about the node, and has no entry to remove.
-		if mention.InStatus && !slices.Contains(mention.Fields, scan.StatusNodeNamePath) && len(advice.Commands) < maxCommands {
+		if mention.InStatus && !slices.ContainsFunc(mention.Fields, scan.IsRegisteredNodeField) && len(advice.Commands) < maxCommands {
 			advice.Commands = append(advice.Commands, a.Kubectl(append(mention.Kubectl("edit"), "--subresource=status")))
 		}
 	}

@@ -499,12 +499,12 @@ func deleteNode(f *facts) *stuck.Step {
 		Expect:      "What the node leaves behind then becomes stale.",
 	}
 	switch {
-	case f.Machine != "": // Cluster API also removes the etcd member
+	case f.Machine != "":
+		instruction, expect := describeMachineDeletion(f)
 		step.Action, step.Args, step.CanLoseData = stuck.DeleteMachine, nil, true
-		step.Instruction += ", delete the Cluster API Machine " + f.Machine + " in the management cluster."
-		step.Expect = "Cluster API then destroys the machine with the data on its disks, and deletes the Node."
+		step.Instruction, step.Expect = step.Instruction+instruction, expect
 	case f.ControlPlane:
-		step.Instruction += ", first remove its etcd member, if it has one: a dead member can keep a new one from joining. Then:"
+		step.Instruction += removeEtcdMember + "Then:"
 	case f.Karpenter:
 		step.CanLoseData = true
 		step.Instruction += ", delete the Node. Karpenter then terminates the instance, and the data on its disks is lost:"
@@ -519,6 +519,26 @@ func deleteNode(f *facts) *stuck.Step {
 		step.HelpURL = nodeRecoveryURL
 	}
 	return step
+}
+
+const removeEtcdMember = ", first remove its etcd member, if it has one: a dead member can keep a new one from joining. "
+
+// describeMachineDeletion continues the precondition of deleteNode. Deleting only the Node would leave a Machine that nothing replaces.
+func describeMachineDeletion(f *facts) (instruction, expect string) {
+	product, fallback := "Cluster API", "delete the Node."
+	switch {
+	case f.OpenShift && f.ControlPlane:
+		product, instruction = "OpenShift", removeEtcdMember+"Then delete the OpenShift Machine "+f.Machine+"."
+	case f.OpenShift:
+		product, instruction = "OpenShift", ", delete the OpenShift Machine "+f.Machine+"."
+	default:
+		instruction = ", delete the Cluster API Machine " + f.Machine + " in the management cluster."
+		if f.ControlPlane { // Cluster API removes the member when it deletes a Machine
+			fallback = "remove the etcd member if it is still there, and delete the Node."
+		}
+	}
+	return instruction + " If that Machine no longer exists, " + fallback,
+		product + " destroys the machine of a deleted Machine, with the data on its disks, and deletes the Node."
 }
 
 // changeSelector follows deleteNode, so the Node is deleted or parked. It has no command, because the pod is probably pinned to

@@ -75,6 +75,23 @@ func TestKindSaysNode(t *testing.T) {
 	}
 }
 
+// TestMachinesWithNodeRef verifies which labels put a Machine without a Node into another cluster than the other Machines.
+func TestMachinesWithNodeRef(t *testing.T) {
+	nodes := newNodes(t, "n1", "n2")
+	for key, isOtherCluster := range map[string]bool{
+		"machine.openshift.io/cluster-api-machineset": false, "machine.openshift.io/cluster-api-machine-role": false, "cluster.x-k8s.io/set-name": false,
+		"machine.openshift.io/cluster-api-cluster": true, "cluster.x-k8s.io/cluster-name": true, "a.io/cluster-id": true, "clusterName": true,
+	} {
+		machine := func(node, label string) testObject {
+			return testObject{labels: map[string]string{key: label}, spec: `{"providerID": "a"}`, status: `{"nodeRef": {"name": "` + node + `"}}`}
+		}
+		locations := tallyObjects(t, nodes, widgetResource, machine("n1", "a"), machine("n2", "b"), machine("n3", "c")).locations(scanQuery)
+		if len(locations) != 1 || !locations[0].Machines || slices.Equal(locations[0].PossiblyStale, []string{"n3"}) == isOtherCluster {
+			t.Errorf("%s: got %+v", key, locations)
+		}
+	}
+}
+
 func TestNodeLabels(t *testing.T) {
 	nodes := newNodes(t, "n1", "n2")
 	for key, want := range map[string]bool{
@@ -186,7 +203,7 @@ func FuzzDiscovery(f *testing.F) {
 				if slices.ContainsFunc(l.PossiblyStale, func(name string) bool { return nodes.hasNode(name) }) {
 					t.Errorf("an existing Node is possibly stale: %+v", l)
 				}
-				if l.isObject() && (l.NodeField != "" || (l.Path == StatusNodeNamePath && !hasString)) {
+				if l.isObject() && (l.NodeField != "" || (l.Path == statusNodeNamePath && !hasString)) {
 					t.Errorf("entries are taken for whole objects: %+v", l)
 				}
 				if l.Entries[q.node] > 0 {

@@ -29,10 +29,15 @@ type object struct {
 }
 
 const (
-	// StatusNodeNamePath is the field in which the record of a machine names the Node that has registered.
-	StatusNodeNamePath = "status.nodeName"
 	objectNamePath     = "metadata.name"
+	statusNodeNamePath = "status.nodeName"
+	statusNodeRefPath  = "status.nodeRef.name"
 )
+
+// IsRegisteredNodeField reports whether a path is one at which the record of a machine names the Node that has registered.
+func IsRegisteredNodeField(path string) bool {
+	return path == statusNodeNamePath || path == statusNodeRefPath
+}
 
 // source is a way in which an object names the one node that it belongs to. It is either a field or a kind of label.
 type source struct {
@@ -51,7 +56,8 @@ var nodeLabel = regexp.MustCompile(`(?i)(^|/)node([-_.]?name)?$`)
 var sources = []*source{
 	{field: "spec.nodeName", read: func(o *object) string { return o.Spec.NodeName }, anyShape: true},
 	{isLabel: func(key string) bool { return key == corev1.LabelHostname }, anyShape: true},
-	{field: StatusNodeNamePath, read: (*object).statusNodeName, anyShape: true},
+	{field: statusNodeNamePath, read: (*object).statusNodeName, anyShape: true},
+	{field: statusNodeRefPath, read: (*object).statusNodeRef, anyShape: true},
 	{field: "spec.node", read: func(o *object) string { return o.Spec.Node }},
 	{field: "nodeName", read: func(o *object) string { return o.NodeName }},
 	{isLabel: nodeLabel.MatchString},
@@ -105,6 +111,14 @@ func (o *object) statusNodeName() string {
 	return name
 }
 
+func (o *object) statusNodeRef() string {
+	ref, _ := o.Status["nodeRef"].(map[string]any)
+	name, _ := ref["name"].(string)
+	return name
+}
+
+func (o *object) registeredNode() string { return cmp.Or(o.statusNodeName(), o.statusNodeRef()) }
+
 // nameUnlessHeld omits the name of an object with finalizers or an unusual owner, because that usually represents a machine,
 // after which the Node was named.
 func (o *object) nameUnlessHeld() string {
@@ -126,15 +140,19 @@ func (o *object) isTerminating() bool {
 
 func (o *object) isMachine() bool { return o.Spec.ProviderID != "" || o.Status["providerID"] != nil }
 
+// clusterLabel matches the keys that name a cluster, such as cluster.x-k8s.io/cluster-name. It does not match
+// machine.openshift.io/cluster-api-machineset.
+var clusterLabel = regexp.MustCompile(`(?i)cluster([-_.]?(name|id))?$`)
+
 // cluster returns a text that differs between the records of different clusters' nodes. It returns "" for an object without
-// status.nodeName, which is no such record.
+// a registered Node, which is no such record.
 func (o *object) cluster() string {
-	if o.statusNodeName() == "" {
+	if o.registeredNode() == "" {
 		return ""
 	}
 	parts := []string{o.Metadata.Namespace, o.Spec.ClusterName}
 	for key, value := range o.Metadata.Labels {
-		if strings.Contains(key[strings.LastIndex(key, "/")+1:], "cluster") { // such as cluster.x-k8s.io/cluster-name
+		if clusterLabel.MatchString(key) {
 			parts = append(parts, key+"="+value)
 		}
 	}

@@ -68,7 +68,7 @@ func hasOtherNames(t *tally, p *placeTally, _ query) bool {
 
 // A machine exists before its Node, so a missing Node means nothing, unless the status shows that it had registered.
 func mayBeUnregisteredMachines(t *tally, p *placeTally, _ query) bool {
-	hasRegistered := p.source != nil && p.path == StatusNodeNamePath
+	hasRegistered := p.source != nil && IsRegisteredNodeField(p.path)
 	return t.areMachines(p) && !hasRegistered
 }
 

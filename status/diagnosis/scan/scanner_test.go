@@ -246,7 +246,7 @@ func TestLocations(t *testing.T) {
 		},
 		"node in the status": {
 			objects: []testObject{{status: `{"nodeName": "n1"}`}, {status: `{"nodeName": "gone1"}`}},
-			want:    []locationSummary{{Path: StatusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"}},
+			want:    []locationSummary{{Path: statusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"}},
 		},
 		"machines that have registered, here and in other clusters": {
 			objects: []testObject{
@@ -256,7 +256,7 @@ func TestLocations(t *testing.T) {
 				{namespace: "shop", status: `{"providerID": "d", "nodeName": "shop1"}`},
 				{spec: `{"clusterName": "lab"}`, status: `{"providerID": "e", "nodeName": "lab1"}`},
 			},
-			want: []locationSummary{{Path: StatusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"}},
+			want: []locationSummary{{Path: statusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"}},
 		},
 		"records of nodes, here and in other clusters": {
 			objects: []testObject{
@@ -265,7 +265,7 @@ func TestLocations(t *testing.T) {
 				{namespace: "shop", status: `{"nodeName": "shop1"}`},
 				{namespace: "local", spec: `{"clusterName": "lab"}`, status: `{"nodeName": "lab1"}`},
 			},
-			want: []locationSummary{{Path: StatusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "local/object-1"}},
+			want: []locationSummary{{Path: statusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "local/object-1"}},
 		},
 		"records of another cluster that also have the label": {
 			objects: []testObject{
@@ -278,15 +278,15 @@ func TestLocations(t *testing.T) {
 			objects: []testObject{
 				{status: `{"nodeName": "n1"}`}, {status: `{"nodeName": "gone1"}`}, {namespace: "shop", keep: true, status: `{"nodeName": "gone1"}`},
 			},
-			want: []locationSummary{{Path: StatusNodeNamePath, Existing: 1, Stale: []string{"gone1"}}},
+			want: []locationSummary{{Path: statusNodeNamePath, Existing: 1, Stale: []string{"gone1"}}},
 		},
 		"status.nodeName of several shapes": {
 			objects: []testObject{
 				{status: `{"nodeName": "n1"}`}, {status: `{"nodeName": "gone1"}`}, {status: `{"nodeName": [{"id": "n2"}, {"id": "n3"}, {"id": "gone2"}]}`},
 			},
 			want: []locationSummary{
-				{Path: StatusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"},
-				{Path: StatusNodeNamePath, NodeField: "id", Existing: 2, Stale: []string{"gone2"}, Object: "object-2"},
+				{Path: statusNodeNamePath, Existing: 1, Stale: []string{"gone1"}, Object: "object-1"},
+				{Path: statusNodeNamePath, NodeField: "id", Existing: 2, Stale: []string{"gone2"}, Object: "object-2"},
 			},
 		},
 		"ordinary word": {
@@ -677,8 +677,8 @@ func TestNoFalsePositives(t *testing.T) {
 			for _, sample := range samples {
 				// Scan two objects, so that their statistics are combined.
 				obj := testObject{status: replacer.Replace(sample.status)}
-				// An object with status.nodeName does belong to that node.
-				isOwnNode := func(l locationSummary) bool { return l.Path == StatusNodeNamePath && len(l.Stale) == 0 }
+				// An object with status.nodeName or status.nodeRef does belong to that node.
+				isOwnNode := func(l locationSummary) bool { return IsRegisteredNodeField(l.Path) && len(l.Stale) == 0 }
 				if got := slices.DeleteFunc(scanObjects(t, nodes, obj, obj), isOwnNode); len(got) > 0 {
 					t.Errorf("%s: got locations %+v, want none", sample.origin, got)
 				}

@@ -85,7 +85,7 @@ type tally struct {
 
 	places        map[place]*placeTally
 	finalizers    records
-	localClusters sets.Set[string] // those in which a status.nodeName is an existing Node
+	localClusters sets.Set[string] // those in which a registered Node exists
 	machines      bool             // an object has a providerID
 	deletions     []HungDeletion   // of any age
 	bytes, size   int              // for maxBytes and maxRecords
@@ -142,7 +142,7 @@ func (t *tally) addOwnNames(obj *object, names []ownName, common reasons) {
 	r := record{reasons: common, cluster: obj.cluster()}
 	r.reasons |= terminating.when(obj.isTerminating()) | evaluated.when(t.evaluations.hasEntry(entryID{object: obj.key()}))
 	r.reasons |= otherNode.when(t.nodes.ownerAmong(names) != "")
-	if r.cluster != "" && t.nodes.hasNode(obj.statusNodeName()) {
+	if r.cluster != "" && t.nodes.hasNode(obj.registeredNode()) {
 		t.localClusters.Insert(r.cluster)
 	}
 	for _, own := range names {

@@ -257,6 +257,8 @@ func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
 	n.runsAPIServer = n.ControlPlane && role != kube.EtcdRole
 	if machine := in.Annotations["cluster.x-k8s.io/machine"]; machine != "" {
 		n.Machine = path.Join(in.Annotations["cluster.x-k8s.io/cluster-namespace"], machine)
+	} else if machine := in.Annotations["machine.openshift.io/machine"]; machine != "" {
+		n.Machine, n.OpenShift = machine, true
 	}
 	if in.DeletionTimestamp != nil {
 		n.DeletionTime, n.Finalizers = in.DeletionTimestamp.Time, kube.FirstFinalizers(in.Finalizers)

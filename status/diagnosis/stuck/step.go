@@ -21,7 +21,7 @@ const (
 	DeleteClaim      Action = "DeleteClaim"      // give up the data of a local volume
 	RestoreMachine   Action = "RestoreMachine"   // the machine has a local volume with the keep annotation
 	CheckFinalizer   Action = "CheckFinalizer"   // it must not be removed yet
-	DeleteMachine    Action = "DeleteMachine"    // delete the Node's Cluster API Machine
+	DeleteMachine    Action = "DeleteMachine"    // delete the Node's Machine, of Cluster API or OpenShift
 	DeleteNode       Action = "DeleteNode"       // nothing is left on the Node
 	ReselectNode     Action = "ReselectNode"     // let the scheduler select another node for a claim
 	RestoreLabels    Action = "RestoreLabels"    // make the Node match the affinity of its volumes again

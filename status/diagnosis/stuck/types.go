@@ -126,7 +126,8 @@ type Node struct {
 	Parked       bool   `json:"-"` // it has the keep annotation
 	ControlPlane bool   `json:"-"` // it has the role of a control plane or etcd node
 	Karpenter    bool   `json:"-"` // it has KarpenterFinalizer
-	Machine      string `json:"-"` // its Cluster API Machine, as NAMESPACE/NAME
+	Machine      string `json:"-"` // its Machine, as NAMESPACE/NAME
+	OpenShift    bool   `json:"-"` // that Machine belongs to OpenShift, and not to Cluster API
 	// MayServeAPI is true for a control plane Node that is not Ready, if too few others are Ready to explain why the API server
 	// has answered.
 	MayServeAPI bool `json:"-"`
