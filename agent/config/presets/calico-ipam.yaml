@@ -14,10 +14,14 @@ manualStep: >-
 # Checked against projectcalico/calico@87c1590 (2026-08-22).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-# The target is not trusted, because a Calico node need not be a Kubernetes Node. The pattern captures nothing for the
-# affinities of load balancers.
+# The targets are not trusted, because a Calico node need not be a Kubernetes Node. The pattern captures nothing for the
+# affinities of load balancers. Calico can serve the same objects in either API group, or in both.
 objects:
 - name: calico-block-affinities
   resource: {group: crd.projectcalico.org, version: v1, resource: blockaffinities}
+  nodeName: {field: spec.node, pattern: "^(?:load-balancer|(.+))$"}
+  mode: Report
+- name: calico-block-affinities-v3
+  resource: {group: projectcalico.org, version: v3, resource: blockaffinities}
   nodeName: {field: spec.node, pattern: "^(?:load-balancer|(.+))$"}
   mode: Report

@@ -15,7 +15,6 @@ import (
 	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/liveness"
 )
 
 func newInitCommand(global *globalOptions) *cobra.Command {
@@ -29,7 +28,7 @@ locations that have them. Its comments list the names without a Node. They are
 only possibly stale: they could be the nodes of another cluster, or history that
 is kept on purpose. The targets are therefore never trusted. Objects that
 represent machines, such as Karpenter's NodeClaims, get no target, because
-deleting one terminates its machine.
+deleting one terminates its machine. Neither does what a preset only reports.
 
 For configmaps, only labels are searched. Each target is limited to one label in
 one namespace, because all products share that resource.
@@ -62,11 +61,16 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 	if err := checkDiscoverable(resource, o.scope()); err != nil {
 		return err
 	}
-	found, err := scan.Find(cmd.Context(), client, liveness.NewTracker(client, nil), resource, o.scope())
+	found, err := scan.Find(cmd.Context(), client, resource, o.scope(), reportOnlyTargets())
 	if err != nil {
 		return err
 	}
 	if !slices.ContainsFunc(found.Locations, func(l scan.Location) bool { return l.Unsupported(resource) == "" }) {
+		// Even the examples in an empty configuration would lead to the removal that the preset avoids.
+		if reported := scan.ReportOnlyFor(reportOnlyTargets(), resource); len(reported) > 0 {
+			return usageErrorf("unstale generates no target for %s, because the preset %s only reports its per-node state. Its manual step is: %s",
+				resource, reported[0].Preset, reported[0].ManualStep)
+		}
 		fmt.Fprintln(cmd.ErrOrStderr(), "Warning: no target was generated. The comments in the YAML output say why.")
 	}
 	listsAllNames := found.Complete && o.scope() == scan.Scope{}
@@ -109,7 +113,9 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 		case reason != "":
 			writeLocationComment(&skipped, &location)
 			skipped.Printf("# No target can cover it: %s.\n", reason)
-			if len(location.PossiblyStale) > 0 && !location.Machines {
+			if location.ReportOnly != nil {
+				skipped.Printf("# Its manual step is: %s\n", location.ReportOnly.ManualStep)
+			} else if len(location.PossiblyStale) > 0 && !location.Machines {
 				skipped.Printf("# If the product no longer needs a name, remove it by hand: %s.\n", location.Describe(resource))
 			}
 			skipped.Printf("#\n")

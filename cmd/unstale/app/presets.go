@@ -19,6 +19,7 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -97,6 +98,18 @@ func presetNames() (names []string) {
 func targetNames(preset config.Preset) []string {
 	cfg := &config.Config{Entries: preset.Entries, Objects: preset.Objects}
 	return cfg.TargetNames()
+}
+
+// reportOnlyTargets returns the targets that the presets only report.
+func reportOnlyTargets() (targets []scan.ReportOnly) {
+	for _, preset := range builtinPresets() {
+		for _, target := range slices.Concat(preset.Entries, preset.Objects) {
+			if target.Mode == status.Report {
+				targets = append(targets, scan.ReportOnly{Target: target, Preset: preset.Name, ManualStep: preset.ManualStep})
+			}
+		}
+	}
+	return targets
 }
 
 func findPreset(name string) (config.Preset, bool) {

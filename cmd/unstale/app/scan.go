@@ -197,6 +197,7 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 		Resources:  api.served,
 		Unreadable: maps.Clone(c.unserved),
 		Targets:    c.targets,
+		ReportOnly: reportOnlyTargets(),
 		Tracker:    c.tracker,
 		OnProgress: func(done, total int) { c.progress.Status("Searched %d of %d resource types", done, total) },
 	}

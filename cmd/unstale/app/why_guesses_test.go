@@ -3,6 +3,10 @@ package app
 import (
 	"fmt"
 	"testing"
+
+	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // TestWhySuggestsOnlySweepsThatSucceed verifies that a guess gets a generated target exactly if a sweep would remove its object.
@@ -41,4 +45,41 @@ func TestWhySuggestsOnlySweepsThatSucceed(t *testing.T) {
 			t.Errorf("why and the sweep disagree about the object with %s", tc.metadata)
 		}
 	}
+}
+
+// TestNoTargetForWhatAPresetOnlyReports covers why and init, with and without the preset in the configuration.
+func TestNoTargetForWhatAPresetOnlyReports(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // the objects are in the groups of presets
+	f.configure("")
+	bare := func(args ...string) result { return runCLI(t, append(args, "--kubeconfig", f.kubeconfig)...) }
+	install := func(group, version string) string {
+		crd := apiserver.CRD{Group: group, Plural: "blockaffinities", Kind: "BlockAffinity", Versions: []string{version}}
+		f.server.Install(t, crd.YAML())
+		for _, node := range append([]string{"lost-1"}, f.nodes...) {
+			f.server.Apply(t, f.namespace, fmt.Sprintf("{apiVersion: %s/%s, kind: BlockAffinity, metadata: {name: of-%s}, spec: {node: %[3]s}}", group, version, node))
+		}
+		return crd.Name()
+	}
+
+	v3 := install("projectcalico.org", "v3")
+	bare("why", "lost-1").expect(t, exitOK, "calicoctl").expectAbsent(t, "unstale init", "kubectl")
+	f.run("why", "lost-1").expect(t, exitOK, "calicoctl").expectAbsent(t, "unstale init", "kubectl")
+
+	v1 := install("crd.projectcalico.org", "v1")
+	var why printer.Why
+	bare("why", "lost-1", "-o", "json").decode(t, &why)
+	framework.Equal(t, []int{len(why.Nodes[0].Items), len(why.Nodes[0].Mentions), len(why.PossiblyStale)}, []int{1, 0, 0})
+	for _, args := range [][]string{{v1}, {v3}, {v3, "--selector=nothing"}} {
+		framework.Equal(t, bare(append([]string{"init"}, args...)...).expect(t, exitUsage, "calicoctl").stdout, "")
+	}
+
+	// Neither another product's resource of that name, nor the other fields of a resource, are affected.
+	other := install("example.com", "v1")
+	bare("why", "lost-1").expect(t, exitOK, "unstale init "+other)
+	bare("init", other).expect(t, exitOK, "\nobjects:")
+	skyhooks := apiserver.CRD{Group: "skyhook.nvidia.com", Plural: "skyhooks", Kind: "Skyhook"}
+	f.server.Install(t, skyhooks.YAML())
+	f.server.Apply(t, f.namespace, fmt.Sprintf(`{apiVersion: skyhook.nvidia.com/v1, kind: Skyhook, metadata: {name: a},
+		status: {nodeState: {%s: 1, lost-1: 1}, nodePriority: {%[1]s: 1, lost-1: 1}}}`, f.nodes[0]))
+	bare("init", skyhooks.Name()).expect(t, exitOK, "path: status.nodeState", "Upgrade the operator").expectAbsent(t, "path: status.nodePriority")
 }

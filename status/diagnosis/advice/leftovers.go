@@ -82,7 +82,7 @@ func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 		return nextStep + ": Find out what wrote the name, because --node does not remove it. To silence it, annotate the object with " + keepSetting + "."
 	case target.Preset == "":
 	case target.ReportOnly && !slices.Contains([]verdict.Reason{verdict.AgentRunning, verdict.AgentWithoutNode, verdict.Unconfirmed}, reason):
-		advice = strings.NewReplacer("$NODE", a.Quote(item.Key), "$OBJECT", a.Quote(item.Name)).Replace(target.ManualStep)
+		advice = scan.FillManualStep(target.ManualStep, a.Quote(item.Key), a.Quote(item.Name))
 		fallthrough
 	default:
 		label += " (preset " + target.Preset + ")"

@@ -61,6 +61,8 @@ type Options struct {
 	Exclude []kube.APIResource
 	// Targets must already be restricted to the scope.
 	Targets []status.Target
+	// ReportOnly lists those of all built-in presets.
+	ReportOnly []ReportOnly
 	// Tracker is loaded by Cluster. The deletions that it already knows count as evidence.
 	Tracker *liveness.Tracker
 	// RunningAgents names the nodes whose unstale agents are known to be running.
@@ -200,7 +202,7 @@ func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result
 	}
 
 	s.result.Storage = append(s.result.Storage, g.assignStorage()...)
-	s.result.PossiblyStale = append(s.result.PossiblyStale, g.assignItems(items)...)
+	s.result.PossiblyStale = append(s.result.PossiblyStale, g.assignItems(mergeCopies(items, s.ReportOnly))...)
 	g.assignSelectors()
 	s.result.Nodes, s.byName = g.result()
 	s.addSignsOfLife(found)
@@ -274,6 +276,7 @@ func (s *search) searchResources(ctx context.Context) error {
 		group.Go(func() error {
 			mentions := &mentionSearch{matcher: matcher, resource: resource, found: map[*Node][]Mention{}}
 			t := newTally(names, resource, s.evaluated[resource.String()])
+			t.reportOnly = ReportOnlyFor(s.ReportOnly, resource)
 			var err error
 			if s.Node == "" {
 				locations[i], err = s.searchForAll(ctx, t, mentions)

@@ -39,15 +39,18 @@ type FindResult struct {
 	Complete bool
 }
 
-// Find loads the tracker, lists a resource, and returns the locations that appear to hold node names. It stops early after
+// Find lists the Nodes and a resource, and returns the locations that appear to hold node names. It stops early after
 // 64 MiB, or if the resource has too many distinct names. It needs one existing Node fewer than Cluster does, because
 // the user has chosen the resource. It also includes the names that appear to be correct, because a target would cover them.
-func Find(ctx context.Context, client *kube.Client, tracker *liveness.Tracker, resource kube.APIResource, scope Scope) (FindResult, error) {
+// reportOnly lists those of all built-in presets.
+func Find(ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope, reportOnly []ReportOnly) (FindResult, error) {
+	tracker := liveness.NewTracker(client, nil)
 	nodes, err := ReadNodes(ctx, tracker)
 	if err != nil {
 		return FindResult{}, err
 	}
 	t := newTally(newNodeNames(nodes, tracker), resource, nil)
+	t.reportOnly = ReportOnlyFor(reportOnly, resource)
 	if err := scope.each(ctx, client, resource, isConfigMaps(resource), t.add); err != nil {
 		return FindResult{}, kube.Explain(err)
 	}

@@ -30,6 +30,8 @@ type Location struct {
 	Ambiguous bool
 	// Machines is true if the objects appear to represent machines.
 	Machines bool
+	// ReportOnly is set if a preset only reports the location.
+	ReportOnly *ReportOnly
 	// Prefix and Suffix surround the node name in each entry. They are set only if Path is document.FinalizersPath.
 	Prefix, Suffix string
 	// Object is set if all entries of PossiblyStale are in a single object.
@@ -61,6 +63,8 @@ func (l *Location) Pattern() string {
 // Unsupported returns why no target can cover the location in the resource, or "" if one can.
 func (l *Location) Unsupported(resource kube.APIResource) string {
 	switch {
+	case l.ReportOnly != nil:
+		return "the preset " + l.ReportOnly.Preset + " only reports it"
 	case l.Path == document.FinalizersPath:
 		pattern, err := regexp.Compile(l.Pattern())
 		if err != nil || len((&document.EntryPath{Path: strings.Split(l.Path, "."), Pattern: pattern}).Validate(nil)) > 0 {
@@ -122,7 +126,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		object := Object{Resource: resource.String(), Kind: resource.Kind, Namespace: key.Namespace, Name: key.Name}
 		objects = append(objects, object.String())
 		switch {
-		case l.Machines || held:
+		case l.ReportOnly != nil || l.Machines || held:
 		case l.isObject():
 			step.Commands = append(step.Commands, object.Kubectl("delete"))
 		case resource.HasStatus && l.Path != document.FinalizersPath:
@@ -133,6 +137,9 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 	}
 	list := strings.Join(objects, ", ")
 	switch {
+	case l.ReportOnly != nil:
+		step.Instruction = "For " + list + ", the preset " + l.ReportOnly.Preset + " has a manual step: " + FillManualStep(l.ReportOnly.ManualStep, name, keys[0].Name)
+		return step
 	case l.Machines:
 		step.Instruction = "Check the machine of " + list + " at its provider. Delete the object only if that machine is gone or unwanted."
 	case isDeployed:

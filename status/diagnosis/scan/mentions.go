@@ -71,8 +71,10 @@ func (s *search) newMatcher() *matcher {
 	}
 	for _, node := range s.result.Nodes {
 		for i, item := range node.Items {
-			id := itemID{node, item.Resource, item.Namespace, item.Name}
-			m.items[id] = append(m.items[id], &node.Items[i])
+			for _, resource := range append([]string{item.Resource}, item.copies...) {
+				id := itemID{node, resource, item.Namespace, item.Name}
+				m.items[id] = append(m.items[id], &node.Items[i])
+			}
 		}
 	}
 	for i := range s.Targets {

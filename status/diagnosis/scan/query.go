@@ -127,6 +127,9 @@ func (t *tally) newLocation(p *placeTally, q query) Location {
 	l.Ambiguous = t.hasSibling(p, func(other *placeTally) bool {
 		return other.existing > 0 || (other.vouched && !hasOtherNames(t, other, q))
 	})
+	if i := slices.IndexFunc(t.reportOnly, func(r ReportOnly) bool { return r.covers(&l) }); i >= 0 {
+		l.ReportOnly = &t.reportOnly[i]
+	}
 	// Machines get no target, so there is none that would cover the names of other clusters.
 	findings := t.summarize(p.records, q.accepts|otherCluster.when(l.Machines))
 	l.Existing = p.existing

@@ -139,6 +139,8 @@ type Item struct {
 	IfNode verdict.Decision `json:"-"`
 	// Advice says what to do about an item that is kept. Package advice sets it.
 	Advice string `json:"advice,omitempty"`
+
+	copies []string // the resources of other API groups that serve the same object
 }
 
 // blocksDeletion reports whether the item is a terminating object, or one of its finalizers.

@@ -82,6 +82,7 @@ type tally struct {
 	nodes       *nodeNames
 	resource    kube.APIResource
 	evaluations evaluations
+	reportOnly  []ReportOnly // those of the resource
 
 	places        map[place]*placeTally
 	finalizers    records

@@ -123,6 +123,8 @@ var mutants = []mutant{
 		"status/diagnosis/advice/rules.go", "&& f.mustStayOn()", "&& false"},
 	{"half of the control plane is too little", steps, "TestNextStep/one_of_two_servers",
 		"status/diagnosis/stuck/decide.go", "ready <= len(others)", "ready < len(others)"},
+	{"nothing generates a target for what a preset only reports", cli, "TestNoTargetForWhatAPresetOnlyReports",
+		"status/diagnosis/scan/query.go", "r.covers(&l) }); i >= 0", "r.covers(&l) }); i < -1"},
 	{"a machine with workload pods is not ended", steps, "TestNextStep/terminating_with_a_workload",
 		"status/diagnosis/advice/rules.go", "{checkDrain, 0},", ""},
 	{"the claim of a replicated volume is not deleted", steps, "TestNextStep/volume_with_a_NotReady_replica",

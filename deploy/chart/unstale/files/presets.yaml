@@ -37,6 +37,15 @@ calico-ipam:
       group: crd.projectcalico.org
       resource: blockaffinities
       version: v1
+  - mode: Report
+    name: calico-block-affinities-v3
+    nodeName:
+      field: spec.node
+      pattern: ^(?:load-balancer|(.+))$
+    resource:
+      group: projectcalico.org
+      resource: blockaffinities
+      version: v3
 csi-capacities:
   objects:
   - labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
