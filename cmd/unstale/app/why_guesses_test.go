@@ -83,3 +83,19 @@ func TestNoTargetForWhatAPresetOnlyReports(t *testing.T) {
 		status: {nodeState: {%s: 1, lost-1: 1}, nodePriority: {%[1]s: 1, lost-1: 1}}}`, f.nodes[0]))
 	bare("init", skyhooks.Name()).expect(t, exitOK, "path: status.nodeState", "Upgrade the operator").expectAbsent(t, "path: status.nodePriority")
 }
+
+func TestWhyFoldsStatistics(t *testing.T) {
+	f := newFixture(t)
+	f.configure("")
+	counters, pools := f.installOwnWidgets(), f.installOwnWidgets()
+	for i := range 4 {
+		f.applyWidget(counters, fmt.Sprint("counter-", i), `status: {hours: [{users: [{name: "system:node:lost-1"}]}]}`)
+	}
+	for i := range 3 {
+		f.applyWidget(pools, fmt.Sprint("pool-", i), `status: {users: [{name: "system:node:lost-1"}]}`)
+	}
+	f.run("why", "lost-1", "-n", f.namespace).
+		expect(t, exitOK, "/counter-0 and 3 more", "/pool-2: status.users[0].name", "kubectl edit "+pools.Name()).
+		expectAbsent(t, "counter-1", "kubectl edit "+counters.Name())
+	f.run("why", "lost-1", "-n", f.namespace, "-o", "wide").expect(t, exitOK, "/counter-3: status.hours[0].users[0].name")
+}

@@ -215,7 +215,7 @@ func (s *Scan) writeStuck(out *Buffer, node *scan.Node) {
 
 // writeLeftovers writes the node's entries and objects, and the other objects that mention it.
 func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
-	var inUse, mentions []string
+	var inUse []string
 	type group struct{ heading, advice string }
 	var groups []group
 	locations := map[group][]string{}
@@ -249,18 +249,34 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 		writeList(out, g.heading, locations[g])
 	}
 
-	for _, mention := range node.Mentions {
-		object := mention.String()
+	writeList(out, "Other objects that mention the name:", s.describeMentions(node.Mentions))
+}
+
+// describeMentions returns a line for each mention, or one for all those of a resource that has many. They are sorted by resource.
+func (s *Scan) describeMentions(mentions []scan.Mention) (lines []string) {
+	const maxListed = 3
+	counts := map[string]int{}
+	for _, mention := range mentions {
+		counts[mention.Resource]++
+	}
+	for i, mention := range mentions {
+		line := mention.String()
 		if mention.Terminating {
-			object += " (terminating)"
+			line += " (terminating)"
 		}
-		line := object + ": " + joinNames(mention.Fields)
+		if count := counts[mention.Resource]; count > maxListed && !s.Wide {
+			if i == 0 || mentions[i-1].Resource != mention.Resource {
+				lines = append(lines, fmt.Sprintf("%s and %d more of that kind; use -o wide", line, count-1))
+			}
+			continue
+		}
+		line += ": " + joinNames(mention.Fields)
 		if len(mention.HeldBy) > 0 {
 			line += "; held by " + joinNames(mention.HeldBy)
 		}
-		mentions = append(mentions, line)
+		lines = append(lines, line)
 	}
-	writeList(out, "Other objects that mention the name:", mentions)
+	return lines
 }
 
 // describeStorage puts the claim first, because that is the name that people know.

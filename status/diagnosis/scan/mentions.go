@@ -204,13 +204,24 @@ func (m *mentionSearch) record(text string) bool {
 			mention.Finalizer = text
 			mention.FinalizerIndex, _ = m.path[2].(int)
 		}
-		mention.InStatus = mention.InStatus || (m.resource.HasStatus && m.path[0] == "status")
+		mention.InStatus = mention.InStatus || m.isInStatus()
 		if len(mention.Fields) < maxFieldsPerMention {
 			mention.Fields = append(mention.Fields, m.formatPath())
 			m.fields++
 		}
 	}
 	return len(nodes) > 0
+}
+
+// isInStatus is false inside nested lists, which hold statistics that their controller writes again.
+func (m *mentionSearch) isInStatus() bool {
+	lists := 0
+	for _, segment := range m.path {
+		if _, isIndex := segment.(int); isIndex {
+			lists++
+		}
+	}
+	return m.resource.HasStatus && m.path[0] == "status" && lists < 2
 }
 
 // isItem reports whether the text at m.path is part of one of the node's items.

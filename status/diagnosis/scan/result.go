@@ -165,7 +165,7 @@ type Mention struct {
 	FinalizerIndex int    `json:"-"`
 	// HeldBy lists the first few finalizers of a terminating object.
 	HeldBy []string `json:"-"`
-	// InStatus is true if a field can be changed only through the status subresource.
+	// InStatus is true if a field can be changed only through the status subresource, and is not inside nested lists.
 	InStatus bool `json:"-"`
 }
 
