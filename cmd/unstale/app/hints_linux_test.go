@@ -32,7 +32,7 @@ func TestInitOffersOneSweepForAllNames(t *testing.T) {
 	}
 	generate("--namespace="+f.namespace).expectAbsent(t, "--trusted")
 	generate("--selector=!a").expectAbsent(t, "--trusted")
-	f.run("why", deleted[0], "-n", f.namespace).expect(t, exitOK, "unstale init").expectAbsent(t, "--trusted")
+	f.run("why", deleted[0], "-n", f.namespace).expect(t, exitOK, "unstale init", "7 in "+crd.Name(), "all at once").expectAbsent(t, "--trusted")
 
 	config := generate().stdout
 	command := regexp.MustCompile(`(?m)^#   unstale (.* --trusted)$`).FindStringSubmatch(config)
@@ -43,6 +43,9 @@ func TestInitOffersOneSweepForAllNames(t *testing.T) {
 	args[slices.Index(args, "FILE")] = writeFile(t, config+"gracePeriod: 1s\n")
 	startInTerminal(t, newCommand(t, append(args, "--kubeconfig", f.kubeconfig)...)).waitFor(prompt).send("y\n").wait().expect(t, exitOK)
 	framework.Equal(t, f.widgetNames(crd), strings.Join(live, " "))
+
+	f.applyWidget(crd, deleted[0], "")
+	f.run("why", deleted[0], "-n", f.namespace).expect(t, exitOK, "unstale init").expectAbsent(t, "all at once")
 }
 
 // TestFollowingTheHints starts from the bare scan, and pastes only the printed commands into a shell. No file shortens the

@@ -166,6 +166,11 @@ func formatConfig(resource kube.APIResource, locations []scan.Location, listsAll
 #   unstale sweep --config FILE --trusted
 #
 `)
+		} else if len(possiblyStale) > 1 {
+			header.Printf(`# Do not remove all names at once. That would include those that were not
+# searched, or that are probably in use. Repeat --node instead.
+#
+`)
 		}
 		header.Printf(`# Only for unattended use: set the mode to Enforce, or copy the fields after mode
 # into the Helm chart's config value. Add "trusted: true" to a target only if all

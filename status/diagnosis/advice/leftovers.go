@@ -213,7 +213,7 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 
 // forGuesses returns the steps for the locations that discovery has found.
 func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice) {
-	var resources, commands []string
+	var resources, commands, others []string
 	for _, guess := range guesses {
 		switch {
 		case guess.Manual != nil:
@@ -226,10 +226,17 @@ func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice)
 			file := "unstale-" + guess.Resource + ".yaml"
 			resources = append(resources, guess.Resource)
 			commands = append(commands, a.Init(guess.Resource)+" >"+a.Quote(file), a.Sweep("--config="+file, "--node="+name))
+			if guess.OtherNames > 0 {
+				others = append(others, fmt.Sprintf("%d in %s", guess.OtherNames, guess.Resource))
+			}
 		}
 	}
 	if len(resources) > 0 {
 		steps = append(steps, Advice{"Generate a target for " + strings.Join(resources, ", ") + ", and then review and confirm the removal:", commands})
+	}
+	if len(others) > 0 {
+		steps = append(steps, Advice{Text: "That removes only this name. Other names have no Node either: " + strings.Join(others, ", ") +
+			". The comments in a generated file list them, and say when you can remove them all at once."})
 	}
 	return steps
 }

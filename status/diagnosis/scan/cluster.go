@@ -330,7 +330,7 @@ func (s *search) searchForAll(ctx context.Context, t *tally, mentions *mentionSe
 	return slices.DeleteFunc(t.locations(scanQuery), func(l Location) bool { return len(l.Entries) == 0 }), err
 }
 
-// searchForNode returns the locations that have the name in Options.Node, even if it could not read everything.
+// searchForNode returns all locations if one has the name in Options.Node, even if it could not read everything.
 func (s *search) searchForNode(ctx context.Context, t *tally, mentions *mentionSearch) ([]Location, error) {
 	err := s.list(ctx, t.resource, func(raw *json.RawMessage) error {
 		if s.result.Nodes[0].State.IsGone() {
@@ -338,7 +338,11 @@ func (s *search) searchForNode(ctx context.Context, t *tally, mentions *mentionS
 		}
 		return nil
 	}, mentions)
-	return slices.DeleteFunc(t.locations(whyQuery(s.Node)), func(l Location) bool { return l.wanted == nil }), err
+	locations := t.locations(whyQuery(s.Node))
+	if !slices.ContainsFunc(locations, func(l Location) bool { return l.wanted != nil }) {
+		return nil, err
+	}
+	return locations, err
 }
 
 // list reads a resource once. It passes custom resources and ConfigMaps to discover, and all objects to mentions.
@@ -374,16 +378,23 @@ func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Locatio
 		return // the name may be that of an existing Node
 	}
 	// init generates the targets of all locations at once.
-	spared := slices.ContainsFunc(locations, func(l Location) bool { return l.wanted.spared && l.Unsupported(resource) == "" })
+	spared, others := false, sets.New[string]()
+	for _, location := range locations {
+		if location.Unsupported(resource) == "" {
+			spared = spared || (location.wanted != nil && location.wanted.spared)
+			others.Insert(location.PossiblyStale...).Delete(s.Node)
+		}
+	}
 	for _, location := range locations {
 		if entries := location.Entries[s.Node]; entries > 0 {
 			location.Object = onlyObject(location.wanted.allObjects)
 			s.result.PossiblyStale = append(s.result.PossiblyStale, Guess{
-				Resource: resource.String(),
-				Location: location.Describe(resource),
-				Names:    []string{s.Node},
-				Entries:  entries,
-				Manual:   location.manualStep(resource, s.Node, spared),
+				Resource:   resource.String(),
+				Location:   location.Describe(resource),
+				Names:      []string{s.Node},
+				Entries:    entries,
+				OtherNames: len(others),
+				Manual:     location.manualStep(resource, s.Node, spared),
 			})
 		}
 	}

@@ -182,6 +182,9 @@ type Guess struct {
 	Names    []string `json:"names"`
 	// Entries is the number of entries or objects with these names.
 	Entries int `json:"entries"`
+	// OtherNames is set only with Options.Node. It is the number of other names without a Node that the targets which init generates
+	// for the resource would cover.
+	OtherNames int `json:"otherNames,omitempty"`
 	// Manual is set only with Options.Node, if the targets that init generates are no way to remove the name.
 	Manual *ManualStep `json:"manual,omitempty"`
 }
