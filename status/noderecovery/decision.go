@@ -1,6 +1,7 @@
 package noderecovery
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -51,6 +52,8 @@ const (
 const (
 	noInfrastructureMessage = "no known object represents its machine; list that object's resource in " +
 		"nodeRecovery.infrastructure, or set nodeRecovery.confirm: Label, which also acts on machines that may still run"
+	unseenObjectMessage = "this pruner never saw an object for its machine in nodeRecovery.infrastructure; if that object was deleted before " +
+		"the pruner started, check that the machine is gone, and delete the Node by hand; if it is of another resource, list that resource"
 	tooFewEtcdFormat = "%d Ready Nodes have the label " + kube.EtcdRole + ", fewer than %d; if the cluster does not use this " +
 		"label, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0"
 )
@@ -273,7 +276,7 @@ func (e *Evidence) checkGuards(action string, threshold time.Duration, mayExist 
 	case e.Infrastructure != InfrastructureNone && !mayExist:
 		return newDecision(Refuse, verdict.Unconfirmed, "cannot confirm that its machine was deleted: %s", e.InfrastructureMessage), true
 	case labelIsOnlyProof && !e.Policy.ConfirmByLabel:
-		return newDecision(Refuse, NoInfrastructure, noInfrastructureMessage), true
+		return newDecision(Refuse, NoInfrastructure, "%s", cmp.Or(e.InfrastructureMessage, noInfrastructureMessage)), true
 	case labelIsOnlyProof && !e.isOptedIn():
 		return newDecision(Refuse, NotOptedIn, "the Node lacks the label %s=true, required by confirm: Label", e.Policy.Label), true
 	case counts.ZoneTotal > 1 && counts.ZoneUnhealthy == counts.ZoneTotal:

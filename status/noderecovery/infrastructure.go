@@ -158,5 +158,8 @@ func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, allNodes []
 			combined = result
 		}
 	}
+	if combined.state == InfrastructureNone && len(i.sources) > 0 && n.ProviderID != "" {
+		combined.message = unseenObjectMessage
+	}
 	return combined
 }

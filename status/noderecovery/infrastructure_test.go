@@ -736,8 +736,17 @@ func TestInfrastructureSources(t *testing.T) {
 		},
 		// The Host is deleted before the first reconcile, so the Node appears to have no infrastructure object.
 		"no matching object": {
-			before: func(h *hostFixture) { h.deleteHost(deadHost) },
-			want:   "Refuse/NoInfrastructure",
+			before:      func(h *hostFixture) { h.deleteHost(deadHost) },
+			want:        "Refuse/NoInfrastructure",
+			wantMessage: "deleted before the pruner started",
+		},
+		"no provider ID": {
+			before: func(h *hostFixture) {
+				h.server.Delete(h, kube.Nodes, "", "dead")
+				h.createFailedNode("dead")
+			},
+			want:        "Refuse/NoInfrastructure",
+			wantMessage: "no known object",
 		},
 		"no matching object, confirmed by label": {
 			before: func(h *hostFixture) {

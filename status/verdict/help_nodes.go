@@ -82,8 +82,9 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "NoInfrastructure", Verdict: "Refuse",
-			Meaning: "The Node has neither the cloud provider's shutdown taint nor an object for its machine, so nothing shows that the machine is gone.",
-			Advice:  "List your machines' resource in `nodeRecovery.infrastructure`. Or set `nodeRecovery.confirm: Label`, which also acts on machines that may still run.",
+			Meaning: "The Node has neither the cloud provider's shutdown taint nor an object for its machine, so nothing shows that the machine is gone. " +
+				"An object that was deleted before the pruner started does not count.",
+			Advice: "If the object is already gone, follow `unstale why NODE`. Otherwise, list your machines' resource in `nodeRecovery.infrastructure`. Or set `nodeRecovery.confirm: Label`, which also acts on machines that may still run.",
 		},
 		{
 			Name: "UnknownTimeoutExceeded", Verdict: "Taint",
