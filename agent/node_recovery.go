@@ -10,6 +10,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/sleep"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
@@ -38,7 +39,7 @@ func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChang
 	if len(nodeChanged) > 0 {
 		<-nodeChanged // the first list covers it
 	}
-	defer a.setTargetStatus(noderecovery.Target, nil)
+	defer a.setTargetStatus(v1alpha1.RecoveryTarget, nil)
 
 	opts := cfg.RecoveryOptions(a.opts.UserAgent)
 	opts.Self = a.opts.Node
@@ -70,10 +71,10 @@ func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChang
 
 		result.Mode = cfg.Mode
 		a.recorder.RecordSweep(&result, time.Since(start))
-		a.reporter.AddRemoved(noderecovery.Target, result.Removed())
+		a.reporter.AddRemoved(v1alpha1.RecoveryTarget, result.Removed())
 		result.SweptResources, result.TotalResources = 1, 1 // all Nodes together count as one resource
 		result.LastSweepTime = metav1.NewTime(start)
-		a.setTargetStatus(noderecovery.Target, &result)
+		a.setTargetStatus(v1alpha1.RecoveryTarget, &result)
 		if result.State.Failed() {
 			a.elector.Recheck()
 		}

@@ -6,7 +6,6 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -25,10 +24,10 @@ func TestNodeRecovery(t *testing.T) {
 
 	f.waitForEvent("default", a.name, string(verdict.AgentRunning))
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return s.Recovery != nil && s.Recovery.HighWaterMark > 0 })
-	f.waitForTarget(noderecovery.Target, func(s *v1alpha1.TargetStatus) bool {
+	f.waitForTarget(v1alpha1.RecoveryTarget, func(s *v1alpha1.TargetStatus) bool {
 		return len(s.Owners) == 1 && s.Owners[0].Name == a.name
 	})
 	target := a.agent.targets()[1]
-	framework.Equal(t, target.Target, noderecovery.Target)
+	framework.Equal(t, target.Target, v1alpha1.RecoveryTarget)
 	framework.Equal(t, target.Owners, []string{a.name})
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // defaultReloadInterval is how often the configuration file is read. Polling avoids following the symlinks of a
@@ -43,7 +43,7 @@ func (c *appliedConfig) targetNames() []string {
 		names = append(names, target.Name)
 	}
 	if c.NodeRecovery != nil {
-		names = append(names, noderecovery.Target)
+		names = append(names, v1alpha1.RecoveryTarget)
 	}
 	return names
 }

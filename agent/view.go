@@ -109,7 +109,7 @@ func (a *Agent) owners() []server.Owner {
 		}
 	}
 	if cfg.NodeRecovery != nil {
-		owners = append(owners, server.Owner{Key: election.PrunerKey, Target: noderecovery.Target, Owner: state.Pruner})
+		owners = append(owners, server.Owner{Key: election.PrunerKey, Target: v1alpha1.RecoveryTarget, Owner: state.Pruner})
 	}
 	return owners
 }
@@ -141,7 +141,7 @@ func (a *Agent) targets() []server.Target {
 	if cfg.NodeRecovery != nil {
 		targets = append(targets, server.Target{
 			TargetReport: status.TargetReport{
-				Target: noderecovery.Target, Kind: noderecovery.Kind, Result: v1alpha1.Result{Mode: cfg.Mode},
+				Target: v1alpha1.RecoveryTarget, Kind: noderecovery.Kind, Result: v1alpha1.Result{Mode: cfg.Mode},
 			},
 			Key: election.PrunerKey,
 		})

@@ -13,7 +13,7 @@ import (
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // StatusTargets returns the targets of entries and then those of objects, with the top-level settings applied. A target
@@ -49,7 +49,7 @@ func (c *Config) TargetNames() []string {
 		}
 	}
 	if c.NodeRecovery != nil {
-		names = append(names, noderecovery.Target)
+		names = append(names, v1alpha1.RecoveryTarget)
 	}
 	return names
 }

@@ -106,7 +106,7 @@ func newSampleOwners() []Owner {
 		{Key: "config.nri/balloonspolicies", Target: "nri", Owner: "n1"},
 		{Key: "nfd.k8s-sigs.io/nodefeatures", Target: "nfd", Owner: "n2"},
 		{Key: "example.com/widgets", Target: "widgets"}, // has no owner
-		{Key: "/nodes", Target: noderecovery.Target, Owner: "n1"},
+		{Key: "/nodes", Target: v1alpha1.RecoveryTarget, Owner: "n1"},
 	}
 }
 
@@ -138,7 +138,7 @@ func newSampleTargets(now time.Time) []Target {
 		switch owner.Target {
 		case "nri":
 			target.SetResults("n1", newSampleSweep(now), report)
-		case noderecovery.Target:
+		case v1alpha1.RecoveryTarget:
 			target.Kind = noderecovery.Kind
 			target.Mode = status.Report
 			target.GracePeriod = metav1.Duration{}

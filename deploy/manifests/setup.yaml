@@ -402,6 +402,34 @@ spec:
                               one.
                             format: int64
                             type: integer
+                          upcoming:
+                            description: Upcoming lists the Nodes that node recovery
+                              is waiting to taint or delete, soonest first. It holds
+                              at most 50, and none in Report mode.
+                            items:
+                              description: UpcomingAction is the next action of node
+                                recovery on a Node. It does not happen if the Node
+                                returns, or if a safety check then refuses it.
+                              properties:
+                                action:
+                                  description: Action is Taint, or Prune for the deletion
+                                    of the Node.
+                                  type: string
+                                dueTime:
+                                  description: DueTime is the earliest time of the
+                                    action. If it is missing, the action can happen
+                                    at any moment.
+                                  format: date-time
+                                  type: string
+                                node:
+                                  description: Node is the name of the Node.
+                                  type: string
+                              required:
+                              - action
+                              - node
+                              type: object
+                            type: array
+                            x-kubernetes-list-type: atomic
                         required:
                         - name
                         type: object
@@ -445,6 +473,33 @@ spec:
                         no Node, but is not known to have been the name of one.
                       format: int64
                       type: integer
+                    upcoming:
+                      description: Upcoming lists the Nodes that node recovery is
+                        waiting to taint or delete, soonest first. It holds at most
+                        50, and none in Report mode.
+                      items:
+                        description: UpcomingAction is the next action of node recovery
+                          on a Node. It does not happen if the Node returns, or if
+                          a safety check then refuses it.
+                        properties:
+                          action:
+                            description: Action is Taint, or Prune for the deletion
+                              of the Node.
+                            type: string
+                          dueTime:
+                            description: DueTime is the earliest time of the action.
+                              If it is missing, the action can happen at any moment.
+                            format: date-time
+                            type: string
+                          node:
+                            description: Node is the name of the Node.
+                            type: string
+                        required:
+                        - action
+                        - node
+                        type: object
+                      type: array
+                      x-kubernetes-list-type: atomic
                   required:
                   - name
                   type: object

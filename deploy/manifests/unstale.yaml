@@ -178,6 +178,8 @@ rules:
 - {apiGroups: ["bpfman.io"], resources: ["bpfapplicationstates"], verbs: [list]}
 # calico-block-affinities
 - {apiGroups: ["crd.projectcalico.org"], resources: ["blockaffinities"], verbs: [list]}
+# calico-block-affinities-v3
+- {apiGroups: ["projectcalico.org"], resources: ["blockaffinities"], verbs: [list]}
 # frr-node-states
 - {apiGroups: ["frrk8s.metallb.io"], resources: ["frrnodestates"], verbs: [list]}
 # k0s-control-nodes
@@ -1803,6 +1805,44 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
+  name: unstale-objects-blockaffinities.projectcalico.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ["projectcalico.org"], apiVersions: ["*"], operations: [DELETE], resources: ["blockaffinities"]}
+  matchConditions:
+  - name: agents
+    expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"]'
+  variables:
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: 'variables.callerNode != ""'
+    message: "the token must be bound to a pod on a node"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"'
+    message: "the object is protected by the unstale.dev/keep annotation"
+    reason: Forbidden
+  - expression: 'request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid'
+    message: "a deletion requires a UID precondition"
+    reason: Forbidden
+  - expression: 'oldObject.metadata.?finalizers.orValue([]).size() == 0'
+    message: "cannot delete an object that has finalizers"
+    reason: Forbidden
+  - expression: 'false'
+    message: "the object does not match the namespace and label selector of any target"
+    reason: Forbidden
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
   name: unstale-objects-bpfapplicationstates.bpfman.io
   labels:
     app.kubernetes.io/instance: unstale
@@ -3105,6 +3145,19 @@ metadata:
     app.kubernetes.io/version: dev
 spec:
   policyName: unstale-objects-blockaffinities.crd.projectcalico.org
+  validationActions: [Deny, Audit]
+---
+# Source: unstale/templates/admissionpolicies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: unstale-objects-blockaffinities.projectcalico.org
+  labels:
+    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/name: unstale
+    app.kubernetes.io/version: dev
+spec:
+  policyName: unstale-objects-blockaffinities.projectcalico.org
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies.yaml

@@ -23,6 +23,7 @@ type AgentSource struct {
 	mu      sync.Mutex // serializes refreshes and guards the following fields
 	agents  sets.Set[string]
 	running []string
+	fresh   []*v1alpha1.SweepReport
 	failed  bool // the last refresh failed
 }
 
@@ -37,6 +38,13 @@ func (a *AgentSource) Running() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.running
+}
+
+// FreshReports returns the SweepReports that had a recent heartbeat at the last Refresh. The caller must not modify them.
+func (a *AgentSource) FreshReports() []*v1alpha1.SweepReport {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.fresh
 }
 
 // Refresh reads the SweepReports and tells the Tracker which agents are running. A running agent keeps the entries of
@@ -57,12 +65,14 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 	})
 
 	agents := sets.New[string]()
-	a.running = nil
+	a.running, a.fresh = nil, nil
 	now := a.tracker.clock.Now()
 	for _, report := range reports {
 		a.tracker.AddDeletedNodes(report.Status.DeletedNodes) // these remain true after the agents have stopped
 		isFresh := report.Status.IsFresh(now)
-		if !isFresh {
+		if isFresh {
+			a.fresh = append(a.fresh, report)
+		} else {
 			staleErr := fmt.Errorf("the SweepReport %s is stale (%s)", report.Name, report.Status.DescribeHeartbeat(now))
 			err = errors.Join(err, staleErr)
 		}

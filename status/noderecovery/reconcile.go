@@ -32,7 +32,7 @@ func (r *run) enforces() bool { return !r.dryRun && r.Mode == status.Enforce }
 
 // reconcileNodes lists and evaluates all Nodes, applies the decisions if the run may write, and returns the report.
 func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
-	r.report = status.TargetReport{Target: Target, Kind: Kind, Result: v1alpha1.Result{State: status.OK}, Resources: []status.ResourceReport{}}
+	r.report = status.TargetReport{Target: v1alpha1.RecoveryTarget, Kind: Kind, Result: v1alpha1.Result{State: status.OK}, Resources: []status.ResourceReport{}}
 	if r.Policy.enablesRecovery() {
 		// A remote cluster can be slow, so query it first to keep the Node list recent.
 		for _, problem := range r.infrastructure.refresh(ctx) {
@@ -190,6 +190,12 @@ func (r *run) recordFinding(i int, d Decision, applied bool) {
 	}
 	if d.Reason != NodeReady {
 		finding.Since = node.ReadySince.UTC()
+	}
+
+	// A Node that awaits an action is not decided again in this run, so no announcement needs to be taken back.
+	if d.Awaits != "" && r.enforces() {
+		due := metav1.NewTime(d.NotBefore.Truncate(time.Second)) // as the API stores it
+		r.report.AddUpcoming(v1alpha1.UpcomingAction{Node: node.Name, Action: string(d.Awaits), DueTime: due})
 	}
 
 	// The report format is shared with sweeps, so a Node appears as a resource with a single entry.

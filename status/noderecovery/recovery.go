@@ -21,8 +21,6 @@ var (
 )
 
 const (
-	// Target is the target name of node recovery in reports, logs and metrics.
-	Target = "nodeRecovery"
 	// Kind is the status.TargetReport.Kind of node recovery.
 	Kind = "nodeRecovery"
 	// leasePollInterval is the interval between reads of watched Leases. Polling also detects API server outages.
@@ -98,7 +96,7 @@ func New(options Options, client *kube.Client, log *zap.Logger) *Recovery {
 	r := &Recovery{
 		Options:        options,
 		Now:            time.Now,
-		log:            log.With(zap.String("target", Target)),
+		log:            log.With(zap.String("target", v1alpha1.RecoveryTarget)),
 		infrastructure: newInfrastructure(client, options.Machines, options.Infrastructure),
 		stateError:     "not read yet", // blocks taints and deletions until the SweepReport has been read
 	}

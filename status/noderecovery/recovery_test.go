@@ -480,11 +480,11 @@ func TestPaused(t *testing.T) {
 	f := newFixture(t)
 	f.createFailedNode("dead")
 	pause := func(reason string) {
-		patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: %q}}}`, PausedAnnotation, reason)
+		patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: %q}}}`, v1alpha1.PausedAnnotation, reason)
 		f.mergePatch(v1alpha1.SweepReports, f.options.Report, patch)
 	}
 	resume := func() {
-		patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: null}}}`, PausedAnnotation)
+		patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: null}}}`, v1alpha1.PausedAnnotation)
 		f.mergePatch(v1alpha1.SweepReports, f.options.Report, patch)
 	}
 

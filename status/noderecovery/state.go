@@ -11,10 +11,6 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-// PausedAnnotation pauses the tainting and deletion of Nodes while it is set on the SweepReport. Its value is a
-// free-form reason.
-const PausedAnnotation = "unstale.dev/node-recovery-paused"
-
 // maxHighWaterMark is the largest valid high-water mark. checkGuards multiplies the mark by a percentage, which
 // must not overflow an int.
 const maxHighWaterMark = math.MaxInt32 / 100
@@ -22,8 +18,8 @@ const maxHighWaterMark = math.MaxInt32 / 100
 // observeReport updates r.paused from the report's annotations, and returns its status.recovery.
 func (r *Recovery) observeReport(report *v1alpha1.SweepReport) v1alpha1.RecoveryStatus {
 	r.paused = ""
-	if reason, ok := report.Annotations[PausedAnnotation]; ok {
-		r.paused = fmt.Sprintf("SweepReport %s has the annotation %s: %q", r.Report, PausedAnnotation, reason)
+	if reason, ok := report.Annotations[v1alpha1.PausedAnnotation]; ok {
+		r.paused = fmt.Sprintf("SweepReport %s has the annotation %s: %q", r.Report, v1alpha1.PausedAnnotation, reason)
 	}
 	if report.Status.Recovery == nil {
 		return v1alpha1.RecoveryStatus{}

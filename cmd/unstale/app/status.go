@@ -13,6 +13,7 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/diagnosis/advice"
 )
 
 type statusOptions struct {
@@ -70,6 +71,9 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 
 	summary := printer.NewStatus(header, reports[0], time.Now())
 	summary.Wide = o.output == printer.Wide
+	if summary.Reason != v1alpha1.NoAgents {
+		summary.Recovery = advice.Announce(reports[0], func(args []string) string { return o.suggestKubectl(cmd, args) })
+	}
 	summary.Presets = map[string]string{}
 	for _, preset := range builtinPresets() {
 		for _, target := range targetNames(preset) {

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/diagnosis/advice"
 	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
@@ -71,7 +72,7 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	if i := slices.IndexFunc(result.Nodes[0].Items, isOtherName); i >= 0 {
 		why.Hints = append(why.Hints, c.newHint("Review another name", "why", result.Nodes[0].Items[i].Key))
 	}
-	why.Advice = c.adviser().ForLeftovers(result, node)
+	why.Advice, why.Recovery = c.adviser().ForLeftovers(result, node), c.adviser().AnnounceFor(result.Nodes[0])
 	if step := result.Nodes[0].NextStep; step != nil {
 		var omitted []string
 		if step.Action == stuck.ReadEverything {
@@ -87,7 +88,12 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 
 // adviser returns an Adviser whose commands use the cluster and the targets of this one.
 func (c *cluster) adviser() *advice.Adviser {
+	var reports []*v1alpha1.SweepReport
+	if c.agents != nil {
+		reports = c.agents.FreshReports()
+	}
 	return &advice.Adviser{
+		Reports: reports,
 		Target: func(name string) advice.Target {
 			target := c.target(name)
 			t := advice.Target{Argument: argumentFor(target), ReportOnly: target.ReportOnly, SweptOnlyByName: c.isSweptOnlyByName(target)}

@@ -3,6 +3,7 @@ package app
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -147,6 +148,39 @@ func TestWhyDuringIncident(t *testing.T) {
 			t.Fatal(err)
 		}
 		expectOneStep(why("gone-1"), "Only you").expect(t, exitOK, "unstale init").expectAbsent(t, "a node of this cluster")
+	})
+
+	t.Run("node recovery", func(t *testing.T) {
+		node("awaited", "Unknown", 3*time.Hour)
+		node("ignored", "Unknown", 4*time.Hour)
+		status := func() result { return runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK) }
+		report := func(age time.Duration, actions ...v1alpha1.UpcomingAction) {
+			f.setReport("well-1", age, v1alpha1.TargetStatus{Name: v1alpha1.RecoveryTarget, Result: v1alpha1.Result{Upcoming: actions}})
+			f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
+				`{"status": {"conditions": [{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}]}}`)
+		}
+		const advertisement = "node recovery can take these steps"
+		due := metav1.NewTime(time.Now().Add(time.Hour))
+		taint := v1alpha1.UpcomingAction{Node: "awaited", Action: "Taint", DueTime: due}
+		announced := []string{"awaited will be tainted in", due.UTC().Format(time.TimeOnly), "kubectl annotate sweepreport " + f.namespace}
+
+		report(0, v1alpha1.UpcomingAction{Node: "ready-1", Action: "Prune"}, taint)
+		status().expect(t, exitOK, announced...).expect(t, exitOK, "ready-1 will be deleted at any moment")
+		why("awaited").expect(t, exitOK, announced...).expectAbsent(t, "ready-1", advertisement)
+		why("ignored").expectAbsent(t, "Node recovery", advertisement)
+		why("ready-1").expectAbsent(t, "Node recovery") // it has returned
+
+		report(0, slices.Repeat([]v1alpha1.UpcomingAction{taint}, v1alpha1.MaxUpcoming)...)
+		why("ignored").expect(t, exitOK, "may be affected", "kubectl annotate")
+
+		report(time.Hour, taint)
+		status().expectAbsent(t, "Node recovery")
+		why("awaited").expect(t, exitOK, advertisement).expectAbsent(t, "will be tainted")
+
+		report(0, taint)
+		f.server.Apply(t, "", `{apiVersion: unstale.dev/v1alpha1, kind: SweepReport, metadata: {name: `+f.namespace+`, annotations: {unstale.dev/node-recovery-paused: ""}}}`)
+		status().expect(t, exitOK, "is paused").expectAbsent(t, "kubectl annotate")
+		why("awaited").expect(t, exitOK, "is paused").expectAbsent(t, "kubectl annotate")
 	})
 
 	t.Run("lock", func(t *testing.T) {

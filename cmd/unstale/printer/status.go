@@ -13,6 +13,7 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/diagnosis/advice"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -27,6 +28,8 @@ type Status struct {
 	Message string         `json:"message,omitempty"`
 	// Report is the status of the SweepReport. Its conditions are Unknown if the heartbeat is out of date.
 	Report *v1alpha1.SweepReportStatus `json:"report"`
+	// Recovery is nil unless node recovery is about to act.
+	Recovery *advice.Announcement `json:"recovery,omitempty"`
 	// Presets maps the targets of the built-in presets to their presets.
 	Presets map[string]string `json:"-"`
 	// Wide also lists the targets that are not installed, and the time of each target's last sweep.
@@ -77,6 +80,9 @@ func (s *Status) WriteText(out *Buffer) {
 		}
 		out.Printf("Entries and objects: %d live, %d stale, %d blocked, %d unverified, %d removed so far\n\n",
 			report.Live, report.Stale, report.Blocked, report.Unverified, report.Removed)
+		if s.Recovery != nil {
+			writeAnnouncement(out, s.Recovery, s.now)
+		}
 	case len(report.Targets) > 0:
 		out.Printf("\nLast known state of the targets:\n")
 	default:

@@ -30,6 +30,8 @@ type Why struct {
 	Node string `json:"node"`
 	// Advice lists the steps that depend on something that only the user knows.
 	Advice []advice.Advice `json:"advice,omitempty"`
+	// Recovery says what node recovery is about to do to the Node.
+	Recovery []*advice.Announcement `json:"recovery,omitempty"`
 	// Again is the command that follows the node's next step.
 	Again Hint `json:"-"`
 }
@@ -43,6 +45,9 @@ func (w *Why) WriteText(out *Buffer) {
 
 	w.writeContext(out)
 	w.writeState(out, node)
+	for _, announcement := range w.Recovery {
+		writeAnnouncement(out, announcement, w.Now)
+	}
 	w.writeStuck(out, node)
 	if !urgent {
 		w.writeLeftovers(out, node, false)

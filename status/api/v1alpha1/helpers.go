@@ -5,6 +5,11 @@ import "time"
 const (
 	// DefaultReportName is the name of the SweepReport unless the configuration sets another.
 	DefaultReportName = "unstale"
+	// RecoveryTarget is the target name of node recovery in reports, logs and metrics.
+	RecoveryTarget = "nodeRecovery"
+	// PausedAnnotation pauses the tainting and deletion of Nodes while it is set on the SweepReport. Its value is a
+	// free-form reason.
+	PausedAnnotation = "unstale.dev/node-recovery-paused"
 	// HeartbeatInterval is how often the owner of a SweepReport updates LastHeartbeatTime.
 	HeartbeatInterval = time.Minute
 	// maxHeartbeatAge tolerates two missed heartbeats.

@@ -9,6 +9,8 @@ import (
 const (
 	// MaxStaleNames limits Result.StaleNames.
 	MaxStaleNames = 50
+	// MaxUpcoming limits Result.Upcoming.
+	MaxUpcoming = 50
 	// MaxMessageLength is in runes.
 	MaxMessageLength = 1000
 )
@@ -49,6 +51,17 @@ func (r *Result) AddStaleName(node string) {
 	}
 }
 
+// AddUpcoming adds an action to Upcoming, which keeps those that are due first, and one for each Node.
+func (r *Result) AddUpcoming(action UpcomingAction) {
+	if i := slices.IndexFunc(r.Upcoming, func(a UpcomingAction) bool { return a.Node == action.Node }); i < 0 {
+		r.Upcoming = append(r.Upcoming, action)
+	} else if action.DueTime.Before(&r.Upcoming[i].DueTime) {
+		r.Upcoming[i] = action
+	}
+	slices.SortStableFunc(r.Upcoming, func(a, b UpcomingAction) int { return a.DueTime.Compare(b.DueTime.Time) })
+	r.Upcoming = r.Upcoming[:min(len(r.Upcoming), MaxUpcoming)]
+}
+
 // AddMessage raises the state if the given one is worse, and adds the message unless it is a duplicate. The message that
 // explains the state comes first, so that truncation to MaxMessageLength does not drop it.
 func (r *Result) AddMessage(state State, message string) {
@@ -80,6 +93,9 @@ func (r *Result) Merge(other *Result) {
 	r.Unverified += other.Unverified
 	for _, name := range other.StaleNames {
 		r.AddStaleName(name)
+	}
+	for _, action := range other.Upcoming {
+		r.AddUpcoming(action)
 	}
 	if r.LastSweepTime.IsZero() || (!other.LastSweepTime.IsZero() && other.LastSweepTime.Before(&r.LastSweepTime)) {
 		r.LastSweepTime = other.LastSweepTime

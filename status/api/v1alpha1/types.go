@@ -138,12 +138,27 @@ type Result struct {
 	// StaleNames lists the nodes that have stale entries or objects, sorted. It holds at most 50 names.
 	// +listType=atomic
 	StaleNames []string `json:"staleNames,omitempty"`
+	// Upcoming lists the Nodes that node recovery is waiting to taint or delete, soonest first. It holds at most 50, and none in Report mode.
+	// +listType=atomic
+	Upcoming []UpcomingAction `json:"upcoming,omitempty"`
 	// LastSweepTime is the time of the oldest sweep that the result covers. While the outcome does not change, the SweepReport updates it only every 15 minutes.
 	LastSweepTime metav1.Time `json:"lastSweepTime,omitzero"`
 	// SweptResources is the number of resources that the result covers. An objects target counts as one resource.
 	SweptResources int64 `json:"sweptResources,omitempty"`
 	// TotalResources is the number of resources in the target when they were last listed.
 	TotalResources int64 `json:"totalResources,omitempty"`
+}
+
+// UpcomingAction is the next action of node recovery on a Node. It does not happen if the Node returns, or if a safety check then refuses it.
+type UpcomingAction struct {
+	// Node is the name of the Node.
+	// +required
+	Node string `json:"node"`
+	// Action is Taint, or Prune for the deletion of the Node.
+	// +required
+	Action string `json:"action"`
+	// DueTime is the earliest time of the action. If it is missing, the action can happen at any moment.
+	DueTime metav1.Time `json:"dueTime,omitzero"`
 }
 
 // Counts holds the number of entries and objects in each class.

@@ -4,4 +4,5 @@
 //   - steps.go has each of those rules, with the text of its step.
 //   - finalizer.go has the rule for finalizers.
 //   - leftovers.go has the advice for the node's entries and objects, and for guesses.
+//   - recovery.go announces what node recovery is about to do.
 package advice

@@ -26,7 +26,7 @@ type Advice struct {
 	Commands []string `json:"commands,omitempty"`
 }
 
-// Adviser adds advice to the result of a scan. All fields are required.
+// Adviser adds advice to the result of a scan. All functions are required.
 type Adviser struct {
 	// Target describes a target of the scan.
 	Target func(name string) Target
@@ -36,6 +36,8 @@ type Adviser struct {
 	Kubectl func(args []string) string
 	// Quote quotes a word for a shell.
 	Quote func(word string) string
+	// Reports holds the SweepReports with a recent heartbeat.
+	Reports []*v1alpha1.SweepReport
 }
 
 // Target is what advice needs to know about a target.
@@ -52,6 +54,7 @@ type Target struct {
 // Annotate sets the next step of each node and hung deletion, and the advice for each item.
 func (a *Adviser) Annotate(result *scan.Result) {
 	for _, n := range result.Nodes {
+		n.HasNodeRecovery = a.hasNodeRecovery()
 		n.NextStep = a.withCommand(NextStep(&n.Node, n.Storage, result.Complete))
 		for i := range n.Items {
 			n.Items[i].Advice = a.forItem(n, &n.Items[i])

@@ -514,7 +514,7 @@ func deleteNode(f *facts) *stuck.Step {
 	if f.Tainted {
 		step.Expect += " If you keep the Node and the machine returns, remove the out-of-service taint."
 	}
-	if !f.ControlPlane { // node recovery never deletes those
+	if !f.HasNodeRecovery && !f.ControlPlane { // node recovery never deletes those
 		step.Expect += " If Nodes die often, node recovery can take these steps for you:"
 		step.HelpURL = nodeRecoveryURL
 	}

@@ -113,6 +113,8 @@ type Node struct {
 	// Blocks lists what waits for the above: first StatefulSets, then pods, then deletions and locks.
 	Blocks []Blocked `json:"blocks,omitempty"`
 
+	// HasNodeRecovery is true if running agents have node recovery configured. Package advice sets it.
+	HasNodeRecovery bool `json:"-"`
 	// SelectedBy lists the unscheduled pods that select the node's hostname, and so wait for it. They are also in Blocks. If no
 	// Node has the name, package scan sets both.
 	SelectedBy []Pod `json:"-"`

@@ -13,6 +13,7 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
@@ -81,7 +82,14 @@ func TestNodeRecovery(t *testing.T) {
 		f.setReady(corev1.ConditionUnknown, "running", "failed")
 		f.start(time.Hour, pruners[0], pruners[1], "worker", "running")
 
-		f.eventually(5*time.Minute, f.hasEvent("failed", "NodeTainted"))
+		f.advance(time.Minute)
+		upcoming := f.report.Status.Target(v1alpha1.RecoveryTarget).Upcoming
+		if len(upcoming) != 1 || upcoming[0].Node != "failed" || upcoming[0].Action != string(noderecovery.Taint) {
+			f.Fatalf("the SweepReport announces %+v", upcoming)
+		}
+		f.advance(time.Until(upcoming[0].DueTime.Time) - time.Second)
+		framework.Equal(f.T, len(f.nodes["failed"].Spec.Taints), 0)
+		f.eventually(30*time.Second, f.hasEvent("failed", "NodeTainted"))
 		framework.Equal(f.T, len(f.nodes["failed"].Spec.Taints), 1)
 		f.kill(pruners[0])
 		f.setReady(corev1.ConditionFalse, pruners[0]) // with Unknown, this Node would count as failed too
@@ -96,7 +104,7 @@ func TestNodeRecovery(t *testing.T) {
 		report := f.report.Status
 		framework.Equal(f.T, report.Recovery.HighWaterMark, 5)
 		framework.Equal(f.T, report.Recovery.LastDeletionTime.IsZero(), false)
-		framework.Equal(f.T, report.Target(noderecovery.Target).Owners[0].Name, pruners[1])
+		framework.Equal(f.T, report.Target(v1alpha1.RecoveryTarget).Owners[0].Name, pruners[1])
 	})
 }
 

@@ -1,0 +1,35 @@
+package printer
+
+import (
+	"time"
+
+	"k8s.io/apimachinery/pkg/util/duration"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/diagnosis/advice"
+	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+// writeAnnouncement writes a paragraph with the upcoming actions of node recovery, and how to stop them.
+func writeAnnouncement(out *Buffer, a *advice.Announcement, now time.Time) {
+	heading := "Node recovery is about to act, unless a Node returns or a safety check refuses:"
+	if a.PauseCommand == "" {
+		heading = "Node recovery is paused. Once the annotation " + v1alpha1.PausedAnnotation + " is removed from SweepReport " + a.Report + ":"
+	}
+	var lines []string
+	for _, action := range a.Actions {
+		due := "at any moment"
+		if left := action.DueTime.Sub(now); left >= time.Second {
+			due = "in " + duration.HumanDuration(left) + ", at " + action.DueTime.UTC().Format("15:04:05 MST")
+		}
+		lines = append(lines, "Node "+Quote(action.Node)+" will be "+noderecovery.PastTense(verdict.Verdict(action.Action))+" "+due+".")
+	}
+	if a.Incomplete {
+		lines = append(lines, "Any Unknown Node may be affected, because the report names only those that are due first.")
+	}
+	writeList(out, heading, lines)
+	if a.PauseCommand != "" {
+		out.Printf("To pause node recovery for all Nodes:\n\n  %s\n\n", a.PauseCommand)
+	}
+}
