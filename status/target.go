@@ -75,6 +75,10 @@ type Target struct {
 	// only if their writer refreshes them periodically, which NRI plugins, for example, do not.
 	ClearOnStop bool `json:"clearOnStop,omitempty"`
 
+	// Lock declares that each entry or object is a lock, which other nodes wait for. A scan then reports it as blocked if
+	// its node is down or deleted. It has no effect on removals.
+	Lock bool `json:"lock,omitempty"`
+
 	// Objects is nil for a target of entries.
 	*Objects
 	// LabelSelector limits the target to matching objects, as in `kubectl --selector`. In a file, only a target of

@@ -27,3 +27,4 @@ entries:
     # annotation would release all of them.
     pattern: '^\{"nodeID":"(?:manual"|([^"]+)",.*"created":)'
   gracePeriod: 1h
+  lock: true

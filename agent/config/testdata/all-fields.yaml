@@ -35,6 +35,7 @@ entries:
     keys: []
   trusted: false
   clearOnStop: false
+  lock: false
   gracePeriod: 2m
   mode: Enforce
 - name: with-pods
@@ -51,6 +52,7 @@ objects:
   keepIfAnnotated: example.com/keep
   ignoreOwnerKinds: [{group: example.com, kind: Cluster}]
   gracePeriod: 30s
+  lock: false
   mode: Enforce
 - name: by-name
   resource: {group: example.com, version: v1, resource: widgets}

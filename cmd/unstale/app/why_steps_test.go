@@ -190,6 +190,11 @@ func TestWhyDuringIncident(t *testing.T) {
 		scan().expectAbsent(t, "lock of")
 		node("locker", "Unknown", 10*time.Minute)
 		scan().expect(t, exitOK, "lock of DaemonSet default/kured").expectAbsent(t, "blocking nothing")
+		for fields, isLock := range map[string]bool{"name: reboots, lock: true": true, "name: reboot-lock": false} {
+			f.configure("entries: [{" + fields + `, resource: {group: apps, version: v1, resource: daemonsets},
+  paths: [{path: metadata.annotations, keys: [weave.works/kured-node-lock], nodeField: ., pattern: '"nodeID":"([^"]+)"'}]}]`)
+			framework.Equal(t, strings.Contains(f.run().expect(t, exitOK).stdout, "lock of"), isLock)
+		}
 		node("locker", "True", time.Hour)
 		scan().expectAbsent(t, "locker")
 	})

@@ -295,7 +295,7 @@ func (n *Node) addBlocks() {
 	for _, item := range n.Items {
 		if item.blocksDeletion() {
 			addDeletion(item.Object, true)
-		} else if isLock(item.Target) && item.Class == v1alpha1.Stale {
+		} else if item.isLock && item.Class == v1alpha1.Stale {
 			add(item.lock())
 		}
 	}

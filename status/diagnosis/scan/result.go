@@ -3,7 +3,6 @@ package scan
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"k8s.io/client-go/tools/cache"
@@ -140,6 +139,7 @@ type Item struct {
 	// Advice says what to do about an item that is kept. Package advice sets it.
 	Advice string `json:"advice,omitempty"`
 
+	isLock bool
 	copies []string // the resources of other API groups that serve the same object
 }
 
@@ -147,9 +147,6 @@ type Item struct {
 func (i *Item) blocksDeletion() bool {
 	return i.Terminating && (i.Path == "" || i.Path == document.FinalizersPath)
 }
-
-// isLock reports whether the entries of a target are locks, such as those of kured-lock.
-func isLock(target string) bool { return strings.HasSuffix(target, "-lock") }
 
 func (i *Item) lock() stuck.Blocked {
 	return stuck.Blocked{Kind: i.Kind, Namespace: i.Namespace, Name: i.Name, Lock: true}

@@ -81,7 +81,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, summa
 	var items []Item
 	for _, r := range report.Resources {
 		for _, finding := range r.Findings {
-			if finding.Class == v1alpha1.Live && s.Node == "" && !isLock(target.Name) {
+			if finding.Class == v1alpha1.Live && s.Node == "" && !target.Lock {
 				summary.Add(v1alpha1.Live, finding.Entries)
 				continue
 			}
@@ -95,6 +95,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, summa
 					Terminating: r.Terminating || finding.Reason == verdict.DeletionInProgress,
 				},
 				Finding: finding,
+				isLock:  target.Lock,
 			})
 		}
 	}

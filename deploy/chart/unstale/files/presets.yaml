@@ -299,6 +299,7 @@ kubescape:
 kured:
   entries:
   - gracePeriod: 1h0m0s
+    lock: true
     mode: Enforce
     name: kured-lock
     names:
