@@ -261,7 +261,7 @@ func (s *search) isSearched(r kube.APIResource) bool {
 	case r.IsCustom():
 		return r.Group != v1alpha1.SweepReports.Group
 	}
-	return isConfigMaps(r) || (searchedForMentions.Has(r.String()) && len(s.byName) > 0)
+	return traitsOf(r).isDiscovered || (searchedForMentions.Has(r.String()) && len(s.byName) > 0)
 }
 
 // searchResources adds the mentions, the hung deletions and the discovered locations to the result.
@@ -348,7 +348,7 @@ func (s *search) searchForNode(ctx context.Context, t *tally, mentions *mentionS
 // list reads a resource once. It passes custom resources and ConfigMaps to discover, and all objects to mentions.
 func (s *search) list(ctx context.Context, resource kube.APIResource, discover func(*json.RawMessage) error, mentions *mentionSearch) error {
 	return s.each(ctx, s.client, resource, !resource.IsCustom(), func(raw *json.RawMessage) error {
-		if resource.IsCustom() || isConfigMaps(resource) {
+		if traitsOf(resource).isDiscovered {
 			if err := discover(raw); err != nil {
 				return err
 			}

@@ -51,7 +51,7 @@ func Find(ctx context.Context, client *kube.Client, resource kube.APIResource, s
 	}
 	t := newTally(newNodeNames(nodes, tracker), resource, nil)
 	t.reportOnly = ReportOnlyFor(reportOnly, resource)
-	if err := scope.each(ctx, client, resource, isConfigMaps(resource), t.add); err != nil {
+	if err := scope.each(ctx, client, resource, t.onlyLabels, t.add); err != nil {
 		return FindResult{}, kube.Explain(err)
 	}
 	return FindResult{Locations: t.locations(initQuery), Complete: !t.incomplete}, nil
@@ -59,7 +59,22 @@ func Find(ctx context.Context, client *kube.Client, resource kube.APIResource, s
 
 var configMaps = corev1.SchemeGroupVersion.WithResource("configmaps")
 
-func isConfigMaps(resource kube.APIResource) bool { return resource.GroupVersionResource == configMaps }
+// traits says how discovery treats a resource.
+type traits struct {
+	// isDiscovered is true if a scan looks for per-node state in the resource.
+	isDiscovered bool
+	// onlyLabels is true if the rest of an object is its user's data, so that only the metadata is read.
+	onlyLabels bool
+	// isShared is true if all products use the resource, so that what one label shows says nothing about another.
+	isShared bool
+}
+
+func traitsOf(resource kube.APIResource) traits {
+	if resource.GroupVersionResource == configMaps {
+		return traits{isDiscovered: true, onlyLabels: true, isShared: true}
+	}
+	return traits{isDiscovered: resource.IsCustom()}
+}
 
 // each lists the objects in scope.
 func (s Scope) each(ctx context.Context, client *kube.Client, resource kube.APIResource, onlyMetadata bool, fn func(*json.RawMessage) error) error {

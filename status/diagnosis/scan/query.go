@@ -55,7 +55,7 @@ func hasTooFewNodes(t *tally, p *placeTally, q query) bool {
 	if saysNode(title) {
 		needed--
 	}
-	if isConfigMaps(t.resource) { // choosing that resource, or a name, does not choose a product
+	if t.isShared { // choosing that resource, or a name, does not choose a product
 		needed = max(needed, 1)
 	}
 	return p.existing < needed && !p.vouched
@@ -105,7 +105,7 @@ func (t *tally) locations(q query) []Location {
 	}
 	locations := t.finalizerLocations(q)
 	for _, p := range passed {
-		if isConfigMaps(t.resource) || !slices.ContainsFunc(passed, p.yieldsTo) {
+		if t.isShared || !slices.ContainsFunc(passed, p.yieldsTo) {
 			locations = append(locations, t.newLocation(p, q))
 		}
 	}

@@ -79,6 +79,7 @@ type placeTally struct {
 // tally is the second stage of discovery. It accumulates the objects of one resource in bounded memory, and is the same for
 // all commands.
 type tally struct {
+	traits
 	nodes       *nodeNames
 	resource    kube.APIResource
 	evaluations evaluations
@@ -95,14 +96,14 @@ type tally struct {
 
 func newTally(nodes *nodeNames, resource kube.APIResource, evaluations evaluations) *tally {
 	return &tally{
-		nodes: nodes, resource: resource, evaluations: evaluations,
+		traits: traitsOf(resource), nodes: nodes, resource: resource, evaluations: evaluations,
 		places: map[place]*placeTally{}, finalizers: records{}, localClusters: sets.New[string](),
 	}
 }
 
 // add records one object. It returns kube.ErrStop once a limit is reached.
 func (t *tally) add(raw *json.RawMessage) error {
-	if !isConfigMaps(t.resource) { // only their metadata is read
+	if !t.onlyLabels {
 		t.bytes += len(*raw)
 	}
 	if t.bytes > maxBytes || t.size > maxRecords {
@@ -119,7 +120,7 @@ func (t *tally) add(raw *json.RawMessage) error {
 }
 
 func (t *tally) addObject(obj *object) {
-	if isConfigMaps(t.resource) {
+	if t.onlyLabels {
 		t.addOwnNames(obj, extractLabels(obj), kept.when(obj.isKept()))
 		return
 	}
