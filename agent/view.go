@@ -89,7 +89,8 @@ func (a *Agent) owners() []server.Owner {
 		}
 
 		// An inactive agent lists no resources, so any active agent could be an owner. A target of objects has only one.
-		if len(keys) == 0 && ctrl == nil && target.Objects == nil && len(state.Active) > 0 {
+		hasUnknownKeys := len(keys) == 0 && ctrl == nil && target.Objects == nil
+		if hasUnknownKeys && len(state.Active) > 0 {
 			wildcard := election.Key(target.Resource, types.NamespacedName{}) + "/*"
 			for _, name := range state.Active {
 				owners = append(owners, server.Owner{Key: wildcard, Target: target.Name, Owner: name})

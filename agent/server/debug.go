@@ -116,7 +116,8 @@ func (v *View) listTargets(q Query) (targets []Target, more int) {
 		target.Resources = resources
 
 		// A match could still exist on another agent, or turn up in a pending sweep.
-		if unfiltered || len(resources) > 0 || target.HasOtherOwners || target.State == v1alpha1.Pending {
+		mayMatch := target.HasOtherOwners || target.State == v1alpha1.Pending
+		if unfiltered || len(resources) > 0 || mayMatch {
 			targets = append(targets, target)
 		}
 	}

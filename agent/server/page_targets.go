@@ -105,7 +105,8 @@ func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Ti
 		for j := range resource.Findings {
 			f := &resource.Findings[j]
 			searched := term != "" && (objectMatched || term.matches(f.Key, string(f.Reason)))
-			if !f.Removed && (searched || targetMatched && !f.IsRoutine()) {
+			isNotable := targetMatched && !f.IsRoutine()
+			if !f.Removed && (searched || isNotable) {
 				selected = append(selected, match{f, resource})
 				countByReason[string(f.Reason)]++
 			}

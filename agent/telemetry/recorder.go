@@ -222,7 +222,8 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 			key := keyOf(report.Kind, &resource, &finding)
 			reported := before[key]
 			repeat := finding.Verdict == noderecovery.Refuse && now.Sub(reported.time) >= refusalRepeatInterval
-			if finding.Reason != reported.reason || finding.Removed || finding.Done || repeat {
+			wasApplied := finding.Removed || finding.Done
+			if finding.Reason != reported.reason || wasApplied || repeat {
 				changes = append(changes, finding)
 				reported = reportedReason{reason: finding.Reason, time: now}
 			}

@@ -123,11 +123,14 @@ func (x *index) findByPrefix(name string) *record {
 // best returns a live record, or else the one with the latest event, or nil if there are no records.
 func best(records []*record) *record {
 	var latest *record
+	isLater := func(a, b *record) bool {
+		return a.epoch > b.epoch || (a.epoch == b.epoch && a.deletionTime.After(b.deletionTime))
+	}
 	for _, r := range records {
 		if r.live {
 			return r
 		}
-		if latest == nil || r.epoch > latest.epoch || (r.epoch == latest.epoch && r.deletionTime.After(latest.deletionTime)) {
+		if latest == nil || isLater(r, latest) {
 			latest = r
 		}
 	}

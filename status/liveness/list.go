@@ -103,7 +103,8 @@ func (t *Tracker) refresh(ctx context.Context) error {
 		listed.Insert(node.Name)
 		hostname := node.Labels[corev1.LabelHostname]
 		r := t.nodes.records[node.Name]
-		if r != nil && r.live && (hostname == "" || slices.Contains(r.names, hostname)) {
+		isCached := r != nil && r.live
+		if isCached && (hostname == "" || slices.Contains(r.names, hostname)) {
 			continue
 		}
 		// An event during the list may be newer than the list. It has restarted the grace period in any case.

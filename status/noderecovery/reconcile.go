@@ -87,7 +87,8 @@ func (r *run) describeNodes() {
 	groups := map[string][]string{}
 	for i, resource := range r.report.Resources {
 		f := resource.Findings[0]
-		if f.Done && f.Verdict == Taint || !f.Done && r.nodes[i].hasOwnTaint() {
+		isNowTainted, staysTainted := f.Done && f.Verdict == Taint, !f.Done && r.nodes[i].hasOwnTaint()
+		if isNowTainted || staysTainted {
 			groups[tainted] = append(groups[tainted], f.Key)
 		}
 		if f.Verdict == Refuse {

@@ -180,8 +180,9 @@ func (r *run) scheduleNextBatch(expired []*item) {
 
 	// After a failure, retries are normally left to the caller's backoff. But batches continue as long as they reach
 	// individual items, so that a few failing items do not delay the items that were never tried.
-	hasNextBatch := (deferred && !r.report.State.Failed()) || (untried && (r.hasOutcomes || untilNextBatch > 0))
-	if hasNextBatch || changed {
+	hasNextBatch := deferred && !r.report.State.Failed()
+	continuesAfterFailure := untried && (r.hasOutcomes || untilNextBatch > 0)
+	if hasNextBatch || continuesAfterFailure || changed {
 		r.requeue(max(untilNextBatch, retryDelay))
 	} else if removed && r.snapshot.omitted.Stale > 0 {
 		r.requeue(retryDelay) // there is now room in memory for stale items that the read could only count

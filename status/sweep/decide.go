@@ -37,6 +37,8 @@ var (
 func classify(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) (v1alpha1.Class, verdict.Decision) {
 	keep := verdict.Keep.Because
 	named := slices.Contains(target.Nodes, item.Node) || (target.Trusted && slices.ContainsFunc(target.Nodes, item.IsTruncationOf))
+	seenExactly := o.WasNode || o.Member
+	seenInAnyForm := !o.DeletionTime.IsZero() || o.Member // also as an alias or a prefix
 	unverified := func(decision verdict.Decision) (v1alpha1.Class, verdict.Decision) {
 		if item.Protection.Reason == verdict.KeptByAnnotation { // somebody has reviewed the name
 			decision = item.Protection
@@ -61,10 +63,10 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 		return unverified(keep(verdict.UnknownName, "an IP address that may belong to an existing Node"))
 	case o.PrefixOf != "" && (!o.WasNode || item.Truncated):
 		return unverified(keep(verdict.UnknownName, "possibly a shortened name of the Node "+o.PrefixOf))
-	case o.DeletionTime.IsZero() && !o.Member && item.Truncated && !named:
+	case !seenInAnyForm && item.Truncated && !named:
 		// This applies even to a trusted target, because the full name may be that of an existing Node.
 		return unverified(maybeShortened)
-	case !o.WasNode && !o.Member && !target.Trusted && !named:
+	case !seenExactly && !target.Trusted && !named:
 		return unverified(neverSeen)
 
 	case item.Protection.Verdict != "":

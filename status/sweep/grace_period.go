@@ -75,7 +75,8 @@ func (r *run) applyHold(stale []*item) string {
 		// Held does not say for which resource the hold started, so it counts only if the key had another owner then.
 		inherited := it.observation.Held && (it.observation.Skewed || !it.observation.DeletionTime.After(r.state.ownedSince))
 		wasInDrop := !it.observation.DeletionTime.IsZero() && !it.observation.DeletionTime.After(lastDrop)
-		if exceeded || wasInDrop || now.Before(c.holdEnd) || inherited {
+		isHeldAlready := inherited || now.Before(c.holdEnd)
+		if exceeded || wasInDrop || isHeldAlready {
 			start := it.observation.DeletionTime
 			if start.IsZero() {
 				start = c.found

@@ -245,7 +245,8 @@ func parseContainer(raw []byte, path document.FieldPath) (*container, error) {
 func (c *container) claimMissing(change *Change) ([]*recordedEntry, error) {
 	hasKeys := slices.ContainsFunc(change.recorded, func(e *recordedEntry) bool { return e.Key != nil })
 	hasItems := slices.ContainsFunc(change.recorded, func(e *recordedEntry) bool { return e.Key == nil })
-	if (hasKeys || c.isMap) && (hasItems || c.isList) {
+	mustBeMap, mustBeList := hasKeys || c.isMap, hasItems || c.isList
+	if mustBeMap && mustBeList {
 		return nil, errWrongLayout
 	}
 	c.isMap, c.isList = hasKeys, hasItems

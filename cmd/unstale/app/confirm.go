@@ -50,7 +50,8 @@ func (w *writeOptions) planOutput(cmd *cobra.Command) (io.Writer, printer.Format
 		format = printer.Text
 	}
 	willPrompt := !w.yes && printer.IsTerminal(w.promptInput(cmd))
-	if w.stdoutReserved || w.output.IsStructured() || (willPrompt && !printer.IsTerminal(cmd.OutOrStdout())) {
+	wouldBeHidden := willPrompt && !printer.IsTerminal(cmd.OutOrStdout())
+	if w.stdoutReserved || w.output.IsStructured() || wouldBeHidden {
 		return cmd.ErrOrStderr(), format
 	}
 	return cmd.OutOrStdout(), format

@@ -109,7 +109,8 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	c.warnAbout(plan)
 
 	reports := plan.Reports
-	if c.cfg.NodeRecovery != nil && len(args) == 0 && len(o.nodes) == 0 && o.scope() == (scan.Scope{}) {
+	coversEverything := len(args) == 0 && len(o.nodes) == 0 && o.scope() == (scan.Scope{})
+	if c.cfg.NodeRecovery != nil && coversEverything {
 		recovery := noderecovery.New(c.cfg.RecoveryOptions(o.userAgent()), c.client, zap.NewNop())
 		reports = append(reports, recovery.Plan(ctx))
 	}

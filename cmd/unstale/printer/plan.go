@@ -180,7 +180,9 @@ func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
 	firstWithMessage := map[string]string{}
 	for _, target := range targets {
 		message := target.Message
-		if (target.State == status.OK && message == "") || (target.State == status.NotInstalled && onlyCount) {
+		hasNothingToSay := target.State == status.OK && message == ""
+		isOnlyCounted := target.State == status.NotInstalled && onlyCount
+		if hasNothingToSay || isOnlyCounted {
 			continue
 		}
 		if first := firstWithMessage[message]; first != "" && target.State.Failed() {

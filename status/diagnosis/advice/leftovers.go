@@ -78,8 +78,9 @@ func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 	reason := cmp.Or(item.IfNode.Reason, item.Reason)
 	advice, label := verdict.LookupHelp(string(reason)).Advice, nextStep
 	target := a.Target(item.Target)
+	isOtherName := item.Reason == verdict.UnknownName && item.IfNode.Reason == "" // unverified, and not the one that was asked for
 	switch {
-	case item.Verdict != verdict.Keep || advice == "" || (item.Reason == verdict.UnknownName && item.IfNode.Reason == ""):
+	case item.Verdict != verdict.Keep || advice == "" || isOtherName:
 		return ""
 	case reason == verdict.UnknownName:
 		return nextStep + ": Find out what wrote the name, because --node does not remove it. To silence it, annotate the object with " + keepSetting + "."

@@ -101,7 +101,8 @@ func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
 	}
 	hasClaim := func(v *storage.LocalVolume) bool { return v.Claim != "" && (v.ClaimListed || !complete) }
 	for _, v := range n.LocalVolumes {
-		if f.unknown && hasClaim(&v) && (v.Awaited || !v.Kept || !n.Parked) {
+		mayStay := n.Parked && v.Kept && !v.Awaited
+		if f.unknown && hasClaim(&v) && !mayStay {
 			f.claimed = append(f.claimed, v)
 		}
 	}
@@ -135,9 +136,17 @@ func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
 
 // mustStayOn reports whether the cluster may depend on the machine. A taint says that it is off, unless its agent runs.
 func (f *facts) mustStayOn() bool {
-	isDeclaredOff := f.unknown && (f.Tainted || f.ShutDown)
-	return f.MayServeAPI && (f.AgentRuns || !isDeclaredOff)
+	return f.MayServeAPI && (f.AgentRuns || !f.isDeclaredOff())
 }
+
+// isDeclaredOff reports whether the operator or the cloud provider has tainted an Unknown Node because its machine is off.
+func (f *facts) isDeclaredOff() bool { return f.unknown && (f.Tainted || f.ShutDown) }
+
+// hasNoKubelet reports whether the Node is Unknown or gone.
+func (f *facts) hasNoKubelet() bool { return f.unknown || f.gone }
+
+// isOutOfService reports whether the Node is Unknown, and has the out-of-service taint.
+func (f *facts) isOutOfService() bool { return f.unknown && f.Tainted }
 
 // first returns the first element that matches, or nil.
 func first[T any](all []T, matches func(T) bool) *T {
@@ -173,6 +182,8 @@ func isPinned(p stuck.Pod) bool { return p.Pinned && !p.Held }
 
 // onlyReturned reports whether deleting the Node is the next step, although it has pods. That also stops them from returning.
 func (f *facts) onlyReturned() bool {
-	return f.unknown && len(f.Pods) > 0 && first(f.Pods, func(p stuck.Pod) bool { return !hasReturned(p) }) == nil &&
-		len(f.attachments) == 0 && len(f.claimed) == 0 && f.DeletionTime.IsZero() && !f.Parked
+	deletable := f.unknown && f.DeletionTime.IsZero() && !f.Parked
+	hasStorage := len(f.attachments)+len(f.claimed) > 0
+	allReturned := len(f.Pods) > 0 && first(f.Pods, func(p stuck.Pod) bool { return !hasReturned(p) }) == nil
+	return deletable && !hasStorage && allReturned
 }

@@ -167,7 +167,8 @@ func checkNetwork(f *facts) *stuck.Step {
 
 func taint(f *facts) *stuck.Step {
 	mayRun := first(f.Pods, func(p stuck.Pod) bool { return !p.Held || !p.Finished })
-	if !f.unknown || f.Tainted || (mayRun == nil && len(f.attachments) == 0) {
+	hasNothingToFree := mayRun == nil && len(f.attachments) == 0
+	if !f.unknown || f.Tainted || hasNothingToFree {
 		return nil
 	}
 	step := &stuck.Step{
@@ -193,7 +194,7 @@ func taint(f *facts) *stuck.Step {
 
 func deleteToleratingPod(f *facts) *stuck.Step {
 	p := first(f.Pods, func(p stuck.Pod) bool { return tolerates(p) && !hasReturned(p) && !p.Pinned })
-	if !f.unknown || !f.Tainted || p == nil {
+	if !f.isOutOfService() || p == nil {
 		return nil
 	}
 	step := &stuck.Step{
@@ -212,7 +213,7 @@ func deleteToleratingPod(f *facts) *stuck.Step {
 
 func removeNodeName(f *facts) *stuck.Step {
 	p := first(f.Pods, isPinned)
-	if (!f.unknown && !f.gone) || p == nil {
+	if !f.hasNoKubelet() || p == nil {
 		return nil
 	}
 	step := &stuck.Step{
@@ -230,7 +231,7 @@ func removeNodeName(f *facts) *stuck.Step {
 
 func narrowToleration(f *facts) *stuck.Step {
 	p := first(f.Pods, hasReturned)
-	if !f.unknown || !f.Tainted || p == nil || f.onlyReturned() {
+	if !f.isOutOfService() || p == nil || f.onlyReturned() {
 		return nil
 	}
 	return &stuck.Step{
@@ -305,7 +306,7 @@ const riskOfDetaching = "Detaching it from a machine that still runs can corrupt
 
 func checkDriver(f *facts) *stuck.Step {
 	a := first(f.attachments, func(a storage.Attachment) bool { return a.DetachError != "" || a.Overdue })
-	if (!f.gone && !f.unknown) || a == nil {
+	if !f.hasNoKubelet() || a == nil {
 		return nil
 	}
 	step := &stuck.Step{
@@ -330,7 +331,7 @@ func checkDriver(f *facts) *stuck.Step {
 const keepNode = " Do not delete the Node yet: the taint works only while the Node exists."
 
 func waitForDetach(f *facts) *stuck.Step {
-	if (!f.gone && !f.unknown) || len(f.Pods)+len(f.attachments) == 0 || f.onlyReturned() {
+	if !f.hasNoKubelet() || len(f.Pods)+len(f.attachments) == 0 || f.onlyReturned() {
 		return nil
 	}
 	step := &stuck.Step{
@@ -612,7 +613,7 @@ func taintScope(f *facts) string {
 }
 
 func rebooting(f *facts) string {
-	if f.unknown && f.Recent && !f.ShutDown && !f.Tainted {
+	if f.unknown && f.Recent && !f.isDeclaredOff() {
 		return "The machine may only be rebooting, so give it a few minutes. "
 	}
 	return ""

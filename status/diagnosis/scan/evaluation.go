@@ -70,7 +70,8 @@ func locationPathOf(path document.FieldPath) string {
 // coversAllObjects reports whether the target has attributed every object within scope to a node.
 func (e *evaluation) coversAllObjects(scope Scope) bool {
 	// A preset's annotations leave out only objects that belong to no node.
-	return e.target.Objects != nil && (len(e.target.MatchAnnotations) == 0 || e.target.FromPreset) && scope.isSelectedBy(&e.target) && e.complete
+	selectsAll := e.target.Objects != nil && (len(e.target.MatchAnnotations) == 0 || e.target.FromPreset)
+	return selectsAll && scope.isSelectedBy(&e.target) && e.complete
 }
 
 // evaluations holds the evaluations of all targets of one resource.

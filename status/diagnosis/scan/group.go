@@ -210,8 +210,9 @@ func (g *grouping) assignStorage() []storage.Finding {
 func (g *grouping) assignItems(items []Item) []Guess {
 	unverified := map[string]*Guess{} // by target
 	for _, item := range items {
+		isSilenced := item.Reason == verdict.KeptByAnnotation && !item.blocksDeletion()
 		switch {
-		case g.only == nil && (item.Class == v1alpha1.Live || (item.Reason == verdict.KeptByAnnotation && !item.blocksDeletion())):
+		case g.only == nil && (item.Class == v1alpha1.Live || isSilenced):
 		case g.only != nil || item.Class != v1alpha1.Unverified:
 			node := g.nodeOf(item.Key)
 			names := slices.Concat([]string{item.Key, node.Name}, node.Aliases)

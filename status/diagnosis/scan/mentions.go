@@ -200,7 +200,8 @@ func (m *mentionSearch) record(text string) bool {
 			m.found[node] = mentions
 		}
 		mention := &mentions[len(mentions)-1]
-		if len(m.path) == 3 && m.path[0] == "metadata" && m.path[1] == "finalizers" && mention.Finalizer == "" {
+		isFinalizer := len(m.path) == 3 && m.path[0] == "metadata" && m.path[1] == "finalizers"
+		if isFinalizer && mention.Finalizer == "" {
 			mention.Finalizer = text
 			mention.FinalizerIndex, _ = m.path[2].(int)
 		}

@@ -113,11 +113,12 @@ func saysNode(name string) bool {
 func isFieldName(key string) bool {
 	digit, compound := false, false
 	for i, c := range []byte(key) {
+		joinsWords := c == '_' || ('A' <= c && c <= 'Z')
 		switch {
 		case 'a' <= c && c <= 'z':
 		case i > 0 && '0' <= c && c <= '9':
 			digit = true
-		case i > 0 && (c == '_' || ('A' <= c && c <= 'Z')):
+		case i > 0 && joinsWords:
 			compound = true
 		default:
 			return false

@@ -120,7 +120,8 @@ func (s *search) evaluateWithNodeFlag(ctx context.Context, items []Item, deleted
 	for _, target := range s.Targets {
 		unverified, names := map[id]*Item{}, sets.New[string]()
 		for i, item := range items {
-			if item.Target == target.Name && item.Reason == verdict.UnknownName && (deletedNodes.Has(item.Key) || item.Key == s.Node) {
+			mayBePassed := deletedNodes.Has(item.Key) || item.Key == s.Node
+			if item.Target == target.Name && item.Reason == verdict.UnknownName && mayBePassed {
 				unverified[id{item.Namespace, item.Name, item.Path, item.Key}] = &items[i]
 				names.Insert(item.Key)
 			}
