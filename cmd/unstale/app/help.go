@@ -1,18 +1,64 @@
 package app
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"k8s.io/client-go/tools/clientcmd"
 )
 
-// compactUsage edits cobra's usage template to wrap flags at 80 columns, and to list the global flags only for the root.
-var compactUsage = strings.NewReplacer(
-	".LocalFlags.FlagUsages ", ".LocalFlags.FlagUsagesWrapped 80 ",
-	"Global Flags:\n{{.InheritedFlags.FlagUsages | trimTrailingWhitespaces}}",
-	`Use "{{.Root.CommandPath}} --help" for global flags, such as --context and -n.`,
-)
+// commonFlags are the global flags that the help of each command shows.
+var commonFlags = []string{clientcmd.RecommendedConfigPathFlag, clientcmd.FlagContext, clientcmd.FlagNamespace}
+
+// setUpHelp shortens cobra's help, and adds the command that lists what it leaves out.
+func setUpHelp(root *cobra.Command) {
+	groupCommands(root)
+	cobra.AddTemplateFunc("ownFlags", func(cmd *cobra.Command) string {
+		return formatFlags(cmd.Flags(), func(name string) bool {
+			isGlobal := cmd.Root().PersistentFlags().Lookup(name) != nil
+			return slices.Contains(commonFlags, name) || (!isGlobal && name != "help")
+		})
+	})
+	commands, _, _ := strings.Cut(root.UsageTemplate(), "{{if .HasAvailableLocalFlags}}")
+	root.SetUsageTemplate(commands + `
+
+Flags:
+{{ownFlags .}}
+{{if .HasAvailableSubCommands}}Use "{{.CommandPath}} [command] --help" for more information about a command.
+{{end}}Use "{{.Root.CommandPath}} options" for the other global flags, such as --as.
+`)
+
+	root.AddCommand(&cobra.Command{
+		Use:    "options",
+		Short:  "List the flags that every command accepts",
+		Hidden: true,
+		Args:   cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			_, err := fmt.Fprint(cmd.OutOrStdout(), "Every command accepts these flags:\n\n",
+				formatFlags(root.PersistentFlags(), func(string) bool { return true }))
+			return err
+		},
+	})
+}
+
+// formatFlags wraps the flags to include at 80 columns. As in kubectl, a boolean is shown with its default.
+func formatFlags(flags *pflag.FlagSet, include func(name string) bool) string {
+	shown := pflag.NewFlagSet("", pflag.ContinueOnError)
+	flags.VisitAll(func(flag *pflag.Flag) {
+		switch {
+		case !include(flag.Name):
+		case flag.Value.Type() == "bool":
+			// pflag prints the word between backquotes as the name of the value, and so prints none here.
+			shown.StringP(flag.Name+"="+flag.DefValue, flag.Shorthand, "", "``"+flag.Usage)
+		default:
+			shown.AddFlag(flag)
+		}
+	})
+	return shown.FlagUsagesWrapped(80)
+}
 
 // groupCommands arranges the subcommands in --help. Those without a group are listed as additional commands.
 func groupCommands(root *cobra.Command) {

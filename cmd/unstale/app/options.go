@@ -39,6 +39,7 @@ type globalOptions struct {
 func (o *globalOptions) addFlags(root *cobra.Command) {
 	flagInfo := clientcmd.RecommendedConfigOverrideFlags("")
 	flagInfo.ClusterOverrideFlags.APIServer.ShortName = "s"
+	flagInfo.CurrentContext.Description = "The kubeconfig context to use"
 	flagInfo.ContextOverrideFlags.Namespace.Description = "Limit the command to this namespace, and skip cluster-scoped resources"
 	flagInfo.Timeout.Description = "Time limit for a single request, such as 30s. 0 means " + kube.RequestTimeout.String()
 

@@ -142,13 +142,11 @@ func newRootCommand(build BuildInfo, program string) *cobra.Command {
 	root := newScanCommand(o)
 	root.Use = "unstale"
 	root.Short = "Find and remove the state that deleted nodes leave behind"
-	root.Long = `unstale finds dead Nodes, and the state that deleted nodes leave behind: entries
-in shared resources, and per-node objects. On a node, it also finds the kernel
-table entries of pods that lost their IP. It explains why the state is stale,
-and removes it.
-
-Without a command, it runs the scan, which changes nothing.`
-	root.Args = nil // so that cobra suggests a command for a typo
+	root.Long = `unstale finds dead Nodes, what deleted nodes leave behind, and the kernel table
+entries of pods that lost their IP. It explains why that state is stale, and
+removes it. Without a command, it runs the scan, which changes nothing.`
+	root.Example = "" // the help of scan has them
+	root.Args = nil   // so that cobra suggests a command for a typo
 	root.Version = build.Version
 	root.SilenceUsage = true
 	root.SilenceErrors = true
@@ -175,7 +173,6 @@ Without a command, it runs the scan, which changes nothing.`
 		newCRDCommand(),
 		newKeygenCommand(),
 	)
-	groupCommands(root)
-	root.SetUsageTemplate(compactUsage.Replace(root.UsageTemplate()))
+	setUpHelp(root)
 	return root
 }

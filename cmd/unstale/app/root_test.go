@@ -13,6 +13,8 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	"sigs.k8s.io/yaml"
 
+	"github.com/spf13/pflag"
+
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -62,7 +64,7 @@ func TestUsage(t *testing.T) {
 
 func TestHelpFitsTerminal(t *testing.T) {
 	t.Parallel()
-	commandLines := [][]string{{"--help"}, {"kernel", "plan", "--help"}, {"explain"}, {"explain", "UnknownName"}, {"presets"}}
+	commandLines := [][]string{{"--help"}, {"kernel", "plan", "--help"}, {"options"}, {"explain"}, {"explain", "UnknownName"}, {"presets"}}
 	for _, cmd := range newRootCommand(BuildInfo{}, "unstale").Commands() {
 		commandLines = append(commandLines, []string{cmd.Name(), "--help"})
 	}
@@ -72,6 +74,25 @@ func TestHelpFitsTerminal(t *testing.T) {
 				t.Errorf("%v prints a line of %d columns: %s", args, len(line), line)
 			}
 		}
+	}
+}
+
+// TestHelpIsShort verifies that the help leaves out nothing but the flags that options lists.
+func TestHelpIsShort(t *testing.T) {
+	t.Parallel()
+	help := runCLI(t, "--help").expect(t, exitOK, "completion", "--exit-code=false")
+	if lines := strings.Count(help.stdout, "\n"); lines > 60 {
+		t.Errorf("the help has %d lines:\n%s", lines, help.stdout)
+	}
+	options := runCLI(t, "options").expect(t, exitOK, "--insecure-skip-tls-verify=false")
+	for _, cmd := range newRootCommand(BuildInfo{}, "unstale").Commands() {
+		if !cmd.Hidden {
+			help.expect(t, exitOK, "\n  "+cmd.Name()+" ")
+		}
+		own := runCLI(t, cmd.Name(), "--help").expect(t, exitOK, "--kubeconfig", "--context", "--namespace", `"unstale options"`)
+		own.expectAbsent(t, "[=true|false]", "--token")
+		cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) { own.expect(t, exitOK, " --"+flag.Name) })
+		cmd.InheritedFlags().VisitAll(func(flag *pflag.Flag) { options.expect(t, exitOK, " --"+flag.Name) })
 	}
 }
 
