@@ -206,6 +206,7 @@ linters:
             - "${config-path}/cmd/unstale/printer/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/agent/config
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}

@@ -106,7 +106,7 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 		{source: "targets.go", args: []string{"plan", "widgets." + uncovered.Group}, code: exitUsage, want: "init", wantKeys: allKeys},
 		{args: []string{"sweep", "--yes", "widgets." + uncovered.Group}, code: exitUsage, want: "init", wantKeys: allKeys},
 		{source: "sweep.go", args: []string{"sweep", "--yes", slowConfig}, want: "sweep", dryRun: true, wantKeys: allKeys},
-		{source: "sweep.go", args: []string{"sweep", "--yes", config, "--undo-file", filepath.Join(t.TempDir(), "a b")}, want: "undo", wantKeys: allKeys},
+		{source: "sweep_execute.go", args: []string{"sweep", "--yes", config, "--undo-file", filepath.Join(t.TempDir(), "a b")}, want: "undo", wantKeys: allKeys},
 		{source: "status.go", args: []string{"status", f.namespace}, want: "sweep", dryRun: true, wantKeys: allKeys},
 
 		{args: []string{"sweep", "--yes", "pods"}, code: exitUsage, wantKeys: allKeys},
