@@ -136,6 +136,17 @@ func (t *TargetReport) Findings() iter.Seq[verdict.Finding] {
 	}
 }
 
+// NeedsAttention reports whether an entry or object is neither live nor kept by an annotation. The report must list all findings.
+func (t *TargetReport) NeedsAttention() bool {
+	quiet := t.Live
+	for f := range t.Findings() {
+		if f.Reason == verdict.KeptByAnnotation && f.Class != v1alpha1.Live {
+			quiet += int64(f.Entries)
+		}
+	}
+	return t.Total() > quiet
+}
+
 // Count returns the number of listed findings with the given verdict.
 func (t *TargetReport) Count(v verdict.Verdict) int {
 	count := 0

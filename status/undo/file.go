@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 
 	"golang.org/x/text/encoding/unicode"
@@ -171,4 +172,25 @@ func parseLine(line []byte) (*status.UndoRecord, error) {
 			record.Kind, record.APIVersion, want.Kind, want.APIVersion)
 	}
 	return record, nil
+}
+
+// Select returns the records in a namespace that belong to one of the nodes, and the nodes that have none. An empty namespace or
+// list of nodes selects everything. matcher returns a function that recognizes the names of a node. Select reuses the given slice.
+func Select(records []status.UndoRecord, namespace string, nodes []string, matcher func(node string) func(name string) bool) (
+	selected []status.UndoRecord, missing []string,
+) {
+	records = slices.DeleteFunc(records, func(r status.UndoRecord) bool { return namespace != "" && r.Object.Namespace != namespace })
+	named := map[string]bool{} // by the names in the records
+	for _, node := range nodes {
+		matches, found := matcher(node), false
+		for _, record := range records {
+			if matches(record.Node) {
+				named[record.Node], found = true, true
+			}
+		}
+		if !found {
+			missing = append(missing, node)
+		}
+	}
+	return slices.DeleteFunc(records, func(r status.UndoRecord) bool { return len(nodes) > 0 && !named[r.Node] }), missing
 }

@@ -94,7 +94,7 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 		repeated int    // the number of its hints that another case has too
 	}{
 		{source: "scan.go", args: []string{config, "--exclude=widgets." + uncovered.Group}, want: "why sweep why", wantKeys: liveKeys},
-		{source: "scan.go", args: []string{untrusted}, want: "why sweep why", wantKeys: "gone-a gone-b n0 n1", repeated: 2},
+		{source: "scan.go", args: []string{untrusted}, want: "why sweep why", wantKeys: "gone-a gone-b n0 n1", repeated: 3},
 		{source: "scan.go", args: []string{slowConfig}, want: "why why why", wantKeys: allKeys, repeated: 2},
 		{args: []string{"why", "gone-b", config}, want: "sweep", wantKeys: "gone-a gone-c n0 n1"},
 		{source: "why.go", args: []string{"why", "gone-c", untrusted}, want: "sweep why", wantKeys: "gone-a gone-b n0 n1"},

@@ -11,11 +11,9 @@ import (
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/sweep"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // planOutputOptions holds the output flags of plan and kernel plan.
@@ -44,16 +42,7 @@ func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) er
 	if err := checkReports(plan.Targets); err != nil {
 		return err
 	}
-	needsAttention := func(t status.TargetReport) bool {
-		quiet := t.Live
-		for f := range t.Findings() {
-			if f.Reason == verdict.KeptByAnnotation && f.Class != v1alpha1.Live {
-				quiet += int64(f.Entries)
-			}
-		}
-		return t.Total() > quiet
-	}
-	if o.exitCode && slices.ContainsFunc(plan.Targets, needsAttention) {
+	if o.exitCode && slices.ContainsFunc(plan.Targets, func(t status.TargetReport) bool { return t.NeedsAttention() }) {
 		return &exitError{code: exitAttention}
 	}
 	return nil

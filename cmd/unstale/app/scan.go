@@ -9,11 +9,10 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"k8s.io/apimachinery/pkg/util/sets"
-	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/diagnosis/advice"
 	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -75,18 +74,7 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	}
 
 	summary := o.newOutput(c, "Scan", result)
-	needsAttention := slices.ContainsFunc(result.Nodes, (*scan.Node).NeedsAttention)
-	examples := result.BrieflyNotReady
-	if needsAttention {
-		examples = []string{result.Nodes[0].Name}
-	}
-	if len(examples) > 0 {
-		summary.Hints = append(summary.Hints, c.newHint("Explain a node", "why", examples[0]))
-	}
-	summary.Hints = append(summary.Hints, c.removalHints(result, summary.Wide)...)
-	if name := exampleGuess(result.PossiblyStale); name != "" && !slices.Contains(examples[:min(len(examples), 1)], name) {
-		summary.Hints = append(summary.Hints, c.newHint("Review a guess", "why", name))
-	}
+	summary.Hints = c.scanHints(result, summary.Wide)
 	if err := printer.Print(cmd.OutOrStdout(), o.output, &summary); err != nil {
 		return err
 	}
@@ -94,7 +82,7 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	switch err := c.checkCoverage(result); {
 	case err != nil || !o.exitCode:
 		return err
-	case needsAttention:
+	case result.NeedsAttention():
 		return &exitError{code: exitAttention}
 	case len(result.NotChecked) > 0:
 		return errors.New("the result is incomplete, because not all resources could be read")
@@ -102,85 +90,21 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	return nil
 }
 
-// removalHints suggests a sweep that removes the stale items of a scan, and why for those that no such sweep includes.
-func (c *cluster) removalHints(result *scan.Result, wide bool) (hints []printer.Hint) {
-	needsFlag := func(item scan.Item) bool { return item.NeedsNodeFlag && c.isSwept(item) }
-	var first, others []*scan.Node
-	total, slow := printer.Tally{}, ""
-	for _, node := range result.Nodes {
-		if slices.ContainsFunc(node.Items, needsFlag) {
-			first = append(first, node)
-		} else if slices.ContainsFunc(node.Items, func(item scan.Item) bool { return c.isSwept(item) && item.NodeName != "" }) {
-			others = append(others, node)
-		}
-		for _, item := range node.Items {
-			if c.isSwept(item) {
-				total.Add(item.Entries, item.Path == "")
-			} else if item.Class == v1alpha1.Stale {
-				slow = cmp.Or(slow, node.Name)
-			}
-		}
+func (c *cluster) scanHints(result *scan.Result, wide bool) (hints []printer.Hint) {
+	adviser, explained := c.adviser(), advice.NodeToExplain(result)
+	if explained != "" {
+		hints = append(hints, c.newHint("Explain a node", "why", explained))
 	}
-
-	if len(first) > 0 {
-		// --node also limits the sweep, so it has to name the other nodes too. Those go last, because a sweep removes the
-		// evidence that a name was a Node.
-		const maxNodes = 20
-		nodes := slices.Concat(first, others)
-		if !wide {
-			nodes = nodes[:min(len(nodes), maxNodes)]
-		}
-		args, count := c.sweepOfNodes(nodes, func(item scan.Item) string { return item.NodeName })
-		description := "Remove " + total.String()
-		if count != total {
-			description = "Remove the first " + count.String() + ", and scan again"
-		}
-		hints = append(hints, c.newHint(description, "sweep", args...))
-	} else if total.Total() > 0 {
-		hints = append(hints, c.newHint("Remove "+total.String(), "sweep"))
+	if removal := adviser.RemoveAll(result, wide); !removal.IsEmpty() {
+		hints = append(hints, c.newHint(printer.DescribeRemoval(removal), "sweep", removal.Args...))
 	}
-	if slow != "" && slow != result.Nodes[0].Name {
-		hints = append(hints, c.newHint("Review a lock", "why", slow))
+	if node := adviser.LockToReview(result); node != "" && node != explained {
+		hints = append(hints, c.newHint("Review a lock", "why", node))
+	}
+	if name := advice.GuessToReview(result); name != "" && name != explained {
+		hints = append(hints, c.newHint("Review a guess", "why", name))
 	}
 	return hints
-}
-
-// isSwept reports whether a suggested sweep may include the item without further conditions.
-func (c *cluster) isSwept(item scan.Item) bool {
-	return item.Class == v1alpha1.Stale && !c.isSweptOnlyByName(c.target(item.Target))
-}
-
-// sweepOfNodes returns the arguments of a sweep for the items of some nodes, and the number of entries and objects that it
-// removes. nameOf returns the value of --node for an item, or "" to leave it out.
-func (c *cluster) sweepOfNodes(nodes []*scan.Node, nameOf func(scan.Item) string) (args []string, count printer.Tally) {
-	targets, flags, leavesItems := sets.New[string](), sets.New[string](), false
-	for _, node := range nodes {
-		for _, item := range node.Items {
-			if target := c.target(item.Target); c.isSwept(item) && nameOf(item) != "" {
-				targets.Insert(argumentFor(target))
-				flags.Insert("--node=" + nameOf(item))
-				count.Add(item.Entries, item.Path == "")
-			} else if item.Class != v1alpha1.Live && !target.ReportOnly {
-				leavesItems = true
-			}
-		}
-	}
-	if leavesItems { // the sweep would fail because of them, or trust a name that is only a guess
-		args = sets.List(targets)
-	}
-	return append(args, sets.List(flags)...), count
-}
-
-// exampleGuess returns a name that why accepts, from the guess with the most names, or "".
-func exampleGuess(guesses []scan.Guess) (example string) {
-	most := 0
-	for _, guess := range guesses {
-		i := slices.IndexFunc(guess.Names, func(name string) bool { return len(validation.IsDNS1123Subdomain(name)) == 0 })
-		if i >= 0 && len(guess.Names) > most {
-			example, most = guess.Names[i], len(guess.Names)
-		}
-	}
-	return example
 }
 
 // scan returns the result for a node, or for all nodes if node is empty.

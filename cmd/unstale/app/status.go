@@ -2,16 +2,13 @@ package app
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/diagnosis/advice"
 )
@@ -80,14 +77,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 			summary.Presets[target] = preset.Name
 		}
 	}
-	// Agents delay the removals from a target that exceeds maxStale. A user can review and remove them right away.
-	var held []string
-	for _, target := range summary.Report.Targets {
-		// Any agent can write the report, and must not add a flag to the command.
-		if target.State == status.TooManyStale && len(validation.IsDNS1123Label(target.Name)) == 0 {
-			held = append(held, target.Name)
-		}
-	}
+	held := advice.HeldTargets(summary.Report)
 	if slices.ContainsFunc(held, func(name string) bool { return summary.Presets[name] == "" }) {
 		held = append(held, "--config=FILE")
 	}
@@ -97,16 +87,8 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 			Command:     o.suggestCommand(cmd, "sweep", held...),
 		}}
 	}
-	// In these two states, a missing agent says little about its node.
-	suspectsNodes := summary.Reason != v1alpha1.NoAgents && summary.Reason != v1alpha1.AgentsUnreachable
-	for _, node := range slices.Sorted(maps.Keys(summary.Report.Nodes)) {
-		if suspectsNodes && summary.Report.Nodes[node].Missing && len(validation.IsDNS1123Subdomain(node)) == 0 {
-			summary.Hints = append(summary.Hints, printer.Hint{
-				Description: "Check the node of a missing agent",
-				Command:     o.suggestCommand(cmd, "why", node),
-			})
-			break
-		}
+	if node := advice.NodeWithoutAgent(summary.Report, summary.Reason); node != "" {
+		summary.Hints = append(summary.Hints, printer.Hint{Description: "Check the node of a missing agent", Command: o.suggestCommand(cmd, "why", node)})
 	}
 	if summary.HasNoTargets() {
 		summary.Hints = append(summary.Hints, printer.Hint{Description: "List the presets", Command: o.suggestCommand(cmd, "presets")})

@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -16,13 +14,8 @@ import (
 	"github.com/unstale/unstale/status/sweep"
 )
 
-const (
-	// longGracePeriod is the grace period above which a target is swept only if it is named, because all other targets
-	// would have to wait for it.
-	longGracePeriod = 5 * time.Minute
-	// stdioName is the file name for standard input or output.
-	stdioName = "-"
-)
+// stdioName is the file name for standard input or output.
+const stdioName = "-"
 
 type sweepOptions struct {
 	targetOptions
@@ -86,41 +79,39 @@ on purpose, by unstale.dev/keep or by "mode: Report", does not count.`,
 	return cmd
 }
 
-func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
-	var maxStale config.Percent
+// parseFlags returns the value of --max-stale, or zero.
+func (o *sweepOptions) parseFlags() (maxStale config.Percent, err error) {
 	if o.maxStale != "" {
 		err := maxStale.UnmarshalText([]byte(strings.TrimSuffix(o.maxStale, "%") + "%")) // the sign is optional in the flag
 		if err != nil || maxStale < 1 || maxStale > 100 {
-			return usageErrorf("invalid --max-stale %q: must be between 1%% and 100%%", o.maxStale)
+			return 0, usageErrorf("invalid --max-stale %q: must be between 1%% and 100%%", o.maxStale)
 		}
 	}
 	if o.batchSize < 1 || o.batchSize > sweep.DefaultBatchSize {
-		return usageErrorf("invalid --batch-size %d: must be between 1 and %d", o.batchSize, sweep.DefaultBatchSize)
+		return 0, usageErrorf("invalid --batch-size %d: must be between 1 and %d", o.batchSize, sweep.DefaultBatchSize)
 	}
 	if o.holdReport != "" && !o.yes {
-		return usageErrorf("--hold-report requires --yes")
+		return 0, usageErrorf("--hold-report requires --yes")
 	}
 	o.stdoutReserved = o.undoFile == stdioName
 	if o.stdoutReserved && o.output.IsStructured() {
-		return usageErrorf("--undo-file - and --output %s cannot both use standard output", o.output)
+		return 0, usageErrorf("--undo-file - and --output %s cannot both use standard output", o.output)
 	}
+	return maxStale, nil
+}
 
+func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
+	maxStale, err := o.parseFlags()
+	if err != nil {
+		return err
+	}
 	c, err := o.connect(cmd, args)
 	if err != nil {
 		return err
 	}
-	for i := range c.targets {
-		target := &c.targets[i]
-		target.MaxStale = cmp.Or(int(maxStale), target.MaxStale)
-		if !o.yes && !target.ReportOnly { // the top-level mode is about unattended removals
-			target.Mode = status.Enforce
-		}
-		if len(args) > 0 && len(o.nodes) > 0 && c.isSweptOnlyByName(target) {
-			c.addWarning(fmt.Errorf("with --node, %s waits for %s instead of %s; make sure that the machine is gone, and not rebooting",
-				target.Name, c.cfg.GracePeriod.Duration, target.GracePeriod))
-			target.GracePeriod = c.cfg.GracePeriod.Duration
-		}
-	}
+	request := sweep.Request{Reviewed: !o.yes, NamesTargets: len(args) > 0, MaxStale: int(maxStale), DefaultGracePeriod: c.cfg.GracePeriod.Duration}
+	included, tooSlow, warnings := request.Select(c.targets)
+	c.warnings = append(c.warnings, warnings...)
 
 	// A real sweep needs watches, to notice a node that comes back during the grace period.
 	if o.isDryRun() {
@@ -135,14 +126,10 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 
 	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
 	c.skipOverLimit = o.yes
-	if o.holdReport != "" {
-		if report, err := c.client.GetReport(cmd.Context(), o.holdReport); err == nil {
-			c.earlierHolds = report.Status.JobStatus
-		} else if !apierrors.IsNotFound(err) { // the first hold creates the report
-			return err
-		}
+	if err := o.readHolds(c); err != nil {
+		return err
 	}
-	plan, skipped, err := o.buildAndPrintPlan(c, args)
+	plan, skipped, err := o.buildAndPrintPlan(c, included, tooSlow)
 	if err != nil {
 		return err
 	}
@@ -161,18 +148,8 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	return errors.Join(err, cmp.Or(recordErr, o.checkOverLimit(c, plan)))
 }
 
-// buildAndPrintPlan leaves out the targets with a long grace period unless they are named, and suggests separate sweeps.
-// It also returns their reports.
-func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan, []status.TargetReport, error) {
-	var included, skipped []status.Target
-	for _, target := range c.targets {
-		if len(args) == 0 && target.Mode == status.Enforce && c.isSweptOnlyByName(&target) {
-			skipped = append(skipped, target)
-		} else {
-			included = append(included, target)
-		}
-	}
-
+// buildAndPrintPlan suggests a separate sweep for each skipped target, and also returns their reports.
+func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.Target) (*sweep.Plan, []status.TargetReport, error) {
 	skippedPlan, err := c.buildPlan(c.cmd.Context(), skipped)
 	if err != nil {
 		return nil, nil, err
@@ -200,9 +177,4 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan
 	out, format := o.planOutput(c.cmd)
 	printed := &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, ShowAll: o.showAll, Hints: hints}
 	return plan, skippedPlan.Reports, printed.Print(out, c.cmd.ErrOrStderr(), format)
-}
-
-// isSweptOnlyByName is true for a target that would delay all others. The configuration's default grace period never does.
-func (c *cluster) isSweptOnlyByName(target *status.Target) bool {
-	return !target.ReportOnly && target.GracePeriod > max(longGracePeriod, c.cfg.GracePeriod.Duration)
 }

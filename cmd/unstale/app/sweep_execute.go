@@ -16,7 +16,6 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/undo"
 	"github.com/unstale/unstale/status/verdict"
@@ -184,13 +183,7 @@ func (c *cluster) checkNodesSwept(reports []status.TargetReport) error {
 	}
 	for _, report := range reports {
 		var left printer.Tally
-		for f := range report.Findings() {
-			// An unverified alias need not mean the node. It may be the name of its pool.
-			isNamed := slices.Contains(c.opts.nodes, f.Key) || slices.ContainsFunc(c.opts.nodes, (&status.Item{Node: f.Key}).IsTruncationOf)
-			if !f.Removed && f.Class != v1alpha1.Live && f.Reason != verdict.KeptByAnnotation && (isNamed || f.Reason != verdict.UnknownName) {
-				left.Add(f.Entries, report.Kind == status.KindObjects)
-			}
-		}
+		left.Add(sweep.CountRemaining(&report, c.opts.nodes), report.Kind == status.KindObjects)
 		switch {
 		case report.State.Failed():
 			problems = append(problems, fmt.Sprintf("%s is %s", report.Target, report.State))

@@ -4,10 +4,26 @@ import (
 	"fmt"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/sweep"
 )
+
+// readHolds reads the SweepReport of --hold-report, if there is one.
+func (o *sweepOptions) readHolds(c *cluster) error {
+	if o.holdReport == "" {
+		return nil
+	}
+	report, err := c.client.GetReport(c.cmd.Context(), o.holdReport)
+	if err == nil {
+		c.earlierHolds = report.Status.JobStatus
+	} else if !apierrors.IsNotFound(err) { // the first hold creates the report
+		return err
+	}
+	return nil
+}
 
 // recordHolds updates the SweepReport of --hold-report, if there is one. See sweep.Plan.Holds.
 func (o *sweepOptions) recordHolds(c *cluster, plan *sweep.Plan, swept bool) error {

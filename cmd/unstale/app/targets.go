@@ -15,6 +15,7 @@ import (
 	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/sweep"
 )
 
 const nodesFlagUsage = "Limit the command to this `node`, and trust that it was a Node"
@@ -280,6 +281,10 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]sta
 // target returns the selected target with the given name, which must exist.
 func (c *cluster) target(name string) *status.Target {
 	return &c.targets[slices.IndexFunc(c.targets, func(t status.Target) bool { return t.Name == name })]
+}
+
+func (c *cluster) isSweptOnlyByName(target *status.Target) bool {
+	return sweep.IsSweptOnlyByName(target, c.cfg.GracePeriod.Duration)
 }
 
 // argumentFor returns the argument that selects only this target: the name of its preset if that has no other.

@@ -76,21 +76,12 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	namespace := o.scope().Namespace
-	records = slices.DeleteFunc(records, func(r status.UndoRecord) bool { return namespace != "" && r.Object.Namespace != namespace })
-	named := map[string]bool{} // by the names in the records
-	for _, node := range o.nodes {
-		matches, found := nodeMatcher(liveness.NewTracker(client, nil), node), false
-		for _, record := range records {
-			if matches(record.Node) {
-				named[record.Node], found = true, true
-			}
-		}
-		if !found {
-			problems = append(problems, fmt.Errorf("%s has no undo record of %s", file, node))
-		}
+	records, missing := undo.Select(records, o.scope().Namespace, o.nodes, func(node string) func(string) bool {
+		return nodeMatcher(liveness.NewTracker(client, nil), node)
+	})
+	for _, node := range missing {
+		problems = append(problems, fmt.Errorf("%s has no undo record of %s", file, node))
 	}
-	records = slices.DeleteFunc(records, func(r status.UndoRecord) bool { return len(o.nodes) > 0 && !named[r.Node] })
 	if len(records) == 0 {
 		// Include the malformed lines, which may be the records that the user is looking for.
 		noRecords := fmt.Errorf("%s has no matching undo records", file)

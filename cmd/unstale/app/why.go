@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -10,9 +9,7 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/diagnosis/advice"
-	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 func newWhyCommand(global *globalOptions) *cobra.Command {
@@ -63,17 +60,15 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 		return err
 	}
 	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
-
-	// Without an exact name, the key itself is safe to pass, because then only trusted targets have stale items.
-	if args, count := c.sweepOfNodes(result.Nodes, func(item scan.Item) string { return cmp.Or(item.NodeName, item.Key) }); count.Total() > 0 {
-		why.Hints = append(why.Hints, c.newHint("Remove "+count.String(), "sweep", args...))
+	adviser, found := c.adviser(), result.Nodes[0]
+	why.Advice, why.Recovery = adviser.ForLeftovers(result, node), adviser.AnnounceFor(found)
+	if removal := adviser.RemoveNode(found); !removal.IsEmpty() {
+		why.Hints = append(why.Hints, c.newHint(printer.DescribeRemoval(removal), "sweep", removal.Args...))
 	}
-	isOtherName := func(item scan.Item) bool { return item.Reason == verdict.UnknownName && item.Key != node }
-	if i := slices.IndexFunc(result.Nodes[0].Items, isOtherName); i >= 0 {
-		why.Hints = append(why.Hints, c.newHint("Review another name", "why", result.Nodes[0].Items[i].Key))
+	if alias := advice.AliasToReview(found, node); alias != "" {
+		why.Hints = append(why.Hints, c.newHint("Review another name", "why", alias))
 	}
-	why.Advice, why.Recovery = c.adviser().ForLeftovers(result, node), c.adviser().AnnounceFor(result.Nodes[0])
-	if step := result.Nodes[0].NextStep; step != nil {
+	if step := found.NextStep; step != nil {
 		var omitted []string
 		if step.Action == stuck.ReadEverything {
 			omitted = []string{"namespace", "selector"}

@@ -14,6 +14,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/diagnosis/advice"
 )
 
 // Format is a value of the --output flag.
@@ -84,6 +85,15 @@ func (h *Header) writeWarnings(out *Buffer) {
 type Hint struct {
 	Description string
 	Command     string
+}
+
+// DescribeRemoval returns the description of a suggested sweep, such as "Remove 3 entries".
+func DescribeRemoval(r advice.Removal) string {
+	count := Tally{Entries: r.Entries, Objects: r.Objects}.String()
+	if r.IsPartial {
+		return "Remove the first " + count + ", and scan again"
+	}
+	return "Remove " + count
 }
 
 func writeHints(out *Buffer, hints []Hint) {

@@ -4,5 +4,6 @@
 //   - steps.go has each of those rules, with the text of its step.
 //   - finalizer.go has the rule for finalizers.
 //   - leftovers.go has the advice for the node's entries and objects, and for guesses.
+//   - hints.go chooses the sweeps and the nodes that the scan, why and status suggest.
 //   - recovery.go announces what node recovery is about to do.
 package advice

@@ -44,6 +44,9 @@ type Result struct {
 	Complete bool `json:"-"`
 }
 
+// NeedsAttention reports whether any node does.
+func (r *Result) NeedsAttention() bool { return slices.ContainsFunc(r.Nodes, (*Node).NeedsAttention) }
+
 // Target is the outcome of one target.
 type Target struct {
 	Name    string         `json:"name"`

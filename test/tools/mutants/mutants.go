@@ -604,7 +604,7 @@ var mutants = []mutant{
 	{"an unattended sweep honors maxStale", cli, "TestSweepYesSkipsResourcesOverMaxStale",
 		"cmd/unstale/app/sweep.go", "c.skipOverLimit = o.yes", "c.skipOverLimit = false"},
 	{"only a prompt overrides the top-level mode", cli, "TestSweepInReportMode",
-		"cmd/unstale/app/sweep.go", "!o.yes && !target.ReportOnly", "!target.ReportOnly"},
+		"status/sweep/request.go", "r.Reviewed && !target.ReportOnly", "!target.ReportOnly"},
 	{"the scan passes no alias to --node", cli, "TestScanPassesOnlyExactNames",
 		"status/diagnosis/scan/group.go", "g.byName[item.Key].Name == item.Key && ", ""},
 	{"a value cannot forge a line", cli, "TestHostileData",

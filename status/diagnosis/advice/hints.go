@@ -1,0 +1,165 @@
+package advice
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apimachinery/pkg/util/validation"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/diagnosis/scan"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+// Removal is a sweep that needs no decision by the user. The zero value removes nothing, and is not to be suggested.
+type Removal struct {
+	// Args holds the arguments of the sweep.
+	Args []string
+	// Entries and Objects count what it removes.
+	Entries, Objects int
+	// IsPartial is true if more is stale, which the next scan offers to remove.
+	IsPartial bool
+}
+
+// IsEmpty reports whether the sweep removes nothing.
+func (r *Removal) IsEmpty() bool { return r.Entries+r.Objects == 0 }
+
+func (r *Removal) add(item scan.Item) {
+	if item.Path == "" {
+		r.Objects += item.Entries
+	} else {
+		r.Entries += item.Entries
+	}
+}
+
+// isSwept reports whether a suggested sweep may include the item without further conditions.
+func (a *Adviser) isSwept(item scan.Item) bool {
+	return item.Class == v1alpha1.Stale && !a.Target(item.Target).SweptOnlyByName
+}
+
+// RemoveAll returns the sweep for the stale items of a scan. Unless wide is true, it names at most 20 nodes.
+func (a *Adviser) RemoveAll(result *scan.Result, wide bool) Removal {
+	var all Removal
+	var needFlag, others []*scan.Node
+	for _, node := range result.Nodes {
+		swept := slices.DeleteFunc(slices.Clone(node.Items), func(item scan.Item) bool { return !a.isSwept(item) })
+		if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NeedsNodeFlag }) {
+			needFlag = append(needFlag, node)
+		} else if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NodeName != "" }) {
+			others = append(others, node)
+		}
+		for _, item := range swept {
+			all.add(item)
+		}
+	}
+	if len(needFlag) == 0 {
+		return all
+	}
+
+	// --node also limits the sweep, so it has to name the other nodes too. Those go last, because a sweep removes the
+	// evidence that a name was a Node.
+	const maxNodes = 20
+	nodes := slices.Concat(needFlag, others)
+	if !wide {
+		nodes = nodes[:min(len(nodes), maxNodes)]
+	}
+	removal := a.removeNamed(nodes, func(item scan.Item) string { return item.NodeName })
+	removal.IsPartial = removal.Entries != all.Entries || removal.Objects != all.Objects
+	return removal
+}
+
+// RemoveNode returns the sweep for the stale items of one node.
+func (a *Adviser) RemoveNode(node *scan.Node) Removal {
+	// Without an exact name, the key itself is safe to pass, because then only trusted targets have stale items.
+	return a.removeNamed([]*scan.Node{node}, func(item scan.Item) string { return cmp.Or(item.NodeName, item.Key) })
+}
+
+// removeNamed returns a sweep with --node. nameOf returns the value of that flag for an item, or "" to leave it out.
+func (a *Adviser) removeNamed(nodes []*scan.Node, nameOf func(scan.Item) string) (removal Removal) {
+	targets, flags, leavesItems := sets.New[string](), sets.New[string](), false
+	for _, node := range nodes {
+		for _, item := range node.Items {
+			if target := a.Target(item.Target); a.isSwept(item) && nameOf(item) != "" {
+				targets.Insert(target.Argument)
+				flags.Insert("--node=" + nameOf(item))
+				removal.add(item)
+			} else if item.Class != v1alpha1.Live && !target.ReportOnly {
+				leavesItems = true
+			}
+		}
+	}
+	if leavesItems { // the sweep would fail because of them, or trust a name that is only a guess
+		removal.Args = sets.List(targets)
+	}
+	removal.Args = append(removal.Args, sets.List(flags)...)
+	return removal
+}
+
+// NodeToExplain returns the node that a scan suggests for why, or "".
+func NodeToExplain(result *scan.Result) string {
+	switch {
+	case result.NeedsAttention():
+		return result.Nodes[0].Name
+	case len(result.BrieflyNotReady) > 0:
+		return result.BrieflyNotReady[0]
+	}
+	return ""
+}
+
+// LockToReview returns the first node with a stale item that RemoveAll leaves out, or "".
+func (a *Adviser) LockToReview(result *scan.Result) string {
+	for _, node := range result.Nodes {
+		if slices.ContainsFunc(node.Items, func(item scan.Item) bool { return item.Class == v1alpha1.Stale && !a.isSwept(item) }) {
+			return node.Name
+		}
+	}
+	return ""
+}
+
+// GuessToReview returns a name that why accepts, from the guess with the most names, or "".
+func GuessToReview(result *scan.Result) (example string) {
+	most := 0
+	for _, guess := range result.PossiblyStale {
+		i := slices.IndexFunc(guess.Names, isNodeName)
+		if i >= 0 && len(guess.Names) > most {
+			example, most = guess.Names[i], len(guess.Names)
+		}
+	}
+	return example
+}
+
+// AliasToReview returns an unverified name of the node other than the one that the user has asked for, or "".
+func AliasToReview(node *scan.Node, name string) string {
+	if item := first(node.Items, func(item scan.Item) bool { return item.Reason == verdict.UnknownName && item.Key != name }); item != nil {
+		return item.Key
+	}
+	return ""
+}
+
+// HeldTargets returns the targets whose removals agents delay because of maxStale. A user can review and sweep them right away.
+func HeldTargets(report *v1alpha1.SweepReportStatus) (names []string) {
+	for _, target := range report.Targets {
+		// Any agent can write the report, and must not add a flag to a command.
+		if target.State == v1alpha1.TooManyStale && len(validation.IsDNS1123Label(target.Name)) == 0 {
+			names = append(names, target.Name)
+		}
+	}
+	return names
+}
+
+// NodeWithoutAgent returns the first node whose agent is missing, or "". state is that of the report.
+func NodeWithoutAgent(report *v1alpha1.SweepReportStatus, state v1alpha1.State) string {
+	if state == v1alpha1.NoAgents || state == v1alpha1.AgentsUnreachable { // a missing agent then says little about its node
+		return ""
+	}
+	for _, node := range slices.Sorted(maps.Keys(report.Nodes)) {
+		if report.Nodes[node].Missing && isNodeName(node) {
+			return node
+		}
+	}
+	return ""
+}
+
+func isNodeName(name string) bool { return len(validation.IsDNS1123Subdomain(name)) == 0 }
