@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
@@ -70,50 +69,6 @@ func (live *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {
 	return e.AnyIP(func(ip netip.Addr) bool { return p.HasAnnotatedIP(ip, live.at) })
 }
 
-func (live *liveState) mayHaveIP(p *podip.Pod, e *dataplane.Entry) bool {
-	return e.AnyIP(p.HasIP) || live.isAnnotated(p, e)
-}
-
-// findHolders returns the pods whose status shows an IP of the entry, except pods that lost their sandbox. If the ready
-// sandbox of some other pod has the IP, the statuses are outdated, and findHolders returns nil.
-func (live *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
-	for i := range live.pods {
-		pod := &live.pods[i]
-		if e.AnyIP(pod.HasIP) && !pod.HasLostSandbox() {
-			holders = append(holders, pod)
-		}
-	}
-
-	for i := range live.sandboxes {
-		sandbox := &live.sandboxes[i]
-		if sandbox.Ready && e.AnyIP(sandbox.HasIP) && !slices.ContainsFunc(holders, sandbox.BelongsTo) {
-			return nil
-		}
-	}
-	return holders
-}
-
-// mayOwnEntry returns false only if a NetworkPolicy produced the entry, and is known not to select the pod.
-func (live *liveState) mayOwnEntry(pod podip.PodRef, e *dataplane.Entry) bool {
-	if e.Policy == "" {
-		return true
-	}
-	if !matchesPolicyNamespace(e, pod) {
-		return false
-	}
-	policies, known := live.policies[pod.UID]
-	return !known || slices.Contains(policies, e.Policy)
-}
-
-// olderClaim returns the claim with the earlier start time, because a connection is stale only if it predates every
-// holder of its IP. current may be nil.
-func olderClaim(current, candidate *Claim) *Claim {
-	if current == nil || candidate.Started.Before(current.Started) { // an unknown start time sorts first
-		return candidate
-	}
-	return current
-}
-
 // verifyRuntime checks that the kubelet uses the configured container runtime, because the wrong one would make every IP
 // look unused. It returns false without an error if no pod is running, so that there is nothing to compare.
 func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
@@ -143,13 +98,3 @@ func releasedBy(releases []*podip.Release, pod podip.PodRef) bool {
 func hasSandboxLossRelease(releases []*podip.Release, p *podip.Pod) bool {
 	return slices.ContainsFunc(releases, func(r *podip.Release) bool { return r.Overrides(p) })
 }
-
-// matchesPolicyNamespace reports whether e's NetworkPolicy may be in the pod's namespace. A policy selects only pods in
-// its own namespace. A match is not proof: policy "a-b-c" may be in namespace "a" or "a-b". The result is true if e has
-// no policy.
-func matchesPolicyNamespace(e *dataplane.Entry, pod podip.PodRef) bool {
-	return e.Policy == "" || strings.HasPrefix(e.Policy, policyID(pod.Namespace, ""))
-}
-
-// policyID formats a NetworkPolicy name as in dataplane.Entry.Policy.
-func policyID(namespace, name string) string { return namespace + "-" + name }

@@ -136,15 +136,6 @@ func decideStaleness(e Evidence) verdict.Decision {
 	return verdict.Remove.Because(e.Release.Reason, e.Release.Describe())
 }
 
-// startMargin is the amount by which a connection must predate a pod to be stale. status.startTime has one-second
-// precision.
-const startMargin = time.Second
-
-// peerWindow is how long after a release the entries in which the IP is the peer may be removed. They would admit the IP's
-// next pod, but they belong to live pods and have no timestamps, so only time shows that they are not that pod's own: by
-// default, Amazon's VPC CNI does not reassign an IP for 30 seconds (IP_COOLDOWN_PERIOD in aws/amazon-vpc-cni-k8s).
-const peerWindow = 30 * time.Second
-
 // needsRuntime reports whether the container runtime must confirm the release. A kubelet can report a lost sandbox that
 // still works, and only a tombstone would bring the entry back.
 func (e *Evidence) needsRuntime() bool {

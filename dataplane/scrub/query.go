@@ -35,8 +35,6 @@ type liveState struct {
 	identityErrors map[netip.Addr]string // GetPod errors
 }
 
-type podEntry struct{ uid, table, text string }
-
 type ipQueries map[netip.Addr]ipQuery
 
 // ipQuery describes the queries that an IP requires in addition to the node-wide ones.
@@ -176,59 +174,5 @@ func (s *sources) fetchRemoteClaim(ctx context.Context, live *liveState, ip neti
 			owner = "an endpoint without a pod"
 		}
 		live.remoteClaims[ip] = &Claim{Reason: verdict.IPInUse, Owner: owner}
-	}
-}
-
-// fetchPolicies lists the NetworkPolicies that select each pod that may have an IP of the given entries.
-func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
-	for i := range live.pods {
-		pod := &live.pods[i]
-		if _, fetched := live.policies[pod.UID]; fetched {
-			continue
-		}
-		if !slices.ContainsFunc(entries, func(e dataplane.Entry) bool { return live.mayHaveIP(pod, &e) }) {
-			continue
-		}
-
-		names, err := s.cluster.ListPoliciesForPod(ctx, pod.PodRef)
-		if err != nil {
-			live.policyErrors[ip] = err.Error()
-			continue
-		}
-		ids := make([]string, 0, len(names))
-		for _, name := range names {
-			ids = append(ids, policyID(pod.Namespace, name))
-		}
-		live.policies[pod.UID] = ids
-	}
-}
-
-// fetchTruncatedPods gets the pods with ip from the API server if they have too many labels or ports to cache. For each
-// such pod and each entry, live.excluded records whether the pod is outside the entry's set. Otherwise, a pod could use
-// oversized labels to stay in the sets of the IP's previous pod.
-func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
-	holders := live.findHolders(&entries[0]) // all entries have the same IP, so any of them will do
-	seen := map[string]bool{}                // a pod can be both listed and cached
-	for _, holder := range holders {
-		if holder.Identity.IsComplete() || seen[holder.UID] {
-			continue
-		}
-		seen[holder.UID] = true
-
-		pod, err := s.getPod(ctx, holder.PodRef)
-		if err != nil {
-			live.identityErrors[ip] = err.Error()
-			continue
-		}
-
-		// The pod belongs in very many sets, so cache only the entries' sets.
-		cache := membershipCache{sets: map[string]bool{}}
-		for _, e := range entries {
-			cache.sets[e.Table] = true
-		}
-		for _, e := range entries {
-			key := podEntry{uid: pod.UID, table: e.Table, text: e.Text}
-			live.excluded[key] = !cache.belongs(pod.Identity, &e)
-		}
 	}
 }

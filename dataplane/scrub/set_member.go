@@ -1,0 +1,66 @@
+package scrub
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+)
+
+// addTombstoneEvidence fills in the evidence for a set member that the agent would have to restore for a later pod. That
+// works only if it is known which pods belong in the set.
+func (sw *sweep) addTombstoneEvidence(evidence *Evidence) {
+	e := &evidence.Entry
+	evidence.QueryError = cmp.Or(evidence.QueryError, sw.identityErrors[e.IP])
+
+	// At least one pod that released the IP must belong in the set, now or before an earlier removal. Otherwise, nothing
+	// explains why the member exists, and nothing tells when to restore it.
+	belongedInSet := func(release *podip.Release) bool { return sw.memberships.belongs(release.Identity, e) }
+	evidence.Unattributed = sw.revocationOf(e) == nil && !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
+
+	holders := sw.findHolders(e) // the pods that now hold the IP
+	mayBelong := func(pod *podip.Pod) bool {
+		if !pod.Identity.IsComplete() { // assume that it belongs, unless fetchTruncatedPods has shown otherwise
+			return !sw.excluded[podEntry{uid: pod.UID, table: e.Table, text: e.Text}]
+		}
+		return sw.memberships.belongs(pod.Identity, e)
+	}
+	if len(holders) > 0 && !slices.ContainsFunc(holders, mayBelong) {
+		evidence.NonMember = holders[0].PodRef.String()
+	}
+}
+
+type podEntry struct{ uid, table, text string }
+
+// fetchTruncatedPods gets the pods with ip from the API server if they have too many labels or ports to cache. For each
+// such pod and each entry, live.excluded records whether the pod is outside the entry's set. Otherwise, a pod could use
+// oversized labels to stay in the sets of the IP's previous pod.
+func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
+	holders := live.findHolders(&entries[0]) // all entries have the same IP, so any of them will do
+	seen := map[string]bool{}                // a pod can be both listed and cached
+	for _, holder := range holders {
+		if holder.Identity.IsComplete() || seen[holder.UID] {
+			continue
+		}
+		seen[holder.UID] = true
+
+		pod, err := s.getPod(ctx, holder.PodRef)
+		if err != nil {
+			live.identityErrors[ip] = err.Error()
+			continue
+		}
+
+		// The pod belongs in very many sets, so cache only the entries' sets.
+		cache := membershipCache{sets: map[string]bool{}}
+		for _, e := range entries {
+			cache.sets[e.Table] = true
+		}
+		for _, e := range entries {
+			key := podEntry{uid: pod.UID, table: e.Table, text: e.Text}
+			live.excluded[key] = !cache.belongs(pod.Identity, &e)
+		}
+	}
+}
