@@ -9,7 +9,26 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
+
+// amendForACL prevents the removal of an HNS ACL that the sandbox on its endpoint may still need.
+func amendForACL(e *Evidence, decision verdict.Decision) verdict.Decision {
+	if decision.Verdict != verdict.Remove {
+		return decision
+	}
+
+	ownerUnknown := e.NonMember == "" && e.anyClaim() == nil
+	switch {
+	case e.Entry.Policy != "" && ownerUnknown:
+		// HNS ACLs are read only from attached endpoints, and the policy agent would not recreate a removed one.
+		return verdict.Keep.Because(verdict.SandboxExists, "the endpoint is still attached to a sandbox")
+	case e.LacksACLs != "": // the stale ACLs may hold the pod's only Block rule, and NPM may never add its own
+		return verdict.Keep.Because(verdict.PolicyNotApplied, "pod "+e.LacksACLs+" has an earlier pod's ACLs and lacks "+
+			"some of its own, so a removal could open it to all traffic; recreate the pod")
+	}
+	return decision
+}
 
 // addPolicyEvidence fills in the evidence for an ACL whose NetworkPolicy selects none of the pods that have its IP.
 func (sw *sweep) addPolicyEvidence(evidence *Evidence) {

@@ -62,30 +62,11 @@ type Evidence struct {
 
 // Decide returns whether to remove an entry, keep it or wait, and why. It returns Remove only if the live queries succeeded,
 // the entry is stale, and a later pod that needs the entry would get it back. docs/reference/reasons.md describes the reasons.
+//
+// The common rule is that an entry is stale if its IP was released, the grace period has ended, and nothing claims the IP.
+// Each kind of entry can then amend that decision.
 func Decide(e Evidence) verdict.Decision {
-	decision := decideStaleness(e)
-	if decision.Verdict != verdict.Remove {
-		return decision
-	}
-
-	// The entry looks stale. Keep it anyway if the next pod with this IP might lack it, without the agent noticing.
-	switch {
-	case e.LacksACLs != "": // the stale ACLs may hold the pod's only Block rule, and NPM may never add its own
-		return verdict.Keep.Because(verdict.PolicyNotApplied, "pod "+e.LacksACLs+" has an earlier pod's ACLs and lacks "+
-			"some of its own, so a removal could open it to all traffic; recreate the pod")
-	case e.Unattributed:
-		return verdict.Keep.Because(verdict.ReleaseNotObserved,
-			e.Release.Describe()+", but the set cannot be attributed to its namespace, labels or ports")
-	case e.MayLeaveNode:
-		return verdict.Keep.Because(verdict.NotNodeLocal,
-			decision.Message+", but the IP is outside the Node's podCIDRs; set kernel.nodeLocalIPs if IPs never move between nodes")
-	}
-	return decision
-}
-
-// decideStaleness returns Remove if the entry is stale, regardless of whether its table can be scrubbed, and Keep or Wait
-// otherwise. The first matching rule wins.
-func decideStaleness(e Evidence) verdict.Decision {
+	// The IP must have been released, and the grace period must have ended.
 	if decision, decided := Precheck(e); decided {
 		return decision
 	}
@@ -103,65 +84,46 @@ func decideStaleness(e Evidence) verdict.Decision {
 		return e.Claim.keep()
 	}
 
-	// An entry that cannot belong to the IP's new owner is stale although the IP is in use.
-	if e.NonMember != "" {
-		return verdict.Remove.Because(verdict.NotMember,
-			"pod "+e.NonMember+" now holds the IP and is not selected by the entry's set or policy")
+	// The entry is stale unless something claims the IP.
+	decision := verdict.Remove.Because(e.Release.Reason, e.Release.Describe())
+	if claim := e.anyClaim(); claim != nil {
+		decision = claim.keep()
 	}
 
-	claim := cmp.Or(e.Claim, e.RemoteClaim)
-	if connection := e.Entry.Connection; connection != nil {
-		switch {
-		case e.PodTerminating && connection.TCP:
-			return verdict.Keep.Because(verdict.PodTerminating,
-				e.Release.Describe()+", but is still terminating and TCP connections may be closing")
-		case connection.Started.IsZero() && claim != nil: // unlike the claim's own reason, IPInUse causes no further sweep
-			return verdict.Keep.Because(verdict.IPInUse, claim.keep().Message)
-		case connection.Started.IsZero():
-			return verdict.Keep.Because(verdict.AgeUnknown, e.Release.Describe()+", and the connection is stale if it began "+
-				"before that; the kernel records start times only if net.netfilter.nf_conntrack_timestamp is 1, which Enforce mode sets")
-		case e.Claim != nil && e.Claim.Reason == verdict.IPInUse && connection.Started.Before(e.Claim.Started.Add(-startMargin)):
-			// The agent may have seen the release late, so the connection must also predate the new pod.
-			return verdict.Remove.Because(e.Release.Reason, e.Release.Describe()+", and the connection is older than "+e.Claim.Owner)
-		}
-	}
+	// The order matters. The first two can remove an entry despite a claim, and the last two can only prevent a removal.
+	decision = amendForConnection(&e, decision)
+	decision = amendForNonMember(&e, decision)
+	decision = amendForACL(&e, decision)
+	decision = amendForSetMember(&e, decision)
 
-	switch {
-	case claim != nil:
-		return claim.keep()
-	case e.Entry.Policy != "":
-		// HNS ACLs are read only from attached endpoints, and the policy agent would not recreate a removed one.
-		return verdict.Keep.Because(verdict.SandboxExists, "the endpoint is still attached to a sandbox")
+	// If the IP's next pod is on another node, this agent would not notice that the pod lacks the entry.
+	if decision.Verdict == verdict.Remove && e.MayLeaveNode {
+		return verdict.Keep.Because(verdict.NotNodeLocal,
+			decision.Message+", but the IP is outside the Node's podCIDRs; set kernel.nodeLocalIPs if IPs never move between nodes")
 	}
-	return verdict.Remove.Because(e.Release.Reason, e.Release.Describe())
-}
-
-// needsRuntime reports whether the container runtime must confirm the release. A kubelet can report a lost sandbox that
-// still works, and only a tombstone would bring the entry back.
-func (e *Evidence) needsRuntime() bool {
-	return e.Release.Reason == verdict.SandboxLost && !e.Tombstones
+	return decision
 }
 
 // Precheck applies the rules of Decide that need no live queries, so that callers can skip the queries if one matches. The
 // decision is always Keep or Wait. It returns false if no rule matches.
 func Precheck(e Evidence) (verdict.Decision, bool) {
-	release, connection := e.Release, e.Entry.Connection
-
-	// These entries are kept no matter how much time has passed.
+	release := e.Release
 	switch {
 	case release == nil && e.Claim != nil:
 		return e.Claim.keep(), true
 	case release == nil:
 		return verdict.Keep.Because(verdict.ReleaseNotObserved,
 			"no release of the IP was observed; entries that predate the journal are only reported"), true
-	case e.Entry.Peer && !e.Now.Before(release.HeldUntil.Add(peerWindow)):
-		return verdict.Keep.Because(verdict.PeerOnly, "the IP is only the entry's peer, and may have been reassigned by now"), true
-	case e.Entry.Peer && e.PeersRemovedAt.After(release.HeldUntil):
-		return verdict.Keep.Because(verdict.PeerOnly, "the IP is only the entry's peer, and such entries are removed only once"), true
-	case connection != nil && !connection.Started.IsZero() && !connection.Started.Before(e.HeldUntil):
-		return verdict.Keep.Because(verdict.NewerThanRelease,
-			release.Describe()+", but the connection is not known to have begun while the pod had the IP"), true
-	case e.needsRuntime() && !e.HasRuntime:
+	}
+
+	// These entries are kept no matter how much time has passed.
+	if decision, decided := precheckPeer(&e); decided {
+		return decision, true
+	}
+	if decision, decided := precheckConnection(&e); decided {
+		return decision, true
+	}
+	if e.needsRuntime() && !e.HasRuntime {
 		return verdict.Keep.Because(verdict.SandboxLost,
 			release.Describe()+", but the agent has no container runtime to confirm that"), true
 	}
@@ -179,4 +141,13 @@ func Precheck(e Evidence) (verdict.Decision, bool) {
 			fmt.Sprintf("%s; %s of %s grace period elapsed", release.Describe(), elapsed, e.GracePeriod)), true
 	}
 	return verdict.Decision{}, false
+}
+
+// anyClaim returns the claim on this node, or else the one on another node, or nil.
+func (e *Evidence) anyClaim() *Claim { return cmp.Or(e.Claim, e.RemoteClaim) }
+
+// needsRuntime reports whether the container runtime must confirm the release. A kubelet can report a lost sandbox that
+// still works, and only a tombstone would bring the entry back.
+func (e *Evidence) needsRuntime() bool {
+	return e.Release.Reason == verdict.SandboxLost && !e.Tombstones
 }

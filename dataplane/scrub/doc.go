@@ -8,6 +8,9 @@
 // server for a current owner of the IP, and passes the results to [Decide]. It logs and removes the stale entries, then repeats
 // the queries and restores any entry that is no longer confirmed stale. [Plan] makes the same decisions without removing anything.
 //
+// decide.go has the rule that all entries share. Each kind of entry has a file with its own rules and queries: connection.go,
+// peer.go, non_member.go, acl.go and set_member.go.
+//
 // # Writers and tombstones
 //
 // The [Writer] of a table is the component that fills it, such as a network policy agent. Some writers assume that their

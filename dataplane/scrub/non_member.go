@@ -5,7 +5,18 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
+
+// amendForNonMember removes an ACL or a set member that cannot belong to the pod that now has its IP. Such an entry is stale
+// although the IP is in use.
+func amendForNonMember(e *Evidence, decision verdict.Decision) verdict.Decision {
+	if e.NonMember == "" {
+		return decision
+	}
+	return verdict.Remove.Because(verdict.NotMember,
+		"pod "+e.NonMember+" now holds the IP and is not selected by the entry's set or policy")
+}
 
 // findHolders returns the pods whose status shows an IP of the entry, except pods that lost their sandbox. If the ready
 // sandbox of some other pod has the IP, the statuses are outdated, and findHolders returns nil.

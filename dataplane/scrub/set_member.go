@@ -8,7 +8,17 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
+
+// amendForSetMember prevents the removal of a set member if the agent could not tell when to restore it.
+func amendForSetMember(e *Evidence, decision verdict.Decision) verdict.Decision {
+	if decision.Verdict == verdict.Remove && e.Unattributed {
+		return verdict.Keep.Because(verdict.ReleaseNotObserved,
+			e.Release.Describe()+", but the set cannot be attributed to its namespace, labels or ports")
+	}
+	return decision
+}
 
 // addTombstoneEvidence fills in the evidence for a set member that the agent would have to restore for a later pod. That
 // works only if it is known which pods belong in the set.

@@ -213,9 +213,7 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 func (sw *sweep) addOwnerEvidence(evidence *Evidence, t *Target) {
 	e, release := &evidence.Entry, evidence.Release
 	evidence.Claim = sw.findLocalClaim(e, sw.releases[e.IP])
-	evidence.PodTerminating = slices.ContainsFunc(sw.pods, func(p podip.Pod) bool {
-		return p.UID == release.Pod.UID && p.Terminating && !p.IsTerminal()
-	})
+	evidence.PodTerminating = sw.isTerminating(release.Pod)
 	hasSandbox := slices.ContainsFunc(sw.sandboxes, func(s podip.Sandbox) bool { return s.Pod.UID == release.Pod.UID })
 	evidence.SandboxMayExist = sw.runtime != nil && (hasSandbox || !sw.runtimeVerified)
 

@@ -210,11 +210,11 @@ var mutants = []mutant{
 
 	// BPF maps.
 	{"bpf: a peer entry is kept after 30 seconds", scrub, "TestDecide",
-		"dataplane/scrub/decide.go", "!e.Now.Before(release.HeldUntil.Add(peerWindow))", "false"},
+		"dataplane/scrub/peer.go", "!e.Now.Before(e.Release.HeldUntil.Add(peerWindow))", "false"},
 	{"bpf: a slow sweep keeps a peer entry", scrub, "TestPeerEntriesInSlowSweep",
 		"dataplane/scrub/remove.go", "sw.confirmedAt = s.Now()", ""},
 	{"bpf: peer entries are removed only once", scrub, "TestPeerEntriesAreRemovedOnce",
-		"dataplane/scrub/decide.go", "e.PeersRemovedAt.After(release.HeldUntil)", "false"},
+		"dataplane/scrub/peer.go", "e.PeersRemovedAt.After(e.Release.HeldUntil)", "false"},
 	{"bpf: an EndpointSlice keeps a peer entry", scrub, "TestScrubKeepsClaimedEntries",
 		"dataplane/scrub/target.go", " || e.Peer", ""},
 
@@ -254,7 +254,7 @@ var mutants = []mutant{
 	{"plan: a peer entry is judged when its own IP is due", scrub, "TestPlanOfPeersAndSuccessors",
 		"dataplane/scrub/plan.go", "sw.now = sw.removableAt(f.IP)", ""},
 	{"hns acls: an isolated pod keeps ACLs until it has its own", scrub, "TestHNSKeepsACLsUntilSuccessorHasItsOwn",
-		"dataplane/scrub/decide.go", `case e.LacksACLs != "":`, "case false:"},
+		"dataplane/scrub/acl.go", `case e.LacksACLs != "":`, "case false:"},
 	{"hns acls: nothing is removed while a pod's policies are unknown", scrub, "TestHNSPolicyLookupError",
 		"dataplane/scrub/acl.go", "if !listed {", "if !listed && false {"},
 	{"hns sets: another writer's set is kept", scrub, "TestHNSSetsRead",
@@ -276,11 +276,11 @@ var mutants = []mutant{
 
 	// Released pod IPs.
 	{"a connection predates the release", scrub, "TestScrubIgnoresRetryingClient",
-		"dataplane/scrub/decide.go", "!connection.Started.Before(e.HeldUntil)", "false"},
+		"dataplane/scrub/connection.go", "!connection.Started.Before(e.HeldUntil)", "false"},
 	{"a connection has a start time", scrub, "TestScrubIgnoresRetryingClient",
-		"dataplane/scrub/decide.go", "case connection.Started.IsZero():", "case false:"},
+		"dataplane/scrub/connection.go", "case connection.Started.IsZero():", "case false:"},
 	{"a connection predates the new pod", scrub, "TestScrubConnections",
-		"dataplane/scrub/decide.go", " && connection.Started.Before(e.Claim.Started.Add(-startMargin))", ""},
+		"dataplane/scrub/connection.go", " && connection.Started.Before(e.Claim.Started.Add(-startMargin))", ""},
 	{"a release during a restart dates from the journal", scrub, "TestScrubConnectionsAfterRestart",
 		"dataplane/podip/tracker.go", "tracked.heldUntil[ip] = heldUntil", "_ = heldUntil"},
 	{"a truncated identity can hide a change", "./agent/kernel", "TestPodUpdateFilter",
@@ -294,7 +294,7 @@ var mutants = []mutant{
 	{"a ready sandbox in the live list keeps its IPs", scrub, "TestScrubKeepsClaimedEntries",
 		"dataplane/scrub/claim.go", "if pod.SandboxReady && ", "if false && "},
 	{"a lost sandbox needs a runtime", scrub, "TestScrubSandboxLost",
-		"dataplane/scrub/decide.go", "case e.needsRuntime() && !e.HasRuntime:", "case false:"},
+		"dataplane/scrub/decide.go", "e.needsRuntime() && !e.HasRuntime", "false"},
 	{"a lost sandbox needs the runtime's confirmation", scrub, "TestDecide",
 		"dataplane/scrub/decide.go", " || e.needsRuntime())", ")"},
 
