@@ -18,25 +18,6 @@ import (
 // pruneInterval is how often all tombstones are compared with the kernel.
 const pruneInterval = time.Minute
 
-// Restoration is the result of an attempt to restore an entry.
-type Restoration struct {
-	Target string
-	Entry  dataplane.Entry
-	// Pod is the affected pod. If the tombstones file could not be loaded, all fields except Err are zero.
-	Pod podip.PodRef
-	Err error
-}
-
-// Tombstones returns the number of removed entries that may still have to be restored, by target name. It blocks while
-// entries are being removed or restored.
-func (s *Scrubber) Tombstones() map[string]int {
-	counts := map[string]int{}
-	for _, t := range s.tombstones.listRemoved() {
-		counts[t.Target]++
-	}
-	return counts
-}
-
 // runOnSignal calls reconcile after each signal until ctx is canceled, and after retryInterval if it returned false. It does
 // not back off, because a pod may be unprotected.
 func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(context.Context) bool) {
@@ -84,12 +65,6 @@ func (h holders) findMember(t *tombstone, cache *membershipCache) *podip.Pod {
 		}
 	}
 	return nil
-}
-
-func (s *Scrubber) snapshotPods() []podip.Pod {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.tracker.Pods()
 }
 
 // restoreFromCache restores the set members that the cached pods need, even for targets in Report mode. It returns
@@ -233,19 +208,6 @@ func (s *Scrubber) restoreMembers(ctx context.Context, tombstones []tombstone) b
 	}
 	notify(s.saveNeeded)
 	return allRestored
-}
-
-func (s *Scrubber) reportRestore(r Restoration) {
-	log := s.Log.With(zap.String("target", r.Target), zap.String("table", r.Entry.Table),
-		zap.String("entry", r.Entry.Text), zap.Stringer("pod", r.Pod))
-	if r.Err != nil {
-		log.Error("failed to restore entry", zap.Error(r.Err))
-	} else {
-		log.Info("entry restored")
-	}
-	if s.OnRestore != nil {
-		s.OnRestore(r)
-	}
 }
 
 // runTombstoneMaintenance periodically drops obsolete tombstones and checks for new sandboxes, until ctx is canceled.

@@ -2,9 +2,6 @@ package scrub
 
 import (
 	"cmp"
-	"context"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/unstale/unstale/dataplane/podip"
@@ -37,26 +34,4 @@ func findRevocations(tombstones []tombstone, holders holders, now time.Time) map
 		}
 	}
 	return revocations
-}
-
-// scheduledReleasesLocked returns the releases of pods, followed by the revocations.
-func (s *Scrubber) scheduledReleasesLocked() []*podip.Release {
-	return slices.AppendSeq(s.tracker.Releases(), maps.Values(s.revocations))
-}
-
-// retryRevocations reschedules the revocations that a sweep covered, with a backoff that an update of the IP's pod skips.
-// Those whose member is gone end before that.
-func (s *Scrubber) retryRevocations(ctx context.Context, sw *sweep) {
-	var ids []string
-	s.mu.Lock()
-	for id, r := range sw.revocations {
-		if sw.due[r.IP] {
-			ids = append(ids, id)
-			s.schedule.reschedule(r, sweepResult{failed: true}, sw.now, sw.now, sw.gracePeriod)
-		}
-	}
-	s.mu.Unlock()
-	if len(ids) > 0 {
-		s.pruneTombstones(ctx, ids)
-	}
 }

@@ -74,3 +74,10 @@ func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip ne
 		}
 	}
 }
+
+func newTombstone(target string, f *Finding) tombstone {
+	return tombstone{
+		Target: target, Pod: f.Pod,
+		Set: f.Table, Generation: f.Generation, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
+	}
+}

@@ -1,25 +1,11 @@
 package scrub
 
 import (
-	"encoding/json"
-	"errors"
-	"fmt"
-	"maps"
 	"net/netip"
-	"os"
-	"slices"
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 )
-
-const (
-	tombstonesName = "tombstones"
-	// maxTombstones allows 40 sets for each IP of a /24 pod CIDR.
-	maxTombstones = 40 * 256
-)
-
-var errJournalFull = errors.New("the journal cannot hold more tombstones; restart the table's writer so that it rebuilds its sets")
 
 // tombstone records a removed set member that its writer may still consider present. It is self-contained, so that it can
 // be restored after its target has been removed from the configuration.
@@ -41,70 +27,10 @@ type tombstone struct {
 	Value      []byte     `json:"value,omitempty"`
 }
 
-func newTombstone(target string, f *Finding) tombstone {
-	return tombstone{
-		Target: target, Pod: f.Pod,
-		Set: f.Table, Generation: f.Generation, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
-	}
-}
-
 func (t *tombstone) id() string { return tombstoneID(t.Set, t.Text) }
 
 func tombstoneID(set, text string) string { return set + " " + text }
 
 func (t *tombstone) entry() dataplane.Entry {
 	return dataplane.Entry{Table: t.Set, Generation: t.Generation, IP: t.IP, Text: t.Text, Key: t.Key, Value: t.Value}
-}
-
-// tombstoneFile is the JSON body of the tombstones file. It is separate from the pod checkpoint because it is written
-// synchronously, before each removal.
-type tombstoneFile struct {
-	BootID     string      `json:"boot"`
-	Tombstones []tombstone `json:"tombstones"`
-}
-
-// loadTombstones returns the saved tombstones by ID, or none if they are from another boot. It returns a *CorruptError if
-// the file is invalid. The map is never nil, so that the caller can continue with it after an error.
-func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) {
-	tombstones := map[string]tombstone{}
-	data, found, err := d.readFile(tombstonesName)
-	if err != nil || !found {
-		return tombstones, err
-	}
-	var file tombstoneFile
-	if err := json.Unmarshal(data, &file); err != nil {
-		return tombstones, &CorruptError{File: d.filePath(tombstonesName), Reason: err.Error()}
-	}
-
-	if file.BootID != bootID {
-		return tombstones, nil // the sets did not survive the reboot
-	}
-	for _, t := range file.Tombstones {
-		tombstones[t.id()] = t
-	}
-	return tombstones, nil
-}
-
-func (d JournalDir) hasTombstonesFile() bool {
-	_, err := os.Lstat(d.filePath(tombstonesName))
-	return err == nil
-}
-
-// saveTombstones atomically replaces the tombstones file. It returns errJournalFull if they do not fit.
-func (d JournalDir) saveTombstones(bootID string, tombstones map[string]tombstone) error {
-	file := tombstoneFile{BootID: bootID, Tombstones: []tombstone{}}
-	for _, id := range slices.Sorted(maps.Keys(tombstones)) {
-		file.Tombstones = append(file.Tombstones, tombstones[id])
-	}
-	data, err := json.Marshal(file)
-	if err != nil {
-		return err
-	}
-	if len(tombstones) > maxTombstones || len(data) > maxJournalBytes {
-		return errJournalFull
-	}
-	if err := d.writeAtomic(tombstonesName, data); err != nil {
-		return fmt.Errorf("write tombstones: %w; check kernel.stateDir and its disk", err)
-	}
-	return nil
 }
