@@ -83,7 +83,7 @@ func Plan(
 		now:         now,
 		gracePeriod: gracePeriod,
 		releases:    groupByIP(tracker.Releases()),
-		revocations: findRevocations(slices.Collect(maps.Values(pods.tombstones)), holdersByIP(cachedPods), now),
+		revocations: findRevocations(slices.Collect(maps.Values(pods.tombstones)), cachedPods, now),
 		due:         map[netip.Addr]bool{},
 	}}
 	for _, release := range slices.AppendSeq(tracker.Releases(), maps.Values(p.start.revocations)) {

@@ -5,9 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"maps"
 	"net/netip"
-	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -50,16 +48,10 @@ func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findin
 
 // undoRemovals restores entries that removeBatch has just removed, and updates their tombstones.
 func (s *Scrubber) undoRemovals(ctx context.Context, t *Target, findings []*Finding) error {
-	if !t.needsTombstones() {
-		return t.Table.Restore(ctx, findingEntries(findings))
+	if t.needsTombstones() {
+		return s.restorer.Undo(ctx, findingEntries(findings))
 	}
-
-	defer notify(s.saveNeeded)
-	var ids []string
-	for _, f := range findings {
-		ids = append(ids, tombstoneID(f.Table, f.Text))
-	}
-	return errors.Join(slices.Collect(maps.Values(s.tombstones.restore(ctx, ids)))...)
+	return t.Table.Restore(ctx, findingEntries(findings))
 }
 
 func findingEntries(findings []*Finding) []dataplane.Entry {
@@ -79,16 +71,9 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 	if t.needsTombstones() {
 		tombstones := make([]tombstone, len(toRemove))
 		for i, f := range toRemove {
-			tombstones[i] = newTombstone(t.Name, f)
-			// Several pods may have released the IP. The writer attributes the member to the last one that belonged in the set.
-			var last time.Time
-			for _, r := range sw.releases[f.IP] {
-				if !r.HeldUntil.Before(last) && sw.memberships.belongs(r.Identity, &f.Entry) {
-					tombstones[i].Pod, last = r.Pod, r.HeldUntil
-				}
-			}
+			tombstones[i] = sw.newTombstone(t.Name, f)
 		}
-		outcomes, err = s.removeWithTombstones(ctx, tombstones)
+		outcomes, err = s.restorer.Remove(ctx, tombstones)
 	} else {
 		outcomes = t.Table.Remove(context.WithoutCancel(ctx), findingEntries(toRemove))
 	}

@@ -20,11 +20,46 @@ type Restoration struct {
 	Err error
 }
 
+func (s *Scrubber) newRestorer(saved map[string]tombstone) *Restorer {
+	options := RestorerOptions{
+		Sets:           s.Sets,
+		LookupReadsAll: s.LookupReadsAll,
+		Save:           func(tombstones map[string]tombstone) error { return s.Journal.saveTombstones(s.BootID, tombstones) },
+		Pods:           s.snapshotPods,
+		GetPod:         s.GetPod,
+		RetryInterval:  retryInterval,
+		OnChange:       func() { notify(s.saveNeeded) },
+		OnRevocations:  func() { notify(s.scheduleChanged) },
+		OnRestore: func(t tombstone, err error) {
+			s.reportRestore(Restoration{Target: t.Target, Entry: t.entry(), Pod: t.Pod, Err: err})
+		},
+		Log: s.Log,
+		Now: s.Now,
+	}
+	if s.Runtime != nil { // taking the method value of a nil interface would panic
+		options.Sandboxes = s.Runtime.Sandboxes
+	}
+	return NewRestorer(options, saved)
+}
+
+// RestoreUnheld restores the removed set members that their writer may still count on; see [Restorer.RestoreUnheld]. Call it
+// after Run has returned, unless another Scrubber follows at once.
+func (s *Scrubber) RestoreUnheld(ctx context.Context) {
+	s.mu.Lock()
+	pods, synced := s.tracker.Pods(), s.synced
+	s.mu.Unlock()
+	if !synced {
+		return // an IP may have a holder that is not known yet
+	}
+	s.restorer.RestoreUnheld(ctx, pods)
+	s.saveJournal()
+}
+
 // Tombstones returns the number of removed entries that may still have to be restored, by target name. It blocks while
 // entries are being removed or restored.
 func (s *Scrubber) Tombstones() map[string]int {
 	counts := map[string]int{}
-	for _, t := range s.tombstones.listRemoved() {
+	for _, t := range s.restorer.Removed() {
 		counts[t.Target]++
 	}
 	return counts
@@ -50,8 +85,8 @@ func (s *Scrubber) reportRestore(r Restoration) {
 }
 
 // scheduledReleasesLocked returns the releases of pods, followed by the revocations.
-func (s *Scrubber) scheduledReleasesLocked() []*podip.Release {
-	return slices.AppendSeq(s.tracker.Releases(), maps.Values(s.revocations))
+func (s *Scrubber) scheduledReleasesLocked(revocations Revocations) []*podip.Release {
+	return slices.AppendSeq(s.tracker.Releases(), maps.Values(revocations))
 }
 
 // retryRevocations reschedules the revocations that a sweep covered, with a backoff that an update of the IP's pod skips.
@@ -67,6 +102,6 @@ func (s *Scrubber) retryRevocations(ctx context.Context, sw *sweep) {
 	}
 	s.mu.Unlock()
 	if len(ids) > 0 {
-		s.pruneTombstones(ctx, ids)
+		s.restorer.Prune(ctx, ids)
 	}
 }

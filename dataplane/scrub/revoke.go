@@ -4,34 +4,54 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// updateRevocations schedules a sweep for each restored member that no holder of its IP belongs in. The writer may not know
-// about a restored member, and would then never remove it.
+// Revocations has an element for each restored member that no holder of its IP belongs in, keyed by the ID of its tombstone. The
+// writer may not know about a restored member, and would then never remove it.
 //
 // A revocation is a release that applies to one member, so a sweep removes the member after the same grace period and checks
 // as any other entry.
-func (s *Scrubber) updateRevocations(holders holders) {
-	revocations := findRevocations(s.tombstones.list(), holders, s.Now())
+type Revocations map[string]*podip.Release
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for id, r := range revocations {
-		revocations[id] = cmp.Or(s.revocations[id], r) // the grace period does not start again
+// Of returns the revocation of a set member, or nil.
+func (r Revocations) Of(e *dataplane.Entry) *podip.Release {
+	if len(r) == 0 {
+		return nil // saves building the ID
 	}
-	s.revocations = revocations
-	notify(s.scheduleChanged)
+	return r[tombstoneID(e.Table, e.Text)]
 }
 
-func findRevocations(tombstones []tombstone, holders holders, now time.Time) map[string]*podip.Release {
-	cache := newMembershipCache(tombstones)
-	revocations := map[string]*podip.Release{}
+// findRevocations returns the revocations that the node's pods call for. Their grace periods start at now.
+func findRevocations(tombstones []tombstone, pods []podip.Pod, now time.Time) Revocations {
+	current, cache := holdersByIP(pods), newMembershipCache(tombstones)
+	revocations := Revocations{}
 	for _, t := range tombstones {
-		if t.Restored && holders.findMember(&t, cache) == nil {
+		if t.Restored && current.findMember(&t, cache) == nil {
 			revocations[t.id()] = &podip.Release{Pod: t.Pod, IP: t.IP, Reason: verdict.NotMember, Since: now}
 		}
 	}
 	return revocations
+}
+
+// Revocations returns the current revocations, which the caller must not modify. A revocation keeps its pointer for as long as it
+// lasts, so that a schedule can identify it by that.
+func (r *Restorer) Revocations() Revocations {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.revocations
+}
+
+func (r *Restorer) updateRevocations(pods []podip.Pod) {
+	revocations := findRevocations(r.tombstones.list(), pods, r.options.Now())
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id, release := range revocations {
+		revocations[id] = cmp.Or(r.revocations[id], release) // the grace period does not start again
+	}
+	r.revocations = revocations
+	r.options.OnRevocations()
 }

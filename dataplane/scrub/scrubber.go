@@ -53,12 +53,9 @@ type Scrubber struct {
 	// These channels have capacity 1 and are written with notify. Each wakes one goroutine of Run.
 	scheduleChanged chan struct{} // the sweep loop
 	saveNeeded      chan struct{} // runJournalWriter
-	fetchNeeded     chan struct{} // restoreForTruncatedPods
-	restoreNeeded   chan struct{} // restoreFromCache
 
-	tombstones  tombstoneStore
-	fetched     map[fetchKey]bool // used only by restoreForTruncatedPods
-	lastSaveErr string            // used only by saveJournal, to log a repeated error only once
+	restorer    *Restorer
+	lastSaveErr string // used only by saveJournal, to log a repeated error only once
 	// peersRemovedAt has the IPs whose peer entries were removed within the last peerWindow. Only sweeps use it.
 	peersRemovedAt map[netip.Addr]time.Time
 	failures       map[string]failures // by target; used only by updateStates
@@ -71,8 +68,6 @@ type Scrubber struct {
 	watchErr error          // see SetWatchError; guarded by mu
 	maxIPs   int            // per sweep; guarded by mu
 	checkAt  time.Time      // next periodic check of table states; guarded by mu
-	// revocations are keyed by tombstone ID; see updateRevocations. The map is replaced, never modified. Guarded by mu.
-	revocations map[string]*podip.Release
 }
 
 // New returns a Scrubber initialized from the journal. A corrupt journal file is quarantined (renamed for inspection), and
@@ -82,9 +77,6 @@ func New(options Options) (*Scrubber, error) {
 		Options:         options,
 		scheduleChanged: make(chan struct{}, 1),
 		saveNeeded:      make(chan struct{}, 1),
-		fetchNeeded:     make(chan struct{}, 1),
-		restoreNeeded:   make(chan struct{}, 1),
-		tombstones:      tombstoneStore{sets: options.Sets, journal: options.Journal, bootID: options.BootID},
 		schedule:        newSchedule(),
 		peersRemovedAt:  map[netip.Addr]time.Time{},
 		failures:        map[string]failures{},
@@ -103,8 +95,9 @@ func New(options Options) (*Scrubber, error) {
 		checkpoint = podip.Checkpoint{}
 	}
 
+	var tombstones map[string]tombstone
 	if err == nil {
-		s.tombstones.items, err = s.Journal.loadTombstones(s.BootID)
+		tombstones, err = s.Journal.loadTombstones(s.BootID)
 	}
 	if err != nil && s.Journal.hasTombstonesFile() {
 		// Without their tombstones, removed entries cannot be restored. Report that like any other failed restore.
@@ -118,6 +111,7 @@ func New(options Options) (*Scrubber, error) {
 	}
 
 	s.tracker = podip.NewTracker(checkpoint)
+	s.restorer = s.newRestorer(tombstones)
 	return s, nil
 }
 
@@ -152,7 +146,7 @@ func (s *Scrubber) updateTracker(mutate func(now time.Time)) {
 	if s.synced && s.tracker.Changed() {
 		notify(s.saveNeeded)
 	}
-	notify(s.restoreNeeded)
+	s.restorer.PodsChanged()
 	notify(s.scheduleChanged)
 }
 
@@ -172,9 +166,7 @@ func (s *Scrubber) Releases() []podip.Release {
 func (s *Scrubber) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	workers.Go(func() { s.runJournalWriter(ctx) })
-	workers.Go(func() { runOnSignal(ctx, s.restoreNeeded, s.restoreFromCache) })
-	workers.Go(func() { runOnSignal(ctx, s.fetchNeeded, s.restoreForTruncatedPods) })
-	workers.Go(func() { s.runTombstoneMaintenance(ctx) })
+	workers.Go(func() { s.restorer.Run(ctx) })
 
 	// Deferred calls run in reverse order, so the last save happens after the workers have stopped.
 	defer s.saveJournal()
@@ -210,7 +202,8 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 		return s.checkAt, s.watchErr != nil
 	}
 
-	for _, release := range s.schedule.update(s.scheduledReleasesLocked(), s.GracePeriod) {
+	releases := s.scheduledReleasesLocked(s.restorer.Revocations())
+	for _, release := range s.schedule.update(releases, s.GracePeriod) {
 		if isRevocation := release.Reason == verdict.NotMember; !isRevocation && s.OnRelease != nil {
 			s.OnRelease(release.Reason)
 		}
@@ -241,7 +234,7 @@ func (s *Scrubber) runJournalWriter(ctx context.Context) {
 
 // saveJournal writes the tombstones and the pod checkpoint if they have changed. The next call retries a failed write.
 func (s *Scrubber) saveJournal() {
-	if err := s.tombstones.flush(); err != nil {
+	if err := s.restorer.Flush(); err != nil {
 		s.Log.Warn("failed to save tombstones", zap.Error(err))
 	}
 
@@ -277,13 +270,14 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 			zap.Stringer("ip", release.IP), zap.Stringer("pod", release.Pod))
 	}
 	s.checkAt = now.Add(recheckInterval) // every sweep checks the table states
+	revocations := s.restorer.Revocations()
 	sw := &sweep{
 		sources:        sources{cluster: s.Cluster, host: s.Host, runtime: s.Runtime, getPod: s.GetPod},
 		now:            now,
 		gracePeriod:    s.GracePeriod,
-		due:            s.schedule.dueIPs(s.scheduledReleasesLocked(), now, s.maxIPs),
+		due:            s.schedule.dueIPs(s.scheduledReleasesLocked(revocations), now, s.maxIPs),
 		releases:       groupByIP(s.tracker.Releases()),
-		revocations:    s.revocations,
+		revocations:    revocations,
 		peersRemovedAt: s.peersRemovedAt,
 	}
 	cachedPods := s.tracker.Pods()
@@ -300,7 +294,7 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	for i := range sw.tables {
 		// An IP that is due only for a revocation may have a live pod, whose other entries are not worth reporting.
 		sw.tables[i].entries = slices.DeleteFunc(sw.tables[i].entries, func(e dataplane.Entry) bool {
-			return sw.releases[e.IP] == nil && sw.revocationOf(&e) == nil
+			return sw.releases[e.IP] == nil && sw.revocations.Of(&e) == nil
 		})
 	}
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
@@ -29,7 +30,7 @@ func (sw *sweep) addTombstoneEvidence(evidence *Evidence) {
 	// At least one pod that released the IP must belong in the set, now or before an earlier removal. Otherwise, nothing
 	// explains why the member exists, and nothing tells when to restore it.
 	belongedInSet := func(release *podip.Release) bool { return sw.memberships.belongs(release.Identity, e) }
-	evidence.Unattributed = sw.revocationOf(e) == nil && !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
+	evidence.Unattributed = sw.revocations.Of(e) == nil && !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
 
 	holders := sw.findHolders(e) // the pods that now hold the IP
 	mayBelong := func(pod *podip.Pod) bool {
@@ -75,9 +76,17 @@ func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip ne
 	}
 }
 
-func newTombstone(target string, f *Finding) tombstone {
-	return tombstone{
+func (sw *sweep) newTombstone(target string, f *Finding) tombstone {
+	t := tombstone{
 		Target: target, Pod: f.Pod,
 		Set: f.Table, Generation: f.Generation, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
 	}
+	// Several pods may have released the IP. The writer attributes the member to the last one that belonged in the set.
+	var last time.Time
+	for _, r := range sw.releases[f.IP] {
+		if !r.HeldUntil.Before(last) && sw.memberships.belongs(r.Identity, &f.Entry) {
+			t.Pod, last = r.Pod, r.HeldUntil
+		}
+	}
+	return t
 }

@@ -83,7 +83,7 @@ func (s *Scrubber) updateStates(ctx context.Context, sw *sweep, reports []Target
 		nodeError = "watch the node's pods: " + s.watchErr.Error()
 	}
 
-	pending := groupByIP(s.scheduledReleasesLocked())
+	pending := groupByIP(s.scheduledReleasesLocked(s.restorer.Revocations()))
 	for i := range reports {
 		report := &reports[i]
 		failed := s.failures[report.Target].after(report)

@@ -19,11 +19,11 @@ type sweep struct {
 	now         time.Time // the time against which grace periods are evaluated
 	gracePeriod time.Duration
 	releases    map[netip.Addr][]*podip.Release // all releases, by IP
-	revocations map[string]*podip.Release       // by tombstone ID
-	due         map[netip.Addr]bool             // IPs covered by this sweep
-	tables      []tableScan                     // in the order of the targets
-	queries     ipQueries                       // set by queryOwners
-	queriedAt   time.Time                       // when the live queries started
+	revocations Revocations
+	due         map[netip.Addr]bool // IPs covered by this sweep
+	tables      []tableScan         // in the order of the targets
+	queries     ipQueries           // set by queryOwners
+	queriedAt   time.Time           // when the live queries started
 	// confirmedAt replaces now in the decisions just before a removal, because a slow sweep can outlast peerWindow.
 	confirmedAt    time.Time
 	peersRemovedAt map[netip.Addr]time.Time // see Scrubber
@@ -139,17 +139,10 @@ func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decisio
 	return safestDecision, decidingRelease
 }
 
-func (sw *sweep) revocationOf(e *dataplane.Entry) *podip.Release {
-	if len(sw.revocations) == 0 {
-		return nil // saves building the ID
-	}
-	return sw.revocations[tombstoneID(e.Table, e.Text)]
-}
-
 // releasesFor returns the releases of e.IP by pods that may have owned e, and any revocation of e. If a NetworkPolicy produced
 // e, only pods in the policy's namespace qualify. The caller must not modify the result.
 func (sw *sweep) releasesFor(e *dataplane.Entry) []*podip.Release {
-	if r := sw.revocationOf(e); r != nil {
+	if r := sw.revocations.Of(e); r != nil {
 		return append(slices.Clip(sw.releases[e.IP]), r)
 	}
 	if e.Policy == "" {

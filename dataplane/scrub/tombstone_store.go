@@ -23,9 +23,8 @@ type SetStore interface {
 // tombstoneStore keeps tombstones consistent with the kernel and the journal. A member is never missing from its set
 // without a tombstone on disk. It is safe for concurrent use.
 type tombstoneStore struct {
-	sets    SetStore
-	journal JournalDir
-	bootID  string
+	sets SetStore
+	save func(map[string]tombstone) error
 
 	// mu is held across kernel calls. Otherwise a lookup between saving a tombstone and removing its member would
 	// conclude that the writer had added the member again.
@@ -84,7 +83,7 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 	for _, t := range tombstones {
 		updated[t.id()] = t
 	}
-	if err := s.journal.saveTombstones(s.bootID, updated); err != nil {
+	if err := s.save(updated); err != nil {
 		return nil, err
 	}
 
@@ -195,7 +194,7 @@ func (s *tombstoneStore) flush() error {
 	if !s.dirty {
 		return nil
 	}
-	if err := s.journal.saveTombstones(s.bootID, s.items); err != nil {
+	if err := s.save(s.items); err != nil {
 		return err
 	}
 	s.dirty = false

@@ -529,12 +529,14 @@ func TestSetMembersAreKept(t *testing.T) {
 			wantFinding: "Keep Unconfirmed",
 			wantState:   v1alpha1.Unavailable,
 			setup: func(f *fixture) {
-				f.tombstones.mu.Lock()
-				defer f.tombstones.mu.Unlock()
+				fillers := map[string]tombstone{}
 				for i := range maxTombstones {
 					filler := tombstone{Set: npmSet(namespaceSet), Text: fmt.Sprint(i)}
-					f.tombstones.items[filler.id()] = filler
+					fillers[filler.id()] = filler
 				}
+				f.shutDown()
+				testutil.NoError(f.T, f.Journal.saveTombstones(f.BootID, fillers))
+				f.startAndSync()
 			},
 		},
 	} {
@@ -907,7 +909,7 @@ func TestSetReplacedDuringRemoval(t *testing.T) {
 func TestRepeatedRemovalKeepsTombstones(t *testing.T) {
 	withWebIPRemoved(t, func(f *fixture) {
 		// The second removal finds that the members are already missing.
-		testutil.Must(f.removeWithTombstones(t.Context(), f.tombstones.listRemoved()))
+		testutil.Must(f.restorer.Remove(t.Context(), f.restorer.Removed()))
 
 		// Pod A gets its IP back. The restore shows that the tombstones still exist.
 		f.updatePods(webPod)

@@ -1,0 +1,162 @@
+package scrub
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/internal/sleep"
+)
+
+// pruneInterval is how often all tombstones are compared with the kernel.
+const pruneInterval = time.Minute
+
+// RestorerOptions configures a Restorer. All fields except LookupReadsAll and Sandboxes are required. The functions may be called
+// concurrently.
+type RestorerOptions struct {
+	Sets SetStore
+	// LookupReadsAll says that Sets.Lookup takes as long for one set as for all, so that sets are not looked up one by one.
+	LookupReadsAll bool
+	// Save replaces the tombstones on disk, and returns only once they would survive a crash. It must not retain the map.
+	Save func(map[string]tombstone) error
+	// Pods returns the node's pods from a cache, in a slice that the Restorer may modify.
+	Pods func() []podip.Pod
+	// GetPod reads a pod from the API server, without truncating its identity.
+	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
+	// Sandboxes lists the sandboxes in the container runtime. It is nil if no runtime is configured.
+	Sandboxes func(context.Context) ([]podip.Sandbox, error)
+	// RetryInterval is the delay after a failed restore, and between checks for new sandboxes.
+	RetryInterval time.Duration
+	// OnChange is called when Flush may have something to save. It must not block.
+	OnChange func()
+	// OnRevocations is called when the result of Revocations may have changed. It must not block or call the Restorer.
+	OnRevocations func()
+	// OnRestore is called with the result of each attempt to restore a member, except those of Undo.
+	OnRestore func(tombstone, error)
+	Log       *zap.Logger
+	Now       func() time.Time
+}
+
+// Restorer removes members from the sets of Azure NPM, and restores them for the pods that need them. It is safe for concurrent
+// use. PodsChanged and Revocations do not block on I/O.
+type Restorer struct {
+	options RestorerOptions
+	// These channels have capacity 1 and are written with notify. Each wakes one goroutine of Run.
+	restoreNeeded chan struct{} // restoreFromCache
+	fetchNeeded   chan struct{} // restoreForTruncatedPods
+
+	tombstones tombstoneStore
+	fetched    map[fetchKey]bool // used only by restoreForTruncatedPods
+
+	mu          sync.Mutex
+	revocations Revocations // replaced, never modified; guarded by mu
+}
+
+// NewRestorer returns a Restorer that continues with the tombstones that were last saved, which are keyed by their ID.
+func NewRestorer(options RestorerOptions, saved map[string]tombstone) *Restorer {
+	r := &Restorer{
+		options:       options,
+		restoreNeeded: make(chan struct{}, 1),
+		fetchNeeded:   make(chan struct{}, 1),
+		tombstones:    tombstoneStore{sets: options.Sets, save: options.Save, items: map[string]tombstone{}},
+	}
+	maps.Copy(r.tombstones.items, saved)
+	return r
+}
+
+// Run restores members, finds revocations and drops obsolete tombstones until ctx is canceled. It must be called only once.
+func (r *Restorer) Run(ctx context.Context) {
+	var workers sync.WaitGroup
+	workers.Go(func() { r.runOnSignal(ctx, r.restoreNeeded, r.restoreFromCache) })
+	workers.Go(func() { r.runOnSignal(ctx, r.fetchNeeded, r.restoreForTruncatedPods) })
+	workers.Go(func() { r.runTombstoneMaintenance(ctx) })
+	workers.Wait()
+}
+
+// PodsChanged makes Run compare the tombstones with the pods again.
+func (r *Restorer) PodsChanged() { notify(r.restoreNeeded) }
+
+// Remove saves the tombstones and then removes their members. It returns one outcome per tombstone. If it returns an error, no
+// member was removed. It ignores cancellation of ctx, so that every outcome is known.
+func (r *Restorer) Remove(ctx context.Context, tombstones []tombstone) ([]dataplane.Outcome, error) {
+	defer notify(r.restoreNeeded) // a pod may have acquired one of the IPs just before the tombstones existed
+	defer r.options.OnChange()
+	return r.tombstones.remove(context.WithoutCancel(ctx), tombstones)
+}
+
+// Undo restores members that Remove has removed, whether or not a pod is known to need them.
+func (r *Restorer) Undo(ctx context.Context, members []dataplane.Entry) error {
+	defer r.options.OnChange()
+	var ids []string
+	for _, e := range members {
+		ids = append(ids, tombstoneID(e.Table, e.Text))
+	}
+	return errors.Join(slices.Collect(maps.Values(r.tombstones.restore(ctx, ids)))...)
+}
+
+// Removed returns the tombstones of the members that may still have to be restored. It blocks while members are being removed or
+// restored.
+func (r *Restorer) Removed() []tombstone { return r.tombstones.listRemoved() }
+
+// Flush saves the tombstones if they have changed. The next call retries a failed write.
+func (r *Restorer) Flush() error { return r.tombstones.flush() }
+
+// Prune compares tombstones with the kernel, which may drop them or mark them as restored. Each batch of IDs takes one lookup.
+func (r *Restorer) Prune(ctx context.Context, batches ...[]string) {
+	var lastErr error
+	for _, ids := range batches {
+		lastErr = cmp.Or(r.tombstones.prune(ctx, ids), lastErr)
+	}
+	if lastErr != nil && ctx.Err() == nil {
+		r.options.Log.Warn("failed to check tombstones", zap.Error(lastErr))
+	}
+	r.options.OnChange()
+	notify(r.restoreNeeded)
+}
+
+// runTombstoneMaintenance periodically drops obsolete tombstones and checks for new sandboxes, until ctx is canceled.
+func (r *Restorer) runTombstoneMaintenance(ctx context.Context) {
+	var pruneAt time.Time
+	for sleep.For(ctx, r.options.RetryInterval) == nil {
+		if now := r.options.Now(); !now.Before(pruneAt) {
+			pruneAt = now.Add(pruneInterval)
+			bySet := map[string][]string{} // one set at a time, so that restores are not delayed
+			for _, t := range r.tombstones.list() {
+				if r.options.LookupReadsAll {
+					bySet[""] = append(bySet[""], t.id())
+				} else {
+					bySet[t.Set] = append(bySet[t.Set], t.id())
+				}
+			}
+			r.Prune(ctx, slices.Collect(maps.Values(bySet))...)
+		}
+		r.restoreForSandboxes(ctx)
+	}
+}
+
+// runOnSignal calls reconcile after each signal until ctx is canceled, and after RetryInterval if it returned false. It does
+// not back off, because a pod may be unprotected.
+func (r *Restorer) runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(context.Context) bool) {
+	var retry <-chan time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-signals:
+		case <-retry:
+		}
+
+		retry = nil
+		if succeeded := reconcile(ctx); !succeeded {
+			retry = time.After(r.options.RetryInterval)
+		}
+	}
+}
