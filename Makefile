@@ -159,7 +159,7 @@ test-windows: controlplane ## Run the Windows tests under Wine
 	@set -e; export WINEPREFIX="$$(test/integration/windows/build.sh)" WINEDEBUG=-all; overlay="-overlay=$$WINEPREFIX/overlay.json"; \
 	trap 'wineserver --kill || true' EXIT; wineserver --persistent || true; wine cmd /c exit >/dev/null 2>&1 </dev/null; \
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
-	GOOS=windows go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/scrub ./gossip/...; \
+	GOOS=windows go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/npm ./dataplane/scrub ./gossip/...; \
 	GOOS=windows go test $$overlay -exec wine -run '^Test(Load|Reload|ValidationAccepts|Kernel(Targets|Tables|Defaults))' $(ARGS) ./agent ./agent/config; \
 	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" $(CONTROLPLANE) go test -count=1 -tags=wine $(ARGS) ./test/integration/windows
 

@@ -6,7 +6,8 @@
 //   - ipset, bpfmap, conntrack and hns implement Table, one for each kind of table.
 //   - podip tracks the IPs that the node's pods hold and release.
 //   - cri lists the pod sandboxes in the container runtime.
-//   - scrub decides which entries are stale, removes them, and restores them if they are needed again.
+//   - scrub decides which entries are stale, and removes them.
+//   - npm restores the members of Azure NPM's sets if they are needed again.
 //   - hostlocal removes the leaked IP reservations of the host-local IPAM plugin.
 //   - backend removes the connections to dead Service backends, on any node.
 //

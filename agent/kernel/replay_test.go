@@ -134,7 +134,7 @@ func (t *replayTable) Remove(_ context.Context, entries []dataplane.Entry) []dat
 	return outcomes
 }
 
-// Lookup implements scrub.SetStore.
+// Lookup implements npm.SetStore.
 func (t *replayTable) Lookup(_ context.Context, entries []dataplane.Entry) ([]dataplane.Presence, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -14,10 +14,8 @@
 // # Writers and tombstones
 //
 // The [Writer] of a table is the component that fills it, such as a network policy agent. Some writers assume that their
-// entries stay in place, and do not add a removed entry again for the next pod with the same IP. For their tables, the
-// Scrubber saves a tombstone before each removal, and restores the entry when a pod that belongs in the set acquires the
-// IP. Nothing can do that while the agent is stopped, so [Scrubber.RestoreUnheld] first puts back the entries that the writer
-// may still count on. A restored entry that no pod needs is revoked: a sweep removes it again.
+// entries stay in place, and do not add a removed entry again for the next pod with the same IP. The Scrubber removes their
+// entries through an [npm.Restorer], which saves a tombstone for each, and restores the entry when a pod needs it.
 //
 // # Journal
 //

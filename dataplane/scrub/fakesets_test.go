@@ -8,7 +8,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// fakeSets is an in-memory dataplane.Table and SetStore. It is safe for concurrent use.
+// fakeSets is an in-memory dataplane.Table and npm.SetStore. It is safe for concurrent use.
 type fakeSets struct {
 	mu          sync.Mutex
 	sets        map[string]*fakeSet

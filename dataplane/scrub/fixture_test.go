@@ -19,6 +19,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
@@ -216,7 +217,7 @@ type fixture struct {
 	api       *fakeCluster
 	tables    map[string]*memTable // by target name
 	sets      *fakeSets
-	hnsSets   SetStore // replaces sets, if not nil
+	hnsSets   npm.SetStore // replaces sets, if not nil
 	startTime time.Time
 
 	// Changes to these settings take effect at the next start.

@@ -13,6 +13,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
@@ -176,7 +177,7 @@ func TestHNSSetsRestore(t *testing.T) {
 
 		service.beforeEachCall(func(string) error { return errors.New("the service is restarting") })
 		f.updatePods("B run 10.0.0.1 label=app:db")
-		f.wait(2 * pruneInterval)
+		f.wait(2 * npm.PruneInterval)
 		service.beforeEachCall(nil)
 		f.wait(retryInterval)
 		service.expectPolicies(f.T, webPolicies(namespaceSet, appKeySet))
@@ -190,7 +191,7 @@ func TestHNSSetsRewrittenFromCache(t *testing.T) {
 		f.wait(time.Hour)
 		f.expectNoReleases()
 		service.withLock(func() { service.policies = webPolicies(webSets...) })
-		f.wait(pruneInterval + 2*f.gracePeriod)
+		f.wait(npm.PruneInterval + 2*f.gracePeriod)
 		service.expectPolicies(f.T, webPolicies())
 	})
 }
@@ -202,7 +203,7 @@ func TestHNSSetsDeleted(t *testing.T) {
 		f.wait(2 * f.gracePeriod)
 		service.drainCalls()
 		service.withLock(func() { service.policies = nil })
-		f.wait(pruneInterval)
+		f.wait(npm.PruneInterval)
 		service.expectCalls(f.T, "read azure", "read Calico")
 		if got := f.Tombstones(); len(got) > 0 {
 			f.Errorf("got tombstones %v, want none", got)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
@@ -31,7 +32,7 @@ type Snapshot struct {
 	// CIDRs returns the node's pod CIDRs. It is called only for targets that need tombstones or have ScopeCluster.
 	CIDRs func(context.Context) ([]netip.Prefix, error)
 
-	tombstones map[string]tombstone
+	tombstones map[string]npm.Tombstone
 }
 
 // LoadTombstones tells Plan which set members the agent has restored, and would remove again if no pod needs them. It returns
@@ -83,7 +84,7 @@ func Plan(
 		now:         now,
 		gracePeriod: gracePeriod,
 		releases:    groupByIP(tracker.Releases()),
-		revocations: findRevocations(slices.Collect(maps.Values(pods.tombstones)), cachedPods, now),
+		revocations: npm.FindRevocations(slices.Collect(maps.Values(pods.tombstones)), cachedPods, now),
 		due:         map[netip.Addr]bool{},
 	}}
 	for _, release := range slices.AppendSeq(tracker.Releases(), maps.Values(p.start.revocations)) {

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/verdict"
@@ -69,7 +70,7 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 	var outcomes []dataplane.Outcome
 	var err error
 	if t.needsTombstones() {
-		tombstones := make([]tombstone, len(toRemove))
+		tombstones := make([]npm.Tombstone, len(toRemove))
 		for i, f := range toRemove {
 			tombstones[i] = sw.newTombstone(t.Name, f)
 		}

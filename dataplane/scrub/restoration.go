@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
@@ -20,18 +21,18 @@ type Restoration struct {
 	Err error
 }
 
-func (s *Scrubber) newRestorer(saved map[string]tombstone) *Restorer {
-	options := RestorerOptions{
+func (s *Scrubber) newRestorer(saved map[string]npm.Tombstone) *npm.Restorer {
+	options := npm.Options{
 		Sets:           s.Sets,
 		LookupReadsAll: s.LookupReadsAll,
-		Save:           func(tombstones map[string]tombstone) error { return s.Journal.saveTombstones(s.BootID, tombstones) },
+		Save:           func(tombstones map[string]npm.Tombstone) error { return s.Journal.saveTombstones(s.BootID, tombstones) },
 		Pods:           s.snapshotPods,
 		GetPod:         s.GetPod,
 		RetryInterval:  retryInterval,
 		OnChange:       func() { notify(s.saveNeeded) },
 		OnRevocations:  func() { notify(s.scheduleChanged) },
-		OnRestore: func(t tombstone, err error) {
-			s.reportRestore(Restoration{Target: t.Target, Entry: t.entry(), Pod: t.Pod, Err: err})
+		OnRestore: func(t npm.Tombstone, err error) {
+			s.reportRestore(Restoration{Target: t.Target, Entry: t.Entry(), Pod: t.Pod, Err: err})
 		},
 		Log: s.Log,
 		Now: s.Now,
@@ -39,10 +40,10 @@ func (s *Scrubber) newRestorer(saved map[string]tombstone) *Restorer {
 	if s.Runtime != nil { // taking the method value of a nil interface would panic
 		options.Sandboxes = s.Runtime.Sandboxes
 	}
-	return NewRestorer(options, saved)
+	return npm.NewRestorer(options, saved)
 }
 
-// RestoreUnheld restores the removed set members that their writer may still count on; see [Restorer.RestoreUnheld]. Call it
+// RestoreUnheld restores the removed set members that their writer may still count on; see [npm.Restorer.RestoreUnheld]. Call it
 // after Run has returned, unless another Scrubber follows at once.
 func (s *Scrubber) RestoreUnheld(ctx context.Context) {
 	s.mu.Lock()
@@ -85,7 +86,7 @@ func (s *Scrubber) reportRestore(r Restoration) {
 }
 
 // scheduledReleasesLocked returns the releases of pods, followed by the revocations.
-func (s *Scrubber) scheduledReleasesLocked(revocations Revocations) []*podip.Release {
+func (s *Scrubber) scheduledReleasesLocked(revocations npm.Revocations) []*podip.Release {
 	return slices.AppendSeq(s.tracker.Releases(), maps.Values(revocations))
 }
 

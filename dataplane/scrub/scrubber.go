@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -30,7 +31,7 @@ type Options struct {
 	Recorder    Recorder // if nil, log writes are not verified
 	// Sets removes and restores the entries of all targets that need tombstones. It is used instead of Target.Table
 	// because a tombstone can outlive its target.
-	Sets SetStore
+	Sets npm.SetStore
 	// LookupReadsAll says that Sets.Lookup takes as long for one set as for all, so that sets are not looked up one by one.
 	LookupReadsAll bool
 	// GetPod reads a pod from the API server. Unlike Cluster, it does not truncate the identity.
@@ -54,7 +55,7 @@ type Scrubber struct {
 	scheduleChanged chan struct{} // the sweep loop
 	saveNeeded      chan struct{} // runJournalWriter
 
-	restorer    *Restorer
+	restorer    *npm.Restorer
 	lastSaveErr string // used only by saveJournal, to log a repeated error only once
 	// peersRemovedAt has the IPs whose peer entries were removed within the last peerWindow. Only sweeps use it.
 	peersRemovedAt map[netip.Addr]time.Time
@@ -95,7 +96,7 @@ func New(options Options) (*Scrubber, error) {
 		checkpoint = podip.Checkpoint{}
 	}
 
-	var tombstones map[string]tombstone
+	var tombstones map[string]npm.Tombstone
 	if err == nil {
 		tombstones, err = s.Journal.loadTombstones(s.BootID)
 	}

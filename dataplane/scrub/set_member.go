@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -29,7 +30,7 @@ func (sw *sweep) addTombstoneEvidence(evidence *Evidence) {
 
 	// At least one pod that released the IP must belong in the set, now or before an earlier removal. Otherwise, nothing
 	// explains why the member exists, and nothing tells when to restore it.
-	belongedInSet := func(release *podip.Release) bool { return sw.memberships.belongs(release.Identity, e) }
+	belongedInSet := func(release *podip.Release) bool { return sw.memberships.Belongs(release.Identity, e) }
 	evidence.Unattributed = sw.revocations.Of(e) == nil && !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
 
 	holders := sw.findHolders(e) // the pods that now hold the IP
@@ -37,7 +38,7 @@ func (sw *sweep) addTombstoneEvidence(evidence *Evidence) {
 		if !pod.Identity.IsComplete() { // assume that it belongs, unless fetchTruncatedPods has shown otherwise
 			return !sw.excluded[podEntry{uid: pod.UID, table: e.Table, text: e.Text}]
 		}
-		return sw.memberships.belongs(pod.Identity, e)
+		return sw.memberships.Belongs(pod.Identity, e)
 	}
 	if len(holders) > 0 && !slices.ContainsFunc(holders, mayBelong) {
 		evidence.NonMember = holders[0].PodRef.String()
@@ -65,26 +66,26 @@ func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip ne
 		}
 
 		// The pod belongs in very many sets, so cache only the entries' sets.
-		cache := membershipCache{sets: map[string]bool{}}
+		cache := npm.MembershipCache{Sets: map[string]bool{}}
 		for _, e := range entries {
-			cache.sets[e.Table] = true
+			cache.Sets[e.Table] = true
 		}
 		for _, e := range entries {
 			key := podEntry{uid: pod.UID, table: e.Table, text: e.Text}
-			live.excluded[key] = !cache.belongs(pod.Identity, &e)
+			live.excluded[key] = !cache.Belongs(pod.Identity, &e)
 		}
 	}
 }
 
-func (sw *sweep) newTombstone(target string, f *Finding) tombstone {
-	t := tombstone{
+func (sw *sweep) newTombstone(target string, f *Finding) npm.Tombstone {
+	t := npm.Tombstone{
 		Target: target, Pod: f.Pod,
 		Set: f.Table, Generation: f.Generation, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
 	}
 	// Several pods may have released the IP. The writer attributes the member to the last one that belonged in the set.
 	var last time.Time
 	for _, r := range sw.releases[f.IP] {
-		if !r.HeldUntil.Before(last) && sw.memberships.belongs(r.Identity, &f.Entry) {
+		if !r.HeldUntil.Before(last) && sw.memberships.Belongs(r.Identity, &f.Entry) {
 			t.Pod, last = r.Pod, r.HeldUntil
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -19,7 +20,7 @@ type sweep struct {
 	now         time.Time // the time against which grace periods are evaluated
 	gracePeriod time.Duration
 	releases    map[netip.Addr][]*podip.Release // all releases, by IP
-	revocations Revocations
+	revocations npm.Revocations
 	due         map[netip.Addr]bool // IPs covered by this sweep
 	tables      []tableScan         // in the order of the targets
 	queries     ipQueries           // set by queryOwners
@@ -28,7 +29,7 @@ type sweep struct {
 	confirmedAt    time.Time
 	peersRemovedAt map[netip.Addr]time.Time // see Scrubber
 	liveState
-	memberships membershipCache
+	memberships npm.MembershipCache
 }
 
 type tableScan struct {

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"os"
 	"slices"
+
+	"github.com/unstale/unstale/dataplane/npm"
 )
 
 const (
@@ -20,14 +22,14 @@ var errJournalFull = errors.New("the journal cannot hold more tombstones; restar
 // tombstoneFile is the JSON body of the tombstones file. It is separate from the pod checkpoint because it is written
 // synchronously, before each removal.
 type tombstoneFile struct {
-	BootID     string      `json:"boot"`
-	Tombstones []tombstone `json:"tombstones"`
+	BootID     string          `json:"boot"`
+	Tombstones []npm.Tombstone `json:"tombstones"`
 }
 
 // loadTombstones returns the saved tombstones by ID, or none if they are from another boot. It returns a *CorruptError if
 // the file is invalid. The map is never nil, so that the caller can continue with it after an error.
-func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) {
-	tombstones := map[string]tombstone{}
+func (d JournalDir) loadTombstones(bootID string) (map[string]npm.Tombstone, error) {
+	tombstones := map[string]npm.Tombstone{}
 	data, found, err := d.readFile(tombstonesName)
 	if err != nil || !found {
 		return tombstones, err
@@ -41,7 +43,7 @@ func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) 
 		return tombstones, nil // the sets did not survive the reboot
 	}
 	for _, t := range file.Tombstones {
-		tombstones[t.id()] = t
+		tombstones[t.ID()] = t
 	}
 	return tombstones, nil
 }
@@ -52,8 +54,8 @@ func (d JournalDir) hasTombstonesFile() bool {
 }
 
 // saveTombstones atomically replaces the tombstones file. It returns errJournalFull if they do not fit.
-func (d JournalDir) saveTombstones(bootID string, tombstones map[string]tombstone) error {
-	file := tombstoneFile{BootID: bootID, Tombstones: []tombstone{}}
+func (d JournalDir) saveTombstones(bootID string, tombstones map[string]npm.Tombstone) error {
+	file := tombstoneFile{BootID: bootID, Tombstones: []npm.Tombstone{}}
 	for _, id := range slices.Sorted(maps.Keys(tombstones)) {
 		file.Tombstones = append(file.Tombstones, tombstones[id])
 	}

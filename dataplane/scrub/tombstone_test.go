@@ -15,7 +15,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
-	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
@@ -23,7 +23,7 @@ import (
 var oversizedLabel = "label=x:" + strings.Repeat("x", 5000)
 
 // npmSet returns the kernel name of an Azure NPM set in the current naming scheme, as opposed to the legacy one.
-func npmSet(name string) string { return azureNPMSetNames(name)[0] }
+func npmSet(name string) string { return npm.SetNames(name)[0] }
 
 // withSets runs test with a started Scrubber in a synctest bubble. The Scrubber enforces one cluster-scoped target,
 // "sets". The target's table is f.sets, which starts out empty. Its writer is Azure NPM.
@@ -124,40 +124,6 @@ func (f *fixture) routeWebIP(link string) {
 	f.updateHost(func(host *dataplane.HostState) { host.Routes = map[netip.Addr]string{testutil.IP(webIP): link} })
 }
 
-// TestAzureNPMMembership verifies that the membership rule recognizes a pod's sets under both of Azure NPM's naming schemes.
-// The set names were read from the kernel under Azure NPM at cbd7560c (SHA-256) and c8d43f767 (FNV-1a).
-func TestAzureNPMMembership(t *testing.T) {
-	pod := &podip.Identity{
-		Namespace:  "row-1",
-		Labels:     map[string]string{"app": "web"},
-		NamedPorts: []podip.NamedPort{{Name: "http", Protocol: "TCP", Port: 80}},
-	}
-	for _, tc := range []struct {
-		name       string
-		shaName    string // the set name after "azure-npm-"
-		fnvName    string // likewise, in the legacy scheme
-		port       string // follows the IP in the entry
-		wantMember bool
-	}{
-		{name: "namespace", shaName: "3ekbnvvm268bhprx4t6f", fnvName: "743643445", wantMember: true},
-		{name: "label key", shaName: "26imkjirbx3x5k9h8jli", fnvName: "3717707100", wantMember: true},
-		{name: "label", shaName: "59kyrqgp6q7laa0ahopm", fnvName: "504389988", wantMember: true},
-		{name: "other label", shaName: "y4j5fg7eq64r848vd9dw", fnvName: "1675891296", wantMember: false},
-		{name: "named port", shaName: "64r7b76fx87ma3vwp98v", fnvName: "1534852129", port: ",tcp:80", wantMember: true},
-		{name: "other port number", shaName: "64r7b76fx87ma3vwp98v", fnvName: "1534852129", port: ",tcp:81", wantMember: false},
-		{name: "other protocol", shaName: "64r7b76fx87ma3vwp98v", fnvName: "1534852129", port: ",udp:80", wantMember: false},
-	} {
-		for _, hash := range []string{tc.shaName, tc.fnvName} {
-			e := newEntry("azure-npm-"+hash, webIP+tc.port)
-			var cache membershipCache
-			got := cache.belongs(pod, &e)
-			if got != tc.wantMember {
-				t.Errorf("%s: belongs in %s = %v, want %v", tc.name, e.Table, got, tc.wantMember)
-			}
-		}
-	}
-}
-
 // TestRestoreForSuccessor verifies which sets the Scrubber restores when a pod gets a removed IP. Pod A, in namespace
 // "ns" with the label app=web, had the IP before.
 func TestRestoreForSuccessor(t *testing.T) {
@@ -215,7 +181,7 @@ func TestRestoreForSuccessor(t *testing.T) {
 				f.updatePods(tc.pod)
 				f.expectSets(tc.want...)
 				// Pruning the tombstones must not change the result.
-				f.wait(2 * pruneInterval)
+				f.wait(2 * npm.PruneInterval)
 				f.expectSets(tc.want...)
 
 				// The tombstones must outlast the pod in between. Pod C has pod A's label, so it gets all of the
@@ -475,7 +441,7 @@ func TestPaddedLabelsDoNotKeepRestoredMembers(t *testing.T) {
 // set members. It also verifies that the saved tombstones are ignored after a reboot.
 func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
 	withSets(t, func(f *fixture) {
-		var saved map[string]tombstone
+		var saved map[string]npm.Tombstone
 		// Read the file just before the members are removed.
 		f.sets.onRemove = func() { saved = testutil.Must(f.Journal.loadTombstones(f.BootID)) }
 		f.addWebPod()
@@ -529,10 +495,10 @@ func TestSetMembersAreKept(t *testing.T) {
 			wantFinding: "Keep Unconfirmed",
 			wantState:   v1alpha1.Unavailable,
 			setup: func(f *fixture) {
-				fillers := map[string]tombstone{}
+				fillers := map[string]npm.Tombstone{}
 				for i := range maxTombstones {
-					filler := tombstone{Set: npmSet(namespaceSet), Text: fmt.Sprint(i)}
-					fillers[filler.id()] = filler
+					filler := npm.Tombstone{Set: npmSet(namespaceSet), Text: fmt.Sprint(i)}
+					fillers[filler.ID()] = filler
 				}
 				f.shutDown()
 				testutil.NoError(f.T, f.Journal.saveTombstones(f.BootID, fillers))
@@ -683,7 +649,7 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 				tc.setup(f)
 				f.wait(retryInterval)
 				f.sets.onRemove = func() { t.Error("revoked a member although a sandbox has its IP") }
-				f.wait(2 * pruneInterval)
+				f.wait(2 * npm.PruneInterval)
 				f.expectSets(tc.wantSets...)
 			})
 		})
@@ -724,12 +690,12 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 			withWebIPRemoved(t, func(f *fixture) {
 				f.wait(time.Minute)
 				tc.change(f)
-				f.wait(pruneInterval)
+				f.wait(npm.PruneInterval)
 
 				// Count only the tombstones that still wait. The journal may also keep a tombstone that is marked as
 				// restored.
 				saved := testutil.Must(f.Journal.loadTombstones(f.BootID))
-				maps.DeleteFunc(saved, func(_ string, t tombstone) bool { return t.Restored })
+				maps.DeleteFunc(saved, func(_ string, t npm.Tombstone) bool { return t.Restored })
 				got := f.Tombstones()["sets"]
 				if got != tc.wantTombstones || len(saved) != tc.wantTombstones {
 					t.Errorf("got %d tombstones and %v in the journal, want %d",
@@ -896,7 +862,7 @@ func TestSetReplacedDuringRemoval(t *testing.T) {
 		f.addWebPod()
 		f.releaseWebIP()
 		// Pruning must keep the tombstone for the new set.
-		f.wait(pruneInterval)
+		f.wait(npm.PruneInterval)
 		f.expectNoSets()
 
 		f.updatePods(webPod) // pod A gets its IP back

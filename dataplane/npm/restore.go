@@ -1,4 +1,4 @@
-package scrub
+package npm
 
 import (
 	"context"
@@ -30,10 +30,10 @@ func holdersByIP(pods []podip.Pod) holders {
 }
 
 // findMember returns a holder of the tombstone's IP that belongs in its set, or nil.
-func (h holders) findMember(t *tombstone, cache *membershipCache) *podip.Pod {
-	entry := t.entry()
+func (h holders) findMember(t *Tombstone, cache *MembershipCache) *podip.Pod {
+	entry := t.Entry()
 	for _, pod := range h[t.IP] {
-		if cache.belongs(pod.Identity, &entry) {
+		if cache.Belongs(pod.Identity, &entry) {
 			return pod
 		}
 	}
@@ -127,7 +127,7 @@ func (r *Restorer) restoreForSandboxes(ctx context.Context) {
 func (r *Restorer) restoreForHolders(ctx context.Context, current holders) bool {
 	removed := r.tombstones.listRemoved()
 	cache := newMembershipCache(removed)
-	var needed []tombstone
+	var needed []Tombstone
 	for _, t := range removed {
 		if pod := current.findMember(&t, cache); pod != nil {
 			t.Pod = pod.PodRef // a failure affects this pod
@@ -146,7 +146,7 @@ func (r *Restorer) RestoreUnheld(ctx context.Context, pods []podip.Pod) {
 	current := holdersByIP(pods)
 	r.restoreForHolders(ctx, current) // for the last pod updates
 	r.tombstones.markMoved(pods)
-	r.restoreMembers(ctx, slices.DeleteFunc(r.tombstones.listRemoved(), func(t tombstone) bool {
+	r.restoreMembers(ctx, slices.DeleteFunc(r.tombstones.listRemoved(), func(t Tombstone) bool {
 		exists := slices.ContainsFunc(pods, func(p podip.Pod) bool { return p.UID == t.Pod.UID })
 		return !exists || t.Moved || current[t.IP] != nil
 	}))
@@ -154,14 +154,14 @@ func (r *Restorer) RestoreUnheld(ctx context.Context, pods []podip.Pod) {
 
 // restoreMembers adds the tombstones' members back to their sets and reports each attempt. It ignores cancellation of
 // ctx. It returns false if any attempt failed.
-func (r *Restorer) restoreMembers(ctx context.Context, tombstones []tombstone) bool {
+func (r *Restorer) restoreMembers(ctx context.Context, tombstones []Tombstone) bool {
 	if len(tombstones) == 0 {
 		return true
 	}
 	errorsByID := r.tombstones.restore(context.WithoutCancel(ctx), tombstoneIDs(tombstones))
 	allRestored := true
 	for _, t := range tombstones {
-		err, attempted := errorsByID[t.id()]
+		err, attempted := errorsByID[t.ID()]
 		if !attempted {
 			continue // obsolete or already restored
 		}

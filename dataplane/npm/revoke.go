@@ -1,4 +1,4 @@
-package scrub
+package npm
 
 import (
 	"cmp"
@@ -24,13 +24,13 @@ func (r Revocations) Of(e *dataplane.Entry) *podip.Release {
 	return r[tombstoneID(e.Table, e.Text)]
 }
 
-// findRevocations returns the revocations that the node's pods call for. Their grace periods start at now.
-func findRevocations(tombstones []tombstone, pods []podip.Pod, now time.Time) Revocations {
+// FindRevocations returns the revocations that the node's pods call for. Their grace periods start at now.
+func FindRevocations(tombstones []Tombstone, pods []podip.Pod, now time.Time) Revocations {
 	current, cache := holdersByIP(pods), newMembershipCache(tombstones)
 	revocations := Revocations{}
 	for _, t := range tombstones {
 		if t.Restored && current.findMember(&t, cache) == nil {
-			revocations[t.id()] = &podip.Release{Pod: t.Pod, IP: t.IP, Reason: verdict.NotMember, Since: now}
+			revocations[t.ID()] = &podip.Release{Pod: t.Pod, IP: t.IP, Reason: verdict.NotMember, Since: now}
 		}
 	}
 	return revocations
@@ -45,7 +45,7 @@ func (r *Restorer) Revocations() Revocations {
 }
 
 func (r *Restorer) updateRevocations(pods []podip.Pod) {
-	revocations := findRevocations(r.tombstones.list(), pods, r.options.Now())
+	revocations := FindRevocations(r.tombstones.list(), pods, r.options.Now())
 
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -1,4 +1,4 @@
-package scrub
+package npm
 
 import (
 	"context"
@@ -24,12 +24,12 @@ type SetStore interface {
 // without a tombstone on disk. It is safe for concurrent use.
 type tombstoneStore struct {
 	sets SetStore
-	save func(map[string]tombstone) error
+	save func(map[string]Tombstone) error
 
 	// mu is held across kernel calls. Otherwise a lookup between saving a tombstone and removing its member would
 	// conclude that the writer had added the member again.
 	mu    sync.Mutex
-	items map[string]tombstone // by id; guarded by mu
+	items map[string]Tombstone // by id; guarded by mu
 	dirty bool                 // items differs from the journal; guarded by mu
 }
 
@@ -39,14 +39,14 @@ func (s *tombstoneStore) isEmpty() bool {
 	return len(s.items) == 0
 }
 
-func (s *tombstoneStore) list() []tombstone {
+func (s *tombstoneStore) list() []Tombstone {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Collect(maps.Values(s.items))
 }
 
-func (s *tombstoneStore) listRemoved() []tombstone {
-	return slices.DeleteFunc(s.list(), func(t tombstone) bool { return t.Restored })
+func (s *tombstoneStore) listRemoved() []Tombstone {
+	return slices.DeleteFunc(s.list(), func(t Tombstone) bool { return t.Restored })
 }
 
 // markMoved sets Moved in the tombstones of the given pods whose status lists an IP, if the pod has finished or the tombstone's
@@ -74,14 +74,14 @@ func (s *tombstoneStore) markMoved(pods []podip.Pod) (changed bool) {
 // remove saves the tombstones to disk and then removes their members from the kernel, so that a crash in between cannot lose
 // track of a member. It returns one outcome per tombstone. If it returns an error, no member was removed. A tombstone is
 // discarded again if its member turns out to be missing or modified.
-func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]dataplane.Outcome, error) {
+func (s *tombstoneStore) remove(ctx context.Context, tombstones []Tombstone) ([]dataplane.Outcome, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	// Work on a copy, so that the store is unchanged if saving fails.
 	updated := maps.Clone(s.items)
 	for _, t := range tombstones {
-		updated[t.id()] = t
+		updated[t.ID()] = t
 	}
 	if err := s.save(updated); err != nil {
 		return nil, err
@@ -95,21 +95,21 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 	previous := s.items
 	s.items = updated
 	for i := range tombstones {
-		t := s.items[tombstones[i].id()]
+		t := s.items[tombstones[i].ID()]
 		result := outcomes[i].Result
 		switch {
 		case result == dataplane.NotFound, result == dataplane.Conflict:
 			// This call did not remove the member, but a concurrent call may have. Keep any earlier tombstone.
-			delete(s.items, t.id())
-			if earlier, ok := previous[t.id()]; ok {
-				s.items[t.id()] = earlier
+			delete(s.items, t.ID())
+			if earlier, ok := previous[t.ID()]; ok {
+				s.items[t.ID()] = earlier
 			}
 			s.dirty = true
 		case lookupErr != nil, presence[i] == dataplane.TableDeleted:
 			// The set may have been replaced since it was read, in which case the member was removed from the new set.
 			// Clear the generation so that the tombstone applies to either.
 			t.Generation = 0
-			s.items[t.id()] = t
+			s.items[t.ID()] = t
 			s.dirty = true
 		default:
 			s.observeLocked(t, presence[i])
@@ -137,7 +137,7 @@ func (s *tombstoneStore) restore(ctx context.Context, ids []string) map[string]e
 			errorsByID[id] = lookupErr
 			continue
 		}
-		err := s.sets.Restore(ctx, []dataplane.Entry{t.entry()})
+		err := s.sets.Restore(ctx, []dataplane.Entry{t.Entry()})
 		errorsByID[id] = err
 		if err == nil {
 			s.observeLocked(t, dataplane.Present)
@@ -147,7 +147,7 @@ func (s *tombstoneStore) restore(ctx context.Context, ids []string) map[string]e
 }
 
 // observeLocked records whether the tombstone's member is in its set, and drops a tombstone that is no longer needed.
-func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence) {
+func (s *tombstoneStore) observeLocked(t Tombstone, presence dataplane.Presence) {
 	switch {
 	case presence == dataplane.Absent && !t.Restored:
 		// The member may still have to be restored.
@@ -155,10 +155,10 @@ func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence)
 		// Keep the tombstone, to revoke the member when no pod needs it.
 		s.dirty = s.dirty || !t.Restored
 		t.Restored = true
-		s.items[t.id()] = t
+		s.items[t.ID()] = t
 	default:
 		// The set was destroyed or rebuilt, or the writer deleted a restored member and so knows that it is missing.
-		delete(s.items, t.id())
+		delete(s.items, t.ID())
 		s.dirty = true
 	}
 }
@@ -171,7 +171,7 @@ func (s *tombstoneStore) prune(ctx context.Context, ids []string) error {
 
 // pruneLocked compares the given tombstones with the kernel. It ignores unknown IDs.
 func (s *tombstoneStore) pruneLocked(ctx context.Context, ids []string) error {
-	var tombstones []tombstone
+	var tombstones []Tombstone
 	for _, id := range ids {
 		if t, ok := s.items[id]; ok {
 			tombstones = append(tombstones, t)
@@ -201,18 +201,18 @@ func (s *tombstoneStore) flush() error {
 	return nil
 }
 
-func tombstoneEntries(tombstones []tombstone) []dataplane.Entry {
+func tombstoneEntries(tombstones []Tombstone) []dataplane.Entry {
 	entries := make([]dataplane.Entry, len(tombstones))
 	for i := range tombstones {
-		entries[i] = tombstones[i].entry()
+		entries[i] = tombstones[i].Entry()
 	}
 	return entries
 }
 
-func tombstoneIDs(tombstones []tombstone) []string {
+func tombstoneIDs(tombstones []Tombstone) []string {
 	ids := make([]string, len(tombstones))
 	for i := range tombstones {
-		ids[i] = tombstones[i].id()
+		ids[i] = tombstones[i].ID()
 	}
 	return ids
 }

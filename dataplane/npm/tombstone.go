@@ -1,4 +1,4 @@
-package scrub
+package npm
 
 import (
 	"net/netip"
@@ -7,9 +7,9 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// tombstone records a removed set member that its writer may still consider present. It is self-contained, so that it can
+// Tombstone records a removed set member that its writer may still consider present. It is self-contained, so that it can
 // be restored after its target has been removed from the configuration.
-type tombstone struct {
+type Tombstone struct {
 	Target string       `json:"target"`
 	Pod    podip.PodRef `json:"pod"` // the last pod that released the IP and belonged in the set
 	// Moved is true once Pod has been seen with another IP, or finished with any IP. Both make the writer drop the member.
@@ -27,10 +27,12 @@ type tombstone struct {
 	Value      []byte     `json:"value,omitempty"`
 }
 
-func (t *tombstone) id() string { return tombstoneID(t.Set, t.Text) }
+// ID identifies the member across all sets.
+func (t *Tombstone) ID() string { return tombstoneID(t.Set, t.Text) }
 
 func tombstoneID(set, text string) string { return set + " " + text }
 
-func (t *tombstone) entry() dataplane.Entry {
+// Entry returns the member as it was read from its set.
+func (t *Tombstone) Entry() dataplane.Entry {
 	return dataplane.Entry{Table: t.Set, Generation: t.Generation, IP: t.IP, Text: t.Text, Key: t.Key, Value: t.Value}
 }

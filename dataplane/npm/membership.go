@@ -1,4 +1,4 @@
-package scrub
+package npm
 
 import (
 	"crypto/sha256"
@@ -17,32 +17,32 @@ type setMember struct {
 	port string // such as "tcp:80"; empty in sets of plain IPs
 }
 
-// membershipCache memoizes the sets of each pod. The zero value is ready to use. It is not safe for concurrent use.
-type membershipCache struct {
-	sets    map[string]bool // if not nil, the only sets that will be queried; bounds memory for pods with many labels
+// MembershipCache memoizes the sets of each pod. The zero value is ready to use. It is not safe for concurrent use.
+type MembershipCache struct {
+	Sets    map[string]bool // if not nil, the only sets that will be queried; bounds memory for pods with many labels
 	members map[*podip.Identity]map[setMember]bool
 }
 
 // newMembershipCache returns a cache that is limited to the sets of the given tombstones.
-func newMembershipCache(tombstones []tombstone) *membershipCache {
-	c := &membershipCache{sets: map[string]bool{}}
+func newMembershipCache(tombstones []Tombstone) *MembershipCache {
+	c := &MembershipCache{Sets: map[string]bool{}}
 	for _, t := range tombstones {
-		c.sets[t.Set] = true
+		c.Sets[t.Set] = true
 	}
 	return c
 }
 
-// belongs reports whether Azure NPM adds a pod with this identity to the set of e. For a set of IPs and ports, the port must
+// Belongs reports whether Azure NPM adds a pod with this identity to the set of e. For a set of IPs and ports, the port must
 // match too.
-func (c *membershipCache) belongs(identity *podip.Identity, e *dataplane.Entry) bool {
+func (c *MembershipCache) Belongs(identity *podip.Identity, e *dataplane.Entry) bool {
 	if identity == nil {
 		return false
 	}
 	members, ok := c.members[identity]
 	if !ok {
 		members = map[setMember]bool{}
-		visitAzureNPMMembers(identity, func(m setMember) {
-			if c.sets == nil || c.sets[m.set] {
+		visitMembers(identity, func(m setMember) {
+			if c.Sets == nil || c.Sets[m.set] {
 				members[m] = true
 			}
 		})
@@ -55,11 +55,11 @@ func (c *membershipCache) belongs(identity *podip.Identity, e *dataplane.Entry) 
 	return members[setMember{set: e.Table, port: port}]
 }
 
-// visitAzureNPMMembers calls visit for each set that Azure NPM adds the pod to: one for its namespace, two for each label
+// visitMembers calls visit for each set that Azure NPM adds the pod to: one for its namespace, two for each label
 // and one for each named port. It follows the v2 pod controller of Azure/azure-container-networking at commit cbd7560c.
-func visitAzureNPMMembers(pod *podip.Identity, visit func(setMember)) {
+func visitMembers(pod *podip.Identity, visit func(setMember)) {
 	add := func(name, port string) {
-		for _, set := range azureNPMSetNames(name) {
+		for _, set := range SetNames(name) {
 			visit(setMember{set: set, port: port})
 		}
 	}
@@ -74,9 +74,9 @@ func visitAzureNPMMembers(pod *podip.Identity, visit func(setMember)) {
 	}
 }
 
-// azureNPMSetNames returns the current and the legacy kernel name of a set. NPM switched from FNV-1a to SHA-256 in commit
+// SetNames returns the current and the legacy kernel name of a set. NPM switched from FNV-1a to SHA-256 in commit
 // b1f7cacae. The two forms differ in length, so they cannot collide.
-func azureNPMSetNames(name string) [2]string {
+func SetNames(name string) [2]string {
 	digest := sha256.Sum256([]byte(name))
 	base36Digest := new(big.Int).SetBytes(digest[:]).Text(36)
 	currentName := fmt.Sprintf("azure-npm-%.20s", base36Digest) // the first 20 digits

@@ -1,4 +1,4 @@
-package scrub
+package npm
 
 import (
 	"cmp"
@@ -16,17 +16,17 @@ import (
 	"github.com/unstale/unstale/internal/sleep"
 )
 
-// pruneInterval is how often all tombstones are compared with the kernel.
-const pruneInterval = time.Minute
+// PruneInterval is how often all tombstones are compared with the kernel.
+const PruneInterval = time.Minute
 
-// RestorerOptions configures a Restorer. All fields except LookupReadsAll and Sandboxes are required. The functions may be called
+// Options configures a Restorer. All fields except LookupReadsAll and Sandboxes are required. The functions may be called
 // concurrently.
-type RestorerOptions struct {
+type Options struct {
 	Sets SetStore
 	// LookupReadsAll says that Sets.Lookup takes as long for one set as for all, so that sets are not looked up one by one.
 	LookupReadsAll bool
 	// Save replaces the tombstones on disk, and returns only once they would survive a crash. It must not retain the map.
-	Save func(map[string]tombstone) error
+	Save func(map[string]Tombstone) error
 	// Pods returns the node's pods from a cache, in a slice that the Restorer may modify.
 	Pods func() []podip.Pod
 	// GetPod reads a pod from the API server, without truncating its identity.
@@ -40,7 +40,7 @@ type RestorerOptions struct {
 	// OnRevocations is called when the result of Revocations may have changed. It must not block or call the Restorer.
 	OnRevocations func()
 	// OnRestore is called with the result of each attempt to restore a member, except those of Undo.
-	OnRestore func(tombstone, error)
+	OnRestore func(Tombstone, error)
 	Log       *zap.Logger
 	Now       func() time.Time
 }
@@ -48,7 +48,7 @@ type RestorerOptions struct {
 // Restorer removes members from the sets of Azure NPM, and restores them for the pods that need them. It is safe for concurrent
 // use. PodsChanged and Revocations do not block on I/O.
 type Restorer struct {
-	options RestorerOptions
+	options Options
 	// These channels have capacity 1 and are written with notify. Each wakes one goroutine of Run.
 	restoreNeeded chan struct{} // restoreFromCache
 	fetchNeeded   chan struct{} // restoreForTruncatedPods
@@ -61,12 +61,12 @@ type Restorer struct {
 }
 
 // NewRestorer returns a Restorer that continues with the tombstones that were last saved, which are keyed by their ID.
-func NewRestorer(options RestorerOptions, saved map[string]tombstone) *Restorer {
+func NewRestorer(options Options, saved map[string]Tombstone) *Restorer {
 	r := &Restorer{
 		options:       options,
 		restoreNeeded: make(chan struct{}, 1),
 		fetchNeeded:   make(chan struct{}, 1),
-		tombstones:    tombstoneStore{sets: options.Sets, save: options.Save, items: map[string]tombstone{}},
+		tombstones:    tombstoneStore{sets: options.Sets, save: options.Save, items: map[string]Tombstone{}},
 	}
 	maps.Copy(r.tombstones.items, saved)
 	return r
@@ -86,7 +86,7 @@ func (r *Restorer) PodsChanged() { notify(r.restoreNeeded) }
 
 // Remove saves the tombstones and then removes their members. It returns one outcome per tombstone. If it returns an error, no
 // member was removed. It ignores cancellation of ctx, so that every outcome is known.
-func (r *Restorer) Remove(ctx context.Context, tombstones []tombstone) ([]dataplane.Outcome, error) {
+func (r *Restorer) Remove(ctx context.Context, tombstones []Tombstone) ([]dataplane.Outcome, error) {
 	defer notify(r.restoreNeeded) // a pod may have acquired one of the IPs just before the tombstones existed
 	defer r.options.OnChange()
 	return r.tombstones.remove(context.WithoutCancel(ctx), tombstones)
@@ -104,7 +104,7 @@ func (r *Restorer) Undo(ctx context.Context, members []dataplane.Entry) error {
 
 // Removed returns the tombstones of the members that may still have to be restored. It blocks while members are being removed or
 // restored.
-func (r *Restorer) Removed() []tombstone { return r.tombstones.listRemoved() }
+func (r *Restorer) Removed() []Tombstone { return r.tombstones.listRemoved() }
 
 // Flush saves the tombstones if they have changed. The next call retries a failed write.
 func (r *Restorer) Flush() error { return r.tombstones.flush() }
@@ -127,13 +127,13 @@ func (r *Restorer) runTombstoneMaintenance(ctx context.Context) {
 	var pruneAt time.Time
 	for sleep.For(ctx, r.options.RetryInterval) == nil {
 		if now := r.options.Now(); !now.Before(pruneAt) {
-			pruneAt = now.Add(pruneInterval)
+			pruneAt = now.Add(PruneInterval)
 			bySet := map[string][]string{} // one set at a time, so that restores are not delayed
 			for _, t := range r.tombstones.list() {
 				if r.options.LookupReadsAll {
-					bySet[""] = append(bySet[""], t.id())
+					bySet[""] = append(bySet[""], t.ID())
 				} else {
-					bySet[t.Set] = append(bySet[t.Set], t.id())
+					bySet[t.Set] = append(bySet[t.Set], t.ID())
 				}
 			}
 			r.Prune(ctx, slices.Collect(maps.Values(bySet))...)
@@ -158,5 +158,13 @@ func (r *Restorer) runOnSignal(ctx context.Context, signals <-chan struct{}, rec
 		if succeeded := reconcile(ctx); !succeeded {
 			retry = time.After(r.options.RetryInterval)
 		}
+	}
+}
+
+// notify does a non-blocking send on c, which must have capacity 1.
+func notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
 	}
 }
