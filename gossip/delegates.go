@@ -119,7 +119,9 @@ func (d delegate) NotifyAlive(member *memberlist.Node) error {
 	// A single incompatible member would make every push/pull fail memberlist's protocol check. The P versions are
 	// memberlist's, and the D versions are the delegate's, which this package does not use.
 	const version = memberlist.ProtocolVersion2Compatible
-	if member.PMin > version || member.PMax < version || member.PCur != version || member.DMin != 0 || member.DCur != 0 {
+	speaksOurVersion := member.PMin <= version && version <= member.PMax && member.PCur == version
+	usesDelegateVersion := member.DMin != 0 || member.DCur != 0
+	if !speaksOurVersion || usesDelegateVersion {
 		return errors.New("incompatible protocol version")
 	}
 	if !isValidName(member.Name) {
@@ -145,7 +147,9 @@ func isValidName(name string) bool {
 			return false
 		}
 		for _, c := range []byte(label) {
-			if (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' {
+			isLetter := 'a' <= c && c <= 'z'
+			isDigit := '0' <= c && c <= '9'
+			if !isLetter && !isDigit && c != '-' {
 				return false
 			}
 		}

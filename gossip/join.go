@@ -115,7 +115,9 @@ func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 	}
 
 	// If other members are known, an unreachable peer is probably starting or stopping, which is not a problem.
-	if len(joined) == 0 && lastErr != nil && c.cache.liveCount() <= 1 && ctx.Err() == nil {
+	allFailed := len(joined) == 0 && lastErr != nil
+	alone := c.cache.liveCount() <= 1
+	if allFailed && alone && ctx.Err() == nil {
 		c.problems.record(JoinFailed, "", zap.Error(lastErr))
 	}
 	return joined
