@@ -163,8 +163,10 @@ func convertSlice(s *discoveryv1.EndpointSlice) backend.Slice {
 
 	for _, endpoint := range s.Endpoints {
 		var pod podip.PodRef
+		ref := endpoint.TargetRef
+		refersToPod := ref != nil && ref.Kind == "Pod" && ref.UID != ""
 		// The author of a slice must not choose what is read in other namespaces.
-		if ref := endpoint.TargetRef; ref != nil && ref.Kind == "Pod" && ref.Namespace == s.Namespace && ref.UID != "" {
+		if refersToPod && ref.Namespace == s.Namespace {
 			// A static pod, which is named after its node, keeps running when its mirror pod is deleted.
 			if endpoint.NodeName == nil || !strings.HasSuffix(ref.Name, "-"+*endpoint.NodeName) {
 				pod = podip.PodRef{Namespace: s.Namespace, Name: ref.Name, UID: string(ref.UID)}
