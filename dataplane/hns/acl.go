@@ -175,7 +175,8 @@ func (t *ACLTable) removePolicies(ctx context.Context, id string, toDelete []Pol
 
 	// A failed update may be partial. If the endpoint cannot be read either, any policy may be missing.
 	missing := subtractPolicies(toKeep, after)
-	if updateErr != nil && (exists || readErr != nil) && len(missing) > 0 {
+	endpointMayExist := exists || readErr != nil
+	if updateErr != nil && endpointMayExist && len(missing) > 0 {
 		updateErr = errors.Join(updateErr, t.restorePolicies(ctx, id, missing))
 	}
 	if readErr != nil {

@@ -63,7 +63,11 @@ func (s *tombstoneStore) markMoved(pods []podip.Pod) (changed bool) {
 	defer s.mu.Unlock()
 	for id, t := range s.items {
 		pod := byUID[t.Pod.UID]
-		if !t.Moved && pod != nil && len(pod.IPs) > 0 && (pod.IsTerminal() || !slices.Contains(pod.IPs, t.IP)) {
+		if t.Moved || pod == nil {
+			continue
+		}
+		leftIP := pod.IsTerminal() || !slices.Contains(pod.IPs, t.IP)
+		if len(pod.IPs) > 0 && leftIP {
 			t.Moved, s.dirty, changed = true, true, true
 			s.items[id] = t
 		}

@@ -53,7 +53,8 @@ func (p *Pod) HasIP(ip netip.Addr) bool {
 
 // NeedsIP reports whether the pod has no IP in its status but may still be assigned one.
 func (p *Pod) NeedsIP() bool {
-	return !p.HostNetwork && !p.Terminating && !p.IsTerminal() && len(p.IPs) == 0
+	mayGetIP := !p.HostNetwork && !p.Terminating && !p.IsTerminal()
+	return mayGetIP && len(p.IPs) == 0
 }
 
 // pendingAnnotationTTL limits how long the annotations of a Pending pod claim IPs, because the pod's creator can list any
@@ -82,7 +83,9 @@ func (p *Pod) HasLostSandbox() bool {
 // ipsUnknown reports whether status.podIPs is empty although the pod may still have IPs, because it has a sandbox, or is in
 // phase Pending or Unknown and is not terminating. For any other pod, an empty list means that the pod has released its IPs.
 func (p *Pod) ipsUnknown() bool {
-	return len(p.IPs) == 0 && !p.IsTerminal() && (p.SandboxReady || !p.Terminating && p.Phase != PodRunning)
+	mayBeStarting := !p.Terminating && p.Phase != PodRunning
+	mayHaveSandbox := !p.IsTerminal() && (p.SandboxReady || mayBeStarting)
+	return len(p.IPs) == 0 && mayHaveSandbox
 }
 
 // maxGracePeriod caps the user-controlled termination grace period, which delays cleanup after a force deletion.

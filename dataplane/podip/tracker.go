@@ -140,7 +140,8 @@ func (t *Tracker) Update(p Pod, now time.Time) {
 
 	// Two pods with the same name cannot exist at once. If they were created in the same second, their order is unknown.
 	for uid, other := range t.pods {
-		if other.Namespace != p.Namespace || other.Name != p.Name || uid == p.UID || other.deleted {
+		sameName := other.Namespace == p.Namespace && other.Name == p.Name
+		if !sameName || uid == p.UID || other.deleted {
 			continue
 		}
 		// A checkpointed pod has no creation time. It counts as older, because it was observed before the restart.
@@ -165,7 +166,9 @@ func (t *Tracker) Update(p Pod, now time.Time) {
 			continue
 		}
 		for _, other := range t.pods {
-			if release := other.ips[ip]; other.deleted && release != nil && release.NotBefore.After(now) && other.Created.Before(p.Created) {
+			release := other.ips[ip]
+			mayStillRun := other.deleted && release != nil && release.NotBefore.After(now)
+			if mayStillRun && other.Created.Before(p.Created) {
 				other.renewRelease(ip).NotBefore = now
 			}
 		}

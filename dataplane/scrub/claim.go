@@ -32,7 +32,8 @@ func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Rele
 		if e.AnyIP(pod.HasIP) {
 			statusClaim = olderClaim(statusClaim, &Claim{Reason: verdict.IPInUse, Owner: "pod " + pod.String(), Started: pod.Started})
 		}
-		if pod.SandboxReady && len(pod.IPs) == 0 && !pod.IsTerminal() && releasedBy(releases, pod.PodRef) {
+		readyWithoutIPs := pod.SandboxReady && len(pod.IPs) == 0 && !pod.IsTerminal()
+		if readyWithoutIPs && releasedBy(releases, pod.PodRef) {
 			// The watch has not yet delivered the status that cancels the release.
 			return &Claim{Reason: verdict.SandboxExists, Owner: "the ready sandbox of pod " + pod.String()}
 		}

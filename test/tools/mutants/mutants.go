@@ -292,7 +292,7 @@ var mutants = []mutant{
 	{"a ready sandbox without IPs is no release", podip, "TestTrackerReadySandbox",
 		"dataplane/podip/pod.go", "p.SandboxReady || ", ""},
 	{"a ready sandbox in the live list keeps its IPs", scrub, "TestScrubKeepsClaimedEntries",
-		"dataplane/scrub/claim.go", "if pod.SandboxReady && ", "if false && "},
+		"dataplane/scrub/claim.go", "if readyWithoutIPs && ", "if false && readyWithoutIPs && "},
 	{"a lost sandbox needs a runtime", scrub, "TestScrubSandboxLost",
 		"dataplane/scrub/decide.go", "e.needsRuntime() && !e.HasRuntime", "false"},
 	{"a lost sandbox needs the runtime's confirmation", scrub, "TestDecide",
