@@ -44,14 +44,14 @@ linters:
         leaves:
           list-mode: lax
           files:
-            - "${config-path}/status/api/**"
+            - "${config-path}/api/**"
             - "${config-path}/status/verdict/**"
             - "${config-path}/status/document/**"
             - "${config-path}/deploy/*.go"
             - "${config-path}/deploy/oci/**"
             - "!$test"
           allow:
-            - github.com/unstale/unstale/status/api
+            - github.com/unstale/unstale/api
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         gossip:
@@ -72,7 +72,7 @@ linters:
           allow:
             - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/dataplane
-            - github.com/unstale/unstale/status/api
+            - github.com/unstale/unstale/api
             - github.com/unstale/unstale/status/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -93,7 +93,7 @@ linters:
             - "!$test"
           allow:
             - github.com/unstale/unstale/internal
-            - github.com/unstale/unstale/status/api
+            - github.com/unstale/unstale/api
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         status-below-sweep:
@@ -108,7 +108,7 @@ linters:
           allow:
             - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status$
-            - github.com/unstale/unstale/status/api
+            - github.com/unstale/unstale/api
             - github.com/unstale/unstale/status/document
             - github.com/unstale/unstale/status/kube
             - github.com/unstale/unstale/status/verdict

@@ -20,7 +20,7 @@ export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -trimpath -buildvcs=false 
 export CGO_ENABLED := 0
 export MAKECMDGOALS # used in the hints of test/tools/preflight.sh
 
-CONTROLLER_GEN = "$$(test/tools/tool.sh controllergen)" paths=./status/api/...
+CONTROLLER_GEN = "$$(test/tools/tool.sh controllergen)" paths=./api/...
 CRD = deploy/chart/unstale/crds/sweepreports.yaml
 BUILD = go build -ldflags "$(LDFLAGS)"
 
@@ -179,7 +179,7 @@ lint: ## Run golangci-lint and actionlint, and verify the generated API, the mut
 	for os in linux windows; do echo "golangci-lint: $$os"; GOOS=$$os "$$lint" run; done
 	@for dir in test/tools/controlplane test/tools/envtest; do go -C $$dir vet . || exit; done
 	@$(CONTROLLER_GEN) crd output:stdout | diff - $(CRD)
-	@$(CONTROLLER_GEN) object output:stdout | diff - status/api/v1alpha1/zz_generated.deepcopy.go
+	@$(CONTROLLER_GEN) object output:stdout | diff - api/v1alpha1/zz_generated.deepcopy.go
 	@go run ./test/tools/mutants -check
 	@actionlint=$$(test/tools/tool.sh actionlint) && "$$actionlint"
 	@for file in $$(find . -name go.mod); do go -C "$$(dirname $$file)" mod tidy -diff || exit; done

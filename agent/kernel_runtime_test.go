@@ -12,9 +12,9 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/node"
 )

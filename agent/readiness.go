@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/unstale/unstale/agent/server"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 )

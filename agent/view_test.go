@@ -16,8 +16,8 @@ import (
 
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/server"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/api/v1alpha1"
 )
 
 // Table is a configured group of kernel tables that hold pod IPs, such as the ipsets matching a regular expression or

@@ -4,9 +4,9 @@ import (
 	"net/netip"
 	"testing"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // TestIPFilter verifies which IPs a filter matches, including IPv4-mapped and zoned addresses, and empty and nil filters.

@@ -5,7 +5,7 @@ package dataplane
 import (
 	"runtime"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/api/v1alpha1"
 )
 
 // ErrUnsupported is returned by Linux-only tables on other platforms.

@@ -8,7 +8,7 @@ import (
 
 	"k8s.io/client-go/tools/cache"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/api/v1alpha1"
 )
 
 // Row limits keep the page small and readable in a cluster of any size. The debug API serves the omitted rows.

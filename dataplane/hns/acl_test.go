@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // FuzzHNSEntry checks that only ACLs with a network policy Id, which has the form <prefix><namespace>-<name>, become entries.

@@ -8,8 +8,8 @@ import (
 	"runtime"
 	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // Service abstracts the HNS API. Calls may block indefinitely and cannot be canceled.

@@ -7,8 +7,8 @@ import (
 	"github.com/Microsoft/hnslib/hcn"
 	"golang.org/x/sys/windows"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // DefaultClient is the client for the local HNS.

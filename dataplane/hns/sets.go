@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // SetTargetName is the target name for SetTable.

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/hns"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // TestHNSErrors verifies that HNS errors are reported and leave the ACLs intact, and that scrubbing resumes afterward.

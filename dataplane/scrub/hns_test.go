@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // otherNamespacePod reuses the IP of pod A. No policy of A's namespace can select it, so the ACLs of those policies become

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 var errCheck = errors.New("injected error")

@@ -13,10 +13,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/npm"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // oversizedLabel is a token of a pod spec. It makes the pod's labels too large for the Scrubber to cache.

@@ -16,8 +16,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/util/retry"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/internal/deadline"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // reportTimeout limits one request for a SweepReport. Agents that are shutting down wait for these requests.

@@ -10,7 +10,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/api/v1alpha1"
 )
 
 // TestDeletedNodesAreBounded verifies that the newest deletions are reported first, and only as many as fit.

@@ -6,9 +6,9 @@ import (
 	"math"
 	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // maxHighWaterMark is the largest valid high-water mark. checkGuards multiplies the mark by a percentage, which

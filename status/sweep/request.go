@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
 )
 

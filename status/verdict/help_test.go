@@ -16,7 +16,7 @@ func TestHelpMatchesConstants(t *testing.T) {
 	constants := slices.Concat(
 		parseConstants(t, ".", "Reason"),
 		parseConstants(t, "../noderecovery", "Reason"),
-		parseConstants(t, "../api/v1alpha1", "State"),
+		parseConstants(t, "../../api/v1alpha1", "State"),
 	)
 	names := HelpNames()
 	for _, name := range constants {

@@ -5,7 +5,7 @@ package verdict
 import (
 	"time"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/api/v1alpha1"
 )
 
 // Verdict is the action to take on an entry.

@@ -15,7 +15,7 @@ import (
 	"k8s.io/client-go/dynamic"
 	"sigs.k8s.io/yaml"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 

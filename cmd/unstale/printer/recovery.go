@@ -5,7 +5,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/duration"
 
-	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status/diagnosis/advice"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"

@@ -12,8 +12,8 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // timeout bounds each send and receive. The kernel normally responds within milliseconds.

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // dumpSeq is the sequence number of the dump request in TestDumpState.

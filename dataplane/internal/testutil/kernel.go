@@ -19,8 +19,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 // EnterNetNS moves the calling goroutine into a new network namespace. Other goroutines do not inherit it.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/agent/election"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/memnet"
 )
 

@@ -26,8 +26,8 @@ import (
 	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/election"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/memnet"
 )
 

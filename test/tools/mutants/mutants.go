@@ -612,7 +612,7 @@ var mutants = []mutant{
 	{"an invalid time is repaired", "./status/kube", "TestInvalidTimesAreRepaired",
 		"status/kube/sweepreport.go", "case damaged:", "case damaged && false:"},
 	{"a future heartbeat is not fresh", cli, "TestStatus",
-		"status/api/v1alpha1/helpers.go", ".Abs() < maxHeartbeatAge", " < maxHeartbeatAge"},
+		"api/v1alpha1/helpers.go", ".Abs() < maxHeartbeatAge", " < maxHeartbeatAge"},
 	{"a scan with a failed target is not clean", cli, "TestScanIsNotCleanIfTargetFails",
 		"cmd/unstale/printer/scan.go", "+len(s.NotChecked) > 0", " > 0"},
 	{"a scan lists the Nodes again after the targets", scan, "TestJoiningNodeIsNotReported",
