@@ -45,7 +45,7 @@ linters:
           list-mode: lax
           files:
             - "${config-path}/api/**"
-            - "${config-path}/status/verdict/**"
+            - "${config-path}/api/verdict/**"
             - "${config-path}/status/document/**"
             - "${config-path}/deploy/*.go"
             - "${config-path}/deploy/oci/**"
@@ -73,7 +73,7 @@ linters:
             - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/dataplane
             - github.com/unstale/unstale/api
-            - github.com/unstale/unstale/status/verdict
+            - github.com/unstale/unstale/api/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         status:
@@ -111,7 +111,7 @@ linters:
             - github.com/unstale/unstale/api
             - github.com/unstale/unstale/status/document
             - github.com/unstale/unstale/status/kube
-            - github.com/unstale/unstale/status/verdict
+            - github.com/unstale/unstale/api/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         status-stuck:
@@ -123,7 +123,7 @@ linters:
             - github.com/unstale/unstale/status/document
             - github.com/unstale/unstale/status/kube
             - github.com/unstale/unstale/status/diagnosis/storage
-            - github.com/unstale/unstale/status/verdict
+            - github.com/unstale/unstale/api/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         # Only the plugin diagnoses. Neither the agent nor the packages that remove state depend on that code.

@@ -17,9 +17,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 

@@ -13,9 +13,9 @@ import (
 
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/node"
 )
 

@@ -23,9 +23,9 @@ import (
 
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )

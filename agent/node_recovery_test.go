@@ -5,8 +5,8 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )

@@ -7,8 +7,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Item is the unit of a decision: all entries of one node in a shared resource, or one per-node object.

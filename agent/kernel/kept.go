@@ -6,10 +6,10 @@ import (
 	"sync"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // KeptKey groups the entries that remain in kernel tables although their IP was released.

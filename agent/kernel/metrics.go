@@ -5,8 +5,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/scrub"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // removalDurationBuckets are in seconds. They are densest just above the default grace period of 10s, and extend to an

@@ -6,9 +6,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Kind is the kind of kernel targets in reports.

@@ -4,8 +4,8 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/scrub"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // TestReportCountsClasses verifies that a kept entry counts as live only if it is known to be in use.

@@ -13,6 +13,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/conntrack"
@@ -22,7 +23,6 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // View gives CLI commands read-only access to this node's kernel tables. It works whether or not the agent is running.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 type debugHeader struct {

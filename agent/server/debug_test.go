@@ -11,11 +11,11 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
 

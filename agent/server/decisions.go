@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 )
 
 // maxDecisions is the capacity of a DecisionLog. A full log uses less than 1 MB.

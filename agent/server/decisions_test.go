@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 )
 
 func nthKey(n int) string { return fmt.Sprintf("k%d", n) }

@@ -13,8 +13,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/duration"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/noderecovery"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // contentSecurityPolicy allows only resources from the agent itself, and forbids inline scripts and styles.

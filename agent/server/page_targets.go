@@ -9,8 +9,8 @@ import (
 
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // targetRow is a row of the targets table or the kernel tables table.

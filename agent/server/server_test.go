@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )

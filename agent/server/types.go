@@ -8,10 +8,10 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // The types in this file are the debug API. Their JSON format is stable, and docs/reference/http-endpoints.md refers

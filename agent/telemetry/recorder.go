@@ -14,10 +14,10 @@ import (
 
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 const (

@@ -12,12 +12,12 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/internal/sleep"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // TargetName is the name under which a Collector reports.

@@ -16,11 +16,11 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 const gracePeriod = 10 * time.Second

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Slice is the part of an EndpointSlice that matters for connections. It must not be modified once it is in an Index.

@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Table is the conntrack table of the caller's network namespace. An entry belongs to a pod if the pod IP is the source

@@ -5,8 +5,8 @@ package conntrack
 import (
 	"context"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Table is the conntrack table, which exists only on Linux.

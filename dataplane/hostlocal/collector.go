@@ -8,11 +8,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/internal/sleep"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 const (

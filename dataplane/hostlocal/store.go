@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/internal/sleep"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 const (

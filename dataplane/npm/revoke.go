@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Revocations has an element for each restored member that no holder of its IP belongs in, keyed by the ID of its tombstone. The

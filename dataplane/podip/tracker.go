@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 )
 
 // Release records that a pod no longer holds an IP. Releases returned by a Tracker are immutable and are compared by

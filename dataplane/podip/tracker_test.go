@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // transcript drives a Tracker from a script. Each line has an optional clock step, a command and, after an arrow, the

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // amendForACL prevents the removal of an HNS ACL that the sandbox on its endpoint may still need.

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // startMargin is the amount by which a connection must predate a pod to be stale. status.startTime has one-second

@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // staleEvidence returns evidence that yields Remove: pod A was deleted at testutil.Epoch, the grace period has just ended, and

@@ -3,9 +3,9 @@ package scrub
 import (
 	"slices"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // amendForNonMember removes an ACL or a set member that cannot belong to the pod that now has its IP. Such an entry is stale

@@ -3,7 +3,7 @@ package scrub
 import (
 	"time"
 
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 )
 
 // peerWindow is how long after a release the entries in which the IP is the peer may be removed. They would admit the IP's

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Snapshot is a Cluster backed by fixed pod lists, for use by Plan.

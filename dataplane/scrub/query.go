@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // liveState holds the results of the ownership queries made immediately before or after a removal.

@@ -12,10 +12,10 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 var simulations = flag.Int("simulations", 1000, "number of simulations in TestRandomizedSweeps (seeded by -rapid.seed)")

@@ -10,11 +10,11 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/internal/deadline"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // removeStale removes the entries whose verdict is Remove, and updates findings in place.

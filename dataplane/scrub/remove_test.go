@@ -13,8 +13,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // TestScrubConcurrentClaim verifies that an entry is kept or restored if its IP gets a new owner at any stage of a sweep, and

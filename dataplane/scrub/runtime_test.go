@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // withRuntime runs test with a Scrubber that enforces table "t" and queries a container runtime.

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // The tests of the schedule give all times as offsets from testutil.Epoch.

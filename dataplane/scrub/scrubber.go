@@ -12,11 +12,11 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/internal/sleep"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Options configures a Scrubber. All fields except Runtime, Recorder, LookupReadsAll, OnRelease and OnRestore are required.

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // amendForSetMember prevents the removal of a set member if the agent could not tell when to restore it.

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // failures holds the message for each IP whose entries in one target could not be checked or removed.

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // sweep holds the entries and live query results for one batch of IPs. It is not safe for concurrent use.

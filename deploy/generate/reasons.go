@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 )
 
 // reasonSections returns the body of docs/reference/reasons.md. Alerts and the status page link to the lowercase name of

@@ -19,11 +19,11 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/utils/clock"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Store accesses the resources of one target. It is safe for concurrent use.

@@ -10,10 +10,10 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // action is a pending write to a Node.

@@ -9,8 +9,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/labels"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Verdicts for Nodes, in addition to verdict.Keep.

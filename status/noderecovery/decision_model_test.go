@@ -8,7 +8,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 )
 
 // model states the safety invariants of Decide. It has its own type instead of embedding Evidence, and spells out all

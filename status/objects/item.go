@@ -11,9 +11,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // newItem requires raw, the JSON of the object, only for Leases and if the node name is outside the metadata.

@@ -13,9 +13,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // checkProtection returns a decision to keep the object regardless of its node, or the zero Decision.

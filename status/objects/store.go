@@ -15,11 +15,11 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // maxFailures is the number of failed requests after which the remaining deletions of a batch are left to the next sweep.

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // TestClassify verifies the class and reason for each rule, and which rule wins when two apply.

@@ -11,12 +11,12 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 const (

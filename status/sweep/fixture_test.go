@@ -25,11 +25,11 @@ import (
 	"k8s.io/utils/clock"
 	clocktesting "k8s.io/utils/clock/testing"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 

@@ -11,9 +11,9 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 

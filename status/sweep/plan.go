@@ -6,11 +6,11 @@ import (
 	"crypto/sha256"
 	"fmt"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Plan is a set of removals for a user to review. Execute removes nothing outside of it.

@@ -11,12 +11,12 @@ import (
 	"k8s.io/utils/clock"
 	"k8s.io/utils/lru"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/entries"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/objects"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 const (

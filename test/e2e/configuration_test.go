@@ -13,7 +13,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 )
 
 // editConfig replaces a line of the agents' configuration in its ConfigMap, and prompts the kubelets to pass the change on

@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/agent/server"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // getDebug decodes a response of the agent's debug endpoint into out. The agent uses the host network and listens on

@@ -15,7 +15,7 @@ import (
 	"github.com/cilium/ebpf"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/framework/node"
 )

@@ -11,13 +11,13 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/sweep"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // cluster holds the dependencies of the commands that evaluate targets.

@@ -5,8 +5,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 func newExplainCommand() *cobra.Command {

@@ -12,10 +12,10 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/integration/presets"

@@ -13,12 +13,12 @@ import (
 	"go.uber.org/zap"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/undo"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // confirmAndExecute returns nil and changes nothing if the user declines. An empty plan needs no approval.

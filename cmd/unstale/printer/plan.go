@@ -12,8 +12,8 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Plan is the output of the plan command, and the first output of sweep.

@@ -10,9 +10,9 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
 

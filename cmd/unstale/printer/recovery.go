@@ -6,9 +6,9 @@ import (
 	"k8s.io/apimachinery/pkg/util/duration"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/diagnosis/advice"
 	"github.com/unstale/unstale/status/noderecovery"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // writeAnnouncement writes a paragraph with the upcoming actions of node recovery, and how to stop them.

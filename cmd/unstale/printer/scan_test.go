@@ -7,9 +7,9 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
 

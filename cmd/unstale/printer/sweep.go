@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Sweep is the result of the sweep command.

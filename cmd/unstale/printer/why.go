@@ -13,11 +13,11 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/diagnosis/advice"
 	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // ownedByNode holds the resources whose per-node objects Kubernetes deletes together with the Node.

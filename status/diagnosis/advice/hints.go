@@ -9,8 +9,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/diagnosis/scan"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Removal is a sweep that needs no decision by the user. The zero value removes nothing, and is not to be suggested.

@@ -9,10 +9,10 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 const (

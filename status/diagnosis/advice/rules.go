@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/diagnosis/storage"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // rules has an item for each row of the table in docs/troubleshooting/dead-nodes.md. A rule returns nil unless it applies.

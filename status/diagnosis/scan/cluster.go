@@ -15,12 +15,12 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/diagnosis/storage"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // concurrency limits the resources that are searched at once. Each list holds one object in memory.

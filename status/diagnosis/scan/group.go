@@ -8,11 +8,11 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/diagnosis/storage"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // evidence is what a scan has read before it searches the other resources.

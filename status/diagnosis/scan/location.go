@@ -9,10 +9,10 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/tools/cache"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Location describes a field of a resource that holds node names.

@@ -10,8 +10,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/sweep"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // query is what a command asks of a tally, in the third stage of discovery.

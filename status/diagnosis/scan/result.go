@@ -8,10 +8,10 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/diagnosis/storage"
 	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // Result describes a cluster, or one node of it. Its JSON format is stable.

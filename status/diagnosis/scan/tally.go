@@ -8,9 +8,9 @@ import (
 	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/objects"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // The limits of the tally of one resource.

@@ -10,10 +10,10 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/sweep"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // evaluateTargets loads the Nodes, and returns the items of all targets. Unless Options.Node is set, it counts the live

@@ -7,7 +7,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
 

@@ -20,12 +20,12 @@ import (
 	"github.com/cilium/ebpf"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/ipset"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )

@@ -18,12 +18,12 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/undo"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 

@@ -10,10 +10,10 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/controller"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
 

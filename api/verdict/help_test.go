@@ -15,8 +15,8 @@ import (
 func TestHelpMatchesConstants(t *testing.T) {
 	constants := slices.Concat(
 		parseConstants(t, ".", "Reason"),
-		parseConstants(t, "../noderecovery", "Reason"),
-		parseConstants(t, "../../api/v1alpha1", "State"),
+		parseConstants(t, "../../status/noderecovery", "Reason"),
+		parseConstants(t, "../v1alpha1", "State"),
 	)
 	names := HelpNames()
 	for _, name := range constants {
