@@ -103,7 +103,7 @@ linters:
             - "${config-path}/status/liveness/**"
             - "${config-path}/status/noderecovery/**"
             - "${config-path}/status/objects/**"
-            - "${config-path}/status/diagnosis/storage/**"
+            - "${config-path}/diagnosis/storage/**"
             - "!$test"
           allow:
             - github.com/unstale/unstale/internal
@@ -117,12 +117,12 @@ linters:
         status-stuck:
           list-mode: lax
           files:
-            - "${config-path}/status/diagnosis/stuck/**"
+            - "${config-path}/diagnosis/stuck/**"
             - "!$test"
           allow:
             - github.com/unstale/unstale/status/document
             - github.com/unstale/unstale/status/kube
-            - github.com/unstale/unstale/status/diagnosis/storage
+            - github.com/unstale/unstale/diagnosis/storage
             - github.com/unstale/unstale/api/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -131,12 +131,12 @@ linters:
           list-mode: lax
           files:
             - "$all"
-            - "!${config-path}/status/diagnosis/**"
+            - "!${config-path}/diagnosis/**"
             - "!${config-path}/cmd/**"
             - "!${config-path}/test/**"
             - "!$test"
           deny:
-            - {pkg: github.com/unstale/unstale/status/diagnosis, desc: only the plugin may import it}
+            - {pkg: github.com/unstale/unstale/diagnosis, desc: only the plugin may import it}
         agent:
           list-mode: lax
           files:

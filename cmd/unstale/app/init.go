@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/kube"
 )
 

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/sweep"
 )

@@ -9,8 +9,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/diagnosis/scan"
 )
 
 // builtinPresets returns the presets, which are parsed once. Callers must not modify them.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/diagnosis/advice"
-	"github.com/unstale/unstale/status/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/advice"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status/kube"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"

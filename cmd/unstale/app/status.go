@@ -10,7 +10,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/diagnosis/advice"
+	"github.com/unstale/unstale/diagnosis/advice"
 )
 
 type statusOptions struct {

@@ -13,8 +13,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/status/diagnosis/scan"
-	"github.com/unstale/unstale/status/diagnosis/storage"
+	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )

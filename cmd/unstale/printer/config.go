@@ -8,8 +8,8 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/diagnosis/scan"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )

@@ -14,7 +14,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/status/diagnosis/advice"
+	"github.com/unstale/unstale/diagnosis/advice"
 )
 
 // Format is a value of the --output flag.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/status/diagnosis/advice"
+	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 

@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/status/diagnosis/scan"
-	"github.com/unstale/unstale/status/diagnosis/stuck"
+	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/test/framework"
 )
 

@@ -13,8 +13,8 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/diagnosis/advice"
 )
 
 // Status is the output of the status command.

@@ -14,10 +14,10 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/diagnosis/advice"
+	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/diagnosis/advice"
-	"github.com/unstale/unstale/status/diagnosis/scan"
-	"github.com/unstale/unstale/status/diagnosis/stuck"
 )
 
 // ownedByNode holds the resources whose per-node objects Kubernetes deletes together with the Node.

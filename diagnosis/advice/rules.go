@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/status/diagnosis/storage"
-	"github.com/unstale/unstale/status/diagnosis/stuck"
+	"github.com/unstale/unstale/diagnosis/storage"
+	"github.com/unstale/unstale/diagnosis/stuck"
 )
 
 // rules has an item for each row of the table in docs/troubleshooting/dead-nodes.md. A rule returns nil unless it applies.

@@ -9,7 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/status/diagnosis/storage"
+	"github.com/unstale/unstale/diagnosis/storage"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
-	"github.com/unstale/unstale/status/diagnosis/storage"
+	"github.com/unstale/unstale/diagnosis/storage"
 )
 
 // HelpURL is the page with the manual steps and their risks.

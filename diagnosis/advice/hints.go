@@ -10,7 +10,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/status/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/scan"
 )
 
 // Removal is a sweep that needs no decision by the user. The zero value removes nothing, and is not to be suggested.

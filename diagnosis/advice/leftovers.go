@@ -10,8 +10,8 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/status/diagnosis/scan"
-	"github.com/unstale/unstale/status/diagnosis/stuck"
+	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status/document"
 )
 

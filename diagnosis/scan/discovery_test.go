@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/unstale/unstale/status/diagnosis/stuck"
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 )

@@ -10,7 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/duration"
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/status/diagnosis/storage"
+	"github.com/unstale/unstale/diagnosis/storage"
 )
 
 // describe returns a node with what is stuck on it. Aliases do not count, because a kubelet runs only the pods that have the

@@ -7,8 +7,8 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/unstale/unstale/status/diagnosis/scan"
-	"github.com/unstale/unstale/status/diagnosis/stuck"
+	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status/document"
 )
 

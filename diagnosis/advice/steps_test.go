@@ -12,9 +12,9 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
 
+	"github.com/unstale/unstale/diagnosis/storage"
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/diagnosis/storage"
-	"github.com/unstale/unstale/status/diagnosis/stuck"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/status/diagnosis/scan"
-	"github.com/unstale/unstale/status/diagnosis/stuck"
+	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/stuck"
 )
 
 // Announcement lists what the node recovery of one SweepReport is about to do. Its JSON format is stable.

@@ -18,7 +18,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/component-helpers/storage/ephemeral"
 
-	"github.com/unstale/unstale/status/diagnosis/storage"
+	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )

@@ -9,8 +9,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/status/diagnosis/storage"
-	"github.com/unstale/unstale/status/diagnosis/stuck"
+	"github.com/unstale/unstale/diagnosis/storage"
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status/document"
 )
 
