@@ -101,7 +101,7 @@ linters:
           files:
             - "${config-path}/status/entries/**"
             - "${config-path}/status/liveness/**"
-            - "${config-path}/status/noderecovery/**"
+            - "${config-path}/agent/noderecovery/**"
             - "${config-path}/status/objects/**"
             - "${config-path}/diagnosis/storage/**"
             - "!$test"

@@ -54,7 +54,7 @@ TEST_FLAGS = -count=1 -vet=off -timeout 30m $(ARGS)
 TEST_TAGS = -tags=grpcnotrace,kernel,chart,alerts,browser
 KERNEL_TOOLS = root ip ipset conntrack iptables containerd
 RACE_PACKAGES = ./agent ./agent/kernel ./agent/server ./dataplane/cri ./dataplane/scrub ./gossip/... \
-	./status/liveness ./status/noderecovery ./status/sweep ./test/integration/simulation
+	./status/liveness ./agent/noderecovery ./status/sweep ./test/integration/simulation
 comma := ,
 
 help: ## List the targets

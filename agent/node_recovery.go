@@ -8,10 +8,10 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/agent/election"
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/sleep"
-	"github.com/unstale/unstale/status/noderecovery"
 )
 
 // recoveryDelay postpones a new pruner's first sweep, in case it has just started and does not see all members yet.

@@ -14,12 +14,12 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/noderecovery"
 )
 
 // view returns the data sources of the debug endpoint. The endpoint starts serving before the other components exist. A

@@ -7,8 +7,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/noderecovery"
 )
 
 // RecoveryOptions converts the nodeRecovery section. c must have been validated, and c.NodeRecovery must not be nil.

@@ -12,9 +12,9 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/duration"
 
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/status/noderecovery"
 )
 
 // contentSecurityPolicy allows only resources from the agent itself, and forbids inline scripts and styles.

@@ -9,9 +9,9 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/noderecovery"
 )
 
 // emitChanges writes the log entries and Events for the changed findings of one resource.

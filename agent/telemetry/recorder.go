@@ -13,11 +13,11 @@ import (
 	"k8s.io/client-go/tools/record"
 
 	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/noderecovery"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 func TestHelpMatchesConstants(t *testing.T) {
 	constants := slices.Concat(
 		parseConstants(t, ".", "Reason"),
-		parseConstants(t, "../../status/noderecovery", "Reason"),
+		parseConstants(t, "../../agent/noderecovery", "Reason"),
 		parseConstants(t, "../v1alpha1", "State"),
 	)
 	names := HelpNames()

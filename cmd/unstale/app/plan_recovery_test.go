@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/agent/noderecovery"
 )
 
 func newUntaintCommand(o *globalOptions) *cobra.Command {

@@ -5,10 +5,10 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/duration"
 
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/advice"
-	"github.com/unstale/unstale/status/noderecovery"
 )
 
 // writeAnnouncement writes a paragraph with the upcoming actions of node recovery, and how to stop them.

@@ -29,10 +29,10 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/test/framework"
 )
 

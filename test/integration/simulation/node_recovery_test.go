@@ -12,11 +12,11 @@ import (
 	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/election"
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/test/framework"
 )
 
