@@ -45,13 +45,24 @@ linters:
           list-mode: lax
           files:
             - "${config-path}/api/**"
-            - "${config-path}/api/verdict/**"
             - "${config-path}/status/document/**"
             - "${config-path}/deploy/*.go"
             - "${config-path}/deploy/oci/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/api/v1alpha1
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        # None of the next three imports another.
+        status:
+          list-mode: lax
+          files:
+            - "${config-path}/status/**"
+            - "!$test"
+          allow:
             - github.com/unstale/unstale/api
+            - github.com/unstale/unstale/internal
+            - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         gossip:
@@ -60,8 +71,8 @@ linters:
             - "${config-path}/gossip/**"
             - "!$test"
           allow:
-            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/gossip
+            - github.com/unstale/unstale/internal
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         dataplane:
@@ -70,84 +81,75 @@ linters:
             - "${config-path}/dataplane/**"
             - "!$test"
           allow:
-            - github.com/unstale/unstale/internal
+            - github.com/unstale/unstale/api
             - github.com/unstale/unstale/dataplane
-            - github.com/unstale/unstale/api
-            - github.com/unstale/unstale/api/verdict
-          deny:
-            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
-        status:
-          list-mode: lax
-          files:
-            - "${config-path}/status/**"
-            - "!$test"
-          allow:
             - github.com/unstale/unstale/internal
-            - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
-        status-kube:
-          list-mode: lax
-          files:
-            - "${config-path}/status/kube/**"
-            - "!$test"
-          allow:
-            - github.com/unstale/unstale/internal
-            - github.com/unstale/unstale/api
-          deny:
-            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
-        status-below-sweep:
-          list-mode: lax
-          files:
-            - "${config-path}/status/entries/**"
-            - "${config-path}/status/liveness/**"
-            - "${config-path}/agent/noderecovery/**"
-            - "${config-path}/status/objects/**"
-            - "${config-path}/diagnosis/storage/**"
-            - "!$test"
-          allow:
-            - github.com/unstale/unstale/internal
-            - github.com/unstale/unstale/status$
-            - github.com/unstale/unstale/api
-            - github.com/unstale/unstale/status/document
-            - github.com/unstale/unstale/status/kube
-            - github.com/unstale/unstale/api/verdict
-          deny:
-            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
-        status-stuck:
-          list-mode: lax
-          files:
-            - "${config-path}/diagnosis/stuck/**"
-            - "!$test"
-          allow:
-            - github.com/unstale/unstale/status/document
-            - github.com/unstale/unstale/status/kube
-            - github.com/unstale/unstale/diagnosis/storage
-            - github.com/unstale/unstale/api/verdict
-          deny:
-            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
-        # Only the plugin diagnoses. Neither the agent nor the packages that remove state depend on that code.
-        diagnosis:
-          list-mode: lax
-          files:
-            - "$all"
-            - "!${config-path}/diagnosis/**"
-            - "!${config-path}/cmd/**"
-            - "!${config-path}/test/**"
-            - "!$test"
-          deny:
-            - {pkg: github.com/unstale/unstale/diagnosis, desc: only the plugin may import it}
+        # Neither of the next two imports the other.
         agent:
           list-mode: lax
           files:
             - "${config-path}/agent/**"
             - "!$test"
           allow:
-            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/agent
+            - github.com/unstale/unstale/api
             - github.com/unstale/unstale/dataplane
             - github.com/unstale/unstale/gossip
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        diagnosis:
+          list-mode: lax
+          files:
+            - "${config-path}/diagnosis/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/api
+            - github.com/unstale/unstale/diagnosis
+            - github.com/unstale/unstale/status
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        # The layers within the folders.
+        status-kube:
+          list-mode: lax
+          files:
+            - "${config-path}/status/kube/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/api/v1alpha1
+            - github.com/unstale/unstale/internal
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        below-sweep:
+          list-mode: lax
+          files:
+            - "${config-path}/agent/noderecovery/**"
+            - "${config-path}/diagnosis/storage/**"
+            - "${config-path}/status/entries/**"
+            - "${config-path}/status/liveness/**"
+            - "${config-path}/status/objects/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/api
+            - github.com/unstale/unstale/internal
+            - github.com/unstale/unstale/status$
+            - github.com/unstale/unstale/status/document
+            - github.com/unstale/unstale/status/kube
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        diagnosis-stuck:
+          list-mode: lax
+          files:
+            - "${config-path}/diagnosis/stuck/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/api/verdict
+            - github.com/unstale/unstale/diagnosis/storage
+            - github.com/unstale/unstale/status/document
+            - github.com/unstale/unstale/status/kube
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         agent-local:
@@ -157,9 +159,11 @@ linters:
             - "${config-path}/agent/kernel/**"
             - "!$test"
           allow:
-            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/agent/config
+            - github.com/unstale/unstale/agent/noderecovery
+            - github.com/unstale/unstale/api
             - github.com/unstale/unstale/dataplane
+            - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -170,6 +174,7 @@ linters:
             - "${config-path}/agent/controller/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/api
             - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status
           deny:
@@ -180,11 +185,22 @@ linters:
             - "${config-path}/agent/election/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/api
             - github.com/unstale/unstale/gossip
             - github.com/unstale/unstale/internal
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        only-the-plugin-diagnoses:
+          list-mode: lax
+          files:
+            - "$all"
+            - "!${config-path}/diagnosis/**"
+            - "!${config-path}/cmd/**"
+            - "!${config-path}/test/**"
+            - "!$test"
+          deny:
+            - {pkg: github.com/unstale/unstale/diagnosis, desc: only the plugin may import it}
         agent-telemetry:
           list-mode: lax
           files:
@@ -207,6 +223,9 @@ linters:
             - "!$test"
           allow:
             - github.com/unstale/unstale/agent/config
+            - github.com/unstale/unstale/agent/noderecovery
+            - github.com/unstale/unstale/api
+            - github.com/unstale/unstale/diagnosis
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -216,6 +235,7 @@ linters:
             - "$all"
             - "!${config-path}/status/**"
             - "!${config-path}/agent/**"
+            - "!${config-path}/diagnosis/**"
             - "!${config-path}/cmd/**"
             - "!${config-path}/test/**"
             - "!$test"

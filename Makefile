@@ -20,7 +20,7 @@ export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -trimpath -buildvcs=false 
 export CGO_ENABLED := 0
 export MAKECMDGOALS # used in the hints of test/tools/preflight.sh
 
-CONTROLLER_GEN = "$$(test/tools/tool.sh controllergen)" paths=./api/...
+CONTROLLER_GEN = "$$(test/tools/tool.sh controllergen)" paths=./api/v1alpha1
 CRD = deploy/chart/unstale/crds/sweepreports.yaml
 BUILD = go build -ldflags "$(LDFLAGS)"
 

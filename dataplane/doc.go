@@ -1,4 +1,5 @@
-// Package dataplane defines [Table], the interface to the kernel tables of a node that hold pod IPs.
+// Package dataplane and its subpackages remove the entries that pods leave behind in the kernel tables of a node. This package
+// defines [Table], the interface to those tables.
 //
 // When a pod releases its IP, the network plugin or the kernel may leave entries for it behind, and the next pod to get
 // that IP inherits them. The subpackages find and remove such entries:

@@ -1,5 +1,5 @@
-// Package deploy embeds the SweepReport manifests. Its subdirectories hold the Helm chart, with the alerts and
-// the dashboard, and the static manifests and image tooling.
+// Package deploy holds what installs unstale: the Helm chart with its alerts and dashboard, the static manifests and the image
+// tooling. The package itself embeds the SweepReport manifests.
 package deploy
 
 import _ "embed"

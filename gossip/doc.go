@@ -1,4 +1,4 @@
-// Package gossip provides cluster membership, owner election by rendezvous hashing, and requests between members.
+// Package gossip lets the agents find each other, elect owners by rendezvous hashing, and send each other requests.
 //
 // Create a [Cluster] with [New] and start it with [Cluster.Run]. Pass [Cluster.Members] to [Owner] or [Rank] to elect
 // the owner of a key, and use [Cluster.Subscribe] to learn when the result may have changed.
