@@ -89,7 +89,7 @@ func (n *Network) attach(h *host) error {
 	return nil
 }
 
-// Kill simulates a crash of a member's machine. From now on, all traffic to and from the member is dropped.
+// Kill simulates a crash of a member's machine. From now on, nothing can be sent to or from the member.
 func (n *Network) Kill(name string) {
 	n.mu.RLock()
 	hosts := slices.Collect(maps.Values(n.hosts))
@@ -213,6 +213,11 @@ func (h *host) WriteToAddress(data []byte, a memberlist.Address) (time.Time, err
 	if err != nil {
 		return now, err
 	}
+	// The route is chosen now, because a packet that is in transit arrives even if its sender shuts down.
+	to, _ := h.routeTo(address)
+	if to == nil {
+		return now, nil
+	}
 	packet := &memberlist.Packet{Buf: bytes.Clone(data), From: net.UDPAddrFromAddrPort(h.address)}
 
 	limited := h.network.MaxInFlight > 0
@@ -220,7 +225,7 @@ func (h *host) WriteToAddress(data []byte, a memberlist.Address) (time.Time, err
 		h.network.inFlight <- struct{}{}
 	}
 	time.AfterFunc(h.randomDelay(), func() {
-		h.deliverPacket(packet, address)
+		to.receivePacket(packet)
 		if limited {
 			// Let other runnable goroutines go first. The busier the CPU, the later the slot is freed, which slows senders down.
 			runtime.Gosched()
@@ -230,16 +235,11 @@ func (h *host) WriteToAddress(data []byte, a memberlist.Address) (time.Time, err
 	return now, nil
 }
 
-// deliverPacket queues a packet at the host with the given address. It drops the packet if that host is unreachable from
-// h, or if its queue is full.
-func (h *host) deliverPacket(packet *memberlist.Packet, address netip.AddrPort) {
-	to, _ := h.routeTo(address)
-	if to == nil {
-		return
-	}
+// receivePacket queues a packet, or drops it if the queue is full.
+func (h *host) receivePacket(packet *memberlist.Packet) {
 	packet.Timestamp = time.Now()
 	select {
-	case to.packets <- packet:
+	case h.packets <- packet:
 	default:
 	}
 }
