@@ -84,7 +84,7 @@ type Agent struct {
 	events     record.EventRecorder
 
 	config      atomic.Pointer[appliedConfig]
-	controller  atomic.Pointer[controller.Controller] // nil unless this agent is active
+	controller  atomic.Pointer[controller.Controller] // nil unless this agent watches Nodes
 	lastTracker *liveness.Tracker                     // used only by runController
 	// watchFailed is true if the last health check of the Node watch failed.
 	watchFailed atomic.Bool

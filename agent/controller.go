@@ -15,7 +15,8 @@ import (
 	"github.com/unstale/unstale/status/sweep"
 )
 
-// runController runs a new controller until ctx is done. It is called each time this agent joins the active set.
+// runController runs a new controller until ctx is done. It is called each time this agent starts to watch Nodes. A
+// standby runs one too, which owns nothing, so that its watch continues when it becomes active.
 func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 	opts := controller.Options{
 		Sweep:          sweep.Options{Undo: a.undoLog()},
@@ -31,7 +32,7 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 		a.log.Error("failed to create the controller", zap.Error(err))
 		return
 	}
-	a.log.Info("joined the active set")
+	a.log.Info("started watching Nodes")
 	// A reload or an API server outage replaces the controller. Nodes that vanish meanwhile must count toward maxStale.
 	if a.lastTracker != nil {
 		ctrl.Tracker().Inherit(a.lastTracker, time.Now().Add(-sweep.HoldDuration))
@@ -70,10 +71,10 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 	for _, target := range cfg.targets {
 		a.setTargetStatus(target.Name, nil)
 	}
-	a.log.Info("left the active set")
+	a.log.Info("stopped watching Nodes")
 }
 
-// tracker returns the controller's view of the Nodes, or nil unless this agent is active.
+// tracker returns the controller's view of the Nodes, or nil unless this agent watches them.
 func (a *Agent) tracker() *liveness.Tracker {
 	if ctrl := a.controller.Load(); ctrl != nil {
 		return ctrl.Tracker()

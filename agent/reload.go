@@ -94,8 +94,8 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 		components := newStage(ctx)
 		components.start(cfg.kernel.Run)
 		components.start(func(ctx context.Context) {
-			isActive := func(state *election.State) bool { return state.IsActive }
-			a.elector.RunWhile(ctx, isActive, func(ctx context.Context) { a.runController(ctx, cfg) })
+			watchesNodes := func(state *election.State) bool { return state.WatchesNodes }
+			a.elector.RunWhile(ctx, watchesNodes, func(ctx context.Context) { a.runController(ctx, cfg) })
 		})
 		if cfg.NodeRecovery != nil && a.opts.Role == gossip.RolePruner {
 			components.start(func(ctx context.Context) { a.runRecoveryWhilePruner(ctx, cfg) })

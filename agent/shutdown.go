@@ -109,12 +109,18 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 	start := time.Now()
 	a.setPhase(phaseStopping)
 	a.log.Info("shutting down; a second signal exits immediately", zap.Duration("timeout", StopTimeout))
+	tracker := a.tracker() // nil once the controller has stopped
 	_ = a.runStep("stop sweeping", 2*stepTimeout, stages.work.stop)
 
 	// An agent that never started must clear nothing. The entries may belong to another agent on the same node.
 	var clearErr error
 	if cfg := a.config.Load(); cfg.isApplied() {
-		end := time.Now().Add(selfcleanup.ClearTimeout + 3*stepTimeout) // the second step also gets what the first leaves unused
+		end := time.Now().Add(selfcleanup.ClearTimeout + 3*stepTimeout) // the last step gets what the others leave unused
+		if tracker != nil {
+			_ = a.runStep("publish deleted Nodes", stepTimeout, func(ctx context.Context) error {
+				return a.reporter.PublishDeletedNodes(ctx, tracker)
+			})
+		}
 		clearErr = a.runStep("clear own entries", selfcleanup.ClearTimeout, func(ctx context.Context) error {
 			return a.cleanup.ClearSelf(ctx, cfg.Report.Name != "")
 		})

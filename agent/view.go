@@ -88,7 +88,7 @@ func (a *Agent) owners() []server.Owner {
 			keys = ctrl.Keys(target.Name)
 		}
 
-		// An inactive agent lists no resources, so any active agent could be an owner. A target of objects has only one.
+		// Without a controller, no resources are listed, so any active agent could be an owner. A target of objects has only one.
 		hasUnknownKeys := len(keys) == 0 && ctrl == nil && target.Objects == nil
 		if hasUnknownKeys && len(state.Active) > 0 {
 			wildcard := election.Key(target.Resource, types.NamespacedName{}) + "/*"

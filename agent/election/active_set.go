@@ -8,10 +8,12 @@
 //	expected = the Service's endpoints, or the configured peers
 //	owner(r) = rank(top five of eligible, r)
 //
-// The age requirement is waived if no agent is old enough.
+// The age requirement is waived if no agent is old enough. While fewer than five are, the top five of any age also watch
+// Nodes, so that no deletion is missed when the last old agent stops.
 package election
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -22,7 +24,7 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// activeSetSize is the number of agents that watch Nodes and sweep targets. Each adds a Node watch to the API server.
+// activeSetSize is the number of agents that sweep targets. Each adds a Node watch to the API server, as does each standby.
 const activeSetSize = 5
 
 // Keys that all agents must agree on.
@@ -49,8 +51,11 @@ type State struct {
 	Active []string
 	// Pruner is the agent that performs node recovery, or empty if there is none.
 	Pruner string
-	// IsActive and IsPruner are true once this agent has held that rank for the settle time and has passed its checks.
+	// IsActive and IsPruner are true if this agent holds that rank, has settled, and has passed its checks.
 	IsActive, IsPruner bool
+	// WatchesNodes is true if this agent is active or a standby, or was so within the settle time. A standby is too young
+	// to own anything, and only records which Nodes are deleted.
+	WatchesNodes bool
 	// Ineligible explains why this agent cannot own anything, or is empty.
 	Ineligible string
 	// Minority is true if this agent is ineligible because it sees fewer than half of the expected agents.
@@ -76,6 +81,17 @@ func elect(members []*gossip.Member, size int, cutoff time.Time) (active []strin
 	activeCandidates := selectCandidates(members, cutoff, gossip.RoleAgent, gossip.RolePruner)
 	prunerCandidates := selectCandidates(members, cutoff, gossip.RolePruner)
 	return gossip.Rank(activeCandidates, activeSetKey, size), gossip.Owner(prunerCandidates, PrunerKey)
+}
+
+// electStandbys returns the agents that watch Nodes in addition to an active set that is not full. A rolling update can
+// stop the last old agent at any moment, and a Node that is deleted while nobody watches is not known to have been one.
+func electStandbys(members []*gossip.Member, active []string, size int) []string {
+	if len(active) == size {
+		return nil
+	}
+	anyAge := time.Unix(0, math.MaxInt64)
+	ranked, _ := elect(members, size, anyAge)
+	return slices.DeleteFunc(ranked, func(name string) bool { return slices.Contains(active, name) })
 }
 
 // selectCandidates returns members that started after cutoff only if there are no others, because an agent in a crash loop

@@ -34,7 +34,7 @@ type Options struct {
 	// HealthCheck returns an error if this agent cannot do an owner's work.
 	HealthCheck func(context.Context) error
 	// SettleTime is how long this agent must be in the active set, or be the pruner, before it starts working. It keeps
-	// transient membership changes from opening watches. Defaults to 3s.
+	// transient membership changes from opening watches. A standby does not wait. Defaults to 3s.
 	SettleTime time.Duration
 	Logger     *zap.Logger
 }
@@ -45,8 +45,8 @@ type Elector struct {
 
 	// These fields are used only by Run.
 	checker     checker
-	rankedSince time.Time // since when this agent has been active or the pruner; zero if it is neither
-	lastActive  time.Time // when it was last in the active set
+	rankedSince time.Time // since when this agent has been active, a standby or the pruner; zero if it is none of them
+	lastWatcher time.Time // when it was last in the active set or a standby
 
 	mu      sync.Mutex
 	state   *State
@@ -185,15 +185,22 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	state := &State{}
 	state.Active, state.Pruner = elect(verified, activeSetSize, cutoff)
 	active := slices.Contains(state.Active, e.opts.Node)
-	if active {
-		e.lastActive = now
+	standby := slices.Contains(electStandbys(verified, state.Active, activeSetSize), e.opts.Node)
+	watcher := active || standby
+	if watcher {
+		e.lastWatcher = now
 	} else {
-		// An active agent keeps its Node watch if it drops out briefly, although it owns nothing meanwhile.
-		active = e.State().IsActive && now.Sub(e.lastActive) < e.opts.SettleTime
+		// An agent keeps its Node watch if it drops out briefly, although it owns nothing meanwhile.
+		watcher = e.State().WatchesNodes && now.Sub(e.lastWatcher) < e.opts.SettleTime
 	}
-	if !active && state.Pruner != e.opts.Node {
+	switch {
+	case standby:
+		// A rolling update stops the next agent as soon as this one is ready, so a standby counts as settled. It has
+		// already learned the members from an old agent.
+		e.rankedSince = now.Add(-e.opts.SettleTime)
+	case !watcher && state.Pruner != e.opts.Node:
 		e.rankedSince = time.Time{}
-	} else if e.rankedSince.IsZero() {
+	case e.rankedSince.IsZero():
 		e.rankedSince = now
 	}
 	settled := !e.rankedSince.IsZero() && now.Sub(e.rankedSince) >= e.opts.SettleTime
@@ -212,6 +219,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	c.describe(state, members, settled)
 	if settled && c.passed {
 		state.IsActive = active
+		state.WatchesNodes = watcher
 		state.IsPruner = state.Pruner == e.opts.Node
 	}
 	e.publishState(state)

@@ -1,9 +1,9 @@
 // Package report maintains the SweepReport.
 //
 // Each agent that owns part of a target writes its own row, which is an item of status.targets[].owners. The agent that
-// owns the report also writes the heartbeat and status.nodes, and drops the rows of former owners. All writes are
-// level-triggered: an agent compares the desired status with the last one it read, and patches the difference. Kernel
-// tables are not reported, because 5,000 nodes would write constantly.
+// owns the report also writes the heartbeat and status.nodes, and drops the rows of former owners. Each agent that watches
+// Nodes adds to status.deletedNodes. All writes are level-triggered: an agent compares the desired status with the last one
+// it read, and patches the difference. Kernel tables are not reported, because 5,000 nodes would write constantly.
 package report
 
 import (
@@ -164,6 +164,7 @@ type syncInput struct {
 	now      time.Time
 	state    *election.State
 	isOwner  bool                            // this agent is the elected owner of the report
+	hasRole  bool                            // this agent is responsible for more than status.deletedNodes
 	rows     map[string]v1alpha1.OwnerStatus // this agent's rows, by target
 	removed  map[string]int64                // removals that have not been written yet, by target
 	previous *v1alpha1.SweepReport           // the result of the last update; nil before the first one
@@ -173,7 +174,7 @@ type syncInput struct {
 // sync updates the report if the status needs a change, or if the last update is no longer recent. The result updated
 // is true after a successful update, even if the report turned out to need no patch.
 //
-// An agent without a role in the election updates the report only when it has removals to add.
+// An agent without a role in the election updates the report only to add removals or deleted Nodes.
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
 	in := &syncInput{Settings: settings, now: time.Now(), state: state, isOwner: state.IsActive && state.ReportOwner() == r.opts.Node}
 	r.mu.Lock()
@@ -190,8 +191,8 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	if in.Name == "" {
 		return false, nil
 	}
-	hasRole := state.IsActive || state.IsPruner || r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
-	if !hasRole && len(in.removed) == 0 {
+	in.hasRole = state.IsActive || state.IsPruner || r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
+	if !in.hasRole && !state.WatchesNodes && len(in.removed) == 0 {
 		return false, nil
 	}
 
@@ -234,16 +235,18 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 // applyStatus sets the parts of the status that this agent's roles make it responsible for.
 func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	s := &report.Status
+	if tracker := r.opts.Tracker(); tracker != nil && in.state.WatchesNodes {
+		mergeDeletedNodes(s, tracker)
+	}
+	if !in.hasRole && len(in.removed) == 0 {
+		return // a standby may have a newer configuration, whose targets nobody sweeps yet
+	}
+
 	previous, previousMessage := s.State(in.now)
 	if in.previous != nil && in.previous.UID != report.UID && len(s.Targets) == 0 {
 		s.Targets = in.previous.DeepCopy().Status.Targets // the report was recreated, so keep the removal counts
 	}
 	setRows(s, r.opts.Node, in)
-
-	if tracker := r.opts.Tracker(); tracker != nil && in.state.IsActive {
-		tracker.AddDeletedNodes(s.DeletedNodes)
-		s.DeletedNodes = tracker.DeletedNodes()
-	}
 
 	isReporter := r.isReporter(s, in)
 	if in.isOwner {
@@ -270,6 +273,25 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		state, message := overallState(s, in, isReporter, previous, previousMessage)
 		setReady(s, state, message)
 	}
+}
+
+func mergeDeletedNodes(s *v1alpha1.SweepReportStatus, tracker *liveness.Tracker) {
+	tracker.AddDeletedNodes(s.DeletedNodes)
+	s.DeletedNodes = tracker.DeletedNodes()
+}
+
+// PublishDeletedNodes adds the tracker's deleted Nodes to the report at once. It is for a stopping agent, which may be the
+// only one that has seen the latest. It sends no request if the report had them all at the last update.
+func (r *Reporter) PublishDeletedNodes(ctx context.Context, tracker *liveness.Tracker) error {
+	r.mu.Lock()
+	published := statusOf(r.latest).DeletedNodes
+	r.mu.Unlock()
+
+	name := r.opts.Settings().Name
+	if name == "" || equality.Semantic.DeepEqual(tracker.DeletedNodes(), published) {
+		return nil
+	}
+	return r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) { mergeDeletedNodes(&report.Status, tracker) })
 }
 
 // isReporter reports whether this agent sends the report's heartbeat. The owner of the report always does. While there is

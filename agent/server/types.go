@@ -90,7 +90,7 @@ func ConvertMembers(alive []*gossip.Member, departed []gossip.Departure) []Membe
 
 // Owner identifies the agent that sweeps a resource.
 type Owner struct {
-	Key    string `json:"key"`    // GROUP/RESOURCE/NAMESPACE/NAME, or GROUP/RESOURCE for a whole target; inactive agents show GROUP/RESOURCE/* instead of listing resources
+	Key    string `json:"key"`    // GROUP/RESOURCE/NAMESPACE/NAME, or GROUP/RESOURCE for a whole target; inactive agents may show GROUP/RESOURCE/* instead of listing resources
 	Target string `json:"target"` // name of the target
 	Owner  string `json:"owner"`  // node name; empty if no agent is eligible
 }

@@ -207,7 +207,7 @@ func TestAllAgentsForbiddenToReadNodes(t *testing.T) {
 // with the highest rank. Each of its runs is shorter than the grace period, so the agent would never remove anything.
 func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		nodes := rankedNodes(4)
+		nodes := rankedNodes(6) // with fewer than five old agents, the young one would watch Nodes as a standby
 		crashing, stable := nodes[0], nodes[1:]
 		f.start(time.Hour, stable...)
 		f.eventually(time.Minute, f.isReady, f.isOwnedBy(stable...))

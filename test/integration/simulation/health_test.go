@@ -158,11 +158,10 @@ func TestReadyDoesNotFlap(t *testing.T) {
 						f.deleteNode(node)
 						framework.Equal(f.T, f.stop(node), nil)
 					} else {
-						// Kubernetes needs 50s to notice a dead node, and longer to delete it and its pod. The deletion follows the
-						// rolling update, at whose end no agent watches Nodes for a few seconds; see docs/concepts/election.md.
+						// Kubernetes needs 50s to notice a dead node, and longer to delete it and its pod.
 						f.kill(node)
 						f.after(50*time.Second, func() { f.endpoints[node].Conditions.Serving = new(false) })
-						f.after(160*time.Second, func() { f.deleteNode(node) })
+						f.after(2*time.Minute, func() { f.deleteNode(node) })
 						f.after(3*time.Minute, func() { delete(f.endpoints, node) })
 					}
 					f.advance(30 * time.Second)

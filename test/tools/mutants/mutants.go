@@ -661,6 +661,16 @@ var mutants = []mutant{
 		"agent/election/active_set.go", "!m.Eligible || ", ""},
 	{"young agents are eligible if none is old enough", election, "TestElect",
 		"agent/election/active_set.go", "len(established) == 0", "false"},
+	{"standbys watch Nodes", simulation, "TestRollingUpdateLosesNoDeletion/two_agents",
+		"agent/election/elector.go", "watcher := active || standby", "watcher := active"},
+	{"a standby does not wait to settle", simulation, "TestRollingUpdateLosesNoDeletion/two_that_are_ready_at_once",
+		"agent/election/elector.go", "case standby:", "case false:"},
+	{"a full active set has no standbys", simulation, "TestStandbysOwnNothing/5_old",
+		"agent/election/active_set.go", "len(active) == size", "false"},
+	{"a standby publishes only deleted Nodes", simulation, "TestStandbyPublishesOnlyDeletions",
+		"agent/report/reporter.go", "!in.hasRole && len(in.removed) == 0", "false"},
+	{"a stopping agent publishes deleted Nodes", simulation, "TestStoppingAgentPublishesDeletions",
+		"agent/shutdown.go", "if tracker != nil {", "if false {"},
 
 	// The SweepReport and shutdown cleanup.
 	{"Ready waits for the agents that follow the first", simulation, "TestBlockedGossipPortIsNeverHealthy/two,_one_late",
