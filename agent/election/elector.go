@@ -226,7 +226,8 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 
 	// In these cases, the next outcome can differ even without a membership change.
 	comesOfAge := func(m *gossip.Member) bool { return startedAfter(m, cutoff) && !startedAfter(m, cutoff.Add(idleTick)) }
-	if checked || !e.rankedSince.IsZero() || !eligible || slices.ContainsFunc(members, comesOfAge) {
+	runsChecks := checked || !e.rankedSince.IsZero() || !eligible
+	if runsChecks || slices.ContainsFunc(members, comesOfAge) {
 		return busyTick
 	}
 	return idleTick

@@ -191,7 +191,9 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	if in.Name == "" {
 		return false, nil
 	}
-	in.hasRole = state.IsActive || state.IsPruner || r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
+	isElected := state.IsActive || state.IsPruner
+	mayReport := r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
+	in.hasRole = isElected || mayReport
 	if !in.hasRole && !state.WatchesNodes && len(in.removed) == 0 {
 		return false, nil
 	}
