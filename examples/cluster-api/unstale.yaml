@@ -3,7 +3,7 @@ kind: AgentConfiguration
 mode: Enforce
 nodeRecovery:
   label: node.cluster.x-k8s.io/removable
-  # Both actions require that the infrastructure object was deleted.
+  # Both actions require that the infrastructure object was deleted. Agents never delete a control plane Node.
   taint: {after: 2m}
   prune: {after: 10m, minReadyEtcdMembers: 0}
   # If the Machines are in another cluster, see "Use a separate management cluster" in docs/concepts/node-recovery.md.
