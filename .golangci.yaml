@@ -191,16 +191,6 @@ linters:
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
-        only-the-plugin-diagnoses:
-          list-mode: lax
-          files:
-            - "$all"
-            - "!${config-path}/diagnosis/**"
-            - "!${config-path}/cmd/**"
-            - "!${config-path}/test/**"
-            - "!$test"
-          deny:
-            - {pkg: github.com/unstale/unstale/diagnosis, desc: only the plugin may import it}
         agent-telemetry:
           list-mode: lax
           files:

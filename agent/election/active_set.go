@@ -1,7 +1,7 @@
 // Package election assigns an owner to each shared resource, without a Lease and without messages.
 //
 // It uses two rounds of rendezvous hashing over the gossip members. The first selects the active set: the few agents
-// that watch Nodes and list targets. The second selects an active agent for each resource. Agents with different views
+// that sweep targets. The second selects an active agent for each resource. Agents with different views
 // may elect two owners for a while, which the preconditions on every write make harmless.
 //
 //	eligible = verified && healthy && old enough && sees at least half of the expected agents
@@ -54,7 +54,7 @@ type State struct {
 	// IsActive and IsPruner are true if this agent holds that rank, has settled, and has passed its checks.
 	IsActive, IsPruner bool
 	// WatchesNodes is true if this agent is active or a standby, or was so within the settle time. A standby is too young
-	// to own anything, and only records which Nodes are deleted.
+	// to own anything.
 	WatchesNodes bool
 	// Ineligible explains why this agent cannot own anything, or is empty.
 	Ineligible string

@@ -164,7 +164,7 @@ type syncInput struct {
 	now      time.Time
 	state    *election.State
 	isOwner  bool                            // this agent is the elected owner of the report
-	hasRole  bool                            // this agent is responsible for more than status.deletedNodes
+	isIdle   bool                            // this agent has nothing to write, except perhaps status.deletedNodes
 	rows     map[string]v1alpha1.OwnerStatus // this agent's rows, by target
 	removed  map[string]int64                // removals that have not been written yet, by target
 	previous *v1alpha1.SweepReport           // the result of the last update; nil before the first one
@@ -193,8 +193,8 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	}
 	isElected := state.IsActive || state.IsPruner
 	mayReport := r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
-	in.hasRole = isElected || mayReport
-	if !in.hasRole && !state.WatchesNodes && len(in.removed) == 0 {
+	in.isIdle = !isElected && !mayReport && len(in.removed) == 0
+	if in.isIdle && !state.WatchesNodes {
 		return false, nil
 	}
 
@@ -240,7 +240,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	if tracker := r.opts.Tracker(); tracker != nil && in.state.WatchesNodes {
 		mergeDeletedNodes(s, tracker)
 	}
-	if !in.hasRole && len(in.removed) == 0 {
+	if in.isIdle {
 		return // a standby may have a newer configuration, whose targets nobody sweeps yet
 	}
 

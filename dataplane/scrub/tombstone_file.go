@@ -27,7 +27,7 @@ type tombstoneFile struct {
 }
 
 // loadTombstones returns the saved tombstones by ID, or none if they are from another boot. It returns a *CorruptError if
-// the file is invalid. The map is never nil, so that the caller can continue with it after an error.
+// the file is invalid.
 func (d JournalDir) loadTombstones(bootID string) (map[string]npm.Tombstone, error) {
 	tombstones := map[string]npm.Tombstone{}
 	data, found, err := d.readFile(tombstonesName)

@@ -53,9 +53,9 @@ type Target struct {
 
 // Annotate sets the next step of each node and hung deletion, and the advice for each item.
 func (a *Adviser) Annotate(result *scan.Result) {
+	cluster := Cluster{Complete: result.Complete, HasNodeRecovery: a.hasNodeRecovery()}
 	for _, n := range result.Nodes {
-		n.HasNodeRecovery = a.hasNodeRecovery()
-		n.NextStep = a.withCommand(NextStep(&n.Node, n.Storage, result.Complete))
+		n.NextStep = a.withCommand(NextStep(&n.Node, n.Storage, cluster))
 		for i := range n.Items {
 			n.Items[i].Advice = a.forItem(n, &n.Items[i])
 		}

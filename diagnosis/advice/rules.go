@@ -54,10 +54,18 @@ const (
 	fullRead                           // the step ends a claim, a volume, an attachment, a Node or a machine
 )
 
+// Cluster is what the steps depend on besides the node.
+type Cluster struct {
+	// Complete is true if all pods and storage objects were read.
+	Complete bool
+	// HasNodeRecovery is true if running agents have node recovery configured.
+	HasNodeRecovery bool
+}
+
 // NextStep returns the step of the first rule that applies to a node, or nil if there is nothing to do. findings is the
-// node's part of stuck.Result.Storage, and complete is stuck.Result.Complete.
-func NextStep(n *stuck.Node, findings []storage.Finding, complete bool) *stuck.Step {
-	f := newFacts(n, findings, complete)
+// node's part of stuck.Result.Storage.
+func NextStep(n *stuck.Node, findings []storage.Finding, cluster Cluster) *stuck.Step {
+	f := newFacts(n, findings, cluster)
 	for _, rule := range rules {
 		switch step := rule.step(f); {
 		case step == nil:
@@ -67,7 +75,7 @@ func NextStep(n *stuck.Node, findings []storage.Finding, complete bool) *stuck.S
 			return repairControlPlane(f)
 		case rule.requirement&machineOff != 0 && f.AgentRuns:
 			return repairKubelet(f)
-		case rule.requirement&fullRead != 0 && !complete:
+		case rule.requirement&fullRead != 0 && !f.Complete:
 			return readEverything()
 		default:
 			return step
@@ -79,9 +87,9 @@ func NextStep(n *stuck.Node, findings []storage.Finding, complete bool) *stuck.S
 // facts is all that the rules know about a node.
 type facts struct {
 	*stuck.Node
-	complete bool // all pods and storage objects were read
-	unknown  bool // the Node exists, and its kubelet does not report
-	gone     bool // no Node has the name
+	Cluster
+	unknown bool // the Node exists, and its kubelet does not report
+	gone    bool // no Node has the name
 
 	attachments []storage.Attachment
 	// claimed and unclaimed hold the local volumes. Those that a pod waits for come first, and among equals, those that are
@@ -90,16 +98,16 @@ type facts struct {
 	findings           map[verdict.Reason]*storage.Finding // the first of each reason
 }
 
-func newFacts(n *stuck.Node, findings []storage.Finding, complete bool) *facts {
+func newFacts(n *stuck.Node, findings []storage.Finding, cluster Cluster) *facts {
 	f := &facts{
 		Node:        n,
-		complete:    complete,
+		Cluster:     cluster,
 		unknown:     n.State == stuck.Unknown,
 		gone:        n.State.IsGone(),
 		attachments: slices.Clone(n.Attachments),
 		findings:    map[verdict.Reason]*storage.Finding{},
 	}
-	hasClaim := func(v *storage.LocalVolume) bool { return v.Claim != "" && (v.ClaimListed || !complete) }
+	hasClaim := func(v *storage.LocalVolume) bool { return v.Claim != "" && (v.ClaimListed || !f.Complete) }
 	for _, v := range n.LocalVolumes {
 		mayStay := n.Parked && v.Kept && !v.Awaited
 		if f.unknown && hasClaim(&v) && !mayStay {
@@ -142,10 +150,8 @@ func (f *facts) mustStayOn() bool {
 // isDeclaredOff reports whether the operator or the cloud provider has tainted an Unknown Node because its machine is off.
 func (f *facts) isDeclaredOff() bool { return f.unknown && (f.Tainted || f.ShutDown) }
 
-// hasNoKubelet reports whether the Node is Unknown or gone.
 func (f *facts) hasNoKubelet() bool { return f.unknown || f.gone }
 
-// isOutOfService reports whether the Node is Unknown, and has the out-of-service taint.
 func (f *facts) isOutOfService() bool { return f.unknown && f.Tainted }
 
 // first returns the first element that matches, or nil.

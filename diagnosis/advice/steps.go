@@ -316,7 +316,7 @@ func checkDriver(f *facts) *stuck.Step {
 			"and then remove the finalizer of VolumeAttachment " + a.Name + ".",
 		HelpURL: stuck.HelpURL + "#a-volume-does-not-detach",
 	}
-	if !f.complete {
+	if !f.Complete {
 		step.Expect = "If the driver will never act, another step follows. " + readEverything().Instruction
 	}
 	if a.DetachError != "" {
@@ -343,7 +343,7 @@ func waitForDetach(f *facts) *stuck.Step {
 	// Kubernetes never detaches a volume that it has lost track of.
 	if a := first(f.attachments, func(a storage.Attachment) bool { return !a.Terminating }); a != nil && len(f.Pods) == 0 {
 		switch {
-		case !f.complete:
+		case !f.Complete:
 			step.Expect += " If both work, another step follows. " + readEverything().Instruction
 		case a.Kept:
 			step.Expect += " If both work, and VolumeAttachment " + a.Name + " need not stay, remove the annotation " + document.KeepAnnotation + " from it and its claim."
@@ -606,7 +606,7 @@ func readEverything() *stuck.Step {
 }
 
 func taintScope(f *facts) string {
-	if f.complete {
+	if f.Complete {
 		return ""
 	}
 	return " The taint affects the pods of every namespace, including those that were not read."

@@ -277,12 +277,12 @@ func (n *Node) addBlocks() {
 		}
 	}
 	for _, pod := range n.SelectedBy {
-		add(pod.AsBlocked())
+		add(stuck.BlockedPod(pod.Namespace, pod.Name))
 	}
 	for _, finding := range n.Storage {
 		for _, pod := range finding.PendingPods {
 			namespace, name, _ := strings.Cut(pod, "/")
-			add(stuck.Blocked{Kind: "Pod", Namespace: namespace, Name: name})
+			add(stuck.BlockedPod(namespace, name))
 		}
 	}
 	// Only the node's own finalizer is certain to hold an object. Any other reference may be a coincidence.

@@ -28,7 +28,7 @@ func (c *cluster) describe(name string, earlier map[*pod]string) *Node {
 	ignoredClaims := c.addPods(n, earlier)
 	c.addAttachments(n, ignoredClaims)
 	for _, p := range n.SelectedBy {
-		n.Blocks = append(n.Blocks, p.AsBlocked())
+		n.Blocks = append(n.Blocks, BlockedPod(p.Namespace, p.Name))
 	}
 	for _, p := range pods {
 		if n.State == Terminating && p.isWorkload() && !p.held {

@@ -237,7 +237,7 @@ func (p *pod) mayDelayReplacement() bool {
 	return len(p.claims) > 0 && !slices.Contains([]schema.GroupKind{{}, ReplicaSetKind, JobKind}, p.controller)
 }
 
-func (p *pod) asBlocked() Blocked { return Blocked{Kind: "Pod", Namespace: p.namespace, Name: p.name} }
+func (p *pod) asBlocked() Blocked { return BlockedPod(p.namespace, p.name) }
 
 // newNode returns what the Node itself shows. decide adds the rest.
 func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {

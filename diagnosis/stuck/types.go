@@ -113,8 +113,6 @@ type Node struct {
 	// Blocks lists what waits for the above: first StatefulSets, then pods, then deletions and locks.
 	Blocks []Blocked `json:"blocks,omitempty"`
 
-	// HasNodeRecovery is true if running agents have node recovery configured. Package advice sets it.
-	HasNodeRecovery bool `json:"-"`
 	// SelectedBy lists the unscheduled pods that select the node's hostname, and so wait for it. They are also in Blocks. If no
 	// Node has the name, package scan sets both.
 	SelectedBy []Pod `json:"-"`
@@ -186,9 +184,6 @@ type Pod struct {
 // String returns, for example, "Pod shop/db-0".
 func (p *Pod) String() string { return "Pod " + p.Namespace + "/" + p.Name }
 
-// AsBlocked returns the pod as an object that cannot make progress.
-func (p *Pod) AsBlocked() Blocked { return Blocked{Kind: "Pod", Namespace: p.Namespace, Name: p.Name} }
-
 // Blocked is an object that cannot make progress.
 type Blocked struct {
 	Kind      string `json:"kind"`
@@ -200,6 +195,11 @@ type Blocked struct {
 	Possibly bool `json:"possibly,omitempty"`
 	// Lock is true if the object has a lock that the node holds, so that other nodes cannot take it.
 	Lock bool `json:"lock,omitempty"`
+}
+
+// BlockedPod returns a pod that cannot make progress.
+func BlockedPod(namespace, name string) Blocked {
+	return Blocked{Kind: "Pod", Namespace: namespace, Name: name}
 }
 
 // String returns, for example, "StatefulSet shop/db" or "deletion of PersistentVolumeClaim shop/data".

@@ -668,7 +668,7 @@ var mutants = []mutant{
 	{"a full active set has no standbys", simulation, "TestStandbysOwnNothing/5_old",
 		"agent/election/active_set.go", "len(active) == size", "false"},
 	{"a standby publishes only deleted Nodes", simulation, "TestStandbyPublishesOnlyDeletions",
-		"agent/report/reporter.go", "!in.hasRole && len(in.removed) == 0", "false"},
+		"agent/report/reporter.go", "if in.isIdle {", "if false {"},
 	{"a stopping agent publishes deleted Nodes", simulation, "TestStoppingAgentPublishesDeletions",
 		"agent/shutdown.go", "if tracker != nil {", "if false {"},
 
