@@ -121,7 +121,7 @@ func (m *Metrics) RegisterSources(s Sources) {
 	}
 	m.registry.MustRegister(
 		boolGauge("unstale_eligible", "Whether this agent can be elected as an owner (1) or not (0).", s.Eligible),
-		boolGauge("unstale_active", "Whether this agent is in the active set and watches Nodes (1) or not (0).", s.Active),
+		boolGauge("unstale_active", "Whether this agent is in the active set (1) or not (0).", s.Active),
 		newGossipCollector(s.Gossip),
 		kernel.NewKeptCollector(s.Kept),
 		kernel.NewTombstoneCollector(s.Tombstones),
