@@ -75,7 +75,7 @@ func (n *NodeView) hasOwnTaint() bool { return n.ownTaintIndex() >= 0 }
 
 func (n *NodeView) ownTaintIndex() int {
 	return slices.IndexFunc(n.Taints, func(t corev1.Taint) bool {
-		return t.Key == corev1.TaintNodeOutOfService && t.Value == taintValue
+		return t.Key == corev1.TaintNodeOutOfService && t.Value == kube.RecoveryTaintValue
 	})
 }
 

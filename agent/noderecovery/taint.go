@@ -17,17 +17,13 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// taintValue distinguishes unstale's out-of-service taint from one that an operator added. The taint makes Kubernetes
-// force-delete the Node's pods and detach its volumes.
-const taintValue = "unstale"
-
 const maxUntaintAttempts = 3 // per Node, in UntaintAll
 
 func taintNode(ctx context.Context, c *kube.Client, n *NodeView, now time.Time) error {
 	timeAdded := metav1.NewTime(now.Truncate(time.Second))
 	taint, err := json.Marshal(corev1.Taint{
 		Key:       corev1.TaintNodeOutOfService,
-		Value:     taintValue,
+		Value:     kube.RecoveryTaintValue,
 		Effect:    corev1.TaintEffectNoExecute,
 		TimeAdded: &timeAdded,
 	})

@@ -142,13 +142,12 @@ func newFacts(n *stuck.Node, findings []storage.Finding, cluster Cluster) *facts
 	return f
 }
 
-// mustStayOn reports whether the cluster may depend on the machine. A taint says that it is off, unless its agent runs.
+// mustStayOn reports whether the cluster may depend on the machine. The operator or the cloud provider can say with a taint that
+// it is off, unless its agent runs. The taint of node recovery does not say that, because a label can be its only proof.
 func (f *facts) mustStayOn() bool {
-	return f.MayServeAPI && (f.AgentRuns || !f.isDeclaredOff())
+	isDeclaredOff := f.unknown && (f.TaintedByHand || f.ShutDown)
+	return f.MayServeAPI && (f.AgentRuns || !isDeclaredOff)
 }
-
-// isDeclaredOff reports whether the operator or the cloud provider has tainted an Unknown Node because its machine is off.
-func (f *facts) isDeclaredOff() bool { return f.unknown && (f.Tainted || f.ShutDown) }
 
 func (f *facts) hasNoKubelet() bool { return f.unknown || f.gone }
 

@@ -106,6 +106,9 @@ func repairControlPlane(f *facts) *stuck.Step {
 	switch {
 	case f.AgentRuns && f.Tainted:
 		step.Expect += " Its unstale agent is still running, so remove the out-of-service taint now."
+	case f.isOutOfService():
+		step.Expect += " Node recovery has tainted the Node. If you know that the machine is already off, overwrite that taint with " +
+			outOfService + ", and other steps follow."
 	case f.unknown && !f.AgentRuns:
 		step.Expect += " If you know that the machine is already off, give its Node the taint " + outOfService + ", and other steps follow." + taintScope(f)
 	}
@@ -613,7 +616,8 @@ func taintScope(f *facts) string {
 }
 
 func rebooting(f *facts) string {
-	if f.unknown && f.Recent && !f.isDeclaredOff() {
+	saysOff := f.ShutDown || f.Tainted
+	if f.unknown && f.Recent && !saysOff {
 		return "The machine may only be rebooting, so give it a few minutes. "
 	}
 	return ""

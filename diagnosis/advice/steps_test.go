@@ -217,6 +217,8 @@ func TestNextStep(t *testing.T) {
 		{name: "one of two servers", parts: []part{w("Unknown", server, ""), others(1, "True", 0, server)}, want: "RepairMachine"},
 		{name: "only server next to etcd", parts: []part{w("Unknown", server, ""), others(3, "True", 0, etcd)}, want: "RepairMachine"},
 		{name: "only etcd member", parts: []part{w("Unknown", etcd, ""), others(3, "True", 0, server)}, want: "RepairMachine"},
+		{name: "only server, tainted by node recovery", parts: []part{w("Unknown", server, strings.Replace(outOfService, "nodeshutdown", "unstale", 1))},
+			want: "RepairMachine", says: "overwrite that taint"},
 		{name: "one of three servers", parts: []part{w("Unknown", server, ""), pod(""), others(2, "True", 0, server)}, want: taint},
 		{name: "only server, tainted", parts: []part{w("Unknown", server, outOfService)}, want: deleteNode},
 		{name: "only server, shut down", parts: []part{w("Unknown", server, shutDown), pod("")}, want: taint},

@@ -273,6 +273,7 @@ func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
 		switch taint.Key {
 		case corev1.TaintNodeOutOfService:
 			n.Tainted, n.outOfService, n.Taints = true, append(n.outOfService, taint), append(n.Taints, taint.ToString())
+			n.TaintedByHand = n.TaintedByHand || taint.Value != kube.RecoveryTaintValue
 		case kube.ShutdownTaint:
 			n.ShutDown, n.Taints = true, append(n.Taints, taint.ToString())
 		}

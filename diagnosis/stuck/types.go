@@ -119,15 +119,16 @@ type Node struct {
 
 	// The remaining fields are for package advice. They are zero unless the Node exists.
 
-	Recent       bool   `json:"-"` // Ready changed less than five minutes ago
-	JustDeleted  bool   `json:"-"` // its deletion was requested less than five minutes ago
-	Tainted      bool   `json:"-"` // it has the out-of-service taint
-	ShutDown     bool   `json:"-"` // it has the cloud provider's shutdown taint
-	Parked       bool   `json:"-"` // it has the keep annotation
-	ControlPlane bool   `json:"-"` // it has the role of a control plane or etcd node
-	Karpenter    bool   `json:"-"` // it has KarpenterFinalizer
-	Machine      string `json:"-"` // its Machine, as NAMESPACE/NAME
-	OpenShift    bool   `json:"-"` // that Machine belongs to OpenShift, and not to Cluster API
+	Recent        bool   `json:"-"` // Ready changed less than five minutes ago
+	JustDeleted   bool   `json:"-"` // its deletion was requested less than five minutes ago
+	Tainted       bool   `json:"-"` // it has the out-of-service taint
+	TaintedByHand bool   `json:"-"` // that taint is not node recovery's
+	ShutDown      bool   `json:"-"` // it has the cloud provider's shutdown taint
+	Parked        bool   `json:"-"` // it has the keep annotation
+	ControlPlane  bool   `json:"-"` // it has the role of a control plane or etcd node
+	Karpenter     bool   `json:"-"` // it has KarpenterFinalizer
+	Machine       string `json:"-"` // its Machine, as NAMESPACE/NAME
+	OpenShift     bool   `json:"-"` // that Machine belongs to OpenShift, and not to Cluster API
 	// MayServeAPI is true for a control plane Node that is not Ready, if too few others are Ready to explain why the API server
 	// has answered.
 	MayServeAPI bool `json:"-"`

@@ -4,6 +4,9 @@ const (
 	// ShutdownTaint is TaintNodeShutdown of k8s.io/cloud-provider. The cloud controller manager adds it to an unready Node
 	// whose instance is stopped, and removes it once the Node is Ready.
 	ShutdownTaint = "node.cloudprovider.kubernetes.io/shutdown"
+	// RecoveryTaintValue distinguishes the out-of-service taint of unstale's node recovery from one that an operator added. The
+	// taint makes Kubernetes force-delete the Node's pods and detach its volumes.
+	RecoveryTaintValue = "unstale"
 	// EtcdRole is the label of a Node that runs an etcd member.
 	EtcdRole = "node-role.kubernetes.io/etcd"
 )

@@ -121,6 +121,8 @@ var mutants = []mutant{
 		"diagnosis/advice/rules.go", "{waitForController, machineOff},", ""},
 	{"a machine that may run the control plane stays on", steps, "TestNextStep/only_server",
 		"diagnosis/advice/rules.go", "&& f.mustStayOn()", "&& false"},
+	{"the taint of node recovery does not say that a server is off", steps, "TestNextStep/only_server,_tainted_by_node_recovery",
+		"diagnosis/advice/rules.go", "f.TaintedByHand ||", "f.Tainted ||"},
 	{"half of the control plane is too little", steps, "TestNextStep/one_of_two_servers",
 		"diagnosis/stuck/decide.go", "ready <= len(others)", "ready < len(others)"},
 	{"nothing generates a target for what a preset only reports", cli, "TestNoTargetForWhatAPresetOnlyReports",
