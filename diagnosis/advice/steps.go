@@ -557,10 +557,14 @@ func changeSelector(f *facts) *stuck.Step {
 		change = "change the node selector or affinity in the pod template of " + workload(p) + ", or delete that workload. " +
 			"If an operator manages it, replace that member as the operator documents."
 	}
+	restore := "Bring the machine back."
+	if f.State == stuck.NotFound {
+		restore = "Nothing shows that a Node had it, so check the selector for a typo. If it was a node, bring the machine back."
+	}
 	return &stuck.Step{
 		Action:      stuck.ChangeSelector,
-		Instruction: p.String() + " selects this hostname, so it can run on no other node. Bring the machine back. If it is gone for good, " + change,
-		Expect:      "The new pod starts without the data on that machine's disks." + changingTemplate(p),
+		Instruction: p.String() + " selects this hostname, so it can run on no other node. " + restore + " If it is gone for good, " + change,
+		Expect:      "On another node, the pod lacks any data that it had on local disks." + changingTemplate(p),
 	}
 }
 

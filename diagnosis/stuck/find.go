@@ -37,8 +37,8 @@ var (
 		// of owners, finalizers
 		1: {1: nil, 3: nil, 9: nil, 10: nil, 13: {1: nil, 3: nil, 5: nil, 6: nil}, 14: nil},
 		// spec: the name, persistentVolumeClaim and ephemeral of volumes, nodeSelector, nodeName, hostNetwork, the required node
-		// affinity, tolerations
-		2: {1: {1: nil, 2: {10: nil, 29: {}}}, 7: nil, 10: nil, 11: nil, 18: {1: {1: nil}}, 22: nil},
+		// affinity, tolerations, schedulingGates
+		2: {1: {1: nil, 2: {10: nil, 29: {}}}, 7: nil, 10: nil, 11: nil, 18: {1: {1: nil}}, 22: nil, 38: {}},
 		// status: phase, the type, status and lastTransitionTime of conditions, hostIP, podIP, startTime
 		3: {1: nil, 2: {1: nil, 2: nil, 4: nil}, 5: nil, 6: nil, 7: nil},
 	}
@@ -170,7 +170,7 @@ func newPod(in *corev1.Pod) *pod {
 	}
 	p.tolerations, p.claims = outOfServiceTolerations(in), claimsOf(in)
 	p.toleratesAll = toleratesAnyKey(in, corev1.TaintEffectNoSchedule) && toleratesAnyKey(in, corev1.TaintEffectNoExecute)
-	if p.node == "" {
+	if p.node == "" && len(in.Spec.SchedulingGates) == 0 {
 		p.selectedHostname = selectedHostname(&in.Spec)
 	}
 

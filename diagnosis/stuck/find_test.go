@@ -218,6 +218,7 @@ func TestPodsThatSelectAHostname(t *testing.T) {
 	f.Pod("either-value", "", "", requires("store-1, well"), pending)
 	f.Pod("either-term", "", "", requires("store-1", "well"), pending)
 	f.Pod("daemon", "", ownedBy("DaemonSet", "daemon"), selects("store-1"), pending)
+	f.Pod("gated", "", "", selects("store-1")+", schedulingGates: [{name: a}]", pending)
 	f.Pod("deleted", "", held, selects("store-1"), pending)()
 
 	result := f.find(f.Proxy.Config(), "", "")

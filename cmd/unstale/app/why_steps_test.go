@@ -97,7 +97,7 @@ func TestWhyDuringIncident(t *testing.T) {
 		}
 		scan := func() result { return runCLI(t, "-o", "wide", "--kubeconfig", f.kubeconfig).expect(t, exitOK) }
 		scan().expectAbsent(t, "/mon-", "rack-1", "rakc-1")
-		why("rakc-1").expect(t, exitOK, "does not exist", "/mon-b")
+		why("rakc-1").expect(t, exitOK, "does not exist", "/mon-b", "typo")
 		why("well-1").expectAbsent(t, "/mon-")
 
 		f.createReport()
