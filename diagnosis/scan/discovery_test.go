@@ -80,7 +80,7 @@ func TestMachinesWithNodeRef(t *testing.T) {
 	nodes := newNodes(t, "n1", "n2")
 	for key, isOtherCluster := range map[string]bool{
 		"machine.openshift.io/cluster-api-machineset": false, "machine.openshift.io/cluster-api-machine-role": false, "cluster.x-k8s.io/set-name": false,
-		"machine.openshift.io/cluster-api-cluster": true, "cluster.x-k8s.io/cluster-name": true, "a.io/cluster-id": true, "clusterName": true,
+		"machine.openshift.io/cluster-api-cluster": true, "cluster.x-k8s.io/cluster-name": true, "a.io/cluster-id": true, "a.io/cluster-uid": true, "clusterName": true,
 	} {
 		machine := func(node, label string) testObject {
 			return testObject{labels: map[string]string{key: label}, spec: `{"providerID": "a"}`, status: `{"nodeRef": {"name": "` + node + `"}}`}

@@ -142,7 +142,7 @@ func (o *object) isMachine() bool { return o.Spec.ProviderID != "" || o.Status["
 
 // clusterLabel matches the keys that name a cluster, such as cluster.x-k8s.io/cluster-name. It does not match
 // machine.openshift.io/cluster-api-machineset.
-var clusterLabel = regexp.MustCompile(`(?i)cluster([-_.]?(name|id))?$`)
+var clusterLabel = regexp.MustCompile(`(?i)cluster([-_.]?(name|u?u?id))?$`)
 
 // cluster returns a text that differs between the records of different clusters' nodes. It returns "" for an object without
 // a registered Node, which is no such record.
