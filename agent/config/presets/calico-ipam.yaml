@@ -15,7 +15,8 @@ manualStep: >-
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 # The targets are not trusted, because a Calico node need not be a Kubernetes Node. The pattern captures nothing for the
-# affinities of load balancers. Calico can serve the same objects in either API group, or in both.
+# affinities of load balancers. Calico can serve the same objects in either API group, or in both. While its
+# aggregated API server is down, agents report the second target as Unavailable.
 objects:
 - name: calico-block-affinities
   resource: {group: crd.projectcalico.org, version: v1, resource: blockaffinities}

@@ -30,7 +30,7 @@ type cluster struct {
 	progress *printer.Progress
 
 	targets  []status.Target       // selected by the arguments and flags
-	unserved map[string]error      // by resource: the built-in targets that were left out because of their API version
+	unserved map[string]error      // by resource or group: why built-in targets were left out
 	tracker  *liveness.Tracker     // knows which Nodes and agents exist; empty until it is loaded or started
 	agents   *liveness.AgentSource // nil if the configuration disables the SweepReport
 	warnings []string              // printed with the result

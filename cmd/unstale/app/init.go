@@ -63,8 +63,8 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 	if !slices.ContainsFunc(found.Locations, func(l scan.Location) bool { return l.Unsupported(resource) == "" }) {
 		// Even the examples in an empty configuration would lead to the removal that the preset avoids.
 		if reported := scan.ReportOnlyFor(reportOnlyTargets(), resource); len(reported) > 0 {
-			return usageErrorf("unstale generates no target for %s, because the preset %s only reports its per-node state. Its manual step is: %s",
-				resource, reported[0].Preset, reported[0].ManualStep)
+			return usageErrorf("unstale generates no target for %s. The preset %s covers it, and has a manual step for what it only reports: %s",
+				resource, reported[0].Preset, scan.FillManualStep(reported[0].ManualStep, "NODE", "NAME"))
 		}
 		fmt.Fprintln(cmd.ErrOrStderr(), "Warning: no target was generated. The comments in the YAML output say why.")
 	}

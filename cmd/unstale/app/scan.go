@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -127,12 +126,13 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 	}
 	for group, err := range api.failed {
 		// A target in any other group fails by itself, and the other groups are not searched.
-		if kube.IsCustomGroup(group) && !slices.Contains(o.exclude, group) {
+		if kube.IsCustomGroup(group) {
 			opts.Unreadable[group] = err
 		}
 	}
 	for _, name := range o.exclude {
 		if api.failed[name] != nil {
+			delete(opts.Unreadable, name)
 			continue
 		}
 		resource, err := api.resolve(name, nil)

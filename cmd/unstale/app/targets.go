@@ -201,12 +201,14 @@ func restrictToScope(targets []status.Target, scope scan.Scope, api *apiResource
 	return inside, outside
 }
 
-// selectInstalled returns the targets whose resources may be served. It records those that are served only in other versions.
+// selectInstalled returns the targets whose resources may be served. It records those that cannot be checked.
 func (c *cluster) selectInstalled(targets []status.Target, api *apiResources) (installed []status.Target) {
 	for _, target := range targets {
 		resource, served := api.find(&target)
 		switch version := target.Resource.Version; {
 		case !served && api.failed[target.Resource.Group] == nil: // after a failure, the resource may exist
+		case !served && target.ReportOnly: // nothing would be removed, so an aggregated API that is down must not fail a sweep
+			c.unserved[target.Resource.Group] = api.failed[target.Resource.Group]
 		case served && version != resource.Version && !slices.Contains(resource.OtherVersions, version):
 			c.unserved[resource.String()] = fmt.Errorf("its preset needs version %s, which is not served", version)
 		default:

@@ -2,6 +2,7 @@ package app
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -98,4 +99,21 @@ func TestWhyFoldsStatistics(t *testing.T) {
 		expect(t, exitOK, "/counter-0 and 3 more", "/pool-2: status.users[0].name", "kubectl edit "+pools.Name()).
 		expectAbsent(t, "counter-1", "kubectl edit "+counters.Name())
 	f.run("why", "lost-1", "-n", f.namespace, "-o", "wide").expect(t, exitOK, "/counter-3: status.hours[0].users[0].name")
+}
+
+// TestCalicoAPIServerIsDown verifies that a report-only target behind an aggregated API fails no command.
+func TestCalicoAPIServerIsDown(t *testing.T) {
+	f := newFixtureOn(t, apiserver.Start(t)) // the broken API would affect other tests
+	f.server.Apply(t, "", `{apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v3.projectcalico.org},
+		spec: {group: projectcalico.org, version: v3, groupPriorityMinimum: 1, versionPriority: 1, service: {namespace: none, name: none}}}`)
+	bare := func(args ...string) result { return runCLI(t, append(args, "--kubeconfig", f.kubeconfig)...) }
+	apiserver.Eventually(t, "discovery to show the failure", func() error {
+		if r := bare("-o", "wide"); !strings.Contains(r.stdout, "projectcalico.org") {
+			return fmt.Errorf("the scan prints:\n%s", r.stdout)
+		}
+		return nil
+	})
+	bare().expect(t, exitOK, "1 could not be read")
+	bare("--exclude", "projectcalico.org").expect(t, exitOK).expectAbsent(t, "could not be read")
+	bare("sweep", "--dry-run").expect(t, exitOK, "projectcalico.org was not checked")
 }

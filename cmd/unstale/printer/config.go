@@ -41,7 +41,7 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 			writeLocationComment(&skipped, &location)
 			skipped.Printf("# No target can cover it: %s.\n", reason)
 			if location.ReportOnly != nil {
-				skipped.Printf("# Its manual step is: %s\n", location.ReportOnly.ManualStep)
+				skipped.Printf("# Its manual step is: %s\n", scan.FillManualStep(location.ReportOnly.ManualStep, "NODE", "NAME"))
 			} else if len(location.PossiblyStale) > 0 && !location.Machines {
 				skipped.Printf("# If the product no longer needs a name, remove it by hand: %s.\n", location.Describe(resource))
 			}
