@@ -40,12 +40,32 @@ func TestActionsAreAnnounced(t *testing.T) {
 	framework.Equal(t, actions, nil)
 }
 
-func TestReportModeAnnouncesNothing(t *testing.T) {
-	f := newFixture(t)
-	f.options.Mode = status.Report
-	f.restart()
-	f.createFailedNode("dead")
-	report := f.advance(0)
-	f.expectDecision(report, "dead", "Keep/BelowThreshold")
-	framework.Equal(t, report.Upcoming, []v1alpha1.UpcomingAction(nil))
+// TestWhatIsAnnounced verifies that an action is announced exactly if it follows once the waits and the pause have ended.
+func TestWhatIsAnnounced(t *testing.T) {
+	for name, tc := range map[string]struct {
+		setUp     func(*fixture)
+		elapsed   time.Duration
+		decision  string
+		announced bool
+	}{
+		"waiting":     {setUp: func(*fixture) {}, decision: "Keep/BelowThreshold", announced: true},
+		"Report mode": {setUp: func(f *fixture) { f.options.Mode = status.Report }, decision: "Keep/BelowThreshold"},
+		"no proof":    {setUp: func(f *fixture) { f.options.Policy.ConfirmByLabel = false }, decision: "Keep/BelowThreshold"},
+		"paused, and due": {
+			setUp: func(f *fixture) {
+				f.mergePatch(v1alpha1.SweepReports, f.options.Report, `{"metadata": {"annotations": {"`+v1alpha1.PausedAnnotation+`": ""}}}`)
+			},
+			elapsed: 11 * time.Minute, decision: "Refuse/Paused", announced: true,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			tc.setUp(f)
+			f.restart()
+			f.createFailedNode("dead")
+			report := f.advance(tc.elapsed)
+			f.expectDecision(report, "dead", tc.decision)
+			framework.Equal(t, len(report.Upcoming) == 1, tc.announced)
+		})
+	}
 }

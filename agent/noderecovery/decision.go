@@ -3,6 +3,7 @@ package noderecovery
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"strings"
 	"time"
 
@@ -20,14 +21,6 @@ const (
 	Prune   verdict.Verdict = "Prune"   // delete the Node
 	Refuse  verdict.Verdict = "Refuse"  // a guard blocks the taint or deletion
 )
-
-// PastTense returns "tainted" for Taint, and otherwise "deleted".
-func PastTense(action verdict.Verdict) string {
-	if action == Taint {
-		return "tainted"
-	}
-	return "deleted"
-}
 
 // Reasons for Node verdicts, in addition to those of package verdict. verdict.HelpSections explains each of them.
 const (
@@ -128,8 +121,6 @@ type Decision struct {
 	verdict.Decision
 	// NotBefore is the end of the wait by the API server's clock, or zero if unknown.
 	NotBefore time.Time
-	// Awaits is Taint or Prune if the decision is to wait for that action.
-	Awaits verdict.Verdict
 }
 
 func newDecision(v verdict.Verdict, r verdict.Reason, format string, args ...any) Decision {
@@ -167,6 +158,20 @@ func Decide(e Evidence) Decision {
 		taint.Message += fmt.Sprintf("; the Node itself is deleted after %s, unless a guard blocks it", e.Policy.PruneAfter)
 	}
 	return taint
+}
+
+// upcomingAction returns Taint or Prune if only a wait or the pause stands between d, the decision for e, and that action.
+// Otherwise, it returns "".
+func upcomingAction(e Evidence, d Decision) verdict.Verdict {
+	if d.Reason != BelowThreshold && d.Reason != RateLimited && d.Reason != Paused {
+		return ""
+	}
+	e.Observed, e.Node.ReadySince = math.MaxInt64, time.Time{}
+	e.Lease, e.Paused, e.LastDeletionTime = LeaseIdle, "", time.Time{}
+	if action := Decide(e).Verdict; action == Taint || action == Prune {
+		return action
+	}
+	return ""
 }
 
 // checkNodeState tries to decide from the Node and its agent alone, which needs no requests. It returns false if the
@@ -207,7 +212,7 @@ func (e *Evidence) checkNodeState() (decision Decision, decided bool) {
 
 func (e *Evidence) decideTaint() Decision {
 	shutDown := e.Node.hasTaint(kube.ShutdownTaint)
-	if d, refused := e.checkGuards(Taint, e.Policy.TaintAfter, shutDown); refused {
+	if d, refused := e.checkGuards("tainted", e.Policy.TaintAfter, shutDown); refused {
 		return d
 	}
 	if shutDown {
@@ -221,7 +226,7 @@ func (e *Evidence) decidePrune() Decision {
 	if role := e.Node.controlPlaneRole(); role != "" {
 		return newDecision(Refuse, ControlPlane, "the Node has the label %s, so it is never deleted", role)
 	}
-	if d, refused := e.checkGuards(Prune, e.Policy.PruneAfter, false); refused {
+	if d, refused := e.checkGuards("deleted", e.Policy.PruneAfter, false); refused {
 		return d
 	}
 	notBefore := e.LastDeletionTime.Add(pruneInterval)
@@ -237,15 +242,15 @@ func (e *Evidence) decidePrune() Decision {
 	case !e.LastDeletionTime.IsZero() && e.ServerNow.Before(notBefore): // also if clock skew put it in the future
 		d := newDecision(Refuse, RateLimited, "another Node was deleted at %s, and %s must pass between two deletions",
 			e.LastDeletionTime.UTC().Format(time.RFC3339), pruneInterval)
-		d.NotBefore, d.Awaits = notBefore, Prune
+		d.NotBefore = notBefore
 		return d
 	}
 	return newDecision(Prune, UnknownTimeoutExceeded, "Unknown for %s", e.readyAge().Round(time.Second))
 }
 
-// checkGuards runs the checks that the taint and the deletion share. The action is Taint or Prune. If mayExist is true,
-// it does not depend on the machine's object.
-func (e *Evidence) checkGuards(action verdict.Verdict, threshold time.Duration, mayExist bool) (refusal Decision, refused bool) {
+// checkGuards runs the checks that the taint and the deletion share. The action, "tainted" or "deleted", appears in
+// messages. If mayExist is true, the action does not depend on the machine's object.
+func (e *Evidence) checkGuards(action string, threshold time.Duration, mayExist bool) (refusal Decision, refused bool) {
 	counts := e.Counts
 	ready := counts.Total - counts.Unhealthy
 	// Nodes that were deleted since the cluster was at its largest count as unhealthy. Otherwise each deletion would make
@@ -261,10 +266,8 @@ func (e *Evidence) checkGuards(action verdict.Verdict, threshold time.Duration, 
 	case e.Lease == LeaseChanged:
 		return newDecision(Refuse, MachineExists, "the Node is Unknown, but its kubelet is renewing its Lease"), true
 	case e.readyAge() < threshold:
-		d := e.waitUntilAge(threshold, "Unknown and silent for %s as observed by this agent; it is %s after %s",
-			e.readyAge().Round(time.Second), PastTense(action), threshold)
-		d.Awaits = action
-		return d, true
+		return e.waitUntilAge(threshold, "Unknown and silent for %s as observed by this agent; it is %s after %s",
+			e.readyAge().Round(time.Second), action, threshold), true
 
 	case e.ReportError != "":
 		return newDecision(Refuse, verdict.Unconfirmed, "the recovery state in the SweepReport is unavailable: %s", e.ReportError), true
@@ -277,9 +280,7 @@ func (e *Evidence) checkGuards(action verdict.Verdict, threshold time.Duration, 
 		return newDecision(Refuse, Paused, "paused: %s", e.Paused), true
 
 	case e.Lease == LeasePending:
-		d := newDecision(verdict.Keep, BelowThreshold, "waiting for its Lease to be unchanged for %s", settlePeriod)
-		d.Awaits = action
-		return d, true
+		return newDecision(verdict.Keep, BelowThreshold, "waiting for its Lease to be unchanged for %s", settlePeriod), true
 	case e.Lease != LeaseIdle:
 		return newDecision(Refuse, verdict.Unconfirmed, "cannot read its Lease: %s", e.LeaseError), true
 

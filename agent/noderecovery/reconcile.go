@@ -119,6 +119,10 @@ func (r *run) decideAll(ctx context.Context) (actions []action) {
 	record := func(i int, d Decision, e *Evidence) {
 		r.recordFinding(i, d, false)
 		r.scheduleRecheck(r.nodes[i].Name, d)
+		if action := upcomingAction(*e, d); action != "" && r.enforces() {
+			due := metav1.NewTime(d.NotBefore.Truncate(time.Second)) // as the API stores it
+			r.report.AddUpcoming(v1alpha1.UpcomingAction{Node: r.nodes[i].Name, Action: string(action), DueTime: due})
+		}
 		if d.Verdict == Taint || d.Verdict == Untaint || d.Verdict == Prune {
 			actions = append(actions, action{index: i, decision: d, evidence: *e})
 		}
@@ -191,12 +195,6 @@ func (r *run) recordFinding(i int, d Decision, applied bool) {
 	}
 	if d.Reason != NodeReady {
 		finding.Since = node.ReadySince.UTC()
-	}
-
-	// A Node that awaits an action is not decided again in this run, so no announcement needs to be taken back.
-	if d.Awaits != "" && r.enforces() {
-		due := metav1.NewTime(d.NotBefore.Truncate(time.Second)) // as the API stores it
-		r.report.AddUpcoming(v1alpha1.UpcomingAction{Node: node.Name, Action: string(d.Awaits), DueTime: due})
 	}
 
 	// The report format is shared with sweeps, so a Node appears as a resource with a single entry.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/advice"
 )
 
@@ -23,7 +22,11 @@ func writeAnnouncement(out *Buffer, a *advice.Announcement, now time.Time) {
 		if left := action.DueTime.Sub(now); left >= time.Second {
 			due = "in " + duration.HumanDuration(left) + ", at " + action.DueTime.UTC().Format("15:04:05 MST")
 		}
-		lines = append(lines, "Node "+Quote(action.Node)+" will be "+noderecovery.PastTense(verdict.Verdict(action.Action))+" "+due+".")
+		verb := "deleted"
+		if action.Action == string(noderecovery.Taint) {
+			verb = "tainted"
+		}
+		lines = append(lines, "Node "+Quote(action.Node)+" will be "+verb+" "+due+".")
 	}
 	if a.Incomplete {
 		lines = append(lines, "Any Unknown Node may be affected, because the report names only those that are due first.")
