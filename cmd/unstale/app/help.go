@@ -10,17 +10,11 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// commonFlags are the global flags that the help of each command shows.
-var commonFlags = []string{clientcmd.RecommendedConfigPathFlag, clientcmd.FlagContext, clientcmd.FlagNamespace}
-
 // setUpHelp shortens cobra's help, and adds the command that lists what it leaves out.
 func setUpHelp(root *cobra.Command) {
 	groupCommands(root)
 	cobra.AddTemplateFunc("ownFlags", func(cmd *cobra.Command) string {
-		return formatFlags(cmd.Flags(), func(name string) bool {
-			isGlobal := cmd.Root().PersistentFlags().Lookup(name) != nil
-			return slices.Contains(commonFlags, name) || (!isGlobal && name != "help")
-		})
+		return formatFlags(cmd.Flags(), func(name string) bool { return isShownInHelp(cmd, name) })
 	})
 	commands, _, _ := strings.Cut(root.UsageTemplate(), "{{if .HasAvailableLocalFlags}}")
 	root.SetUsageTemplate(commands + `
@@ -42,6 +36,17 @@ Flags:
 			return err
 		},
 	})
+}
+
+// isShownInHelp is true for the flags of the command itself, and for the most common global ones.
+func isShownInHelp(cmd *cobra.Command, flag string) bool {
+	switch flag {
+	case clientcmd.RecommendedConfigPathFlag, clientcmd.FlagContext:
+		return true
+	case clientcmd.FlagNamespace: // it limits no other command
+		return cmd.Flags().Lookup("all-namespaces") != nil
+	}
+	return flag != "help" && cmd.Root().PersistentFlags().Lookup(flag) == nil
 }
 
 // formatFlags wraps the flags to include at 80 columns. As in kubectl, a boolean is shown with its default.

@@ -80,7 +80,8 @@ func TestHelpFitsTerminal(t *testing.T) {
 // TestHelpIsShort verifies that the help leaves out nothing but the flags that options lists.
 func TestHelpIsShort(t *testing.T) {
 	t.Parallel()
-	help := runCLI(t, "--help").expect(t, exitOK, "completion", "--exit-code=false")
+	help := runCLI(t, "--help").expect(t, exitOK, "completion", "--exit-code=false", "-n, --namespace")
+	runCLI(t, "untaint", "--help").expectAbsent(t, "--namespace")
 	if lines := strings.Count(help.stdout, "\n"); lines > 60 {
 		t.Errorf("the help has %d lines:\n%s", lines, help.stdout)
 	}
@@ -89,7 +90,7 @@ func TestHelpIsShort(t *testing.T) {
 		if !cmd.Hidden {
 			help.expect(t, exitOK, "\n  "+cmd.Name()+" ")
 		}
-		own := runCLI(t, cmd.Name(), "--help").expect(t, exitOK, "--kubeconfig", "--context", "--namespace", `"unstale options"`)
+		own := runCLI(t, cmd.Name(), "--help").expect(t, exitOK, "--kubeconfig", "--context", `"unstale options"`)
 		own.expectAbsent(t, "[=true|false]", "--token")
 		cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) { own.expect(t, exitOK, " --"+flag.Name) })
 		cmd.InheritedFlags().VisitAll(func(flag *pflag.Flag) { options.expect(t, exitOK, " --"+flag.Name) })
