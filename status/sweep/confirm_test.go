@@ -21,7 +21,12 @@ import (
 )
 
 // resync lists the Nodes, as an agent does periodically.
-func (f *driver) resync() { must(f.tracker.Confirm(f.Context(), f.clock.Now())) }
+func (f *driver) resync() {
+	f.Helper()
+	if _, err := f.tracker.Confirm(f.Context(), f.clock.Now()); err != nil {
+		f.Fatal(err) // a panic would end the run without naming the test
+	}
+}
 
 // TestListStartsAfterGracePeriodsStart verifies that a recent list does not confirm a batch if it started before the last of
 // the batch's grace periods did.
