@@ -83,12 +83,7 @@ func valuesSchema() schema {
 		"fullnameOverride": str,
 		"global":           object, // set by Helm if this is a subchart
 		"config":           configSchema(),
-		"kind":             enumSchema("DaemonSet", "CronJob"),
-		"cronJob": strictObject(schema{
-			"schedule":     schema{"type": "string", "minLength": 1},
-			"suspend":      boolean,
-			"historyLimit": schema{"type": "integer", "minimum": 0},
-		}),
+		"kind":             enumSchema("DaemonSet", "Deployment"),
 		"pruner": strictObject(schema{
 			"nodeLabels":        schema{"type": "array", "minItems": 1, "items": str},
 			"extraVolumes":      array,
@@ -123,11 +118,9 @@ func valuesSchema() schema {
 		"grafanaDashboard":   strictObject(schema{"enabled": boolean, "labels": object}),
 	})
 
-	// A missing history limit would be rendered as 0, which deletes finished Jobs and the undo records in their logs.
-	values.property("cronJob")["required"] = []string{"schedule", "historyLimit"}
 	// The templates dereference these values. Requiring them keeps users from deleting them with null.
 	values["required"] = []string{
-		"kind", "cronJob", "config", "image", "gossip", "admissionPolicies", "flowControl", "windows", "nodeSelector",
+		"kind", "config", "image", "gossip", "admissionPolicies", "flowControl", "windows", "nodeSelector",
 		"podSecurityContext", "podMonitor", "prometheusRule", "grafanaDashboard",
 	}
 	values["$schema"] = "http://json-schema.org/draft-07/schema#"

@@ -1,15 +1,9 @@
-# DaemonSet runs an agent on every node. CronJob runs the CLI on a schedule instead. It cleans up only API objects, needs
-# no host access, and meets the restricted Pod Security Standard.
+# DaemonSet runs an agent on every node. Deployment runs a single agent, which needs no host access and meets the restricted
+# Pod Security Standard. It cleans up only API objects.
 kind: DaemonSet
 
-cronJob:
-  schedule: "0 * * * *"
-  suspend: false
-  # Number of successful Jobs to keep, and of failed ones. Their logs hold the undo records.
-  historyLimit: 24
-
-# The agent configuration; see docs/reference/configuration.md. The chart adds apiVersion, kind, gossip.keyFile and
-# gossip.service, and generates RBAC rules and admission policies for the configured targets.
+# The agent configuration; see docs/reference/configuration.md. The chart adds apiVersion, kind and the gossip settings that
+# its pods need, and generates RBAC rules and admission policies for the configured targets.
 config:
   # Report only reports stale state. Enforce also removes it. A change of any mode restarts no pod.
   mode: Report
@@ -67,10 +61,10 @@ resources:
 updateStrategy:
   rollingUpdate: {maxUnavailable: 10%}
 
-# If unset, agents are system-node-critical, and the CronJob has no priority class. For a system class, the chart adds a
-# ResourceQuota without limits, which GKE requires.
+# If unset, the DaemonSets are system-node-critical, and the Deployment has no priority class. For a system class, the chart
+# adds a ResourceQuota without limits, which GKE requires.
 # priorityClassName: ""
-# Jobs, including the hook that validates config, use only the tolerations that have a key, so that they are not scheduled on failed nodes.
+# The Deployment and the hooks use only the tolerations that have a key, so that they are not scheduled on failed nodes.
 tolerations: [{operator: Exists}]
 # A node without an agent is not protected by gossip membership if its Node is deleted by mistake.
 nodeSelector: {}
@@ -86,7 +80,7 @@ extraVolumes: []
 extraVolumeMounts: []
 
 podMonitor:
-  # Create a PodMonitor for the Prometheus Operator. Agents then serve metrics on all of the node's addresses.
+  # Create a PodMonitor for the Prometheus Operator. A DaemonSet then serves metrics on all of the node's addresses.
   # The metrics contain no node or pod names. Cannot be combined with config.http.secureMetrics.
   enabled: false
   labels: {}

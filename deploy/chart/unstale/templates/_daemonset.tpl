@@ -1,5 +1,5 @@
 {{/*
-unstale.daemonset renders one DaemonSet. Arguments:
+unstale.workload renders one DaemonSet, or the Deployment. Arguments:
 
   root       the top-level context
   settings   the result of unstale.settings
@@ -8,11 +8,12 @@ unstale.daemonset renders one DaemonSet. Arguments:
 The pod template must not depend on any mode. An emergency stop would otherwise replace the pods, and with them the undo
 records in their logs.
 */}}
-{{- define "unstale.daemonset" -}}
+{{- define "unstale.workload" -}}
 {{- $root := .root -}}
 {{- $values := $root.Values -}}
 {{- $settings := .settings -}}
 {{- $component := .component -}}
+{{- $onHost := eq $values.kind "DaemonSet" -}}
 {{- $windows := eq $component "windows" -}}
 {{- $role := ternary "pruner" "agent" (eq $component "pruner") -}}
 {{- $name := include "unstale.fullname" $root -}}
@@ -42,7 +43,7 @@ mount only the socket, to avoid exposing those of other daemons.
 {{- end }}
 ---
 apiVersion: apps/v1
-kind: DaemonSet
+kind: {{ $values.kind }}
 metadata:
   name: {{ ternary $name (printf "%s-%s" $name $component) (eq $component "agent") }}
   namespace: {{ $root.Release.Namespace }}
@@ -52,8 +53,12 @@ spec:
   selector:
     matchLabels: {{- include "unstale.selectorLabels" $root | nindent 6 }}
       app.kubernetes.io/component: {{ $component }}
-  {{- with $values.updateStrategy }}
-  updateStrategy: {{- toYaml . | nindent 4 }}
+  {{- if not $onHost }}
+  replicas: 1
+  # Recreate would wait forever for a pod on a dead node.
+  strategy: {rollingUpdate: {maxSurge: 0, maxUnavailable: 1}}
+  {{- else if $values.updateStrategy }}
+  updateStrategy: {{- toYaml $values.updateStrategy | nindent 4 }}
   {{- end }}
   template:
     metadata:
@@ -65,9 +70,11 @@ spec:
         {{- with $values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       serviceAccountName: {{ $serviceAccount }}
+      {{- if $onHost }}
       # Gossip must work without the pod network, and kernel tables belong to the host's network namespace.
       hostNetwork: true
       dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" $windows }}
+      {{- end }}
       {{- with include "unstale.priorityClassName" $root }}
       priorityClassName: {{ . }}
       {{- end }}
@@ -75,7 +82,17 @@ spec:
       terminationGracePeriodSeconds: 60
       os: {name: {{ ternary "windows" "linux" $windows }}}
       nodeSelector: {{- merge (dict "kubernetes.io/os" (ternary "windows" "linux" $windows)) $values.nodeSelector | toYaml | nindent 8 }}
+      {{- if $onHost }}
       tolerations: {{- toYaml $values.tolerations | nindent 8 }}
+      {{- else }}
+      # If its node fails, the agent moves after one minute instead of five. The first matching toleration counts.
+      tolerations:
+      - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 60}
+      - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 60}
+      {{- range include "unstale.keyedTolerations" $root | fromJsonArray }}
+      - {{ toJson . }}
+      {{- end }}
+      {{- end }}
       {{- $affinity := $values.affinity }}
       {{- if $settings.recovery }}{{ $affinity = include "unstale.roleAffinity" (dict "values" $values "role" $role) | fromJson }}{{ end }}
       {{- with $affinity }}
@@ -90,6 +107,8 @@ spec:
         windowsOptions: {hostProcess: true, runAsUserName: 'NT AUTHORITY\SYSTEM'}
       {{- else }}
       {{- $securityContext := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 }}
+      {{- /* As in unstale.hookPod, the Deployment runs as the image's user. */}}
+      {{- if not $onHost }}{{ $securityContext = dict "runAsNonRoot" true }}{{ end }}
       {{- /* Kernel tables, the BPF file system and the journal require root. */}}
       {{- if $hostAccess.kernel }}{{ $securityContext = dict "runAsUser" 0 }}{{ end }}
       {{- $_ := set $securityContext "seccompProfile" (dict "type" "RuntimeDefault") }}
@@ -106,18 +125,21 @@ spec:
         - name: HOST_IP
           valueFrom: {fieldRef: {fieldPath: status.hostIP}}
         ports:
+        {{- if $onHost }}
         - {name: gossip, containerPort: {{ $port }}, protocol: TCP}
         - {name: gossip-udp, containerPort: {{ $port }}, protocol: UDP}
+        {{- end }}
         {{- with dig "metricsAddress" "127.0.0.1:9811" $http }}
         - {name: metrics, containerPort: {{ regexFind "[0-9]+$" . }}, protocol: TCP}
         {{- end }}
-        {{- with dig "debugAddress" "127.0.0.1:9810" $http }}
+        {{- /* The kubelet reaches a loopback address only in the host network. The metrics address serves only /healthz. */}}
+        {{- with ternary (dig "debugAddress" "127.0.0.1:9810" $http) $http.metricsAddress $onHost }}
         {{- $host := regexReplaceAll ":[0-9]+$" . "" | trimPrefix "[" | trimSuffix "]" }}
-        {{- $loopback := or (hasPrefix "127." $host) (has $host (list "localhost" "::1")) }}
-        {{- $httpGet := dict "port" (regexFind "[0-9]+$" . | int) "scheme" (ternary "HTTP" "HTTPS" $loopback) }}
+        {{- $secure := ternary (not (include "unstale.isPrivate" .)) $http.secureMetrics $onHost }}
+        {{- $httpGet := dict "port" (regexFind "[0-9]+$" . | int) "scheme" (ternary "HTTPS" "HTTP" (not (empty $secure))) }}
         {{- if not (has $host (list "" "0.0.0.0" "::")) }}{{ $_ := set $httpGet "host" $host }}{{ end }}
         readinessProbe:
-          httpGet: {{ merge (dict "path" "/readyz") $httpGet | toJson }}
+          httpGet: {{ merge (dict "path" (ternary "/readyz" "/healthz" $onHost)) $httpGet | toJson }}
           periodSeconds: 10
           timeoutSeconds: 3
         livenessProbe:

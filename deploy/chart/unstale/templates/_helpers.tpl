@@ -33,16 +33,16 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
 {{/*
-unstale.jobTolerations returns a JSON list of the tolerations that have a key. A wildcard would let the scheduler pick a
+unstale.keyedTolerations returns a JSON list of the tolerations that have a key. A wildcard would let the scheduler pick a
 failed node, which looks the least loaded.
 */}}
-{{- define "unstale.jobTolerations" -}}
+{{- define "unstale.keyedTolerations" -}}
 {{- $tolerations := list -}}
 {{- range .Values.tolerations }}{{ if .key }}{{ $tolerations = append $tolerations . }}{{ end }}{{ end -}}
 {{- $tolerations | toJson -}}
 {{- end -}}
 
-{{/* unstale.priorityClassName returns the priority class of the agents or of the CronJob's pods, which may be empty. */}}
+{{/* unstale.priorityClassName returns the priority class of the agents, which may be empty. */}}
 {{- define "unstale.priorityClassName" -}}
 {{- if hasKey .Values "priorityClassName" }}{{ .Values.priorityClassName | default "" }}
 {{- else if eq .Values.kind "DaemonSet" }}system-node-critical
@@ -60,7 +60,7 @@ tolerations:
 {{- range .Values.pruner.nodeLabels }}
 - {key: {{ . }}, operator: Exists}
 {{- end }}
-{{- range include "unstale.jobTolerations" . | fromJsonArray }}
+{{- range include "unstale.keyedTolerations" . | fromJsonArray }}
 - {{ toJson . }}
 {{- end }}
 {{- with .Values.imagePullSecrets }}
@@ -81,11 +81,19 @@ containers:
 {{- $userGossip := .Values.config.gossip | default dict -}}
 {{- if $userGossip.peers }}{{ $_ := unset $gossip "service" }}{{ end -}}
 {{- if $userGossip.insecure }}{{ $_ := unset $gossip "keyFile" }}{{ end -}}
+{{- if eq .Values.kind "Deployment" -}}
+{{- /* The only agent is its own peer. Nothing outside the pod can reach its loopback address, so it needs no key. */ -}}
+{{- $gossip = dict "bindAddress" "127.0.0.1" "peers" (list "127.0.0.1:7947") "insecure" true -}}
+{{- end -}}
 {{- $config := dict "apiVersion" "unstale.dev/v1alpha1" "kind" "AgentConfiguration" "mode" "Report" "report" dict "gossip" $gossip -}}
-{{- if eq .Values.kind "CronJob" }}{{ $config = set (omit $config "gossip") "report" (dict "name" "") }}{{ end -}}
-{{- if .Values.podMonitor.enabled }}{{ $_ := set $config "http" (dict "metricsAddress" ":9811") }}{{ end -}}
+{{- if or .Values.podMonitor.enabled (eq .Values.kind "Deployment") }}{{ $_ := set $config "http" (dict "metricsAddress" ":9811") }}{{ end -}}
 {{- if not (hasKey .Values.config "presets") }}{{ $_ := set $config "presets" (include "unstale.detectedPresets" . | fromJsonArray) }}{{ end -}}
 {{- mergeOverwrite $config (deepCopy .Values.config) | toYaml -}}
+{{- end -}}
+
+{{/* unstale.isPrivate returns "true" if its argument, a host:port address, is empty or on loopback, and otherwise nothing. */}}
+{{- define "unstale.isPrivate" -}}
+{{- if regexMatch `^(127\.|localhost:|\[::1\]|$)` . }}true{{ end -}}
 {{- end -}}
 
 {{/* unstale.detectedPresets returns a JSON list of the presets whose API group the cluster serves. */}}

@@ -50,22 +50,12 @@ in its errors.
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
 # Its UID identifies the cluster.
 - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
-{{- if eq .root.Values.kind "DaemonSet" }}
 - {apiGroups: [""], resources: [events], verbs: [create, patch]}
-{{- end }}
 {{- with .settings.report }}
 - {apiGroups: [unstale.dev], resources: [sweepreports], resourceNames: [{{ quote . }}], verbs: [get]}
 - {apiGroups: [unstale.dev], resources: [sweepreports/status], resourceNames: [{{ quote . }}], verbs: [patch]}
 {{- end }}
-{{- if eq .root.Values.kind "CronJob" }}
-{{- $report := printf "%s-cronjob" (include "unstale.fullname" .root) }}
-- {apiGroups: [unstale.dev], resources: [sweepreports], resourceNames: [{{ $report }}], verbs: [get]}
-{{- if eq .settings.mode "Enforce" }}
-- {apiGroups: [unstale.dev], resources: [sweepreports], resourceNames: [{{ $report }}], verbs: [create, patch]}
-- {apiGroups: [unstale.dev], resources: [sweepreports/status], resourceNames: [{{ $report }}], verbs: [patch]}
-{{- end }}
-{{- end }}
-{{- if or ($config.http).secureMetrics (not (regexMatch "^(127\\.|localhost:|\\[::1\\]|$)" (($config.http).debugAddress | default ""))) }}
+{{- if or ($config.http).secureMetrics (not (include "unstale.isPrivate" (($config.http).debugAddress | default ""))) }}
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
 {{- end }}

@@ -1,10 +1,10 @@
 {{- if eq .Values.kind "DaemonSet" }}
 {{- $settings := include "unstale.settings" . | fromJson }}
-{{- include "unstale.daemonset" (dict "root" . "settings" $settings "component" "agent") }}
+{{- include "unstale.workload" (dict "root" . "settings" $settings "component" "agent") }}
 {{- if .Values.windows.enabled }}
-{{- include "unstale.daemonset" (dict "root" . "settings" $settings "component" "windows") }}
+{{- include "unstale.workload" (dict "root" . "settings" $settings "component" "windows") }}
 {{- end }}
 {{- if $settings.recovery }}
-{{- include "unstale.daemonset" (dict "root" . "settings" $settings "component" "pruner") }}
+{{- include "unstale.workload" (dict "root" . "settings" $settings "component" "pruner") }}
 {{- end }}
 {{- end }}

@@ -20,32 +20,19 @@
 {{- end }}
 {{- end }}
 
-{{- if eq .Values.kind "CronJob" }}
-{{- $needsAgents := dict
+{{- if eq .Values.kind "Deployment" }}
+{{- $needsDaemonSet := dict
   "config.kernel, or a preset with kernel tables," $settings.kernel
   "config.nodeRecovery" $settings.recovery
   "config.gossip" .Values.config.gossip
-  "config.http" .Values.config.http
-  "config.report.name" (.Values.config.report).name
   "gossip.existingSecret" .Values.gossip.existingSecret
-  "windows.enabled" .Values.windows.enabled
-  "podMonitor.enabled" .Values.podMonitor.enabled
-  "prometheusRule.enabled" .Values.prometheusRule.enabled
-  "grafanaDashboard.enabled" .Values.grafanaDashboard.enabled }}
-{{- range $settings.entries }}{{ $_ := set $needsAgents (printf "clearOnStop in target %s" .name) .clearOnStop }}{{ end }}
-{{- range $setting, $isSet := $needsAgents }}
-{{- if $isSet }}{{ fail (printf "%s requires agents, which kind=CronJob does not run; remove it, or set kind=DaemonSet" $setting) }}{{ end }}
+  "windows.enabled" .Values.windows.enabled }}
+{{- /* The agent would clear the entries of whichever node it runs on. */}}
+{{- range $settings.entries }}{{ $_ := set $needsDaemonSet (printf "clearOnStop in target %s" .name) .clearOnStop }}{{ end }}
+{{- range $setting, $isSet := $needsDaemonSet }}
+{{- if $isSet }}{{ fail (printf "%s requires an agent on every node, which kind=Deployment does not run; remove it, or set kind=DaemonSet" $setting) }}{{ end }}
 {{- end }}
-{{- if .Values.config.sweepInterval }}{{ fail "config.sweepInterval has no effect with kind=CronJob; set cronJob.schedule instead" }}{{ end }}
-{{- if not (or $settings.entries $settings.objects) }}{{ fail "kind=CronJob requires a target; set config.presets, config.entries or config.objects" }}{{ end }}
-{{- range concat $settings.entries $settings.objects }}
-{{- if and (eq .mode "Enforce") (not .trusted) }}
-{{- fail (printf "target %s is not trusted, so kind=CronJob cannot enforce it, because a Job does not know which names were once Nodes; set trusted: true or mode: Report on a custom target, remove a preset that contains it, or set kind=DaemonSet" .name) }}
-{{- end }}
-{{- end }}
-{{- range $settings.objects }}
-{{- if and (eq .mode "Enforce") (not .resource.group) (eq .resource.resource "secrets") }}
-{{- fail (printf "target %s deletes Secrets, whose data kind=CronJob would write to the pod log in undo records; set mode: Report on the target, or set kind=DaemonSet" .name) }}
-{{- end }}
+{{- if include "unstale.isPrivate" ($settings.config.http.metricsAddress | default "") }}
+{{- fail "kind=Deployment requires a config.http.metricsAddress that the kubelet can probe; unset it, or use an address such as :9811" }}
 {{- end }}
 {{- end }}

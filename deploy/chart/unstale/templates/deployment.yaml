@@ -1,0 +1,3 @@
+{{- if eq .Values.kind "Deployment" }}
+{{- include "unstale.workload" (dict "root" . "settings" (include "unstale.settings" . | fromJson) "component" "agent") }}
+{{- end }}
