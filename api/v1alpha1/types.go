@@ -21,7 +21,7 @@ type SweepReport struct {
 	metav1.TypeMeta   `json:",inline"`
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// Status is written by the agents, or by the CronJob.
+	// Status is written by the agents.
 	Status SweepReportStatus `json:"status,omitzero"`
 }
 
@@ -65,8 +65,6 @@ type SweepReportStatus struct {
 	// DeletedNodes lists the most recently deleted Nodes, newest first, so that this knowledge outlives the agents that observed the deletions. A Node that registers again leaves the list.
 	// +listType=atomic
 	DeletedNodes []DeletedNode `json:"deletedNodes,omitempty"`
-	// JobStatus has the only fields that a CronJob writes. Agents do not use them.
-	JobStatus `json:",inline"`
 	// Recovery holds the state of node recovery, so that its limits still apply after another pruner takes over.
 	Recovery *RecoveryStatus `json:"recovery,omitempty"`
 }
@@ -190,24 +188,6 @@ type DeletedNode struct {
 	NodeCount int64 `json:"nodeCount,omitempty"`
 	// Held is true if a maxStale hold has started for the node, so that the next owner of a resource continues it.
 	Held bool `json:"held,omitempty"`
-}
-
-// JobStatus is what a Job of the CronJob leaves to the next one.
-type JobStatus struct {
-	// Holds lists the nodes whose state a CronJob keeps because of maxStale, oldest first. Agents do not use it.
-	// +listType=atomic
-	Holds []Hold `json:"holds,omitempty"`
-	// NodeCount is the number of Nodes when a Job last recorded the holds. The next Job uses it to tell a mass deletion from steady autoscaling.
-	NodeCount int64 `json:"nodeCount,omitempty"`
-}
-
-// Hold records when a Job first held the state of a node. Unlike a DeletedNode, it is no evidence that the name was a Node.
-type Hold struct {
-	// Name is the node name in the entries or objects.
-	// +required
-	Name string `json:"name"`
-	// StartTime is when the hold started. It ends one hour later.
-	StartTime metav1.Time `json:"startTime,omitzero"`
 }
 
 // RecoveryStatus is the persistent state of node recovery.

@@ -23,9 +23,6 @@ import (
 // reportTimeout limits one request for a SweepReport. Agents that are shutting down wait for these requests.
 const reportTimeout = 5 * time.Second
 
-// holdsLabel marks a SweepReport that has only holds, and so never a heartbeat.
-const holdsLabel = "unstale.dev/holds"
-
 // reportBackoff spreads out the retries of agents that write the SweepReport at the same time, over at most 7s.
 var reportBackoff = wait.Backoff{Duration: 20 * time.Millisecond, Factor: 1.2, Jitter: 1, Steps: 20}
 
@@ -135,7 +132,7 @@ func (c *Client) getReport(ctx context.Context, name string) (*v1alpha1.SweepRep
 	return report, base, err
 }
 
-// FindReports returns the SweepReport with the given name, or those of all agents if the name is empty. The result is
+// FindReports returns the SweepReport with the given name, or all of them if the name is empty. The result is
 // empty if no report matches or the CRD is missing.
 //
 // If listing the reports is forbidden, FindReports gets the report with the default name instead. It returns an error
@@ -146,8 +143,7 @@ func (c *Client) FindReports(ctx context.Context, name string) ([]*v1alpha1.Swee
 	}
 
 	var reports []*v1alpha1.SweepReport
-	opts := metav1.ListOptions{LabelSelector: "!" + holdsLabel}
-	listErr := Each(ctx, c, Ref{Resource: v1alpha1.SweepReports}, opts, func(stored *storedReport) error {
+	listErr := Each(ctx, c, Ref{Resource: v1alpha1.SweepReports}, metav1.ListOptions{}, func(stored *storedReport) error {
 		report, _, err := stored.decode()
 		reports = append(reports, report)
 		return err
@@ -211,26 +207,6 @@ func (c *Client) UpdateReportStatus(
 		return nil, Explain(err)
 	}
 	return updated, nil
-}
-
-// SetHolds replaces the holds in a SweepReport. Unless there are none, it creates the report if necessary, as one that
-// FindReports does not list.
-func (c *Client) SetHolds(ctx context.Context, name string, job v1alpha1.JobStatus) error {
-	setHolds := func(report *v1alpha1.SweepReport) { report.Status.JobStatus = job }
-	if _, err := c.UpdateReportStatus(ctx, name, setHolds); !apierrors.IsNotFound(err) {
-		return err
-	} else if len(job.Holds) == 0 {
-		return nil
-	}
-	// Unlike a POST, server-side apply can be authorized for one name.
-	manifest := fmt.Appendf(nil, `{"apiVersion": %q, "kind": "SweepReport", "metadata": {"name": %q, "labels": {%q: "true"}}}`,
-		v1alpha1.SweepReports.GroupVersion(), name, holdsLabel)
-	err := c.WithFieldManager("unstale").Patch(ctx, Ref{Resource: v1alpha1.SweepReports, Name: name}, "", types.ApplyPatchType, manifest)
-	if err != nil && !apierrors.IsNotFound(err) { // the update explains a missing CRD
-		return Explain(err)
-	}
-	_, err = c.UpdateReportStatus(ctx, name, setHolds)
-	return err
 }
 
 func (c *Client) hasStatus(ctx context.Context, want *v1alpha1.SweepReport) bool {

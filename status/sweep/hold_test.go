@@ -2,9 +2,7 @@ package sweep
 
 import (
 	"encoding/json"
-	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -12,7 +10,6 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // bystanders are Nodes without items. With them, only the share of stale items exceeds maxStale, and not the drop in Nodes.
@@ -372,127 +369,6 @@ func TestHoldOfItemsThatBecomeStaleLate(t *testing.T) {
 				f.expectRemaining("live-2", "live-3")
 				_, elapsed := f.sweepUntilIdle()
 				expectEqual(f, "rest of the hold", elapsed, time.Hour-time.Minute-gracePeriod)
-			})
-		})
-	}
-}
-
-// TestHoldsBetweenRuns runs a series of unattended plans, which share only their holds.
-func TestHoldsBetweenRuns(t *testing.T) {
-	gone := numbered("gone-%d", 6)
-	type run struct {
-		at      time.Duration
-		before  func(*virtualCluster)
-		want    []string // apart from the live nodes
-		wantEnd time.Duration
-		killed  bool // before it removes anything
-	}
-	addItems := func(nodes ...string) func(*virtualCluster) {
-		return func(f *virtualCluster) {
-			for _, node := range nodes {
-				f.items[node] = initialValue
-			}
-		}
-	}
-	replace := func(f *virtualCluster) {
-		f.createNodes(liveNodes(20)...)
-		addItems(liveNodes(20)...)(f)
-	}
-	first := run{want: gone, wantEnd: time.Hour}
-	for name, runs := range map[string][]run{
-		"an hour":                         {first, {at: time.Hour - gracePeriod - time.Second, want: gone, wantEnd: time.Hour}, {at: time.Hour - gracePeriod}},
-		"Nodes join":                      {first, {at: time.Minute, before: replace, want: gone, wantEnd: time.Hour}, {at: time.Hour}},
-		"interrupted":                     {first, {at: time.Hour, killed: true, want: gone}, {at: 2 * time.Hour}},
-		"one more deletion":               {first, {at: time.Hour, before: addItems("next")}},
-		"another mass deletion":           {first, {at: time.Hour, before: addItems(numbered("next-%d", 5)...), want: numbered("next-%d", 5), wantEnd: 2 * time.Hour}},
-		"deleted again after the removal": {first, {at: time.Hour - gracePeriod}, {at: 2 * time.Hour, before: addItems(gone...), want: gone, wantEnd: 3 * time.Hour}},
-		"deleted again after a return": {
-			first,
-			{at: time.Minute, before: func(f *virtualCluster) { f.createNodes(gone...) }, want: gone},
-			{at: time.Hour, before: func(f *virtualCluster) { f.deleteNodes(gone...) }, want: gone, wantEnd: 2 * time.Hour},
-		},
-		"unreadable for a while": {
-			first,
-			{at: time.Minute, before: func(f *virtualCluster) { f.fault = apiserver.On(listWidgets, deniedError) }, want: gone},
-			{at: 2 * time.Minute, before: replace, want: gone, wantEnd: time.Hour},
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inVirtualTime(t, liveNodes(1), append(gone, "live-0"), func(f *virtualCluster) {
-				f.target.MaxStale = 50
-				start := time.Now()
-				var holds v1alpha1.JobStatus
-				for _, run := range runs {
-					f.clock.Step(time.Until(start.Add(run.at)))
-					f.fault = apiserver.OnEach(nil)
-					if run.before != nil {
-						run.before(f)
-					}
-					f.start()
-					plan := NewPlan(f.client, f.tracker)
-					plan.SkipOverLimit(holds)
-					must(0, plan.Add(f.Context(), f.target))
-					var end time.Time
-					holds, end = plan.Holds(false)
-					expectEqual(f, "end of the hold", max(end.Sub(start), 0), run.wantEnd)
-					if !run.killed {
-						must(plan.Execute(f.Context(), ExecuteOptions{}))
-						holds, _ = plan.Holds(true)
-					}
-					isLive := func(node string) bool { return strings.HasPrefix(node, "live") }
-					expectSliceEqual(f, "remaining at "+run.at.String(), slices.DeleteFunc(slices.Sorted(maps.Keys(f.items)), isLive), run.want)
-				}
-			})
-		})
-	}
-}
-
-// TestRoutineHolds runs unattended plans on a cluster in which 30 short-lived Nodes leave their items before each run.
-func TestRoutineHolds(t *testing.T) {
-	type run struct {
-		after       time.Duration
-		nodes       int
-		killed      bool // before it removes anything
-		uncounted   bool // the number of Nodes is missing from the previous run's record
-		wantRoutine bool
-	}
-	first := run{nodes: 20}
-	steady := func(nodes int) run { return run{after: time.Hour, nodes: nodes, wantRoutine: true} }
-	for name, runs := range map[string][]run{
-		"steady":            {first, steady(20), steady(20)},
-		"gradual decline":   {first, steady(10), steady(5), steady(1)},
-		"drop":              {first, {after: time.Hour, nodes: 9}, steady(9)},
-		"drop after a rise": {{nodes: 5}, steady(20), {after: time.Hour, nodes: 9}},
-		"interrupted drop":  {first, {after: time.Hour, nodes: 9, killed: true}, {after: time.Minute, nodes: 9}},
-		"no release":        {first, {after: time.Minute, nodes: 20}},
-		"no count":          {first, {after: time.Hour, nodes: 20, uncounted: true}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inVirtualTime(t, nil, nil, func(f *virtualCluster) {
-				f.target.MaxStale = 50
-				var holds v1alpha1.JobStatus
-				for i, run := range runs {
-					f.clock.Step(run.after)
-					f.nodes.Clear().Insert(liveNodes(run.nodes)...)
-					for _, node := range numbered("job-"+strconv.Itoa(i)+"-%d", 30) {
-						f.items[node] = initialValue
-					}
-					if run.uncounted {
-						holds.NodeCount = 0
-					}
-					f.start()
-					plan := NewPlan(f.client, f.tracker)
-					plan.SkipOverLimit(holds)
-					must(0, plan.Add(f.Context(), f.target))
-					expectEqual(f, "run "+strconv.Itoa(i)+" is routine", plan.HoldsAreRoutine(), run.wantRoutine)
-					if !run.killed {
-						must(plan.Execute(f.Context(), ExecuteOptions{}))
-					}
-					holds, _ = plan.Holds(!run.killed)
-					if run.wantRoutine {
-						f.expectRemaining(numbered("job-"+strconv.Itoa(i)+"-%d", 30)...)
-					}
-				}
 			})
 		})
 	}

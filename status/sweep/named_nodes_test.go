@@ -72,7 +72,7 @@ func TestNamedNodes(t *testing.T) {
 					tc.before(f)
 				}
 				plan := NewPlan(f.client, f.tracker)
-				plan.SkipOverLimit(v1alpha1.JobStatus{})
+				plan.SkipOverLimit = true
 				if err := plan.Add(f.Context(), f.target); err != nil {
 					f.Fatal(err)
 				}

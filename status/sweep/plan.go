@@ -21,11 +21,12 @@ type Plan struct {
 	Entries, Objects int
 	// OverLimit describes each resource or set of objects that exceeds maxStale, or whose removals agents hold.
 	OverLimit []string
+	// SkipOverLimit leaves those out, for a plan that nobody is going to review. Set it before Add.
+	SkipOverLimit bool
 
 	client  *kube.Client
 	tracker *liveness.Tracker
 	targets []plannedTarget
-	holds   *holds // nil unless SkipOverLimit was called
 }
 
 type plannedTarget struct {
@@ -57,21 +58,17 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	)
 	addStaleItems := func(r *run, stale []*item) {
 		if r.target.Mode != status.Enforce {
-			if cause := r.overLimit(stale); cause != "" && p.holds != nil {
-				r.report.AddMessage(status.OK, fmt.Sprintf("%s: %s, so Enforce mode would hold their removal", r.ref(), cause))
-			}
 			return
 		}
-		var cause string
-		if p.holds != nil {
-			stale, cause = p.holds.skipHeld(r, stale)
-		} else {
-			cause = r.overLimit(stale)
-		}
+		cause := r.overLimit(stale)
 		if cause != "" {
 			overLimit = append(overLimit, fmt.Sprintf("%s: %s", r.ref(), cause))
 		}
 		for _, it := range stale {
+			if cause != "" && p.SkipOverLimit {
+				it.decision = verdict.Keep.Because(verdict.NotApproved, cause)
+				continue
+			}
 			approved[itemKey{r.key, it.ID}] = it.Hash
 			size += it.Size()
 		}

@@ -129,7 +129,7 @@ func TestSkipOverLimit(t *testing.T) {
 		f.tracker.AddDeletedNodes([]v1alpha1.DeletedNode{{Name: name, DeletionTime: metav1.NewTime(time.Now().Add(-24 * time.Hour))}})
 	}
 	plan := NewPlan(reviewed.client, f.tracker)
-	plan.SkipOverLimit(v1alpha1.JobStatus{})
+	plan.SkipOverLimit = true
 	if err := plan.Add(t.Context(), f.target); err != nil {
 		t.Fatal(err)
 	}

@@ -35,8 +35,7 @@ type cluster struct {
 	agents   *liveness.AgentSource // nil if the configuration disables the SweepReport
 	warnings []string              // printed with the result
 
-	skipOverLimit bool               // see sweep.Plan.SkipOverLimit
-	earlierHolds  v1alpha1.JobStatus // from --hold-report
+	skipOverLimit bool // see sweep.Plan.SkipOverLimit
 }
 
 // connect selects the targets that the arguments name, or all targets.
@@ -113,9 +112,7 @@ func (c *cluster) addWarning(err error) {
 func (c *cluster) buildPlan(ctx context.Context, targets []status.Target) (*sweep.Plan, error) {
 	defer c.progress.Clear()
 	plan := sweep.NewPlan(c.client, c.tracker)
-	if c.skipOverLimit {
-		plan.SkipOverLimit(c.earlierHolds)
-	}
+	plan.SkipOverLimit = c.skipOverLimit
 	for i, target := range targets {
 		c.progress.Status("Reading target %d of %d: %s", i+1, len(targets), target.Name)
 		if err := plan.Add(ctx, target); err != nil {

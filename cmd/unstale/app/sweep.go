@@ -20,11 +20,10 @@ const stdioName = "-"
 type sweepOptions struct {
 	targetOptions
 	writeOptions
-	showAll    bool
-	maxStale   string
-	batchSize  int
-	undoFile   string
-	holdReport string
+	showAll   bool
+	maxStale  string
+	batchSize int
+	undoFile  string
 }
 
 func newSweepCommand(global *globalOptions) *cobra.Command {
@@ -72,8 +71,6 @@ on purpose, by unstale.dev/keep or by "mode: Report", does not count.`,
 	flags.StringVar(&o.maxStale, "max-stale", "",
 		"With --yes, skip a resource if more than this `percentage` of its entries is stale. Overrides maxStale, which is 50% by default")
 	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request, from 1 to 100")
-	flags.StringVar(&o.holdReport, "hold-report", "",
-		"With --yes, remember the skipped nodes in the SweepReport of this `name`, so that a sweep an hour later removes their state. The CronJob uses this")
 	flags.StringVar(&o.undoFile, "undo-file", "",
 		"Path of the undo `file` to create, or - for standard output. Defaults to unstale-undo-TIME.jsonl")
 	return cmd
@@ -89,9 +86,6 @@ func (o *sweepOptions) parseFlags() (maxStale config.Percent, err error) {
 	}
 	if o.batchSize < 1 || o.batchSize > sweep.DefaultBatchSize {
 		return 0, usageErrorf("invalid --batch-size %d: must be between 1 and %d", o.batchSize, sweep.DefaultBatchSize)
-	}
-	if o.holdReport != "" && !o.yes {
-		return 0, usageErrorf("--hold-report requires --yes")
 	}
 	o.stdoutReserved = o.undoFile == stdioName
 	if o.stdoutReserved && o.output.IsStructured() {
@@ -126,26 +120,22 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 
 	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
 	c.skipOverLimit = o.yes
-	if err := o.readHolds(c); err != nil {
-		return err
-	}
 	plan, skipped, err := o.buildAndPrintPlan(c, included, tooSlow)
 	if err != nil {
 		return err
 	}
-	recordErr := o.recordHolds(c, plan, false)
 	if o.isDryRun() {
 		err = checkReports(plan.Reports)
 	} else {
 		err = o.confirmAndExecute(c, plan, skipped)
 	}
-	if err == nil {
-		recordErr = o.recordHolds(c, plan, true)
-	}
 	if len(skipped) == 0 {
 		err = cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
 	}
-	return errors.Join(err, cmp.Or(recordErr, o.checkOverLimit(c, plan)))
+	if n := len(plan.OverLimit); n > 0 && plan.SkipOverLimit {
+		err = errors.Join(err, fmt.Errorf("skipped %s because of maxStale; if the nodes were deleted on purpose, pass --max-stale=100%%", printer.Count(n, "resource")))
+	}
+	return err
 }
 
 // buildAndPrintPlan suggests a separate sweep for each skipped target, and also returns their reports.

@@ -63,7 +63,7 @@ spec:
           metadata:
             type: object
           status:
-            description: Status is written by the agents, or by the CronJob.
+            description: Status is written by the agents.
             properties:
               blocked:
                 default: 0
@@ -168,26 +168,6 @@ spec:
                   type: object
                 type: array
                 x-kubernetes-list-type: atomic
-              holds:
-                description: Holds lists the nodes whose state a CronJob keeps because
-                  of maxStale, oldest first. Agents do not use it.
-                items:
-                  description: Hold records when a Job first held the state of a node.
-                    Unlike a DeletedNode, it is no evidence that the name was a Node.
-                  properties:
-                    name:
-                      description: Name is the node name in the entries or objects.
-                      type: string
-                    startTime:
-                      description: StartTime is when the hold started. It ends one
-                        hour later.
-                      format: date-time
-                      type: string
-                  required:
-                  - name
-                  type: object
-                type: array
-                x-kubernetes-list-type: atomic
               kernelMode:
                 description: KernelMode is Enforce if any kernel table is in Enforce
                   mode, and Report otherwise. It is empty if no kernel table is configured.
@@ -207,12 +187,6 @@ spec:
                 description: Mode is Enforce if any target or kernel table is in Enforce
                   mode, and Report otherwise.
                 type: string
-              nodeCount:
-                description: NodeCount is the number of Nodes when a Job last recorded
-                  the holds. The next Job uses it to tell a mass deletion from steady
-                  autoscaling.
-                format: int64
-                type: integer
               nodes:
                 additionalProperties:
                   description: AgentStatus describes the configuration of one agent.
