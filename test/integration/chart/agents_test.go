@@ -401,7 +401,7 @@ func TestAgentsWithoutTargets(t *testing.T) {
 	defer stop()
 	apiserver.Eventually(t, "the SweepReport to be Ready", func() error { return c.checkReportIsComplete(t, []string{"self"}) })
 
-	if text := string(runCLI(t, c.Kubeconfig, nil, "status", "--exit-code")); !strings.Contains(text, "No targets are configured") {
+	if text := string(runCLI(t, c.Kubeconfig, "status", "--exit-code")); !strings.Contains(text, "No targets are configured") {
 		t.Errorf("the status has no next step:\n%s", text)
 	}
 

@@ -13,9 +13,6 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// minimalCronJob has the values that a CronJob needs in a cluster in which the chart detects no preset.
-const minimalCronJob = "kind: CronJob\nconfig: {presets: [nfd]}"
-
 // podValues sets the values that customize the pods of both kinds.
 const podValues = `
 image: {digest: "sha256:0123456789012345678901234567890123456789012345678901234567890123"}
@@ -70,7 +67,7 @@ flowControl: {enabled: false}
 tolerations: []
 resources: {}
 config: {report: {name: ""}, http: {debugAddress: "", metricsAddress: ""}, kernel: {}}`},
-		{name: "CronJob", values: minimalCronJob + podValues},
+		{name: "Deployment", values: deploymentValues + podValues},
 		{name: "Windows only", values: "windows: {enabled: true}"},
 		{name: "taint only", values: `
 config: {mode: Enforce, presets: [], nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}

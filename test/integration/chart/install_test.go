@@ -148,7 +148,7 @@ func runUntaintJob(t *testing.T, s *apiserver.Server, helmDone <-chan error) {
 	s.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+name, "patch")
 	containers, _, _ := unstructured.NestedSlice(s.Get(t, jobs, "unstale", name).Object, "spec", "template", "spec", "containers")
 	args, _, _ := unstructured.NestedStringSlice(containers[0].(map[string]any), "args")
-	runCLI(t, apiserver.WriteKubeconfig(t, s.Token(t, "unstale", name, nil)), nil, args...)
+	runCLI(t, apiserver.WriteKubeconfig(t, s.Token(t, "unstale", name, nil)), args...)
 	taints, _, _ := unstructured.NestedSlice(s.Get(t, apiserver.Nodes, "", node).Object, "spec", "taints")
 	if strings.Contains(fmt.Sprint(taints), "out-of-service") {
 		t.Fatalf("the Job's command left the taints %v", taints)

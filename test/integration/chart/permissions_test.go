@@ -236,17 +236,16 @@ func TestSeveralReleases(t *testing.T) {
 	t.Parallel()
 	c := installChart(t, apiserver.Start(t), "")
 	c.CreateNodes(t, "self")
-	runHelmScript(t, c.Server, "helm install unstale-job CHART --namespace unstale --skip-crds --set 'kind=CronJob,config.mode=Enforce,config.presets={nfd}'")
+	runHelmScript(t, c.Server, "helm install unstale-single CHART --namespace unstale --skip-crds --set kind=Deployment,config.report.name=single")
 	runHelmScript(t, c.Server, "helm install unstale-two CHART --namespace unstale --skip-crds --set config.report.name=two")
-	c.Apply(t, "", "{apiVersion: unstale.dev/v1alpha1, kind: SweepReport, metadata: {name: unstale-job-cronjob}}")
 	write := func(report string) dryRunRequest {
 		return patchRequest(strings.TrimSuffix(reportPath, "unstale")+report+"/status", `{"status":{"stale":7}}`)
 	}
-	for _, report := range []string{"unstale", "two"} { // wait for both policies
+	for _, report := range []string{"unstale", "two", "single"} { // wait for all policies
 		write(report).waitUntilForbidden(t, c.Config(), onlyAgents)
 	}
 
-	reports := map[string]string{"unstale": "unstale", "unstale-two": "two", "unstale-job": "unstale-job-cronjob"}
+	reports := map[string]string{"unstale": "unstale", "unstale-two": "two", "unstale-single": "single"}
 	for account, own := range reports {
 		token := c.serviceAccountConfig(t, account, "self")
 		write(own).waitUntilAllowed(t, token)

@@ -50,7 +50,7 @@ func TestCriticalPodsAreAdmitted(t *testing.T) {
 	for name, objects := range map[string][]*unstructured.Unstructured{
 		"manifests":      staticManifests(t),
 		"all DaemonSets": renderObjects(t, "{windows: {enabled: true}, config: {nodeRecovery: {}}}"),
-		"CronJob":        renderObjects(t, minimalCronJob+"\npriorityClassName: system-cluster-critical"),
+		"Deployment":     renderObjects(t, deploymentValues+"priorityClassName: system-cluster-critical"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			namespace := s.Namespace(t)
@@ -77,17 +77,17 @@ func TestCriticalPodsAreAdmitted(t *testing.T) {
 
 // TestNoQuotaForOtherClasses verifies that the chart does not lift a cluster's restriction on a class of its own.
 func TestNoQuotaForOtherClasses(t *testing.T) {
-	for _, values := range []string{minimalCronJob, `priorityClassName: ""`, "priorityClassName: high"} {
+	for _, values := range []string{`priorityClassName: ""`, "priorityClassName: high"} {
 		if quotas := objectsOfKind[corev1.ResourceQuota](t, renderObjects(t, values), "ResourceQuota"); len(quotas) > 0 {
 			t.Errorf("%s: the chart rendered a ResourceQuota", values)
 		}
 	}
 }
 
-// TestJobsAcceptAssignedUser verifies that no Job names a user or a group. OpenShift assigns them from a range of the
-// namespace, and rejects a pod that names any other.
-func TestJobsAcceptAssignedUser(t *testing.T) {
-	templates := podTemplates(t, renderObjects(t, minimalCronJob))
+// TestPodsAcceptAssignedUser verifies that neither the Deployment nor a hook names a user or a group. OpenShift assigns them
+// from a range of the namespace, and rejects a pod that names any other.
+func TestPodsAcceptAssignedUser(t *testing.T) {
+	templates := podTemplates(t, renderObjects(t, deploymentValues))
 	templates["unstale-untaint"] = podTemplates(t, renderObjects(t, "config: {nodeRecovery: {}}"))["unstale-untaint"]
 	for _, name := range []string{"unstale", "unstale-validate", "unstale-untaint"} {
 		pod := templates[name].Spec
@@ -174,7 +174,7 @@ func TestValidationInCI(t *testing.T) {
 
 	for values, wantErr := range map[string]string{
 		allFeaturesValues:            "",
-		minimalCronJob:               "",
+		deploymentValues:             "",
 		"config: {gracePeriod: 61m}": "gracePeriod", // only the binary rejects this
 		"config: {mode: Destroy}":    "mode",        // Helm rejects this, in the middle of a pipeline
 	} {
@@ -198,7 +198,7 @@ func TestChartVersionKeepsPods(t *testing.T) {
 		return out
 	}
 	helm("package", chartDir(t), "--version", "99.0.0", "--app-version", "v99.0.0", "--destination", dir)
-	for _, values := range []string{allFeaturesValues, minimalCronJob + podValues} { // both pin the image
+	for _, values := range []string{allFeaturesValues, deploymentValues + podValues} { // both pin the image
 		file := filepath.Join(dir, "values.yaml")
 		writeFile(t, file, values)
 		render := func(chart string) map[string]*corev1.PodTemplateSpec {

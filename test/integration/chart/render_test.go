@@ -266,7 +266,7 @@ config:
 	changes := []string{"config.mode=Report", "config.entries[0].mode=Report,config.objects[0].mode=Report"}
 	withKernel := append(slices.Clone(changes), "config.kernel.mode=Enforce", "config.kernel.mode=Report")
 	for values, changes := range map[string][]string{
-		"  presets: [nfd]\nkind: CronJob":                                      changes,
+		"  presets: [nfd]\nkind: Deployment":                                   changes,
 		"  presets: [nfd]\n  nodeRecovery: {prune: {after: 1h}}":               changes,
 		"  presets: []\n  kernel: {mode: Enforce}":                             withKernel,
 		"  presets: [aws-network-policy, azure-npm]\nwindows: {enabled: true}": withKernel,
@@ -288,8 +288,8 @@ func podTemplates(t *testing.T, objects []*unstructured.Unstructured) map[string
 		switch obj.GetKind() {
 		case "DaemonSet":
 			templates[obj.GetName()] = &convert[appsv1.DaemonSet](t, obj).Spec.Template
-		case "CronJob":
-			templates[obj.GetName()] = &convert[batchv1.CronJob](t, obj).Spec.JobTemplate.Spec.Template
+		case "Deployment":
+			templates[obj.GetName()] = &convert[appsv1.Deployment](t, obj).Spec.Template
 		case "Job":
 			templates[obj.GetName()] = &convert[batchv1.Job](t, obj).Spec.Template
 		}
@@ -302,7 +302,7 @@ func podTemplates(t *testing.T, objects []*unstructured.Unstructured) map[string
 
 // TestCommonLabels verifies that every object and pod gets commonLabels, and that podLabels take precedence.
 func TestCommonLabels(t *testing.T) {
-	for _, values := range []string{allFeaturesValues + "  mode: Enforce\n", minimalCronJob + podValues} {
+	for _, values := range []string{allFeaturesValues + "  mode: Enforce\n", deploymentValues + podValues} {
 		objects := renderObjects(t, values)
 		for _, obj := range objects {
 			if got := obj.GetLabels(); got["team"] != "1" {
@@ -470,8 +470,8 @@ func TestInvalidValues(t *testing.T) {
 		},
 		{
 			name:    "unknown kind",
-			values:  "kind: Deployment",
-			wantErr: "kind",
+			values:  "kind: CronJob",
+			wantErr: "Deployment",
 		},
 		{
 			name:    "empty repository",
@@ -721,7 +721,7 @@ affinity:
 		nodes  []node
 	}{
 		{name: "DaemonSet", nodes: withoutPruners},
-		{name: "CronJob", values: minimalCronJob, nodes: withoutPruners},
+		{name: "Deployment", values: deploymentValues, nodes: withoutPruners},
 		{name: "with pruners", values: "config: {nodeRecovery: {}}", nodes: []node{
 			{labelKeys: nil, want: nil},
 			{labelKeys: []string{"master"}, want: nil},
@@ -777,7 +777,7 @@ func objectsOfKind[T any](t *testing.T, objects []*unstructured.Unstructured, ki
 	return found
 }
 
-// podSpecs returns the pod specs of the DaemonSets and the CronJob, by name.
+// podSpecs returns the pod specs of the DaemonSets and the Deployment, by name.
 func podSpecs(t *testing.T, objects []*unstructured.Unstructured) map[string]*corev1.PodSpec {
 	t.Helper()
 	pods := map[string]*corev1.PodSpec{}
