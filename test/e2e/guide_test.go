@@ -159,7 +159,9 @@ func TestInstallationGuide(t *testing.T) {
 	expect(hasKeys())
 	c.PatchStatus(t, widgets, "default", "a", `{"status": {"nodes": {"gone": {}}}}`)
 	r.editValues("mode: Report", "mode: Enforce")
-	r.followNotes(r.run(enable[1].Text), v1alpha1.Enforce)
+	notes := r.run(enable[1].Text)
+	c.syncConfigVolumes(t) // saves a minute; the emergency stop below gets no such help
+	r.followNotes(notes, v1alpha1.Enforce)
 	waitFor(t, "the agents to remove the key", func() error { return hasKeys() })
 
 	// The emergency stop must not need a new pod.

@@ -39,6 +39,8 @@ func TestNodeDeletion(t *testing.T) {
 	// Once that Node is also deleted, the state of both nodes must be removed.
 	c.writers.allowRemoval(t, dead)
 	c.kubectl(t, "delete", "node", dead.name())
+	// The pod garbage collector would do this after a minute. The test waits for it only on the drained machine.
+	c.kubectl(t, "delete", "pods", "--namespace", "unstale", "--field-selector=spec.nodeName="+dead.name(), "--force")
 	for _, m := range []*machine{dead, drained} {
 		c.writers.waitForCleanup(t, m)
 		c.waitForAgentKeyRemoval(t, m)
