@@ -150,7 +150,7 @@ func TestInstallationGuide(t *testing.T) {
 	if !strings.Contains(r.run(review[0].Text), "Agents: 2; missing on node-3") {
 		t.Error("status does not name the missing agent")
 	}
-	if !strings.Contains(r.run(review[2].Text), "backlog") {
+	if !strings.Contains(r.run(review[1].Text), "backlog") {
 		t.Error("the plan omits the custom target")
 	}
 

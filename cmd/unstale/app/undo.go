@@ -27,7 +27,7 @@ func newUndoCommand(global *globalOptions) *cobra.Command {
 		Use:   "undo FILE",
 		Short: "Restore removed entries and objects",
 		Long: `Restore what a sweep or an agent removed. FILE is an undo file, the log of an
-agent or a Job, or - for standard input.
+agent, or - for standard input.
 
 The input is not trusted. Only the resources and paths of the built-in presets,
 or of --config, are written, and only in the cluster and the objects that the
