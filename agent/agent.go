@@ -143,7 +143,7 @@ func New(opts Options) (*Agent, error) {
 		started:   time.Now(),
 		phase:     "starting",
 	}
-	a.config.Store(&appliedConfig{Config: cfg, targets: cfg.StatusTargets()})
+	a.config.Store(&appliedConfig{Config: cfg, targets: cfg.StatusTargets(), modes: cfg.Modes()})
 	return a, nil
 }
 

@@ -69,7 +69,7 @@ func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChang
 			continue
 		}
 
-		result.Mode = cfg.Mode
+		result.Mode = opts.Mode
 		a.recorder.RecordSweep(&result, time.Since(start))
 		a.reporter.AddRemoved(v1alpha1.RecoveryTarget, result.Removed())
 		result.SweptResources, result.TotalResources = 1, 1 // all Nodes together count as one resource

@@ -26,6 +26,7 @@ const defaultReloadInterval = 5 * time.Second
 type appliedConfig struct {
 	*config.Config
 	targets []status.Target
+	modes   map[string]status.Mode
 	// generation and kernel are zero until the first configuration is applied.
 	generation int64
 	kernel     *kernel.Cleaner
@@ -48,13 +49,6 @@ func (c *appliedConfig) targetNames() []string {
 	return names
 }
 
-func (c *appliedConfig) kernelTargetNames() []string {
-	if c.Kernel == nil {
-		return nil
-	}
-	return c.Kernel.TargetNames(runtime.GOOS)
-}
-
 func (c *appliedConfig) clearOnStopTargets() []status.Target {
 	var targets []status.Target
 	for _, target := range c.targets {
@@ -68,8 +62,8 @@ func (c *appliedConfig) clearOnStopTargets() []status.Target {
 func (c *appliedConfig) reportSettings() report.Settings {
 	return report.Settings{
 		Name:          c.Report.Name,
-		Mode:          c.Mode,
-		KernelMode:    c.KernelMode(runtime.GOOS),
+		Paused:        c.Paused,
+		Modes:         c.modes,
 		Targets:       c.targetNames(),
 		SweepInterval: c.SweepInterval.Duration,
 	}
@@ -118,26 +112,28 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 		return nil, err
 	}
 	// Forget the results of the previous kernel targets, which the new configuration may not have.
-	for _, name := range previous.kernelTargetNames() {
+	for _, name := range previous.Kernel.TargetNames(runtime.GOOS) {
 		a.recorder.SetStatus(name, nil)
 	}
 
 	cfg := &appliedConfig{
 		Config:     next,
 		targets:    next.StatusTargets(),
+		modes:      next.Modes(),
 		generation: previous.generation + 1,
 		kernel:     cleaner,
 	}
 	targetNames := cfg.targetNames()
 	a.config.Store(cfg)
-	a.metrics.SetConfig(targetNames, cfg.kernelTargetNames(), cfg.SweepInterval.Duration)
+	a.metrics.SetConfig(targetNames, cfg.Kernel.TargetNames(runtime.GOOS), cfg.modes, cfg.Paused, cfg.SweepInterval.Duration)
 	a.setConfigError(nil)
 	a.setPhase(phaseRunning)
 
 	a.log.Info("configuration applied",
 		zap.Stringer("configHash", cfg.Hash()),
 		zap.Int64("generation", cfg.generation),
-		zap.String("mode", string(cfg.Mode)),
+		zap.Strings("enforce", cfg.Enforce),
+		zap.Bool("paused", cfg.Paused),
 		zap.Strings("targets", targetNames))
 	if len(targetNames) == 0 && cfg.Kernel == nil {
 		a.log.Warn("the configuration has no targets; set presets, entries or objects")
@@ -152,7 +148,7 @@ func (a *Agent) newKernelCleaner(next *config.Config) (*kernel.Cleaner, error) {
 		UserAgent: a.opts.UserAgent,
 		Node:      a.opts.Node,
 		Config:    next.Kernel,
-		Mode:      next.Mode,
+		Modes:     next.Modes(),
 		Recorder:  a.opts.LogVerifier,
 		Metrics:   a.metrics.Kernel,
 		Events:    a.events,

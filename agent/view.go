@@ -17,7 +17,6 @@ import (
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/status"
 )
@@ -53,7 +52,7 @@ func (a *Agent) status() server.Status {
 		Uptime:     metav1.Duration{Duration: time.Since(a.started).Round(time.Second)},
 		Config:     cfg.Hash().String(),
 		Generation: cfg.generation,
-		Mode:       cfg.Mode,
+		Paused:     cfg.Paused,
 		Conditions: conditions,
 		Ready:      !slices.ContainsFunc(conditions, func(c server.Condition) bool { return !c.OK }),
 	}
@@ -142,22 +141,18 @@ func (a *Agent) targets() []server.Target {
 	if cfg.NodeRecovery != nil {
 		targets = append(targets, server.Target{
 			TargetReport: status.TargetReport{
-				Target: v1alpha1.RecoveryTarget, Kind: noderecovery.Kind, Result: v1alpha1.Result{Mode: cfg.Mode},
+				Target: v1alpha1.RecoveryTarget, Kind: noderecovery.Kind, Result: v1alpha1.Result{Mode: cfg.modes[v1alpha1.RecoveryTarget]},
 			},
 			Key: election.PrunerKey,
 		})
 	}
-	for _, name := range cfg.kernelTargetNames() {
-		mode := cfg.KernelMode(runtime.GOOS)
-		if name == hns.SetTargetName && cfg.Kernel.HNS.SetPolicyMode != status.Enforce {
-			mode = status.Report
-		}
+	for _, name := range cfg.Kernel.TargetNames(runtime.GOOS) {
 		gracePeriod := cfg.Kernel.GracePeriod
 		if name == hostlocal.TargetName {
 			gracePeriod.Duration = hostlocal.GracePeriod
 		}
 		targets = append(targets, server.Target{
-			TargetReport: status.TargetReport{Target: name, Kind: kernel.Kind, Result: v1alpha1.Result{Mode: mode}},
+			TargetReport: status.TargetReport{Target: name, Kind: kernel.Kind, Result: v1alpha1.Result{Mode: cfg.modes[name]}},
 			GracePeriod:  gracePeriod,
 		})
 		owners[name] = []string{a.opts.Node} // every agent owns the tables of its node

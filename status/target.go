@@ -58,9 +58,9 @@ type Target struct {
 	// Trusted declares that every name that the target finds is a node name. Otherwise, only names that were observed
 	// as Nodes are removed.
 	Trusted bool `json:"trusted,omitempty"`
-	// Mode is Report, the default in Go, or Enforce, the default in a file, where the top-level mode then decides. It
-	// must be Report if the target could delete Pods, PersistentVolumes, PersistentVolumeClaims or VolumeAttachments.
-	Mode Mode `json:"mode,omitempty"`
+	// ReportOnly marks a target that is never enforced or swept, so the state of deleted nodes counts as blocked. It is
+	// required if the target could delete Pods, PersistentVolumes, PersistentVolumeClaims or VolumeAttachments.
+	ReportOnly bool `json:"reportOnly,omitempty"`
 	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to the file's
 	// top-level value, or in Go to 1m.
 	GracePeriod time.Duration `json:"gracePeriod,omitempty"`
@@ -85,8 +85,8 @@ type Target struct {
 	// objects can set it.
 	LabelSelector string `json:"labelSelector,omitempty"`
 
-	// ReportOnly marks a target that is never enforced. The items of deleted nodes are Blocked instead of Stale.
-	ReportOnly bool `json:"-"`
+	// Mode defaults to Report. In a file, the top-level fields enforce and paused decide it.
+	Mode Mode `json:"-"`
 	// Nodes, unless empty, limits a plan to the items of these nodes, their aliases and their truncated names. An
 	// untrusted target loses only items with exactly these names. MaxStale still applies to the items of all nodes.
 	Nodes []string `json:"-"`

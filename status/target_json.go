@@ -15,7 +15,6 @@ import (
 type targetJSON struct {
 	targetFields
 	Resource    metav1.GroupVersionResource `json:"resource"`
-	Mode        *Mode                       `json:"mode,omitempty"`
 	GracePeriod *metav1.Duration            `json:"gracePeriod,omitempty"`
 }
 
@@ -25,9 +24,6 @@ type targetFields Target
 // MarshalJSON returns the form that the target has in a configuration file.
 func (t Target) MarshalJSON() ([]byte, error) {
 	out := targetJSON{targetFields: targetFields(t), Resource: metav1.GroupVersionResource(t.Resource)}
-	if t.Mode != "" {
-		out.Mode = &t.Mode
-	}
 	if t.GracePeriod != 0 {
 		out.GracePeriod = &metav1.Duration{Duration: t.GracePeriod}
 	}
@@ -42,17 +38,13 @@ func (t *Target) UnmarshalJSON(data []byte) error {
 	if err := cmp.Or(err, errors.Join(strictErrs...)); err != nil {
 		return err
 	}
-	// These values would look like omitted fields, and get the defaults.
-	if in.Mode != nil && *in.Mode == "" {
-		return errors.New("must be Enforce or Report")
-	}
+	// Zero would look like an omitted field, and get the default.
 	if in.GracePeriod != nil && in.GracePeriod.Duration == 0 {
 		return errors.New("must be between 1s and 1h")
 	}
 
 	*t = Target(in.targetFields)
 	t.Resource = schema.GroupVersionResource(in.Resource)
-	t.Mode = ptr.Deref(in.Mode, "")
 	t.GracePeriod = ptr.Deref(in.GracePeriod, metav1.Duration{}).Duration
 	return nil
 }

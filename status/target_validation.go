@@ -38,19 +38,19 @@ func (t *Target) Validate(fldPath *field.Path) field.ErrorList {
 		detail := validation.InclusiveRangeError(1, MaxRemovalsLimit)
 		allErrs = append(allErrs, field.Invalid(fldPath.Child("maxRemovals"), t.MaxRemovals, detail))
 	}
+	if t.Mode != "" && t.Mode != Report && t.Mode != Enforce {
+		allErrs = append(allErrs, field.NotSupported(fldPath.Child("mode"), t.Mode, []Mode{Enforce, Report}))
+	}
 
 	// Removing the last finalizer of an object can delete it.
-	canDelete := t.Objects != nil || t.RemovesFinalizers()
+	canDelete := !t.ReportOnly && (t.Objects != nil || t.RemovesFinalizers())
 	switch {
-	case t.Mode == "" || t.Mode == Report:
-	case t.Mode != Enforce:
-		allErrs = append(allErrs, field.NotSupported(fldPath.Child("mode"), t.Mode, []Mode{Enforce, Report}))
 	case canDelete && IsStorage(t.Resource.GroupResource()):
-		detail := "must be Report, because deleting " + t.Resource.Resource + " can corrupt or destroy data"
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), t.Mode, detail))
+		detail := "must be true, because deleting " + t.Resource.Resource + " can corrupt or destroy data"
+		allErrs = append(allErrs, field.Required(fldPath.Child("reportOnly"), detail))
 	case canDelete && t.Resource.GroupResource() == kube.Pods.GroupResource():
-		const detail = "must be Report, because a deleted Node does not prove that its pods have stopped"
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), t.Mode, detail))
+		const detail = "must be true, because a deleted Node does not prove that its pods have stopped"
+		allErrs = append(allErrs, field.Required(fldPath.Child("reportOnly"), detail))
 	}
 
 	if t.ClearOnStop && t.Subresource() != "status" {

@@ -12,8 +12,8 @@ import (
 )
 
 // Targets returns the targets of a validated configuration for the given GOOS: the ipsets, the BPF maps, and the
-// enabled built-in tables of that OS. topLevelMode is Config.Mode.
-func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
+// enabled built-in tables of that OS. modes is the result of Config.Modes.
+func (c *Kernel) Targets(modes map[string]status.Mode, goos string) []scrub.Target {
 	var targets []scrub.Target
 	add := func(t KernelTarget, table dataplane.Table) {
 		targets = append(targets, scrub.Target{
@@ -21,7 +21,7 @@ func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
 			Table:   table,
 			Writer:  t.Writer,
 			Scope:   t.Scope,
-			Enforce: c.Enforced(topLevelMode),
+			Enforce: modes[t.Name] == status.Enforce,
 		})
 	}
 	addBuiltin := func(name string, table dataplane.Table, scope scrub.Scope) {
@@ -38,13 +38,7 @@ func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
 	if goos == "windows" {
 		if c.HNS.Enabled {
 			addBuiltin(hns.ACLTargetName, &hns.ACLTable{Prefix: c.HNS.ACLPrefix, Client: hns.DefaultClient}, scrub.ScopeNode)
-			targets = append(targets, scrub.Target{
-				Name:    hns.SetTargetName,
-				Table:   &hns.SetTable{Client: hns.DefaultClient},
-				Writer:  scrub.AzureNPM,
-				Scope:   scrub.ScopeCluster,
-				Enforce: c.Enforced(topLevelMode) && c.HNS.SetPolicyMode == status.Enforce,
-			})
+			add(KernelTarget{Name: hns.SetTargetName, Writer: scrub.AzureNPM, Scope: scrub.ScopeCluster}, &hns.SetTable{Client: hns.DefaultClient})
 		}
 		return targets
 	}
@@ -55,17 +49,21 @@ func (c *Kernel) Targets(topLevelMode status.Mode, goos string) []scrub.Target {
 }
 
 // TargetNames returns the names of all kernel targets that report on the given GOOS: those of Targets, and those of the
-// collectors that run beside the Scrubber.
+// collectors that run beside the Scrubber. c may be nil or invalid.
 func (c *Kernel) TargetNames(goos string) []string {
-	var names []string
-	for _, target := range c.Targets(status.Report, goos) {
-		names = append(names, target.Name)
-		if target.Name == conntrack.TargetName {
-			names = append(names, backend.TargetName)
-		}
+	if c == nil {
+		return nil
 	}
-	if len(c.HostLocalNetworks) > 0 && goos != "windows" {
+	names := (&Config{Kernel: c}).TargetNames()
+	linux := goos != "windows"
+	if linux && c.Conntrack.Enabled {
+		names = append(names, conntrack.TargetName, backend.TargetName)
+	}
+	if linux && len(c.HostLocalNetworks) > 0 {
 		names = append(names, hostlocal.TargetName)
+	}
+	if !linux && c.HNS.Enabled {
+		names = append(names, hns.ACLTargetName, hns.SetTargetName)
 	}
 	return names
 }
@@ -77,21 +75,4 @@ func (c *Kernel) RuntimeEndpointFor(goos string) string {
 		return ""
 	}
 	return c.RuntimeEndpoint
-}
-
-// Enforced reports whether both kernel.mode and topLevelMode, which is Config.Mode, are Enforce.
-func (c *Kernel) Enforced(topLevelMode status.Mode) bool {
-	return c.Mode == status.Enforce && topLevelMode == status.Enforce
-}
-
-// KernelMode returns Enforce if agents on the given GOOS enforce any kernel table, and otherwise Report. It returns ""
-// if there is no kernel section.
-func (c *Config) KernelMode(goos string) status.Mode {
-	if c.Kernel == nil {
-		return ""
-	}
-	if c.Kernel.Enforced(c.Mode) && len(c.Kernel.TargetNames(goos)) > 0 {
-		return status.Enforce
-	}
-	return status.Report
 }

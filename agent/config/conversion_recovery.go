@@ -8,6 +8,7 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/unstale/unstale/agent/noderecovery"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -25,7 +26,7 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 			MinReadyEtcdMembers: prune.MinReadyEtcdMembers,
 			MaxUnhealthy:        int(c.NodeRecovery.MaxUnhealthy),
 		},
-		Mode:     c.Mode,
+		Mode:     c.Modes()[v1alpha1.RecoveryTarget],
 		Report:   c.Report.Name,
 		Interval: c.SweepInterval.Duration,
 		Machines: newClientFactory(c.NodeRecovery.ClusterAPI.Kubeconfig, userAgent),

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -20,7 +19,6 @@ var DefaultPodIPAnnotations = []string{"cni.projectcalico.org/podIP", "vpc.amazo
 
 func defaultConfig() *Config {
 	return &Config{
-		Mode:          status.Report,
 		SweepInterval: metav1.Duration{Duration: 5 * time.Minute},
 		GracePeriod:   metav1.Duration{Duration: status.DefaultGracePeriod},
 		MaxStale:      status.DefaultMaxStale,
@@ -33,11 +31,10 @@ func defaultConfig() *Config {
 
 func defaultKernel() *Kernel {
 	return &Kernel{
-		Mode:        status.Report,
 		GracePeriod: metav1.Duration{Duration: 10 * time.Second},
 		StateDir:    "/var/lib/unstale",
 		Conntrack:   Conntrack{Enabled: true},
-		HNS:         HNS{Enabled: true, ACLPrefix: "azure-acl-", SetPolicyMode: status.Report},
+		HNS:         HNS{Enabled: true, ACLPrefix: "azure-acl-"},
 	}
 }
 
@@ -50,14 +47,8 @@ func defaultNodeRecovery() *NodeRecovery {
 	}
 }
 
-// setRemainingDefaults sets the defaults that cannot be set before decoding: those of lists, maps and their items.
+// setRemainingDefaults sets the defaults that cannot be set before decoding: those of lists and maps.
 func setRemainingDefaults(cfg *Config) {
-	for _, targets := range [][]status.Target{cfg.Entries, cfg.Objects} {
-		for i := range targets {
-			targets[i].Mode = cmp.Or(targets[i].Mode, status.Enforce) // decoding rejects an explicit ""
-		}
-	}
-
 	if cfg.Kernel != nil && cfg.Kernel.PodIPAnnotations == nil {
 		cfg.Kernel.PodIPAnnotations = slices.Clone(DefaultPodIPAnnotations)
 	}

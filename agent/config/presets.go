@@ -107,6 +107,7 @@ func addPresets(cfg *Config) field.ErrorList {
 	}
 	isTargetTaken := func(t status.Target) bool { return isTaken(t.Name) }
 
+	cfg.presetTargets = map[string][]string{}
 	var allErrs field.ErrorList
 	var entries, objects []status.Target
 	var ipSets []IPSet
@@ -122,6 +123,7 @@ func addPresets(cfg *Config) field.ErrorList {
 			allErrs = append(allErrs, field.NotSupported(fldPath, name, presetNames()))
 			continue
 		}
+		cfg.presetTargets[name] = (&Config{Entries: preset.Entries, Objects: preset.Objects, Kernel: preset.Kernel}).TargetNames()
 
 		for _, targets := range [][]status.Target{preset.Entries, preset.Objects} {
 			for j := range targets {

@@ -16,16 +16,13 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// StatusTargets returns the targets of entries and then those of objects, with the top-level settings applied. A target
-// is in Enforce mode only if the top-level mode is Enforce, and its own mode is not Report.
+// StatusTargets returns the targets of entries and then those of objects, with the top-level settings applied.
 func (c *Config) StatusTargets() []status.Target {
 	targets := slices.Concat(c.Entries, c.Objects)
+	modes := c.Modes()
 	for i := range targets {
 		t := &targets[i]
-		t.ReportOnly = t.Mode == status.Report
-		if c.Mode != status.Enforce {
-			t.Mode = status.Report
-		}
+		t.Mode = modes[t.Name]
 		t.GracePeriod = cmp.Or(t.GracePeriod, c.GracePeriod.Duration)
 		t.MaxStale = int(c.MaxStale)
 		t.MaxRemovals = c.MaxRemovals
@@ -58,7 +55,7 @@ var builtinTargetNames = sets.New(
 	conntrack.TargetName, backend.TargetName, hns.ACLTargetName, hns.SetTargetName, hostlocal.TargetName)
 
 // validateTargets adds the rules of the file to status.Target.Validate: each target is in the right list, and has a
-// name that no other target or kernel table has.
+// name that no other target, kernel table or enabled preset has.
 func validateTargets(cfg *Config) field.ErrorList {
 	var allErrs field.ErrorList
 	seen := sets.New[string]()
@@ -68,6 +65,8 @@ func validateTargets(cfg *Config) field.ErrorList {
 			allErrs = append(allErrs, field.Required(namePath, ""))
 		case builtinTargetNames.Has(name):
 			allErrs = append(allErrs, field.Invalid(namePath, name, "is reserved for a built-in target"))
+		case slices.Contains(cfg.Presets, name):
+			allErrs = append(allErrs, field.Invalid(namePath, name, "is the name of an enabled preset, so enforce could not tell them apart"))
 		case seen.Has(name):
 			allErrs = append(allErrs, field.Duplicate(namePath, name))
 		}

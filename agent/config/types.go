@@ -23,8 +23,14 @@ type Config struct {
 	APIVersion string `json:"apiVersion"`
 	// Kind must be AgentConfiguration.
 	Kind string `json:"kind"`
-	// Mode is Enforce or Report, the default. Agents and `unstale sweep --yes` remove nothing unless it is Enforce.
-	Mode status.Mode `json:"mode"`
+	// Presets names the presets to enable. A target in this file replaces a preset's target of the same name.
+	Presets []string `json:"presets,omitempty"`
+	// Enforce names all that agents and `unstale sweep --yes` may remove. Everything else only reports. It takes enabled
+	// presets, which stand for their targets, the names of targets, and `conntrack`, `service-backends`, `host-local`, `hns`,
+	// `hns-sets` and `nodeRecovery`. `"*"` covers everything but the last two, including whatever is added later.
+	Enforce []string `json:"enforce,omitempty"`
+	// Paused is the emergency stop. While it is true, nothing is enforced.
+	Paused bool `json:"paused,omitempty"`
 	// SweepInterval is the period between sweeps of a target, from 1s to 24h. Defaults to 5m.
 	SweepInterval metav1.Duration `json:"sweepInterval"`
 	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to 1m.
@@ -36,8 +42,6 @@ type Config struct {
 	// MaxRemovals limits the nodes whose entries a resource loses in 10 seconds, or the objects that a target loses, from
 	// 1 to 4500. Defaults to 50. One batch has at most 100.
 	MaxRemovals int `json:"maxRemovals"`
-	// Presets names the presets to enable. A target in this file replaces a preset's target of the same name.
-	Presets []string `json:"presets,omitempty"`
 	// Report identifies the SweepReport in which agents publish their status.
 	Report SweepReportReference `json:"report"`
 	// Gossip configures discovery and communication between agents.
@@ -52,6 +56,8 @@ type Config struct {
 	Kernel *Kernel `json:"kernel,omitempty"`
 	// NodeRecovery configures tainting and deleting failed Nodes. If unset, Nodes are never modified.
 	NodeRecovery *NodeRecovery `json:"nodeRecovery,omitempty"`
+
+	presetTargets map[string][]string // the names of each enabled preset's targets, including replaced and shared ones
 }
 
 // SweepReportReference identifies a SweepReport, which is cluster-scoped.

@@ -6,13 +6,10 @@ import (
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/scrub"
-	"github.com/unstale/unstale/status"
 )
 
 // Kernel configures the cleanup of kernel tables that hold pod IPs.
 type Kernel struct {
-	// Mode is Enforce or Report, the default. Entries are removed only if the top-level mode is also Enforce.
-	Mode status.Mode `json:"mode"`
 	// GracePeriod is the time from the release of an IP to the removal of its entries, from 1s to 1h. Defaults to 10s.
 	GracePeriod metav1.Duration `json:"gracePeriod"`
 	// StateDir is the absolute path of the directory that keeps the journal across restarts. Defaults to
@@ -64,23 +61,20 @@ type BPFMap struct {
 	bpfmap.Table `json:",inline"`
 }
 
-// Conntrack configures the cleanup of the connection tracking table. In Enforce mode, the agent enables conntrack
-// timestamps to tell which connections began before the release of an IP.
+// Conntrack configures the cleanup of the connection tracking table. If either of its targets is enforced, the agent
+// enables conntrack timestamps to tell which connections began before the release of an IP.
 type Conntrack struct {
-	// Enabled covers both the IPs that local pods release and connections to dead Service backends on any node.
-	// Defaults to true.
+	// Enabled covers two targets: `conntrack` for the IPs that local pods release, and `service-backends` for connections
+	// to dead Service backends on any node. Defaults to true.
 	Enabled bool `json:"enabled"`
 }
 
 // HNS configures the cleanup of the Windows Host Networking Service.
 type HNS struct {
-	// Enabled covers both the ACLs of endpoints and the SetPolicies of the network. Defaults to true.
+	// Enabled covers two targets: `hns` for the ACLs of endpoints, and `hns-sets` for the SetPolicies of Azure NPM. Defaults
+	// to true. A write of `hns-sets` can overwrite a simultaneous change by NPM, and has not run on a real Windows node.
 	Enabled bool `json:"enabled"`
 	// ACLPrefix limits the cleanup to ACLs whose names have this prefix, which must not be empty. Defaults to
 	// "azure-acl-".
 	ACLPrefix string `json:"aclPrefix"`
-	// SetPolicyMode is Enforce or Report, the default. Released IPs are removed from the SetPolicies of Azure NPM only if
-	// this, kernel.mode and the top-level mode are all Enforce. A removal or restore can overwrite a simultaneous change
-	// by NPM, and neither has run on a real Windows node.
-	SetPolicyMode status.Mode `json:"setPolicyMode"`
 }

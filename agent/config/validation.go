@@ -21,7 +21,6 @@ const maxPort = 65535
 // validateConfig validates a configuration after defaults are applied, and before presets are added.
 func validateConfig(cfg *Config) field.ErrorList {
 	allErrs := slices.Concat(
-		validateEnum(cfg.Mode, field.NewPath("mode"), status.Enforce, status.Report),
 		validateInterval(cfg.SweepInterval, field.NewPath("sweepInterval")),
 		validateGracePeriod(&cfg.GracePeriod, field.NewPath("gracePeriod")),
 		validateRange(cfg.MaxStale, 1, 100, field.NewPath("maxStale")),

@@ -10,7 +10,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/dataplane/scrub"
-	"github.com/unstale/unstale/status"
 )
 
 // A configuration may be validated on another OS, so both Linux and Windows paths are accepted.
@@ -18,11 +17,7 @@ var windowsAbsolutePath = regexp.MustCompile(`^[A-Za-z]:[\\/]`)
 
 // validateKernel checks everything except the names of targets, which validateTargets checks.
 func validateKernel(kernel *Kernel, fldPath *field.Path) field.ErrorList {
-	allErrs := slices.Concat(
-		validateEnum(kernel.Mode, fldPath.Child("mode"), status.Enforce, status.Report),
-		validateEnum(kernel.HNS.SetPolicyMode, fldPath.Child("hns", "setPolicyMode"), status.Enforce, status.Report),
-		validateGracePeriod(&kernel.GracePeriod, fldPath.Child("gracePeriod")),
-	)
+	allErrs := validateGracePeriod(&kernel.GracePeriod, fldPath.Child("gracePeriod"))
 	if kernel.HNS.Enabled && kernel.HNS.ACLPrefix == "" {
 		allErrs = append(allErrs, field.Required(fldPath.Child("hns", "aclPrefix"), "an empty prefix would match every ACL"))
 	}

@@ -37,13 +37,13 @@ import (
 
 // Options configures a Cleaner.
 type Options struct {
-	API       *rest.Config       // used to watch the node's pods
-	Client    *kube.Client       // used for all other API requests
-	UserAgent string             // of the pod watch
-	Node      string             // name of this node
-	Config    *config.Kernel     // nil disables the Cleaner
-	Mode      status.Mode        // top-level mode of the configuration
-	Recorder  status.LogVerifier // verifies that removals are logged
+	API       *rest.Config           // used to watch the node's pods
+	Client    *kube.Client           // used for all other API requests
+	UserAgent string                 // of the pod watch
+	Node      string                 // name of this node
+	Config    *config.Kernel         // nil disables the Cleaner
+	Modes     map[string]status.Mode // by target name
+	Recorder  status.LogVerifier     // verifies that removals are logged
 	Metrics   *Metrics
 	// OnReports is called after each sweep with its results and duration. A call covers only some of the targets, and
 	// calls for different targets may be concurrent.
@@ -124,7 +124,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		defer client.Close()
 		sandboxes = client
 	}
-	targets := c.Config.Targets(c.Mode, runtime.GOOS)
+	targets := c.Config.Targets(c.Modes, runtime.GOOS)
 	options := scrub.Options{
 		Targets:     targets,
 		GracePeriod: c.Config.GracePeriod.Duration,
@@ -169,7 +169,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 			continue
 		}
 		wg.Go(func() { c.collectBackends(ctx, table, informer) })
-		if !target.Enforce {
+		if !target.Enforce && c.Modes[backend.TargetName] != status.Enforce { // both compare the start times of connections
 			continue
 		}
 		// The first attempt precedes the first sweep. The module may load later, or somebody may reset the sysctl.
@@ -213,7 +213,7 @@ func (c *Cleaner) enableTimestamps(table *conntrack.Table, warn bool) bool {
 func (c *Cleaner) newReservationCollector(client *cri.Client) *hostlocal.Collector {
 	return &hostlocal.Collector{
 		Networks:  c.Config.HostLocalNetworks,
-		Enforce:   c.Config.Enforced(c.Mode),
+		Enforce:   c.Modes[hostlocal.TargetName] == status.Enforce,
 		Sandboxes: client.AllSandboxes,
 		Pods:      c.pods.ListNodePods,
 		Host:      dataplane.ReadHost,
@@ -229,7 +229,7 @@ func (c *Cleaner) collectBackends(ctx context.Context, table *conntrack.Table, p
 		Index:       c.pods.slices.index,
 		Table:       table,
 		GracePeriod: c.Config.GracePeriod.Duration,
-		Enforce:     c.Config.Enforced(c.Mode),
+		Enforce:     c.Modes[backend.TargetName] == status.Enforce,
 		GetPod:      c.pods.getBackend,
 		NodePods: func() (list []podip.Pod) {
 			for _, object := range pods.GetStore().List() {

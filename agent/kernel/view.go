@@ -48,7 +48,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 
 	podCIDRs := sync.OnceValues(func() ([]netip.Prefix, error) { return pods.PodCIDRs(ctx) })
 	v := &View{
-		targets:     cfg.Kernel.Targets(cfg.Mode, runtime.GOOS),
+		targets:     cfg.Kernel.Targets(cfg.Modes(), runtime.GOOS),
 		gracePeriod: cfg.Kernel.GracePeriod.Duration,
 		pods: scrub.Snapshot{
 			Policies:  pods.ListPoliciesForPod,

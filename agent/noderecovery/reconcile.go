@@ -69,7 +69,7 @@ func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
 	if r.enforces() {
 		r.applyActions(ctx, actions)
 	} else if !r.dryRun && len(actions) > 0 {
-		r.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
+		r.report.AddMessage(status.OK, "nothing was done, because node recovery is not enforced")
 	}
 	if r.Policy.enablesRecovery() && r.report.State == status.OK { // after the actions, whose evidence it must not age
 		r.checkReadyNode(ctx)

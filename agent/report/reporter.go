@@ -42,10 +42,11 @@ const (
 // Settings holds the parameters that a configuration reload can change.
 type Settings struct {
 	// Name is the name of the SweepReport. If it is empty, nothing is written.
-	Name             string
-	Mode, KernelMode status.Mode
-	// Targets lists the names of the configured targets.
+	Name string
+	// Targets lists the names of the targets that have an owner. Modes has their modes, and those of the kernel tables.
 	Targets       []string
+	Modes         map[string]status.Mode
+	Paused        bool
 	SweepInterval time.Duration
 }
 
@@ -261,8 +262,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		if !in.state.Minority || in.now.Sub(r.lastInMajority) > takeOverTimeout {
 			dropFormerOwners(s, in)
 		}
-		s.Mode = in.Mode
-		s.KernelMode = in.KernelMode
+		setModes(s, in)
 		if heartbeatAge(s, in.now) >= v1alpha1.HeartbeatInterval || s.Reporter != r.opts.Node {
 			s.LastHeartbeatTime = metav1.NewTime(in.now)
 			s.Reporter = r.opts.Node

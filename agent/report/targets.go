@@ -1,6 +1,8 @@
 package report
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -74,6 +76,18 @@ func dropFormerOwners(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	})
 }
 
+// setModes publishes the reporter's configuration. The mode of a target that has owners comes from their rows instead.
+func setModes(s *v1alpha1.SweepReportStatus, in *syncInput) {
+	s.Paused = in.Paused
+	s.KernelTables = maps.Clone(in.Modes)
+	for _, name := range in.Targets {
+		delete(s.KernelTables, name)
+		if target := s.Target(name); len(target.Owners) == 0 {
+			target.Mode = in.Modes[name]
+		}
+	}
+}
+
 // sumTargets derives the result of each target from the recent rows of its owners. While these do not cover the target,
 // as during a change of owner, the target keeps its last result, if hadAgents says that agents have maintained it.
 func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
@@ -87,6 +101,7 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 				sum.Merge(&row.Result)
 			}
 		}
+		sum.Mode = cmp.Or(sum.Mode, target.Mode)
 		if sum.State.Health() != v1alpha1.Unknown && sum.SweptResources >= sum.TotalResources {
 			target.Result, target.IncompleteSince = sum, nil
 			continue
@@ -114,22 +129,16 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 	}
 }
 
-// sumTotals derives the top-level counts and mode from the targets. The mode stays unchanged unless some target or
-// kernel table is enforced, or all targets are in Report mode.
+// sumTotals derives the top-level counts and mode.
 func sumTotals(s *v1alpha1.SweepReportStatus) {
-	var sum v1alpha1.Result
+	sum := v1alpha1.Result{Mode: status.Report}
 	s.Removed = 0
-	modes := sets.New[status.Mode]()
 	for _, t := range s.Targets {
-		modes.Insert(t.Mode)
 		sum.Merge(&t.Result)
 		s.Removed += t.Removed
 	}
-	s.Counts = sum.Counts
-
-	if modes.Has(status.Enforce) || s.KernelMode == status.Enforce {
-		s.Mode = status.Enforce
-	} else if modes.Equal(sets.New(status.Report)) {
-		s.Mode = status.Report
+	for _, mode := range s.KernelTables {
+		sum.Merge(&v1alpha1.Result{Mode: mode})
 	}
+	s.Counts, s.Mode = sum.Counts, sum.Mode
 }

@@ -89,8 +89,9 @@ func (p *page) HasResults() bool {
 // summary is the overview at the top of the page. It covers all targets, even during a search.
 type summary struct {
 	v1alpha1.Result
-	Removed  int64
-	Problems []problem
+	Removed         int64
+	Enforced, Total int // numbers of targets, including kernel tables
+	Problems        []problem
 }
 
 // problem describes an agent condition or a target that needs an operator's attention.
@@ -100,7 +101,7 @@ type problem struct {
 
 // summarize merges the conditions of the agent and the results of all targets.
 func summarize(agent *Status, targets []Target) summary {
-	s := summary{Result: v1alpha1.Result{State: v1alpha1.OK}}
+	s := summary{Result: v1alpha1.Result{State: v1alpha1.OK}, Total: len(targets)}
 	for _, c := range agent.Conditions {
 		if c.State != "" {
 			s.AddMessage(c.State, c.Message)
@@ -110,6 +111,9 @@ func summarize(agent *Status, targets []Target) summary {
 	for _, t := range targets {
 		s.Merge(&t.Result)
 		s.Removed += t.Removed
+		if t.Mode == v1alpha1.Enforce {
+			s.Enforced++
+		}
 		if t.State.Health() == v1alpha1.Degraded {
 			s.Problems = append(s.Problems, problem{Subject: "Target " + t.Target, Message: cmp.Or(t.Message, string(t.State))})
 		}

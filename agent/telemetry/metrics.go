@@ -26,8 +26,8 @@ type Metrics struct {
 	targets  []string // the targets in the last call to SetConfig
 
 	sweeps, decisions, removed, recoveries, refusals, requests *prometheus.CounterVec
-	intervals, entries, states                                 *prometheus.GaugeVec
-	reloadSuccessful, owned                                    prometheus.Gauge
+	intervals, enforced, entries, states                       *prometheus.GaugeVec
+	reloadSuccessful, paused, owned                            prometheus.Gauge
 	durations                                                  *prometheus.HistogramVec
 }
 
@@ -74,6 +74,9 @@ func NewMetrics(version string) *Metrics {
 		intervals: gaugeVec("unstale_sweep_interval_seconds",
 			"Configured sweepInterval. Every agent exports it for every target.",
 			"target"),
+		enforced: gaugeVec("unstale_target_enforced",
+			"Whether a target is enforced (1) or only reports (0). Every agent exports it for every target, including its kernel tables.",
+			"target"),
 		entries: gaugeVec("unstale_entries",
 			"Number of entries and objects in the resources that this agent owns, by class: Live, Stale, Blocked or Unverified.",
 			"target", "class"),
@@ -83,6 +86,8 @@ func NewMetrics(version string) *Metrics {
 
 		reloadSuccessful: gauge("unstale_config_last_reload_successful",
 			"Whether the current configuration file is in use (1) or was rejected (0)."),
+		paused: gauge("unstale_paused",
+			"Whether the configuration of this agent pauses all removals (1) or not (0)."),
 		owned: gauge("unstale_owned_resources",
 			"Number of resources that this agent owns. Each objects target counts as one resource."),
 
@@ -136,8 +141,9 @@ func (m *Metrics) Handler() http.Handler {
 // SetConfig records a successful reload. It initializes the series of each configured target, and deletes the series of
 // targets that are no longer configured. Every agent exports series for every target, so that an alert can detect when
 // no agent sweeps a target.
-func (m *Metrics) SetConfig(targets, kernelTargets []string, interval time.Duration) {
+func (m *Metrics) SetConfig(targets, kernelTargets []string, modes map[string]status.Mode, paused bool, interval time.Duration) {
 	m.SetConfigError(nil)
+	m.paused.Set(boolToFloat(paused))
 
 	all := slices.Concat(targets, kernelTargets)
 	formerTargets := sets.New(m.targets...).Delete(all...)
@@ -145,6 +151,7 @@ func (m *Metrics) SetConfig(targets, kernelTargets []string, interval time.Durat
 		labels := prometheus.Labels{"target": target}
 		m.sweeps.DeletePartialMatch(labels)
 		m.intervals.DeletePartialMatch(labels)
+		m.enforced.DeletePartialMatch(labels)
 		m.durations.DeletePartialMatch(labels)
 		m.decisions.DeletePartialMatch(labels)
 		m.removed.DeletePartialMatch(labels)
@@ -156,6 +163,7 @@ func (m *Metrics) SetConfig(targets, kernelTargets []string, interval time.Durat
 	}
 	for _, target := range all {
 		m.removed.WithLabelValues(target) // increase() would miss the removals with which a series appears
+		m.enforced.WithLabelValues(target).Set(boolToFloat(modes[target] == status.Enforce))
 	}
 	m.targets = all
 }

@@ -12,6 +12,7 @@ import (
 // +kubebuilder:printcolumn:name="Ready",type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].status`
 // +kubebuilder:printcolumn:name="Reason",type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].reason`
 // +kubebuilder:printcolumn:name="Mode",type=string,JSONPath=`.status.mode`
+// +kubebuilder:printcolumn:name="Paused",type=boolean,JSONPath=`.status.paused`
 // +kubebuilder:printcolumn:name="Stale",type=integer,JSONPath=`.status.stale`
 // +kubebuilder:printcolumn:name="Blocked",type=integer,JSONPath=`.status.blocked`
 // +kubebuilder:printcolumn:name="Removed",type=integer,JSONPath=`.status.removed`
@@ -46,8 +47,12 @@ type SweepReportStatus struct {
 	Reporter string `json:"reporter,omitempty"`
 	// Mode is Enforce if any target or kernel table is in Enforce mode, and Report otherwise.
 	Mode Mode `json:"mode,omitempty"`
-	// KernelMode is Enforce if any kernel table is in Enforce mode, and Report otherwise. It is empty if no kernel table is configured.
-	KernelMode Mode `json:"kernelMode,omitempty"`
+	// Paused is true if the reporter's configuration pauses all removals. Agents with another configHash may not have stopped yet.
+	// +kubebuilder:default=false
+	Paused bool `json:"paused"`
+	// KernelTables holds the mode of each kernel table in the reporter's configuration, for Linux and Windows. Their results are not reported.
+	// +mapType=atomic
+	KernelTables map[string]Mode `json:"kernelTables,omitempty"`
 
 	// Counts adds up all targets.
 	Counts `json:",inline"`

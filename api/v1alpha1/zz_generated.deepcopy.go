@@ -185,6 +185,13 @@ func (in *SweepReportStatus) DeepCopyInto(out *SweepReportStatus) {
 		}
 	}
 	in.LastHeartbeatTime.DeepCopyInto(&out.LastHeartbeatTime)
+	if in.KernelTables != nil {
+		in, out := &in.KernelTables, &out.KernelTables
+		*out = make(map[string]Mode, len(*in))
+		for key, val := range *in {
+			(*out)[key] = val
+		}
+	}
 	out.Counts = in.Counts
 	if in.Nodes != nil {
 		in, out := &in.Nodes, &out.Nodes

@@ -59,8 +59,8 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "ReportOnly", Verdict: "Keep",
-			Meaning: "The Node was deleted, but the target itself sets `mode: Report`.",
-			Advice:  "For a preset, `unstale why NODE` prints the manual step. For your own target, remove its `mode`.",
+			Meaning: "The Node was deleted, but the target sets `reportOnly: true`.",
+			Advice:  "For a preset, `unstale why NODE` prints the manual step. For your own target, remove `reportOnly`.",
 		},
 		{
 			Name: "LeaseNotExpired", Verdict: "Keep",
@@ -92,7 +92,7 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "NodeNotFound", Verdict: "Remove",
-			Meaning: "The Node was deleted. In Enforce mode, unstale logs an undo record and removes the entry or object.",
+			Meaning: "The Node was deleted. If the target is enforced, unstale logs an undo record and removes the entry or object.",
 		},
 		{
 			Name: "AgentStopped", Verdict: "Remove",

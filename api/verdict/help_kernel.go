@@ -47,7 +47,7 @@ var kernelHelp = HelpSection{
 		{
 			Name: "AgeUnknown", Verdict: "Keep",
 			Meaning: "The kernel did not record when the connection began, so it might be newer than the release.",
-			Advice:  "Enforce mode sets the sysctl `net.netfilter.nf_conntrack_timestamp=1`. To preview removals in Report mode, set it yourself.",
+			Advice:  "Enforcing `conntrack` or `service-backends` sets the sysctl `net.netfilter.nf_conntrack_timestamp=1`. To preview removals before that, set it yourself.",
 		},
 		{
 			Name: "IPInAnnotation", Verdict: "Keep",

@@ -203,7 +203,7 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, nested s
 	return "string", ""
 }
 
-// useJSONNames replaces the Go names of fields in a comment, except for names such as Mode that are also English words.
+// useJSONNames replaces the Go names of fields in a comment, except for names such as Name that are also English words.
 func useJSONNames(doc string, fields []goField) string {
 	for _, field := range fields {
 		if strings.ContainsFunc(field.goName[1:], unicode.IsLower) && strings.ContainsFunc(field.goName[1:], unicode.IsUpper) {

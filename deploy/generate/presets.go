@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/unstale/unstale/agent/config"
@@ -22,26 +23,12 @@ func presetsTable() string {
 
 // presetAction summarizes whether the targets of a preset remove stale state or only report it.
 func presetAction(p *config.Preset) string {
-	var numRemoving, numReportOnly int
-	if k := p.Kernel; k != nil {
-		numRemoving = len(k.IPSets) + len(k.BPFMaps)
-	}
-
-	// In Enforce mode, a target is in Report mode only if the preset says so.
-	cfg := config.Config{Mode: status.Enforce, Entries: p.Entries, Objects: p.Objects}
-	for _, target := range cfg.StatusTargets() {
-		if target.Mode == status.Report {
-			numReportOnly++
-		} else {
-			numRemoving++
-		}
-	}
-
+	targets := slices.Concat(p.Entries, p.Objects)
 	switch {
-	case numRemoving == 0:
-		return "Report"
-	case numReportOnly == 0:
+	case !slices.ContainsFunc(targets, func(t status.Target) bool { return t.ReportOnly }):
 		return "Remove"
+	case slices.ContainsFunc(targets, func(t status.Target) bool { return !t.ReportOnly }):
+		return "Mixed"
 	}
-	return "Mixed"
+	return "Report"
 }

@@ -26,7 +26,6 @@ func (s schema) property(name string) schema {
 
 // enumValues lists the valid values of the string types in the configuration.
 var enumValues = map[reflect.Type][]string{
-	reflect.TypeFor[status.Mode]():         {string(status.Enforce), string(status.Report)},
 	reflect.TypeFor[config.Confirmation](): {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
 	reflect.TypeFor[scrub.Scope]():         {string(scrub.ScopeNode), string(scrub.ScopeCluster)},
 	reflect.TypeFor[scrub.Writer]():        {string(scrub.PerSandbox), string(scrub.AzureNPM)},
@@ -154,6 +153,12 @@ func configSchema() schema {
 		delete(objectTarget["properties"].(schema), name)
 	}
 
+	// validation.yaml rejects these keys. Unlike a schema, it can say what to write instead.
+	for _, object := range []schema{cfg, entryTarget, objectTarget, cfg.property("kernel")} {
+		object["properties"].(schema)["mode"] = true
+	}
+	cfg.property("kernel").property("hns")["properties"].(schema)["setPolicyMode"] = true
+
 	// An object target for Nodes would allow every agent to delete them.
 	nodesResource := schema{"properties": schema{"group": schema{"const": ""}, "resource": schema{"const": "nodes"}}}
 	objectTarget.property("resource")["not"] = nodesResource
@@ -214,7 +219,7 @@ func schemaForStruct(t reflect.Type) schema {
 		if field.Anonymous {
 			continue // its fields are listed next
 		}
-		if name, _, _ := strings.Cut(field.Tag.Get("json"), ","); name != "-" {
+		if name, _, _ := strings.Cut(field.Tag.Get("json"), ","); name != "-" && field.IsExported() {
 			properties[name] = schemaForType(field.Type)
 		}
 	}

@@ -32,6 +32,9 @@ spec:
     - jsonPath: .status.mode
       name: Mode
       type: string
+    - jsonPath: .status.paused
+      name: Paused
+      type: boolean
     - jsonPath: .status.stale
       name: Stale
       type: integer
@@ -176,10 +179,16 @@ spec:
                   type: object
                 type: array
                 x-kubernetes-list-type: atomic
-              kernelMode:
-                description: KernelMode is Enforce if any kernel table is in Enforce
-                  mode, and Report otherwise. It is empty if no kernel table is configured.
-                type: string
+              kernelTables:
+                additionalProperties:
+                  description: Mode determines whether stale state is removed. Only
+                    Enforce permits writes.
+                  type: string
+                description: KernelTables holds the mode of each kernel table in the
+                  reporter's configuration, for Linux and Windows. Their results are
+                  not reported.
+                type: object
+                x-kubernetes-map-type: atomic
               lastHeartbeatTime:
                 description: LastHeartbeatTime is updated every minute. The status
                   is out of date if it is more than three minutes old.
@@ -222,6 +231,12 @@ spec:
                   An agent's entry is removed when it shuts down.
                 type: object
                 x-kubernetes-map-type: atomic
+              paused:
+                default: false
+                description: Paused is true if the reporter's configuration pauses
+                  all removals. Agents with another configHash may not have stopped
+                  yet.
+                type: boolean
               recovery:
                 description: Recovery holds the state of node recovery, so that its
                   limits still apply after another pruner takes over.

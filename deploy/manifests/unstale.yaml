@@ -65,13 +65,14 @@ metadata:
 data:
   unstale.yaml: |
     apiVersion: unstale.dev/v1alpha1
+    enforce: []
     gossip:
       keyFile: /etc/unstale-gossip/gossip.key
       service:
         name: unstale
         namespace: unstale
     kind: AgentConfiguration
-    mode: Report
+    paused: false
     presets:
     - bpfman
     - calico-ipam

@@ -38,7 +38,7 @@ func (r Request) Select(targets []status.Target) (included, skipped []status.Tar
 	for i := range targets {
 		target := &targets[i]
 		target.MaxStale = cmp.Or(r.MaxStale, target.MaxStale)
-		if r.Reviewed && !target.ReportOnly { // the top-level mode is about unattended removals
+		if r.Reviewed && !target.ReportOnly { // enforce and paused are about unattended removals
 			target.Mode = status.Enforce
 		}
 		waitsLong := IsSweptOnlyByName(target, r.DefaultGracePeriod)

@@ -5,7 +5,7 @@ upstream: >-
   update.
 ---
 # Written by NPM on each node. On Windows, its sets are SetPolicies of the Host Networking Service, which the built-in
-# target hns-sets covers. That target only reports unless kernel.hns.setPolicyMode is also Enforce.
+# target hns-sets covers. That target only reports unless enforce names it too.
 #
 # Checked against Azure/azure-container-networking@cbd7560 (2026-08-20).
 apiVersion: unstale.dev/v1alpha1

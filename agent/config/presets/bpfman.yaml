@@ -17,9 +17,9 @@ objects:
   resource: {group: bpfman.io, version: v1alpha1, resource: clusterbpfapplicationstates}
   nodeName: {label: kubernetes.io/hostname}
   trusted: true
-  mode: Report
+  reportOnly: true
 - name: bpfman-application-states
   resource: {group: bpfman.io, version: v1alpha1, resource: bpfapplicationstates}
   nodeName: {label: kubernetes.io/hostname}
   trusted: true
-  mode: Report
+  reportOnly: true

@@ -21,8 +21,8 @@ objects:
 - name: calico-block-affinities
   resource: {group: crd.projectcalico.org, version: v1, resource: blockaffinities}
   nodeName: {field: spec.node, pattern: "^(?:load-balancer|(.+))$"}
-  mode: Report
+  reportOnly: true
 - name: calico-block-affinities-v3
   resource: {group: projectcalico.org, version: v3, resource: blockaffinities}
   nodeName: {field: spec.node, pattern: "^(?:load-balancer|(.+))$"}
-  mode: Report
+  reportOnly: true

@@ -20,4 +20,4 @@ objects:
   matchAnnotations: {autopilot.k0sproject.io/mode: controller+worker}
   nodeName: {label: kubernetes.io/hostname} # the kubelet's name, which can differ from the object's
   trusted: true
-  mode: Report
+  reportOnly: true

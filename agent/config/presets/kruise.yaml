@@ -21,4 +21,4 @@ entries:
   paths:
   - {path: status.podStates, nodeField: nodeName}
   trusted: true
-  mode: Report
+  reportOnly: true

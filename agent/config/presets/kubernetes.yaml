@@ -27,4 +27,4 @@ objects:
   resource: {group: storage.k8s.io, version: v1, resource: csinodes}
   nodeName: {name: {}}
   trusted: true
-  mode: Report
+  reportOnly: true

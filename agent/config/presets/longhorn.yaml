@@ -17,4 +17,4 @@ objects:
   resource: {group: longhorn.io, version: v1beta2, resource: nodes}
   nodeName: {name: {}}
   trusted: true
-  mode: Report
+  reportOnly: true

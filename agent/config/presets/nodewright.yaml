@@ -28,7 +28,7 @@ entries:
   paths:
   - path: status.nodePriority
   trusted: true
-  mode: Report
+  reportOnly: true
 - name: nodewright-nodewrights
   resource: {group: nodewright.nvidia.com, version: v1alpha1, resource: nodewrights}
   paths:
@@ -41,4 +41,4 @@ entries:
   paths:
   - path: status.nodePriority
   trusted: true
-  mode: Report
+  reportOnly: true

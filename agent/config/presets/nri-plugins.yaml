@@ -38,14 +38,14 @@ objects:
   resource: {group: config.nri, version: v1alpha1, resource: topologyawarepolicies}
   nodeName: {name: {}, pattern: '^node\.(.+)$'}
   trusted: true
-  mode: Report
+  reportOnly: true
 - name: nri-balloons-of-node
   resource: {group: config.nri, version: v1alpha1, resource: balloonspolicies}
   nodeName: {name: {}, pattern: '^node\.(.+)$'}
   trusted: true
-  mode: Report
+  reportOnly: true
 - name: nri-template-of-node
   resource: {group: config.nri, version: v1alpha1, resource: templatepolicies}
   nodeName: {name: {}, pattern: '^node\.(.+)$'}
   trusted: true
-  mode: Report
+  reportOnly: true

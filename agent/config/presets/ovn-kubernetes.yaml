@@ -40,9 +40,9 @@ entries:
   resource: {group: k8s.ovn.org, version: v1, resource: egressfirewalls}
   paths:
   - {path: status.messages, pattern: "^(?:global|([^:]+)): "}
-  mode: Report
+  reportOnly: true
 - name: ovn-external-routes
   resource: {group: k8s.ovn.org, version: v1, resource: adminpolicybasedexternalroutes}
   paths:
   - {path: status.messages, pattern: "^(?:global|([^:]+)): "}
-  mode: Report
+  reportOnly: true

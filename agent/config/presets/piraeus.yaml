@@ -20,4 +20,4 @@ objects:
   resource: {group: piraeus.io, version: v1, resource: linstorsatellites}
   nodeName: {name: {}}
   trusted: true
-  mode: Report
+  reportOnly: true

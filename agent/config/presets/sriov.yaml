@@ -14,4 +14,4 @@ objects:
   nodeName: {name: {}}
   trusted: true
   keepIfAnnotated: sriovnetwork.openshift.io/keep-state-until
-  mode: Report
+  reportOnly: true

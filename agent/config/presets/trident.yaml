@@ -18,4 +18,4 @@ objects:
   resource: {group: trident.netapp.io, version: v1, resource: tridentnodes}
   nodeName: {name: {}}
   trusted: true
-  mode: Report
+  reportOnly: true

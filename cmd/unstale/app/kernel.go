@@ -33,8 +33,8 @@ func newKernelPlanCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "plan [PRESET]...",
 		Short: "Show which entries would be removed, and why the rest are kept",
-		Long: `Show what an agent in Enforce mode would remove from this node's kernel tables.
-Run this command as root on the node. It changes nothing.
+		Long: `Show what an agent would remove from this node's kernel tables if it enforced
+them. Run this command as root on the node. It changes nothing.
 
 It covers the connections of the IPs that an agent has seen pods release, and
 the entries of ipsets and BPF maps. With --all, it also lists the entries of

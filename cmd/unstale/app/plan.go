@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
@@ -127,15 +128,22 @@ func (c *cluster) sweepHint(description string, targets ...string) printer.Hint 
 	return c.newHint(description, "sweep", args...)
 }
 
-// warnAbout adds the warnings about maxStale, the mode and --node. skipped has the reports of targets outside the plan.
+// warnAbout adds the warnings about maxStale, enforce, paused and --node. skipped has the reports of targets outside the plan.
 func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	c.warnings = append(c.warnings, plan.OverLimit...)
 	for _, resource := range slices.Sorted(maps.Keys(c.unserved)) {
 		c.addWarning(fmt.Errorf("%s was not checked: %w", resource, c.unserved[resource]))
 	}
-	if slices.ContainsFunc(plan.Reports, func(r status.TargetReport) bool { return r.Stale > 0 && r.Mode != status.Enforce }) {
-		c.warnings = append(c.warnings,
-			`the mode is Report; for agents or --yes to remove anything, set "mode: Enforce" in the configuration, or config.mode in the chart's values`)
+	var reported []string
+	for _, report := range plan.Reports {
+		if report.Stale > 0 && report.Mode != status.Enforce {
+			reported = append(reported, report.Target)
+		}
+	}
+	if c.cfg.Paused {
+		c.addWarning(fmt.Errorf("%s is paused, so removals were stopped on purpose; agents and --yes remove nothing", c.opts.configFile))
+	} else if len(reported) > 0 {
+		c.addWarning(fmt.Errorf("agents and --yes remove nothing from %s; to change that, add the preset or the target to enforce", strings.Join(reported, ", ")))
 	}
 
 	var found []string

@@ -33,7 +33,7 @@ func targetNames(preset config.Preset) []string {
 func reportOnlyTargets() (targets []scan.ReportOnly) {
 	for _, preset := range builtinPresets() {
 		for _, target := range slices.Concat(preset.Entries, preset.Objects) {
-			if target.Mode == status.Report {
+			if target.ReportOnly {
 				targets = append(targets, scan.ReportOnly{Target: target, Preset: preset.Name, ManualStep: preset.ManualStep})
 			}
 		}
@@ -77,7 +77,7 @@ func presetConfig(names ...string) (*config.Config, error) {
 	text, err := json.Marshal(map[string]any{
 		"apiVersion": config.APIVersion,
 		"kind":       config.Kind,
-		"mode":       status.Enforce,
+		"enforce":    []string{"*"},
 		"presets":    sets.List(sets.New(names...)),
 	})
 	if err != nil {

@@ -37,7 +37,7 @@ stale and unchanged. Each removal is first saved to an undo file. This command
 needs no agents, and is safe to interrupt and repeat.
 
 By default, it sweeps all presets whose resources are installed, or all targets
-of --config. A target that sets "mode: Report" is never swept.
+of --config. A target that sets "reportOnly: true" is never swept.
 
 A target with a grace period of more than 5 minutes is swept only if you name
 it. For example, "sweep kured" waits for an hour before it releases kured's
@@ -48,14 +48,14 @@ short name. It also tells unstale that exactly this name was a Node. Every other
 check still applies.
 
 With --yes, nobody reviews the plan, so two more rules apply. If you pass
---config, the file must set "mode: Enforce". And if most entries of a resource
-look stale, or agents are delaying its removals for that reason, that resource
-is skipped. The others are cleaned, and the command exits with 1. Use
---max-stale to change that limit.
+--config, only what the file lists under "enforce" is removed, and nothing if it
+is paused. And if most entries of a resource look stale, or agents are delaying
+its removals for that reason, that resource is skipped. The others are cleaned,
+and the command exits with 1. Use --max-stale to change that limit.
 
 The exit code is also 1 if a target could not be swept completely. With --node,
 it is 1 if the Node exists, or if some of its state remains. State that is kept
-on purpose, by unstale.dev/keep or by "mode: Report", does not count.`,
+on purpose, by unstale.dev/keep or by "reportOnly", does not count.`,
 		Example: `  unstale sweep
   unstale sweep nri-plugins --dry-run
   unstale sweep --node worker-7 --node worker-8

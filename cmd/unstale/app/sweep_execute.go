@@ -40,11 +40,7 @@ func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan, skipped [
 	if err != nil {
 		return fmt.Errorf("identify the cluster for the undo file: %w", err)
 	}
-	question := fmt.Sprintf("Remove %s from context %s?", result.ApprovedKinds, result.Context)
-	if c.cfg.Mode != status.Enforce {
-		question = "The file's mode is Report, so removals may have been stopped on purpose. " + question
-	}
-	approved, err := o.confirm(c.cmd, question)
+	approved, err := o.confirm(c.cmd, fmt.Sprintf("Remove %s from context %s?", result.ApprovedKinds, result.Context))
 	if err != nil || !approved {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/undo"
@@ -158,22 +159,11 @@ func readRecords(cmd *cobra.Command, name string) (records []status.UndoRecord, 
 	return undo.Read(file)
 }
 
-// restorableTargets returns the targets that undo may write to. It excludes targets that their preset defines as
-// report-only, because those never remove anything. It keeps targets that the user has switched to Report mode, because
-// that switch is the first step after an incident.
+// restorableTargets returns the targets that undo may write to. It excludes those that their preset only reports, because
+// they never remove anything. It keeps a target that the user has made report-only, perhaps after an incident.
 func restorableTargets(cfg *config.Config) []status.Target {
+	builtin := reportOnlyTargets()
 	return slices.DeleteFunc(cfg.StatusTargets(), func(t status.Target) bool {
-		return t.ReportOnly && isReportOnlyInPreset(t.Name)
-	})
-}
-
-// isReportOnlyInPreset reports whether a built-in preset defines the named target with mode Report.
-func isReportOnlyInPreset(targetName string) bool {
-	preset, ok := presetForTarget(targetName)
-	if !ok {
-		return false
-	}
-	return slices.ContainsFunc(slices.Concat(preset.Entries, preset.Objects), func(t status.Target) bool {
-		return t.Name == targetName && t.Mode == status.Report
+		return t.ReportOnly && slices.ContainsFunc(builtin, func(r scan.ReportOnly) bool { return r.Name == t.Name })
 	})
 }

@@ -99,8 +99,8 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 #
 `)
 		}
-		header.Printf(`# Only for unattended use: set the mode to Enforce, or copy the fields after mode
-# into the Helm chart's config value. Add "trusted: true" to a target only if all
+		header.Printf(`# Only for unattended use: copy the targets into the Helm chart's config value,
+# and list their names in enforce. Add "trusted: true" to a target only if all
 # its names are this cluster's nodes, and no entry is needed once its node is gone.
 #
 `)
@@ -118,7 +118,7 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 		examples.Printf("#   nodeName: {field: spec.node}\n")
 	}
 	return header.String() + skipped.String() +
-		fmt.Sprintf("apiVersion: %s\nkind: %s\nmode: Report\n", config.APIVersion, config.Kind) + targets + examples.String()
+		fmt.Sprintf("apiVersion: %s\nkind: %s\nenforce: []\n", config.APIVersion, config.Kind) + targets + examples.String()
 }
 
 // yamlString quotes a name that YAML would take for another type, such as 123 or no.

@@ -39,7 +39,7 @@ func itemsOf(target *status.TargetReport) []item {
 func (it *item) note() string {
 	note := string(it.Reason) + ": " + messageOf(&it.Finding)
 	if it.Verdict == verdict.Remove && it.target.Mode == status.Report {
-		return note + " (report only)"
+		return note + " (not enforced)"
 	}
 	if it.Message == status.NodeGone {
 		return ""

@@ -57,7 +57,7 @@ func NewStatus(header Header, report *v1alpha1.SweepReport, now time.Time) *Stat
 
 // HasNoTargets reports whether agents are running, but have nothing to clean up.
 func (s *Status) HasNoTargets() bool {
-	return s.Reason != v1alpha1.NoAgents && len(s.Report.Targets) == 0 && s.Report.KernelMode == ""
+	return s.Reason != v1alpha1.NoAgents && len(s.Report.Targets) == 0 && len(s.Report.KernelTables) == 0
 }
 
 // WriteText writes the health, the totals and a table of the targets. If no agent is reporting, it omits the totals, and
@@ -72,11 +72,20 @@ func (s *Status) WriteText(out *Buffer) {
 	}
 	switch {
 	case s.Reason != v1alpha1.NoAgents:
-		out.Printf("Mode: %s\n", cmp.Or(report.Mode, "unknown"))
-		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
-		if report.KernelMode != "" {
-			out.fill("Kernel tables: ", "this report does not cover them. For their failures, see the alert UnstaleTargetFailing, "+
-				`or search an agent's log for "target state changed".`, out.Width)
+		agents, agree := describeAgents(report.Nodes)
+		if report.Paused && agree && report.Mode != status.Enforce {
+			out.Printf("\nPAUSED: Nothing is removed, because the configuration sets paused: true.\n\n")
+		} else if report.Paused {
+			out.Printf("\nPAUSING: Not all agents have applied paused: true yet, so removals can continue.\n\n")
+		}
+		out.Printf("Agents: %s\n", agents)
+		var tables []string
+		for _, name := range slices.Sorted(maps.Keys(report.KernelTables)) {
+			tables = append(tables, fmt.Sprintf("%s (%s)", name, report.KernelTables[name]))
+		}
+		if len(tables) > 0 {
+			out.fill("Kernel tables: ", strings.Join(tables, ", ")+". This report does not cover their results. "+
+				`For their failures, see the alert UnstaleTargetFailing, or search an agent's log for "target state changed".`, out.Width)
 		}
 		out.Printf("Entries and objects: %d live, %d stale, %d blocked, %d unverified, %d removed so far\n\n",
 			report.Live, report.Stale, report.Blocked, report.Unverified, report.Removed)
@@ -89,7 +98,7 @@ func (s *Status) WriteText(out *Buffer) {
 		return
 	}
 
-	rows := [][]any{{"TARGET", "STATE", "LIVE", "STALE", "BLOCKED", "UNVERIFIED", "REMOVED", "LAST SWEEP", "MESSAGE"}}
+	rows := [][]any{{"TARGET", "STATE", "LIVE", "STALE", "BLOCKED", "UNVERIFIED", "REMOVED", "MODE", "LAST SWEEP", "MESSAGE"}}
 	var messages []status.TargetReport
 	var notInstalled []string // a user's own targets are named, because they may have a typo
 	absentPresets, presentPresets := sets.New[string](), sets.New[string]()
@@ -104,9 +113,12 @@ func (s *Status) WriteText(out *Buffer) {
 			continue
 		}
 		presentPresets.Insert(preset)
+		if target.Mode == status.Report && len(target.StaleNames) > 0 {
+			target.AddMessage(target.State, "stale nodes: "+joinNames(target.StaleNames))
+		}
 		rows = append(rows, []any{
 			target.Name, target.State, target.Live, target.Stale, target.Blocked, target.Unverified, target.Removed,
-			formatAge(target.LastSweepTime.Time, s.now), cmp.Or(target.Message, "-"),
+			cmp.Or(target.Mode, "-"), formatAge(target.LastSweepTime.Time, s.now), cmp.Or(target.Message, "-"),
 		})
 		if target.Message != "" && !s.Wide {
 			messages = append(messages, status.TargetReport{Target: target.Name, Result: target.Result})
@@ -151,7 +163,8 @@ func compareUrgency(a, b v1alpha1.TargetStatus) int {
 	return cmp.Or(cmp.Compare(b.Total()-b.Live, a.Total()-a.Live), strings.Compare(a.Name, b.Name))
 }
 
-func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
+// describeAgents also reports whether the agents that are not missing use the same configuration.
+func describeAgents(agents map[string]v1alpha1.AgentStatus) (text string, agree bool) {
 	var rejecting, missing []string
 	configurations := sets.New[string]()
 	for _, node := range slices.Sorted(maps.Keys(agents)) {
@@ -165,7 +178,7 @@ func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 		}
 	}
 
-	text := fmt.Sprint(len(agents) - len(missing))
+	text = fmt.Sprint(len(agents) - len(missing))
 	if len(configurations) > 1 {
 		text += fmt.Sprintf(", with %d different configurations", len(configurations))
 	}
@@ -175,7 +188,7 @@ func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 	if len(rejecting) > 0 {
 		text += "; the latest configuration was rejected on " + joinNames(rejecting)
 	}
-	return text
+	return text, len(configurations) <= 1
 }
 
 func formatAge(t, now time.Time) string {

@@ -86,7 +86,7 @@ func (u *UndoSummary) WriteText(out *Buffer) {
 	counts := countStates(u.Changes)
 	out.Printf("%d restored, %d unchanged, %d not restored.\n", counts[undo.Restored], counts[undo.Unchanged], counts[undo.Failed])
 	if counts[undo.Restored] > 0 {
-		out.Printf("Agents in Enforce mode will remove stale state again, unless the object has the annotation %s=true.\n", document.KeepAnnotation)
+		out.Printf("Agents that enforce the target will remove stale state again, unless the object has the annotation %s=true.\n", document.KeepAnnotation)
 	}
 }
 

@@ -5,11 +5,13 @@ kind: DaemonSet
 # The agent configuration; see docs/reference/configuration.md. The chart adds apiVersion, kind and the gossip settings that
 # its pods need, and generates RBAC rules and admission policies for the configured targets.
 config:
-  # Report only reports stale state. Enforce also removes it. A change of any mode restarts no pod.
-  mode: Report
   # Built-in targets, such as [kured, nri-plugins]. Run "unstale presets" for the list.
-  # Required in Enforce mode. If unset in Report mode, the chart selects the presets whose API groups the cluster serves.
+  # Required unless enforce is empty. If unset, the chart selects the presets whose API groups the cluster serves.
   # presets: []
+  # The presets and targets whose stale state is removed, such as [kured]. Everything else only reports.
+  enforce: []
+  # The emergency stop: true acts as an empty enforce list. A change of either setting restarts no pod.
+  paused: false
 
 # Minimum log level of the agents: debug, info, warn or error. Removals are logged at every level.
 logLevel: info

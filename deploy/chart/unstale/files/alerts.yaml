@@ -55,7 +55,7 @@ groups:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletoomanystaleentries
       summary: "Removals from target {{ $labels.target }} are held because maxStale is exceeded."
       description: >-
-        Removal is delayed by one hour. If Nodes were deleted by mistake or etcd was restored from an old backup, restore the Nodes or set mode to Report before then.
+        Removal is delayed by one hour. If Nodes were deleted by mistake or etcd was restored from an old backup, restore the Nodes or set paused to true before then.
 
   # The range must exceed sweepInterval. This rule resolves with the first sweep.
   - alert: UnstaleTargetNotSwept
@@ -82,7 +82,7 @@ groups:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalehighremovalrate
       summary: "unstale removed {{ $value | humanize }} entries of target {{ $labels.target }} in the last hour, more than 20% of its current size."
       description: >-
-        This is expected after a scale-down. Otherwise, set mode to Report to stop removals, and run "unstale undo" to restore the entries from the agents' logs.
+        This is expected after a scale-down. Otherwise, set paused to true to stop removals, and run "unstale undo" to restore the entries from the agents' logs.
 
   # An hour is enough for a finalizer or an owner that is about to go away. Node recovery has its own alert.
   - alert: UnstaleEntriesBlocked

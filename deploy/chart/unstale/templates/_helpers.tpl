@@ -85,7 +85,7 @@ containers:
 {{- /* The only agent is its own peer. Nothing outside the pod can reach its loopback address, so it needs no key. */ -}}
 {{- $gossip = dict "bindAddress" "127.0.0.1" "peers" (list "127.0.0.1:7947") "insecure" true -}}
 {{- end -}}
-{{- $config := dict "apiVersion" "unstale.dev/v1alpha1" "kind" "AgentConfiguration" "mode" "Report" "report" dict "gossip" $gossip -}}
+{{- $config := dict "apiVersion" "unstale.dev/v1alpha1" "kind" "AgentConfiguration" "enforce" list "paused" false "report" dict "gossip" $gossip -}}
 {{- if or .Values.podMonitor.enabled (eq .Values.kind "Deployment") }}{{ $_ := set $config "http" (dict "metricsAddress" ":9811") }}{{ end -}}
 {{- if not (hasKey .Values.config "presets") }}{{ $_ := set $config "presets" (include "unstale.detectedPresets" . | fromJsonArray) }}{{ end -}}
 {{- mergeOverwrite $config (deepCopy .Values.config) | toYaml -}}
@@ -115,9 +115,11 @@ containers:
 unstale.settings returns a JSON object that summarizes the configuration for the other templates:
 
   config            the agent configuration
-  mode              the top-level mode
-  entries, objects  all targets, including those of presets, each with its effective mode, reportOnly if its own mode
-                    is Report, and a namespace, which may be empty; entries also have patchedResource, such as widgets/status
+  entries, objects  all targets, including those of presets, each with a namespace, which may be empty; entries also have
+                    patchedResource, such as widgets/status
+  tables            the names of the kernel tables, for Linux and Windows
+  choices           the targets that each valid item of config.enforce stands for
+  enforced          the names of the enforced targets, as in Config.Modes; empty while config.paused is true
   report            the name of the agents' SweepReport, which may be empty
   kernel            whether any kernel table is configured
   bpf               whether agents need access to BPF maps
@@ -126,13 +128,7 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- define "unstale.settings" -}}
 {{- $config := include "unstale.config" . | fromYaml -}}
 {{- $presets := .Files.Get "files/presets.yaml" | fromYaml -}}
-{{- $mode := $config.mode -}}
-{{- $settings := dict "config" $config "mode" $mode "report" (dig "name" "unstale" $config.report) "kernel" (kindIs "map" $config.kernel) "bpf" (not (empty ($config.kernel).bpfMaps)) "recovery" (kindIs "map" $config.nodeRecovery) -}}
-{{- range $config.presets -}}
-{{- $preset := index $presets . -}}
-{{- if $preset.kernel }}{{ $_ := set $settings "kernel" true }}{{ end -}}
-{{- if $preset.bpf }}{{ $_ := set $settings "bpf" true }}{{ end -}}
-{{- end -}}
+{{- $settings := dict "config" $config "report" (dig "name" "unstale" $config.report) "kernel" (kindIs "map" $config.kernel) "bpf" (not (empty ($config.kernel).bpfMaps)) "recovery" (kindIs "map" $config.nodeRecovery) -}}
 {{- /* A custom target replaces a preset target of the same name. */ -}}
 {{- $customNames := list -}}
 {{- range concat ($config.entries | default list) ($config.objects | default list) (($config.kernel).ipsets | default list) (($config.kernel).bpfMaps | default list) -}}
@@ -147,8 +143,7 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- end -}}
 {{- $targets = concat (uniq $targets) (index $config $kind | default list) | deepCopy | default list -}}
 {{- range $target := $targets -}}
-{{- $_ := set . "reportOnly" (eq (.mode | default "") "Report") -}}
-{{- $_ := set . "mode" (ternary "Report" $mode .reportOnly) -}}
+{{- $_ := set . "reportOnly" (.reportOnly | default false) -}}
 {{- $_ := set . "namespace" (.namespace | default "") -}}
 {{- range .paths -}}
 {{- $_ := set $target "patchedResource" (printf "%s%s" $target.resource.resource (ternary "/status" "" (hasPrefix "status" .path))) -}}
@@ -156,7 +151,36 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- end -}}
 {{- $_ := set $settings $kind $targets -}}
 {{- end -}}
-{{- $settings | toJson -}}
+
+{{- $kernel := $config.kernel | default dict -}}
+{{- $tables := list -}}
+{{- range $config.presets -}}
+{{- $preset := index $presets . -}}
+{{- if $preset.tables }}{{ $_ := set $settings "kernel" true }}{{ end -}}
+{{- if $preset.bpf }}{{ $_ := set $settings "bpf" true }}{{ end -}}
+{{- range $preset.tables }}{{ if not (has . $customNames) }}{{ $tables = append $tables . }}{{ end }}{{ end -}}
+{{- end -}}
+{{- range concat ($kernel.ipsets | default list) ($kernel.bpfMaps | default list) }}{{ $tables = append $tables .name }}{{ end -}}
+{{- if and $settings.kernel (dig "conntrack" "enabled" true $kernel) }}{{ $tables = concat $tables (list "conntrack" "service-backends") }}{{ end -}}
+{{- if $kernel.hostLocalNetworks }}{{ $tables = append $tables "host-local" }}{{ end -}}
+{{- if and $settings.kernel (dig "hns" "enabled" true $kernel) }}{{ $tables = concat $tables (list "hns" "hns-sets") }}{{ end -}}
+{{- $_ := set $settings "tables" $tables -}}
+
+{{- $enforceable := $tables -}}
+{{- range concat $settings.entries $settings.objects }}{{ if not .reportOnly }}{{ $enforceable = append $enforceable .name }}{{ end }}{{ end -}}
+{{- if $settings.recovery }}{{ $enforceable = append $enforceable "nodeRecovery" }}{{ end -}}
+{{- $choices := dict "*" (without $enforceable "nodeRecovery" "hns-sets") -}}
+{{- range $enforceable }}{{ $_ := set $choices . (list .) }}{{ end -}}
+{{- range $name := $config.presets -}}
+{{- $preset := index $presets $name -}}
+{{- $names := $preset.tables | default list -}}
+{{- range concat ($preset.entries | default list) ($preset.objects | default list) }}{{ $names = append $names .name }}{{ end -}}
+{{- range $names }}{{ if has . $enforceable }}{{ $_ := set $choices $name (append (index $choices $name | default list) .) }}{{ end }}{{ end -}}
+{{- end -}}
+{{- $enforced := list -}}
+{{- if not $config.paused }}{{ range $config.enforce }}{{ range index $choices . }}{{ $enforced = append $enforced . }}{{ end }}{{ end }}{{ end -}}
+{{- $_ := set $settings "choices" $choices -}}
+{{- set $settings "enforced" $enforced | toJson -}}
 {{- end -}}
 
 {{/* unstale.agentUsers returns the user names of the agents and pruners as a CEL list. */}}

@@ -75,18 +75,18 @@ in its errors.
 {{- else }}
 - {apiGroups: [{{ quote $group }}], resources: [{{ quote $resource }}], verbs: [get, list]}
 {{- end }}
-{{- if eq .mode "Enforce" }}
+{{- if has .name $.settings.enforced }}
 - {apiGroups: [{{ quote $group }}], resources: [{{ quote .patchedResource }}], {{ with .names }}resourceNames: {{ toJson . }}, {{ end }}verbs: [patch]}
 {{- end }}
 {{- end }}
-{{- if and (not $.namespace) (eq .mode "Enforce") (contains "." $group) }}
+{{- if and (not $.namespace) (has .name $.settings.enforced) (contains "." $group) }}
 - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [{{ $resource }}.{{ $group }}], verbs: [get]}
 {{- end }}
 {{- end }}
 {{- range .settings.objects }}
 {{- if eq .namespace $.namespace }}
 # {{ .name }}
-- {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [list{{ if eq .mode "Enforce" }}, get, delete{{ end }}]}
+- {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [list{{ if has .name $.settings.enforced }}, get, delete{{ end }}]}
 {{- end }}
 {{- end }}
 {{- if and (not .namespace) .settings.kernel }}
@@ -103,7 +103,7 @@ in its errors.
 {{- define "unstale.prunerRules" -}}
 {{- $recovery := .settings.config.nodeRecovery }}
 {{- $prunes := ($recovery.prune).after }}
-{{- if and (not .namespace) (eq .settings.mode "Enforce") }}
+{{- if and (not .namespace) (has "nodeRecovery" .settings.enforced) }}
 - {apiGroups: [""], resources: [nodes], verbs: [patch{{ if $prunes }}, delete{{ end }}]}
 {{- end }}
 {{- if or ($recovery.taint).after $prunes }}

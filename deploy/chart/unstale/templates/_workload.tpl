@@ -5,8 +5,8 @@ unstale.workload renders one DaemonSet, or the Deployment. Arguments:
   settings   the result of unstale.settings
   component  "agent" (Linux nodes), "windows" (Windows nodes) or "pruner" (nodes with one of pruner.nodeLabels)
 
-The pod template must not depend on any mode. An emergency stop would otherwise replace the pods, and with them the undo
-records in their logs.
+The pod template must not depend on config.enforce or config.paused. An emergency stop would otherwise replace the pods, and
+with them the undo records in their logs.
 */}}
 {{- define "unstale.workload" -}}
 {{- $root := .root -}}
@@ -26,7 +26,7 @@ records in their logs.
 {{- $hostAccess := dict -}}
 {{- if not $windows -}}
 {{- $hostAccess = dict "kernel" $settings.kernel "bpf" $settings.bpf -}}
-{{- /* When conntrack becomes enforced, the agent enables the nf_conntrack_timestamp sysctl. */ -}}
+{{- /* When conntrack or service-backends becomes enforced, the agent enables the nf_conntrack_timestamp sysctl. */ -}}
 {{- $_ := set $hostAccess "conntrack" (and $settings.kernel (dig "enabled" true (($settings.config.kernel).conntrack | default dict))) -}}
 {{- /* The reservations belong to root, so removing them needs no capability. */ -}}
 {{- $_ := set $hostAccess "networks" ($settings.config.kernel).hostLocalNetworks -}}

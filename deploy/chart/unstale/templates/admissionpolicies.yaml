@@ -1,7 +1,7 @@
 {{- /*
 These policies restrict the agents beyond RBAC, to limit what a stolen token can do. All targets of a resource share its
-policies, to which a target in Report mode adds no right. Helm applies roles before policies, so the policies do not depend on the
-top-level mode: they must be in effect before an upgrade grants the writes.
+policies, to which a target with reportOnly adds no right. Helm applies roles before policies, so the policies do not depend on
+config.enforce or config.paused: they must be in effect before an upgrade grants the writes.
 */}}
 {{- if .Values.admissionPolicies.enabled }}
 {{- $settings := include "unstale.settings" . | fromJson }}
@@ -12,7 +12,7 @@ top-level mode: they must be in effect before an upgrade grants the writes.
 {{- /* Entry targets. Group them by resource, keeping status and metadata apart. */}}
 {{- $resources := dict }}
 {{- range $target := $settings.entries }}
-{{- /* Node recovery has its own policy for Nodes, and validation.yaml rejects such a target unless it only reports. */}}
+{{- /* Node recovery has its own policy for Nodes, and validation.yaml rejects such a target if it is enforced. */}}
 {{- if not (and $settings.recovery (not .resource.group) (eq .patchedResource "nodes")) }}
 {{- $inStatus := hasSuffix "/status" .patchedResource }}
 {{- $id := printf "%s%s.%s" .resource.resource (ternary "" "-metadata" $inStatus) (.resource.group | default "") | trimSuffix "." }}

@@ -1,15 +1,37 @@
-{{- /* Rejects combinations of values that only the chart cannot support. The schema and validate-job.yaml check the rest. */}}
+{{- /*
+Rejects the values that only the chart cannot support, and mistakes in what may be removed, because hooks can be skipped. The
+schema and validate-job.yaml check the rest.
+*/}}
 {{- $settings := include "unstale.settings" . | fromJson }}
+{{- $config := $settings.config }}
 
-{{- /* Detection runs on every upgrade, so it would enforce the preset of a new product without a review. */}}
-{{- if and (eq $settings.mode "Enforce") (not (hasKey .Values.config "presets")) }}
-{{- fail (printf "config.mode=Enforce requires an explicit config.presets list, which may be empty; to select the presets detected in this cluster, pass %s; select a new preset in Report mode first, so that its admission policies precede its permissions" (include "unstale.presetsFlag" .)) }}
+{{- range concat (list $config $config.kernel ($config.kernel).hns) $settings.entries $settings.objects | compact }}
+{{- if or (hasKey . "mode") (hasKey . "setPolicyMode") }}
+{{- fail "config has no setting mode or setPolicyMode; list what may be removed in config.enforce, set config.paused=true to stop all removals, or set reportOnly: true on a target that must never be enforced" }}
+{{- end }}
+{{- end }}
+
+{{- /* Detection runs on every upgrade, so "*" would enforce the preset of a new product without a review. */}}
+{{- if and $config.enforce (not (hasKey .Values.config "presets")) }}
+{{- fail (printf "config.enforce requires an explicit config.presets list, which may be empty; to select the presets detected in this cluster, pass %s; enforce a new preset only in a later upgrade, so that its admission policies precede its permissions" (include "unstale.presetsFlag" .)) }}
+{{- end }}
+
+{{- $configured := $config.presets | default list }}
+{{- range concat $settings.entries $settings.objects }}
+{{- if has .name ($config.presets | default list) }}{{ fail (printf "target %s has the name of an enabled preset, so config.enforce could not tell them apart; rename it" .name) }}{{ end }}
+{{- $configured = append $configured .name }}
+{{- end }}
+{{- range $config.enforce }}
+{{- if hasKey $settings.choices . }}
+{{- else if has . $configured }}{{ fail (printf "%q can only report, because of reportOnly: true; remove it from config.enforce" .) }}
+{{- else }}{{ fail (printf "%q in config.enforce is neither an enabled preset nor a configured target; the valid names are %s" . (keys $settings.choices | sortAlpha | join ", ")) }}
+{{- end }}
 {{- end }}
 
 {{- /* Each of the two policies for Nodes would deny what the other allows. */}}
 {{- range $settings.entries }}
-{{- if and $settings.recovery $.Values.admissionPolicies.enabled (eq .mode "Enforce") (not .resource.group) (eq .patchedResource "nodes") }}
-{{- fail (printf "target %s patches Nodes, which the admission policies cannot allow together with config.nodeRecovery; set mode: Report on the target, or move it to a second release with its own config.report.name and ports" .name) }}
+{{- if and $settings.recovery $.Values.admissionPolicies.enabled (has .name $settings.enforced) (not .resource.group) (eq .patchedResource "nodes") }}
+{{- fail (printf "target %s patches Nodes, which the admission policies cannot allow together with config.nodeRecovery; do not enforce the target, or move it to a second release with its own config.report.name and ports" .name) }}
 {{- end }}
 {{- end }}
 

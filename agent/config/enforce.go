@@ -1,0 +1,73 @@
+package config
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apimachinery/pkg/util/validation/field"
+
+	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/dataplane/hns"
+	"github.com/unstale/unstale/status"
+)
+
+// Modes returns the mode of every target by name, including node recovery and the kernel tables of every OS. It is the only
+// place where enforce, paused and reportOnly are combined. The chart follows the same rule in unstale.settings.
+func (c *Config) Modes() map[string]status.Mode {
+	modes := map[string]status.Mode{}
+	for _, target := range c.allTargetNames() {
+		modes[target] = status.Report
+	}
+	if c.Paused {
+		return modes
+	}
+	choices := c.enforceChoices()
+	for _, name := range c.Enforce {
+		for target := range choices[name] {
+			modes[target] = status.Enforce
+		}
+	}
+	return modes
+}
+
+func (c *Config) allTargetNames() []string {
+	return slices.Concat(c.TargetNames(), c.Kernel.TargetNames("linux"), c.Kernel.TargetNames("windows"))
+}
+
+// enforceChoices maps each name that the list may hold to the targets that it enforces.
+func (c *Config) enforceChoices() map[string]sets.Set[string] {
+	enforceable := sets.New(c.allTargetNames()...)
+	for _, target := range slices.Concat(c.Entries, c.Objects) {
+		if target.ReportOnly {
+			enforceable.Delete(target.Name)
+		}
+	}
+	// Node recovery deletes Nodes, and hns-sets can overwrite a change by NPM, so both must be named.
+	choices := map[string]sets.Set[string]{"*": enforceable.Clone().Delete(v1alpha1.RecoveryTarget, hns.SetTargetName)}
+	for target := range enforceable {
+		choices[target] = sets.New(target)
+	}
+	for preset, targets := range c.presetTargets {
+		if removing := enforceable.Intersection(sets.New(targets...)); removing.Len() > 0 {
+			choices[preset] = removing
+		}
+	}
+	return choices
+}
+
+// validateEnforce checks the list after the targets of presets have been added. It reports only the first error, which is long.
+func validateEnforce(cfg *Config) field.ErrorList {
+	choices := cfg.enforceChoices()
+	i := slices.IndexFunc(cfg.Enforce, func(name string) bool { return choices[name] == nil })
+	if i < 0 {
+		return nil
+	}
+	name := cfg.Enforce[i]
+	detail := "is neither an enabled preset nor a configured target; the valid names are " + strings.Join(slices.Sorted(maps.Keys(choices)), ", ")
+	if cfg.presetTargets[name] != nil || slices.Contains(cfg.TargetNames(), name) {
+		detail = "can only report, because of reportOnly: true; remove it from this list"
+	}
+	return field.ErrorList{field.Invalid(field.NewPath("enforce").Index(i), name, detail)}
+}
