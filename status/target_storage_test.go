@@ -10,7 +10,7 @@ import (
 )
 
 // TestTargetsCannotDeleteStorage verifies that a target that could delete storage or pods, directly or by removing their
-// last finalizer, is valid only in Report mode. A custom resource with the same name is not affected.
+// last finalizer, is valid only with ReportOnly. A custom resource with the same name is not affected.
 func TestTargetsCannotDeleteStorage(t *testing.T) {
 	tests := []struct {
 		resource  schema.GroupResource
@@ -33,12 +33,12 @@ func TestTargetsCannotDeleteStorage(t *testing.T) {
 
 	for _, test := range tests {
 		for _, target := range deletingTargets {
-			for _, mode := range []Mode{Report, Enforce} {
+			for _, reportOnly := range []bool{true, false} {
 				target.Resource = test.resource.WithVersion("v1")
-				target.Mode = mode
-				wantErr := test.protected && mode == Enforce
+				target.ReportOnly = reportOnly
+				wantErr := test.protected && !reportOnly
 				if err := target.Complete(); (err != nil) != wantErr {
-					t.Errorf("%s of %s in mode %s: got error %v, want an error: %t", target.Kind(), test.resource, mode, err, wantErr)
+					t.Errorf("%s of %s with ReportOnly %t: got error %v, want an error: %t", target.Kind(), test.resource, reportOnly, err, wantErr)
 				}
 			}
 		}

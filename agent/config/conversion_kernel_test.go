@@ -21,7 +21,7 @@ type kernelTargetSummary struct {
 // summarizeKernelTargets returns a summary of each kernel target that cfg yields on the given GOOS.
 func summarizeKernelTargets(cfg *Config, goos string) []kernelTargetSummary {
 	var summaries []kernelTargetSummary
-	for _, target := range cfg.Kernel.Targets(cfg.Mode, goos) {
+	for _, target := range cfg.Kernel.Targets(cfg.Modes(), goos) {
 		summary := kernelTargetSummary{
 			Name:    target.Name,
 			Scope:   target.Scope,
@@ -41,8 +41,7 @@ func (s kernelTargetSummary) enforced() kernelTargetSummary {
 	return s
 }
 
-// TestKernelTargetsOnLinux verifies which tables become targets on Linux, and in which mode. Enforcement requires
-// kernel.mode to be Enforce; the default is Report. Report as the top-level mode turns enforcement off.
+// TestKernelTargetsOnLinux verifies which tables become targets on Linux, and in which mode.
 func TestKernelTargetsOnLinux(t *testing.T) {
 	const customTables = `
   ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox}]
@@ -54,7 +53,6 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 		maps        = kernelTargetSummary{Name: "maps", Scope: scrub.ScopeCluster}
 		connections = kernelTargetSummary{Name: "conntrack", Scope: scrub.ScopeCluster}
 	)
-	allReport := []kernelTargetSummary{sets, maps, connections}
 
 	for _, test := range []struct {
 		name, body string
@@ -65,19 +63,15 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 		want: []kernelTargetSummary{connections},
 	}, {
 		name: "built-in tables disabled",
-		body: "kernel: {mode: Enforce, conntrack: {enabled: false}}",
+		body: "kernel: {conntrack: {enabled: false}}",
 	}, {
 		name: "custom tables",
-		body: "mode: Enforce\nkernel:\n  mode: Enforce" + customTables,
+		body: "enforce: ['*']\nkernel:" + customTables,
 		want: []kernelTargetSummary{sets.enforced(), maps.enforced(), connections.enforced()},
 	}, {
-		name: "top-level Report overrides kernel mode",
-		body: "mode: Report\nkernel:\n  mode: Enforce" + customTables,
-		want: allReport,
-	}, {
-		name: "default kernel mode",
-		body: "mode: Enforce\nkernel:" + customTables,
-		want: allReport,
+		name: "one table",
+		body: "enforce: [maps, service-backends]\nkernel:" + customTables,
+		want: []kernelTargetSummary{sets, maps.enforced(), connections},
 	}} {
 		t.Run(test.name, func(t *testing.T) {
 			framework.Equal(t, summarizeKernelTargets(mustParse(t, test.body), "linux"), test.want)
@@ -86,28 +80,27 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 }
 
 // TestKernelTargetsOnWindows verifies when HNS becomes a target on Windows, and in which mode.
-// Enforcement requires kernel.mode to be Enforce, and for the sets also their own mode.
 func TestKernelTargetsOnWindows(t *testing.T) {
 	// The expected targets in Report mode.
 	acls := kernelTargetSummary{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "azure-acl-"}
 	sets := kernelTargetSummary{Name: "hns-sets", Scope: scrub.ScopeCluster}
 
 	for _, test := range []struct {
-		kernel string
-		want   []kernelTargetSummary
+		kernel, enforce string
+		want            []kernelTargetSummary
 	}{
 		{kernel: "{}", want: []kernelTargetSummary{acls, sets}},
-		{kernel: "{mode: Enforce}", want: []kernelTargetSummary{acls.enforced(), sets}},
-		{kernel: "{hns: {setPolicyMode: Enforce}}", want: []kernelTargetSummary{acls, sets}},
-		{kernel: "{mode: Enforce, hns: {setPolicyMode: Enforce}}", want: []kernelTargetSummary{acls.enforced(), sets.enforced()}},
+		{kernel: "{}", enforce: "'*'", want: []kernelTargetSummary{acls.enforced(), sets}},
+		{kernel: "{}", enforce: "hns-sets", want: []kernelTargetSummary{acls, sets.enforced()}},
+		{kernel: "{}", enforce: "hns, hns-sets", want: []kernelTargetSummary{acls.enforced(), sets.enforced()}},
 		{
 			kernel: "{hns: {aclPrefix: x-}}",
 			want:   []kernelTargetSummary{{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "x-"}, sets},
 		},
 		{kernel: "{hns: {enabled: false}}", want: nil},
 	} {
-		t.Run(test.kernel, func(t *testing.T) {
-			framework.Equal(t, summarizeKernelTargets(mustParse(t, "mode: Enforce\nkernel: "+test.kernel), "windows"), test.want)
+		t.Run(test.kernel+test.enforce, func(t *testing.T) {
+			framework.Equal(t, summarizeKernelTargets(mustParse(t, "enforce: ["+test.enforce+"]\nkernel: "+test.kernel), "windows"), test.want)
 		})
 	}
 }
@@ -125,7 +118,7 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
     writer: PerSandbox
     scope: Node
 `)
-	targets := cfg.Kernel.Targets(cfg.Mode, "linux")
+	targets := cfg.Kernel.Targets(cfg.Modes(), "linux")
 	framework.Equal(t, targets[0].Writer, scrub.AzureNPM)
 	sets := targets[0].Table.(*ipset.Table)
 	framework.Equal(t, sets.NamePattern, "^x")
@@ -140,17 +133,4 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
 		},
 	})
 	framework.Equal(t, maps.PinPath, "/x/*")
-}
-
-// TestTableModeIsRejected verifies that a file that tries to exempt one table from Enforce mode is invalid. Ignoring the
-// field would enforce the table.
-func TestTableModeIsRejected(t *testing.T) {
-	for path, table := range map[string]string{
-		"ipsets[0]":  `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], writer: PerSandbox, scope: Node, mode: Report}]`,
-		"bpfMaps[0]": "bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], writer: PerSandbox, scope: Node, mode: Report}]",
-		"conntrack":  "conntrack: {mode: Report}",
-		"hns":        "hns: {mode: Report}",
-	} {
-		assertSingleError(t, "kernel: {mode: Enforce, "+table+"}", "kernel."+path+".mode: ")
-	}
 }

@@ -19,7 +19,7 @@ import (
 // inherits.
 func TestRecoveryOptions(t *testing.T) {
 	cfg := mustParse(t, `
-mode: Enforce
+enforce: [nodeRecovery]
 nodeRecovery:
   confirm: Label
   label: example.com/opt-in

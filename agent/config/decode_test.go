@@ -22,8 +22,8 @@ func TestDecodeErrors(t *testing.T) {
 		},
 		{
 			name:    "wrong case",
-			body:    "Mode: Report",
-			wantErr: "Mode: Forbidden: unknown field",
+			body:    "Paused: true",
+			wantErr: "Paused: Forbidden: unknown field",
 		},
 		{
 			name:    "field of metav1.Duration",
@@ -52,8 +52,8 @@ func TestDecodeErrors(t *testing.T) {
 		},
 		{
 			name:    "list for string",
-			body:    "mode: [Report]",
-			wantErr: "mode: Invalid value",
+			body:    "report: {name: [a]}",
+			wantErr: "report.name: Invalid value",
 		},
 		{
 			name:    "number for string",

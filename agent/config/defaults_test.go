@@ -16,11 +16,11 @@ func TestTopLevelDefaults(t *testing.T) {
 	framework.Equal(t, mustParse(t, ""), &Config{
 		APIVersion:    "unstale.dev/v1alpha1",
 		Kind:          "AgentConfiguration",
+		presetTargets: map[string][]string{},
 		SweepInterval: metav1.Duration{Duration: 5 * time.Minute},
 		GracePeriod:   metav1.Duration{Duration: time.Minute},
 		MaxStale:      50,
 		MaxRemovals:   50,
-		Mode:          "Report",
 		Report:        SweepReportReference{Name: "unstale"},
 		Gossip:        Gossip{Port: 7947},
 		HTTP:          HTTP{DebugAddress: "127.0.0.1:9810", MetricsAddress: "127.0.0.1:9811"},
@@ -35,7 +35,6 @@ kernel:
   bpfMaps: [{name: b, pinPath: /x, ipFields: [{size: 4}], writer: PerSandbox, scope: Node}]
 `)
 	framework.Equal(t, cfg.Kernel, &Kernel{
-		Mode:             "Report",
 		GracePeriod:      metav1.Duration{Duration: 10 * time.Second},
 		StateDir:         "/var/lib/unstale",
 		PodIPAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
@@ -48,7 +47,7 @@ kernel:
 			Table:        bpfmap.Table{PinPath: "/x", Layout: bpfmap.Layout{IPFields: []bpfmap.IPField{{Size: 4}}}},
 		}},
 		Conntrack: Conntrack{Enabled: true},
-		HNS:       HNS{Enabled: true, ACLPrefix: "azure-acl-", SetPolicyMode: "Report"},
+		HNS:       HNS{Enabled: true, ACLPrefix: "azure-acl-"},
 	})
 }
 
@@ -88,10 +87,10 @@ func TestNodeSelectorDefault(t *testing.T) {
 // TestNullEqualsOmittedField verifies that a null field, in any YAML spelling, gets the same default as an omitted one.
 func TestNullEqualsOmittedField(t *testing.T) {
 	for _, test := range []struct{ withNulls, omitted string }{
-		{withNulls: "mode:\nmaxRemovals: ~\nmaxStale: null\npresets: null\nentries:", omitted: ""},
+		{withNulls: "enforce:\npaused:\nmaxRemovals: ~\nmaxStale: null\npresets: null\nentries:", omitted: ""},
 		{withNulls: "report: null\ngossip: {port: null, service: null}", omitted: ""},
 		{withNulls: "kernel: null\nnodeRecovery: null", omitted: ""},
-		{withNulls: "kernel: {mode: null, podIPAnnotations: null, hns: {aclPrefix: null}}", omitted: "kernel: {}"},
+		{withNulls: "kernel: {podIPAnnotations: null, hns: {aclPrefix: null}}", omitted: "kernel: {}"},
 		{withNulls: "nodeRecovery: {taint: {after: null}, prune: {minReadyEtcdMembers: null}}", omitted: "nodeRecovery: {}"},
 		{withNulls: minimalEntryTarget + "  trusted:\n  gracePeriod:", omitted: minimalEntryTarget},
 	} {
@@ -107,10 +106,7 @@ func TestInvalidZeroValueIsNotDefaulted(t *testing.T) {
 		{body: "gracePeriod: 0s", path: "gracePeriod"},
 		{body: "maxStale: 0%", path: "maxStale"},
 		{body: "gossip: {port: 0}", path: "gossip.port"},
-		{body: minimalEntryTarget + "  mode: ''", path: "entries[0].mode"},
-		{body: "mode: ''", path: "mode"},
 		{body: minimalEntryTarget + "  gracePeriod: 0s", path: "entries[0].gracePeriod"},
-		{body: "kernel: {mode: ''}", path: "kernel.mode"},
 		{body: "nodeRecovery: {maxUnhealthy: 0%}", path: "nodeRecovery.maxUnhealthy"},
 		// The default nodeSelector would inherit the empty label and cause a second error.
 		{body: "nodeRecovery: {label: '', taint: {nodeSelector: {a: b}}}", path: "nodeRecovery.label"},

@@ -90,7 +90,7 @@ func TestErrorMessageLimits(t *testing.T) {
 		}
 	})
 	t.Run("long value", func(t *testing.T) {
-		_, err := Parse([]byte(header + "mode: " + strings.Repeat("é", 10*maxErrorLineLength)))
+		_, err := Parse([]byte(header + "paused: " + strings.Repeat("é", 10*maxErrorLineLength)))
 		if err == nil || len(err.Error()) > maxErrorLineLength+len("...") {
 			t.Errorf("error = %v, want it truncated to %d bytes", err, maxErrorLineLength)
 		}
@@ -200,8 +200,9 @@ func TestHash(t *testing.T) {
 		"gracePeriod: 60s\nmaxRemovals: 50": true,
 		"presets: []\nentries: []":          true,
 		"gracePeriod: 61s":                  false,
-		"mode: Report":                      true,
-		"mode: Enforce":                     false,
+		"enforce: []\npaused: false":        true,
+		"enforce: ['*']":                    false,
+		"paused: true":                      false,
 		"presets: [nfd]":                    false,
 	} {
 		equal := mustParse(t, body).Hash() == defaultHash
@@ -298,7 +299,7 @@ func FuzzParse(f *testing.F) {
 		}
 		// The conversions panic on a malformed value that validation has missed.
 		if cfg.Kernel != nil {
-			cfg.Kernel.Targets(cfg.Mode, "linux")
+			cfg.Kernel.Targets(cfg.Modes(), "linux")
 		}
 		if cfg.NodeRecovery != nil {
 			cfg.RecoveryOptions("test")

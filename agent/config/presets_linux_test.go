@@ -63,8 +63,9 @@ func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test fun
 				t.Fatal(err)
 			}
 
-			const body = "presets: [%s]\nkernel: {mode: %s, conntrack: {enabled: false}}"
-			kernel := mustParse(t, fmt.Sprintf(body, preset, mode)).Kernel
+			const body = "presets: [%[1]s]\nenforce: [%[1]s]\npaused: %t\nkernel: {conntrack: {enabled: false}}"
+			cfg := mustParse(t, fmt.Sprintf(body, preset, mode == status.Report))
+			kernel := cfg.Kernel
 			for i := range kernel.BPFMaps {
 				kernel.BPFMaps[i].PinPath = strings.Replace(kernel.BPFMaps[i].PinPath, "/sys/fs/bpf", bpffs, 1)
 			}
@@ -72,7 +73,7 @@ func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test fun
 			synctest.Test(t, func(t *testing.T) {
 				n := &presetNode{T: t, bpfMap: bpfMap, enforce: mode == status.Enforce}
 				n.scrubber, err = scrub.New(scrub.Options{
-					Targets:     kernel.Targets(status.Enforce, "linux"),
+					Targets:     kernel.Targets(cfg.Modes(), "linux"),
 					GracePeriod: kernel.GracePeriod.Duration,
 					Cluster:     n,
 					Host:        func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },

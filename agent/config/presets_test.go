@@ -69,6 +69,7 @@ func TestPresetsSetOnlyTargets(t *testing.T) {
 				t.Fatal(err)
 			}
 			copied.Presets = []string{preset.Name}
+			copied.presetTargets[preset.Name] = copied.TargetNames()
 			for _, targets := range [][]status.Target{copied.Entries, copied.Objects} {
 				for i := range targets {
 					targets[i].FromPreset = true

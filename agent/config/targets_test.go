@@ -3,7 +3,6 @@ package config
 import (
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,7 +19,7 @@ import (
 // TestStatusTargets verifies each form of path, and the inherited top-level settings.
 func TestStatusTargets(t *testing.T) {
 	cfg := mustParse(t, `
-mode: Enforce
+enforce: [policies]
 gracePeriod: 90s
 maxRemovals: 7
 entries:
@@ -94,47 +93,6 @@ objects: [{name: b, resource: {version: v1, resource: things}, nodeName: {name: 
 	})
 }
 
-// TestModes covers every combination of the top-level mode with the mode of a target, and with that of the kernel.
-func TestModes(t *testing.T) {
-	const unset = "null"
-	for _, test := range []struct {
-		topLevel, own                string
-		targetRemoves, kernelRemoves bool
-	}{
-		{topLevel: unset, own: unset},
-		{topLevel: unset, own: "Report"},
-		{topLevel: unset, own: "Enforce"},
-		{topLevel: "Report", own: unset},
-		{topLevel: "Report", own: "Report"},
-		{topLevel: "Report", own: "Enforce"},
-		{topLevel: "Enforce", own: unset, targetRemoves: true},
-		{topLevel: "Enforce", own: "Report"},
-		{topLevel: "Enforce", own: "Enforce", targetRemoves: true, kernelRemoves: true},
-	} {
-		t.Run(test.topLevel+"/"+test.own, func(t *testing.T) {
-			cfg := mustParse(t, fmt.Sprintf(`
-mode: %[1]s
-entries: [{name: a, resource: {version: v1, resource: things}, paths: [{path: status.nodes}], mode: %[2]s}]
-objects: [{name: b, resource: {version: v1, resource: things}, nodeName: {name: {}}, mode: %[2]s}]
-kernel: {mode: %[2]s, hns: {setPolicyMode: %[2]s}}
-nodeRecovery: {}
-`, test.topLevel, test.own))
-
-			for _, target := range cfg.StatusTargets() {
-				if err := target.Complete(); err != nil {
-					t.Fatal(err)
-				}
-				framework.Equal(t, target.Mode == status.Enforce, test.targetRemoves)
-				framework.Equal(t, target.ReportOnly, test.own == "Report")
-			}
-			for _, table := range slices.Concat(cfg.Kernel.Targets(cfg.Mode, "linux"), cfg.Kernel.Targets(cfg.Mode, "windows")) {
-				framework.Equal(t, table.Enforce, test.kernelRemoves)
-			}
-			framework.Equal(t, cfg.RecoveryOptions("test").Mode == status.Enforce, test.topLevel == "Enforce")
-		})
-	}
-}
-
 // TestFileAndLibraryRejectTheSameTargets makes one change to a valid target, and passes the result both to
 // Target.Complete and, as a file, to Parse. Both must blame the same field.
 func TestFileAndLibraryRejectTheSameTargets(t *testing.T) {
@@ -168,7 +126,6 @@ func TestFileAndLibraryRejectTheSameTargets(t *testing.T) {
 		{"no version", "resource.version", func(t *status.Target) { t.Resource.Version = "" }},
 		{"namespace", "namespace", func(t *status.Target) { t.Namespace = "a/b" }},
 		{"repeated name", "names[1]", func(t *status.Target) { t.Names = []string{"a", "a"} }},
-		{"mode", "mode", func(t *status.Target) { t.Mode = "enforce" }},
 		{"short grace period", "gracePeriod", func(t *status.Target) { t.GracePeriod = time.Second - 1 }},
 		{"long grace period", "gracePeriod", func(t *status.Target) { t.GracePeriod = time.Hour + 1 }},
 		{"maxStale", "maxStale", func(t *status.Target) { t.MaxStale = 101 }},
@@ -185,7 +142,7 @@ func TestFileAndLibraryRejectTheSameTargets(t *testing.T) {
 		{"two groups", "paths[0].pattern", func(t *status.Target) { t.Paths[0].Pattern = twoGroups }},
 
 		{"Nodes", "resource", objects(func(t *status.Target) { t.Resource.Resource = "nodes" })},
-		{"storage", "mode", objects(func(t *status.Target) { t.Resource.Resource = "persistentvolumes" })},
+		{"storage", "reportOnly", objects(func(t *status.Target) { t.Resource.Resource = "persistentvolumes" })},
 		{"two sources", "nodeName", objects(func(t *status.Target) { t.NodeName.Label = "a" })},
 		{"no source", "nodeName", objects(func(t *status.Target) { t.NodeName.Name = false })},
 		{"two groups in nodeName", "nodeName.pattern", objects(func(t *status.Target) { t.NodeName.Pattern = twoGroups })},
@@ -232,15 +189,4 @@ func TestTargetInWrongList(t *testing.T) {
 	assertSingleError(t, "entries: "+fmt.Sprintf(target, "paths: [{path: status.a}], labelSelector: a=b"), "entries[0]: Forbidden")
 	assertSingleError(t, "objects: "+fmt.Sprintf(target, "paths: [{path: status.a}]"), "objects[0].paths: Forbidden")
 	assertSingleError(t, "objects: "+fmt.Sprintf(target, "trusted: true"), "objects[0].nodeName: Required")
-}
-
-func TestPresetTargetsFollowTopLevelMode(t *testing.T) {
-	for _, mode := range []status.Mode{status.Enforce, status.Report} {
-		cfg := mustParse(t, "presets: [nfd]\nmode: "+string(mode))
-		for _, target := range cfg.StatusTargets() {
-			if target.Mode != mode {
-				t.Errorf("target %s has mode %s, want %s", target.Name, target.Mode, mode)
-			}
-		}
-	}
 }

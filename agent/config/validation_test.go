@@ -106,7 +106,6 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		},
 		{path: "entries[0].names[0]", body: minimalEntryTarget + "  names: ['']"},
 		{path: "kernel.gracePeriod", body: "kernel: {gracePeriod: 999ms}"},
-		{path: "kernel.hns.setPolicyMode", body: "kernel: {hns: {setPolicyMode: enforce}}"},
 		{path: "kernel.hns.aclPrefix", body: "kernel: {hns: {aclPrefix: ''}}"},
 		{path: "kernel.stateDir", body: "kernel: {stateDir: //}"},  // equivalent to /
 		{path: "kernel.stateDir", body: "kernel: {stateDir: /..}"}, // equivalent to /

@@ -72,7 +72,7 @@ func TestOnlyEnforceWrites(t *testing.T) {
 			f.start()
 
 			result := f.sweepAcrossGracePeriod()
-			f.expectState(result, status.OK, "the mode is Report")
+			f.expectState(result, status.OK, "not enforced")
 			f.expectFindings(result, wantRemove("gone", verdict.NodeNotFound))
 			expectEqual(f, "removed", result.Report.Removed(), 0)
 			expectEqual(f, "message of a plan", f.reconciler.Plan(f.Context()).Message, "")

@@ -1,7 +1,8 @@
 # A valid configuration that sets every field at least once.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: Enforce
+enforce: [conntrack, nodeRecovery]
+paused: false
 sweepInterval: 5m
 gracePeriod: 60s
 maxStale: 50%
@@ -37,7 +38,7 @@ entries:
   clearOnStop: false
   lock: false
   gracePeriod: 2m
-  mode: Enforce
+  reportOnly: false
 - name: with-pods
   resource: {group: example.com, version: v1, resource: widgets}
   paths: [{path: status.nodes}]
@@ -53,7 +54,7 @@ objects:
   ignoreOwnerKinds: [{group: example.com, kind: Cluster}]
   gracePeriod: 30s
   lock: false
-  mode: Enforce
+  reportOnly: false
 - name: by-name
   resource: {group: example.com, version: v1, resource: widgets}
   nodeName: {name: {}}
@@ -61,7 +62,6 @@ objects:
   resource: {group: example.com, version: v1, resource: gadgets}
   nodeName: {field: spec.nodeName}
 kernel:
-  mode: Report
   gracePeriod: 10s
   stateDir: /var/lib/unstale
   runtimeEndpoint: unix:///run/containerd/containerd.sock
@@ -87,7 +87,7 @@ kernel:
     writer: PerSandbox
     scope: Cluster
   conntrack: {enabled: true}
-  hns: {enabled: true, aclPrefix: "azure-acl-", setPolicyMode: Enforce}
+  hns: {enabled: true, aclPrefix: "azure-acl-"}
 nodeRecovery:
   confirm: Infrastructure
   label: unstale.dev/removable

@@ -30,7 +30,7 @@ const (
 
 // attackConfig is a format string. Its arguments are the gossip IP, the key file, the state directory, the API group
 // of Widgets and the namespace of Leases.
-const attackConfig = configHeader + `mode: Enforce
+const attackConfig = configHeader + `enforce: ["*"]
 gracePeriod: 1s
 sweepInterval: 2s
 maxStale: 100%%

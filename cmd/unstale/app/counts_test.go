@@ -49,7 +49,7 @@ func TestAllViewsCountAlike(t *testing.T) {
 	wantTotal := v1alpha1.Counts{Live: 11, Stale: 4, Blocked: 8, Unverified: 10}
 
 	ip := apiserver.LoopbackIP()
-	f.configure(fmt.Sprintf(`mode: Report
+	f.configure(fmt.Sprintf(`enforce: []
 sweepInterval: 1s
 gossip: {bindAddress: %[1]s, keyFile: %[2]q}
 http: {debugAddress: '%[1]s:9810', metricsAddress: '%[1]s:9811'}
@@ -57,7 +57,7 @@ entries:
 - {name: entries, resource: {group: %[3]s, version: v1, resource: widgets}, paths: [{path: status.nodes}, {path: status.conditions, nodeField: node}]}
 objects:
 - {name: objects, resource: {group: %[4]s, version: v1, resource: widgets}, nodeName: {label: node}}
-- {name: report-only, resource: {group: %[5]s, version: v1, resource: widgets}, nodeName: {name: {}}, mode: Report, trusted: true}
+- {name: report-only, resource: {group: %[5]s, version: v1, resource: widgets}, nodeName: {name: {}}, reportOnly: true, trusted: true}
 `, ip, writeFile(t, gossip.GenerateKey()+"\n"), shared.Group, perNode.Group, reported.Group))
 	f.createReport()
 	agent := startAgent(t, f.command("agent", "--node", live))

@@ -50,7 +50,7 @@ func TestCRDSchema(t *testing.T) {
 		return fields
 	}
 	full := withCounts(map[string]any{
-		"mode": "Enforce", "removed": large,
+		"mode": "Enforce", "paused": true, "removed": large,
 		"nodes": map[string]any{"node-1": map[string]any{"generation": large, "configHash": "0123456789ab", "applied": true}},
 		"targets": []any{withCounts(map[string]any{
 			"name": "nri", "mode": "Report", "state": "OK", "removed": large, "message": "",
@@ -112,7 +112,7 @@ func TestCRDPrinterColumns(t *testing.T) {
 	for _, column := range table.ColumnDefinitions {
 		names = append(names, column.Name)
 	}
-	wantNames := []string{"Name", "Ready", "Reason", "Mode", "Stale", "Blocked", "Removed", "Heartbeat", "Age"}
+	wantNames := []string{"Name", "Ready", "Reason", "Mode", "Paused", "Stale", "Blocked", "Removed", "Heartbeat", "Age"}
 	if !slices.Equal(names, wantNames) {
 		t.Fatalf("got columns %v, want %v", names, wantNames)
 	}
@@ -121,7 +121,7 @@ func TestCRDPrinterColumns(t *testing.T) {
 	}
 
 	// Check the cells from Mode to Removed.
-	if got, want := fmt.Sprint(table.Rows[0].Cells[3:7]), "[Report 3 0 4]"; got != want {
+	if got, want := fmt.Sprint(table.Rows[0].Cells[3:8]), "[Report false 3 0 4]"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -48,10 +48,12 @@ func TestHostileData(t *testing.T) {
 		"nodes": map[string]any{f.nodes[0]: 1, f.nodes[1]: 1, hostile: "gone-1", "gone-1": hostile, "gone-2": deep},
 		"deep":  deep,
 	})
-	f.setReport(hostile, 0, map[string]any{"name": hostile, "state": hostile, "message": hostile}, map[string]any{"name": "w", "mode": hostile})
+	f.setReport(hostile, 0, map[string]any{"name": hostile, "state": hostile, "message": hostile}, map[string]any{"name": "w", "mode": hostile},
+		map[string]any{"name": "r", "mode": "Report", "staleNames": []string{hostile}})
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"mode": `+string(document.Quote(hostile))+`,
+		"kernelTables": {`+string(document.Quote(hostile))+`: `+string(document.Quote(hostile))+`},
 		"conditions": [{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "`+time.Now().Format(time.RFC3339)+`"}]}}`)
-	f.configure("mode: Enforce\nentries:\n" + f.widgetTarget(crd, "w", "paths: [{path: status.nodes}]"))
+	f.configure("entries:\n" + f.widgetTarget(crd, "w", "paths: [{path: status.nodes}]"))
 	config := "--config=" + f.config
 
 	readers := [][]string{{}, {"plan", config}, {"why", "gone-1", config}, {"status"}, {"sweep", "--dry-run", config}}

@@ -14,12 +14,12 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// enforceInit makes the output of init the fixture's configuration, in Enforce mode, and returns that output.
+// enforceInit makes the output of init the fixture's configuration, with all targets enforced, and returns that output.
 func (f *fixture) enforceInit(crd apiserver.CRD) result {
 	f.Helper()
-	r := runCLI(f.T, "init", crd.GVR().GroupResource().String(), "--kubeconfig", f.kubeconfig).expect(f.T, exitOK, "\nmode: Report\n")
-	settings := "\nmode: Enforce\ngracePeriod: 1s\nreport: {name: " + f.namespace + "}\n"
-	f.config = writeFile(f.T, strings.Replace(r.stdout, "\nmode: Report\n", settings, 1))
+	r := runCLI(f.T, "init", crd.GVR().GroupResource().String(), "--kubeconfig", f.kubeconfig).expect(f.T, exitOK, "\nenforce: []\n")
+	settings := "\nenforce: ['*']\ngracePeriod: 1s\nreport: {name: " + f.namespace + "}\n"
+	f.config = writeFile(f.T, strings.Replace(r.stdout, "\nenforce: []\n", settings, 1))
 	return r
 }
 
@@ -119,7 +119,7 @@ func TestDiscoveryOfConfigMaps(t *testing.T) {
 	f.run("--exit-code", "-o", "wide").expect(t, exitOK, "configmaps: ConfigMap objects in namespace 123, label node\n    gone-1\n")
 	f.run("why", "gone-1").expect(t, exitOK, "unstale init configmaps")
 	generated := runCLI(t, "init", "configmaps", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "labelSelector: node\n").stdout
-	f.config = writeFile(t, strings.Replace(generated, "\nmode: Report\n", "\nmode: Enforce\ngracePeriod: 1s\n", 1))
+	f.config = writeFile(t, strings.Replace(generated, "\nenforce: []\n", "\nenforce: ['*']\ngracePeriod: 1s\n", 1))
 	f.sweep("--trusted").expect(t, exitOK)
 	for _, c := range all {
 		if f.server.Exists(t, configMaps, c.namespace, c.name) == c.stale {

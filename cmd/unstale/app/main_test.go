@@ -316,10 +316,10 @@ status:
 }
 
 // configure writes the fixture's configuration file. The file sets a grace period of one second, names the fixture's
-// SweepReport, and ends with the given text.
+// SweepReport, and ends with the given text. It enforces all targets, unless the text starts with a list of its own.
 func (f *fixture) configure(text string) {
-	if !strings.HasPrefix(text, "mode:") {
-		text = "mode: Enforce\n" + text
+	if !strings.HasPrefix(text, "enforce:") {
+		text = "enforce: ['*']\n" + text
 	}
 	f.config = writeFile(f.T, fmt.Sprintf("%sgracePeriod: 1s\nreport: {name: %s}\n%s\n", configHeader, f.namespace, text))
 }

@@ -149,7 +149,7 @@ var daemonSets = schema.GroupVersionResource{Group: "apps", Version: "v1", Resou
 func TestKuredPresetKeepsPause(t *testing.T) {
 	f := newFixtureOn(t, emptyServer(t))
 	t.Cleanup(func() { deleteAll(t, f.server, daemonSets) })
-	config := writeFile(t, strings.Replace(runCLI(t, "presets", "kured").stdout, "gracePeriod: 1h", "gracePeriod: 1s", 1)+"mode: Enforce\n")
+	config := writeFile(t, strings.Replace(runCLI(t, "presets", "kured").stdout, "gracePeriod: 1h", "gracePeriod: 1s", 1)+"enforce: [kured-lock]\n")
 	for _, test := range []struct {
 		holder   string
 		flag     string

@@ -22,20 +22,19 @@ func TestStatus(t *testing.T) {
 	}
 	runStatus().expect(t, exitFailed, "has no SweepReport")
 
-	// The report has a custom name, and no status yet. The output must show neither a mode, such as Report, nor totals.
+	// The report has a custom name, and no status yet. The output must show no totals.
 	f.createReport()
-	runStatus().expect(t, exitOK, f.namespace+": Unknown", "NoAgents: ").expectAbsent(t, "Report\n", "stale: 0")
+	runStatus().expect(t, exitOK, f.namespace+": Unknown", "NoAgents: ").expectAbsent(t, "stale: 0")
 	runStatus("--exit-code").expect(t, exitAttention)
 
 	// An agent reports. plan finds the report too, and keeps the entry of that agent's deleted Node.
 	f.setReport("gone-a", 0)
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {
-		"mode": "Enforce",
 		"conditions": [
 			{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}
 		]
 	}}`)
-	runStatus("--exit-code").expect(t, exitOK, "Healthy", "Mode: Enforce", "Agents: 1")
+	runStatus("--exit-code").expect(t, exitOK, "Healthy", "Agents: 1")
 	runCLI(t, "plan", "--kubeconfig", f.kubeconfig).withReasons().expect(t, exitOK, "Keep AgentWithoutNode")
 
 	// A user who cannot list SweepReports gets an RBAC hint instead of "has no SweepReport".
@@ -111,6 +110,6 @@ func TestStatusSuggestsPresetsWithoutTargets(t *testing.T) {
 	r := runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "No targets are configured", "unstale presets")
 	runCLI(t, r.suggestions(t)[0]...).expect(t, exitOK, "nri-plugins")
 
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"kernelMode": "Report"}}`)
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"kernelTables": {"conntrack": "Report"}}}`)
 	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK).expectAbsent(t, "No targets", "unstale presets")
 }

@@ -193,7 +193,7 @@ func TestStorageIsNeverDeleted(t *testing.T) {
 	selector := f.applyStorage()
 	runCLI(t, "sweep", "--yes", "-l", selector, "--kubeconfig", f.kubeconfig).expect(t, exitOK)
 
-	// A target for VolumeAttachments is valid only in Report mode.
+	// A target for VolumeAttachments is valid only if it is never enforced.
 	const target = `objects:
 - name: attachments
   resource: {group: storage.k8s.io, version: v1, resource: volumeattachments}
@@ -201,8 +201,8 @@ func TestStorageIsNeverDeleted(t *testing.T) {
   trusted: true
   %s`
 	f.configure(fmt.Sprintf(target, ""))
-	f.sweep("-l", selector).expect(t, exitUsage, "objects[0].mode", "must be Report")
-	f.configure(fmt.Sprintf(target, "mode: Report"))
+	f.sweep("-l", selector).expect(t, exitUsage, "objects[0].reportOnly", "must be true")
+	f.configure(fmt.Sprintf(target, "reportOnly: true"))
 	f.run("plan", "-l", selector).expect(t, exitOK, f.namespace+"-disk")
 	f.sweep("-l", selector).expect(t, exitOK)
 
@@ -211,7 +211,7 @@ func TestStorageIsNeverDeleted(t *testing.T) {
 - name: volumes
   resource: {version: v1, resource: persistentvolumes}
   paths: [{path: metadata.finalizers, pattern: '^example\.com/(.+)$'}]`)
-	f.sweep("-l", selector).expect(t, exitUsage, "entries[0].mode", "must be Report")
+	f.sweep("-l", selector).expect(t, exitUsage, "entries[0].reportOnly", "must be true")
 	f.expectNoWrites()
 }
 

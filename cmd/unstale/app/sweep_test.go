@@ -74,13 +74,6 @@ func TestSweepRequiresConfirmation(t *testing.T) {
 	f.expectNoWrites()
 }
 
-func TestSweepInReportMode(t *testing.T) {
-	f := newFixture(t, "mode: Report")
-	f.sweep().expect(t, exitOK, "(report only)", "Nothing was removed.")
-	f.sweep("--node=gone-a").expect(t, exitFailed, "nri still has 1 entry")
-	f.expectNoWrites()
-}
-
 // TestSweepOfUntrustedNames verifies that an untrusted target keeps names that were never seen as Nodes, unless the
 // user passes --trusted.
 func TestSweepOfUntrustedNames(t *testing.T) {
@@ -418,24 +411,27 @@ func TestSweepObjects(t *testing.T) {
 	framework.Equal(t, f.widgetNames(crd), "gone-argo gone-finalizer gone-flux gone-helm n0")
 }
 
-// TestSweepNeedsEnforceMode verifies that --yes removes nothing unless the top-level mode is Enforce, and that plan and
-// sweep say what to set.
-func TestSweepNeedsEnforceMode(t *testing.T) {
+// TestSweepYesObeysEnforceAndPaused verifies that --yes removes only what the file enforces, even if an argument names more,
+// and that plan and sweep say so.
+func TestSweepYesObeysEnforceAndPaused(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidgetWithMetadata(crd, f.nodes[0], "", "")
 	f.applyWidgetWithMetadata(crd, "gone", "", "")
-	targets := "objects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}, mode: Enforce")
+	targets := "\nentries:\n" + f.policyTarget("trusted: true") + "\nobjects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}")
 
-	for _, mode := range []string{"mode:\n", "mode: Report\n"} {
-		f.configure(mode + targets)
-		f.run("plan").expect(t, exitOK, `set "mode: Enforce"`)
-		f.sweep().expect(t, exitOK, "Nothing was removed", `set "mode: Enforce"`)
-		framework.Equal(t, f.widgetNames(crd), "gone n0")
+	for settings, warning := range map[string]string{"enforce:": "remove nothing from nri, widgets", "enforce: [nri, widgets]\npaused: true": "is paused"} {
+		f.configure(settings + targets)
+		f.run("plan").expect(t, exitOK, warning)
+		f.sweep("nri", "widgets").expect(t, exitOK, "(not enforced)", "Nothing was removed.", warning)
+		f.sweep("--node=gone-a").expect(t, exitFailed, "nri still has 1 entry")
+		f.expectNoWrites()
 	}
-	f.configure(targets)
-	f.sweep().expect(t, exitOK).expectAbsent(t, "mode: Enforce")
+
+	f.configure("enforce: [widgets]" + targets)
+	f.sweep().expect(t, exitOK, "remove nothing from nri;")
 	framework.Equal(t, f.widgetNames(crd), "n0")
+	f.expectKeys(allKeys)
 }
 
 // TestSweepDeletesOnlyExpiredNodeLeases verifies that the kubernetes preset deletes only expired kubelet Leases in

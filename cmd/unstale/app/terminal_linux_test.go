@@ -133,13 +133,13 @@ func TestSweepPrompt(t *testing.T) {
 	f.expectKeys(liveKeys)
 }
 
-// TestSweepPromptInReportMode verifies that approval overrides the top-level mode, but not the mode of a target.
-func TestSweepPromptInReportMode(t *testing.T) {
+// TestSweepPromptWhilePaused verifies that approval overrides enforce and paused, but not reportOnly.
+func TestSweepPromptWhilePaused(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", "status: {nodes: {gone-d: 1}}")
-	f.configure("mode: Report\nentries:\n" + f.policyTarget("trusted: true") + "\n" +
-		f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], mode: Report"))
+	f.configure("enforce: []\npaused: true\nentries:\n" + f.policyTarget("trusted: true") + "\n" +
+		f.widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], reportOnly: true"))
 
 	startInTerminal(t, f.command("sweep")).waitFor("stopped on purpose").waitFor(prompt).send("y\n").wait().expect(t, exitOK)
 	f.expectKeys(liveKeys)

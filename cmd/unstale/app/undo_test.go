@@ -189,7 +189,7 @@ func TestUndoFromAgentLog(t *testing.T) {
 			crd := f.installWidgets()
 			f.applyWidget(crd, "gone-a", "spec: {password: confidential}")
 			// The Nodes that parallel tests delete must not start a hold.
-			f.config = writeFile(t, configHeader+fmt.Sprintf(`mode: Enforce
+			f.config = writeFile(t, configHeader+fmt.Sprintf(`enforce: ["*"]
 gracePeriod: 1s
 maxStale: 100%%
 report: {name: ''}
@@ -548,23 +548,23 @@ subjects: [{kind: User, name: %[1]s}]
 	return []status.UndoRecord{addSubject, createBinding, writeSpec, createCSINode}
 }
 
-// TestUndoWorksInReportMode verifies that entries can still be restored after their target is switched to Report mode.
-func TestUndoWorksInReportMode(t *testing.T) {
+// TestUndoWorksAfterStop verifies that entries can still be restored while paused, and if their target has become report-only.
+func TestUndoWorksAfterStop(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
-	f.configure("mode: Report\nentries:\n" + f.policyTarget("mode: Report"))
+	f.configure("enforce: []\npaused: true\nentries:\n" + f.policyTarget("reportOnly: true"))
 	f.run("undo", file, "--yes").expect(t, exitOK)
 	f.expectKeys(allKeys)
 }
 
-// TestUndoOfOverriddenPresetInReportMode verifies that the top-level mode does not make a target count as the
+// TestUndoOfOverriddenPresetWhilePaused verifies that a pause does not make a target count as the
 // report-only target of a preset, which it overrides.
-func TestUndoOfOverriddenPresetInReportMode(t *testing.T) {
+func TestUndoOfOverriddenPresetWhilePaused(t *testing.T) {
 	f := newFixture(t)
 	targets := "entries:\n" + strings.Replace(f.policyTarget("trusted: true"), "name: nri,", "name: kruise-placements,", 1)
 	f.configure(targets)
 	file := f.sweepToFile()
-	f.configure("mode: Report\n" + targets)
+	f.configure("paused: true\n" + targets)
 	f.run("undo", file, "--yes").expect(t, exitOK)
 	f.expectKeys(allKeys)
 }

@@ -40,7 +40,7 @@ func newDegradedReport(updated time.Time) *v1alpha1.SweepReport {
 		ObjectMeta: metav1.ObjectMeta{Name: "unstale"},
 		Status: v1alpha1.SweepReportStatus{
 			Mode:              status.Enforce,
-			KernelMode:        status.Report,
+			KernelTables:      map[string]status.Mode{"conntrack": status.Enforce, "service-backends": status.Report},
 			Counts:            v1alpha1.Counts{Live: 11, Stale: 3, Blocked: 2, Unverified: 1},
 			Removed:           12,
 			LastHeartbeatTime: swept,
@@ -54,11 +54,14 @@ func newDegradedReport(updated time.Time) *v1alpha1.SweepReport {
 				{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, Reason: string(status.Forbidden), Message: "wrong is Forbidden"},
 			},
 			Targets: []v1alpha1.TargetStatus{
-				{Name: "clean", Result: v1alpha1.Result{State: status.OK, Counts: v1alpha1.Counts{Live: 5}, LastSweepTime: swept}},
+				{Name: "clean", Result: v1alpha1.Result{Mode: status.Enforce, State: status.OK, Counts: v1alpha1.Counts{Live: 5}, LastSweepTime: swept}},
 				{
 					Name:    "full",
 					Removed: 12,
-					Result:  v1alpha1.Result{State: status.OK, Counts: v1alpha1.Counts{Live: 6, Stale: 3, Blocked: 2, Unverified: 1}, LastSweepTime: swept},
+					Result: v1alpha1.Result{
+						Mode: status.Report, State: status.OK, Counts: v1alpha1.Counts{Live: 6, Stale: 3, Blocked: 2, Unverified: 1},
+						StaleNames: []string{"gone-1", "gone-2"}, LastSweepTime: swept,
+					},
 				},
 				{Name: "gone", Result: v1alpha1.Result{State: status.NotInstalled, LastSweepTime: swept}},
 				{Name: "new", Result: v1alpha1.Result{State: v1alpha1.Pending}},
@@ -100,6 +103,23 @@ func TestStatus(t *testing.T) {
 		summary.Wide = true
 		if text := render(summary, 80); !strings.Contains(text, "a-1") {
 			t.Errorf("got with -o wide:\n%s", text)
+		}
+	})
+	t.Run("a pause is claimed only once all agents have applied it", func(t *testing.T) {
+		for _, test := range []struct {
+			mode       status.Mode
+			hash, want string
+		}{
+			{status.Report, "a", "\nPAUSED: "},
+			{status.Report, "b", "\nPAUSING: "},
+			{status.Enforce, "a", "\nPAUSING: "},
+		} {
+			report := newDegradedReport(now)
+			report.Status.Paused, report.Status.Mode = true, test.mode
+			report.Status.Nodes["n2"] = v1alpha1.AgentStatus{ConfigHash: test.hash, Applied: true}
+			if text := render(NewStatus(header, report, now), 80); !strings.Contains(text, test.want) {
+				t.Errorf("got the following, want %q:\n%s", test.want, text)
+			}
 		}
 	})
 	t.Run("outdated heartbeat", func(t *testing.T) {

@@ -22,7 +22,6 @@ entries:
   - {path: metadata.annotations, pattern: "^node-(.+)$"}
   - path: status.list
     nodeField: name
-  mode: Disabled
 - name: conntrack
   resource: {version: v1, resource: pods/status}
   paths: [{path: status.names}]

@@ -1,7 +1,6 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
-  mode: Disabled
   gracePeriod: 2h
   stateDir: var/lib
   runtimeEndpoint: tcp://127.0.0.1:1

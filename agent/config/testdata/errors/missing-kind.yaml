@@ -1,2 +1,2 @@
-mode: Report
+paused: true
 spec: {}

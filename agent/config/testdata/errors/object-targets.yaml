@@ -10,7 +10,6 @@ objects:
   namespace: A
   nodeName: {}
   labelSelector: "=="
-  mode: Dry
 - name: conntrack
   resource: {group: a.example.com, version: v1}
   nodeName: {label: "not a label", name: {}}

@@ -1,6 +1,6 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: enforce
+enforce: [kserv]
 sweepInterval: 25h
 gracePeriod: 0s
 maxRemovals: 0

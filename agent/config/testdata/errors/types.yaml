@@ -3,7 +3,7 @@ kind: AgentConfiguration
 maxRemovals: many
 gracePeriod: 60
 sweepInterval: soon
-mode: true
+enforce: true
 presets: nfd
 report: unstale
 gossip:

@@ -1,7 +1,7 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 gracePerod: 5m
-Mode: Report
+mode: Report
 swepInterval: 1s
 metadata: {name: unstale}
 maxRemovals: 5

@@ -11,13 +11,13 @@
 # is needed, remove them all at once. This also shows a plan, and asks:
 #   unstale sweep --config FILE --trusted
 #
-# Only for unattended use: set the mode to Enforce, or copy the fields after mode
-# into the Helm chart's config value. Add "trusted: true" to a target only if all
+# Only for unattended use: copy the targets into the Helm chart's config value,
+# and list their names in enforce. Add "trusted: true" to a target only if all
 # its names are this cluster's nodes, and no entry is needed once its node is gone.
 #
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: Report
+enforce: []
 entries:
 # status.placements: 8 of 10 names are existing Nodes.
 # Possibly stale:
