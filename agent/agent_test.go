@@ -86,6 +86,52 @@ func TestRemovesOnlyStaleState(t *testing.T) {
 	f.waitForGadgets(nodes[:3]...)
 }
 
+// TestEnforceAndPause runs an agent that enforces one of two targets, is paused, and resumes with both. The agent's view,
+// its metrics and the SweepReport must follow.
+func TestEnforceAndPause(t *testing.T) {
+	f := withGadgets(newFixture(t, fastConfig))
+	f.createReport()
+	a := f.newAgent(f.createNode())
+	f.createWidget("shared", a.name, "first")
+	f.createGadgets(a.name, "first")
+	waitForModes := func(paused bool, shared, gadgets v1alpha1.Mode) {
+		t.Helper()
+		for name, mode := range map[string]v1alpha1.Mode{"shared": shared, "gadgets": gadgets} {
+			f.waitForTarget(name, func(s *v1alpha1.TargetStatus) bool { return len(s.Owners) == 1 && s.Mode == mode })
+		}
+		f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return s.Paused == paused && s.Mode == shared })
+		targets := a.agent.targets()
+		framework.Equal(t, []any{a.agent.status().Paused, targets[0].Mode, targets[1].Mode}, []any{paused, shared, gadgets})
+		metrics := serveGet(t, a.agent.metrics.Handler(), "/metrics")
+		framework.Equal(t, strings.Contains(metrics, "\nunstale_paused 1"), paused)
+		framework.Equal(t, strings.Contains(metrics, `unstale_target_enforced{target="shared"} 1`), shared == v1alpha1.Enforce)
+	}
+	waitUntilDue := func(target, key string) {
+		t.Helper()
+		f.waitFor("the verdict Remove in "+target, func() bool {
+			return strings.Contains(getDebug(t, a.agent, "decisions?target="+target+"&key="+key), `"verdict": "Remove"`)
+		})
+	}
+
+	a.writeConfig("enforce: [shared]")
+	a.start()
+	waitForModes(false, v1alpha1.Enforce, v1alpha1.Report)
+	waitUntilDue("gadgets", "first")
+	f.waitForKeys(a.name)
+
+	a.writeConfig("enforce: [shared, gadgets]", "paused: true")
+	waitForModes(true, v1alpha1.Report, v1alpha1.Report)
+	f.addKeys("second")
+	waitUntilDue("shared", "second")
+	f.assertKeys(a.name, "second")
+	f.waitForGadgets(a.name, "first")
+
+	a.writeConfig("enforce: [shared, gadgets]")
+	waitForModes(false, v1alpha1.Enforce, v1alpha1.Enforce)
+	f.waitForKeys(a.name)
+	f.waitForGadgets(a.name)
+}
+
 // TestConcurrentOwners runs two agents that cannot see each other, so that both own everything. A node returns while
 // their writes are in flight. They must still remove only stale state, because every write has preconditions.
 func TestConcurrentOwners(t *testing.T) {
@@ -179,7 +225,7 @@ func TestReadiness(t *testing.T) {
 	a.proxy.SetFault(apiserver.OnEach(forbidden))
 	f.waitFor("an ineligible agent", func() bool { return !a.agent.status().Eligible })
 	framework.Equal(t, showsHealth(v1alpha1.Degraded), true)
-	a.writeConfig("mode: Invalid")
+	a.writeConfig("enforce: [typo]")
 	isRejection := func(c server.Condition) bool { return c.Name == server.ConfigurationCondition }
 	f.waitFor("both problems", func() bool {
 		s := a.agent.status()

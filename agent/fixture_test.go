@@ -221,13 +221,13 @@ func (f *fixture) newAgent(name string) *testAgent {
 }
 
 // writeConfig writes the fixture's configuration to the agent's file, and appends the given lines. A running agent
-// reloads the file. mode defaults to Enforce and maxStale to 100%; f.options or the lines can override both.
+// reloads the file. enforce defaults to "*" and maxStale to 100%; f.options or the lines can override both.
 func (a *testAgent) writeConfig(lines ...string) {
 	f := a.f
 	f.Helper()
 	options := "\n" + f.options + "\n" + strings.Join(lines, "\n")
-	if !strings.Contains(options, "\nmode:") {
-		options += "\nmode: Enforce"
+	if !strings.Contains(options, "\nenforce:") {
+		options += "\nenforce: ['*']"
 	}
 	if !strings.Contains(options, "\nmaxStale:") {
 		options += "\nmaxStale: 100%"

@@ -184,23 +184,24 @@ func TestKernelConnections(t *testing.T) {
 	}
 }
 
-// TestKernelModeReload changes the mode of a running agent from Report to Enforce and back. Only Enforce mode may enable
-// conntrack timestamps or remove connections.
+func expectTimestamps(t *testing.T, want string) {
+	t.Helper()
+	got, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_timestamp")
+	if err != nil || strings.TrimSpace(string(got)) != want {
+		t.Fatalf("got nf_conntrack_timestamp %q and error %v, want %s", got, err, want)
+	}
+}
+
+// TestKernelModeReload makes a running agent enforce only other targets, then also conntrack, and then pauses it. Only
+// the second configuration may enable conntrack timestamps or remove connections.
 func TestKernelModeReload(t *testing.T) {
 	if !inNetworkNamespace(t) {
 		return
 	}
 	const first, second, third = 1, 2, 3 // the last byte of each pod's IP
 	const peer = "192.0.2.1:80"
-	expectTimestamps := func(want string) {
-		t.Helper()
-		got, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_timestamp")
-		if err != nil || strings.TrimSpace(string(got)) != want {
-			t.Fatalf("got nf_conntrack_timestamp %q and error %v, want %s", got, err, want)
-		}
-	}
 	f := newKernelFixture(t)
-	f.options = f.kernelConfig("Report", nodeTable)
+	f.options = f.kernelConfig("shared, node, hns, hns-sets", nodeTable)
 	f.createPod("a", first)
 	f.createPod("b", second)
 	f.createPod("c", third)
@@ -214,24 +215,44 @@ func TestKernelModeReload(t *testing.T) {
 	f.clearPodIP("a")
 	f.waitForDecision(conntrack.TargetName, first, verdict.AgeUnknown)
 	f.waitForConnections("Report mode", firstConnection, secondConnection)
-	expectTimestamps("0")
+	expectTimestamps(t, "0")
 
-	f.options = f.kernelConfig("Enforce", nodeTable)
+	f.options = f.kernelConfig("node, conntrack", nodeTable)
 	f.writeConfig()
 	f.waitForSync(nodeTable.name)
-	expectTimestamps("1")
+	expectTimestamps(t, "1")
 
 	// The second connection has no timestamp either, but must have begun before this release.
 	f.clearPodIP("b")
 	f.waitForConnections("Enforce mode", firstConnection)
 	addConnection(t, unix.IPPROTO_UDP, f.podAddress(third, 4000), peer)
 
-	f.options = f.kernelConfig("Report", nodeTable)
-	f.writeConfig()
-	f.waitFor("the reload", func() bool { return f.agent.config.Load().Kernel.Mode == v1alpha1.Report })
+	f.options = f.kernelConfig(allTargets, nodeTable)
+	f.writeConfig("paused: true")
+	f.waitFor("the reload", func() bool { return f.agent.config.Load().Paused })
 	f.clearPodIP("c")
 	f.waitForDecision(conntrack.TargetName, third, verdict.IPReleased)
-	f.waitForConnections("Report mode again", firstConnection, "udp "+f.podAddress(third, 4000)+" > "+peer)
+	f.waitForConnections("the pause", firstConnection, "udp "+f.podAddress(third, 4000)+" > "+peer)
+}
+
+// TestKernelBackendsEnableTimestamps enforces only service-backends. The agent must enable conntrack timestamps, but keep
+// the connections of its own node's released IPs.
+func TestKernelBackendsEnableTimestamps(t *testing.T) {
+	if !inNetworkNamespace(t) {
+		return
+	}
+	f := newKernelFixture(t)
+	f.options = f.kernelConfig("service-backends", nodeTable)
+	f.createPod("a", 1)
+	expectTimestamps(t, "0")
+	f.start()
+	f.waitForJournal(1)
+	expectTimestamps(t, "1")
+
+	addConnection(t, unix.IPPROTO_UDP, f.podAddress(1, 4000), "192.0.2.1:80")
+	f.clearPodIP("a")
+	f.waitForDecision(conntrack.TargetName, 1, verdict.IPReleased)
+	f.waitForConnections("the connection to be kept", "udp "+f.podAddress(1, 4000)+" > 192.0.2.1:80")
 }
 
 // TestKernelTimestampsComeLate hides the sysctl for conntrack timestamps when the agent starts, as on a node that loads the

@@ -124,7 +124,7 @@ func TestKernelChecksRuntime(t *testing.T) {
 	f.expectEntries(nodeTable.name, lastIP)
 
 	// Removals resume with a configuration that has no runtime endpoint.
-	f.options = fastConfig + "\n" + f.kernelConfig("Enforce", nodeTable)
+	f.options = fastConfig + "\n" + f.kernelConfig(allTargets, nodeTable)
 	f.writeConfig()
 	f.waitForEntries(nodeTable.name) // empty
 	if err := f.stop(); err != nil {

@@ -68,7 +68,7 @@ func newKernelFixture(t *testing.T, tables ...kernelTable) *kernelFixture {
 	for _, table := range tables {
 		f.createMap(table.name)
 	}
-	base.options = fastConfig + "\n" + f.kernelConfig("Enforce", tables...)
+	base.options = fastConfig + "\n" + f.kernelConfig(allTargets, tables...)
 	f.testAgent = base.newAgent(base.createNode())
 	base.createWidget("shared", f.name)
 	return f
@@ -89,11 +89,17 @@ func (f *kernelFixture) createMap(name string) {
 	f.maps[name] = bpfMap
 }
 
-// kernelConfig returns the kernel section of a configuration that scrubs the given tables in the given mode.
-func (f *kernelFixture) kernelConfig(mode string, tables ...kernelTable) string {
+// Items of the list enforce, for kernelConfig.
+const (
+	allTargets = `"*"`
+	noTables   = "shared"
+)
+
+// kernelConfig returns the list enforce with the given items, and a kernel section that scrubs the given tables.
+func (f *kernelFixture) kernelConfig(enforce string, tables ...kernelTable) string {
 	// This describes the maps of createMap, whose whole key is an IPv4 address.
 	const layout = "expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], writer: PerSandbox"
-	text := fmt.Sprintf("kernel:\n  mode: %s\n  gracePeriod: 1s\n  stateDir: %s\n  bpfMaps:\n", mode, f.stateDir)
+	text := fmt.Sprintf("enforce: [%s]\nkernel:\n  gracePeriod: 1s\n  stateDir: %s\n  bpfMaps:\n", enforce, f.stateDir)
 	for _, table := range tables {
 		pinPath := filepath.Join(f.pinDir, table.name)
 		text += fmt.Sprintf("  - {name: %s, pinPath: %s, %s, %s}\n", table.name, pinPath, layout, table.options)
@@ -566,7 +572,7 @@ func TestKernelClusterScope(t *testing.T) {
 func TestKernelModes(t *testing.T) {
 	const firstIP, secondIP = 1, 2 // the last byte of each IP
 	f := newKernelFixture(t)
-	f.options = f.kernelConfig("Report", nodeTable)
+	f.options = f.kernelConfig(noTables, nodeTable)
 	f.addEntries(firstIP, secondIP)
 	f.createPod("a", firstIP)
 	f.createPod("b", secondIP)
@@ -579,7 +585,7 @@ func TestKernelModes(t *testing.T) {
 	f.expectEntries(nodeTable.name, firstIP, secondIP)
 
 	// Enforce mode removes that entry.
-	f.options = f.kernelConfig("Enforce", nodeTable)
+	f.options = f.kernelConfig(allTargets, nodeTable)
 	f.writeConfig()
 	f.waitForEntries(nodeTable.name, secondIP)
 
@@ -590,7 +596,7 @@ func TestKernelModes(t *testing.T) {
 	f.clearPodIP("b")
 
 	// Its entry is removed once the section is back.
-	f.options = f.kernelConfig("Enforce", nodeTable)
+	f.options = f.kernelConfig(allTargets, nodeTable)
 	f.writeConfig()
 	f.waitForEntries(nodeTable.name) // empty
 }
@@ -598,7 +604,7 @@ func TestKernelModes(t *testing.T) {
 // TestKernelCounts verifies that the counts of a table cover more than its last sweep, which reads only the IPs that are due.
 func TestKernelCounts(t *testing.T) {
 	f := newKernelFixture(t)
-	f.options = f.kernelConfig("Report", nodeTable)
+	f.options = f.kernelConfig(noTables, nodeTable)
 	f.addEntries(1, 2, 3)
 	f.createPod("a", 1)
 	f.createPod("b", 2)
@@ -619,7 +625,7 @@ func TestKernelCounts(t *testing.T) {
 	f.clearPodIP("b")
 	waitForCounts(2, 0)
 
-	f.options = f.kernelConfig("Enforce", nodeTable)
+	f.options = f.kernelConfig(allTargets, nodeTable)
 	f.writeConfig()
 	waitForCounts(0, 2)
 }
@@ -669,19 +675,22 @@ func TestKernelUnwritableStateDir(t *testing.T) {
 	f.waitForKeys(f.name)
 }
 
-// TestKernelEnforceModeIsReported verifies that the agent's status and the SweepReport show the mode Enforce if the
-// kernel tables are enforced.
+// TestKernelEnforceModeIsReported enforces only one kernel table. The agent's view and the SweepReport must show the mode
+// of each table, and the report as a whole must have the mode Enforce.
 func TestKernelEnforceModeIsReported(t *testing.T) {
 	f := newKernelFixture(t)
+	f.options = f.kernelConfig(nodeTable.name, nodeTable)
 	f.createReport()
 	f.start()
 
-	apiserver.Eventually(t, "the agent and the SweepReport to show Enforce", func() error {
-		report := f.getReport()
-		agentMode := f.agent.status().Mode
-		if agentMode != v1alpha1.Enforce || report.Mode != v1alpha1.Enforce || report.KernelMode != v1alpha1.Enforce {
-			return fmt.Errorf("got agent mode %s, report mode %s and kernel mode %s", agentMode, report.Mode, report.KernelMode)
-		}
-		return nil
+	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return s.Mode == v1alpha1.Enforce })
+	framework.Equal(t, f.getReport().KernelTables, map[string]v1alpha1.Mode{
+		nodeTable.name: v1alpha1.Enforce,
+		"conntrack":    v1alpha1.Report, "service-backends": v1alpha1.Report, "hns": v1alpha1.Report, "hns-sets": v1alpha1.Report,
 	})
+	for _, target := range f.agent.targets() {
+		if (target.Mode == v1alpha1.Enforce) != (target.Target == nodeTable.name) {
+			t.Errorf("%s has the mode %s", target.Target, target.Mode)
+		}
+	}
 }

@@ -51,7 +51,7 @@ func TestReload(t *testing.T) {
 	}{
 		{name: "change before the first poll", options: "gracePeriod: 30s", want: "applied 30s"},
 		{name: "comment", options: "# comment\ngracePeriod: 30s"},
-		{name: "invalid file", options: "mode: Invalid", want: "rejected"},
+		{name: "invalid file", options: "enforce: [typo]", want: "rejected"},
 		{name: "different error", options: "gracePeriod: 30d", want: "rejected"}, // "d" is not a unit
 		{name: "previous file", options: "gracePeriod: 30s", want: "reverted"},
 		{name: "missing file", deleteFile: true, want: "rejected"},
@@ -89,16 +89,15 @@ func TestReloadKeepsImmutableFields(t *testing.T) {
 	r.log = zap.New(core)
 	framework.Equal(t, r.poll(initial), nil) // the file has not changed yet
 
-	// The new file sets the mode, changes gossip and drops http. Only the mode is applied, with one warning about the
-	// rest.
-	writeFile(t, r.file, minimalConfig+"mode: Enforce\ngossip: {port: 7002, insecure: true}")
+	// The new file sets paused, changes gossip and drops http. Only the pause is applied, with one warning about the rest.
+	writeFile(t, r.file, minimalConfig+"paused: true\ngossip: {port: 7002, insecure: true}")
 	next := r.poll(initial)
-	framework.Equal(t, next.Mode, "Enforce")
+	framework.Equal(t, next.Paused, true)
 	framework.Equal(t, next.Gossip, initial.Gossip)
 	framework.Equal(t, next.HTTP, initial.HTTP)
 	framework.Equal(t, warnings.Len(), 1)
 
 	// A change to immutable fields alone yields no new configuration.
-	writeFile(t, r.file, minimalConfig+"mode: Enforce\ngossip: {port: 7003}")
+	writeFile(t, r.file, minimalConfig+"paused: true\ngossip: {port: 7003}")
 	framework.Equal(t, r.poll(next), nil)
 }

@@ -95,7 +95,7 @@ func TestSweepReport(t *testing.T) {
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
 	// A rejected configuration is reported, and status.nodes keeps the agent's previous hash and generation.
-	agents[0].writeConfig("mode: Invalid")
+	agents[0].writeConfig("enforce: [typo]")
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
 		state, _ := s.State(time.Now())
 		return state == v1alpha1.ConfigurationRejected

@@ -20,15 +20,16 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// TestReservationModes verifies that a removal requires both modes, and that its log entry has the path and the content.
+// TestReservationModes verifies that only the mode of host-local permits a removal, and that the removal's log entry has
+// the path and the content.
 func TestReservationModes(t *testing.T) {
 	for _, tc := range []struct {
-		mode, kernelMode status.Mode
-		removed          bool
+		mode, others status.Mode
+		removed      bool
 	}{
-		{mode: status.Enforce, kernelMode: status.Enforce, removed: true},
-		{mode: status.Enforce, kernelMode: status.Report},
-		{mode: status.Report, kernelMode: status.Enforce},
+		{mode: status.Enforce, others: status.Report, removed: true},
+		{mode: status.Report, others: status.Enforce},
+		{others: status.Enforce},
 	} {
 		dir := t.TempDir()
 		file, content := filepath.Join(dir, "10.0.0.2"), strings.Repeat("a", 64)+"\r\neth0"
@@ -36,8 +37,9 @@ func TestReservationModes(t *testing.T) {
 		framework.Equal(t, os.WriteFile(filepath.Join(dir, "lock"), nil, 0o600), nil)
 
 		core, logs := observer.New(zap.InfoLevel)
-		cfg := &config.Kernel{Mode: tc.kernelMode, HostLocalNetworks: []string{dir}}
-		cleaner := &Cleaner{Options: Options{Config: cfg, Mode: tc.mode, Log: zap.New(core)}}
+		cfg := &config.Kernel{HostLocalNetworks: []string{dir}}
+		modes := map[string]status.Mode{"host-local": tc.mode, "conntrack": tc.others, "service-backends": tc.others}
+		cleaner := &Cleaner{Options: Options{Config: cfg, Modes: modes, Log: zap.New(core)}}
 		collector := cleaner.newReservationCollector(nil)
 		pod := podip.PodRef{UID: "agent"}
 		collector.Sandboxes = func(context.Context) (map[string]podip.Sandbox, error) {

@@ -120,48 +120,46 @@ func TestSumTotals(t *testing.T) {
 	framework.Equal(t, s.Removed, 4)
 }
 
-// TestModeFollowsTargets verifies the report's mode. The mode is Enforce if any target or kernel table is enforced, and
-// Report if all targets are in Report mode. In all other cases, the reporter's configured mode applies.
+// TestModeFollowsTargets verifies the modes in the report. A target has the mode of its owners' rows, or else the one that
+// the reporter has configured. The report's mode is Enforce if any target or kernel table is enforced.
 func TestModeFollowsTargets(t *testing.T) {
-	const notSwept status.Mode = "" // a target has no mode until an owner has written a row
+	const enforce, report = status.Enforce, status.Report
 	for name, tc := range map[string]struct {
-		reporterMode, kernelMode status.Mode
-		targetModes              []status.Mode
-		want                     status.Mode
+		paused                  bool
+		configured, row, kernel status.Mode // row is empty if the target has no owner
+		wantTarget, wantReport  status.Mode
 	}{
-		"one enforced": {
-			reporterMode: status.Report,
-			targetModes:  []status.Mode{status.Report, status.Enforce},
-			want:         status.Enforce,
-		},
-		"none enforced": {
-			reporterMode: status.Enforce,
-			targetModes:  []status.Mode{status.Report, status.Report},
-			want:         status.Report,
-		},
-		"no targets": {
-			reporterMode: status.Enforce,
-			want:         status.Enforce,
-		},
-		"one not swept": {
-			reporterMode: status.Enforce,
-			targetModes:  []status.Mode{status.Report, notSwept},
-			want:         status.Enforce,
-		},
-		"kernel enforced": {
-			reporterMode: status.Report,
-			kernelMode:   status.Enforce,
-			targetModes:  []status.Mode{status.Report},
-			want:         status.Enforce,
-		},
+		"enforced":                {configured: enforce, row: enforce, kernel: report, wantTarget: enforce, wantReport: enforce},
+		"enforced, no owner":      {configured: enforce, kernel: report, wantTarget: enforce, wantReport: enforce},
+		"owner only reports":      {configured: enforce, row: report, kernel: report, wantTarget: report, wantReport: report},
+		"only a table enforced":   {configured: report, row: report, kernel: enforce, wantTarget: report, wantReport: enforce},
+		"paused, no owner":        {paused: true, configured: report, kernel: report, wantTarget: report, wantReport: report},
+		"paused, owner continues": {paused: true, configured: report, row: enforce, kernel: report, wantTarget: enforce, wantReport: enforce},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &v1alpha1.SweepReportStatus{Mode: tc.reporterMode, KernelMode: tc.kernelMode}
-			for _, mode := range tc.targetModes {
-				s.Targets = append(s.Targets, v1alpha1.TargetStatus{Result: v1alpha1.Result{Mode: mode}})
+			// The outcome must not depend on the previous configuration.
+			for _, previous := range []status.Mode{"", enforce, report} {
+				s := &v1alpha1.SweepReportStatus{
+					Mode: previous, Paused: !tc.paused, KernelTables: map[string]status.Mode{"former": enforce},
+					Targets: []v1alpha1.TargetStatus{{Name: "first", Result: v1alpha1.Result{Mode: previous, State: status.OK}}, {Name: "last"}},
+				}
+				if tc.row != "" {
+					row := testRow("a", status.OK, 0)
+					row.Mode, row.TotalResources = tc.row, 1
+					s.Targets[0].Owners = rows{row}
+				}
+				in := &syncInput{now: testTime, Settings: Settings{
+					Targets: []string{"first", "last"},
+					Modes:   map[string]status.Mode{"first": tc.configured, "last": report, "table": tc.kernel},
+					Paused:  tc.paused,
+				}}
+				setModes(s, in)
+				sumTargets(s, in, true)
+				sumTotals(s)
+				framework.Equal(t, s.Paused, tc.paused)
+				framework.Equal(t, s.KernelTables, map[string]status.Mode{"table": tc.kernel})
+				framework.Equal(t, []status.Mode{s.Targets[0].Mode, s.Targets[1].Mode, s.Mode}, []status.Mode{tc.wantTarget, report, tc.wantReport})
 			}
-			sumTotals(s)
-			framework.Equal(t, s.Mode, tc.want)
 		})
 	}
 }

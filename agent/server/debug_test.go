@@ -71,7 +71,6 @@ func newSampleStatus(now time.Time) Status {
 		Uptime:         metav1.Duration{Duration: uptime},
 		Config:         "0123456789ab",
 		Generation:     2,
-		Mode:           status.Enforce,
 		Ready:          true,
 		Eligible:       true,
 		Members:        3,

@@ -46,7 +46,6 @@ func newLargeView(members, entries int) *View {
 			Role:           "agent",
 			Uptime:         metav1.Duration{Duration: 50 * time.Hour},
 			Config:         "0123456789ab",
-			Mode:           status.Enforce,
 			Ready:          true,
 			Eligible:       true,
 			Active:         true,
@@ -462,6 +461,36 @@ func TestPageInReportMode(t *testing.T) {
 	}
 }
 
+// TestPageShowsWhatIsEnforced verifies the mode of each target and kernel table, their count, and the banner of a pause.
+func TestPageShowsWhatIsEnforced(t *testing.T) {
+	targets := []Target{
+		newTarget("enforced", status.KindEntries, status.OK, "n1"),
+		newTarget("reported", status.KindObjects, status.OK, "n1"),
+		newTarget("enforced-table", kernel.Kind, status.OK, "n1"),
+		newTarget("reported-table", kernel.Kind, status.OK, "n1"),
+	}
+	targets[1].Mode, targets[3].Mode = status.Report, status.Report
+	v := newEmptyView("n1")
+	v.Targets = func() []Target { return targets }
+
+	text := textContent(searchPage(t, v, ""))
+	framework.Equal(t, strings.Contains(text, "Enforced 2 of 4"), true)
+	framework.Equal(t, strings.Contains(text, "Paused"), false)
+	for _, target := range targets {
+		_, row, _ := strings.Cut(text, " "+target.Target+" ")
+		if row, _, _ = strings.Cut(row, " grace period"); !strings.HasSuffix(row, string(target.Mode)) {
+			t.Errorf("the row of %s starts with %q, want the mode %s", target.Target, row, target.Mode)
+		}
+	}
+
+	v.Status = func() Status { return Status{Paused: true} }
+	for _, term := range []string{"", "no-match"} {
+		if text := textContent(searchPage(t, v, term)); !strings.Contains(text, "Paused: This agent removes nothing") {
+			t.Errorf("search %q: page has no banner: %s", term, text)
+		}
+	}
+}
+
 // newHostileView returns a view with the given text embedded in every untrusted string. A string is untrusted if it
 // comes from the cluster or from another agent. The view has a row for each table of the page.
 func newHostileView(text string) *View {
@@ -477,7 +506,7 @@ func newHostileView(text string) *View {
 	v.Decisions.Add(now, a, a, a, []verdict.Finding{finding, removed})
 
 	v.Status = func() Status {
-		return Status{Version: a, Role: a, Config: a, Mode: status.Mode(a), Conditions: []Condition{{Name: a, Message: a, State: status.State(a)}}}
+		return Status{Version: a, Role: a, Config: a, Conditions: []Condition{{Name: a, Message: a, State: status.State(a)}}}
 	}
 	v.Members = func() []Member {
 		return []Member{

@@ -64,7 +64,7 @@ func newReport(target string) *status.TargetReport {
 			{Key: "d", Path: "status.b", Verdict: verdict.Remove, Reason: verdict.NodeNotFound, Removed: true},
 		}},
 		{Name: "two", Entries: 2, Findings: []verdict.Finding{
-			{Key: "e", Verdict: verdict.Remove, Reason: verdict.NodeNotFound}, // as with mode Report
+			{Key: "e", Verdict: verdict.Remove, Reason: verdict.NodeNotFound}, // as in Report mode
 			{Key: "f", Verdict: verdict.Wait, Reason: verdict.BatchFull},
 		}},
 	}}
@@ -107,7 +107,7 @@ func newPopulatedMetrics() *Metrics {
 	m.observeSweep(&status.TargetReport{Target: "nri", Result: v1alpha1.Result{State: status.Unavailable}}, time.Hour)
 
 	// Reloads, node recovery and API requests.
-	m.SetConfig([]string{"nri"}, nil, 5*time.Minute)
+	m.SetConfig([]string{"nri"}, nil, map[string]status.Mode{"nri": status.Enforce}, false, 5*time.Minute)
 	m.SetConfigError(errors.New("bad"))
 	m.recoveries.WithLabelValues("Taint").Inc()
 	m.refusals.WithLabelValues("ControlPlane").Inc()
@@ -173,7 +173,7 @@ func TestCountersAccumulate(t *testing.T) {
 		`unstale_decisions_total{reason="GracePeriodActive",target="nri",verdict="Wait"} 2`,
 		`unstale_decisions_total{reason="NodeNotFound",target="nri",verdict="Remove"} 6`)
 
-	m.SetConfig(nil, nil, time.Minute)
+	m.SetConfig(nil, nil, nil, false, time.Minute)
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
 
 	// The gauge is 0 only while the file is rejected.
@@ -183,14 +183,15 @@ func TestCountersAccumulate(t *testing.T) {
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
 }
 
-// TestTargetSeries verifies the lifetime of a target's series. The gauges exist while this agent owns part of the
-// target. The counters exist while the target is configured.
+// TestTargetSeries verifies the lifetime of a target's series. The gauges of results exist while this agent owns part
+// of the target. All others exist while the target is configured.
 func TestTargetSeries(t *testing.T) {
 	m := NewMetrics("v1.2.3")
 	r := newTestRecorder(m, nil)
 
 	// Configuring a target creates its counters before any sweep, so that Prometheus sees the first increase.
-	m.SetConfig([]string{"nri", "nfd"}, []string{"conntrack"}, time.Minute)
+	modes := map[string]status.Mode{"nri": status.Report, "nfd": status.Enforce, "conntrack": status.Enforce, "hns": status.Enforce}
+	m.SetConfig([]string{"nri", "nfd"}, []string{"conntrack"}, modes, false, time.Minute)
 	assertSamples(t, m, "unstale_sweeps_total",
 		`unstale_sweeps_total{state="OK",target="nfd"} 0`,
 		`unstale_sweeps_total{state="OK",target="nri"} 0`)
@@ -198,6 +199,13 @@ func TestTargetSeries(t *testing.T) {
 		`unstale_removed_entries_total{target="conntrack"} 0`,
 		`unstale_removed_entries_total{target="nfd"} 0`,
 		`unstale_removed_entries_total{target="nri"} 0`)
+
+	// Every agent exports the modes, except for the tables of another OS.
+	assertSamples(t, m, "unstale_paused", "unstale_paused 0")
+	assertSamples(t, m, "unstale_target_enforced",
+		`unstale_target_enforced{target="conntrack"} 1`,
+		`unstale_target_enforced{target="nfd"} 1`,
+		`unstale_target_enforced{target="nri"} 0`)
 
 	// Owning a target creates its gauges.
 	for _, target := range []string{"nri", "nfd"} {
@@ -217,8 +225,11 @@ func TestTargetSeries(t *testing.T) {
 		`unstale_entries{class="Stale",target="nfd"} 3`,
 		`unstale_entries{class="Unverified",target="nfd"} 1`)
 
-	// Removing nri and conntrack from the configuration deletes their remaining series. The nfd series stay.
-	m.SetConfig([]string{"nfd"}, nil, time.Minute)
+	// Removing nri and conntrack from the configuration deletes their remaining series. The nfd series stay, and show
+	// the pause.
+	m.SetConfig([]string{"nfd"}, nil, map[string]status.Mode{"nfd": status.Report}, true, time.Minute)
+	assertSamples(t, m, "unstale_paused", "unstale_paused 1")
+	assertSamples(t, m, "unstale_target_enforced", `unstale_target_enforced{target="nfd"} 0`)
 	text := scrape(t, m)
 	if strings.Contains(text, `target="nri"`) || strings.Contains(text, `target="conntrack"`) {
 		t.Errorf("series of the removed target remain:\n%s", text)

@@ -35,7 +35,7 @@ const (
 
 const configTemplate = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: Enforce
+enforce: [%s]
 presets: [%s]
 %s
 gossip: {bindAddress: 127.0.0.1, insecure: true}
@@ -87,14 +87,20 @@ func startAgent(n *node, m mode, preset string) *agent {
 }
 
 // writeConfig atomically replaces the configuration file. preset is a comma-separated list, and may be empty. The file
-// has a kernel section in mode m, unless m is noKernelSection.
+// has a kernel section, unless m is noKernelSection.
 func (a *agent) writeConfig(m mode, preset string) {
 	a.t.Helper()
-	kernel := ""
-	if m != noKernelSection {
-		kernel = fmt.Sprintf("kernel: {mode: %s, gracePeriod: 1s, stateDir: %q, %s}", m, a.stateDir, a.tables)
+	enforced, kernel := string(m), ""
+	switch m {
+	case report:
+		enforced = ""
+	case enforce, noKernelSection:
+		enforced = `"*"`
 	}
-	content := fmt.Appendf(nil, configTemplate, preset, kernel)
+	if m != noKernelSection {
+		kernel = fmt.Sprintf("kernel: {gracePeriod: 1s, stateDir: %q, %s}", a.stateDir, a.tables)
+	}
+	content := fmt.Appendf(nil, configTemplate, enforced, preset, kernel)
 	must(a.t, os.WriteFile(a.configFile+".new", content, 0o600))
 	must(a.t, os.Rename(a.configFile+".new", a.configFile))
 }

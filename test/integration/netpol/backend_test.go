@@ -20,8 +20,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// TestServiceBackends connects through a Service to backends on another node. In Enforce mode, the connections to dead
-// backends must end, and all others must survive.
+// TestServiceBackends connects through a Service to backends on another node. If service-backends is enforced, the
+// connections to dead backends must end, and all others must survive.
 func TestServiceBackends(t *testing.T) {
 	t.Parallel()
 	for _, family := range []string{"IPv4", "IPv6"} {
@@ -29,11 +29,18 @@ func TestServiceBackends(t *testing.T) {
 			runInBothModes(t, func(t *testing.T, m mode) { testServiceBackends(t, m, family) })
 		})
 	}
+	for _, only := range []mode{"service-backends", "conntrack"} {
+		t.Run("only "+string(only), func(t *testing.T) {
+			t.Parallel()
+			testServiceBackends(t, only, "IPv4")
+		})
+	}
 }
 
 func testServiceBackends(t *testing.T, m mode, family string) {
 	n := newNode(t)
-	if m == report { // the agent does this only in Enforce mode, in which the connections below predate the timestamps
+	enforced := m == enforce || m == "service-backends"
+	if !enforced { // otherwise, the agent does this, and the connections below predate the timestamps
 		must(t, n.netns.Do(func() error { return os.WriteFile("/proc/sys/net/netfilter/nf_conntrack_timestamp", []byte("1"), 0) }))
 	}
 	// The other node's pods are attached to this one, but the agent does not see them as its own.
@@ -107,7 +114,7 @@ func testServiceBackends(t *testing.T, m mode, family string) {
 	}
 
 	udpErr := roundTrip(conns[deadUDP])
-	if m == enforce {
+	if enforced {
 		if !errors.Is(udpErr, syscall.ECONNREFUSED) {
 			t.Errorf("UDP to the dead backend: got %v, want the flow to follow the Service instead of reaching the stranger", udpErr)
 		}

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 	os.Exit(apiserver.Run(m))
 }
 
-// mode is the value of kernel.mode.
+// mode is one of the constants below, or the name of the only target that the agent enforces.
 type mode string
 
 const (

@@ -49,7 +49,7 @@ func BenchmarkPlan(b *testing.B) {
 	record := podip.PodRecord{PodRef: pod, IPs: map[netip.Addr]time.Time{netip.MustParseAddr(podIP): time.Now()}}
 	must(b, scrub.JournalDir(dir).Save(podip.Checkpoint{BootID: bootID, Pods: []podip.PodRecord{record}}))
 	config := filepath.Join(dir, "config.yaml")
-	must(b, os.WriteFile(config, fmt.Appendf(nil, configTemplate, "", "kernel: {stateDir: "+dir+"}"), 0o600))
+	must(b, os.WriteFile(config, fmt.Appendf(nil, configTemplate, "", "", "kernel: {stateDir: "+dir+"}"), 0o600))
 
 	run := func(name, wantOutput string, command ...string) {
 		b.Run(name, func(b *testing.B) {

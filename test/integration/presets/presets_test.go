@@ -54,11 +54,11 @@ type fixture struct {
 	undoFile    bytes.Buffer
 }
 
-// loadTargets returns the targets of a preset, as an agent in Enforce mode loads them. A target is still in Report mode
-// if the preset says so.
+// loadTargets returns the targets of a preset, as an agent that enforces everything loads them. A target is still in Report
+// mode if it sets reportOnly.
 func loadTargets(t *testing.T, preset string) []status.Target {
 	t.Helper()
-	text := fmt.Sprintf("apiVersion: %s\nkind: %s\nmode: Enforce\npresets: [%s]", config.APIVersion, config.Kind, preset)
+	text := fmt.Sprintf("apiVersion: %s\nkind: %s\nenforce: ['*']\npresets: [%s]", config.APIVersion, config.Kind, preset)
 	cfg, err := config.Parse([]byte(text))
 	if err != nil {
 		t.Fatal(err)

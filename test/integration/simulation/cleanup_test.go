@@ -66,26 +66,27 @@ func TestRestartsWriteNothing(t *testing.T) {
 	})
 }
 
-// TestModeChanges reloads the configuration of a running agent, which must remove entries only in Enforce mode.
+// TestModeChanges reloads the configuration of a running agent, which must remove entries only while their target
+// is listed in enforce, and the agent is not paused.
 func TestModeChanges(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.extraConfig = "mode: null" // the default
+		f.extraConfig = "enforce: null" // the default
 		node := f.startCluster(1)[0]
 		f.addStaleEntries("first")
 		f.consistently(3*gracePeriod, f.hasRequests("patch widgets", 0))
 
-		f.reconfigure(node, "mode: Enforce")
+		f.reconfigure(node, "enforce: [widgets]")
 		f.eventually(gracePeriod, f.hasNoEntries("first"))
 
-		f.reconfigure(node, "mode: Report")
+		f.reconfigure(node, "enforce: [widgets]\npaused: true")
 		f.addStaleEntries("second")
-		f.consistently(3*gracePeriod, f.hasEntries("second"))
+		f.consistently(3*gracePeriod, f.hasEntries("second"), f.listsAgents())
 
-		// An invalid file leaves the agent in Report mode.
-		f.reconfigure(node, "mode: Invalid")
+		// An invalid file leaves the agent paused.
+		f.reconfigure(node, "enforce: [widgets, typo]")
 		f.consistently(3*gracePeriod, f.hasEntries("second"), f.hasState(v1alpha1.ConfigurationRejected))
 
-		f.reconfigure(node, "mode: Enforce")
+		f.reconfigure(node, "enforce: [widgets]")
 		f.eventually(gracePeriod, f.hasNoEntries("second"), f.hasEntries(node), f.isReady, f.listsAgents())
 	})
 }

@@ -140,8 +140,8 @@ func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 }
 
 // writeConfig replaces the configuration file of the node's agent. extra holds additional top-level YAML fields. It
-// returns the hash that the agent reports for this configuration, or "" if the configuration is invalid. The mode is
-// Enforce, unless extra starts with another.
+// returns the hash that the agent reports for this configuration, or "" if the configuration is invalid. Everything is
+// enforced, including node recovery, unless extra sets enforce.
 func (f *fixture) writeConfig(node, extra string) string {
 	discovery := "service: {namespace: default, name: unstale}"
 	if f.peerIPs != nil {
@@ -151,8 +151,12 @@ func (f *fixture) writeConfig(node, extra string) string {
 		}
 		discovery = "peers: " + string(mustMarshal(peers))
 	}
-	if !strings.HasPrefix(extra, "mode:") {
-		extra += "\nmode: Enforce"
+	switch {
+	case strings.Contains(extra, "enforce:"):
+	case strings.Contains(extra, "nodeRecovery:"):
+		extra += "\nenforce: ['*', nodeRecovery]"
+	default:
+		extra += "\nenforce: ['*']"
 	}
 	content := fmt.Appendf(nil, `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration

@@ -218,9 +218,9 @@ func TestNoResultIsInheritedFromDeadAgents(t *testing.T) {
 func TestForbiddenClearsWithNextSuccess(t *testing.T) {
 	for name, resolve := range map[string]func(*fixture){
 		"permission granted": func(f *fixture) { f.inject = nil },
-		"switch to Report": func(f *fixture) {
+		"paused": func(f *fixture) {
 			for node := range f.agents {
-				f.writeConfig(node, "mode: Report")
+				f.writeConfig(node, "paused: true")
 			}
 		},
 	} {

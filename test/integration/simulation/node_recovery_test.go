@@ -108,9 +108,45 @@ func TestNodeRecovery(t *testing.T) {
 	})
 }
 
-// TestReportModeInterruptsRecovery verifies that a change to Report mode takes effect while node recovery is blocked in
-// a request, instead of waiting for that request to time out.
-func TestReportModeInterruptsRecovery(t *testing.T) {
+// TestRecoveryMustBeEnforced verifies that a failed Node is tainted only once node recovery is named in enforce, and the
+// agents are not paused.
+func TestRecoveryMustBeEnforced(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		const recovery = "nodeRecovery: {confirm: Label, taint: {after: 30s}}\n"
+		f.extraConfig = recovery + "enforce: ['*']"
+		f.setOptions = setPrunerRole
+		pruners := numbered("pruner", 3)
+		f.setReady(corev1.ConditionTrue, pruners...)
+		f.setReady(corev1.ConditionUnknown, "failed")
+		f.addEntries("failed")
+		f.start(time.Hour, pruners...)
+		expect := func(widgets, nodeRecovery v1alpha1.Mode, taints int) {
+			f.Helper()
+			f.advance(5 * time.Minute)
+			f.expect(f.listsAgents())
+			s := f.report.Status
+			framework.Equal(f.T, []any{s.Target("widgets").Mode, s.Target(v1alpha1.RecoveryTarget).Mode}, []any{widgets, nodeRecovery})
+			framework.Equal(f.T, len(f.nodes["failed"].Spec.Taints), taints)
+		}
+		expect(v1alpha1.Enforce, v1alpha1.Report, 0)
+		framework.Equal(f.T, f.report.Status.Target(v1alpha1.RecoveryTarget).StaleNames, []string{"failed"})
+		f.expectCleanup()
+
+		for _, pruner := range pruners {
+			f.reconfigure(pruner, recovery+"enforce: [nodeRecovery]\npaused: true")
+		}
+		expect(v1alpha1.Report, v1alpha1.Report, 0)
+
+		for _, pruner := range pruners {
+			f.reconfigure(pruner, recovery+"enforce: [nodeRecovery]")
+		}
+		expect(v1alpha1.Report, v1alpha1.Enforce, 1)
+	})
+}
+
+// TestPauseInterruptsRecovery verifies that a pause takes effect while node recovery is blocked in a request, instead of
+// waiting for that request to time out.
+func TestPauseInterruptsRecovery(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		const recovery = "nodeRecovery: {confirm: Label, prune: {after: 10m}}"
 		f.extraConfig = recovery
@@ -122,8 +158,8 @@ func TestReportModeInterruptsRecovery(t *testing.T) {
 		f.injectOn("list nodes", fault{delay: time.Minute})
 		clear(f.requests)
 		f.eventually(time.Minute, f.hasRequests("list nodes", 1))
-		f.writeConfig("pruner", "mode: Report\n"+recovery)
+		f.writeConfig("pruner", "paused: true\n"+recovery)
 		f.advance(kube.RequestTimeout / 2)
-		framework.Equal(f.T, len(f.logsMatching(`configuration applied.*"mode": "Report"`)), 1)
+		framework.Equal(f.T, f.report.Status.Paused, true)
 	})
 }

@@ -34,7 +34,7 @@ func (f *fixture) listsDeletedNodes(want ...string) condition {
 // the target is not trusted, so they can recognize its name only from the SweepReport.
 func TestDeletedNodesOutliveAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.extraConfig = "mode: Report"
+		f.extraConfig = "enforce: []"
 		nodes := f.startCluster(3)
 		f.addEntries("not-a-node")
 		f.addStaleEntries("deleted")
@@ -69,11 +69,11 @@ func TestDeletedNodesOutliveReportOwner(t *testing.T) {
 // TestDeletedNodesOutliveReload switches to Enforce mode without a SweepReport.
 func TestDeletedNodesOutliveReload(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.extraConfig = "mode: Report\nreport: {name: \"\"}"
+		f.extraConfig = "enforce: []\nreport: {name: \"\"}"
 		f.start(time.Hour, "node-0")
 		f.advance(time.Minute)
 		f.addStaleEntries("deleted")
-		f.reconfigure("node-0", "mode: Enforce\nreport: {name: \"\"}")
+		f.reconfigure("node-0", "enforce: [widgets]\nreport: {name: \"\"}")
 		f.eventually(2*gracePeriod, f.hasNoEntries("deleted"), f.hasEntries("node-0"))
 	})
 }
@@ -132,7 +132,7 @@ func TestMassDeletionDuringOutage(t *testing.T) {
 // TestReportModeHoldsNothing installs the agents in a cluster in which most entries are stale.
 func TestReportModeHoldsNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.extraConfig, f.targetConfig = "mode: Report", "trusted: true"
+		f.extraConfig, f.targetConfig = "enforce: []", "trusted: true"
 		stale := numbered("deleted", 9)
 		f.addEntries(stale...)
 		node := f.startCluster(1)[0]
@@ -144,7 +144,7 @@ func TestReportModeHoldsNothing(t *testing.T) {
 
 		// The time in Report mode does not shorten the hold.
 		f.advance(time.Hour)
-		f.reconfigure(node, "mode: Enforce")
+		f.reconfigure(node, "enforce: [widgets]")
 		f.consistently(5*gracePeriod, f.hasEntries(stale...), f.hasTargetState(status.TooManyStale))
 	})
 }

@@ -239,9 +239,10 @@ func TestClearOnStopReachesEveryOwner(t *testing.T) {
 // before they stop. A Node can be registered again while the writer of its entries keeps running.
 func TestShutdownKeepsEntries(t *testing.T) {
 	for name, test := range map[string]struct{ extra, target string }{
-		"without clearOnStop":   {},
-		"agent in Report mode":  {extra: "mode: Report", target: "clearOnStop: true"},
-		"target in Report mode": {target: "clearOnStop: true, mode: Report"},
+		"without clearOnStop": {},
+		"not enforced":        {extra: "enforce: []", target: "clearOnStop: true"},
+		"paused":              {extra: "paused: true", target: "clearOnStop: true"},
+		"reportOnly":          {target: "clearOnStop: true, reportOnly: true"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
@@ -256,18 +257,37 @@ func TestShutdownKeepsEntries(t *testing.T) {
 	}
 }
 
-// TestClearOnStopFollowsRequestersMode stops two agents while the owner is in Enforce mode. Only the entries of the
-// agent in Report mode must be kept.
+// TestClearOnStopFollowsRequestersMode stops three agents while the owner enforces the target. Only the agent that has
+// resumed from its pause may lose its entries.
 func TestClearOnStopFollowsRequestersMode(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.targetConfig = "clearOnStop: true"
 		nodes := f.startCluster(1)
-		f.start(0, "reports", "enforces") // too young to own anything
-		f.reconfigure("reports", "mode: Report")
+		f.start(0, "reports", "paused", "resumed") // too young to own anything
+		f.writeConfig("paused", "paused: true")
+		f.writeConfig("resumed", "paused: true")
+		f.reconfigure("reports", "enforce: []")
+		f.reconfigure("resumed", "paused: false")
+		f.expect(f.isOwnedBy(nodes...), f.isReady)
 
-		f.stopCleanly("reports", "enforces")
-		f.expect(f.hasEntries(nodes[0], "reports"), f.hasNoEntries("enforces"))
+		f.stopCleanly("reports", "paused", "resumed")
+		f.expect(f.hasEntries(nodes[0], "reports", "paused"), f.hasNoEntries("resumed"))
 		f.eventually(2*time.Minute, f.hasRemoved(len(f.widgets)))
+	})
+}
+
+// TestPausedOwnerClearsNothing stops an agent that the pause has not reached yet. The owner must not write
+// on its behalf, so that agent clears its own entries.
+func TestPausedOwnerClearsNothing(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		owner := f.startCluster(1)[0]
+		f.start(0, "enforces") // too young to own anything
+		f.reconfigure(owner, "paused: true")
+		f.expect(f.isOwnedBy(owner), f.listsAgents())
+
+		f.stopCleanly("enforces")
+		f.expect(f.hasNoWritesBy(owner), f.hasNoEntries("enforces"))
 	})
 }
 

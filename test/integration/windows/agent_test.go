@@ -6,6 +6,7 @@ package windows
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"net/http"
@@ -36,6 +37,7 @@ type fixture struct {
 	hnsDir, stateDir string
 	kubeconfig       string
 	debugAddress     string
+	enforce          string // items of the list; defaults to "*", which omits hns-sets
 	kernelOptions    string // further fields of the kernel section, in YAML flow style
 }
 
@@ -149,7 +151,7 @@ func (l *logBuffer) String() string {
 // windowsPath returns the path under which Wine exposes a Unix file.
 func windowsPath(file string) string { return `Z:` + strings.ReplaceAll(file, "/", `\`) }
 
-// startAgent starts the agent in Enforce mode. stop interrupts the agent and waits for it to exit.
+// startAgent starts the agent. stop interrupts the agent and waits for it to exit.
 func (f *fixture) startAgent() (stop func(), log *logBuffer) {
 	f.Helper()
 	config := filepath.Join(f.stateDir, "unstale.yaml")
@@ -160,12 +162,12 @@ func (f *fixture) startAgent() (stop func(), log *logBuffer) {
 	gossipPort := 20000 + int(netip.MustParseAddr(ip).As4()[1])
 	text := fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: Enforce
+enforce: [%s]
 report: {name: ""}
 gossip: {bindAddress: %s, port: %d, insecure: true}
 http: {debugAddress: "%s", metricsAddress: ""}
-kernel: {mode: Enforce, gracePeriod: 1s, stateDir: '%s', %s}
-`, ip, gossipPort, f.debugAddress, windowsPath(f.stateDir), f.kernelOptions)
+kernel: {gracePeriod: 1s, stateDir: '%s', %s}
+`, cmp.Or(f.enforce, `"*"`), ip, gossipPort, f.debugAddress, windowsPath(f.stateDir), f.kernelOptions)
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 		f.Fatal(err)
 	}

@@ -87,7 +87,7 @@ func (n *npm) waitForSets(log *logBuffer, ip string, lacking ...string) {
 func TestAgentScrubsSetPolicies(t *testing.T) {
 	const ip = "10.3.0.1"
 	f := newFixture(t)
-	f.kernelOptions = "nodeLocalIPs: true, hns: {setPolicyMode: Enforce}"
+	f.kernelOptions, f.enforce = "nodeLocalIPs: true", "hns, hns-sets"
 	n := f.startNPM()
 	web := map[string]string{"app": "web"}
 	f.setPodIP("neighbor", "10.3.0.10", web)
@@ -121,7 +121,7 @@ func TestAgentScrubsSetPolicies(t *testing.T) {
 	// The tombstone outlives the agent, and is restored even in Report mode.
 	f.setPodIP("db", "", nil)
 	f.setPodIP("web", ip, web)
-	f.kernelOptions = "nodeLocalIPs: true"
+	f.enforce = "hns"
 	stop, log = f.startAgent()
 	n.waitForSets(log, ip)
 	stop()
@@ -133,7 +133,7 @@ func TestAgentScrubsSetPolicies(t *testing.T) {
 	}
 }
 
-// TestSetPoliciesAreOnlyReportedByDefault verifies that mode and kernel.mode alone do not make the agent write a set.
+// TestSetPoliciesAreOnlyReportedByDefault verifies that "*" in enforce does not make the agent write a set.
 func TestSetPoliciesAreOnlyReportedByDefault(t *testing.T) {
 	const ip = "10.4.0.1"
 	f := newFixture(t)
