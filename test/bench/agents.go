@@ -101,7 +101,7 @@ func startForEachNode(nodes []string, start func(i int, node string) (*daemon, e
 	return group, nil
 }
 
-// entriesOptions configures agents in Enforce mode that remove stale keys from status.nodes.
+// entriesOptions configures agents that remove stale keys from status.nodes.
 type entriesOptions struct {
 	resource      schema.GroupVersionResource // defaults to TopologyAwarePolicies
 	names         []string                    // of the objects in the namespace; empty selects all
@@ -126,7 +126,7 @@ func (o entriesOptions) config() map[string]any {
 		target["names"] = o.names
 	}
 	return map[string]any{
-		"mode":          "Enforce",
+		"enforce":       []string{policyTarget},
 		"gracePeriod":   o.gracePeriod.String(),
 		"sweepInterval": cmp.Or(o.sweepInterval, defaultSweepInterval).String(),
 		"report":        map[string]any{"name": o.report},

@@ -75,10 +75,10 @@ func measureBackends(ctx context.Context, r *runner) (err error) {
 	var agent daemonGroup
 	err = ns.Do(func() (err error) {
 		agent, err = r.startAgents(ctx, c, nodeNames(1), map[string]any{
-			"mode":   "Enforce",
-			"report": map[string]any{"name": ""},
+			"enforce": []string{"conntrack", "service-backends"},
+			"report":  map[string]any{"name": ""},
 			"kernel": map[string]any{
-				"mode": "Enforce", "gracePeriod": backendsGracePeriod.String(), "stateDir": filepath.Join(r.tempDir, "state"),
+				"gracePeriod": backendsGracePeriod.String(), "stateDir": filepath.Join(r.tempDir, "state"),
 			},
 		})
 		return err

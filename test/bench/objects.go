@@ -34,7 +34,7 @@ var objectsMemoryBenchmark = benchmark{
 }
 
 var objectsConfig = map[string]any{
-	"mode":        "Enforce",
+	"enforce":     []string{"nfd-features"},
 	"gracePeriod": "5s",
 	"maxRemovals": 4500,
 	"maxStale":    "100%", // do not delay the deletions when most objects are stale

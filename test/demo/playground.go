@@ -19,7 +19,7 @@ import (
 // debugAddress is the default address of an agent's status page.
 const debugAddress = "127.0.0.1:9810"
 
-// playgroundConfig configures the playground's agent, which runs in the default Report mode.
+// playgroundConfig configures the playground's agent, which enforces nothing.
 const playgroundConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 sweepInterval: 5s
@@ -29,7 +29,7 @@ gossip: {bindAddress: 127.0.0.1, insecure: true}
 
 // playgroundHelp is printed once the playground is ready.
 const playgroundHelp = `
-The cluster now has a dead Node, and stale entries of three deleted ones. An agent is running in Report mode. Try:
+The cluster now has a dead Node, and stale entries of three deleted ones. An agent is running, and only reports. Try:
 
     export KUBECONFIG=%s
     %[2]s                  # list the dead and deleted nodes

@@ -31,15 +31,14 @@ var newNodes = []string{kernelNode, "node-10", "node-11"}
 
 const planConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: Enforce
 gracePeriod: %s
 presets: [nri-plugins]
+enforce: [nri-plugins]
 `
 
 // At least half of the peers must keep running. Of these two, the demo stops at most one.
 const agentConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: Enforce
 gracePeriod: %s
 sweepInterval: 5s
 gossip: {bindAddress: %[2]s, keyFile: %[3]q, peers: ["127.0.0.14:7947", "127.0.0.15:7947"]}
@@ -47,7 +46,8 @@ http: {debugAddress: "%[2]s:9810", metricsAddress: ""}
 `
 
 const kernelConfig = `presets: [nri-plugins, azure-npm]
-kernel: {mode: Enforce, gracePeriod: 1s, nodeLocalIPs: true, stateDir: %q}
+enforce: [nri-plugins, azure-npm, conntrack, service-backends]
+kernel: {gracePeriod: 1s, nodeLocalIPs: true, stateDir: %q}
 `
 
 // agentIP returns the loopback address of a node's agent, starting with 127.0.0.11.
@@ -64,7 +64,7 @@ func (d *demo) startAgentsOn(ctx context.Context, nodes []string) error {
 		if node == kernelNode && d.network.isPrivate() { // never touch the tables of the host
 			config += fmt.Sprintf(kernelConfig, filepath.Join(d.dir, "state"))
 		} else {
-			config += "presets: [nri-plugins]\n"
+			config += "presets: [nri-plugins]\nenforce: [nri-plugins]\n"
 		}
 		if err := d.network.do(func() error { return d.agents.start(node, config) }); err != nil {
 			return err
