@@ -1,6 +1,6 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: Enforce
+enforce: [nodeRecovery]
 nodeRecovery:
   label: node.cluster.x-k8s.io/removable
   # Both actions require that the infrastructure object was deleted. Agents never delete a control plane Node.

@@ -1,4 +1,4 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-mode: Enforce
 presets: [nri-plugins]
+enforce: [nri-plugins]
