@@ -16,6 +16,7 @@ import (
 
 	"github.com/unstale/unstale/gossip/transport"
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/internal/sleep"
 )
 
 // Cluster is the local member of a gossip cluster. All methods except Handle are safe for concurrent use.
@@ -313,7 +314,7 @@ func (c *Cluster) updateMetadata(mutate func(*Metadata)) {
 	changed := c.meta != before
 	c.mu.Unlock()
 	if changed {
-		trySignal(c.dirty)
+		sleep.Wake(c.dirty)
 	}
 }
 
@@ -322,13 +323,6 @@ func (c *Cluster) metadata() Metadata {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.meta
-}
-
-func trySignal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 func truncate(s string, maxBytes int) string {

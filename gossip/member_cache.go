@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/unstale/unstale/internal/sleep"
 )
 
 // memberCache is a thread-safe copy of the membership. memberlist invokes callbacks under its lock, where calling back
@@ -53,7 +55,7 @@ func (mc *memberCache) addMember(m *Member) {
 	delete(mc.departed, m.Name)
 	for s := range mc.subscribers {
 		s.joined.Insert(m.Name)
-		trySignal(s.signals)
+		sleep.Wake(s.signals)
 	}
 }
 
@@ -63,7 +65,7 @@ func (mc *memberCache) updateMember(m *Member) {
 	if i, ok := mc.searchLocked(m.Name); ok {
 		mc.alive[i] = m
 		for s := range mc.subscribers {
-			trySignal(s.signals)
+			sleep.Wake(s.signals)
 		}
 	}
 }
@@ -79,7 +81,7 @@ func (mc *memberCache) removeMember(name string, now time.Time) {
 	mc.alive = slices.Delete(mc.alive, i, i+1)
 	for s := range mc.subscribers {
 		s.departed.Insert(name)
-		trySignal(s.signals)
+		sleep.Wake(s.signals)
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/internal/sleep"
 )
 
 // Subscription delivers membership and metadata changes. Signals are coalesced, but names are not lost: a member that
@@ -34,7 +36,7 @@ func (mc *memberCache) subscribe() *Subscription {
 	mc.subscribers[s] = struct{}{}
 	for _, m := range mc.alive {
 		s.joined.Insert(m.Name)
-		trySignal(s.signals)
+		sleep.Wake(s.signals)
 	}
 	return s
 }

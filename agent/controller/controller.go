@@ -133,7 +133,7 @@ func (c *Controller) Tracker() *liveness.Tracker { return c.tracker }
 
 // Rebalance makes the Controller call Options.Owns again for each resource. The Controller reconciles newly owned
 // resources, and discards the state of lost resources. Rebalance never blocks.
-func (c *Controller) Rebalance() { notify(c.rebalance) }
+func (c *Controller) Rebalance() { sleep.Wake(c.rebalance) }
 
 // Keys returns the sorted keys from the last successful list of the named target. They include the resources of other
 // owners. Keys returns nil if the target is unknown or has not been listed yet.
@@ -246,7 +246,7 @@ func (c *Controller) runWorker(ctx context.Context, q queue, mayPause bool) {
 				q.AddAfter(req, requeueAfter)
 			}
 		}
-		notify(c.statusChanged)
+		sleep.Wake(c.statusChanged)
 
 		if state.Failed() {
 			q.AddRateLimited(req)
@@ -381,12 +381,4 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, changed
 
 func compareKeys(a, b types.NamespacedName) int {
 	return cmp.Or(strings.Compare(a.Namespace, b.Namespace), strings.Compare(a.Name, b.Name))
-}
-
-// notify signals ch without blocking. If a signal is already pending, the two are coalesced.
-func notify(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
 }

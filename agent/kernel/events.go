@@ -45,10 +45,7 @@ func (e *removalEvents) count(reports []scrub.TargetReport) {
 			}
 		}
 	}
-	select {
-	case e.counted <- struct{}{}:
-	default:
-	}
+	sleep.Wake(e.counted)
 }
 
 // run reports a removal at once, unless there was an Event within eventInterval.

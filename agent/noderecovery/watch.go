@@ -21,12 +21,7 @@ import (
 // event may have been missed. It returns when ctx is done. The receiver should call Recovery.ListSoon. The watch is never
 // evidence: if it fails, the periodic list finds the change.
 func WatchNodes(ctx context.Context, client *kube.Client, log *zap.Logger, changed chan<- struct{}) {
-	notify := func() {
-		select {
-		case changed <- struct{}{}:
-		default:
-		}
-	}
+	notify := func() { sleep.Wake(changed) }
 	for ctx.Err() == nil {
 		err := watchNodes(kube.WithoutLogging(ctx), client, notify)
 		if ctx.Err() == nil && !apierrors.IsResourceExpired(err) {

@@ -104,7 +104,7 @@ func (r *Reporter) SetStatus(target string, s *status.TargetReport) {
 	} else {
 		r.rows[target] = v1alpha1.OwnerStatus{Name: r.opts.Node, Result: s.Result}
 	}
-	r.notify()
+	sleep.Wake(r.wake)
 }
 
 // AddRemoved adds to the number of entries removed from a target. It never blocks.
@@ -113,14 +113,7 @@ func (r *Reporter) AddRemoved(target string, entries int) {
 	defer r.mu.Unlock()
 	if entries > 0 {
 		r.removed[target] += int64(entries)
-		r.notify()
-	}
-}
-
-func (r *Reporter) notify() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
+		sleep.Wake(r.wake)
 	}
 }
 

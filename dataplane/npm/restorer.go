@@ -83,12 +83,12 @@ func (r *Restorer) Run(ctx context.Context) {
 }
 
 // PodsChanged makes Run compare the tombstones with the pods again.
-func (r *Restorer) PodsChanged() { notify(r.restoreNeeded) }
+func (r *Restorer) PodsChanged() { sleep.Wake(r.restoreNeeded) }
 
 // Remove saves the tombstones and then removes their members. It returns one outcome per tombstone. If it returns an error, no
 // member was removed. It ignores cancellation of ctx, so that every outcome is known.
 func (r *Restorer) Remove(ctx context.Context, tombstones []Tombstone) ([]dataplane.Outcome, error) {
-	defer notify(r.restoreNeeded) // a pod may have acquired one of the IPs just before the tombstones existed
+	defer sleep.Wake(r.restoreNeeded) // a pod may have acquired one of the IPs just before the tombstones existed
 	defer r.options.OnChange()
 	return r.tombstones.remove(context.WithoutCancel(ctx), tombstones)
 }
@@ -120,7 +120,7 @@ func (r *Restorer) Prune(ctx context.Context, batches ...[]string) {
 		r.options.Log.Warn("failed to check tombstones", zap.Error(lastErr))
 	}
 	r.options.OnChange()
-	notify(r.restoreNeeded)
+	sleep.Wake(r.restoreNeeded)
 }
 
 // runTombstoneMaintenance periodically drops obsolete tombstones and checks for new sandboxes, until ctx is canceled.
@@ -196,7 +196,7 @@ func (h holders) findMember(t *Tombstone, cache *MembershipCache) *podip.Pod {
 // false to request a retry. It runs on its own goroutine and makes no API requests, so that a slow sweep or API server cannot
 // leave a pod unprotected.
 func (r *Restorer) restoreFromCache(ctx context.Context) bool {
-	defer notify(r.fetchNeeded)
+	defer sleep.Wake(r.fetchNeeded)
 	var pods []podip.Pod
 	if !r.tombstones.isEmpty() {
 		pods = r.options.Pods()
@@ -324,12 +324,4 @@ func (r *Restorer) restoreMembers(ctx context.Context, tombstones []Tombstone) b
 	}
 	r.options.OnChange()
 	return allRestored
-}
-
-// notify does a non-blocking send on c, which must have capacity 1.
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/internal/sleep"
 )
 
 // Restoration is the result of an attempt to restore an entry.
@@ -29,8 +30,8 @@ func (s *Scrubber) newRestorer(saved map[string]npm.Tombstone) *npm.Restorer {
 		Pods:           s.snapshotPods,
 		GetPod:         s.GetPod,
 		RetryInterval:  retryInterval,
-		OnChange:       func() { notify(s.saveNeeded) },
-		OnRevocations:  func() { notify(s.scheduleChanged) },
+		OnChange:       func() { sleep.Wake(s.saveNeeded) },
+		OnRevocations:  func() { sleep.Wake(s.scheduleChanged) },
 		OnRestore: func(t npm.Tombstone, err error) {
 			s.reportRestore(Restoration{Target: t.Target, Entry: t.Entry(), Pod: t.Pod, Err: err})
 		},

@@ -145,10 +145,10 @@ func (s *Scrubber) updateTracker(mutate func(now time.Time)) {
 
 	mutate(s.Now())
 	if s.synced && s.tracker.Changed() {
-		notify(s.saveNeeded)
+		sleep.Wake(s.saveNeeded)
 	}
 	s.restorer.PodsChanged()
-	notify(s.scheduleChanged)
+	sleep.Wake(s.scheduleChanged)
 }
 
 // Releases returns a copy of the releases that may still have entries, oldest first.
@@ -370,14 +370,6 @@ func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 		}
 	}
 	if s.tracker.Changed() {
-		notify(s.saveNeeded)
-	}
-}
-
-// notify does a non-blocking send on c, which must have capacity 1.
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		sleep.Wake(s.saveNeeded)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/internal/sleep"
 )
 
 // failures holds the message for each IP whose entries in one target could not be checked or removed.
@@ -53,7 +54,7 @@ func (s *Scrubber) SetWatchError(err error) {
 	defer s.mu.Unlock()
 	if (err == nil) != (s.watchErr == nil) {
 		s.checkAt = s.Now()
-		notify(s.scheduleChanged)
+		sleep.Wake(s.scheduleChanged)
 	}
 	s.watchErr = err
 }

@@ -1,4 +1,4 @@
-// Package sleep provides a pause that a context can interrupt.
+// Package sleep provides a pause that a context can interrupt, and a way to wake a goroutine.
 package sleep
 
 import (
@@ -13,5 +13,13 @@ func For(ctx context.Context, d time.Duration) error {
 		return ctx.Err()
 	case <-time.After(d):
 		return nil
+	}
+}
+
+// Wake signals c, which must have capacity 1, without blocking. If a signal is already pending, the two are coalesced.
+func Wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
 	}
 }

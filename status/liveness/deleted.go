@@ -9,6 +9,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/internal/sleep"
 )
 
 const (
@@ -56,7 +57,7 @@ func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 		}
 		r := t.nodes.add(node.Name, node.Hostname)
 		if known == nil || (node.Held && !r.held) {
-			t.notify()
+			sleep.Wake(t.changed)
 		}
 		r.held = r.held || node.Held
 		ahead := node.DeletionTime.Sub(now)

@@ -16,6 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/utils/clock"
 
+	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -215,20 +216,13 @@ func (t *Tracker) WatchErr() error {
 // there must be only one receiver.
 func (t *Tracker) Changed() <-chan struct{} { return t.changed }
 
-func (t *Tracker) notify() {
-	select {
-	case t.changed <- struct{}{}:
-	default:
-	}
-}
-
 // SetMember records that the agent of a node has joined or left.
 func (t *Tracker) SetMember(name string, alive bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.setLocked(t.members, t.members.add(name), alive)
 	if node := t.nodes.find(name); !alive && (node == nil || !node.live) {
-		t.notify() // the agent may have been all that kept the node's entries
+		sleep.Wake(t.changed) // the agent may have been all that kept the node's entries
 	}
 }
 

@@ -146,7 +146,7 @@ func (t *Tracker) watch(ctx context.Context, opts metav1.ListOptions) (watch.Int
 	}
 
 	if t.requestErr != nil {
-		t.notify() // the error prevented removals, which can now proceed
+		sleep.Wake(t.changed) // the error prevented removals, which can now proceed
 	}
 	t.requestErr, t.watchEnd = nil, nil
 	t.usableAt = time.Now()
@@ -227,7 +227,7 @@ func (s reflectorStore) Replace(objs []any, _ string) error {
 // replaceLocked applies a full list. Nodes that are missing from it are recorded as deleted.
 func (t *Tracker) replaceLocked(nodes []metav1.PartialObjectMetadata) {
 	if t.syncEpoch > 0 {
-		t.notify()
+		sleep.Wake(t.changed)
 	}
 	t.restartGracePeriodsLocked(cmp.Or(t.watchEnd, errors.New("it ended at once"))) // events may have been missed
 	clear(t.disputed)
@@ -257,7 +257,7 @@ func (t *Tracker) applyEvent(obj any, live bool) error {
 		t.restartGracePeriodsLocked(errNoNodes)
 	}
 	if !live || wasEmpty {
-		t.notify()
+		sleep.Wake(t.changed)
 	}
 	t.setLocked(t.nodes, t.nodes.add(node.Name, node.Labels[corev1.LabelHostname]), live)
 	delete(t.disputed, node.Name)
