@@ -66,14 +66,27 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		undoLog.Logger = newLogger(c.cmd.ErrOrStderr(), logFormatConsole, zap.InfoLevel)
 	}
 
-	run := &sweepRun{cluster: c, planned: plan.Size(), undoOnStdout: o.stdoutReserved}
+	showProgress := c.progress.Update
+	if o.stdoutReserved {
+		// Unlike Update, Status prints only to a terminal. A container log merges standard output and standard error,
+		// so a progress line could end up inside a long undo record.
+		showProgress = c.progress.Status
+	}
+	var removed atomic.Int64
+	var warnOnce sync.Once
 	c.progress.Status("Verifying %s", result.ApprovedKinds)
 	result.Targets, err = plan.Execute(c.cmd.Context(), sweep.ExecuteOptions{
-		Undo:       undoLog,
-		BatchSize:  o.batchSize,
-		BeforePass: run.refreshAgents,
-		Wait:       run.countDown,
-		OnRemoved:  run.reportRemovals,
+		Undo:      undoLog,
+		BatchSize: o.batchSize,
+		BeforePass: func(ctx context.Context) {
+			if err := c.refreshAgents(ctx); err != nil && ctx.Err() == nil {
+				warnOnce.Do(func() { c.progress.Printf("Warning: %v", err) })
+			}
+		},
+		Wait: c.countDown,
+		OnRemoved: func(report *status.TargetReport) {
+			showProgress("Removed %d of %d", removed.Add(int64(report.Removed())), plan.Size())
+		},
 	})
 	c.progress.Clear()
 	if closeErr := undoWriter.Close(); closeErr != nil {
@@ -83,7 +96,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		return err
 	}
 
-	result.Removed = int(run.removed.Load())
+	result.Removed = int(removed.Load())
 	if undoWriter.Empty() {
 		return nil
 	}
@@ -99,31 +112,13 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	return nil
 }
 
-// sweepRun implements the callbacks of sweep.Plan.Execute. It is safe for concurrent use.
-type sweepRun struct {
-	cluster      *cluster
-	planned      int
-	undoOnStdout bool
-
-	removed       atomic.Int64
-	agentsWarning sync.Once
-}
-
-func (r *sweepRun) refreshAgents(ctx context.Context) {
-	err := r.cluster.refreshAgents(ctx)
-	if err != nil && ctx.Err() == nil {
-		r.agentsWarning.Do(func() { r.cluster.progress.Printf("Warning: %v", err) })
-	}
-}
-
-func (r *sweepRun) countDown(ctx context.Context, deadline time.Time) {
-	progress := r.cluster.progress
+func (c *cluster) countDown(ctx context.Context, deadline time.Time) {
 	cancelHint := ""
-	if printer.IsTerminal(r.cluster.cmd.ErrOrStderr()) {
+	if printer.IsTerminal(c.cmd.ErrOrStderr()) {
 		cancelHint = " Press Ctrl-C to cancel."
 	}
-	progress.Printf("Waiting for the grace period, until %s.%s", deadline.Format("15:04:05 MST"), cancelHint)
-	defer progress.Clear()
+	c.progress.Printf("Waiting for the grace period, until %s.%s", deadline.Format("15:04:05 MST"), cancelHint)
+	defer c.progress.Clear()
 
 	for ctx.Err() == nil {
 		remaining := time.Until(deadline)
@@ -131,19 +126,8 @@ func (r *sweepRun) countDown(ctx context.Context, deadline time.Time) {
 			return
 		}
 		roundedUp := (remaining + time.Second - 1).Truncate(time.Second)
-		progress.Status("Removal starts in %s", roundedUp)
+		c.progress.Status("Removal starts in %s", roundedUp)
 		_ = sleep.For(ctx, remaining-(roundedUp-time.Second)) // until the displayed number changes
-	}
-}
-
-func (r *sweepRun) reportRemovals(report *status.TargetReport) {
-	removed := r.removed.Add(int64(report.Removed()))
-	if r.undoOnStdout {
-		// Unlike Update, Status prints only to a terminal. A container log merges standard output and standard error,
-		// so a progress line could end up inside a long undo record.
-		r.cluster.progress.Status("Removed %d of %d", removed, r.planned)
-	} else {
-		r.cluster.progress.Update("Removed %d of %d", removed, r.planned)
 	}
 }
 
