@@ -20,24 +20,15 @@ type AgentSource struct {
 	tracker    *Tracker
 	reportName string
 
-	mu      sync.Mutex // serializes refreshes and guards the following fields
-	agents  sets.Set[string]
-	running []string
-	fresh   []*v1alpha1.SweepReport
-	failed  bool // the last refresh failed
+	mu     sync.Mutex // serializes refreshes and guards the following fields
+	agents sets.Set[string]
+	fresh  []*v1alpha1.SweepReport
+	failed bool // the last refresh failed
 }
 
 // NewAgentSource returns an AgentSource for the named SweepReport, or for all of them if reportName is empty.
 func NewAgentSource(client *kube.Client, tracker *Tracker, reportName string) *AgentSource {
 	return &AgentSource{client: client, tracker: tracker, reportName: reportName}
-}
-
-// Running returns the nodes whose agents the last Refresh found in a fresh SweepReport, and not marked as missing. Their
-// machines were on a few minutes ago at most. The Tracker is more cautious, and also counts the agents that might be running.
-func (a *AgentSource) Running() []string {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.running
 }
 
 // FreshReports returns the SweepReports that had a recent heartbeat at the last Refresh. The caller must not modify them.
@@ -65,7 +56,7 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 	})
 
 	agents := sets.New[string]()
-	a.running, a.fresh = nil, nil
+	a.fresh = nil
 	now := a.tracker.clock.Now()
 	for _, report := range reports {
 		a.tracker.AddDeletedNodes(report.Status.DeletedNodes) // these remain true after the agents have stopped
@@ -75,11 +66,6 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 		} else {
 			staleErr := fmt.Errorf("the SweepReport %s is stale (%s)", report.Name, report.Status.DescribeHeartbeat(now))
 			err = errors.Join(err, staleErr)
-		}
-		for name, agent := range report.Status.Nodes {
-			if isFresh && !agent.Missing {
-				a.running = append(a.running, name)
-			}
 		}
 		// A heartbeat in the future shows no health, but its agents may well be running with another clock.
 		if isFresh || report.Status.LastHeartbeatTime.After(now) {
