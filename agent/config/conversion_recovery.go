@@ -2,10 +2,10 @@ package config
 
 import (
 	"fmt"
-	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/clientcmd"
+	"k8s.io/utils/ptr"
 
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
@@ -18,10 +18,10 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 	taint, prune := c.NodeRecovery.Taint, c.NodeRecovery.Prune
 	opts := noderecovery.Options{
 		Policy: noderecovery.Policy{
-			TaintAfter:          durationOrZero(taint.After),
+			TaintAfter:          ptr.Deref(taint.After, metav1.Duration{}).Duration,
 			ConfirmByLabel:      c.NodeRecovery.Confirm == ConfirmLabel,
 			TaintSelector:       taint.NodeSelector,
-			PruneAfter:          durationOrZero(prune.After),
+			PruneAfter:          ptr.Deref(prune.After, metav1.Duration{}).Duration,
 			Label:               c.NodeRecovery.Label,
 			MinReadyEtcdMembers: prune.MinReadyEtcdMembers,
 			MaxUnhealthy:        int(c.NodeRecovery.MaxUnhealthy),
@@ -40,13 +40,6 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 		})
 	}
 	return opts
-}
-
-func durationOrZero(d *metav1.Duration) time.Duration {
-	if d == nil {
-		return 0
-	}
-	return d.Duration
 }
 
 // newClientFactory returns a function that creates a client from a kubeconfig file. The function reads the file on each

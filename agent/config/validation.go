@@ -22,7 +22,7 @@ const maxPort = 65535
 func validateConfig(cfg *Config) field.ErrorList {
 	allErrs := slices.Concat(
 		validateInterval(cfg.SweepInterval, field.NewPath("sweepInterval")),
-		validateGracePeriod(&cfg.GracePeriod, field.NewPath("gracePeriod")),
+		status.ValidateGracePeriod(cfg.GracePeriod.Duration, field.NewPath("gracePeriod")),
 		validateRange(cfg.MaxStale, 1, 100, field.NewPath("maxStale")),
 		validateRange(cfg.MaxRemovals, 1, status.MaxRemovalsLimit, field.NewPath("maxRemovals")),
 		status.ValidateSyntax(cfg.Report.Name, validation.IsDNS1123Subdomain, field.NewPath("report", "name")),
@@ -128,14 +128,6 @@ func validateOptionalIP(ip string, fldPath *field.Path) field.ErrorList {
 	return nil
 }
 
-func validateResource(resource Resource, fldPath *field.Path) field.ErrorList {
-	return status.ValidateResource(resource.GroupVersionResource(), fldPath)
-}
-
-func validateGracePeriod(period *metav1.Duration, fldPath *field.Path) field.ErrorList {
-	return status.ValidateGracePeriod(period.Duration, fldPath)
-}
-
 func validateInterval(interval metav1.Duration, fldPath *field.Path) field.ErrorList {
 	if interval.Duration < time.Second || interval.Duration > 24*time.Hour {
 		return field.ErrorList{field.Invalid(fldPath, interval, "must be between 1s and 24h")}
@@ -146,13 +138,6 @@ func validateInterval(interval metav1.Duration, fldPath *field.Path) field.Error
 func validateRange[T ~int](value, minValue, maxValue T, fldPath *field.Path) field.ErrorList {
 	if value < minValue || value > maxValue {
 		return field.ErrorList{field.Invalid(fldPath, value, fmt.Sprintf("must be between %v and %v", minValue, maxValue))}
-	}
-	return nil
-}
-
-func validateNonNegative(value int, fldPath *field.Path) field.ErrorList {
-	if value < 0 {
-		return field.ErrorList{field.Invalid(fldPath, value, "must not be negative")}
 	}
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status"
 )
 
 // A configuration may be validated on another OS, so both Linux and Windows paths are accepted.
@@ -17,7 +18,7 @@ var windowsAbsolutePath = regexp.MustCompile(`^[A-Za-z]:[\\/]`)
 
 // validateKernel checks everything except the names of targets, which validateTargets checks.
 func validateKernel(kernel *Kernel, fldPath *field.Path) field.ErrorList {
-	allErrs := validateGracePeriod(&kernel.GracePeriod, fldPath.Child("gracePeriod"))
+	allErrs := status.ValidateGracePeriod(kernel.GracePeriod.Duration, fldPath.Child("gracePeriod"))
 	if kernel.HNS.Enabled && kernel.HNS.ACLPrefix == "" {
 		allErrs = append(allErrs, field.Required(fldPath.Child("hns", "aclPrefix"), "an empty prefix would match every ACL"))
 	}

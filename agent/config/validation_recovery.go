@@ -27,10 +27,10 @@ func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.Err
 	}
 
 	prune, prunePath := recovery.Prune, fldPath.Child("prune")
-	allErrs = slices.Concat(allErrs,
-		validateConditionDuration(prune.After, prunePath.Child("after")),
-		validateNonNegative(prune.MinReadyEtcdMembers, prunePath.Child("minReadyEtcdMembers")),
-	)
+	allErrs = append(allErrs, validateConditionDuration(prune.After, prunePath.Child("after"))...)
+	if prune.MinReadyEtcdMembers < 0 {
+		allErrs = append(allErrs, field.Invalid(prunePath.Child("minReadyEtcdMembers"), prune.MinReadyEtcdMembers, "must not be negative"))
+	}
 	if taint.After != nil && prune.After != nil && prune.After.Duration <= taint.After.Duration {
 		allErrs = append(allErrs, field.Invalid(prunePath.Child("after"), prune.After, "must be longer than taint.after"))
 	}
@@ -51,7 +51,7 @@ func validateConditionDuration(d *metav1.Duration, fldPath *field.Path) field.Er
 
 func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
-		validateResource(source.Resource, fldPath.Child("resource")),
+		status.ValidateResource(source.Resource.GroupVersionResource(), fldPath.Child("resource")),
 		status.ValidateSyntax(source.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
 	)
 	if source.Match.ProviderID == nil {
