@@ -189,3 +189,18 @@ func (t *TargetReport) WithoutRemoved() TargetReport {
 	}
 	return report
 }
+
+// Tally counts entries and objects, the two kinds of things that unstale removes. A finalizer or a lock is an entry.
+type Tally struct{ Entries, Objects int }
+
+// Add counts n objects if areObjects is true, and otherwise n entries.
+func (t *Tally) Add(n int, areObjects bool) {
+	if areObjects {
+		t.Objects += n
+	} else {
+		t.Entries += n
+	}
+}
+
+// Total returns the sum of both counts.
+func (t Tally) Total() int { return t.Entries + t.Objects }

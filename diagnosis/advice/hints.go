@@ -11,27 +11,17 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/status"
 )
 
 // Removal is a sweep that needs no decision by the user. The zero value removes nothing, and is not to be suggested.
 type Removal struct {
 	// Args holds the arguments of the sweep.
 	Args []string
-	// Entries and Objects count what it removes.
-	Entries, Objects int
+	// Tally counts what it removes.
+	status.Tally
 	// IsPartial is true if more is stale, which the next scan offers to remove.
 	IsPartial bool
-}
-
-// IsEmpty reports whether the sweep removes nothing.
-func (r *Removal) IsEmpty() bool { return r.Entries+r.Objects == 0 }
-
-func (r *Removal) add(item scan.Item) {
-	if item.Path == "" {
-		r.Objects += item.Entries
-	} else {
-		r.Entries += item.Entries
-	}
 }
 
 // isSwept reports whether a suggested sweep may include the item without further conditions.
@@ -51,7 +41,7 @@ func (a *Adviser) RemoveAll(result *scan.Result, wide bool) Removal {
 			others = append(others, node)
 		}
 		for _, item := range swept {
-			all.add(item)
+			all.Add(item.Entries, item.Path == "")
 		}
 	}
 	if len(needFlag) == 0 {
@@ -66,7 +56,7 @@ func (a *Adviser) RemoveAll(result *scan.Result, wide bool) Removal {
 		nodes = nodes[:min(len(nodes), maxNodes)]
 	}
 	removal := a.removeNamed(nodes, func(item scan.Item) string { return item.NodeName })
-	removal.IsPartial = removal.Entries != all.Entries || removal.Objects != all.Objects
+	removal.IsPartial = removal.Tally != all.Tally
 	return removal
 }
 
@@ -84,7 +74,7 @@ func (a *Adviser) removeNamed(nodes []*scan.Node, nameOf func(scan.Item) string)
 			if target := a.Target(item.Target); a.isSwept(item) && nameOf(item) != "" {
 				targets.Insert(target.Argument)
 				flags.Insert("--node=" + nameOf(item))
-				removal.add(item)
+				removal.Add(item.Entries, item.Path == "")
 			} else if item.Class != v1alpha1.Live && !target.ReportOnly {
 				leavesItems = true
 			}

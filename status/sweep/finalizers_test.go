@@ -172,7 +172,7 @@ func TestPlanSaysWhatCannotBeUndone(t *testing.T) {
 				f.terminate()
 			}
 			plan := f.newPlan()
-			expectEqual(t, "planned", plan.Size(), 2)
+			expectEqual(t, "planned", plan.Tally.Total(), 2)
 			for finding := range plan.Reports[0].Findings() {
 				if finding.Verdict == verdict.Remove && !regexp.MustCompile(tc.want).MatchString(finding.Message) {
 					t.Errorf("%s: got the message %q, want a match for %q", finding.Key, finding.Message, tc.want)

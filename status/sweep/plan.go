@@ -17,8 +17,8 @@ import (
 type Plan struct {
 	// Reports has one element for each target, and lists all findings.
 	Reports []status.TargetReport
-	// Entries and Objects count the removals. Targets in Report mode contribute none.
-	Entries, Objects int
+	// Tally counts the removals. Targets in Report mode contribute none.
+	Tally status.Tally
 	// OverLimit describes each resource or set of objects that exceeds maxStale, or whose removals agents hold.
 	OverLimit []string
 	// SkipOverLimit leaves those out, for a plan that nobody is going to review. Set it before Add.
@@ -84,11 +84,7 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	} else {
 		p.Reports = append(p.Reports, retryUnavailable(ctx, attempt))
 	}
-	if target.Objects != nil {
-		p.Objects += size
-	} else {
-		p.Entries += size
-	}
+	p.Tally.Add(size, target.Objects != nil)
 	p.OverLimit = append(p.OverLimit, overLimit...)
 	p.targets = append(p.targets, plannedTarget{Target: r.target, items: approved})
 	return nil
@@ -117,9 +113,6 @@ func retryUnavailable(ctx context.Context, pass func() status.TargetReport) stat
 		}
 	}
 }
-
-// Size returns the number of entries and objects that the plan removes.
-func (p *Plan) Size() int { return p.Entries + p.Objects }
 
 // filterApproved drops the items that are not in the plan being executed, or have changed since, and marks them.
 func (r *run) filterApproved(stale []*item) []*item {

@@ -49,7 +49,7 @@ func (f *fixture) writeItem(node string, value int) {
 func TestExecuteSkipsUnapprovedItems(t *testing.T) {
 	forEntriesAndObjects(t, liveNodes(2), itemsFor("gone", "live-0", "live-1", "modified", "returned"), func(f *fixture) {
 		plan := f.newPlan()
-		expectEqual(f, "planned", plan.Size(), 3) // gone, modified and returned
+		expectEqual(f, "planned", plan.Tally.Total(), 3) // gone, modified and returned
 
 		// After the approval, two more items become stale, and two of the planned ones stop qualifying.
 		f.deleteNodes("live-1")
@@ -122,7 +122,7 @@ func TestSkipOverLimit(t *testing.T) {
 	f.applyWidget("default", statusWithKeys(overLimit))
 	f.applyWidget("small", statusWithKeys(overLimit[:1]))
 	reviewed := f.newPlan()
-	expectEqual(t, "size of a plan for review", reviewed.Size(), 6)
+	expectEqual(t, "size of a plan for review", reviewed.Tally.Total(), 6)
 
 	// Agents that stopped long ago cannot vouch for the time of a deletion.
 	for _, name := range overLimit {
@@ -133,7 +133,7 @@ func TestSkipOverLimit(t *testing.T) {
 	if err := plan.Add(t.Context(), f.target); err != nil {
 		t.Fatal(err)
 	}
-	expectEqual(t, "size", plan.Size(), 1)
+	expectEqual(t, "size", plan.Tally.Total(), 1)
 	expectEqual(t, "resources over the limit", len(plan.OverLimit), 1)
 
 	reports := must(plan.Execute(t.Context(), ExecuteOptions{}))
@@ -156,7 +156,7 @@ func TestPlanExceedsMemoryBounds(t *testing.T) {
 		// A plan warns that maxStale is exceeded, but is not delayed by it.
 		f.target.Mode = status.Enforce
 		plan := f.newPlan()
-		expectEqual(f, "planned", plan.Size(), len(stale))
+		expectEqual(f, "planned", plan.Tally.Total(), len(stale))
 		expectEqual(f, "over the limit", len(plan.OverLimit), 1)
 		must(plan.Execute(f.Context(), ExecuteOptions{}))
 		f.expectRemaining("live-0")
@@ -192,7 +192,7 @@ func TestRandomizedExecuteRemovesSubsetOfPlan(t *testing.T) {
 				}
 				approved := sets.New(names...).Difference(f.nodes) // planned, and neither modified nor removed since
 				plan := f.newPlan()
-				expectEqual(f, "planned", plan.Size(), approved.Len())
+				expectEqual(f, "planned", plan.Tally.Total(), approved.Len())
 
 				lastItems := sets.New(names...)
 				verifyRemovals := func() {

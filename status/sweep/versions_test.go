@@ -107,7 +107,7 @@ func TestWritesDoNotEraseNewFields(t *testing.T) {
 		"approved plan": func(f versionedFixture) func() string {
 			plan := f.newPlan()
 			return func() string {
-				expectEqual(f, "stale entries in a new plan", f.newPlan().Size(), 1)
+				expectEqual(f, "stale entries in a new plan", f.newPlan().Tally.Total(), 1)
 				return must(plan.Execute(f.Context(), ExecuteOptions{}))[0].Message
 			}
 		},

@@ -106,14 +106,14 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 
 	var hints []printer.Hint
-	var stale printer.Tally // in either mode, because a sweep that asks needs none
+	var stale status.Tally // in either mode, because a sweep that asks needs none
 	for i, report := range plan.Reports {
 		if len(args) > 0 || !c.isSweptOnlyByName(&c.targets[i]) {
 			stale.Add(int(report.Stale), report.Kind == status.KindObjects)
 		}
 	}
 	if stale.Total() > 0 {
-		hints = append(hints, c.sweepHint("Remove "+stale.String(), args...))
+		hints = append(hints, c.sweepHint("Remove "+printer.Describe(stale), args...))
 	}
 	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 	return cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))

@@ -94,7 +94,7 @@ func (c *cluster) scanHints(result *scan.Result, wide bool) (hints []printer.Hin
 	if explained != "" {
 		hints = append(hints, c.newHint("Explain a node", "why", explained))
 	}
-	if removal := adviser.RemoveAll(result, wide); !removal.IsEmpty() {
+	if removal := adviser.RemoveAll(result, wide); removal.Total() > 0 {
 		hints = append(hints, c.newHint(printer.DescribeRemoval(removal), "sweep", removal.Args...))
 	}
 	if node := adviser.LockToReview(result); node != "" && node != explained {

@@ -25,14 +25,14 @@ import (
 func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan, skipped []status.TargetReport) error {
 	result := &printer.Sweep{
 		Header:        c.newHeader("Sweep"),
-		Approved:      plan.Size(),
-		ApprovedKinds: printer.Tally{Entries: plan.Entries, Objects: plan.Objects},
+		Approved:      plan.Tally.Total(),
+		ApprovedKinds: plan.Tally,
 		// executePlan replaces Targets with the outcome, which the output compares with Planned.
 		Targets: plan.Reports,
 		Planned: plan.Reports,
 		Wide:    o.output == printer.Wide,
 	}
-	if plan.Size() == 0 {
+	if plan.Tally.Total() == 0 {
 		return o.printResult(c, result, skipped)
 	}
 
@@ -40,7 +40,7 @@ func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan, skipped [
 	if err != nil {
 		return fmt.Errorf("identify the cluster for the undo file: %w", err)
 	}
-	approved, err := o.confirm(c.cmd, fmt.Sprintf("Remove %s from context %s?", result.ApprovedKinds, result.Context))
+	approved, err := o.confirm(c.cmd, fmt.Sprintf("Remove %s from context %s?", printer.Describe(plan.Tally), result.Context))
 	if err != nil || !approved {
 		return err
 	}
@@ -74,7 +74,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	}
 	var removed atomic.Int64
 	var warnOnce sync.Once
-	c.progress.Status("Verifying %s", result.ApprovedKinds)
+	c.progress.Status("Verifying %s", printer.Describe(plan.Tally))
 	result.Targets, err = plan.Execute(c.cmd.Context(), sweep.ExecuteOptions{
 		Undo:      undoLog,
 		BatchSize: o.batchSize,
@@ -85,7 +85,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		},
 		Wait: c.countDown,
 		OnRemoved: func(report *status.TargetReport) {
-			showProgress("Removed %d of %d", removed.Add(int64(report.Removed())), plan.Size())
+			showProgress("Removed %d of %d", removed.Add(int64(report.Removed())), plan.Tally.Total())
 		},
 	})
 	c.progress.Clear()
@@ -105,7 +105,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		return nil // only the user knows where standard output was saved
 	}
 	args := []string{undoFile}
-	if plan.Objects > 0 {
+	if plan.Tally.Objects > 0 {
 		args = append(args, "--create-objects")
 	}
 	result.Hints = []printer.Hint{c.newHint("Restore them", "undo", args...)}
@@ -162,13 +162,13 @@ func (c *cluster) checkNodesSwept(reports []status.TargetReport) error {
 		}
 	}
 	for _, report := range reports {
-		var left printer.Tally
+		var left status.Tally
 		left.Add(sweep.CountRemaining(&report, c.opts.nodes), report.Kind == status.KindObjects)
 		switch {
 		case report.State.Failed():
 			problems = append(problems, fmt.Sprintf("%s is %s", report.Target, report.State))
 		case left.Total() > 0 && !c.target(report.Target).ReportOnly:
-			problems = append(problems, report.Target+" still has "+left.String())
+			problems = append(problems, report.Target+" still has "+printer.Describe(left))
 		}
 	}
 	return incompleteError(problems)

@@ -122,11 +122,11 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, heade
 
 	shouldApply := !o.isDryRun() && len(result.Attempted) > 0
 	if shouldApply {
-		var restored printer.Tally
+		var restored status.Tally
 		for _, change := range result.Attempted {
 			restored.Add(max(len(change.Entries), 1), change.Path == "")
 		}
-		question := fmt.Sprintf("Restore %s in context %s?", restored, header.Context)
+		question := fmt.Sprintf("Restore %s in context %s?", printer.Describe(restored), header.Context)
 		approved, err := o.confirm(cmd, question)
 		if err != nil || !approved {
 			return err

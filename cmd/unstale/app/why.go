@@ -62,7 +62,7 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
 	adviser, found := c.adviser(), result.Nodes[0]
 	why.Advice, why.Recovery = adviser.ForLeftovers(result, node), adviser.AnnounceFor(found)
-	if removal := adviser.RemoveNode(found); !removal.IsEmpty() {
+	if removal := adviser.RemoveNode(found); removal.Total() > 0 {
 		why.Hints = append(why.Hints, c.newHint(printer.DescribeRemoval(removal), "sweep", removal.Args...))
 	}
 	if alias := advice.AliasToReview(found, node); alias != "" {

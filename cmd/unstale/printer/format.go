@@ -15,6 +15,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/diagnosis/advice"
+	"github.com/unstale/unstale/status"
 )
 
 // Format is a value of the --output flag.
@@ -89,7 +90,7 @@ type Hint struct {
 
 // DescribeRemoval returns the description of a suggested sweep, such as "Remove 3 entries".
 func DescribeRemoval(r advice.Removal) string {
-	count := Tally{Entries: r.Entries, Objects: r.Objects}.String()
+	count := Describe(r.Tally)
 	if r.IsPartial {
 		return "Remove the first " + count + ", and scan again"
 	}
@@ -129,23 +130,8 @@ func Count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// Tally counts entries and objects, the two kinds of things that unstale removes. A finalizer or a lock is an entry.
-type Tally struct{ Entries, Objects int }
-
-// Add counts n objects if areObjects is true, and otherwise n entries.
-func (t *Tally) Add(n int, areObjects bool) {
-	if areObjects {
-		t.Objects += n
-	} else {
-		t.Entries += n
-	}
-}
-
-// Total returns the sum of both counts.
-func (t Tally) Total() int { return t.Entries + t.Objects }
-
-// String returns a text such as "3 entries", "1 object" or "3 entries and 1 object".
-func (t Tally) String() string {
+// Describe returns a text such as "3 entries", "1 object" or "3 entries and 1 object".
+func Describe(t status.Tally) string {
 	switch {
 	case t.Objects == 0:
 		return Count(t.Entries, "entry")

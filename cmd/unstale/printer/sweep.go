@@ -20,7 +20,7 @@ type Sweep struct {
 	// Planned holds the reports of the approved plan, in the order of Targets.
 	Planned []status.TargetReport `json:"-"`
 	// ApprovedKinds divides Approved into entries and objects.
-	ApprovedKinds Tally `json:"-"`
+	ApprovedKinds status.Tally `json:"-"`
 	// Wide lists every deviation in a row of its own.
 	Wide  bool   `json:"-"`
 	Hints []Hint `json:"-"`
