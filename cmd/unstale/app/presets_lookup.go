@@ -1,7 +1,7 @@
 package app
 
 import (
-	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -74,16 +74,8 @@ func presetConfig(names ...string) (*config.Config, error) {
 	}
 
 	// Parse a real document, so that the presets are expanded, defaulted and validated like those in a file.
-	text, err := json.Marshal(map[string]any{
-		"apiVersion": config.APIVersion,
-		"kind":       config.Kind,
-		"enforce":    []string{"*"},
-		"presets":    sets.List(sets.New(names...)),
-	})
-	if err != nil {
-		return nil, err
-	}
-	cfg, err := config.Parse(text)
+	const document = `{apiVersion: %s, kind: %s, enforce: ["*"], presets: [%s]}`
+	cfg, err := config.Parse(fmt.Appendf(nil, document, config.APIVersion, config.Kind, strings.Join(sets.List(sets.New(names...)), ", ")))
 	if err != nil {
 		return nil, err
 	}
