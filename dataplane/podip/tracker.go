@@ -323,11 +323,7 @@ func (t *Tracker) Prune() []*Release {
 		t.changed = true
 	}
 
-	for uid, tracked := range t.pods {
-		if tracked.deleted && len(tracked.ips) == 0 {
-			delete(t.pods, uid)
-		}
-	}
+	maps.DeleteFunc(t.pods, func(_ string, p *trackedPod) bool { return p.deleted && len(p.ips) == 0 })
 	return evicted
 }
 

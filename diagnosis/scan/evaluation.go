@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"slices"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/types"
@@ -78,12 +79,7 @@ func (e *evaluation) coversAllObjects(scope Scope) bool {
 type evaluations []*evaluation
 
 func (all evaluations) hasEntry(id entryID) bool {
-	for _, e := range all {
-		if e.entries.Has(id) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(all, func(e *evaluation) bool { return e.entries.Has(id) })
 }
 
 func (all evaluations) hasFinalizer(objectName types.NamespacedName, finalizer string) bool {
