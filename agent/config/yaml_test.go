@@ -18,14 +18,14 @@ func TestParseRejectsDocument(t *testing.T) {
 		{name: "syntax error", text: header + "entries: [", wantErr: "yaml: line 3"},
 		{
 			name:    "second document",
-			text:    header + "---\nmode: Report",
+			text:    header + "---\npaused: true",
 			wantErr: "line 3: the file must contain a single YAML document",
 		},
 		{name: "malformed second document", text: header + "---\n[", wantErr: "did not find expected node content"},
-		{name: "fields after the end marker", text: header + "...\nmode: Report", wantErr: "expected <document start>"},
+		{name: "fields after the end marker", text: header + "...\npaused: true", wantErr: "expected <document start>"},
 		{
 			name:    "fields after a JSON object",
-			text:    `{"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration"}` + "\nmode: Report",
+			text:    `{"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration"}` + "\npaused: true",
 			wantErr: "did not find expected <document start>",
 		},
 		{name: "duplicate key", text: header + "paused: true\npaused: false", wantErr: `line 4: key "paused" already set`},

@@ -106,7 +106,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 
 	var hints []printer.Hint
-	var stale status.Tally // in either mode, because a sweep that asks needs none
+	var stale status.Tally // enforced or not, because a sweep that asks ignores enforce
 	for i, report := range plan.Reports {
 		if len(args) > 0 || !c.isSweptOnlyByName(&c.targets[i]) {
 			stale.Add(int(report.Stale), report.Kind == status.KindObjects)

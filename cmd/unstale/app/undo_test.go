@@ -234,7 +234,7 @@ objects:
 	}
 }
 
-// TestUndoFromJobLog follows docs/getting-started/installation.md. A Job's log mixes the records with the other output of the
+// TestUndoFromJobLog runs "sweep --yes" as a user's own cron job would. Its log mixes the records with the other output of the
 // sweep and, unlike an agent's log, has the manifests of deleted objects.
 func TestUndoFromJobLog(t *testing.T) {
 	f := newFixture(t)
