@@ -17,7 +17,7 @@ schema and validate-job.yaml check the rest.
 {{- end }}
 
 {{- $configured := $config.presets | default list }}
-{{- range concat $settings.entries $settings.objects }}
+{{- range concat $settings.entries $settings.objects (($config.kernel).ipsets | default list) (($config.kernel).bpfMaps | default list) }}
 {{- if has .name ($config.presets | default list) }}{{ fail (printf "target %s has the name of an enabled preset, so config.enforce could not tell them apart; rename it" .name) }}{{ end }}
 {{- $configured = append $configured .name }}
 {{- end }}
