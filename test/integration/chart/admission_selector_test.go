@@ -37,7 +37,7 @@ func TestDeletePolicyMatchesLabelSelector(t *testing.T) {
 	// Each selector has a target in its own namespace, and all targets share one policy.
 	server := apiserver.Start(t)
 	var targets strings.Builder
-	targets.WriteString("config:\n  mode: Enforce\n  presets: [kubernetes]\n  objects:\n")
+	targets.WriteString("config:\n  enforce: ['*']\n  presets: [kubernetes]\n  objects:\n")
 	namespaces := make([]string, len(selectors))
 	for i, selector := range selectors {
 		namespaces[i] = server.Namespace(t)

@@ -289,14 +289,14 @@ status: {conditions: [«{type: Ready-On-NODE, status: "True"}, »]}
 
 // remainingState returns the JSON of the objects that still mention the deleted node. It ignores the state that the
 // agents are not expected to remove:
-//   - presets' resources that have a target in Report mode;
+//   - presets' resources that have a report-only target;
 //   - targets whose grace period outlasts the test;
 //   - objects that the test data marks as kept.
 func (c *cluster) remainingState(t *testing.T) []string {
 	t.Helper()
 	reportOnly := map[schema.GroupVersionResource]bool{}
 	for _, target := range c.config.StatusTargets() {
-		if target.Mode == status.Report {
+		if target.ReportOnly {
 			reportOnly[target.Resource] = true
 		}
 	}
@@ -304,7 +304,7 @@ func (c *cluster) remainingState(t *testing.T) []string {
 		return reportOnly[target.Resource] || target.GracePeriod > time.Minute
 	})
 	objects := slices.Collect(strings.Lines(presets.Dump(t, c.Server, targets)))
-	// A custom target can share its resource with a preset in Report mode.
+	// A custom target can share its resource with a report-only target of a preset.
 	for object := range strings.Lines(presets.Dump(t, c.Server, c.customTargets())) {
 		if strings.Contains(object, `"namespace":"here"`) {
 			objects = append(objects, object)
@@ -405,6 +405,7 @@ func TestAgentsWithoutTargets(t *testing.T) {
 		t.Errorf("the status has no next step:\n%s", text)
 	}
 
+	runCLI(t, c.Kubeconfig, findCLIArgs(t, notes, "presets")...)
 	if notes = runHelmScript(t, c.Server, findHelmCommand(t, notes, "kured")); !strings.Contains(notes, "kured-lock") {
 		t.Errorf("the printed command added no target:\n%s", notes)
 	}

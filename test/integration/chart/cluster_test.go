@@ -24,12 +24,12 @@ import (
 // basePresets are the presets for tests that do not depend on a particular one.
 var basePresets = []string{"nri-plugins", "nfd", "kubernetes"}
 
-// testValues returns chart values in Enforce mode, with node recovery, the given presets, and a custom target that uses
-// every kind of path. extra is appended to the YAML, directly after that target.
+// testValues returns chart values with node recovery, the given presets, and a custom target that uses every kind of path.
+// extra is appended to the YAML, directly after that target. All of them are enforced.
 func testValues(presets []string, extra string) string {
 	return fmt.Sprintf(`
 config:
-  mode: Enforce
+  enforce: ['*', nodeRecovery]
   gracePeriod: 1s
   sweepInterval: 2s
   maxRemovals: 1

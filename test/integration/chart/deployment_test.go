@@ -95,7 +95,7 @@ func TestDeploymentInvalidValues(t *testing.T) {
 // TestDeployment runs the agent with the rendered configuration, and the token of a pod in a restricted namespace. The target
 // is untrusted, so the agent must remove the entry of the Node whose deletion it sees, and keep the unknown name.
 func TestDeployment(t *testing.T) {
-	values := deploymentValues + "config: {mode: Enforce, gracePeriod: 1s, sweepInterval: 2s, presets: [], entries: [{" + untrustedWidgets + "}]}"
+	values := deploymentValues + "config: {enforce: [widgets], gracePeriod: 1s, sweepInterval: 2s, presets: [], entries: [{" + untrustedWidgets + "}]}"
 	c := installChart(t, apiserver.Start(t), values)
 	c.CreateNodes(t, "self", "deleted")
 	c.Apply(t, "here", "{apiVersion: chart.test/v1, kind: Widget, metadata: {name: a}, status: {nodes: {self: {}, deleted: {}, unknown: {}}}}")

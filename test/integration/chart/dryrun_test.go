@@ -38,6 +38,9 @@ config:
   presets: [nri-plugins, nfd, kruise, kubernetes, azure-npm, aws-network-policy]
 ` + allTargetKindsConfig
 
+// enforceEverything continues allFeaturesValues.
+const enforceEverything = "  enforce: ['*', nodeRecovery, hns-sets]\n"
+
 // testDryRun verifies that the API server accepts the static manifests, and the chart's output for various values. It
 // also validates the agent configuration in each output.
 func testDryRun(t *testing.T, s *apiserver.Server) {
@@ -49,18 +52,18 @@ func testDryRun(t *testing.T, s *apiserver.Server) {
 
 // dryRunChart renders the chart with various values, and submits each result to the server as a dry run.
 func dryRunChart(t *testing.T, s *apiserver.Server) {
-	everyPreset := func(mode string) string {
-		return fmt.Sprintf("config: {presets: [%s], mode: %s}", strings.Join(allPresetNames(), ", "), mode)
+	everyPreset := func(enforce string) string {
+		return fmt.Sprintf("config: {presets: [%s], enforce: [%s]}", strings.Join(allPresetNames(), ", "), enforce)
 	}
 	tests := []struct {
 		name   string
 		values string
 	}{
 		{name: "defaults"},
-		{name: "every preset", values: everyPreset("Report")},
-		{name: "every preset, enforced", values: everyPreset("Enforce")},
+		{name: "every preset", values: everyPreset("")},
+		{name: "every preset, enforced", values: everyPreset("'*'")},
 		{name: "all features", values: allFeaturesValues},
-		{name: "all features, enforced", values: allFeaturesValues + "  mode: Enforce\n"},
+		{name: "all features, enforced", values: allFeaturesValues + enforceEverything},
 		{name: "optional features disabled", values: `
 admissionPolicies: {enabled: false}
 flowControl: {enabled: false}
@@ -70,16 +73,16 @@ config: {report: {name: ""}, http: {debugAddress: "", metricsAddress: ""}, kerne
 		{name: "Deployment", values: deploymentValues + podValues},
 		{name: "Windows only", values: "windows: {enabled: true}"},
 		{name: "taint only", values: `
-config: {mode: Enforce, presets: [], nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}
+config: {enforce: [nodeRecovery], presets: [], nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}
 pruner: {nodeLabels: [a/b]}`},
 		{name: "deletion only", values: `
-config: {mode: Enforce, presets: [], nodeRecovery: {label: a/b, prune: {after: 60s}, clusterAPI: {kubeconfig: /a}}}`},
-		{name: "recovery without actions", values: "config: {mode: Enforce, presets: [], nodeRecovery: {}}"},
+config: {enforce: [nodeRecovery], presets: [], nodeRecovery: {label: a/b, prune: {after: 60s}, clusterAPI: {kubeconfig: /a}}}`},
+		{name: "recovery without actions", values: "config: {enforce: [nodeRecovery], presets: [], nodeRecovery: {}}"},
 		{name: "static peers and authenticated endpoints", values: `
 gossip: {existingSecret: a}
 config: {gossip: {peers: ["192.0.2.1:7947"], port: 1234}, http: {debugAddress: ":9810", secureMetrics: true}}`},
 		{name: "insecure gossip and a long name", values: `
-config: {mode: Enforce, gossip: {insecure: true}, presets: [nfd]}
+config: {enforce: [nfd], gossip: {insecure: true}, presets: [nfd]}
 fullnameOverride: ` + strings.Repeat("unstale-", 10)},
 	}
 

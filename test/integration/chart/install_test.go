@@ -78,11 +78,11 @@ func TestInstall(t *testing.T) {
 		t.Errorf("second release: got error %v, want a conflict on the SweepReport", err)
 	}
 
-	// Enable all features, and then Enforce mode. The gossip key must survive both upgrades.
+	// Enable all features, and then enforce them. The gossip key must survive both upgrades.
 	valuesFile := filepath.Join(t.TempDir(), "values.yaml")
 	writeFile(t, valuesFile, allFeaturesValues)
 	upgrade("--values", valuesFile)
-	enforceNotes := upgrade("--reset-then-reuse-values", "--set", "config.mode=Enforce,config.kernel.mode=Enforce")
+	enforceNotes := upgrade("--reset-then-reuse-values", "--set", "config.enforce={*,nodeRecovery,hns-sets}")
 	secret := s.Get(t, secrets, "unstale", "unstale-gossip")
 	if key, _, _ := unstructured.NestedString(secret.Object, "data", "token"); key == "" {
 		t.Error("the upgrade deleted the gossip key")
@@ -98,15 +98,13 @@ func TestInstall(t *testing.T) {
 		t.Errorf("the notes do not name the risk of the preset kubernetes:\n%s", enforceNotes)
 	}
 
-	// Pruners in Report mode do not remove their taints, so the notes must mention "unstale untaint" after the switch.
-	const hint = "unstale untaint"
-	if strings.Contains(enforceNotes, hint) {
-		t.Errorf("the notes mention untaint in Enforce mode:\n%s", enforceNotes)
+	// Paused pruners do not remove their taints, so the notes must suggest "unstale untaint" after the pause, and not before.
+	if strings.Contains(enforceNotes, "unstale untaint") {
+		t.Errorf("the notes mention untaint while node recovery is enforced:\n%s", enforceNotes)
 	}
-	reportNotes := upgrade("--reset-then-reuse-values", "--set", "config.mode=Report")
-	if !strings.Contains(reportNotes, hint) {
-		t.Errorf("the notes do not mention untaint after the switch to Report mode:\n%s", reportNotes)
-	}
+	pauseNotes := runHelmScript(t, s, findHelmCommand(t, enforceNotes, "paused=true"))
+	assertUntaints(t, s, s.Kubeconfig, findCLIArgs(t, pauseNotes, "untaint"))
+	runCLI(t, s.Kubeconfig, append(findCLIArgs(t, enforceNotes, "sweep"), "--yes")...)
 
 	// Uninstall in the background, because Helm waits for the Job of the post-delete hook.
 	helmDone := make(chan error)
@@ -141,18 +139,10 @@ func runUntaintJob(t *testing.T, s *apiserver.Server, helmDone <-chan error) {
 	})
 
 	// Do the pod's work: remove the taint from a Node, using only the hook's permissions.
-	node := apiserver.Unique("tainted")
-	s.CreateNode(t, node, nil)
-	s.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+node+
-		"}\nspec: {taints: [{key: node.kubernetes.io/out-of-service, value: unstale, effect: NoExecute}]}\n")
 	s.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+name, "patch")
 	containers, _, _ := unstructured.NestedSlice(s.Get(t, jobs, "unstale", name).Object, "spec", "template", "spec", "containers")
 	args, _, _ := unstructured.NestedStringSlice(containers[0].(map[string]any), "args")
-	runCLI(t, apiserver.WriteKubeconfig(t, s.Token(t, "unstale", name, nil)), args...)
-	taints, _, _ := unstructured.NestedSlice(s.Get(t, apiserver.Nodes, "", node).Object, "spec", "taints")
-	if strings.Contains(fmt.Sprint(taints), "out-of-service") {
-		t.Fatalf("the Job's command left the taints %v", taints)
-	}
+	assertUntaints(t, s, apiserver.WriteKubeconfig(t, s.Token(t, "unstale", name, nil)), args)
 
 	// Do the Job controller's work, so that Helm can finish.
 	now := time.Now().UTC().Format(time.RFC3339)
@@ -162,6 +152,20 @@ func runUntaintJob(t *testing.T, s *apiserver.Server, helmDone <-chan error) {
 	}
 	s.PatchStatus(t, jobs, "unstale", name,
 		fmt.Sprintf(`{"status":{"startTime":%[1]q,"completionTime":%[1]q,"succeeded":1,"conditions":[%[2]s]}}`, now, conditions))
+}
+
+// assertUntaints verifies that the unstale command with the given arguments removes the taint of node recovery.
+func assertUntaints(t *testing.T, s *apiserver.Server, kubeconfig string, args []string) {
+	t.Helper()
+	node := apiserver.Unique("tainted")
+	s.CreateNode(t, node, nil)
+	s.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+node+
+		"}\nspec: {taints: [{key: node.kubernetes.io/out-of-service, value: unstale, effect: NoExecute}]}\n")
+	runCLI(t, kubeconfig, args...)
+	taints, _, _ := unstructured.NestedSlice(s.Get(t, apiserver.Nodes, "", node).Object, "spec", "taints")
+	if strings.Contains(fmt.Sprint(taints), "out-of-service") {
+		t.Fatalf("unstale %v left the taints %v", args, taints)
+	}
 }
 
 // listLabeled returns the resource/name of every object in the cluster that matches the label selector.

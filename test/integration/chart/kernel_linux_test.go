@@ -31,7 +31,6 @@ func TestKernelTables(t *testing.T) {
 	}
 	c := installChart(t, apiserver.Start(t), testValues(basePresets, fmt.Sprintf(`
   kernel:
-    mode: Enforce
     gracePeriod: 1s
     stateDir: %s
     bpfMaps: [{name: addresses, pinPath: %s, expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox}]

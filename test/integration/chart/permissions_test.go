@@ -29,8 +29,8 @@ const permissionsHeader = `# What the token of an agent may do, beyond what ever
 # Each section has the changes from the one before it.
 `
 
-// TestTokenPermissions lists the agents' permissions under the default values, and after the command for Enforce mode that
-// the chart's notes print. It does so for a plain cluster, and for one that runs the product of every preset.
+// TestTokenPermissions lists the agents' permissions under the default values, and as more is enforced. It does so for a plain
+// cluster, and for one that runs the product of every preset. A pause must bring back the permissions of the default values.
 func TestTokenPermissions(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Start(t)
@@ -39,7 +39,7 @@ func TestTokenPermissions(t *testing.T) {
 
 	golden, previous := permissionsHeader, permissions{}
 	record := func(title string) {
-		current := tokenPermissions(t, s)
+		current := tokenPermissions(t, s, "unstale")
 		golden += "\n## " + title + "\n"
 		for _, p := range slices.Sorted(maps.Keys(current)) {
 			if !previous[p] {
@@ -53,18 +53,25 @@ func TestTokenPermissions(t *testing.T) {
 		}
 		previous = current
 	}
-	installAndEnforce := func(cluster string) {
-		notes := runHelmScript(t, s, install)
-		record("Default values, " + cluster)
-		runHelmScript(t, s, findHelmCommand(t, notes, "config.mode=Enforce"))
-		record("After the printed command for Enforce mode, " + cluster)
-	}
+	const enforceAll = `helm upgrade unstale CHART --namespace unstale --reset-then-reuse-values --set-json 'config.enforce=["*"]'`
 
-	installAndEnforce("in a plain cluster")
+	runHelmScript(t, s, install)
+	record("Default values, in a plain cluster")
+	runHelmScript(t, s, enforceAll+" --set-json 'config.presets=[]'")
+	record(`With enforce: ["*"], in a plain cluster`)
+
 	for _, preset := range presets.Names() {
 		presets.Install(t, s, preset)
 	}
-	installAndEnforce("with the CRDs of all presets")
+	notes := runHelmScript(t, s, install)
+	record("Default values, with the CRDs of all presets")
+	defaults := previous
+	runHelmScript(t, s, findHelmCommand(t, notes, "config.enforce"))
+	record("After the printed command that enforces one preset")
+	notes = runHelmScript(t, s, enforceAll)
+	record(`With enforce: ["*"] and all detected presets`)
+	runHelmScript(t, s, findHelmCommand(t, notes, "paused=true"))
+	framework.Equal(t, tokenPermissions(t, s, "unstale"), defaults)
 	framework.AssertGolden(t, "testdata/token-permissions.txt", golden)
 }
 
@@ -93,8 +100,18 @@ func findHelmCommand(t *testing.T, notes, text string) string {
 	return ""
 }
 
-// tokenPermissions returns what the agents' ServiceAccount may do, and one without any role may not.
-func tokenPermissions(t *testing.T, s *apiserver.Server) permissions {
+// findCLIArgs returns the arguments of the given unstale command in the notes.
+func findCLIArgs(t *testing.T, notes, command string) []string {
+	t.Helper()
+	found := regexp.MustCompile(`unstale ` + command + `[^"\n]*`).FindString(notes)
+	if found == "" {
+		t.Fatalf("the notes do not suggest unstale %s:\n%s", command, notes)
+	}
+	return strings.Fields(found)[1:]
+}
+
+// tokenPermissions returns what one of the chart's ServiceAccounts may do, and one without any role may not.
+func tokenPermissions(t *testing.T, s *apiserver.Server, account string) permissions {
 	t.Helper()
 	waitForRBAC(t, s)
 	namespaces, err := s.Dynamic().Resource(apiserver.Namespaces).List(t.Context(), metav1.ListOptions{})
@@ -102,7 +119,7 @@ func tokenPermissions(t *testing.T, s *apiserver.Server) permissions {
 		t.Fatal(err)
 	}
 
-	const agent, nobody = "system:serviceaccount:unstale:unstale", "system:serviceaccount:unstale:nobody"
+	agent, nobody := "system:serviceaccount:unstale:"+account, "system:serviceaccount:unstale:nobody"
 	granted := permissions{}
 	everywhere := reviewRules(t, s, agent, "nonexistent", "")
 	maps.Copy(granted, everywhere)
@@ -157,19 +174,19 @@ func waitForRBAC(t *testing.T, s *apiserver.Server) {
 	}
 }
 
-// TestPoliciesPrecedePermissions stops an upgrade to Enforce mode after the roles, which Helm applies before the admission
-// policies. A stolen token must not gain anything in that state.
+// TestPoliciesPrecedePermissions stops an upgrade that enforces everything after the roles, which Helm applies before the
+// admission policies. A stolen token must not gain anything in that state.
 func TestPoliciesPrecedePermissions(t *testing.T) {
 	t.Parallel()
 	const values = `
 config:
-  mode: %s
+  enforce: [%s]
   presets: [kured, nfd]
-  entries: [{name: a, mode: %[1]s, resource: {version: v1, resource: configmaps}, paths: [{path: metadata.labels, pattern: '^a-io/(.+)$'}]}]
-  objects: [{name: b, mode: %[1]s, resource: {version: v1, resource: configmaps}, labelSelector: a, nodeName: {name: {}}}]
-  nodeRecovery: %s
+  entries: [{name: a, reportOnly: %[2]t, resource: {version: v1, resource: configmaps}, paths: [{path: metadata.labels, pattern: '^a-io/(.+)$'}]}]
+  objects: [{name: b, reportOnly: %[2]t, resource: {version: v1, resource: configmaps}, labelSelector: a, nodeName: {name: {}}}]
+  nodeRecovery: %[3]s
 `
-	c := installChart(t, apiserver.Start(t), fmt.Sprintf(values, "Report", "{taint: {after: 1m}}"))
+	c := installChart(t, apiserver.Start(t), fmt.Sprintf(values, "", true, "{taint: {after: 1m}}"))
 	c.CreateNodes(t, "self", "other")
 	c.Apply(t, "here", "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}")
 	c.Apply(t, "", fmt.Sprintf(topologyManifest, `kept, annotations: {unstale.dev/keep: "true"}`))
@@ -177,7 +194,7 @@ config:
   selector: {matchLabels: {a: b}}, template: {metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: none}]}}}}`)
 	token := c.serviceAccountConfig(t, "unstale-pruner", "self")
 
-	enforced := renderObjects(t, fmt.Sprintf(values, "Enforce", "{taint: {after: 1m}, prune: {after: 2m}}"), "--show-only", "templates/rbac.yaml")
+	enforced := renderObjects(t, fmt.Sprintf(values, "'*', nodeRecovery", false, "{taint: {after: 1m}, prune: {after: 2m}}"), "--show-only", "templates/rbac.yaml")
 	for _, obj := range enforced {
 		c.Apply(t, "unstale", toYAML(t, obj.Object))
 	}
@@ -193,31 +210,34 @@ config:
 	}
 }
 
-// TestPoliciesIgnoreTopLevelMode verifies that the switch to Enforce mode changes no admission policy.
-func TestPoliciesIgnoreTopLevelMode(t *testing.T) {
-	render := func(mode string) string {
-		values := "config:\n  mode: " + mode + "\n  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n" + allTargetKindsConfig
+// TestPoliciesIgnoreEnforce verifies that neither enforce nor paused changes an admission policy.
+func TestPoliciesIgnoreEnforce(t *testing.T) {
+	render := func(settings string) string {
+		values := "config:\n  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n" + allTargetKindsConfig + settings
 		return toYAML(t, renderObjects(t, values, "--show-only", "templates/admissionpolicies.yaml"))
 	}
-	framework.Equal(t, render("Report"), render("Enforce"))
+	want := render("")
+	for _, settings := range []string{"  enforce: [kured, deep]", enforceEverything, enforceEverything + "  paused: true"} {
+		framework.Equal(t, render(settings), want)
+	}
 }
 
-// TestTargetInReportMode verifies that a target in Report mode neither widens the policy of another target of its resource,
+// TestReportOnlyTarget verifies that a target with reportOnly neither widens the policy of another target of its resource,
 // nor narrows that of the pruners.
-func TestTargetInReportMode(t *testing.T) {
+func TestReportOnlyTarget(t *testing.T) {
 	t.Parallel()
 	c := installChart(t, apiserver.Start(t), `
 config:
-  mode: Enforce
+  enforce: ['*', nodeRecovery]
   presets: []
   nodeRecovery: {taint: {after: 1m}}
   entries:
   - {name: a, resource: {version: v1, resource: configmaps}, paths: [{path: metadata.labels, pattern: '^a-io/(.+)$'}]}
-  - {name: b, resource: {version: v1, resource: configmaps}, paths: [{path: metadata.labels, pattern: '^b-io/(.+)$'}], mode: Report}
-  - {name: c, resource: {version: v1, resource: nodes}, paths: [{path: metadata.labels, pattern: '^c-io/(.+)$'}], mode: Report}
+  - {name: b, resource: {version: v1, resource: configmaps}, paths: [{path: metadata.labels, pattern: '^b-io/(.+)$'}], reportOnly: true}
+  - {name: c, resource: {version: v1, resource: nodes}, paths: [{path: metadata.labels, pattern: '^c-io/(.+)$'}], reportOnly: true}
   objects:
   - {name: d, resource: {version: v1, resource: configmaps}, labelSelector: d, nodeName: {name: {}}}
-  - {name: e, resource: {version: v1, resource: configmaps}, nodeName: {name: {}}, mode: Report}
+  - {name: e, resource: {version: v1, resource: configmaps}, nodeName: {name: {}}, reportOnly: true}
 `)
 	nodes := createTestNodes(t, c)
 	token := c.serviceAccountConfig(t, "unstale-pruner", nodes.self)

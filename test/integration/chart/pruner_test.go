@@ -126,7 +126,7 @@ func TestTaintSelectorWithEmptyValue(t *testing.T) {
 	const label = "node-role.kubernetes.io/worker"
 	c := installChart(t, apiserver.Start(t), `
 config:
-  mode: Enforce
+  enforce: [nodeRecovery]
   presets: []
   nodeRecovery:
     taint: {after: 60s, nodeSelector: {`+label+`: ""}}

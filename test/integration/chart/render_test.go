@@ -178,7 +178,7 @@ const allTargetKindsConfig = `
   - name: nri-balloons # replaces the preset's target
     resource: {group: example.com, version: v1, resource: balloons}
     paths: [{path: status.nodes}]
-    mode: Report
+    reportOnly: true
   objects:
   - name: owned
     resource: {version: v1, resource: configmaps}
@@ -199,22 +199,27 @@ const allTargetKindsConfig = `
 func TestRBAC(t *testing.T) {
 	tests := []struct {
 		name   string
-		values string // continues the config value, after the mode
+		values string // continues the config value
+		some   string // a part of what can be enforced
 		// windows is set if the values enable Windows agents, which also read NetworkPolicies.
 		windows bool
 	}{
 		{name: "none", values: "  presets: []\n"},
-		{name: "every preset", values: "  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n"},
-		{name: "all target kinds", values: "  presets: [nri-plugins, kubernetes]\n" + allTargetKindsConfig},
+		{name: "every preset", some: "nfd, kured-lock", values: "  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n"},
+		{name: "all target kinds", some: "nri-plugins, owned, conntrack", values: "  presets: [nri-plugins, kubernetes]\n" + allTargetKindsConfig},
 		{name: "taint only", values: "  presets: []\n  nodeRecovery: {taint: {after: 60s}, clusterAPI: {kubeconfig: /etc/capi}}\n"},
-		{name: "target shapes", values: "  presets: []\n  entries:" + shapeTargets},
+		{name: "target shapes", some: "deployment-status, by-field", values: "  presets: []\n  entries:" + shapeTargets},
 		{name: "no recovery action", values: "  presets: []\n  nodeRecovery: {}\n"},
 		{name: "windows", values: "  presets: [azure-npm]\nwindows: {enabled: true}\n", windows: true},
 	}
 	for _, test := range tests {
-		for _, mode := range []status.Mode{status.Report, status.Enforce} {
-			t.Run(test.name+"/"+string(mode), func(t *testing.T) {
-				objects := renderObjects(t, "config:\n  mode: "+string(mode)+"\n"+test.values)
+		all := "enforce: ['*']"
+		if strings.Contains(test.values, "nodeRecovery") {
+			all = "enforce: ['*', nodeRecovery]"
+		}
+		for name, settings := range map[string]string{"some": "enforce: [" + test.some + "]", "all": all, "paused": all + "\n  paused: true"} {
+			t.Run(test.name+"/"+name, func(t *testing.T) {
+				objects := renderObjects(t, "config:\n  "+settings+"\n"+test.values)
 				cfg := parseAgentConfig(t, objects)
 
 				var agentRules []kube.Rule
@@ -254,23 +259,22 @@ func TestAuthenticationRules(t *testing.T) {
 	}
 }
 
-// TestModeChangesKeepPods verifies that no mode affects a pod template. Replacing the pods in an emergency stop would
-// destroy the undo records in their logs.
-func TestModeChangesKeepPods(t *testing.T) {
+// TestEnforceKeepsPods verifies that nothing that decides what is removed affects a pod template. Replacing the pods in an
+// emergency stop would destroy the undo records in their logs.
+func TestEnforceKeepsPods(t *testing.T) {
 	const targets = `
 config:
-  mode: Enforce
   entries: [{name: a, resource: {group: a.test, version: v1, resource: widgets}, paths: [{path: status.nodes}], trusted: true}]
   objects: [{name: b, resource: {group: a.test, version: v1, resource: gears}, nodeName: {name: {}}, trusted: true}]
 `
-	changes := []string{"config.mode=Report", "config.entries[0].mode=Report,config.objects[0].mode=Report"}
-	withKernel := append(slices.Clone(changes), "config.kernel.mode=Enforce", "config.kernel.mode=Report")
-	for values, changes := range map[string][]string{
-		"  presets: [nfd]\nkind: Deployment":                                   changes,
-		"  presets: [nfd]\n  nodeRecovery: {prune: {after: 1h}}":               changes,
-		"  presets: []\n  kernel: {mode: Enforce}":                             withKernel,
-		"  presets: [aws-network-policy, azure-npm]\nwindows: {enabled: true}": withKernel,
+	for values, all := range map[string]string{
+		"  presets: [nfd]\nkind: Deployment":                                   "*",
+		"  presets: [nfd]\n  nodeRecovery: {prune: {after: 1h}}":               "*,nodeRecovery",
+		"  presets: []\n  kernel: {}":                                          "*",
+		"  presets: [aws-network-policy, azure-npm]\nwindows: {enabled: true}": "*,hns-sets",
 	} {
+		enforce := "config.enforce={" + all + "}"
+		changes := []string{enforce, enforce + ",config.paused=true", "config.entries[0].reportOnly=true,config.objects[0].reportOnly=true"}
 		want := podTemplates(t, renderObjects(t, targets+values, "--no-hooks"))
 		for _, change := range changes {
 			if got := podTemplates(t, renderObjects(t, targets+values, "--no-hooks", "--set", change)); !reflect.DeepEqual(got, want) {
@@ -302,7 +306,7 @@ func podTemplates(t *testing.T, objects []*unstructured.Unstructured) map[string
 
 // TestCommonLabels verifies that every object and pod gets commonLabels, and that podLabels take precedence.
 func TestCommonLabels(t *testing.T) {
-	for _, values := range []string{allFeaturesValues + "  mode: Enforce\n", deploymentValues + podValues} {
+	for _, values := range []string{allFeaturesValues + enforceEverything, deploymentValues + podValues} {
 		objects := renderObjects(t, values)
 		for _, obj := range objects {
 			if got := obj.GetLabels(); got["team"] != "1" {
@@ -326,7 +330,7 @@ func TestUpdateStrategy(t *testing.T) {
 
 // TestValidationHook runs the hook's command on the file that its pod gets, which must be the agents' configuration.
 func TestValidationHook(t *testing.T) {
-	const target = "mode: Enforce, presets: [], entries: [{name: a, resource: {group: a.test, version: v1, resource: widgets}, paths: [%s]}]"
+	const target = "enforce: [a], presets: [], entries: [{name: a, resource: {group: a.test, version: v1, resource: widgets}, paths: [%s]}]"
 	for fields, wantErr := range map[string]string{
 		fmt.Sprintf(target, "{path: status.nodes}"):                   "",
 		fmt.Sprintf(target, `{path: status.nodes, pattern: "^(foo"}`): "paths[0].pattern",
@@ -358,11 +362,6 @@ func TestInvalidValues(t *testing.T) {
 		wantErr string // a substring
 	}{
 		{
-			name:    "unknown mode",
-			values:  "config: {mode: Destroy}",
-			wantErr: "mode",
-		},
-		{
 			name:    "unknown preset",
 			values:  "config: {presets: [no-such]}",
 			wantErr: "presets",
@@ -389,7 +388,7 @@ func TestInvalidValues(t *testing.T) {
 		},
 		{
 			name: "entries of Nodes with node recovery",
-			values: `config: {mode: Enforce, presets: [], nodeRecovery: {}, entries: [
+			values: `config: {enforce: [a], presets: [], nodeRecovery: {}, entries: [
   {name: a, resource: {version: v1, resource: nodes}, paths: [{path: metadata.labels, pattern: '^a\.io/(.+)$'}]}]}`,
 			wantErr: "patches Nodes",
 		},
@@ -445,7 +444,7 @@ func TestInvalidValues(t *testing.T) {
 		},
 		{
 			name:    "incomplete ipset",
-			values:  "config: {kernel: {mode: Enforce, ipsets: [{name: a}]}}",
+			values:  "config: {kernel: {ipsets: [{name: a}]}}",
 			wantErr: "ipsets",
 		},
 		{
@@ -462,11 +461,6 @@ func TestInvalidValues(t *testing.T) {
 			name:    "wildcard group",
 			values:  "config: {entries: [{name: a, resource: {group: \"*\", version: v1, resource: widgets}, paths: [{path: status.nodes}]}]}",
 			wantErr: "entries/0/resource",
-		},
-		{
-			name:    "Enforce with detected presets",
-			values:  "config: {mode: Enforce}",
-			wantErr: `config.presets=[]`, // Enforce needs an explicit list; the error suggests the detected one
 		},
 		{
 			name:    "unknown kind",
@@ -862,7 +856,7 @@ func TestProbes(t *testing.T) {
 }
 
 // TestPresetDetection verifies that presets default to those whose API group is served, and that an explicit list
-// overrides them. In every case, the mode must default to Report and rendering must be deterministic.
+// overrides them. In every case, nothing must be enforced, and rendering must be deterministic.
 func TestPresetDetection(t *testing.T) {
 	const nfdAPI = "nfd.k8s-sigs.io/v1alpha1"
 	tests := []struct {
@@ -887,8 +881,8 @@ func TestPresetDetection(t *testing.T) {
 				t.Fatal(err)
 			}
 			cfg := parseAgentConfig(t, decodeObjects(t, text))
-			if !slices.Equal(cfg.Presets, test.want) || cfg.Mode != status.Report {
-				t.Errorf("got presets %s in mode %s, want %s in mode Report", cfg.Presets, cfg.Mode, test.want)
+			if !slices.Equal(cfg.Presets, test.want) || len(cfg.Enforce) > 0 {
+				t.Errorf("got presets %s and enforce %s, want %s and an empty list", cfg.Presets, cfg.Enforce, test.want)
 			}
 
 			again, err := Template(t, test.values, args...)
@@ -899,21 +893,20 @@ func TestPresetDetection(t *testing.T) {
 	}
 }
 
-// TestUnsetModeGrantsNoWritePermissions verifies that a null mode results in the RBAC rules of Report mode. Agents also
-// default to Report mode.
-func TestUnsetModeGrantsNoWritePermissions(t *testing.T) {
-	renderRules := func(mode string) string {
+// TestUnsetEnforceGrantsNoWritePermissions verifies that a null list results in the RBAC rules of an empty one.
+func TestUnsetEnforceGrantsNoWritePermissions(t *testing.T) {
+	renderRules := func(enforce string) string {
 		var rules []any
-		for _, obj := range renderObjects(t, "config: {presets: [nfd], mode: "+mode+"}") {
+		for _, obj := range renderObjects(t, "config: {presets: [nfd], enforce: "+enforce+"}") {
 			if isRole(obj) {
 				rules = append(rules, obj.Object["rules"])
 			}
 		}
 		return fmt.Sprint(rules)
 	}
-	want := renderRules("Report")
-	if want == renderRules("Enforce") {
-		t.Fatal("Report and Enforce have the same rules")
+	want := renderRules("[]")
+	if want == renderRules("[nfd]") {
+		t.Fatal("enforcing the preset changes no rule")
 	}
 	if got := renderRules("null"); got != want {
 		t.Errorf("got rules %s, want %s", got, want)
