@@ -41,13 +41,13 @@ spec: {clusterIP: 10.96.0.80, selector: {app: web}, ports: [{port: 80, targetPor
 `
 
 // TestDeadBackend verifies that a client on another node is reset and reconnects after its backend has died without
-// closing the connection, and that it hangs in Report mode.
+// closing the connection, and that it hangs while the agents are paused.
 func TestDeadBackend(t *testing.T) {
 	c := useCluster(t)
 	clientNode, backendNode := c.machines[1], c.machines[2]
 	clientNode.waitForConntrackTimestamps(t)
 	clientNode.startKubeProxy(t)
-	c.editConfig(t, "mode: Enforce", "mode: Report")
+	c.editConfig(t, "paused: false", "paused: true")
 
 	pods := []string{"web-1", "web-2", "web-3"}
 	defer c.kubectl(t, "delete", "--ignore-not-found", "service/web", "pod/client", "pod/web-1", "pod/web-2", "pod/web-3")
@@ -80,16 +80,16 @@ func TestDeadBackend(t *testing.T) {
 	conn, pod, _ := killBackend()
 	c.waitForFinding(t, ips[pod], verdict.Remove, verdict.PodFinished, verdict.PodNotFound)
 	if _, err := readLine(conn, resetLimit); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("in Report mode, the client got the error %v, want it to hang", err)
+		t.Errorf("during the pause, the client got the error %v, want it to hang", err)
 	} else {
-		logStep("  ✓ the client hangs in Report mode")
+		logStep("  ✓ the client hangs during the pause")
 	}
 	clientNode.followKernelPlan(t, ips[pod], clientIP.String())
 	if _, err := readLine(conn, framework.Timeout); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("after the printed command, the client got the error %v, want a reset", err)
 	}
 
-	c.editConfig(t, "mode: Report", "mode: Enforce")
+	c.editConfig(t, "paused: true", "paused: false")
 	for _, m := range c.machines {
 		m.waitForMode(t, status.Enforce)
 	}
@@ -153,22 +153,15 @@ func (m *machine) startKubeProxy(t testing.TB) {
 	})
 }
 
-// waitForMode waits until the machine's agent runs in the given mode, and has read the EndpointSlices again.
+// waitForMode waits until the machine's agent has service-backends in the given mode, and has read the EndpointSlices again.
 func (m *machine) waitForMode(t testing.TB, mode status.Mode) {
 	t.Helper()
-	m.waitForConfig(t, fmt.Sprintf("the agent of %s to run in %s mode", m.name(), mode), func() error {
-		var response struct{ Status struct{ Mode status.Mode } }
-		if err := m.getDebug("status", &response); err != nil {
-			return err
-		}
-		if response.Status.Mode != mode {
-			return fmt.Errorf("the mode is %s", response.Status.Mode)
-		}
+	m.waitForConfig(t, fmt.Sprintf("the agent of %s to have service-backends in %s mode", m.name(), mode), func() error {
 		var targets struct{ Items []status.TargetReport }
 		if err := m.getDebug("targets?target="+backend.TargetName, &targets); err != nil {
 			return err
 		}
-		if len(targets.Items) != 1 || targets.Items[0].State != status.OK {
+		if len(targets.Items) != 1 || targets.Items[0].Mode != mode || targets.Items[0].State != status.OK {
 			return fmt.Errorf("got the targets %+v", targets.Items)
 		}
 		return nil

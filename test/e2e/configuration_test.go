@@ -3,43 +3,36 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-
 	"github.com/unstale/unstale/api/verdict"
 )
 
-// editConfig replaces a line of the agents' configuration in its ConfigMap, and prompts the kubelets to pass the change on
-// to the pods. It returns the time of the update.
+// editConfig replaces a top-level line of the agents' configuration, with the command in the chart's notes. It prompts the
+// kubelets to pass the change on to the pods, and returns the time of the update.
 func (c *cluster) editConfig(t testing.TB, oldLine, newLine string) time.Time {
 	t.Helper()
 	c.installed = false // the next test reinstalls the chart
 	logStep("Replacing %q with %q in the ConfigMap", oldLine, newLine)
 
-	configMaps := c.Dynamic().Resource(corev1.SchemeGroupVersion.WithResource("configmaps")).Namespace("unstale")
-	config, err := configMaps.Get(t.Context(), "unstale", metav1.GetOptions{})
-	if err != nil {
-		t.Fatal(err)
+	notes, err := exec.Command("helm", "get", "notes", "unstale", "--namespace", "unstale", "--kubeconfig", c.Kubeconfig).CombinedOutput()
+	command := regexp.MustCompile(`kubectl .* edit .*`).Find(notes)
+	if err != nil || command == nil {
+		t.Fatalf("got the error %v, want notes that suggest kubectl edit:\n%s", err, notes)
 	}
-	text, _, _ := unstructured.NestedString(config.Object, "data", "unstale.yaml")
-	edited := strings.Replace(text, "\n"+oldLine+"\n", "\n"+newLine+"\n", 1)
-	if edited == text {
-		t.Fatalf("the configuration has no line %q:\n%s", oldLine, text)
-	}
-	if err := unstructured.SetNestedField(config.Object, edited, "data", "unstale.yaml"); err != nil {
-		t.Fatal(err)
-	}
-
+	cmd := exec.Command("sh", "-c", string(command))
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+c.Kubeconfig, "SHELL=/bin/sh", fmt.Sprintf("KUBE_EDITOR=sed -i 's/^    %s$/    %s/'", oldLine, newLine))
 	updateTime := time.Now()
-	if _, err := configMaps.Update(t.Context(), config, metav1.UpdateOptions{}); err != nil {
-		t.Fatal(err)
+	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "configmap/unstale edited") {
+		t.Fatalf("%s changed nothing (error %v): %s", command, err, out)
 	}
 	c.syncConfigVolumes(t)
 	return updateTime
@@ -110,34 +103,47 @@ func (c *cluster) waitForConfig(t testing.TB, description string, check func() e
 	})
 }
 
-// TestConfigReload verifies that agents reject an invalid configuration and keep using the previous one. Switching to
-// Report mode, which is the emergency stop, must take effect within 90 seconds. No change of mode may restart an agent.
+// TestConfigReload verifies that agents reject an invalid configuration and keep using the previous one. A pause in the
+// ConfigMap must take effect within 90 seconds, and revoke nothing. Neither pausing nor resuming may restart an agent.
 func TestConfigReload(t *testing.T) {
 	c := useCluster(t)
 	podsBefore := c.agentPods(t)
 
-	// The agents reject an unknown mode and stay in Enforce mode, so they still remove a stale key.
-	c.editConfig(t, "mode: Enforce", "mode: Destroy")
+	// The agents reject an unknown field and keep their configuration, so they still remove a stale key.
+	c.editConfig(t, "paused: false", "stopped: true")
 	c.waitForConfigStatus(t, "all agents to reject the configuration", configRejected)
 	c.addStaleKey(t, "stale-1")
 	c.waitForKeyRemoval(t, "stale-1")
 
-	// In Report mode, they still reach the verdict Remove for a stale key, but do not act on it.
-	editTime := c.editConfig(t, "mode: Destroy", "mode: Report")
+	// While paused, they still reach the verdict Remove for a stale key, but do not act on it.
+	editTime := c.editConfig(t, "stopped: true", "paused: true")
 	c.waitForConfigStatus(t, "all agents to apply the configuration", configApplied)
 	if elapsed := time.Since(editTime); elapsed > 90*time.Second {
-		t.Errorf("the mode changed after %s, want at most 90s", elapsed)
+		t.Errorf("the pause took effect after %s, want at most 90s", elapsed)
 	}
 	c.addStaleKey(t, "stale-2")
 	c.waitForFinding(t, "stale-2", verdict.Remove, verdict.NodeNotFound)
 	if keys := c.writers.keys(t); !slices.Contains(keys, "stale-2") {
-		t.Errorf("the key was removed in Report mode; got keys %v", keys)
+		t.Errorf("the key was removed during the pause; got keys %v", keys)
+	}
+	canPatch := func() bool {
+		return c.kubectlCommand("auth", "can-i", "patch", "topologyawarepolicies.config.nri", "--subresource=status",
+			"--as=system:serviceaccount:unstale:unstale").Run() == nil
+	}
+	if !canPatch() {
+		t.Error("the agents have lost their permission, which masks the check above")
 	}
 
-	// The same change through Helm also revokes the permissions, which would have masked the check above.
-	c.helmUpgrade(t, "config.mode=Report")
+	// The same change through Helm also revokes the permissions.
+	c.helmUpgrade(t, "config.paused=true")
+	waitFor(t, "the permission to be revoked", func() error {
+		if canPatch() {
+			return errors.New("the agents may still patch the policy")
+		}
+		return nil
+	})
 
-	// Reinstalling the chart restores Enforce mode, so they remove that key, and enable conntrack timestamps.
+	// Reinstalling the chart ends the pause, so the agents remove that key, and enable conntrack timestamps.
 	m := c.machines[1]
 	runCommand(t, m.containerd.Command("sh", "-c", "echo 0 >"+conntrackTimestampSysctl))
 	c.install(t)

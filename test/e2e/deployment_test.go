@@ -22,7 +22,7 @@ const deploymentValues = `
 kind: Deployment
 image: {tag: dev, pullPolicy: Never}
 config:
-  mode: Enforce
+  enforce: [widgets]
   gracePeriod: 1s
   report: {name: single}
   presets: []

@@ -79,12 +79,10 @@ func (r *reader) editValues(old, replacement string) {
 	}
 }
 
-// followNotes runs the commands that wait for the agents in Helm's notes. The agents must then be in the given mode.
-func (r *reader) followNotes(notes string, mode v1alpha1.Mode) {
+// waitForMode waits until the SweepReport shows the target widgets in the given mode.
+func (r *reader) waitForMode(mode v1alpha1.Mode) {
 	r.Helper()
-	r.run(strings.Join(regexp.MustCompile(`kubectl wait .*`).FindAllString(notes, -1), "\n"))
-	got, _, _ := unstructured.NestedString(r.Get(r, v1alpha1.SweepReports, "", "unstale").Object, "status", "mode")
-	framework.Equal(r, got, string(mode))
+	r.run(`kubectl wait --for=jsonpath='{.status.targets[?(@.name=="widgets")].mode}'=` + string(mode) + " sweepreport/unstale --timeout=5m")
 }
 
 // TestInstallationGuide runs the documented commands for the DaemonSet as they are printed, with a custom target and a
@@ -133,7 +131,11 @@ func TestInstallationGuide(t *testing.T) {
 		t.Error("the Job's log does not name the pattern")
 	}
 	r.editValues(`, pattern: "^(foo"`, "")
-	r.run(install[3].Text)
+	notes := r.run(install[3].Text)
+	commands := regexp.MustCompile(`kubectl .*`).FindAllString(notes, -1)
+	if !strings.Contains(r.run(strings.Join(commands, "\n")), "name: widgets") {
+		t.Error("the commands in the notes do not show the results")
+	}
 
 	review := r.blocks(installationGuide, "Review the results")
 	r.run(review[0].Text)
@@ -158,22 +160,32 @@ func TestInstallationGuide(t *testing.T) {
 	r.run(enable[0].Text)
 	expect(hasKeys())
 	c.PatchStatus(t, widgets, "default", "a", `{"status": {"nodes": {"gone": {}}}}`)
-	r.editValues("mode: Report", "mode: Enforce")
-	notes := r.run(enable[1].Text)
+	r.editValues("enforce: [] # removes nothing", "enforce: [widgets]")
+	r.run(enable[1].Text)
 	c.syncConfigVolumes(t) // saves a minute; the emergency stop below gets no such help
-	r.followNotes(notes, v1alpha1.Enforce)
+	r.waitForMode(v1alpha1.Enforce)
 	waitFor(t, "the agents to remove the key", func() error { return hasKeys() })
 
 	// The emergency stop must not need a new pod.
 	c.kubectl(t, "cordon", "node-1", "node-2")
-	notes, err := r.try(r.blocks(installationGuide, "Stop removals")[0].Text)
+	_, err := r.try(r.blocks(installationGuide, "Stop removals")[0].Text)
 	c.kubectl(t, "uncordon", "node-1", "node-2")
 	expect(err)
-	r.editValues("mode: Enforce", "mode: Report")
-	r.followNotes(notes, v1alpha1.Report)
+	r.editValues("config:\n", "config:\n  paused: true\n")
+	r.waitForMode(v1alpha1.Report)
+	c.syncConfigVolumes(t) // the owner of the widget has stopped, so the other agent need not take its time
+	c.waitForConfig(t, "the status to say PAUSED", func() error {
+		if out, _ := exec.Command("unstale", "status", "--kubeconfig", c.Kubeconfig).CombinedOutput(); !strings.Contains(string(out), "PAUSED") {
+			return fmt.Errorf("got the status:\n%s", out)
+		}
+		return nil
+	})
 	r.run(r.blocks(installationGuide, "Undo removals")[0].Text)
 	expect(hasKeys("gone"))
 
+	// The upgrade to a new version also resumes removals, so the restored key needs protection.
+	r.run("kubectl annotate widget a unstale.dev/keep=true")
+	r.editValues("  paused: true\n", "")
 	oldPods := c.agentPods(t)
 	r.editValues("image:\n", "image:\n  tag: next\n")
 	for _, block := range r.blocks(operationsGuide, "Upgrade unstale") {
@@ -187,6 +199,7 @@ func TestInstallationGuide(t *testing.T) {
 		}
 		return nil
 	})
+	r.waitForMode(v1alpha1.Enforce)
 
 	r.run(uninstall)
 	framework.Equal(t, c.Exists(t, apiserver.Namespaces, "", "unstale"), false)

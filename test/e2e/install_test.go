@@ -22,7 +22,7 @@ import (
 const values = `
 image: {tag: dev, pullPolicy: Never}
 config:
-  mode: Enforce
+  enforce: ['*', nodeRecovery]
   gracePeriod: 5s
   sweepInterval: 10s
   presets: [nri-plugins, nfd, kubernetes]
@@ -31,7 +31,6 @@ config:
     taint: {after: 5s}
     prune: {after: 15s, minReadyEtcdMembers: 0}
   kernel:
-    mode: Enforce
     gracePeriod: 2s
     runtimeEndpoint: unix:///run/containerd/containerd.sock
     ipsets:
