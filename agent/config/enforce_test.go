@@ -2,6 +2,7 @@ package config
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/unstale/unstale/api/v1alpha1"
@@ -92,5 +93,10 @@ func TestEnforceMistakes(t *testing.T) {
 		"kernel: {hns: {setPolicyMode: Report}}":             "kernel.hns.setPolicyMode: " + mode,
 	} {
 		assertSingleError(t, body, want)
+	}
+
+	_, err := Parse([]byte(header + "enforce: [typo]\npresets: [" + strings.Join(presetNames(), ", ") + "]"))
+	if err == nil || strings.HasSuffix(err.Error(), "...") {
+		t.Errorf("got the error %v, want one with the complete list of names", err)
 	}
 }

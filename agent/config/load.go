@@ -18,9 +18,10 @@ const (
 	// maxFileSize is the size limit of a ConfigMap, in bytes. It keeps a wrong path, such as /dev/zero, from exhausting
 	// memory.
 	maxFileSize = 1 << 20
-	// maxErrorLines and maxErrorLineLength limit an error message, which quotes the file and is written to the log.
+	// maxErrorLines and maxErrorLineLength limit an error message, which quotes the file and is written to the log. A line
+	// has room for the names of all presets and their targets.
 	maxErrorLines      = 100
-	maxErrorLineLength = 1000
+	maxErrorLineLength = 4000
 )
 
 // Load reads the configuration file at path and parses it with Parse. The file must not exceed 1 MiB.
