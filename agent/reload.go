@@ -165,7 +165,7 @@ func (a *Agent) setConfigError(err error) {
 
 	cfg := a.config.Load()
 	a.metrics.SetConfigError(err)
-	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), err != nil)
+	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), err != nil, cfg.Paused)
 }
 
 // reloader polls the configuration file. An invalid file is reported and otherwise ignored.

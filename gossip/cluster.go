@@ -299,11 +299,11 @@ func (c *Cluster) SetEligible(eligible bool) {
 }
 
 // SetConfig advertises the configuration that this member runs; see Metadata.
-func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected bool) {
+func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected, paused bool) {
 	c.updateMetadata(func(m *Metadata) {
 		m.ConfigHash = hash
 		m.ConfigGeneration = generation
-		m.ConfigRejected = rejected
+		m.ConfigRejected, m.ConfigPaused = rejected, paused
 	})
 }
 

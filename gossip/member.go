@@ -41,10 +41,11 @@ type Metadata struct {
 	Role     Role
 	Eligible bool // whether the member is eligible to own keys
 	// ConfigHash is a prefix of the active configuration hash. ConfigGeneration counts the configurations that the process has
-	// applied. ConfigRejected is true if the last reload was rejected.
+	// applied. ConfigRejected is true if the last reload was rejected, and ConfigPaused if the active configuration is paused.
 	ConfigHash       [6]byte
 	ConfigGeneration uint32
 	ConfigRejected   bool
+	ConfigPaused     bool
 	// KeySet is the member's Keys.Hash, or 0 if it has no key file.
 	KeySet uint32
 	// Incarnation identifies the process by its start time, in Unix nanoseconds on its own clock.
@@ -86,6 +87,7 @@ const (
 
 	flagEligible       = 1 << 0
 	flagConfigRejected = 1 << 1
+	flagConfigPaused   = 1 << 2
 )
 
 // encode truncates Version to fit MaxMetadataSize.
@@ -96,6 +98,9 @@ func (m Metadata) encode() []byte {
 	}
 	if m.ConfigRejected {
 		flags |= flagConfigRejected
+	}
+	if m.ConfigPaused {
+		flags |= flagConfigPaused
 	}
 	version := truncate(m.Version, maxVersionSize)
 
@@ -136,6 +141,7 @@ func decodeMetadata(data []byte) (Metadata, error) {
 		Role:             role,
 		Eligible:         flags&flagEligible != 0,
 		ConfigRejected:   flags&flagConfigRejected != 0,
+		ConfigPaused:     flags&flagConfigPaused != 0,
 		KeySet:           binary.BigEndian.Uint32(data[offsetKeySet:]),
 		Incarnation:      binary.BigEndian.Uint64(data[offsetIncarnation:]),
 		ConfigHash:       [6]byte(data[offsetConfigHash:]),

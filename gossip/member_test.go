@@ -28,6 +28,7 @@ func TestMetadata(t *testing.T) {
 				Incarnation:      math.MaxUint64,
 				Version:          "v1.2.3",
 				ConfigRejected:   true,
+				ConfigPaused:     true,
 				ConfigHash:       [6]byte{1, 2, 3, 4, 5, 6},
 				ConfigGeneration: math.MaxUint32,
 			},

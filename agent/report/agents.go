@@ -161,6 +161,7 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 				ConfigHash: hex.EncodeToString(m.ConfigHash[:]),
 				Generation: int64(m.ConfigGeneration),
 				Applied:    !m.ConfigRejected,
+				Paused:     m.ConfigPaused,
 			}
 		}
 	}

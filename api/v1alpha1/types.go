@@ -47,7 +47,7 @@ type SweepReportStatus struct {
 	Reporter string `json:"reporter,omitempty"`
 	// Mode is Enforce if any target or kernel table is in Enforce mode, and Report otherwise.
 	Mode Mode `json:"mode,omitempty"`
-	// Paused is true if the reporter's configuration pauses all removals. Agents with another configHash may not have stopped yet.
+	// Paused is true if the reporter's configuration pauses all removals. Other agents may not have stopped yet; see nodes.
 	// +kubebuilder:default=false
 	Paused bool `json:"paused"`
 	// KernelTables holds the mode of each kernel table in the reporter's configuration, for Linux and Windows. Their results are not reported.
@@ -94,6 +94,8 @@ type AgentStatus struct {
 	Generation int64 `json:"generation"`
 	// Applied is false if the agent rejected the latest change to its configuration file.
 	Applied bool `json:"applied"`
+	// Paused is true if the configuration in use pauses all removals.
+	Paused bool `json:"paused,omitempty"`
 	// Missing is true if the agent has left gossip without shutting down, as when its node fails. Its entry is removed after an hour, or when its Node is deleted.
 	Missing bool `json:"missing,omitempty"`
 }

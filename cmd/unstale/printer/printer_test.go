@@ -107,16 +107,18 @@ func TestStatus(t *testing.T) {
 	})
 	t.Run("a pause is claimed only once all agents have applied it", func(t *testing.T) {
 		for _, test := range []struct {
-			mode       status.Mode
-			hash, want string
+			mode  status.Mode
+			other v1alpha1.AgentStatus
+			want  string
 		}{
-			{status.Report, "a", "\nPAUSED: "},
-			{status.Report, "b", "\nPAUSING: "},
-			{status.Enforce, "a", "\nPAUSING: "},
+			{status.Report, v1alpha1.AgentStatus{Paused: true, ConfigHash: "other"}, "\nPAUSED: Agents remove nothing, because"},
+			{status.Report, v1alpha1.AgentStatus{Missing: true}, "except perhaps the missing ones on n2."},
+			{status.Report, v1alpha1.AgentStatus{}, "\nPAUSING: "},
+			{status.Enforce, v1alpha1.AgentStatus{Paused: true}, "\nPAUSING: "},
 		} {
 			report := newDegradedReport(now)
 			report.Status.Paused, report.Status.Mode = true, test.mode
-			report.Status.Nodes["n2"] = v1alpha1.AgentStatus{ConfigHash: test.hash, Applied: true}
+			report.Status.Nodes = map[string]v1alpha1.AgentStatus{"n1": {Paused: true}, "n2": test.other}
 			if text := render(NewStatus(header, report, now), 80); !strings.Contains(text, test.want) {
 				t.Errorf("got the following, want %q:\n%s", test.want, text)
 			}

@@ -72,13 +72,10 @@ func (s *Status) WriteText(out *Buffer) {
 	}
 	switch {
 	case s.Reason != v1alpha1.NoAgents:
-		agents, agree := describeAgents(report.Nodes)
-		if report.Paused && agree && report.Mode != status.Enforce {
-			out.Printf("\nPAUSED: Nothing is removed, because the configuration sets paused: true.\n\n")
-		} else if report.Paused {
-			out.Printf("\nPAUSING: Not all agents have applied paused: true yet, so removals can continue.\n\n")
+		if report.Paused {
+			out.Printf("\n%s\n\n", describePause(report))
 		}
-		out.Printf("Agents: %s\n", agents)
+		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
 		var tables []string
 		for _, name := range slices.Sorted(maps.Keys(report.KernelTables)) {
 			tables = append(tables, fmt.Sprintf("%s (%s)", name, report.KernelTables[name]))
@@ -163,8 +160,19 @@ func compareUrgency(a, b v1alpha1.TargetStatus) int {
 	return cmp.Or(cmp.Compare(b.Total()-b.Live, a.Total()-a.Live), strings.Compare(a.Name, b.Name))
 }
 
-// describeAgents also reports whether the agents that are not missing use the same configuration.
-func describeAgents(agents map[string]v1alpha1.AgentStatus) (text string, agree bool) {
+// describePause claims no more than the agents have confirmed. A missing agent may still run, with its old configuration.
+func describePause(report *v1alpha1.SweepReportStatus) string {
+	unpaused := slices.DeleteFunc(slices.Sorted(maps.Keys(report.Nodes)), func(node string) bool { return report.Nodes[node].Paused })
+	switch {
+	case report.Mode == status.Enforce || slices.ContainsFunc(unpaused, func(node string) bool { return !report.Nodes[node].Missing }):
+		return "PAUSING: Not all agents have applied paused: true yet, so removals can continue."
+	case len(unpaused) > 0:
+		return "PAUSED: Agents remove nothing, except perhaps the missing ones on " + joinNames(unpaused) + "."
+	}
+	return "PAUSED: Agents remove nothing, because their configuration sets paused: true."
+}
+
+func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 	var rejecting, missing []string
 	configurations := sets.New[string]()
 	for _, node := range slices.Sorted(maps.Keys(agents)) {
@@ -178,7 +186,7 @@ func describeAgents(agents map[string]v1alpha1.AgentStatus) (text string, agree 
 		}
 	}
 
-	text = fmt.Sprint(len(agents) - len(missing))
+	text := fmt.Sprint(len(agents) - len(missing))
 	if len(configurations) > 1 {
 		text += fmt.Sprintf(", with %d different configurations", len(configurations))
 	}
@@ -188,7 +196,7 @@ func describeAgents(agents map[string]v1alpha1.AgentStatus) (text string, agree 
 	if len(rejecting) > 0 {
 		text += "; the latest configuration was rejected on " + joinNames(rejecting)
 	}
-	return text, len(configurations) <= 1
+	return text
 }
 
 func formatAge(t, now time.Time) string {

@@ -206,7 +206,7 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 		fixture: f,
 		conn:    &connection{server: f.apiServer, client: node},
 		done:    make(chan error, 1),
-		want:    v1alpha1.AgentStatus{ConfigHash: configHash, Generation: 1, Applied: true},
+		want:    v1alpha1.AgentStatus{ConfigHash: configHash, Generation: 1, Applied: true, Paused: strings.Contains(f.extraConfig, "paused: true")},
 	}
 	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{
 		LevelKey: "level", EncodeLevel: zapcore.CapitalLevelEncoder, NameKey: "logger", MessageKey: "msg",

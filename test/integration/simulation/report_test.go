@@ -135,7 +135,7 @@ func (f *fixture) reconfigure(node, extra string) {
 	hash := f.writeConfig(node, extra)
 	want.Applied = hash != ""
 	if want.Applied {
-		want.ConfigHash = hash
+		want.ConfigHash, want.Paused = hash, strings.Contains(extra, "paused: true")
 		want.Generation++
 	}
 	f.advance(30 * time.Second) // the agent must load this file before the next one is written
