@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"reflect"
 	"runtime"
 	"time"
@@ -168,7 +169,7 @@ func (a *Agent) setConfigError(err error) {
 	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), err != nil, cfg.Paused)
 }
 
-// reloader polls the configuration file. An invalid file is reported and otherwise ignored.
+// reloader polls the configuration file. An invalid file is reported, and can change nothing but pause the agent.
 type reloader struct {
 	file     string
 	interval time.Duration
@@ -199,6 +200,12 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 	loaded, err := config.Load(r.file)
 	if err != nil {
 		r.lastLoaded = nil // so that a restored file is noticed
+		if errors.Is(err, config.ErrPaused) && !current.Paused {
+			paused := *current
+			paused.Paused = true
+			r.lastErr = "" // applying a configuration clears the error, so the next poll reports it again
+			return &paused
+		}
 		if err.Error() != r.lastErr {
 			r.lastErr = err.Error()
 			r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("configHash", current.Hash()), zap.Error(err))

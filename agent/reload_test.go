@@ -101,3 +101,26 @@ func TestReloadKeepsImmutableFields(t *testing.T) {
 	writeFile(t, r.file, minimalConfig+"paused: true\ngossip: {port: 7003}")
 	framework.Equal(t, r.poll(next), nil)
 }
+
+// TestInvalidFileCanPause verifies that no mistake in the file defeats the emergency stop, and that only a valid file resumes.
+func TestInvalidFileCanPause(t *testing.T) {
+	for _, mistake := range []string{"enforce: [typo]", "paused: false", "[not YAML"} {
+		r, initial := newTestReloader(t, "gracePeriod: 30s")
+		var reported error
+		r.onError = func(err error) { reported = err }
+
+		writeFile(t, r.file, minimalConfig+mistake+"\npaused: true")
+		paused := r.poll(initial)
+		if paused == nil || !paused.Paused || paused.GracePeriod != initial.GracePeriod || initial.Paused {
+			t.Fatalf("%s: got %+v, want a paused copy of the configuration in use", mistake, paused)
+		}
+		if r.poll(paused) != nil || reported == nil {
+			t.Errorf("%s: the mistake was not reported", mistake)
+		}
+
+		writeFile(t, r.file, minimalConfig+"gracePeriod: 2h\npaused: false")
+		framework.Equal(t, r.poll(paused), nil)
+		writeFile(t, r.file, minimalConfig+"gracePeriod: 30s")
+		framework.Equal(t, r.poll(paused).Hash(), initial.Hash())
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,6 +24,9 @@ const (
 	maxErrorLines      = 100
 	maxErrorLineLength = 4000
 )
+
+// ErrPaused is part of Load's error if the invalid file has the line "paused: true". No mistake may defeat the emergency stop.
+var ErrPaused = errors.New("running agents still obey paused: true")
 
 // Load reads the configuration file at path and parses it with Parse. The file must not exceed 1 MiB.
 func Load(path string) (*Config, error) {
@@ -41,6 +45,9 @@ func Load(path string) (*Config, error) {
 	}
 	cfg, err := Parse(data)
 	if err != nil {
+		if regexp.MustCompile(`(?m)^paused: +true\b`).Match(data) { // the file need not even be YAML
+			err = errors.Join(err, ErrPaused)
+		}
 		return nil, fmt.Errorf("invalid configuration file %s:\n%w", path, err)
 	}
 	return cfg, nil

@@ -25,11 +25,12 @@ type Config struct {
 	Kind string `json:"kind"`
 	// Presets names the presets to enable. A target in this file replaces a preset's target of the same name.
 	Presets []string `json:"presets,omitempty"`
-	// Enforce names all that agents and `unstale sweep --yes` may remove. Everything else only reports. It takes enabled
-	// presets, which stand for their targets, the names of targets, and `conntrack`, `service-backends`, `host-local`, `hns`,
+	// Enforce names all that agents and `unstale sweep --yes --config` may remove. Everything else only reports. It takes
+	// enabled presets, which stand for their targets, the names of targets, and `conntrack`, `service-backends`, `host-local`, `hns`,
 	// `hns-sets` and `nodeRecovery`. `"*"` covers everything but the last two, including whatever is added later.
 	Enforce []string `json:"enforce,omitempty"`
-	// Paused is the emergency stop. While it is true, nothing is enforced.
+	// Paused is the emergency stop. While it is true, nothing is enforced. Running agents obey the line `paused: true`
+	// even if the rest of the file is invalid.
 	Paused bool `json:"paused,omitempty"`
 	// SweepInterval is the period between sweeps of a target, from 1s to 24h. Defaults to 5m.
 	SweepInterval metav1.Duration `json:"sweepInterval"`

@@ -367,6 +367,8 @@ var mutants = []mutant{
 		"status/objects/item.go", "if !s.target.ReportOnly {", "if false {"},
 	{"a pause stops all removals", "./agent/config", "TestEnforce",
 		"agent/config/enforce.go", "if c.Paused {", "if false {"},
+	{"an invalid file can pause", "./agent", "TestInvalidFileCanPause",
+		"agent/reload.go", "errors.Is(err, config.ErrPaused) &&", "errors.Is(err, context.Canceled) &&"},
 	{"a preset does not enforce its report-only targets", "./agent/config", "TestEnforce",
 		"agent/config/enforce.go", "if target.ReportOnly {", "if false {"},
 	{"node recovery must be named", "./agent/config", "TestEnforce",

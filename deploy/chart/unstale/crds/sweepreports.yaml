@@ -218,6 +218,10 @@ spec:
                         shutting down, as when its node fails. Its entry is removed
                         after an hour, or when its Node is deleted.
                       type: boolean
+                    paused:
+                      description: Paused is true if the configuration in use pauses
+                        all removals.
+                      type: boolean
                   type: object
                 description: Nodes holds the status of each agent, keyed by node name.
                   An agent's entry is removed when it shuts down.
@@ -226,8 +230,7 @@ spec:
               paused:
                 default: false
                 description: Paused is true if the reporter's configuration pauses
-                  all removals. Agents with another configHash may not have stopped
-                  yet.
+                  all removals. Other agents may not have stopped yet; see nodes.
                 type: boolean
               recovery:
                 description: Recovery holds the state of node recovery, so that its
