@@ -14,8 +14,8 @@ func newUntaintCommand(o *globalOptions) *cobra.Command {
 		Short: "Remove the taint of node recovery from all Nodes",
 		Long: `Remove the taint node.kubernetes.io/out-of-service=unstale from all Nodes,
 including those that are still unhealthy. Taints with other values are kept.
-Disable nodeRecovery or uninstall unstale first. Otherwise, the agents add the
-taint again.
+First remove nodeRecovery from enforce, pause the agents, or uninstall them.
+Otherwise, they add the taint again.
 
 It requires permission to get, list and patch Nodes. The exit code is 1 if a
 Node could not be updated.`,
