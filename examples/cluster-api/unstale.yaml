@@ -1,5 +1,6 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+presets: []
 enforce: [nodeRecovery]
 nodeRecovery:
   label: node.cluster.x-k8s.io/removable

@@ -1,5 +1,6 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+presets: []
 enforce: [nodeRecovery]
 nodeRecovery:
   confirm: Label # the label is the only proof, so the machine may still run

@@ -1,5 +1,6 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
+presets: []
 enforce: [nodeRecovery]
 nodeRecovery:
   confirm: Label # for a Node without a NodeClaim, the label is the only proof, so its machine may still run
