@@ -5,6 +5,7 @@ import (
 	"errors"
 	"reflect"
 	"runtime"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -51,13 +52,7 @@ func (c *appliedConfig) targetNames() []string {
 }
 
 func (c *appliedConfig) clearOnStopTargets() []status.Target {
-	var targets []status.Target
-	for _, target := range c.targets {
-		if target.ClearOnStop && target.Mode == status.Enforce {
-			targets = append(targets, target)
-		}
-	}
-	return targets
+	return slices.DeleteFunc(slices.Clone(c.targets), func(t status.Target) bool { return !t.ClearOnStop || t.Mode != status.Enforce })
 }
 
 func (c *appliedConfig) reportSettings() report.Settings {
@@ -107,8 +102,20 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 
 // applyConfig publishes a configuration, and marks the agent as started. No configuration's components may be running.
 func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
-	previous := a.config.Load()
-	cleaner, err := a.newKernelCleaner(next)
+	previous, modes := a.config.Load(), next.Modes()
+	cleaner, err := kernel.New(kernel.Options{
+		API:       a.opts.API,
+		Client:    a.client,
+		UserAgent: a.opts.UserAgent,
+		Node:      a.opts.Node,
+		Config:    next.Kernel,
+		Modes:     modes,
+		Recorder:  a.opts.LogVerifier,
+		Metrics:   a.metrics.Kernel,
+		Events:    a.events,
+		Log:       a.auditLog.Named("kernel"),
+		OnReports: a.recorder.RecordKernel,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +127,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	cfg := &appliedConfig{
 		Config:     next,
 		targets:    next.StatusTargets(),
-		modes:      next.Modes(),
+		modes:      modes,
 		generation: previous.generation + 1,
 		kernel:     cleaner,
 	}
@@ -140,22 +147,6 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 		a.log.Warn("the configuration has no targets; set presets, entries or objects")
 	}
 	return cfg, nil
-}
-
-func (a *Agent) newKernelCleaner(next *config.Config) (*kernel.Cleaner, error) {
-	return kernel.New(kernel.Options{
-		API:       a.opts.API,
-		Client:    a.client,
-		UserAgent: a.opts.UserAgent,
-		Node:      a.opts.Node,
-		Config:    next.Kernel,
-		Modes:     next.Modes(),
-		Recorder:  a.opts.LogVerifier,
-		Metrics:   a.metrics.Kernel,
-		Events:    a.events,
-		Log:       a.auditLog.Named("kernel"),
-		OnReports: a.recorder.RecordKernel,
-	})
 }
 
 // setConfigError publishes that the configuration file was rejected, or with nil, that it is in use.

@@ -24,9 +24,6 @@ func (c *Kernel) Targets(modes map[string]status.Mode, goos string) []scrub.Targ
 			Enforce: modes[t.Name] == status.Enforce,
 		})
 	}
-	addBuiltin := func(name string, table dataplane.Table, scope scrub.Scope) {
-		add(KernelTarget{Name: name, Writer: scrub.PerSandbox, Scope: scope}, table)
-	}
 
 	for _, set := range c.IPSets {
 		add(set.KernelTarget, ipset.NewTable(set.Selector))
@@ -37,13 +34,13 @@ func (c *Kernel) Targets(modes map[string]status.Mode, goos string) []scrub.Targ
 
 	if goos == "windows" {
 		if c.HNS.Enabled {
-			addBuiltin(hns.ACLTargetName, &hns.ACLTable{Prefix: c.HNS.ACLPrefix, Client: hns.DefaultClient}, scrub.ScopeNode)
+			add(KernelTarget{Name: hns.ACLTargetName, Writer: scrub.PerSandbox, Scope: scrub.ScopeNode}, &hns.ACLTable{Prefix: c.HNS.ACLPrefix, Client: hns.DefaultClient})
 			add(KernelTarget{Name: hns.SetTargetName, Writer: scrub.AzureNPM, Scope: scrub.ScopeCluster}, &hns.SetTable{Client: hns.DefaultClient})
 		}
 		return targets
 	}
 	if c.Conntrack.Enabled { // the table also holds the IPs of pods on other nodes
-		addBuiltin(conntrack.TargetName, &conntrack.Table{}, scrub.ScopeCluster)
+		add(KernelTarget{Name: conntrack.TargetName, Writer: scrub.PerSandbox, Scope: scrub.ScopeCluster}, &conntrack.Table{})
 	}
 	return targets
 }

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
@@ -20,8 +19,11 @@ const maxPort = 65535
 
 // validateConfig validates a configuration after defaults are applied, and before presets are added.
 func validateConfig(cfg *Config) field.ErrorList {
-	allErrs := slices.Concat(
-		validateInterval(cfg.SweepInterval, field.NewPath("sweepInterval")),
+	var allErrs field.ErrorList
+	if interval := cfg.SweepInterval; interval.Duration < time.Second || interval.Duration > 24*time.Hour {
+		allErrs = append(allErrs, field.Invalid(field.NewPath("sweepInterval"), interval, "must be between 1s and 24h"))
+	}
+	allErrs = slices.Concat(allErrs,
 		status.ValidateGracePeriod(cfg.GracePeriod.Duration, field.NewPath("gracePeriod")),
 		validateRange(cfg.MaxStale, 1, 100, field.NewPath("maxStale")),
 		validateRange(cfg.MaxRemovals, 1, status.MaxRemovalsLimit, field.NewPath("maxRemovals")),
@@ -124,13 +126,6 @@ func validateOptionalIP(ip string, fldPath *field.Path) field.ErrorList {
 	}
 	if _, err := netip.ParseAddr(ip); err != nil {
 		return field.ErrorList{field.Invalid(fldPath, ip, "must be an IP address")}
-	}
-	return nil
-}
-
-func validateInterval(interval metav1.Duration, fldPath *field.Path) field.ErrorList {
-	if interval.Duration < time.Second || interval.Duration > 24*time.Hour {
-		return field.ErrorList{field.Invalid(fldPath, interval, "must be between 1s and 24h")}
 	}
 	return nil
 }

@@ -34,8 +34,6 @@ type cluster struct {
 	tracker  *liveness.Tracker     // knows which Nodes and agents exist; empty until it is loaded or started
 	agents   *liveness.AgentSource // nil if the configuration disables the SweepReport
 	warnings []string              // printed with the result
-
-	skipOverLimit bool // see sweep.Plan.SkipOverLimit
 }
 
 // connect selects the targets that the arguments name, or all targets.
@@ -109,10 +107,10 @@ func (c *cluster) addWarning(err error) {
 	}
 }
 
-func (c *cluster) buildPlan(ctx context.Context, targets []status.Target) (*sweep.Plan, error) {
+func (c *cluster) buildPlan(ctx context.Context, targets []status.Target, skipOverLimit bool) (*sweep.Plan, error) {
 	defer c.progress.Clear()
 	plan := sweep.NewPlan(c.client, c.tracker)
-	plan.SkipOverLimit = c.skipOverLimit
+	plan.SkipOverLimit = skipOverLimit
 	for i, target := range targets {
 		c.progress.Status("Reading target %d of %d: %s", i+1, len(targets), target.Name)
 		if err := plan.Add(ctx, target); err != nil {

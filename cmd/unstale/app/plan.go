@@ -92,7 +92,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 	ctx := cmd.Context()
 	c.loadTracker(ctx)
-	plan, err := c.buildPlan(ctx, c.targets)
+	plan, err := c.buildPlan(ctx, c.targets, false)
 	if err != nil {
 		return err
 	}

@@ -118,8 +118,6 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		defer stop()
 	}
 
-	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
-	c.skipOverLimit = o.yes
 	plan, skipped, err := o.buildAndPrintPlan(c, included, tooSlow)
 	if err != nil {
 		return err
@@ -140,7 +138,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 
 // buildAndPrintPlan suggests a separate sweep for each skipped target, and also returns their reports.
 func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.Target) (*sweep.Plan, []status.TargetReport, error) {
-	skippedPlan, err := c.buildPlan(c.cmd.Context(), skipped)
+	skippedPlan, err := c.buildPlan(c.cmd.Context(), skipped, o.yes)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -158,7 +156,8 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.
 		}
 	}
 
-	plan, err := c.buildPlan(c.cmd.Context(), included)
+	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
+	plan, err := c.buildPlan(c.cmd.Context(), included, o.yes)
 	if err != nil {
 		return nil, nil, err
 	}

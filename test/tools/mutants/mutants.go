@@ -586,7 +586,7 @@ var mutants = []mutant{
 	{"undo refuses the records of another cluster", undo, "TestValidate",
 		"status/undo/validate.go", "record.ClusterUID != opts.ClusterUID", "false"},
 	{"an unattended sweep honors maxStale", cli, "TestSweepYesSkipsResourcesOverMaxStale",
-		"cmd/unstale/app/sweep.go", "c.skipOverLimit = o.yes", "c.skipOverLimit = false"},
+		"cmd/unstale/app/sweep.go", "included, o.yes)", "included, false)"},
 	{"only a prompt overrides enforce and paused", cli, "TestSweepYesObeysEnforceAndPaused",
 		"status/sweep/request.go", "r.Reviewed && !target.ReportOnly", "!target.ReportOnly"},
 	{"the scan passes no alias to --node", cli, "TestScanPassesOnlyExactNames",
