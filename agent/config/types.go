@@ -26,8 +26,8 @@ type Config struct {
 	// Presets names the presets to enable. A target in this file replaces a preset's target of the same name.
 	Presets []string `json:"presets,omitempty"`
 	// Enforce names all that agents and `unstale sweep --yes --config` may remove. Everything else only reports. It takes
-	// enabled presets, which stand for their targets, the names of targets, and `conntrack`, `service-backends`, `host-local`, `hns`,
-	// `hns-sets` and `nodeRecovery`. `"*"` covers everything but the last two, including whatever is added later.
+	// enabled presets, which stand for their targets, the names of targets, and `conntrack`, `service-backends`,
+	// `host-local`, `hns`, `hns-sets` and `nodeRecovery`. `"*"` covers all but the last two, even what is added later.
 	Enforce []string `json:"enforce,omitempty"`
 	// Paused is the emergency stop. While it is true, nothing is enforced. Running agents obey the line `paused: true`
 	// even if the rest of the file is invalid.
