@@ -89,9 +89,9 @@ func (p *page) HasResults() bool {
 // summary is the overview at the top of the page. It covers all targets, even during a search.
 type summary struct {
 	v1alpha1.Result
-	Removed         int64
-	Enforced, Total int // numbers of targets, including kernel tables
-	Problems        []problem
+	Removed           int64
+	Enforced, Targets int // numbers of targets, including kernel tables
+	Problems          []problem
 }
 
 // problem describes an agent condition or a target that needs an operator's attention.
@@ -101,7 +101,7 @@ type problem struct {
 
 // summarize merges the conditions of the agent and the results of all targets.
 func summarize(agent *Status, targets []Target) summary {
-	s := summary{Result: v1alpha1.Result{State: v1alpha1.OK}, Total: len(targets)}
+	s := summary{Result: v1alpha1.Result{State: v1alpha1.OK}, Targets: len(targets)}
 	for _, c := range agent.Conditions {
 		if c.State != "" {
 			s.AddMessage(c.State, c.Message)
