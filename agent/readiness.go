@@ -63,7 +63,7 @@ func (a *Agent) conditions() []server.Condition {
 		conditions = append(conditions, server.Condition{
 			Name:    server.ConfigurationCondition,
 			OK:      true,
-			Message: "the previous configuration is in use: " + configErr.Error(),
+			Message: "this agent is paused until its configuration file is valid: " + configErr.Error(),
 			State:   v1alpha1.ConfigurationRejected,
 		})
 	}

@@ -3,7 +3,6 @@ package agent
 import (
 	"bytes"
 	"context"
-	"errors"
 	"reflect"
 	"runtime"
 	"slices"
@@ -134,7 +133,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	targetNames := cfg.targetNames()
 	a.config.Store(cfg)
 	a.metrics.SetConfig(targetNames, cfg.Kernel.TargetNames(runtime.GOOS), cfg.modes, cfg.Paused, cfg.SweepInterval.Duration)
-	a.setConfigError(nil)
+	a.publishConfig()
 	a.setPhase(phaseRunning)
 
 	a.log.Info("configuration applied",
@@ -152,10 +151,17 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	return cfg, nil
 }
 
-// setConfigError publishes that the configuration file was rejected, or with nil, that it is in use.
+// setConfigError publishes that the configuration file was rejected, or with nil, that it is valid again.
 func (a *Agent) setConfigError(err error) {
 	a.mu.Lock()
 	a.configErr = err
+	a.mu.Unlock()
+	a.publishConfig()
+}
+
+func (a *Agent) publishConfig() {
+	a.mu.Lock()
+	err := a.configErr
 	a.mu.Unlock()
 
 	cfg := a.config.Load()
@@ -163,15 +169,16 @@ func (a *Agent) setConfigError(err error) {
 	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), err != nil, cfg.Paused)
 }
 
-// reloader polls the configuration file. An invalid file is reported, and can change nothing but pause the agent.
+// reloader polls the configuration file. A file that is invalid or unreadable pauses the agent, because the edit may have
+// been an attempt to stop a removal.
 type reloader struct {
 	file     string
 	interval time.Duration
 	log      *zap.Logger
-	// onError is called with each new error, and with nil if the file reverts to the configuration in use.
+	// onError is called with each new error, and with nil once the file is valid again.
 	onError func(error)
 
-	lastData []byte // nil if the next poll must parse the file
+	lastData []byte // nil if the file could not be read
 	lastErr  string // empty if the file was valid
 }
 
@@ -201,21 +208,23 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 	}
 	r.lastData = data
 	if err != nil {
-		if errors.Is(err, config.ErrPaused) && !current.Paused {
-			paused := *current
-			paused.Paused = true
-			r.lastData, r.lastErr = nil, "" // applying a configuration clears the error, so the next poll reports it again
-			return &paused
-		}
 		if err.Error() != r.lastErr {
 			r.lastErr = err.Error()
-			r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("configHash", current.Hash()), zap.Error(err))
+			r.log.Error("configuration rejected; this agent is paused until the file is valid", zap.Error(err))
 			r.onError(err)
 		}
-		return nil
+		if current.Paused {
+			return nil
+		}
+		paused := *current
+		paused.Paused = true
+		return &paused
 	}
-	wasRejected := r.lastErr != ""
-	r.lastErr = ""
+	if r.lastErr != "" {
+		r.lastErr = ""
+		r.log.Info("the configuration file is valid again")
+		r.onError(nil)
+	}
 
 	if !reflect.DeepEqual(next.Gossip, current.Gossip) || !reflect.DeepEqual(next.HTTP, current.HTTP) {
 		r.log.Warn("changes to gossip and http take effect when the agent is restarted")
@@ -226,14 +235,8 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 		r.log.Warn("a change of kernel.stateDir takes effect when the agent is restarted")
 		next.Kernel.StateDir = current.Kernel.StateDir
 	}
-	if !reflect.DeepEqual(next, current) {
-		return next
+	if reflect.DeepEqual(next, current) {
+		return nil // applying it would restart the grace periods
 	}
-
-	// There is nothing to apply, but the error of the rejected file must be cleared.
-	if wasRejected {
-		r.log.Info("configuration file matches the one in use again", zap.Stringer("configHash", current.Hash()))
-		r.onError(nil)
-	}
-	return nil
+	return next
 }

@@ -28,10 +28,10 @@ func newTestReloader(t *testing.T, options string) (*reloader, *config.Config) {
 	return r, cfg
 }
 
-// TestReload changes the configuration file step by step. Each step must cause at most one of these events:
-//   - "applied", followed by the new gracePeriod: the file yields a new configuration.
+// TestReload changes the configuration file step by step. Each step can cause these events:
 //   - "rejected": the file is invalid or missing.
-//   - "reverted": after a rejection, the file matches the configuration in use again.
+//   - "valid": the file is valid again.
+//   - "applied" or "paused", followed by the gracePeriod: the agent gets a new configuration.
 func TestReload(t *testing.T) {
 	r, current := newTestReloader(t, "")
 	var events []string
@@ -39,7 +39,7 @@ func TestReload(t *testing.T) {
 		if err != nil {
 			events = append(events, "rejected")
 		} else {
-			events = append(events, "reverted")
+			events = append(events, "valid")
 		}
 	}
 
@@ -47,18 +47,21 @@ func TestReload(t *testing.T) {
 		name       string
 		options    string // new content of the file, after minimalConfig
 		deleteFile bool
-		want       string // the only event, or empty if there must be none
+		want       string // the events
 	}{
 		{name: "change before the first poll", options: "gracePeriod: 30s", want: "applied 30s"},
 		{name: "comment", options: "# comment\ngracePeriod: 30s"},
-		{name: "invalid file", options: "enforce: [typo]", want: "rejected"},
+		{name: "name without a target", options: "enforce: [typo]", want: "rejected, paused 30s"},
 		{name: "different error", options: "gracePeriod: 30d", want: "rejected"}, // "d" is not a unit
-		{name: "previous file", options: "gracePeriod: 30s", want: "reverted"},
-		{name: "missing file", deleteFile: true, want: "rejected"},
-		{name: "restored file", options: "gracePeriod: 30s", want: "reverted"},
-		{name: "same error after a revert", deleteFile: true, want: "rejected"},
-		{name: "new file", options: "gracePeriod: 40s", want: "applied 40s"},
-		{name: "same error after a change", deleteFile: true, want: "rejected"},
+		{name: "previous file", options: "gracePeriod: 30s", want: "valid, applied 30s"},
+		{name: "missing file", deleteFile: true, want: "rejected, paused 30s"},
+		{name: "restored file", options: "gracePeriod: 30s", want: "valid, applied 30s"},
+		{name: "same error again", deleteFile: true, want: "rejected, paused 30s"},
+		{name: "new file", options: "gracePeriod: 40s", want: "valid, applied 40s"},
+		{name: "mistyped stop", options: "gracePeriod: 40s\npaused: 'true'", want: "rejected, paused 40s"},
+		{name: "corrected stop", options: "gracePeriod: 40s\npaused: true", want: "valid"},
+		{name: "mistake while resuming", options: "paused: false\n[not YAML", want: "rejected"},
+		{name: "resumed", options: "gracePeriod: 40s\npaused: false", want: "valid, applied 40s"},
 	} {
 		if step.deleteFile {
 			if err := os.Remove(r.file); err != nil {
@@ -70,10 +73,16 @@ func TestReload(t *testing.T) {
 
 		events = nil
 		for range 2 { // the second poll must have no effect
-			if next := r.poll(current); next != nil {
-				current = next
-				events = append(events, "applied "+next.GracePeriod.Duration.String())
+			next := r.poll(current)
+			if next == nil {
+				continue
 			}
+			current = next
+			event := "applied "
+			if next.Paused {
+				event = "paused "
+			}
+			events = append(events, event+next.GracePeriod.Duration.String())
 		}
 		if got := strings.Join(events, ", "); got != step.want {
 			t.Errorf("%s: got %q, want %q", step.name, got, step.want)
@@ -108,27 +117,4 @@ func TestReloadKeepsImmutableFields(t *testing.T) {
 	// A change to immutable fields alone yields no new configuration.
 	writeFile(t, r.file, minimalConfig+"paused: true\ngossip: {port: 7003}")
 	framework.Equal(t, r.poll(next), nil)
-}
-
-// TestInvalidFileCanPause verifies that no mistake in the file defeats the emergency stop, and that only a valid file resumes.
-func TestInvalidFileCanPause(t *testing.T) {
-	for _, mistake := range []string{"enforce: [typo]", "paused: false", "[not YAML"} {
-		r, initial := newTestReloader(t, "gracePeriod: 30s")
-		var reported error
-		r.onError = func(err error) { reported = err }
-
-		writeFile(t, r.file, minimalConfig+mistake+"\npaused: true")
-		paused := r.poll(initial)
-		if paused == nil || !paused.Paused || paused.GracePeriod != initial.GracePeriod || initial.Paused {
-			t.Fatalf("%s: got %+v, want a paused copy of the configuration in use", mistake, paused)
-		}
-		if r.poll(paused) != nil || reported == nil {
-			t.Errorf("%s: the mistake was not reported", mistake)
-		}
-
-		writeFile(t, r.file, minimalConfig+"gracePeriod: 2h\npaused: false")
-		framework.Equal(t, r.poll(paused), nil)
-		writeFile(t, r.file, minimalConfig+"gracePeriod: 30s")
-		framework.Equal(t, r.poll(paused).Hash(), initial.Hash())
-	}
 }

@@ -94,13 +94,13 @@ func TestSweepReport(t *testing.T) {
 	want := v1alpha1.AgentStatus{ConfigHash: agents[0].agent.status().Config, Generation: 1, Applied: true}
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
-	// A rejected configuration is reported, and status.nodes keeps the agent's previous hash and generation.
+	// A rejected configuration is reported, and pauses the agent.
 	agents[0].writeConfig("enforce: [typo]")
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
 		state, _ := s.State(time.Now())
-		return state == v1alpha1.ConfigurationRejected
+		return state == v1alpha1.ConfigurationRejected && s.Nodes[nodes[0]].Paused
 	})
-	want.Applied = false
+	want = v1alpha1.AgentStatus{ConfigHash: agents[0].agent.status().Config, Generation: 2, Paused: true}
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
 	// A stopping agent is removed from status.nodes. The Widget keeps its keys.

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,9 +23,6 @@ const (
 	maxErrorLines      = 100
 	maxErrorLineLength = 4000
 )
-
-// ErrPaused is part of Load's error if the invalid file has the line "paused: true". No mistake may defeat the emergency stop.
-var ErrPaused = errors.New("running agents still obey paused: true")
 
 // Load reads and parses the configuration file at path.
 func Load(path string) (*Config, error) {
@@ -55,13 +51,10 @@ func ReadFile(path string) ([]byte, error) {
 	return data, nil
 }
 
-// ParseFile is like Parse, but its error names the file, and can include ErrPaused.
+// ParseFile is like Parse, but its error names the file.
 func ParseFile(path string, data []byte) (*Config, error) {
 	cfg, err := Parse(data)
 	if err != nil {
-		if regexp.MustCompile(`(?m)^paused: +true\b`).Match(data) { // the file need not even be YAML
-			err = errors.Join(err, ErrPaused)
-		}
 		return nil, fmt.Errorf("invalid configuration file %s:\n%w", path, err)
 	}
 	return cfg, nil

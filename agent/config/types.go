@@ -29,8 +29,8 @@ type Config struct {
 	// enabled presets, which stand for their targets, the names of targets, and `conntrack`, `service-backends`,
 	// `host-local`, `hns`, `hns-sets` and `nodeRecovery`. `"*"` covers all but the last two, even what is added later.
 	Enforce []string `json:"enforce,omitempty"`
-	// Paused is the emergency stop. While it is true, nothing is enforced. Running agents obey the line `paused: true`
-	// even if the rest of the file is invalid.
+	// Paused is the emergency stop. While it is true, nothing is enforced. Running agents also pause while the file is
+	// invalid.
 	Paused bool `json:"paused,omitempty"`
 	// SweepInterval is the period between sweeps of a target, from 1s to 24h. Defaults to 5m.
 	SweepInterval metav1.Duration `json:"sweepInterval"`

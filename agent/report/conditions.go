@@ -51,7 +51,7 @@ func overallState(
 
 	switch {
 	case len(rejecting) > 0 && v1alpha1.ConfigurationRejected.WorseThan(worst):
-		return v1alpha1.ConfigurationRejected, "the latest configuration was rejected on: " + listNames(rejecting)
+		return v1alpha1.ConfigurationRejected, "an invalid configuration file has paused the agents on: " + listNames(rejecting)
 	case len(targets) > 0:
 		return worst, listNames(targets)
 	case !s.IsFresh(in.now):

@@ -56,7 +56,7 @@ func newLargeView(members, entries int) *View {
 				{
 					Name:    ConfigurationCondition,
 					OK:      true,
-					Message: "the previous configuration is in use: gracePeriood: unknown field", // a deliberate typo
+					Message: "this agent is paused until its configuration file is valid: gracePeriood: unknown field", // a deliberate typo
 					State:   v1alpha1.ConfigurationRejected,
 				},
 			},

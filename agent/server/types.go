@@ -25,7 +25,7 @@ type Status struct {
 	Uptime         metav1.Duration `json:"uptime"`         // time since the process started
 	Config         string          `json:"config"`         // hash of the configuration in use
 	Generation     int64           `json:"generation"`     // number of configurations that this process has applied
-	Paused         bool            `json:"paused"`         // whether the configuration pauses all removals
+	Paused         bool            `json:"paused"`         // whether the configuration file sets paused, or is invalid
 	Ready          bool            `json:"ready"`          // result of `/readyz`
 	Eligible       bool            `json:"eligible"`       // whether the agent can be elected
 	Active         bool            `json:"active"`         // whether the agent is in the active set

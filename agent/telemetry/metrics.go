@@ -143,7 +143,6 @@ func (m *Metrics) Handler() http.Handler {
 // targets that are no longer configured. Every agent exports series for every target, so that an alert can detect when
 // no agent sweeps a target.
 func (m *Metrics) SetConfig(targets, kernelTargets []string, modes map[string]status.Mode, paused bool, interval time.Duration) {
-	m.SetConfigError(nil)
 	m.paused.Set(boolToFloat(paused))
 
 	all := slices.Concat(targets, kernelTargets)

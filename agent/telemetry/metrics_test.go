@@ -173,9 +173,6 @@ func TestCountersAccumulate(t *testing.T) {
 		`unstale_decisions_total{reason="GracePeriodActive",target="nri",verdict="Wait"} 2`,
 		`unstale_decisions_total{reason="NodeNotFound",target="nri",verdict="Remove"} 6`)
 
-	m.SetConfig(nil, nil, nil, false, time.Minute)
-	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
-
 	// The gauge is 0 only while the file is rejected.
 	m.SetConfigError(errors.New("invalid configuration"))
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 0")

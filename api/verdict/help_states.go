@@ -25,7 +25,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "ConfigurationRejected",
-			Meaning: "An agent rejected a configuration change, and still uses the previous configuration.",
+			Meaning: "An agent rejected a configuration change, and is paused until the file is valid again.",
 			Advice:  "Run `unstale validate FILE`.",
 		},
 		{

@@ -103,29 +103,31 @@ func (c *cluster) waitForConfig(t testing.TB, description string, check func() e
 	})
 }
 
-// TestConfigReload verifies that agents reject an invalid configuration and keep using the previous one. A pause in the
+// TestConfigReload verifies that an invalid configuration pauses the agents. A pause in the
 // ConfigMap must take effect within 90 seconds, and revoke nothing. Neither pausing nor resuming may restart an agent.
 func TestConfigReload(t *testing.T) {
 	c := useCluster(t)
 	podsBefore := c.agentPods(t)
 
-	// The agents reject an unknown field and keep their configuration, so they still remove a stale key.
+	// While paused, the agents still reach the verdict Remove for a stale key, but do not act on it.
+	expectPause := func(key string) {
+		t.Helper()
+		c.addStaleKey(t, key)
+		c.waitForFinding(t, key, verdict.Remove, verdict.NodeNotFound)
+		if keys := c.writers.keys(t); !slices.Contains(keys, key) {
+			t.Errorf("%s was removed during the pause; got keys %v", key, keys)
+		}
+	}
 	c.editConfig(t, "paused: false", "stopped: true")
 	c.waitForConfigStatus(t, "all agents to reject the configuration", configRejected)
-	c.addStaleKey(t, "stale-1")
-	c.waitForKeyRemoval(t, "stale-1")
+	expectPause("stale-1")
 
-	// While paused, they still reach the verdict Remove for a stale key, but do not act on it.
 	editTime := c.editConfig(t, "stopped: true", "paused: true")
 	c.waitForConfigStatus(t, "all agents to apply the configuration", configApplied)
 	if elapsed := time.Since(editTime); elapsed > 90*time.Second {
 		t.Errorf("the pause took effect after %s, want at most 90s", elapsed)
 	}
-	c.addStaleKey(t, "stale-2")
-	c.waitForFinding(t, "stale-2", verdict.Remove, verdict.NodeNotFound)
-	if keys := c.writers.keys(t); !slices.Contains(keys, "stale-2") {
-		t.Errorf("the key was removed during the pause; got keys %v", keys)
-	}
+	expectPause("stale-2")
 	canPatch := func() bool {
 		return c.kubectlCommand("auth", "can-i", "patch", "topologyawarepolicies.config.nri", "--subresource=status",
 			"--as=system:serviceaccount:unstale:unstale").Run() == nil
@@ -143,11 +145,12 @@ func TestConfigReload(t *testing.T) {
 		return nil
 	})
 
-	// Reinstalling the chart ends the pause, so the agents remove that key, and enable conntrack timestamps.
+	// Reinstalling the chart ends the pause, so the agents remove those keys, and enable conntrack timestamps.
 	m := c.machines[1]
 	runCommand(t, m.containerd.Command("sh", "-c", "echo 0 >"+conntrackTimestampSysctl))
 	c.install(t)
 	c.syncConfigVolumes(t)
+	c.waitForKeyRemoval(t, "stale-1")
 	c.waitForKeyRemoval(t, "stale-2")
 	m.waitForConntrackTimestamps(t)
 

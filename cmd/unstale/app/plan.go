@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/agent/noderecovery"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
@@ -140,9 +141,13 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 			reported = append(reported, report.Target)
 		}
 	}
-	if c.cfg.Paused {
+	switch paused := pausedReports(c.freshReports()); {
+	case c.cfg.Paused:
 		c.addWarning(fmt.Errorf("%s is paused, so removals were stopped on purpose; with this configuration, agents and --yes remove nothing", c.opts.configFile))
-	} else if len(reported) > 0 {
+	case len(paused) > 0:
+		c.addWarning(fmt.Errorf("agents of SweepReport %s are paused, so someone may have stopped removals on purpose; that does not stop a sweep",
+			strings.Join(paused, ", ")))
+	case len(reported) > 0:
 		c.addWarning(fmt.Errorf("agents and --yes remove nothing from %s; to change that, add the preset or the target to enforce", strings.Join(reported, ", ")))
 	}
 
@@ -162,4 +167,18 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 			c.addWarning(fmt.Errorf("found no state of %s in the targets", node))
 		}
 	}
+}
+
+// pausedReports returns the names of the reports in which some running agent is paused.
+func pausedReports(reports []*v1alpha1.SweepReport) (names []string) {
+	for _, report := range reports {
+		isPaused := report.Status.Paused
+		for _, agent := range report.Status.Nodes {
+			isPaused = isPaused || (agent.Paused && !agent.Missing)
+		}
+		if isPaused {
+			names = append(names, report.Name)
+		}
+	}
+	return names
 }

@@ -434,6 +434,30 @@ func TestSweepYesObeysEnforceAndPaused(t *testing.T) {
 	f.expectKeys(allKeys)
 }
 
+// TestSweepSaysThatAgentsArePaused verifies that the warning comes from the file or from the SweepReport, and only while it is true.
+func TestSweepSaysThatAgentsArePaused(t *testing.T) {
+	f := newFixture(t)
+	for name, tc := range map[string]struct {
+		heartbeatAge time.Duration
+		status       string
+		warns        bool
+	}{
+		"all agents":         {status: `{"paused": true}`, warns: true},
+		"one agent":          {status: `{"nodes": {"other": {"paused": true}}}`, warns: true},
+		"a missing agent":    {status: `{"nodes": {"other": {"paused": true, "missing": true}}}`},
+		"an outdated report": {status: `{"paused": true}`, heartbeatAge: time.Hour},
+		"no agent":           {status: `{}`},
+	} {
+		f.setReport(f.nodes[0], tc.heartbeatAge)
+		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": `+tc.status+`}`)
+		if r := f.run("sweep", "--dry-run").expect(t, exitOK); strings.Contains(r.stdout, "are paused") != tc.warns {
+			t.Errorf("%s: got the plan:\n%s", name, r.stdout)
+		}
+	}
+	f.configure("paused: true\nentries:\n" + f.policyTarget("trusted: true"))
+	f.run("sweep", "--dry-run").expect(t, exitOK, "is paused")
+}
+
 // TestSweepDeletesOnlyExpiredNodeLeases verifies that the kubernetes preset deletes only expired kubelet Leases in
 // kube-node-lease. In a kubelet's Lease, the holder equals the name of the Lease.
 func TestSweepDeletesOnlyExpiredNodeLeases(t *testing.T) {

@@ -111,14 +111,15 @@ func TestStatus(t *testing.T) {
 			other v1alpha1.AgentStatus
 			want  string
 		}{
-			{status.Report, v1alpha1.AgentStatus{Paused: true, ConfigHash: "other"}, "\nPAUSED: Agents remove nothing, because"},
+			{status.Report, v1alpha1.AgentStatus{Paused: true, Applied: true, ConfigHash: "other"}, "\nPAUSED: Agents remove nothing, because"},
+			{status.Report, v1alpha1.AgentStatus{Paused: true}, "\nPAUSED: Agents remove nothing while their configuration file is invalid"},
 			{status.Report, v1alpha1.AgentStatus{Missing: true}, "except perhaps the missing ones on n2."},
 			{status.Report, v1alpha1.AgentStatus{}, "\nPAUSING: "},
 			{status.Enforce, v1alpha1.AgentStatus{Paused: true}, "\nPAUSING: "},
 		} {
 			report := newDegradedReport(now)
 			report.Status.Paused, report.Status.Mode = true, test.mode
-			report.Status.Nodes = map[string]v1alpha1.AgentStatus{"n1": {Paused: true}, "n2": test.other}
+			report.Status.Nodes = map[string]v1alpha1.AgentStatus{"n1": {Paused: true, Applied: true}, "n2": test.other}
 			if text := render(NewStatus(header, report, now), 80); !strings.Contains(text, test.want) {
 				t.Errorf("got the following, want %q:\n%s", test.want, text)
 			}

@@ -178,9 +178,14 @@ func describePause(report *v1alpha1.SweepReportStatus) string {
 	unpaused := slices.DeleteFunc(slices.Sorted(maps.Keys(report.Nodes)), func(node string) bool { return report.Nodes[node].Paused })
 	switch {
 	case report.Mode == status.Enforce || slices.ContainsFunc(unpaused, func(node string) bool { return !report.Nodes[node].Missing }):
-		return "PAUSING: Not all agents have applied paused: true yet, so removals can continue."
+		return "PAUSING: Not all agents have paused yet, so removals can continue."
 	case len(unpaused) > 0:
 		return "PAUSED: Agents remove nothing, except perhaps the missing ones on " + joinNames(unpaused) + "."
+	}
+	for _, agent := range report.Nodes {
+		if !agent.Applied && !agent.Missing {
+			return "PAUSED: Agents remove nothing while their configuration file is invalid."
+		}
 	}
 	return "PAUSED: Agents remove nothing, because their configuration sets paused: true."
 }

@@ -87,8 +87,8 @@ func startAgent(n *node, m mode, preset string) *agent {
 }
 
 // writeConfig atomically replaces the configuration file. preset is a comma-separated list, and may be empty. The file
-// has a kernel section, unless m is noKernelSection.
-func (a *agent) writeConfig(m mode, preset string) {
+// has a kernel section, unless m is noKernelSection, and ends with the given lines.
+func (a *agent) writeConfig(m mode, preset string, lines ...string) {
 	a.t.Helper()
 	enforced, kernel := string(m), ""
 	switch m {
@@ -101,15 +101,16 @@ func (a *agent) writeConfig(m mode, preset string) {
 		kernel = fmt.Sprintf("kernel: {gracePeriod: 1s, stateDir: %q, %s}", a.stateDir, a.tables)
 	}
 	content := fmt.Appendf(nil, configTemplate, enforced, preset, kernel)
+	content = append(content, strings.Join(lines, "\n")...)
 	must(a.t, os.WriteFile(a.configFile+".new", content, 0o600))
 	must(a.t, os.Rename(a.configFile+".new", a.configFile))
 }
 
 // reloadConfig changes the configuration and waits until the agent has applied it. Call it at most once per process,
 // because it waits for generation 2.
-func (a *agent) reloadConfig(m mode, preset string) {
+func (a *agent) reloadConfig(m mode, preset string, lines ...string) {
 	a.t.Helper()
-	a.writeConfig(m, preset)
+	a.writeConfig(m, preset, lines...)
 	apiserver.Eventually(a.t, "the reload", func() error {
 		body, err := a.getURL(debugURL + "/status")
 		if err == nil && !bytes.Contains(body, []byte(`"generation": 2,`)) {

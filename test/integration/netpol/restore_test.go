@@ -42,6 +42,14 @@ func TestRestoreAfterDisruption(t *testing.T) {
 			f.agent.reloadConfig(report, npmPreset)
 			reuseIPs()
 		},
+		"pause": func(f *fixture, reuseIPs func()) {
+			f.agent.reloadConfig(enforce, npmPreset, "paused: true")
+			reuseIPs()
+		},
+		"invalid file": func(f *fixture, reuseIPs func()) {
+			f.agent.reloadConfig(enforce, npmPreset, `paused: "true"`)
+			reuseIPs()
+		},
 	}
 	for name, disrupt := range disruptions {
 		t.Run(name, func(t *testing.T) {

@@ -91,6 +91,39 @@ func TestModeChanges(t *testing.T) {
 	})
 }
 
+// TestMistypedStopPauses edits the file during a grace period, as someone would who is in a hurry to stop the removal.
+func TestMistypedStopPauses(t *testing.T) {
+	for _, mistake := range []string{`paused: "true"`, "Paused: true", "paused:true", "enforce: [widgets, deleted-target]"} {
+		t.Run(mistake, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.targetConfig = "clearOnStop: true"
+				nodes := f.startCluster(2)
+				f.addStaleEntries("deleted")
+				for _, node := range nodes {
+					f.reconfigure(node, mistake)
+				}
+				f.consistently(3*gracePeriod, f.hasEntries("deleted"), f.hasState(v1alpha1.ConfigurationRejected), f.listsAgents())
+				framework.Equal(f, []any{f.report.Status.Paused, f.report.Status.Mode}, []any{true, v1alpha1.Report})
+				f.stopCleanly(nodes[1])
+				f.expect(f.hasRequests("patch widgets", 0))
+
+				f.reconfigure(nodes[0], "")
+				f.eventually(gracePeriod, f.hasNoEntries("deleted"), f.isReady, f.listsAgents())
+			})
+		})
+	}
+}
+
+func TestReloadWithoutChangeKeepsGracePeriod(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		node := f.startCluster(1)[0]
+		f.addStaleEntries("deleted")
+		f.advance(gracePeriod / 2)
+		f.writeConfig(node, "# a comment\npaused: false")
+		f.eventually(gracePeriod/2+3*time.Second, f.hasNoEntries("deleted"), f.listsAgents())
+	})
+}
+
 // TestMaxStaleHoldIsReported verifies that nothing is removed if the share of stale entries exceeds maxStale, as when a
 // controller deletes most Nodes by mistake (deckhouse#20743). The SweepReport, an Event and the log must all say so.
 func TestMaxStaleHoldIsReported(t *testing.T) {

@@ -62,6 +62,7 @@ type process struct {
 	cancel  context.CancelFunc
 	done    chan error           // receives the result of Run
 	want    v1alpha1.AgentStatus // what the SweepReport should say about the agent
+	config  *config.Config       // what the agent should be using
 }
 
 // newFixture returns a cluster with six empty widgets, and no Nodes or agents. The caller must close it.
@@ -140,9 +141,9 @@ func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 }
 
 // writeConfig replaces the configuration file of the node's agent. extra holds additional top-level YAML fields. It
-// returns the hash that the agent reports for this configuration, or "" if the configuration is invalid. Everything is
-// enforced, including node recovery, unless extra sets enforce.
-func (f *fixture) writeConfig(node, extra string) string {
+// returns the configuration, or nil if that is invalid. Everything is enforced, including node recovery, unless extra
+// sets enforce.
+func (f *fixture) writeConfig(node, extra string) *config.Config {
 	discovery := "service: {namespace: default, name: unstale}"
 	if f.peerIPs != nil {
 		var peers []string
@@ -176,11 +177,8 @@ entries:
 		f.Fatal(err)
 	}
 
-	cfg, err := config.Parse(content)
-	if err != nil {
-		return ""
-	}
-	return cfg.Hash().String()
+	cfg, _ := config.Parse(content)
+	return cfg
 }
 
 // start starts an agent on each node, and advances the clock briefly to let the agents start up. age is the uptime that
@@ -200,13 +198,14 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 	if f.endpoints[node] == nil {
 		f.addEndpoint(node)
 	}
-	configHash := f.writeConfig(node, f.extraConfig)
+	initial := f.writeConfig(node, f.extraConfig)
 
 	p := &process{
 		fixture: f,
 		conn:    &connection{server: f.apiServer, client: node},
 		done:    make(chan error, 1),
-		want:    v1alpha1.AgentStatus{ConfigHash: configHash, Generation: 1, Applied: true, Paused: strings.Contains(f.extraConfig, "paused: true")},
+		want:    v1alpha1.AgentStatus{ConfigHash: initial.Hash().String(), Generation: 1, Applied: true, Paused: initial.Paused},
+		config:  initial,
 	}
 	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{
 		LevelKey: "level", EncodeLevel: zapcore.CapitalLevelEncoder, NameKey: "logger", MessageKey: "msg",

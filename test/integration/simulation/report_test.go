@@ -129,15 +129,19 @@ func (f *fixture) stopOrKill(rng *rand.Rand, node string) {
 }
 
 // reconfigure rewrites an agent's configuration file with extra YAML fields, and updates the agent's expected status.
-// If the file is invalid, the agent must keep its previous configuration and report Applied as false.
+// If the file is invalid, the agent must pause its previous configuration, and report Applied as false.
 func (f *fixture) reconfigure(node, extra string) {
-	want := &f.agents[node].want
-	hash := f.writeConfig(node, extra)
-	want.Applied = hash != ""
-	if want.Applied {
-		want.ConfigHash, want.Paused = hash, strings.Contains(extra, "paused: true")
-		want.Generation++
+	p := f.agents[node]
+	next := f.writeConfig(node, extra)
+	p.want.Applied = next != nil
+	if next == nil {
+		next = new(*p.config)
+		next.Paused = true
 	}
+	if next.Hash() != p.config.Hash() {
+		p.want.Generation++
+	}
+	p.config, p.want.ConfigHash, p.want.Paused = next, next.Hash().String(), next.Paused
 	f.advance(30 * time.Second) // the agent must load this file before the next one is written
 }
 
