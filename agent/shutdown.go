@@ -137,7 +137,8 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 	// depends on those, so this step gets all the time that the others left unused.
 	_ = a.runStep("finish kernel changes", max(stepTimeout, StopTimeout-5*stepTimeout-time.Since(start)), stages.work.stop)
 	_ = a.runStep("close HTTP", 2*stepTimeout, stages.base.stop)
-	_ = a.runStep("save the history", 2*stepTimeout, a.history.Flush)
+	// The log has the same records, but goes away with the pod.
+	_ = a.runStep("save the history", max(2*stepTimeout, StopTimeout-stepTimeout-time.Since(start)), a.history.Drain)
 
 	if clearErr != nil {
 		return &EntriesLeftError{cause: clearErr}

@@ -88,6 +88,8 @@ type History interface {
 	Check(context.Context) error
 	// Add queues records without blocking.
 	Add(verdict.Reason, ...UndoRecord)
+	// AddUnconfirmed is like Add, for a write whose result is unknown. It ignores the retries of that write.
+	AddUnconfirmed(verdict.Reason, ...UndoRecord)
 }
 
 // UndoLog receives the undo record of each removal. All fields are optional.
@@ -142,9 +144,14 @@ func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
 	return nil
 }
 
-// Commit passes the records of a request to u.History, unless the request's error shows that it was rejected.
+// Commit passes the records of a request to u.History, unless requestErr shows that the request was rejected. After an
+// ambiguous error, the caller must first read the object again, and pass nil if the write turns out to be applied.
 func (u UndoLog) Commit(requestErr error, reason verdict.Reason, records ...UndoRecord) {
-	if u.History != nil && (requestErr == nil || kube.IsAmbiguous(requestErr)) {
+	switch {
+	case u.History == nil:
+	case requestErr == nil:
 		u.History.Add(reason, records...)
+	case kube.IsAmbiguous(requestErr):
+		u.History.AddUnconfirmed(reason, records...)
 	}
 }

@@ -1,6 +1,7 @@
 package noderecovery
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -46,7 +47,7 @@ func untaintNode(ctx context.Context, c *kube.Client, n *NodeView) error {
 func patchNode(ctx context.Context, c *kube.Client, n *NodeView, op document.Operation) error {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(writeTimeout))
 	defer cancel()
-	ops := []document.Operation{document.Test("/metadata/resourceVersion", document.Quote(n.ResourceVersion)), op}
+	ops := []document.Operation{document.TestResourceVersion(n.ResourceVersion), op}
 	return c.Patch(ctx, nodeRef(n.Name), "", types.JSONPatchType, document.Encode(ops))
 }
 
@@ -73,17 +74,19 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 
 // untaintWithRetry succeeds once a read shows that the taint or the Node is gone.
 func untaintWithRetry(ctx context.Context, c *kube.Client, n NodeView) error {
+	var writeErr error
 	for attempt := 1; n.hasOwnTaint(); attempt++ {
 		if attempt > maxUntaintAttempts {
-			return errors.New("the taint keeps returning; check that no agent or webhook adds it")
+			return cmp.Or(writeErr, errors.New("the taint keeps returning; check that no agent or webhook adds it"))
 		}
-		err := untaintNode(ctx, c, &n)
+		writeErr = untaintNode(ctx, c, &n)
 		// The API server reports a failed resourceVersion test in a JSON Patch as Invalid.
-		retriable := apierrors.IsInvalid(err) || apierrors.IsConflict(err) || isTransient(err)
-		if err != nil && (!retriable || attempt == maxUntaintAttempts) {
-			return err
+		retriable := apierrors.IsInvalid(writeErr) || apierrors.IsConflict(writeErr) || isTransient(writeErr)
+		if writeErr != nil && !retriable {
+			return writeErr
 		}
 
+		var err error
 		n, err = getNode(ctx, c, n.Name)
 		if kube.IsNotFound(err) {
 			return nil

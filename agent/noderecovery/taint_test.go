@@ -324,6 +324,22 @@ func TestUntaintAllNamesUnreadableNodes(t *testing.T) {
 	}
 }
 
+func TestUntaintAllSurvivesLostLastResponse(t *testing.T) {
+	f := newFixture(t)
+	f.setTaints("worker-0", ownTaintJSON)
+	patches := 0
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		if r.Method != http.MethodPatch {
+			return nil
+		}
+		patches++
+		return &apiserver.Fault{Drop: patches < maxUntaintAttempts, DropResponse: true}
+	})
+	if untainted, err := UntaintAll(t.Context(), f.recovery.client); err != nil || len(untainted) != 1 {
+		t.Errorf("got %q, %v; want [worker-0]", untainted, err)
+	}
+}
+
 // TestUntaintAllGivesUpIfTaintReturns verifies that UntaintAll gives up if another writer adds the taint again after
 // each successful patch.
 func TestUntaintAllGivesUpIfTaintReturns(t *testing.T) {

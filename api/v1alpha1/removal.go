@@ -7,6 +7,8 @@ import (
 const (
 	// ReportLabel names the SweepReport of the agents that created a Removal. It keeps the histories of two releases apart.
 	ReportLabel = "unstale.dev/report"
+	// ReasonLabel repeats the reason of a Removal, so that a list can select by it.
+	ReasonLabel = "unstale.dev/reason"
 	// SizeAnnotation is the length of a Removal's records in base64, so that the history can be pruned from metadata alone.
 	SizeAnnotation = "unstale.dev/size"
 )
@@ -32,7 +34,7 @@ type Removal struct {
 	// Target is the name of the target in the configuration.
 	// +kubebuilder:validation:MaxLength=253
 	Target string `json:"target"`
-	// Reason is NodeNotFound or AgentStopped. For node recovery, it is NodeTainted, NodeUntainted or NodeDeleted.
+	// Reason is NodeNotFound or AgentStopped. For node recovery, it is NodeTainted, NodeUntainted or NodeDeleted. It is Unconfirmed if the agent could not find out whether its write was applied.
 	// +kubebuilder:validation:MaxLength=63
 	Reason string `json:"reason"`
 	// Agent is the name of the node whose agent made the removals.

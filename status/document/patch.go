@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,6 +25,11 @@ func Test(path string, value json.RawMessage) Operation {
 	return Operation{Op: "test", Path: path, Value: value}
 }
 
+// TestResourceVersion returns an operation that fails the patch if the object has changed in any way.
+func TestResourceVersion(resourceVersion string) Operation {
+	return Test("/metadata/resourceVersion", Quote(resourceVersion))
+}
+
 // Add returns an operation that adds value at path.
 func Add(path string, value json.RawMessage) Operation {
 	return Operation{Op: "add", Path: path, Value: value}
@@ -34,7 +40,8 @@ func Remove(path string) Operation { return Operation{Op: "remove", Path: path} 
 
 // RemovalPatch returns a JSON Patch that removes the given entries from r. The patch includes test operations, so the
 // API server rejects the patch with 422 if:
-//   - the UID, the keep annotation or one of the entries has changed since r was read; or
+//   - the UID, the keep annotation or one of the entries has changed since r was read;
+//   - one of the entries has a null inside a list, and anything in r has changed; or
 //   - removing finalizers could now delete the resource unexpectedly.
 func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 	ops := make([]Operation, 0, 2+2*len(entries))
@@ -50,9 +57,25 @@ func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 			keyOrIndex = strconv.Itoa(e.Index)
 		}
 		pointer := Pointer(paths[e.PathIndex].Path) + "/" + keyOrIndex
-		ops = append(ops, Test(pointer, e.Raw), Remove(pointer))
+		unchanged := Test(pointer, e.Raw)
+		var value any
+		if bytes.Contains(e.Raw, []byte("null")) && json.Unmarshal(e.Raw, &value) == nil && hasNullInList(value) {
+			unchanged = TestResourceVersion(r.resourceVersion) // the API server's JSON Patch library panics when it compares such a value
+		}
+		ops = append(ops, unchanged, Remove(pointer))
 	}
 	return ops
+}
+
+// hasNullInList reports whether null is an element of any list in a decoded JSON value, at any depth.
+func hasNullInList(value any) bool {
+	switch value := value.(type) {
+	case []any:
+		return slices.Contains(value, nil) || slices.ContainsFunc(value, hasNullInList)
+	case map[string]any:
+		return slices.ContainsFunc(slices.Collect(maps.Values(value)), hasNullInList)
+	}
+	return false
 }
 
 // testKeepAnnotation returns an operation that fails if the keep annotation has changed. A test for null matches a

@@ -30,6 +30,7 @@ type Resource struct {
 	annotated bool    // metadata.annotations is present
 	keep      *string // value of KeepAnnotation, or nil
 
+	resourceVersion   string
 	finalizers        []string
 	deletionTimestamp *string // nil unless the resource is terminating
 }
@@ -87,6 +88,7 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 			Namespace         string            `json:"namespace"`
 			Name              string            `json:"name"`
 			UID               string            `json:"uid"`
+			ResourceVersion   string            `json:"resourceVersion"`
 			Labels            map[string]string `json:"labels"`
 			Annotations       map[string]string `json:"annotations"`
 			Finalizers        []string          `json:"finalizers"`
@@ -106,6 +108,7 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 		NamespacedName:    types.NamespacedName{Namespace: metadata.Namespace, Name: metadata.Name},
 		Type:              header.TypeMeta,
 		UID:               metadata.UID,
+		resourceVersion:   metadata.ResourceVersion,
 		Labels:            metadata.Labels,
 		annotated:         metadata.Annotations != nil,
 		finalizers:        metadata.Finalizers,

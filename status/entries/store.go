@@ -194,13 +194,13 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	patchCtx, cancel := context.WithTimeout(ctx, deadline.Of(timeout))
 	defer cancel()
 	patchErr := s.client.Patch(patchCtx, s.ref(resource.NamespacedName), s.target.Subresource(), types.JSONPatchType, patch)
+	if kube.IsAmbiguous(patchErr) && s.isRemoved(ctx, resource, nodes) {
+		patchErr = nil // only the response was lost
+	}
 	s.undo.Commit(patchErr, batch.Reason, records...)
 	if patchErr != nil {
 		log.Info("patch failed", zap.Error(patchErr))
-		applied, err := s.resolveFailure(ctx, resource, nodes, patchErr)
-		if !applied {
-			return nil, err
-		}
+		return nil, s.diagnoseFailure(ctx, resource, nodes, patchErr)
 	}
 
 	log.Info("removed", zap.Int("entries", len(entries)))
@@ -211,23 +211,23 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	return outcomes, nil
 }
 
-// resolveFailure reports whether a failed patch was applied anyway. If not, the error is nil if a concurrent write was the
-// cause.
-func (s *Store) resolveFailure(ctx context.Context, before *document.Resource, nodes []string, patchErr error) (applied bool, err error) {
+// isRemoved reports whether a new read shows the effect of a patch that removes the nodes' entries.
+func (s *Store) isRemoved(ctx context.Context, before *document.Resource, nodes []string) bool {
+	after, err := s.getResource(ctx, before.NamespacedName)
+	if kube.IsNotFound(err) {
+		return before.IsDeletedBy(s.target.Paths, before.EntriesOf(nodes))
+	}
+	return err == nil && after.UID == before.UID && len(after.EntriesOf(nodes)) == 0
+}
+
+// diagnoseFailure returns the error to report for a failed patch, which is nil if a concurrent write was the cause.
+func (s *Store) diagnoseFailure(ctx context.Context, before *document.Resource, nodes []string, patchErr error) error {
 	switch {
 	case apierrors.IsConflict(patchErr):
-		return false, nil
+		return nil
 
 	case kube.IsAmbiguous(patchErr):
-		// The API server may have applied the patch, for example if only its response was lost.
-		after, err := s.getResource(ctx, before.NamespacedName)
-		if err != nil {
-			return false, fmt.Errorf("the entries may have been removed: %w", patchErr)
-		}
-		if after.UID == before.UID && len(after.EntriesOf(nodes)) == 0 {
-			return true, nil
-		}
-		return false, patchErr
+		return fmt.Errorf("the removal is unconfirmed: %w", patchErr)
 
 	case apierrors.IsInvalid(patchErr):
 		// The API server responds with 422 both when a test operation fails and when it rejects the patched resource.
@@ -235,19 +235,19 @@ func (s *Store) resolveFailure(ctx context.Context, before *document.Resource, n
 		// rejected the patched resource.
 		after, err := s.getResource(ctx, before.NamespacedName)
 		if err != nil {
-			return false, err
+			return err
 		}
 		if bytes.Equal(s.removalPatch(before, nodes), s.removalPatch(after, nodes)) {
-			return false, fmt.Errorf("rejected by the resource's schema, a policy or a webhook: %w", patchErr)
+			return fmt.Errorf("rejected by the resource's schema, a policy or a webhook: %w", patchErr)
 		}
-		return false, nil
+		return nil
 
 	default:
-		return false, s.diagnoseNotFound(ctx, patchErr)
+		return s.diagnoseNotFound(ctx, patchErr)
 	}
 }
 
-// removalPatch is deterministic, so that resolveFailure can compare two patches.
+// removalPatch is deterministic, so that diagnoseFailure can compare two patches.
 func (s *Store) removalPatch(resource *document.Resource, nodes []string) []byte {
 	entries := resource.EntriesOf(nodes)
 	slices.SortFunc(entries, func(a, b document.Entry) int { return strings.Compare(a.Key, b.Key) })

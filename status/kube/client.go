@@ -282,6 +282,16 @@ func (c *Client) Delete(ctx context.Context, ref Ref, uid types.UID, resourceVer
 	return err
 }
 
+// IsDeleted reports whether a read shows that the object with the given UID is gone, replaced or terminating. It is false
+// if the read fails.
+func (c *Client) IsDeleted(ctx context.Context, ref Ref, uid types.UID) bool {
+	current, err := c.GetMetadata(ctx, ref)
+	if err != nil {
+		return IsNotFound(err)
+	}
+	return current.UID != uid || current.DeletionTimestamp != nil
+}
+
 // singleAttempt disables retries and client-side throttling for a write, and passes the deadline of ctx to the API
 // server as the request's timeout. It asks for only the metadata in the response, and returns req for chaining.
 func singleAttempt(ctx context.Context, req *rest.Request) *rest.Request {

@@ -61,7 +61,7 @@ var webhookPattern = regexp.MustCompile(`^Internal error occurred: failed callin
 func IsAmbiguous(err error) bool {
 	var status apierrors.APIStatus
 	rejected := errors.As(err, &status) && (is4xx(status.Status().Code) || webhookPattern.MatchString(status.Status().Message))
-	return err != nil && !rejected
+	return err != nil && !rejected && !IsTooLarge(err)
 }
 
 // IsTooLarge reports whether a write exceeded the size limit of a proxy, the API server or etcd. The API server passes on

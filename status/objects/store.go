@@ -166,14 +166,17 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 		log.Info("not deleted: the liveness check is out of date")
 		return false, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(timeout))
+	deleteCtx, cancel := context.WithTimeout(ctx, deadline.Of(timeout))
 	defer cancel()
-	err = s.client.Delete(ctx, ref, obj.UID, obj.ResourceVersion)
+	err = s.client.Delete(deleteCtx, ref, obj.UID, obj.ResourceVersion)
+	if kube.IsAmbiguous(err) && s.client.IsDeleted(ctx, ref, obj.UID) {
+		err = nil // only the response was lost
+	}
 	s.undo.Commit(err, batch.Reason, records...)
 	if err != nil {
 		log.Info("delete failed", zap.Error(err))
 		if kube.IsAmbiguous(err) {
-			err = fmt.Errorf("the object may have been deleted: %w", err)
+			err = fmt.Errorf("the deletion is unconfirmed: %w", err)
 		}
 		return false, err
 	}

@@ -97,6 +97,12 @@ func TestLayouts(t *testing.T) {
 			status:     `{nodes: {live-0: 1, gone: {i: 9007199254740993, z: null, s: "\u2028<>&\"\\"}}}`,
 			wantStatus: `{"nodes":{"live-0":1}}`,
 		},
+		// The API server panics if a patch tests one of these values.
+		"nulls in lists": {
+			paths:      []document.EntryPath{entryPath("status.nodes"), entryPathByField("status.items", "name")},
+			status:     `{nodes: {live-0: [null], gone-a: [null], gone-b: {a: [{b: [[1, null]]}]}, gone-c: 1}, items: [{name: gone-d, a: [null]}, null]}`,
+			wantStatus: `{"items":[null],"nodes":{"live-0":[null]}}`,
+		},
 		"dotted name": {
 			paths:      entryPaths("status.nodes"),
 			status:     `{nodes: {live-0: 1, ip-10-0-0-1.eu.internal: 1}}`,
@@ -179,6 +185,18 @@ func TestWriteBetweenReadAndPatch(t *testing.T) {
 			write:       func(f *fixture) { f.patchStatus(`{"nodes":{"gone":2}}`) },
 			wantStatus:  `{"nodes":{"gone":2,"live-0":1}}`,
 			wantPatches: 2,
+		},
+		"entry with a null in a list modified": {
+			status:      `{nodes: {live-0: 1, gone: [null], gone-b: 1}}`,
+			write:       func(f *fixture) { f.patchStatus(`{"nodes":{"gone":[null,2]}}`) },
+			wantStatus:  `{"nodes":{"gone":[null,2],"live-0":1}}`,
+			wantPatches: 2,
+		},
+		"other field set next to a null outside any list": {
+			status:      `{nodes: {live-0: [null], gone: [{a: null}, "null"]}}`,
+			write:       func(f *fixture) { f.patchStatus(`{"phase":"x"}`) },
+			wantStatus:  `{"nodes":{"live-0":[null]},"phase":"x"}`,
+			wantPatches: 1,
 		},
 		"entry removed": {
 			status:      twoStaleEntries,

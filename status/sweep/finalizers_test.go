@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -95,6 +96,24 @@ func TestRemovesOnlyStaleFinalizers(t *testing.T) {
 	)
 	f.expectFinalizers(append(unmatched, "live-0", hashed)...)
 	f.expectRequests(patchWidgetMetadata, 1)
+}
+
+// TestLastFinalizerWithoutResponse verifies that a missing resource confirms only a patch that would have deleted it.
+func TestLastFinalizerWithoutResponse(t *testing.T) {
+	t.Run("the patch deletes the resource", func(t *testing.T) {
+		f := newFinalizerFixture(t, "a")
+		f.terminate()
+		f.proxy.SetFault(apiserver.On(patchWidgetMetadata, &apiserver.Fault{DropResponse: true}))
+		result := f.sweepAcrossGracePeriod()
+		f.expectState(result, status.OK)
+		expectEqual(t, "removed", result.Report.Removed(), 1)
+	})
+	t.Run("another client deletes it", func(t *testing.T) {
+		f := newFixture(t, liveNodes(1), oneStaleEntry)
+		f.proxy.SetFault(apiserver.On(patchWidget, &apiserver.Fault{Before: func(*http.Request) { f.deleteObject("default") }, Drop: true}))
+		result := f.sweepAcrossGracePeriod()
+		expectEqual(t, "removed", result.Report.Removed(), 0)
+	})
 }
 
 // TestLastFinalizer verifies that a sweep completes a deletion only if all finalizers are stale,

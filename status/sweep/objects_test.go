@@ -292,9 +292,9 @@ func TestDeleteFails(t *testing.T) {
 			wantState:     status.Unavailable,
 			wantRemaining: []string{"gone-a"},
 		},
-		// The API server deletes gone-a in these two cases, but the store cannot tell, so it still reports a failure.
-		"response lost":      {fault: &apiserver.Fault{DropResponse: true}, wantState: status.Unavailable},
-		"response truncated": {fault: &apiserver.Fault{Truncate: true, TruncateAfter: 20}, wantState: status.Unavailable},
+		// The API server deletes gone-a in these two cases, which the store finds out by reading it again.
+		"response lost":      {fault: &apiserver.Fault{DropResponse: true}, wantState: status.OK},
+		"response truncated": {fault: &apiserver.Fault{Truncate: true, TruncateAfter: 20}, wantState: status.OK},
 	}
 	for _, code := range []int{400, 403, 409, 413, 422} { // a webhook can deny a request with any code
 		cases[fmt.Sprint(code)] = testCase{
@@ -310,7 +310,9 @@ func TestDeleteFails(t *testing.T) {
 
 			result := f.sweepAcrossGracePeriod()
 			f.expectState(result, tc.wantState)
-			expectEqual(t, "reason for gone-a", result.Report.Resources[0].Findings[0].Reason, verdict.Unconfirmed)
+			finding := result.Report.Resources[0].Findings[0]
+			expectEqual(t, "gone-a is unconfirmed", finding.Reason == verdict.Unconfirmed, tc.wantState != status.OK)
+			expectEqual(t, "gone-a is removed", finding.Removed, tc.wantState == status.OK)
 			f.expectRemaining(tc.wantRemaining...)
 
 			removed, _ := f.sweepUntilIdle()

@@ -295,27 +295,34 @@ func TestUnwritableUndoLog(t *testing.T) {
 }
 
 // fakeHistory collects the nodes of the records that it receives.
-type fakeHistory struct{ nodes []string }
+type fakeHistory struct{ removed, unconfirmed []string }
 
 func (*fakeHistory) Check(context.Context) error { return nil }
 
 func (h *fakeHistory) Add(_ verdict.Reason, records ...status.UndoRecord) {
 	for _, record := range records {
-		h.nodes = append(h.nodes, record.Node)
+		h.removed = append(h.removed, record.Node)
 	}
 }
 
-// TestHistoryGetsPossibleRemovals verifies that the history gets a record unless the write was rejected.
+func (h *fakeHistory) AddUnconfirmed(_ verdict.Reason, records ...status.UndoRecord) {
+	for _, record := range records {
+		h.unconfirmed = append(h.unconfirmed, record.Node)
+	}
+}
+
+// TestHistoryGetsPossibleRemovals verifies that the history gets a record unless the write was rejected, and that the record
+// counts as a removal only if the write was applied.
 func TestHistoryGetsPossibleRemovals(t *testing.T) {
 	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "gone"), func(f *fixture) {
 		for _, tc := range []struct {
-			fault *apiserver.Fault
-			want  []string
+			fault                *apiserver.Fault
+			removed, unconfirmed []string
 		}{
 			{fault: apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "denied")},
 			{fault: apiserver.StatusFault(http.StatusInternalServerError, "", `admission webhook "a.io" denied the request: no`)},
-			{fault: apiserver.StatusFault(http.StatusGatewayTimeout, metav1.StatusReasonTimeout, "timeout"), want: []string{"gone"}},
-			{want: []string{"gone"}},
+			{fault: apiserver.StatusFault(http.StatusGatewayTimeout, metav1.StatusReasonTimeout, "timeout"), unconfirmed: []string{"gone"}},
+			{fault: &apiserver.Fault{DropResponse: true}, removed: []string{"gone"}},
 		} {
 			history := &fakeHistory{}
 			f.opts.Undo.History = history
@@ -327,7 +334,8 @@ func TestHistoryGetsPossibleRemovals(t *testing.T) {
 			})
 			f.start()
 			f.sweepAcrossGracePeriod()
-			framework.Equal(f, history.nodes, tc.want)
+			framework.Equal(f, history.removed, tc.removed)
+			framework.Equal(f, history.unconfirmed, tc.unconfirmed)
 		}
 	})
 }

@@ -168,7 +168,7 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*Change) {
 	slices.SortStableFunc(allMissing, func(a, b *recordedEntry) int {
 		return cmp.Or(b.removedAt.Compare(a.removedAt), cmp.Compare(*a.Index, *b.Index))
 	})
-	d.operations = append(d.operations, testResourceVersion(d.metadata.ResourceVersion)) // no test shows that an item is absent
+	d.operations = append(d.operations, document.TestResourceVersion(d.metadata.ResourceVersion)) // no test shows that an item is absent
 	for i, entry := range allMissing {
 		index := min(max(*entry.Index, 0), len(current.items)+i) // the index is untrusted, and the list may have shrunk
 		d.operations = append(d.operations, document.Add(document.Pointer(path)+"/"+strconv.Itoa(index), entry.Value))
@@ -189,7 +189,7 @@ func (d *entriesDiff) createParents(raw []byte, path document.FieldPath, isList 
 		if length == len(path) && isList {
 			empty = json.RawMessage("[]")
 		}
-		d.operations = append(d.operations, testResourceVersion(d.metadata.ResourceVersion), document.Add(pointer, empty))
+		d.operations = append(d.operations, document.TestResourceVersion(d.metadata.ResourceVersion), document.Add(pointer, empty))
 		d.createdParents.Insert(pointer)
 	}
 }
@@ -199,10 +199,6 @@ func (d *entriesDiff) nextPatch() []byte {
 	sameUID := document.Test("/metadata/uid", document.Quote(string(d.metadata.UID)))
 	batch := d.operations[:min(len(d.operations), maxPatchOperations)]
 	return document.Encode(append([]document.Operation{sameUID}, batch...))
-}
-
-func testResourceVersion(resourceVersion string) document.Operation {
-	return document.Test("/metadata/resourceVersion", document.Quote(resourceVersion))
 }
 
 func isMissingOrNull(value json.RawMessage) bool { return value == nil || string(value) == "null" }

@@ -2,6 +2,7 @@ package undo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/internal/sleep"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -28,6 +30,7 @@ func planEntries(ctx context.Context, client *kube.Client, changes []*Change) {
 	raw, err := client.GetRaw(ctx, changes[0].Object.Ref())
 	diff := diffEntries(raw, err, changes)
 	for _, c := range changes {
+		c.kept = diff.metadata.Annotations[document.KeepAnnotation] == "true"
 		switch {
 		case diff.errs[c] != nil:
 			c.fail(diff.errs[c])
@@ -49,7 +52,7 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 	var (
 		lastPatch          []byte
 		lastPatchErr       error
-		missingBeforeWrite int // before the last successful write
+		missingBeforeWrite int // before the last write that was not rejected
 	)
 	for {
 		raw, err := client.GetRaw(ctx, ref)
@@ -78,7 +81,7 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 			diff = diffEntries(raw, nil, changes)
 		}
 		if missing == missingBeforeWrite { // repeating the write would never end
-			failAll(changes, errNotStored)
+			failAll(changes, cmp.Or(lastPatchErr, errNotStored))
 			return
 		}
 
@@ -98,7 +101,7 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 
 		lastPatch = patch
 		lastPatchErr = client.Patch(ctx, ref, changes[0].subresource(), types.JSONPatchType, patch)
-		if lastPatchErr == nil {
+		if lastPatchErr == nil || kube.IsAmbiguous(lastPatchErr) { // the next read shows whether only the response was lost
 			missingBeforeWrite = missing
 			continue
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -20,6 +21,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	utilrand "k8s.io/apimachinery/pkg/util/rand"
 	"k8s.io/client-go/tools/cache"
+	"k8s.io/utils/lru"
+	"k8s.io/utils/ptr"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
@@ -41,6 +44,8 @@ const (
 	// maxQueuedBytes bounds the records that wait to be saved. Sweeps stop at half of it, which leaves room for the writes
 	// that are under way: four of up to 1.5 MiB.
 	maxQueuedBytes = 16 << 20
+	// maxUnconfirmed bounds the writes whose retries are recognized. It is twice the stale items that an agent tracks per target.
+	maxUnconfirmed = 40_000
 )
 
 var removals = kube.Ref{Resource: v1alpha1.Removals}
@@ -68,7 +73,8 @@ type History struct {
 	mu          sync.Mutex
 	queue       []*batch // oldest first
 	queuedBytes int
-	saveErr     error // of the last save
+	saveErr     error      // of the last save
+	unconfirmed *lru.Cache // has the writeID of each record that was added as unconfirmed, until a retry succeeds
 
 	checking  *semaphore.Weighted // guards the following fields, so that concurrent calls of Check share one request
 	checkErr  error
@@ -95,9 +101,15 @@ func newBatch(key batchKey, t time.Time) *batch {
 	return &batch{batchKey: key, time: t, name: t.UTC().Format(nameLayout) + "-" + utilrand.String(8)}
 }
 
-// NewHistory returns a History. Call Run to start it, and Flush once Run has returned.
+// NewHistory returns a History. Call Run to start it, and Drain once Run has returned.
 func NewHistory(opts HistoryOptions) *History {
-	return &History{opts: opts, added: make(chan struct{}, 1), full: make(chan struct{}, 1), checking: semaphore.NewWeighted(1)}
+	return &History{
+		opts:        opts,
+		added:       make(chan struct{}, 1),
+		full:        make(chan struct{}, 1),
+		unconfirmed: lru.New(maxUnconfirmed),
+		checking:    semaphore.NewWeighted(1),
+	}
 }
 
 // Check returns an error if new records would not be saved. At most every 10 seconds, it asks the API server with a dry run,
@@ -133,35 +145,66 @@ func (h *History) Check(ctx context.Context) error {
 // Add queues records without their manifests. It never blocks. It drops a record above 1 MiB, and any record that does not fit
 // in the queue.
 func (h *History) Add(reason verdict.Reason, records ...status.UndoRecord) {
-	if h.opts.Report() == "" {
-		return
-	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, record := range records {
-		record.Manifest = nil // it may be confidential
-		object := cache.NewObjectName(record.Object.Namespace, record.Object.Name).String()
-		var line bytes.Buffer
-		if err := encodeRecords(&line, record); err != nil || line.Len() > maxRecordBytes || h.queuedBytes+line.Len() > maxQueuedBytes {
-			h.opts.Logger.Warn("a removal is left out of the history, because its record is too large or too many are waiting",
-				zap.String("target", record.Target), zap.String("object", object), zap.String("key", record.Node), zap.Error(err))
-			continue
+		if h.unconfirmed.Len() > 0 {
+			h.unconfirmed.Remove(writeID(reason, record)) // if the entry returns, its next removal is no retry
 		}
-
-		key := batchKey{target: record.Target, reason: reason}
-		i := slices.IndexFunc(h.queue, func(b *batch) bool { return b.batchKey == key && !b.closed })
-		if i >= 0 && (len(h.queue[i].nodes) == maxBatchRecords || len(h.queue[i].lines)+line.Len() > maxBatchBytes) {
-			h.queue[i].closed, i = true, -1
-			sleep.Wake(h.full)
-		}
-		if i < 0 {
-			h.queue, i = append(h.queue, newBatch(key, record.Time)), len(h.queue)
-		}
-		b := h.queue[i]
-		b.lines, b.nodes, b.objects = append(b.lines, line.Bytes()...), append(b.nodes, record.Node), append(b.objects, object)
-		h.queuedBytes += line.Len()
-		sleep.Wake(h.added)
+		h.enqueue(reason, record)
 	}
+}
+
+// AddUnconfirmed is like Add, but saves the records with the reason Unconfirmed, and only for the first attempt at each
+// write. Otherwise, a write that always times out would push the real removals out of the history.
+func (h *History) AddUnconfirmed(reason verdict.Reason, records ...status.UndoRecord) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, record := range records {
+		id := writeID(reason, record)
+		if _, isRetry := h.unconfirmed.Get(id); !isRetry && h.enqueue(verdict.Unconfirmed, record) {
+			h.unconfirmed.Add(id, nil)
+		}
+	}
+}
+
+// writeID is the same for all attempts to remove an item. It ignores list indexes, which shift as other entries come and go.
+func writeID(reason verdict.Reason, record status.UndoRecord) [sha256.Size]byte {
+	text := fmt.Appendf(nil, "%q %q %q %q", reason, record.Target, record.Node, record.Object)
+	for _, entry := range record.Entries {
+		text = fmt.Appendf(text, " %q %q %q", entry.Path, ptr.Deref(entry.Key, ""), entry.Value)
+	}
+	return sha256.Sum256(text)
+}
+
+// enqueue reports whether it has queued the record. The caller must hold h.mu.
+func (h *History) enqueue(reason verdict.Reason, record status.UndoRecord) bool {
+	if h.opts.Report() == "" {
+		return false
+	}
+	record.Manifest = nil // it may be confidential
+	object := cache.NewObjectName(record.Object.Namespace, record.Object.Name).String()
+	var line bytes.Buffer
+	if err := encodeRecords(&line, record); err != nil || line.Len() > maxRecordBytes || h.queuedBytes+line.Len() > maxQueuedBytes {
+		h.opts.Logger.Warn("a removal is left out of the history, because its record is too large or too many are waiting",
+			zap.String("target", record.Target), zap.String("object", object), zap.String("key", record.Node), zap.Error(err))
+		return false
+	}
+
+	key := batchKey{target: record.Target, reason: reason}
+	i := slices.IndexFunc(h.queue, func(b *batch) bool { return b.batchKey == key && !b.closed })
+	if i >= 0 && (len(h.queue[i].nodes) == maxBatchRecords || len(h.queue[i].lines)+line.Len() > maxBatchBytes) {
+		h.queue[i].closed, i = true, -1
+		sleep.Wake(h.full)
+	}
+	if i < 0 {
+		h.queue, i = append(h.queue, newBatch(key, record.Time)), len(h.queue)
+	}
+	b := h.queue[i]
+	b.lines, b.nodes, b.objects = append(b.lines, line.Bytes()...), append(b.nodes, record.Node), append(b.objects, object)
+	h.queuedBytes += line.Len()
+	sleep.Wake(h.added)
+	return true
 }
 
 // Run saves the queued records until ctx is done: the first at once, and further ones every 10 seconds or when they fill a
@@ -180,7 +223,7 @@ func (h *History) Run(ctx context.Context) {
 		case <-h.added:
 		}
 		full := h.full
-		if err := h.Flush(ctx); err == nil {
+		if err := h.flush(ctx); err == nil {
 			lastErr = ""
 			sleep.Wake(saved)
 		} else {
@@ -198,8 +241,17 @@ func (h *History) Run(ctx context.Context) {
 	}
 }
 
-// Flush saves the records that are queued. It stops at the first error, and leaves the unsaved records in the queue.
-func (h *History) Flush(ctx context.Context) error {
+// Drain saves the records that are queued, and retries until ctx is done. It then returns the last error.
+func (h *History) Drain(ctx context.Context) error {
+	for {
+		if err := h.flush(ctx); err == nil || sleep.For(ctx, saveInterval/10) != nil {
+			return err
+		}
+	}
+}
+
+// flush stops at the first error, and leaves the unsaved records in the queue.
+func (h *History) flush(ctx context.Context) error {
 	h.mu.Lock()
 	batches := slices.Clone(h.queue)
 	for _, b := range batches {
@@ -209,6 +261,9 @@ func (h *History) Flush(ctx context.Context) error {
 
 	for _, b := range batches {
 		err := h.create(ctx, h.opts.Client, b)
+		if kube.IsAmbiguous(err) {
+			err = h.create(ctx, h.opts.Client, b) // agents may not get a Removal, so this finds out whether only the response was lost
+		}
 		h.mu.Lock()
 		h.saveErr = err
 		if i := slices.Index(h.queue, b); err == nil && i >= 0 {
@@ -237,7 +292,7 @@ func (h *History) create(ctx context.Context, client *kube.Client, b *batch) err
 		TypeMeta: metav1.TypeMeta{APIVersion: v1alpha1.GroupVersion.String(), Kind: "Removal"},
 		ObjectMeta: metav1.ObjectMeta{
 			Name:        b.name,
-			Labels:      map[string]string{v1alpha1.ReportLabel: report},
+			Labels:      map[string]string{v1alpha1.ReportLabel: report, v1alpha1.ReasonLabel: string(b.reason)},
 			Annotations: map[string]string{v1alpha1.SizeAnnotation: strconv.Itoa(base64.StdEncoding.EncodedLen(records.Len()))},
 		},
 		Time:    metav1.NewTime(b.time),

@@ -14,6 +14,8 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -32,7 +34,21 @@ type HistoryRecords struct {
 	Problems Problems
 	// PrunedBefore is when the history begins, if it is full and begins after the requested time. Otherwise, it is zero.
 	PrunedBefore time.Time
+	// HasEarlier is true if the history has records from before the requested time, whether or not they would be selected.
+	HasEarlier bool
+	// Unconfirmed counts the selected records that are missing from Records because they have no content, and their
+	// write may never have been applied.
+	Unconfirmed int
 }
+
+// encodedRemoval omits the other fields of a Removal, because the schema accepts times that Go cannot decode.
+type encodedRemoval struct {
+	Metadata kube.ObjectMeta `json:"metadata"`
+	Records  string          `json:"records"`
+}
+
+// removalPageSize limits a page of Removals to 70 MB.
+const removalPageSize = 50
 
 // ReadHistory returns the records since a time that selects accepts, from the Removals of the named SweepReport. It returns an
 // error only if they cannot be listed.
@@ -42,11 +58,6 @@ type HistoryRecords struct {
 func ReadHistory(
 	ctx context.Context, client *kube.Client, report string, since time.Time, selects func(*status.UndoRecord) bool,
 ) (*HistoryRecords, error) {
-	// The other fields are left alone, because the schema accepts times that Go cannot decode.
-	type removal struct {
-		Metadata kube.ObjectMeta `json:"metadata"`
-		Records  string          `json:"records"`
-	}
 	type selection struct {
 		name    string
 		records []status.UndoRecord
@@ -59,20 +70,27 @@ func ReadHistory(
 		storedBytes, selectedBytes int
 	)
 	opts := listOptions(report)
-	opts.Limit = 50 // at most 70 MB
-	err := kube.Each(ctx, client, removals, opts, func(r *removal) error {
+	opts.Limit = removalPageSize
+	err := kube.Each(ctx, client, removals, opts, func(r *encodedRemoval) error {
 		created := r.Metadata.CreationTimestamp.Time
 		storedBytes += sizeOf(&r.Metadata.ObjectMeta)
 		if oldest.IsZero() || created.Before(oldest) {
 			oldest = created
 		}
 		if created.Before(since.Truncate(time.Second)) {
+			result.HasEarlier = true
 			return nil
 		}
 
 		s := selection{name: r.Metadata.Name}
 		err := decodeRemoval(r.Records, func(record *status.UndoRecord, size int) {
-			if !record.Time.Before(since) && selects(record) {
+			switch {
+			case record.Time.Before(since):
+				result.HasEarlier = true
+			case !selects(record):
+			case len(record.Entries) == 0 && r.Metadata.Labels[v1alpha1.ReasonLabel] == string(verdict.Unconfirmed):
+				result.Unconfirmed++
+			default:
 				s.records = append(s.records, *record)
 				s.size += size + entryOverhead*len(record.Entries)
 			}
@@ -134,9 +152,12 @@ func decodeRemoval(encoded string, fn func(record *status.UndoRecord, size int))
 	return nil
 }
 
-// LastRemovalTime returns the time in the name of the newest Removal of the named SweepReport, or zero if there is none.
+// LastRemovalTime returns the time in the name of the newest Removal of the named SweepReport, or zero if there is none. It
+// ignores those with the reason Unconfirmed.
 func LastRemovalTime(ctx context.Context, client *kube.Client, report string) (last time.Time, err error) {
-	err = kube.EachMetadata(ctx, client, removals, listOptions(report), func(obj *metav1.PartialObjectMetadata) error {
+	opts := listOptions(report)
+	opts.LabelSelector += "," + v1alpha1.ReasonLabel + "!=" + string(verdict.Unconfirmed)
+	err = kube.EachMetadata(ctx, client, removals, opts, func(obj *metav1.PartialObjectMetadata) error {
 		t, err := time.Parse(nameLayout, obj.Name[:min(len(obj.Name), len(nameLayout))])
 		if err != nil || t.After(obj.CreationTimestamp.Time) { // the name is untrusted
 			t = obj.CreationTimestamp.Time
@@ -144,6 +165,21 @@ func LastRemovalTime(ctx context.Context, client *kube.Client, report string) (l
 		if t.After(last) {
 			last = t
 		}
+		return nil
+	})
+	return last, explainHistoryError(err)
+}
+
+// LastRecordTime returns the time of the newest record of a node with the given reason, in the history of any release, or zero
+// if there is none. It skips damaged Removals.
+func LastRecordTime(ctx context.Context, client *kube.Client, node string, reason verdict.Reason) (last time.Time, err error) {
+	opts := metav1.ListOptions{LabelSelector: v1alpha1.ReasonLabel + "=" + string(reason), Limit: removalPageSize}
+	err = kube.Each(ctx, client, removals, opts, func(r *encodedRemoval) error {
+		_ = decodeRemoval(r.Records, func(record *status.UndoRecord, _ int) {
+			if record.Node == node && record.Time.After(last) {
+				last = record.Time
+			}
+		})
 		return nil
 	})
 	return last, explainHistoryError(err)

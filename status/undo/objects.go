@@ -110,6 +110,9 @@ func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
 
 	collection := kube.Ref{Resource: c.Object.Ref().Resource, Namespace: c.Object.Namespace}
 	_, err := client.CreateRaw(ctx, collection, mustMarshal(obj.Object))
+	if kube.IsAmbiguous(err) && client.Get(ctx, c.Object.Ref(), &unstructured.Unstructured{}) == nil {
+		err = nil // only the response was lost
+	}
 	if err != nil && !apierrors.IsAlreadyExists(err) { // patchIncomplete checks who created an existing object
 		return err
 	}
@@ -172,8 +175,15 @@ func patchIncomplete(
 		if len(operations) == 0 {
 			return nil
 		}
-		precondition := testResourceVersion(current.GetResourceVersion())
+		precondition := document.TestResourceVersion(current.GetResourceVersion())
 		patch := document.Encode(append([]document.Operation{precondition}, operations...))
-		return client.Patch(ctx, c.Object.Ref(), subresource, types.JSONPatchType, patch)
+		err := client.Patch(ctx, c.Object.Ref(), subresource, types.JSONPatchType, patch)
+		if after := (&unstructured.Unstructured{}); kube.IsAmbiguous(err) && client.Get(ctx, c.Object.Ref(), after) == nil {
+			isDone := !isIncomplete(c, after) || len(build(after)) == 0
+			if isDone && after.GetUID() == current.GetUID() {
+				return nil // only the response was lost
+			}
+		}
+		return err
 	})
 }

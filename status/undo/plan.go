@@ -60,6 +60,8 @@ type Change struct {
 	sources []source
 	// recorded holds the merged entries of sources.
 	recorded []*recordedEntry
+	// kept is true if the resource that held the entries has the keep annotation.
+	kept bool
 }
 
 // source is a valid record and the target that allows it.
@@ -140,6 +142,18 @@ func (p *Plan) Count(state State) (n int) {
 		}
 	}
 	return n
+}
+
+// RemovedAgainBy returns the names of the targets that would remove a pending change again, if agents enforce them.
+// It leaves out the changes that the keep annotation protects, and those of the nodes for which isLive returns true.
+func (p *Plan) RemovedAgainBy(isLive func(node string) bool) sets.Set[string] {
+	targets := sets.New[string]()
+	for _, c := range p.Changes {
+		if c.State == Pending && !c.kept && !isLive(c.Node) {
+			targets.Insert(c.sources[0].Target)
+		}
+	}
+	return targets
 }
 
 // pendingGroups returns the pending changes, grouped so that one request can write each group. A group is either a single

@@ -95,9 +95,9 @@ func TestInstallationGuide(t *testing.T) {
 	r := &reader{T: t, cluster: c, dir: t.TempDir()}
 	runCommand(t, exec.Command("cp", "-R", "--parents", "deploy/chart", r.dir))
 	uninstallSteps := r.blocks(uninstallGuide, "Uninstall")
-	uninstall := uninstallSteps[0].Text + uninstallSteps[1].Text
+	uninstall, deleteHistory := uninstallSteps[0].Text, uninstallSteps[1].Text
 	c.installed = false // the next test reinstalls the chart
-	r.run(uninstall)
+	r.run(uninstall + deleteHistory)
 
 	widgets := schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"}
 	c.Install(t, apiserver.CRD{Group: widgets.Group, Plural: widgets.Resource, Kind: "Widget"}.YAML())
@@ -220,4 +220,10 @@ func TestInstallationGuide(t *testing.T) {
 	r.run(uninstall)
 	framework.Equal(t, c.Exists(t, apiserver.Namespaces, "", "unstale"), false)
 	expect(hasKeys("gone"))
+
+	// The history has outlived the agents and their ConfigMap.
+	c.PatchStatus(t, widgets, "default", "a", `{"status": {"nodes": {"gone": null}}}`)
+	r.run(r.blocks(uninstallGuide, "Undo removals afterward")[0].Text)
+	expect(hasKeys("gone"))
+	r.run(deleteHistory)
 }

@@ -50,7 +50,8 @@ func (o *globalOptions) readConfig(cmd *cobra.Command, source string) (*config.C
 	}
 	var configMap corev1.ConfigMap
 	if err := client.Get(cmd.Context(), ref, &configMap); kube.IsNotFound(err) {
-		return nil, usageErrorf("namespace %s has no ConfigMap %s; the chart gives it the name of the agents' DaemonSet or Deployment", ref.Namespace, ref.Name)
+		return nil, usageErrorf("namespace %s has no ConfigMap %s; the chart gives it the name of the agents' DaemonSet or Deployment\n"+
+			"If you have uninstalled the chart, see docs/tasks/uninstall.md#undo-removals-afterward", ref.Namespace, ref.Name)
 	} else if err != nil {
 		return nil, fmt.Errorf("read the configuration: %w", kube.Explain(err))
 	}

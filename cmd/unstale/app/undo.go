@@ -6,14 +6,19 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/prometheus/common/model"
 	"github.com/spf13/cobra"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/undo"
@@ -54,10 +59,23 @@ The exit code is 1 if anything could not be restored.`,
 	o.addAllNamespacesFlag(cmd)
 	o.writeOptions.addFlags(cmd)
 	flags := cmd.Flags()
-	flags.DurationVar(&o.since, "since", 0, "Restore what the agents removed within this `duration`, such as 30m or 12h")
+	flags.Func("since", "Restore what the agents removed within this `duration`, such as 30m, 12h or 2d", o.parseSince)
 	flags.BoolVar(&o.createObjects, "create-objects", false, "Allow deleted objects to be created again")
 	o.addNodesFlag(cmd, "Restore only the entries and objects of this `node`")
 	return cmd
+}
+
+// parseSince also accepts days, which time.ParseDuration lacks.
+func (o *undoOptions) parseSince(text string) (err error) {
+	if o.since, err = time.ParseDuration(text); err == nil {
+		return nil
+	}
+	withDays, err := model.ParseDuration(text)
+	if err != nil {
+		return errors.New("must be a duration, such as 30m, 12h or 2d")
+	}
+	o.since = time.Duration(withDays)
+	return nil
 }
 
 func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
@@ -73,18 +91,13 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 
-	var matchers []func(string) bool
+	filter := &recordFilter{namespace: o.scope().Namespace}
 	for _, node := range o.nodes {
-		matchers = append(matchers, nodeMatcher(liveness.NewTracker(nil, nil), node)) // an empty Tracker sends no request
-	}
-	namespace := o.scope().Namespace
-	selects := func(r *status.UndoRecord) bool {
-		ofNode := len(matchers) == 0 || slices.ContainsFunc(matchers, func(matches func(string) bool) bool { return matches(r.Node) })
-		return ofNode && (namespace == "" || r.Object.Namespace == namespace)
+		filter.nodes = append(filter.nodes, nodeMatcher(liveness.NewTracker(nil, nil), node)) // an empty Tracker sends no request
 	}
 	var input *undoInput
 	if hasFile {
-		if input, err = o.readFile(cmd, args[0], selects); err != nil {
+		if input, err = o.readFile(cmd, args[0], filter.selects); err != nil {
 			return err
 		}
 	}
@@ -93,11 +106,12 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	if !hasFile {
-		if input, err = o.readHistory(cmd.Context(), client, cfg, selects); err != nil {
+		if input, err = o.readHistory(cmd.Context(), client, cfg, filter); err != nil {
 			return err
 		}
 	}
 
+	input.warnings = append(filter.describeLeftOut(), input.warnings...)
 	if len(input.records) == 0 {
 		// Include the malformed input, which may be the records that the user is looking for.
 		err := usageErrorf("%s has no matching undo records", input.name)
@@ -106,7 +120,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		}
 		return err
 	}
-	for i, matches := range matchers {
+	for i, matches := range filter.nodes {
 		if !slices.ContainsFunc(input.records, func(r status.UndoRecord) bool { return matches(r.Node) }) {
 			input.problems.Add(fmt.Errorf("%s has no undo record of %s", input.name, o.nodes[i]))
 		}
@@ -122,8 +136,74 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		CreateObjects: o.createObjects,
 	})
 	header := o.newHeader("Undo", client.Config().Host)
-	header.Warnings = slices.Concat(input.problems.Messages(), input.warnings)
+	header.Warnings = slices.Concat(input.problems.Messages(), input.warnings, warnOfAgents(cmd.Context(), client, plan))
 	return o.confirmAndApply(cmd, plan, header, input.problems.Count)
+}
+
+// recordFilter applies --node and --namespace to undo records, and counts those that it leaves out.
+type recordFilter struct {
+	nodes     []func(name string) bool // one for each --node
+	namespace string
+
+	ofOtherNodes, outsideNamespace int
+}
+
+func (f *recordFilter) selects(record *status.UndoRecord) bool {
+	switch {
+	case len(f.nodes) > 0 && !slices.ContainsFunc(f.nodes, func(matches func(string) bool) bool { return matches(record.Node) }):
+		f.ofOtherNodes++
+	case f.namespace != "" && record.Object.Namespace != f.namespace:
+		f.outsideNamespace++
+	default:
+		return true
+	}
+	return false
+}
+
+func (f *recordFilter) describeLeftOut() (warnings []string) {
+	if f.outsideNamespace > 0 {
+		warnings = append(warnings, fmt.Sprintf("left out %s outside the namespace %s; to include all namespaces, pass -A",
+			printer.Count(f.outsideNamespace, "record"), f.namespace))
+	}
+	if f.ofOtherNodes > 0 {
+		warnings = append(warnings, fmt.Sprintf("left out %s of other nodes, because of --node", printer.Count(f.ofOtherNodes, "record")))
+	}
+	return warnings
+}
+
+// warnOfAgents returns a warning if running agents would remove again what the plan restores, or if that cannot be checked.
+func warnOfAgents(ctx context.Context, client *kube.Client, plan *undo.Plan) []string {
+	if plan.Count(undo.Pending) == 0 {
+		return nil
+	}
+	const remedy = "pause them first, or annotate the resource with " + document.KeepAnnotation + "=true"
+	reports, err := client.FindReports(ctx, "")
+	if err != nil {
+		return []string{fmt.Sprintf("cannot check whether agents would remove this again (%v); if any are running, %s", err, remedy)}
+	}
+	enforced := sets.New[string]()
+	for _, report := range reports {
+		if state, _ := report.Status.State(time.Now()); state == v1alpha1.NoAgents {
+			continue
+		}
+		for _, target := range report.Status.Targets {
+			if target.Mode == status.Enforce {
+				enforced.Insert(target.Name)
+			}
+		}
+	}
+	if enforced.Len() == 0 {
+		return nil
+	}
+
+	tracker := liveness.NewTracker(client, nil)
+	tracker.Load(ctx) // if this fails, no Node counts as live, which errs toward the warning
+	targets := enforced.Intersection(plan.RemovedAgainBy(func(node string) bool { return tracker.Lookup(node).Node != "" }))
+	if targets.Len() == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("running agents enforce %s, so they will remove the state of deleted nodes again; %s",
+		strings.Join(sets.List(targets), ", "), remedy)}
 }
 
 // undoInput holds the selected records of a file or of the history.
@@ -161,15 +241,13 @@ func (o *undoOptions) readFile(cmd *cobra.Command, name string, selects func(*st
 	return input, nil
 }
 
-func (o *undoOptions) readHistory(
-	ctx context.Context, client *kube.Client, cfg *config.Config, selects func(*status.UndoRecord) bool,
-) (*undoInput, error) {
+func (o *undoOptions) readHistory(ctx context.Context, client *kube.Client, cfg *config.Config, filter *recordFilter) (*undoInput, error) {
 	report := cfg.Report.Name
 	if report == "" {
 		return nil, usageErrorf("%s has an empty report.name, so its agents keep no history", o.configFile)
 	}
 	since := time.Now().Add(-o.since)
-	history, err := undo.ReadHistory(ctx, client, report, since, selects)
+	history, err := undo.ReadHistory(ctx, client, report, since, filter.selects)
 	if err != nil {
 		return nil, fmt.Errorf("read the history: %w", err)
 	}
@@ -187,12 +265,24 @@ func (o *undoOptions) readHistory(
 	for _, unknown := range o.findUnknownTargets(cfg, reports) {
 		input.warnings = append(input.warnings, unknown.String())
 	}
+	if history.Unconfirmed > 0 {
+		input.warnings = append(input.warnings, fmt.Sprintf(`left out %s to delete an object or change a Node; "kubectl get removals" lists those as Unconfirmed`,
+			printer.Count(history.Unconfirmed, "attempt")))
+	}
+
+	// If there is no entry to restore, and --namespace does not explain that, say where else the removal may be recorded.
+	if filter.outsideNamespace > 0 || slices.ContainsFunc(input.records, func(r status.UndoRecord) bool { return len(r.Entries) > 0 }) {
+		return input, nil
+	}
 	if len(input.records) == 0 && o.configFile == "" && len(input.warnings) == 0 {
 		input.warnings = []string{"if the agents have another report.name, pass their configuration with --config"}
 	}
-	if !slices.ContainsFunc(input.records, func(r status.UndoRecord) bool { return len(r.Entries) > 0 }) {
-		input.warnings = append(input.warnings, "if an agent has crashed, its last removals are only in its log; see docs/tasks/undo-removals.md#restore-from-a-log")
+	if history.HasEarlier {
+		input.warnings = append(input.warnings, "the history also has earlier records; to include them, pass a longer --since")
 	}
+	input.warnings = append(input.warnings,
+		"the history does not have the removals of a sweep; to restore those, pass its undo file instead of --since",
+		"if an agent has crashed, its last removals are only in its log; see docs/tasks/undo-removals.md#restore-from-a-log")
 	return input, nil
 }
 

@@ -3,6 +3,7 @@ package app
 import (
 	"bytes"
 	"compress/gzip"
+	"context"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -102,11 +103,92 @@ objects:
 	framework.Equal(t, f.widgetNames(crd), "")
 }
 
+// saveHistory saves the records that add queues, as an agent of the fixture's SweepReport does.
+func (f *fixture) saveHistory(add func(*undo.History)) {
+	f.Helper()
+	installOnce(f.T, f.server, deploy.RemovalCRD)
+	client, err := kube.NewClient(f.server.Config(), "test")
+	if err != nil {
+		f.Fatal(err)
+	}
+	history := undo.NewHistory(undo.HistoryOptions{Client: client, Agent: "a", Report: func() string { return f.namespace }, Logger: zap.NewNop()})
+	add(history)
+	ctx, cancel := context.WithTimeout(f.Context(), framework.Timeout)
+	defer cancel()
+	if err := history.Drain(ctx); err != nil {
+		f.Fatal(err)
+	}
+}
+
+// sweepToRecords sweeps, and returns the undo records.
+func (f *fixture) sweepToRecords() []status.UndoRecord {
+	f.Helper()
+	records, _, err := undo.Read(strings.NewReader(framework.ReadFile(f.T, f.sweepToFile())))
+	if err != nil {
+		f.Fatal(err)
+	}
+	return records
+}
+
+// TestUndoSaysWhatItLeavesOut has a history with two records in the fixture's namespace, and one in another. All are 30 hours old.
+func TestUndoSaysWhatItLeavesOut(t *testing.T) {
+	f := newFixture(t)
+	records := f.sweepToRecords()
+	f.saveHistory(func(*undo.History) {})
+	f.run("undo", "--since=1h").expect(t, exitUsage, "undo file", "crashed").expectAbsent(t, "left out", "longer --since")
+
+	for i := range records {
+		records[i].Time = time.Now().Add(-30 * time.Hour)
+	}
+	records[0].Object.Namespace = "other"
+	f.saveHistory(func(h *undo.History) { h.Add(verdict.NodeNotFound, records...) })
+	f.run("undo", "--since=1d").expect(t, exitUsage, "longer --since")
+	f.run("undo", "--since=1d7h", "-n", "unstale").expect(t, exitUsage, "left out 3 records outside the namespace unstale", "-A").expectAbsent(t, "crashed")
+	f.run("undo", "--since=2d", "--dry-run", "-n", f.namespace).expect(t, exitOK, "2 to restore", "left out 1 record outside")
+	f.run("undo", "--since=30.5h", "--dry-run", "-n", f.namespace, "-A").expect(t, exitFailed, "2 to restore, 0 unchanged, 1 cannot").expectAbsent(t, "left out")
+}
+
+// TestUnconfirmedIsNoRemoval verifies that status does not count a write whose result is unknown, and that undo restores its
+// entry. An attempt to delete an object must not make undo fail.
+func TestUnconfirmedIsNoRemoval(t *testing.T) {
+	f := newFixture(t)
+	records := f.sweepToRecords()
+	records[2].Entries = nil
+	f.createReport()
+	f.saveHistory(func(h *undo.History) { h.AddUnconfirmed(verdict.NodeNotFound, records[1:]...) })
+	showStatus := func() result { return runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig) }
+	showStatus().expect(t, exitOK).expectAbsent(t, "Last removal")
+	f.run("undo", "--since=1h", "--yes").expect(t, exitOK, "1 restored", "left out 1 attempt")
+	f.expectKeys("gone-b n0 n1")
+
+	f.saveHistory(func(h *undo.History) { h.Add(verdict.NodeNotFound, records[0]) })
+	showStatus().expect(t, exitOK, "Last removal")
+}
+
+// TestWhyNamesNodeRecovery verifies that why attributes only a confirmed deletion of a missing Node to node recovery.
+func TestWhyNamesNodeRecovery(t *testing.T) {
+	f := newFixture(t)
+	deleted, tainted := apiserver.Unique("deleted"), apiserver.Unique("tainted")
+	record := func(node string) status.UndoRecord {
+		return status.UndoRecord{TypeMeta: status.UndoRecordType, Time: time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC), Target: v1alpha1.RecoveryTarget, Node: node}
+	}
+	f.saveHistory(func(h *undo.History) {
+		h.Add("NodeDeleted", record(deleted), record(f.nodes[0]))
+		h.Add("NodeTainted", record(tainted))
+		h.AddUnconfirmed("NodeDeleted", record(tainted))
+	})
+	const attribution = "node recovery deleted"
+	f.run("why", deleted).expect(t, exitOK, attribution, "2026-07-01T12:00:00Z")
+	f.run("why", tainted).expect(t, exitOK).expectAbsent(t, attribution)
+	f.run("why", f.nodes[0]).expect(t, exitOK).expectAbsent(t, attribution) // it has registered again
+}
+
 func TestUndoSinceUsage(t *testing.T) {
 	f := newFixture(t)
 	for _, args := range [][]string{{}, {"--since=1h", "file"}, {"--since=0"}, {"--since=-1h"}} {
 		f.run(append([]string{"undo"}, args...)...).expect(t, exitUsage, "pass either --since")
 	}
+	f.run("undo", "--since=1x").expect(t, exitUsage, "such as 30m, 12h or 2d")
 	f.proxy.SetFault(apiserver.On("LIST removals.unstale.dev", apiserver.StatusFault(http.StatusNotFound, metav1.StatusReasonNotFound, "")))
 	f.run("undo", "--since=1h").expect(t, exitFailed, "unstale crd")
 	f.config = writeFile(t, configHeader+"report: {name: ''}")
@@ -191,7 +273,6 @@ func TestUndoWarnsOfPrunedHistory(t *testing.T) {
 // TestLargestRecordIsSaved verifies that the CRD and etcd accept a record of almost 1 MiB that compresses badly.
 func TestLargestRecordIsSaved(t *testing.T) {
 	f := newFixture(t)
-	installOnce(t, f.server, deploy.RemovalCRD)
 	client, err := kube.NewClient(f.server.Config(), "test")
 	if err != nil {
 		t.Fatal(err)
@@ -204,11 +285,7 @@ func TestLargestRecordIsSaved(t *testing.T) {
 		TypeMeta: status.UndoRecordType, Time: time.Now(), Target: "nri", Node: "gone-a", Object: status.ObjectRef{Name: strings.Repeat("é", 600)},
 		Entries: []status.RemovedEntry{{Value: fmt.Appendf(nil, `"%s"`, noise)}},
 	}
-	history := undo.NewHistory(undo.HistoryOptions{Client: client, Agent: "a", Report: func() string { return f.namespace }, Logger: zap.NewNop()})
-	history.Add(verdict.NodeNotFound, record)
-	if err := history.Flush(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	f.saveHistory(func(h *undo.History) { h.Add(verdict.NodeNotFound, record) })
 	read, err := undo.ReadHistory(t.Context(), client, f.namespace, time.Time{}, func(*status.UndoRecord) bool { return true })
 	if err != nil || len(read.Records) != 1 || !bytes.Equal(read.Records[0].Entries[0].Value, record.Entries[0].Value) {
 		t.Errorf("the record was not read back: %v", err)

@@ -9,12 +9,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -112,9 +114,8 @@ func TestUndoFiltersAndConflicts(t *testing.T) {
 	// Nothing is written without confirmation, in a dry run, or if no record matches.
 	f.run("undo", file).expect(t, exitUsage, `+ gone-b: {"errors":"it's <broken>"`, "pass --yes")
 	f.run("undo", file, "--yes", "--dry-run").expect(t, exitOK, "3 to restore")
-	for _, filter := range []string{"--node=nonesuch", "--namespace=default"} {
-		f.run("undo", file, "--yes", filter).expect(t, exitUsage, "no matching undo records")
-	}
+	f.run("undo", file, "--yes", "--node=nonesuch").expect(t, exitUsage, "no matching undo records", "left out 3 records of other nodes")
+	f.run("undo", file, "--yes", "--namespace=default").expect(t, exitUsage, "no matching undo records", "left out 3 records outside")
 	f.expectNoWrites()
 
 	// Matching filters restore one entry.
@@ -155,6 +156,68 @@ func TestUndoDoesNotOverwriteConcurrentWrite(t *testing.T) {
 	f.proxy.SetFault(apiserver.On(patchPolicy, concurrentWrite).Times(1))
 	f.run("undo", file, "--yes").expect(t, exitFailed, "node gone-a: the entry exists with a different value", "2 restored")
 	f.expectKeys(allKeys)
+}
+
+// TestUndoSurvivesLostResponses verifies that a write without an answer fails only if a new read does not show its effect.
+func TestUndoSurvivesLostResponses(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.applyWidget(crd, "gone-a", "status: {gpus: 8}")
+	before := comparableYAML(t, f.getWidget(crd, "gone-a"))
+	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\nobjects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
+	file := f.sweepToFile()
+	undoWith := func(fault *apiserver.Fault) result {
+		f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+			if r.Method == http.MethodGet {
+				return nil
+			}
+			return fault
+		})
+		return f.run("undo", file, "--yes", "--create-objects")
+	}
+
+	undoWith(&apiserver.Fault{Drop: true}).expect(t, exitFailed, "0 restored").expectAbsent(t, "did not store", "was created")
+	undoWith(&apiserver.Fault{DropResponse: true}).expect(t, exitOK, "4 restored")
+	f.expectKeys(allKeys)
+	framework.Equal(t, comparableYAML(t, f.getWidget(crd, "gone-a")), before)
+}
+
+// TestUndoWarnsOfRunningAgents verifies that the plan has the warning exactly if agents would remove an entry again.
+func TestUndoWarnsOfRunningAgents(t *testing.T) {
+	f := newFixture(t)
+	target := apiserver.Unique("target") // the reports of other tests must not have it
+	f.configure("entries:\n" + strings.Replace(f.policyTarget("trusted: true"), "name: nri", "name: "+target, 1))
+	file := f.sweepToFile()
+	setReport := func(heartbeatAge time.Duration, mode status.Mode) {
+		f.setReport(f.nodes[0], heartbeatAge, v1alpha1.TargetStatus{Name: target, Result: v1alpha1.Result{Mode: mode}},
+			v1alpha1.TargetStatus{Name: "nfd-features", Result: v1alpha1.Result{Mode: status.Enforce}})
+		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
+			`{"status": {"conditions": [{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}]}}`)
+	}
+	plan := func(file string) result { return f.run("undo", file, "--dry-run").expect(t, exitOK, "3 to restore") }
+
+	setReport(time.Hour, status.Enforce)
+	plan(file).expectAbsent(t, "again")
+	setReport(0, status.Report)
+	plan(file).expectAbsent(t, "again")
+	setReport(0, status.Enforce)
+	f.run("undo", file).expect(t, exitUsage, "running agents enforce "+target, "again", "pass --yes")
+
+	// The Nodes have returned.
+	returned := strings.NewReplacer("gone-a", f.nodes[0]+"-a", "gone-b", f.nodes[0]+"-b", "gone-c", f.nodes[0]+"-c")
+	f.server.CreateNodes(t, strings.Fields(returned.Replace("gone-a gone-b gone-c"))...)
+	plan(writeFile(t, returned.Replace(framework.ReadFile(t, file)))).expectAbsent(t, "again")
+
+	f.proxy.SetFault(apiserver.On("LIST sweepreports.unstale.dev", apiserver.StatusFault(http.StatusInternalServerError, "", "down")))
+	plan(file).expect(t, exitOK, "cannot check whether agents")
+	f.proxy.SetFault(nil)
+
+	keep := []byte(`{"metadata": {"annotations": {"unstale.dev/keep": "true"}}}`)
+	policies := f.server.Dynamic().Resource(apiserver.TopologyAwarePolicies).Namespace(f.namespace)
+	if _, err := policies.Patch(t.Context(), "default", types.MergePatchType, keep, metav1.PatchOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	plan(file).expectAbsent(t, "again")
 }
 
 // TestUndoFileDestinations verifies that a sweep removes nothing if it cannot save its undo records, and that the

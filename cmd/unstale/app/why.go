@@ -6,9 +6,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/stuck"
+	"github.com/unstale/unstale/status/undo"
 )
 
 func newWhyCommand(global *globalOptions) *cobra.Command {
@@ -64,6 +66,10 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 		adviser.WhyWithAgentConfig = c.opts.suggestCommand(cmd, "why", node, unknown[0].configFlag)
 	}
 	why.Advice, why.Recovery = adviser.ForLeftovers(result, node), adviser.AnnounceFor(found)
+	if found.State == stuck.Deleted || found.State == stuck.NotFound {
+		// The answer is complete without this, so it does not matter if the user may not read the history.
+		why.RecoveryDeletionTime, _ = undo.LastRecordTime(cmd.Context(), c.client, found.Name, noderecovery.ActionReasons[noderecovery.Prune])
+	}
 	if removal := adviser.RemoveNode(found); removal.Total() > 0 {
 		why.Hints = append(why.Hints, c.newHint(printer.DescribeRemoval(removal), "sweep", removal.Args...))
 	}

@@ -32,6 +32,8 @@ type Why struct {
 	Advice []advice.Advice `json:"advice,omitempty"`
 	// Recovery says what node recovery is about to do to the Node.
 	Recovery []*advice.Announcement `json:"recovery,omitempty"`
+	// RecoveryDeletionTime is when node recovery last deleted a Node of this name, according to the history.
+	RecoveryDeletionTime time.Time `json:"recoveryDeletionTime,omitzero"`
 	// Again is the command that follows the node's next step.
 	Again Hint `json:"-"`
 }
@@ -45,6 +47,11 @@ func (w *Why) WriteText(out *Buffer) {
 
 	w.writeContext(out)
 	w.writeState(out, node)
+	if t := w.RecoveryDeletionTime; !t.IsZero() {
+		out.fill("", fmt.Sprintf("According to the history, unstale's node recovery deleted a Node of this name at %s (%s ago).",
+			t.UTC().Format(time.RFC3339), w.age(t)), out.Width)
+		out.Printf("\n")
+	}
 	for _, announcement := range w.Recovery {
 		writeAnnouncement(out, announcement, w.Now)
 	}

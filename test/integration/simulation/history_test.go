@@ -20,6 +20,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/api/v1alpha1"
@@ -87,8 +88,9 @@ func (s *apiServer) hasRecords(want map[string]int) condition {
 	}
 }
 
-// TestRandomizedHistory verifies that each removal is in the history once, unless its agent was killed before the next save,
-// and that no rejected one is. With even seeds, agents are killed. With odd seeds, saves fail instead.
+// TestRandomizedHistory verifies that each removal is in the history, unless its agent was killed before the next save. Only an
+// applied write may be listed as a removal, and a rejected one not even as Unconfirmed. With even seeds, agents are killed.
+// With odd seeds, saves fail instead.
 func TestRandomizedHistory(t *testing.T) {
 	rejections := []error{
 		errForbidden,
@@ -108,14 +110,30 @@ func TestRandomizedHistory(t *testing.T) {
 			applied[key] = append(applied[key], time.Now())
 		}
 		savesFail := seed%2 == 1
-		f.inject = func(req request) fault {
-			switch {
-			case req.action == "patch widgets" && rand.N(3) == 0:
-				return fault{err: rejections[rand.N(len(rejections))]}
-			case req.action == "post removals" && savesFail && rand.N(4) == 0:
-				return fault{err: apierrors.NewServiceUnavailable("injected")}
+		unanswered := sets.New[removal]() // the agents and widgets of the patches that got no clear answer
+		f.inject = func(req request) (injected fault) {
+			switch req.action {
+			case "patch widgets":
+				switch rand.N(6) {
+				case 0, 1:
+					return fault{err: rejections[rand.N(len(rejections))]}
+				case 2:
+					injected.delay = time.Minute // times out, and is never applied
+				case 3, 4:
+					injected.loseResponse = true
+				default:
+					return injected
+				}
+				unanswered.Insert(removal{agent: req.client, widget: req.name})
+			case "get widgets":
+				injected.loseResponse = rand.N(5) == 0
+			case "post removals":
+				if savesFail && rand.N(4) == 0 {
+					return fault{err: apierrors.NewServiceUnavailable("injected")}
+				}
+				injected.loseResponse = savesFail && rand.N(3) == 0
 			}
-			return fault{loseResponse: (req.action == "patch widgets" || req.action == "post removals" && savesFail) && rand.N(3) == 0}
+			return injected
 		}
 		for step := range 12 {
 			f.addStaleEntries(numbered(fmt.Sprint("gone-", step), 3)...)
@@ -126,11 +144,12 @@ func TestRandomizedHistory(t *testing.T) {
 				f.kill(node)
 				f.advance(time.Minute) // until the others have given it up, and its replacement may take the name
 			} else {
-				savesFail = false // the last save has only one attempt
-				_ = f.stop(node)  // the rejections can leave entries
-				savesFail = seed%2 == 1
+				_ = f.stop(node) // the rejections can leave entries
 			}
 			f.start(time.Hour, node)
+			for _, w := range f.widgets {
+				w.Status.Nodes[node] = step + 2 // so that its next removal cannot be taken for a retry
+			}
 		}
 		f.inject = nil
 		f.advance(6 * time.Minute)
@@ -138,18 +157,31 @@ func TestRandomizedHistory(t *testing.T) {
 		exitsWithin := func(agent string, t time.Time, d time.Duration) bool {
 			return slices.ContainsFunc(exits[agent], func(exit time.Time) bool { return !exit.Before(t) && exit.Sub(t) <= d })
 		}
-		saved, interrupted := map[removal]int{}, map[removal]int{}
+		saved, unconfirmed := map[removal]int{}, map[removal]int{}
 		for _, r := range f.removals {
 			for _, record := range f.recordsIn(r) {
 				key := removal{r.Agent, record.Object.Name, record.Node}
-				saved[key]++
-				if exitsWithin(r.Agent, record.Time, latency) { // the agent cannot know what became of this patch
-					interrupted[key]++
+				if r.Reason != string(verdict.Unconfirmed) {
+					saved[key]++
+					continue
+				}
+				unconfirmed[key]++
+				wasInterrupted := exitsWithin(r.Agent, record.Time, latency)
+				if !wasInterrupted && !unanswered.Has(removal{agent: r.Agent, widget: key.widget}) {
+					f.Errorf("%+v is Unconfirmed, although every patch got an answer", key)
 				}
 			}
 		}
 		for key, n := range saved {
-			if n > len(applied[key])+interrupted[key] {
+			limit := len(applied[key])
+			// An agent that gets no answer cannot tell its own patch from a concurrent one.
+			hasRival := slices.ContainsFunc(nodes, func(other string) bool {
+				return other != key.agent && len(applied[removal{other, key.widget, key.node}]) > 0
+			})
+			if hasRival && unanswered.Has(removal{agent: key.agent, widget: key.widget}) {
+				limit++
+			}
+			if n > limit {
 				f.Errorf("%+v is in the history %d times, but was applied at %v", key, n, applied[key])
 			}
 		}
@@ -157,13 +189,60 @@ func TestRandomizedHistory(t *testing.T) {
 			certain := slices.DeleteFunc(slices.Clone(times), func(t time.Time) bool {
 				return seed%2 == 0 && exitsWithin(key.agent, t.Add(-latency), saveInterval+time.Second)
 			})
-			if saved[key] < len(certain) {
-				f.Errorf("%+v is in the history %d times, but was applied at %v", key, saved[key], times)
+			if n := saved[key] + unconfirmed[key]; n < len(certain) {
+				f.Errorf("%+v is in the history %d times, but was applied at %v", key, n, times)
 			}
 		}
 		if want := 12 * 3 * len(f.widgets) / 2; len(saved) < want {
 			f.Errorf("the history has only %d removals, want at least %d", len(saved), want)
 		}
+	})
+}
+
+// TestRetriesAreSavedOnce lets every patch time out, as when the webhook of a product ran on the lost node.
+func TestRetriesAreSavedOnce(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.startCluster(1)
+		widgets := len(f.widgets)
+		timeOut := func() {
+			f.injectOn("patch widgets", fault{delay: time.Minute})
+			f.addStaleEntries("deleted")
+			f.advance(30 * time.Minute)
+		}
+		timeOut()
+		if patches := f.requests["patch widgets"]; patches < 5*widgets {
+			f.Fatalf("got only %d patches", patches)
+		}
+		f.expect(f.hasEntries("deleted"), f.hasRecords(map[string]int{"Unconfirmed": widgets}))
+		framework.Equal(f, f.report.Status.Removed, 0)
+
+		f.inject = nil
+		f.eventually(7*time.Minute, f.hasNoEntries("deleted"), f.hasRecords(map[string]int{"Unconfirmed": widgets, "NodeNotFound": widgets}))
+
+		// The same entries return. Their removal is a new write.
+		timeOut()
+		f.expect(f.hasRecords(map[string]int{"Unconfirmed": 2 * widgets, "NodeNotFound": widgets}))
+	})
+}
+
+// TestLostResponsesAreNoFailure loses the response to every patch, and to the first attempt at each save.
+func TestLostResponsesAreNoFailure(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.startCluster(1)
+		saves := 0
+		f.inject = func(req request) fault {
+			if req.action == "post removals" && !req.dryRun {
+				saves++
+				return fault{loseResponse: saves%2 == 1}
+			}
+			return fault{loseResponse: req.action == "patch widgets"}
+		}
+		for _, node := range numbered("deleted", 3) {
+			f.addStaleEntries(node)
+			f.advance(time.Second)
+		}
+		f.consistently(2*gracePeriod, f.isReady, f.hasNoSweepWarnings)
+		f.expect(f.hasRecords(map[string]int{"NodeNotFound": 3 * len(f.widgets)}))
 	})
 }
 
@@ -306,6 +385,42 @@ func TestShutdownSavesHistory(t *testing.T) {
 	})
 }
 
+// TestLastSaveGetsTheRemainingTime stops an agent while its saves are slow or fail.
+func TestLastSaveGetsTheRemainingTime(t *testing.T) {
+	unavailable := fault{err: apierrors.NewServiceUnavailable("injected")}
+	for name, tc := range map[string]struct {
+		injected        fault
+		lasts, maxDelay time.Duration
+		saved           bool
+	}{
+		"no fault":     {maxDelay: 10 * time.Second, saved: true},
+		"slow webhook": {injected: fault{delay: 10 * time.Second}, lasts: time.Hour, maxDelay: 30 * time.Second, saved: true},
+		"short outage": {injected: unavailable, lasts: 50 * time.Second, maxDelay: 52 * time.Second, saved: true},
+		"long outage":  {injected: unavailable, lasts: time.Hour, maxDelay: agent.StopTimeout},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.targetConfig = "clearOnStop: true"
+				nodes := f.startCluster(1)
+				start := time.Now()
+				f.inject = func(req request) fault {
+					if req.action == "post removals" && time.Since(start) < tc.lasts {
+						return tc.injected
+					}
+					return fault{}
+				}
+				f.stopCleanly(nodes...)
+				if elapsed := time.Since(start); elapsed > tc.maxDelay {
+					f.Errorf("the shutdown took %s, want at most %s", elapsed, tc.maxDelay)
+				}
+				if tc.saved {
+					f.expect(f.hasRecords(map[string]int{"AgentStopped": len(f.widgets)}))
+				}
+			})
+		})
+	}
+}
+
 func TestEmptyReportNameTurnsHistoryOff(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.extraConfig = `report: {name: ""}`
@@ -400,6 +515,17 @@ func TestHistoryBatches(t *testing.T) {
 		add("a", verdict.NodeNotFound, 1, 1<<20)
 		s.advance(time.Minute)
 		expectSaved()
+
+		// A write is a retry even if its item has moved in the list, but not if the item has another value, or the action differs.
+		for i, attempt := range []struct {
+			reason verdict.Reason
+			value  int
+		}{{verdict.NodeNotFound, 1}, {verdict.NodeNotFound, 1}, {verdict.NodeNotFound, 2}, {verdict.AgentStopped, 2}} {
+			entries := []status.RemovedEntry{{Index: &i, Value: mustMarshal(attempt.value)}}
+			history.AddUnconfirmed(attempt.reason, status.UndoRecord{TypeMeta: status.UndoRecordType, Time: time.Now(), Entries: entries})
+			s.advance(time.Minute)
+		}
+		expectSaved(1, 1, 1)
 
 		// A proxy can have a lower limit.
 		s.inject = func(request) fault { return fault{err: apierrors.NewRequestEntityTooLargeError("injected")} }

@@ -87,7 +87,8 @@ spec:
             type: string
           reason:
             description: Reason is NodeNotFound or AgentStopped. For node recovery,
-              it is NodeTainted, NodeUntainted or NodeDeleted.
+              it is NodeTainted, NodeUntainted or NodeDeleted. It is Unconfirmed if
+              the agent could not find out whether its write was applied.
             maxLength: 63
             type: string
           records:
