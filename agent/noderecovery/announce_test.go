@@ -1,6 +1,7 @@
 package noderecovery
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // TestActionsAreAnnounced verifies that each action happens when it was announced, and that nothing else is announced.
@@ -18,44 +20,63 @@ func TestActionsAreAnnounced(t *testing.T) {
 	f.createFailedNode("dead")
 	f.createNode("not-opted-in", corev1.ConditionUnknown, time.Hour)
 	start, serverStart := f.now, f.serverNow
-	upcoming := func(d time.Duration) (actions []string, due time.Duration) {
-		for _, action := range f.advance(d).Upcoming {
-			actions = append(actions, action.Action+" "+action.Node)
-			due = f.now.Sub(start) + action.DueTime.Sub(serverStart)
+	upcoming := func(report status.TargetReport) (actions []string) {
+		for _, action := range report.Upcoming {
+			due := f.now.Sub(start) + action.DueTime.Sub(serverStart)
+			actions = append(actions, fmt.Sprint(action.Action, " ", action.Node, " at ", due.Round(time.Minute)))
 		}
-		return actions, due
+		return actions
 	}
 
-	actions, due := upcoming(0)
-	framework.Equal(t, actions, []string{"Taint dead"})
-	framework.Equal(t, due.Round(time.Minute), 2*time.Minute)
-	f.advance(due - 5*time.Second)
+	framework.Equal(t, upcoming(f.advance(0)), []string{"Taint dead at 2m0s", "Prune dead at 10m0s"})
+	f.advance(2*time.Minute - 5*time.Second)
 	framework.Equal(t, f.taintsOf("dead"), "")
 
-	actions, _ = upcoming(time.Minute)
-	framework.Equal(t, actions, []string{"Prune dead"})
-	f.advance(10 * time.Minute)
-	framework.Equal(t, f.nodeExists("dead"), false)
-	actions, _ = upcoming(10 * time.Minute)
-	framework.Equal(t, actions, nil)
+	// The deletion stays announced in the report of the taint itself.
+	framework.Equal(t, upcoming(f.reconcileUntil(func() bool { return f.taintsOf("dead") != "" })), []string{"Prune dead at 10m0s"})
+	f.advance(7 * time.Minute)
+	framework.Equal(t, f.nodeExists("dead"), true)
+	framework.Equal(t, upcoming(f.reconcileUntil(func() bool { return !f.nodeExists("dead") })), nil)
+	framework.Equal(t, upcoming(f.advance(10*time.Minute)), nil)
+}
+
+// setPause sets the annotation that pauses node recovery to a JSON value. null removes it.
+func (f *fixture) setPause(value string) {
+	f.mergePatch(v1alpha1.SweepReports, f.options.Report, `{"metadata": {"annotations": {"`+v1alpha1.PausedAnnotation+`": `+value+`}}}`)
 }
 
 // TestWhatIsAnnounced verifies that an action is announced exactly if it follows once the waits and the pause have ended.
 func TestWhatIsAnnounced(t *testing.T) {
+	withTaint := func(setUp func(*fixture)) func(*fixture) {
+		return func(f *fixture) {
+			f.options.Policy.TaintAfter = 2 * time.Minute
+			setUp(f)
+		}
+	}
+	pause := func(f *fixture) { f.setPause(`""`) }
 	for name, tc := range map[string]struct {
 		setUp     func(*fixture)
 		elapsed   time.Duration
 		decision  string
-		announced bool
+		announced []string
 	}{
-		"waiting":     {setUp: func(*fixture) {}, decision: "Keep/BelowThreshold", announced: true},
-		"Report mode": {setUp: func(f *fixture) { f.options.Mode = status.Report }, decision: "Keep/BelowThreshold"},
-		"no proof":    {setUp: func(f *fixture) { f.options.Policy.ConfirmByLabel = false }, decision: "Keep/BelowThreshold"},
-		"paused, and due": {
-			setUp: func(f *fixture) {
-				f.mergePatch(v1alpha1.SweepReports, f.options.Report, `{"metadata": {"annotations": {"`+v1alpha1.PausedAnnotation+`": ""}}}`)
-			},
-			elapsed: 11 * time.Minute, decision: "Refuse/Paused", announced: true,
+		"waiting":         {setUp: func(*fixture) {}, decision: "Keep/BelowThreshold", announced: []string{"Prune"}},
+		"Report mode":     {setUp: func(f *fixture) { f.options.Mode = status.Report }, decision: "Keep/BelowThreshold"},
+		"no proof":        {setUp: func(f *fixture) { f.options.Policy.ConfirmByLabel = false }, decision: "Keep/BelowThreshold"},
+		"paused, and due": {setUp: pause, elapsed: 11 * time.Minute, decision: "Refuse/Paused", announced: []string{"Prune"}},
+		"paused, and both are due": {
+			setUp: withTaint(pause), elapsed: 11 * time.Minute, decision: "Refuse/Paused", announced: []string{"Taint", "Prune"},
+		},
+		"no deletion is configured": {
+			setUp: withTaint(func(f *fixture) { f.options.Policy.PruneAfter = 0 }), decision: "Keep/BelowThreshold", announced: []string{"Taint"},
+		},
+		"the deletion would be refused": {
+			setUp:    withTaint(func(f *fixture) { f.options.Policy.MinReadyEtcdMembers = 99 }),
+			decision: "Keep/BelowThreshold", announced: []string{"Taint"},
+		},
+		"the taint fails, and is retried": {
+			setUp:   withTaint(func(f *fixture) { f.proxy.SetFault(apiserver.On("PATCH nodes", forbidden("denied"))) }),
+			elapsed: 3 * time.Minute, decision: "Keep/Unconfirmed", announced: []string{"Taint", "Prune"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -65,7 +86,30 @@ func TestWhatIsAnnounced(t *testing.T) {
 			f.createFailedNode("dead")
 			report := f.advance(tc.elapsed)
 			f.expectDecision(report, "dead", tc.decision)
-			framework.Equal(t, len(report.Upcoming) == 1, tc.announced)
+			var announced []string
+			for _, action := range report.Upcoming {
+				announced = append(announced, action.Action)
+			}
+			framework.Equal(t, announced, tc.announced)
 		})
 	}
+}
+
+// TestRefusedNodeIsCheckedAgain verifies that an action follows within a minute of the end of a refusal, although no Node has
+// changed. A Node that has not opted in must cause no further lists.
+func TestRefusedNodeIsCheckedAgain(t *testing.T) {
+	f := newFixture(t)
+	f.options.Interval = time.Hour
+	f.enableTaintWithoutPrune()
+	f.createNode("dead", corev1.ConditionUnknown, time.Hour)
+	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/NotOptedIn")
+	framework.Equal(t, len(f.reports), 1)
+
+	f.setPause(`""`)
+	f.optIn("dead")
+	f.recovery.ListSoon() // as the watch does
+	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/Paused")
+	f.setPause("null")
+	f.advance(time.Minute)
+	framework.Equal(t, f.taintsOf("dead") != "", true)
 }

@@ -3,6 +3,7 @@ package noderecovery
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -41,11 +42,16 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 		}
 
 		d, valid := r.revalidateAction(ctx, a)
+		upcoming := upcomingActions(a.evidence, d) // a failed write is retried, so it stays announced
 		applied := false
 		if valid {
 			d, applied = r.applyDecision(ctx, &r.nodes[a.index], d)
 		}
 		r.recordFinding(a.index, d, applied)
+		if applied {
+			upcoming = slices.DeleteFunc(upcoming, func(u v1alpha1.UpcomingAction) bool { return u.Action == string(d.Verdict) })
+		}
+		r.report.AddUpcoming(upcoming...)
 
 		// List again soon after a write, because another action may follow. Also do so after a conflict, but only after
 		// the first one, because an admission policy may reject the write forever.
@@ -54,7 +60,7 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 			r.ListSoon()
 		}
 		if !applied && d.Reason != RateLimited { // a rate-limited Node only has to wait
-			r.observations.recordRefusal(name, r.Now())
+			r.recordRefusal(name)
 		}
 	}
 }
@@ -179,13 +185,9 @@ func (r *run) writeNode(ctx context.Context, node *NodeView, v verdict.Verdict) 
 	}
 
 	var applied bool
-	current, getErr := getNode(ctx, r.client, node.Name)
-	switch {
-	case getErr != nil:
-		applied = v == Prune && kube.IsNotFound(getErr)
-	case v == Prune: // a finalizer may retain the Node, or the kubelet may have registered it again
-		applied = current.Terminating || current.UID != node.UID
-	default:
+	if v == Prune {
+		applied = r.client.IsDeleted(ctx, nodeRef(node.Name), types.UID(node.UID))
+	} else if current, getErr := getNode(ctx, r.client, node.Name); getErr == nil {
 		applied = current.UID == node.UID && current.hasOwnTaint() == (v == Taint)
 	}
 	if applied {

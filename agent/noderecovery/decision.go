@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -160,18 +163,34 @@ func Decide(e Evidence) Decision {
 	return taint
 }
 
-// upcomingAction returns Taint or Prune if only a wait or the pause stands between d, the decision for e, and that action.
-// Otherwise, it returns "".
-func upcomingAction(e Evidence, d Decision) verdict.Verdict {
-	if d.Reason != BelowThreshold && d.Reason != RateLimited && d.Reason != Paused {
-		return ""
+// upcomingActions returns the taint and the deletion that follow d, the decision for e, if only a wait or the pause stands in
+// their way.
+func upcomingActions(e Evidence, d Decision) []v1alpha1.UpcomingAction {
+	isDue := d.Verdict == Taint || d.Verdict == Prune
+	isWaiting := d.Reason == BelowThreshold || d.Reason == RateLimited || d.Reason == Paused
+	if !isDue && !isWaiting {
+		return nil
 	}
-	e.Observed, e.Node.ReadySince = math.MaxInt64, time.Time{}
-	e.Lease, e.Paused, e.LastDeletionTime = LeaseIdle, "", time.Time{}
-	if action := Decide(e).Verdict; action == Taint || action == Prune {
-		return action
+	later := e
+	later.Observed, later.Node.ReadySince = math.MaxInt64, time.Time{}
+	later.Lease, later.Paused, later.LastDeletionTime = LeaseIdle, "", time.Time{}
+	next := Decide(later).Verdict
+	if next != Taint && next != Prune {
+		return nil
 	}
-	return ""
+
+	due := metav1.NewTime(d.NotBefore.Truncate(time.Second)) // as the API stores it
+	actions := []v1alpha1.UpcomingAction{{Node: e.Node.Name, Action: string(next), DueTime: due}}
+	if next == Taint {
+		e.Node.Taints = append(slices.Clone(e.Node.Taints), corev1.Taint{Key: corev1.TaintNodeOutOfService})
+		e.Volumes = nil // the taint makes Kubernetes detach them
+		deletion := Decide(e)
+		if deletion.NotBefore.Before(d.NotBefore) {
+			deletion.NotBefore = d.NotBefore
+		}
+		actions = append(actions, upcomingActions(e, deletion)...)
+	}
+	return actions
 }
 
 // checkNodeState tries to decide from the Node and its agent alone, which needs no requests. It returns false if the

@@ -526,7 +526,7 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 		f.server.DeleteNode(t, "dead")
 		f.forceDelete(machineCRD, "m-dead")
 	})
-	report := f.advance(6 * time.Minute)
+	report := f.reconcileUntil(func() bool { return !f.nodeExists("dead") })
 	f.expectDecision(report, "dead", "Keep/DeletionInProgress")
 	if report.State != status.OK {
 		t.Errorf("got state %s (%s), want OK", report.State, report.Message)

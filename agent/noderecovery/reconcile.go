@@ -119,12 +119,10 @@ func (r *run) decideAll(ctx context.Context) (actions []action) {
 	record := func(i int, d Decision, e *Evidence) {
 		r.recordFinding(i, d, false)
 		r.scheduleRecheck(r.nodes[i].Name, d)
-		if action := upcomingAction(*e, d); action != "" && r.enforces() {
-			due := metav1.NewTime(d.NotBefore.Truncate(time.Second)) // as the API stores it
-			r.report.AddUpcoming(v1alpha1.UpcomingAction{Node: r.nodes[i].Name, Action: string(action), DueTime: due})
-		}
 		if d.Verdict == Taint || d.Verdict == Untaint || d.Verdict == Prune {
 			actions = append(actions, action{index: i, decision: d, evidence: *e})
+		} else if r.enforces() {
+			r.report.AddUpcoming(upcomingActions(*e, d)...)
 		}
 	}
 
@@ -167,7 +165,7 @@ func (r *run) decideAll(ctx context.Context) (actions []action) {
 		d := Decide(e)
 		record(i, d, &e)
 		if watched && d.Verdict == Refuse && d.Reason != RateLimited { // a rate-limited Node only has to wait
-			r.observations.recordRefusal(name, r.Now())
+			r.recordRefusal(name)
 		}
 	}
 	return actions
@@ -208,6 +206,13 @@ func (r *run) recordFinding(i int, d Decision, applied bool) {
 	if finding.Removed {
 		r.report.Resources[i].Removed = 1
 	}
+}
+
+// recordRefusal schedules another check of the Node, because no watch reports that a pause has ended, or that a volume or a
+// machine is gone. Refusals that depend only on the Node and its agent need none, and can last for months.
+func (r *run) recordRefusal(name string) {
+	r.observations.recordRefusal(name, r.Now())
+	r.scheduleListBy(r.Now().Add(settlePeriod))
 }
 
 // scheduleRecheck schedules a Node list for the end of the wait, if d is a decision to wait.

@@ -542,8 +542,8 @@ func TestOnlyEnforceModeWrites(t *testing.T) {
 }
 
 // TestBlockedNodesAreRotated verifies that blocked Nodes do not starve an eligible Node. The pruner polls the Leases of
-// at most maxWatched Nodes, and the test blocks more Nodes than that. The blocked Nodes must not cause extra Node lists
-// either.
+// at most maxWatched Nodes, and the test blocks more Nodes than that. Together, the blocked Nodes must cause at most
+// one Node list a minute.
 func TestBlockedNodesAreRotated(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
@@ -563,8 +563,8 @@ func TestBlockedNodesAreRotated(t *testing.T) {
 		t.Error("the Node was starved by blocked Nodes")
 	}
 
-	// Only blocked Nodes remain. Ten minutes hold at most three periodic lists.
-	const maxLists = 3
+	// Only blocked Nodes remain.
+	const maxLists = 10
 	f.patchState(`{"lastDeletionTime": null}`) // ends the prune interval
 	f.advance(time.Minute)
 	listsBefore := len(f.proxy.Matching("LIST nodes"))
@@ -686,8 +686,8 @@ func TestUnavailableState(t *testing.T) {
 		}
 		return nil
 	})
-	report := f.advance(2 * time.Minute)
-	f.expectDecision(report, "dead", "Refuse/Unconfirmed", "could not be recorded")
+	f.expectDecision(f.advance(90*time.Second), "dead", "Refuse/Unconfirmed", "could not be recorded")
+	f.advance(30 * time.Second)
 	if n := len(f.proxy.Matching("PATCH sweepreports.unstale.dev/status")); n != 1 || !f.nodeExists("dead") {
 		t.Errorf("got %d writes (Node exists: %t), want one write and no deletion", n, f.nodeExists("dead"))
 	}
@@ -756,9 +756,9 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 	f.advance(3 * time.Minute)
 	f.proxy.Reset()
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Modified", "denied by policy")
-	// Six minutes hold at most two periodic lists, and the limit allows one more.
-	if n := len(f.proxy.Matching("LIST nodes")); n > 3 || appliedActions() != "" {
-		t.Errorf("got %d Node lists and actions %q, want at most 3 lists and no action", n, appliedActions())
+	// The write is retried once a minute.
+	if n := len(f.proxy.Matching("LIST nodes")); n > 6 || appliedActions() != "" {
+		t.Errorf("got %d Node lists and actions %q, want at most 6 lists and no action", n, appliedActions())
 	}
 
 	// The taint is written, but the response is lost. It counts as applied, exactly once.

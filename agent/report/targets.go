@@ -84,6 +84,9 @@ func setModes(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		delete(s.KernelTables, name)
 		if target := s.Target(name); len(target.Owners) == 0 {
 			target.Mode = in.Modes[name]
+			if target.Mode != status.Enforce {
+				target.Upcoming = nil // the target keeps the rest of its last result until it has an owner again
+			}
 		}
 	}
 }

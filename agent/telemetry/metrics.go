@@ -28,7 +28,7 @@ type Metrics struct {
 
 	sweeps, decisions, removed, recoveries, refusals, requests *prometheus.CounterVec
 	intervals, enforced, entries, states                       *prometheus.GaugeVec
-	reloadSuccessful, paused, owned                            prometheus.Gauge
+	reloadSuccessful, paused, owned, upcoming                  prometheus.Gauge
 	durations                                                  *prometheus.HistogramVec
 }
 
@@ -88,9 +88,11 @@ func NewMetrics(version string) *Metrics {
 		reloadSuccessful: gauge("unstale_config_last_reload_successful",
 			"Whether the current configuration file is in use (1) or was rejected (0)."),
 		paused: gauge("unstale_paused",
-			"Whether the configuration of this agent pauses all removals (1) or not (0)."),
+			"Whether this agent is paused by paused: true or by an invalid configuration file (1), or not (0)."),
 		owned: gauge("unstale_owned_resources",
 			"Number of resources that this agent owns. Each objects target counts as one resource."),
+		upcoming: gauge("unstale_node_recovery_upcoming_actions",
+			"Number of taints and deletions that this pruner has announced, up to 50. It includes those that wait for a pause by annotation to end."),
 
 		durations: factory.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "unstale_sweep_duration_seconds",
@@ -139,7 +141,7 @@ func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4}) // further requests get a 503
 }
 
-// SetConfig records a successful reload. It initializes the series of each configured target, and deletes the series of
+// SetConfig records the configuration in use. It initializes the series of each configured target, and deletes the series of
 // targets that are no longer configured. Every agent exports series for every target, so that an alert can detect when
 // no agent sweeps a target.
 func (m *Metrics) SetConfig(targets, kernelTargets []string, modes map[string]status.Mode, paused bool, interval time.Duration) {

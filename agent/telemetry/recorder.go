@@ -165,8 +165,12 @@ func (r *Recorder) SetStatus(target string, current *status.TargetReport) {
 	log := r.opts.Logger.With(zap.String("target", target))
 
 	var owned int64
+	var upcoming int
 	if current != nil {
-		owned = current.SweptResources
+		owned, upcoming = current.SweptResources, len(current.Upcoming)
+	}
+	if target == v1alpha1.RecoveryTarget {
+		metrics.upcoming.Set(float64(upcoming))
 	}
 	if owned != previous.SweptResources {
 		metrics.owned.Add(float64(owned - previous.SweptResources))

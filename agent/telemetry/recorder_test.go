@@ -11,6 +11,7 @@ import (
 	"k8s.io/client-go/tools/record"
 
 	"github.com/unstale/unstale/agent/noderecovery"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
@@ -147,4 +148,16 @@ func TestRemovalMessage(t *testing.T) {
 			framework.Equal(t, removalMessage("nri", tc.keys), tc.want)
 		})
 	}
+}
+
+// TestUpcomingActionsAreExported verifies that only the pruner exports a count, and only until its term ends.
+func TestUpcomingActionsAreExported(t *testing.T) {
+	const metric = "unstale_node_recovery_upcoming_actions"
+	m := NewMetrics("test")
+	r := newTestRecorder(m, nil)
+	r.SetStatus(v1alpha1.RecoveryTarget, &status.TargetReport{Result: v1alpha1.Result{Upcoming: make([]v1alpha1.UpcomingAction, 2)}})
+	r.SetStatus("nri", newReport("nri"))
+	assertSamples(t, m, metric, metric+" 2")
+	r.SetStatus(v1alpha1.RecoveryTarget, nil)
+	assertSamples(t, m, metric, metric+" 0")
 }

@@ -51,12 +51,15 @@ func (r *Result) AddStaleName(node string) {
 	}
 }
 
-// AddUpcoming adds an action to Upcoming, which keeps those that are due first, and one for each Node.
-func (r *Result) AddUpcoming(action UpcomingAction) {
-	if i := slices.IndexFunc(r.Upcoming, func(a UpcomingAction) bool { return a.Node == action.Node }); i < 0 {
-		r.Upcoming = append(r.Upcoming, action)
-	} else if action.DueTime.Before(&r.Upcoming[i].DueTime) {
-		r.Upcoming[i] = action
+// AddUpcoming adds actions to Upcoming, which keeps those that are due first, and lists each action on a Node once.
+func (r *Result) AddUpcoming(actions ...UpcomingAction) {
+	for _, action := range actions {
+		i := slices.IndexFunc(r.Upcoming, func(a UpcomingAction) bool { return a.Node == action.Node && a.Action == action.Action })
+		if i < 0 {
+			r.Upcoming = append(r.Upcoming, action)
+		} else if action.DueTime.Before(&r.Upcoming[i].DueTime) {
+			r.Upcoming[i] = action
+		}
 	}
 	slices.SortStableFunc(r.Upcoming, func(a, b UpcomingAction) int { return a.DueTime.Compare(b.DueTime.Time) })
 	r.Upcoming = r.Upcoming[:min(len(r.Upcoming), MaxUpcoming)]
@@ -94,9 +97,7 @@ func (r *Result) Merge(other *Result) {
 	for _, name := range other.StaleNames {
 		r.AddStaleName(name)
 	}
-	for _, action := range other.Upcoming {
-		r.AddUpcoming(action)
-	}
+	r.AddUpcoming(other.Upcoming...)
 	if r.LastSweepTime.IsZero() || (!other.LastSweepTime.IsZero() && other.LastSweepTime.Before(&r.LastSweepTime)) {
 		r.LastSweepTime = other.LastSweepTime
 	}

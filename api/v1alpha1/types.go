@@ -47,7 +47,7 @@ type SweepReportStatus struct {
 	Reporter string `json:"reporter,omitempty"`
 	// Mode is Enforce if any target or kernel table is in Enforce mode, and Report otherwise.
 	Mode Mode `json:"mode,omitempty"`
-	// Paused is true if the reporter's configuration pauses all removals. Other agents may not have stopped yet; see nodes.
+	// Paused is true if the reporter is paused, because its configuration file says so or is invalid. Other agents may not have stopped yet; see nodes.
 	// +kubebuilder:default=false
 	Paused bool `json:"paused"`
 	// KernelTables holds the mode of each kernel table in the reporter's configuration, for Linux and Windows. Their results are not reported.
@@ -94,7 +94,7 @@ type AgentStatus struct {
 	Generation int64 `json:"generation"`
 	// Applied is false if the agent rejected the latest change to its configuration file.
 	Applied bool `json:"applied"`
-	// Paused is true if the configuration in use pauses all removals.
+	// Paused is true if the agent removes nothing, because its configuration file says so or is invalid.
 	Paused bool `json:"paused,omitempty"`
 	// Missing is true if the agent has left gossip without shutting down, as when its node fails. Its entry is removed after an hour, or when its Node is deleted.
 	Missing bool `json:"missing,omitempty"`
@@ -143,7 +143,7 @@ type Result struct {
 	// StaleNames lists the nodes that have stale entries or objects, sorted. It holds at most 50 names.
 	// +listType=atomic
 	StaleNames []string `json:"staleNames,omitempty"`
-	// Upcoming lists the Nodes that node recovery is waiting to taint or delete, soonest first. It holds at most 50, and none in Report mode.
+	// Upcoming lists the taints and deletions that node recovery is waiting to apply, soonest first. It holds at most 50, and none in Report mode.
 	// +listType=atomic
 	Upcoming []UpcomingAction `json:"upcoming,omitempty"`
 	// LastSweepTime is the time of the oldest sweep that the result covers. While the outcome does not change, the SweepReport updates it only every 15 minutes.
@@ -154,7 +154,7 @@ type Result struct {
 	TotalResources int64 `json:"totalResources,omitempty"`
 }
 
-// UpcomingAction is the next action of node recovery on a Node. It does not happen if the Node returns, or if a safety check then refuses it.
+// UpcomingAction is a coming action of node recovery on a Node. It does not happen if the Node returns, or if a safety check then refuses it.
 type UpcomingAction struct {
 	// Node is the name of the Node.
 	// +required

@@ -227,8 +227,8 @@ spec:
                         after an hour, or when its Node is deleted.
                       type: boolean
                     paused:
-                      description: Paused is true if the configuration in use pauses
-                        all removals.
+                      description: Paused is true if the agent removes nothing, because
+                        its configuration file says so or is invalid.
                       type: boolean
                   type: object
                 description: Nodes holds the status of each agent, keyed by node name.
@@ -237,8 +237,9 @@ spec:
                 x-kubernetes-map-type: atomic
               paused:
                 default: false
-                description: Paused is true if the reporter's configuration pauses
-                  all removals. Other agents may not have stopped yet; see nodes.
+                description: Paused is true if the reporter is paused, because its
+                  configuration file says so or is invalid. Other agents may not have
+                  stopped yet; see nodes.
                 type: boolean
               recovery:
                 description: Recovery holds the state of node recovery, so that its
@@ -395,11 +396,11 @@ spec:
                             format: int64
                             type: integer
                           upcoming:
-                            description: Upcoming lists the Nodes that node recovery
-                              is waiting to taint or delete, soonest first. It holds
-                              at most 50, and none in Report mode.
+                            description: Upcoming lists the taints and deletions that
+                              node recovery is waiting to apply, soonest first. It
+                              holds at most 50, and none in Report mode.
                             items:
-                              description: UpcomingAction is the next action of node
+                              description: UpcomingAction is a coming action of node
                                 recovery on a Node. It does not happen if the Node
                                 returns, or if a safety check then refuses it.
                               properties:
@@ -466,11 +467,11 @@ spec:
                       format: int64
                       type: integer
                     upcoming:
-                      description: Upcoming lists the Nodes that node recovery is
-                        waiting to taint or delete, soonest first. It holds at most
+                      description: Upcoming lists the taints and deletions that node
+                        recovery is waiting to apply, soonest first. It holds at most
                         50, and none in Report mode.
                       items:
-                        description: UpcomingAction is the next action of node recovery
+                        description: UpcomingAction is a coming action of node recovery
                           on a Node. It does not happen if the Node returns, or if
                           a safety check then refuses it.
                         properties:
@@ -600,7 +601,8 @@ spec:
             type: string
           reason:
             description: Reason is NodeNotFound or AgentStopped. For node recovery,
-              it is NodeTainted, NodeUntainted or NodeDeleted.
+              it is NodeTainted, NodeUntainted or NodeDeleted. It is Unconfirmed if
+              the agent could not find out whether its write was applied.
             maxLength: 63
             type: string
           records:

@@ -156,6 +156,22 @@ tests:
     exp_samples:
     - {labels: 'ALERTS{alertname="UnstaleEntriesBlocked", alertstate="firing", severity="info", job="unstale", target="stuck"}', value: 1}
 
+- name: a taint is announced, and called off two minutes later
+  interval: 1m
+  input_series:
+  - *buildInfo
+  - {series: 'unstale_node_recovery_upcoming_actions{job="unstale", instance="a"}', values: 0x9 2 2 0x10}
+  - {series: 'unstale_node_recovery_upcoming_actions{job="unstale", instance="b"}', values: 0x22}
+  promql_expr_test:
+  - expr: ALERTS
+    eval_time: 9m
+  - expr: ALERTS
+    eval_time: 10m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="UnstaleNodeRecoveryUpcoming", alertstate="firing", severity="warning", job="unstale"}', value: 1}
+  - expr: ALERTS
+    eval_time: 12m
+
 - name: a Node is tainted, and later deleted
   interval: 1m
   input_series:

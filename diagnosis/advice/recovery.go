@@ -32,7 +32,7 @@ func Announce(report *v1alpha1.SweepReport, kubectl func(args []string) string) 
 	return a
 }
 
-// AnnounceFor returns the announcements that concern a node, each with only the action on that node.
+// AnnounceFor returns the announcements that concern a node, each with only the actions on that node.
 func (a *Adviser) AnnounceFor(node *scan.Node) (all []*Announcement) {
 	for _, report := range a.Reports {
 		announcement := Announce(report, a.Kubectl)
@@ -40,7 +40,8 @@ func (a *Adviser) AnnounceFor(node *scan.Node) (all []*Announcement) {
 			continue
 		}
 		announcement.Actions = slices.DeleteFunc(announcement.Actions, func(action v1alpha1.UpcomingAction) bool { return action.Node != node.Name })
-		announcement.Incomplete = announcement.Incomplete && len(announcement.Actions) == 0
+		// A Node has at most a taint and a deletion ahead, and the report may have had room for only the first.
+		announcement.Incomplete = announcement.Incomplete && len(announcement.Actions) < 2
 		if len(announcement.Actions) > 0 || announcement.Incomplete {
 			all = append(all, announcement)
 		}

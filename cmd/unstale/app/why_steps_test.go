@@ -173,6 +173,13 @@ func TestWhyDuringIncident(t *testing.T) {
 		report(0, slices.Repeat([]v1alpha1.UpcomingAction{taint}, v1alpha1.MaxUpcoming)...)
 		why("ignored").expect(t, exitOK, "may be affected", "kubectl annotate")
 
+		// A full report may have left out the deletion that follows a taint.
+		others := slices.Repeat([]v1alpha1.UpcomingAction{{Node: "other", Action: "Taint"}}, v1alpha1.MaxUpcoming-1)
+		report(0, append(others, taint)...)
+		why("awaited").expect(t, exitOK, "awaited will be tainted", "may be affected")
+		report(0, append(others[1:], taint, v1alpha1.UpcomingAction{Node: "awaited", Action: "Prune", DueTime: due})...)
+		why("awaited").expect(t, exitOK, "awaited will be tainted", "awaited will be deleted in").expectAbsent(t, "may be affected")
+
 		report(time.Hour, taint)
 		status().expectAbsent(t, "Node recovery")
 		why("awaited").expect(t, exitOK, advertisement).expectAbsent(t, "will be tainted")

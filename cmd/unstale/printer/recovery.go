@@ -29,7 +29,7 @@ func writeAnnouncement(out *Buffer, a *advice.Announcement, now time.Time) {
 		lines = append(lines, "Node "+Quote(action.Node)+" will be "+verb+" "+due+".")
 	}
 	if a.Incomplete {
-		lines = append(lines, "Any Unknown Node may be affected, because the report names only those that are due first.")
+		lines = append(lines, "Any Unknown Node may be affected, because the report lists only the actions that are due first.")
 	}
 	writeList(out, heading, lines)
 	if a.PauseCommand != "" {

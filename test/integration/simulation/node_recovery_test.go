@@ -84,7 +84,7 @@ func TestNodeRecovery(t *testing.T) {
 
 		f.advance(time.Minute)
 		upcoming := f.report.Status.Target(v1alpha1.RecoveryTarget).Upcoming
-		if len(upcoming) != 1 || upcoming[0].Node != "failed" || upcoming[0].Action != string(noderecovery.Taint) {
+		if len(upcoming) != 2 || upcoming[0].Node != "failed" || upcoming[0].Action != string(noderecovery.Taint) {
 			f.Fatalf("the SweepReport announces %+v", upcoming)
 		}
 		f.advance(time.Until(upcoming[0].DueTime.Time) - time.Second)
@@ -141,6 +141,28 @@ func TestRecoveryMustBeEnforced(t *testing.T) {
 			f.reconfigure(pruner, recovery+"enforce: [nodeRecovery]")
 		}
 		expect(v1alpha1.Report, v1alpha1.Enforce, 1)
+	})
+}
+
+// TestPausedAgentsAnnounceNothing verifies that the announcements end with the pause, and not with the next list of Nodes.
+func TestPausedAgentsAnnounceNothing(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.extraConfig = "nodeRecovery: {confirm: Label, taint: {after: 10m}}"
+		f.setOptions = setPrunerRole
+		pruners := numbered("pruner", 3)
+		f.setReady(corev1.ConditionTrue, pruners...)
+		f.setReady(corev1.ConditionUnknown, "failed")
+		f.start(time.Hour, pruners...)
+		f.advance(time.Minute)
+		framework.Equal(f, len(f.report.Status.Target(v1alpha1.RecoveryTarget).Upcoming), 1)
+
+		for _, pruner := range pruners {
+			f.writeConfig(pruner, "paused: true\n"+f.extraConfig)
+		}
+		f.eventually(time.Minute, func() error { return compare("mode", f.report.Status.Mode, v1alpha1.Report) })
+		f.consistently(time.Minute, func() error {
+			return compare("upcoming", f.report.Status.Target(v1alpha1.RecoveryTarget).Upcoming, nil)
+		})
 	})
 }
 

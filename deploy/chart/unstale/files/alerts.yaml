@@ -113,7 +113,17 @@ groups:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleconfigreloadfailed
       summary: "{{ $value }} unstale agents failed to reload their configuration."
       description: >-
-        They continue with the previous configuration. Check their logs, or run "unstale validate FILE", to see the errors.
+        They are paused until the file is valid again. Check their logs, or run "unstale validate FILE", to see the errors.
+
+  # This rule has no "for", because the taint can follow two minutes after its announcement.
+  - alert: UnstaleNodeRecoveryUpcoming
+    expr: max by (cluster, job) (unstale_node_recovery_upcoming_actions) > 0
+    labels: {severity: warning}
+    annotations:
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalenoderecoveryupcoming
+      summary: unstale has announced that it will taint or delete a failed Node.
+      description: >-
+        Run "unstale status" to see which Node, and when. If its machine might still be running, pause node recovery with the command that status prints.
 
   - alert: UnstaleNodeTaintedOrDeleted
     expr: sum by (cluster, job, action) (increase(unstale_node_recovery_actions_total{action=~"Taint|Prune"}[15m])) > 0
