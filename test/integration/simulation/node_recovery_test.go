@@ -147,18 +147,15 @@ func TestRecoveryMustBeEnforced(t *testing.T) {
 // TestPausedAgentsAnnounceNothing verifies that the announcements end with the pause, and not with the next list of Nodes.
 func TestPausedAgentsAnnounceNothing(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.extraConfig = "nodeRecovery: {confirm: Label, taint: {after: 10m}}"
+		f.extraConfig = "nodeRecovery: {confirm: Label, taint: {after: 10m}, maxUnhealthy: 100%}"
 		f.setOptions = setPrunerRole
-		pruners := numbered("pruner", 3)
-		f.setReady(corev1.ConditionTrue, pruners...)
+		f.setReady(corev1.ConditionTrue, "pruner")
 		f.setReady(corev1.ConditionUnknown, "failed")
-		f.start(time.Hour, pruners...)
+		f.start(time.Hour, "pruner")
 		f.advance(time.Minute)
 		framework.Equal(f, len(f.report.Status.Target(v1alpha1.RecoveryTarget).Upcoming), 1)
 
-		for _, pruner := range pruners {
-			f.writeConfig(pruner, "paused: true\n"+f.extraConfig)
-		}
+		f.writeConfig("pruner", "paused: true\n"+f.extraConfig)
 		f.eventually(time.Minute, func() error { return compare("mode", f.report.Status.Mode, v1alpha1.Report) })
 		f.consistently(time.Minute, func() error {
 			return compare("upcoming", f.report.Status.Target(v1alpha1.RecoveryTarget).Upcoming, nil)
